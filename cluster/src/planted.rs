@@ -65,6 +65,14 @@ pub enum Bug {
     HastyReplicaRead,
     /// A read at a replica waits only for what the primary knows to be committed.
     ReadIndexIsCommit,
+    /// A replica relies on a promise although items of the stream are missing.
+    GapIgnored,
+    /// A receipt covers records of a term that the replica has left, or not yet adopted.
+    ReceiptAcrossTerms,
+    /// A replica that has a promise reads before the echo.
+    ReadBeforeEcho,
+    /// A primary leaves a record out of the stream without a `Pause`.
+    PauseUntold,
     /// A filling replica counts for commits and promotions.
     FillingCounts,
     /// A replica reports that it is filled before its last page.
@@ -180,7 +188,7 @@ impl Bug {
     ];
 
     /// Those of the replicated log.
-    pub const OF_LOG: [Bug; 20] = [
+    pub const OF_LOG: [Bug; 24] = [
         Bug::PromotionAsksNobody,
         Bug::LongestLogWins,
         Bug::ServesBeforeFirstCommit,
@@ -190,6 +198,10 @@ impl Bug {
         Bug::UncommittedRead,
         Bug::HastyReplicaRead,
         Bug::ReadIndexIsCommit,
+        Bug::GapIgnored,
+        Bug::ReceiptAcrossTerms,
+        Bug::ReadBeforeEcho,
+        Bug::PauseUntold,
         Bug::FillingCounts,
         Bug::FilledTooSoon,
         Bug::SyncingCounts,

@@ -102,6 +102,12 @@ impl ReturnedRequest {
 pub struct Returning(std::collections::BTreeSet<(u16, u64)>);
 
 impl Returning {
+    /// Whether no connection has a returned request.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Begins to return the requests of a connection.
     pub fn begin(&mut self, from: u16, conn: u64) {
         self.0.insert((from, conn));

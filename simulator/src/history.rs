@@ -217,6 +217,9 @@ impl Rule {
             | Bug::CacheForAllLevels
             | Bug::UncommittedRead
             | Bug::HastyReplicaRead
+            | Bug::GapIgnored
+            | Bug::ReadBeforeEcho
+            | Bug::PauseUntold
             | Bug::ReadIndexIsCommit
             | Bug::ReplicaExpires => &[Linearizable, Durability],
             Bug::UndoForgotten
@@ -230,6 +233,7 @@ impl Rule {
             | Bug::ServesBeforeFirstCommit
             | Bug::CutsTailEarly
             | Bug::TakesOlderTerm
+            | Bug::ReceiptAcrossTerms
             | Bug::FillingCounts
             | Bug::FilledTooSoon
             | Bug::ShortCounts

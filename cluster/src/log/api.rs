@@ -205,8 +205,8 @@ pub trait RequestRunner {
     /// If the store has refused a write for lack of memory or disk, has its reply name the node that lacks it.
     fn name_full_node(&mut self, _request: &[u8], _memory: NodeNo, _disk: NodeNo, _reply: &mut Vec<u8>) {}
 
-    /// A request of this core has ended. Called once for each.
-    fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>);
+    /// A request of this core has ended. Called once for each, with its bytes.
+    fn finish(&mut self, token: u64, request: &[u8], result: Result<&[u8], RequestError>);
 }
 
 /// The longest reply that survives a failover.
@@ -227,6 +227,8 @@ pub struct LogLimits {
     pub window_bytes: usize,
     /// Bytes of records in one append, and of entries in one page.
     pub page_bytes: usize,
+    /// A replica that lacks more records of a shard gets them in an append, not in its link's stream. With 0, all.
+    pub streamed_records: u64,
     /// Entries that one page looks at.
     pub page_entries: usize,
     /// Shards of a core that ask for pages at the same time.
@@ -254,6 +256,7 @@ impl Default for LogLimits {
             core_tail_bytes: 32 << 20,
             window_bytes: 2 << 20,
             page_bytes: 64 << 10,
+            streamed_records: 64,
             page_entries: 2048,
             syncs_at_once: 4,
             message_bytes: (64 << 20) + (128 << 10),
@@ -276,6 +279,10 @@ pub struct ReplicationStats {
     pub promotions: u64,
     /// Requests that this core has begun.
     pub begun: u64,
+    /// Turns of the machines of shards. The usual request needs none.
+    pub shard_turns: u64,
+    /// Sections of messages that were sent.
+    pub sections: u64,
     /// Requests sent to another node.
     pub forwarded: u64,
     /// Requests sent again, after a silence or to a new primary.

@@ -130,8 +130,6 @@ impl RecordLog {
     pub(super) fn prefetch(&self) {
         prefetch_to_write(self.bytes.as_ptr_range().end, PREFETCHED);
         prefetch_to_write(self.ends.as_ptr_range().end.wrapping_sub(1).cast(), 1);
-        prefetch_to_write(self.origins.last.as_ptr().cast(), 1);
-        prefetch_to_write(self.terms.as_ptr().cast(), 1);
     }
 
     /// Bytes of all records.
@@ -167,6 +165,26 @@ impl RecordLog {
             }
         }
         index
+    }
+
+    /// Appends the bytes of a [usual](RecordKind::is_usual) record. Returns false if the log has no room.
+    #[inline]
+    pub(super) fn push_usual(&mut self, bytes: &[u8]) -> bool {
+        let has_room = self.bytes.len() <= MAX_BYTES;
+        if has_room {
+            self.bytes.extend_from_slice(bytes);
+            self.ends.push(self.bytes.len() as u32);
+        }
+        has_room
+    }
+
+    /// Commits the record after the commit, which is this one.
+    #[inline]
+    pub(super) fn commit_next(&mut self, record: &LogRecord<'_>) {
+        if record.origin != NodeNo(0) {
+            self.origins.note(record.origin, record.id);
+        }
+        self.commit += 1;
     }
 
     /// Drops the records after an index that is not below `commit`.

@@ -1,7 +1,5 @@
 //! What the hubs lend to a machine for one input. It lies below the machines, so that none of them imports a hub.
 
-use std::collections::VecDeque;
-
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::record::prefetch_to_write;
@@ -34,10 +32,14 @@ pub(super) fn prefetch_whole<T: ?Sized>(value: &T) {
     prefetch_to_write(std::ptr::from_ref(value).cast(), size_of_val(value));
 }
 
-/// The same for the first element of a queue, or the place of the next one if it is empty.
-#[inline]
-pub(super) fn prefetch_front<T>(queue: &VecDeque<T>) {
-    prefetch_to_write(queue.as_slices().0.as_ptr().cast(), if queue.capacity() > 0 { size_of::<T>() } else { 0 });
+/// A read of this core that waits for the echo of a round.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AwaitedEcho {
+    pub(super) round: u64,
+    /// The link to its primary; `None` if the echo of any link may be the one.
+    pub(super) link: Option<LinkIndex>,
+    pub(super) id: u64,
+    pub(super) hash: KeyHash,
 }
 
 /// What a shard holds, or all shards of a core, of the things that are bounded for the core.
@@ -82,6 +84,7 @@ pub(super) struct LogCommons {
     pub(super) usage: LogUsage,
     /// Hashes that the next turn will look up.
     pub(super) wanted: Vec<KeyHash>,
+    pub(super) echoes: Vec<AwaitedEcho>,
     /// Shards that go on in the next turn.
     pub(super) unfinished: Vec<ShardId>,
     /// Whether the driver runs requests itself, unrecorded.

@@ -9,6 +9,7 @@
 //! | whole | the state at `applied` | its log |
 
 use gridkv_engine::digest::Digest;
+use gridkv_engine::hash::KeyHash;
 use gridkv_engine::journal::Changes;
 use gridkv_engine::store::{ChangeRehearsal, ShardRole, key_of};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -103,17 +104,30 @@ impl ShardCopy {
                 (_, Some(sync)) => sync.replay(cx, record.changes).is_ok(),
                 (_, None) => cx.store.replay(cx.shard, record.changes, None).is_ok(),
             };
-            if fits {
-                self.note_applied(cx);
-                continue;
-            }
-            let disputes = record.kind == RecordKind::Check;
-            self.on_mismatch(cx);
-            self.sync.iter_mut().for_each(|sync| sync.disputes = disputes);
-            // The store may have some of the changes, and the journal has none.
-            let changes = Changes::new(self.log.record(self.applied).changes).flatten();
-            changes.filter_map(|change| key_of(&change)).for_each(|key| cx.store.discard(cx.shard, key));
+            self.on_applied(cx, fits);
         }
+    }
+
+    /// Applies the record after the last applied one in a whole copy. It has these changes, of the key with that hash.
+    #[inline]
+    pub(super) fn apply_usual(&mut self, cx: &mut ShardContext<'_>, changes: &[u8], hash: Option<KeyHash>) {
+        self.applied += 1;
+        let is_left_out = cx.core.planted.has(Bug::ChangeLeftOut) && self.applied.is_multiple_of(23);
+        let fits = is_left_out || cx.store.replay_located(cx.shard, changes, hash).is_ok();
+        self.on_applied(cx, fits);
+    }
+
+    #[inline]
+    fn on_applied(&mut self, cx: &mut ShardContext<'_>, fits: bool) {
+        if fits {
+            return self.note_applied(cx);
+        }
+        let disputes = self.log.record(self.applied).kind == RecordKind::Check;
+        self.on_mismatch(cx);
+        self.sync.iter_mut().for_each(|sync| sync.disputes = disputes);
+        // The store may have some of the changes, and the journal has none.
+        let changes = Changes::new(self.log.record(self.applied).changes).flatten();
+        changes.filter_map(|change| key_of(&change)).for_each(|key| cx.store.discard(cx.shard, key));
     }
 
     /// Takes the store back to the commit, because this is no primary any more. The tail stays in the log.

@@ -122,7 +122,7 @@ mod tests {
         let (log, store) = &mut world.nodes[0];
         let (before, hash) = (log.stats().records, store.keyspace().first_hash(ShardId(0)));
         let (kind, level) = (RequestKind::Barrier, Level::Quorum);
-        log.begin(world.now, store, LogRequest { token: 0, hash, kind, level, bytes: &[] });
+        log.begin(world.now, LogRequest { token: 0, hash, kind, level, bytes: &[] });
         world.run(20, 0);
         (world.runner.last.unwrap().is_ok(), world.nodes[0].0.stats().records - before)
     }

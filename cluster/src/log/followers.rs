@@ -1,10 +1,13 @@
 //! A primary's view of the other replicas: what each is sent, and what they have confirmed together.
 //!
 //! ```text
-//!   probing ── Standing that fits the log ──▶ streaming ── Standing after a gap ──▶ streaming, from further back
+//!   probing ── Standing that fits the log ──▶ following ── Standing after a gap ──▶ following, from further back
 //!      ▲ └──── Standing behind the backlog: Restart │
 //!      └────────────────────────────────────────────┘ its next record was trimmed
 //! ```
+//!
+//! A follower that is whole and lacks only a few usual records gets them in its link's [stream](super::stream), and any
+//! other in appends.
 //!
 //! A quorum is a majority of the old set's slots, and in the last stage of a move also of the new set's. A filling
 //! replica and a joining one before that stage get every record, but never count.
@@ -19,10 +22,11 @@ use super::context::{RETRY_MS, ShardContext};
 use super::copy::ShardCopy;
 use super::landmarks::RecordFate;
 use super::links::LinkIndex;
-use super::record::RecordKind;
+use super::record::{LogRecord, RecordKind};
+use super::stream::SentRecord;
 use super::sync::WantedPage;
 use super::transfer::OutgoingTransfer;
-use super::wire::{Ack, Append, LogSection, LogStanding, pack_origins};
+use super::wire::{Ack, Append, LogSection, LogStanding, StreamedRecord, pack_origins};
 use crate::ids::{LogPosition, NodeNo};
 use crate::map::{MAX_COPIES, Stage, majority};
 use crate::planted::Bug;
@@ -37,6 +41,8 @@ pub(super) struct LogFollower {
     /// It and the primary are a quorum.
     pub(super) is_pair: bool,
     pub(super) is_whole: bool,
+    /// It was given the stream's promise, and no `Pause` since.
+    is_promised: bool,
     /// What it is sent next; `None` while probing.
     next: Option<LogCursor>,
     /// It has the records up to here, and up to `confirmed` it had them while it was whole.
@@ -72,6 +78,7 @@ impl LogFollower {
             counts: [false; 2],
             is_pair: false,
             is_whole: false,
+            is_promised: false,
             next: None,
             holds: 0,
             confirmed: 0,
@@ -88,6 +95,12 @@ impl LogFollower {
             page: None,
             transfer: OutgoingTransfer::default(),
         }
+    }
+
+    /// It is no follower of this primary any more.
+    pub(super) fn end(&mut self, cx: &mut ShardContext<'_>) {
+        self.pause(cx);
+        self.transfer.end(cx.store);
     }
 
     /// Whether it is part of some quorum.
@@ -176,10 +189,76 @@ impl LogFollower {
         }
     }
 
+    /// It has taken a record of the stream while it was whole.
+    #[inline]
+    pub(super) fn on_receipt(&mut self, record: &SentRecord) {
+        if self.next.is_some() && self.is_whole && record.index >= self.holds {
+            (self.holds, self.confirmed, self.quiet_since) = (record.index, self.confirmed.max(record.index), None);
+            self.applied = if record.commits { record.index } else { self.applied };
+        }
+    }
+
+    /// Gives the stream's promise, if it has been sent all records up to `last`. Returns whether it has.
+    pub(super) fn promise(&mut self, cx: &ShardContext<'_>, last: u64) -> bool {
+        let may = cx.core.links.has_streams() && cx.core.limits.streamed_records > 0;
+        let promises = may && self.is_pair && self.has_been_sent(last);
+        self.is_promised |= promises;
+        promises
+    }
+
+    #[inline]
+    fn has_been_sent(&self, last: u64) -> bool {
+        self.next == Some(LogCursor { after: last, offset: 0 })
+    }
+
+    /// Ends the promise. Its link is looked up, because a map may just have moved it.
+    #[inline]
+    pub(super) fn pause(&mut self, cx: &mut ShardContext<'_>) {
+        if std::mem::take(&mut self.is_promised)
+            && let Some(link) = cx.core.links.find(self.node, cx.shard)
+            && !cx.core.planted.has(Bug::PauseUntold)
+        {
+            cx.core.links.pause(link, cx.shard, cx.term);
+        }
+    }
+
+    /// Puts the records that it lacks into its link's stream, or else ends the promise. Returns whether the last one
+    /// has gone there now. That one `answers` its request, if so.
+    #[inline]
+    fn stream(&mut self, cx: &mut ShardContext<'_>, log: &RecordLog, term_start: u64, answers: bool) -> bool {
+        let (last, limits) = (log.last().index, &cx.core.limits);
+        let lowest = term_start.max(log.base()).max(last.saturating_sub(limits.streamed_records));
+        let may = self.is_whole && cx.core.links.has_streams() && !cx.core.disks.is_any_short;
+        while let Some(LogCursor { after, offset: 0 }) = self.next.filter(|next| (lowest..last).contains(&next.after))
+            && may
+            && cx.core.links[self.link].is_alive
+            && let bytes = log.records(after, after + 1)
+            && bytes.len() <= cx.core.limits.page_bytes
+            && LogRecord::read(bytes).is_some_and(|(record, _)| record.kind.is_usual())
+            && cx.core.links.has_room(self.link)
+        {
+            let (index, commits) = (after + 1, self.is_pair);
+            let (promises, answers) = (commits && index == last, answers && index == last);
+            let hash = cx.store.recorder().only_key_of(cx.shard, index);
+            let record = StreamedRecord { index, hash, commits, promises, answers, bytes };
+            cx.core.links.stream(self.link, cx.shard, cx.term, record);
+            self.next = Some(LogCursor { after: index, offset: 0 });
+            if index == last {
+                self.is_promised |= promises;
+                return true;
+            }
+        }
+        if !self.has_been_sent(last) {
+            self.pause(cx);
+        }
+        false
+    }
+
     /// Sends what it lacks, as far as the window allows. Records from `term_start` on may be committed by counting.
     #[inline]
     fn send(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, term_start: u64, asks: bool) {
         let log = &copy.log;
+        self.stream(cx, log, term_start, false);
         if !cx.core.links[self.link].is_alive {
             return;
         }
@@ -263,9 +342,51 @@ impl Followers {
             let old = known.iter().position(|follower| follower.node == node).map(|at| known.swap_remove(at));
             let counts = counts(node);
             let is_pair = (0..2).all(|at| usize::from(counts[at]) >= self.needs[at]) && counts != [false; 2];
-            self.all.push(LogFollower { link, counts, is_pair, ..old.unwrap_or_else(|| LogFollower::new(node, link)) });
+            let mut follower =
+                LogFollower { link, counts, is_pair, ..old.unwrap_or_else(|| LogFollower::new(node, link)) };
+            if !is_pair {
+                follower.pause(cx);
+            }
+            self.all.push(follower);
         }
-        known.iter_mut().for_each(|gone| gone.transfer.end(cx.store));
+        known.iter_mut().for_each(|gone| gone.end(cx));
+    }
+
+    /// Streams the newest records. Returns whether every follower in reach has been sent them now, and whether the last
+    /// one has gone to `answered` as the reply to its request.
+    #[inline]
+    pub(super) fn stream(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        log: &RecordLog,
+        term_start: u64,
+        answered: NodeNo,
+    ) -> (bool, bool) {
+        let (mut have_all, mut has_answered) = (true, false);
+        for follower in &mut self.all {
+            let answers = follower.node == answered;
+            has_answered |= follower.stream(cx, log, term_start, answers) && answers;
+            have_all &= follower.has_been_sent(log.last().index) || !cx.core.links[follower.link].is_alive;
+        }
+        (have_all, has_answered)
+    }
+
+    /// Whether the primary is a quorum by itself.
+    #[inline]
+    pub(super) fn are_needless(&self) -> bool {
+        self.needs == [0; 2]
+    }
+
+    /// Whether a follower in reach must be told of each commit.
+    #[inline]
+    pub(super) fn need_commits(&self, cx: &ShardContext<'_>) -> bool {
+        self.all.iter().any(|it| !(it.is_pair && it.is_whole) && cx.core.links[it.link].is_alive)
+    }
+
+    /// The highest round that a quorum has echoed without a later term.
+    #[inline]
+    pub(super) fn confirmed_round(&self, cx: &ShardContext<'_>) -> u64 {
+        self.reached(|follower| cx.core.links[follower.link].confirmed_round)
     }
 
     #[inline]
@@ -313,8 +434,8 @@ impl Followers {
 
     /// The last index that no replica in reach still needs.
     pub(super) fn spare(&self, is_alive: impl Fn(NodeNo) -> bool) -> u64 {
-        let streaming = self.all.iter().filter(|follower| follower.next.is_some() && is_alive(follower.node));
-        streaming.map(|follower| follower.holds).min().unwrap_or(u64::MAX)
+        let following = self.all.iter().filter(|follower| follower.next.is_some() && is_alive(follower.node));
+        following.map(|follower| follower.holds).min().unwrap_or(u64::MAX)
     }
 
     /// Has those asked again that lack something and are quiet. Returns whether there are any.

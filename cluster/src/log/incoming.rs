@@ -1,7 +1,7 @@
-//! Requests of peers for one shard, from their message until they can run.
+//! Requests of peers for one shard that cannot run where they lie in their message.
 //!
-//! Most run in the same turn. Others wait: for a map that their sender already has, for a promotion, or for room in
-//! the tail. One that cannot run here, or finds no room, is dropped without a word: its sender asks again.
+//! They wait: for a map that their sender already has, for a promotion, for room in the tail, or behind others that
+//! do. One that cannot run here, or finds no room, is dropped without a word: its sender asks again.
 
 use std::collections::VecDeque;
 
@@ -11,9 +11,9 @@ use gridkv_engine::hash::ShardId;
 
 use super::api::{RequestKind, RequestRunner};
 use super::cold::is_at_hand;
-use super::context::{RETRY_MS, ShardContext, prefetch_front};
+use super::context::{RETRY_MS, ShardContext};
 use super::copy::{ShardCopy, meets_tail};
-use super::primary::Primary;
+use super::primary::{Primary, ServedRequest};
 use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::ids::{LogPosition, NodeNo};
 use crate::view::View;
@@ -50,11 +50,6 @@ impl IncomingRequests {
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.bytes
-    }
-
-    #[inline]
-    pub(super) fn prefetch(&self) {
-        prefetch_front(&self.queue);
     }
 
     /// Adds a `Forward`, or the round of a `Where`.
@@ -132,15 +127,17 @@ impl IncomingRequests {
             let is_write = next.asks.is_ok_and(|request| request.kind != RequestKind::Read);
             let asks = next.asks.map(|request| Forward { bytes: &next.bytes, ..request });
             let is_over = next.expires_at <= cx.now.mono
-                || asks.is_ok_and(|request| read_alone(cx, copy, runner, next, &request))
-                || match (&mut primary, asks) {
-                    _ if next.term > cx.term || is_write && held_origins.contains(&next.from) => false,
-                    (Some(primary), Ok(request)) => primary.serve(cx, copy, runner, (next.from, None), &request),
+                || match (primary.as_deref_mut(), asks) {
+                    _ if is_write && held_origins.contains(&next.from) => false,
+                    (primary, Ok(request)) => {
+                        run_forwarded(cx, (copy, primary), runner, (next.from, next.term), &request)
+                    }
+                    _ if next.term > cx.term => false,
                     (Some(primary), Err(round)) => {
                         primary.on_where(cx, copy, next.from, round);
                         true
                     }
-                    (None, _) => cx.placement().primary != cx.view.me,
+                    (None, Err(_)) => cx.placement().primary != cx.view.me,
                 };
             if !is_over && if is_write { cx.store.is_preparing() } else { runner.has_long_reads() } {
                 held_origins.extend(Some(next.from).filter(|from| is_write && !held_origins.contains(from)));
@@ -160,28 +157,45 @@ impl IncomingRequests {
     }
 }
 
+/// Runs or drops the request that a peer has sent in a term. Returns false if it must wait.
+#[inline]
+pub(super) fn run_forwarded(
+    cx: &mut ShardContext<'_>,
+    (copy, primary): (&mut ShardCopy, Option<&mut Primary>),
+    runner: &mut impl RequestRunner,
+    (from, term): (NodeNo, u64),
+    request: &Forward<'_>,
+) -> bool {
+    read_alone(cx, copy, runner, (from, term), request)
+        || match primary {
+            _ if term > cx.term => false,
+            Some(primary) => !matches!(primary.serve(cx, copy, runner, (from, None), request), ServedRequest::Later),
+            None => cx.placement().primary != cx.view.me,
+        }
+}
+
 /// Answers a read that may be old from this copy alone, if it can.
 #[inline]
 fn read_alone(
     cx: &mut ShardContext<'_>,
     copy: &ShardCopy,
     runner: &mut impl RequestRunner,
-    incoming: &IncomingRequest,
+    (from, term): (NodeNo, u64),
     request: &Forward<'_>,
 ) -> bool {
-    let seen = LogPosition { term: incoming.term, index: request.after };
+    let seen = LogPosition { term, index: request.after };
     if request.kind != RequestKind::Read
         || request.demand == Demand::Commit
         || !can_read_alone(cx.view, cx.shard, copy, seen)
     {
         return false;
     }
-    let link = cx.core.links.find(incoming.from, cx.shard).filter(|&link| cx.core.links.has_room_for_reply(link));
+    let link = cx.core.links.find(from, cx.shard).filter(|&link| cx.core.links.has_room_for_reply(link));
     let Some(link) = link.filter(|_| !meets_tail(cx, runner, request.bytes) && is_at_hand(cx, runner, request.bytes))
     else {
         return false;
     };
-    let Some(reply) = copy.read(cx, runner, (incoming.from, request.id, None), (request.bytes, false)) else {
+    let Some(reply) = copy.read(cx, runner, (from, request.id, None), (request.bytes, false)) else {
         return false;
     };
     cx.send(link, &LogSection::Reply { id: request.id, index: 0, kind: ReplyKind::Final, bytes: &reply });

@@ -14,7 +14,7 @@ pub(super) const CHECK_TOKEN: u64 = 1 << 63;
 pub(super) const BARRIER_TOKEN: u64 = CHECK_TOKEN + 1;
 pub(super) const REFRESH_TOKEN: u64 = CHECK_TOKEN + 2;
 
-/// The driver's runner for one turn of one shard, with those requests taken out.
+/// The driver's runner for one input of one shard, with those requests taken out.
 pub(super) struct InternalRunner<'a, R> {
     pub(super) runner: &'a mut R,
     pub(super) check: &'a mut CheckProgress,
@@ -85,9 +85,9 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
     }
 
     #[inline]
-    fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
+    fn finish(&mut self, token: u64, request: &[u8], result: Result<&[u8], RequestError>) {
         match token {
-            ..CHECK_TOKEN => self.runner.finish(token, result),
+            ..CHECK_TOKEN => self.runner.finish(token, request, result),
             CHECK_TOKEN => {
                 self.check.done += 1;
                 self.check.differed += u64::from(matches!(result, Ok([1, _])));

@@ -7,17 +7,18 @@
 //! - **The heartbeat** of primaries, whose absence makes replicas doubt them. While a core is
 //!   [busy](crate::busy), the notices of its node take that place.
 //!
-//! Not here: connections. The driver may drop any message.
+//! Not here: the numbers of its records (`stream`), and connections. The driver may drop any message.
 
 use gridkv_engine::Millis;
 use gridkv_engine::buffer::reserve_long;
 use gridkv_engine::hash::{ShardCount, ShardId};
 
 use super::api::DiskRoom;
-use super::wire::{BatchHead, LogSection};
+use super::stream::{IncomingStream, OutgoingStream, SentRecord};
+use super::wire::{BatchHead, Forward, LogSection, StreamPlace, StreamedRecord};
 use crate::busy::NOTICE_MS;
 use crate::ids::NodeNo;
-use crate::map::Member;
+use crate::map::{LOG_2_VERSION, Member};
 use crate::outbox::{Class, Outbox};
 use crate::view::View;
 
@@ -30,6 +31,52 @@ const CLOSED_MS: Millis = 60;
 const KEPT_LINK_MS: Millis = 2500;
 /// A batch with more bytes is sent as several messages.
 const MESSAGE_BYTES: usize = 256 << 10;
+
+/// The least bytes of a record in a stream.
+const LEAST_RECORD: usize = 48;
+
+/// The sections of a link's next messages.
+#[derive(Clone, Debug, Default)]
+struct SectionBatch {
+    bytes: Vec<u8>,
+    /// Where further messages begin, each with the number of its first item.
+    cuts: Vec<(usize, u64)>,
+}
+
+impl SectionBatch {
+    /// `item` is the number of the stream's next item, which may be this section.
+    #[inline(always)]
+    fn add(&mut self, shard: ShardId, term: u64, section: &LogSection<'_>, item: u64) {
+        let (before, start) = (self.bytes.len(), self.cuts.last().map_or(0, |cut| cut.0));
+        section.write(shard, term, &mut self.bytes);
+        if self.bytes.len() - start > MESSAGE_BYTES && before > start {
+            self.cuts.push((before, item));
+        }
+    }
+
+    /// Empties it into one message at least. `head` gets the bytes of each, its first item, and whether more follow.
+    fn send(
+        &mut self,
+        class: Class,
+        first: u64,
+        out: &mut Outbox,
+        mut head: impl FnMut(usize, u64, bool) -> BatchHead,
+    ) {
+        let (mut start, mut first, all) = (0, first, self.bytes.len());
+        for (end, next) in self.cuts.drain(..).chain([(all, 0)]) {
+            let sections = &self.bytes[std::mem::replace(&mut start, end)..end];
+            let head = head(sections.len(), std::mem::replace(&mut first, next), end < all);
+            out.send_in_place(&[head.to], class, (head.shard, 0), |message| {
+                reserve_long(message, sections.len());
+                message.reserve(BatchHead::MOST_BYTES + sections.len());
+                head.write(message);
+                message.extend_from_slice(sections);
+            });
+        }
+        self.bytes.clear();
+        self.bytes.shrink_to(2 * MESSAGE_BYTES);
+    }
+}
 
 /// The place of a link in [`CoreLinks`], until the next map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,9 +112,13 @@ pub(super) struct CoreLink {
     core: (u16, u16),
     /// The first shard that it shares with this core.
     shard: u16,
-    sections: Vec<u8>,
-    /// Where further messages begin in `sections`.
-    cuts: Vec<usize>,
+    sections: SectionBatch,
+    /// The number of the first item in `sections`.
+    first_item: u64,
+    /// `Forward`s that need not wait for the disk.
+    aside: SectionBatch,
+    pub(super) outgoing: OutgoingStream,
+    pub(super) incoming: IncomingStream,
     sent_bytes: u64,
     echoed_bytes: u64,
     /// Bytes of replies that wait to be sent.
@@ -110,7 +161,7 @@ pub(super) struct CoreLink {
 impl CoreLink {
     #[inline]
     fn unechoed(&self) -> usize {
-        (self.sent_bytes - self.echoed_bytes) as usize + self.sections.len()
+        (self.sent_bytes - self.echoed_bytes) as usize + self.sections.bytes.len() + self.aside.bytes.len()
     }
 
     /// The number of its node's cores.
@@ -155,8 +206,8 @@ impl CoreLink {
     }
 
     #[inline]
-    fn has_output(&self) -> bool {
-        !self.sections.is_empty() || self.wants_echo || self.owes_echo
+    fn has_batch(&self) -> bool {
+        !self.sections.bytes.is_empty() || self.wants_echo || self.owes_echo
     }
 }
 
@@ -171,6 +222,12 @@ pub(super) struct CoreLinks {
     round: u64,
     /// See [`BatchHead::term`].
     term: u64,
+    /// Whether the cluster's version has streams.
+    has_streams: bool,
+    /// Above the numbers of all items on links that are gone, so that a new link to the same core begins with a gap.
+    unused_item: u64,
+    /// Sections sent so far.
+    pub(super) sent_sections: u64,
 }
 
 impl std::ops::Index<LinkIndex> for CoreLinks {
@@ -191,7 +248,13 @@ impl std::ops::IndexMut<LinkIndex> for CoreLinks {
 
 impl CoreLinks {
     pub(super) fn new(window: usize) -> CoreLinks {
-        CoreLinks { links: Vec::new(), shards: ShardCount::DEFAULT, window, round: 1, term: 0 }
+        let (links, shards) = (Vec::new(), ShardCount::DEFAULT);
+        CoreLinks { links, shards, window, round: 1, term: 0, has_streams: false, unused_item: 1, sent_sections: 0 }
+    }
+
+    #[inline]
+    pub(super) fn has_streams(&self) -> bool {
+        self.has_streams
     }
 
     #[inline]
@@ -217,13 +280,19 @@ impl CoreLinks {
 
     /// Forgets all links: this node has begun another life.
     pub(super) fn clear(&mut self) {
+        self.note_used_items();
         self.links.clear();
+    }
+
+    fn note_used_items(&mut self) {
+        self.unused_item = self.links.iter().map(|link| link.outgoing.next() + 1).fold(self.unused_item, u64::max);
     }
 
     /// Follows the members of a new map. Every [`LinkIndex`] must be found again.
     pub(super) fn on_map(&mut self, now: Millis, view: &View) {
         let life_of = |member: &Member| (member.about.id.0, member.about.boot);
-        self.shards = view.keyspace().shards;
+        (self.shards, self.has_streams) = (view.keyspace().shards, view.map.version >= LOG_2_VERSION);
+        self.note_used_items();
         self.links.retain_mut(|link| {
             let member = view.map.member(link.node);
             if member.is_some_and(|member| life_of(member) != link.life) {
@@ -240,7 +309,9 @@ impl CoreLinks {
             for core in core_of(view.owned.start)..=core_of(view.owned.end - 1) {
                 let shard = view.owned.clone().find(|&shard| core_of(shard) >= core).unwrap_or(view.owned.start);
                 let (node, life, core) = (member.no, life_of(member), (core, member.about.cores));
-                added.push(CoreLink { node, life, core, shard, told_room: i64::MAX, ..CoreLink::default() });
+                let (first_item, outgoing) = (self.unused_item, OutgoingStream::beginning_at(self.unused_item));
+                let new = CoreLink { first_item, outgoing, told_room: i64::MAX, ..CoreLink::default() };
+                added.push(CoreLink { node, life, core, shard, ..new });
             }
         }
         self.links.append(&mut added);
@@ -296,6 +367,17 @@ impl CoreLinks {
         (link.confirmed_round > before, opens)
     }
 
+    /// A message has come with all its sections, which have the stream's items up to `end`.
+    #[inline]
+    pub(super) fn on_message_end(&mut self, link: LinkIndex, head: &BatchHead, end: u64) {
+        let StreamPlace::Numbered { is_continued, .. } = head.place else { return };
+        let (latest, stream) = (self.round - 1, &mut self[link].incoming);
+        stream.end_message(end);
+        if !is_continued {
+            stream.echoed_round = stream.echoed_round.max(head.echo_round.min(latest));
+        }
+    }
+
     /// Whether the window takes more. If not, the shards get a turn when it does.
     #[inline]
     pub(super) fn has_room(&mut self, link: LinkIndex) -> bool {
@@ -316,14 +398,41 @@ impl CoreLinks {
     }
 
     /// Adds a section to the link's next batch.
-    #[inline]
     pub(super) fn send(&mut self, link: LinkIndex, shard: ShardId, term: u64, section: &LogSection<'_>) {
+        self.sent_sections += 1;
         let link = &mut self[link];
-        let (before, start) = (link.sections.len(), link.cuts.last().copied().unwrap_or(0));
-        section.write(shard, term, &mut link.sections);
-        if link.sections.len() - start > MESSAGE_BYTES && before > start {
-            link.cuts.push(before);
-        }
+        link.sections.add(shard, term, section, link.outgoing.next());
+    }
+
+    /// Adds a request. It shows nothing of the store, so it need not wait for the disk if this core `has_disk`.
+    #[inline]
+    pub(super) fn forward(&mut self, link: LinkIndex, shard: ShardId, term: u64, request: Forward<'_>, has_disk: bool) {
+        self.sent_sections += 1;
+        let (is_aside, link) = (has_disk && self.has_streams, &mut self[link]);
+        let batch = if is_aside { &mut link.aside } else { &mut link.sections };
+        batch.add(shard, term, &LogSection::Forward(request), link.outgoing.next());
+    }
+
+    /// Adds a record to the link's stream.
+    #[inline]
+    pub(super) fn stream(&mut self, link: LinkIndex, shard: ShardId, term: u64, record: StreamedRecord<'_>) {
+        self.sent_sections += 1;
+        let (most, link) = (self.window / LEAST_RECORD + 1, &mut self[link]);
+        link.sections.add(shard, term, &LogSection::Record(record), link.outgoing.next());
+        link.outgoing.add(Some(SentRecord { shard, commits: record.commits, term, index: record.index }), most);
+    }
+
+    /// Adds the `Pause` of a shard to the link's stream, whatever its window says.
+    #[cold]
+    pub(super) fn pause(&mut self, link: LinkIndex, shard: ShardId, term: u64) {
+        self.send(link, shard, term, &LogSection::Pause);
+        let most = self.window / LEAST_RECORD + 1;
+        self[link].outgoing.add(None, most);
+    }
+
+    /// Confirms items of the link's stream.
+    pub(super) fn send_receipt(&mut self, link: LinkIndex, taken: std::ops::Range<u64>) {
+        self.send(link, ShardId(self[link].shard), 0, &LogSection::Receipt { first: taken.start, end: taken.end });
     }
 
     /// Adds a section about no shard to the next batch of each peer in reach, unless its window is full.
@@ -337,7 +446,7 @@ impl CoreLinks {
 
     #[inline]
     pub(super) fn has_output(&self) -> bool {
-        self.links.iter().any(CoreLink::has_output)
+        self.links.iter().any(|link| link.has_batch() || !link.aside.bytes.is_empty())
     }
 
     /// This core has run for so long since the last call.
@@ -346,6 +455,7 @@ impl CoreLinks {
             link.silent_ms = if link.follows { link.silent_ms + ran_ms } else { 0 };
             link.receiving_ms = link.receiving_ms.saturating_sub(ran_ms);
             link.busy_ms = link.busy_ms.saturating_sub(ran_ms);
+            link.outgoing.rest();
             if now >= link.sent_at + HEARTBEAT_MS / 2 && link.gone_at.is_none() {
                 link.owes_echo |= link.leads;
                 // The last message may have been lost, and with it the echo that opens the window.
@@ -356,24 +466,27 @@ impl CoreLinks {
 
     /// Sends the batches of this round, and begins the next.
     pub(super) fn flush(&mut self, now: Millis, room: i64, disk: DiskRoom, out: &mut Outbox) {
-        for link in self.links.iter_mut().filter(|link| link.has_output()) {
-            let wants_echo = link.wants_echo || !link.sections.is_empty() && link.unechoed() > self.window / 4;
-            let (shard, mut start) = (ShardId(link.shard), 0);
-            for end in link.cuts.drain(..).chain([link.sections.len()]) {
-                let sections = &link.sections[std::mem::replace(&mut start, end)..end];
-                link.sent_bytes += sections.len() as u64;
-                let (to, bytes, (echo_round, echo_bytes)) = (link.node, link.sent_bytes, link.heard);
-                let (round, term) = (self.round, self.term);
-                let head = BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room, disk, wants_echo };
-                out.send_in_place(&[to], Class::Answer, (shard, 0), |message| {
-                    reserve_long(message, sections.len());
-                    message.reserve(BatchHead::LEN + sections.len());
-                    head.write(message);
-                    message.extend_from_slice(sections);
-                });
+        let (round, term, has_streams) = (self.round, self.term, self.has_streams);
+        for link in &mut self.links {
+            let (to, shard, (echo_round, echo_bytes)) = (link.node, ShardId(link.shard), link.heard);
+            let has_sections = !link.sections.bytes.is_empty() || !link.aside.bytes.is_empty();
+            link.wants_echo |= has_sections && link.unechoed() > self.window / 4;
+            if !link.aside.bytes.is_empty() {
+                // The next batch counts these bytes, and its echo covers them.
+                link.sent_bytes += link.aside.bytes.len() as u64;
+                link.aside.send(Class::Request, 0, out, |_, _, _| BatchHead::aside(to, shard, term));
             }
-            link.sections.clear();
-            link.sections.shrink_to(2 * MESSAGE_BYTES);
+            if !link.has_batch() {
+                continue;
+            }
+            let (first, wants_echo) = (std::mem::replace(&mut link.first_item, link.outgoing.next()), link.wants_echo);
+            link.sections.send(Class::Answer, first, out, |len, first, is_continued| {
+                link.sent_bytes += len as u64;
+                let place =
+                    if has_streams { StreamPlace::Numbered { first, is_continued } } else { StreamPlace::Unnumbered };
+                let bytes = link.sent_bytes;
+                BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room, disk, wants_echo, place }
+            });
             (link.wants_echo, link.owes_echo, link.sent_at, link.told_room) = (false, false, now, room);
         }
         self.round += 1;

@@ -1,15 +1,16 @@
 //! The replicated log: each shard's primary runs its commands, and the other replicas apply what they changed.
 //!
 //! ```text
-//!   any core            primary                          replica
-//!   requests ─Forward─▶ primary: runs it, ahead ─Append─▶ replica: keeps the record
-//!            ◀─Reply─── waiters ◀── followers ◀───Ack──── copy: applies what is committed
+//!   any core            primary                            replica
+//!   requests ─Forward─▶ primary: runs it, ahead ──Record──▶ replica: keeps the record
+//!            ◀─ reply ─ waiters ◀── followers ◀───Receipt── copy: applies what is committed
 //! ```
 //!
 //! | module | decides |
 //! |---|---|
 //! | `shards`, `shard` | the hubs of a core and of one shard: which machine gets which input |
-//! | `requests` | where a request of this core runs, and when it is sent again or given up |
+//! | `request` | where a request of this core runs, and when it is sent again or given up |
+//! | `requests`, `request_table` | in which order those of a shard go on; the one slot of each |
 //! | `incoming` | how long requests of peers wait for a shard that cannot run them yet |
 //! | `primary`, `waiters` | what a request does to the log, once; when its reply may leave |
 //! | `origins` | which requests a log has had |
@@ -30,10 +31,11 @@
 //! | `progress` | nothing: how far the full syncs are |
 //! | `tombstones` | when those of a cluster that was leaderless are removed |
 //! | `links`, `wire` | one batch per peer core and turn, its window and its silence; its bytes |
+//! | `stream` | which records of all shards a receipt confirms; whether a link has had a gap |
 //! | `api`, `feed`, `context` | nothing: what the driver and the change feed see, and what the hubs lend to the machines |
 //!
-//! Inputs only change state. [`LogShards::turn`] runs requests, applies records and sends. No rule of safety reads a
-//! clock. `docs/internals/protocols/log.md` has the rules, and why they are safe.
+//! [`LogShards::on_message`] and [`LogShards::turn`] run requests and apply records, and only the turn sends. No rule
+//! of safety reads a clock. `docs/internals/protocols/log.md` has the rules, and why they are safe.
 //!
 //! Not here: which replica is the primary. The [map](crate::map) says that.
 
@@ -66,10 +68,13 @@ mod recent;
 mod record;
 mod recovery;
 mod replica;
+mod request;
+mod request_table;
 mod requests;
 mod returning;
 mod shard;
 mod shards;
+mod stream;
 mod stuck;
 mod sync;
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //!
 //! Not here: what a primary does with a retry (`primary`).
 
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::record::MAX_ID;
@@ -35,8 +36,8 @@ pub(super) fn is_of_namesake(last: u64, id: u64) -> bool {
 /// See the file's head.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct OriginTable {
-    /// Sorted by life.
-    pub(super) last: Vec<(NodeNo, u64)>,
+    /// Sorted by life. In a small cluster it costs no cache miss of its own.
+    pub(super) last: SmallVec<[(NodeNo, u64); 3]>,
     /// The highest ended life that was dropped from it.
     pub(super) forgotten: NodeNo,
 }
@@ -60,8 +61,8 @@ impl OriginTable {
         // A record may come before the map that admits its life.
         let has_ended = |&(origin, _): &(NodeNo, u64)| map.member(origin).is_none() && !map.may_soon_give(origin);
         let mut excess = self.last.iter().filter(|known| has_ended(known)).count().saturating_sub(ENDED_ORIGINS);
-        self.last.retain(|known @ &(origin, _)| {
-            let goes = excess > 0 && has_ended(known);
+        self.last.retain(|&mut known @ (origin, _)| {
+            let goes = excess > 0 && has_ended(&known);
             if goes {
                 (excess, self.forgotten) = (excess - 1, self.forgotten.max(origin));
             }

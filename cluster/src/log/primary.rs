@@ -25,7 +25,7 @@ use super::origins::{OriginTable, is_of_namesake};
 use super::record::{LogRecord, RecordKind};
 use super::stuck;
 use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply, ask_for_echo};
-use super::wire::{Demand, Forward, LogStanding, ReplyKind};
+use super::wire::{Demand, Forward, LogSection, LogStanding, ReplyKind};
 use crate::ids::NodeNo;
 use crate::map::majority;
 use crate::planted::Bug;
@@ -33,12 +33,26 @@ use crate::planted::Bug;
 /// Bytes of the longest reply to a write that is not looked at for a refusal.
 const USUAL_REPLY: usize = 48;
 
+/// What has become of a request at its primary.
+#[derive(Debug)]
+pub(super) enum ServedRequest {
+    /// Nothing: it must wait.
+    Later,
+    /// The primary has sent its reply, or will. Or it has dropped the request.
+    Taken,
+    /// It is this core's, and keeps its reply itself. That holds once `index` is committed, and with `needs_echo` once
+    /// a quorum has echoed the present round.
+    Held { index: u64, needs_echo: bool, reply: Vec<u8> },
+}
+
 /// See the file's head.
 #[derive(Clone, Debug)]
 pub(super) struct Primary {
     /// The indexes of the first records of the term, and of the shard epoch.
     term_start: u64,
     pub(super) epoch_start: u64,
+    /// The records up to here were streamed to all followers in reach, or the machine has had a turn since.
+    sent: u64,
     pub(super) followers: Followers,
     pub(super) waiters: WaitingReplies,
     /// The last requests of this term, committed or not.
@@ -62,6 +76,7 @@ impl Primary {
         let mut primary = Primary {
             term_start,
             epoch_start: term_start,
+            sent: 0,
             followers: Followers::default(),
             waiters: WaitingReplies::default(),
             origins: OriginTable::default(),
@@ -107,8 +122,6 @@ impl Primary {
     #[inline]
     pub(super) fn prefetch(&self) {
         prefetch_whole(&self.followers.all[..]);
-        prefetch_whole(&self.origins.last[..]);
-        self.waiters.prefetch();
     }
 
     /// Whether it runs requests: its store shows the whole log, and all of former terms is committed.
@@ -124,7 +137,7 @@ impl Primary {
 
     /// Whether the tail takes one more record. Shards that cannot commit must not take the room of all others.
     #[inline]
-    fn has_room(&self, cx: &ShardContext<'_>, copy: &ShardCopy) -> bool {
+    pub(super) fn has_room(&self, cx: &ShardContext<'_>, copy: &ShardCopy) -> bool {
         let (own, limits) = (Primary::tail_bytes(cx, copy), &cx.core.limits);
         let all = cx.core.usage.tail_bytes - self.counted_tail + own;
         own < limits.shard_tail_bytes && (all < limits.core_tail_bytes || own == 0 && all < limits.record_bytes)
@@ -154,6 +167,26 @@ impl Primary {
     #[inline]
     pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy) {
         self.followers.send(cx, copy, self.term_start, self.waiters.needs_applied());
+        self.sent = copy.log.last().index;
+    }
+
+    /// Streams the newest records. Returns false if some follower needs [`Primary::send`].
+    #[inline]
+    pub(super) fn stream(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy) -> bool {
+        if self.sent != copy.log.last().index {
+            self.stream_answer(cx, copy, NodeNo(0));
+        }
+        self.sent == copy.log.last().index
+    }
+
+    /// Streams the newest records. Returns whether the last one has gone to `answered` as the reply to its request.
+    #[inline]
+    fn stream_answer(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, answered: NodeNo) -> bool {
+        let (have_all, has_answered) = self.followers.stream(cx, &copy.log, self.term_start, answered);
+        if have_all {
+            self.sent = copy.log.last().index;
+        }
+        has_answered
     }
 
     /// Returns whether the shard needs a turn.
@@ -188,17 +221,18 @@ impl Primary {
     /// Answers a replica's `Where`, which it has sent in `round`.
     #[inline]
     pub(super) fn on_where(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, origin: NodeNo, round: u64) {
-        let Some(is_pair) = self.followers.get(origin).map(|follower| follower.is_pair) else { return };
+        let Some(follower) = self.followers.get(origin) else { return };
         // Not the commit: a replica may have committed more, and shown it.
         let index = if cx.core.planted.has(Bug::ReadIndexIsCommit) { copy.log.commit() } else { copy.log.last().index };
-        let reply = waiting(cx, (origin, round), index, WaiterAnswer::At, Vec::new());
-        match is_pair {
-            true => reply.deliver(cx, &mut |_, _, _, _| {}),
-            false => self.waiters.add_read(cx, Some(&self.followers), reply),
+        if follower.is_pair {
+            let promises = follower.promise(cx, copy.log.last().index);
+            return cx.send(follower.link, &LogSection::At { round, index, promises });
         }
+        let reply = waiting(cx, (origin, round), index, WaiterAnswer::At, Vec::new());
+        self.waiters.add_read(cx, Some(&self.followers), reply);
     }
 
-    /// Runs a request, or finds that it has run. Returns false if it must wait. `token` is set if it is this core's.
+    /// Runs a request, or finds that it has run. `token` is set if it is this core's.
     #[inline]
     pub(super) fn serve(
         &mut self,
@@ -207,42 +241,42 @@ impl Primary {
         runner: &mut impl RequestRunner,
         (origin, token): (NodeNo, Option<u64>),
         request: &Forward<'_>,
-    ) -> bool {
+    ) -> ServedRequest {
         if request.kind == RequestKind::Read {
             return self.read(cx, copy, runner, (origin, token), request);
         }
         if !self.is_serving(copy) {
-            return false;
+            return ServedRequest::Later;
         }
         let last = self.origins.get(origin).or_else(|| copy.log.origins.get(origin));
         let last = last.filter(|&last| !is_of_namesake(last, request.id));
         let is_forgotten = || origin <= self.origins.forgotten.max(copy.log.origins.forgotten);
         if last.is_none() && is_forgotten() && cx.view.map.member(origin).is_none() {
-            return true;
+            return ServedRequest::Taken;
         }
         let last = last.unwrap_or(0);
         if request.id <= last && !cx.core.planted.has(Bug::RetryRunsTwice) {
             self.answer_again(cx, copy, origin, request, last);
-            return true;
+            return ServedRequest::Taken;
         }
         if request.after > last {
-            return true;
+            return ServedRequest::Taken;
         }
         if cx.store.recorder().role(cx.shard) == ShardRole::Closed || !self.has_room(cx, copy) {
-            return false;
+            return ServedRequest::Later;
         }
         if request.kind == RequestKind::Conditional && !is_at_hand(cx, runner, request.bytes) {
-            return false;
+            return ServedRequest::Later;
         }
         let is_long = request.bytes.len() > Spec::SHORT_PAYLOAD;
         if (cx.store.entries().has_large_values() || is_long || cx.store.is_preparing())
             && matches!(request.kind, RequestKind::Blind | RequestKind::Conditional)
         {
             if self.unprepared.contains(&(origin, request.id)) {
-                return false;
+                return ServedRequest::Later;
             } else if !runner.is_prepared(cx.store, cx.shard, request.bytes, cx.now.wall) {
                 self.unprepared.extend(is_long.then_some((origin, request.id)));
-                return false;
+                return ServedRequest::Later;
             }
         }
         let (index, answer, bytes) = match request.kind {
@@ -260,14 +294,20 @@ impl Primary {
             }
         };
         self.origins.note(origin, request.id);
-        let (demand, reply) = (demand_here(cx, request), waiting(cx, (origin, request.id), index, answer, bytes));
-        if demand == Demand::Commit && self.followers.get(origin).is_some_and(|follower| follower.commits_alone(cx)) {
+        let demand = demand_here(cx, request);
+        if demand == Demand::Commit && token.is_some() {
+            return ServedRequest::Held { index, needs_echo: false, reply: bytes };
+        }
+        let reply = waiting(cx, (origin, request.id), index, answer, bytes);
+        if demand != Demand::Commit || !self.followers.get(origin).is_some_and(|follower| follower.commits_alone(cx)) {
+            self.waiters.add_write(cx, demand, reply);
+        } else if self.stream_answer(cx, copy, if reply.bytes.len() <= KEPT_REPLY { origin } else { NodeNo(0) }) {
+            cx.core.recycle(reply.bytes);
+        } else {
             let answer = WaiterAnswer::Reply(ReplyKind::AtCommit);
             WaitingReply { answer, ..reply }.deliver(cx, &mut |_, _, _, _| {});
-        } else {
-            self.waiters.add_write(cx, demand, reply);
         }
-        true
+        ServedRequest::Taken
     }
 
     /// Answers a write whose id is not above `last`, the last of its origin.
@@ -320,14 +360,14 @@ impl Primary {
         runner: &mut impl RequestRunner,
         (origin, token): (NodeNo, Option<u64>),
         request: &Forward<'_>,
-    ) -> bool {
+    ) -> ServedRequest {
         let is_hasty = cx.core.planted.has(Bug::ServesBeforeFirstCommit) && copy.log.commit() < self.term_start;
         let room = cx.shortage(0).map_or(DiskRoom::Plenty, |shortage| shortage.room);
         let passes = room != DiskRoom::Plenty
             && self.is_stuck(cx, copy, room)
             && stuck::may_pass(cx, copy, runner, request.bytes);
         if !self.is_serving(copy) && !is_hasty && !passes {
-            return false;
+            return ServedRequest::Later;
         }
         let link = cx.core.links.find(origin, cx.shard).filter(|_| token.is_none());
         // Without room for their removal, expired keys are only hidden.
@@ -337,25 +377,30 @@ impl Primary {
             || !keeps_expired && !remove_expired(cx, runner, request.bytes)
             || !is_at_hand(cx, runner, request.bytes)
         {
-            return false;
+            return ServedRequest::Later;
         }
         if passes {
             let bytes = stuck::read_past_tail(cx, copy, runner, request.bytes, token);
             let reply = waiting(cx, (origin, request.id), 0, WaiterAnswer::Reply(ReplyKind::Final), bytes);
             self.waiters.add_passing_read(cx, &self.followers, reply);
-            return true;
+            return ServedRequest::Taken;
         }
         // A `WATCH` must not see these removals as later changes.
         record_upkeep(cx, copy);
         let bytes =
             copy.read(cx, runner, (origin, request.id, token), (request.bytes, request.demand == Demand::Commit));
         record_upkeep(cx, copy);
-        let Some(bytes) = bytes else { return false };
+        let Some(bytes) = bytes else { return ServedRequest::Later };
         let index = if is_hasty { 0 } else { copy.applied };
-        let reply = waiting(cx, (origin, request.id), index, WaiterAnswer::Reply(ReplyKind::Final), bytes);
         let confirms = request.demand == Demand::Commit || cx.view.isolated;
+        if token.is_some() {
+            let needs_echo = confirms && !cx.core.planted.has(Bug::UnconfirmedRead);
+            let index = if confirms && cx.core.planted.has(Bug::UncommittedRead) { 0 } else { index };
+            return ServedRequest::Held { index, needs_echo, reply: bytes };
+        }
+        let reply = waiting(cx, (origin, request.id), index, WaiterAnswer::Reply(ReplyKind::Final), bytes);
         self.waiters.add_read(cx, Some(&self.followers).filter(|_| confirms), reply);
-        true
+        ServedRequest::Taken
     }
 }
 

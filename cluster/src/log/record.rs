@@ -37,6 +37,14 @@ pub(super) enum RecordKind {
     Sync = 6,
 }
 
+impl RecordKind {
+    /// Whether a replica does nothing with such a record but to keep it and to apply its changes.
+    #[inline]
+    pub(super) fn is_usual(self) -> bool {
+        matches!(self, RecordKind::Request | RecordKind::LongRequest | RecordKind::Upkeep)
+    }
+}
+
 /// A record, borrowed from where it lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LogRecord<'a> {

@@ -15,14 +15,20 @@ use super::disk_room::{FOR_NOTES, FOR_REMOVALS};
 use super::links::LinkIndex;
 use super::record::LogRecord;
 use super::sync::{SyncPage, is_too_full_to_fill};
-use super::wire::{Ack, Append, LogSection, unpack_origins};
+use super::wire::{Ack, Append, LogSection, StreamedRecord, unpack_origins};
+use crate::ids::LogPosition;
 use crate::planted::Bug;
+
+/// Beside large collections a longer record goes to the machine, which spreads such work over turns.
+const SHORT_EDITS: usize = 1 << 10;
 
 /// A replica in one term.
 #[derive(Clone, Debug)]
 pub(super) struct LogReplica {
     /// Its log is the primary's up to here; 0 until the primary has sent something that fits.
     verified: u64,
+    /// Set while it has the primary's [promise](super::stream): how many gaps the stream had when that came.
+    pub(super) promise: Option<u64>,
     owes_ack: bool,
     owes_standing: bool,
     /// Set if its disk is full, so that it has refused the last records: the bytes that it lacked.
@@ -34,7 +40,14 @@ pub(super) struct LogReplica {
 impl LogReplica {
     /// It tells the primary where it stands without being asked: the question may have come before the map.
     pub(super) fn new() -> LogReplica {
-        LogReplica { verified: 0, owes_ack: false, owes_standing: true, refused: None, is_applying: false }
+        LogReplica {
+            verified: 0,
+            promise: None,
+            owes_ack: false,
+            owes_standing: true,
+            refused: None,
+            is_applying: false,
+        }
     }
 
     /// Whether the primary sends it records.
@@ -48,6 +61,50 @@ impl LogReplica {
         self.refused.is_some()
     }
 
+    /// The index that a read must wait for after an echo, if that is all that it needs.
+    #[inline]
+    pub(super) fn promised_index(&self, cx: &ShardContext<'_>, primary: LinkIndex) -> Option<u64> {
+        let gaps = self.promise?;
+        (gaps == cx.core.links[primary].incoming.gaps || cx.core.planted.has(Bug::GapIgnored)).then_some(self.verified)
+    }
+
+    /// The primary's log ends at that index, and it gives this promise.
+    pub(super) fn on_promise(&mut self, index: u64, promise: Option<u64>) {
+        self.promise = promise.filter(|_| self.is_at(index) && self.is_following());
+    }
+
+    /// Takes the next record of the primary, and applies it if that is committed. Returns false, and does nothing, if
+    /// anything is unusual.
+    #[inline]
+    pub(super) fn take(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &mut ShardCopy,
+        (streamed, record): (&StreamedRecord<'_>, &LogRecord<'_>),
+    ) -> bool {
+        let (before, len) = (LogPosition { term: cx.term, index: streamed.index - 1 }, streamed.bytes.len());
+        let is_usual = copy.log.last() == before
+            && self.verified == before.index
+            && (copy.applied == before.index || !streamed.commits)
+            && record.kind.is_usual()
+            && copy.is_whole()
+            && !self.is_refusing()
+            && !cx.store.budget().is_disk_full()
+            && len <= cx.core.limits.page_bytes
+            && (len <= SHORT_EDITS || !cx.store.entries().has_large_collections());
+        if !is_usual || !copy.log.push_usual(streamed.bytes) {
+            return false;
+        }
+        self.verified = streamed.index;
+        if streamed.commits {
+            copy.log.commit_next(record);
+            copy.apply_usual(cx, record.changes, streamed.hash);
+            self.owes_ack |= !copy.is_whole();
+        }
+        copy.note_tail(cx);
+        true
+    }
+
     /// Handles a section of the primary.
     #[inline]
     pub(super) fn on_section(
@@ -57,6 +114,9 @@ impl LogReplica {
         from: LinkIndex,
         section: &LogSection<'_>,
     ) {
+        if !matches!(section, LogSection::Append(Append { bytes: [], .. })) {
+            self.promise = None;
+        }
         match *section {
             LogSection::Append(append) => self.on_append(cx, copy, &append),
             LogSection::Probe => self.owes_standing = true,

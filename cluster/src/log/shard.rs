@@ -3,6 +3,11 @@
 //! ```text
 //!   Outside ◀──▶ Replica ◀──▶ Promoting ──▶ Primary ──▶ any other, in the next term
 //! ```
+//!
+//! Here is what needs a *turn* of those machines. What the usual request and the usual record need instead is in
+//! `usual`.
+
+mod usual;
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
@@ -16,9 +21,11 @@ use super::links::LinkIndex;
 use super::primary::{Primary, record_upkeep};
 use super::promotion::Promotion;
 use super::replica::LogReplica;
-use super::requests::{OwnRequests, RequestRoute};
+use super::request::{OwnRequest, RequestRoute};
+use super::request_table::RequestTable;
+use super::requests::OwnRequests;
 use super::sync::WantedPage;
-use super::wire::{BatchHead, LogSection, unpack_versions};
+use super::wire::{LogSection, unpack_versions};
 use crate::ids::{LogPosition, NodeNo};
 use crate::map::{Stage, majority};
 use crate::outbox::{DoubtReason, PrimaryDoubt};
@@ -33,6 +40,18 @@ enum LogRole {
     Replica(LogReplica),
     Promoting(Box<Promotion>),
     Primary(Primary),
+}
+
+/// What a shard needs to know of the message that a section has come in.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SectionSource {
+    pub(super) from: NodeNo,
+    pub(super) link: LinkIndex,
+    /// Those of its head.
+    pub(super) round: u64,
+    pub(super) echo_round: u64,
+    /// What a promise in it is worth: the gaps of the stream so far. `None` if it is out of order.
+    pub(super) gaps: Option<u64>,
 }
 
 /// See the file's head.
@@ -61,6 +80,8 @@ pub(super) struct LoggedShard {
     counted: LogUsage,
     /// It is in the hub's queue for the next turn.
     pub(super) is_due: bool,
+    /// It is in the hub's list of primaries with replies that wait for an echo.
+    pub(super) is_confirming: bool,
 }
 
 impl LoggedShard {
@@ -81,6 +102,7 @@ impl LoggedShard {
             is_changing: false,
             counted: LogUsage::default(),
             is_due: false,
+            is_confirming: false,
         }
     }
 
@@ -93,10 +115,8 @@ impl LoggedShard {
     #[inline]
     pub(super) fn prefetch(&self) {
         self.copy.log.prefetch();
-        self.requests.prefetch();
         if let Some(primary) = self.as_primary() {
             primary.prefetch();
-            self.incoming.prefetch();
         }
     }
 
@@ -115,16 +135,20 @@ impl LoggedShard {
     }
 
     /// Whether requests wait here, or a promotion does.
-    pub(super) fn is_waiting(&self) -> bool {
-        !self.requests.is_empty()
-            || !self.incoming.is_empty()
+    pub(super) fn is_waiting(&self, table: &RequestTable) -> bool {
+        table.oldest(self.id) != [0; 2] || self.holds_others()
+    }
+
+    /// The same, apart from this core's own requests.
+    fn holds_others(&self) -> bool {
+        !self.incoming.is_empty()
             || matches!(self.role, LogRole::Promoting(_))
             || self.as_primary().is_some_and(|primary| !primary.waiters.is_empty())
     }
 
     /// Gives all that waits here so much more time.
-    pub(super) fn postpone(&mut self, ms: Millis) {
-        self.requests.postpone(ms);
+    pub(super) fn postpone(&mut self, table: &mut RequestTable, ms: Millis) {
+        table.for_each(self.id, |request| request.deadline += ms);
         self.incoming.postpone(ms);
         if let LogRole::Primary(primary) = &mut self.role {
             primary.waiters.postpone(ms);
@@ -152,20 +176,20 @@ impl LoggedShard {
     }
 
     /// Ends the present role. The copy stays.
-    fn end_role(&mut self, cx: &mut ShardContext<'_>) {
+    fn end_role(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
         if let LogRole::Primary(mut primary) = std::mem::replace(&mut self.role, LogRole::Outside) {
             primary.waiters.expire(cx, u64::MAX);
-            primary.followers.all.iter_mut().for_each(|follower| follower.transfer.end(cx.store));
+            primary.followers.all.iter_mut().for_each(|follower| follower.end(cx));
             self.copy.step_down(cx);
         }
         self.copy.log.drop_part();
         self.copy.sync.iter_mut().for_each(|sync| sync.abandon_page(cx));
-        self.requests.on_term();
+        table.for_each(self.id, OwnRequest::on_term);
     }
 
     /// This node's life has ended, or its copy has left the set.
-    pub(super) fn drop_copy(&mut self, cx: &mut ShardContext<'_>) {
-        self.end_role(cx);
+    pub(super) fn drop_copy(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
+        self.end_role(cx, table);
         self.copy = ShardCopy::default();
         // What a failing backend keeps is replaced by the next full sync.
         let _ = cx.store.journaled(|store| store.drop_shard(self.id, 0));
@@ -173,14 +197,14 @@ impl LoggedShard {
     }
 
     /// This node's life has ended. On disk its copy waits for the next one.
-    pub(super) fn on_life_over(&mut self, cx: &mut ShardContext<'_>) {
+    pub(super) fn on_life_over(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
         if cx.core.disk.is_some() {
-            self.end_role(cx);
+            self.end_role(cx, table);
             self.copy.on_life_over(cx.view.me);
         } else {
-            self.drop_copy(cx);
+            self.drop_copy(cx, table);
         }
-        self.requests.on_life_over();
+        self.requests.on_life_over(table, self.id);
     }
 
     /// A life on disk begins. Call it before [`LoggedShard::on_map`].
@@ -192,10 +216,10 @@ impl LoggedShard {
 
     /// Drops a value that cannot be read, and begins the full sync that brings it again.
     #[cold]
-    pub(super) fn on_damaged(&mut self, cx: &mut ShardContext<'_>, key: &[u8]) {
+    pub(super) fn on_damaged(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable, key: &[u8]) {
         cx.core.stats.damaged_values += 1;
         if self.as_primary().is_some() {
-            self.end_role(cx);
+            self.end_role(cx, table);
             self.role = LogRole::Promoting(Promotion::new(cx.now.mono, NodeNo(0)));
         }
         self.copy.begin_sync(cx, false);
@@ -203,7 +227,7 @@ impl LoggedShard {
     }
 
     /// Adopts the placement; `cx.term` is its term.
-    pub(super) fn on_map(&mut self, cx: &mut ShardContext<'_>) {
+    pub(super) fn on_map(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
         let (placement, me) = (cx.placement(), cx.view.me);
         let former = std::mem::replace(&mut self.primary, placement.primary);
         let is_loss = std::mem::replace(&mut self.losses, placement.losses) != placement.losses;
@@ -211,7 +235,7 @@ impl LoggedShard {
         let is_new_term = std::mem::replace(&mut self.term, cx.term) != cx.term;
         if is_new_term {
             self.term_began = cx.now.mono;
-            self.end_role(cx);
+            self.end_role(cx, table);
             if cx.core.planted.has(Bug::CutsTailEarly) {
                 self.copy.log.cut(self.copy.log.commit());
             }
@@ -244,7 +268,7 @@ impl LoggedShard {
             _ if !placement.names(me) => {
                 self.copy.returned = None;
                 if !self.copy.log.is_void() || cx.store.entries().digest(self.id).count > 0 {
-                    self.drop_copy(cx);
+                    self.drop_copy(cx, table);
                 }
                 self.role = LogRole::Outside;
             }
@@ -255,7 +279,9 @@ impl LoggedShard {
             }
             LogRole::Outside => self.role = LogRole::Replica(LogReplica::new()),
             LogRole::Primary(primary) => primary.on_map(cx, &mut self.copy),
-            LogRole::Replica(_) | LogRole::Promoting(_) => {}
+            // Its link may be a new one, which counts its gaps anew.
+            LogRole::Replica(replica) => replica.promise = None,
+            LogRole::Promoting(_) => {}
         }
         self.on_alive(cx);
     }
@@ -268,23 +294,20 @@ impl LoggedShard {
         }
     }
 
-    /// Handles a section that `from` has sent in `term`, on that link.
-    #[inline]
+    /// Takes a section of that term for the next turn.
     pub(super) fn on_section(
         &mut self,
         cx: &mut ShardContext<'_>,
-        (from, link, head): (NodeNo, LinkIndex, &BatchHead),
+        table: &mut RequestTable,
+        source: &SectionSource,
         term: u64,
         section: &LogSection<'_>,
     ) {
+        let SectionSource { from, link, .. } = *source;
         let is_old_allowed = cx.core.planted.has(Bug::TakesOlderTerm) && matches!(section, LogSection::Append(_));
         match (&mut self.role, *section) {
             (_, LogSection::Forward(request)) => self.incoming.add(cx, from, term, Ok(request)),
-            (_, LogSection::Where) => self.incoming.add(cx, from, term, Err(head.round)),
-            (_, LogSection::Reply { id, index, kind, bytes }) => {
-                let reply = cx.core.copy_of(bytes);
-                self.requests.on_reply(id, LogPosition { term, index }, term == self.term, kind, reply);
-            }
+            (_, LogSection::Where) => self.incoming.add(cx, from, term, Err(source.round)),
             (LogRole::Replica(replica), _) if is_old_allowed && term < self.term => {
                 let mut old = LogReplica::new();
                 old.on_section(cx, &mut self.copy, link, section);
@@ -293,8 +316,9 @@ impl LoggedShard {
                 *replica = LogReplica::new();
             }
             _ if term != self.term => {}
-            (LogRole::Replica(_), LogSection::At { round, index }) if from == self.primary => {
-                self.requests.on_at(round, index)
+            (LogRole::Replica(replica), LogSection::At { round, index, promises }) if from == self.primary => {
+                replica.on_promise(index, source.gaps.filter(|_| promises));
+                table.for_each(self.id, |request| request.on_at(round, index));
             }
             (LogRole::Replica(replica), _) if from == self.primary => {
                 replica.on_section(cx, &mut self.copy, link, section)
@@ -310,7 +334,7 @@ impl LoggedShard {
                 match section {
                     LogSection::Ack(ack) => follower.on_ack(&ack, self.copy.log.last().index),
                     LogSection::Standing(standing) => {
-                        follower.on_standing(cx, &mut self.copy.log, &standing, head.echo_round);
+                        follower.on_standing(cx, &mut self.copy.log, &standing, source.echo_round);
                         self.copy.on_sure_commit(standing.sure);
                     }
                     LogSection::PieceWanted { page, offset, len } => {
@@ -344,7 +368,7 @@ impl LoggedShard {
 
     /// Goes as far with its role as it can without running a request.
     #[inline]
-    pub(super) fn settle(&mut self, cx: &mut ShardContext<'_>) {
+    pub(super) fn settle(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
         if let LogRole::Promoting(promotion) = &mut self.role {
             self.copy.apply_slice(cx, u64::MAX);
             if promotion.turn(cx, &mut self.copy) {
@@ -361,41 +385,60 @@ impl LoggedShard {
         }
         if self.as_primary().is_some() && !self.copy.is_whole() {
             // Its store has failed. The promotion finds a better replica.
-            self.end_role(cx);
+            self.end_role(cx, table);
             self.role = LogRole::Promoting(Promotion::new(cx.now.mono, NodeNo(0)));
         }
     }
 
-    /// Does all that can be done now. Returns how many of this core's requests have ended, and their bytes.
+    /// What the shard is on this core, and its requests.
     #[inline]
-    pub(super) fn turn(&mut self, cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner) -> (usize, usize) {
-        let (mut ended, mut is_first) = ((0, 0), true);
-        // Replies that need no other replica are ready after one pass, and a `Clear` may then let more requests run.
-        loop {
-            let before = (self.copy.log.commit(), self.copy.applied);
-            self.settle(cx);
-            let follows = matches!(&self.role, LogRole::Replica(replica) if replica.is_following());
-            let mut primary = if let LogRole::Primary(primary) = &mut self.role { Some(primary) } else { None };
-            let mut has_replies = false;
-            if let Some(Primary { waiters, followers, .. }) = &mut primary {
-                let term = self.term;
-                waiters.release(cx, followers, self.copy.log.commit(), &mut |id, index, kind, reply| {
-                    self.requests.on_reply(id, LogPosition { term, index }, true, kind, reply);
-                    has_replies = true;
-                });
+    fn route(&mut self, cx: &ShardContext<'_>) -> (RequestRoute<'_>, &mut OwnRequests) {
+        let (copy, link, reachable) = (&mut self.copy, self.link, self.reachable);
+        let (primary, follows, promised) = match &mut self.role {
+            LogRole::Primary(primary) => (Some(primary), false, None),
+            LogRole::Replica(replica) => {
+                (None, replica.is_following(), link.and_then(|link| replica.promised_index(cx, link)))
             }
-            if !std::mem::take(&mut is_first) && !has_replies && before == (self.copy.log.commit(), self.copy.applied) {
+            LogRole::Outside | LogRole::Promoting(_) => (None, false, None),
+        };
+        (RequestRoute { copy, primary, link, follows, promised, reachable }, &mut self.requests)
+    }
+
+    /// Delivers the replies of a primary whose wait is over. Returns whether one was for this core.
+    #[inline]
+    fn release(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) -> bool {
+        let LogRole::Primary(Primary { waiters, followers, .. }) = &mut self.role else { return false };
+        let (term, mut has_own) = (self.term, false);
+        waiters.release(cx, followers, self.copy.log.commit(), &mut |id, index, kind, reply| {
+            if let Some(request) = table.get_mut(id) {
+                self.requests.on_reply(request, (LogPosition { term, index }, true), kind, reply);
+                has_own = true;
+            }
+        });
+        has_own
+    }
+
+    /// Does all that can be done now.
+    pub(super) fn turn(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        table: &mut RequestTable,
+        runner: &mut impl RequestRunner,
+    ) {
+        cx.core.stats.shard_turns += 1;
+        // Replies that need no other replica are ready after one pass, and a `Clear` may then let more requests run.
+        for pass in 0.. {
+            let before = (self.copy.log.commit(), self.copy.applied);
+            self.settle(cx, table);
+            if !self.release(cx, table) && pass > 0 && before == (self.copy.log.commit(), self.copy.applied) {
                 break;
             }
-            let has_requests = !self.incoming.is_empty() || !self.requests.is_empty();
-            self.incoming.turn(cx, &mut self.copy, primary.as_deref_mut(), runner);
+            let has_requests = !self.incoming.is_empty() || table.oldest(self.id) != [0; 2];
+            let primary = if let LogRole::Primary(primary) = &mut self.role { Some(primary) } else { None };
             let is_primary = primary.is_some();
-            if !self.requests.is_empty() {
-                let (link, reachable) = (self.link, self.reachable);
-                let route = &mut RequestRoute { copy: &mut self.copy, primary, link, follows, reachable };
-                let (requests, bytes) = self.requests.turn(cx, route, runner);
-                ended = (ended.0 + requests, ended.1 + bytes);
-            }
+            self.incoming.turn(cx, &mut self.copy, primary, runner);
+            let (mut route, requests) = self.route(cx);
+            requests.turn(cx, table, &mut route, runner);
             if !runner.has_time() {
                 cx.core.unfinished.push(self.id);
                 break;
@@ -414,7 +457,6 @@ impl LoggedShard {
             self.filled_epoch = cx.placement().epoch;
             cx.out.filled(self.id, self.filled_epoch);
         }
-        ended
     }
 
     /// Whether this copy has done what the next step of its placement needs from it.
@@ -430,12 +472,12 @@ impl LoggedShard {
     }
 
     /// Returns whether the shard needs a turn.
-    pub(super) fn on_tick(&mut self, cx: &mut ShardContext<'_>) -> bool {
+    pub(super) fn on_tick(&mut self, cx: &mut ShardContext<'_>, table: &RequestTable) -> bool {
         let is_due = match &mut self.role {
             LogRole::Primary(primary) => primary.on_tick(cx, &mut self.copy),
             _ => self.copy.sync.is_some(),
         };
-        is_due || self.is_waiting()
+        self.requests.on_tick(table, self.id) || is_due || self.holds_others()
     }
 
     /// Why the shard needs another primary, if this replica thinks so.

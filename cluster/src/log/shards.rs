@@ -1,40 +1,38 @@
 //! The hub of a core under the replicated log: which shard gets which input, and which shards get a turn.
 //!
-//! An input marks the shards that it concerns. A turn works on those only, so an idle shard costs nothing but a look
-//! at each tick.
-
-mod stalls;
+//! The usual request, record and receipt get the one step that they need (`messages`, `turns`). Any other input marks
+//! its shard for a turn. So an idle shard costs nothing but a look at each tick.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
-use gridkv_engine::store::{KeyListener, KeyStamp, ShardRole, Store};
+use gridkv_engine::store::{KeyStamp, ShardRole, Store};
 
 use super::api::{
     CheckProgress, CopyState, DiskRoom, DiskShortage, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestKind,
-    RequestRunner,
 };
 use super::awaited::{OwnAwaits, PeerAwaits};
 use super::cold_reads::ColdReads;
-use super::context::{LogCommons, LogUsage, NoteWriter, ShardContext, prefetch_whole};
+use super::context::{LogCommons, LogUsage, NoteWriter, ShardContext};
 use super::disk_room::DiskWatch;
 use super::early::UndoneWrites;
 use super::hot::{CacheableRead, HotEntry, HotKeyCache};
 use super::incoming::can_read_alone;
-use super::internal::{BARRIER_TOKEN, CHECK_TOKEN, InternalRunner, REFRESH_TOKEN};
+use super::internal::{BARRIER_TOKEN, CHECK_TOKEN, REFRESH_TOKEN};
 use super::links::{CoreLinks, HEARTBEAT_MS};
-use super::memory::{self, SharedMemory};
+use super::memory::SharedMemory;
 use super::notes;
 use super::origins::first_id;
 use super::progress::SyncPace;
 use super::recent::RecentRecords;
 use super::recovery::LogRecovery;
-use super::requests::may_be_old;
+use super::request::{OwnRequest, may_be_old};
+use super::request_table::RequestTable;
 use super::shard::LoggedShard;
+use super::stream::SentRecord;
 use super::tombstones::TombstoneRemoval;
-use super::wire::{BatchHead, LogSection, LogWireError};
 use crate::health::HealthReport;
 use crate::ids::{NodeNo, Now};
 use crate::map::{Map, Replica, Stage};
@@ -47,8 +45,8 @@ use crate::view::View;
 const BUSY_TICK_MS: Millis = 20;
 /// How often a doubt is repeated.
 const DOUBT_MS: Millis = 50;
-/// Sections of a message whose cache misses overlap.
-const SECTIONS_AT_ONCE: usize = 8;
+/// Sections, requests or receipts whose cache misses overlap.
+const AT_ONCE: usize = 16;
 
 /// The machines of one core.
 #[derive(Clone, Debug)]
@@ -58,13 +56,17 @@ pub struct LogShards {
     shards: Vec<LoggedShard>,
     /// The places of the shards that get the next turn.
     due: VecDeque<u16>,
-    /// Those of primaries whose next reply waits for an echo. It may name one several times.
+    /// Those of primaries whose next reply to a peer waits for an echo.
     confirming: Vec<u16>,
+    requests: RequestTable,
+    /// The requests that the next turn attends, with their hashes: those that have begun, or got their echo.
+    attended: VecDeque<(u64, KeyHash)>,
+    /// A buffer for the records of a receipt.
+    confirmed: Vec<SentRecord>,
     /// The ids of this life's requests follow the first one.
     first_id: u64,
-    last_id: u64,
-    /// This core's requests that have not ended, and their bytes.
-    under_way: (usize, usize),
+    /// The usage when it was last looked at for freed room.
+    usage_seen: LogUsage,
     ticked_at: Millis,
     /// Something has waited at the last tick, or begun since.
     is_busy: bool,
@@ -88,6 +90,12 @@ macro_rules! lend {
     }};
 }
 
+mod messages;
+mod stalls;
+#[cfg(test)]
+mod tests;
+mod turns;
+
 /// Inputs.
 impl LogShards {
     /// The machines of a core with this view. They hold nothing until [`LogShards::on_map`].
@@ -99,6 +107,7 @@ impl LogShards {
             stats: ReplicationStats::default(),
             usage: LogUsage::default(),
             wanted: Vec::new(),
+            echoes: Vec::new(),
             is_solo: false,
             disk: None,
             wants_sync: false,
@@ -112,13 +121,15 @@ impl LogShards {
         };
         LogShards {
             shards: view.owned.clone().map(|shard| LoggedShard::new(ShardId(shard))).collect(),
+            requests: RequestTable::new(&view.owned),
             view: View { me: NodeNo(0), ..view },
             core,
             due: VecDeque::new(),
             confirming: Vec::new(),
+            attended: VecDeque::new(),
+            confirmed: Vec::new(),
             first_id: 0,
-            last_id: 0,
-            under_way: (0, 0),
+            usage_seen: LogUsage::default(),
             ticked_at: 0,
             is_busy: false,
             doubt_at: 0,
@@ -185,8 +196,8 @@ impl LogShards {
         }
     }
 
-    /// Writes of this shard that were not [prepared](RequestRunner::is_prepared) may be now, or the reply to a
-    /// [read](RequestRunner::read) may be whole.
+    /// Writes of this shard that were not [prepared](super::RequestRunner::is_prepared) may be now, or the reply to a
+    /// [read](super::RequestRunner::read) may be whole.
     pub fn on_prepared(&mut self, shard: ShardId) {
         if let Some(at) = self.place(shard) {
             self.shards[at].on_prepared();
@@ -212,24 +223,31 @@ impl LogShards {
         (0..shards).for_each(|at| self.mark((first + at) % shards));
     }
 
-    /// Begins a request. It ends in [`RequestRunner::finish`], in a later turn.
+    /// Begins a request. It ends in [`RequestRunner::finish`], after this call.
     ///
     /// # Panics
     /// If its shard is another core's.
+    ///
+    /// [`RequestRunner::finish`]: super::RequestRunner::finish
+    pub fn begin(&mut self, now: Now, request: LogRequest<'_>) {
+        self.begin_with(now, request, |_| {});
+    }
+
+    /// The same for a request with further bytes, which `write` appends where they will stay.
     #[inline]
-    pub fn begin(&mut self, now: Now, store: &mut Store, request: LogRequest<'_>) {
-        let at = self.place(self.view.shard(request.hash)).expect("a request begins on the core that owns its shard");
-        self.last_id += 1;
-        self.core.stats.begun += 1;
-        let shard = &mut self.shards[at];
-        let bytes = shard.requests.begin(&mut self.core, now.mono, self.last_id, &request);
+    pub fn begin_with(&mut self, now: Now, request: LogRequest<'_>, write: impl FnOnce(&mut Vec<u8>)) {
+        let (shard, mut bytes) = (self.view.shard(request.hash), self.core.buffer());
+        let at = self.place(shard).expect("a request begins on the core that owns its shard");
+        request.bytes.iter().for_each(|part| bytes.extend_from_slice(part));
+        write(&mut bytes);
+        let deadline = now.mono + self.core.limits.timeout_ms;
+        let id = self.requests.add(shard, |id| OwnRequest::new(id, &request, bytes, deadline));
         if self.view.me == NodeNo(0) {
-            shard.requests.on_life_over();
+            self.shards[at].requests.on_life_over(&mut self.requests, shard);
         }
-        self.under_way = (self.under_way.0 + 1, self.under_way.1 + bytes);
+        self.attended.push_back((id, request.hash));
+        self.core.stats.begun += 1;
         self.is_busy = true;
-        self.core.prefetch(store, request.hash);
-        self.mark(at);
     }
 
     /// This core adopts a map. `me` is this node's present life.
@@ -247,14 +265,14 @@ impl LogShards {
         if self.view.me != me && self.view.me != NodeNo(0) {
             for at in 0..self.shards.len() {
                 let (shard, mut cx) = lend!(self, at, now, store, out);
-                shard.on_life_over(&mut cx);
+                shard.on_life_over(&mut cx, &mut self.requests);
             }
             self.core.links.clear();
         }
         // A life that gossip has expelled may be named by a later map, and must count on.
         let first_id = map.member(me).map_or(self.first_id, |life| first_id(&life.about, self.core.planted));
         if first_id != self.first_id {
-            (self.first_id, self.last_id) = (first_id, first_id);
+            (self.first_id, self.requests.last_id) = (first_id, first_id);
         }
         let writer = self.core.disk.as_mut().filter(|_| self.view.me != me && me != NodeNo(0));
         let is_new_life = writer.map(|writer| (writer.cluster, writer.life) = (map.cluster, me)).is_some();
@@ -264,6 +282,7 @@ impl LogShards {
         // A copy that threads have read may get no further records.
         store.observers_mut().outdate(None);
         self.core.links.on_map(now.mono, &self.view);
+        self.attended.extend(self.core.echoes.drain(..).map(|echo| (echo.id, echo.hash)));
         self.limit_memory(now, store);
         for at in 0..self.shards.len() {
             let (shard, mut cx) = lend!(self, at, now, store, out);
@@ -271,14 +290,14 @@ impl LogShards {
             if is_new_life {
                 shard.on_new_life(&mut cx);
             }
-            shard.on_map(&mut cx);
+            shard.on_map(&mut cx, &mut self.requests);
             if cx.placement().names(me) {
                 cx.core.hot.forget(cx.store, shard.id, None);
             }
             // A shard that is alone serves when this returns, so that the core can be solo.
             if cx.placement().replicas.len() == 1 {
-                shard.settle(&mut cx);
-                shard.settle(&mut cx);
+                shard.settle(&mut cx, &mut self.requests);
+                shard.settle(&mut cx, &mut self.requests);
             }
             shard.recount(&mut cx);
         }
@@ -294,76 +313,6 @@ impl LogShards {
             shard.on_alive(&cx);
         }
         self.mark_all();
-    }
-
-    /// A message came from a peer. Its first byte is at a multiple of 8.
-    ///
-    /// # Errors
-    /// It is malformed.
-    pub fn on_message(
-        &mut self,
-        now: Now,
-        store: &mut Store,
-        from: NodeNo,
-        mut bytes: &[u8],
-        out: &mut Outbox,
-    ) -> Result<(), LogWireError> {
-        let head = BatchHead::read(&mut bytes)?;
-        if head.term > self.view.map.epoch {
-            out.want_map(head.term);
-        }
-        let link = self.place(head.shard).and_then(|_| self.core.links.find(from, head.shard));
-        let Some(link) = link.filter(|_| head.to == self.view.me) else { return Ok(()) };
-        let (confirms, opens) = self.core.links.on_head(link, &head, self.view.map.epoch, store.needed_bytes());
-        while let Some(at) = self.confirming.pop_if(|_| confirms) {
-            self.mark(usize::from(at));
-        }
-        if opens {
-            self.mark_all();
-        }
-        while !bytes.is_empty() {
-            let mut sections = [None; SECTIONS_AT_ONCE];
-            for place in &mut sections {
-                if !bytes.is_empty() {
-                    let (shard, term, section) = LogSection::read(&mut bytes)?;
-                    let at = self.place(shard).ok_or(LogWireError)?;
-                    prefetch_whole(&self.shards[at]);
-                    *place = Some((at, term, section));
-                }
-            }
-            sections.iter().flatten().for_each(|&(at, ..)| self.shards[at].prefetch());
-            for &(at, term, ref section) in sections.iter().flatten() {
-                if let LogSection::Reads { hashes } = section {
-                    memory::on_reads(store, hashes);
-                    continue;
-                }
-                if let LogSection::LeftBehind { shards } = section {
-                    self.core.links[link].disk.on_left_behind(shards);
-                    continue;
-                }
-                if let LogSection::Await { hash, stamp } | LogSection::Changed { hash, stamp } = *section {
-                    let (links, view) = (&mut self.core.links, &self.view);
-                    match section {
-                        _ if view.shard(hash) != self.shards[at].id => return Err(LogWireError),
-                        LogSection::Changed { .. } => {
-                            self.own_awaits.on_changed(now.mono, links, view, hash, (from, term, stamp))
-                        }
-                        _ if term != self.shards[at].term => links[link].owes_echo = true,
-                        _ => self.peer_awaits.on_await(now.mono, store, (links, view), from, (hash, stamp)),
-                    }
-                    continue;
-                }
-                let (shard, mut cx) = lend!(self, at, now, store, out);
-                // The head of the answer tells a sender that has missed a term.
-                cx.core.links[link].owes_echo |= term < shard.term;
-                shard.on_section(&mut cx, (from, link, &head), term, section);
-                if let LogSection::Forward(_) | LogSection::Where = section {
-                    shard.recount(&mut cx);
-                }
-                self.mark(at);
-            }
-        }
-        Ok(())
     }
 
     /// Bytes of a long message are arriving from the core of that node which owns this shard: it is not silent.
@@ -397,6 +346,8 @@ impl LogShards {
         let has_copy = |hash| shards[usize::from(view.shard(hash).0 - view.owned.start)].shows_changes(view);
         self.own_awaits.on_tick(now.mono, &mut self.core.links, view, has_copy);
         self.peer_awaits.on_tick(now.mono, store);
+        self.requests.rest();
+        self.core.echoes.retain(|echo| self.requests.get(echo.id).is_some());
         let doubts = self.doubt_at <= now.mono;
         for at in 0..self.shards.len() {
             let (shard, mut cx) = lend!(self, at, now, store, out);
@@ -404,98 +355,23 @@ impl LogShards {
                 cx.out.doubt(doubt);
                 (self.doubt_at, self.is_busy) = (now.mono + DOUBT_MS, true);
             }
-            self.is_busy |= shard.is_waiting();
+            self.is_busy |= shard.is_waiting(&self.requests);
             let (id, needs_barrier) = (shard.id, shard.requests.early.on_tick(now.mono));
-            if shard.on_tick(&mut cx) {
+            if shard.on_tick(&mut cx, &self.requests) {
                 self.mark(at);
             }
             if needs_barrier {
                 let (hash, kind, level) = (store.keyspace().first_hash(id), RequestKind::Barrier, Level::Quorum);
-                self.begin(now, store, LogRequest { token: BARRIER_TOKEN, hash, kind, level, bytes: &[] });
+                self.begin(now, LogRequest { token: BARRIER_TOKEN, hash, kind, level, bytes: &[] });
             }
         }
         for (shard, question) in self.core.hot.on_tick(now.mono, store) {
             let (hash, kind, level) = (store.keyspace().first_hash(shard), RequestKind::Read, Level::All);
-            self.begin(now, store, LogRequest { token: REFRESH_TOKEN, hash, kind, level, bytes: &[&question] });
+            self.begin(now, LogRequest { token: REFRESH_TOKEN, hash, kind, level, bytes: &[&question] });
         }
         self.is_busy |= !self.core.hot.is_empty();
         if self.view.map.switch.expired_until > 0 {
             self.is_busy |= self.tombstones.on_tick(store, &self.view, &self.core.limits);
-        }
-    }
-
-    /// Whether [`LogShards::turn`] has something to do, besides the store's own changes.
-    #[inline]
-    pub fn has_work(&self) -> bool {
-        !self.due.is_empty() || self.core.links.has_output()
-    }
-
-    /// Runs requests, applies records, ends requests, and sends one batch on each link that has something to say.
-    pub fn turn(&mut self, now: Now, store: &mut Store, runner: &mut impl RequestRunner, out: &mut Outbox) {
-        // After the switch, an entry that is a tombstone on any replica must be expired on all.
-        let now = Now { wall: now.wall.max(self.view.map.switch.expired_until), ..now };
-        self.core.wanted.drain(..).for_each(|hash| store.entries().prefetch_entry(hash));
-        let before = self.core.usage;
-        self.limit_memory(now, store);
-        self.watch_disks(now, store);
-        loop {
-            while let Some(at) = store.recorder_mut().next_changed().and_then(|shard| self.place(shard)) {
-                let (shard, mut cx) = lend!(self, at, now, store, out);
-                shard.on_upkeep(&mut cx);
-                self.mark(at);
-            }
-            let Some(at) = runner.has_time().then(|| self.due.pop_front()).flatten() else { break };
-            self.prefetch_next(store);
-            let runner = &mut InternalRunner { runner, check: &mut self.check, refreshed: None };
-            let (shard, mut cx) = lend!(self, usize::from(at), now, store, out);
-            shard.is_due = false;
-            let (requests, bytes) = shard.turn(&mut cx, runner);
-            if let Some(answer) = &runner.refreshed {
-                let answer = if cx.placement().names(cx.view.me) { &[] } else { &answer[..] };
-                let LogCommons { hot, limits, planted, .. } = cx.core;
-                hot.on_answer(cx.store, (limits, *planted), (shard.id, shard.requests.seen), answer);
-            }
-            if let Some(key) = cx.core.cold.damaged.take() {
-                shard.on_damaged(&mut cx, &key);
-                shard.is_due = true;
-                self.due.push_back(at);
-            }
-            shard.recount(&mut cx);
-            self.under_way = (self.under_way.0 - requests, self.under_way.1 - bytes);
-            if let Some(primary) = shard.as_primary().filter(|primary| !primary.waiters.is_empty()) {
-                self.is_busy = true;
-                if primary.waiters.needs_echo() && self.confirming.len() < 4 * self.view.owned.len() {
-                    self.confirming.push(at);
-                }
-            }
-        }
-        while let Some(at) = self.core.unfinished.pop().and_then(|shard| self.place(shard)) {
-            self.mark(at);
-        }
-        self.core.cold.release(store);
-        if store.observers().has_awaited_changes(KeyListener::Peers) {
-            self.peer_awaits.on_changes(store, &mut self.core.links, &self.view);
-        }
-        self.trim(now, store, out);
-        let room = self.memory.report(now.mono, store, &mut self.core.links, &self.view);
-        self.core.links.flush(now.mono, room, self.core.disks.own.room, out);
-        let (usage, limits) = (self.core.usage, self.core.limits);
-        let frees_tail = before.tail_bytes >= limits.core_tail_bytes && usage.tail_bytes < before.tail_bytes;
-        if frees_tail || usage.syncs < before.syncs {
-            self.mark_all();
-        }
-    }
-
-    /// Begins to load the shards that are due next: first their fields, and a little later what these point to.
-    #[inline]
-    fn prefetch_next(&self, store: &Store) {
-        if let Some(&at) = self.due.get(2) {
-            prefetch_whole(&self.shards[usize::from(at)]);
-            store.prefetch_shard(ShardId(self.view.owned.start + at));
-        }
-        if let Some(shard) = self.due.front().map(|&at| &self.shards[usize::from(at)]) {
-            shard.prefetch();
-            store.recorder().prefetch_recording(shard.id);
         }
     }
 
@@ -589,7 +465,7 @@ impl LogShards {
         for shard in self.view.owned.clone().map(ShardId).filter(|&shard| only.is_none_or(|only| only == shard)) {
             if self.view.map.placement(shard).names(self.view.me) {
                 let (hash, kind) = (store.keyspace().first_hash(shard), RequestKind::Check);
-                self.begin(now, store, LogRequest { token: CHECK_TOKEN, hash, kind, level: Level::Quorum, bytes: &[] });
+                self.begin(now, LogRequest { token: CHECK_TOKEN, hash, kind, level: Level::Quorum, bytes: &[] });
                 self.check.shards += 1;
             }
         }
@@ -685,12 +561,12 @@ impl LogShards {
 
     /// This core's requests that have not ended.
     pub fn under_way(&self) -> usize {
-        self.under_way.0
+        self.requests.len()
     }
 
     /// Their bytes.
     pub fn request_bytes(&self) -> usize {
-        self.under_way.1
+        self.requests.bytes()
     }
 
     /// Whether something waits, so that [`LogShards::on_deadline`] should be called on time.
@@ -701,17 +577,17 @@ impl LogShards {
     /// Whether no request waits, and every shard is served here with all its records committed.
     pub fn is_idle(&self) -> bool {
         let is_at_rest = |state: CopyState| state.is_serving && state.commit == state.last;
-        self.shards.iter().all(|shard| !shard.is_waiting() && is_at_rest(shard.state()))
+        self.shards.iter().all(|shard| !shard.is_waiting(&self.requests) && is_at_rest(shard.state()))
     }
 
     /// Whether this core has begun a write on a shard since its last [`RequestKind::Barrier`] for so many copies, or
     /// with `syncs` since such a [`RequestKind::Sync`].
     pub fn needs_barrier(&self, shard: ShardId, syncs: bool, copies: u8) -> bool {
-        self.place(shard).is_some_and(|at| self.shards[at].requests.needs_barrier(syncs, copies))
+        self.place(shard).is_some_and(|at| self.shards[at].requests.needs_barrier(&self.requests, shard, syncs, copies))
     }
 
-    /// Whether a [writer](RequestRunner::writer) has a write on a shard that a failover may yet undo, or may have.
-    /// A barrier finds out.
+    /// Whether a [writer](super::RequestRunner::writer) has a write on a shard that a failover may yet undo, or may
+    /// have. A barrier finds out.
     pub fn has_open_write(&self, shard: ShardId, writer: u64) -> bool {
         self.place(shard).is_some_and(|at| self.shards[at].requests.early.has_writer(writer))
     }
@@ -761,6 +637,7 @@ impl LogShards {
             tail_bytes: self.core.usage.tail_bytes as u64,
             backlog_bytes: self.core.usage.backlog_bytes as u64,
             hot_bytes: self.core.hot.bytes as u64,
+            sections: self.core.links.sent_sections,
             ..self.core.stats
         };
         self.pace.add_to(&mut stats, &self.view, &self.shards);
@@ -813,6 +690,7 @@ impl LogShards {
     /// Checks the invariants.
     pub fn invariants(&self) {
         self.shards.iter().for_each(LoggedShard::invariants);
+        self.requests.invariants();
         self.core.hot.invariants(&self.core.limits);
         assert_eq!(self.due.len(), self.shards.iter().filter(|shard| shard.is_due).count(), "a shard is due once");
     }

@@ -11,17 +11,20 @@ use rkyv::util::AlignedVec;
 
 use crate::ids::{NodeNo, Now};
 use crate::log::{LogLimits, LogRequest, LogShards, RequestError, RequestKind, RequestRun, RequestRunner};
-use crate::map::Map;
 use crate::map::testing::three;
+use crate::map::{HIGHEST_VERSION, Map};
 use crate::outbox::{Outbox, PrimaryDoubt};
 use crate::planted::Planted;
 use crate::quorum::Level;
 use crate::view::View;
 
-/// A request begins with a key of 8 bytes, which gets a value of 500 bytes.
+/// A request begins with a key of 8 bytes, which is read, or gets a value of 500 bytes.
 #[derive(Default)]
 pub(super) struct KeySetter {
+    /// The requests that have ended; those that were refused; the reads that have found their key.
+    pub(super) ended: usize,
     pub(super) refused: usize,
+    pub(super) found: usize,
     /// Bytes that are added to each reply.
     pub(super) padding: usize,
     /// If not 0, the value goes to the end of a list instead, which keeps so many items.
@@ -42,6 +45,9 @@ impl RequestRunner for KeySetter {
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>) {
         let key = &run.request[..8];
         self.time_for = self.time_for.map(|left| left.saturating_sub(1));
+        if run.kind == RequestKind::Read {
+            return reply.push(1 + u8::from(run.store.get(run.store.locate(key), key, run.wall).is_some()));
+        }
         if self.queued > 0 {
             let mut list = run.store.write_collection(key, CollectionKind::List, Growth::NONE, run.wall).unwrap();
             let len = list.view().len();
@@ -65,8 +71,10 @@ impl RequestRunner for KeySetter {
         unreachable!("all requests are short");
     }
 
-    fn finish(&mut self, _: u64, result: Result<&[u8], RequestError>) {
-        self.refused += usize::from(!matches!(result, Ok([1, ..])));
+    fn finish(&mut self, _: u64, _: &[u8], result: Result<&[u8], RequestError>) {
+        self.refused += usize::from(!matches!(result, Ok([1 | 2, ..])));
+        self.found += usize::from(result == Ok(&[2]));
+        self.ended += 1;
         self.last = Some(result.map(<[u8]>::len));
     }
 }
@@ -89,7 +97,7 @@ impl TrioWorld {
     }
 
     pub(super) fn planted(limits: [u64; 3], eviction: EvictionPolicy, planted: Planted) -> TrioWorld {
-        let mut map = three().with_log();
+        let mut map = Map { version: HIGHEST_VERSION, ..three().with_log() };
         map.placements.iter_mut().zip((1..=3).cycle()).for_each(|(placement, no)| placement.primary = NodeNo(no));
         let (map, now) = (Arc::new(map), Now { mono: 1000, wall: 1000 });
         let node = |(max_memory, no): (u64, u16)| {
@@ -123,7 +131,7 @@ impl TrioWorld {
             for token in self.written..self.written + writes {
                 let (key, (log, store)) = (token.to_le_bytes(), &mut self.nodes[0]);
                 let (hash, kind, level) = (store.locate(&key), RequestKind::Blind, Level::Quorum);
-                log.begin(self.now, store, LogRequest { token, hash, kind, level, bytes: &[&key] });
+                log.begin(self.now, LogRequest { token, hash, kind, level, bytes: &[&key] });
             }
             self.written += writes;
             (0..3).for_each(|at| self.turn(at));
@@ -133,7 +141,7 @@ impl TrioWorld {
     pub(super) fn turn(&mut self, at: usize) {
         let ((log, store), now, out) = (&mut self.nodes[at], self.now, &mut Outbox::new());
         for (.., from, bytes) in self.messages.extract_if(.., |(due, to, ..)| *to == at && *due <= now.mono) {
-            log.on_message(now, store, from, &bytes, out).unwrap();
+            log.on_message(now, store, (from, &bytes), &mut self.runner, out).unwrap();
         }
         log.on_deadline(now, store, out);
         if log.has_work() || store.recorder().has_changes() {

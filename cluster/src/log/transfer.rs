@@ -268,9 +268,9 @@ mod tests {
         let shard = view.shard(hash);
         world.runner.queued = 3000;
         for ms in 0..200 {
-            let ((log, store), kind, level) = (&mut world.nodes[0], RequestKind::Blind, Level::Quorum);
+            let (log, kind, level) = (&mut world.nodes[0].0, RequestKind::Blind, Level::Quorum);
             for token in 50 * ms..50 * (ms + 1) {
-                log.begin(world.now, store, LogRequest { token, hash, kind, level, bytes: &[&key] });
+                log.begin(world.now, LogRequest { token, hash, kind, level, bytes: &[&key] });
             }
             if ms == 60 {
                 world.nodes[2].1.discard(shard, &key);

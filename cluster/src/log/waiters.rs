@@ -1,4 +1,4 @@
-//! Replies at a primary, and when each may leave.
+//! Replies at a primary that neither their request nor their record keeps, and when each may leave.
 //!
 //! | a reply of | waits until |
 //! |---|---|
@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use gridkv_engine::Millis;
 
-use super::context::{ShardContext, prefetch_front};
+use super::context::ShardContext;
 use super::followers::Followers;
 use super::wire::{Demand, LogSection, ReplyKind};
 use crate::ids::NodeNo;
@@ -53,7 +53,7 @@ impl WaitingReply {
         }
         if let Some(link) = cx.core.links.find(origin, cx.shard) {
             match answer {
-                WaiterAnswer::At => cx.send(link, &LogSection::At { round: id, index }),
+                WaiterAnswer::At => cx.send(link, &LogSection::At { round: id, index, promises: false }),
                 _ => cx.send(link, &LogSection::Reply { id, index, kind, bytes: &bytes }),
             }
         }
@@ -89,9 +89,10 @@ impl WaitingReplies {
         self.committing.is_empty() && self.passing.is_empty() && self.others.is_empty()
     }
 
+    /// Whether some wait for more than a commit and an echo.
     #[inline]
-    pub(super) fn prefetch(&self) {
-        prefetch_front(&self.committing);
+    pub(super) fn has_unusual(&self) -> bool {
+        !self.passing.is_empty() || !self.others.is_empty()
     }
 
     /// Whether the reply to that request waits.
@@ -149,7 +150,7 @@ impl WaitingReplies {
     ) {
         let mut confirmed = None;
         while let Some((round, reply)) = self.committing.front() {
-            let echoed = || followers.reached(|follower| cx.core.links[follower.link].confirmed_round);
+            let echoed = || followers.confirmed_round(cx);
             let is_hasty = *round > 0 && cx.core.planted.has(Bug::UncommittedRead);
             if reply.index > commit && !is_hasty || *round > 0 && *round > *confirmed.get_or_insert_with(echoed) {
                 break;
@@ -159,7 +160,7 @@ impl WaitingReplies {
             reply.deliver(cx, own);
         }
         if !self.passing.is_empty() {
-            let echoed = followers.reached(|follower| cx.core.links[follower.link].confirmed_round);
+            let echoed = followers.confirmed_round(cx);
             for (_, reply) in self.passing.extract_if(.., |(round, _)| *round <= echoed) {
                 reply.reserve(cx, false);
                 reply.deliver(cx, own);

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   head      round | echo_round | to:u16 shard:u16 0:u16 128:u8 flags:u8 | bytes | echo_bytes | term | room
+//!             in version 8 also: the number of its first item of the stream
 //!   section   len:u32 shard:u16 kind:u8 flags:u8 | the words of its kind | `len` bytes | zeros up to a multiple of 8
 //! ```
 //!
@@ -9,6 +10,8 @@
 //!
 //! | section | says | answered by |
 //! |---|---|---|
+//! | `Record` | this is the next record (version 8) | `Receipt`, or as an `Append` |
+//! | `Pause` | further records are not in the stream (version 8) | |
 //! | `Probe` | where does your log stand? | `Standing` |
 //! | `Append` | these records follow that position | `Ack`, or `Standing` after a gap |
 //! | `Fetch` | a new primary lacks records | `Append`, or `Standing` if they are gone |
@@ -59,6 +62,11 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u64; N], LogWireError> {
 }
 
 #[inline]
+fn bounded(number: u64) -> Result<u64, LogWireError> {
+    (number <= MAX_NUMBER).then_some(number).ok_or(LogWireError)
+}
+
+#[inline]
 fn put<const N: usize>(to: &mut Vec<u8>, words: [u64; N]) {
     to.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
 }
@@ -84,24 +92,54 @@ pub(super) struct BatchHead {
     pub(super) disk: DiskRoom,
     /// The receiver is to answer, even if it has nothing to say.
     pub(super) wants_echo: bool,
+    pub(super) place: StreamPlace,
+}
+
+/// Where a message stands in the [stream](super::stream) of its link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StreamPlace {
+    /// The cluster's version has no streams.
+    Unnumbered,
+    /// Its first item has this number, or the next item will. With `is_continued`, its batch has further messages.
+    Numbered { first: u64, is_continued: bool },
+    /// It has only `Forward`s, and may overtake other messages. Its head says nothing about the link.
+    Aside,
 }
 
 impl BatchHead {
-    pub(super) const LEN: usize = 56;
+    pub(super) const MOST_BYTES: usize = 64;
+
+    /// That of a message [aside](StreamPlace::Aside).
+    pub(super) fn aside(to: NodeNo, shard: ShardId, term: u64) -> BatchHead {
+        let (room, disk, wants_echo, place) = (i64::MAX, DiskRoom::Plenty, false, StreamPlace::Aside);
+        BatchHead { to, shard, round: 0, echo_round: 0, bytes: 0, echo_bytes: 0, term, room, disk, wants_echo, place }
+    }
 
     pub(super) fn write(&self, to: &mut Vec<u8>) {
-        let small = u64::from(self.to.0) | u64::from(self.shard.0) << 16;
-        let small = small | u64::from(KIND) << 48 | u64::from(self.wants_echo) << 56 | (self.disk as u64) << 62;
+        let place: u64 = match self.place {
+            StreamPlace::Unnumbered => 0,
+            StreamPlace::Numbered { is_continued, .. } => 1 + u64::from(is_continued),
+            StreamPlace::Aside => 3,
+        };
+        let flags = u64::from(self.wants_echo) | place << 1 | (self.disk as u64) << 6;
+        let small = u64::from(self.to.0) | u64::from(self.shard.0) << 16 | u64::from(KIND) << 48 | flags << 56;
         put(to, [self.round, self.echo_round, small, self.bytes, self.echo_bytes, self.term, self.room as u64]);
+        if let StreamPlace::Numbered { first, .. } = self.place {
+            put(to, [first]);
+        }
     }
 
     pub(super) fn read(message: &mut &[u8]) -> Result<BatchHead, LogWireError> {
-        let is_ours = is_log_message(message);
+        is_log_message(message).then_some(()).ok_or(LogWireError)?;
         let [round, echo_round, small, bytes, echo_bytes, term, room] = take(message)?;
         let (to, shard, wants_echo) = (NodeNo(small as u16), ShardId((small >> 16) as u16), small >> 56 & 1 != 0);
         let (room, disk) = (room as i64, DiskRoom::from_bits(small >> 62));
-        let head = BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room, disk, wants_echo };
-        is_ours.then_some(head).ok_or(LogWireError)
+        let place = match small >> 57 & 3 {
+            0 => StreamPlace::Unnumbered,
+            3 => StreamPlace::Aside,
+            numbered => StreamPlace::Numbered { first: bounded(take::<1>(message)?[0])?, is_continued: numbered == 2 },
+        };
+        Ok(BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room, disk, wants_echo, place })
     }
 }
 
@@ -132,6 +170,30 @@ pub(super) struct Append<'a> {
     /// Disks are so full that the shard takes no more data. The receiver is to use its last room. 1152e539 always does.
     pub(super) insists: bool,
     pub(super) bytes: &'a [u8],
+}
+
+/// One record in the [stream](super::stream) of a link. It and the record before it are of the section's term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct StreamedRecord<'a> {
+    /// Above 0.
+    pub(super) index: u64,
+    /// The hash of the key that it changes, if that is only one.
+    pub(super) hash: Option<KeyHash>,
+    /// As [`Append::commits`].
+    pub(super) commits: bool,
+    /// The sender has no later record, and gives the [promise](super::stream).
+    pub(super) promises: bool,
+    /// It is a request of the receiver, and stands for its `Reply` of the kind [`ReplyKind::AtCommit`].
+    pub(super) answers: bool,
+    pub(super) bytes: &'a [u8],
+}
+
+impl<'a> StreamedRecord<'a> {
+    /// The same for a replica that cannot take it in the usual way.
+    pub(super) fn as_append(&self, term: u64) -> Append<'a> {
+        let (prev, commits, bytes) = (LogPosition { term, index: self.index - 1 }, self.commits, self.bytes);
+        Append { prev, offset: 0, commit: 0, commits, asks: false, insists: false, bytes }
+    }
 }
 
 /// A replica's answer to an [`Append`].
@@ -190,6 +252,13 @@ pub(super) enum ReplyKind {
 /// One thing that is said about a shard; see the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogSection<'a> {
+    Record(StreamedRecord<'a>),
+    Pause,
+    /// The sender has taken the items of the stream from `first` on and before `end`, of whichever shards.
+    Receipt {
+        first: u64,
+        end: u64,
+    },
     Append(Append<'a>),
     Ack(Ack),
     Probe,
@@ -262,6 +331,8 @@ pub(super) enum LogSection<'a> {
     At {
         round: u64,
         index: u64,
+        /// As [`StreamedRecord::promises`].
+        promises: bool,
     },
     /// All such shards of the sender's core, in two bytes each, ascending.
     LeftBehind {
@@ -273,13 +344,23 @@ const APPLIED: u8 = 15;
 
 impl<'a> LogSection<'a> {
     /// Appends it to the sections of a message.
-    #[inline]
+    #[inline(always)]
     pub(super) fn write(&self, shard: ShardId, term: u64, to: &mut Vec<u8>) {
         let head = |to: &mut Vec<u8>, kind: u8, flags: u8, len: usize| {
             put(to, [len as u64 | u64::from(shard.0) << 32 | u64::from(kind) << 48 | u64::from(flags) << 56, term]);
         };
         let bits = |first: bool, second: bool| u8::from(first) | u8::from(second) << 1;
         let payload: &[u8] = match *self {
+            LogSection::Record(StreamedRecord { index, hash, commits, promises, answers, bytes }) => {
+                head(to, 25, bits(commits, promises) | bits(answers, hash.is_some()) << 2, bytes.len());
+                put(to, [index, hash.map_or(0, |hash| hash.0)]);
+                bytes
+            }
+            LogSection::Pause => return head(to, 26, 0, 0),
+            LogSection::Receipt { first, end } => {
+                head(to, 27, 0, 0);
+                return put(to, [first, end]);
+            }
             LogSection::Append(Append { prev, offset, commit, commits, asks, insists, bytes }) => {
                 head(to, 1, bits(commits, asks) | u8::from(insists) << 7, bytes.len());
                 put(to, [prev.term, prev.index, offset as u64, commit]);
@@ -357,8 +438,8 @@ impl<'a> LogSection<'a> {
                 shards
             }
             LogSection::Where => return head(to, 11, 0, 0),
-            LogSection::At { round, index } => {
-                head(to, 12, 0, 0);
+            LogSection::At { round, index, promises } => {
+                head(to, 12, promises.into(), 0);
                 return put(to, [round, index]);
             }
         };
@@ -445,7 +526,7 @@ impl<'a> LogSection<'a> {
             11 => LogSection::Where,
             12 => {
                 let [round, index] = take(message)?;
-                LogSection::At { round, index }
+                LogSection::At { round, index, promises: first }
             }
             13 => LogSection::Reads { hashes: payload(message)? },
             14 => {
@@ -459,6 +540,15 @@ impl<'a> LogSection<'a> {
             16 => take(message).map(|[hash, stamp]| LogSection::Await { hash: KeyHash(hash), stamp })?,
             17 => take(message).map(|[hash, stamp]| LogSection::Changed { hash: KeyHash(hash), stamp })?,
             24 => LogSection::LeftBehind { shards: payload(message)? },
+            25 => {
+                let [index, hash] = take(message)?;
+                let index = bounded(index.wrapping_sub(1))? + 1;
+                let (answers, hash, bytes) =
+                    (flags & 4 != 0, (flags & 8 != 0).then_some(KeyHash(hash)), payload(message)?);
+                LogSection::Record(StreamedRecord { index, hash, commits: first, promises: second, answers, bytes })
+            }
+            26 => LogSection::Pause,
+            27 => take(message).map(|[first, end]| LogSection::Receipt { first, end })?,
             _ => return Err(LogWireError),
         };
         Ok((shard, term, section))
@@ -478,7 +568,7 @@ pub(super) fn pack_origins(origins: &OriginTable) -> Vec<u8> {
 pub(super) fn unpack_origins(bytes: &[u8]) -> OriginTable {
     let words = bytes.as_chunks::<8>().0.as_chunks::<2>().0.iter().map(|pair| pair.map(u64::from_le_bytes));
     let mut pairs = words.map(|[origin, id]| (NodeNo(origin as u16), id));
-    let mut origins = OriginTable { last: Vec::new(), forgotten: pairs.next().unwrap_or_default().0 };
+    let mut origins = OriginTable { forgotten: pairs.next().unwrap_or_default().0, ..OriginTable::default() };
     pairs.for_each(|(origin, id)| origins.note(origin, id));
     origins
 }
@@ -537,7 +627,7 @@ mod tests {
             LogSection::Forward(Forward { id: 1, after: 2, hash, kind: RequestKind::Clear, demand, bytes }),
             LogSection::Reply { id: 1, index: 2, kind: ReplyKind::Skipped, bytes },
             LogSection::Where,
-            LogSection::At { round: 1, index: 2 },
+            LogSection::At { round: 1, index: 2, promises: false },
             LogSection::Reads { hashes: b"one hash" },
             LogSection::Page { number: 1, commit: 2, next: Some(hash), has_pieces: true, kept: b"", changes: b"" },
             LogSection::PieceWanted { page: [1, 2], offset: 3, len: 4 },
@@ -591,10 +681,43 @@ mod tests {
         sections
     }
 
+    fn sections_of_streams() -> Vec<LogSection<'static>> {
+        let (commits, promises, answers) = (false, false, false);
+        let record = StreamedRecord { index: 9, hash: None, commits, promises, answers, bytes: b"thirteen byte" };
+        vec![
+            LogSection::Record(StreamedRecord { commits: true, ..record }),
+            LogSection::Record(StreamedRecord { promises: true, ..record }),
+            LogSection::Record(StreamedRecord { answers: true, ..record }),
+            LogSection::Record(StreamedRecord { hash: Some(KeyHash(7)), ..record }),
+            LogSection::Pause,
+            LogSection::Receipt { first: 1, end: 2 },
+            LogSection::At { round: 1, index: 2, promises: true },
+        ]
+    }
+
+    #[test]
+    fn streams_have_their_recorded_bytes() {
+        let aside = BatchHead::aside(NodeNo(1), ShardId(2), 3);
+        let numbered = |is_continued| BatchHead { place: StreamPlace::Numbered { first: 4, is_continued }, ..aside };
+        let heads = [aside, numbered(false), numbered(true)];
+        assert_recorded("log-stream-heads-8.txt", &heads, BatchHead::write);
+        assert_recorded("log-streams-8.txt", &sections_of_streams(), |it, to| it.write(ShardId(200), 6, to));
+        for head in heads {
+            let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
+            head.write(&mut written);
+            aligned.extend_from_slice(&written);
+            assert_eq!(BatchHead::read(&mut &aligned[..]), Ok(head));
+            assert!((0..aligned.len()).all(|cut| BatchHead::read(&mut &aligned[..cut]).is_err()), "{head:?}");
+        }
+    }
+
     #[test]
     fn version_7_has_its_recorded_bytes() {
         assert_each_variant!(
-            sections(),
+            [sections(), sections_of_streams()].concat(),
+            LogSection::Record(_),
+            LogSection::Pause,
+            LogSection::Receipt { .. },
             LogSection::Append(_),
             LogSection::Ack(_),
             LogSection::Probe,
@@ -615,9 +738,20 @@ mod tests {
             LogSection::LeftBehind { .. },
         );
         let (to, shard, [round, echo_round, bytes, echo_bytes, term]) = (NodeNo(1), ShardId(2), [3, 4, 5, 6, 7]);
-        let disk = DiskRoom::Plenty;
-        let head =
-            BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room: -8, disk, wants_echo: true };
+        let (disk, place) = (DiskRoom::Plenty, StreamPlace::Unnumbered);
+        let head = BatchHead {
+            to,
+            shard,
+            round,
+            echo_round,
+            bytes,
+            echo_bytes,
+            term,
+            room: -8,
+            disk,
+            wants_echo: true,
+            place,
+        };
         let heads = [DiskRoom::Removals, DiskRoom::Clearing, DiskRoom::Nothing].map(|disk| BatchHead { disk, ..head });
         assert_recorded("log-full-disks-8.txt", &heads, BatchHead::write);
         let parts = Vec::from_iter([None].into_iter().chain(sections().into_iter().map(Some)));
@@ -625,7 +759,7 @@ mod tests {
             None => head.write(to),
             Some(section) => section.write(ShardId(200), 6, to),
         });
-        let origins = pack_origins(&OriginTable { last: vec![(NodeNo(2), 3)], forgotten: NodeNo(1) });
+        let origins = pack_origins(&OriginTable { last: vec![(NodeNo(2), 3)].into(), forgotten: NodeNo(1) });
         let mut versions = Vec::new();
         pack_version(&mut versions, KeyHash(1), Version { hlc: Hlc(2), node: 3 });
         assert_recorded("log-payloads-7.txt", &[origins, versions], |payload, to| to.extend(payload));
@@ -633,7 +767,7 @@ mod tests {
 
     #[test]
     fn every_section_is_read_as_it_was_written_and_refused_when_cut() {
-        for section in sections() {
+        for section in [sections(), sections_of_streams()].concat() {
             let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
             section.write(ShardId(200), 6, &mut written);
             aligned.extend_from_slice(&written);

@@ -38,7 +38,7 @@ impl RequestRunner for Persist {
 
     fn refuse_as_too_large(&mut self, _: &mut Vec<u8>) {}
 
-    fn finish(&mut self, _: u64, result: Result<&[u8], RequestError>) {
+    fn finish(&mut self, _: u64, _: &[u8], result: Result<&[u8], RequestError>) {
         self.0.push(result.unwrap().to_vec());
     }
 }
@@ -103,7 +103,7 @@ impl Cores {
                     (&mut self.cores[usize::from(to.0) - 1], AlignedVec::<16>::new());
                 aligned.extend_from_slice(&bytes);
                 match (is_log_message(&bytes), shards.log_mut()) {
-                    (true, Some(log)) => log.on_message(now, store, from, &aligned, out).unwrap(),
+                    (true, Some(log)) => log.on_message(now, store, (from, &aligned), &mut self.replies, out).unwrap(),
                     (true, None) => {}
                     (false, _) => shards.on_message(now, store, from, &Message::read(&aligned).unwrap(), out),
                 }
@@ -130,7 +130,7 @@ impl Cores {
         let (now, Core { shards, store, .. }) = (self.now(), &mut self.cores[0]);
         let (hash, kind) = (store.locate(key.as_bytes()), RequestKind::Conditional);
         let request = LogRequest { token: 0, hash, kind, level: Level::All, bytes: &[key.as_bytes()] };
-        shards.log_mut().unwrap().begin(now, store, request);
+        shards.log_mut().unwrap().begin(now, request);
         self.run(200);
         String::from_utf8(self.replies.0.pop().expect("it is answered")).unwrap()
     }

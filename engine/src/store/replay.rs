@@ -81,6 +81,31 @@ impl Store {
         Ok(count)
     }
 
+    /// As [`Store::replay`], for changes that the primary says are all of the key with that hash. The hash only finds
+    /// an entry that exists: a new one is placed by this store's own.
+    ///
+    /// # Errors
+    /// As [`Store::replay`].
+    #[inline]
+    #[doc(hidden)]
+    pub fn replay_located(&mut self, shard: ShardId, changes: &[u8], hash: Option<KeyHash>) -> Result<(), StoreError> {
+        let mut rest = Changes::new(changes);
+        if let Some(hash) = hash.filter(|&hash| self.config.keyspace.shard(hash) == shard)
+            && let Some(Ok(JournalChange::Put { key, value, meta })) = rest.next()
+            && rest.rest().is_empty()
+            && meta.expires_at == 0
+            && !meta.tombstone
+            && self.entries.overwrite(hash, key, value, meta.version)
+        {
+            self.reads.doomed = None;
+            self.entries.resume_clock(meta.version.hlc);
+            self.count_write(hash);
+            self.budget.look_for_room_if_over(&self.entries);
+            return Ok(());
+        }
+        self.replay(shard, changes, None).map(drop)
+    }
+
     #[inline]
     fn replay_one(&mut self, shard: ShardId, hash: KeyHash, change: JournalChange<'_>) -> Result<(), StoreError> {
         match change {

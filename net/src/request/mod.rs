@@ -76,6 +76,41 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// The kind and the head of its frame, for a request that needs none.
+    #[inline]
+    pub fn head(self, head: FrameHead) -> (FrameKind, FrameHead) {
+        let (kind, len, head) = match self {
+            Request::Get(key) => (FrameKind::Get, key.len(), head),
+            Request::Set(key, value, at) => {
+                (FrameKind::Set, key.len() + value.len(), FrameHead { a: key.len() as u32, aux: at as i64, ..head })
+            }
+            Request::Delete(key) => (FrameKind::Delete, key.len(), head),
+            Request::Version(key) => (FrameKind::Version, key.len(), head),
+            Request::Command(spec, args, protocol) => {
+                let (a, flag) = (args.len() as u32, protocol.map_or(0, Protocol::flag));
+                let len = args.iter().map(|arg| 4 + arg.len()).sum();
+                (FrameKind::Command, len, FrameHead { spec: spec.id.0, a, flag, ..head })
+            }
+            Request::Exec(packed, protocol) => {
+                (FrameKind::Exec, packed.len(), FrameHead { flag: protocol.flag(), ..head })
+            }
+        };
+        let len = u32::try_from(len).expect("payloads are bounded by the limits on keys, values and arguments");
+        (kind, FrameHead { kind: kind as u8, len, ..head })
+    }
+
+    /// Appends the payload of that frame.
+    #[inline]
+    pub fn write_payload(self, to: &mut Vec<u8>) {
+        match self {
+            Request::Get(bytes) | Request::Delete(bytes) | Request::Version(bytes) | Request::Exec(bytes, _) => {
+                to.extend_from_slice(bytes);
+            }
+            Request::Set(key, value, _) => [key, value].into_iter().for_each(|part| to.extend_from_slice(part)),
+            Request::Command(_, args, _) => args.iter().for_each(|arg| packed::push_field(to, arg)),
+        }
+    }
+
     /// Reads the request of a frame. `args` receives the arguments of a command.
     ///
     /// # Errors

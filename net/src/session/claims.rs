@@ -13,6 +13,11 @@
 //!
 //! Under the replicated log all writes are ordered: a core's writes enter the log of their shard in turn. Under
 //! leaderless replication only a SET without options is: the core gives those ascending versions.
+//!
+//! A pipeline of only reads, or only ordered writes, never waits. So it is only counted, and keys are looked up from
+//! the first command on that could have to wait.
+
+use std::collections::VecDeque;
 
 use gridkv_engine::hash::{KeyHash, NumberMap};
 
@@ -48,6 +53,12 @@ struct Claim {
     touch: Touch,
 }
 
+impl Claim {
+    fn add_to(&self, users: &mut NumberMap<u64, Users>) {
+        self.keys.as_slice().iter().for_each(|key| users.entry(key.0).or_default().0[self.touch as usize] += 1);
+    }
+}
+
 /// A single key needs no allocation.
 #[derive(Debug)]
 enum Keys {
@@ -57,6 +68,11 @@ enum Keys {
 }
 
 impl Keys {
+    #[inline]
+    fn listed_bytes(&self) -> usize {
+        if let Keys::Many(keys) = self { size_of_val(&keys[..]) } else { 0 }
+    }
+
     fn as_slice(&self) -> &[KeyHash] {
         match self {
             Keys::One(key) => std::slice::from_ref(key),
@@ -70,9 +86,17 @@ impl Keys {
 /// have.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
-    users: NumberMap<u64, Users>,
+    /// By slot, from `first_slot` on. The first one is a claim.
+    by_slot: VecDeque<Option<Claim>>,
+    first_slot: u32,
+    /// The claims of any keys, and those of all keys.
+    users_of_any: Users,
     users_of_all: Users,
-    by_slot: NumberMap<u32, Claim>,
+    /// Has all claims if `is_indexed`, and otherwise none.
+    users: NumberMap<u64, Users>,
+    is_indexed: bool,
+    /// The bytes of all lists of keys.
+    listed_bytes: usize,
 }
 
 impl Claims {
@@ -85,7 +109,9 @@ impl Claims {
     /// Bytes of its tables, about.
     #[inline]
     pub(super) fn held_bytes(&self) -> usize {
-        self.users.capacity() * (size_of::<(u64, Users)>() + size_of::<KeyHash>())
+        self.users.capacity() * size_of::<(u64, Users)>()
+            + self.by_slot.capacity() * size_of::<Option<Claim>>()
+            + self.listed_bytes
     }
 
     /// Frees empty tables.
@@ -95,14 +121,33 @@ impl Claims {
         }
     }
 
-    /// Whether a request for this key has to wait.
+    /// Whether a request may have to wait, depending on its keys.
     #[inline]
-    pub(super) fn forbid(&self, key: KeyHash, touch: Touch) -> bool {
-        !self.is_empty()
-            && (self.users_of_all.forbid(touch) || self.users.get(&key.0).is_some_and(|users| users.forbid(touch)))
+    fn may_forbid(&self, touch: Touch) -> bool {
+        !self.is_empty() && self.users_of_any.forbid(touch)
     }
 
-    /// Adds the request of that slot.
+    /// Whether a request for this key has to wait.
+    #[inline]
+    pub(super) fn forbid(&mut self, key: KeyHash, touch: Touch) -> bool {
+        self.may_forbid(touch) && self.look_up(key, touch)
+    }
+
+    /// The same for several keys.
+    #[inline]
+    pub(super) fn forbid_any(&mut self, mut keys: impl Iterator<Item = KeyHash>, touch: Touch) -> bool {
+        self.may_forbid(touch) && keys.any(|key| self.look_up(key, touch))
+    }
+
+    fn look_up(&mut self, key: KeyHash, touch: Touch) -> bool {
+        if !std::mem::replace(&mut self.is_indexed, true) {
+            self.by_slot.iter().flatten().for_each(|claim| claim.add_to(&mut self.users));
+        }
+        self.users_of_all.forbid(touch) || self.users.get(&key.0).is_some_and(|users| users.forbid(touch))
+    }
+
+    /// Adds the request of that slot, which follows the slots of all others.
+    #[inline]
     pub(super) fn hold(&mut self, slot: u32, keys: impl IntoIterator<Item = KeyHash>, touch: Touch) {
         let mut keys = keys.into_iter();
         let Some(first) = keys.next() else { return };
@@ -113,22 +158,33 @@ impl Claims {
                 if keys.next().is_some() { Keys::All } else { Keys::Many(listed) }
             }
         };
-        self.users_of_all.0[touch as usize] += u32::from(matches!(keys, Keys::All));
-        for key in keys.as_slice() {
-            self.users.entry(key.0).or_default().0[touch as usize] += 1;
+        let claim = Claim { keys, touch };
+        self.users_of_any.0[touch as usize] += 1;
+        self.users_of_all.0[touch as usize] += u32::from(matches!(claim.keys, Keys::All));
+        self.listed_bytes += claim.keys.listed_bytes();
+        if self.is_indexed {
+            claim.add_to(&mut self.users);
         }
-        self.by_slot.insert(slot, Claim { keys, touch });
+        if self.by_slot.is_empty() {
+            self.first_slot = slot;
+        }
+        let at = slot.wrapping_sub(self.first_slot) as usize;
+        debug_assert!(at >= self.by_slot.len(), "slots are claimed in their order, each once");
+        while self.by_slot.len() < at {
+            self.by_slot.push_back(None);
+        }
+        self.by_slot.push_back(Some(claim));
     }
 
     /// Removes the request of that slot after its reply.
     #[inline]
     pub(super) fn release(&mut self, slot: u32) {
-        if self.by_slot.is_empty() {
-            return;
-        }
-        let Some(Claim { keys, touch }) = self.by_slot.remove(&slot) else { return };
+        let at = slot.wrapping_sub(self.first_slot) as usize;
+        let Some(Claim { keys, touch }) = self.by_slot.get_mut(at).and_then(Option::take) else { return };
+        self.users_of_any.0[touch as usize] -= 1;
         self.users_of_all.0[touch as usize] -= u32::from(matches!(keys, Keys::All));
-        for key in keys.as_slice() {
+        self.listed_bytes -= keys.listed_bytes();
+        for key in keys.as_slice().iter().filter(|_| self.is_indexed) {
             if let Some(users) = self.users.get_mut(&key.0) {
                 users.0[touch as usize] -= 1;
                 if users.0 == [0; 3] {
@@ -136,6 +192,11 @@ impl Claims {
                 }
             }
         }
+        while self.by_slot.front().is_some_and(Option::is_none) {
+            self.by_slot.pop_front();
+            self.first_slot = self.first_slot.wrapping_add(1);
+        }
+        self.is_indexed &= !self.by_slot.is_empty();
     }
 }
 
@@ -187,5 +248,21 @@ mod tests {
         assert!(claims.forbid(last, Touch::Write) && !claims.forbid(last, Touch::Read) && claims.held_bytes() < 1000);
         claims.release(7);
         assert!(!claims.forbid(last, Touch::Write));
+    }
+
+    #[test]
+    fn keys_are_looked_up_only_while_a_pipeline_mixes_reads_and_writes() {
+        let mut claims = Claims::default();
+        for slot in [3, 4, 6] {
+            assert!(!claims.forbid(KeyHash(slot.into()), Touch::Read));
+            claims.hold(slot, [KeyHash(slot.into())], Touch::Read);
+        }
+        claims.release(4);
+        assert_eq!(claims.users.capacity(), 0);
+        assert_eq!([3, 4, 6].map(|key| claims.forbid(KeyHash(key), Touch::OrderedWrite)), [true, false, true]);
+        claims.hold(7, [KeyHash(4)], Touch::OrderedWrite);
+        assert!(claims.forbid(KeyHash(4), Touch::Read));
+        [6, 3, 7].into_iter().for_each(|slot| claims.release(slot));
+        assert!(claims.is_empty() && claims.users.is_empty() && !claims.is_indexed);
     }
 }

@@ -268,7 +268,7 @@ impl Session {
         }
         let mut touches = multi.queue.iter().map(|step| touch_of(step.spec, back));
         let touch = touches.find(|touch| *touch != Touch::Read).unwrap_or(Touch::Read);
-        if self.are_claimed(keys.iter().copied(), touch)
+        if self.claims.forbid_any(keys.iter().copied(), touch)
             || !own && !back.has_room(owner)
             || is_task && self.is_waiting()
         {

@@ -82,7 +82,7 @@ impl Session {
     ) -> CommandOutcome {
         let (owner, keyspace) = (back.placement().owner_of(hash), back.placement().keyspace());
         let (protocol, touch) = (self.client.protocol, touch_of(spec, back));
-        if self.are_claimed(hashes_of(spec, args, keyspace), touch) {
+        if self.claims.forbid_any(hashes_of(spec, args, keyspace), touch) {
             return CommandOutcome::Later;
         }
         let request = Request::Command(spec, args, Some(protocol));
@@ -96,7 +96,9 @@ impl Session {
         }
         if !is_call {
             let slot = self.open_slot();
-            self.claim(slot, hashes_of(spec, args, keyspace), touch, back);
+            // `hash` is that of the first key.
+            let others = spec.keys(args).skip(1).map(|at| keyspace.locate(args[at]));
+            self.claim(slot, [hash].into_iter().chain(others), touch, back);
             back.send(owner, hash, slot, 0, request);
         } else if self.reply(out, |out| back.run(spec, args, protocol, out)) {
             back.finish_later(self.open_slot());
@@ -116,7 +118,7 @@ impl Session {
         let (keyspace, touch) = (back.placement().keyspace(), touch_of(spec, back));
         let split = SplitCommand::new(spec, args, keyspace, |hash| back.placement().owner_of(hash).0);
         let parts: Vec<CommandPart<'_>> = split.parts().collect();
-        if self.are_claimed(hashes_of(spec, args, keyspace), touch)
+        if self.claims.forbid_any(hashes_of(spec, args, keyspace), touch)
             || !parts.iter().all(|part| back.runs(CoreId(part.place)) || back.has_room(CoreId(part.place)))
         {
             return CommandOutcome::Later;
@@ -213,12 +215,6 @@ impl Session {
         }
         self.scans = if self.is_waiting() { self.scans.saturating_add(1) } else { 1 };
         self.scans <= MOST_SCANS
-    }
-
-    /// Whether a command with these keys has to wait for a pending request.
-    #[inline]
-    pub(super) fn are_claimed(&self, mut keys: impl Iterator<Item = KeyHash>, touch: Touch) -> bool {
-        !self.claims.is_empty() && keys.any(|key| self.claims.forbid(key, touch))
     }
 
     /// Records the keys of a request that is about to be sent.

@@ -284,7 +284,7 @@ impl RequestRunner for CommandRunner<'_> {
         self.history.named_full.extend((reply == REFUSED).then_some(node));
     }
 
-    fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
+    fn finish(&mut self, token: u64, _: &[u8], result: Result<&[u8], RequestError>) {
         if token == BALLAST_TOKEN {
             return;
         }

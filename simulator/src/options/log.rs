@@ -73,7 +73,9 @@ impl Options {
         let (w, read) = (any(), any());
         let quorums = if r.chance(300) { Quorums { n, w, r: read } } else { Quorums { n, w: n / 2 + 1, r: n / 2 + 1 } };
         let nodes = if r.chance(100) { 2 } else { (usize::from(n) + r.below(3) as usize).clamp(2, 6) };
-        let log = LogOptions::draw(r);
+        let mut log = LogOptions::draw(r);
+        // Without streams a world sends what cluster version 7 does.
+        log.limits.streamed_records = [0, 1, 3].get(seed as usize % 8).copied().unwrap_or(log.limits.streamed_records);
         let mut options = Options {
             nodes,
             max_nodes: nodes + r.below(2) as usize,

@@ -12,6 +12,7 @@ mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use gridkv_cluster::map::{HIGHEST_VERSION, LOG_VERSION};
 use gridkv_cluster::planted::{Bug, Planted};
 
 use world::{Departure, SmallWorld, StoryStep};
@@ -82,21 +83,23 @@ pub struct BrokenPromise {
     pub why: String,
 }
 
-/// Runs every schedule of a story with at most so many departures. Returns how many there are.
+/// Runs every schedule of a story with at most so many departures, without streams and with them. Returns how many
+/// there are.
 ///
 /// # Errors
 /// The first one that breaks a promise.
 pub fn explore(story: &Story, departures: usize, planted: Planted) -> Result<u64, BrokenPromise> {
-    explore_from(story, &mut Vec::new(), departures, planted)
+    let of_version = |version| explore_from((story, version), &mut Vec::new(), departures, planted);
+    [LOG_VERSION, HIGHEST_VERSION].into_iter().map(of_version).sum()
 }
 
 fn explore_from(
-    story: &Story,
+    (story, version): (&Story, u16),
     schedule: &mut Vec<(usize, Departure)>,
     left: usize,
     planted: Planted,
 ) -> Result<u64, BrokenPromise> {
-    let run = catch_unwind(AssertUnwindSafe(|| SmallWorld::new(story, planted).run(story.steps, schedule)));
+    let run = catch_unwind(AssertUnwindSafe(|| SmallWorld::new(story, version, planted).run(story.steps, schedule)));
     let panicked = |panic: Box<dyn std::any::Any + Send>| {
         let text = panic.downcast_ref::<&str>().map(|text| text.to_string());
         Err(text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default())
@@ -106,7 +109,7 @@ fn explore_from(
     let (mut runs, last) = (1, schedule.last().map(|last| last.0));
     for next in possible.into_iter().filter(|next| left > 0 && last.is_none_or(|last| next.0 > last)) {
         schedule.push(next);
-        runs += explore_from(story, schedule, left - 1, planted)?;
+        runs += explore_from((story, version), schedule, left - 1, planted)?;
         schedule.pop();
     }
     Ok(runs)

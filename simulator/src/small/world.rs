@@ -102,7 +102,7 @@ impl RequestRunner for Counter<'_> {
         unreachable!("all is small")
     }
 
-    fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
+    fn finish(&mut self, token: u64, _: &[u8], result: Result<&[u8], RequestError>) {
         let outcome = match result {
             Ok(reply) => Outcome::Answered(self.at, Answer::Found(reply.try_into().ok().map(i64::from_le_bytes))),
             Err(RequestError::Failed(_)) => Outcome::Refused,
@@ -146,7 +146,7 @@ fn candidate(node: usize, boot: u64) -> Candidate {
 }
 
 impl SmallWorld {
-    pub(super) fn new(story: &Story, planted: Planted) -> SmallWorld {
+    pub(super) fn new(story: &Story, version: u16, planted: Planted) -> SmallWorld {
         let (n, hash) = (story.copies as u8, keyspace().locate(KEY));
         let mut map = Map::create(1, 1, SHARDS, Quorums { n, w: n / 2 + 1, r: n / 2 + 1 }, candidate(0, 1));
         for node in 1..story.nodes {
@@ -157,7 +157,7 @@ impl SmallWorld {
             (1..=u16::from(n)).map(|no| Replica { node: NodeNo(no), filling: false }).collect();
         let backlog_bytes = if story.forgets { 40 } else { 1 << 20 };
         let mut world = SmallWorld {
-            map: Arc::new(map.with_log()),
+            map: Arc::new(Map { version, ..map.with_log() }),
             shard,
             hash,
             limits: LogLimits { backlog_bytes, ..LogLimits::default() },
@@ -196,13 +196,14 @@ impl SmallWorld {
     }
 
     /// Gives a node an input, and a turn.
-    fn with(&mut self, node: usize, input: impl FnOnce(&mut SmallNode, Now, &mut Outbox)) {
+    fn with(&mut self, node: usize, input: impl FnOnce(&mut SmallNode, Now, &mut Counter<'_>, &mut Outbox)) {
         let Some(own) = &mut self.nodes[node] else { return };
         let now = Now { mono: self.now, wall: self.now };
         self.turns += 1;
         assert!(self.turns < MOST_TURNS, "the nodes do not stop talking");
-        input(own, now, &mut self.out);
-        own.log.turn(now, &mut own.store, &mut Counter { history: &mut self.history, at: self.turns }, &mut self.out);
+        let runner = &mut Counter { history: &mut self.history, at: self.turns };
+        input(own, now, runner, &mut self.out);
+        own.log.turn(now, &mut own.store, runner, &mut self.out);
         own.log.invariants();
         assert_eq!(own.log.stats().mismatches, 0, "a replica differs from its primary");
         let me = own.me;
@@ -250,8 +251,10 @@ impl SmallWorld {
     }
 
     fn deliver(&mut self, ((_, to), post): (Channel, Post)) {
-        self.with(to, |SmallNode { me, store, log }, now, out| match post {
-            Post::Message(from, bytes) => log.on_message(now, store, from, &bytes, out).expect("it is well formed"),
+        self.with(to, |SmallNode { me, store, log }, now, runner, out| match post {
+            Post::Message(from, bytes) => {
+                log.on_message(now, store, (from, &bytes), runner, out).expect("it is well formed")
+            }
             Post::Map(map) if map.member(*me).is_some() => log.on_map(now, store, map, *me, out),
             Post::Map(_) => {}
         });
@@ -274,7 +277,7 @@ impl SmallWorld {
     fn tick(&mut self) {
         self.now += TICK_MS;
         for node in 0..self.nodes.len() {
-            self.with(node, |own, now, out| own.log.on_deadline(now, &mut own.store, out));
+            self.with(node, |own, now, _, out| own.log.on_deadline(now, &mut own.store, out));
         }
     }
 
@@ -304,7 +307,7 @@ impl SmallWorld {
         let (kind, bytes): (_, &[&[u8]]) =
             if request == Request::Get { (RequestKind::Read, &[]) } else { (RequestKind::Conditional, &[b"+"]) };
         let request = LogRequest { token, hash, kind, level: Level::Quorum, bytes };
-        self.with(node, |own, now, _| own.log.begin(now, &mut own.store, request));
+        self.with(node, |own, now, _, _| own.log.begin(now, request));
     }
 
     fn end_life(&mut self, node: usize) {

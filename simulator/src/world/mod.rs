@@ -45,6 +45,7 @@ use gridkv_cluster::leaderless::wire::{Message, Why};
 use gridkv_cluster::log::is_log_message;
 use gridkv_cluster::map::{Map, MapChange, Stage, Standing};
 use gridkv_cluster::outbox::{Changed, Failure, Found, Outcome};
+use gridkv_cluster::outbox::{Class, Send};
 use gridkv_cluster::planner::PlannerSettings;
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_cluster::quorum::Level;
@@ -568,7 +569,7 @@ impl World {
     /// Performs all work that a core requests.
     fn drain(&mut self, node: usize, core: usize) {
         self.turn_log(node, core);
-        self.turn_switched(node, core);
+        self.turn_switched(node, core, None);
         if core < self.nodes[node].cores.len() {
             self.keep_journal(node, core);
         }
@@ -578,7 +579,7 @@ impl World {
             if state.out.is_empty() && orders.is_empty() {
                 break;
             }
-            let mut sends: Vec<(NodeNo, ShardId, Rc<AlignedVec<16>>)> = Vec::new();
+            let mut sends: Vec<(Send, Rc<AlignedVec<16>>)> = Vec::new();
             let mut last: Option<(*const u8, Rc<AlignedVec<16>>)> = None;
             for (send, bytes) in state.out.sends() {
                 let same = last.take().filter(|(at, _)| *at == bytes.as_ptr());
@@ -587,15 +588,19 @@ impl World {
                     copy.extend_from_slice(bytes);
                     (bytes.as_ptr(), Rc::new(copy))
                 });
-                sends.push((send.to, send.shard, shared.clone()));
+                sends.push((send, shared.clone()));
                 last = Some((at, shared));
             }
             state.out.clear_sends();
             let (done, filled, wanted) = (state.out.take_done(), state.out.take_filled(), state.out.take_wanted());
             let doubts = state.out.take_doubts();
             let (no, boot) = (self.number(node, core), self.nodes[node].boot);
-            for (to, shard, bytes) in sends {
-                self.emit(node, core, CoreOutput::Message(no, to, shard, bytes));
+            for (Send { to, shard, class, .. }, bytes) in sends {
+                // As in the node, a request to a primary waits for no disk.
+                match class == Class::Request && is_log_message(&bytes) {
+                    true => self.transmit((node, no), to, shard, &bytes),
+                    false => self.emit(node, core, CoreOutput::Message(no, to, shard, bytes)),
+                }
             }
             let filled = self.hold_filled(node, core, filled);
             self.pass_doubts(node, doubts);

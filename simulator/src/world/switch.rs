@@ -98,7 +98,7 @@ impl RequestRunner for OpRunner<'_> {
         panic!("no request of these clients is large");
     }
 
-    fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
+    fn finish(&mut self, token: u64, _: &[u8], result: Result<&[u8], RequestError>) {
         let came = match result {
             Ok(reply) => self.results[number(reply)],
             Err(RequestError::Failed(_)) => Came::Failed,
@@ -242,13 +242,13 @@ impl World {
         let Core { shards, store, .. } = &mut self.nodes[node].cores[core];
         let (hash, bytes) = (store.locate(&key_of(key, is_counter)), (op as u64).to_le_bytes());
         let log = shards.log_mut().expect("its map has the log");
-        log.begin(now, store, LogRequest { token, hash, kind, level, bytes: &[&bytes] });
+        log.begin(now, LogRequest { token, hash, kind, level, bytes: &[&bytes] });
         self.drain(node, core);
         true
     }
 
     /// Runs the turns of a core that has switched.
-    pub(super) fn turn_switched(&mut self, node: usize, core: usize) {
+    pub(super) fn turn_switched(&mut self, node: usize, core: usize, message: Option<(NodeNo, &[u8])>) {
         let now = self.nodes[node].now(self.time);
         let core = self.nodes[node].cores.get_mut(core).filter(|_| self.options.switches);
         let Some(Core { shards, store, out, .. }) = core else { return };
@@ -259,6 +259,9 @@ impl World {
         let Some(log) = shards.log_mut() else { return };
         let (ops, results, value_bytes) = (&self.history.ops[..], &mut self.switch.results, self.options.value_bytes);
         let mut runner = OpRunner { ops, results, value_bytes, ended: Vec::new() };
+        if let Some(message) = message {
+            log.on_message(now, store, message, &mut runner, out).expect("a message is well formed");
+        }
         while log.has_work() || store.recorder().has_changes() {
             log.turn(now, store, &mut runner, out);
         }

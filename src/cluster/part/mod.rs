@@ -240,6 +240,13 @@ impl ClusterPart {
         (&mut self.requests, lent)
     }
 
+    #[inline]
+    fn lend_to_begin<'a>(&'a mut self, state: &'a mut CoreState) -> (&'a mut Requests, RequestContext<'a>) {
+        let time = self.begin_time.unwrap_or_else(|| self.time(state));
+        self.begin_time = self.is_logged().then_some(time);
+        self.lend_at(state, time)
+    }
+
     /// Begins one request, unless it must wait for the switch to the replicated log.
     #[inline]
     pub(crate) fn begin(&mut self, state: &mut CoreState, frame: &Frame<'_>, origin: Origin) {
@@ -272,9 +279,7 @@ impl ClusterPart {
 
     /// Begins one request, or serves it at once if it needs no replicas.
     fn begin_now(&mut self, state: &mut CoreState, frame: &Frame<'_>, origin: Origin) {
-        let time = self.begin_time.unwrap_or_else(|| self.time(state));
-        self.begin_time = self.is_logged().then_some(time);
-        let (requests, mut lent) = self.lend_at(state, time);
+        let (requests, mut lent) = self.lend_to_begin(state);
         if let Err(origin) = requests.begin(&mut lent, frame, origin) {
             let mut replies = Batch::new();
             let from = match origin {
@@ -445,6 +450,7 @@ impl ClusterPart {
                 state.kept.iter_mut().for_each(CoreLog::sync_first);
             }
         }
+        self.requests.direct.end_turn();
         has_work
     }
 
@@ -524,12 +530,17 @@ pub(crate) fn begin_here(
     head: FrameHead,
     request: Request<'_>,
 ) {
+    let Some(part) = &mut *part.borrow_mut() else { return };
+    if !part.paused.holds() {
+        let (requests, mut lent) = part.lend_to_begin(state);
+        if requests.begin_unframed(&mut lent, head, request) {
+            return;
+        }
+    }
     let mut batch = state.mesh.spare();
     request.write(head, &mut batch);
-    if let Some(part) = &mut *part.borrow_mut() {
-        for frame in batch.frames() {
-            part.begin(state, &frame.expect("written just now"), Origin::Here);
-        }
+    for frame in batch.frames() {
+        part.begin(state, &frame.expect("written just now"), Origin::Here);
     }
     state.mesh.recycle(batch);
 }

@@ -47,9 +47,10 @@ impl ClusterPart {
         if is_log_message(bytes) != self.is_logged() {
             return;
         }
-        let now = self.now();
-        if let Some(log) = self.shards.log_mut() {
-            if let Err(error) = log.on_message(now, &mut state.store, from, bytes, &mut self.out) {
+        if self.is_logged() {
+            let started = self.started;
+            let (requests, mut lent) = self.lend(state);
+            if let Err(error) = requests.direct.on_message(&mut lent, started, (from, bytes)) {
                 tracing::warn!(from = from.0, %error, "dropped an invalid message from another node");
             }
             return;
@@ -58,7 +59,7 @@ impl ClusterPart {
             Ok(message) => message,
             Err(error) => return tracing::warn!(from = from.0, %error, "dropped an invalid message from another node"),
         };
-        let coming = self.coming_bytes();
+        let (now, coming) = (self.now(), self.coming_bytes());
         if !self.backlog.keeps(now.mono, from, &message, |shard| self.routes.has_room(links, from, shard, coming)) {
             self.shards.on_message(now, &mut state.store, from, &message, &mut self.out);
         }

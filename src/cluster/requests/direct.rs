@@ -1,7 +1,7 @@
 //! Requests under the replicated log: how each begins and ends on the node of its client.
 //!
 //! ```text
-//!   frame ──▶ begin ──▶ the log ──▶ runner, on some node ──▶ the log ──▶ finish ──▶ reply
+//!   request ─▶ begin ─▶ the log ──▶ runner, on some node ──▶ the log ──▶ finish ──▶ reply
 //!               └ keys of several shards: a request for each, merged ──────────┘
 //! ```
 //!
@@ -9,21 +9,22 @@
 //! memory it is returned to its connection ([`returns`]). Later writes of that connection may be under way, so they
 //! follow a returned write. A read asks again when its reply is there; no write of its keys is under way behind it.
 //!
-//! The usual request allocates nothing.
+//! The bytes of a request are written once, into its slot in the log. Only the way of its reply is kept here. The usual
+//! request allocates nothing.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
-use gridkv_cluster::ids::Now;
-use gridkv_cluster::log::{CacheableRead, LogRequest, RequestError, RequestKind};
-use gridkv_cluster::outbox::Failure;
+use gridkv_cluster::ids::{NodeNo, Now};
+use gridkv_cluster::log::{CacheableRead, LogRequest, LogShards, LogWireError, RequestError, RequestKind};
+use gridkv_cluster::outbox::{Failure, Outbox};
 use gridkv_cluster::quorum::Level;
-use gridkv_engine::command::{self, CommandId, CommandRefusal, Merge, Route, Spec};
+use gridkv_engine::command::{CommandRefusal, Merge, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hot::KeyUse;
 use gridkv_engine::reply::LongReply;
-use gridkv_engine::store::StoreError;
+use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::budget::{ClientBudget, MemoryNeed};
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, OF_PRIMARY, ReplyStatus};
 use gridkv_net::mesh::CoreId;
@@ -56,9 +57,6 @@ const MOST_PARTS: usize = 128 << 10;
 const MOST_BYTES: usize = 2 * MAX_BYTES;
 /// Most bytes of the replies that one command merges.
 const MOST_MERGED: usize = 256 << 20;
-/// The largest buffer for a payload that is used again, and how many are kept.
-const KEPT_PAYLOAD: usize = 256;
-const KEPT_PAYLOADS: usize = 4096;
 /// A token has the number of its request in the low half, and that of its part above. Or it has this bit.
 const OF_ORDER: u64 = 1 << 62;
 const UNREADABLE: &str = "UNKNOWN the reply of another node cannot be read; a write may have been done or not";
@@ -89,11 +87,10 @@ struct DirectRequest {
     origin: Origin,
     kind: FrameKind,
     head: FrameHead,
-    /// That of its frame. Of a SET or a long write only what the slow log shows; nothing of a transaction that writes.
-    payload: Vec<u8>,
-    /// Parts and bytes that are charged to the limits.
-    parts: usize,
-    bytes: usize,
+    /// The bytes in the log that come before the payload.
+    prefix: u8,
+    /// The parts that are charged to the limits.
+    parts: u32,
     begun: Duration,
     is_read: bool,
     memory: RequestMemory,
@@ -103,6 +100,22 @@ struct DirectRequest {
 }
 
 impl DirectRequest {
+    #[inline]
+    fn new(
+        lent: &RequestContext<'_>,
+        (kind, head): (FrameKind, FrameHead),
+        origin: Origin,
+        is_read: bool,
+    ) -> DirectRequest {
+        let is_client = origin.client_core(&head, lent.room.here).is_some();
+        let (memory, begun) = (RequestMemory::of_copies(lent.room.budget, is_client, head.len as usize), lent.since);
+        DirectRequest { origin, kind, head, prefix: 0, parts: 1, begun, is_read, memory, split: None, rest: None }
+    }
+
+    fn frame<'a>(&self, payload: &'a [u8]) -> Frame<'a> {
+        Frame { kind: self.kind, head: self.head, payload, payload_at: HEAD_LEN }
+    }
+
     /// Holds memory for a reply of that size, if the request is a client's.
     #[inline]
     fn make_room(&mut self, budget: &Arc<ClientBudget>, here: CoreId, reply: MemoryNeed) -> Result<(), MissingRoom> {
@@ -122,6 +135,8 @@ fn for_copies(reply: MemoryNeed) -> MemoryNeed {
 struct SplitReply {
     /// Dropped if the merged reply gets no memory.
     gathering: Result<Gathering, MissingRoom>,
+    /// That of the whole command. Of a long write only what the slow log shows.
+    payload: Vec<u8>,
     /// A hash of each part.
     hashes: Vec<KeyHash>,
     missing: usize,
@@ -166,10 +181,11 @@ pub(crate) struct DirectRequests {
     requests: Slab<DirectRequest>,
     orders: Slab<(ShardId, oneshot::Sender<OrderReply>)>,
     pub(super) load: RequestLoad,
-    spare_payloads: Vec<Vec<u8>>,
     /// A buffer for replies of the hot-key cache.
     cached_reply: Vec<u8>,
     pub(super) long_reads: LongReads,
+    /// When the present turn of the core should begin no further requests, as [`RequestContext::since`].
+    until: Option<Duration>,
 }
 
 /// Beginning.
@@ -179,189 +195,153 @@ impl DirectRequests {
     pub(super) fn begin(
         &mut self,
         lent: &mut RequestContext<'_>,
-        frame: &Frame<'_>,
+        head: FrameHead,
+        request: Request<'_>,
         origin: Origin,
     ) -> Result<(), Origin> {
-        let (hash, level) = (KeyHash(frame.head.hash), level_of(frame.head.level));
+        let (hash, level, nothing) = (KeyHash(head.hash), level_of(head.level), MemoryNeed::default());
         let plain = |kind, level, need| Ok(LogEntrance { kind, level, need, split: None });
-        let nothing = MemoryNeed::default();
-        let entrance = match frame.kind {
-            FrameKind::Get => {
-                lent.store.heat().note(hash, frame.payload, KeyUse::Read);
-                let is_client = origin.client_core(&frame.head, lent.room.here).is_some();
+        let entrance = match request {
+            Request::Get(key) => {
+                lent.store.heat().note(hash, key, KeyUse::Read);
                 if lent.shards.log().is_some_and(|log| log.has_hot_key_cache())
-                    && self.answer_cached(lent, frame, origin)
+                    && self.answer_cached(lent, head, key, origin)
                 {
                     return Ok(());
                 }
-                let len = if is_client { room::length(lent.store, lent.now.wall, hash, frame.payload) } else { 0 };
+                let is_client = origin.client_core(&head, lent.room.here).is_some();
+                let len = if is_client { room::length(lent.store, lent.now.wall, hash, key) } else { 0 };
                 plain(RequestKind::Read, level, MemoryNeed::of_value(len))
             }
-            FrameKind::Set => {
-                let (key, value) = frame.key_value().map_err(|_| origin)?;
+            Request::Set(key, value, _) => {
                 lent.store.heat().note(hash, key, KeyUse::Write);
                 match value.len() <= MAX_REPLICATED_VALUE {
                     true => plain(RequestKind::Blind, level, nothing),
                     false => Err(StoreError::ValueTooLong.to_string()),
                 }
             }
-            FrameKind::Delete => {
-                lent.store.heat().note(hash, frame.payload, KeyUse::Write);
+            Request::Delete(key) => {
+                lent.store.heat().note(hash, key, KeyUse::Write);
                 plain(RequestKind::Conditional, level, nothing)
             }
             // Linearizable whatever the quorums are, so that its position in the log outlasts a failover.
-            FrameKind::Version => plain(RequestKind::Read, Level::All, nothing),
-            FrameKind::Exec => enter_transaction(lent, frame),
-            FrameKind::Command => return self.begin_command(lent, frame, origin),
-            FrameKind::Group | FrameKind::Reply => return Err(origin),
+            Request::Version(_) => plain(RequestKind::Read, Level::All, nothing),
+            Request::Exec(packed, _) => enter_transaction(lent, &head, packed),
+            Request::Command(spec, ..) if spec.first_key == 0 => return Err(origin),
+            Request::Command(spec, args, _) => {
+                if spec.name == "object|freq"
+                    && let Some(bytes) = &own_uses(lent, request)
+                {
+                    end_at_once(
+                        lent,
+                        (head, request, origin),
+                        RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes },
+                    );
+                    return Ok(());
+                }
+                enter_command(lent, &head, spec, args)
+            }
         };
-        self.enter(lent, frame, origin, entrance);
+        if let Err(text) = entrance.and_then(|entrance| self.enter(lent, (head, request, origin), entrance)) {
+            end_at_once(lent, (head, request, origin), error(&text));
+        }
         Ok(())
     }
 
     /// Ends a `GET` with a reply of the hot-key cache, if that has one.
     #[inline(never)]
-    fn answer_cached(&mut self, lent: &mut RequestContext<'_>, frame: &Frame<'_>, origin: Origin) -> bool {
-        let read = CacheableRead {
-            hash: KeyHash(frame.head.hash),
-            key: frame.payload,
-            bytes: &[&[encoding::GET], frame.payload],
-        };
+    fn answer_cached(&mut self, lent: &mut RequestContext<'_>, head: FrameHead, key: &[u8], origin: Origin) -> bool {
+        let read = CacheableRead { hash: KeyHash(head.hash), key, bytes: &[&[encoding::GET], key] };
         // A followed server's reads see expired keys.
-        let log = lent.shards.log_mut().filter(|_| frame.head.level != OF_PRIMARY);
-        let Some(cached) = log.and_then(|log| log.read_cached(lent.now, level_of(frame.head.level), read)) else {
+        let log = lent.shards.log_mut().filter(|_| head.level != OF_PRIMARY);
+        let Some(cached) = log.and_then(|log| log.read_cached(lent.now, level_of(head.level), read)) else {
             return false;
         };
         let mut reply = std::mem::take(&mut self.cached_reply);
         cached.clone_into(&mut reply);
-        let request = self.request(lent, frame, origin, true);
-        self.load.add(origin, request.parts, request.bytes);
-        let (token, ending) = (self.requests.insert(request) as u64, &mut RequestEnding::of(lent));
-        self.finish(ending, token, Ok(&reply));
+        self.load.add(origin, 1, key.len());
+        let token = self.requests.insert(DirectRequest::new(lent, Request::Get(key).head(head), origin, true)) as u64;
+        let ending = &mut RequestEnding::of(lent);
+        self.finish(ending, token, key, Ok(&reply));
         let (hits, misses) = ending.reads;
         lent.store.count_reads(hits, misses);
         self.cached_reply = reply;
         true
     }
 
-    fn begin_command(
-        &mut self,
-        lent: &mut RequestContext<'_>,
-        frame: &Frame<'_>,
-        origin: Origin,
-    ) -> Result<(), Origin> {
-        let spec = command::by_id(CommandId(frame.head.spec)).filter(|spec| spec.first_key != 0).ok_or(origin)?;
-        if spec.name == "object|freq"
-            && let Some(bytes) = &own_uses(lent, frame)
-        {
-            let request = self.request(lent, frame, origin, true);
-            self.end(
-                &mut RequestEnding::of(lent),
-                request,
-                RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes },
-            );
-            return Ok(());
-        }
-        encoding::with_arguments(frame.payload, |args| {
-            let entrance = enter_command(lent, &frame.head, spec, args.ok_or(origin)?);
-            self.enter(lent, frame, origin, entrance);
-            Ok(())
-        })
-    }
-
-    #[inline]
-    fn request(
-        &mut self,
-        lent: &RequestContext<'_>,
-        frame: &Frame<'_>,
-        origin: Origin,
-        is_read: bool,
-    ) -> DirectRequest {
-        let kept = match frame.kind {
-            FrameKind::Set => frame.payload.len().min(frame.head.a as usize + slowlog::MAX_ARG_LEN),
-            FrameKind::Exec if !is_read => 0,
-            _ => frame.payload.len(),
-        };
-        let mut payload = self.spare_payloads.pop().unwrap_or_default();
-        match (!is_read).then(|| abridged(frame)).flatten() {
-            Some(abridged) => payload = abridged,
-            None => payload.extend_from_slice(&frame.payload[..kept]),
-        }
-        let is_client = origin.client_core(&frame.head, lent.room.here).is_some();
-        let memory = RequestMemory::of_copies(lent.room.budget, is_client, frame);
-        let (kind, head, bytes, begun) = (frame.kind, frame.head, frame.payload.len(), lent.since);
-        DirectRequest { origin, kind, head, payload, parts: 1, bytes, begun, is_read, memory, split: None, rest: None }
-    }
-
-    /// Gives a request to the log, or else refuses or returns it.
+    /// Gives a request to the log, or returns it to its connection. Otherwise returns the error for its client.
     #[inline]
     fn enter(
         &mut self,
         lent: &mut RequestContext<'_>,
-        frame: &Frame<'_>,
-        origin: Origin,
-        entrance: Result<LogEntrance<'_>, String>,
-    ) {
-        let is_read = entrance.as_ref().is_ok_and(|entrance| entrance.kind == RequestKind::Read);
-        let mut request = self.request(lent, frame, origin, is_read);
-        let client = origin.client_core(&frame.head, lent.room.here);
-        let (LogEntrance { kind, level, need, split }, prefix) = match self.admit(frame, entrance, client.is_some()) {
-            Ok(admitted) => admitted,
-            Err(text) => return self.end(&mut RequestEnding::of(lent), request, error(&text)),
-        };
-        match request.make_room(lent.room.budget, lent.room.here, need) {
+        (head, request, origin): (FrameHead, Request<'_>, Origin),
+        LogEntrance { kind, level, need, split }: LogEntrance<'_>,
+    ) -> Result<(), String> {
+        let mut pending = DirectRequest::new(lent, request.head(head), origin, kind == RequestKind::Read);
+        let client = origin.client_core(&head, lent.room.here);
+        let prefix = self.admit(&pending, split.as_ref().map(|split| &split.0), client.is_some())?;
+        match pending.make_room(lent.room.budget, lent.room.here, need) {
             Ok(()) => {}
-            Err(MissingRoom::Refuse(text)) => return self.end(&mut RequestEnding::of(lent), request, error(&text)),
+            Err(MissingRoom::Refuse(text)) => return Err(text),
             Err(MissingRoom::Return) => {
-                if let Some(client) = client.filter(|_| !is_read) {
-                    lent.room.returning.begin(client.0, frame.head.conn);
+                if let Some(client) = client.filter(|_| !pending.is_read) {
+                    lent.room.returning.begin(client.0, head.conn);
                 }
-                return lent.give_back(origin, frame, for_copies(need));
+                lent.give_back(origin, &pending.frame(&payload_of(request)), for_copies(need));
+                return Ok(());
             }
         }
         let (token, log) = (self.requests.vacant_key() as u64, lent.shards.log_mut().expect("the caller has seen it"));
-        let mut begin = |token, hash, payload: &[u8]| {
-            log.begin(lent.now, lent.store, LogRequest { token, hash, kind, level, bytes: &[prefix.bytes(), payload] });
-        };
+        let whole = LogRequest { token, hash: KeyHash(head.hash), kind, level, bytes: &[] };
+        pending.prefix = prefix.bytes().len() as u8;
         match split {
-            None => begin(token, KeyHash(frame.head.hash), frame.payload),
+            None => log.begin_with(lent.now, whole, |bytes| {
+                bytes.reserve(prefix.bytes().len() + pending.head.len as usize);
+                bytes.extend_from_slice(prefix.bytes());
+                request.write_payload(bytes);
+            }),
             Some((split, merge)) => {
-                let (mut payload, mut hashes) = (Vec::new(), Vec::new());
+                let mut hashes = Vec::new();
                 for (number, CommandPart { hash, args, .. }) in (0u64..).zip(split.parts()) {
-                    payload.clear();
-                    args.iter().for_each(|arg| push_field(&mut payload, arg));
-                    begin(token | number << 32, hash, &payload);
+                    let part = LogRequest { token: token | number << 32, hash, bytes: &[prefix.bytes()], ..whole };
+                    log.begin_with(lent.now, part, |bytes| args.iter().for_each(|arg| push_field(bytes, arg)));
                     hashes.push(hash);
                 }
-                request.parts = hashes.len();
-                let (gathering, missing, need) = (Ok(split.gathering(merge)), hashes.len(), MemoryNeed::default());
-                request.split = Some(Box::new(SplitReply { gathering, hashes, missing, need, reads: (0, 0) }));
+                let short = if let (Request::Command(_, args, _), false) = (request, pending.is_read) {
+                    abridged(args)
+                } else {
+                    None
+                };
+                let (payload, gathering) = (short.unwrap_or_else(|| payload_of(request)), Ok(split.gathering(merge)));
+                let (missing, need) = (hashes.len(), MemoryNeed::default());
+                pending.parts = missing as u32;
+                pending.split = Some(Box::new(SplitReply { gathering, payload, hashes, missing, need, reads: (0, 0) }));
             }
         }
-        self.load.add(origin, request.parts, request.bytes);
-        self.requests.insert(request);
+        self.load.add(origin, pending.parts as usize, pending.head.len as usize);
+        self.requests.insert(pending);
+        Ok(())
     }
 
     /// Checks the limits of sizes.
     #[inline]
-    fn admit<'a>(
+    fn admit(
         &self,
-        frame: &Frame<'_>,
-        entrance: Result<LogEntrance<'a>, String>,
+        request: &DirectRequest,
+        split: Option<&SplitCommand<'_>>,
         is_client: bool,
-    ) -> Result<(LogEntrance<'a>, RequestPrefix), String> {
-        let entrance = entrance?;
-        let prefix = RequestPrefix::of(frame, is_client || is_attempt(&frame.head))
+    ) -> Result<RequestPrefix, String> {
+        let prefix = RequestPrefix::of(request.kind, &request.head, is_client || is_attempt(&request.head))
             .ok_or_else(|| StoreError::KeyTooLong.to_string())?;
         let is_long = |bytes: usize| bytes + prefix.bytes().len() > MAX_MESSAGE;
         let is_long_part = |part: CommandPart<'_>| is_long(part.args.iter().map(|arg| 4 + arg.len()).sum());
-        if is_long(frame.payload.len()) && entrance.split.as_ref().is_none_or(|(it, _)| it.parts().any(is_long_part)) {
+        if is_long(request.head.len as usize) && split.is_none_or(|split| split.parts().any(is_long_part)) {
             return Err(LONG_COMMAND.to_owned());
         }
         if self.load.requests >= MOST_PARTS || self.load.bytes >= MOST_BYTES {
             return Err(Failure::Busy.to_string());
         }
-        Ok((entrance, prefix))
+        Ok(prefix)
     }
 
     /// Begins a request to a whole shard of this core.
@@ -385,8 +365,31 @@ impl DirectRequests {
         let (token, hash) =
             (OF_ORDER | self.orders.insert((shard, reply)) as u64, lent.store.keyspace().first_hash(shard));
         self.load.add(Origin::Here, 1, 0);
-        log.begin(lent.now, lent.store, LogRequest { token, hash, kind, level, bytes });
+        log.begin(lent.now, LogRequest { token, hash, kind, level, bytes });
     }
+}
+
+fn payload_of(request: Request<'_>) -> Vec<u8> {
+    let mut payload = Vec::new();
+    request.write_payload(&mut payload);
+    payload
+}
+
+/// Counts and answers a request that does not enter the log.
+#[cold]
+fn end_at_once(
+    lent: &mut RequestContext<'_>,
+    (head, request, origin): (FrameHead, Request<'_>, Origin),
+    answer: RemoteAnswer<'_>,
+) {
+    let payload = match request {
+        Request::Set(key, value, _) => [key, &value[..value.len().min(slowlog::MAX_ARG_LEN)]].concat(),
+        Request::Command(_, args, _) => abridged(args).unwrap_or_else(|| payload_of(request)),
+        Request::Exec(..) => Vec::new(),
+        _ => payload_of(request),
+    };
+    let pending = DirectRequest::new(lent, request.head(head), origin, false);
+    RequestEnding::of(lent).end(pending, &payload, answer);
 }
 
 fn enter_command<'a>(
@@ -418,9 +421,13 @@ fn enter_command<'a>(
     Ok(LogEntrance { kind, level: level_of(head.level), need, split })
 }
 
-fn enter_transaction(lent: &mut RequestContext<'_>, frame: &Frame<'_>) -> Result<LogEntrance<'static>, String> {
-    let (hash, level, keyspace) = (KeyHash(frame.head.hash), level_of(frame.head.level), lent.store.keyspace());
-    let (class, keys) = plan::transaction(frame.payload)?;
+fn enter_transaction(
+    lent: &mut RequestContext<'_>,
+    head: &FrameHead,
+    packed: &[u8],
+) -> Result<LogEntrance<'static>, String> {
+    let (hash, level, keyspace) = (KeyHash(head.hash), level_of(head.level), lent.store.keyspace());
+    let (class, keys) = plan::transaction(packed)?;
     if keys.iter().any(|key| keyspace.shard(keyspace.locate(key)) != keyspace.shard(hash)) {
         return Err(CROSS_SLOT.to_owned());
     }
@@ -435,7 +442,7 @@ fn enter_transaction(lent: &mut RequestContext<'_>, frame: &Frame<'_>) -> Result
         CommandClass::Blind | CommandClass::Ordered => (RequestKind::Conditional, level, KeyUse::Write),
     };
     lent.store.heat().note_many(keys.len(), |nth| Some((keyspace.locate(keys[nth]), keys[nth], used)));
-    let need = room::need_of(lent.store, lent.now.wall, hash, &Request::Exec(frame.payload, Protocol::Resp2));
+    let need = room::need_of(lent.store, lent.now.wall, hash, &Request::Exec(packed, Protocol::Resp2));
     Ok(LogEntrance { kind, level, need, split: None })
 }
 
@@ -443,21 +450,53 @@ fn enter_transaction(lent: &mut RequestContext<'_>, frame: &Frame<'_>) -> Result
 impl DirectRequests {
     /// Lets the log do its work. `started` is the start of [`RequestContext::since`].
     pub(crate) fn turn(&mut self, lent: &mut RequestContext<'_>, started: Instant) {
-        let RequestContext { now, since, store, accounts, messages, shelf, shards, out, replies, room } = lent;
+        if let Some(log) = lent.shards.log_mut().filter(|_| !self.long_reads.is_empty()) {
+            self.long_reads.write_slice(lent.room.budget).into_iter().for_each(|shard| log.on_prepared(shard));
+        }
+        // However long its messages have taken, a turn begins one request at least.
+        self.until = self.until.map(|until| until.max(lent.since + LONGEST_TURN / 8));
+        let now = lent.now;
+        self.run(lent, started, |log, store, runner, out| log.turn(now, store, runner, out));
+    }
+
+    /// Gives the log a message of a peer. Its requests run at once, while the core's turn has time.
+    pub(crate) fn on_message(
+        &mut self,
+        lent: &mut RequestContext<'_>,
+        started: Instant,
+        message: (NodeNo, &[u8]),
+    ) -> Result<(), LogWireError> {
+        let now = lent.now;
+        let read = self.run(lent, started, |log, store, runner, out| log.on_message(now, store, message, runner, out));
+        read.unwrap_or(Ok(()))
+    }
+
+    /// Gives the log an input in which requests may run and end.
+    #[inline]
+    fn run<T>(
+        &mut self,
+        lent: &mut RequestContext<'_>,
+        started: Instant,
+        input: impl FnOnce(&mut LogShards, &mut Store, &mut LogRunner<'_>, &mut Outbox) -> T,
+    ) -> Option<T> {
+        let RequestContext { since, store, accounts, messages, shelf, shards, out, replies, room, .. } = lent;
         let (map, is_quarantined) = (shards.view().map.clone(), shards.view().quarantined);
-        let Some(log) = shards.log_mut() else { return };
+        let (log, until) = (shards.log_mut()?, *self.until.get_or_insert(*since + LONGEST_TURN));
         let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
         let ending =
             RequestEnding { since: *since, accounts: accounts.lend(), budget, replies, here, keyspace, reads: (0, 0) };
-        let until = *since + LONGEST_TURN;
-        if !self.long_reads.is_empty() {
-            self.long_reads.write_slice(budget).into_iter().for_each(|shard| log.on_prepared(shard));
-        }
         let mut runner =
             LogRunner { requests: self, ending, messages, shelf, map, is_quarantined, started, until, read: None };
-        log.turn(*now, store, &mut runner, out);
+        let result = input(log, store, &mut runner, out);
         let (hits, misses) = runner.ending.reads;
         store.count_reads(hits, misses);
+        Some(result)
+    }
+
+    /// The core's turn is over, whether the log has had one or not.
+    #[inline]
+    pub(crate) fn end_turn(&mut self) {
+        self.until = None;
     }
 
     /// Whether a turn has a long reply to write.
@@ -495,9 +534,15 @@ impl DirectRequests {
         self.requests[token as u32 as usize].rest = Some(Box::new(rest));
     }
 
-    /// Ends a request, or a part of one.
+    /// Ends a request with these bytes, or a part of one.
     #[inline]
-    pub(super) fn finish(&mut self, ending: &mut RequestEnding<'_>, token: u64, result: Result<&[u8], RequestError>) {
+    pub(super) fn finish(
+        &mut self,
+        ending: &mut RequestEnding<'_>,
+        token: u64,
+        bytes: &[u8],
+        result: Result<&[u8], RequestError>,
+    ) {
         let number = token as u32 as usize;
         if token & OF_ORDER != 0 {
             return self.finish_order(ending.accounts.settings, number, result);
@@ -516,10 +561,10 @@ impl DirectRequests {
         }
         let need = MemoryNeed::of_value(answer.bytes.len());
         let room = if request.is_read { request.make_room(ending.budget, ending.here, need) } else { Ok(()) };
-        let request = self.take(number);
+        let (payload, request) = (&bytes[usize::from(request.prefix)..], self.take(number));
         match room {
-            Ok(()) => self.end_with_reads(ending, request, answer, reads),
-            Err(missing) => self.end_without_room(ending, request, missing, need),
+            Ok(()) => ending.end_with_reads(request, payload, answer, reads),
+            Err(missing) => ending.end_without_room(request, payload, missing, need),
         }
     }
 
@@ -556,10 +601,10 @@ impl DirectRequests {
                 gathering.finish(Protocol::from_flag(request.head.flag), &mut bytes);
                 gathering.sum()
             }
-            Err(missing) => return self.end_without_room(ending, request, missing, split.need),
+            Err(missing) => return ending.end_without_room(request, &split.payload, missing, split.need),
         };
         let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux, bytes: &bytes };
-        self.end_with_reads(ending, request, answer, split.reads);
+        ending.end_with_reads(request, &split.payload, answer, split.reads);
     }
 
     #[cold]
@@ -580,52 +625,44 @@ impl DirectRequests {
     #[inline]
     fn take(&mut self, number: usize) -> DirectRequest {
         let request = self.requests.remove(number);
-        self.load.remove(request.origin, request.parts, request.bytes);
+        self.load.remove(request.origin, request.parts as usize, request.head.len as usize);
         request
     }
+}
 
+impl RequestEnding<'_> {
     #[cold]
-    fn end_without_room(
-        &mut self,
-        ending: &mut RequestEnding<'_>,
-        request: DirectRequest,
-        missing: MissingRoom,
-        need: MemoryNeed,
-    ) {
-        if let MissingRoom::Refuse(text) = missing {
-            return self.end(ending, request, error(&text));
+    fn end_without_room(&mut self, request: DirectRequest, payload: &[u8], missing: MissingRoom, need: MemoryNeed) {
+        match missing {
+            MissingRoom::Refuse(text) => self.end(request, payload, error(&text)),
+            MissingRoom::Return => {
+                give_back(self.replies, self.here, request.origin, &request.frame(payload), for_copies(need))
+            }
         }
-        let frame = Frame { kind: request.kind, head: request.head, payload: &request.payload, payload_at: HEAD_LEN };
-        give_back(ending.replies, ending.here, request.origin, &frame, for_copies(need));
     }
 
     #[inline]
     fn end_with_reads(
         &mut self,
-        ending: &mut RequestEnding<'_>,
         request: DirectRequest,
+        payload: &[u8],
         answer: RemoteAnswer<'_>,
         (hits, misses): (u64, u64),
     ) {
-        ending.reads = (ending.reads.0 + hits, ending.reads.1 + misses);
-        self.end(ending, request, answer);
+        self.reads = (self.reads.0 + hits, self.reads.1 + misses);
+        self.end(request, payload, answer);
     }
 
     /// Counts and answers a request that is not pending.
     #[inline]
-    fn end(&mut self, ending: &mut RequestEnding<'_>, request: DirectRequest, answer: RemoteAnswer<'_>) {
-        let DirectRequest { origin, kind, head, mut payload, begun, memory, rest, .. } = request;
+    fn end(&mut self, request: DirectRequest, payload: &[u8], answer: RemoteAnswer<'_>) {
+        let DirectRequest { origin, kind, head, begun, memory, rest, .. } = request;
         let has_rest = answer.aux == HAS_REST && answer.status == ReplyStatus::Encoded;
         let answer = if has_rest && rest.is_none() { error(UNREADABLE) } else { answer };
-        let asked = AskedRequest { origin, kind, head: &head, payload: &payload };
-        let took = ending.since.saturating_sub(begun);
-        ending.replies.end((&mut ending.accounts, ending.here), asked, took, answer, memory.reserved);
+        let (asked, took) = (AskedRequest { origin, kind, head: &head, payload }, self.since.saturating_sub(begun));
+        self.replies.end((&mut self.accounts, self.here), asked, took, answer, memory.reserved);
         if let Some(rest) = rest.filter(|_| has_rest) {
-            ending.replies.put_rest(origin, *rest);
-        }
-        if payload.capacity() <= KEPT_PAYLOAD && self.spare_payloads.len() < KEPT_PAYLOADS {
-            payload.clear();
-            self.spare_payloads.push(payload);
+            self.replies.put_rest(origin, *rest);
         }
     }
 }

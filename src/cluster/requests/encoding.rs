@@ -15,8 +15,9 @@
 //! Integers are little endian. The reply of a write is stored in its record, so `OK` is the tag alone. That comes last,
 //! because it is known last. Whatever is read may come from another node.
 
-use gridkv_engine::{Millis, command};
-use gridkv_net::frame::{Frame, FrameKind, OF_PRIMARY, ReplyStatus};
+use gridkv_engine::Millis;
+use gridkv_engine::command::{self, CommandId};
+use gridkv_net::frame::{Frame, FrameHead, FrameKind, OF_PRIMARY, ReplyStatus};
 use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::resp::Protocol;
 
@@ -52,9 +53,9 @@ pub(super) struct RequestPrefix {
 impl RequestPrefix {
     /// `None` if the frame is no single request, or its key is too long.
     #[inline]
-    pub(super) fn of(frame: &Frame<'_>, is_client: bool) -> Option<RequestPrefix> {
-        let (mut bytes, head) = ([0; 11], &frame.head);
-        let (form, len) = match frame.kind {
+    pub(super) fn of(kind: FrameKind, head: &FrameHead, is_client: bool) -> Option<RequestPrefix> {
+        let mut bytes = [0; 11];
+        let (form, len) = match kind {
             FrameKind::Get => (GET, 1),
             FrameKind::Delete => (DELETE, 1),
             FrameKind::Version => (VERSION, 1),
@@ -103,6 +104,16 @@ pub(super) fn with_arguments<'a, T>(mut payload: &'a [u8], then: impl FnOnce(Opt
         (payload, count) = (rest, count + 1);
     }
     then((payload.is_empty() && count > 0).then(|| few.get(..count).unwrap_or(&many)))
+}
+
+/// Calls `then` with the request of a frame of this node; with `None` if it is no single request.
+#[inline]
+pub(super) fn with_request_of<T>(frame: &Frame<'_>, then: impl FnOnce(Option<Request<'_>>) -> T) -> T {
+    let Some(spec) = command::by_id(CommandId(frame.head.spec)).filter(|_| frame.kind == FrameKind::Command) else {
+        return then(Request::read(frame, &mut Vec::new()).ok());
+    };
+    let protocol = (frame.head.flag != 0).then(|| Protocol::from_flag(frame.head.flag));
+    with_arguments(frame.payload, |args| then(args.map(|args| Request::Command(spec, args, protocol))))
 }
 
 /// A request that was read from the log's bytes.
@@ -230,17 +241,17 @@ fn take_last<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 
 #[cfg(test)]
 mod tests {
-    use gridkv_net::frame::{Batch, FrameHead};
+    use gridkv_net::frame::Batch;
     use proptest::prelude::*;
 
     use super::*;
     use crate::recorded::{assert_each_variant, assert_recorded};
 
     fn encoded(request: Request<'_>, is_client: bool) -> Vec<u8> {
-        let mut batch = Batch::new();
-        request.write(FrameHead::default(), &mut batch);
-        let frame = batch.frames().next().unwrap().unwrap();
-        [RequestPrefix::of(&frame, is_client).unwrap().bytes(), frame.payload].concat()
+        let (kind, head) = request.head(FrameHead::default());
+        let mut bytes = RequestPrefix::of(kind, &head, is_client).unwrap().bytes().to_vec();
+        request.write_payload(&mut bytes);
+        bytes
     }
 
     #[test]
@@ -286,7 +297,9 @@ mod tests {
         assert_recorded("requests-7.txt", &requests, |request, to| {
             let mut batch = Batch::new();
             request.write(head, &mut batch);
-            let of_followed = RequestPrefix::of(&batch.frames().next().unwrap().unwrap(), false).unwrap();
+            let frame = batch.frames().next().unwrap().unwrap();
+            assert_eq!(request.head(head), (frame.kind, frame.head));
+            let of_followed = RequestPrefix::of(frame.kind, &frame.head, false).unwrap();
             to.extend([&encoded(*request, true), of_followed.bytes(), batch.bytes()].concat());
         });
         let forms = [8, 9, 10, 12].map(|form| [form]);

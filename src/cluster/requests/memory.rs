@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Reservation, Urgency};
-use gridkv_net::frame::{Frame, FrameKind};
+use gridkv_net::frame::FrameKind;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::discarded;
 
@@ -48,8 +48,8 @@ pub(super) struct RequestMemory {
 impl RequestMemory {
     /// Counts the copies of a client's request. Its session has asked for them.
     #[inline]
-    pub(super) fn of_copies(budget: &Arc<ClientBudget>, is_client: bool, frame: &Frame<'_>) -> RequestMemory {
-        let (mut memory, copies) = (RequestMemory::default(), frame.payload.len() * REQUEST_COPIES);
+    pub(super) fn of_copies(budget: &Arc<ClientBudget>, is_client: bool, bytes: usize) -> RequestMemory {
+        let (mut memory, copies) = (RequestMemory::default(), bytes * REQUEST_COPIES);
         if is_client && copies > FREE_BYTES {
             budget.count(&mut memory.reserved, copies);
         }

@@ -217,9 +217,24 @@ impl Requests {
             return Ok(());
         }
         match lent.shards.log() {
-            Some(_) => self.direct.begin(lent, frame, origin),
+            Some(_) => encoding::with_request_of(frame, |request| {
+                self.direct.begin(lent, frame.head, request.ok_or(origin)?, origin)
+            }),
             None => self.scratch.begin(lent, frame, origin),
         }
+    }
+
+    /// Begins a request of this core without a frame. Returns false, and does nothing, if it needs one.
+    #[inline]
+    pub(crate) fn begin_unframed(
+        &mut self,
+        lent: &mut RequestContext<'_>,
+        head: FrameHead,
+        request: Request<'_>,
+    ) -> bool {
+        lent.shards.log().is_some()
+            && lent.room.returning.is_empty()
+            && self.direct.begin(lent, head, request, Origin::Here).is_ok()
     }
 }
 
@@ -260,9 +275,9 @@ pub(crate) fn level_of(word: u32) -> Level {
 /// The reply to `OBJECT FREQ` if this node has a copy of the key. Each copy counts for itself, and a read of the
 /// replicas would be one more use.
 #[cold]
-fn own_uses(lent: &mut RequestContext<'_>, frame: &Frame<'_>) -> Option<Vec<u8>> {
-    let (mut args, mut reply, now) = (Vec::new(), Vec::new(), lent.now.wall);
-    let Ok(Request::Command(spec, args, Some(protocol))) = Request::read(frame, &mut args) else { return None };
+fn own_uses(lent: &mut RequestContext<'_>, request: Request<'_>) -> Option<Vec<u8>> {
+    let (mut reply, now) = (Vec::new(), lent.now.wall);
+    let Request::Command(spec, args, Some(protocol)) = request else { return None };
     let key = args.get(2)?;
     let hash = lent.store.locate(key);
     if !lent.store.entries().owns(hash) || !lent.store.exists(hash, key, now) {

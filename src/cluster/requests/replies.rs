@@ -186,14 +186,11 @@ impl RequestReplies {
     }
 }
 
-/// What the slow log needs of a command with a few long arguments; `None` for any other request.
-#[inline]
-pub(super) fn abridged(frame: &Frame<'_>) -> Option<Vec<u8>> {
-    let has_long_arguments =
-        frame.kind == FrameKind::Command && frame.payload.len() > LONG_ARGUMENT * frame.head.a as usize;
-    has_long_arguments.then_some(())?;
-    let (mut args, mut payload) = (Vec::new(), Vec::new());
-    slowlog::show(frame.args(&mut args).ok()?, |word| push_field(&mut payload, word));
+/// What the slow log needs of a command with a few long arguments; `None` for any other.
+pub(super) fn abridged(args: &[&[u8]]) -> Option<Vec<u8>> {
+    let mut payload = Vec::new();
+    let has_long_arguments = args.iter().map(|arg| arg.len()).sum::<usize>() > LONG_ARGUMENT * args.len();
+    has_long_arguments.then(|| slowlog::show(args, |word| push_field(&mut payload, word)))?;
     Some(payload)
 }
 
@@ -234,13 +231,14 @@ mod tests {
     fn a_slow_request_is_told_briefly() {
         let spec = command::lookup(b"APPEND").unwrap();
         let mut batch = Batch::new();
-        batch.push_command(FrameHead { spec: spec.id.0, ..FrameHead::default() }, &[b"append", b"k", &[b'v'; 1 << 20]]);
+        let args: [&[u8]; 3] = [b"append", b"k", &[b'v'; 1 << 20]];
+        batch.push_command(FrameHead { spec: spec.id.0, ..FrameHead::default() }, &args);
         let frame = batch.frames().next().unwrap().unwrap();
         let request = AskedRequest::of(Origin::Here, &frame);
         let told = shown(request, spec);
         assert_eq!((told.len(), &*told[0], &*told[1]), (3, &b"append"[..], &b"k"[..]));
         assert!(told[2].len() < 200 && told[2].ends_with(b"more bytes)"));
-        assert_eq!(shown(AskedRequest { payload: &abridged(&frame).unwrap(), ..request }, spec), told);
+        assert_eq!(shown(AskedRequest { payload: &abridged(&args).unwrap(), ..request }, spec), told);
         assert_eq!(shown(AskedRequest { payload: &[], ..request }, spec), [b"append"]);
     }
 }

@@ -185,8 +185,8 @@ impl RequestRunner for LogRunner<'_> {
     }
 
     #[inline]
-    fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
-        self.requests.finish(&mut self.ending, token, result);
+    fn finish(&mut self, token: u64, request: &[u8], result: Result<&[u8], RequestError>) {
+        self.requests.finish(&mut self.ending, token, request, result);
     }
 }
 

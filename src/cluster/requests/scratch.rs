@@ -44,6 +44,7 @@ use gridkv_net::resp::Protocol;
 use gridkv_net::returns;
 use slab::Slab;
 
+use super::encoding::with_request_of;
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
 use super::plan::{CROSS_SLOT, CommandClass, plan};
 use super::polls::{self, OF_POLL, ReplicaPolls};
@@ -231,7 +232,7 @@ impl ScratchRequests {
             bytes: frame.payload.len(),
             stage,
             class: CommandClass::Read,
-            memory: RequestMemory::of_copies(budget, is_client, frame),
+            memory: RequestMemory::of_copies(budget, is_client, frame.payload.len()),
         };
         if let FrameKind::Command | FrameKind::Exec = frame.kind {
             // Its arguments are read later, by `run`.
@@ -241,7 +242,7 @@ impl ScratchRequests {
             }
             let token = self.insert(request(RequestStage::Reading, frame.payload));
             let asks_uses = frame.kind == FrameKind::Command && spec.is_some_and(|spec| spec.name == "object|freq");
-            match asks_uses.then(|| own_uses(lent, frame)).flatten() {
+            match asks_uses.then(|| with_request_of(frame, |request| own_uses(lent, request?))).flatten() {
                 Some(reply) => self.reply(token, ReplyStatus::Encoded, 0, reply, lent),
                 None => {
                     self.run(lent, token, spec.is_none_or(|spec| frame.kind == FrameKind::Exec || spec.uses_keys()))

@@ -8,17 +8,26 @@ use gridkv_engine::Millis;
 use super::LogShards;
 use crate::busy::{BusyNotice, CoreStall};
 use crate::log::links::CoreLink;
-use crate::planted::Bug;
+use crate::log::request_table::RequestTable;
+use crate::log::shard::LoggedShard;
+use crate::planted::{Bug, Planted};
+
+/// The core of a shard's primary is stuck, perhaps in one of the requests that it has got.
+fn on_stuck_primary(requests: &mut RequestTable, shard: &LoggedShard, planted: Planted) {
+    if !planted.has(Bug::StuckWorkRunsAgain) {
+        requests.for_each(shard.id, |request| request.on_stuck_primary(shard.term));
+    }
+}
 
 impl LogShards {
     /// This core has been late for so much longer. Call it before the next turn.
     pub fn on_own_stall(&mut self, stall: CoreStall, ms: Millis) {
         for shard in &mut self.shards {
             if !self.core.planted.has(Bug::BusyTimeCounts) {
-                shard.postpone(ms);
+                shard.postpone(&mut self.requests, ms);
             }
             if stall == CoreStall::Stuck && shard.as_primary().is_some() {
-                shard.requests.on_stuck_primary(shard.term, self.core.planted);
+                on_stuck_primary(&mut self.requests, shard, self.core.planted);
             }
         }
     }
@@ -33,7 +42,7 @@ impl LogShards {
             }
             for shard in &mut self.shards {
                 if shard.link_to_primary().is_some_and(|link| is_meant(&self.core.links[link])) {
-                    shard.requests.on_stuck_primary(shard.term, self.core.planted);
+                    on_stuck_primary(&mut self.requests, shard, self.core.planted);
                 }
             }
         }
@@ -55,10 +64,12 @@ impl LogShards {
         if !links.iter().any(CoreLink::is_busy) || self.core.planted.has(Bug::BusyTimeCounts) {
             return;
         }
-        for shard in self.shards.iter_mut().filter(|shard| shard.is_waiting()) {
+        for shard in &mut self.shards {
             let mut holders = self.view.map.placement(shard.id).written();
-            if holders.any(|node| links.find(node, shard.id).is_some_and(|link| links[link].is_busy())) {
-                shard.postpone(ms);
+            if shard.is_waiting(&self.requests)
+                && holders.any(|node| links.find(node, shard.id).is_some_and(|link| links[link].is_busy()))
+            {
+                shard.postpone(&mut self.requests, ms);
             }
         }
     }

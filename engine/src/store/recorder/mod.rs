@@ -361,6 +361,14 @@ impl ChangeRecorder {
         self.recording(shard).map_or(&[], |recording| &recording.redo)
     }
 
+    /// The hash of the key that the record with this index changes, if that is the shard's last and has one change.
+    #[inline]
+    pub fn only_key_of(&self, shard: ShardId, index: u64) -> Option<KeyHash> {
+        let mut newest = self.recording(shard)?.entries.iter().rev();
+        let last = newest.next().filter(|last| last.index == index)?;
+        newest.next().is_none_or(|before| before.index != index).then_some(last.hash)
+    }
+
     /// See [`Store::seal_changes`].
     #[inline]
     pub(super) fn seal(&mut self, shard: ShardId, index: u64) {

@@ -140,7 +140,7 @@ impl World {
             self.trace.hash(&[3, self.time, node as u64, shard.into()]);
             let text = || format!("call {number}: {:?} {:?} {:?}", op.command, op.keys, op.level);
             self.trace.note(self.time, node, Some(shard), text);
-            let Core { shards, store, driver, .. } = &mut self.nodes[node].cores[core];
+            let Core { shards, driver, .. } = &mut self.nodes[node].cores[core];
             driver.requests.push(number);
             let (kind, (hash, key)) = (op.command.kind(), self.log.keys[usize::from(shard)].key(op.keys[0]));
             let bytes =
@@ -161,7 +161,7 @@ impl World {
                     let (head, rest) = bytes.split_at(bytes.len() / 3);
                     let request =
                         LogRequest { token: number as u64, hash, kind, level: op.level, bytes: &[head, rest] };
-                    log.begin(now, store, request);
+                    log.begin(now, request);
                 }
             }
         }

@@ -219,10 +219,10 @@ impl World {
             let (now, hash) = (self.nodes[node].now(self.time), self.nodes[node].cores[0].store.locate(&ballast.key));
             let Some(core) = self.nodes[node].core_of_hash(hash) else { return };
             let is_judged = |shard: ShardId| self.options.log.iter().any(|log| log.shards.contains(&shard.0));
-            let Core { shards, store, driver, .. } = &mut self.nodes[node].cores[core];
+            let Core { shards, driver, .. } = &mut self.nodes[node].cores[core];
             if let Some(log) = shards.log_mut().filter(|log| !driver.is_solo && !is_judged(log.view().shard(hash))) {
                 let (token, kind, level) = (BALLAST_TOKEN, RequestKind::Conditional, Level::Quorum);
-                log.begin(now, store, LogRequest { token, hash, kind, level, bytes: &[&ballast.to_bytes()] });
+                log.begin(now, LogRequest { token, hash, kind, level, bytes: &[&ballast.to_bytes()] });
                 self.drain(node, core);
             }
         }

@@ -37,10 +37,12 @@ mod tests;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use gridkv_cluster::ids::{NodeId, NodeNo};
+use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::log::LogShards;
 use gridkv_cluster::map::{Map, Placement};
+use gridkv_cluster::outbox::Outbox;
 use gridkv_engine::hash::{Keyspace, ShardCount, ShardId};
+use gridkv_engine::store::Store;
 use rkyv::util::AlignedVec;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -180,11 +182,16 @@ impl World {
 
     pub(super) fn deliver_to_log(&mut self, to: usize, core: usize, from: NodeNo, bytes: &Rc<AlignedVec<16>>) {
         self.trace.hash(&[8, self.time, to as u64, xxh3_64(bytes)]);
-        let now = self.nodes[to].now(self.time);
-        let Core { shards, store, out, .. } = &mut self.nodes[to].cores[core];
-        let Some(log) = shards.log_mut() else { return };
-        if let Err(error) = log.on_message(now, store, from, bytes, out) {
-            return self.violate(Rule::Invariants, format!("a message that cannot be read: {error}"));
+        if self.options.log.is_none() {
+            self.turn_switched(to, core, Some((from, bytes)));
+        } else {
+            self.limit_core(to, core);
+            let read = self.run_log(to, core, false, |log, now, store, runner, out| {
+                log.on_message(now, store, (from, bytes), runner, out)
+            });
+            if let Some(Err(error)) = read {
+                return self.violate(Rule::Invariants, format!("a message that cannot be read: {error}"));
+            }
         }
         self.drain(to, core);
     }
@@ -192,8 +199,8 @@ impl World {
     /// Runs the turns of a core that has work, now or after more inputs.
     pub(super) fn turn_log(&mut self, node: usize, core: usize) {
         self.limit_core(node, core);
-        let (boot, now) = (self.nodes[node].boot, self.nodes[node].now(self.time));
-        let Some(Core { shards, store, out, driver, .. }) = self.nodes[node].cores.get_mut(core) else { return };
+        let boot = self.nodes[node].boot;
+        let Some(Core { shards, store, driver, .. }) = self.nodes[node].cores.get_mut(core) else { return };
         let (Some(log), Some(options)) = (shards.log_mut(), &self.options.log) else { return };
         if std::mem::take(&mut driver.is_turn_due) {
             driver.is_collecting = false;
@@ -204,30 +211,52 @@ impl World {
             let after = self.random.within(1, options.turn_us);
             return self.push(after, What::Log(LogEvent::Turn { node, boot, core }));
         }
+        let has_collections = options.collections > 0;
+        let has_work = self.run_log(node, core, true, |log, now, store, runner, out| {
+            for turns in 0.. {
+                assert!(turns < SPINS, "the work of a core does not end");
+                log.turn(now, store, runner, out);
+                // A replica rehearses a long record over many turns, with inputs between them.
+                if !log.has_work() || has_collections {
+                    break;
+                }
+            }
+            log.has_work()
+        });
+        if has_work == Some(true) {
+            self.nodes[node].cores[core].driver.is_collecting = true;
+            self.push(500, What::Log(LogEvent::Turn { node, boot, core }));
+        }
+    }
+
+    /// Gives a core an input in which requests may run and end, and judges what it has done. `None` without a log.
+    fn run_log<T>(
+        &mut self,
+        node: usize,
+        core: usize,
+        is_turn: bool,
+        input: impl FnOnce(&mut LogShards, Now, &mut Store, &mut CommandRunner<'_>, &mut Outbox) -> T,
+    ) -> Option<T> {
+        let now = self.nodes[node].now(self.time);
+        let Core { shards, store, out, .. } = &mut self.nodes[node].cores[core];
+        let log = shards.log_mut()?;
         let map = log.view().map.clone();
         let (history, keys, value_bytes) = (&mut self.log.history, &self.log.keys[..], self.options.value_bytes);
         let first_run = history.runs.len();
         let mut runner =
             CommandRunner { history, keys, node, map: &map, value_bytes, is_solo: false, ended: Vec::new() };
-        for turns in 0.. {
-            assert!(turns < SPINS, "the work of a core does not end");
-            log.turn(now, store, &mut runner, out);
-            // A replica rehearses a long record over many turns, with inputs between them.
-            if !log.has_work() || options.collections > 0 {
-                break;
-            }
-        }
-        let ended = runner.ended;
-        if log.has_work() {
-            driver.is_collecting = true;
-            self.push(500, What::Log(LogEvent::Turn { node, boot, core }));
-        }
+        let result = input(log, now, store, &mut runner, out);
+        let (ended, has_work) = (runner.ended, log.has_work());
         self.note_runs(core, first_run);
-        self.look_at_copies(node, core);
-        self.look_at_returns(node, core);
+        // A copy that has only got an append has yet to note it, and nobody can see it before that turn.
+        if !has_work || is_turn {
+            self.look_at_copies(node, core);
+            self.look_at_returns(node, core);
+        }
         self.look_at_early_writes(node, core, &ended);
         self.judge_refusals();
         ended.into_iter().for_each(|(op, told, error)| self.emit(node, core, CoreOutput::End(op, told, error)));
+        Some(result)
     }
 
     /// The sweep may have removed keys. This is also the time for the driver's regular reports.

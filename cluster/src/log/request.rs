@@ -1,0 +1,558 @@
+//! A request that this core has begun: where it runs, and when it is sent again or given up.
+//!
+//! ```text
+//!   New ─┬─ this is the primary: it runs ─┬─ a write ──────────────┬─▶ Running ── the commit ─┐
+//!        │                                └─ a read ─▶ AwaitsEcho ─┘                          │
+//!        ├─ a read that may be old, a copy here ──────────────────────────────────────────────┼─▶ its reply
+//!        ├─ another read, a copy here ─┬─ with a promise ─▶ AwaitsEcho ─┬─▶ Cleared: it runs ─┤
+//!        │                             └─ Where ──▶ Asked ── At ────────┘                     │
+//!        └─ Forward ──▶ Sent ── its record, or a Reply ───────────────────────────────────────┘
+//! ```
+//!
+//! After a silence, and in a new term, a request is new again. That is safe for writes, too: the primary runs each only
+//! once. Writes are sent in their order, and each names the one before it that has not ended.
+//!
+//! Only long work that a stuck primary has got is not sent to the next one: it may be what has stopped that core.
+//!
+//! A write that never left fails for certain. Of one that has, nothing is known until a primary answers.
+//!
+//! Not here: where requests are kept (`request_table`), and what their ends mean for their shard (`requests`).
+
+use std::num::NonZeroU64;
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::{KeyHash, ShardId};
+
+use super::api::{DiskRoom, LogRequest, RequestError, RequestKind, RequestRunner};
+use super::cold::is_at_hand;
+use super::context::{AwaitedEcho, RETRY_MS, ShardContext};
+use super::copy::{ShardCopy, meets_expired, meets_tail};
+use super::incoming::can_read_alone;
+use super::links::LinkIndex;
+use super::primary::{Primary, ServedRequest};
+use super::waiters::ask_for_echo;
+use super::wire::{Demand, Forward, LogSection, ReplyKind};
+use crate::ids::LogPosition;
+use crate::map::majority;
+use crate::outbox::Failure;
+use crate::planted::Bug;
+use crate::quorum::Level;
+use crate::view::View;
+
+/// Bytes that a busy link moves in a millisecond, at least.
+const SENT_PER_MS: usize = 32_000;
+
+/// A request whose work may go in slices gets so many timeouts more, and so do the requests behind such a write.
+const TIMEOUTS_TO_PREPARE: Millis = 20;
+
+/// See the file's head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequestProgress {
+    New,
+    /// It has run in this core's primary, and its reply waits.
+    Running,
+    /// A read waits for the echo of its round: at a primary with its reply, at a replica before it runs.
+    AwaitsEcho,
+    Sent,
+    Asked,
+    /// The read may run when the copy has applied this index.
+    Cleared(u64),
+    Ended(Result<(), RequestError>),
+}
+
+/// The one object of a request on the core of its client.
+#[derive(Clone, Debug)]
+pub(super) struct OwnRequest {
+    pub(super) id: u64,
+    pub(super) token: u64,
+    pub(super) hash: KeyHash,
+    pub(super) kind: RequestKind,
+    pub(super) level: Level,
+    pub(super) progress: RequestProgress,
+    /// How often it has left, or run here.
+    pub(super) attempts: u8,
+    /// The hub has an [`AwaitedEcho`] for it.
+    pub(super) is_listed: bool,
+    /// A read that this core's copy has not answered.
+    forwards: bool,
+    /// A write that may be answered before its commit, or a barrier that asks for the fates of such writes.
+    pub(super) is_early: bool,
+    /// The position that its reply has named.
+    pub(super) at: LogPosition,
+    pub(super) deadline: Millis,
+    /// Whether the deadline has been put off for long records and messages.
+    is_extended: bool,
+    /// The term in which its primary was stuck, with this request under way.
+    stuck_in: Option<NonZeroU64>,
+    /// Whether its work may go in slices, once the runner was asked.
+    may_be_sliced: Option<bool>,
+    /// Its reply has come, and holds when the copy has committed this index. Only a new term takes that back.
+    pub(super) holds_at: Option<NonZeroU64>,
+    /// The round in which it last left, and when it is sent again.
+    round: u64,
+    retry_at: Millis,
+    pub(super) bytes: Vec<u8>,
+    pub(super) reply: Vec<u8>,
+}
+
+/// What the shard is on this core, for its requests.
+pub(super) struct RequestRoute<'a> {
+    pub(super) copy: &'a mut ShardCopy,
+    pub(super) primary: Option<&'a mut Primary>,
+    /// The link to the primary, if that is another node.
+    pub(super) link: Option<LinkIndex>,
+    /// Whether the copy gets the records of that primary.
+    pub(super) follows: bool,
+    /// Set while the copy has that primary's [promise](super::stream): the last index that it has got.
+    pub(super) promised: Option<u64>,
+    /// Complete replicas in reach.
+    pub(super) reachable: usize,
+}
+
+/// The state of one pass through the requests.
+#[derive(Default)]
+pub(super) struct RequestPass {
+    /// The last write that has not ended.
+    pub(super) last_write: u64,
+    /// A write could not leave, so later ones stay; a write is sent again, so later ones are.
+    pub(super) holds_writes: bool,
+    repeats_writes: bool,
+    has_asked: bool,
+    /// A request has run here. The first one does so even if the turn's time is used up, or it might wait for ever.
+    has_run: bool,
+    /// An earlier write is late, and may be waiting for its computation.
+    is_preparing: bool,
+}
+
+/// Whether a read at this level may show an old state.
+#[inline]
+pub(super) fn may_be_old(view: &View, shard: ShardId, level: Level) -> bool {
+    match level {
+        Level::One | Level::Exactly(0 | 1) => true,
+        Level::Quorum => {
+            let copies = view.map.placement(shard).replicas.len();
+            let (w, r) = view.map.quorums.of(copies);
+            r + w <= copies
+        }
+        _ => false,
+    }
+}
+
+/// Inputs.
+impl OwnRequest {
+    /// `bytes` stand for those of the `request`.
+    #[inline]
+    pub(super) fn new(id: u64, request: &LogRequest<'_>, bytes: Vec<u8>, deadline: Millis) -> OwnRequest {
+        let LogRequest { token, hash, kind, level, .. } = *request;
+        OwnRequest {
+            id,
+            token,
+            hash,
+            kind,
+            level,
+            progress: RequestProgress::New,
+            attempts: 0,
+            is_listed: false,
+            forwards: false,
+            is_early: false,
+            at: LogPosition::default(),
+            deadline,
+            is_extended: false,
+            stuck_in: None,
+            may_be_sliced: None,
+            holds_at: None,
+            round: 0,
+            retry_at: 0,
+            bytes,
+            reply: Vec::new(),
+        }
+    }
+
+    /// Another primary was named. What the former one has said but not finished does not hold.
+    pub(super) fn on_term(&mut self) {
+        if !matches!(self.progress, RequestProgress::Ended(_)) {
+            (self.progress, self.forwards, self.holds_at) = (RequestProgress::New, false, None);
+        }
+    }
+
+    /// The core of this term's primary is stuck, perhaps in this request if it has got it.
+    pub(super) fn on_stuck_primary(&mut self, term: u64) {
+        if self.holds_at.is_some() || [RequestProgress::Sent, RequestProgress::Running].contains(&self.progress) {
+            self.stuck_in = NonZeroU64::new(term);
+        }
+    }
+
+    /// This life has ended, and with it the meaning of its ids.
+    pub(super) fn on_life_over(&mut self) {
+        if !matches!(self.progress, RequestProgress::Ended(_)) {
+            self.progress = RequestProgress::Ended(Err(self.error(Failure::NotAdmitted)));
+        }
+    }
+
+    /// A primary has answered in the term of `at`. `is_current` says whether this core is in that term, too.
+    #[inline]
+    pub(super) fn on_reply(&mut self, at: LogPosition, is_current: bool, kind: ReplyKind, reply: Vec<u8>) {
+        self.progress = match (self.progress, kind) {
+            (RequestProgress::Ended(_), _) => return,
+            (_, ReplyKind::AtCommit) if !is_current => return,
+            (progress, ReplyKind::AtCommit) => {
+                self.holds_at = NonZeroU64::new(at.index);
+                progress
+            }
+            (_, ReplyKind::Final) => RequestProgress::Ended(Ok(())),
+            // This core has got the reply that the record could not keep.
+            (_, ReplyKind::Lost) if is_current && self.holds_at.is_some() => {
+                return self.progress = RequestProgress::Ended(Ok(()));
+            }
+            (_, ReplyKind::Lost) => RequestProgress::Ended(Err(RequestError::ReplyLost)),
+            (_, ReplyKind::Unknown | ReplyKind::Skipped) => RequestProgress::Ended(Err(RequestError::Unknown)),
+        };
+        (self.reply, self.at) = (reply, at);
+    }
+
+    /// The primary has answered the `Where` of that round.
+    pub(super) fn on_at(&mut self, round: u64, index: u64) {
+        if self.progress == RequestProgress::Asked && self.round <= round {
+            self.progress = RequestProgress::Cleared(index);
+        }
+    }
+}
+
+impl OwnRequest {
+    /// Whether it waits for something that only a turn of its shard notices.
+    #[inline]
+    pub(super) fn is_held(&self) -> bool {
+        matches!(self.progress, RequestProgress::New | RequestProgress::Cleared(_))
+    }
+
+    /// Whether it has its reply, and this commit is all that it has waited for.
+    #[inline]
+    pub(super) fn is_committed(&self, commit: u64) -> bool {
+        self.holds_at.is_some_and(|index| commit >= index.get())
+            && !matches!(self.progress, RequestProgress::AwaitsEcho | RequestProgress::Ended(_))
+    }
+
+    #[inline]
+    pub(super) fn is_barrier(&self) -> bool {
+        matches!(self.kind, RequestKind::Barrier | RequestKind::Sync)
+    }
+
+    /// A write that ends before this core's copy shows it takes its keys out of the caches, for its client's next read.
+    pub(super) fn outdate_caches(
+        &self,
+        cx: &mut ShardContext<'_>,
+        copy: &ShardCopy,
+        runner: &mut impl RequestRunner,
+        seen: LogPosition,
+    ) {
+        if !self.kind.may_change() || copy.shows(seen) || cx.core.planted.has(Bug::CacheMissesOwnWrite) {
+            return;
+        }
+        let mut outdate = |key: Option<&[u8]>| {
+            let hash = key.map(|key| cx.store.locate(key));
+            cx.core.hot.forget(cx.store, cx.shard, hash);
+            cx.store.observers_mut().outdate(hash);
+        };
+        let mut has_keys = false;
+        if self.kind != RequestKind::Clear {
+            runner.keys(&self.bytes, &mut |key| {
+                has_keys = true;
+                outdate(Some(key));
+            });
+        }
+        if !has_keys {
+            outdate(None);
+        }
+    }
+
+    /// The error of a request that cannot go on.
+    fn error(&self, failure: Failure) -> RequestError {
+        match self.attempts > 0 && self.kind != RequestKind::Read {
+            true => RequestError::Unknown,
+            false => RequestError::Failed(failure),
+        }
+    }
+
+    /// Takes it as far as it can go. `seen` is the last write of its shard that was answered.
+    #[inline]
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        route: &mut RequestRoute<'_>,
+        runner: &mut impl RequestRunner,
+        pass: &mut RequestPass,
+        seen: LogPosition,
+    ) {
+        use RequestProgress::{Asked, AwaitsEcho, Cleared, Ended, New, Running, Sent};
+        let (is_write, planted) = (self.kind != RequestKind::Read, cx.core.planted);
+        let is_overdue = cx.now.mono >= self.deadline
+            && !self.extend(cx, route)
+            && !self.may_wait_for_computation(cx, route, runner, pass);
+        if self.progress == AwaitsEcho {
+            self.look_for_echo(cx, route);
+        }
+        match self.progress {
+            Ended(_) => return,
+            _ if self.is_committed(route.copy.log.commit()) => return self.progress = Ended(Ok(())),
+            Cleared(_) if pass.has_run && !runner.has_time() => return,
+            Cleared(index) if route.copy.applied >= index || planted.has(Bug::HastyReplicaRead) => {
+                if route.copy.is_whole()
+                    && (planted.has(Bug::ReplicaExpires) || !meets_expired(cx, runner, &self.bytes))
+                {
+                    pass.has_run = true;
+                    self.read_here(cx, route.copy, runner);
+                    if !is_overdue || self.progress != Cleared(index) {
+                        return;
+                    }
+                }
+                (self.progress, self.forwards) = (New, true);
+            }
+            _ if is_overdue => {
+                let shard = cx.shard.0;
+                let failure =
+                    if self.progress == New { Failure::NoOrderer { shard } } else { Failure::TimedOut { shard } };
+                return self.progress = Ended(Err(self.error(failure)));
+            }
+            New | Running => {}
+            Sent if is_write && pass.repeats_writes => self.progress = New,
+            Sent | Asked | AwaitsEcho | Cleared(_) if cx.now.mono >= self.retry_at => {
+                if let Some(primary) = route.primary.as_ref().filter(|_| self.progress == AwaitsEcho) {
+                    ask_for_echo(cx, &primary.followers);
+                    return self.retry_at = cx.now.mono + RETRY_MS / 2;
+                }
+                // A peer that has not echoed the round is only slow, or the echo will show the loss.
+                match route.link.map(|link| &mut cx.core.links[link]).filter(|link| link.is_alive) {
+                    Some(link) if link.echoed_round < self.round => {
+                        (link.wants_echo, self.retry_at) = (true, cx.now.mono + RETRY_MS / 4);
+                    }
+                    _ => {
+                        pass.repeats_writes |= is_write;
+                        (self.progress, self.forwards) = (New, true);
+                    }
+                }
+            }
+            Sent | Asked | AwaitsEcho | Cleared(_) => {}
+        }
+        if self.progress == New && !(is_write && pass.holds_writes) {
+            if !pass.has_run || runner.has_time() {
+                self.start(cx, route, runner, pass, seen);
+                pass.has_run |= self.holds_at.is_some() || matches!(self.progress, Running | Ended(_));
+            }
+            pass.holds_writes |= is_write && self.progress == New;
+        }
+    }
+
+    /// Goes on if the echo of its round has come. Otherwise it has the hub call again after an echo.
+    #[inline]
+    fn look_for_echo(&mut self, cx: &mut ShardContext<'_>, route: &RequestRoute<'_>) {
+        let echoed = match (&route.primary, route.link) {
+            (Some(primary), _) => primary.followers.confirmed_round(cx),
+            (None, _) if cx.core.planted.has(Bug::ReadBeforeEcho) => u64::MAX,
+            (None, link) => link.map_or(0, |link| cx.core.links[link].incoming.echoed_round),
+        };
+        if echoed < self.round {
+            self.await_echo(cx, route);
+        } else if route.primary.is_some() {
+            self.progress = RequestProgress::Running;
+        } else {
+            self.progress = route.promised.map_or(RequestProgress::New, RequestProgress::Cleared);
+        }
+    }
+
+    #[inline]
+    fn await_echo(&mut self, cx: &mut ShardContext<'_>, route: &RequestRoute<'_>) {
+        if !std::mem::replace(&mut self.is_listed, true) {
+            cx.core.echoes.push(AwaitedEcho { round: self.round, link: route.link, id: self.id, hash: self.hash });
+        }
+    }
+
+    /// It has run in this core's primary; see [`ServedRequest::Held`].
+    #[inline]
+    fn hold(&mut self, cx: &mut ShardContext<'_>, route: &RequestRoute<'_>, index: u64, needs_echo: bool) {
+        (self.at, self.holds_at) = (LogPosition { term: cx.term, index }, NonZeroU64::new(index.max(1)));
+        self.on_left(cx, if needs_echo { RequestProgress::AwaitsEcho } else { RequestProgress::Running });
+        if let Some(primary) = route.primary.as_ref().filter(|_| needs_echo) {
+            ask_for_echo(cx, &primary.followers);
+            self.look_for_echo(cx, route);
+        }
+        if self.is_committed(route.copy.log.commit()) {
+            self.progress = RequestProgress::Ended(Ok(()));
+        }
+    }
+
+    /// Puts the deadline off, once, by the time that long records and messages take. Returns whether it is ahead now.
+    #[cold]
+    fn extend(&mut self, cx: &ShardContext<'_>, route: &RequestRoute<'_>) -> bool {
+        if !std::mem::replace(&mut self.is_extended, true) {
+            let is_receiving = route.link.is_some_and(|link| cx.core.links[link].is_receiving());
+            let coming = if is_receiving { cx.core.limits.message_bytes } else { 0 };
+            // A request travels to the primary, and its record to the other replicas.
+            let bytes = 3 * self.bytes.len().max(route.copy.log.pending_bytes()) + coming;
+            self.deadline += (bytes / SENT_PER_MS) as Millis;
+        }
+        cx.now.mono < self.deadline
+    }
+
+    #[cold]
+    fn may_wait_for_computation(
+        &mut self,
+        cx: &ShardContext<'_>,
+        route: &RequestRoute<'_>,
+        runner: &mut impl RequestRunner,
+        pass: &mut RequestPass,
+    ) -> bool {
+        // Gossip needs seconds to notice that this node is cut off.
+        let (links, replicas) = (&cx.core.links, &cx.placement().replicas);
+        let is_silent = |link: LinkIndex| links[link].is_silent_for(cx.core.limits.timeout_ms * 2 / 3);
+        let heard = replicas.iter().filter(|replica| !links.find(replica.node, cx.shard).is_some_and(is_silent));
+        let is_served =
+            route.primary.is_some() || route.link.is_some_and(|link| links[link].is_alive && !is_silent(link));
+        if pass.is_preparing {
+            // It needs a timeout of its own afterwards.
+            self.deadline = cx.now.mono + cx.core.limits.timeout_ms;
+        }
+        let may_wait = is_served
+            && route.reachable.min(heard.count()) >= majority(replicas.len())
+            && cx.now.mono < self.deadline + TIMEOUTS_TO_PREPARE * cx.core.limits.timeout_ms
+            && matches!(self.kind, RequestKind::Conditional | RequestKind::Read)
+            && (pass.is_preparing || self.may_be_sliced(runner));
+        // Nothing waits behind a read.
+        pass.is_preparing |= may_wait && self.kind != RequestKind::Read;
+        pass.is_preparing || may_wait
+    }
+
+    fn may_be_sliced(&mut self, runner: &mut impl RequestRunner) -> bool {
+        *self.may_be_sliced.get_or_insert_with(|| runner.may_be_prepared(&self.bytes))
+    }
+
+    /// Runs a read on this core's copy, unless it must wait for the disk or for the end of its reply.
+    #[inline]
+    fn read_here(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, runner: &mut impl RequestRunner) {
+        if !is_at_hand(cx, runner, &self.bytes) {
+            return;
+        }
+        let is_cleared = matches!(self.progress, RequestProgress::Cleared(_));
+        if let Some(reply) = copy.read(cx, runner, (cx.view.me, self.id, Some(self.token)), (&self.bytes, is_cleared)) {
+            (self.reply, self.progress) = (reply, RequestProgress::Ended(Ok(())));
+        }
+    }
+
+    /// What its level means now, and how many replicas that needs.
+    #[inline]
+    fn demand(&self, cx: &ShardContext<'_>) -> (Demand, usize) {
+        let copies = cx.placement().replicas.len();
+        let (commit, (w, _)) = ((Demand::Commit, majority(copies)), cx.view.map.quorums.of(copies));
+        // A node that is cut off may have been replaced, and must not rely on few copies.
+        let may_be_alone = !cx.view.isolated;
+        let need = self.level.need(w, copies);
+        match (self.kind, self.level) {
+            (RequestKind::Read, level) if may_be_alone && may_be_old(cx.view, cx.shard, level) => {
+                (Demand::Copies(1), 1)
+            }
+            (RequestKind::Read | RequestKind::Check, _) => commit,
+            (_, Level::All) => (Demand::Applied, copies),
+            (RequestKind::Blind, _) if need < commit.1 && may_be_alone => (Demand::Copies(need as u8), need),
+            _ if need > commit.1 => (Demand::Copies(need as u8), need),
+            _ => commit,
+        }
+    }
+
+    #[inline]
+    fn start(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        route: &mut RequestRoute<'_>,
+        runner: &mut impl RequestRunner,
+        pass: &mut RequestPass,
+        seen: LogPosition,
+    ) {
+        if self.stuck_in.is_some_and(|term| term.get() != cx.term) && runner.may_take_long(&self.bytes) {
+            return self.progress = RequestProgress::Ended(Err(self.error(Failure::TimedOut { shard: cx.shard.0 })));
+        }
+        let ((demand, need), is_read) = (self.demand(cx), self.kind == RequestKind::Read);
+        let may_be_old = is_read && demand != Demand::Commit;
+        if may_be_old && can_read_alone(cx.view, cx.shard, route.copy, seen) && !meets_tail(cx, runner, &self.bytes) {
+            return self.read_here(cx, route.copy, runner);
+        }
+        if route.reachable < need && (is_read || self.attempts == 0) {
+            let failure = Failure::NoQuorum { shard: cx.shard.0, have: route.reachable, need };
+            return self.progress = RequestProgress::Ended(Err(RequestError::Failed(failure)));
+        }
+        if cx.core.disks.is_any_short && self.attempts == 0 {
+            // A barrier is a record, too. The last room is for `FLUSHALL`.
+            if self.is_barrier() && cx.shortage(need).is_some_and(|shortage| shortage.room >= DiskRoom::Clearing) {
+                let failure = Failure::TimedOut { shard: cx.shard.0 };
+                return self.progress = RequestProgress::Ended(Err(RequestError::Failed(failure)));
+            } else if self.refuse_for_disk(cx, runner, need) {
+                return self.progress = RequestProgress::Ended(Ok(()));
+            }
+        }
+        let after = if is_read { seen.index } else { pass.last_write };
+        self.is_early |= self.kind == RequestKind::Blind && need < majority(cx.placement().replicas.len());
+        let bytes = if self.is_early && self.is_barrier() { &[1] } else { &self.bytes[..] };
+        let request = Forward { id: self.id, after, hash: self.hash, kind: self.kind, demand, bytes };
+        if let Some(primary) = &mut route.primary {
+            match primary.serve(cx, route.copy, runner, (cx.view.me, Some(self.token)), &request) {
+                ServedRequest::Later => {}
+                ServedRequest::Taken => self.on_left(cx, RequestProgress::Running),
+                ServedRequest::Held { index, needs_echo, reply } => {
+                    self.reply = reply;
+                    self.hold(cx, route, index, needs_echo);
+                }
+            }
+            return;
+        }
+        let link = route.link.filter(|&link| cx.core.links[link].is_alive);
+        let Some(link) = link.or_else(|| may_be_old.then(|| other_replica(cx)).flatten()) else { return };
+        if is_read && !may_be_old && !self.forwards && route.follows && route.copy.is_whole() {
+            if route.promised.is_some() {
+                cx.core.links[link].wants_echo = true;
+                self.on_left(cx, RequestProgress::AwaitsEcho);
+                return self.look_for_echo(cx, route);
+            } else if !std::mem::replace(&mut pass.has_asked, true) {
+                cx.send(link, &LogSection::Where);
+            }
+            return self.on_left(cx, RequestProgress::Asked);
+        }
+        if self.bytes.len() > cx.core.limits.message_bytes {
+            // It has run here, before this node ceased to be the primary.
+            let has_run = self.attempts > 0 && !is_read;
+            self.reply.clear();
+            runner.refuse_as_too_large(&mut self.reply);
+            self.progress = RequestProgress::Ended(if has_run { Err(RequestError::Unknown) } else { Ok(()) });
+        } else if cx.core.links.has_room(link) {
+            let term = if may_be_old { seen.term } else { cx.term };
+            cx.core.links.forward(link, cx.shard, term, request, cx.core.disk.is_some());
+            cx.core.stats.forwarded += 1;
+            self.on_left(cx, RequestProgress::Sent);
+        }
+    }
+
+    /// Makes the reply of a write that has never left, if the disks of so many copies have no room for it.
+    #[cold]
+    fn refuse_for_disk(&mut self, cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, need: usize) -> bool {
+        let Some(shortage) = cx.shortage(need).filter(|_| self.kind.may_change()) else { return false };
+        let has_room = self.kind == RequestKind::Clear && shortage.room <= DiskRoom::Clearing;
+        let is_refused = !has_room && runner.refuse_for_disk(&self.bytes, shortage, &mut self.reply);
+        if is_refused {
+            cx.store.budget_mut().refuse_for_disk();
+        }
+        is_refused
+    }
+
+    #[inline]
+    fn on_left(&mut self, cx: &mut ShardContext<'_>, progress: RequestProgress) {
+        cx.core.stats.retried += u64::from(self.attempts > 0);
+        // A long request takes a while to be copied to the replicas, too.
+        let pause = (RETRY_MS << self.attempts.min(2)) + (self.bytes.len() >> 16) as Millis;
+        (self.progress, self.attempts) = (progress, self.attempts.saturating_add(1));
+        (self.round, self.retry_at) = (cx.core.links.round(), cx.now.mono + pause);
+    }
+}
+
+/// A complete replica in reach, while the primary is not.
+#[cold]
+fn other_replica(cx: &ShardContext<'_>) -> Option<LinkIndex> {
+    let complete = cx.placement().replicas.iter().filter(|replica| !replica.filling);
+    complete.filter_map(|replica| cx.core.links.find(replica.node, cx.shard)).find(|&link| cx.core.links[link].is_alive)
+}

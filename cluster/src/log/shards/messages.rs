@@ -1,0 +1,255 @@
+//! A message of a peer: its head goes to its link, and each section to its shard.
+//!
+//! Requests run where they lie in the message, and records are applied from there. One receipt answers all of these
+//! records. The reads whose echo has come are left to the next turn, so that they run together.
+//!
+//! Not here: the bytes (`wire`), and what a shard does with a section (`shard`, `shard/usual`).
+
+use std::ops::Range;
+
+use gridkv_engine::hash::KeyHash;
+use gridkv_engine::store::Store;
+
+use super::turns::{LentDriver, prefetch_change};
+use super::{AT_ONCE, LogShards};
+use crate::ids::{LogPosition, NodeNo, Now};
+use crate::log::api::RequestRunner;
+use crate::log::context::prefetch_whole;
+use crate::log::links::LinkIndex;
+use crate::log::memory;
+use crate::log::shard::SectionSource;
+use crate::log::wire::{BatchHead, Forward, LogSection, LogWireError, StreamPlace, StreamedRecord};
+use crate::outbox::Outbox;
+use crate::planted::Bug;
+
+/// A message while its sections are handled.
+struct OpenMessage {
+    source: SectionSource,
+    /// The last items of the stream that were taken in a row. It ends at the number of the next item.
+    taken: Range<u64>,
+    is_numbered: bool,
+    /// Whether the hub has been prepared for requests.
+    is_prepared: bool,
+}
+
+/// The key that a section is about, if it says that.
+#[inline]
+fn hash_in(section: &LogSection<'_>) -> Option<KeyHash> {
+    match *section {
+        LogSection::Record(StreamedRecord { hash, .. }) => hash,
+        LogSection::Forward(Forward { hash, .. }) => Some(hash),
+        _ => None,
+    }
+}
+
+impl LogShards {
+    /// A message came from a peer. Its first byte is at a multiple of 8. Requests may run and end in this call, and a
+    /// turn must follow if there [is work](LogShards::has_work).
+    ///
+    /// # Errors
+    /// It is malformed.
+    pub fn on_message(
+        &mut self,
+        now: Now,
+        store: &mut Store,
+        (from, mut bytes): (NodeNo, &[u8]),
+        runner: &mut impl RequestRunner,
+        out: &mut Outbox,
+    ) -> Result<(), LogWireError> {
+        let head = BatchHead::read(&mut bytes)?;
+        if head.term > self.view.map.epoch {
+            out.want_map(head.term);
+        }
+        let link = self.place(head.shard).and_then(|_| self.core.links.find(from, head.shard));
+        let Some(link) = link.filter(|_| head.to == self.view.me) else { return Ok(()) };
+        let (confirms, opens) = match head.place {
+            StreamPlace::Aside => (false, false),
+            _ => self.core.links.on_head(link, &head, self.view.map.epoch, store.needed_bytes()),
+        };
+        if opens {
+            self.mark_all();
+        }
+        let stream = &mut self.core.links[link].incoming;
+        let (echoed, first) =
+            (stream.echoed_round, if let StreamPlace::Numbered { first, .. } = head.place { first } else { 0 });
+        let gaps = (first > 0 && stream.begin_message(first)).then_some(stream.gaps);
+        let source = SectionSource { from, link, round: head.round, echo_round: head.echo_round, gaps };
+        let message = &mut OpenMessage { source, taken: first..first, is_numbered: first > 0, is_prepared: false };
+        let driver = &mut LentDriver { now: self.time_for_requests(now), store, runner, out };
+        self.on_sections(driver, message, bytes)?;
+        self.core.links.on_message_end(link, &head, message.taken.end);
+        self.send_receipt(message);
+        if confirms || self.core.links[link].incoming.echoed_round > echoed {
+            self.on_echo(driver, link, confirms);
+        }
+        self.look_for_freed_room();
+        Ok(())
+    }
+
+    /// Handles a few sections at a time. First it begins to load their shards, and then what these point to.
+    #[inline]
+    fn on_sections(
+        &mut self,
+        driver: &mut LentDriver<'_, impl RequestRunner>,
+        message: &mut OpenMessage,
+        mut bytes: &[u8],
+    ) -> Result<(), LogWireError> {
+        let mut sections = smallvec::SmallVec::<[_; AT_ONCE]>::new();
+        while !bytes.is_empty() {
+            sections.clear();
+            while !bytes.is_empty() && sections.len() < AT_ONCE {
+                let (shard, term, section) = LogSection::read(&mut bytes)?;
+                let at = self.place(shard).ok_or(LogWireError)?;
+                prefetch_whole(&self.shards[at]);
+                hash_in(&section).into_iter().for_each(|hash| driver.store.entries().prefetch_place(hash));
+                sections.push((at, term, section));
+            }
+            for (at, _, section) in &sections {
+                prefetch_change(&self.shards[*at], driver.store, hash_in(section));
+            }
+            for (at, term, section) in &sections {
+                self.on_section(driver, message, (*at, *term), section)?;
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn on_section(
+        &mut self,
+        driver: &mut LentDriver<'_, impl RequestRunner>,
+        message: &mut OpenMessage,
+        (at, term): (usize, u64),
+        section: &LogSection<'_>,
+    ) -> Result<(), LogWireError> {
+        let (source, own_term) = (message.source, self.shards[at].term);
+        match *section {
+            LogSection::Record(ref record) => {
+                let mut is_taken = false;
+                self.step(at, driver, |shard, cx, requests, runner| {
+                    let needs_turn;
+                    (needs_turn, is_taken) = shard.on_record(cx, requests, (&source, term, record), runner);
+                    needs_turn
+                });
+                if is_taken || term != own_term && self.core.planted.has(Bug::ReceiptAcrossTerms) {
+                    message.taken.end += 1;
+                } else {
+                    self.send_receipt(message);
+                    message.taken = message.taken.end + 1..message.taken.end + 1;
+                }
+            }
+            LogSection::Forward(ref request) => {
+                if !std::mem::replace(&mut message.is_prepared, true) {
+                    self.prepare_for_requests(driver);
+                }
+                self.step(at, driver, |shard, cx, requests, runner| {
+                    shard.on_forward(cx, requests, (&source, term, request), runner)
+                });
+                self.record_upkeep(driver);
+            }
+            LogSection::Reply { id, index, kind, bytes } => {
+                self.step(at, driver, |shard, cx, requests, _| {
+                    shard.on_reply(cx, (requests, id), (LogPosition { term, index }, kind), bytes);
+                    false
+                });
+                self.attended.extend(self.requests.get(id).map(|request| (id, request.hash)));
+            }
+            LogSection::Receipt { first, end } => {
+                self.on_receipt(driver, &source, first..end);
+                return Ok(());
+            }
+            LogSection::Pause => {
+                self.shards[at].on_pause();
+                message.taken.end += 1;
+            }
+            LogSection::Reads { .. }
+            | LogSection::LeftBehind { .. }
+            | LogSection::Await { .. }
+            | LogSection::Changed { .. } => {
+                return self.on_hint(driver.now, driver.store, &source, (at, term), section);
+            }
+            _ => self.step(at, driver, |shard, cx, requests, _| {
+                shard.on_section(cx, requests, &source, term, section);
+                true
+            }),
+        }
+        // The head of the answer tells a sender that has missed a term.
+        self.core.links[source.link].owes_echo |= term < own_term;
+        Ok(())
+    }
+
+    /// Handles a section that is for no shard's machine.
+    fn on_hint(
+        &mut self,
+        now: Now,
+        store: &mut Store,
+        source: &SectionSource,
+        (at, term): (usize, u64),
+        section: &LogSection<'_>,
+    ) -> Result<(), LogWireError> {
+        let (links, view, shard) = (&mut self.core.links, &self.view, &self.shards[at]);
+        match *section {
+            LogSection::Reads { hashes } => memory::on_reads(store, hashes),
+            LogSection::LeftBehind { shards } => links[source.link].disk.on_left_behind(shards),
+            LogSection::Await { hash, .. } | LogSection::Changed { hash, .. } if view.shard(hash) != shard.id => {
+                return Err(LogWireError);
+            }
+            LogSection::Changed { hash, stamp } => {
+                self.own_awaits.on_changed(now.mono, links, view, hash, (source.from, term, stamp));
+            }
+            LogSection::Await { .. } if term != shard.term => links[source.link].owes_echo = true,
+            LogSection::Await { hash, stamp } => {
+                self.peer_awaits.on_await(now.mono, store, (links, view), source.from, (hash, stamp));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn send_receipt(&mut self, message: &OpenMessage) {
+        // Without a number in its head, a message has no items that a receipt could name.
+        if !message.taken.is_empty() && message.is_numbered {
+            self.core.links.send_receipt(message.source.link, message.taken.clone());
+        }
+    }
+
+    fn on_receipt(
+        &mut self,
+        driver: &mut LentDriver<'_, impl RequestRunner>,
+        source: &SectionSource,
+        taken: Range<u64>,
+    ) {
+        let (mut confirmed, first) = (std::mem::take(&mut self.confirmed), self.view.owned.start);
+        self.core.links[source.link].outgoing.on_receipt(taken, &mut confirmed);
+        for records in confirmed.chunks(AT_ONCE) {
+            records.iter().for_each(|record| prefetch_whole(&self.shards[usize::from(record.shard.0 - first)]));
+            for record in records {
+                self.step(usize::from(record.shard.0 - first), driver, |shard, cx, requests, runner| {
+                    shard.on_receipt(cx, requests, (source, record), runner)
+                });
+            }
+        }
+        confirmed.clear();
+        self.confirmed = confirmed;
+    }
+
+    /// A link has echoed a further round. With `confirms`, that counts for the reads of this core's primaries.
+    fn on_echo(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, link: LinkIndex, confirms: bool) {
+        let (of_primary, of_follower) =
+            (self.core.links[link].incoming.echoed_round, self.core.links[link].confirmed_round);
+        let echoed = self.core.echoes.extract_if(.., |echo| match echo.link {
+            Some(awaited) => awaited == link && echo.round <= of_primary,
+            None => confirms && echo.round <= of_follower,
+        });
+        self.attended.extend(echoed.map(|echo| (echo.id, echo.hash)));
+        // Those that must wait on are added again, behind these.
+        let count = if confirms { self.confirming.len() } else { 0 };
+        for nth in 0..count {
+            self.step(usize::from(self.confirming[nth]), driver, |shard, cx, requests, runner| {
+                shard.is_confirming = false;
+                shard.follow_up(cx, requests, runner)
+            });
+        }
+        self.confirming.drain(..count);
+    }
+}

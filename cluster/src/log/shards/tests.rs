@@ -1,0 +1,154 @@
+//! What the usual request costs, and that an unusual shard holds up no other.
+
+use gridkv_engine::evict::EvictionPolicy;
+
+use super::*;
+use crate::log::testing::TrioWorld;
+use crate::log::wire::{BatchHead, LogSection, StreamPlace};
+use crate::map::LOG_VERSION;
+use crate::outbox::Class;
+
+/// Three nodes whose shards have been written and read once.
+fn warm_world() -> TrioWorld {
+    let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+    for kind in [RequestKind::Blind, RequestKind::Read] {
+        begin(&mut world, kind, 0..1000, |_| true);
+        world.run(100, 0);
+    }
+    world
+}
+
+/// Begins a request on the first node for each of these keys whose shard is meant. Returns how many.
+fn begin(
+    world: &mut TrioWorld,
+    kind: RequestKind,
+    keys: std::ops::Range<u64>,
+    is_meant: impl Fn(u16) -> bool,
+) -> usize {
+    let ((log, store), level) = (&mut world.nodes[0], Level::Quorum);
+    let before = log.under_way();
+    for key in keys.map(u64::to_le_bytes) {
+        let hash = store.locate(&key);
+        if is_meant(log.view().shard(hash).0) {
+            log.begin(world.now, LogRequest { token: 0, hash, kind, level, bytes: &[&key] });
+        }
+    }
+    log.under_way() - before
+}
+
+/// The turns of shards, and the sections, of all nodes so far.
+fn counts(world: &TrioWorld) -> (u64, u64) {
+    let stats = world.nodes.iter().map(|(log, _)| log.stats());
+    stats.fold((0, 0), |(turns, sections), stats| (turns + stats.shard_turns, sections + stats.sections))
+}
+
+#[test]
+fn usual_requests_need_no_turn_of_a_shard_and_reads_no_section() {
+    let mut world = warm_world();
+    let (before, ended) = (counts(&world), world.runner.ended);
+    begin(&mut world, RequestKind::Read, 0..300, |_| true);
+    world.run(3, 0);
+    assert_eq!((counts(&world), world.runner.ended - ended, world.runner.found), (before, 300, 1300));
+
+    begin(&mut world, RequestKind::Blind, 0..300, |_| true);
+    world.run(4, 0);
+    let (turns, sections) = counts(&world);
+    let forwarded = (0..300u64).filter(|key| {
+        let (log, store) = &world.nodes[0];
+        log.view().placement_of(store.locate(&key.to_le_bytes())).primary != NodeNo(1)
+    });
+    // Two records each, and a receipt for each of the six messages with records.
+    let expected = forwarded.count() as u64 + 2 * 300 + 6;
+    assert_eq!((turns, sections - before.1, world.runner.ended - ended), (before.0, expected, 600));
+}
+
+#[test]
+fn a_cluster_of_version_7_gets_no_message_of_a_stream() {
+    let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+    let map = world.nodes[0].0.view().map.clone();
+    world.adopt(Map { version: LOG_VERSION, epoch: map.epoch + 1, ..(*map).clone() });
+    world.messages.clear();
+    for kind in [RequestKind::Blind, RequestKind::Read, RequestKind::Read] {
+        begin(&mut world, kind, 0..100, |_| true);
+        for _ in 0..5 {
+            world.run(1, 0);
+            for (.., message) in &world.messages {
+                let bytes = &mut &message[..];
+                assert_eq!(BatchHead::read(bytes).unwrap().place, StreamPlace::Unnumbered);
+                while !bytes.is_empty() {
+                    use LogSection::{At, Pause, Receipt, Record};
+                    let (.., section) = LogSection::read(bytes).unwrap();
+                    assert!(!matches!(section, Record(_) | Pause | Receipt { .. } | At { promises: true, .. }));
+                }
+            }
+        }
+    }
+    assert_eq!((world.runner.ended, world.runner.found), (300, 200));
+}
+
+/// Both replicas of one shard are in a full sync that never ends. So it commits nothing, and its tail is soon full.
+#[test]
+fn a_shard_that_is_full_and_in_a_full_sync_holds_up_no_other_on_its_links() {
+    for stuck in [0, 1] {
+        let mut world = warm_world();
+        for (log, store) in &mut world.nodes {
+            (log.core.limits.syncs_at_once, log.core.limits.shard_tail_bytes) = (0, 20_000);
+            let out = &mut Outbox::new();
+            let (shard, mut cx) = lend!(log, usize::from(stuck), world.now, store, out);
+            if shard.as_primary().is_none() {
+                shard.copy.begin_sync(&mut cx, false);
+            }
+        }
+        let held = begin(&mut world, RequestKind::Blind, 0..3000, |shard| shard == stuck);
+        world.run(5, 0);
+        let held = held + begin(&mut world, RequestKind::Read, 0..100, |shard| shard == stuck);
+        for kind in [RequestKind::Blind, RequestKind::Read].repeat(30) {
+            let ended = world.runner.ended;
+            let begun = begin(&mut world, kind, 0..200, |shard| shard != stuck);
+            world.run(4, 0);
+            assert_eq!(world.runner.ended - ended, begun, "{kind:?} at {:?} beside shard {stuck}", world.now);
+        }
+        assert_eq!((world.nodes[0].0.under_way(), world.runner.refused), (held, 0));
+    }
+}
+
+/// The first node is the primary of shard 0 twice. A receipt of its former term names an index of the new one.
+#[test]
+fn a_receipt_of_a_former_term_confirms_nothing() {
+    let mut world = warm_world();
+    begin(&mut world, RequestKind::Blind, 0..1000, |shard| shard == 0);
+    world.turn(0);
+    let ((log, store), out) = (&mut world.nodes[0], &mut Outbox::new());
+    let (link, commit) = (log.core.links.find(NodeNo(2), ShardId(0)).unwrap(), log.copy(ShardId(0)).commit.index);
+    let source = crate::log::shard::SectionSource { from: NodeNo(2), link, round: 0, echo_round: 0, gaps: None };
+    for (terms_ago, commits) in [(1, 0), (0, 1)] {
+        let (shard, mut cx) = lend!(log, 0, world.now, store, out);
+        let record = SentRecord { shard: ShardId(0), commits: true, term: shard.term - terms_ago, index: commit + 1 };
+        shard.on_receipt(&mut cx, &mut log.requests, (&source, &record), &mut world.runner);
+        assert_eq!(shard.copy.log.commit(), commit + commits);
+    }
+}
+
+#[test]
+fn on_disk_only_forwarded_requests_leave_without_the_journal() {
+    let mut world = warm_world();
+    let forwarded = begin(&mut world, RequestKind::Blind, 0..100, |shard| shard % 3 != 0);
+    begin(&mut world, RequestKind::Blind, 0..100, |shard| shard % 3 == 0);
+    let ((log, store), out) = (&mut world.nodes[0], &mut Outbox::new());
+    log.core.disk = Some(NoteWriter::default());
+    log.turn(world.now, store, &mut world.runner, out);
+    let mut passing = 0;
+    for (send, message) in out.sends() {
+        let mut aligned = rkyv::util::AlignedVec::<8>::new();
+        aligned.extend_from_slice(message);
+        let bytes = &mut &aligned[..];
+        let head = BatchHead::read(bytes).unwrap();
+        let is_passing = send.class == Class::Request;
+        assert_eq!(head == BatchHead::aside(send.to, head.shard, head.term), is_passing, "it confirms nothing");
+        while !bytes.is_empty() {
+            assert_eq!(matches!(LogSection::read(bytes).unwrap().2, LogSection::Forward(_)), is_passing);
+            passing += usize::from(is_passing);
+        }
+    }
+    assert_eq!(passing, forwarded);
+}
