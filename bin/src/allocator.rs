@@ -12,6 +12,7 @@
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::cell::Cell;
 use std::ffi::c_void;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -38,6 +39,21 @@ pub(crate) struct NodeAllocator {
 
 #[global_allocator]
 static ALLOCATOR: NodeAllocator = NodeAllocator { large: AtomicUsize::new(usize::MAX) };
+
+thread_local! {
+    /// It has no destructor, so using it allocates nothing.
+    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
+}
+
+/// How many blocks the calling thread has asked for, or had moved.
+pub(crate) fn allocations() -> u64 {
+    ALLOCATIONS.get()
+}
+
+#[inline]
+fn count() {
+    ALLOCATIONS.set(ALLOCATIONS.get().wrapping_add(1));
+}
 
 /// Adapts the allocator to the control group of the process, if it has one. The first thing that `main` does.
 pub(crate) fn start() {
@@ -113,6 +129,7 @@ fn map(size: usize) -> *mut u8 {
 unsafe impl GlobalAlloc for NodeAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count();
         if self.is_mapped(layout.size(), layout.align()) {
             return map(layout.size());
         }
@@ -122,6 +139,7 @@ unsafe impl GlobalAlloc for NodeAllocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count();
         if self.is_mapped(layout.size(), layout.align()) {
             return map(layout.size());
         }
@@ -143,6 +161,7 @@ unsafe impl GlobalAlloc for NodeAllocator {
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         if !self.is_mapped(layout.size().max(size), layout.align()) {
+            count();
             // SAFETY: mimalloc made it, and the caller's promises are passed on.
             return unsafe { MiMalloc.realloc(block, layout, size) };
         }

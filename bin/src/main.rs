@@ -106,6 +106,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
         allocator: "mimalloc",
         give_memory_back: allocator::give_back,
         pages_with_holes: allocator::pages_with_holes,
+        count_allocations: allocator::allocations,
         is_whole_process: true,
         ..settings.config
     };

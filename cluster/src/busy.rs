@@ -1,18 +1,20 @@
-//! Tells a busy core from a dead node.
+//! The heartbeat of a node, which tells a busy or resting core from a dead one.
 //!
-//! A core that runs a long script or command sends no heartbeat. But its process lives, so another thread can speak for
-//! it. That thread watches each core with a [`StallWatch`], and sends all members a [`BusyNotice`] ten times a second
-//! while a core is late. A frozen or killed process sends none.
+//! A core that runs a long script sends nothing, and neither does one that rests. But its process lives, so another
+//! thread can speak for it. That thread watches each core with a [`StallWatch`], and sends all members one
+//! [`BusyNotice`] ten times a second. It names the cores that are late or held up; all others are well. A frozen or
+//! killed process sends none.
 //!
 //! ```text
 //!   core      ── beat ──┤ long work ····························· no progress for the longest work allowed ···
-//!   watcher               busy    busy    busy    busy    busy    stuck    stuck
-//!   others                no doubt, no suspicion, no timeout      doubt after the usual silence
+//!   watcher     well      busy    busy    busy    busy    busy    stuck    stuck
+//!   others      rest      no doubt, no suspicion, no timeout      doubt after the usual silence
 //! ```
 //!
-//! A notice only delays a failover or a timeout, so no rule of safety depends on it. It is a datagram, and may be lost.
+//! A heartbeat only delays a failover or a timeout, so no rule of safety depends on it. It is a datagram, and may be
+//! lost. Without it the cores ask each other, so a missing one alone replaces no primary.
 //!
-//! Not here: what the others do with a notice (`control/busy.rs`, `log/links.rs`), and the thread (the driver).
+//! Not here: what the others do with it (`control/busy.rs`, `log/shards/rest.rs`), and the thread (the driver).
 
 use std::net::SocketAddr;
 
@@ -25,7 +27,7 @@ use crate::planted::{Bug, Planted};
 
 /// A core that is late by so much is announced.
 pub const LATE_MS: Millis = 50;
-/// The time between two notices.
+/// The time between two heartbeats.
 pub const NOTICE_MS: Millis = 100;
 /// A core that shows no progress for so long is stuck, unless the operator allows longer work.
 pub const LONGEST_WORK_MS: Millis = 5000;
@@ -35,6 +37,8 @@ const LONGEST_STEP_MS: Millis = 3 * NOTICE_MS;
 const MAGIC: [u8; 2] = *b"GB";
 /// The bit of a core's number that says [`CoreStall::Stuck`].
 const STUCK: u16 = 1 << 15;
+/// The bit that says that a core is held up.
+const HELD_UP: u16 = 1 << 14;
 /// Most cores that fit into a datagram.
 const MOST_CORES: usize = 600;
 
@@ -88,10 +92,10 @@ impl StallWatch {
     }
 }
 
-/// A life's word about its cores that are late.
+/// A life's heartbeat, with its cores that are not well.
 ///
 /// ```text
-///   "GB" | cluster: u64 | boot: u64 | life: u16 | for each core its number: u16, with the top bit if it is stuck
+///   "GB" | cluster: u64 | boot: u64 | life: u16 | for each such core its number: u16, with the bits stuck, held up
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BusyNotice {
@@ -101,15 +105,17 @@ pub struct BusyNotice {
     pub life: NodeNo,
     /// The numbers of the late cores.
     pub cores: Vec<(u16, CoreStall)>,
+    /// The numbers of the cores that a peer leaves without an answer.
+    pub held_up: Vec<u16>,
 }
 
 impl BusyNotice {
     /// The notice of a member, without cores so far, and the addresses of the others. `None` if the cluster's version
-    /// has no notices.
+    /// has no heartbeats.
     pub fn of_member(map: &Map, me: NodeNo) -> Option<(BusyNotice, Vec<SocketAddr>)> {
         let boot = map.present().find(|member| member.no == me && map.version >= LOG_2_VERSION)?.about.boot;
         let others = map.present().filter(|member| member.no != me).map(|member| member.about.peer).collect();
-        Some((BusyNotice { cluster: map.cluster, boot, life: me, cores: Vec::new() }, others))
+        Some((BusyNotice { cluster: map.cluster, boot, life: me, cores: Vec::new(), held_up: Vec::new() }, others))
     }
 
     /// Whether any core is busy, and not stuck.
@@ -123,9 +129,9 @@ impl BusyNotice {
         bytes.put_u64(self.cluster);
         bytes.put_u64(self.boot);
         bytes.put_u16(self.life.0);
-        for &(core, stall) in self.cores.iter().take(MOST_CORES) {
-            bytes.put_u16(if stall == CoreStall::Stuck { core | STUCK } else { core });
-        }
+        let late = self.cores.iter().map(|&(core, stall)| if stall == CoreStall::Stuck { core | STUCK } else { core });
+        let held_up = self.held_up.iter().map(|core| core | HELD_UP);
+        late.chain(held_up).take(MOST_CORES).for_each(|number| bytes.put_u16(number));
         bytes
     }
 
@@ -135,8 +141,10 @@ impl BusyNotice {
         let (cluster, boot, life) = (bytes.try_get_u64().ok()?, bytes.try_get_u64().ok()?, bytes.try_get_u16().ok()?);
         let (cores, []) = bytes.as_chunks() else { return None };
         let core = |number: u16| (number & !STUCK, if number < STUCK { CoreStall::Busy } else { CoreStall::Stuck });
-        let cores = cores.iter().copied().map(u16::from_be_bytes).map(core).collect();
-        Some(BusyNotice { cluster, boot, life: NodeNo(life), cores })
+        let numbers = cores.iter().copied().map(u16::from_be_bytes);
+        let held_up = numbers.clone().filter(|number| number & HELD_UP != 0).map(|number| number ^ HELD_UP).collect();
+        let cores = numbers.filter(|number| number & HELD_UP == 0).map(core).collect();
+        Some(BusyNotice { cluster, boot, life: NodeNo(life), cores, held_up })
     }
 }
 
@@ -171,10 +179,11 @@ mod tests {
         let map = Map { version: LOG_2_VERSION, ..three() };
         let (own, others) = BusyNotice::of_member(&map, NodeNo(2)).unwrap();
         assert_eq!(others, [1, 3].map(|no| map.member(NodeNo(no)).unwrap().about.peer));
-        let notice = BusyNotice { cores: vec![(0, CoreStall::Busy), (3, CoreStall::Stuck)], ..own };
-        assert_recorded("busy-8.txt", std::slice::from_ref(&notice), |notice, to| to.extend(notice.encode()));
-        let bytes = notice.encode();
-        assert_eq!(BusyNotice::decode(&bytes), Some(notice));
+        let notice = BusyNotice { cores: vec![(0, CoreStall::Busy), (3, CoreStall::Stuck)], ..own.clone() };
+        let samples = [notice.clone(), own, BusyNotice { held_up: vec![0, 19], ..notice }];
+        assert_recorded("busy-8.txt", &samples, |notice, to| to.extend(notice.encode()));
+        assert_eq!(samples.each_ref().map(|it| BusyNotice::decode(&it.encode())), samples.clone().map(Some));
+        let bytes = samples[0].encode();
         assert_eq!([0, 2, 19, 21].map(|len| BusyNotice::decode(&bytes[..len])), [const { None }; 4]);
     }
 }

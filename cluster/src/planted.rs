@@ -161,6 +161,10 @@ pub enum Bug {
     StuckCoreStaysBusy,
     /// Long work that a stuck primary has got goes to its successor, too.
     StuckWorkRunsAgain,
+    /// A core rests on although the heartbeat of its primary's node is missing.
+    RestsWithoutHeartbeat,
+    /// A core rests on although a peer is held up.
+    RestsBesideHeldUpCore,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -250,12 +254,14 @@ impl Bug {
         [Bug::CacheForAllLevels, Bug::CacheMissesChanges, Bug::CacheMissesOwnWrite, Bug::CacheFillOvertaken];
 
     /// Those about busy cores.
-    pub const OF_BUSY: [Bug; 5] = [
+    pub const OF_BUSY: [Bug; 7] = [
         Bug::BusyCoreIsSilent,
         Bug::BusyNodeIsDown,
         Bug::BusyTimeCounts,
         Bug::StuckCoreStaysBusy,
         Bug::StuckWorkRunsAgain,
+        Bug::RestsWithoutHeartbeat,
+        Bug::RestsBesideHeldUpCore,
     ];
 
     /// Those of the switch from leaderless replication to the log.

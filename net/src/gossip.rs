@@ -1,7 +1,7 @@
 //! Datagrams between nodes: one UDP socket, read when the ring reports it, written at once.
 //!
-//! A node sends and receives about ten packets a second, so this is an ordinary non-blocking socket. The ring only
-//! watches it ([`Ring::watch`]), which wakes a sleeping core.
+//! A node gets about ten packets a second from each other one, so this is an ordinary non-blocking socket. The ring
+//! only watches it ([`Ring::watch`]), which wakes a sleeping core.
 //!
 //! Contract: no error here is fatal. A datagram that cannot be sent is counted, and lost like one that the network
 //! drops. Each turn receives a limited number of datagrams; the ring then reports the rest again. A datagram

@@ -30,13 +30,18 @@
 //! connection gives its input back, or others would be granted the same bytes. While that memory is crowded, a sibling
 //! gets short batches of requests, and none if it falls behind.
 //!
+//! A turn looks only at the siblings that the core has to do with (`watched`), so its cost does not grow with the node.
+//!
 //! Not here: what the frames mean, what the positions are, and sleeping (see [`crate::signal`]).
+
+mod watched;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rtrb::{Consumer, Producer, RingBuffer};
 
+use self::watched::{SiblingBell, WatchedSiblings};
 use crate::budget::ClientBudget;
 use crate::frame::{Batch, FrameHead, FrameKind, GroupKey, ReplyStatus};
 use crate::request::Request;
@@ -58,6 +63,8 @@ pub const REPLIES_PER_TURN: usize = 1 << 20;
 /// Number of empty batches kept for reuse, and the largest capacity that is kept.
 const POOL_BATCHES: usize = 64;
 const POOL_BYTES: usize = 256 << 10;
+/// The largest capacity that an idle core keeps.
+const IDLE_BYTES: usize = 4 << 10;
 /// Held batches for the same position are joined up to this size.
 const JOINED_BYTES: usize = 64 << 10;
 
@@ -203,6 +210,7 @@ struct SiblingLanes {
     /// Average size of the latest replies: the expected cost of a request.
     reply_bytes: usize,
     signal: Arc<Signal>,
+    bell: Arc<SiblingBell>,
     /// It has got a batch, and may still sleep.
     is_unwoken: bool,
     /// The memory for clients is crowded, and either the open batch is long, or at the last hand-over the sibling had
@@ -211,6 +219,21 @@ struct SiblingLanes {
 }
 
 impl SiblingLanes {
+    /// Whether nothing is under way between the two cores, as far as this one knows.
+    fn is_idle(&self) -> bool {
+        self.in_flight == 0 && !self.is_backed_up && self.replies.held.is_empty() && !self.has_work(u64::MAX)
+    }
+
+    #[inline]
+    fn has_work(&self, safe: u64) -> bool {
+        self.is_unwoken
+            || !self.incoming_replies.is_empty()
+            || !self.requests.open.is_empty()
+            || !self.replies.lane.open.is_empty()
+            || !self.replies.held.is_empty() && !self.replies.is_held(safe)
+            || !self.incoming_requests.is_empty() && !self.replies.is_gated(safe)
+    }
+
     fn has_unread(&self) -> bool {
         self.requests.ring.slots().min(self.replies.lane.ring.slots()) < LANE_BATCHES
     }
@@ -248,6 +271,7 @@ pub enum WakeWhen {
 pub struct Mesh {
     here: CoreId,
     peers: Vec<Option<SiblingLanes>>,
+    watched: WatchedSiblings,
     pool: Vec<Batch>,
     budget: Arc<ClientBudget>,
     returning: Returning,
@@ -269,6 +293,7 @@ impl Mesh {
         let (mut requests, mut replies) = (lanes(), lanes());
         let mut meshes = Vec::with_capacity(n);
         let budget = Arc::new(ClientBudget::default());
+        let bells: Vec<_> = (0..n).map(|_| Arc::new(SiblingBell::default())).collect();
         for me in 0..n {
             let mut peers = Vec::with_capacity(n);
             for (other, signal) in signals.iter().enumerate() {
@@ -290,12 +315,14 @@ impl Mesh {
                     in_flight: 0,
                     reply_bytes: FIRST_REPLY_BYTES,
                     signal: signal.clone(),
+                    bell: bells[other].clone(),
                     is_unwoken: false,
                     is_backed_up: false,
                 }));
             }
             let (budget, returning) = (budget.clone(), Returning::default());
-            meshes.push(Mesh { here: CoreId(me as u16), peers, pool: Vec::new(), budget, returning });
+            let watched = WatchedSiblings::new(me, n, bells[me].clone());
+            meshes.push(Mesh { here: CoreId(me as u16), peers, watched, pool: Vec::new(), budget, returning });
         }
         meshes
     }
@@ -325,6 +352,7 @@ impl Mesh {
 
     #[inline]
     fn peer(&mut self, core: CoreId) -> &mut SiblingLanes {
+        self.watched.add(core);
         self.peers[core.index()].as_mut().expect("a core sends nothing to itself through the mesh")
     }
 
@@ -377,6 +405,7 @@ impl Mesh {
     /// their number.
     #[inline]
     pub fn request_beyond(&mut self, to: CoreId, head: FrameHead, request: Request<'_>) {
+        self.watched.add(to);
         let peer = self.peers[to.index()].as_mut().expect("a core sends nothing to itself through the mesh");
         peer.in_flight += 1;
         request.write(head, &mut peer.requests.open);
@@ -417,12 +446,12 @@ impl Mesh {
     /// The next batch of replies from any sibling. Return it with [`Mesh::recycle`].
     #[inline]
     pub fn next_replies(&mut self) -> Option<(CoreId, Batch)> {
-        for (i, peer) in self.peers.iter_mut().enumerate() {
-            let Some(peer) = peer else { continue };
+        for from in self.watched() {
+            let Some(peer) = &mut self.peers[from.index()] else { continue };
             if let Ok(batch) = peer.incoming_replies.pop() {
                 batch.prefetch(batch.bytes().len());
                 peer.learn(&batch);
-                return Some((CoreId(i as u16), batch));
+                return Some((from, batch));
             }
         }
         None
@@ -465,13 +494,17 @@ impl Mesh {
     #[inline]
     fn send(&mut self, wake: WakeWhen, flush: impl Fn(&mut SiblingLanes, &mut Vec<Batch>) -> u32) -> (u32, u32) {
         let (mut batches, mut wakes) = (0, 0);
-        for peer in self.peers.iter_mut().flatten() {
+        for to in self.watched() {
+            let Some(peer) = &mut self.peers[to.index()] else { continue };
             peer.requests.open.count_in(&self.budget);
             peer.replies.lane.open.count_in(&self.budget);
             peer.is_backed_up =
                 peer.in_flight > 0 && self.budget.is_crowded() && peer.requests.ring.slots() < LANE_BATCHES;
             let sent = flush(peer, &mut self.pool);
             batches += sent;
+            if sent > 0 {
+                self.watched.ring(&peer.bell);
+            }
             if sent > 0 && wake == WakeWhen::NextCall && !peer.is_unwoken {
                 peer.is_unwoken = true;
             } else if std::mem::take(&mut peer.is_unwoken) && peer.has_unread() || sent > 0 {
@@ -486,19 +519,35 @@ impl Mesh {
     /// is woken when the position moves.
     #[inline]
     pub fn has_work(&self, safe: u64) -> bool {
-        self.peers.iter().flatten().any(|p| {
-            p.is_unwoken
-                || !p.incoming_replies.is_empty()
-                || !p.requests.open.is_empty()
-                || !p.replies.lane.open.is_empty()
-                || !p.replies.held.is_empty() && !p.replies.is_held(safe)
-                || !p.incoming_requests.is_empty() && !p.replies.is_gated(safe)
-        })
+        self.watched_lanes().any(|peer| peer.has_work(safe))
     }
 
     /// Requests in flight to all siblings.
     pub fn in_flight(&self) -> u64 {
-        self.peers.iter().flatten().map(|p| u64::from(p.in_flight)).sum()
+        self.watched_lanes().map(|peer| u64::from(peer.in_flight)).sum()
+    }
+
+    /// The siblings that may have sent something, or may have something to get.
+    #[inline]
+    pub fn watched(&self) -> impl Iterator<Item = CoreId> + use<> {
+        self.watched.iter()
+    }
+
+    #[inline]
+    fn watched_lanes(&self) -> impl Iterator<Item = &SiblingLanes> {
+        self.watched().filter_map(|core| self.peers[core.index()].as_ref())
+    }
+
+    /// Stops watching the siblings with which nothing is under way, unless the caller `is_serving` them.
+    pub fn forget_idle(&mut self, is_serving: impl Fn(CoreId) -> bool) {
+        let peers = &self.peers;
+        self.watched.keep(|core| is_serving(core) || peers[core.index()].as_ref().is_some_and(|peer| !peer.is_idle()));
+    }
+
+    /// Frees the large buffers of an idle core. Each lane has one, so a node would keep the square of its cores.
+    pub fn free_buffers(&mut self) {
+        let open = self.peers.iter_mut().flatten().flat_map(|it| [&mut it.requests.open, &mut it.replies.lane.open]);
+        open.chain(&mut self.pool).filter(|batch| batch.is_empty()).for_each(|batch| batch.clear(IDLE_BYTES));
     }
 }
 
@@ -542,6 +591,54 @@ mod tests {
         assert_eq!((serve(&mut cores[1]), serve(&mut cores[2])), (50, 50));
         assert_eq!((cores[1].hand_over(0, 0, WakeWhen::Now).0, cores[2].hand_over(0, 0, WakeWhen::Now).0), (1, 1));
         assert_eq!((arrived(&mut cores[0]).len(), cores[0].in_flight()), (100, 0));
+    }
+
+    #[test]
+    fn a_core_watches_only_the_siblings_with_which_something_is_under_way() {
+        let mut cores = mesh(70);
+        let watched = |mesh: &mut Mesh| {
+            mesh.forget_idle(|_| false);
+            mesh.watched().map(CoreId::index).collect::<Vec<_>>()
+        };
+        assert_eq!(watched(&mut cores[20]), []);
+        cores[67].request(CoreId(20), FrameHead::default(), Request::Get(b"k")).unwrap();
+        cores[67].flush();
+        assert!(cores[20].has_work(0));
+        assert_eq!([20, 67].map(|at| watched(&mut cores[at])), [vec![3, 67], vec![20]], "3 and 67 share a bit");
+        assert_eq!((serve(&mut cores[20]), cores[20].hand_over(0, 0, WakeWhen::Now).0), (1, 1));
+        assert_eq!(arrived(&mut cores[67]).len(), 1);
+        assert_eq!([20, 67].map(|at| watched(&mut cores[at]).len()), [0, 0]);
+    }
+
+    /// The receiver forgets the sender between any two of its looks. A lost bell would leave a request unserved.
+    #[test]
+    fn no_batch_is_missed_by_a_core_that_forgets_its_sender() {
+        let mut cores = mesh(8);
+        let (mut server, mut client) = (cores.remove(5), cores.remove(2));
+        const ROUNDS: usize = 5000;
+        let until = std::time::Instant::now() + std::time::Duration::from_secs(60);
+        let pause = || {
+            assert!(std::time::Instant::now() < until, "a batch lies in a lane that nobody watches");
+            std::thread::yield_now();
+        };
+        std::thread::scope(|threads| {
+            threads.spawn(|| {
+                for _ in 0..ROUNDS {
+                    while !server.has_work(0) {
+                        server.forget_idle(|_| false);
+                        pause();
+                    }
+                    assert_eq!((serve(&mut server), server.hand_over(0, 0, WakeWhen::Now).0), (1, 1));
+                }
+            });
+            for _ in 0..ROUNDS {
+                client.request(CoreId(5), FrameHead::default(), Request::Get(b"k")).unwrap();
+                client.flush();
+                while client.next_replies().is_none() {
+                    pause();
+                }
+            }
+        });
     }
 
     #[test]

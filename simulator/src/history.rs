@@ -179,7 +179,9 @@ impl Rule {
             | Bug::BusyNodeIsDown
             | Bug::BusyTimeCounts
             | Bug::StuckCoreStaysBusy
-            | Bug::StuckWorkRunsAgain => &[Served],
+            | Bug::StuckWorkRunsAgain
+            | Bug::RestsWithoutHeartbeat
+            | Bug::RestsBesideHeldUpCore => &[Served],
             Bug::FillingVotes
             | Bug::AnyEpoch
             | Bug::WriteNewOnly

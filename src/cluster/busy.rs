@@ -1,8 +1,7 @@
-//! What the node's watching thread shares with its cores, to tell other nodes that a core is
-//! [busy](gridkv_cluster::busy).
+//! What the node's watching thread shares with its cores, to send the node's [heartbeat](gridkv_cluster::busy).
 //!
-//! The first core says whom to tell. The thread sends the notices, and leaves each late core a note of the time that it
-//! has lost. No core ever waits for the thread.
+//! The first core says whom to tell, and each core whether it is held up. The thread sends the heartbeats, and leaves
+//! each late core a note of the time that it has lost. No core ever waits for the thread.
 //!
 //! Not here: the thread, and how it sees that a core is late (`turn/watch.rs`).
 
@@ -25,6 +24,8 @@ const STUCK: u64 = 1 << 63;
 pub(crate) struct BusyBoard {
     /// By core: the milliseconds for which it was late, and has not taken note of that.
     notes: Box<[AtomicU64]>,
+    /// By core: whether a peer leaves it without an answer.
+    held_up: Box<[AtomicBool]>,
     is_first_core_busy: AtomicBool,
     /// Only the thread locks it.
     sender: ArcSwapOption<Mutex<GossipSender>>,
@@ -34,10 +35,11 @@ pub(crate) struct BusyBoard {
 impl BusyBoard {
     pub(crate) fn new(cores: usize) -> BusyBoard {
         let (is_first_core_busy, sender, audience) = Default::default();
-        BusyBoard { notes: (0..cores).map(|_| AtomicU64::new(0)).collect(), is_first_core_busy, sender, audience }
+        let (notes, held_up) = (0..cores).map(|_| Default::default()).unzip::<_, _, Vec<_>, Vec<_>>();
+        BusyBoard { notes: notes.into(), held_up: held_up.into(), is_first_core_busy, sender, audience }
     }
 
-    /// Has notices leave from this socket, with its present secret.
+    /// Has heartbeats leave from this socket, with its present secret.
     pub(crate) fn on_socket(&self, gossip: &Gossip) {
         match gossip.sender() {
             Ok(sender) => self.sender.store(Some(Arc::new(Mutex::new(sender)))),
@@ -47,7 +49,7 @@ impl BusyBoard {
         }
     }
 
-    /// Has notices go to the other members of this map.
+    /// Has heartbeats go to the other members of this map.
     pub(crate) fn on_map(&self, map: &Map, me: NodeNo) {
         self.audience.store(BusyNotice::of_member(map, me).map(Arc::new));
     }
@@ -65,10 +67,20 @@ impl BusyBoard {
             note.fetch_add(ms, Ordering::Relaxed);
             note.fetch_or(if stall == CoreStall::Stuck { STUCK } else { 0 }, Ordering::Relaxed);
         }
-        if let ([_, ..], Some(sender), Some(audience)) = (late, &*self.sender.load(), &*self.audience.load()) {
+        if let (Some(sender), Some(audience)) = (&*self.sender.load(), &*self.audience.load()) {
             let mut notice = audience.0.clone();
             notice.cores.extend(late.iter().map(|&(core, stall, _)| (core, stall)));
+            let held_up = (0..).zip(&self.held_up).filter(|(_, is_so)| is_so.load(Ordering::Relaxed));
+            notice.held_up.extend(held_up.map(|(core, _)| core));
             sender.lock().unwrap_or_else(PoisonError::into_inner).send(&audience.1, &notice.encode());
+        }
+    }
+
+    /// Sets what the next heartbeats say of a core that is on time.
+    #[inline]
+    pub(crate) fn set_held_up(&self, core: usize, is_held_up: bool) {
+        if self.held_up[core].load(Ordering::Relaxed) != is_held_up {
+            self.held_up[core].store(is_held_up, Ordering::Relaxed);
         }
     }
 

@@ -59,6 +59,8 @@ const WAIT_MS: Millis = 3000;
 const STRANGERS: usize = 1024;
 /// How long the link to such an address is kept after the last message.
 const STRANGER_MS: Millis = 30_000;
+/// The time between two turns while the node joins or stops, or waits for something that does not wake it.
+const LOOK_MS: Millis = 50;
 /// How often a stopping node logs what it waits for.
 const TELL: Duration = Duration::from_secs(5);
 /// Most events that wait for applications to take them.
@@ -101,8 +103,10 @@ pub(crate) enum ControlNews {
     Clock { quarantined: bool, behind: Millis },
     /// This node is stopping: how long it still waits, if others need its copies.
     Stopping(Option<Duration>),
-    /// Cores of another node are late. This news may be lost.
+    /// Cores of another node are late, or held up. This news may be lost.
     Busy(Arc<BusyNotice>),
+    /// The heartbeat of this node is missing. This news is repeated, and may be lost.
+    Unheard(NodeNo),
 }
 
 /// Input for the control plane from the rest of its node.
@@ -471,6 +475,14 @@ impl ControlDriver {
         self.control.map().is_some_and(|map| map.present().any(|m| m.about.peer == at))
     }
 
+    /// When it needs its next turn.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let is_ending = self.stopping.is_some() || self.shutdown.is_ordered();
+        let is_waiting = is_ending || self.control.me() == NodeNo(0) || self.held.is_some() || !self.waiting.is_empty();
+        let look = if self.touched { Some(0) } else { is_waiting.then(|| self.now().mono + LOOK_MS) };
+        look.into_iter().chain(self.control.next_deadline()).min().map(|at| self.started + Duration::from_millis(at))
+    }
+
     /// Whether a turn would find work. If it reads the clock, there may always be some.
     pub(crate) fn has_work(&self, clock_due: bool) -> bool {
         clock_due || self.touched
@@ -526,6 +538,7 @@ impl ControlDriver {
         out.messages.into_iter().for_each(|(to, bytes)| self.say(to, bytes));
         orders.votes.extend(out.disk);
         orders.news.extend(out.busy.into_iter().map(Arc::new).map(ControlNews::Busy));
+        orders.news.extend(out.unheard.into_iter().map(ControlNews::Unheard));
         for (token, end) in out.proposed {
             if let Some(to) = self.proposals.remove(&token) {
                 let _ = to.send(end);

@@ -65,7 +65,7 @@ fn numbers(core: &CoreRc) -> Option<(CoreNumbers, lag::CoreLogReport)> {
 }
 
 /// Every metric of a core.
-static NUMBERS: [Number<CoreNumbers>; 66] = [
+static NUMBERS: [Number<CoreNumbers>; 68] = [
     number!(Counter "cluster_operations_total" "Operations on replicated keys that were started.",
         machines.coordinator.begun),
     number!(Gauge "cluster_operations_under_way" "Operations that wait for replicas now.",
@@ -138,6 +138,10 @@ static NUMBERS: [Number<CoreNumbers>; 66] = [
         log.promotions),
     number!(Counter "cluster_log_records_total" "Records that this node wrote as a primary.", log.records),
     number!(Counter "cluster_log_forwarded_total" "Requests sent to another node to be run there.", log.forwarded),
+    number!(Counter "cluster_log_sections_total" "Records, requests and other parts of messages sent to other nodes.",
+        log.sections),
+    number!(Counter "cluster_log_shard_turns_total" "Turns of a shard's machine; the usual request needs none.",
+        log.shard_turns),
     number!(Gauge "cluster_log_tail_bytes" "Bytes of records that wait for their commit, with their undo.",
         log.tail_bytes),
     number!(Gauge "cluster_log_backlog_bytes" "Bytes of records kept for replicas that catch up.", log.backlog_bytes),

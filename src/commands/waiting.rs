@@ -18,6 +18,7 @@ use gridkv_engine::reply::Reply;
 use crate::clients::Caller;
 use crate::clients::writes::ConnectionWrites;
 use crate::cluster::Level;
+use crate::cluster::part::CopyCounts;
 use crate::cluster::requests::{ShardOrder, level_of};
 use crate::commands::{Answered, LONGEST_WAIT, Refused, integer};
 use crate::config::{Fsync, SCRATCH_BACKEND};
@@ -94,6 +95,10 @@ pub(super) async fn wait_for_disks(core: &CoreRc, caller: &Caller, args: &[&[u8]
     Ok(())
 }
 
+fn copy_counts(core: &CoreRc) -> CopyCounts {
+    core.cluster_part.borrow().as_ref().map(|part| part.copies).unwrap_or_default()
+}
+
 fn written_to(core: &CoreRc, level: Level) -> usize {
     core.cluster_part.borrow().as_ref().map_or(1, |part| part.written_to(level))
 }
@@ -107,12 +112,14 @@ fn fewest_acknowledged(core: &CoreRc, caller: &Caller) -> Option<usize> {
 async fn check_writes(core: &CoreRc, caller: &Caller, copies: usize) -> Answered {
     let (Some(writes), Some(fewest)) = (&caller.writes, fewest_acknowledged(core, caller)) else { return Ok(()) };
     let Some(map) = core.replicated_log().map(|log| log.view().map.clone()) else { return Ok(()) };
-    let (writer, since) = (writes.writer, writes.since_epoch());
+    let (writer, since, counts) = (writes.writer, writes.since_epoch(), copy_counts(core));
     let mut placements = (0..).map(ShardId).zip(&map.placements);
-    if placements.any(|(shard, placement)| placement.loss_epoch > since && writes.has_shard(shard)) {
+    if counts.loss_epoch > since
+        && placements.any(|(shard, placement)| placement.loss_epoch > since && writes.has_shard(shard))
+    {
         writes.fail();
     }
-    let majority = map.placements.iter().map(|placement| placement.replicas.len() / 2 + 1).max().unwrap_or(1);
+    let majority = counts.most / 2 + 1;
     if fewest < majority {
         let take_undone = move |core: &CoreRc| {
             core.cluster_part.borrow_mut().as_mut().is_some_and(|part| part.take_undone(writer, since))
@@ -149,8 +156,11 @@ async fn sleep_until(until: Instant) {
 /// Of the shards that were written to under the log: the fewest complete copies in reach, and the most other ones.
 fn copies_in_reach(core: &CoreRc, writes: Option<&Arc<ConnectionWrites>>) -> (usize, usize) {
     let Some(log) = core.replicated_log() else { return (1, 0) };
+    if let Some(copies) = copy_counts(core).of_each_shard() {
+        return (copies, 0);
+    }
     let (view, writes) = (log.view(), writes.filter(|writes| writes.levels().next().is_some()));
-    let is_there = |replica: &&Replica| !replica.filling && (replica.node == view.me || view.is_alive(replica.node));
+    let is_there = |replica: &&Replica| CopyCounts::is_there(view, replica);
     let placements = (0..).map(ShardId).zip(&view.map.placements);
     let written = placements.filter(|(shard, _)| writes.is_none_or(|writes| writes.has_shard(*shard)));
     written.fold((MAX_COPIES, 0), |(fewest, missing), (_, placement)| {

@@ -127,6 +127,9 @@ pub struct Config {
     /// together. Default: lists none.
     #[doc(hidden)]
     pub pages_with_holes: fn() -> Vec<AllocatorPage>,
+    /// Counts the allocations of the calling thread so far. Default: counts none.
+    #[doc(hidden)]
+    pub count_allocations: fn() -> u64,
     /// Password of the user `default`, which RESP clients must give (`AUTH`). Default: no password.
     pub requirepass: Option<Secret>,
     /// The user that the node logs in as at a server that it follows; empty for the default one.
@@ -441,6 +444,7 @@ impl Default for Config {
             is_whole_process: false,
             give_memory_back: || {},
             pages_with_holes: Vec::new,
+            count_allocations: || 0,
             requirepass: None,
             masteruser: String::new(),
             masterauth: None,

@@ -56,8 +56,8 @@ pub(crate) struct Core {
     pub(crate) keys_by_owner: RefCell<KeysByOwner>,
     /// Whether the node takes part in a cluster.
     pub(crate) clustered: bool,
-    /// Set by a timer: the next turn reads the clock.
-    pub(crate) ticked: Cell<bool>,
+    /// How often other threads have had code run here.
+    pub(crate) visits: Cell<u64>,
     pub(crate) inbox: flume::Receiver<CoreMessage>,
     pub(crate) signal: Arc<Signal>,
     /// Since when the core knows of an unhurried message.
@@ -90,11 +90,6 @@ impl Core {
     /// The replicated logs of this core's shards, if its cluster has that mode.
     pub(crate) fn replicated_log(&self) -> Option<Ref<'_, LogShards>> {
         Ref::filter_map(self.cluster_part.borrow(), |part| part.as_ref()?.log()).ok()
-    }
-
-    /// Makes the next turn read the clock.
-    pub(crate) fn ticked(&self) {
-        self.ticked.set(true);
     }
 
     /// Wakes the turn loop after another task of this core has left work for it.
@@ -173,6 +168,8 @@ impl Core {
         metrics.lane_depth = state.mesh.in_flight();
         metrics.disk = state.kept.as_ref().map(CoreLog::stats).unwrap_or_default();
         metrics.output_bytes = self.connections.borrow().as_ref().map_or(0, |connections| connections.held_bytes());
+        metrics.ring_calls = self.connections.borrow_mut().as_mut().map_or(0, |it| it.ring().counters().enters);
+        metrics.allocations = (state.settings.config.count_allocations)();
         metrics.client_memory_bytes = if self.id.0 == 0 { state.mesh.budget().used() as u64 } else { 0 };
         if let Some(cache) = self.topology.read_cache.as_ref().filter(|_| self.id.0 == 0) {
             (metrics.read_cache.bytes, metrics.read_cache.limit_bytes) = (cache.used() as u64, cache.limit() as u64);

@@ -398,6 +398,12 @@ impl CoreLog {
         }
     }
 
+    /// Whether [`CoreLog::attend`] must be called on time: a sync is to come, or output waits.
+    pub(crate) fn awaits_time(&self, gate: &Gate) -> bool {
+        let log = self.log.borrow();
+        matches!(self.fsync, Fsync::Every(_)) && log.synced() < log.written() || !gate.is_open() || self.wanted
+    }
+
     /// Periodic work: syncs at intervals and checks for a full disk.
     pub(crate) fn attend(&mut self, store: &mut Store, gate: &mut Gate, node: &Lifecycle) {
         let failure = self.log.borrow().failure();

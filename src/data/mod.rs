@@ -309,13 +309,18 @@ impl CoreState {
 
     pub(crate) fn has_work(&self) -> bool {
         let safe = self.gate.safe();
-        let goes_on = |from: usize| !self.mesh.is_gated(CoreId(from as u16), safe);
+        let goes_on = |from: CoreId| self.unfinished[from.index()].is_some() && !self.mesh.is_gated(from, safe);
         self.mesh.has_work(safe)
             || self.cold.has_work()
             || self.blocked.has_work(&self.store)
             || self.messages.has_work()
             || self.store.has_events()
             || self.store.is_preparing()
-            || self.unfinished.iter().enumerate().any(|(from, begun)| begun.is_some() && goes_on(from))
+            || self.mesh.watched().any(goes_on)
+    }
+
+    /// Has the next turns pass over the siblings with which nothing is under way.
+    pub(crate) fn forget_idle_siblings(&mut self) {
+        self.mesh.forget_idle(|from| self.unfinished[from.index()].is_some());
     }
 }

@@ -31,6 +31,12 @@ pub(crate) fn quiet_until() -> Option<Instant> {
     })
 }
 
+/// Whether the caller is the only task of this thread that will ever want to run, unless it spawns another.
+#[inline]
+pub(crate) fn is_alone() -> bool {
+    AGENDA.with(|agenda| agenda.tasks.get() == 0 && !agenda.has_application.get())
+}
+
 /// Code of the application runs on this thread. It may leave tasks in the executor that nobody counts here.
 pub(crate) fn note_application() {
     AGENDA.with(|agenda| agenda.has_application.set(true));

@@ -22,7 +22,7 @@ use gridkv_net::ring::Io;
 use gridkv_net::sleeper::Sleeper;
 use gridkv_net::system::silence_alarm;
 
-pub(crate) use agenda::{note_application, quiet_until};
+pub(crate) use agenda::{is_alone, note_application, quiet_until};
 pub(crate) use leftovers::drop_tasks;
 pub(crate) use uring::WHY_ABSENT as NO_URING_EXECUTOR;
 

@@ -140,6 +140,10 @@ pub struct CoreMetrics {
     pub long_turns: u64,
     /// How often this core went to sleep.
     pub sleeps: u64,
+    /// System calls that have submitted the work of sockets, or waited for it.
+    pub(crate) ring_calls: u64,
+    /// Blocks that this core's thread has asked the allocator for, if that counts them.
+    pub(crate) allocations: u64,
     /// Requests that panicked.
     pub panics: u64,
     /// Commands, transactions and scripts for which this core could hold others.
@@ -593,7 +597,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 52] = [
+static NUMBERS: [Number<CoreMetrics>; 54] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -636,6 +640,8 @@ static NUMBERS: [Number<CoreMetrics>; 52] = [
     number!(Counter "idle_turns_total" "Turns of the event loop that found no work.", idle_turns),
     number!(Counter "long_turns_total" "Turns of the event loop that took longer than 5 ms.", long_turns),
     number!(Counter "sleeps_total" "Times that a core went to sleep.", sleeps),
+    number!(Counter "ring_calls_total" "System calls that submitted the work of sockets, or waited for it.", ring_calls),
+    number!(Counter "allocations_total" "Blocks that cores asked the allocator for; 0 in an application.", allocations),
     number!(Counter "log_written_bytes_total" "Bytes appended to the log on disk.", disk.log.written),
     number!(Counter "log_synced_bytes_total" "Bytes of the log that were synced to disk.", disk.log.synced),
     number!(Counter "log_syncs_total" "Times the log was synced.", disk.log.syncs),

@@ -1,6 +1,6 @@
 //! The present traffic of a core, for `INFO`.
 //!
-//! The core's background task records its totals ten times a second. A rate is the difference between the oldest
+//! The core's background work records its totals up to ten times a second. A rate is the difference between the oldest
 //! and the newest record, 1.5 s apart. Requests pay nothing for it.
 
 use std::collections::VecDeque;
@@ -45,7 +45,9 @@ impl Rates {
     }
 
     pub(crate) fn note(&mut self, now: Instant, totals: Traffic) {
-        if self.notes.len() == NOTES {
+        // A core at rest makes fewer records.
+        let is_old = |(at, _): &(Instant, Traffic)| now.duration_since(*at) >= APART * NOTES as u32;
+        while self.notes.len() == NOTES || self.notes.len() > 1 && self.notes.front().is_some_and(is_old) {
             self.notes.pop_front();
         }
         self.notes.push_back((now, totals));

@@ -19,7 +19,7 @@ use crate::metrics::CoreMetrics;
 
 /// Seconds that are kept.
 const KEPT_SECONDS: u64 = 300;
-/// How long core 0 waits for the totals of a second. Background tasks run ten times in each.
+/// How long core 0 waits for the totals of a second. Each core notes them early in that second.
 const SUM_AFTER: Duration = Duration::from_millis(200);
 /// Latencies are counted in so many classes for each power of two: a quantile is at most a sixteenth too high.
 const STEPS: u64 = 16;

@@ -28,6 +28,7 @@ use crate::clock::unix_ms;
 use crate::cluster::control::{ControlDriver, Opening};
 use crate::cluster::part::{self, ClusterPart};
 use crate::commands::functions::keeping;
+use crate::commands::readiness;
 use crate::config::settings::{Facts, Settings};
 use crate::config::{Config, Fsync, SCRATCH_BACKEND};
 use crate::cores::Core;
@@ -49,7 +50,7 @@ use crate::metrics::CoreMetrics;
 use crate::metrics::seldom::Seldom;
 use crate::node::Alive;
 use crate::node::threads::ExecutorThread;
-use crate::turn::{background, peers, watch};
+use crate::turn::timer::CoreTimer;
 use crate::users::NodeUsers;
 
 /// What one core needs to start.
@@ -104,14 +105,13 @@ pub(crate) fn start_core(
                         core.state.borrow_mut().follow(Some(link));
                     }
                     core.update_for_threads();
-                    background::start(&core);
-                    watch::start(&core, pulse);
-                    if core.clustered {
-                        peers::start(&core);
+                    let timer = CoreTimer::start(&core, pulse);
+                    if core.clustered && core.id.0 == 0 {
+                        readiness::watch(&core);
                     }
                     let _ = ready.send(Ok(()));
                     drop(ready);
-                    core.clone().run().await;
+                    core.clone().run(timer).await;
                     crate::executor::drop_tasks();
                 }
                 Err(error) => {
@@ -202,7 +202,8 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         let links = Links::new(part::link_config(core, &start.config), place.identity, start.id.0);
         let opened = connections.open_links(links, (core == 0).then_some(place.peer), place.seal)?;
         open_transport(connections, &start.config, place.peer, start.id)?;
-        let part = ClusterPart::new(&start.store, config.timeout, start.config.clone(), place.identity)?;
+        let (identity, started) = (place.identity, start.facts.started);
+        let part = ClusterPart::new(&start.store, config.timeout, start.config.clone(), identity, started)?;
         let part = cluster_part.insert(part);
         recovery.into_iter().for_each(|recovery| part.set_disk(recovery));
         if let (Some(opening), Some((_, gossip))) = (place.opening, opened) {
@@ -247,7 +248,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         control: RefCell::new(control),
         keys_by_owner: RefCell::default(),
         clustered,
-        ticked: Cell::new(false),
+        visits: Cell::new(0),
         connections: RefCell::new(connections),
         topology: start.topology,
         inbox: start.inbox,

@@ -107,7 +107,9 @@ fn a_core_hears_its_alarm_though_another_task_is_always_ready() {
 fn the_thread_is_quiet_only_while_all_other_tasks_wait_for_timers() {
     on_each(|| async {
         let (hour, began) = (Duration::from_secs(3600), Instant::now());
+        assert!(crate::executor::is_alone());
         spawn(sleep(2 * hour));
+        assert!(!crate::executor::is_alone());
         spawn_later(sleep(hour));
         assert_eq!(quiet_until(), None, "one has not begun");
         while quiet_until().is_none() {

@@ -1,91 +1,160 @@
 //! Work that can wait: measuring the core's load, active expiry, freeing data after FLUSHALL, eviction, returning
-//! idle memory, the memory limit, snapshots, and closing clients that are idle for too long or do not read. It
-//! runs in a task queue with few shares.
+//! idle memory, the memory limit, snapshots, and closing clients that are idle for too long or do not read.
 //!
-//! A slice handles a limited number of entries and yields. The executor gives this queue a small part of the core
-//! while there is foreground work, and all of it otherwise.
+//! The core's timer begins a round ten times a second, and twice a second while nothing happens. A
+//! slice handles a limited number of entries. If the first one of a round is not enough, a task does the others in a
+//! queue that gets a small part of the core while there is foreground work, and all of it otherwise.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use gridkv_cluster::log::{LogShards, REST_MS};
 use gridkv_engine::evict::EvictionPolicy;
 
 use crate::clock::unix_ms;
 use crate::commands::lag;
 use crate::config::{DISK_QUEUE, SystemMemory, format_size};
-use crate::cores::{CoreRc, Counted};
+use crate::cores::{Core, CoreRc, Counted};
 use crate::data::{CoreState, feed};
-use crate::executor::{self, BackgroundQueue};
+use crate::executor::BackgroundQueue;
 use crate::turn::defragment::Defragmenter;
 use crate::turn::snapshots;
 
-/// Pause after a sweep that found nothing to do.
-const REST: Duration = Duration::from_millis(100);
+/// The time between two rounds, unless the core rests.
+const ROUND: Duration = Duration::from_millis(100);
 /// Entries per slice: takes far less than half a millisecond, even with a cache miss each.
 const SLICE_ENTRIES: usize = 512;
 
-/// Starts the background task of a core; it ends with the core.
-pub(crate) fn start(core: &CoreRc) {
-    begin_limit(core);
-    let queue = BackgroundQueue::new();
-    let core = std::rc::Rc::downgrade(core);
-    queue.spawn_later(async move {
-        let (mut asked, mut refused, mut faults, mut most_held) = (Instant::now(), 0, [0; 3], 0);
-        let mut defragmenter = Defragmenter::default();
-        loop {
-            executor::sleep(REST).await;
-            let Some(awake) = core.upgrade() else { return };
-            close_clients(&awake);
-            awake.count_cached_reads();
-            feed::tidy(&mut awake.state.borrow_mut(), unix_ms());
-            awake.state.borrow_mut().store.count_views();
-            report_refused(&awake, &mut refused);
-            lag::report_faults(&awake, &mut faults);
-            let held = awake.state.borrow().store.entries().held_bytes();
-            most_held = held.max(most_held);
-            // Whoever deletes most of the data expects the process to shrink, with the buffers that had brought it.
-            let has_shrunk = held < most_held / 2;
-            let has_overhead = limit_memory(&awake);
-            if (has_overhead || has_shrunk) && asked.elapsed() >= BETWEEN_RETURNS {
-                (asked, most_held) = (Instant::now(), held);
-                let give_back = awake.state.borrow().settings.config.give_memory_back;
-                give_back();
-            }
-            if has_overhead {
-                defragmenter.on_overhead(&awake.state.borrow());
-            }
-            let _working = Counted::new(&awake);
-            drop(awake);
-            loop {
-                let Some(core) = core.upgrade() else { return };
-                if core.stopping.get() {
-                    return;
-                }
-                snapshots::attend(&core, queue);
-                core.attend_timeline();
-                {
-                    let state = &mut *core.state.borrow_mut();
-                    state.metrics.note_traffic(Instant::now());
-                    let entries = state.store.entries_mut();
-                    let freeing = entries.reclaim(SLICE_ENTRIES) || entries.remove_stale_names(SLICE_ENTRIES / 2);
-                    let sweeping = state.settings.active_expire && state.store.sweep(unix_ms(), SLICE_ENTRIES).more;
-                    let tidying = !freeing
-                        && (state.store.entries_mut().tidy(SLICE_ENTRIES) || defragmenter.step(state, SLICE_ENTRIES));
-                    let evicting = state.free_room();
-                    let has_changes = state.store.recorder().has_changes() || state.store.has_events();
-                    if has_changes || state.blocked.has_work(&state.store) {
-                        // A turn makes records of them for the replicated log, and serves those who wait for the keys.
-                        core.kick();
-                    }
-                    if !freeing && !sweeping && !tidying && !evicting {
-                        break;
-                    }
-                }
-                drop(core);
-                futures_lite::future::yield_now().await;
-            }
+/// See the file's head.
+pub(super) struct BackgroundWork {
+    queue: BackgroundQueue,
+    /// The task that does further slices shares it.
+    defragmenter: Rc<RefCell<Defragmenter>>,
+    began: Instant,
+    /// The core's [`activity`] at the last round.
+    activity: u64,
+    /// Set if the last round found nothing new, and nothing to come: when the next one begins, if it stays so.
+    rests_until: Option<Instant>,
+    /// When the allocator was last asked to return memory, and the most that the store has held since.
+    asked: Instant,
+    most_held: usize,
+    /// What the log has been told of.
+    refused: u64,
+    faults: [u64; 3],
+}
+
+impl BackgroundWork {
+    pub(super) fn new(core: &CoreRc) -> BackgroundWork {
+        begin_limit(core);
+        let (queue, now) = (BackgroundQueue::new(), Instant::now());
+        let (defragmenter, activity, rests_until, most_held, refused, faults) = Default::default();
+        BackgroundWork {
+            queue,
+            defragmenter,
+            began: now,
+            activity,
+            rests_until,
+            asked: now,
+            most_held,
+            refused,
+            faults,
         }
-    });
+    }
+
+    /// When the next round is due.
+    pub(super) fn next_deadline(&self, core: &Core) -> Instant {
+        let rests = self.rests_until.filter(|_| activity(core) == self.activity && !is_watchful(core));
+        rests.unwrap_or(self.began + ROUND)
+    }
+
+    /// Does a round.
+    pub(super) fn on_deadline(&mut self, core: &CoreRc, now: Instant) {
+        close_clients(core);
+        core.count_cached_reads();
+        feed::tidy(&mut core.state.borrow_mut(), unix_ms());
+        core.state.borrow_mut().store.count_views();
+        report_refused(core, &mut self.refused);
+        lag::report_faults(core, &mut self.faults);
+        self.attend_memory(core, now);
+        let has_task = Rc::strong_count(&self.defragmenter) > 1;
+        if !has_task && slice(core, self.queue, &self.defragmenter) {
+            let (working, queue, defragmenter) = (Counted::new(core), self.queue, self.defragmenter.clone());
+            let core = core.clone();
+            queue.spawn_later(async move {
+                let _working = working;
+                while !core.stopping() && slice(&core, queue, &defragmenter) {
+                    futures_lite::future::yield_now().await;
+                }
+            });
+        }
+        let is_new = std::mem::replace(&mut self.activity, activity(core)) != self.activity;
+        let state = &mut *core.state.borrow_mut();
+        let rests = !is_new && !state.store.may_expire_by(unix_ms() + REST_MS);
+        if rests && self.rests_until.is_some() {
+            state.mesh.free_buffers();
+        }
+        (self.began, self.rests_until) = (now, rests.then(|| next_rest(state.settings.facts.started, now)));
+    }
+
+    fn attend_memory(&mut self, core: &CoreRc, now: Instant) {
+        let held = core.state.borrow().store.entries().held_bytes();
+        self.most_held = held.max(self.most_held);
+        // Whoever deletes most of the data expects the process to shrink, with the buffers that had brought it.
+        let has_shrunk = held < self.most_held / 2;
+        let has_overhead = limit_memory(core);
+        if (has_overhead || has_shrunk) && now - self.asked >= BETWEEN_RETURNS {
+            (self.asked, self.most_held) = (now, held);
+            let give_back = core.state.borrow().settings.config.give_memory_back;
+            give_back();
+        }
+        if has_overhead {
+            self.defragmenter.borrow_mut().on_overhead(&core.state.borrow());
+        }
+    }
+}
+
+/// The first time after `now` at which all parts of a resting core wake, in a node that has `started` then.
+fn next_rest(started: Instant, now: Instant) -> Instant {
+    let ms = now.saturating_duration_since(started).as_millis() as u64;
+    started + Duration::from_millis((ms + 1).next_multiple_of(REST_MS))
+}
+
+/// A number that changes when a client, a sibling or a thread asks this core for anything.
+fn activity(core: &Core) -> u64 {
+    let metrics = &core.state.borrow().metrics;
+    metrics.bytes_in + metrics.bytes_out + metrics.hops_served + metrics.foreign + core.visits.get()
+}
+
+/// Whether the core must not rest, although nobody asks it: tasks or other nodes may change its data, its disk has
+/// work, or threads read their caches on the strength of a lease.
+fn is_watchful(core: &Core) -> bool {
+    let state = core.state.borrow();
+    let has_lease = || core.topology.read_cache.as_ref().is_some_and(|cache| cache.used() > 0);
+    core.tasks.get() > 0
+        || state.kept.as_ref().is_some_and(|kept| kept.awaits_time(&state.gate))
+        || !state.solo && (!core.replicated_log().as_deref().is_some_and(LogShards::is_resting) || has_lease())
+}
+
+/// Does one slice. Returns whether there is more to do.
+fn slice(core: &CoreRc, queue: BackgroundQueue, defragmenter: &RefCell<Defragmenter>) -> bool {
+    snapshots::attend(core, queue);
+    core.attend_timeline();
+    let state = &mut *core.state.borrow_mut();
+    state.metrics.note_traffic(Instant::now());
+    let entries = state.store.entries_mut();
+    let freeing = entries.reclaim(SLICE_ENTRIES) || entries.remove_stale_names(SLICE_ENTRIES / 2);
+    let sweeping = state.settings.active_expire && state.store.sweep(unix_ms(), SLICE_ENTRIES).more;
+    let tidying = !freeing
+        && (state.store.entries_mut().tidy(SLICE_ENTRIES) || defragmenter.borrow_mut().step(state, SLICE_ENTRIES));
+    let evicting = state.free_room();
+    let has_changes = state.store.recorder().has_changes() || state.store.has_events();
+    if has_changes || state.blocked.has_work(&state.store) {
+        // A turn makes records of them for the replicated log, and serves those who wait for the keys.
+        core.kick();
+    }
+    freeing || sweeping || tidying || evicting
 }
 
 /// Gives the store its limits before its first request, and warns of those that will surprise.
@@ -208,6 +277,13 @@ fn close_clients(core: &CoreRc) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_times_of_a_half_second_rest_until_its_end() {
+        let started = Instant::now();
+        let ends = [0, 499_999, 500_000, 1_250_000].map(|us| next_rest(started, started + Duration::from_micros(us)));
+        assert_eq!(ends.map(|end| (end - started).as_millis()), [500, 500, 1000, 1500]);
+    }
 
     #[test]
     fn all_anonymous_memory_counts_but_only_16_mib_of_the_program() {

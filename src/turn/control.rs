@@ -53,7 +53,7 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
             let message = CoreMessage::News(news.clone());
             match news {
                 // They must not fill the inbox of a core that is busy itself.
-                ControlNews::Busy(_) => inbox.offer(message),
+                ControlNews::Busy(_) | ControlNews::Unheard(_) => inbox.offer(message),
                 _ => topology.post(to, message),
             }
         }

@@ -61,7 +61,10 @@ impl Core {
             match message {
                 CoreMessage::Requests(reply) => self.serve_exchange(reply),
                 CoreMessage::CacheHits(hits) => self.on_cache_hits(&hits),
-                CoreMessage::Run(f) => f(self),
+                CoreMessage::Run(f) => {
+                    self.visits.set(self.visits.get() + 1);
+                    f(self);
+                }
                 CoreMessage::Listen(listen) => self.listen(*listen),
                 CoreMessage::TakeLink(handed) => peers::take_link(self, *handed),
                 CoreMessage::News(news) => peers::on_news(self, news),

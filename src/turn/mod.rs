@@ -7,7 +7,7 @@
 //!   │   4  inbox        requests of foreign threads are served; then blocking commands
 //!   │   5  keep         changes are appended to the log, if there is one
 //!   │   6  hand over    one batch per sibling and lane; output to sockets; replies to foreign threads
-//!   └── 7  yield        other tasks run; after some idle turns the core sleeps
+//!   └── 7  yield        other tasks run; after some idle turns the core sleeps until its next deadline
 //! ```
 //!
 //! Output never shows a change made after step 5. Replies leave only if the log is on disk
@@ -17,7 +17,7 @@
 //!
 //! Not here: what a request does ([`crate::data::serve`]), and connections ([`crate::clients`]).
 
-pub(crate) mod background;
+mod background;
 mod blocked;
 mod control;
 mod defragment;
@@ -26,6 +26,7 @@ mod messages;
 pub(crate) mod peers;
 pub(crate) mod snapshots;
 mod spin;
+pub(crate) mod timer;
 pub(crate) mod watch;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,7 +34,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use gridkv_net::frame::{Batch, Mark};
-use gridkv_net::mesh::{CoreId, REPLIES_PER_TURN, WakeWhen};
+use gridkv_net::mesh::{REPLIES_PER_TURN, WakeWhen};
 
 use crate::clients::connections::Connections;
 use crate::clock::unix_ms;
@@ -47,6 +48,7 @@ use crate::data::serve::Serving;
 use crate::data::{LOCAL, buffers, serve};
 use crate::executor;
 use crate::turn::spin::SpinHabit;
+use crate::turn::timer::CoreTimer;
 
 /// Most batches of one sibling served per turn.
 const BATCHES_PER_TURN: usize = 8;
@@ -59,14 +61,15 @@ const LAST_ANSWERS: Duration = Duration::from_millis(1500);
 const IDLE_TURNS_PER_LOOK: u32 = 16;
 /// The length of a nap if nobody knows when other tasks want to run. Their timers may be late by it.
 const NAP: Duration = Duration::from_millis(1);
+/// The longest nap while other tasks wait for their timers. Another thread may wake one of them.
+const SHARED_NAP: Duration = Duration::from_millis(5);
 /// Idle turns before other tasks of the core may run. More than one, so that requests of siblings are found sooner.
 const IDLE_TURNS_PER_YIELD: u32 = 4;
 
 impl Core {
     /// Runs one turn. Returns whether there was any work.
-    fn turn(self: &Rc<Self>, look_at_clock: bool) -> bool {
+    fn turn(self: &Rc<Self>, clock_due: bool) -> bool {
         let mut work = false;
-        let clock_due = look_at_clock | self.ticked.replace(false);
         if clock_due {
             self.state.borrow_mut().now = unix_ms();
         }
@@ -271,7 +274,7 @@ impl Core {
     fn serve_siblings(&self) -> bool {
         let mut any = false;
         let state = &mut *self.state.borrow_mut();
-        for from in (0..self.topology.cores() as u16).map(CoreId).filter(|&c| c != self.id) {
+        for from in state.mesh.watched() {
             let mut pace = TurnPace::default();
             for _ in 0..BATCHES_PER_TURN {
                 if state.mesh.waiting_replies(from) >= REPLIES_PER_TURN || state.waits_for_disk() {
@@ -314,7 +317,6 @@ impl Core {
     fn has_work(&self) -> bool {
         self.signal.has_post()
             || self.signal.has_unhurried()
-            || self.ticked.get()
             || self.state.borrow().has_work()
             || self.clustered && self.cluster_part.borrow().as_ref().is_some_and(|it| it.has_work(&self.state.borrow()))
             || self
@@ -325,22 +327,30 @@ impl Core {
     }
 
     /// Runs turns until the core is told to stop.
-    pub(crate) async fn run(self: Rc<Self>) {
-        let (mut idle_turns, mut worked) = (0u32, false);
+    pub(crate) async fn run(self: Rc<Self>, mut timer: CoreTimer) {
+        let (mut idle_turns, mut worked, mut has_timed_out) = (0u32, false, false);
         let mut idle_since = Instant::now();
         let (mut last_look, mut last_work) = (idle_since, idle_since);
         let (mut habit, mut spin, mut paused) = (SpinHabit::new(self.spin), self.spin, false);
         while !self.stopping.get() {
+            if timer.is_due(last_look) {
+                timer.on_deadline(&self, last_look);
+                idle_turns = idle_turns.next_multiple_of(IDLE_TURNS_PER_LOOK);
+                if !executor::is_alone() {
+                    futures_lite::future::yield_now().await;
+                }
+            }
             // Reading the clock costs as much as an idle turn, so idle turns read it only now and then.
             if self.turn(idle_turns.is_multiple_of(IDLE_TURNS_PER_LOOK)) {
                 if std::mem::take(&mut paused) {
                     habit.on_pause(last_look.duration_since(last_work));
                 }
-                (idle_turns, worked) = (0, true);
+                (idle_turns, worked, has_timed_out) = (0, true, false);
                 self.note_turn(&mut last_look);
                 last_work = last_look;
                 // After a long pause the executor would make system calls for its timers, though none is due.
-                if habit.is_calm() && executor::quiet_until().is_some_and(|until| last_look < until) {
+                let is_quiet = || executor::is_alone() || executor::quiet_until().is_some_and(|at| last_look < at);
+                if habit.is_calm() && is_quiet() {
                     continue;
                 }
             } else {
@@ -351,15 +361,17 @@ impl Core {
                     idle_since = last_look;
                     // The reply of a sibling comes soon, and says nothing about the next request.
                     paused = self.state.borrow().mesh.in_flight() == 0;
-                    spin = if paused && habit.is_calm() { Duration::ZERO } else { self.spin };
+                    spin = if has_timed_out || paused && habit.is_calm() { Duration::ZERO } else { self.spin };
                 }
                 // Other tasks run at least once between two sleeps, if any wants to.
-                if (worked || idle_turns > 0)
+                if (worked || has_timed_out || idle_turns > 0)
                     && last_look.duration_since(idle_since) >= spin
                     && idle_turns.is_multiple_of(IDLE_TURNS_PER_LOOK)
                 {
-                    self.sleep(std::mem::take(&mut worked)).await;
+                    let until = self.sleep(&mut timer, last_look, std::mem::take(&mut worked)).await;
                     (idle_turns, last_look) = (0, Instant::now());
+                    has_timed_out = until <= last_look;
+                    timer.on_wake(&self, last_look, has_timed_out);
                     continue;
                 }
                 idle_turns += 1;
@@ -403,9 +415,9 @@ impl Core {
         }
     }
 
-    /// Waits in the ring of the sockets, as long as no other task of this core wants to run. Returns whether there is
-    /// work.
-    fn nap(&self) -> bool {
+    /// Waits in the ring of the sockets until the `deadline`, as long as no other task of this core wants to run.
+    /// Returns whether a turn is due.
+    fn nap(&self, timer: &mut CoreTimer, now: Instant, deadline: Instant) -> bool {
         if self.tasks.get() > 0 {
             return false;
         }
@@ -413,15 +425,18 @@ impl Core {
             && let Some(connections) = &mut *self.connections.borrow_mut()
         {
             self.state.borrow_mut().metrics.sleeps += 1;
-            let quiet = executor::quiet_until().filter(|_| !connections.has_early_replies());
-            let most = quiet.map_or(NAP, |until| until.saturating_duration_since(Instant::now()).max(NAP));
-            let due =
-                connections.transport_deadline().into_iter().chain(self.state.borrow().blocked.next_deadline()).min();
-            let most = due.map_or(most, |at| most.min(at.saturating_duration_since(Instant::now())));
+            let until = match executor::quiet_until() {
+                _ if connections.has_early_replies() => now + NAP,
+                _ if executor::is_alone() => deadline,
+                Some(until) => until.clamp(now + NAP, now + SHARED_NAP),
+                None => now + NAP,
+            };
+            let until = until.min(deadline);
+            timer.on_nap(self, now, until);
             // If it fails, the next turn reports it.
-            let _ = connections.ring().wait(Some(most));
+            let _ = connections.ring().wait(Some(until.saturating_duration_since(now)));
         }
-        self.has_work()
+        self.has_work() || deadline <= Instant::now()
     }
 
     /// Records the time since the last look at the clock.
@@ -432,28 +447,32 @@ impl Core {
         *last_look = now;
     }
 
-    /// Sleeps until there is work. A core that has `worked` since its last sleep first takes a nap: more work often
-    /// comes soon, and the way to the executor's sleep and back takes a dozen system calls instead of one.
-    async fn sleep(&self, worked: bool) {
+    /// Sleeps until there is work, or until the time that it returns. The way to the executor's sleep and back takes a
+    /// dozen system calls instead of one. So a core first takes a nap if it has no other task, or has `worked` since
+    /// its last sleep: more work often comes soon.
+    async fn sleep(&self, timer: &mut CoreTimer, now: Instant, worked: bool) -> Instant {
+        self.state.borrow_mut().forget_idle_siblings();
         self.signal.announce_sleep();
-        if worked && self.nap() {
-            return self.signal.awake();
+        let deadline = timer.next_deadline(self);
+        if (worked || executor::is_alone()) && self.nap(timer, now, deadline) {
+            self.signal.awake();
+            return deadline;
         }
-        let until = self.connections.borrow_mut().as_mut().and_then(|connections| {
+        if let Some(connections) = &mut *self.connections.borrow_mut() {
             connections.send_early(&self.parts());
             connections.ring().set_wakeups(true);
-            connections.ring().deadline().into_iter().chain(connections.transport_deadline()).min()
-        });
-        let until = until.into_iter().chain(self.state.borrow().blocked.next_deadline()).min();
+        }
+        let until = timer.on_sleep(self, Instant::now(), timer.next_deadline(self));
         self.asleep.set(true);
         if !self.has_work() {
             self.state.borrow_mut().metrics.sleeps += 1;
-            self.sleeper.sleep(until).await;
+            self.sleeper.sleep(Some(until)).await;
         }
         self.asleep.set(false);
         if let Some(connections) = &mut *self.connections.borrow_mut() {
             connections.ring().set_wakeups(false);
         }
         self.signal.awake();
+        until
     }
 }

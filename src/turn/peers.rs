@@ -4,26 +4,21 @@
 //! The control plane has its own part, on core 0 ([`control`]).
 
 use std::net::SocketAddr;
-use std::rc::Rc;
-use std::time::Duration;
+use std::time::Instant;
 
 use gridkv_cluster::busy::CoreStall;
 use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::log::LogShards;
 use gridkv_net::peer::{HandOver, Hello, LinkEvent, LinkId, Links, PeerIdentity, Peers, Reason};
 use gridkv_net::ring::{RingEvent, RingPort};
 
 use crate::clients::connections::Connections;
-use crate::cluster::control::ControlNews;
+use crate::cluster::control::{ControlDriver, ControlNews};
 use crate::cluster::requests::EndedRequests;
 use crate::commands;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::{Core, CoreRc};
-use crate::executor;
 use crate::turn::control;
-
-/// The time between two checks of the deadlines while there are operations or walks, and for so many checks after.
-const BUSY_LOOK: Duration = Duration::from_millis(5);
-const BUSY_LOOKS: u32 = 20;
 
 /// Passes events on the links of a core to the rest of the core.
 struct PeerEvents<'a> {
@@ -150,7 +145,7 @@ fn apply_news(core: &Core, news: ControlNews) {
 }
 
 /// The cluster's part of a turn, before output is sent. Deadlines are checked only when the turn reads the clock;
-/// a timer makes sure that it does.
+/// the first one after [`next_deadline`] does.
 pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     attend_stalls(core, clock_due);
     let mut work = control::turn(core, clock_due);
@@ -170,6 +165,7 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         work |= part.pump(state, clock_due);
         if clock_due && !state.solo {
             core.renew_for_threads(part);
+            core.topology.busy.set_held_up(core.id.index(), part.log().is_some_and(LogShards::is_held_up));
         }
         (part.take_ended(state), part.become_solo(state))
     };
@@ -238,31 +234,9 @@ fn mono(core: &Core) -> u64 {
     core.cluster_part.borrow().as_ref().map_or(0, |part| part.now().mono)
 }
 
-/// Starts the tasks of a core in a cluster.
-pub(crate) fn start(core: &CoreRc) {
-    start_timer(core);
-    if core.id.0 == 0 {
-        commands::readiness::watch(core);
-    }
-}
-
-/// Starts the task that makes a sleeping core check its deadlines.
-fn start_timer(core: &CoreRc) {
-    let weak = Rc::downgrade(core);
-    executor::spawn(async move {
-        let (mut idle_looks, mut pause) = (0u32, BUSY_LOOK);
-        loop {
-            executor::sleep(pause).await;
-            let Some(core) = weak.upgrade() else { return };
-            if core.stopping() {
-                return;
-            }
-            if let Some(part) = &*core.cluster_part.borrow() {
-                idle_looks = if part.is_busy() { 0 } else { idle_looks.saturating_add(1) };
-                pause = if idle_looks < BUSY_LOOKS { BUSY_LOOK } else { part.idle_time() };
-            }
-            core.ticked();
-            core.kick();
-        }
-    });
+/// When the machines, the links or the control plane of this core need a turn.
+pub(super) fn next_deadline(core: &Core) -> Option<Instant> {
+    let of_links = core.connections.borrow_mut().as_mut().and_then(|it| it.links()?.0.next_deadline());
+    let of_part = core.cluster_part.borrow().as_ref().and_then(|part| part.next_deadline(of_links));
+    of_part.into_iter().chain(core.control.borrow().as_ref().and_then(ControlDriver::next_deadline)).min()
 }

@@ -47,7 +47,7 @@ impl Core {
     }
 }
 
-/// The background task's part for the log. If it starts a snapshot, a separate task takes it.
+/// The background work's part for the log. If it starts a snapshot, a separate task takes it.
 pub(crate) fn attend(core: &CoreRc, queue: BackgroundQueue) {
     core.keep();
     let state = &mut *core.state.borrow_mut();

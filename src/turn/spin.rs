@@ -10,6 +10,8 @@ use std::time::Duration;
 const PATIENCE: u32 = 4;
 /// A pause of this many times the spin is still short: one that the core has slept through includes the wake-up.
 const SHORT_PAUSE: u32 = 4;
+/// One pause of this many times the spin is enough: the messages of an idle cluster come in pairs, and are no burst.
+const IDLE_PAUSE: u32 = 1000;
 
 pub(super) struct SpinHabit {
     most: Duration,
@@ -24,8 +26,11 @@ impl SpinHabit {
 
     /// Work has come after this pause.
     pub(super) fn on_pause(&mut self, pause: Duration) {
-        let is_short = pause <= self.most.saturating_mul(SHORT_PAUSE);
-        self.long_pauses = if is_short { 0 } else { PATIENCE.min(self.long_pauses + 1) };
+        self.long_pauses = match pause {
+            _ if pause <= self.most.saturating_mul(SHORT_PAUSE) => 0,
+            _ if pause >= self.most.saturating_mul(IDLE_PAUSE) => PATIENCE,
+            _ => PATIENCE.min(self.long_pauses + 1),
+        };
     }
 
     /// Whether the next work is probably far away.
@@ -51,5 +56,7 @@ mod tests {
         assert!(habit.is_calm());
         habit.on_pause(short);
         assert!(!habit.is_calm());
+        habit.on_pause(Duration::from_millis(100));
+        assert!(habit.is_calm(), "the core has been idle");
     }
 }

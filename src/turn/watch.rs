@@ -1,17 +1,17 @@
 //! Watches the cores from another thread: wakes one that went to sleep although it had work, and speaks for one that is
 //! busy.
 //!
-//! [`crate::executor`] explains how that happens. Each core has a [`Pulse`]: a task says when it will run again,
+//! [`crate::executor`] explains how that happens. Each core has a [`Pulse`]: its timer says when it will run again,
 //! and a thread of the node wakes the executor if that is overdue. A wake-up from another thread always counts as
 //! work, whatever the state of the tasks.
 //!
 //! ```text
-//!   core: beat, due in 5 ms (100 ms while the core sleeps) ── timer ──▶ beat …
+//!   core: beat, due in 5 ms, or at the end of a sleep ── timer ──▶ beat …
 //!   thread of the node: sleeps until the first beat is overdue ──▶ wake that executor, again after 5, 10, 20 … ms
 //! ```
 //!
-//! In a cluster, a core that stays late is announced to the other nodes ([`crate::cluster::busy`]). So is a core whose
-//! output waits for a long write to its disk.
+//! In a cluster, the thread sends the node's heartbeat ([`crate::cluster::busy`]). That names each core that stays
+//! late, or whose output waits for a long write to its disk.
 
 use std::fs::File;
 use std::future::{pending, poll_fn};
@@ -24,17 +24,12 @@ use std::time::{Duration, Instant};
 use futures_lite::future::yield_now;
 use gridkv_cluster::busy::{CoreSigns, LATE_MS, LONGEST_WORK_MS, NOTICE_MS, StallWatch};
 
-use crate::clock::unix_ms;
 use crate::cluster::busy::BusyBoard;
-use crate::cores::CoreRc;
+use crate::cores::Core;
 use crate::data::gate::Gate;
 use crate::data::progress::{PROGRESS, note_progress};
 use crate::executor;
 
-/// Time between two beats while a core has work. A core that stalls does so for little longer.
-const BUSY: Duration = Duration::from_millis(5);
-/// Time between two beats while the core sleeps.
-const IDLE: Duration = Duration::from_millis(100);
 /// How late a beat may be.
 const GRACE_MS: u64 = 5;
 /// The longest pause between two wake-ups of a core that does not beat, as a power of two times [`GRACE_MS`].
@@ -67,12 +62,16 @@ impl Pulse {
     }
 
     fn now(&self) -> u64 {
-        self.epoch.elapsed().as_millis() as u64
+        self.at(Instant::now())
     }
 
-    /// Records that the executor runs, and will run again after `wait` at the latest.
-    fn beat(&self, wait: Duration) {
-        self.due.store(self.now() + wait.as_millis() as u64, Ordering::Relaxed);
+    fn at(&self, time: Instant) -> u64 {
+        time.saturating_duration_since(self.epoch).as_millis() as u64
+    }
+
+    /// Records that the executor runs, and will run again at that time at the latest.
+    fn beat(&self, until: Instant) {
+        self.due.store(self.at(until), Ordering::Relaxed);
     }
 
     /// Runs on a new executor, until other threads can wake it. They can do so until it ends.
@@ -87,7 +86,7 @@ impl Pulse {
         while self.lock().is_none() {
             yield_now().await;
         }
-        self.beat(BUSY);
+        self.beat(Instant::now() + Duration::from_millis(GRACE_MS));
     }
 
     /// What can be seen of an executor whose beat was `due` then.
@@ -141,37 +140,39 @@ impl Drop for PulseEnd {
     }
 }
 
-/// Has a core say when it will run again, until it stops.
-pub(crate) fn start(core: &CoreRc, pulse: Arc<Pulse>) {
-    if core.clustered {
-        pulse.thread.get_or_init(|| (PROGRESS.with(Arc::clone), File::open("/proc/thread-self/schedstat").ok()));
-    }
-    let (core, mut write) = (std::rc::Rc::downgrade(core), LongWrite::default());
-    executor::spawn(async move {
-        loop {
-            let Some(awake) = core.upgrade() else { return };
-            if awake.stopping.get() {
-                return;
-            }
-            // No turns run while tasks work only on this core's data, but these tasks need the time.
-            awake.state.borrow_mut().now = unix_ms();
-            awake.state.borrow_mut().attend_heat();
-            let wait = if awake.asleep.get() && awake.tasks.get() == 0 { IDLE } else { BUSY };
-            let (script_time, gate) = (awake.state.borrow().settings.script_time(), awake.state.borrow().gate);
-            drop(awake);
-            pulse.longest_ms.store((script_time.as_millis() as u64).max(LONGEST_WORK_MS), Ordering::Relaxed);
-            match write.is_under_way(pulse.now(), &gate) {
-                // No heartbeat passes the gate, so the core stays late. The write counts as progress.
-                true => note_progress(),
-                false => pulse.beat(wait),
-            }
-            executor::sleep(wait).await;
-        }
-    });
+/// A core's own end of its pulse.
+pub(super) struct CorePulse {
+    pulse: Arc<Pulse>,
+    write: LongWrite,
 }
 
-/// Announces the cores that are late, if there are any. Returns the milliseconds until it must look again.
-fn announce(pulses: &[Arc<Pulse>], stalls: &mut [StallWatch], board: &BusyBoard) -> u64 {
+impl CorePulse {
+    pub(super) fn new(core: &Core, pulse: Arc<Pulse>) -> CorePulse {
+        if core.clustered {
+            pulse.thread.get_or_init(|| (PROGRESS.with(Arc::clone), File::open("/proc/thread-self/schedstat").ok()));
+        }
+        CorePulse { pulse, write: LongWrite::default() }
+    }
+
+    /// Says when the core will run again.
+    pub(super) fn beat(&mut self, core: &Core, now: Instant, until: Instant) {
+        if core.clustered {
+            let state = core.state.borrow();
+            let longest_ms = (state.settings.script_time().as_millis() as u64).max(LONGEST_WORK_MS);
+            self.pulse.longest_ms.store(longest_ms, Ordering::Relaxed);
+            if self.write.is_under_way(self.pulse.at(now), &state.gate) {
+                // No answer passes the gate, so the core is late from now on. The write counts as progress.
+                self.pulse.due.fetch_min(self.pulse.at(now), Ordering::Relaxed);
+                return note_progress();
+            }
+        }
+        self.pulse.beat(until);
+    }
+}
+
+/// Sends the heartbeat if it `is_due`, or if a core is late. Returns the milliseconds after which a core may be late;
+/// `None` if one is.
+fn announce(pulses: &[Arc<Pulse>], stalls: &mut [StallWatch], board: &BusyBoard, is_due: bool) -> Option<u64> {
     let (mut late, mut wait) = (Vec::new(), NOTICE_MS);
     for (core, (pulse, stall)) in (0..).zip(pulses.iter().zip(stalls)) {
         let (now, due) = (pulse.now(), pulse.due.load(Ordering::Relaxed));
@@ -183,8 +184,11 @@ fn announce(pulses: &[Arc<Pulse>], stalls: &mut [StallWatch], board: &BusyBoard)
             late.push((core, stall, ms));
         }
     }
+    if late.is_empty() && !is_due {
+        return Some(wait);
+    }
     board.announce(&late);
-    if late.is_empty() { wait } else { NOTICE_MS }
+    late.is_empty().then_some(wait)
 }
 
 /// Watches the pulses of a node, on a thread of its own, until `ended` is disconnected.
@@ -192,11 +196,18 @@ pub(crate) fn watch(pulses: &[Arc<Pulse>], board: &BusyBoard, ended: &flume::Rec
     // Per core: the missed beat, the number of wake-ups for it, and the time of the next one.
     let mut missed = vec![(NEVER, 0, 0); pulses.len()];
     let (mut stalls, mut announce_at) = (vec![StallWatch::default(); pulses.len()], Instant::now());
+    let mut heartbeat_at = announce_at;
     loop {
         let now = Instant::now();
         // A look that comes a little early saves a wake-up.
-        if announce_at <= now + BUSY {
-            announce_at = now + Duration::from_millis(announce(pulses, &mut stalls, board));
+        let soon = now + Duration::from_millis(GRACE_MS);
+        if announce_at <= soon {
+            let is_due = heartbeat_at <= soon;
+            let late_after = announce(pulses, &mut stalls, board, is_due);
+            if is_due || late_after.is_none() {
+                heartbeat_at = now + Duration::from_millis(NOTICE_MS);
+            }
+            announce_at = late_after.map_or(heartbeat_at, |ms| heartbeat_at.min(now + Duration::from_millis(ms)));
         }
         let mut wait = (announce_at - now).as_millis() as u64;
         for (pulse, (beat, woken, again)) in pulses.iter().zip(&mut missed) {
@@ -261,8 +272,8 @@ mod tests {
             *pulse.waker.lock().unwrap() = Some(Waker::from(woken));
             Arc::new(pulse)
         });
-        pulses[0].beat(Duration::ZERO);
-        pulses[1].beat(Duration::from_secs(3600));
+        pulses[0].beat(Instant::now());
+        pulses[1].beat(Instant::now() + Duration::from_secs(3600));
         let (alive, ended) = flume::bounded::<()>(0);
         std::thread::scope(|threads| {
             threads.spawn(|| watch(&pulses, &BusyBoard::new(2), &ended));

@@ -3,6 +3,7 @@
 mod cluster;
 mod cluster_backup;
 mod cluster_versions;
+mod counts;
 mod founding;
 mod replicated_cache;
 mod replicated_commands;

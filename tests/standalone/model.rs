@@ -1,4 +1,4 @@
-//! Sends the same random commands to a node with one core, a node with two, and a model. All three must agree.
+//! Sends the same random commands to nodes with one, two and five cores, and to a model. All must agree.
 //!
 //! A reply must not depend on the number of cores, on how commands are grouped into packets, or on how the tables
 //! have grown. So a seeded generator writes commands, a simple model (a sorted map, some hundred lines) computes
@@ -6,13 +6,13 @@
 //!
 //! Time has no influence: expiries are absolute times, decades ahead or long past. SCAN and KEYS may list keys in
 //! any order, so the test sorts them. A failure prints the seed; run it again with
-//! `GRIDKV_SEED=<seed> cargo test --test standalone model::`.
+//! `GRIDKV_SEED=<seed> cargo test --test standalone model::`. `TEST_CORES=1,6,20` gives the nodes other cores.
 
 use std::collections::BTreeMap;
 
 use crate::support;
-use crate::support::Node;
 use crate::support::resp::{Client, Reply};
+use crate::support::{Cluster, Node};
 
 /// Commands per seed. Batches of up to 60 share a packet.
 const COMMANDS: usize = 6_000;
@@ -645,10 +645,18 @@ fn agree(seed: u64, nodes: &[(&str, Node)]) {
     }
 }
 
+/// The cores of three nodes. From five on, a core looks only at the siblings that have rung its bell.
+fn cores() -> [usize; 3] {
+    let list = std::env::var("TEST_CORES").unwrap_or_else(|_| "1,2,5".to_owned());
+    let mut counts = list.split(',').map(|count| count.parse().expect("TEST_CORES has numbers")).cycle();
+    [(); 3].map(|()| counts.next().expect("it has one at least"))
+}
+
 /// One core, two cores and the model give the same reply to every command.
 #[test]
 fn one_core_two_cores_and_the_model_agree() {
-    let nodes = [("one core", Node::with_cores(1)), ("two cores", Node::with_cores(2))];
+    let names = cores().map(|count| format!("{count} cores"));
+    let nodes: Vec<_> = names.iter().map(String::as_str).zip(cores().map(Node::with_cores)).collect();
     let seeds = match std::env::var("GRIDKV_SEED") {
         Ok(seed) => vec![seed.parse().expect("GRIDKV_SEED is a number")],
         Err(_) => SEEDS.to_vec(),
@@ -676,15 +684,23 @@ fn backends_and_shard_counts_do_not_show() {
 /// Several clients at once, each with its own keys and model: none may see another's replies.
 #[test]
 fn clients_side_by_side_do_not_mix() {
-    let node = Node::with_cores(2);
+    agree_side_by_side(&[Node::with_cores(cores()[1])], 60);
+}
+
+#[test]
+fn clients_of_nodes_with_different_cores_agree_with_their_models() {
+    agree_side_by_side(&Cluster::with_cores(cores(), &[]).nodes, 15);
+}
+
+/// Six clients, which take the nodes in turn, send so many pipelines each.
+fn agree_side_by_side(nodes: &[Node], pipelines: usize) {
     std::thread::scope(|scope| {
-        for worker in 0..6_u64 {
-            let node = &node;
+        for (worker, node) in (0..6_u64).zip(nodes.iter().cycle()) {
             scope.spawn(move || {
                 let mut chance = Chance(100 + worker);
                 let mut model = Model::default();
                 let mut client = node.connect();
-                for _ in 0..60 {
+                for _ in 0..pipelines {
                     let mut commands = Vec::new();
                     let mut expected = Vec::new();
                     for _ in 0..=chance.below(80) {

@@ -323,16 +323,23 @@ impl Cluster {
 
     /// The same, with more flags for each node.
     pub fn of_three_with(more: &[&str]) -> Cluster {
+        Cluster::with_cores([1; 3], more)
+    }
+
+    /// The same with so many cores each, however many CPUs the machine has.
+    pub fn with_cores(cores: [usize; 3], more: &[&str]) -> Cluster {
         let mut cluster = Cluster { nodes: Vec::new(), directories: Scratch::new("cluster") };
         let mut founder: Option<String> = None;
-        for n in 0..3 {
+        for (n, count) in cores.into_iter().enumerate() {
             let peer = free_peer_address().to_string();
             let directory = cluster.directories.join(n.to_string());
             std::fs::create_dir_all(&directory).expect("a directory in target/tmp");
             let directory = directory.to_str().expect("a path that can be printed");
             // These tests check the replies, not the speed of a busy machine.
             let patience = ["--cluster-timeout", "20s"];
-            let mut flags = vec!["--cores", "1", "--shards", "32", "--peer-listen", &peer, "--dir", directory];
+            let cores = count.to_string();
+            let mut flags = vec!["--cores", &cores, "--shards", "32", "--peer-listen", &peer, "--dir", directory];
+            flags.extend((count > cpus()).then_some("--oversubscribe"));
             flags.extend(patience.iter().chain(more));
             if let Some(founder) = &founder {
                 flags.extend(["--seed", founder]);

@@ -1,16 +1,22 @@
-//! Takes the [notices](crate::busy) of members whose cores are late, and passes them on to this node's cores.
+//! Takes the [heartbeats](crate::busy) of the members, and tells this node's cores of those that name a core or are
+//! missing. The cores hear nothing of a member that is well, and so can sleep.
 //!
-//! A member's control plane runs on its first core. While that core is busy, a notice stands for the answers that it
+//! A member's control plane runs on its first core. While that core is busy, a heartbeat stands for the answers that it
 //! cannot give.
+
+use std::collections::BTreeMap;
 
 use gridkv_engine::Millis;
 
 use super::events::ControlOutput;
 use super::life::OwnLife;
-use crate::busy::{BusyNotice, CoreStall};
-use crate::ids::NodeId;
-use crate::map::MAX_MEMBERS;
+use crate::busy::{BusyNotice, CoreStall, NOTICE_MS};
+use crate::ids::{NodeId, NodeNo};
+use crate::map::{LOG_2_VERSION, MAX_MEMBERS};
 use crate::planted::{Bug, Planted};
+
+/// A heartbeat is missing so long after the last one.
+const MISSING_MS: Millis = 2 * NOTICE_MS;
 
 /// See the file's head.
 #[derive(Debug, Default)]
@@ -18,15 +24,44 @@ pub(super) struct BusyMembers {
     pub(super) planted: Planted,
     /// For how long this node's own first core has been busy since the last round of planning.
     pub(super) own_ms: Millis,
+    /// By member: when the cores are told that its heartbeat is missing.
+    missed_at: BTreeMap<NodeNo, Millis>,
 }
 
 impl BusyMembers {
+    /// Expects heartbeats of the other members, if the cores rely on them.
+    pub(super) fn on_map(&mut self, now: Millis, life: &OwnLife) {
+        let map = life.map_as_member().filter(|map| map.has_log() && map.version >= LOG_2_VERSION);
+        let others = map.iter().flat_map(|map| map.present()).map(|member| member.no).filter(|&no| no != life.me());
+        self.missed_at = others.map(|no| (no, self.missed_at.get(&no).copied().unwrap_or(now + MISSING_MS))).collect();
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Millis> {
+        self.missed_at.values().copied().min()
+    }
+
+    pub(super) fn on_deadline(&mut self, now: Millis, out: &mut ControlOutput) {
+        for (&member, at) in self.missed_at.iter_mut().filter(|(_, at)| **at <= now) {
+            *at = now + NOTICE_MS;
+            if !out.unheard.contains(&member) {
+                out.unheard.push(member);
+            }
+        }
+    }
+
     /// Returns the sender, if it is another member whose control plane is busy.
-    pub(super) fn on_notice(&self, life: &OwnLife, notice: BusyNotice, out: &mut ControlOutput) -> Option<NodeId> {
+    pub(super) fn on_notice(
+        &mut self,
+        now: Millis,
+        life: &OwnLife,
+        notice: BusyNotice,
+        out: &mut ControlOutput,
+    ) -> Option<NodeId> {
         let map = life.map_as_member().filter(|map| map.cluster == notice.cluster && notice.life != life.me())?;
         let sender = map.present().find(|member| (member.no, member.about.boot) == (notice.life, notice.boot))?;
         let is_excused = notice.cores.contains(&(0, CoreStall::Busy)) && !self.planted.has(Bug::BusyNodeIsDown);
-        if out.busy.len() < MAX_MEMBERS {
+        self.missed_at.entry(notice.life).and_modify(|at| *at = now + MISSING_MS);
+        if notice.cores.len() + notice.held_up.len() > 0 && out.busy.len() < MAX_MEMBERS {
             out.busy.push(notice);
         }
         is_excused.then_some(sender.about.id)

@@ -102,8 +102,10 @@ pub struct ControlOutput {
     /// Whether this node's clock is wrong, so that all cores must let other nodes make versions; and by how much
     /// the clock is behind. A right clock is reported every few seconds.
     pub quarantined: Option<(bool, Millis)>,
-    /// For all cores: what other members say of their late cores. They may be lost.
+    /// For all cores: what other members say of their cores that are not well. They may be lost.
     pub busy: Vec<BusyNotice>,
+    /// For all cores: members whose heartbeat is missing. They are repeated, and may be lost.
+    pub unheard: Vec<NodeNo>,
     /// Events.
     pub events: Vec<ClusterEvent>,
     /// Failovers that this node has had chosen: a life, and how many of its shards have other primaries now.

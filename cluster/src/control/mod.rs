@@ -27,6 +27,7 @@
 //! | `forks` | how maps that old directories have let part become one again |
 //! | `calls` | whose drivers may send bytes to each other |
 //! | `survey` | whom this node asks for their health, and whom it answers |
+//! | `busy` | whose heartbeat is missing, or names a core |
 //! | `contact` | who is alive, and whether this node is cut off |
 //! | `clock_rounds`, [`clocks`] | when clocks are compared; which one is wrong |
 //! | `status`, `leading`, `joiners` | what a member reports; who leads and plans; who is silent in a move |
@@ -320,7 +321,7 @@ impl Control {
             return self.gossip(now, out, |membership, swim| membership.on_datagram(now, from, bytes, swim));
         };
         let sender = notice.life;
-        if let Some(id) = self.busy.on_notice(&self.life, notice, out) {
+        if let Some(id) = self.busy.on_notice(now.mono, &self.life, notice, out) {
             self.leading.on_heard(now, sender);
             self.contact.gossip(|membership, _| membership.on_busy(now, id));
         }
@@ -555,6 +556,7 @@ impl Control {
             self.failover.next_deadline(),
             self.surveys.next_deadline(),
             self.forks.next_deadline(),
+            self.busy.next_deadline(),
         ];
         parts.into_iter().flatten().filter(|&at| at != Millis::MAX).min()
     }
@@ -590,6 +592,7 @@ impl Control {
         self.doubts.on_deadline(now, &self.life, self.contact.alive(), is_unfit, out);
         self.fail_over(now, out);
         self.surveys.on_deadline(now, &self.life, out);
+        self.busy.on_deadline(now.mono, out);
         self.leading.ask_joiners(now, &self.life, out);
         if self.switching.next_deadline().is_some_and(|at| at <= now.mono) {
             self.switch(now, out);
@@ -803,6 +806,7 @@ impl Control {
         self.leading.on_map(&map);
         self.status.on_map(&map);
         self.surveys.on_map(&map);
+        self.busy.on_map(now.mono, &self.life);
         self.switching.on_map(now, &map, self.life.me());
         self.gossip(now, out, |membership, swim| membership.on_map(now, map.present().map(|m| m.about.id), swim));
         if self.membership().is_some() {

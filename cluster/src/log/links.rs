@@ -5,7 +5,7 @@
 //! - **Confirming reads.** A peer that echoes a round has, after that round began, adopted no term above the head's.
 //! - **The window.** Bytes that the peer has not echoed are bounded, so a slow peer fills no queue.
 //! - **The heartbeat** of primaries, whose absence makes replicas doubt them. While a core is
-//!   [busy](crate::busy), the notices of its node take that place.
+//!   [busy](crate::busy) or rests (`shards/rest`), the heartbeat of its node takes that place.
 //!
 //! Not here: the numbers of its records (`stream`), and connections. The driver may drop any message.
 
@@ -27,6 +27,9 @@ pub(super) const HEARTBEAT_MS: Millis = 100;
 /// A replica doubts a primary that is silent for so long, or whose link is closed for so long: time for one dial.
 const SILENT_MS: Millis = 500;
 const CLOSED_MS: Millis = 60;
+/// A core asks a peer for an echo that is silent for so long, and is held up from the second time on.
+const ASK_MS: Millis = 120;
+const HELD_UP_MS: Millis = 250;
 /// How long the link to a life that has left is kept: longer than the driver sends it answers for its last clients.
 const KEPT_LINK_MS: Millis = 2500;
 /// A batch with more bytes is sent as several messages.
@@ -153,6 +156,8 @@ pub(super) struct CoreLink {
     pub(super) sent_at: Millis,
     /// Time in which this core ran, expected to hear the peer, and did not.
     silent_ms: Millis,
+    /// This core has rested since it last heard the peer, so the silence is longer than that.
+    has_rested: bool,
     closed_at: Option<Millis>,
     /// Set when its life has ended.
     gone_at: Option<Millis>,
@@ -197,7 +202,24 @@ impl CoreLink {
 
     /// Whether the peer has been expected, and not heard, for so long.
     pub(super) fn is_silent_for(&self, ms: Millis) -> bool {
-        self.silent_ms > ms
+        self.follows && self.silent_ms > ms
+    }
+
+    /// Whether the peer has been asked for a sign of life, and has given none.
+    pub(super) fn is_asked(&self) -> bool {
+        self.silent_ms >= ASK_MS
+    }
+
+    /// Whether it has had the time to give one.
+    pub(super) fn holds_up(&self) -> bool {
+        self.silent_ms >= HELD_UP_MS && self.is_alive
+    }
+
+    /// The peer may have been silent for so long. That is news only if this core has not listened all the time.
+    pub(super) fn on_alert(&mut self, ms: Millis, is_resting: bool) {
+        if self.has_rested || is_resting {
+            self.silent_ms = self.silent_ms.max(ms);
+        }
     }
 
     /// Whether the peer should not be a primary any more.
@@ -354,7 +376,7 @@ impl CoreLinks {
         }
         link.heard = (link.heard.0.max(head.round), link.heard.1.max(head.bytes));
         link.owes_echo |= head.wants_echo;
-        (link.silent_ms, link.receiving_ms) = (0, 0);
+        (link.silent_ms, link.receiving_ms, link.has_rested) = (0, 0, false);
         link.echoed_bytes = link.echoed_bytes.max(head.echo_bytes.min(link.sent_bytes));
         let (before, round) = (link.confirmed_round, head.echo_round.min(latest));
         link.echoed_round = link.echoed_round.max(round);
@@ -449,15 +471,23 @@ impl CoreLinks {
         self.links.iter().any(|link| link.has_batch() || !link.aside.bytes.is_empty())
     }
 
-    /// This core has run for so long since the last call.
-    pub(super) fn on_tick(&mut self, now: Millis, ran_ms: Millis) {
+    /// A number that changes with each section that leaves or comes.
+    pub(super) fn traffic(&self) -> u64 {
+        self.links.iter().fold(0, |sum, link| sum.wrapping_add(link.sent_bytes).wrapping_add(link.heard.1))
+    }
+
+    /// This core has run for so long since the last call. If peers `may_rest`, one that is silent must be asked.
+    pub(super) fn on_tick(&mut self, now: Millis, ran_ms: Millis, may_rest: bool, rests: bool) {
         for link in &mut self.links {
-            link.silent_ms = if link.follows { link.silent_ms + ran_ms } else { 0 };
+            let is_expected = !rests && (link.follows || may_rest && link.leads && link.is_alive);
+            link.silent_ms = if is_expected { link.silent_ms + ran_ms } else { 0 };
+            link.has_rested |= rests;
             link.receiving_ms = link.receiving_ms.saturating_sub(ran_ms);
             link.busy_ms = link.busy_ms.saturating_sub(ran_ms);
             link.outgoing.rest();
             if now >= link.sent_at + HEARTBEAT_MS / 2 && link.gone_at.is_none() {
-                link.owes_echo |= link.leads;
+                link.owes_echo |= link.leads && !rests;
+                link.wants_echo |= may_rest && link.is_asked();
                 // The last message may have been lost, and with it the echo that opens the window.
                 link.wants_echo |= link.is_stalled;
             }

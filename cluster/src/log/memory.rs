@@ -167,15 +167,20 @@ impl SharedMemory {
         has_heard
     }
 
+    /// Whether a primary has been told another room than this core has.
+    pub(super) fn has_news(&self, store: &mut Store, links: &CoreLinks) -> bool {
+        let room = store.room().unwrap_or(ANY_ROOM);
+        links.iter().any(|link| link.follows && is_news(room, link))
+    }
+
     /// Adds what this core's primaries should hear to the next batches. Returns its room.
     #[inline]
     pub(super) fn report(&mut self, now: Millis, store: &mut Store, links: &mut CoreLinks, view: &View) -> i64 {
         let room = store.room().unwrap_or(ANY_ROOM);
         for link in links.iter_mut().filter(|link| link.follows && link.is_alive) {
-            let is_news = room.abs_diff(link.told_room) > NEWS_BYTES.max(room.unsigned_abs() / NEWS_PART);
             // The primary's own use changes, too, and with it the ceiling that this room means.
             let is_old = room != ANY_ROOM && link.sent_at + HEARTBEAT_MS <= now;
-            link.owes_echo |= is_news || is_old;
+            link.owes_echo |= is_news(room, link) || is_old;
         }
         if self.sampled_at + SAMPLE_MS <= now {
             self.sampled_at = now;
@@ -184,6 +189,11 @@ impl SharedMemory {
         }
         room
     }
+}
+
+#[inline]
+fn is_news(room: i64, link: &CoreLink) -> bool {
+    room.abs_diff(link.told_room) > NEWS_BYTES.max(room.unsigned_abs() / NEWS_PART)
 }
 
 /// Sends each primary the hashes that are in its shards.

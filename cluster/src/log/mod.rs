@@ -89,5 +89,5 @@ pub use api::*;
 pub use feed::ShardRecords;
 pub use hot::{CacheableRead, MOST_AGE_MS};
 pub use recovery::LogRecovery;
-pub use shards::LogShards;
+pub use shards::{LogShards, REST_MS};
 pub use wire::{LogWireError, is_log_message};

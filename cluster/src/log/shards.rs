@@ -1,7 +1,7 @@
 //! The hub of a core under the replicated log: which shard gets which input, and which shards get a turn.
 //!
 //! The usual request, record and receipt get the one step that they need (`messages`, `turns`). Any other input marks
-//! its shard for a turn. So an idle shard costs nothing but a look at each tick.
+//! its shard for a turn. So an idle shard costs nothing but a look at each tick, until the core rests (`rest`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,6 +10,8 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::{KeyStamp, ShardRole, Store};
 
+use self::rest::CoreRest;
+pub use self::rest::REST_MS;
 use super::api::{
     CheckProgress, CopyState, DiskRoom, DiskShortage, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestKind,
 };
@@ -21,7 +23,7 @@ use super::early::UndoneWrites;
 use super::hot::{CacheableRead, HotEntry, HotKeyCache};
 use super::incoming::can_read_alone;
 use super::internal::{BARRIER_TOKEN, CHECK_TOKEN, REFRESH_TOKEN};
-use super::links::{CoreLinks, HEARTBEAT_MS};
+use super::links::CoreLinks;
 use super::memory::SharedMemory;
 use super::notes;
 use super::origins::first_id;
@@ -41,8 +43,6 @@ use crate::planted::{Bug, Planted};
 use crate::quorum::Level;
 use crate::view::View;
 
-/// The time between two ticks while something waits.
-const BUSY_TICK_MS: Millis = 20;
 /// How often a doubt is repeated.
 const DOUBT_MS: Millis = 50;
 /// Sections, requests or receipts whose cache misses overlap.
@@ -70,6 +70,7 @@ pub struct LogShards {
     ticked_at: Millis,
     /// Something has waited at the last tick, or begun since.
     is_busy: bool,
+    rest: CoreRest,
     doubt_at: Millis,
     check: CheckProgress,
     memory: SharedMemory,
@@ -91,6 +92,7 @@ macro_rules! lend {
 }
 
 mod messages;
+mod rest;
 mod stalls;
 #[cfg(test)]
 mod tests;
@@ -132,6 +134,7 @@ impl LogShards {
             usage_seen: LogUsage::default(),
             ticked_at: 0,
             is_busy: false,
+            rest: CoreRest::default(),
             doubt_at: 0,
             check: CheckProgress::default(),
             memory: SharedMemory::default(),
@@ -325,7 +328,7 @@ impl LogShards {
     /// When to call [`LogShards::on_deadline`].
     pub fn next_deadline(&self) -> Option<Millis> {
         let is_needed = self.is_busy || self.core.disks.is_any_short || self.core.links.iter().next().is_some();
-        is_needed.then(|| self.ticked_at + if self.is_busy { BUSY_TICK_MS } else { HEARTBEAT_MS })
+        is_needed.then(|| self.next_tick())
     }
 
     /// Finds the work that is due. The next turn does it.
@@ -333,15 +336,15 @@ impl LogShards {
         if self.next_deadline().is_none_or(|at| at > now.mono) {
             return;
         }
-        // While this core stood still, it could not hear anybody.
-        let ran_ms = (now.mono - std::mem::replace(&mut self.ticked_at, now.mono)).min(HEARTBEAT_MS * 3 / 2);
-        self.wait_for_busy_peers(ran_ms);
-        self.core.links.on_tick(now.mono, ran_ms);
-        self.is_busy = self.core.links.iter().any(|link| link.follows && !link.is_alive);
+        let walked = self.begin_tick(now.mono);
         self.limit_memory(now, store);
         self.watch_disks(now, store);
-        self.memory.report(now.mono, store, &mut self.core.links, &self.view);
-        self.pace.on_tick(now.mono, &self.view, &self.shards);
+        if !self.is_resting() || self.memory.has_news(store, &self.core.links) {
+            self.memory.report(now.mono, store, &mut self.core.links, &self.view);
+        }
+        if walked > 0 {
+            self.pace.on_tick(now.mono, &self.view, &self.shards);
+        }
         let (view, shards) = (&self.view, &self.shards);
         let has_copy = |hash| shards[usize::from(view.shard(hash).0 - view.owned.start)].shows_changes(view);
         self.own_awaits.on_tick(now.mono, &mut self.core.links, view, has_copy);
@@ -349,7 +352,7 @@ impl LogShards {
         self.requests.rest();
         self.core.echoes.retain(|echo| self.requests.get(echo.id).is_some());
         let doubts = self.doubt_at <= now.mono;
-        for at in 0..self.shards.len() {
+        for at in 0..walked {
             let (shard, mut cx) = lend!(self, at, now, store, out);
             if let Some(doubt) = doubts.then(|| shard.doubt(&cx)).flatten() {
                 cx.out.doubt(doubt);
@@ -370,6 +373,7 @@ impl LogShards {
             self.begin(now, LogRequest { token: REFRESH_TOKEN, hash, kind, level, bytes: &[&question] });
         }
         self.is_busy |= !self.core.hot.is_empty();
+        self.rest.is_alerted |= !self.due.is_empty();
         if self.view.map.switch.expired_until > 0 {
             self.is_busy |= self.tombstones.on_tick(store, &self.view, &self.core.limits);
         }

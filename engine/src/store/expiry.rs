@@ -180,6 +180,13 @@ impl Store {
         swept
     }
 
+    /// Whether a sweep at that time may find something to remove.
+    pub fn may_expire_by(&self, time: Millis) -> bool {
+        let open = self.config.owned.clone().map(ShardId).filter(|&it| self.recorder.role(it) != ShardRole::Closed);
+        let mut books = open.map(|shard| self.entries.books(shard));
+        books.any(|books| books.expiring > 0 && books.next_expiry <= time || books.fields.earliest <= time)
+    }
+
     /// Whether the entry under a key, or a field of it, has expired, and is still there.
     pub fn has_expired(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> bool {
         let known = self.entries.facts(hash, key);

@@ -98,6 +98,11 @@ const SILENT_AFTER: u64 = 3000;
 /// Milliseconds before a link is dialled again: the first pause. It doubles up to [`LinkConfig::redial_most`].
 const REDIAL_FIRST: u64 = 50;
 
+/// When to look at a link that is up. All links and the rest of an idle core share these times, and so one wake-up.
+fn next_look(now: u64) -> u64 {
+    (now + 1).next_multiple_of(PING_AFTER / 2)
+}
+
 /// Limits and times for all links of a core.
 #[derive(Clone, Debug)]
 pub struct LinkConfig {
@@ -729,7 +734,7 @@ impl Links {
                         link.writer.push(&mut link.out, LinkFrameKind::Ping, &[]);
                         self.pump(port, id);
                     }
-                    self.due(now + PING_AFTER / 2);
+                    self.due(next_look(now));
                 }
             }
         }
@@ -874,7 +879,7 @@ impl Links {
             link.out_frames += 1;
         }
         self.begin_move(id);
-        self.due(now + PING_AFTER / 2);
+        self.due(next_look(now));
         if renewal.is_some() {
             return self.mark(id);
         }

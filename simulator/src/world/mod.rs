@@ -551,7 +551,7 @@ impl World {
 
     fn transmit(&mut self, (from, no): (usize, NodeNo), to: NodeNo, shard: ShardId, bytes: &Rc<AlignedVec<16>>) {
         let Some((index, boot)) = self.process_for(from, to) else { return };
-        if index == from || !self.is_life(index, boot) {
+        if index == from || !self.is_life(index, boot) || self.is_silenced(from, shard) {
             return;
         }
         let wall = self.nodes[index].wall(self.time);

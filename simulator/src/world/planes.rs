@@ -163,6 +163,9 @@ impl World {
         self.log.on_start(self.time);
         self.trace.note(self.time, node, None, || format!("starts, life {boot}"));
         self.push(500 * MS, What::Sweep { node, boot });
+        if self.options.log.is_some() || self.options.switches {
+            self.begin_heartbeats(node);
+        }
         self.turn(node);
     }
 
@@ -277,7 +280,7 @@ impl World {
                 }
             }
         }
-        self.pass_notices(node, &out.busy);
+        self.pass_notices(node, &out.busy, &out.unheard);
         for (to, bytes) in out.messages {
             self.say(node, to, Rc::new(bytes));
         }

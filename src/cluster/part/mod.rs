@@ -4,6 +4,8 @@
 //! Not here: the course of a request (`requests`), and when a core does all this (`turn/`). Its links are in `peers`,
 //! and its exchange with the control plane is in `news`.
 
+mod copies;
+mod deadlines;
 mod disk;
 mod limits;
 mod news;
@@ -32,6 +34,7 @@ use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, Mark, ReplyStatus};
 use gridkv_net::peer::PeerIdentity;
 use gridkv_net::request::{RemoteAnswer, Request};
 
+pub(crate) use self::copies::CopyCounts;
 pub(crate) use self::limits::{backlog_bytes, link_config};
 use self::limits::{leaderless_limits, link_queue, log_limits};
 use crate::Error;
@@ -96,6 +99,7 @@ pub(crate) struct ClusterPart {
     /// Whether this node is cut off according to the control plane.
     is_isolated: bool,
     standstill: StandstillWatch,
+    pub(crate) copies: CopyCounts,
     identity: PeerIdentity,
     config: Arc<Config>,
     /// Messages that could not be sent.
@@ -120,18 +124,17 @@ pub(crate) fn scratch(store: &StoreConfig) -> Result<Store, Error> {
 const MAX_WAITING: usize = 16 << 10;
 /// Shortest time between two checks of the operations' deadlines.
 const LOOK_MS: Millis = 5;
-/// Longest time between two of them.
-const IDLE_LOOK_MS: Millis = 50;
 /// Requests of a sibling whose cache misses overlap.
 const PREFETCHED: usize = 32;
 
 impl ClusterPart {
-    /// The part of a core with this `store`. Requests take at most `timeout`.
+    /// The part of a core with this `store`. Requests take at most `timeout`. Its clock counts from `started`.
     pub(crate) fn new(
         store: &StoreConfig,
         timeout: Duration,
         config: Arc<Config>,
         identity: PeerIdentity,
+        started: Instant,
     ) -> Result<ClusterPart, Error> {
         let scratch = scratch(store)?;
         let timeout_ms = timeout.as_millis() as Millis;
@@ -155,11 +158,12 @@ impl ClusterPart {
             switch_ready: 0,
             backlog: Backlog::default(),
             config,
-            started: Instant::now(),
+            started,
             routes: Routes::new(store.keyspace.shards),
             alive: BTreeSet::new(),
             is_isolated: false,
             standstill: StandstillWatch::default(),
+            copies: CopyCounts::default(),
             identity,
             unsent: 0,
             held_up: Vec::new(),
@@ -469,25 +473,6 @@ impl ClusterPart {
     /// Passes on the replies since the last call, and returns those for this core.
     pub(crate) fn take_ended(&mut self, state: &mut CoreState) -> Option<EndedRequests> {
         self.replies.pass_on(state)
-    }
-
-    /// Whether deadlines may be near, because requests or walks through shards are running.
-    pub(crate) fn is_busy(&self) -> bool {
-        self.requests.under_way() > 0 || self.shards.is_walking() || self.paused.holds()
-    }
-
-    /// How long the core may go without a look at its deadlines, if it is not busy.
-    pub(crate) fn idle_time(&self) -> Duration {
-        let now = self.now();
-        let next = self.log().and_then(|_| self.shards.next_deadline(now));
-        Duration::from_millis(next.map_or(IDLE_LOOK_MS, |at| at.saturating_sub(now.mono).clamp(LOOK_MS, IDLE_LOOK_MS)))
-    }
-
-    /// The least number of replicas that have a write acknowledged at this level.
-    pub(crate) fn written_to(&self, level: Level) -> usize {
-        let map = &self.shards.view().map;
-        let fewest = map.placements.iter().map(|placement| placement.replicas.len()).min().unwrap_or(0);
-        level.need(map.quorums.of(fewest).0, fewest.max(1)).max(1)
     }
 
     /// As [`LogShards::take_undone`].

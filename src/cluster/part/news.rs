@@ -87,7 +87,12 @@ impl ClusterPart {
                 // A node that has greeted before its admission had no number yet.
                 let busy = self.shards.view().map.member(notice.life).filter(|_| notice.has_busy_core());
                 links.excuse(|peer| busy.is_some_and(|member| member.about.id.0 == peer.node));
-                self.shards.log_mut().into_iter().for_each(|log| log.on_busy(&notice));
+                let now = self.mono();
+                self.shards.log_mut().into_iter().for_each(|log| log.on_busy(now, &notice));
+            }
+            ControlNews::Unheard(node) => {
+                let now = self.mono();
+                self.shards.log_mut().into_iter().for_each(|log| log.on_unheard(now, node));
             }
             ControlNews::Stopping(left) => {
                 self.shards.set_ends_at(left.map(|left| self.mono() + left.as_millis() as Millis));

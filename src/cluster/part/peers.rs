@@ -11,7 +11,7 @@ use gridkv_cluster::outbox::{Class, Send};
 use gridkv_engine::hash::ShardId;
 use gridkv_net::peer::{Hello, LinkId, Links, PeerIdentity, Priority, SendError};
 
-use super::ClusterPart;
+use super::{ClusterPart, CopyCounts};
 use crate::data::CoreState;
 use crate::data::gate::Gate;
 use crate::messages::letter::FRAME_HEAD;
@@ -116,6 +116,7 @@ impl ClusterPart {
             let now = self.now();
             self.shards.on_alive(now, &mut state.store, alive, &mut self.out);
         }
+        self.copies = CopyCounts::of(self.shards.view());
     }
 
     /// A node has dialled this core.

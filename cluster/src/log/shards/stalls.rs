@@ -32,8 +32,9 @@ impl LogShards {
         }
     }
 
-    /// Another node has named its late cores.
-    pub fn on_busy(&mut self, notice: &BusyNotice) {
+    /// Another node has named its cores that are not well.
+    pub fn on_busy(&mut self, now: Millis, notice: &BusyNotice) {
+        self.on_unwell_peers(now, notice);
         for &(core, stall) in &notice.cores {
             let is_meant = |link: &CoreLink| link.ends_at(notice.life, core);
             if stall == CoreStall::Busy {

@@ -1,4 +1,4 @@
-//! Nodes whose cores are busy for seconds, and what that may cost.
+//! The heartbeats of nodes; nodes whose cores are busy for seconds, and what that may cost.
 //!
 //! A busy node is paused, but its watching thread runs and sends notices. Where that is the only fault:
 //!
@@ -6,12 +6,15 @@
 //! - a node that is frozen in its work loses its primaries within a second;
 //! - so does one that is stuck, counted from the end of the longest work allowed;
 //! - no transaction that a stuck primary has got runs on its successor.
+//!
+//! Some of these worlds end with a fault among cores that rest instead (`quiet.rs`).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use gridkv_cluster::busy::{BusyNotice, CoreSigns, CoreStall, LATE_MS, LONGEST_WORK_MS, NOTICE_MS, StallWatch};
 use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::log::LogShards;
 use gridkv_engine::hash::ShardId;
 
 use super::LogEvent;
@@ -35,6 +38,8 @@ const LAST_WORK: u64 = (LONGEST_WORK_MS + 1500) * MS;
 /// An event of this file.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::world) enum BusyEvent {
+    /// The thread of a node looks at cores that are on time.
+    Heartbeat { node: usize, boot: u64 },
     /// Some node begins long work.
     Begin,
     /// The thread of a node looks at the work that began then.
@@ -72,6 +77,10 @@ impl World {
         }
     }
 
+    pub(in crate::world) fn begin_heartbeats(&mut self, node: usize) {
+        self.push_busy(NOTICE_MS * MS, BusyEvent::Heartbeat { node, boot: self.nodes[node].boot });
+    }
+
     fn push_busy(&mut self, after: u64, event: BusyEvent) {
         self.push(after, What::Log(LogEvent::Busy(event)));
     }
@@ -85,10 +94,16 @@ impl World {
     pub(super) fn on_busy_event(&mut self, event: BusyEvent) {
         self.judge_calm();
         match event {
+            BusyEvent::Heartbeat { node, boot } if self.is_life(node, boot) => {
+                if self.nodes[node].paused_until <= self.time {
+                    self.send_heartbeat(node, None);
+                }
+                self.begin_heartbeats(node);
+            }
             BusyEvent::Begin if self.healed => {}
             BusyEvent::Begin => self.next_work(),
             BusyEvent::Look { node, boot, began } if self.is_life(node, boot) => self.look_at_work(node, began),
-            BusyEvent::Look { .. } => {}
+            BusyEvent::Look { .. } | BusyEvent::Heartbeat { .. } => {}
             BusyEvent::Replaced(life) => self.judge_replacement(life),
         }
     }
@@ -118,7 +133,7 @@ impl World {
                 self.work(node, length, length, shows_progress);
             }
         } else if left <= LAST_WORK + 500 * MS {
-            return self.last_work(node, left);
+            return if self.random.chance(500) { self.begin_quiet() } else { self.last_work(node, left) };
         }
         let after = if self.log_options().busy == Some(BusyCompany::Calm) { 500 } else { 3000 };
         let after = self.random.within(1, after) * MS;
@@ -129,7 +144,7 @@ impl World {
     fn last_work(&mut self, node: usize, left: u64) {
         let (life, is_frozen) = (self.nodes[node].no, self.random.chance(300));
         let excused = if is_frozen { self.random.within(0, 3000) } else { LONGEST_WORK_MS } * MS;
-        self.log.busy.calm = None;
+        self.end_calm();
         if !is_frozen {
             let shards = (0..).zip(&self.newest.placements).filter(|(_, placement)| placement.primary == life);
             self.log.busy.stuck = Some((node, self.time + excused, shards.map(|(shard, _)| shard).collect()));
@@ -157,34 +172,58 @@ impl World {
         let ((stall, ms), state) = (work.watch.look(self.time / MS, signs), &mut self.nodes[node]);
         state.cores.iter_mut().filter_map(|core| core.shards.log_mut()).for_each(|log| log.on_own_stall(stall, ms));
         state.plane.iter_mut().filter(|_| stall == CoreStall::Busy).for_each(|plane| plane.control.on_own_stall(ms));
-        let control = state.plane.as_ref().map(|plane| &plane.control);
-        let (boot, cores) = (state.boot, state.cores.len() as u16);
-        if let Some((mut notice, others)) = control.and_then(|it| BusyNotice::of_member(it.map()?, it.me())) {
-            notice.cores.extend((0..cores).map(|core| (core, stall)));
-            let bytes = Rc::new(notice.encode());
-            for to in others.into_iter().filter_map(index_of) {
-                for at in self.network.arrivals(self.time, node, to, false).into_iter().flatten() {
-                    self.note(to, at - self.time, Note::Datagram(address(node), bytes.clone()));
-                }
-            }
-        }
+        let boot = state.boot;
+        self.send_heartbeat(node, Some(stall));
         if stall == CoreStall::Stuck {
             self.trace.note(self.time, node, None, || "is stuck".into());
         }
         self.push_busy(NOTICE_MS * MS, BusyEvent::Look { node, boot, began });
     }
 
-    /// Passes the notices that a control plane has got to the cores of its node.
-    pub(in crate::world) fn pass_notices(&mut self, node: usize, notices: &[BusyNotice]) {
-        if notices.is_empty() {
+    /// Sends the heartbeat of a node whose cores are all on time, or all late.
+    fn send_heartbeat(&mut self, node: usize, stall: Option<CoreStall>) {
+        let state = &self.nodes[node];
+        let control = state.plane.as_ref().map(|plane| &plane.control);
+        let Some((mut notice, others)) = control.and_then(|it| BusyNotice::of_member(it.map()?, it.me())) else {
+            return;
+        };
+        for (number, core) in (0..).zip(&state.cores) {
+            notice.cores.extend(stall.map(|stall| (number, stall)));
+            notice.held_up.extend(core.shards.log().is_some_and(LogShards::is_held_up).then_some(number));
+        }
+        let bytes = Rc::new(notice.encode());
+        for to in others.into_iter().filter_map(index_of) {
+            for at in self.network.arrivals(self.time, node, to, false).into_iter().flatten() {
+                self.note(to, at - self.time, Note::Datagram(address(node), bytes.clone()));
+            }
+        }
+    }
+
+    /// Passes what a control plane says of heartbeats to the cores of its node.
+    pub(in crate::world) fn pass_notices(&mut self, node: usize, notices: &[BusyNotice], unheard: &[NodeNo]) {
+        if notices.is_empty() && unheard.is_empty() {
             return;
         }
-        let times = self.log.busy.noticed.entry(node).or_default();
-        let began = times.pop_if(|(_, end)| *end >= self.time).map_or(self.time, |(began, _)| began);
-        times.push((began, self.time + NOTICE_HOLDS));
-        for log in self.nodes[node].cores.iter_mut().filter_map(|core| core.shards.log_mut()) {
-            notices.iter().for_each(|notice| log.on_busy(notice));
+        if notices.iter().any(|notice| !notice.cores.is_empty()) {
+            let times = self.log.busy.noticed.entry(node).or_default();
+            let began = times.pop_if(|(_, end)| *end >= self.time).map_or(self.time, |(began, _)| began);
+            times.push((began, self.time + NOTICE_HOLDS));
         }
+        let (now, boot) = (self.nodes[node].now(self.time).mono, self.nodes[node].boot);
+        for core in 0..self.nodes[node].cores.len() {
+            let Some(log) = self.nodes[node].cores[core].shards.log_mut() else { continue };
+            let before = log.next_deadline();
+            notices.iter().for_each(|notice| log.on_busy(now, notice));
+            unheard.iter().for_each(|&life| log.on_unheard(now, life));
+            if log.next_deadline() != before {
+                self.push(1, What::Wake { node, boot, core });
+            }
+        }
+    }
+
+    /// From now on primaries may change, and requests may fail.
+    pub(super) fn end_calm(&mut self) {
+        self.log.busy.calm = None;
     }
 
     fn judge_calm(&mut self) {

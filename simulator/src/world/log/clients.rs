@@ -41,7 +41,7 @@ impl ShardHistory for NoRecords {
 impl World {
     /// A client turns to a node, often the same as before.
     pub(in crate::world) fn next_requests(&mut self, client: usize) {
-        if self.healed {
+        if self.healed || self.log.quiet.has_begun {
             return;
         }
         let (up, before) = (self.running_nodes(), self.log.clients[client].node);
@@ -75,6 +75,12 @@ impl World {
         }
         self.log.clients[client].waits_for = ops.len();
         self.begin_requests(node, &ops);
+    }
+
+    /// The first client, which waits for nothing, sends one more write.
+    pub(super) fn write_once(&mut self, node: usize, shard: ShardId) {
+        self.log.clients[0] = LogClient { node, waits_for: 1, read: None };
+        self.begin_requests(node, &[self.request(0, shard.0, [0, 1], LogCommand::Increment, Level::Quorum)]);
     }
 
     fn draw_request(&mut self, client: usize, shard: u16, reads: bool) -> LogOp {

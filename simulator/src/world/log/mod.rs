@@ -6,7 +6,7 @@
 //!
 //! | file | |
 //! |---|---|
-//! | `busy.rs` | cores that are busy for seconds |
+//! | `busy.rs` | heartbeats; cores that are busy for seconds |
 //! | `clients.rs` | which requests are begun, and what their ends mean |
 //! | `copies.rs` | the checks that look into the replicas |
 //! | `crashes.rs` | on disk: kills, power cuts, bad disks, and starts |
@@ -14,6 +14,7 @@
 //! | `full.rs` | full disks and memory, and progress meanwhile |
 //! | `losses.rs` | on disk: which losses may be counted, and which may be real |
 //! | `operator.rs` | moves and changes of primaries without a cause; accepted losses |
+//! | `quiet.rs` | a fault among cores that rest |
 //! | `rewinds.rs` | on disk: directories that go back to any moment, and what must hold then |
 //! | `rest.rs` | the checks after healing |
 //! | `status.rs` | whether the status of each node is true |
@@ -28,6 +29,7 @@ mod disks;
 mod full;
 mod losses;
 mod operator;
+mod quiet;
 mod rest;
 mod rewinds;
 mod status;
@@ -63,6 +65,8 @@ const SPINS: usize = 10_000;
 pub(super) enum LogEvent {
     /// Something happens to busy cores.
     Busy(busy::BusyEvent),
+    /// Something happens to cores that rest.
+    Quiet(quiet::QuietEvent),
     /// A core has collected enough inputs.
     Turn { node: usize, boot: u64, core: usize },
     /// A core notices that the links to a life are closed.
@@ -84,6 +88,7 @@ pub(super) enum LogEvent {
 pub(super) struct LogWorld {
     history: LogHistory,
     busy: busy::BusyWorld,
+    quiet: quiet::QuietEnd,
     /// By shard.
     keys: Vec<ShardKeys>,
     clients: Vec<clients::LogClient>,
@@ -141,6 +146,7 @@ impl World {
         let again = || What::Log(event);
         match event {
             LogEvent::Busy(event) => self.on_busy_event(event),
+            LogEvent::Quiet(event) => self.on_quiet_event(event),
             LogEvent::Turn { node, boot, core } => {
                 if self.is_life(node, boot) && self.awake(node, again) {
                     self.nodes[node].cores[core].driver.is_turn_due = true;
