@@ -1,6 +1,7 @@
 """Starts servers, workers and clients as processes, and ends them."""
 
 import contextlib
+import itertools
 import json
 import os
 import random
@@ -22,6 +23,8 @@ PROGRAMS = Path(__file__).resolve().parent / "programs"
 INTERPRETERS = {".py": sys.executable, ".js": "node", ".rb": "ruby"}
 # Seconds. Only a test that fails waits so long.
 PATIENCE = float(os.environ.get("PATIENCE", "180"))
+# The nodes get these numbers of cores in turn, such as 1,6,20, however many CPUs the machine has.
+CORES = itertools.cycle(os.environ.get("TEST_CORES", str(min(2, len(os.sched_getaffinity(0))))).split(","))
 
 
 class ClientError(Exception):
@@ -123,8 +126,8 @@ class Deployment:
 
     def start_node(self, port: int, peer: int, *flags: str) -> None:
         addresses = ["--listen", f"127.0.0.1:{port}", "--peer-listen", f"127.0.0.1:{peer}", "--http", "none"]
-        cores = min(2, len(os.sched_getaffinity(0)))
-        node = self.servers[port] = self.spawn([*self.command, *addresses, "--cores", str(cores), *flags])
+        cores = ["--cores", next(CORES), "--oversubscribe"]
+        node = self.servers[port] = self.spawn([*self.command, *addresses, *cores, *flags])
         self.until("the node is ready", lambda: "ready: " in node.log.read_text())
 
     def start_cluster(self, flags: list[str]) -> None:

@@ -84,6 +84,9 @@ pub(crate) struct ChaosArgs {
     /// Number of nodes at the start
     #[arg(long, default_value = "5", default_value_ifs = deprecated::three_nodes(), value_parser = count, value_name = "COUNT")]
     nodes: usize,
+    /// Cores of the nodes in turn, such as 20 or 1,6,20; they share all CPUs [default: one each, on one CPU]
+    #[arg(long, value_delimiter = ',', value_parser = count, value_name = "LIST")]
+    cores: Vec<usize>,
     /// Copies of each shard
     #[arg(long, default_value = "3", value_parser = count, value_name = "COUNT")]
     replicas: usize,
@@ -158,6 +161,7 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     };
     let places = network.as_ref().map_or_else(|| loopback(count, 1), SplitNetwork::places)?;
     let mut nodes = NodeProcesses::new(&args.each, places)?;
+    nodes.set_cores(&args.cores);
     nodes.set("--replicas", args.replicas);
     nodes.set("--write-quorum", args.replicas / 2 + 1);
     nodes.set("--read-quorum", args.replicas / 2 + 1);

@@ -56,8 +56,8 @@ pub(crate) struct LoadTarget {
     pub(crate) check: bool,
     /// Sleep instead of polling when there is nothing to do. For a load that shares cores with the servers.
     pub(crate) sleeps: bool,
-    /// Above 0, each batch ends with a `WAIT` for so many replicas, and its requests count when that is answered. Only
-    /// for closed loops with one kind of write.
+    /// Above 0, each batch of writes ends with a `WAIT` for so many replicas, and its requests count when that is
+    /// answered. Only for closed loops with one kind of request.
     pub(crate) replicas: u8,
     /// It is a `WAITAOF`, for the server's own disk and those of the replicas.
     pub(crate) waits_for_disks: bool,

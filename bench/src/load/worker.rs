@@ -599,7 +599,7 @@ impl WorkerState {
                     self.issue(index, now);
                 }
             }
-            if self.shared.replicas > 0 {
+            if self.shared.replicas > 0 && !self.job.mix.has(OperationKind::Get) {
                 self.wait_for_replicas(index, now);
             }
             self.send(ring, index)?;

@@ -3,6 +3,7 @@
 pub(crate) mod cluster;
 mod collections;
 pub(crate) mod compare;
+pub(crate) mod counts;
 pub(crate) mod echo;
 #[cfg(feature = "embedded")]
 pub(crate) mod embed;

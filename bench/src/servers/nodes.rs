@@ -105,6 +105,13 @@ impl NodeArgs {
         NodeArgs { part: Some(name), ..self.clone() }
     }
 
+    /// The same settings with a further flag.
+    #[cfg(feature = "embedded")]
+    pub(crate) fn with_flag(mut self, flag: &str) -> NodeArgs {
+        self.flags.push(flag.to_owned());
+        self
+    }
+
     /// Shards of the cluster.
     pub(crate) fn shards(&self) -> u32 {
         self.shards
@@ -144,6 +151,9 @@ pub(crate) struct NodeProcesses {
     /// `None` leaves the choice to the nodes.
     mode: Option<ClusterMode>,
     serves_http: bool,
+    /// The numbers of cores that the nodes get in turn, on any CPUs. If empty, each gets the CPUs of its place.
+    core_counts: Vec<usize>,
+    is_standalone: bool,
     program: PathBuf,
     folder: PathBuf,
     places: Vec<NodePlace>,
@@ -171,6 +181,8 @@ impl NodeProcesses {
             own_flags: vec![None; places.len()],
             mode: None,
             serves_http: false,
+            core_counts: Vec::new(),
+            is_standalone: false,
             program,
             folder,
             places,
@@ -202,6 +214,16 @@ impl NodeProcesses {
     /// Has all nodes that are started from now on serve HTTP.
     pub(crate) fn serve_http(&mut self) {
         self.serves_http = true;
+    }
+
+    /// Gives the nodes these numbers of cores in turn, also more than there are CPUs.
+    pub(crate) fn set_cores(&mut self, counts: &[usize]) {
+        self.core_counts = counts.to_vec();
+    }
+
+    /// Has all nodes that are started from now on take part in no cluster.
+    pub(crate) fn stand_alone(&mut self) {
+        self.is_standalone = true;
     }
 
     /// Asks for a replication mode. A program that has no such setting ignores it: see [`NodeProcesses::mode`].
@@ -276,11 +298,13 @@ impl NodeProcesses {
         }
         line.extend(place.before.iter().cloned());
         line.push(self.program.display().to_string());
+        let cores = self.core_counts.iter().cycle().nth(at);
+        line.extend(cores.map(|_| "--oversubscribe".to_owned()));
         for (flag, value) in [
             ("--listen", place.client.to_string()),
             ("--http", http.map_or("none".to_owned(), |http| http.to_string())),
-            ("--peer-listen", place.peer.to_string()),
-            ("--cores", pin::words(&place.cores)),
+            ("--peer-listen", if self.is_standalone { "none".to_owned() } else { place.peer.to_string() }),
+            ("--cores", cores.map_or_else(|| pin::words(&place.cores), usize::to_string)),
             ("--shards", self.args.shards.to_string()),
             ("--log-level", self.args.log_level.clone()),
         ] {
@@ -399,6 +423,11 @@ impl NodeProcesses {
         cpu_time(self.running[at].as_ref().ok_or_else(|| self.failed(at, "does not run"))?)
     }
 
+    /// How often the threads of a node have gone to sleep so far.
+    pub(crate) fn sleeps(&self, at: usize) -> Result<u64, RunFailure> {
+        procfs::sleeps(self.running[at].as_ref().ok_or_else(|| self.failed(at, "does not run"))?.id())
+    }
+
     /// The resident memory of a node, without files such as its program.
     pub(crate) fn anonymous_bytes(&self, at: usize) -> Result<u64, RunFailure> {
         let child = self.running[at].as_ref().ok_or_else(|| self.failed(at, "does not run"))?;
@@ -418,12 +447,23 @@ impl NodeProcesses {
 
     /// The status code of a page, after [`NodeProcesses::serve_http`].
     pub(crate) fn http_status(&self, at: usize, page: &str) -> Option<u16> {
+        let mut head = [0; b"HTTP/1.1 200".len()];
+        self.http_get(at, page)?.read_exact(&mut head).ok()?;
+        std::str::from_utf8(&head).ok()?.split(' ').nth(1)?.parse().ok()
+    }
+
+    /// The metrics page of a node, with the head of the response.
+    pub(crate) fn metrics(&self, at: usize) -> Result<String, RunFailure> {
+        self.wait(START_PATIENCE, at, "does not show its metrics", || {
+            std::io::read_to_string(self.http_get(at, "/metrics")?).ok().filter(|page| page.contains("gridkv_keys"))
+        })
+    }
+
+    fn http_get(&self, at: usize, page: &str) -> Option<TcpStream> {
         let mut stream = TcpStream::connect_timeout(&http_beside(self.places[at].client), ASK_PATIENCE).ok()?;
         stream.set_read_timeout(Some(ASK_PATIENCE)).ok()?;
         stream.write_all(format!("GET {page} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
-        let mut head = [0; b"HTTP/1.1 200".len()];
-        stream.read_exact(&mut head).ok()?;
-        std::str::from_utf8(&head).ok()?.split(' ').nth(1)?.parse().ok()
+        Some(stream)
     }
 
     /// Sends a request to one node.
@@ -620,6 +660,8 @@ mod tests {
             running: vec![Some(child.expect("there is a program that sleeps"))],
             keep: false,
             serves_http: false,
+            core_counts: Vec::new(),
+            is_standalone: false,
         }
     }
 

@@ -21,6 +21,14 @@ pub(crate) fn figure(process: &str, file: &str, name: &str) -> Result<u64, RunFa
     read.map_err(RunFailure::io(format!("reading {}", path.display())))
 }
 
+/// How often the present threads of a process have given up their CPU to wait.
+pub(crate) fn sleeps(process: u32) -> Result<u64, RunFailure> {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task"));
+    let threads = threads.map_err(RunFailure::io(format!("listing the threads of process {process}")))?;
+    let texts = threads.flatten().filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok());
+    Ok(texts.filter_map(|text| line(&text, "voluntary_ctxt_switches:")).sum())
+}
+
 /// The CPU time of all programs that this process has started and waited for, in steps of 10 ms.
 pub(crate) fn cpu_time_of_ended() -> Result<Duration, RunFailure> {
     let read = std::fs::read_to_string("/proc/self/stat").and_then(|text| {

@@ -48,12 +48,11 @@ impl ClusterKind {
         }
     }
 
-    /// Whether it takes part in a case. A read at Valkey's primary asks no replica, and etcd has no increment.
+    /// Whether it takes part in a case. etcd has no increment.
     pub(super) fn runs(self, case: &ClusterCase) -> bool {
         match self {
             ClusterKind::Gridkv(way, _) => way == case.way,
-            ClusterKind::InMemory => case.way == ClientPath::Resp,
-            ClusterKind::Valkey => case.way == ClientPath::Resp && case.kind != OperationKind::Get,
+            ClusterKind::InMemory | ClusterKind::Valkey => case.way == ClientPath::Resp,
             ClusterKind::Etcd => case.way == ClientPath::Resp && case.kind != OperationKind::Incr,
         }
     }

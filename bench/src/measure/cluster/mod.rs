@@ -114,7 +114,7 @@ pub(crate) struct ClusterArgs {
 /// A value of `--against`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum ClusterRival {
-    /// A primary with replicas; each pipeline ends with WAIT for the write quorum
+    /// A primary with replicas; each pipeline of writes ends with WAIT for the write quorum
     Valkey,
     /// Through its HTTP gateway; a transaction stands for a pipeline
     Etcd,

@@ -35,7 +35,7 @@ impl ScaledCallerRow {
     }
 
     pub(super) fn cost(&self) -> RequestCost {
-        RequestCost { load: self.name(), work_us: self.cpu_us, hop_us: 0.0 }
+        RequestCost { load: self.name(), work_us: self.cpu_us, hop_us: 0.0, batches: None }
     }
 }
 

@@ -1,11 +1,8 @@
 //! `gridkv-bench scale`: what a request costs on each number of cores, and which rates follow for more.
 //!
 //! A request for a key of another core *hops*; with n cores (n−1)/n of uniform keys do. So two CPUs are enough to tell
-//! the cost of the work from the cost of a hop, and n cores then serve
-//!
-//! ```text
-//!   n / (work + (n−1)/n · hop)   requests per second
-//! ```
+//! the cost of the work from the cost of a hop. With more cores fewer hops share a batch, which can be counted on any
+//! machine; `projection.rs` makes rates of both.
 //!
 //! Not here: how the two costs are measured for an application's own tasks (`callers.rs`), for its code on the cores
 //! (`embedded.rs`), and for Redis clients (`clients.rs`).
@@ -86,19 +83,20 @@ pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
         std::fs::write(path, chart::svg("Operations per second over cores", &series))
             .map_err(RunFailure::io(format!("writing {}", path.display())))?;
     }
+    let load = ClientLoad { node: node.as_deref(), mix, pipelines, rounds, data };
     if matches!(only, None | Some(ScaledWay::Clients)) {
-        let load = ClientLoad { node: node.as_deref(), mix, pipelines, rounds, data };
         for &cores in counts[1..].iter().take_while(|_| !interrupt::requested()) {
             costs.extend(load.measure(cpus.split_at(cores))?);
         }
     }
     let ordinary = callers.iter().filter(|row| row.cpus == max).map(|row| row.cost());
     let embedded = ordinary.chain(curves.iter().filter_map(|curve| curve.cost(max)));
-    let all: Vec<_> = embedded.chain(costs.iter().filter(|row| row.cores == max).map(|row| row.cost())).collect();
+    let all: Vec<_> = embedded.chain(load.costs(&costs, max)?).collect();
     if rounds.json {
         let document = serde_json::json!({
             "command": "scale", "keys": data.keys, "rounds": rounds.rounds, "seconds": rounds.seconds.as_secs_f64(),
             "callers": callers, "curves": curves, "clients": costs, "costs": all,
+            "projected_cores": projection::PROJECTED, "projection": projection::rates(&all, max),
         });
         println!("{document:#}");
         return Ok(());
