@@ -42,9 +42,9 @@ fn pipelined_requests_share_their_messages_and_batches() {
     until_primaries_are_spread(&cluster);
     let client = &mut cluster.nodes[0].connect();
     for (request, most) in [
-        ("SET k# 12345678", [0.5, 600.0, 5.0, 1.0, 0.3, 4.0]),
-        ("GET k#", [0.3, 100.0, 1.0, 1.0, 0.3, 3.0]),
-        ("INCR k#", [0.5, 600.0, 5.0, 1.0, 0.3, 4.0]),
+        ("SET k# 12345678", [0.5, 400.0, 3.8, 1.0, 0.3, 2.0]),
+        ("GET k#", [0.3, 30.0, 0.5, 1.0, 0.3, 2.0]),
+        ("INCR k#", [0.5, 400.0, 3.8, 1.0, 0.3, 2.0]),
     ] {
         let words = |n: usize| request.replace('#', &n.to_string()).split(' ').map(|word| word.into()).collect();
         let requests: Vec<Vec<Vec<u8>>> = (0..REQUESTS).map(words).collect();

@@ -111,8 +111,8 @@ pub(super) fn text(costs: &[RequestCost], measured: usize) -> String {
     let price = batch_us(costs, measured).map(|us| format!(" A batch of theirs costs {}.", units::latency(us)));
     format!(
         "{table}The projection assumes a CPU for each core, clients elsewhere, no waiting, and the costs of {measured} \
-         cores.\nbatches: per request, on {measured} and on 20 cores; counted for Redis clients.{}\nCores that share \
-         CPUs make fewer batches, and real ones share the memory: read it as an upper bound.\n",
+         cores.\nbatches: per request, on {measured} and on 20 cores; counted for Redis clients.{}\nIt is an \
+         estimate: cores that share CPUs make fewer batches, and wake each other more often.\n",
         price.unwrap_or_default()
     )
 }
