@@ -18,6 +18,7 @@
 //!   doubling. So a record that grows moves only a few times until its size has doubled ([`extend`]).
 //! - Pages have the size that the system names. The system gives a page when it is first written to. These pages are
 //!   **held**. Empty slabs and runs go back to the system at once, except for a few runs.
+//! - The pages of a run can be [touched](Arena::touch) in slices before its record comes. They count as used only then.
 //! - Each class may keep idle a ninth of what it holds, plus [`CLASS_SLACK`]. Above that, [`Arena::next_to_move`]
 //!   names the records of the sparsest slabs, one by one. Their owner moves them, and the slab is freed.
 //!
@@ -29,6 +30,7 @@
 use std::mem::offset_of;
 use std::ptr::{NonNull, null_mut};
 
+use crate::buffer::{self, SLICE};
 use crate::system::{self, advise_huge};
 
 /// Bytes of a slab.
@@ -116,6 +118,12 @@ fn size_of_class(class: usize) -> usize {
     }
 }
 
+/// The slabs of a run for `size` bytes. Addresses cost nothing until they are written to.
+fn slabs_of_run(size: usize) -> usize {
+    let slabs = size.div_ceil(SLAB);
+    slabs.next_multiple_of(slabs.next_power_of_two().div_ceil(8))
+}
+
 /// State of a slab. All zero: the slab is vacant and holds no pages.
 #[repr(C)]
 struct Slab {
@@ -167,6 +175,14 @@ struct ListedRegion {
     has_runs: bool,
 }
 
+/// A run that waits for a record of about `size` bytes, and how many of them have their pages.
+#[derive(Debug)]
+struct TouchedRun {
+    slab: *mut Slab,
+    size: usize,
+    touched: usize,
+}
+
 #[derive(Debug)]
 pub(crate) struct Arena(NonNull<ArenaState>);
 
@@ -183,6 +199,8 @@ struct ArenaState {
     /// Unused runs, the newest last, and their pages.
     spare: Vec<*mut Slab>,
     spare_pages: usize,
+    /// Their bytes are among the `uncounted`.
+    touched: Vec<TouchedRun>,
     /// Bytes of all records, rounded up to blocks and pages.
     live: usize,
     /// Records of all sizes.
@@ -201,8 +219,9 @@ struct ArenaState {
     /// The addresses within the newest run for which huge pages are requested, and their length. There is one such
     /// range at most, because each splits a mapping, and a process may have only so many.
     huge_range: Option<(*mut u8, usize)>,
-    /// Runs in use that have room for a long record.
+    /// Runs in use that have room for a long record, and for one of [`buffer::LONG`] bytes.
     long_runs: usize,
+    sliced_runs: usize,
     /// The slab that is being emptied, how far it has been scanned, and the class where the next search begins.
     leaving: *mut Slab,
     looked: u32,
@@ -229,6 +248,7 @@ impl Arena {
             first: 0,
             spare: Vec::new(),
             spare_pages: 0,
+            touched: Vec::new(),
             live: 0,
             records: 0,
             last_size: 0,
@@ -239,6 +259,7 @@ impl Arena {
             has_huge_pages: has_huge_pages(),
             huge_range: None,
             long_runs: 0,
+            sliced_runs: 0,
             leaving: null_mut(),
             looked: 0,
             class: 0,
@@ -275,6 +296,12 @@ impl Arena {
         self.state().long_runs > 0
     }
 
+    /// The same for [`buffer::LONG`] bytes.
+    #[inline]
+    pub(crate) fn has_sliced_records(&self) -> bool {
+        self.state().sliced_runs > 0
+    }
+
     /// Bytes used by records: their blocks and pages, plus the idle memory that exceeds the tolerated amount.
     #[inline]
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -297,8 +324,27 @@ impl Arena {
     /// The next record to move so that its slab becomes empty: its block and size. `None` if no class has too much
     /// idle memory. The caller allocates new memory, moves the record, and releases this block.
     pub(crate) fn next_to_move(&self) -> Option<(NonNull<u8>, usize)> {
-        // SAFETY: as in `take`.
-        unsafe { &mut *self.0.as_ptr() }.next_to_move()
+        self.change(ArenaState::next_to_move)
+    }
+
+    /// Has the system give a slice of the pages for a coming record of about `size` bytes. Returns true if it has all.
+    pub(crate) fn touch(&self, size: usize) -> bool {
+        self.change(|inner| inner.touch(size, self.0))
+    }
+
+    /// Gives those pages back, unless a record has taken them.
+    pub(crate) fn forget_touched(&self, size: usize) {
+        self.change(|inner| inner.take_touched(size).into_iter().for_each(|slab| inner.end_run(slab)));
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_touched(&self) -> bool {
+        !self.state().touched.is_empty()
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut ArenaState) -> T) -> T {
+        // SAFETY: as in `take`; `change` is of this file, and reaches the arena in no other way.
+        change(unsafe { &mut *self.0.as_ptr() })
     }
 }
 
@@ -505,13 +551,18 @@ impl ArenaState {
     /// Allocates a run for a record that is too large for a block.
     #[cold]
     fn run(&mut self, size: usize, arena: NonNull<ArenaState>) -> NonNull<u8> {
-        let (slabs, pages) = (size.div_ceil(SLAB), size.div_ceil(self.page));
-        // Addresses cost nothing until they are written to.
-        let slabs = slabs.next_multiple_of(slabs.next_power_of_two().div_ceil(8));
+        NonNull::new(memory_of(self.run_at(size, arena))).expect("a region is mapped")
+    }
+
+    fn run_at(&mut self, size: usize, arena: NonNull<ArenaState>) -> *mut Slab {
+        let (slabs, pages) = (slabs_of_run(size), size.div_ceil(self.page));
         // SAFETY: spare runs are mapped; `vacant` gives as many slabs as asked for.
         unsafe {
             let same = self.spare.iter().rposition(|&spare| (*spare).made as usize == slabs * SLAB);
-            let slab = if let Some(at) = same {
+            let touched = self.take_touched(size);
+            let slab = if let Some(slab) = touched {
+                slab
+            } else if let Some(at) = same {
                 let slab = self.spare.remove(at);
                 self.spare_pages -= (*slab).pages as usize;
                 slab
@@ -524,10 +575,42 @@ impl ArenaState {
             let more = pages.saturating_sub((*slab).pages as usize);
             (*slab).pages += more as u32;
             self.hold(self.held + more * self.page);
-            self.long_runs += usize::from(slabs * SLAB >= LONG);
+            self.long_runs += usize::from(touched.is_none() && slabs * SLAB >= LONG);
+            self.sliced_runs += usize::from(touched.is_none() && slabs * SLAB >= buffer::LONG);
             self.request_huge_pages(memory_of(slab), size);
-            NonNull::new_unchecked(memory_of(slab))
+            slab
         }
+    }
+
+    /// See [`Arena::touch`]. The record is a long one.
+    fn touch(&mut self, size: usize, arena: NonNull<ArenaState>) -> bool {
+        let at = self.find_touched(size).unwrap_or_else(|| {
+            let slab = self.run_at(size, arena);
+            self.uncounted += size;
+            self.hold(self.held);
+            self.touched.push(TouchedRun { slab, size, touched: 0 });
+            self.touched.len() - 1
+        });
+        let TouchedRun { slab, size, touched } = self.touched[at];
+        if touched < size {
+            // Another run may have ended the request.
+            self.request_huge_pages(memory_of(slab), size);
+            system::populate(memory_of(slab).wrapping_add(touched), SLICE.min(size - touched));
+            self.touched[at].touched += SLICE;
+        }
+        touched >= size
+    }
+
+    /// Whoever foresees a record may not know its key and its expiry.
+    fn find_touched(&self, size: usize) -> Option<usize> {
+        self.touched.iter().position(|run| run.size.abs_diff(size) <= SLAB && slabs_of_run(run.size) * SLAB >= size)
+    }
+
+    fn take_touched(&mut self, size: usize) -> Option<*mut Slab> {
+        let run = self.touched.swap_remove(self.find_touched(size)?);
+        self.uncounted -= run.size;
+        self.hold(self.held);
+        Some(run.slab)
     }
 
     /// Requests the huge pages that a new record fills wholly. With small ones, their faults take five times as long as
@@ -554,6 +637,7 @@ impl ArenaState {
         // SAFETY: spare runs are mapped.
         unsafe {
             self.long_runs -= usize::from((*slab).made as usize >= LONG);
+            self.sliced_runs -= usize::from((*slab).made as usize >= buffer::LONG);
             self.spare_pages += (*slab).pages as usize;
             while self.spare_pages * self.page > SPARE {
                 // If this run would push out all others, it is freed instead.

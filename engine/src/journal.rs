@@ -186,6 +186,7 @@ pub(crate) fn write_note(shard: ShardId, parts: &[&[u8]], to: &mut Vec<u8>) {
     let len = u32::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).expect("a tail is bounded");
     short(to, NOTE, shard.0);
     to.extend_from_slice(&len.to_le_bytes());
+    reserve_long(to, len as usize);
     parts.iter().for_each(|part| to.extend_from_slice(part));
 }
 

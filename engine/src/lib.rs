@@ -28,7 +28,7 @@
 //! | [`changes`] | how other threads learn that a key has changed |
 //! | [`store`] | what a write means: version, expiry, tombstone, limit |
 //! | [`disk`] | the files that keep the data of the backends `file` and `tiered` after their process has ended |
-//! | `buffer` | how much room a buffer gets behind a long value |
+//! | `buffer` | how much room a buffer gets for a long value, and when its pages are touched |
 //! | `work` | where a long computation can pause |
 //! | [`rdb`] | the files of Redis and Valkey: how they are read and written |
 //! | [`reply`], [`command`] | the commands of clients, as data, and their replies |

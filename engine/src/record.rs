@@ -104,6 +104,9 @@ fn size(key: usize, value: usize, has_expiry: bool) -> usize {
     HEADER + if has_expiry { 8 } else { 0 } + key + value
 }
 
+/// The most bytes of a record besides its key and its value, unless it has a place on disk.
+pub(crate) const MOST_HEAD: usize = HEADER + 8;
+
 impl Record {
     pub(crate) fn new(arena: &Arena, key: &[u8], value: &[u8], meta: Meta) -> Record {
         debug_assert!(key.len() <= MAX_KEY_LEN && value.len() <= MAX_VALUE_LEN);

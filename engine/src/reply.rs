@@ -6,9 +6,11 @@
 //!
 //! Implementations must not fail: the connection handles what cannot be sent, later.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::collection::KeptView;
+use crate::work::STEP_BYTES;
 
 /// The error for a command that may not [spend](Reply::spend) more.
 #[doc(hidden)]
@@ -25,13 +27,34 @@ pub struct LongReply {
     parts: Mutex<ReplyParts>,
     held_bytes: usize,
     is_computed: bool,
+    is_encoded: bool,
     /// Those of its views that their store counts.
     pub(crate) views: Vec<Arc<KeptView>>,
 }
 
 impl LongReply {
     pub(crate) fn new(parts: ReplyParts, held_bytes: usize, is_computed: bool) -> LongReply {
-        LongReply { parts: Mutex::new(parts), held_bytes, is_computed, views: Vec::new() }
+        LongReply { parts: Mutex::new(parts), held_bytes, is_computed, is_encoded: false, views: Vec::new() }
+    }
+
+    /// This range of bytes, which are in the receiver's protocol already, and then the `end`.
+    pub fn encoded(bytes: Vec<u8>, mut left: Range<usize>, end: &'static [u8]) -> LongReply {
+        let held_bytes = bytes.len();
+        let parts = move |out: &mut dyn Reply| {
+            let piece = &bytes[left.start..left.end.min(left.start + STEP_BYTES)];
+            left.start += piece.len();
+            out.encoded(piece);
+            if left.is_empty() {
+                out.encoded(end);
+            }
+            !left.is_empty()
+        };
+        LongReply { is_encoded: true, ..LongReply::new(Box::new(parts), held_bytes, false) }
+    }
+
+    /// Whether it is [encoded](LongReply::encoded), and so holds its memory alone from the start.
+    pub fn is_encoded(&self) -> bool {
+        self.is_encoded
     }
 
     /// Works for some microseconds. Returns whether there is more.

@@ -66,8 +66,19 @@ mod calls {
     pub(crate) fn collapse(at: *mut u8, len: usize) {
         /// Since Linux 6.1; not all C libraries name it.
         const MADV_COLLAPSE: libc::c_int = 25;
-        // SAFETY: this changes no byte, wherever it is.
-        unsafe { libc::madvise(at.cast(), len, MADV_COLLAPSE) };
+        advise(at, len, MADV_COLLAPSE);
+    }
+
+    /// Has the system give these pages now, if it can, and not when each is first written to.
+    pub(crate) fn populate(at: *mut u8, len: usize) {
+        /// Since Linux 5.14.
+        const MADV_POPULATE_WRITE: libc::c_int = 23;
+        advise(at, len, MADV_POPULATE_WRITE);
+    }
+
+    fn advise(at: *mut u8, len: usize, advice: libc::c_int) {
+        // SAFETY: the advice of both callers changes no byte, wherever it is.
+        unsafe { libc::madvise(at.cast(), len, advice) };
     }
 
     /// Has the system replace the huge page around this page by small ones now. Until then it keeps all of a huge page
@@ -162,6 +173,8 @@ mod calls {
     pub(crate) fn advise_huge(_: *mut u8, _: usize, _: bool) {}
 
     pub(crate) fn collapse(_: *mut u8, _: usize) {}
+
+    pub(crate) fn populate(_: *mut u8, _: usize) {}
 
     pub(crate) fn split_huge(_: *mut u8) {}
 

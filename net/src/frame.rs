@@ -615,6 +615,7 @@ impl<'a> Frame<'a> {
     pub fn args<'v>(&self, args: &'v mut Vec<&'a [u8]>) -> Result<&'v [&'a [u8]], FrameError> {
         let bad = FrameError::Length { at: self.at() };
         args.clear();
+        args.reserve((self.head.a as usize).min(self.payload.len() / 4));
         let mut rest = self.payload;
         for _ in 0..self.head.a {
             let (len, tail) = rest.split_first_chunk::<4>().ok_or(bad)?;

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use gridkv_engine::buffer::LONG;
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{AtomicRole, CommandId, Flags, Route, Spec};
 use gridkv_engine::database::Database;
@@ -36,9 +37,9 @@ use crate::data::CoreState;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::pace::{TurnPace, may_take_long};
 use crate::data::replies::{ReplySink, RespReply};
-use crate::data::room;
 use crate::data::run::{CallSender, Way};
 use crate::data::terms::ReplyTerms;
+use crate::data::{copies, room};
 use crate::messages::Confirmation;
 use crate::messages::topics::{Subscriber, TopicKind};
 use crate::metrics::Watch;
@@ -88,6 +89,16 @@ fn free_in(out: &Vec<u8>) -> usize {
 }
 
 impl CoreBackplane<'_> {
+    /// The rest of a GET whose long reply has its memory.
+    #[cold]
+    fn get_long(&mut self, hash: KeyHash, key: &[u8], mut reply: RespReply<'_>) -> MemoryVerdict {
+        if self.awaits_copies(&Request::Get(key)) {
+            return MemoryVerdict::Later;
+        }
+        self.state.short().get(hash, key, &mut reply);
+        MemoryVerdict::Granted
+    }
+
     /// The label of the session's client, with a name that it has only just set.
     fn label_of(&self, client: &Client) -> Arc<ClientLabel> {
         let label = &self.client.label;
@@ -215,13 +226,15 @@ impl OwnData for CoreBackplane<'_> {
         is_ahead: bool,
     ) -> MemoryVerdict {
         let (free, now, mut verdict) = (free_in(out), self.state.now, MemoryVerdict::Granted);
+        let mut is_long = false;
         self.state.short().get_if(hash, key, &mut RespReply::new(protocol, out), |len| {
             is_free(len, free) || {
                 verdict = self.memory.reserve(MemoryNeed::of_value(len), is_ahead || self.is_sending, now);
-                verdict == MemoryVerdict::Granted
+                is_long = verdict == MemoryVerdict::Granted && len >= LONG;
+                verdict == MemoryVerdict::Granted && !is_long
             }
         });
-        verdict
+        if is_long { self.get_long(hash, key, RespReply::new(protocol, out)) } else { verdict }
     }
 
     #[inline(never)]
@@ -248,7 +261,8 @@ impl OwnData for CoreBackplane<'_> {
                 match value {
                     Ok(Some(value))
                         if !is_free(value.len(), free_in(out))
-                            && !self.memory.take(MemoryNeed::of_value(value.len()), Urgency::Ahead) =>
+                            && (value.len() >= LONG
+                                || !self.memory.take(MemoryNeed::of_value(value.len()), Urgency::Ahead)) =>
                     {
                         lacks_room = true;
                         return false;
@@ -466,6 +480,24 @@ impl ReplyMemory for CoreBackplane<'_> {
 
     fn reserve_arrived(&mut self, need: MemoryNeed) -> Result<(), Box<str>> {
         if self.memory.take(need, Urgency::Arrived) { Ok(()) } else { Err(self.memory.refusal(need)) }
+    }
+
+    #[inline]
+    fn awaits_copies(&mut self, request: &Request<'_>) -> bool {
+        let waits = copies::prepare(&mut self.state.store, request) == Some(false);
+        if waits {
+            self.pace.end_turn();
+        }
+        waits
+    }
+
+    fn awaits_buffer(&mut self, to: CoreId, hash: KeyHash, len: usize) -> bool {
+        let is_logged = self.state.way_to(to) == Way::Replicas && self.sharing() == ShardSharing::Logged;
+        let waits = is_logged && self.state.store.prepare_buffer(hash, len) == Some(false);
+        if waits {
+            self.pace.end_turn();
+        }
+        waits
     }
 
     fn is_short_of_memory(&self) -> bool {

@@ -12,6 +12,7 @@
 //! ```
 //!
 //! **A write that is computed ahead**, such as a large `SUNIONSTORE`, waits here in the same way, with any backend.
+//! So does a request of a sibling or a thread whose [long copies](crate::data::copies) are prepared.
 //!
 //! **If the disk is behind** with the values that leave memory, writes are kept here, too, until it has caught up.
 //! Reads go on.
@@ -26,6 +27,7 @@ use std::collections::VecDeque;
 use gridkv_cluster::leaderless::cold::CLUSTER_TICKET;
 use gridkv_engine::Millis;
 use gridkv_engine::backend::BackendError;
+use gridkv_engine::buffer::LONG;
 use gridkv_engine::cold::AwaitedValues;
 use gridkv_engine::command::{Flags, Property, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, NumberMap};
@@ -37,6 +39,7 @@ use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
 
+use crate::data::copies;
 use crate::data::exchange::ReplyTo;
 use crate::data::run::time_of;
 
@@ -44,6 +47,10 @@ use crate::data::run::time_of;
 /// further ones.
 const MOST_WAITING: usize = 4096;
 const MOST_BYTES: usize = 64 << 20;
+/// To copy so many arguments takes some milliseconds, and to begin their computation some more. So the two have turns
+/// of their own, with so many between them that other clients get their replies.
+const MANY_ARGUMENTS: usize = 1 << 17;
+const RESTING_TURNS: u8 = 3;
 
 /// Where the replies to a request go.
 #[derive(Debug)]
@@ -79,6 +86,8 @@ pub(crate) struct ColdRequests {
     held_back: Vec<u64>,
     /// Writes that only wait for their computations.
     unprepared: Vec<u64>,
+    /// Long requests that have just come, and the turns until they are candidates.
+    resting: Vec<(u64, u8)>,
     /// Tickets of values that have arrived for the cluster's machines.
     pub(crate) for_cluster: Vec<u64>,
     /// Whether values were asked for that the kernel does not know yet.
@@ -108,7 +117,7 @@ impl ColdRequests {
     /// Whether there may be something to run, or to read.
     #[inline]
     pub(crate) fn has_work(&self) -> bool {
-        self.is_fresh || !self.candidates.is_empty()
+        self.is_fresh || !self.candidates.is_empty() || !self.resting.is_empty()
     }
 
     /// Whether further requests should wait where they are.
@@ -134,7 +143,8 @@ impl ColdRequests {
     pub(crate) fn waits(&self, store: &mut Store, now: Millis, hash: KeyHash, request: &Request<'_>) -> bool {
         self.may_hold(store) && self.must_wait(store, hash, request)
             || matches!(request, Request::Command(spec, args, _)
-                if spec.may_be_prepared(args) && spec.is_prepared(args, store, now, None) == Some(false))
+                if spec.may_be_prepared(args)
+                    && (args.len() > MANY_ARGUMENTS || spec.is_prepared(args, store, now, None) == Some(false)))
     }
 
     /// A computation has ended, or left its place.
@@ -206,8 +216,14 @@ impl ColdRequests {
             self.queues.entry(*key).or_default().push_back(id);
         }
         self.set_bytes(self.bytes + bytes, store);
+        let is_long = requests
+            .frames()
+            .flatten()
+            .next()
+            .is_some_and(|frame| frame.kind == FrameKind::Command && frame.head.a as usize > MANY_ARGUMENTS);
         self.waiting.insert(id, WaitingRequest { requests, way, keys, missing, writes, bytes });
         match missing {
+            0 if is_long => self.resting.push((id, RESTING_TURNS)),
             0 => self.candidates.push_back(id),
             _ => self.is_fresh = true,
         }
@@ -243,12 +259,18 @@ impl ColdRequests {
                     continue;
                 }
                 // Values may have left memory, or moved on disk, while it waited.
-                request.missing = ask_for_values(store, &request.requests, id, drop).0.values;
+                if store.entries().is_tiered() {
+                    request.missing = ask_for_values(store, &request.requests, id, drop).0.values;
+                }
                 if request.missing > 0 {
                     self.is_fresh = true;
                     continue;
                 }
-                if !is_prepared(store, now, &request.requests) {
+                // To ask would take a pass through all of its arguments.
+                let is_long = request.requests.bytes().len() > Spec::SHORT_PAYLOAD;
+                if is_long && request.keys.iter().any(|key| store.is_computing(*key))
+                    || !is_prepared(store, now, &request.requests)
+                {
                     self.unprepared.push(id);
                     continue;
                 }
@@ -257,6 +279,8 @@ impl ColdRequests {
                 return Some((id, request));
             }
         }
+        self.resting.iter_mut().for_each(|(_, turns)| *turns -= 1);
+        self.candidates.extend(self.resting.extract_if(.., |(_, turns)| *turns == 0).map(|(id, _)| id));
         None
     }
 
@@ -274,14 +298,20 @@ impl ColdRequests {
     }
 }
 
-/// Whether a batch can run without waiting for a computation. Only its first long write gets one.
+/// Whether a batch can run without waiting for a computation or for long copies. Only its first long request gets them.
 pub(crate) fn is_prepared(store: &mut Store, now: Millis, requests: &Batch) -> bool {
     let (has_any, mut args) =
         (store.entries().has_large_values() || requests.bytes().len() > Spec::SHORT_PAYLOAD, Vec::new());
-    let mut frames = requests.frames().flatten().filter(|frame| frame.kind == FrameKind::Command);
-    let look = |frame| match Request::read(&frame, &mut args) {
-        Ok(Request::Command(spec, args, _)) => spec.is_prepared(args, store, time_of(frame.head.level, now), None),
-        _ => None,
+    let may_copy = store.has_long_strings() || requests.bytes().len() >= LONG;
+    let is_asked = |kind| kind == FrameKind::Command || may_copy && kind == FrameKind::Set;
+    let mut frames = requests.frames().flatten().filter(|frame| is_asked(frame.kind));
+    let look = |frame| {
+        let request = Request::read(&frame, &mut args).ok()?;
+        let computed = match request {
+            Request::Command(spec, args, _) => spec.is_prepared(args, store, time_of(frame.head.level, now), None),
+            _ => None,
+        };
+        computed.or_else(|| copies::prepare(store, &request))
     };
     !has_any || frames.find_map(look) != Some(false)
 }

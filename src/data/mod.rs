@@ -5,6 +5,7 @@ pub(crate) mod blocked;
 pub(crate) mod buffers;
 pub(crate) mod choice;
 pub(crate) mod cold;
+pub(crate) mod copies;
 mod due;
 pub(crate) mod exchange;
 pub(crate) mod feed;

@@ -48,6 +48,11 @@ impl TurnPace {
         !self.is_over
     }
 
+    /// The next command has to wait for the next turn, whatever the time.
+    pub(crate) fn end_turn(&mut self) {
+        (self.began, self.is_over) = (Some(Instant::now()), true);
+    }
+
     /// The core goes on to other work. Returns whether the time has run out since the last pause; a later turn must
     /// then begin with a new `TurnPace`.
     #[inline]

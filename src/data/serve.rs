@@ -3,6 +3,7 @@
 //! Batches are read in windows, so that the cache misses of several keys overlap. Not here: running, counting and
 //! timing a request ([`crate::data::run`]), and how much memory it needs ([`crate::data::room`]).
 
+use gridkv_engine::buffer::LONG;
 use gridkv_engine::command::{self, CommandId};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{READ_WINDOW, Store};
@@ -19,7 +20,7 @@ use crate::data::replies::{FrameReply, ReplySink};
 use crate::data::room::{self, ReplyRoom};
 use crate::data::run::{CallSender, Runner, account, time_of};
 use crate::data::terms::ReplyTerms;
-use crate::data::{blocked, buffers};
+use crate::data::{blocked, buffers, copies};
 use crate::metrics::Watch;
 
 /// The parts of a core that serving frames needs. Borrowed separately, so that the reply batch can be a lane of
@@ -113,6 +114,16 @@ impl Serving<'_> {
     fn must_wait(&mut self, hash: KeyHash, request: &Request<'_>) -> bool {
         self.from.is_some()
             && self.cold.as_mut().is_some_and(|cold| cold.waits(self.runner.store, self.runner.now, hash, request))
+    }
+
+    /// Whether a sibling's command has to wait for its long copies. To keep a long one would be a long copy, too.
+    #[inline]
+    fn awaits_copies(&mut self, frame: &Frame<'_>, request: &Request<'_>) -> bool {
+        matches!(request, Request::Command(..))
+            && self.from.is_some()
+            && !self.have_waited()
+            && frame.payload.len() < LONG
+            && copies::prepare(self.runner.store, request) == Some(false)
     }
 
     /// Keeps such a request, if there is memory for it and its values.
@@ -316,7 +327,7 @@ fn one_of<'f>(
         }
     };
     let hash = KeyHash(frame.head.hash);
-    if serving.must_wait(hash, &request) {
+    if serving.must_wait(hash, &request) || serving.awaits_copies(frame, &request) {
         return serving.set_aside(frame, &request, replies);
     }
     let (is_limited, mut need) = (serving.room.is_some() && room::is_limited(&frame.head), MemoryNeed::default());

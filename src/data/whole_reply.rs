@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Instant;
 
+use gridkv_engine::buffer::reserve_ahead;
 use gridkv_engine::reply::{LongReply, ReplyEncoder};
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::resp::{Protocol, Writer};
@@ -46,6 +47,7 @@ impl WholeReply {
     pub(crate) fn write_slice(&mut self, budget: Option<&Arc<ClientBudget>>, until: Instant) -> Result<bool, String> {
         let WholeReply { bytes, protocol, rest, may_fail, memory } = self;
         let write = || loop {
+            reserve_ahead(bytes);
             let has_more = rest.write_next(&mut Writer::new(*protocol, bytes));
             if !has_more || Instant::now() >= until {
                 return has_more;

@@ -4,6 +4,7 @@
 //! Longer, and with a linearizability check: `gridkv-bench chaos`.
 
 mod busy;
+mod long_values;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use crate::code::{complain, files, read, root};
 
 /// What a command may call on its store. Replay, snapshots, attempts and settings are for the code that runs commands.
-const FOR_COMMANDS: [(&str, &str); 6] = [
+const FOR_COMMANDS: [(&str, &str); 7] = [
     ("where a key is", "keyspace locate owned together entries.owns"),
     (
         "reads",
@@ -29,6 +29,10 @@ const FOR_COMMANDS: [(&str, &str); 6] = [
         "long commands, and events",
         "add_event dry_run due_changes is_preparing mirroring prepare take_prepared observers.event_mark \
          observers.remove_events_since",
+    ),
+    (
+        "long strings",
+        "copy_of has_long_strings has_undo logs_of prepare_copies string_in_memory write_at entries.copied_ahead",
     ),
     ("facts about keys, and chance", "config heat budget.draw entries.tree_bytes entries.uses"),
 ];

@@ -207,6 +207,11 @@ pub trait RequestRunner {
 
     /// A request of this core has ended. Called once for each, with its bytes.
     fn finish(&mut self, token: u64, request: &[u8], result: Result<&[u8], RequestError>);
+
+    /// The same for a reply that is too long to copy.
+    fn finish_long(&mut self, token: u64, request: &[u8], reply: Vec<u8>) {
+        self.finish(token, request, Ok(&reply));
+    }
 }
 
 /// The longest reply that survives a failover.

@@ -1,10 +1,12 @@
 //! How much of its committed records a copy applies in one turn, whatever its role.
 //!
 //! Edits of collections take far longer than strings of their length. So a long record is *rehearsed* in slices beside
-//! the store, and then applied in one step; and a run of short ones is spread over turns.
+//! the store, and then applied in one step; and a run of short ones is spread over turns. A record that copies a long
+//! value waits until the store has the pages for that.
 //!
 //! Not here: what applying a record does (`copy`).
 
+use gridkv_engine::buffer::LONG;
 use gridkv_engine::store::ChangeRehearsal;
 
 use super::context::ShardContext;
@@ -21,11 +23,15 @@ impl ShardCopy {
         let (until, page_bytes, mut applied) = (index.min(self.log.commit()), cx.core.limits.page_bytes, 0);
         while self.applied < until {
             let next = self.applied + 1;
-            let bytes = self.log.records(self.applied, next).len();
+            let bytes = self.log.bytes_until(next) - self.log.bytes_until(self.applied);
             let has_had_enough = applied > page_bytes
                 && cx.store.entries().has_large_collections()
-                && applied > self.log.records(self.applied, until).len() / LEAST_PART;
-            if has_had_enough || bytes > page_bytes && !self.apply_long(cx, next) {
+                && applied > (self.log.bytes_until(until) - self.log.bytes_until(self.applied)) / LEAST_PART;
+            let awaits_pages = !has_had_enough
+                && (bytes >= LONG || cx.store.has_long_strings())
+                && self.rehearsal.is_none()
+                && !cx.store.is_ready_to_replay(self.log.record(next).changes);
+            if has_had_enough || awaits_pages || bytes > page_bytes && !self.apply_long(cx, next) {
                 cx.core.unfinished.push(cx.shard);
                 return false;
             }

@@ -7,6 +7,9 @@
 //!
 //! As in Raft, two logs with one position have the same records up to it, and a tail is cut only where it conflicts.
 //!
+//! The changes of a *long* record stay in the buffer in which they were made or have arrived. So neither to add it, nor
+//! to add or trim others, copies them.
+//!
 //! Invariants: `base <= commit <= last`; terms never sink; `origins` covers exactly the committed records.
 //!
 //! Not here: what is committed (`followers`), and what the store shows (`copy`).
@@ -31,14 +34,28 @@ pub(super) struct LogCursor {
     pub(super) offset: usize,
 }
 
+/// The changes of a long record.
+#[derive(Clone, Debug)]
+struct LongChanges {
+    index: u64,
+    /// They begin at `start`.
+    buffer: Vec<u8>,
+    start: usize,
+    /// Their bytes, with those of all earlier long records in the log.
+    sum: usize,
+}
+
 /// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RecordLog {
     /// The last record that was trimmed. (0, 0) only in a log that has never had a state: a *void* one.
     base: LogPosition,
     commit: u64,
+    /// The records after `base`, without the changes of long ones.
     bytes: Vec<u8>,
-    /// Where each record after `base` ends.
+    /// Sorted by index.
+    long: Vec<LongChanges>,
+    /// Where each record ends, or would end if `bytes` had those changes.
     ends: Vec<u32>,
     /// The term of the last record.
     last_term: u64,
@@ -119,10 +136,28 @@ impl RecordLog {
         records.checked_sub(1).map_or(0, |last| self.ends[last] as usize)
     }
 
+    /// The long records up to an index.
+    #[inline]
+    fn long_until(&self, index: u64) -> &[LongChanges] {
+        if self.long.is_empty() { &[] } else { &self.long[..self.long.partition_point(|long| long.index <= index)] }
+    }
+
+    /// Where the record with that index ends in `bytes`.
+    #[inline]
+    fn end_of(&self, index: u64) -> usize {
+        self.bytes_until(index) - self.long_until(index).last().map_or(0, |long| long.sum)
+    }
+
+    /// The changes of a record, if it is a long one.
+    #[inline]
+    fn long_changes(&self, index: u64) -> Option<&[u8]> {
+        self.long_until(index).last().filter(|long| long.index == index).map(|long| &long.buffer[long.start..])
+    }
+
     /// Bytes that have come or were written, and are not committed.
     pub(super) fn pending_bytes(&self) -> usize {
         let part = self.part.as_ref().map_or(0, |part| LogRecord::length(&part.1).unwrap_or(0));
-        self.bytes.len() - self.bytes_until(self.commit) + part
+        self.bytes() - self.bytes_until(self.commit) + part
     }
 
     /// Begins to load what the next record changes.
@@ -135,26 +170,58 @@ impl RecordLog {
     /// Bytes of all records.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
-        self.bytes.len()
+        self.bytes.len() + self.long.last().map_or(0, |long| long.sum)
     }
 
     /// A record after `base`, up to `last`.
     #[inline]
     pub(super) fn record(&self, index: u64) -> LogRecord<'_> {
-        LogRecord::read(&self.bytes[self.bytes_until(index - 1)..]).expect("it was read before it was kept").0
+        let record = LogRecord::read_start(self.records(index - 1, index)).expect("it was read before it was kept");
+        LogRecord { changes: self.long_changes(index).unwrap_or(record.changes), ..record }
     }
 
-    /// The bytes of the records after one index, up to another.
+    /// The bytes of the records after one index, up to another, without the changes of long ones.
     #[inline]
     pub(super) fn records(&self, after: u64, until: u64) -> &[u8] {
-        &self.bytes[self.bytes_until(after)..self.bytes_until(until)]
+        &self.bytes[self.end_of(after)..self.end_of(until)]
+    }
+
+    /// All their bytes, in pieces.
+    #[inline]
+    pub(super) fn pieces<'a>(&'a self, mut after: u64, until: u64, mut each: impl FnMut(&'a [u8])) {
+        for long in &self.long_until(until)[self.long_until(after).len()..] {
+            each(self.records(std::mem::replace(&mut after, long.index), long.index));
+            each(&long.buffer[long.start..]);
+        }
+        each(self.records(after, until));
+    }
+
+    /// The bytes of a record before its changes.
+    #[inline]
+    pub(super) fn head_of(&self, index: u64) -> &[u8] {
+        let bytes = self.records(index - 1, index);
+        &bytes[..bytes.len() - LogRecord::read_start(bytes).map_or(0, |record| record.changes.len())]
     }
 
     /// Appends a record. Returns its index.
     #[inline]
     pub(super) fn push(&mut self, record: &LogRecord<'_>) -> u64 {
         record.write(&mut self.bytes);
-        self.ends.push(self.bytes.len() as u32);
+        self.on_pushed(record)
+    }
+
+    /// The same for a long one, whose changes are those of the `buffer` from `start` on.
+    #[cold]
+    pub(super) fn push_long(&mut self, record: &LogRecord<'_>, buffer: Vec<u8>, start: usize) -> u64 {
+        LogRecord { changes: &buffer[start..], ..*record }.write_head(&mut self.bytes);
+        let sum = self.long.last().map_or(0, |long| long.sum) + buffer.len() - start;
+        self.long.push(LongChanges { index: self.last().index + 1, buffer, start, sum });
+        self.on_pushed(record)
+    }
+
+    #[inline]
+    fn on_pushed(&mut self, record: &LogRecord<'_>) -> u64 {
+        self.ends.push(self.bytes() as u32);
         let index = self.last().index;
         self.wants_sync |= record.kind == RecordKind::Sync;
         if record.kind == RecordKind::Epoch {
@@ -170,10 +237,10 @@ impl RecordLog {
     /// Appends the bytes of a [usual](RecordKind::is_usual) record. Returns false if the log has no room.
     #[inline]
     pub(super) fn push_usual(&mut self, bytes: &[u8]) -> bool {
-        let has_room = self.bytes.len() <= MAX_BYTES;
+        let has_room = self.bytes() <= MAX_BYTES;
         if has_room {
             self.bytes.extend_from_slice(bytes);
-            self.ends.push(self.bytes.len() as u32);
+            self.ends.push(self.bytes() as u32);
         }
         has_room
     }
@@ -190,7 +257,8 @@ impl RecordLog {
     /// Drops the records after an index that is not below `commit`.
     pub(super) fn cut(&mut self, index: u64) {
         assert!(index >= self.commit, "a committed record stays");
-        self.bytes.truncate(self.bytes_until(index));
+        self.bytes.truncate(self.end_of(index));
+        self.long.truncate(self.long_until(index).len());
         self.ends.truncate((index - self.base.index) as usize);
         self.terms.retain(|first| first.index <= index);
         self.last_term = self.terms.last().map_or(self.base.term, |first| first.term);
@@ -209,10 +277,13 @@ impl RecordLog {
 
     /// Drops committed records up to `index`, but no more than it takes to halve the bytes.
     pub(super) fn trim(&mut self, index: u64) {
-        let half = self.ends.partition_point(|&end| (end as usize) < self.bytes.len() / 2) as u64 + 1;
+        let half = self.ends.partition_point(|&end| (end as usize) < self.bytes() / 2) as u64 + 1;
         let base = self.position(index.min(self.commit).min(self.base.index + half)).unwrap_or(self.base);
         let bytes = self.bytes_until(base.index);
-        self.bytes.drain(..bytes);
+        let (short, long) = (self.end_of(base.index), self.long_until(base.index).len());
+        self.bytes.drain(..short);
+        self.long.drain(..long);
+        self.long.iter_mut().for_each(|long| long.sum -= bytes - short);
         self.ends.drain(..(base.index - self.base.index) as usize);
         self.ends.iter_mut().for_each(|end| *end -= bytes as u32);
         self.trimmed_terms.extend(self.terms.extract_if(.., |first| first.index <= base.index));
@@ -229,15 +300,20 @@ impl RecordLog {
     pub(super) fn slice(&self, from: LogCursor, most: usize) -> (&[u8], LogCursor) {
         let (start, ends) = (self.bytes_until(from.after), &self.ends[(from.after - self.base.index) as usize..]);
         let Some(&first_end) = ends.first() else { return (&[], from) };
-        if from.offset > 0 || first_end as usize - start > most {
-            let rest = self.bytes[..first_end as usize].get(start.saturating_add(from.offset)..).unwrap_or_default();
-            return match rest.split_at_checked(most).filter(|(_, more)| !more.is_empty()) {
-                Some((part, _)) => (part, LogCursor { offset: from.offset + most, ..from }),
-                None => (rest, LogCursor { after: from.after + 1, offset: 0 }),
+        let long = self.long_changes(from.after + 1);
+        if from.offset > 0 || first_end as usize - start > most || long.is_some() {
+            let near = self.records(from.after, from.after + 1);
+            let rest = match from.offset.checked_sub(near.len()) {
+                Some(offset) => long.and_then(|changes| changes.get(offset..)).unwrap_or_default(),
+                None => &near[from.offset..],
             };
+            let part = &rest[..rest.len().min(most)];
+            let (offset, next) = (from.offset + part.len(), LogCursor { after: from.after + 1, offset: 0 });
+            return (part, if offset < first_end as usize - start { LogCursor { offset, ..from } } else { next });
         }
-        let records = ends.partition_point(|&end| end as usize - start <= most);
-        (&self.bytes[start..ends[records - 1] as usize], LogCursor { after: from.after + records as u64, offset: 0 })
+        let next_long = self.long.get(self.long_until(from.after).len()).map_or(u64::MAX, |long| long.index);
+        let until = (from.after + ends.partition_point(|&end| end as usize - start <= most) as u64).min(next_long - 1);
+        (self.records(from.after, until), LogCursor { after: until, offset: 0 })
     }
 
     /// Forgets the first bytes of a long record: its sender has changed.
@@ -250,7 +326,7 @@ impl RecordLog {
     #[inline]
     pub(super) fn accept(&mut self, prev: LogPosition, offset: usize, bytes: &[u8], term: u64) -> Option<LogCursor> {
         // The sender has checked that it has this log's committed records.
-        if self.is_void() || prev.index >= self.commit && !self.has(prev) || self.bytes.len() > MAX_BYTES {
+        if self.is_void() || prev.index >= self.commit && !self.has(prev) || self.bytes() > MAX_BYTES {
             return None;
         }
         if offset > 0 || !bytes.is_empty() && LogRecord::length(bytes).is_none_or(|length| length > bytes.len()) {
@@ -259,22 +335,31 @@ impl RecordLog {
         let (mut at, mut rest) = (prev, bytes);
         while !rest.is_empty() {
             let (record, length) = LogRecord::read(rest)?;
-            let own_term = if record.kind == RecordKind::Epoch { record.word() } else { at.term };
-            if !(at.term..=term).contains(&own_term) {
-                return None;
-            }
-            let before = at;
-            at = LogPosition { term: own_term, index: at.index + 1 };
+            let is_new;
+            (at, is_new) = self.make_place(at, &record, term)?;
             rest = &rest[length..];
-            if before != self.last() {
-                if at.index <= self.commit || self.has(at) {
-                    continue;
-                }
-                self.has(before).then(|| self.cut(before.index))?;
+            if is_new {
+                self.push(&record);
             }
-            self.push(&record);
         }
         Some(LogCursor { after: at.index, offset: 0 })
+    }
+
+    /// Cuts off what conflicts with a record that follows `before` in another log. Returns its position, and whether
+    /// this log lacks it.
+    #[inline]
+    fn make_place(&mut self, before: LogPosition, record: &LogRecord<'_>, term: u64) -> Option<(LogPosition, bool)> {
+        let own_term = if record.kind == RecordKind::Epoch { record.word() } else { before.term };
+        let at = (before.term..=term)
+            .contains(&own_term)
+            .then_some(LogPosition { term: own_term, index: before.index + 1 })?;
+        if before != self.last() {
+            if at.index <= self.commit || self.has(at) {
+                return Some((at, false));
+            }
+            self.has(before).then(|| self.cut(before.index))?;
+        }
+        Some((at, true))
     }
 
     #[cold]
@@ -289,15 +374,26 @@ impl RecordLog {
             Some(length) if length > MAX_BYTES / 2 => None,
             Some(length) if length <= part.len() => {
                 let (_, whole) = *self.part.take()?;
-                self.accept(prev, 0, &whole, term)
+                let (record, _) = LogRecord::read(&whole).filter(|_| length == whole.len())?;
+                let (at, is_new) = self.make_place(prev, &record, term)?;
+                if is_new {
+                    let (start, note) = (length - record.changes.len(), record.note.to_vec());
+                    let LogRecord { kind, origin, id, .. } = record;
+                    self.push_long(&LogRecord { kind, origin, id, note: &note, changes: &[] }, whole, start);
+                }
+                Some(LogCursor { after: at.index, offset: 0 })
             }
-            _ => Some(LogCursor { after: prev.index, offset: part.len() }),
+            length => {
+                // To double would copy all that has come. A system that has no addresses to spare lets it.
+                let _ = part.try_reserve_exact(length.map_or(0, |length| length - part.len()));
+                Some(LogCursor { after: prev.index, offset: part.len() })
+            }
         }
     }
 
     pub(super) fn invariants(&self) {
         assert!((self.base.index..=self.last().index).contains(&self.commit), "the commit is in the log");
-        assert_eq!(self.bytes_until(u64::MAX), self.bytes.len(), "records fill the bytes");
+        assert_eq!(self.bytes_until(u64::MAX), self.bytes(), "records fill the bytes");
         assert!(self.terms.is_sorted() && self.has(self.last()), "terms never sink");
     }
 }
@@ -313,11 +409,36 @@ mod tests {
         let mut log = RecordLog::after(LogPosition { term: 1, index: 1 }, OriginTable::default(), 0);
         for &(term, length) in records {
             match term == log.last_term {
+                true if length > 60 => {
+                    log.push_long(&LogRecord::own(RecordKind::Upkeep, 0, &[], &[]), vec![term as u8; length], 0)
+                }
                 true => log.push(&LogRecord::own(RecordKind::Upkeep, 0, &[], &vec![term as u8; length])),
                 false => log.push(&LogRecord::own(RecordKind::Epoch, term, &term.to_le_bytes(), &[])),
             };
         }
         log
+    }
+
+    fn all_bytes(log: &RecordLog) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        log.pieces(log.base(), log.last().index, |piece| bytes.extend_from_slice(piece));
+        bytes
+    }
+
+    #[test]
+    fn a_record_that_comes_in_parts_stays_where_its_first_parts_were_put() {
+        let (source, mut log, mut from) =
+            (log_of(&[(1, 5000), (1, 5)]), log_of(&[]), LogCursor { after: 1, offset: 0 });
+        let mut addresses = Vec::new();
+        while from.after < source.last().index {
+            let (bytes, next) = source.slice(from, 100);
+            log.accept(source.position(from.after).unwrap(), from.offset, bytes, 1);
+            addresses.extend(
+                log.part.iter().map(|part| part.1.as_ptr()).chain(log.long.iter().map(|it| it.buffer.as_ptr())),
+            );
+            from = next;
+        }
+        assert!(addresses.len() > 50 && addresses.iter().all(|at| *at == addresses[0]) && log.bytes.len() < 100);
     }
 
     proptest! {
@@ -339,7 +460,14 @@ mod tests {
                 from = next;
             }
             log.invariants();
-            prop_assert_eq!((log.last(), &log.bytes), (source.last(), &source.bytes));
+            prop_assert_eq!((log.last(), all_bytes(&log)), (source.last(), all_bytes(&source)));
+            log.commit_until(u64::MAX);
+            while log.base() < log.last().index {
+                prop_assert!((log.base() + 1..=log.last().index).all(|at| log.record(at) == source.record(at)));
+                log.trim(u64::MAX);
+                log.invariants();
+            }
+            prop_assert_eq!((log.bytes(), log.long.len()), (0, 0));
         }
 
         #[test]

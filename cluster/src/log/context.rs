@@ -11,7 +11,8 @@ use super::disk_room::{DiskWatch, logged};
 use super::early::UndoneWrites;
 use super::hot::HotKeyCache;
 use super::links::{CoreLinks, LinkIndex};
-use super::wire::LogSection;
+use super::parts::ReplyHead;
+use super::wire::{LogSection, ReplyKind};
 use crate::ids::{NodeNo, Now};
 use crate::map::Placement;
 use crate::outbox::Outbox;
@@ -155,6 +156,14 @@ impl<'a> ShardContext<'a> {
     #[inline]
     pub(super) fn send(&mut self, link: LinkIndex, section: &LogSection<'_>) {
         self.core.links.send(link, self.shard, self.term, section);
+    }
+
+    /// Sends the reply to a peer's request, whole or in parts.
+    #[inline]
+    pub(super) fn reply(&mut self, link: LinkIndex, (id, index, kind): (u64, u64, ReplyKind), bytes: Vec<u8>) {
+        let bytes =
+            self.core.links.reply(link, ReplyHead { shard: self.shard, term: self.term, id, index, kind }, bytes);
+        self.core.recycle(bytes);
     }
 }
 

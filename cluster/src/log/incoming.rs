@@ -14,7 +14,7 @@ use super::cold::is_at_hand;
 use super::context::{RETRY_MS, ShardContext};
 use super::copy::{ShardCopy, meets_tail};
 use super::primary::{Primary, ServedRequest};
-use super::wire::{Demand, Forward, LogSection, ReplyKind};
+use super::wire::{Demand, Forward, ReplyKind};
 use crate::ids::{LogPosition, NodeNo};
 use crate::view::View;
 
@@ -55,7 +55,20 @@ impl IncomingRequests {
     /// Adds a `Forward`, or the round of a `Where`.
     #[inline]
     pub(super) fn add(&mut self, cx: &mut ShardContext<'_>, from: NodeNo, term: u64, asks: Result<Forward<'_>, u64>) {
-        if asks.is_ok_and(|request| request.bytes.len() > Spec::SHORT_PAYLOAD && self.renew(cx, from, term, &request)) {
+        self.add_owned(cx, (from, term), asks, None);
+    }
+
+    /// The same with bytes that stand for those of the `Forward`, if they have come in parts.
+    #[inline]
+    pub(super) fn add_owned(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        (from, term): (NodeNo, u64),
+        asks: Result<Forward<'_>, u64>,
+        owned: Option<Vec<u8>>,
+    ) {
+        let is_long = |request: &Forward<'_>| owned.is_some() || request.bytes.len() > Spec::SHORT_PAYLOAD;
+        if asks.is_ok_and(|request| is_long(&request) && self.renew(cx, from, term, &request)) {
             return;
         }
         // Half of the room is for shards with a short queue, so that one that is stuck does not stop the others.
@@ -68,7 +81,7 @@ impl IncomingRequests {
         }
         let bytes = asks.map_or(Vec::new(), |request| {
             cx.core.prefetch(cx.store, request.hash);
-            cx.core.copy_of(request.bytes)
+            owned.unwrap_or_else(|| cx.core.copy_of(request.bytes))
         });
         let asks = asks.map(|Forward { id, after, hash, kind, demand, .. }| Forward {
             id,
@@ -139,7 +152,7 @@ impl IncomingRequests {
                     }
                     (None, Err(_)) => cx.placement().primary != cx.view.me,
                 };
-            if !is_over && if is_write { cx.store.is_preparing() } else { runner.has_long_reads() } {
+            if !is_over && (cx.store.is_preparing() || !is_write && runner.has_long_reads()) {
                 held_origins.extend(Some(next.from).filter(|from| is_write && !held_origins.contains(from)));
                 held += 1;
                 continue;
@@ -198,8 +211,7 @@ fn read_alone(
     let Some(reply) = copy.read(cx, runner, (from, request.id, None), (request.bytes, false)) else {
         return false;
     };
-    cx.send(link, &LogSection::Reply { id: request.id, index: 0, kind: ReplyKind::Final, bytes: &reply });
-    cx.core.recycle(reply);
+    cx.reply(link, (request.id, 0, ReplyKind::Final), reply);
     true
 }
 

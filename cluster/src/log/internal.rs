@@ -84,6 +84,13 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
         self.runner.writer(token)
     }
 
+    fn finish_long(&mut self, token: u64, request: &[u8], reply: Vec<u8>) {
+        match token {
+            ..CHECK_TOKEN => self.runner.finish_long(token, request, reply),
+            _ => self.finish(token, request, Ok(&reply)),
+        }
+    }
+
     #[inline]
     fn finish(&mut self, token: u64, request: &[u8], result: Result<&[u8], RequestError>) {
         match token {

@@ -14,6 +14,7 @@ use gridkv_engine::buffer::reserve_long;
 use gridkv_engine::hash::{ShardCount, ShardId};
 
 use super::api::DiskRoom;
+use super::parts::{LinkPayloads, ReplyHead};
 use super::stream::{IncomingStream, OutgoingStream, SentRecord};
 use super::wire::{BatchHead, Forward, LogSection, StreamPlace, StreamedRecord};
 use crate::busy::NOTICE_MS;
@@ -34,6 +35,10 @@ const HELD_UP_MS: Millis = 250;
 const KEPT_LINK_MS: Millis = 2500;
 /// A batch with more bytes is sent as several messages.
 const MESSAGE_BYTES: usize = 256 << 10;
+
+/// A [part](super::parts) has this share of the window, but so many bytes at least.
+const PARTS_OF_WINDOW: usize = 16;
+const LEAST_PART: usize = 64;
 
 /// The least bytes of a record in a stream.
 const LEAST_RECORD: usize = 48;
@@ -122,6 +127,8 @@ pub(super) struct CoreLink {
     aside: SectionBatch,
     pub(super) outgoing: OutgoingStream,
     pub(super) incoming: IncomingStream,
+    /// Set while a long request or reply is under way.
+    pub(super) payloads: Option<Box<LinkPayloads>>,
     sent_bytes: u64,
     echoed_bytes: u64,
     /// Bytes of replies that wait to be sent.
@@ -167,6 +174,33 @@ impl CoreLink {
     #[inline]
     fn unechoed(&self) -> usize {
         (self.sent_bytes - self.echoed_bytes) as usize + self.sections.bytes.len() + self.aside.bytes.len()
+    }
+
+    /// Whether a window of that size takes a further part.
+    fn has_room_for_part(&self, window: usize) -> bool {
+        self.unechoed() < window / 4 * 3
+    }
+
+    /// The number of long replies that it sends in parts.
+    #[inline]
+    fn long_replies(&self) -> usize {
+        self.payloads.as_ref().map_or(0, |payloads| payloads.replies())
+    }
+
+    /// Whether the peer's request with this id has such a reply.
+    #[inline]
+    pub(super) fn is_answering(&self, id: u64) -> bool {
+        self.payloads.as_ref().is_some_and(|payloads| payloads.has_reply(id))
+    }
+
+    #[cold]
+    fn send_long_replies(&mut self, window: usize) {
+        while self.long_replies() > 0 && self.has_room_for_part(window) {
+            let CoreLink { payloads: Some(payloads), sections, outgoing, .. } = self else { return };
+            payloads
+                .send_reply(part_bytes(window), |shard, term, part| sections.add(shard, term, part, outgoing.next()));
+        }
+        self.is_stalled |= self.long_replies() > 0;
     }
 
     /// The number of its node's cores.
@@ -233,6 +267,10 @@ impl CoreLink {
     }
 }
 
+fn part_bytes(window: usize) -> usize {
+    (window / PARTS_OF_WINDOW).max(LEAST_PART)
+}
+
 /// See the file's head.
 #[derive(Clone, Debug)]
 pub(super) struct CoreLinks {
@@ -248,6 +286,8 @@ pub(super) struct CoreLinks {
     has_streams: bool,
     /// Above the numbers of all items on links that are gone, so that a new link to the same core begins with a gap.
     unused_item: u64,
+    /// The number of the last payload that has gone in parts.
+    last_payload: u64,
     /// Sections sent so far.
     pub(super) sent_sections: u64,
 }
@@ -271,7 +311,17 @@ impl std::ops::IndexMut<LinkIndex> for CoreLinks {
 impl CoreLinks {
     pub(super) fn new(window: usize) -> CoreLinks {
         let (links, shards) = (Vec::new(), ShardCount::DEFAULT);
-        CoreLinks { links, shards, window, round: 1, term: 0, has_streams: false, unused_item: 1, sent_sections: 0 }
+        CoreLinks {
+            links,
+            shards,
+            window,
+            round: 1,
+            term: 0,
+            has_streams: false,
+            unused_item: 1,
+            last_payload: 0,
+            sent_sections: 0,
+        }
     }
 
     #[inline]
@@ -409,7 +459,9 @@ impl CoreLinks {
     /// The same for a further reply that will wait.
     #[inline]
     pub(super) fn has_room_for_reply(&mut self, link: LinkIndex) -> bool {
-        self.has_room_beside(link, self[link].reserved)
+        // One long reply holds up no reads.
+        let waiting = if self[link].long_replies() > 1 { self.window } else { 0 };
+        self.has_room_beside(link, self[link].reserved + waiting)
     }
 
     #[inline]
@@ -433,6 +485,57 @@ impl CoreLinks {
         let (is_aside, link) = (has_disk && self.has_streams, &mut self[link]);
         let batch = if is_aside { &mut link.aside } else { &mut link.sections };
         batch.add(shard, term, &LogSection::Forward(request), link.outgoing.next());
+    }
+
+    /// Whether a request or a reply of so many bytes goes in [parts](super::parts).
+    #[inline]
+    pub(super) fn is_long(&self, bytes: usize) -> bool {
+        bytes > self.window && self.has_streams
+    }
+
+    /// As [`CoreLinks::forward`], as far as the window allows. Returns whether the last part has gone; `None` if
+    /// none has.
+    #[cold]
+    pub(super) fn forward_in_parts(
+        &mut self,
+        link: LinkIndex,
+        (shard, term): (ShardId, u64),
+        request: Forward<'_>,
+        has_disk: bool,
+    ) -> Option<bool> {
+        self.last_payload += 1;
+        let (window, number, link) = (self.window, self.last_payload, &mut self.links[link.0 as usize]);
+        let (whole, mut sent) = (LogSection::Forward(Forward { bytes: &[], ..request }), None);
+        while link.payloads.get_or_insert_default().admits(request.id, number) && link.has_room_for_part(window) {
+            let CoreLink { payloads: Some(payloads), sections, aside, outgoing, .. } = link else { break };
+            let batch = if has_disk { aside } else { sections };
+            let send = |part: &LogSection<'_>| batch.add(shard, term, part, outgoing.next());
+            if payloads.send_request((request.bytes, part_bytes(window)), (shard, term, &whole), send) {
+                return Some(true);
+            }
+            sent = Some(false);
+        }
+        link.is_stalled = true;
+        sent
+    }
+
+    /// Adds a reply. Returns its buffer, unless the link keeps that to send it in parts.
+    #[inline]
+    pub(super) fn reply(&mut self, link: LinkIndex, head: ReplyHead, mut bytes: Vec<u8>) -> Vec<u8> {
+        // This one answers a repetition of the request, and may only say that the reply is lost.
+        if self[link].is_answering(head.id) {
+            return bytes;
+        }
+        if self.is_long(bytes.len()) {
+            self.last_payload += 1;
+            let number = self.last_payload;
+            match self[link].payloads.get_or_insert_default().add_reply(number, head, bytes) {
+                Ok(()) => return Vec::new(),
+                Err(refused) => bytes = refused,
+            }
+        }
+        self.send(link, head.shard, head.term, &head.with(&bytes));
+        bytes
     }
 
     /// Adds a record to the link's stream.
@@ -468,7 +571,11 @@ impl CoreLinks {
 
     #[inline]
     pub(super) fn has_output(&self) -> bool {
-        self.links.iter().any(|link| link.has_batch() || !link.aside.bytes.is_empty())
+        self.links.iter().any(|link| {
+            link.has_batch()
+                || !link.aside.bytes.is_empty()
+                || link.long_replies() > 0 && link.has_room_for_part(self.window)
+        })
     }
 
     /// A number that changes with each section that leaves or comes.
@@ -485,6 +592,7 @@ impl CoreLinks {
             link.receiving_ms = link.receiving_ms.saturating_sub(ran_ms);
             link.busy_ms = link.busy_ms.saturating_sub(ran_ms);
             link.outgoing.rest();
+            link.payloads.take_if(|payloads| !payloads.on_tick(ran_ms));
             if now >= link.sent_at + HEARTBEAT_MS / 2 && link.gone_at.is_none() {
                 link.owes_echo |= link.leads && !rests;
                 link.wants_echo |= may_rest && link.is_asked();
@@ -498,6 +606,9 @@ impl CoreLinks {
     pub(super) fn flush(&mut self, now: Millis, room: i64, disk: DiskRoom, out: &mut Outbox) {
         let (round, term, has_streams) = (self.round, self.term, self.has_streams);
         for link in &mut self.links {
+            if link.payloads.is_some() {
+                link.send_long_replies(self.window);
+            }
             let (to, shard, (echo_round, echo_bytes)) = (link.node, ShardId(link.shard), link.heard);
             let has_sections = !link.sections.bytes.is_empty() || !link.aside.bytes.is_empty();
             link.wants_echo |= has_sections && link.unechoed() > self.window / 4;

@@ -20,6 +20,7 @@
 //! | `early`, `landmarks` | whose writes a failover has undone; whether a log has a record that it has trimmed |
 //! | `promotion` | whose log a new primary continues |
 //! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
+//! | `parts` | how a request or a reply travels that is longer than the window of its link |
 //! | `notes`, `recovery`, `returning`, `worth` | what a copy writes to disk; what a start makes of it; what that is worth |
 //! | `recent` | which records the backlog drops last |
 //! | `hot` | which keys of other nodes are cached here, and for how long |
@@ -61,6 +62,7 @@ mod links;
 mod memory;
 mod notes;
 mod origins;
+mod parts;
 mod primary;
 mod progress;
 mod promotion;

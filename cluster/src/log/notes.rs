@@ -19,7 +19,9 @@
 
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::Store;
+use smallvec::SmallVec;
 
+use super::backlog::RecordLog;
 use super::context::{LogCommons, NoteWriter, ShardContext};
 use super::copy::ShardCopy;
 use super::wire::pack_origins;
@@ -42,6 +44,14 @@ pub(super) fn note(store: &mut Store, shard: ShardId, parts: &[&[u8]], changes: 
     if let Some(journal) = store.entries_mut().journal() {
         journal.note_log(shard, parts, changes);
     }
+}
+
+/// Notes these parts, and behind them the records after one index up to another.
+#[inline]
+fn note_records(store: &mut Store, shard: ShardId, parts: &[&[u8]], log: &RecordLog, (after, until): (u64, u64)) {
+    let mut parts = SmallVec::<[&[u8]; 4]>::from_slice(parts);
+    log.pieces(after, until, |piece| parts.push(piece));
+    note(store, shard, &parts, &[]);
 }
 
 impl NoteWriter {
@@ -70,7 +80,7 @@ impl NoteWriter {
             origins.len() as u64,
         ];
         let (head, words) = ([STATE, flags | (copy.worth() as u8) << WORTH_SHIFT], words.map(u64::to_le_bytes));
-        note(store, shard, &[&head, words.as_flattened(), &origins, log.records(base.index, until)], &[]);
+        note_records(store, shard, &[&head, words.as_flattened(), &origins], log, (base.index, until));
     }
 }
 
@@ -87,15 +97,9 @@ impl ShardCopy {
     #[inline]
     pub(super) fn note_applied(&self, cx: &mut ShardContext<'_>) {
         if cx.core.disk.is_some() && self.sync.is_none() {
-            let (bytes, changes) =
-                (self.log.records(self.applied - 1, self.applied), self.log.record(self.applied).changes);
+            let (head, changes) = (self.log.head_of(self.applied), self.log.record(self.applied).changes);
             let ahead = self.applied.saturating_sub(self.log.commit()) as u32;
-            note(
-                cx.store,
-                cx.shard,
-                &[&[RECORD, 0], &ahead.to_le_bytes(), &bytes[..bytes.len() - changes.len()]],
-                changes,
-            );
+            note(cx.store, cx.shard, &[&[RECORD, 0], &ahead.to_le_bytes(), head], changes);
         }
     }
 
@@ -109,7 +113,7 @@ impl ShardCopy {
         let noted: LogPosition = std::mem::replace(&mut self.noted, last);
         let after = if self.log.has(noted) { noted.index.max(self.applied) } else { self.applied };
         if !cx.core.planted.has(Bug::TailNotNoted) {
-            note(cx.store, cx.shard, &[&[TAIL, 0], &after.to_le_bytes(), self.log.records(after, last.index)], &[]);
+            note_records(cx.store, cx.shard, &[&[TAIL, 0], &after.to_le_bytes()], &self.log, (after, last.index));
         }
     }
 }

@@ -446,7 +446,10 @@ fn push(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: &LogRecord<'_>)
 /// Appends a record with the changes that the store has made since the last one.
 #[inline]
 fn push_changes(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: LogRecord<'_>) -> u64 {
-    let index = copy.log.push(&LogRecord { changes: cx.store.recorder().untaken_changes(cx.shard), ..record });
+    let index = match cx.store.recorder().untaken_changes(cx.shard) {
+        changes if changes.len() <= cx.core.limits.page_bytes => copy.log.push(&LogRecord { changes, ..record }),
+        _ => copy.log.push_long(&record, cx.store.recorder_mut().take_changes(cx.shard), 0),
+    };
     cx.store.seal_changes(cx.shard, index);
     debug_assert_eq!(copy.applied + 1, index, "only a primary that serves changes its store");
     copy.applied = index;

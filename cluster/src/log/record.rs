@@ -10,8 +10,6 @@
 //! `changes` are [journal records](gridkv_engine::journal), so a file can hold them as they are, and new kinds of them
 //! need nothing here. A record names neither its shard nor its position: its log does. Nor does it name a core.
 
-use gridkv_engine::buffer::reserve_long;
-
 use crate::ids::NodeNo;
 
 /// Bytes before the note.
@@ -64,13 +62,18 @@ impl<'a> LogRecord<'a> {
 
     #[inline]
     pub(super) fn write(&self, to: &mut Vec<u8>) {
+        to.reserve(HEAD + self.note.len() + self.changes.len());
+        self.write_head(to);
+        to.extend_from_slice(self.changes);
+    }
+
+    /// Appends all of it but its changes.
+    #[inline]
+    pub(super) fn write_head(&self, to: &mut Vec<u8>) {
         debug_assert!(self.id <= MAX_ID && self.note.len() <= usize::from(u16::MAX));
         let lengths = self.changes.len() as u64 | u64::from(self.origin.0) << 32 | (self.note.len() as u64) << 48;
-        reserve_long(to, self.changes.len());
-        to.reserve(HEAD + self.note.len() + self.changes.len());
         to.extend_from_slice([lengths, self.id | (self.kind as u64) << 56].map(u64::to_le_bytes).as_flattened());
         to.extend_from_slice(self.note);
-        to.extend_from_slice(self.changes);
     }
 
     /// The length of the record that these bytes begin, once they have its head.
@@ -84,7 +87,13 @@ impl<'a> LogRecord<'a> {
     #[inline]
     pub(super) fn read(bytes: &'a [u8]) -> Option<(LogRecord<'a>, usize)> {
         let length = LogRecord::length(bytes)?;
-        let (lengths, rest) = bytes.get(..length)?.split_first_chunk()?;
+        Some((LogRecord::read_start(bytes.get(..length)?)?, length))
+    }
+
+    /// Reads a record whose changes are the rest of these bytes, if it has any here.
+    #[inline]
+    pub(super) fn read_start(bytes: &'a [u8]) -> Option<LogRecord<'a>> {
+        let (lengths, rest) = bytes.split_first_chunk()?;
         let (word, rest) = rest.split_first_chunk()?;
         let (lengths, word) = (u64::from_le_bytes(*lengths), u64::from_le_bytes(*word));
         let (note, changes) = rest.split_at((lengths >> 48) as usize);
@@ -97,7 +106,7 @@ impl<'a> LogRecord<'a> {
             6 => RecordKind::Sync,
             _ => return None,
         };
-        Some((LogRecord { kind, origin: NodeNo((lengths >> 32) as u16), id: word & MAX_ID, note, changes }, length))
+        Some(LogRecord { kind, origin: NodeNo((lengths >> 32) as u16), id: word & MAX_ID, note, changes })
     }
 
     /// The note of an `Epoch` or a `Check`.

@@ -91,7 +91,8 @@ impl LogReplica {
             && !self.is_refusing()
             && !cx.store.budget().is_disk_full()
             && len <= cx.core.limits.page_bytes
-            && (len <= SHORT_EDITS || !cx.store.entries().has_large_collections());
+            && (len <= SHORT_EDITS || !cx.store.entries().has_large_collections())
+            && (!cx.store.has_long_strings() || cx.store.is_ready_to_replay(record.changes));
         if !is_usual || !copy.log.push_usual(streamed.bytes) {
             return false;
         }

@@ -23,7 +23,7 @@ use std::num::NonZeroU64;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 
-use super::api::{DiskRoom, LogRequest, RequestError, RequestKind, RequestRunner};
+use super::api::{DiskRoom, LogLimits, LogRequest, RequestError, RequestKind, RequestRunner};
 use super::cold::is_at_hand;
 use super::context::{AwaitedEcho, RETRY_MS, ShardContext};
 use super::copy::{ShardCopy, meets_expired, meets_tail};
@@ -208,6 +208,11 @@ impl OwnRequest {
             (_, ReplyKind::Unknown | ReplyKind::Skipped) => RequestProgress::Ended(Err(RequestError::Unknown)),
         };
         (self.reply, self.at) = (reply, at);
+    }
+
+    /// A part of its reply has come, so it is neither late nor lost.
+    pub(super) fn on_reply_part(&mut self, now: Millis, limits: &LogLimits) {
+        (self.deadline, self.retry_at) = (self.deadline.max(now + limits.timeout_ms), now + RETRY_MS);
     }
 
     /// The primary has answered the `Where` of that round.
@@ -520,9 +525,21 @@ impl OwnRequest {
             self.reply.clear();
             runner.refuse_as_too_large(&mut self.reply);
             self.progress = RequestProgress::Ended(if has_run { Err(RequestError::Unknown) } else { Ok(()) });
-        } else if cx.core.links.has_room(link) {
+        } else if cx.core.links.is_long(request.bytes.len()) || cx.core.links.has_room(link) {
             let term = if may_be_old { seen.term } else { cx.term };
-            cx.core.links.forward(link, cx.shard, term, request, cx.core.disk.is_some());
+            let (links, has_disk) = (&mut cx.core.links, cx.core.disk.is_some());
+            if !links.is_long(request.bytes.len()) {
+                links.forward(link, cx.shard, term, request, has_disk);
+            } else {
+                let Some(is_last) = links.forward_in_parts(link, (cx.shard, term), request, has_disk) else { return };
+                if self.attempts == 0 {
+                    // Each window of parts takes a round trip, so its time begins anew.
+                    (self.deadline, self.is_extended) = (cx.now.mono + cx.core.limits.timeout_ms, false);
+                }
+                if !is_last {
+                    return;
+                }
+            }
             cx.core.stats.forwarded += 1;
             self.on_left(cx, RequestProgress::Sent);
         }

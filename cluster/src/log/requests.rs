@@ -5,6 +5,7 @@
 //!
 //! Not here: the course of one request (`request`), and where it is kept (`request_table`).
 
+use gridkv_engine::buffer::LONG;
 use gridkv_engine::hash::ShardId;
 
 use super::api::{RequestError, RequestKind, RequestRunner};
@@ -179,7 +180,12 @@ impl OwnRequests {
         if !cx.core.hot.is_empty() || cx.store.observers().has_stamps() {
             request.outdate_caches(cx, copy, runner, self.seen);
         }
-        runner.finish(request.token, &request.bytes, result.map(|()| &request.reply[..]));
+        match result {
+            Ok(()) if request.reply.len() >= LONG => {
+                runner.finish_long(request.token, &request.bytes, std::mem::take(&mut request.reply));
+            }
+            _ => runner.finish(request.token, &request.bytes, result.map(|()| &request.reply[..])),
+        }
         table.remove(id).into_iter().for_each(|buffer| cx.core.recycle(buffer));
     }
 
@@ -206,6 +212,7 @@ mod tests {
     use crate::ids::NodeNo;
     use crate::log::LogRequest;
     use crate::log::testing::TrioWorld;
+    use crate::map::{LOG_VERSION, Map};
 
     /// A world in which the first node has begun a write of so many bytes, whose primary is the second.
     fn forwarding(bytes: usize, delay: Millis) -> TrioWorld {
@@ -259,8 +266,20 @@ mod tests {
     fn a_long_write_gets_the_time_that_its_bytes_take() {
         for (bytes, end) in [(0, Err(RequestError::Unknown)), (8 << 20, Ok(1))] {
             let mut world = forwarding(bytes, 900);
+            let map = world.nodes[0].0.view().map.clone();
+            world.adopt(Map { version: LOG_VERSION, epoch: map.epoch + 1, ..(*map).clone() });
             world.run(2000, 0);
             assert_eq!(world.runner.last, Some(end), "{bytes} bytes");
         }
+    }
+
+    #[test]
+    fn a_write_in_parts_has_time_as_long_as_they_get_further() {
+        let mut world = forwarding(8 << 20, 900);
+        world.run(7 * 1800, 0);
+        assert_eq!(world.runner.last, Some(Ok(1)));
+        let mut world = forwarding(8 << 20, 10_000);
+        world.run(2500, 0);
+        assert!(matches!(world.runner.last, Some(Err(RequestError::Failed(_)))), "{:?}", world.runner.last);
     }
 }

@@ -353,6 +353,26 @@ impl LoggedShard {
         }
     }
 
+    /// Takes a `Forward` or a `Reply` whose bytes have come in parts, for the next turn.
+    #[cold]
+    pub(super) fn on_long_section(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        table: &mut RequestTable,
+        (from, term, section): (NodeNo, u64, &LogSection<'_>),
+        bytes: Vec<u8>,
+    ) {
+        match *section {
+            LogSection::Forward(request) => self.incoming.add_owned(cx, (from, term), Ok(request), Some(bytes)),
+            LogSection::Reply { id, index, kind, .. } => {
+                if let Some(request) = table.get_mut(id).filter(|request| cx.view.shard(request.hash) == self.id) {
+                    self.requests.on_reply(request, (LogPosition { term, index }, term == self.term), kind, bytes);
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Writes that were not prepared may be now.
     pub(super) fn on_prepared(&mut self) {
         if let LogRole::Primary(primary) = &mut self.role {

@@ -54,7 +54,7 @@ impl WaitingReply {
         if let Some(link) = cx.core.links.find(origin, cx.shard) {
             match answer {
                 WaiterAnswer::At => cx.send(link, &LogSection::At { round: id, index, promises: false }),
-                _ => cx.send(link, &LogSection::Reply { id, index, kind, bytes: &bytes }),
+                _ => return cx.reply(link, (id, index, kind), bytes),
             }
         }
         cx.core.recycle(bytes);

@@ -19,6 +19,7 @@
 //! | `PageWanted` | I have these versions in this range | `Page` |
 //! | `PieceWanted` | I have so many bytes of the long collections of that page | `Piece` |
 //! | `Forward` | run this request | `Reply` |
+//! | `Part` | these bytes belong to a long `Forward` or `Reply` (version 8) | |
 //! | `Where` | how far must I be for a linearizable read? | `At` |
 //! | `Reads` | these keys were read here | |
 //! | `LeftBehind` | my disk has no room for the records of these shards (version 8) | |
@@ -249,6 +250,20 @@ pub(super) enum ReplyKind {
     Skipped = 4,
 }
 
+/// A [part](super::parts) of the bytes of a request or a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PayloadPart<'a> {
+    /// Its sender has given this number to no other payload.
+    pub(super) number: u64,
+    /// That of the request.
+    pub(super) id: u64,
+    pub(super) is_reply: bool,
+    pub(super) offset: usize,
+    pub(super) total: usize,
+    /// At the offset `total`: the section that the payload belongs to.
+    pub(super) bytes: &'a [u8],
+}
+
 /// One thing that is said about a shard; see the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogSection<'a> {
@@ -338,6 +353,7 @@ pub(super) enum LogSection<'a> {
     LeftBehind {
         shards: &'a [u8],
     },
+    Part(PayloadPart<'a>),
 }
 
 const APPLIED: u8 = 15;
@@ -436,6 +452,11 @@ impl<'a> LogSection<'a> {
             LogSection::LeftBehind { shards } => {
                 head(to, 24, 0, shards.len());
                 shards
+            }
+            LogSection::Part(PayloadPart { number, id, is_reply, offset, total, bytes }) => {
+                head(to, 28, is_reply.into(), bytes.len());
+                put(to, [number, id, offset as u64, total as u64]);
+                bytes
             }
             LogSection::Where => return head(to, 11, 0, 0),
             LogSection::At { round, index, promises } => {
@@ -549,6 +570,11 @@ impl<'a> LogSection<'a> {
             }
             26 => LogSection::Pause,
             27 => take(message).map(|[first, end]| LogSection::Receipt { first, end })?,
+            28 => {
+                let [number, id, offset, total] = take(message)?;
+                let (offset, total, bytes) = (offset as u32 as usize, total as u32 as usize, payload(message)?);
+                LogSection::Part(PayloadPart { number, id, is_reply: first, offset, total, bytes })
+            }
             _ => return Err(LogWireError),
         };
         Ok((shard, term, section))
@@ -692,6 +718,7 @@ mod tests {
             LogSection::Pause,
             LogSection::Receipt { first: 1, end: 2 },
             LogSection::At { round: 1, index: 2, promises: true },
+            LogSection::Part(PayloadPart { number: 1, id: 2, is_reply: true, offset: 3, total: 9, bytes: b"part" }),
         ]
     }
 
@@ -736,6 +763,7 @@ mod tests {
             LogSection::Reads { .. },
             LogSection::At { .. },
             LogSection::LeftBehind { .. },
+            LogSection::Part(_),
         );
         let (to, shard, [round, echo_round, bytes, echo_bytes, term]) = (NodeNo(1), ShardId(2), [3, 4, 5, 6, 7]);
         let (disk, place) = (DiskRoom::Plenty, StreamPlace::Unnumbered);

@@ -177,6 +177,12 @@ impl InMemory {
         self.arena.has_long_records()
     }
 
+    /// Where the records are.
+    #[inline]
+    pub(crate) fn arena(&self) -> &Arena {
+        &self.arena
+    }
+
     /// Whether cleared tables still have to be freed.
     pub(crate) fn is_dropping(&self) -> bool {
         !self.dropping.is_empty()

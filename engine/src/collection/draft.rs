@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use super::change::{CHANGE_HEAD, MALFORMED_EDIT, head};
 use super::{Collection, CollectionEdit, CollectionKind, CollectionView, DroppedNodes, Element, PutOutcome};
+use crate::buffer::reserve_ahead;
 use crate::hlc::Version;
 use crate::journal::MalformedChange;
 use crate::work::{STEP, WorkMeter};
@@ -155,6 +156,7 @@ impl CollectionDraft {
     fn note(&mut self, edit: CollectionEdit<'_>) {
         self.is_changed = true;
         if !self.change.is_empty() {
+            reserve_ahead(&mut self.change);
             edit.write(self.kind, &mut self.change);
         }
         self.freeze_if(self.inverses.bytes.len() > INVERSE_BYTES);

@@ -16,6 +16,7 @@ use super::failure::CommandFailure;
 use super::number::parse_i64;
 use super::{CommandContext, Property, Spec, resolve};
 use crate::Millis;
+use crate::buffer::{ReadyBuffer, reserve_ahead};
 use crate::collection::CollectionDraft;
 use crate::rdb::DumpPayload;
 use crate::reply::{Discard, Reply, ReplyEncoder, ReplyParts};
@@ -130,12 +131,14 @@ fn encoding(work: WriteComputation, encoder: ReplyEncoder) -> WriteComputation {
             if !has_more {
                 break;
             }
+            reserve_ahead(&mut bytes);
             WorkMeter::pause().await;
         }
+        let mut ready = ReadyBuffer::in_slices(bytes.len()).await;
         let whole: ReplyParts = Box::new(move |out| {
             // The parts keep the room of the result.
             let _kept = &parts;
-            out.encoded(&bytes);
+            ReadyBuffer::offer_during(ready.take(), || out.encoded(&bytes));
             false
         });
         Ok((drafts, whole))
@@ -222,7 +225,12 @@ impl Spec {
     /// A hash of all that the result of a write depends on. Clients do not know its seed.
     fn name_of_write(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> u64 {
         let mut name = xxh3_64_with_seed(self.name.as_bytes(), store.keyspace().seed);
-        args[1..].iter().for_each(|arg| name = xxh3_64_with_seed(arg, name));
+        // The CPU works on four chains at once.
+        let mut chains = [name; 4];
+        for args in args[1..].chunks(chains.len()) {
+            chains.iter_mut().zip(args).for_each(|(chain, arg)| *chain = xxh3_64_with_seed(arg, *chain));
+        }
+        name = xxh3_64_with_seed(chains.map(u64::to_le_bytes).as_flattened(), name);
         for at in self.keys(args) {
             let version = store.version(store.locate(args[at]), args[at], now);
             let bits = version.map_or(u128::MAX, |it| u128::from(it.hlc.0) << 16 | u128::from(it.node));

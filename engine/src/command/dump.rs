@@ -6,13 +6,13 @@ use std::borrow::Cow;
 use std::task::Poll;
 
 use super::failure::{CommandFailure, or_error};
-use super::long::{self, ReplyParts};
+use super::long;
 use super::number::parse_i64;
 use super::string::put;
 use super::{CommandContext, ahead};
 use crate::Millis;
 use crate::collection::CollectionKind;
-use crate::rdb::{DumpPayload, RdbError, STRING, dump_collection, dump_string};
+use crate::rdb::{DumpPayload, RdbError, STRING, dump_collection, dump_string, dump_string_in_slices};
 use crate::store::StoreError;
 use crate::work::advance;
 
@@ -34,17 +34,20 @@ pub(super) fn dump(ctx: &mut CommandContext<'_>) {
             let mut room = ctx.store.result_room();
             return long::compute(ctx, frozen.view().len(), async move {
                 room.hold(frozen.view().memory_bytes())?;
-                let payload = dump_collection(frozen.view()).await;
-                let reply: ReplyParts = Box::new(move |out| {
-                    out.bulk(&payload);
-                    false
-                });
-                Ok(long::keeping(room, reply))
+                Ok(long::keeping(room, long::bulk(dump_collection(frozen.view()).await).await))
             });
         }
-        match ctx.store.get(hash, key, ctx.now) {
-            Some(entry) => ctx.out.bulk(&dump_string(entry.value)),
-            None => ctx.out.null(),
+        let ahead = ctx.store.entries_mut().copied_ahead(hash, key);
+        match (ctx.store.get(hash, key, ctx.now), ahead) {
+            (Some(_), Some(value)) => {
+                return long::compute(ctx, value.len() / long::ELEMENT_BYTES, async move {
+                    let payload = dump_string_in_slices(&value).await;
+                    drop(value);
+                    Ok(long::bulk(payload).await)
+                });
+            }
+            (Some(entry), None) => ctx.out.bulk(&dump_string(entry.value)),
+            (None, _) => ctx.out.null(),
         }
         Ok(())
     });

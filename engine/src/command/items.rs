@@ -34,8 +34,8 @@ fn value_len(hash: CollectionView<'_>, name: &[u8]) -> usize {
 /// A copy of arguments, in one block.
 pub(super) struct CopiedArguments {
     bytes: Vec<u8>,
-    /// Where each begins, and where the last ends.
-    borders: Vec<usize>,
+    /// Where each begins, and where the last ends. A request is shorter than 4 GiB.
+    borders: Vec<u32>,
 }
 
 impl CopiedArguments {
@@ -43,14 +43,14 @@ impl CopiedArguments {
         let mut bytes = Vec::with_capacity(args.iter().map(|arg| arg.len()).sum());
         let end_of = |arg: &&[u8]| {
             bytes.extend_from_slice(arg);
-            bytes.len()
+            u32::try_from(bytes.len()).expect("requests are bounded")
         };
         let borders = [0].into_iter().chain(args.iter().map(end_of)).collect();
         CopiedArguments { bytes, borders }
     }
 
     fn at(&self, nth: usize) -> &[u8] {
-        &self.bytes[self.borders[nth]..self.borders[nth + 1]]
+        &self.bytes[self.borders[nth] as usize..self.borders[nth + 1] as usize]
     }
 
     pub(super) fn items<const N: usize>(&self) -> impl Iterator<Item = [&[u8]; N]> + Clone {

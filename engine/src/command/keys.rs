@@ -15,7 +15,7 @@ use crate::evict::EvictionPolicy;
 use crate::hash::KeyHash;
 use crate::record::Entry;
 use crate::reply::Reply;
-use crate::store::StoreError;
+use crate::store::{CopiedString, StoreError};
 
 const NO_SUCH_KEY: CommandFailure = CommandFailure::Text("ERR no such key");
 const SAME_OBJECTS: CommandFailure = CommandFailure::Text("ERR source and destination objects are the same");
@@ -170,8 +170,9 @@ fn copy_value(ctx: &mut CommandContext<'_>, from: (KeyHash, &[u8]), to: (KeyHash
         return Ok(is_real);
     }
     ctx.store.foresee(to.0, to.1, source.value_len, ctx.now)?;
+    let ahead = ctx.store.entries_mut().copied_ahead(from.0, from.1);
     let Some(entry) = ctx.store.peek(from.0, from.1, ctx.now) else { return Ok(false) };
-    let (value, expires_at) = (entry.value.to_vec(), entry.expires_at);
+    let (value, expires_at) = (CopiedString::of(entry.value, ahead), entry.expires_at);
     ctx.store.set(to.0, to.1, &value, expires_at, ctx.now)?;
     Ok(true)
 }

@@ -12,6 +12,7 @@ use std::pin::pin;
 use super::failure::CommandFailure;
 use super::{CommandContext, ahead};
 use crate::Millis;
+use crate::buffer::ReadyBuffer;
 use crate::collection::{Collection, CollectionDraft, CollectionView, Element};
 pub(super) use crate::reply::ReplyParts;
 use crate::reply::{LongReply, Reply, ReplyPressure, TOO_MANY_STEPS};
@@ -35,6 +36,15 @@ pub(super) fn integer(number: i64) -> ReplyParts {
 pub(super) fn ok() -> ReplyParts {
     Box::new(|out| {
         out.ok();
+        false
+    })
+}
+
+/// A reply that is one string, which may be long.
+pub(super) async fn bulk(bytes: Vec<u8>) -> ReplyParts {
+    let mut ready = ReadyBuffer::in_slices(bytes.len()).await;
+    Box::new(move |out| {
+        ReadyBuffer::offer_during(ready.take(), || out.bulk(&bytes));
         false
     })
 }

@@ -21,6 +21,9 @@ mod bits;
 #[doc(hidden)]
 pub mod blocking;
 mod compare;
+mod copies;
+#[cfg(test)]
+mod copy_tests;
 mod counter;
 #[cfg(test)]
 mod differences;

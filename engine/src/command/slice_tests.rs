@@ -304,7 +304,8 @@ fn steps_towards_string(args: &[&[u8]], mut between_steps: impl FnMut(&mut Store
     }
     while spec.is_prepared(args, store, now, None) == Some(false) {
         while store.step_prepared(now) {
-            steps += 1;
+            // The further steps touch the pages of its record.
+            steps += usize::from(store.is_computing(store.locate(&key("to"))));
             between_steps(store);
         }
         // The place of a result that nobody takes becomes free.

@@ -17,6 +17,7 @@ use super::number::{Float, parse_i64};
 use super::{CommandContext, CommandRefusal, Spec, lookup};
 use crate::Millis;
 use crate::reply::Reply;
+use crate::store::CopiedString;
 
 /// Most cells in the table of LCS: the product of the lengths of the values. It limits memory (one bit a cell)
 /// and how long the command takes.
@@ -62,13 +63,14 @@ pub(super) fn set(ctx: &mut CommandContext<'_>) {
             // For the count of hits and misses.
             ctx.store.find(hash, key, ctx.now);
         }
+        let ahead = ctx.store.entries_mut().copied_ahead(hash, key);
         let old = ctx.store.peek_string(hash, key, ctx.now)?;
         let wanted = options.condition.holds(old.map(|entry| entry.value));
         let expires_at = match options.lifetime {
             Lifetime::Keep => old.map_or(0, |entry| entry.expires_at),
             _ => deadline.unwrap_or(0),
         };
-        let old = old.filter(|_| options.get).map(|entry| entry.value.to_vec());
+        let old = old.filter(|_| options.get).map(|entry| CopiedString::of(entry.value, ahead));
         if wanted {
             put(ctx, key, value, expires_at)?;
         }
@@ -133,7 +135,7 @@ pub(super) fn getset(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (key, value) = (ctx.args[1], ctx.args[2]);
         let hash = ctx.store.locate(key);
-        let old = ctx.store.value(hash, key, ctx.now)?.map(<[u8]>::to_vec);
+        let old = ctx.store.copy_of(hash, key, ctx.now)?;
         ctx.store.set(hash, key, value, 0, ctx.now)?;
         bulk_or_null(ctx.out, old.as_deref());
         Ok(())
@@ -148,7 +150,7 @@ pub(super) fn getdel(ctx: &mut CommandContext<'_>) {
 fn get_and_delete(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
-    let old = ctx.store.value(hash, key, ctx.now)?.map(<[u8]>::to_vec);
+    let old = ctx.store.copy_of(hash, key, ctx.now)?;
     if old.is_some() {
         ctx.store.delete(hash, key, ctx.now)?;
     }
@@ -304,7 +306,7 @@ pub(super) fn append(ctx: &mut CommandContext<'_>) {
         let (key, tail) = (ctx.args[1], ctx.args[2]);
         let hash = ctx.store.locate(key);
         let len = ctx.store.peek(hash, key, ctx.now).map_or(0, |entry| entry.value.len());
-        let len = ctx.store.edit(hash, key, len..len + tail.len(), ctx.now, &mut |v| v.copy_from_slice(tail))?;
+        let len = ctx.store.write_at((hash, key), len, tail, ctx.now)?;
         ctx.out.integer(len as i64);
         Ok(())
     });
@@ -360,8 +362,7 @@ pub(super) fn setrange(ctx: &mut CommandContext<'_>) {
             ctx.out.integer(len as i64);
             return Ok(());
         }
-        let end = offset.saturating_add(part.len());
-        let len = ctx.store.edit(hash, key, offset..end, ctx.now, &mut |v| v.copy_from_slice(part))?;
+        let len = ctx.store.write_at((hash, key), offset, part, ctx.now)?;
         ctx.out.integer(len as i64);
         Ok(())
     });

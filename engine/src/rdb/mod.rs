@@ -37,7 +37,7 @@ pub(crate) use input::RdbInput;
 pub(crate) use parts::{DumpedPart, longest_in};
 pub use parts::{WholeValue, join_parts};
 pub use payload::{DumpPayload, dump_libraries};
-pub(crate) use payload::{dump_collection, dump_string};
+pub(crate) use payload::{dump_collection, dump_string, dump_string_in_slices};
 pub use write::{RdbDialect, RdbWriter};
 
 /// The type code of strings, in files and in the payload of `RESTORE`.

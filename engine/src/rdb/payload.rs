@@ -36,10 +36,20 @@ async fn sealed(RdbOutput(mut bytes): RdbOutput, version: u16) -> Vec<u8> {
 }
 
 pub(crate) fn dump_string(value: &[u8]) -> Vec<u8> {
+    without_pause(dump_string_in_slices(value))
+}
+
+pub(crate) async fn dump_string_in_slices(value: &[u8]) -> Vec<u8> {
     let mut out = RdbOutput(Vec::with_capacity(value.len() + 16));
     out.0.push(STRING);
-    out.string(value);
-    without_pause(sealed(out, 6))
+    out.length(value.len() as u64);
+    for part in value.chunks(STEP_BYTES) {
+        out.0.extend_from_slice(part);
+        if part.len() == STEP_BYTES {
+            WorkMeter::pause().await;
+        }
+    }
+    sealed(out, 6).await
 }
 
 pub(crate) async fn dump_collection(view: CollectionView<'_>) -> Vec<u8> {

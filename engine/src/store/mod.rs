@@ -30,6 +30,7 @@
 //! | `walk.rs`, `databases.rs` | how live entries are visited in bounded steps: all, or those of one database |
 //! | `limit.rs`, `eviction.rs` | whether a write is let in, and how much is evicted for it |
 //! | `replicas.rs` | what a replica tells its primaries about its memory |
+//! | `copies.rs` | what is done ahead for a request that copies a long value |
 //! | `bring.rs` | how a value comes back from disk |
 //! | `expiry.rs` | when an entry has expired, and who removes it |
 //! | `merge.rs`, `tombstones.rs` | whether an entry from another replica replaces the local one; how long a tombstone stays |
@@ -48,6 +49,7 @@ mod backlog;
 mod bring;
 mod budget;
 mod collections;
+mod copies;
 mod counters;
 mod databases;
 mod entries;
@@ -80,6 +82,7 @@ use std::ops::Range;
 
 use crate::Millis;
 use crate::backend::{Backend, BackendConfig, BackendError, EntryFacts, InMemory, ValuePart};
+use crate::buffer::LONG;
 use crate::evict::EvictionPolicy;
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::{TooFarAhead, Version};
@@ -92,6 +95,7 @@ use entries::{grave_bytes, is_live, lives};
 use expiry::ExpiryState;
 
 pub(crate) use collections::{ComputedString, InstallTerms, LeftWork, PreparedResult, ResultRoom, WriteComputation};
+pub(crate) use copies::{CopiedString, LongCopies};
 
 pub use backlog::ShardBacklog;
 pub use budget::MemoryBudget;
@@ -268,6 +272,7 @@ pub struct Store {
     expired: u64,
     expiry: ExpiryState,
     collections: CollectionsInWork,
+    copies: Vec<copies::CopiesAhead>,
     together: TogetherRules,
     /// See [`Store::set_leaderless`].
     is_leaderless: bool,
@@ -296,6 +301,7 @@ impl Store {
             expired: 0,
             expiry: ExpiryState::new(),
             collections: CollectionsInWork::default(),
+            copies: Vec::new(),
             together: TogetherRules::NONE,
             is_leaderless: false,
             config,
@@ -617,6 +623,34 @@ impl Store {
         Ok(whole)
     }
 
+    /// [`Store::edit`] that puts these bytes at an offset.
+    #[inline]
+    pub(crate) fn write_at(
+        &mut self,
+        (hash, key): (KeyHash, &[u8]),
+        at: usize,
+        bytes: &[u8],
+        now: Millis,
+    ) -> Result<usize, StoreError> {
+        // An edit would build a new value first, and copy it again.
+        if bytes.len() >= LONG && at == 0 && !self.exists(hash, key, now) {
+            return self.set(hash, key, bytes, 0, now).map(|_| bytes.len());
+        }
+        self.edit(hash, key, at..at.saturating_add(bytes.len()), now, &mut |part| part.copy_from_slice(bytes))
+    }
+
+    /// A copy of [`Store::value`].
+    #[inline]
+    pub(crate) fn copy_of(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        now: Millis,
+    ) -> Result<Option<CopiedString>, StoreError> {
+        let ahead = self.entries.copied_ahead(hash, key);
+        Ok(self.value(hash, key, now)?.map(|value| CopiedString::of(value, ahead)))
+    }
+
     /// Deletes an entry. Returns whether there was a readable one.
     ///
     /// # Errors
@@ -656,8 +690,9 @@ impl Store {
         if self.kind_of(from.0, from.1, now).is_some() {
             return self.rename_collection(from, to, None, now);
         }
+        let ahead = self.entries.copied_ahead(from.0, from.1);
         let Some(entry) = self.peek(from.0, from.1, now) else { return Ok(false) };
-        let (value, expires_at) = (entry.value.to_vec(), entry.expires_at);
+        let (value, expires_at) = (CopiedString::of(entry.value, ahead), entry.expires_at);
         let mut takes = Entry { key: to.1, ..entry }.footprint();
         let mut gives = entry.footprint();
         if self.config.keep_tombstones {

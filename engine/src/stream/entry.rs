@@ -9,6 +9,7 @@
 
 use super::id::{ShortBytes, take_number};
 use super::{EntryId, SCHEMA, StreamView};
+use crate::buffer;
 use crate::collection::{CollectionDraft, Element};
 
 const SCHEMAS: usize = 7;
@@ -47,20 +48,16 @@ fn schema_for(draft: &mut CollectionDraft, pairs: &[&[u8]]) -> usize {
 pub(crate) fn append(draft: &mut CollectionDraft, id: EntryId, pairs: &[&[u8]]) {
     let schema = schema_for(draft, pairs);
     let (last, others) = pairs.split_last().expect("an entry has a field");
-    let (mut stack, mut heap);
-    let value: &mut [u8] = match pairs.iter().map(|part| part.len() + 5).sum() {
-        ..=STACK_BYTES => {
-            stack = [0; STACK_BYTES];
-            &mut stack
-        }
-        most => {
-            heap = vec![0; most];
-            &mut heap
-        }
-    };
+    let (most, mut stack, mut heap) = (pairs.iter().map(|part| part.len() + 5).sum(), [0; STACK_BYTES], Vec::new());
+    if most > STACK_BYTES {
+        buffer::reserve(&mut heap, most);
+    }
     let mut len = 0;
     let mut push = |bytes: &[u8]| {
-        value[len..][..bytes.len()].copy_from_slice(bytes);
+        match most {
+            ..=STACK_BYTES => stack[len..][..bytes.len()].copy_from_slice(bytes),
+            _ => heap.extend_from_slice(bytes),
+        }
         len += bytes.len();
     };
     push(&[FIRST_TAG + schema as u8]);
@@ -72,6 +69,7 @@ pub(crate) fn append(draft: &mut CollectionDraft, id: EntryId, pairs: &[&[u8]]) 
         push(part);
     }
     push(last);
+    let value = if most > STACK_BYTES { &heap[..] } else { &stack[..] };
     let start = usize::from(schema == 0 && value[1] < FIRST_TAG);
     draft.put(Element::pair(&id.name(), &value[start..len]));
 }

@@ -17,6 +17,7 @@
 //! Writing only appends. Statuses and errors are one line. A line break inside can only come from a client's
 //! input, and becomes a space, as in Redis. In errors, so does all else that steers a terminal.
 
+use gridkv_engine::buffer;
 use gridkv_engine::command::number::DoubleText;
 use gridkv_engine::reply::Reply;
 
@@ -123,6 +124,7 @@ pub fn encode_command(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
 
 impl Reply for Writer<'_> {
     fn encoded(&mut self, bytes: &[u8]) -> bool {
+        buffer::reserve(self.out, bytes.len());
         self.out.extend_from_slice(bytes);
         true
     }
@@ -151,7 +153,7 @@ impl Reply for Writer<'_> {
 
     #[inline(always)]
     fn bulk(&mut self, value: &[u8]) {
-        self.out.reserve(value.len() + 16);
+        buffer::reserve(self.out, value.len() + 16);
         self.header(b'$', value.len());
         self.out.extend_from_slice(value);
         self.out.extend_from_slice(b"\r\n");

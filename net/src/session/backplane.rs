@@ -133,6 +133,11 @@ pub trait ReplyMemory {
     fn reserve_arrived(&mut self, need: MemoryNeed) -> Result<(), Box<str>>;
     /// Whether buffers should grow by little more than they must.
     fn is_short_of_memory(&self) -> bool;
+    /// Whether this core is still preparing the long copies of a request that runs here. Then it stays in the input,
+    /// and the session is resumed in the next turn.
+    fn awaits_copies(&mut self, request: &Request<'_>) -> bool;
+    /// The same for the copy that sending a long request to that core makes.
+    fn awaits_buffer(&mut self, to: CoreId, hash: KeyHash, len: usize) -> bool;
 }
 
 /// Subscriptions, tracked keys and monitors.

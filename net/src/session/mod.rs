@@ -54,6 +54,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gridkv_engine::buffer::LONG;
 use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, Spec};
 use gridkv_engine::database::{Database, KeyMark};
 use gridkv_engine::hash::KeyHash;
@@ -544,6 +545,7 @@ impl Session {
             if let Ok(ParsedInput::Command { consumed }) = parsed
                 && is_open
                 && let Some(hot) = self.hot(&spans, &input[at..])
+                && (consumed < LONG || !self.must_prepare(hot, &input[at..], back))
             {
                 ahead.push(Ahead::new(input, at, hot, self.client.database, &mut self.inner_keys, back));
                 at += consumed;
@@ -647,6 +649,19 @@ impl Session {
             _ => return None,
         };
         self.may_run_short(key.of(bytes), value.is_some()).then_some((key, value))
+    }
+
+    /// Whether such a SET runs here, and has to wait for its long copies. It does so like any other command.
+    #[cold]
+    fn must_prepare(
+        &self,
+        (key, value): (ArgumentSpan, Option<ArgumentSpan>),
+        bytes: &[u8],
+        back: &mut impl Backplane,
+    ) -> bool {
+        let key = back.placement().together.inner(self.client.database, key.of(bytes)).into_owned();
+        let owner = back.placement().owner_of(back.placement().keyspace().locate(&key));
+        value.is_some_and(|value| back.runs(owner) && back.awaits_copies(&Request::Set(&key, value.of(bytes), 0)))
     }
 
     /// Runs the commands that were read ahead. If one cannot run now, returns its offset; reading continues from
@@ -775,6 +790,8 @@ impl Session {
                 let need = back.need_of(owner, hash, &Request::Set(key, value, 0));
                 if let Some(step) = self.lacks_for_copy(need, back, out) {
                     return step;
+                } else if value.len() >= LONG && back.awaits_buffer(owner, hash, key.len() + value.len()) {
+                    return CommandOutcome::Later;
                 }
             }
             let slot = self.replies.wait(self.client.protocol, Loudness::Heard);

@@ -2,6 +2,7 @@
 //!
 //! Its keys are inner keys, and its user may run it. Not here: the fast path of GET and SET, and EXEC (`exec`).
 
+use gridkv_engine::buffer::LONG;
 use gridkv_engine::command::{Flags, Merge, Property, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace};
 
@@ -94,12 +95,17 @@ impl Session {
         if let Some(step) = self.lacks(need, back, out) {
             return step;
         }
-        if !is_call {
+        if !is_call && need.bytes >= LONG && back.awaits_buffer(owner, hash, args.iter().map(|arg| 4 + arg.len()).sum())
+        {
+            return CommandOutcome::Later;
+        } else if !is_call {
             let slot = self.open_slot();
             // `hash` is that of the first key.
             let others = spec.keys(args).skip(1).map(|at| keyspace.locate(args[at]));
             self.claim(slot, [hash].into_iter().chain(others), touch, back);
             back.send(owner, hash, slot, 0, request);
+        } else if back.awaits_copies(&request) {
+            return CommandOutcome::Later;
         } else if self.reply(out, |out| back.run(spec, args, protocol, out)) {
             back.finish_later(self.open_slot());
             self.drain();

@@ -359,6 +359,12 @@ impl Dispatch for Cores {
 
 /// Memory has no limit.
 impl ReplyMemory for Cores {
+    fn awaits_copies(&mut self, _: &Request<'_>) -> bool {
+        false
+    }
+    fn awaits_buffer(&mut self, _: CoreId, _: KeyHash, _: usize) -> bool {
+        false
+    }
     fn need_of(&mut self, _: CoreId, _: KeyHash, _: &Request<'_>) -> MemoryNeed {
         MemoryNeed::default()
     }

@@ -7,6 +7,8 @@
 //! client, which is closed if there is no room. Either counts for a quarter of that memory at most, so that a
 //! collection of any size can be read. The store counts what the view really keeps, and a client that has waited so
 //! long is also closed if a full store needs that memory.
+//!
+//! A long reply of the replicated log is encoded already. It only goes in pieces, and counts wholly from the start.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
@@ -63,9 +65,11 @@ impl Connections {
         let id = ConnId::from_bits(conn);
         if let Some(ClientConnection { kind: ConnectionKind::Resp(session), .. }) = live(&mut self.table.conns, id) {
             session.drain();
-            self.table
-                .unfinished
-                .push_back(UnfinishedReply { head: head.to_vec(), ..UnfinishedReply::new(id, slot, rest) });
+            let mut reply = UnfinishedReply { head: head.to_vec(), ..UnfinishedReply::new(id, slot, rest) };
+            if reply.rest.is_encoded() {
+                self.table.budget.count(&mut reply.reserved, reply.rest.held_bytes());
+            }
+            self.table.unfinished.push_back(reply);
         }
     }
 
@@ -158,7 +162,9 @@ fn write_slice(
     let ConnectionKind::Resp(session) = &conn.kind else { return Ok(false) };
     let Some(protocol) = session.first_heard() else { return Ok(false) };
     conn.out.extend_from_slice(&std::mem::take(&mut reply.head));
-    while terms.write(&mut Writer::new(protocol, &mut conn.out), true, |out| reply.rest.write_next(out))? {
+    // An encoded reply has its memory already, and may be what has used up the budget.
+    let may_fail = !reply.rest.is_encoded();
+    while terms.write(&mut Writer::new(protocol, &mut conn.out), may_fail, |out| reply.rest.write_next(out))? {
         if conn.out.len() >= PIECE || Instant::now() >= until {
             return Ok(true);
         }

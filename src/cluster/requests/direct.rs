@@ -20,6 +20,7 @@ use gridkv_cluster::ids::{NodeNo, Now};
 use gridkv_cluster::log::{CacheableRead, LogRequest, LogShards, LogWireError, RequestError, RequestKind};
 use gridkv_cluster::outbox::{Failure, Outbox};
 use gridkv_cluster::quorum::Level;
+use gridkv_engine::buffer;
 use gridkv_engine::command::{CommandRefusal, Merge, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hot::KeyUse;
@@ -29,7 +30,7 @@ use gridkv_net::budget::{ClientBudget, MemoryNeed};
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, OF_PRIMARY, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::push_field;
-use gridkv_net::request::{CommandPart, Gathering, RemoteAnswer, Request, SplitCommand};
+use gridkv_net::request::{CommandPart, Gathering, PartIndex, RemoteAnswer, Request, SplitCommand};
 use gridkv_net::resp::Protocol;
 use gridkv_net::returns;
 use slab::Slab;
@@ -296,7 +297,7 @@ impl DirectRequests {
         pending.prefix = prefix.bytes().len() as u8;
         match split {
             None => log.begin_with(lent.now, whole, |bytes| {
-                bytes.reserve(prefix.bytes().len() + pending.head.len as usize);
+                buffer::reserve(bytes, prefix.bytes().len() + pending.head.len as usize);
                 bytes.extend_from_slice(prefix.bytes());
                 request.write_payload(bytes);
             }),
@@ -562,6 +563,40 @@ impl DirectRequests {
         let need = MemoryNeed::of_value(answer.bytes.len());
         let room = if request.is_read { request.make_room(ending.budget, ending.here, need) } else { Ok(()) };
         let (payload, request) = (&bytes[usize::from(request.prefix)..], self.take(number));
+        match room {
+            Ok(()) => ending.end_with_reads(request, payload, answer, reads),
+            Err(missing) => ending.end_without_room(request, payload, missing, need),
+        }
+    }
+
+    /// As [`DirectRequests::finish`]. A client's connection takes the reply over, and sends it in pieces.
+    #[cold]
+    pub(super) fn finish_long(&mut self, ending: &mut RequestEnding<'_>, token: u64, bytes: &[u8], reply: Vec<u8>) {
+        let number = token as u32 as usize;
+        let takes_rest = |request: &&mut DirectRequest| {
+            let DirectRequest { origin, kind, head, split, .. } = &**request;
+            token & OF_ORDER == 0
+                && origin.client_core(head, ending.here).is_some()
+                && matches!(kind, FrameKind::Get | FrameKind::Command)
+                && split.is_none()
+                && !is_attempt(head)
+                && PartIndex::is_timed(head).is_none()
+        };
+        let request = self.requests.get_mut(number).filter(takes_rest);
+        let (Some(request), Some((answer, reads))) = (request, encoding::read_reply(&reply)) else {
+            return self.finish(ending, token, bytes, Ok(&reply));
+        };
+        let len = answer.bytes.len();
+        let (head, start, end) = match answer.status {
+            ReplyStatus::Value => (format!("${len}\r\n").into_bytes(), 0, &b"\r\n"[..]),
+            ReplyStatus::Encoded if answer.aux != HAS_REST && !answer.is_error() => (reply[..1].to_vec(), 1, &b""[..]),
+            _ => return self.finish(ending, token, bytes, Ok(&reply)),
+        };
+        let need = MemoryNeed::of_value(len);
+        let room = if request.is_read { request.make_room(ending.budget, ending.here, need) } else { Ok(()) };
+        request.rest = Some(Box::new(LongReply::encoded(reply, start..len, end)));
+        let (payload, request) = (&bytes[usize::from(request.prefix)..], self.take(number));
+        let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux: HAS_REST, bytes: &head };
         match room {
             Ok(()) => ending.end_with_reads(request, payload, answer, reads),
             Err(missing) => ending.end_without_room(request, payload, missing, need),

@@ -41,6 +41,7 @@ const OK: &[u8] = b"+OK\r\n";
 
 /// Arguments that are read without an allocation.
 const FEW_ARGS: usize = 8;
+const MANY_ARGS: usize = 4096;
 pub(super) const MALFORMED: &str = "ERR another node has sent a malformed request";
 
 /// The bytes of a request that come before the payload of its frame.
@@ -89,7 +90,7 @@ pub(super) fn time_of(request: &[u8], now: Millis) -> Millis {
 /// Calls `then` with the arguments of a command; with `None` if there are none, or a length is wrong.
 #[inline]
 pub(super) fn with_arguments<'a, T>(mut payload: &'a [u8], then: impl FnOnce(Option<&[&'a [u8]]>) -> T) -> T {
-    let (mut few, mut many, mut count) = ([&[][..]; FEW_ARGS], Vec::new(), 0);
+    let (mut few, mut many, mut count, len_at_first) = ([&[][..]; FEW_ARGS], Vec::new(), 0, payload.len());
     while let Some((len, rest)) = payload.split_first_chunk::<4>()
         && let Some((argument, rest)) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)
     {
@@ -98,6 +99,9 @@ pub(super) fn with_arguments<'a, T>(mut payload: &'a [u8], then: impl FnOnce(Opt
         } else {
             if many.is_empty() {
                 many.extend(few);
+            } else if count == MANY_ARGS {
+                // To double the table would copy it again and again. The rest is taken to be like the first ones.
+                many.reserve(payload.len() / ((len_at_first - payload.len()) / MANY_ARGS));
             }
             many.push(argument);
         }

@@ -35,7 +35,7 @@ use crate::data::room;
 use crate::data::run::{CallSender, Runner, ShardPast, StoreRole};
 use crate::data::terms::ReplyTerms;
 use crate::data::whole_reply::{WholeReply, encoder_of};
-use crate::data::{feed, flush, scan};
+use crate::data::{copies, feed, flush, scan};
 use crate::error::PANIC_REPLY;
 use crate::messages::CoreMessages;
 use crate::users::address::OF_CLUSTER;
@@ -110,6 +110,9 @@ impl RequestRunner for LogRunner<'_> {
         if let Some(is_whole) = self.requests.long_reads.take(name, reply) {
             return is_whole;
         }
+        if run.store.has_long_strings() && awaits_copies(run.store, run.request) {
+            return false;
+        }
         self.read = Some(name);
         self.run(run, reply);
         // A read that has left a rest has taken its name along.
@@ -140,9 +143,11 @@ impl RequestRunner for LogRunner<'_> {
                 && let Some(is_prepared) = spec.is_prepared(args, store, wall, protocol.map(encoder_of))
             {
                 is_free = is_prepared;
+                return;
             } else if store.is_preparing() {
                 each_key(&request, &mut |key| is_free &= !store.waits_for_prepared(store.locate(key)));
             }
+            is_free = is_free && copies::prepare(store, &request) != Some(false);
         });
         is_free
     }
@@ -187,6 +192,10 @@ impl RequestRunner for LogRunner<'_> {
     #[inline]
     fn finish(&mut self, token: u64, request: &[u8], result: Result<&[u8], RequestError>) {
         self.requests.finish(&mut self.ending, token, request, result);
+    }
+
+    fn finish_long(&mut self, token: u64, request: &[u8], reply: Vec<u8>) {
+        self.requests.finish_long(&mut self.ending, token, request, reply);
     }
 }
 
@@ -294,6 +303,15 @@ impl LogRunner<'_> {
         }
         Ok(need)
     }
+}
+
+/// Whether a read has to wait for its long copies.
+#[cold]
+fn awaits_copies(store: &mut Store, request: &[u8]) -> bool {
+    encoding::with_request(request, |request| match request {
+        Ok(LoggedRequest::Keyed(request, _)) => copies::prepare(store, &request) == Some(false),
+        _ => false,
+    })
 }
 
 fn wrong_clock(ShardId(shard): ShardId) -> String {

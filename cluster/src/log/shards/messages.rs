@@ -18,7 +18,7 @@ use crate::log::context::prefetch_whole;
 use crate::log::links::LinkIndex;
 use crate::log::memory;
 use crate::log::shard::SectionSource;
-use crate::log::wire::{BatchHead, Forward, LogSection, LogWireError, StreamPlace, StreamedRecord};
+use crate::log::wire::{BatchHead, Forward, LogSection, LogWireError, PayloadPart, StreamPlace, StreamedRecord};
 use crate::outbox::Outbox;
 use crate::planted::Bug;
 
@@ -138,6 +138,8 @@ impl LogShards {
                     message.taken = message.taken.end + 1..message.taken.end + 1;
                 }
             }
+            LogSection::Forward(ref request) if self.core.links[source.link].is_answering(request.id) => {}
+            LogSection::Part(ref part) => self.on_part(driver, &source, at, part)?,
             LogSection::Forward(ref request) => {
                 if !std::mem::replace(&mut message.is_prepared, true) {
                     self.prepare_for_requests(driver);
@@ -175,6 +177,31 @@ impl LogShards {
         }
         // The head of the answer tells a sender that has missed a term.
         self.core.links[source.link].owes_echo |= term < own_term;
+        Ok(())
+    }
+
+    /// Keeps a part of a long request or reply, and gives the whole to its shard after the last.
+    #[cold]
+    fn on_part(
+        &mut self,
+        driver: &mut LentDriver<'_, impl RequestRunner>,
+        source: &SectionSource,
+        at: usize,
+        part: &PayloadPart<'_>,
+    ) -> Result<(), LogWireError> {
+        let (link, limits) = (&mut self.core.links[source.link], &self.core.limits);
+        if part.is_reply {
+            link.on_activity();
+            self.requests.get_mut(part.id).into_iter().for_each(|it| it.on_reply_part(driver.now.mono, limits));
+        }
+        let Some(bytes) = link.payloads.get_or_insert_default().on_part(part, limits.message_bytes) else {
+            return Ok(());
+        };
+        let (_, term, section) = LogSection::read(&mut { part.bytes })?;
+        self.step(at, driver, |shard, cx, requests, _| {
+            shard.on_long_section(cx, requests, (source.from, term, &section), bytes);
+            true
+        });
         Ok(())
     }
 

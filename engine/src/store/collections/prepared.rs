@@ -17,8 +17,8 @@ use crate::Millis;
 use crate::collection::CollectionDraft;
 use crate::hash::{KeyHash, ShardId};
 use crate::reply::ReplyParts;
-use crate::store::Store;
 use crate::store::budget::BudgetBeforeDryRun;
+use crate::store::{LongCopies, Store};
 
 /// Most writes of a core that are prepared at once.
 const MOST_PREPARED: usize = 2;
@@ -107,7 +107,7 @@ impl Store {
             .find(|write| write.name == name)
             .map(|write| write.computation.is_none())
         {
-            Some(true) => return true,
+            Some(true) => return self.prepare_copies_of(name, keys[0]) != Some(false),
             Some(false) => {}
             None if keys.iter().any(|hash| self.waits_for_prepared(*hash)) => {}
             None => {
@@ -132,7 +132,27 @@ impl Store {
         false
     }
 
-    fn note_waiting(&mut self, shard: ShardId) {
+    /// Prepares the copies of a result, for its record and for the logs.
+    fn prepare_copies_of(&mut self, name: u128, hash: KeyHash) -> Option<bool> {
+        let write = self.collections.prepared.writes.iter().find(|write| write.name == name)?;
+        let (record, logged) = match write.result.as_ref()? {
+            PreparedResult::String((value, _)) => (value.len(), value.len()),
+            PreparedResult::Collections(result) => {
+                (0, result.as_ref().ok()?.0.iter().filter_map(|draft| draft.change()).map(<[u8]>::len).max()?)
+            }
+        };
+        let buffers = (self.logs_of(hash), logged);
+        self.prepare_copies(hash, LongCopies { taken: None, record, buffers })
+    }
+
+    /// Whether a write of this key is being computed. If so, [`Store::take_unblocked`] will name its shard.
+    pub fn is_computing(&mut self, hash: KeyHash) -> bool {
+        let writes = &self.collections.prepared.writes;
+        writes.iter().any(|write| write.computation.is_some() && write.keys.contains(&hash))
+            && self.waits_for_prepared(hash)
+    }
+
+    pub(in crate::store) fn note_waiting(&mut self, shard: ShardId) {
         if !self.collections.prepared.waiting.contains(&shard) {
             self.collections.prepared.waiting.push(shard);
         }
@@ -170,11 +190,17 @@ impl Store {
     /// Whether [`Store::step_prepared`] or [`Store::take_unblocked`] has something to do, now or soon.
     #[inline]
     pub fn is_preparing(&self) -> bool {
-        !self.collections.prepared.writes.is_empty() || self.collections.prepared.has_news
+        !self.collections.prepared.writes.is_empty() || self.collections.prepared.has_news || !self.copies.is_empty()
     }
 
-    /// Takes each computation some microseconds further. Returns whether any goes on.
+    /// Takes each computation some microseconds further, and the work for long copies. Returns whether any goes on.
     pub fn step_prepared(&mut self, now: Millis) -> bool {
+        let (is_copying, has_news) = self.step_copies(now);
+        self.collections.prepared.has_news |= has_news;
+        if is_copying {
+            // A result may wait for its copies.
+            self.collections.prepared.writes.iter_mut().for_each(|write| write.stepped_at = now);
+        }
         for at in 0..self.collections.prepared.writes.len() {
             let PreparedWrites { writes, has_news, .. } = &mut self.collections.prepared;
             let Some(mut computation) = writes[at].computation.take() else { continue };
@@ -189,7 +215,7 @@ impl Store {
         }
         let PreparedWrites { writes, has_news, .. } = &mut self.collections.prepared;
         *has_news |= writes.extract_if(.., |write| now.abs_diff(write.stepped_at) > KEPT_MS).count() > 0;
-        writes.iter().any(|write| write.computation.is_some())
+        is_copying || writes.iter().any(|write| write.computation.is_some())
     }
 
     /// The shards whose waiting writes should be tried again.

@@ -31,10 +31,11 @@ use crate::collection::{Collection, CollectionKind, CollectionView};
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::{Clock, Hlc, TooFarAhead, Version};
 use crate::journal::Journal;
-use crate::record::{Entry, Meta, Record};
+use crate::record::{Entry, MOST_HEAD, Meta, Record};
 #[cfg(doc)]
 use crate::store::Store;
 use crate::store::StoreConfig;
+use crate::store::copies::StringCopy;
 
 pub(super) use books::{FieldDeadlines, ShardBooks, grave_bytes};
 pub(super) use cold::unreadable;
@@ -58,6 +59,8 @@ pub struct StoredEntries {
     /// The lowest and the highest hash of its shards.
     hashes: (KeyHash, KeyHash),
     shards: Vec<ShardBooks>,
+    /// See [`StoredEntries::copied_ahead`].
+    pub(super) copied: Option<StringCopy>,
 }
 
 impl StoredEntries {
@@ -70,6 +73,7 @@ impl StoredEntries {
             hashes: (keyspace.first_hash(ShardId(owned.start)), keyspace.last_hash(ShardId(owned.end - 1))),
             shards: owned.clone().map(|_| ShardBooks::new()).collect(),
             owned,
+            copied: None,
         }
     }
 
@@ -305,6 +309,22 @@ impl StoredEntries {
             return true;
         }
         tables.idle_bytes() > 0 && tables.tidy(MOVED_AT_ONCE)
+    }
+
+    /// Touches a slice of the pages for a coming record with so many bytes of key and value. Returns true if none is
+    /// left.
+    pub(super) fn touch_record(&mut self, bytes: usize) -> bool {
+        self.in_memory().is_none_or(|tables| tables.arena().touch(MOST_HEAD + bytes))
+    }
+
+    /// Frees those pages, unless the record has come.
+    pub(super) fn forget_touched_record(&mut self, bytes: usize) {
+        self.in_memory().into_iter().for_each(|tables| tables.arena().forget_touched(MOST_HEAD + bytes));
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_touched_record(&self) -> bool {
+        self.in_memory().is_some_and(|tables| tables.arena().has_touched())
     }
 
     /// The number of entries, tombstones included.

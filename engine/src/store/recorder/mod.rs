@@ -23,6 +23,7 @@ use std::ops::Range;
 use slab::Slab;
 
 use crate::Millis;
+use crate::buffer::LONG;
 use crate::collection::{Collection, CollectionChange, CollectionDraft};
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::Version;
@@ -31,7 +32,7 @@ use crate::record::prefetch_to_write;
 #[cfg(doc)]
 use crate::store::Store;
 use crate::store::backlog::SoloBacklog;
-use crate::store::{RemovalCause, ShardRole, StoreConfig, StoredEntries};
+use crate::store::{CopiedString, RemovalCause, ShardRole, StoreConfig, StoredEntries};
 use attempts::Attempt;
 
 /// Bytes of a change that are loaded ahead.
@@ -52,12 +53,14 @@ pub(super) struct UndoEntry {
     /// Bytes of the inverse change.
     bytes: u32,
     /// The length of the value before. Only a `Patch` needs it: the change may have made the value longer.
-    /// From [`FROZEN`] on it names a frozen view instead.
+    /// From [`FROZEN`] on it names a frozen view instead, or is [`LONG_STRING`].
     pub(super) value_len: u32,
 }
 
 /// Above the length of any value.
 const FROZEN: u32 = 1 << 31;
+/// The inverse is a `Put` whose value is among the long strings of its shard.
+const LONG_STRING: u32 = FROZEN - 1;
 
 impl UndoEntry {
     /// The place in the recorder's `frozen` of the collection on which its inverse builds.
@@ -76,16 +79,23 @@ pub(super) struct ShardRecording {
     undo: Vec<u8>,
     undo_start: usize,
     entries: VecDeque<UndoEntry>,
+    /// Oldest first, and their bytes. In `undo` they would be copied, and moved again with each commit.
+    long_strings: VecDeque<CopiedString>,
+    long_bytes: usize,
 }
 
 impl ShardRecording {
     /// The inverse changes, newest first.
     pub(super) fn inverses(&self) -> impl Iterator<Item = (UndoEntry, JournalChange<'_>)> {
-        let mut end = self.undo.len();
+        let (mut end, mut long_strings) = (self.undo.len(), self.long_strings.iter().rev());
         self.entries.iter().rev().map(move |entry| {
             let bytes = &self.undo[end - entry.bytes as usize..end];
             end -= bytes.len();
-            (*entry, Changes::new(bytes).next().and_then(Result::ok).expect("this file has written it"))
+            let mut inverse = Changes::new(bytes).next().and_then(Result::ok).expect("this file has written it");
+            if let (JournalChange::Put { value, .. }, LONG_STRING) = (&mut inverse, entry.value_len) {
+                *value = long_strings.next().expect("it was kept with its entry");
+            }
+            (*entry, inverse)
         })
     }
 
@@ -104,6 +114,15 @@ impl ShardRecording {
         inverse.write(&mut self.undo);
         let bytes = (self.undo.len() - before) as u32;
         self.entries.push_back(UndoEntry { index: UNSEALED, hash, bytes, value_len: value_len as u32 });
+    }
+
+    #[cold]
+    fn save_long(&mut self, entries: &mut StoredEntries, hash: KeyHash, key: &[u8]) {
+        let ahead = entries.copied_ahead(hash, key);
+        let entry = entries.raw(hash, key).expect("the caller has seen it");
+        self.save(hash, JournalChange::Put { key, value: &[], meta: entry.meta() }, LONG_STRING as usize);
+        self.long_strings.push_back(CopiedString::of(entry.value, ahead));
+        self.long_bytes += entry.value.len();
     }
 
     /// Frees the bytes of entries that are gone.
@@ -219,6 +238,9 @@ impl ChangeRecorder {
         let inverse = match cold {
             Some((place, shape, meta)) => JournalChange::Cold { key, len: shape.to_word(), meta, place },
             None => match entries.raw(hash, key) {
+                Some(entry) if entry.value.len() >= LONG => {
+                    return self.shards[usize::from(shard.0 - self.owned.start)].save_long(entries, hash, key);
+                }
                 Some(entry) => JournalChange::Put { key, value: entry.value, meta: entry.meta() },
                 None => JournalChange::Remove { key },
             },
@@ -361,6 +383,16 @@ impl ChangeRecorder {
         self.recording(shard).map_or(&[], |recording| &recording.redo)
     }
 
+    /// The same in their own buffer, for a log that keeps long ones without a copy. Seal them next.
+    pub fn take_changes(&mut self, shard: ShardId) -> Vec<u8> {
+        let mut redo =
+            self.recording_mut(shard).map(|recording| std::mem::take(&mut recording.redo)).unwrap_or_default();
+        if redo.len() < LONG {
+            redo.shrink_to_fit();
+        }
+        redo
+    }
+
     /// The hash of the key that the record with this index changes, if that is the shard's last and has one change.
     #[inline]
     pub fn only_key_of(&self, shard: ShardId, index: u64) -> Option<KeyHash> {
@@ -383,8 +415,11 @@ impl ChangeRecorder {
         let Some(recording) = self.shards.get_mut(usize::from(shard.0 - self.owned.start)) else { return };
         while let Some(entry) = recording.entries.front().filter(|entry| entry.index <= index) {
             recording.undo_start += entry.bytes as usize;
-            if let Some(place) = entry.frozen() {
-                entries.free_later(self.frozen.remove(place));
+            if entry.value_len >= LONG_STRING {
+                match entry.frozen() {
+                    Some(place) => entries.free_later(self.frozen.remove(place)),
+                    None => recording.long_bytes -= recording.long_strings.pop_front().map_or(0, |it| it.len()),
+                }
             }
             recording.entries.pop_front();
         }
@@ -404,6 +439,9 @@ impl ChangeRecorder {
 
     /// Puts it back, with only the oldest `kept` changes, and so many bytes of the untaken ones.
     pub(super) fn resume(&mut self, shard: ShardId, mut recording: ShardRecording, kept: usize, redo: usize) {
+        for _ in recording.entries.range(kept..).filter(|entry| entry.value_len == LONG_STRING) {
+            recording.long_bytes -= recording.long_strings.pop_back().map_or(0, |it| it.len());
+        }
         let undone: usize = recording.entries.drain(kept..).map(|entry| entry.bytes as usize).sum();
         recording.undo.truncate(recording.undo.len() - undone);
         recording.compact();
@@ -425,7 +463,7 @@ impl ChangeRecorder {
     /// Bytes of a shard's undo.
     #[inline]
     pub fn undo_bytes(&self, shard: ShardId) -> usize {
-        self.recording(shard).map_or(0, |recording| recording.undo.len() - recording.undo_start)
+        self.recording(shard).map_or(0, |recording| recording.undo.len() - recording.undo_start + recording.long_bytes)
     }
 
     /// Whether a key may show a change that is not committed.

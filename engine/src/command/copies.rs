@@ -1,0 +1,75 @@
+//! Foresees the long copies of a command, from the lengths of its arguments and of the string under its first key.
+//!
+//! It is only a guess. A copy that it misses is made at once, and one too many wastes some slices of work.
+//!
+//! Not here: the work that is done ahead (`store/copies.rs`), and writes that are computed ahead (`ahead.rs`).
+
+use super::number::parse_i64;
+use super::string::range;
+use super::{Flags, Property, Spec};
+use crate::buffer::LONG;
+use crate::store::{LongCopies, Store};
+use crate::work::MANY_ITEMS;
+
+const LONG_DIGITS: usize = LONG.ilog10() as usize + 1;
+
+#[doc(hidden)]
+impl Spec {
+    /// Whether [`Spec::prepare_copies`] may find any.
+    #[inline]
+    pub fn may_copy_much(&self, args: &[&[u8]], store: &Store) -> bool {
+        let may_fill_much = self.has(Property::FILLS) && args.get(2).is_some_and(|offset| offset.len() >= LONG_DIGITS);
+        store.has_long_strings() || may_fill_much || args.iter().take(MANY_ITEMS).any(|it| it.len() >= LONG)
+    }
+
+    /// Whether the command can run without waiting for its long copies; then run it in this turn. If not, the work for
+    /// them has begun, and [`Store::take_unblocked`] will name its shard. `None` if it makes none.
+    pub fn prepare_copies(&self, args: &[&[u8]], store: &mut Store) -> Option<bool> {
+        let at = self.run.filter(|_| args.len() <= MANY_ITEMS).and_then(|_| self.keys(args).next())?;
+        let (key, given) = (args[at], args[at + 1..].iter().map(|arg| arg.len()).max().unwrap_or(0));
+        let hash = Some(store.locate(key)).filter(|hash| store.entries().owns(*hash))?;
+        let stored = store.string_in_memory(hash, key);
+        let (held, expires) = stored.unwrap_or_default();
+        let (logs, has_undo) = (store.logs_of(hash), store.has_undo(hash));
+        let taken = |is_taken: bool| is_taken.then_some((key, held));
+        let number = |at: usize| args.get(at).and_then(|arg| parse_i64(arg));
+        let offset = || number(2).and_then(|offset| usize::try_from(offset).ok());
+        let most = store.budget().longest_value();
+        // A value stays in its record if that keeps its size.
+        let record = |len, will_expire| if stored == Some((len, will_expire)) { 0 } else { key.len() + len };
+        let (taken, record, buffers) = match self.name {
+            "get" | "mget" => (None, 0, (1, held)),
+            "getrange" | "substr" => {
+                let (first, last) = range(held, number(2)?, number(3)?)?;
+                (None, 0, (1, last + 1 - first))
+            }
+            "getex" => (None, record(held, if args.len() > 2 { self.sets_expiry(args) } else { expires }), (1, held)),
+            _ if self.has(Property::EDITS_EXPIRY) => (None, record(held, self.sets_expiry(args)), (0, 0)),
+            "dump" => (taken(true), 0, (0, 0)),
+            "getdel" => (taken(true), 0, (1, held)),
+            "del" | "unlink" => (taken(has_undo), 0, (0, 0)),
+            "copy" | "rename" | "renamenx" | "move" => (taken(true), key.len() + held, (logs, held)),
+            "append" | "setrange" | "setbit" => {
+                let from = match self.name {
+                    "append" => held,
+                    "setbit" => offset()? / 8,
+                    _ => offset()?,
+                };
+                let end = Some(from + given).filter(|end| *end <= most)?;
+                // A record grows in its place by a part of its size.
+                let record = if end >= held + LONG { key.len() + end } else { 0 };
+                (None, record, (logs + usize::from(has_undo && from < held), given))
+            }
+            _ if !self.flags.contains(Flags::WRITE) || given > most + LONG => return None,
+            "set" | "setnx" | "setex" | "psetex" | "getset" | "mset" | "msetnx" | "msetex" | "restore" => {
+                let is_get = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"get");
+                let shows = self.name == "getset" || self.name == "set" && args[3..].iter().any(is_get);
+                let len = given.max(if shows { held } else { 0 });
+                (taken(shows || has_undo), record(given, self.sets_expiry(args)), (logs + usize::from(shows), len))
+            }
+            // The leaf of a long element, its edit, and the logs. A stream encodes its entry first.
+            _ => (None, 0, (1 + logs.min(1) + logs + usize::from(self.group == "stream"), given)),
+        };
+        store.prepare_copies(hash, LongCopies { taken, record, buffers })
+    }
+}

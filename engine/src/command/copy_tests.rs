@@ -1,0 +1,162 @@
+//! Commands on long strings, with and without the work that is done ahead.
+
+use crate::buffer::{LONG, SLICE, withdraw_offers};
+use crate::command::resolve;
+use crate::command::testing::Console;
+use crate::hash::ShardId;
+use crate::store::ShardRole;
+
+const LEN: usize = 4 * LONG;
+
+fn value(seed: u8) -> Vec<u8> {
+    (0..LEN).map(|at| b'a' + (at % 23) as u8 + seed).collect()
+}
+
+fn words<'a>(line: &'a str, long: &'a [u8]) -> Vec<&'a [u8]> {
+    line.split(' ').map(|word| if word == "$" { long } else { word.as_bytes() }).collect()
+}
+
+/// A store with a long string under `{a}k`, and the shard of that key.
+fn filled(role: ShardRole) -> (Console, ShardId) {
+    let mut console = Console::new();
+    console.run_args(&[b"SET", b"{a}k", &value(0)]);
+    let shard = console.store.keyspace().shard(console.store.locate(b"{a}k"));
+    console.store.set_role(shard, role);
+    (console, shard)
+}
+
+fn ask(console: &mut Console, args: &[&[u8]]) -> Option<bool> {
+    resolve(args).unwrap().prepare_copies(args, &mut console.store)
+}
+
+/// Does all that is done ahead for a command. Returns the number of steps.
+fn prepare(console: &mut Console, args: &[&[u8]]) -> usize {
+    let mut steps = 0;
+    while ask(console, args) == Some(false) {
+        console.store.step_prepared(console.now);
+        steps += 1;
+    }
+    steps
+}
+
+fn contents(console: &mut Console) -> [String; 4] {
+    ["GET {a}k", "GET {a}to", "PTTL {a}k", "PTTL {a}to"].map(|line| console.run(line))
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn each_long_copy_is_prepared_in_slices_and_the_result_and_its_undo_are_the_same() {
+    // With the long blocks that are made ahead: alone, and on a primary.
+    let lines = [
+        ("GET {a}k", 1, 1),
+        ("GETRANGE {a}k 1 -1", 1, 1),
+        ("GETRANGE {a}k 1 9", 0, 0),
+        ("STRLEN {a}k", 0, 0),
+        ("APPEND {a}k v", 0, 0),
+        ("SET {a}to $", 1, 2),
+        ("SET {a}k $", 0, 2),
+        ("SET {a}k v", 0, 1),
+        ("SET {a}k $ EX 9", 1, 3),
+        ("SET {a}k $ GET", 2, 3),
+        ("GETSET {a}k $", 2, 3),
+        ("GETDEL {a}k", 2, 2),
+        ("DEL {a}k", 0, 1),
+        ("EXPIRE {a}k 9", 1, 1),
+        ("PERSIST {a}k", 0, 0),
+        ("APPEND {a}to $", 1, 2),
+        ("SETRANGE {a}k 1 $", 0, 2),
+        ("COPY {a}k {a}to", 2, 3),
+        ("RENAME {a}k {a}to", 2, 3),
+        ("DUMP {a}k", 1, 1),
+        ("RPUSH {a}to $", 1, 3),
+    ];
+    let new = value(1);
+    for (line, alone, on_primary) in lines {
+        for (role, blocks) in [(ShardRole::Unlogged, alone), (ShardRole::Open, on_primary)] {
+            let (args, (mut plain, _), (mut ahead, shard)) = (words(line, &new), filled(role), filled(role));
+            let (before, reply) = (contents(&mut ahead), plain.run_args(&args));
+            let (used, steps) = (ahead.store.memory_bytes(), prepare(&mut ahead, &args));
+            assert_eq!(steps / (LEN / SLICE), blocks, "{line} as {role:?}: {steps} steps");
+            assert_eq!(ahead.store.memory_bytes(), used, "{line}: pages that are only touched refuse no write");
+            assert!(ahead.run_args(&args) == reply && contents(&mut ahead) == contents(&mut plain), "{line}");
+            // The console's reply is no buffer of bytes.
+            let shows = usize::from(line.contains("GET") && blocks > 0);
+            assert_eq!(withdraw_offers(), shows, "{line} as {role:?}: buffers that no copy has taken");
+            assert!(!ahead.store.entries().has_touched_record(), "{line}: the record has got other pages");
+            ahead.store.step_prepared(ahead.now);
+            ahead.store.take_unblocked();
+            assert!(!ahead.store.is_preparing(), "{line}");
+            if role == ShardRole::Open {
+                ahead.store.roll_back(shard, 0).unwrap();
+                assert!(contents(&mut ahead) == before, "{line}: the undo");
+                assert_eq!(ahead.store.recorder().undo_bytes(shard), 0, "{line}");
+            }
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn a_write_at_any_moment_spoils_the_copy_and_does_not_keep_its_request_waiting() {
+    let args = words("COPY {a}k {a}to", b"");
+    for moment in 0..=2 * LEN / SLICE + 2 {
+        let (mut console, _) = filled(ShardRole::Unlogged);
+        assert_eq!(ask(&mut console, &args), Some(false));
+        (0..moment).for_each(|_| _ = console.store.step_prepared(console.now));
+        console.run("SETRANGE {a}k 0 changed");
+        assert!(prepare(&mut console, &args) <= LEN / SLICE + 2);
+        console.run_args(&args);
+        assert!(console.run("GET {a}to") == console.run("GET {a}k"), "after {moment} steps");
+    }
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn the_undo_of_long_strings_is_counted_committed_and_taken_back_in_order() {
+    let (mut console, shard) = filled(ShardRole::Open);
+    for index in 1..=3 {
+        console.run_args(&[b"SET", b"{a}k", &value(index)]);
+        console.run("SET {a}to short");
+        console.store.seal_changes(shard, index.into());
+    }
+    assert_eq!(console.store.recorder().undo_bytes(shard) / LEN, 3);
+    console.store.commit(shard, 1);
+    for index in [2, 1] {
+        assert_eq!(console.store.recorder().undo_bytes(shard) / LEN, usize::from(index));
+        console.store.roll_back(shard, index.into()).unwrap();
+        assert!(console.run("GET {a}k").as_bytes()[1..=LEN] == value(index), "back to {index}");
+    }
+    assert_eq!(console.store.recorder().undo_bytes(shard), 0);
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn what_is_prepared_for_a_request_that_never_comes_is_freed_and_a_full_store_prepares_nothing() {
+    let (mut console, _) = filled(ShardRole::Unlogged);
+    let (held, args) = (console.store.entries().held_bytes(), words("COPY {a}k {a}to", b""));
+    ask(&mut console, &args);
+    while console.store.step_prepared(console.now) {}
+    assert!(console.store.entries().held_bytes() >= held + LEN);
+    console.store.step_prepared(console.now + 1000);
+    assert_eq!(console.store.entries().held_bytes(), held);
+    console.store.set_max_memory(console.store.memory_bytes() as u64);
+    console.store.join_pool(&Default::default(), 1);
+    assert_eq!(ask(&mut console, &args), Some(true));
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn a_replica_touches_the_pages_of_a_long_record_in_slices() {
+    for line in ["SET {a}to $", "EXPIRE {a}k 9", "APPEND {a}k $", "RPUSH {a}to $"] {
+        let ((mut primary, shard), (mut replica, _)) = (filled(ShardRole::Open), filled(ShardRole::Closed));
+        primary.run_args(&words(line, &value(1)));
+        let (changes, mut steps) = (primary.store.recorder().untaken_changes(shard).to_vec(), 0);
+        while !replica.store.is_ready_to_replay(&changes) {
+            replica.store.step_prepared(replica.now);
+            steps += 1;
+        }
+        replica.store.replay(shard, &changes, None).unwrap();
+        assert!(steps >= LEN / SLICE && !replica.store.entries().has_touched_record(), "{line}: {steps} steps");
+        assert!(withdraw_offers() == 0 && contents(&mut replica) == contents(&mut primary), "{line}");
+    }
+}

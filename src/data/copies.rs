@@ -1,0 +1,29 @@
+//! Asks the store whether the long copies of a request are prepared, in whichever form the request has come.
+//!
+//! A client's request waits for that in its session, and any other with the [cold](crate::data::cold) ones.
+//!
+//! Not here: which copies a command makes, and the work for them (the engine).
+
+use gridkv_engine::buffer::LONG;
+use gridkv_engine::command::{self, CommandId};
+use gridkv_engine::store::Store;
+use gridkv_net::request::Request;
+
+/// Whether the request may run; then run it in this turn. `None` if it makes no long copies.
+#[inline]
+pub(crate) fn prepare(store: &mut Store, request: &Request<'_>) -> Option<bool> {
+    match *request {
+        Request::Command(spec, args, _) if spec.may_copy_much(args, store) => spec.prepare_copies(args, store),
+        Request::Command(..) | Request::Version(_) | Request::Exec(..) => None,
+        Request::Set(_, value, _) if value.len() < LONG && !store.has_long_strings() => None,
+        Request::Get(_) | Request::Delete(_) if !store.has_long_strings() => None,
+        Request::Get(key) => as_command(store, CommandId::GET, &[b"get", key]),
+        Request::Set(key, value, 0) => as_command(store, CommandId::SET, &[b"set", key, value]),
+        Request::Set(key, value, _) => as_command(store, CommandId::SET, &[b"set", key, value, b"pxat", b"1"]),
+        Request::Delete(key) => as_command(store, CommandId::DEL, &[b"del", key]),
+    }
+}
+
+fn as_command(store: &mut Store, id: CommandId, args: &[&[u8]]) -> Option<bool> {
+    command::by_id(id)?.prepare_copies(args, store)
+}

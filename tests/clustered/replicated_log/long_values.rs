@@ -1,0 +1,33 @@
+//! Values that travel in parts and are copied ahead: the replies are whole, and in their order.
+
+use super::*;
+
+/// Four nodes with one or two cores: a primary, its replicas and a node without a copy, with and without a hop.
+#[test]
+fn long_values_and_the_short_requests_around_them_keep_their_order_through_each_node() {
+    let cluster = LogCluster::start(4, &[]);
+    let [old, new] = [b'a', b'A'].map(|first| String::from_iter((0..23).map(|at| char::from(first + at))));
+    let (old, new) = (old.repeat(5 * MIB / 23), new.repeat(5 * MIB / 23));
+    let (whole, one, len) = (|text: &str| Reply::bulk(text), Reply::Integer(1), Reply::Integer(old.len() as i64));
+    let steps: [(&[&str], Reply); 12] = [
+        (&["SET", "{a}k", &old], Reply::ok()),
+        (&["STRLEN", "{a}k"], len),
+        (&["GET", "{a}k"], whole(&old)),
+        (&["PING"], Reply::Simple("PONG".into())),
+        (&["GETSET", "{a}k", &new], whole(&old)),
+        (&["EXPIRE", "{a}k", "900"], one.clone()),
+        (&["RENAME", "{a}k", "{a}to"], Reply::ok()),
+        (&["GETRANGE", "{a}to", "1", "-1"], whole(&new[1..])),
+        (&["GETDEL", "{a}to"], whole(&new)),
+        (&["RPUSH", "{a}to", &old], one),
+        (&["LPOP", "{a}to"], whole(&old)),
+        (&["EXISTS", "{a}k", "{a}to"], Reply::Integer(0)),
+    ];
+    for (at, node) in cluster.nodes.iter().enumerate() {
+        let mut client = node.connect();
+        steps.iter().for_each(|(command, _)| client.send_raw(&encode(command)));
+        for (command, reply) in &steps {
+            assert!(client.receive() == *reply, "{} through node {at}", command[0]);
+        }
+    }
+}
