@@ -39,6 +39,12 @@ fn word(hash: KeyHash, version: Version) -> u64 {
 }
 
 impl Digest {
+    /// The sum that has the entries of a hash.
+    #[inline]
+    pub(crate) fn leaf_of(&self, hash: KeyHash, shard_bits: u32) -> &u64 {
+        &self.leaves[leaf(hash, shard_bits)]
+    }
+
     /// Adds an entry.
     #[inline]
     pub fn add(&mut self, hash: KeyHash, version: Version, shard_bits: u32) {

@@ -180,6 +180,18 @@ impl JournalChange<'_> {
     }
 }
 
+/// The key, the value and the version, if these records are one `Put` of a live entry without an expiry.
+#[inline]
+pub(crate) fn only_put(records: &[u8]) -> Option<(&[u8], &[u8], Version)> {
+    let (&[1, 0, k0, k1, v0, v1, v2, v3, ref hlc @ .., n0, n1], rest) = records.split_first_chunk::<18>()? else {
+        return None;
+    };
+    let (key, value) = rest.split_at_checked(u16::from_le_bytes([k0, k1]).into())?;
+    let version = Version { hlc: Hlc(u64::from_le_bytes(*hlc)), node: u16::from_le_bytes([n0, n1]) };
+    let is_whole = value.len() == u32::from_le_bytes([v0, v1, v2, v3]) as usize && value.len() <= MAX_VALUE_LEN;
+    is_whole.then_some((key, value, version))
+}
+
 /// Appends a note that consists of these parts.
 #[inline]
 pub(crate) fn write_note(shard: ShardId, parts: &[&[u8]], to: &mut Vec<u8>) {

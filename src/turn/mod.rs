@@ -164,8 +164,8 @@ impl Core {
     fn give(&self, replies: &mut Batch) {
         let mut rests = std::mem::take(replies.rests()).into_iter();
         let mut connections = self.connections.borrow_mut();
-        for frame in replies.frames() {
-            let frame = frame.expect("batches inside a node are whole");
+        let mut frames = replies.frames().map(|frame| frame.expect("batches inside a node are whole")).peekable();
+        while let Some(frame) = frames.next() {
             let rest = frame.has_rest().then(|| rests.next()).flatten();
             if is_attempt(&frame.head) {
                 self.state.borrow_mut().on_attempt_reply(&frame, rest);
@@ -173,7 +173,7 @@ impl Core {
                 self.state.borrow_mut().waiters.answer(&frame);
             } else if let Some(connections) = &mut *connections {
                 match rest {
-                    None => connections.answer(&self.parts(), &frame),
+                    None => connections.answer(&self.parts(), frame, &mut frames),
                     Some(rest) => connections.answer_in_part(frame.head.conn, frame.head.slot, frame.payload, rest),
                 }
             }

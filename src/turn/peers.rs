@@ -220,7 +220,7 @@ pub(crate) fn flush(core: &Core, links: &mut Links, port: &mut RingPort<'_>, clo
         if !clock_due && !links.has_work() {
             return;
         }
-        part.now().mono
+        part.mono()
     };
     let mut events = PeerEvents { core };
     if links.next_deadline().is_some_and(|at| at <= now) {
@@ -231,7 +231,7 @@ pub(crate) fn flush(core: &Core, links: &mut Links, port: &mut RingPort<'_>, clo
 
 /// This core's monotonic milliseconds, for its links.
 fn mono(core: &Core) -> u64 {
-    core.cluster_part.borrow().as_ref().map_or(0, |part| part.now().mono)
+    core.cluster_part.borrow().as_ref().map_or(0, |part| part.mono())
 }
 
 /// When the machines, the links or the control plane of this core need a turn.

@@ -47,23 +47,27 @@ struct LongChanges {
 
 /// See the file's head.
 #[derive(Clone, Debug, Default)]
+#[repr(C)]
 pub(super) struct RecordLog {
     /// The last record that was trimmed. (0, 0) only in a log that has never had a state: a *void* one.
     base: LogPosition,
     commit: u64,
+    /// Where the record `commit` ends, as in `ends`.
+    committed_bytes: usize,
+    /// Where each record after `base` ends, or would end if `bytes` had the changes of long ones.
+    ends: Vec<u32>,
+    /// The term of the last record.
+    last_term: u64,
     /// The records after `base`, without the changes of long ones.
     bytes: Vec<u8>,
     /// Sorted by index.
     long: Vec<LongChanges>,
-    /// Where each record ends, or would end if `bytes` had those changes.
-    ends: Vec<u32>,
-    /// The term of the last record.
-    last_term: u64,
+    pub(super) origins: OriginTable,
+    // The usual request needs none of the following.
     /// The first position of each term after that of `base`.
     terms: Vec<LogPosition>,
     /// The [landmarks](super::landmarks) up to `base`.
     trimmed_terms: Vec<LogPosition>,
-    pub(super) origins: OriginTable,
     /// The newest shard epoch whose first record this log has had.
     pub(super) epoch: u64,
     /// It has got a `Sync` since its shard's last turn.
@@ -157,7 +161,13 @@ impl RecordLog {
     /// Bytes that have come or were written, and are not committed.
     pub(super) fn pending_bytes(&self) -> usize {
         let part = self.part.as_ref().map_or(0, |part| LogRecord::length(&part.1).unwrap_or(0));
-        self.bytes() - self.bytes_until(self.commit) + part
+        self.tail_bytes() + part
+    }
+
+    /// Bytes of the records after the commit.
+    #[inline]
+    pub(super) fn tail_bytes(&self) -> usize {
+        self.bytes() - self.committed_bytes
     }
 
     /// Begins to load what the next record changes.
@@ -245,13 +255,13 @@ impl RecordLog {
         has_room
     }
 
-    /// Commits the record after the commit, which is this one.
+    /// Commits the record after the commit without a look at it: it is that request, of so many bytes.
     #[inline]
-    pub(super) fn commit_next(&mut self, record: &LogRecord<'_>) {
-        if record.origin != NodeNo(0) {
-            self.origins.note(record.origin, record.id);
+    pub(super) fn commit_next(&mut self, origin: NodeNo, id: u64, bytes: usize) {
+        if origin != NodeNo(0) {
+            self.origins.note(origin, id);
         }
-        self.commit += 1;
+        (self.commit, self.committed_bytes) = (self.commit + 1, self.committed_bytes + bytes);
     }
 
     /// Drops the records after an index that is not below `commit`.
@@ -266,12 +276,9 @@ impl RecordLog {
 
     #[inline]
     pub(super) fn commit_until(&mut self, index: u64) {
-        for index in self.commit + 1..=index.min(self.last().index) {
-            let LogRecord { origin, id, .. } = self.record(index);
-            if origin != NodeNo(0) {
-                self.origins.note(origin, id);
-            }
-            self.commit = index;
+        while self.commit < index.min(self.last().index) {
+            let LogRecord { origin, id, .. } = self.record(self.commit + 1);
+            self.commit_next(origin, id, self.bytes_until(self.commit + 1) - self.committed_bytes);
         }
     }
 
@@ -284,6 +291,7 @@ impl RecordLog {
         self.bytes.drain(..short);
         self.long.drain(..long);
         self.long.iter_mut().for_each(|long| long.sum -= bytes - short);
+        self.committed_bytes -= bytes;
         self.ends.drain(..(base.index - self.base.index) as usize);
         self.ends.iter_mut().for_each(|end| *end -= bytes as u32);
         self.trimmed_terms.extend(self.terms.extract_if(.., |first| first.index <= base.index));
@@ -394,6 +402,7 @@ impl RecordLog {
     pub(super) fn invariants(&self) {
         assert!((self.base.index..=self.last().index).contains(&self.commit), "the commit is in the log");
         assert_eq!(self.bytes_until(u64::MAX), self.bytes(), "records fill the bytes");
+        assert_eq!(self.bytes_until(self.commit), self.committed_bytes, "the commit is at the end of its record");
         assert!(self.terms.is_sorted() && self.has(self.last()), "terms never sink");
     }
 }

@@ -33,6 +33,12 @@ pub(super) fn prefetch_whole<T: ?Sized>(value: &T) {
     prefetch_to_write(std::ptr::from_ref(value).cast(), size_of_val(value));
 }
 
+/// The same for its first bytes.
+#[inline(always)]
+pub(super) fn prefetch_start<T>(value: &T, bytes: usize) {
+    prefetch_to_write(std::ptr::from_ref(value).cast(), bytes);
+}
+
 /// A read of this core that waits for the echo of a round.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AwaitedEcho {
@@ -141,6 +147,8 @@ pub(super) struct ShardContext<'a> {
     pub(super) shard: ShardId,
     /// The term that this core has adopted for it.
     pub(super) term: u64,
+    /// The slots of its placement.
+    pub(super) copies: usize,
     pub(super) store: &'a mut Store,
     pub(super) view: &'a View,
     pub(super) core: &'a mut LogCommons,

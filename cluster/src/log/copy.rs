@@ -32,12 +32,14 @@ pub(super) fn digest_word(digest: &Digest) -> u64 {
 
 /// See the file's head.
 #[derive(Clone, Debug, Default)]
+#[repr(C)]
 pub(super) struct ShardCopy {
-    pub(super) log: RecordLog,
     /// The last record that the store shows. Never below the log's base.
     pub(super) applied: u64,
     pub(super) sync: Option<Box<FullSync>>,
     pub(super) returned: Option<Box<ReturnedCopy>>,
+    pub(super) log: RecordLog,
+    // The usual request needs none of the following.
     /// The end of the tail that the journal has last got.
     pub(super) noted: LogPosition,
     /// The next record to apply, while its long changes of collections are rehearsed.

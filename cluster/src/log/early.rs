@@ -50,6 +50,11 @@ pub(super) struct EarlyWrites {
 }
 
 impl EarlyWrites {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
     pub(super) fn has_writer(&self, writer: u64) -> bool {
         self.open.iter().any(|write| write.1 == writer)
     }
@@ -84,7 +89,6 @@ impl EarlyWrites {
     }
 
     /// Drops the oldest notes, as far as this core's own log knows their fates. `epoch` is that of the map.
-    #[inline]
     pub(super) fn on_commit(&mut self, now: Millis, log: Option<&RecordLog>, undone: &mut UndoneWrites, epoch: u64) {
         while let (Some(&(at, writer)), Some(log)) = (self.open.front(), log) {
             let fate = match at.index <= log.commit() && log.has(at) {

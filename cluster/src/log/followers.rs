@@ -18,10 +18,10 @@ use gridkv_engine::Millis;
 
 use super::api::{DiskRoom, ReplicaLag};
 use super::backlog::{LogCursor, RecordLog};
-use super::context::{RETRY_MS, ShardContext};
+use super::context::{LogCommons, RETRY_MS, ShardContext, prefetch_start};
 use super::copy::ShardCopy;
 use super::landmarks::RecordFate;
-use super::links::LinkIndex;
+use super::links::{CoreLinks, LinkIndex};
 use super::record::{LogRecord, RecordKind};
 use super::stream::SentRecord;
 use super::sync::WantedPage;
@@ -33,9 +33,10 @@ use crate::planted::Bug;
 
 /// Another replica of the shard.
 #[derive(Clone, Debug)]
+#[repr(C, align(64))]
 pub(super) struct LogFollower {
-    pub(super) node: NodeNo,
     pub(super) link: LinkIndex,
+    pub(super) node: NodeNo,
     /// Whether it counts in the old set, and in the new one.
     counts: [bool; 2],
     /// It and the primary are a quorum.
@@ -43,12 +44,15 @@ pub(super) struct LogFollower {
     pub(super) is_whole: bool,
     /// It was given the stream's promise, and no `Pause` since.
     is_promised: bool,
+    /// A receipt has come since the last tick.
+    has_spoken: bool,
     /// What it is sent next; `None` while probing.
     next: Option<LogCursor>,
     /// It has the records up to here, and up to `confirmed` it had them while it was whole.
     holds: u64,
     pub(super) confirmed: u64,
     pub(super) applied: u64,
+    // The usual request needs none of the following.
     /// What it had applied when it last said that it differs.
     pub(super) differed_at: u64,
     /// A majority has the primary's digest, so its full sync goes on although it has another.
@@ -88,6 +92,7 @@ impl LogFollower {
             has_lost_commit: false,
             told_commit: 0,
             is_due: true,
+            has_spoken: false,
             quiet_since: None,
             rewound_round: 0,
             lacks: None,
@@ -193,7 +198,7 @@ impl LogFollower {
     #[inline]
     pub(super) fn on_receipt(&mut self, record: &SentRecord) {
         if self.next.is_some() && self.is_whole && record.index >= self.holds {
-            (self.holds, self.confirmed, self.quiet_since) = (record.index, self.confirmed.max(record.index), None);
+            (self.holds, self.confirmed, self.has_spoken) = (record.index, self.confirmed.max(record.index), true);
             self.applied = if record.commits { record.index } else { self.applied };
         }
     }
@@ -222,43 +227,16 @@ impl LogFollower {
         }
     }
 
-    /// Puts the records that it lacks into its link's stream, or else ends the promise. Returns whether the last one
-    /// has gone there now. That one `answers` its request, if so.
+    /// Whether its next record may go into its link's stream.
     #[inline]
-    fn stream(&mut self, cx: &mut ShardContext<'_>, log: &RecordLog, term_start: u64, answers: bool) -> bool {
-        let (last, limits) = (log.last().index, &cx.core.limits);
-        let lowest = term_start.max(log.base()).max(last.saturating_sub(limits.streamed_records));
-        let may = self.is_whole && cx.core.links.has_streams() && !cx.core.disks.is_any_short;
-        while let Some(LogCursor { after, offset: 0 }) = self.next.filter(|next| (lowest..last).contains(&next.after))
-            && may
-            && cx.core.links[self.link].is_alive
-            && let bytes = log.records(after, after + 1)
-            && bytes.len() <= cx.core.limits.page_bytes
-            && LogRecord::read(bytes).is_some_and(|(record, _)| record.kind.is_usual())
-            && cx.core.links.has_room(self.link)
-        {
-            let (index, commits) = (after + 1, self.is_pair);
-            let (promises, answers) = (commits && index == last, answers && index == last);
-            let hash = cx.store.recorder().only_key_of(cx.shard, index);
-            let record = StreamedRecord { index, hash, commits, promises, answers, bytes };
-            cx.core.links.stream(self.link, cx.shard, cx.term, record);
-            self.next = Some(LogCursor { after: index, offset: 0 });
-            if index == last {
-                self.is_promised |= promises;
-                return true;
-            }
-        }
-        if !self.has_been_sent(last) {
-            self.pause(cx);
-        }
-        false
+    fn takes_stream(&self, links: &mut CoreLinks) -> bool {
+        self.is_whole && links[self.link].is_alive && links.has_room(self.link)
     }
 
     /// Sends what it lacks, as far as the window allows. Records from `term_start` on may be committed by counting.
     #[inline]
     fn send(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, term_start: u64, asks: bool) {
         let log = &copy.log;
-        self.stream(cx, log, term_start, false);
         if !cx.core.links[self.link].is_alive {
             return;
         }
@@ -296,6 +274,14 @@ impl LogFollower {
         }
         self.transfer.send(cx, self.link);
     }
+}
+
+#[inline(never)]
+fn nth_highest(values: impl Iterator<Item = u64>, nth: usize) -> u64 {
+    let mut sorted = [0; MAX_COPIES];
+    sorted.iter_mut().zip(values).for_each(|(place, value)| *place = value);
+    sorted.sort_unstable();
+    sorted[MAX_COPIES - nth.min(MAX_COPIES)]
 }
 
 /// Whether a commit or the write quorum needs a copy that lacks room.
@@ -352,8 +338,9 @@ impl Followers {
         known.iter_mut().for_each(|gone| gone.end(cx));
     }
 
-    /// Streams the newest records. Returns whether every follower in reach has been sent them now, and whether the last
-    /// one has gone to `answered` as the reply to its request.
+    /// Puts the newest records into the streams, and ends the promise to each follower that does not get them all.
+    /// Returns whether every follower in reach has been sent them now, and whether the last one has gone to `answered`
+    /// as the reply to its request.
     #[inline]
     pub(super) fn stream(
         &mut self,
@@ -362,11 +349,43 @@ impl Followers {
         term_start: u64,
         answered: NodeNo,
     ) -> (bool, bool) {
-        let (mut have_all, mut has_answered) = (true, false);
-        for follower in &mut self.all {
-            let answers = follower.node == answered;
-            has_answered |= follower.stream(cx, log, term_start, answers) && answers;
-            have_all &= follower.has_been_sent(log.last().index) || !cx.core.links[follower.link].is_alive;
+        let LogCommons { links, limits, disks, .. } = cx.core;
+        let (last, shard, term, mut has_answered) = (log.last().index, cx.shard, cx.term, false);
+        let lowest = term_start.max(log.base()).max(last.saturating_sub(limits.streamed_records));
+        let mut index = last;
+        if links.has_streams() && !disks.is_any_short {
+            let sent = self.all.iter().filter(|it| links[it.link].is_alive).filter_map(|it| Some(it.next?.after));
+            index = sent.filter(|&after| after >= lowest).fold(last, u64::min);
+        }
+        while index < last {
+            index += 1;
+            let bytes = log.records(index - 1, index);
+            let Some((LogRecord { kind, origin, id, .. }, len)) = LogRecord::read(bytes) else { break };
+            if !kind.is_usual() || len > limits.page_bytes {
+                continue;
+            }
+            let hash = cx.store.recorder().only_key_of(shard, index);
+            for follower in &mut self.all {
+                if !follower.has_been_sent(index - 1) || !follower.takes_stream(links) {
+                    continue;
+                }
+                let (commits, answers) = (follower.is_pair, follower.node == answered && index == last);
+                let record =
+                    StreamedRecord { index, hash, commits, promises: commits && index == last, answers, bytes };
+                links.stream(
+                    follower.link,
+                    SentRecord { shard, commits, term, index, origin, id, bytes: len as u32 },
+                    record,
+                );
+                follower.next = Some(LogCursor { after: index, offset: 0 });
+                follower.is_promised |= record.promises;
+                has_answered |= answers;
+            }
+        }
+        let mut have_all = true;
+        for follower in self.all.iter_mut().filter(|follower| !follower.has_been_sent(last)) {
+            follower.pause(cx);
+            have_all &= !cx.core.links[follower.link].is_alive;
         }
         (have_all, has_answered)
     }
@@ -389,24 +408,25 @@ impl Followers {
         self.reached(|follower| cx.core.links[follower.link].confirmed_round)
     }
 
+    /// Begins to load what the usual request needs of each.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        self.all.iter().for_each(|follower| prefetch_start(follower, std::mem::offset_of!(LogFollower, differed_at)));
+    }
+
     #[inline]
     pub(super) fn get(&mut self, node: NodeNo) -> Option<&mut LogFollower> {
         self.all.iter_mut().find(|follower| follower.node == node)
     }
 
     /// The highest value that `need` followers of a set have reached.
-    #[inline]
+    #[inline(always)]
     fn reached_by(&self, set: usize, need: usize, of: impl Fn(&LogFollower) -> u64) -> u64 {
         let values = self.all.iter().filter(|follower| follower.counts[set]).map(of);
         match need {
             0 => u64::MAX,
             1 => values.max().unwrap_or(0),
-            _ => {
-                let mut sorted = [0; MAX_COPIES];
-                sorted.iter_mut().zip(values).for_each(|(place, value)| *place = value);
-                sorted.sort_unstable();
-                sorted[MAX_COPIES - need.min(MAX_COPIES)]
-            }
+            _ => nth_highest(values, need),
         }
     }
 
@@ -429,6 +449,7 @@ impl Followers {
     /// With `asks`, replicas also answer when they only learn of a commit.
     #[inline]
     pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, term_start: u64, asks: bool) {
+        self.stream(cx, &copy.log, term_start, NodeNo(0));
         self.all.iter_mut().for_each(|follower| follower.send(cx, copy, term_start, asks));
     }
 
@@ -442,6 +463,8 @@ impl Followers {
     pub(super) fn on_tick(&mut self, now: Millis, log: &RecordLog) -> bool {
         let (last, mut any) = (log.last().index, false);
         for follower in &mut self.all {
+            follower.quiet_since.take_if(|_| follower.has_spoken);
+            follower.has_spoken = false;
             let lacks = follower.lacks.filter(|&(index, _)| follower.confirmed < index);
             if lacks.is_none() {
                 follower.took_ms = follower.lacks.map_or(0, |(_, since)| now.saturating_sub(since));

@@ -40,8 +40,8 @@ const MESSAGE_BYTES: usize = 256 << 10;
 const PARTS_OF_WINDOW: usize = 16;
 const LEAST_PART: usize = 64;
 
-/// The least bytes of a record in a stream.
-const LEAST_RECORD: usize = 48;
+/// Few records in a stream have fewer bytes.
+const LEAST_RECORD: usize = 64;
 
 /// The sections of a link's next messages.
 #[derive(Clone, Debug, Default)]
@@ -539,12 +539,12 @@ impl CoreLinks {
     }
 
     /// Adds a record to the link's stream.
-    #[inline]
-    pub(super) fn stream(&mut self, link: LinkIndex, shard: ShardId, term: u64, record: StreamedRecord<'_>) {
+    #[inline(always)]
+    pub(super) fn stream(&mut self, link: LinkIndex, sent: SentRecord, record: StreamedRecord<'_>) {
         self.sent_sections += 1;
         let (most, link) = (self.window / LEAST_RECORD + 1, &mut self[link]);
-        link.sections.add(shard, term, &LogSection::Record(record), link.outgoing.next());
-        link.outgoing.add(Some(SentRecord { shard, commits: record.commits, term, index: record.index }), most);
+        link.sections.add(sent.shard, sent.term, &LogSection::Record(record), link.outgoing.next());
+        link.outgoing.add(Some(sent), most);
     }
 
     /// Adds the `Pause` of a shard to the link's stream, whatever its window says.

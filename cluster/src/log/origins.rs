@@ -45,15 +45,20 @@ pub(super) struct OriginTable {
 impl OriginTable {
     #[inline]
     pub(super) fn get(&self, origin: NodeNo) -> Option<u64> {
-        self.last.binary_search_by_key(&origin, |known| known.0).ok().map(|at| self.last[at].1)
+        self.last.iter().find(|known| known.0 == origin).map(|known| known.1)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn note(&mut self, origin: NodeNo, id: u64) {
-        match self.last.binary_search_by_key(&origin, |known| known.0) {
-            Ok(at) => self.last[at].1 = id,
-            Err(at) => self.last.insert(at, (origin, id)),
+        match self.last.iter_mut().find(|known| known.0 == origin) {
+            Some(known) => known.1 = id,
+            None => self.add(origin, id),
         }
+    }
+
+    #[cold]
+    fn add(&mut self, origin: NodeNo, id: u64) {
+        self.last.insert(self.last.partition_point(|known| known.0 < origin), (origin, id));
     }
 
     /// Drops all but a few lives that have ended.

@@ -17,12 +17,13 @@ use gridkv_engine::store::ShardRole;
 use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRunner};
 use super::cold::is_at_hand;
 use super::comparison::DigestComparisons;
-use super::context::{RETRY_MS, ShardContext, prefetch_whole};
+use super::context::{RETRY_MS, ShardContext, prefetch_start};
 use super::copy::{ShardCopy, digest_word, meets_expired};
 use super::followers::Followers;
 use super::landmarks::pack_landmarks;
 use super::origins::{OriginTable, is_of_namesake};
 use super::record::{LogRecord, RecordKind};
+use super::stream::SentRecord;
 use super::stuck;
 use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply, ask_for_echo};
 use super::wire::{Demand, Forward, LogSection, LogStanding, ReplyKind};
@@ -47,18 +48,20 @@ pub(super) enum ServedRequest {
 
 /// See the file's head.
 #[derive(Clone, Debug)]
+#[repr(C)]
 pub(super) struct Primary {
     /// The indexes of the first records of the term, and of the shard epoch.
     term_start: u64,
-    pub(super) epoch_start: u64,
     /// The records up to here were streamed to all followers in reach, or the machine has had a turn since.
     sent: u64,
+    /// Bytes of the tail that the core's usage counts.
+    pub(super) counted_tail: usize,
     pub(super) followers: Followers,
     pub(super) waiters: WaitingReplies,
     /// The last requests of this term, committed or not.
     origins: OriginTable,
-    /// Bytes of the tail that the core's usage counts.
-    pub(super) counted_tail: usize,
+    // The usual request needs none of the following.
+    pub(super) epoch_start: u64,
     comparisons: DigestComparisons,
     echo_at: Millis,
     /// Long writes that were not prepared when the runner was last asked. Asking takes a pass through their bytes.
@@ -119,9 +122,11 @@ impl Primary {
         self.comparisons.is_outvoted || self.followers.all.iter().any(|follower| follower.has_lost_commit)
     }
 
+    /// Begins to load what the usual request needs of it.
     #[inline]
     pub(super) fn prefetch(&self) {
-        prefetch_whole(&self.followers.all[..]);
+        prefetch_start(self, std::mem::offset_of!(Primary, epoch_start));
+        self.followers.prefetch();
     }
 
     /// Whether it runs requests: its store shows the whole log, and all of former terms is committed.
@@ -132,7 +137,11 @@ impl Primary {
 
     #[inline]
     pub(super) fn tail_bytes(cx: &ShardContext<'_>, copy: &ShardCopy) -> usize {
-        copy.log.bytes() - copy.log.bytes_until(copy.log.commit()) + cx.store.recorder().undo_bytes(cx.shard)
+        // A read need not load the undo of a shard without a tail.
+        match copy.log.tail_bytes() {
+            0 => 0,
+            bytes => bytes + cx.store.recorder().undo_bytes(cx.shard),
+        }
     }
 
     /// Whether the tail takes one more record. Shards that cannot commit must not take the room of all others.
@@ -143,16 +152,22 @@ impl Primary {
         own < limits.shard_tail_bytes && (all < limits.core_tail_bytes || own == 0 && all < limits.record_bytes)
     }
 
-    /// Commits what a quorum has, and opens the store if requests may run.
+    /// Commits what a quorum has, and opens the store if requests may run. `confirmed` is a record of this term.
     #[inline]
-    pub(super) fn commit(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
+    pub(super) fn commit(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, confirmed: Option<&SentRecord>) {
         let held = self.followers.reached(|follower| follower.confirmed);
         // A record of a former term may be on a quorum and still be replaced (Raft, figure 8).
         if held >= self.term_start {
+            if let Some(next) = confirmed.filter(|record| record.index == copy.log.commit() + 1 && record.index <= held)
+            {
+                copy.log.commit_next(next.origin, next.id, next.bytes as usize);
+            }
             copy.log.commit_until(held);
         }
         cx.store.commit(cx.shard, copy.log.commit());
-        copy.apply_slice(cx, u64::MAX);
+        if copy.applied < copy.log.commit() {
+            copy.apply_slice(cx, u64::MAX);
+        }
         let role = match () {
             _ if cx.core.is_solo => ShardRole::Unlogged,
             _ if self.is_serving(copy) && copy.is_whole() && self.has_room(cx, copy) => ShardRole::Open,
@@ -369,7 +384,7 @@ impl Primary {
         if !self.is_serving(copy) && !is_hasty && !passes {
             return ServedRequest::Later;
         }
-        let link = cx.core.links.find(origin, cx.shard).filter(|_| token.is_none());
+        let link = if token.is_none() { cx.core.links.find(origin, cx.shard) } else { None };
         // Without room for their removal, expired keys are only hidden.
         let keeps_expired = room > DiskRoom::Removals;
         if link.is_some_and(|link| !cx.core.links.has_room_for_reply(link))
@@ -418,7 +433,7 @@ fn waiting(
 /// What a write waits for here. A primary that is cut off may have been replaced, so it answers nothing early.
 #[inline]
 fn demand_here(cx: &ShardContext<'_>, request: &Forward<'_>) -> Demand {
-    let need = majority(cx.placement().replicas.len());
+    let need = majority(cx.copies);
     match request.demand {
         _ if request.kind == RequestKind::Check => Demand::Applied,
         Demand::Copies(copies)

@@ -98,7 +98,7 @@ impl LogReplica {
         }
         self.verified = streamed.index;
         if streamed.commits {
-            copy.log.commit_next(record);
+            copy.log.commit_next(record.origin, record.id, len);
             copy.apply_usual(cx, record.changes, streamed.hash);
             self.owes_ack |= !copy.is_whole();
         }

@@ -21,7 +21,7 @@
 use std::num::NonZeroU64;
 
 use gridkv_engine::Millis;
-use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::hash::KeyHash;
 
 use super::api::{DiskRoom, LogLimits, LogRequest, RequestError, RequestKind, RequestRunner};
 use super::cold::is_at_hand;
@@ -124,13 +124,12 @@ pub(super) struct RequestPass {
     is_preparing: bool,
 }
 
-/// Whether a read at this level may show an old state.
+/// Whether a read at this level may show an old state, in a shard with so many slots.
 #[inline]
-pub(super) fn may_be_old(view: &View, shard: ShardId, level: Level) -> bool {
+pub(super) fn may_be_old(view: &View, copies: usize, level: Level) -> bool {
     match level {
         Level::One | Level::Exactly(0 | 1) => true,
         Level::Quorum => {
-            let copies = view.map.placement(shard).replicas.len();
             let (w, r) = view.map.quorums.of(copies);
             r + w <= copies
         }
@@ -445,15 +444,13 @@ impl OwnRequest {
     /// What its level means now, and how many replicas that needs.
     #[inline]
     fn demand(&self, cx: &ShardContext<'_>) -> (Demand, usize) {
-        let copies = cx.placement().replicas.len();
+        let copies = cx.copies;
         let (commit, (w, _)) = ((Demand::Commit, majority(copies)), cx.view.map.quorums.of(copies));
         // A node that is cut off may have been replaced, and must not rely on few copies.
         let may_be_alone = !cx.view.isolated;
         let need = self.level.need(w, copies);
         match (self.kind, self.level) {
-            (RequestKind::Read, level) if may_be_alone && may_be_old(cx.view, cx.shard, level) => {
-                (Demand::Copies(1), 1)
-            }
+            (RequestKind::Read, level) if may_be_alone && may_be_old(cx.view, copies, level) => (Demand::Copies(1), 1),
             (RequestKind::Read | RequestKind::Check, _) => commit,
             (_, Level::All) => (Demand::Applied, copies),
             (RequestKind::Blind, _) if need < commit.1 && may_be_alone => (Demand::Copies(need as u8), need),
@@ -493,7 +490,7 @@ impl OwnRequest {
             }
         }
         let after = if is_read { seen.index } else { pass.last_write };
-        self.is_early |= self.kind == RequestKind::Blind && need < majority(cx.placement().replicas.len());
+        self.is_early |= self.kind == RequestKind::Blind && need < majority(cx.copies);
         let bytes = if self.is_early && self.is_barrier() { &[1] } else { &self.bytes[..] };
         let request = Forward { id: self.id, after, hash: self.hash, kind: self.kind, demand, bytes };
         if let Some(primary) = &mut route.primary {

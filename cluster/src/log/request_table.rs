@@ -166,7 +166,7 @@ impl RequestTable {
     }
 
     /// Frees the slot of a request. Returns its two buffers.
-    #[inline]
+    #[inline(always)]
     pub(super) fn remove(&mut self, id: u64) -> [Vec<u8>; 2] {
         let place = self.place(id);
         let RequestSlot { request, previous, next, list } = self.slots[place].take().expect("a request ends once");

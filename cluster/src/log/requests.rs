@@ -21,16 +21,17 @@ use crate::quorum::Level;
 
 /// See the file's head.
 #[derive(Clone, Debug, Default)]
+#[repr(C)]
 pub(super) struct OwnRequests {
-    /// The last write that was answered. Reads that may be old are not older.
-    pub(super) seen: LogPosition,
-    /// Whether a request may be held.
-    pub(super) has_held: bool,
-    pub(super) early: EarlyWrites,
     /// The id and the copies of the last `Barrier` that was answered, and of the last `Sync`.
     barriers: [(u64, u8); 2],
     /// The oldest write and read at the last tick.
     oldest: [u64; 2],
+    pub(super) early: EarlyWrites,
+    /// The last write that was answered. Reads that may be old are not older.
+    pub(super) seen: LogPosition,
+    /// Whether a request may be held.
+    pub(super) has_held: bool,
 }
 
 impl OwnRequests {
@@ -105,6 +106,25 @@ impl OwnRequests {
             let id = std::mem::replace(id, table.next(*id));
             self.advance(cx, (table, id), route, runner, &mut pass);
         }
+    }
+
+    /// Ends a request that has only waited for the commit. Returns false if it is still there.
+    #[inline]
+    pub(super) fn end_if_committed(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        (table, id): (&mut RequestTable, u64),
+        copy: &ShardCopy,
+        runner: &mut impl RequestRunner,
+    ) -> bool {
+        let Some(request) = table.get(id).filter(|request| cx.view.shard(request.hash) == cx.shard) else {
+            return true;
+        };
+        let is_committed = request.is_committed(copy.log.commit());
+        if is_committed {
+            self.end(cx, (table, id), copy, runner, Ok(()));
+        }
+        is_committed
     }
 
     /// Ends the oldest requests of a primary that have only waited for its commit. Returns false if others may have,
@@ -186,7 +206,9 @@ impl OwnRequests {
             }
             _ => runner.finish(request.token, &request.bytes, result.map(|()| &request.reply[..])),
         }
-        table.remove(id).into_iter().for_each(|buffer| cx.core.recycle(buffer));
+        let [bytes, reply] = table.remove(id);
+        cx.core.recycle(bytes);
+        cx.core.recycle(reply);
     }
 
     #[cold]

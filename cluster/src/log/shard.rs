@@ -9,15 +9,18 @@
 
 mod usual;
 
+use std::mem::offset_of;
+
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::ShardRole;
 
 use super::api::{CopyState, RequestRunner};
-use super::context::{LogUsage, ShardContext};
+use super::context::{LogUsage, ShardContext, prefetch_start};
 use super::copy::ShardCopy;
 use super::incoming::IncomingRequests;
 use super::links::LinkIndex;
+use super::origins::OriginTable;
 use super::primary::{Primary, record_upkeep};
 use super::promotion::Promotion;
 use super::replica::LogReplica;
@@ -34,6 +37,7 @@ use crate::view::View;
 
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a box would cost each request of a primary a cache miss")]
+#[repr(u8)]
 enum LogRole {
     /// This node has no copy.
     Outside,
@@ -54,34 +58,38 @@ pub(super) struct SectionSource {
     pub(super) gaps: Option<u64>,
 }
 
-/// See the file's head.
+/// See the file's head. A turn meets too many shards for them to stay in the CPU's caches, so the fields that the usual
+/// request needs lie together: from the end of `requests` to the start of `copy`.
 #[derive(Clone, Debug)]
+#[repr(C, align(64))]
 pub(super) struct LoggedShard {
-    pub(super) id: ShardId,
-    /// What this core has adopted of its placement.
-    pub(super) term: u64,
-    primary: NodeNo,
-    losses: u32,
     /// When this life has adopted the term.
     pub(super) term_began: Millis,
+    /// The shard epoch whose next step it has reported as possible.
+    pub(super) filled_epoch: u64,
+    pub(super) requests: OwnRequests,
+    /// What this core has adopted of its placement.
+    pub(super) term: u64,
     /// The link to the primary, if that is another node.
     link: Option<LinkIndex>,
     /// Complete replicas in reach.
     reachable: usize,
-    role: LogRole,
-    pub(super) copy: ShardCopy,
-    pub(super) requests: OwnRequests,
-    incoming: IncomingRequests,
-    /// The shard epoch whose next step it has reported as possible.
-    pub(super) filled_epoch: u64,
+    pub(super) id: ShardId,
+    primary: NodeNo,
+    /// The slots of its placement.
+    pub(super) copies: u8,
     /// Whether the placement has a next step at all.
     is_changing: bool,
-    /// Its part of the core's usage.
-    counted: LogUsage,
     /// It is in the hub's queue for the next turn.
     pub(super) is_due: bool,
     /// It is in the hub's list of primaries with replies that wait for an echo.
     pub(super) is_confirming: bool,
+    /// Its part of the core's usage.
+    counted: LogUsage,
+    incoming: IncomingRequests,
+    pub(super) copy: ShardCopy,
+    losses: u32,
+    role: LogRole,
 }
 
 impl LoggedShard {
@@ -93,6 +101,7 @@ impl LoggedShard {
             losses: 0,
             term_began: 0,
             link: None,
+            copies: 0,
             reachable: 0,
             role: LogRole::Outside,
             copy: ShardCopy::default(),
@@ -111,13 +120,13 @@ impl LoggedShard {
         if let LogRole::Primary(primary) = &self.role { Some(primary) } else { None }
     }
 
-    /// Begins to load what its fields point to. A turn visits too many shards for them to stay in the CPU's caches.
-    #[inline]
+    /// Begins to load the fields that the usual request needs.
+    #[inline(always)]
     pub(super) fn prefetch(&self) {
-        self.copy.log.prefetch();
-        if let Some(primary) = self.as_primary() {
-            primary.prefetch();
-        }
+        const FIRST: usize = offset_of!(LoggedShard, requests.early);
+        const END: usize = offset_of!(LoggedShard, copy.log.origins) + size_of::<OriginTable>();
+        prefetch_start(&self.requests.early, END - FIRST);
+        prefetch_start(&self.role, 1);
     }
 
     pub(super) fn state(&self) -> CopyState {
@@ -229,6 +238,7 @@ impl LoggedShard {
     /// Adopts the placement; `cx.term` is its term.
     pub(super) fn on_map(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
         let (placement, me) = (cx.placement(), cx.view.me);
+        (self.copies, cx.copies) = (placement.replicas.len() as u8, placement.replicas.len());
         let former = std::mem::replace(&mut self.primary, placement.primary);
         let is_loss = std::mem::replace(&mut self.losses, placement.losses) != placement.losses;
         let has_waited = is_loss && self.term_began + cx.core.limits.patience_ms <= cx.now.mono;
@@ -397,7 +407,7 @@ impl LoggedShard {
         }
         match &mut self.role {
             LogRole::Replica(replica) => replica.turn(cx, &mut self.copy, self.link),
-            LogRole::Primary(primary) => primary.commit(cx, &mut self.copy),
+            LogRole::Primary(primary) => primary.commit(cx, &mut self.copy, None),
             LogRole::Outside | LogRole::Promoting(_) => {}
         }
         if !matches!(self.role, LogRole::Outside) {
@@ -438,6 +448,14 @@ impl LoggedShard {
         has_own
     }
 
+    #[inline(always)]
+    fn settle_early_writes(&mut self, cx: &mut ShardContext<'_>) {
+        if !self.requests.early.is_empty() {
+            let (log, epoch) = (self.copy.current_log(), cx.view.map.epoch);
+            self.requests.early.on_commit(cx.now.mono, log, &mut cx.core.undone, epoch);
+        }
+    }
+
     /// Does all that can be done now.
     pub(super) fn turn(
         &mut self,
@@ -471,7 +489,7 @@ impl LoggedShard {
             primary.send(cx, &self.copy);
         }
         self.copy.note_tail(cx);
-        self.requests.early.on_commit(cx.now.mono, self.copy.current_log(), &mut cx.core.undone, cx.view.map.epoch);
+        self.settle_early_writes(cx);
         cx.core.wants_sync |= std::mem::take(&mut self.copy.log.wants_sync);
         if self.is_changing && self.filled_epoch != cx.placement().epoch && self.is_filled(cx) {
             self.filled_epoch = cx.placement().epoch;
@@ -513,6 +531,13 @@ impl LoggedShard {
             _ => return None,
         };
         Some(PrimaryDoubt { shard: self.id, term: self.term, reason })
+    }
+
+    /// Drops committed records up to an index, and takes them out of the core's `usage`.
+    pub(super) fn trim(&mut self, index: u64, usage: &mut LogUsage) {
+        self.copy.log.trim(index);
+        let counted = LogUsage { backlog_bytes: self.copy.log.bytes(), ..self.counted };
+        usage.replace(std::mem::replace(&mut self.counted, counted), counted);
     }
 
     /// Brings the core's usage up to date.

@@ -86,16 +86,19 @@ macro_rules! lend {
     ($self:ident, $at:expr, $now:expr, $store:expr, $out:expr) => {{
         let shard = &mut $self.shards[$at];
         let (view, core) = (&$self.view, &mut $self.core);
-        let cx = ShardContext { now: $now, shard: shard.id, term: shard.term, store: $store, view, core, out: $out };
+        let (term, copies) = (shard.term, usize::from(shard.copies));
+        let cx = ShardContext { now: $now, shard: shard.id, term, copies, store: $store, view, core, out: $out };
         (shard, cx)
     }};
 }
 
+mod loading;
 mod messages;
 mod rest;
 mod stalls;
 #[cfg(test)]
 mod tests;
+mod trimming;
 mod turns;
 
 /// Inputs.
@@ -400,44 +403,6 @@ impl LogShards {
         }
     }
 
-    /// Keeps the backlog within its bound. Records that a replica in reach still needs go last, and recent ones
-    /// before them.
-    #[inline]
-    fn trim(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
-        let limit = store.recorder().backlog_within(self.core.limits.backlog_bytes);
-        loop {
-            let last = self.shards.iter().map(|shard| shard.copy.log.last().index);
-            self.recent.on_size(self.core.usage.backlog_bytes, limit / 3, last);
-            if self.core.usage.backlog_bytes <= limit {
-                return;
-            }
-            let applied = |shard: &LoggedShard| shard.copy.applied.min(shard.copy.last_to_trim());
-            let spare = |shard: &LoggedShard| {
-                let needed = shard.as_primary().map(|primary| primary.followers.spare(|node| self.view.is_alive(node)));
-                applied(shard).min(needed.unwrap_or(u64::MAX))
-            };
-            // The shard that has most bytes up to its index, if they are worth moving the rest.
-            let largest = |until: &dyn Fn(&LoggedShard) -> u64| {
-                let sizes =
-                    self.shards.iter().enumerate().map(|(at, s)| (s.copy.log.bytes_until(until(s)), at, until(s)));
-                sizes.filter(|&(bytes, at, _)| bytes > self.shards[at].copy.log.bytes() / 8).max()
-            };
-            let must = || {
-                // One long record may be on its way, whatever the bound.
-                let next = |s: &LoggedShard| s.copy.log.bytes_until(spare(s) + 1) - s.copy.log.bytes_until(spare(s));
-                self.core.usage.backlog_bytes - self.shards.iter().map(next).max().unwrap_or(0) > 2 * limit
-            };
-            let old = |s: &LoggedShard| spare(s).min(self.recent.last_old(usize::from(s.id.0 - self.view.owned.start)));
-            let unneeded = largest(&old).or_else(|| largest(&spare));
-            let Some((_, at, index)) = unneeded.or_else(|| must().then(|| largest(&applied)).flatten()) else {
-                return;
-            };
-            let (shard, mut cx) = lend!(self, at, now, store, out);
-            shard.copy.log.trim(index);
-            shard.recount(&mut cx);
-        }
-    }
-
     /// Sets whether the driver runs requests on the store itself, unrecorded. It may while [`LogShards::is_idle`], if
     /// no other node holds or gets a copy of any shard of this core.
     pub fn set_solo(&mut self, store: &mut Store, is_solo: bool) {
@@ -519,7 +484,8 @@ impl LogShards {
     /// The reply to a read from the hot-key cache. Without one the driver begins the read, and its key may become hot.
     pub fn read_cached(&mut self, now: Now, level: Level, read: CacheableRead<'_>) -> Option<&[u8]> {
         let shard = self.view.shard(read.hash);
-        let is_allowed = may_be_old(&self.view, shard, level) || self.core.planted.has(Bug::CacheForAllLevels);
+        let is_allowed = may_be_old(&self.view, self.view.map.placement(shard).replicas.len(), level)
+            || self.core.planted.has(Bug::CacheForAllLevels);
         if !is_allowed || self.view.isolated || self.view.map.placement(shard).names(self.view.me) {
             return None;
         }
@@ -552,7 +518,9 @@ impl LogShards {
 
     /// Whether reads at the cluster's default level may be old, in all shards of this core.
     pub fn may_default_be_old(&self) -> bool {
-        self.shards.iter().all(|shard| may_be_old(&self.view, shard.id, Level::Quorum))
+        self.shards
+            .iter()
+            .all(|shard| may_be_old(&self.view, self.view.map.placement(shard.id).replicas.len(), Level::Quorum))
     }
 }
 

@@ -19,6 +19,8 @@ use std::ops::Range;
 
 use gridkv_engine::hash::ShardId;
 
+use crate::ids::NodeNo;
+
 /// A record that a primary has streamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SentRecord {
@@ -27,6 +29,10 @@ pub(super) struct SentRecord {
     pub(super) commits: bool,
     pub(super) term: u64,
     pub(super) index: u64,
+    /// Its request and its length, so that its commit need not load it.
+    pub(super) origin: NodeNo,
+    pub(super) id: u64,
+    pub(super) bytes: u32,
 }
 
 /// The sender's end.
@@ -115,7 +121,9 @@ mod tests {
     fn a_receipt_confirms_only_the_records_that_it_names() {
         let mut stream = OutgoingStream::beginning_at(100);
         for index in 100..110 {
-            stream.add((index != 104).then_some(SentRecord { shard: ShardId(1), commits: true, term: 1, index }), 9);
+            let (shard, origin) = (ShardId(1), NodeNo(1));
+            let record = SentRecord { shard, commits: true, term: 1, index, origin, id: 1, bytes: 16 };
+            stream.add((index != 104).then_some(record), 9);
         }
         assert_eq!(confirmed(&mut stream, 0..101), [0; 0], "a former link's, and one that was forgotten");
         assert_eq!(confirmed(&mut stream, 103..106), [103, 105]);

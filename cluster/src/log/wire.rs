@@ -55,7 +55,7 @@ pub fn is_log_message(bytes: &[u8]) -> bool {
 #[error("a message of the replicated log is malformed: a newer or a broken sender")]
 pub struct LogWireError;
 
-#[inline]
+#[inline(always)]
 fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u64; N], LogWireError> {
     let (raw, rest) = bytes.split_at_checked(8 * N).ok_or(LogWireError)?;
     *bytes = rest;
@@ -357,19 +357,23 @@ pub(super) enum LogSection<'a> {
 }
 
 const APPLIED: u8 = 15;
+/// The kinds of the usual sections.
+const FORWARD: u8 = 9;
+const RECORD: u8 = 25;
 
 impl<'a> LogSection<'a> {
     /// Appends it to the sections of a message.
     #[inline(always)]
     pub(super) fn write(&self, shard: ShardId, term: u64, to: &mut Vec<u8>) {
-        let head = |to: &mut Vec<u8>, kind: u8, flags: u8, len: usize| {
-            put(to, [len as u64 | u64::from(shard.0) << 32 | u64::from(kind) << 48 | u64::from(flags) << 56, term]);
+        let first_word = |kind: u8, flags: u8, len: usize| {
+            len as u64 | u64::from(shard.0) << 32 | u64::from(kind) << 48 | u64::from(flags) << 56
         };
+        let head = |to: &mut Vec<u8>, kind: u8, flags: u8, len: usize| put(to, [first_word(kind, flags, len), term]);
         let bits = |first: bool, second: bool| u8::from(first) | u8::from(second) << 1;
         let payload: &[u8] = match *self {
             LogSection::Record(StreamedRecord { index, hash, commits, promises, answers, bytes }) => {
-                head(to, 25, bits(commits, promises) | bits(answers, hash.is_some()) << 2, bytes.len());
-                put(to, [index, hash.map_or(0, |hash| hash.0)]);
+                let flags = bits(commits, promises) | bits(answers, hash.is_some()) << 2;
+                put(to, [first_word(RECORD, flags, bytes.len()), term, index, hash.map_or(0, |hash| hash.0)]);
                 bytes
             }
             LogSection::Pause => return head(to, 26, 0, 0),
@@ -419,8 +423,7 @@ impl<'a> LogSection<'a> {
                     Demand::Copies(copies) => copies,
                     Demand::Applied => APPLIED,
                 };
-                head(to, 9, kind as u8 | demand << 4, bytes.len());
-                put(to, [id, after, hash.0]);
+                put(to, [first_word(FORWARD, kind as u8 | demand << 4, bytes.len()), term, id, after, hash.0]);
                 bytes
             }
             LogSection::Reply { id, index, kind, bytes } => {
@@ -466,11 +469,34 @@ impl<'a> LogSection<'a> {
         };
         reserve_long(to, payload.len());
         to.extend_from_slice(payload);
-        to.resize(to.len().next_multiple_of(8), 0);
+        let end = to.len().next_multiple_of(8);
+        put(to, [0]);
+        to.truncate(end);
+    }
+
+    /// Whether it is about one shard, in the term that its sender has adopted.
+    #[inline(always)]
+    pub(super) fn names_term(&self) -> bool {
+        !matches!(self, LogSection::Receipt { .. } | LogSection::Reads { .. } | LogSection::LeftBehind { .. })
+    }
+
+    /// Passes over the next section if it is a `Record` or a `Forward`. Returns its shard, and the hash that it names
+    /// or 0. That is only a hint of what to load: nothing is checked.
+    #[inline(always)]
+    pub(super) fn skim(message: &mut &[u8]) -> Option<(ShardId, KeyHash)> {
+        let head = u64::from_le_bytes(*message.first_chunk()?);
+        let words = match (head >> 48) as u8 {
+            RECORD => 4,
+            FORWARD => 5,
+            _ => return None,
+        };
+        let (section, rest) = message.split_at_checked(8 * words + (head as u32 as usize).next_multiple_of(8))?;
+        *message = rest;
+        Some((ShardId((head >> 32) as u16), KeyHash(u64::from_le_bytes(*section[8 * words - 8..].first_chunk()?))))
     }
 
     /// Reads the next section, with its shard and its term.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read(message: &mut &'a [u8]) -> Result<(ShardId, u64, LogSection<'a>), LogWireError> {
         let [head, term] = take(message)?;
         let (len, shard, flags) = (head as u32 as usize, ShardId((head >> 32) as u16), (head >> 56) as u8);
@@ -526,7 +552,7 @@ impl<'a> LogSection<'a> {
                     changes,
                 }
             }
-            9 => {
+            FORWARD => {
                 use RequestKind::{Barrier, Blind, Check, Clear, Conditional, Read, Sync};
                 let [id, after, hash] = take(message)?;
                 let kind = [Read, Blind, Conditional, Clear, Check, Barrier, Sync].get(usize::from(flags & 15));
@@ -561,7 +587,7 @@ impl<'a> LogSection<'a> {
             16 => take(message).map(|[hash, stamp]| LogSection::Await { hash: KeyHash(hash), stamp })?,
             17 => take(message).map(|[hash, stamp]| LogSection::Changed { hash: KeyHash(hash), stamp })?,
             24 => LogSection::LeftBehind { shards: payload(message)? },
-            25 => {
+            RECORD => {
                 let [index, hash] = take(message)?;
                 let index = bounded(index.wrapping_sub(1))? + 1;
                 let (answers, hash, bytes) =
@@ -801,6 +827,13 @@ mod tests {
             aligned.extend_from_slice(&written);
             let mut rest = &aligned[..];
             assert_eq!((LogSection::read(&mut rest), rest.len()), (Ok((ShardId(200), 6, section)), 0));
+            let (mut rest, hash) = (&aligned[..], |hash: Option<KeyHash>| (ShardId(200), hash.unwrap_or(KeyHash(0))));
+            let skimmed = match section {
+                LogSection::Record(record) => (Some(hash(record.hash)), 0),
+                LogSection::Forward(request) => (Some(hash(Some(request.hash))), 0),
+                _ => (None, aligned.len()),
+            };
+            assert_eq!((LogSection::skim(&mut rest), rest.len()), skimmed);
             assert!((0..aligned.len()).all(|cut| LogSection::read(&mut &aligned[..cut]).is_err()), "{section:?}");
         }
     }

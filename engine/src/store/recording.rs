@@ -28,6 +28,16 @@ impl Store {
         self.recorder.prefetch_shard(shard);
     }
 
+    /// Begins to load the part of its shard's digest that a change of this key updates.
+    #[inline]
+    #[doc(hidden)]
+    pub fn prefetch_digest(&self, hash: KeyHash) {
+        if self.entries.owns(hash) {
+            let digest = &self.entries.books(self.entries.shard_of(hash)).digest;
+            prefetch_to_write(std::ptr::from_ref(digest.leaf_of(hash, self.config.keyspace.shards.bits())).cast(), 1);
+        }
+    }
+
     /// Says that [`ChangeRecorder::untaken_changes`] are now in the record with this index.
     #[inline]
     pub fn seal_changes(&mut self, shard: ShardId, index: u64) {

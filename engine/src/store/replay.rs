@@ -9,7 +9,7 @@ use super::recorder::UndoEntry;
 use super::{Store, StoreError};
 use crate::backend::{BackendError, ValuePart};
 use crate::hash::{KeyHash, ShardId};
-use crate::journal::{Changes, JournalChange, OF_COLLECTION};
+use crate::journal::{Changes, JournalChange, OF_COLLECTION, only_put};
 use crate::record::{MAX_VALUE_LEN, Meta};
 
 pub(super) fn misfit(why: &str) -> StoreError {
@@ -89,16 +89,12 @@ impl Store {
     #[inline]
     #[doc(hidden)]
     pub fn replay_located(&mut self, shard: ShardId, changes: &[u8], hash: Option<KeyHash>) -> Result<(), StoreError> {
-        let mut rest = Changes::new(changes);
         if let Some(hash) = hash.filter(|&hash| self.config.keyspace.shard(hash) == shard)
-            && let Some(Ok(JournalChange::Put { key, value, meta })) = rest.next()
-            && rest.rest().is_empty()
-            && meta.expires_at == 0
-            && !meta.tombstone
-            && self.entries.overwrite(hash, key, value, meta.version)
+            && let Some((key, value, version)) = only_put(changes)
+            && self.entries.overwrite(hash, key, value, version)
         {
             self.reads.doomed = None;
-            self.entries.resume_clock(meta.version.hlc);
+            self.entries.resume_clock(version.hlc);
             self.count_write(hash);
             self.budget.look_for_room_if_over(&self.entries);
             return Ok(());

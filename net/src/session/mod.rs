@@ -565,7 +565,7 @@ impl Session {
             }
             let step = match parsed {
                 Ok(ParsedInput::Command { consumed }) => {
-                    if at >= fetched_to && at + consumed < input.len() && self.plain {
+                    if at >= fetched_to && at + consumed < input.len() && self.plain && reads::uses_store_soon(back) {
                         fetched_to = at + lookahead::prefetch_keys(&input[at..], self.client.database, back);
                     }
                     let step = self.dispatch(&spans, &input[at..], back, out);

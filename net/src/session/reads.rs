@@ -118,9 +118,18 @@ impl Session {
     }
 }
 
+/// Whether a request looks its key up as soon as it begins. The replicated log loads the keys that it needs itself.
+#[inline(always)]
+pub(super) fn uses_store_soon(back: &impl Backplane) -> bool {
+    back.runs(back.here()) || back.sharing() != ShardSharing::Logged
+}
+
 /// First all buckets, then all records, so that the cache misses overlap.
 #[inline(always)]
 fn prefetch<'a>(commands: impl Iterator<Item = &'a Ahead> + Clone, back: &impl Backplane) {
+    if !uses_store_soon(back) {
+        return;
+    }
     commands.clone().for_each(|hot| back.prefetch_place(hot.hash));
     commands.for_each(|hot| back.prefetch_entry(hot.hash));
 }

@@ -28,6 +28,7 @@ mod returned;
 mod rights;
 
 use std::collections::VecDeque;
+use std::iter::Peekable;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -491,27 +492,38 @@ impl Connections {
     }
 
     /// Passes a sibling's answer to its session.
-    pub(crate) fn answer(&mut self, core: &CoreParts<'_>, frame: &Frame<'_>) {
-        let table = &mut self.table;
-        let id = ConnId::from_bits(frame.head.conn);
-        if ReturnedRequest::is(frame) {
-            return table.on_returned(core, id, frame);
+    ///
+    /// The next ones of `more` go with it, as long as they are usual replies for the same connection.
+    pub(crate) fn answer<'f>(
+        &mut self,
+        core: &CoreParts<'_>,
+        first: Frame<'f>,
+        more: &mut Peekable<impl Iterator<Item = Frame<'f>>>,
+    ) {
+        let (table, id) = (&mut self.table, ConnId::from_bits(first.head.conn));
+        if ReturnedRequest::is(&first) {
+            return table.on_returned(core, id, &first);
         }
         let Some(conn) = live(&mut table.conns, id) else { return };
+        let is_alike =
+            |next: &Frame<'_>| next.head.conn == id.to_bits() && !next.has_rest() && !ReturnedRequest::is(next);
         let shared = (&mut table.questions, &mut table.unfinished, &*table.clients, &table.limits.usual);
         conn.with_session(core, &mut core.state.borrow_mut(), shared, &mut table.times, |session, backplane, out| {
-            if frame.status() != ReplyStatus::Values {
-                if frame.head.hash != 0 {
-                    session.note_time(frame.head.slot, frame.took());
+            for frame in std::iter::once(first).chain(std::iter::from_fn(|| more.next_if(is_alike))) {
+                if frame.status() != ReplyStatus::Values {
+                    if frame.head.hash != 0 {
+                        session.note_time(frame.head.slot, frame.took());
+                    }
+                    let answer = RemoteAnswer { status: frame.status(), aux: frame.head.aux, bytes: frame.payload };
+                    session.answer(frame.head.slot, returns::index_of(&frame.head), &answer, backplane, out);
+                    continue;
                 }
-                let answer = RemoteAnswer { status: frame.status(), aux: frame.head.aux, bytes: frame.payload };
-                return session.answer(frame.head.slot, returns::index_of(&frame.head), &answer, backplane, out);
-            }
-            for value in frame.values() {
-                let (slot, value) = value.expect("batches inside a node are whole");
-                let status = if value.is_some() { ReplyStatus::Value } else { ReplyStatus::Nil };
-                let answer = RemoteAnswer { status, aux: 0, bytes: &frame.payload[value.unwrap_or_default()] };
-                session.answer(slot, 0, &answer, backplane, out);
+                for value in frame.values() {
+                    let (slot, value) = value.expect("batches inside a node are whole");
+                    let status = if value.is_some() { ReplyStatus::Value } else { ReplyStatus::Nil };
+                    let answer = RemoteAnswer { status, aux: 0, bytes: &frame.payload[value.unwrap_or_default()] };
+                    session.answer(slot, 0, &answer, backplane, out);
+                }
             }
         });
         settle(&mut table.held, conn);

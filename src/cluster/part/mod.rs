@@ -27,7 +27,7 @@ use gridkv_cluster::replication::Replication;
 use gridkv_engine::Millis;
 use gridkv_engine::backend::Registry;
 use gridkv_engine::evict::EvictionPolicy;
-use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::hash::ShardId;
 use gridkv_engine::hlc::{Hlc, Version};
 use gridkv_engine::store::{KeyListener, Store, StoreConfig};
 use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, Mark, ReplyStatus};
@@ -124,8 +124,6 @@ pub(crate) fn scratch(store: &StoreConfig) -> Result<Store, Error> {
 const MAX_WAITING: usize = 16 << 10;
 /// Shortest time between two checks of the operations' deadlines.
 const LOOK_MS: Millis = 5;
-/// Requests of a sibling whose cache misses overlap.
-const PREFETCHED: usize = 32;
 
 impl ClusterPart {
     /// The part of a core with this `store`. Requests take at most `timeout`. Its clock counts from `started`.
@@ -185,7 +183,7 @@ impl ClusterPart {
         self.shards.health(self.now(), store, has_refused)
     }
 
-    fn mono(&self) -> Millis {
+    pub(crate) fn mono(&self) -> Millis {
         self.started.elapsed().as_millis() as Millis
     }
 
@@ -303,12 +301,7 @@ impl ClusterPart {
     /// Begins the requests of a batch from `mark` on.
     pub(crate) fn begin_all(&mut self, state: &mut CoreState, batch: Batch, mark: Mark, origin: Origin) {
         let batch = batch.flat(mark);
-        let mut ahead = batch.frames().flatten().map(|next| KeyHash(next.head.hash));
-        for (at, frame) in batch.frames().enumerate() {
-            if at % PREFETCHED == 0 && self.is_logged() {
-                ahead.clone().take(PREFETCHED).for_each(|hash| state.store.entries().prefetch_place(hash));
-                ahead.by_ref().take(PREFETCHED).for_each(|hash| state.store.entries().prefetch_entry(hash));
-            }
+        for frame in batch.frames() {
             self.begin(state, &frame.expect("batches inside a node are whole"), origin);
         }
         state.mesh.recycle(batch);

@@ -5,7 +5,8 @@
 //!               └ keys of several shards: a request for each, merged ──────────┘
 //! ```
 //!
-//! A client's request reserves memory for its reply when it begins, by the lengths of this node's own copies. Without
+//! A client's request reserves memory for its reply when it begins, by the lengths of this node's own copies, or
+//! when a short value is read. Without
 //! memory it is returned to its connection ([`returns`]). Later writes of that connection may be under way, so they
 //! follow a returned write. A read asks again when its reply is there; no write of its keys is under way behind it.
 //!
@@ -211,7 +212,11 @@ impl DirectRequests {
                     return Ok(());
                 }
                 let is_client = origin.client_core(&head, lent.room.here).is_some();
-                let len = if is_client { room::length(lent.store, lent.now.wall, hash, key) } else { 0 };
+                // A short value gets its memory when it is read, which saves a look at the table.
+                let is_measured = lent.store.entries().has_large_values()
+                    || lent.store.entries().is_tiered()
+                    || returns::reserved_for(&head).is_some();
+                let len = if is_client && is_measured { room::length(lent.store, lent.now.wall, hash, key) } else { 0 };
                 plain(RequestKind::Read, level, MemoryNeed::of_value(len))
             }
             Request::Set(key, value, _) => {
@@ -525,6 +530,13 @@ impl DirectRequests {
         request.origin.client_core(&request.head, here).map(|core| writer_of(core, request.head.conn))
     }
 
+    /// Holds the memory for a value that a pending `GET` has just read here. Returns false if it has to be returned.
+    pub(super) fn hold_value(&mut self, token: u64, ending: &RequestEnding<'_>, len: usize) -> bool {
+        let held =
+            self.requests[token as u32 as usize].make_room(ending.budget, ending.here, MemoryNeed::of_value(len));
+        !matches!(held, Err(MissingRoom::Return))
+    }
+
     /// Whether a pending request of a client can take its reply in parts.
     pub(super) fn takes_rest(&self, token: u64) -> bool {
         !is_attempt(&self.requests[token as u32 as usize].head)
@@ -560,8 +572,13 @@ impl DirectRequests {
         if request.split.is_some() {
             return self.finish_part(ending, number, part, answer, reads);
         }
-        let need = MemoryNeed::of_value(answer.bytes.len());
-        let room = if request.is_read { request.make_room(ending.budget, ending.here, need) } else { Ok(()) };
+        let dropped = encoding::dropped_value(&answer).filter(|_| request.kind == FrameKind::Get);
+        let need = MemoryNeed::of_value(dropped.unwrap_or(answer.bytes.len()));
+        let room = match dropped {
+            Some(_) => Err(MissingRoom::Return),
+            None if request.is_read => request.make_room(ending.budget, ending.here, need),
+            None => Ok(()),
+        };
         let (payload, request) = (&bytes[usize::from(request.prefix)..], self.take(number));
         match room {
             Ok(()) => ending.end_with_reads(request, payload, answer, reads),

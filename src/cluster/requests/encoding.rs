@@ -209,6 +209,19 @@ pub(super) fn push_error(out: &mut Vec<u8>, text: &str) {
     end_reply(out, start, ReplyStatus::Error, 0, (0, 0));
 }
 
+/// Appends a whole reply that stands for a value of this length, for which there is no memory. It never leaves its
+/// core.
+#[cold]
+pub(super) fn push_dropped_value(out: &mut Vec<u8>, len: usize) {
+    end_reply(out, out.len(), ReplyStatus::Nil, len as i64, (0, 0));
+}
+
+/// The length of that value, if this is such a reply to a `GET`.
+#[inline]
+pub(super) fn dropped_value(answer: &RemoteAnswer<'_>) -> Option<usize> {
+    usize::try_from(answer.aux).ok().filter(|&len| len > 0 && answer.status == ReplyStatus::Nil)
+}
+
 /// Reads a reply, with its hits and its misses.
 #[inline]
 pub(super) fn read_reply(reply: &[u8]) -> Option<(RemoteAnswer<'_>, (u64, u64))> {

@@ -25,6 +25,7 @@ use gridkv_net::request::packed::{Transaction, discarded};
 use super::direct::{DirectRequests, RequestEnding};
 use super::encoding::{self, LoggedRequest};
 use super::long_reads::LongRead;
+use super::memory::{SHORT_NEED, VALUE_COPIES};
 use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::{LONG_ANSWER, MAX_MESSAGE, NO_LOG, refusals};
 use crate::data::atomic::questions::AnswerShelf;
@@ -250,6 +251,15 @@ impl LogRunner<'_> {
         }
         if let Some((token, rest)) = own_read.zip(terms.rest) {
             self.requests.keep_rest(token, rest);
+        }
+        let len = reply.len() - start;
+        if let (Request::Get(_), Some(token), true) = (request, run.token, len * VALUE_COPIES > SHORT_NEED)
+            && !self.requests.hold_value(token, &self.ending, len)
+        {
+            reply.truncate(start);
+            reply.shrink_to_fit();
+            encoding::push_dropped_value(reply, len);
+            return Ok(());
         }
         encoding::end_reply(reply, start, status, aux, reads);
         if is_long {

@@ -83,12 +83,12 @@ impl LoggedShard {
         if !is_taken {
             self.on_section(cx, table, source, term, &LogSection::Append(streamed.as_append(term)));
         }
-        self.requests.early.on_commit(cx.now.mono, self.copy.current_log(), &mut cx.core.undone, cx.view.map.epoch);
+        self.settle_early_writes(cx);
         let mut needs_turn = !is_taken || !self.is_calm();
         if let Some(LogRecord { id, note, .. }) = record.filter(|it| streamed.answers && it.origin == cx.view.me) {
             let at = LogPosition { term, index: streamed.index };
             self.on_reply(cx, (table, id), (at, ReplyKind::AtCommit), note);
-            needs_turn = needs_turn || self.attend(cx, (table, id), runner);
+            needs_turn = needs_turn || !self.requests.end_if_committed(cx, (table, id), &self.copy, runner);
         }
         (needs_turn, is_taken && self.copy.is_whole())
     }
@@ -128,7 +128,9 @@ impl LoggedShard {
         let Some(follower) = primary.followers.get(source.from).filter(|_| is_of_term) else { return false };
         follower.on_receipt(record);
         let needs_turn = primary.waiters.has_unusual();
-        record.index > self.copy.log.commit() && self.commit(cx, table, runner) || needs_turn || !self.is_calm()
+        record.index > self.copy.log.commit() && self.commit(cx, table, Some(record), runner)
+            || needs_turn
+            || !self.is_calm()
     }
 
     /// Does what must follow a request, a record of the primary's own, or an echo.
@@ -146,7 +148,7 @@ impl LoggedShard {
         // A turn closes the store, so that expiry and eviction add no more.
         needs_turn |= has_tail && !primary.has_room(cx, &self.copy);
         if has_tail && primary.followers.are_needless() {
-            needs_turn |= self.commit(cx, table, runner);
+            needs_turn |= self.commit(cx, table, None, runner);
         } else if has_waiters {
             needs_turn |= self.release(cx, table);
         }
@@ -155,14 +157,20 @@ impl LoggedShard {
 
     /// Commits what a quorum has, and ends what has waited for that.
     #[inline]
-    fn commit(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable, runner: &mut impl RequestRunner) -> bool {
+    fn commit(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        table: &mut RequestTable,
+        confirmed: Option<&SentRecord>,
+        runner: &mut impl RequestRunner,
+    ) -> bool {
         let LogRole::Primary(primary) = &mut self.role else { return false };
-        primary.commit(cx, &mut self.copy);
+        primary.commit(cx, &mut self.copy, confirmed);
         let mut needs_turn = primary.followers.need_commits(cx);
         if !primary.waiters.is_empty() {
             needs_turn |= self.release(cx, table);
         }
-        self.requests.early.on_commit(cx.now.mono, self.copy.current_log(), &mut cx.core.undone, cx.view.map.epoch);
+        self.settle_early_writes(cx);
         !self.requests.on_commit(cx, table, &self.copy, runner) || needs_turn
     }
 }

@@ -7,14 +7,12 @@
 
 use std::ops::Range;
 
-use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::Store;
 
-use super::turns::{LentDriver, prefetch_change};
+use super::turns::LentDriver;
 use super::{AT_ONCE, LogShards};
 use crate::ids::{LogPosition, NodeNo, Now};
 use crate::log::api::RequestRunner;
-use crate::log::context::prefetch_whole;
 use crate::log::links::LinkIndex;
 use crate::log::memory;
 use crate::log::shard::SectionSource;
@@ -30,16 +28,6 @@ struct OpenMessage {
     is_numbered: bool,
     /// Whether the hub has been prepared for requests.
     is_prepared: bool,
-}
-
-/// The key that a section is about, if it says that.
-#[inline]
-fn hash_in(section: &LogSection<'_>) -> Option<KeyHash> {
-    match *section {
-        LogSection::Record(StreamedRecord { hash, .. }) => hash,
-        LogSection::Forward(Forward { hash, .. }) => Some(hash),
-        _ => None,
-    }
 }
 
 impl LogShards {
@@ -86,7 +74,7 @@ impl LogShards {
         Ok(())
     }
 
-    /// Handles a few sections at a time. First it begins to load their shards, and then what these point to.
+    /// Handles a few sections at a time.
     #[inline]
     fn on_sections(
         &mut self,
@@ -94,27 +82,67 @@ impl LogShards {
         message: &mut OpenMessage,
         mut bytes: &[u8],
     ) -> Result<(), LogWireError> {
-        let mut sections = smallvec::SmallVec::<[_; AT_ONCE]>::new();
         while !bytes.is_empty() {
-            sections.clear();
-            while !bytes.is_empty() && sections.len() < AT_ONCE {
+            for _ in 0..self.load_sections(driver.store, bytes).max(1) {
                 let (shard, term, section) = LogSection::read(&mut bytes)?;
                 let at = self.place(shard).ok_or(LogWireError)?;
-                prefetch_whole(&self.shards[at]);
-                hash_in(&section).into_iter().for_each(|hash| driver.store.entries().prefetch_place(hash));
-                sections.push((at, term, section));
-            }
-            for (at, _, section) in &sections {
-                prefetch_change(&self.shards[*at], driver.store, hash_in(section));
-            }
-            for (at, term, section) in &sections {
-                self.on_section(driver, message, (*at, *term), section)?;
+                // The head of the answer tells a sender that has missed a term.
+                let is_late = term < self.shards[at].term && section.names_term();
+                self.core.links[message.source.link].owes_echo |= is_late;
+                match section {
+                    LogSection::Record(record) => self.on_record(driver, message, (at, term), &record),
+                    LogSection::Forward(request) => self.on_forward(driver, message, (at, term), &request),
+                    _ => self.on_section(driver, message, (at, term), &section)?,
+                }
             }
         }
         Ok(())
     }
 
-    #[inline]
+    #[inline(never)]
+    fn on_record(
+        &mut self,
+        driver: &mut LentDriver<'_, impl RequestRunner>,
+        message: &mut OpenMessage,
+        (at, term): (usize, u64),
+        record: &StreamedRecord<'_>,
+    ) {
+        let mut is_taken = false;
+        self.step(at, driver, |shard, cx, requests, runner| {
+            let needs_turn;
+            (needs_turn, is_taken) = shard.on_record(cx, requests, (&message.source, term, record), runner);
+            needs_turn
+        });
+        if is_taken || self.core.planted.has(Bug::ReceiptAcrossTerms) && term != self.shards[at].term {
+            message.taken.end += 1;
+        } else {
+            self.send_receipt(message);
+            message.taken = message.taken.end + 1..message.taken.end + 1;
+        }
+    }
+
+    #[inline(never)]
+    fn on_forward(
+        &mut self,
+        driver: &mut LentDriver<'_, impl RequestRunner>,
+        message: &mut OpenMessage,
+        (at, term): (usize, u64),
+        request: &Forward<'_>,
+    ) {
+        if self.core.links[message.source.link].is_answering(request.id) {
+            return;
+        }
+        if !std::mem::replace(&mut message.is_prepared, true) {
+            self.prepare_for_requests(driver);
+        }
+        self.step(at, driver, |shard, cx, requests, runner| {
+            shard.on_forward(cx, requests, (&message.source, term, request), runner)
+        });
+        self.record_upkeep(driver);
+    }
+
+    /// Handles any other section.
+    #[inline(never)]
     fn on_section(
         &mut self,
         driver: &mut LentDriver<'_, impl RequestRunner>,
@@ -122,33 +150,9 @@ impl LogShards {
         (at, term): (usize, u64),
         section: &LogSection<'_>,
     ) -> Result<(), LogWireError> {
-        let (source, own_term) = (message.source, self.shards[at].term);
+        let source = message.source;
         match *section {
-            LogSection::Record(ref record) => {
-                let mut is_taken = false;
-                self.step(at, driver, |shard, cx, requests, runner| {
-                    let needs_turn;
-                    (needs_turn, is_taken) = shard.on_record(cx, requests, (&source, term, record), runner);
-                    needs_turn
-                });
-                if is_taken || term != own_term && self.core.planted.has(Bug::ReceiptAcrossTerms) {
-                    message.taken.end += 1;
-                } else {
-                    self.send_receipt(message);
-                    message.taken = message.taken.end + 1..message.taken.end + 1;
-                }
-            }
-            LogSection::Forward(ref request) if self.core.links[source.link].is_answering(request.id) => {}
             LogSection::Part(ref part) => self.on_part(driver, &source, at, part)?,
-            LogSection::Forward(ref request) => {
-                if !std::mem::replace(&mut message.is_prepared, true) {
-                    self.prepare_for_requests(driver);
-                }
-                self.step(at, driver, |shard, cx, requests, runner| {
-                    shard.on_forward(cx, requests, (&source, term, request), runner)
-                });
-                self.record_upkeep(driver);
-            }
             LogSection::Reply { id, index, kind, bytes } => {
                 self.step(at, driver, |shard, cx, requests, _| {
                     shard.on_reply(cx, (requests, id), (LogPosition { term, index }, kind), bytes);
@@ -156,10 +160,7 @@ impl LogShards {
                 });
                 self.attended.extend(self.requests.get(id).map(|request| (id, request.hash)));
             }
-            LogSection::Receipt { first, end } => {
-                self.on_receipt(driver, &source, first..end);
-                return Ok(());
-            }
+            LogSection::Receipt { first, end } => self.on_receipt(driver, &source, first..end),
             LogSection::Pause => {
                 self.shards[at].on_pause();
                 message.taken.end += 1;
@@ -175,8 +176,6 @@ impl LogShards {
                 true
             }),
         }
-        // The head of the answer tells a sender that has missed a term.
-        self.core.links[source.link].owes_echo |= term < own_term;
         Ok(())
     }
 
@@ -249,7 +248,7 @@ impl LogShards {
         let (mut confirmed, first) = (std::mem::take(&mut self.confirmed), self.view.owned.start);
         self.core.links[source.link].outgoing.on_receipt(taken, &mut confirmed);
         for records in confirmed.chunks(AT_ONCE) {
-            records.iter().for_each(|record| prefetch_whole(&self.shards[usize::from(record.shard.0 - first)]));
+            self.load_confirmed(driver.store, records);
             for record in records {
                 self.step(usize::from(record.shard.0 - first), driver, |shard, cx, requests, runner| {
                     shard.on_receipt(cx, requests, (source, record), runner)

@@ -3,6 +3,7 @@
 use gridkv_engine::evict::EvictionPolicy;
 
 use super::*;
+use crate::log::record::LogRecord;
 use crate::log::testing::TrioWorld;
 use crate::log::wire::{BatchHead, LogSection, StreamPlace};
 use crate::map::LOG_VERSION;
@@ -123,7 +124,10 @@ fn a_receipt_of_a_former_term_confirms_nothing() {
     let source = crate::log::shard::SectionSource { from: NodeNo(2), link, round: 0, echo_round: 0, gaps: None };
     for (terms_ago, commits) in [(1, 0), (0, 1)] {
         let (shard, mut cx) = lend!(log, 0, world.now, store, out);
-        let record = SentRecord { shard: ShardId(0), commits: true, term: shard.term - terms_ago, index: commit + 1 };
+        let (term, index, LogRecord { origin, id, .. }) =
+            (shard.term - terms_ago, commit + 1, shard.copy.log.record(commit + 1));
+        let bytes = shard.copy.log.records(commit, index).len() as u32;
+        let record = SentRecord { shard: ShardId(0), commits: true, term, index, origin, id, bytes };
         shard.on_receipt(&mut cx, &mut log.requests, (&source, &record), &mut world.runner);
         assert_eq!(shard.copy.log.commit(), commit + commits);
     }

@@ -2,13 +2,13 @@
 //!
 //! Not here: what a shard does in its turn (`shard`), or for one request (`shard/usual`).
 
-use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{KeyListener, Store};
 
 use super::{AT_ONCE, LogShards};
 use crate::ids::Now;
-use crate::log::api::{RequestKind, RequestRunner};
-use crate::log::context::{LogCommons, ShardContext, prefetch_whole};
+use crate::log::api::RequestRunner;
+use crate::log::context::{LogCommons, ShardContext};
 use crate::log::internal::InternalRunner;
 use crate::log::request_table::RequestTable;
 use crate::log::shard::LoggedShard;
@@ -41,7 +41,7 @@ impl LogShards {
         self.prepare_for_requests(driver);
         while driver.runner.has_time() {
             if let Some(at) = self.due.pop_front() {
-                self.prefetch_due(driver.store);
+                self.load_due(driver.store);
                 self.shards[usize::from(at)].is_due = false;
                 self.step(usize::from(at), driver, |shard, cx, requests, runner| {
                     shard.turn(cx, requests, runner);
@@ -62,7 +62,7 @@ impl LogShards {
         if store.observers().has_awaited_changes(KeyListener::Peers) {
             self.peer_awaits.on_changes(store, &mut self.core.links, &self.view);
         }
-        self.trim(*now, store, out);
+        self.trim(store);
         let room = self.memory.report(now.mono, store, &mut self.core.links, &self.view);
         self.core.links.flush(now.mono, room, self.core.disks.own.room, out);
         self.look_for_freed_room();
@@ -83,8 +83,15 @@ impl LogShards {
     }
 
     /// Makes records of what expiry and eviction have changed.
-    #[inline]
+    #[inline(always)]
     pub(super) fn record_upkeep(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) {
+        if driver.store.recorder().has_changes() {
+            self.record_changes(driver);
+        }
+    }
+
+    #[inline(never)]
+    fn record_changes(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) {
         while let Some(at) = driver.store.recorder_mut().next_changed().and_then(|shard| self.place(shard)) {
             self.step(at, driver, |shard, cx, requests, runner| {
                 shard.on_upkeep(cx);
@@ -140,24 +147,11 @@ impl LogShards {
         usize::from(self.view.shard(hash).0 - self.view.owned.start)
     }
 
-    /// Attends the next few requests. First it begins to load their shards, and then what these point to.
+    /// Attends the next few requests.
     #[inline]
     fn attend_some(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) {
         let count = self.attended.len().min(AT_ONCE);
-        for &(id, hash) in self.attended.range(..count) {
-            self.requests.prefetch(id);
-            prefetch_whole(&self.shards[self.place_of(hash)]);
-            driver.store.entries().prefetch_place(hash);
-        }
-        for &(id, hash) in self.attended.range(..count) {
-            let shard = &self.shards[self.place_of(hash)];
-            let Some(request) = self.requests.get(id) else { continue };
-            if request.kind == RequestKind::Read {
-                driver.store.entries().prefetch_entry(hash);
-            } else if shard.as_primary().is_some() {
-                prefetch_change(shard, driver.store, Some(hash));
-            }
-        }
+        self.load_requests(driver.store, count);
         for _ in 0..count {
             let Some((id, hash)) = driver.runner.has_time().then(|| self.attended.pop_front()).flatten() else {
                 return;
@@ -169,27 +163,4 @@ impl LogShards {
             self.record_upkeep(driver);
         }
     }
-
-    /// Begins to load the shards that are due next: first their fields, and a little later what these point to.
-    #[inline]
-    fn prefetch_due(&self, store: &Store) {
-        if let Some(&at) = self.due.get(2) {
-            prefetch_whole(&self.shards[usize::from(at)]);
-            store.prefetch_shard(ShardId(self.view.owned.start + at));
-        }
-        if let Some(&at) = self.due.front() {
-            prefetch_change(&self.shards[usize::from(at)], store, None);
-        }
-    }
-}
-
-/// Begins to load what the next change of a shard updates, and the entry with that hash.
-#[inline]
-pub(super) fn prefetch_change(shard: &LoggedShard, store: &Store, hash: Option<KeyHash>) {
-    shard.prefetch();
-    store.prefetch_shard(shard.id);
-    if shard.as_primary().is_some() {
-        store.recorder().prefetch_recording(shard.id);
-    }
-    hash.into_iter().for_each(|hash| store.entries().prefetch_entry(hash));
 }

@@ -39,7 +39,7 @@ use attempts::Attempt;
 const USUAL_CHANGE: usize = 128;
 /// [`ChangeRecorder::is_uncommitted`] looks through so many changes at most.
 const SEARCHED: usize = 64;
-/// An emptied buffer keeps this much memory. There are two for each shard.
+/// An emptied buffer keeps this much memory.
 const KEPT_BYTES: usize = 8 << 10;
 /// The index of undo entries whose changes are in no record yet.
 const UNSEALED: u64 = u64::MAX;
@@ -72,6 +72,7 @@ impl UndoEntry {
 
 /// The uncommitted changes of a shard.
 #[derive(Debug, Default)]
+#[repr(align(64))]
 pub(super) struct ShardRecording {
     role: ShardRole,
     redo: Vec<u8>,
@@ -160,6 +161,8 @@ pub struct ChangeRecorder {
     logged: usize,
     /// Shards whose `redo` may have changes.
     changed: Vec<ShardId>,
+    /// The buffer of the last `redo` that was sealed. The next one takes it, because it is in the CPU's cache.
+    spare_redo: Vec<u8>,
     /// The innermost is last.
     attempts: Vec<Attempt>,
     backlog: Option<Box<SoloBacklog>>,
@@ -178,6 +181,7 @@ impl ChangeRecorder {
             shards: Vec::new(),
             logged: 0,
             changed: Vec::new(),
+            spare_redo: Vec::new(),
             attempts: Vec::new(),
             backlog: None,
             backlog_limit: 0,
@@ -284,6 +288,9 @@ impl ChangeRecorder {
         let redo = &mut self.shards[usize::from(shard.0 - self.owned.start)].redo;
         if redo.is_empty() {
             self.changed.push(shard);
+            if redo.capacity() == 0 {
+                std::mem::swap(redo, &mut self.spare_redo);
+            }
         }
         redo
     }
@@ -343,8 +350,9 @@ impl ChangeRecorder {
         self.logged -= usize::from(before != ShardRole::Unlogged);
     }
 
+    /// Begins to load what [`ChangeRecorder::prefetch_recording`] needs.
     #[inline]
-    pub(super) fn prefetch_shard(&self, shard: ShardId) {
+    pub fn prefetch_shard(&self, shard: ShardId) {
         if let Some(recording) = self.recording(shard) {
             prefetch_to_write(std::ptr::from_ref(recording).cast(), size_of::<ShardRecording>());
         }
@@ -354,7 +362,6 @@ impl ChangeRecorder {
     #[inline]
     pub fn prefetch_recording(&self, shard: ShardId) {
         if let Some(recording) = self.recording(shard).filter(|recording| recording.role == ShardRole::Open) {
-            prefetch_to_write(recording.redo.as_ptr_range().end, USUAL_CHANGE);
             prefetch_to_write(recording.undo.as_ptr_range().end, USUAL_CHANGE);
             prefetch_to_write(recording.entries.as_slices().0.as_ptr().cast(), 1);
         }
@@ -404,8 +411,12 @@ impl ChangeRecorder {
     /// See [`Store::seal_changes`].
     #[inline]
     pub(super) fn seal(&mut self, shard: ShardId, index: u64) {
-        let Some(recording) = self.recording_mut(shard) else { return };
+        let Some(recording) = self.shards.get_mut(usize::from(shard.0 - self.owned.start)) else { return };
         empty(&mut recording.redo);
+        self.changed.pop_if(|changed| *changed == shard);
+        if recording.redo.capacity() > 0 {
+            self.spare_redo = std::mem::take(&mut recording.redo);
+        }
         recording.entries.iter_mut().rev().take_while(|e| e.index == UNSEALED).for_each(|entry| entry.index = index);
     }
 
