@@ -40,6 +40,8 @@ pub(super) struct ShardCopy {
     pub(super) returned: Option<Box<ReturnedCopy>>,
     pub(super) log: RecordLog,
     // The usual request needs none of the following.
+    /// The end of its log when it ceased to be `returned`. Its former life may have shown records up to there.
+    pub(super) caught_up_at: u64,
     /// The end of the tail that the journal has last got.
     pub(super) noted: LogPosition,
     /// The next record to apply, while its long changes of collections are rehearsed.
@@ -59,6 +61,7 @@ impl ShardCopy {
         let reaches = |index| self.log.position(index).is_some_and(|at| at >= position);
         self.is_whole()
             && self.returned.is_none()
+            && self.applied >= self.caught_up_at.min(self.log.last().index)
             && (reaches(self.applied.min(self.log.commit()))
                 || self.log.has(position) && self.applied >= position.index)
     }

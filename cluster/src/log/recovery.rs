@@ -107,6 +107,7 @@ impl NotedCopy {
         self.log.commit_until(self.applied);
         let (worth, life, shown) = (self.worth.max(by_its_end), self.writer.life, self.applied);
         ShardCopy {
+            caught_up_at: 0,
             noted: self.log.last(),
             applied: self.applied,
             sync: self.claim.map(|claim| FullSync::new(store, shard, claim, false)),

@@ -3,7 +3,7 @@
 //! A former primary's store shows its tail, and the undo is gone. So a returned copy treats all that it shows as
 //! committed, and gets a full sync if the log has gone another way. It tells nobody of that commit, and answers no read
 //! alone. It is *current* again when it has the first record of a shard epoch of this life: all that it ever confirmed
-//! and that was committed comes before.
+//! and that was committed comes before. It answers reads alone once it has also applied that record.
 //!
 //! Not here: what a promotion does if too few count (`promotion`).
 
@@ -124,7 +124,7 @@ impl ShardCopy {
     pub(super) fn settle_return(&mut self, cx: &mut ShardContext<'_>) {
         let Some(returned) = &self.returned else { return };
         if self.is_whole() && self.log.epoch >= returned.epoch && self.log.commit() > returned.shown {
-            self.returned = None;
+            (self.returned, self.caught_up_at) = (None, self.log.last().index);
             self.note_state(cx.store, cx.core, cx.shard);
         }
     }

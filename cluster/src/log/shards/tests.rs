@@ -3,9 +3,11 @@
 use gridkv_engine::evict::EvictionPolicy;
 
 use super::*;
-use crate::log::record::LogRecord;
+use crate::ids::LogPosition;
+use crate::log::record::{LogRecord, RecordKind};
 use crate::log::testing::TrioWorld;
 use crate::log::wire::{BatchHead, LogSection, StreamPlace};
+use crate::log::worth::{CopyWorth, ReturnedCopy};
 use crate::map::LOG_VERSION;
 use crate::outbox::Class;
 
@@ -155,4 +157,21 @@ fn on_disk_only_forwarded_requests_leave_without_the_journal() {
         }
     }
     assert_eq!(passing, forwarded);
+}
+
+/// A copy from an old directory has got all records, but has not heard of their commit. Its former life had applied
+/// them.
+#[test]
+fn a_returned_copy_answers_no_read_alone_before_it_has_applied_what_made_it_current() {
+    let mut world = warm_world();
+    let ((log, store), out) = (&mut world.nodes[0], &mut Outbox::new());
+    let (shard, mut cx) = lend!(log, 1, world.now, store, out);
+    let (worth, life, sure) = (CopyWorth::Short, NodeNo(0), LogPosition::default());
+    shard.copy.returned = Some(Box::new(ReturnedCopy { worth, life, epoch: 0, sure, shown: 0 }));
+    let last = shard.copy.log.push(&LogRecord::own(RecordKind::Upkeep, 0, &[], &[]));
+    shard.copy.settle_return(&mut cx);
+    assert!(shard.copy.returned.is_none() && !shard.copy.shows(LogPosition::default()));
+    shard.copy.log.commit_until(last);
+    shard.copy.apply_until(&mut cx, last);
+    assert!(shard.copy.shows(LogPosition::default()));
 }
