@@ -1,8 +1,8 @@
 //! How much of its committed records a copy applies in one turn, whatever its role.
 //!
 //! Edits of collections take far longer than strings of their length. So a long record is *rehearsed* in slices beside
-//! the store, and then applied in one step; and a run of short ones is spread over turns. A record that copies a long
-//! value waits until the store has the pages for that.
+//! the store, and then applied in one step; and a run of short ones is spread over turns, unless they come in a stream,
+//! whose window bounds them. A record that copies a long value waits until the store has the pages for that.
 //!
 //! Not here: what applying a record does (`copy`).
 

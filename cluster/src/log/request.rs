@@ -117,7 +117,8 @@ pub(super) struct RequestPass {
     /// A write could not leave, so later ones stay; a write is sent again, so later ones are.
     pub(super) holds_writes: bool,
     repeats_writes: bool,
-    has_asked: bool,
+    /// A `Where` is in this round's batch. It asks for all reads of the shard.
+    pub(super) has_asked: bool,
     /// A request has run here. The first one does so even if the turn's time is used up, or it might wait for ever.
     has_run: bool,
     /// An earlier write is late, and may be waiting for its computation.

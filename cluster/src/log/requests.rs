@@ -30,6 +30,8 @@ pub(super) struct OwnRequests {
     pub(super) early: EarlyWrites,
     /// The last write that was answered. Reads that may be old are not older.
     pub(super) seen: LogPosition,
+    /// The last round in which an attended request has sent a `Where`.
+    asked_in: u64,
     /// Whether a request may be held.
     pub(super) has_held: bool,
 }
@@ -84,12 +86,16 @@ impl OwnRequests {
         route: &mut RequestRoute<'_>,
         runner: &mut impl RequestRunner,
     ) {
-        let mut pass = RequestPass::default();
+        let (mut pass, round) = (RequestPass::default(), cx.core.links.round());
+        pass.has_asked = self.asked_in == round;
         if let Some(write) = table.previous(id).filter(|previous| previous.kind != RequestKind::Read) {
             pass.last_write = write.id;
             pass.holds_writes = matches!(write.progress, RequestProgress::New | RequestProgress::Ended(_));
         }
         self.advance(cx, (table, id), route, runner, &mut pass);
+        if pass.has_asked {
+            self.asked_in = round;
+        }
     }
 
     /// Takes each request as far as it can go, the oldest first.

@@ -61,6 +61,8 @@ pub struct LogShards {
     requests: RequestTable,
     /// The requests that the next turn attends, with their hashes: those that have begun, or got their echo.
     attended: VecDeque<(u64, KeyHash)>,
+    /// The shards that were due have used up the last turn, so the next one begins with those requests.
+    attends_first: bool,
     /// A buffer for the records of a receipt.
     confirmed: Vec<SentRecord>,
     /// The ids of this life's requests follow the first one.
@@ -132,6 +134,7 @@ impl LogShards {
             due: VecDeque::new(),
             confirming: Vec::new(),
             attended: VecDeque::new(),
+            attends_first: false,
             confirmed: Vec::new(),
             first_id: 0,
             usage_seen: LogUsage::default(),

@@ -82,7 +82,7 @@ pub(crate) struct ClusterPart {
     is_disk_behind: bool,
     requests: Requests,
     replies: RequestReplies,
-    /// Under the log: the time of all requests that begin before the next [`ClusterPart::pump`].
+    /// Under the log: the time of all requests that begin before any can run.
     begin_time: Option<(Now, Duration)>,
     /// The epoch of a map in which this core is alone, while its log still has work. Then the core becomes solo.
     solo_after: Option<u64>,

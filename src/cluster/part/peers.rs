@@ -48,6 +48,8 @@ impl ClusterPart {
             return;
         }
         if self.is_logged() {
+            // The requests in it may take long.
+            self.begin_time = None;
             let started = self.started;
             let (requests, mut lent) = self.lend(state);
             if let Err(error) = requests.direct.on_message(&mut lent, started, (from, bytes)) {

@@ -85,10 +85,14 @@ impl LoggedShard {
         }
         self.settle_early_writes(cx);
         let mut needs_turn = !is_taken || !self.is_calm();
-        if let Some(LogRecord { id, note, .. }) = record.filter(|it| streamed.answers && it.origin == cx.view.me) {
-            let at = LogPosition { term, index: streamed.index };
-            self.on_reply(cx, (table, id), (at, ReplyKind::AtCommit), note);
-            needs_turn = needs_turn || !self.requests.end_if_committed(cx, (table, id), &self.copy, runner);
+        if let Some(LogRecord { id, note, .. }) = record.filter(|it| it.origin == cx.view.me) {
+            if streamed.answers {
+                let at = LogPosition { term, index: streamed.index };
+                self.on_reply(cx, (table, id), (at, ReplyKind::AtCommit), note);
+            }
+            // Otherwise its reply follows, or has come ahead of a record that found no room in the window.
+            needs_turn =
+                needs_turn || !self.requests.end_if_committed(cx, (table, id), &self.copy, runner) && streamed.answers;
         }
         (needs_turn, is_taken && self.copy.is_whole())
     }

@@ -89,6 +89,33 @@ fn a_cluster_of_version_7_gets_no_message_of_a_stream() {
     assert_eq!((world.runner.ended, world.runner.found), (300, 200));
 }
 
+#[test]
+fn reads_without_a_promise_ask_once_for_each_shard_and_turn() {
+    let mut world = warm_world();
+    let map = world.nodes[0].0.view().map.clone();
+    world.adopt(Map { version: LOG_VERSION, epoch: map.epoch + 1, ..(*map).clone() });
+    world.run(100, 0);
+    world.nodes[0].0.shards[1].on_pause();
+    let (before, ended) = (counts(&world).1, world.runner.ended);
+    let begun = begin(&mut world, RequestKind::Read, 0..1000, |shard| shard == 1);
+    world.run(3, 0);
+    assert_eq!((counts(&world).1 - before, world.runner.ended - ended), (2, begun));
+}
+
+#[test]
+fn a_shard_that_uses_up_every_turn_leaves_time_for_the_requests_of_others() {
+    let mut world = warm_world();
+    begin(&mut world, RequestKind::Blind, 0..1000, |shard| shard == 0);
+    world.nodes[0].0.mark(0);
+    let others = begin(&mut world, RequestKind::Blind, 0..100, |shard| shard == 1);
+    let ((log, store), out) = (&mut world.nodes[0], &mut Outbox::new());
+    for _ in 0..2 {
+        world.runner.time_for = Some(1);
+        log.turn(world.now, store, &mut world.runner, out);
+    }
+    assert!(others > 0 && log.attended.is_empty() && log.shards[0].is_due);
+}
+
 /// Both replicas of one shard are in a full sync that never ends. So it commits nothing, and its tail is soon full.
 #[test]
 fn a_shard_that_is_full_and_in_a_full_sync_holds_up_no_other_on_its_links() {

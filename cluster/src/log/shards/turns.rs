@@ -40,7 +40,9 @@ impl LogShards {
         self.core.wanted.drain(..).for_each(|hash| driver.store.entries().prefetch_entry(hash));
         self.prepare_for_requests(driver);
         while driver.runner.has_time() {
-            if let Some(at) = self.due.pop_front() {
+            if self.attends_first && !self.attended.is_empty() {
+                self.attend_some(driver);
+            } else if let Some(at) = self.due.pop_front() {
                 self.load_due(driver.store);
                 self.shards[usize::from(at)].is_due = false;
                 self.step(usize::from(at), driver, |shard, cx, requests, runner| {
@@ -54,6 +56,7 @@ impl LogShards {
             }
             self.record_upkeep(driver);
         }
+        self.attends_first = !self.attends_first && !self.attended.is_empty();
         while let Some(at) = self.core.unfinished.pop().and_then(|shard| self.place(shard)) {
             self.mark(at);
         }
