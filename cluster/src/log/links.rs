@@ -592,7 +592,8 @@ impl CoreLinks {
             link.receiving_ms = link.receiving_ms.saturating_sub(ran_ms);
             link.busy_ms = link.busy_ms.saturating_sub(ran_ms);
             link.outgoing.rest();
-            link.payloads.take_if(|payloads| !payloads.on_tick(ran_ms));
+            let waited_ms = if link.is_busy() { 0 } else { ran_ms };
+            link.payloads.take_if(|payloads| !payloads.on_tick(waited_ms));
             if now >= link.sent_at + HEARTBEAT_MS / 2 && link.gone_at.is_none() {
                 link.owes_echo |= link.leads && !rests;
                 link.wants_echo |= may_rest && link.is_asked();
@@ -602,13 +603,19 @@ impl CoreLinks {
         }
     }
 
+    /// Adds as many parts of long replies as the windows take.
+    #[inline]
+    pub(super) fn send_long_replies(&mut self) {
+        for link in self.links.iter_mut().filter(|link| link.payloads.is_some()) {
+            link.send_long_replies(self.window);
+        }
+    }
+
     /// Sends the batches of this round, and begins the next.
     pub(super) fn flush(&mut self, now: Millis, room: i64, disk: DiskRoom, out: &mut Outbox) {
         let (round, term, has_streams) = (self.round, self.term, self.has_streams);
+        self.send_long_replies();
         for link in &mut self.links {
-            if link.payloads.is_some() {
-                link.send_long_replies(self.window);
-            }
             let (to, shard, (echo_round, echo_bytes)) = (link.node, ShardId(link.shard), link.heard);
             let has_sections = !link.sections.bytes.is_empty() || !link.aside.bytes.is_empty();
             link.wants_echo |= has_sections && link.unechoed() > self.window / 4;

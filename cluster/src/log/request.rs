@@ -210,9 +210,12 @@ impl OwnRequest {
         (self.reply, self.at) = (reply, at);
     }
 
-    /// A part of its reply has come, so it is neither late nor lost.
+    /// A part of its reply has come, so it is not lost. Nor is it late, unless attempts keep losing parts.
     pub(super) fn on_reply_part(&mut self, now: Millis, limits: &LogLimits) {
-        (self.deadline, self.retry_at) = (self.deadline.max(now + limits.timeout_ms), now + RETRY_MS);
+        self.retry_at = now + RETRY_MS;
+        if self.attempts <= 3 {
+            self.deadline = self.deadline.max(now + limits.timeout_ms);
+        }
     }
 
     /// The primary has answered the `Where` of that round.

@@ -98,6 +98,10 @@ pub(super) struct CopiesAhead {
 }
 
 impl CopiesAhead {
+    pub(super) fn is_working_for(&self, hash: KeyHash) -> bool {
+        self.hash == hash && matches!(self.stage, CopiesStage::Working(_))
+    }
+
     /// Copies or touches one slice. Returns true if none is left.
     fn step(&mut self, entries: &mut StoredEntries) -> bool {
         if let Some(copy) = &mut self.string {
@@ -191,14 +195,15 @@ impl Store {
             buffer::withdraw_offers();
             (entries.copied, has_news) = (None, true);
         }
+        let mut has_worked = false;
         for ahead in copies {
             let CopiesStage::Working(since) = &mut ahead.stage else { continue };
-            if now.abs_diff(*since.get_or_insert(now)) > PATIENCE_MS || ahead.step(entries) {
+            let is_first = !std::mem::replace(&mut has_worked, true);
+            if now.abs_diff(*since.get_or_insert(now)) > PATIENCE_MS || is_first && ahead.step(entries) {
                 (ahead.stage, has_news) = (CopiesStage::Ready(now), true);
             }
-            return (true, has_news);
         }
-        (false, has_news)
+        (has_worked, has_news)
     }
 
     /// Whether any string may be so long that a short request copies much.

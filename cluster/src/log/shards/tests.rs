@@ -4,9 +4,10 @@ use gridkv_engine::evict::EvictionPolicy;
 
 use super::*;
 use crate::ids::LogPosition;
+use crate::log::parts::ReplyHead;
 use crate::log::record::{LogRecord, RecordKind};
 use crate::log::testing::TrioWorld;
-use crate::log::wire::{BatchHead, LogSection, StreamPlace};
+use crate::log::wire::{BatchHead, LogSection, ReplyKind, StreamPlace};
 use crate::log::worth::{CopyWorth, ReturnedCopy};
 use crate::map::LOG_VERSION;
 use crate::outbox::Class;
@@ -201,4 +202,21 @@ fn a_returned_copy_answers_no_read_alone_before_it_has_applied_what_made_it_curr
     shard.copy.log.commit_until(last);
     shard.copy.apply_until(&mut cx, last);
     assert!(shard.copy.shows(LogPosition::default()));
+}
+
+#[test]
+fn a_long_reply_waits_for_a_busy_peer_and_for_no_other() {
+    for is_busy in [true, false] {
+        let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+        let (links, shard) = (&mut world.nodes[0].0.core.links, ShardId(0));
+        let link = links.find(NodeNo(2), shard).unwrap();
+        links.reply(link, ReplyHead { shard, term: 1, id: 7, index: 1, kind: ReplyKind::Final }, vec![0; 9 << 20]);
+        for tick in 0..500 {
+            if is_busy {
+                links[link].on_busy(true);
+            }
+            links.on_tick(10 * tick, 10, false, false);
+        }
+        assert_eq!(links[link].is_answering(7), is_busy);
+    }
 }

@@ -39,6 +39,8 @@ impl LogShards {
         let driver = &mut LentDriver { now: self.time_for_requests(now), store, runner, out };
         self.core.wanted.drain(..).for_each(|hash| driver.store.entries().prefetch_entry(hash));
         self.prepare_for_requests(driver);
+        // A follower that catches up would leave them no room.
+        self.core.links.send_long_replies();
         while driver.runner.has_time() {
             if self.attends_first && !self.attended.is_empty() {
                 self.attend_some(driver);

@@ -65,6 +65,8 @@ struct PreparedWrite {
     computation: Option<LeftWork>,
     result: Option<PreparedResult>,
     stepped_at: Millis,
+    /// Its result is kept while the work for its own copies goes on.
+    awaits_copies: bool,
 }
 
 /// See the file's head.
@@ -124,6 +126,7 @@ impl Store {
                         computation,
                         result: None,
                         stepped_at: 0,
+                        awaits_copies: false,
                     });
                 }
             }
@@ -134,15 +137,17 @@ impl Store {
 
     /// Prepares the copies of a result, for its record and for the logs.
     fn prepare_copies_of(&mut self, name: u128, hash: KeyHash) -> Option<bool> {
-        let write = self.collections.prepared.writes.iter().find(|write| write.name == name)?;
-        let (record, logged) = match write.result.as_ref()? {
+        let at = self.collections.prepared.writes.iter().position(|write| write.name == name)?;
+        let (record, logged) = match self.collections.prepared.writes[at].result.as_ref()? {
             PreparedResult::String((value, _)) => (value.len(), value.len()),
             PreparedResult::Collections(result) => {
                 (0, result.as_ref().ok()?.0.iter().filter_map(|draft| draft.change()).map(<[u8]>::len).max()?)
             }
         };
         let buffers = (self.logs_of(hash), logged);
-        self.prepare_copies(hash, LongCopies { taken: None, record, buffers })
+        let may_run = self.prepare_copies(hash, LongCopies { taken: None, record, buffers });
+        self.collections.prepared.writes[at].awaits_copies = may_run == Some(false);
+        may_run
     }
 
     /// Whether a write of this key is being computed. If so, [`Store::take_unblocked`] will name its shard.
@@ -197,9 +202,9 @@ impl Store {
     pub fn step_prepared(&mut self, now: Millis) -> bool {
         let (is_copying, has_news) = self.step_copies(now);
         self.collections.prepared.has_news |= has_news;
-        if is_copying {
-            // A result may wait for its copies.
-            self.collections.prepared.writes.iter_mut().for_each(|write| write.stepped_at = now);
+        for write in self.collections.prepared.writes.iter_mut().filter(|write| write.awaits_copies) {
+            write.awaits_copies = self.copies.iter().any(|ahead| ahead.is_working_for(write.keys[0]));
+            write.stepped_at = now;
         }
         for at in 0..self.collections.prepared.writes.len() {
             let PreparedWrites { writes, has_news, .. } = &mut self.collections.prepared;
