@@ -36,7 +36,7 @@ const KEPT_LINK_MS: Millis = 2500;
 /// A batch with more bytes is sent as several messages.
 const MESSAGE_BYTES: usize = 256 << 10;
 
-/// A [part](super::parts) has this share of the window, but so many bytes at least.
+/// A [part](super::parts) has this share of the window. If that is fewer bytes than so many, payloads go whole.
 const PARTS_OF_WINDOW: usize = 16;
 const LEAST_PART: usize = 64;
 
@@ -268,7 +268,7 @@ impl CoreLink {
 }
 
 fn part_bytes(window: usize) -> usize {
-    (window / PARTS_OF_WINDOW).max(LEAST_PART)
+    window / PARTS_OF_WINDOW
 }
 
 /// See the file's head.
@@ -490,11 +490,11 @@ impl CoreLinks {
     /// Whether a request or a reply of so many bytes goes in [parts](super::parts).
     #[inline]
     pub(super) fn is_long(&self, bytes: usize) -> bool {
-        bytes > self.window && self.has_streams
+        bytes > self.window && self.has_streams && part_bytes(self.window) >= LEAST_PART
     }
 
-    /// As [`CoreLinks::forward`], as far as the window allows. Returns whether the last part has gone; `None` if
-    /// none has.
+    /// As [`CoreLinks::forward`], as far as the window allows. Returns about how many bytes have gone, and
+    /// whether the last part has.
     #[cold]
     pub(super) fn forward_in_parts(
         &mut self,
@@ -502,21 +502,21 @@ impl CoreLinks {
         (shard, term): (ShardId, u64),
         request: Forward<'_>,
         has_disk: bool,
-    ) -> Option<bool> {
+    ) -> (usize, bool) {
         self.last_payload += 1;
         let (window, number, link) = (self.window, self.last_payload, &mut self.links[link.0 as usize]);
-        let (whole, mut sent) = (LogSection::Forward(Forward { bytes: &[], ..request }), None);
+        let (whole, mut sent) = (LogSection::Forward(Forward { bytes: &[], ..request }), 0);
         while link.payloads.get_or_insert_default().admits(request.id, number) && link.has_room_for_part(window) {
             let CoreLink { payloads: Some(payloads), sections, aside, outgoing, .. } = link else { break };
             let batch = if has_disk { aside } else { sections };
             let send = |part: &LogSection<'_>| batch.add(shard, term, part, outgoing.next());
             if payloads.send_request((request.bytes, part_bytes(window)), (shard, term, &whole), send) {
-                return Some(true);
+                return (sent, true);
             }
-            sent = Some(false);
+            sent += part_bytes(window);
         }
         link.is_stalled = true;
-        sent
+        (sent, false)
     }
 
     /// Adds a reply. Returns its buffer, unless the link keeps that to send it in parts.

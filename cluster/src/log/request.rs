@@ -23,7 +23,7 @@ use std::num::NonZeroU64;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::KeyHash;
 
-use super::api::{DiskRoom, LogLimits, LogRequest, RequestError, RequestKind, RequestRunner};
+use super::api::{DiskRoom, LogRequest, RequestError, RequestKind, RequestRunner};
 use super::cold::is_at_hand;
 use super::context::{AwaitedEcho, RETRY_MS, ShardContext};
 use super::copy::{ShardCopy, meets_expired, meets_tail};
@@ -41,6 +41,8 @@ use crate::view::View;
 
 /// Bytes that a busy link moves in a millisecond, at least.
 const SENT_PER_MS: usize = 32_000;
+/// The same for parts, each window of which takes a round trip. That may then last 0.4 s.
+const PARTED_PER_MS: usize = 4_000;
 
 /// A request whose work may go in slices gets so many timeouts more, and so do the requests behind such a write.
 const TIMEOUTS_TO_PREPARE: Millis = 20;
@@ -210,11 +212,16 @@ impl OwnRequest {
         (self.reply, self.at) = (reply, at);
     }
 
-    /// A part of its reply has come, so it is not lost. Nor is it late, unless attempts keep losing parts.
-    pub(super) fn on_reply_part(&mut self, now: Millis, limits: &LogLimits) {
+    /// A part of its reply has come, so that is not lost.
+    pub(super) fn on_reply_part(&mut self, now: Millis, bytes: usize) {
         self.retry_at = now + RETRY_MS;
-        if self.attempts <= 3 {
-            self.deadline = self.deadline.max(now + limits.timeout_ms);
+        self.allow_for_parts(bytes);
+    }
+
+    /// Puts the deadline off for so many bytes in parts, unless attempts keep losing some.
+    fn allow_for_parts(&mut self, bytes: usize) {
+        if self.attempts <= 2 {
+            self.deadline += (bytes / PARTED_PER_MS) as Millis;
         }
     }
 
@@ -532,11 +539,8 @@ impl OwnRequest {
             if !links.is_long(request.bytes.len()) {
                 links.forward(link, cx.shard, term, request, has_disk);
             } else {
-                let Some(is_last) = links.forward_in_parts(link, (cx.shard, term), request, has_disk) else { return };
-                if self.attempts == 0 {
-                    // Each window of parts takes a round trip, so its time begins anew.
-                    (self.deadline, self.is_extended) = (cx.now.mono + cx.core.limits.timeout_ms, false);
-                }
+                let (bytes, is_last) = links.forward_in_parts(link, (cx.shard, term), request, has_disk);
+                self.allow_for_parts(bytes);
                 if !is_last {
                     return;
                 }

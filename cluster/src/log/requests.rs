@@ -303,11 +303,11 @@ mod tests {
 
     #[test]
     fn a_write_in_parts_has_time_as_long_as_they_get_further() {
-        let mut world = forwarding(8 << 20, 900);
-        world.run(7 * 1800, 0);
+        let mut world = forwarding(16 << 20, 150);
+        world.run(7000, 0);
         assert_eq!(world.runner.last, Some(Ok(1)));
         let mut world = forwarding(8 << 20, 10_000);
-        world.run(2500, 0);
+        world.run(3000, 0);
         assert!(matches!(world.runner.last, Some(Err(RequestError::Failed(_)))), "{:?}", world.runner.last);
     }
 }

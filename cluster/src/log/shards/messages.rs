@@ -190,8 +190,10 @@ impl LogShards {
     ) -> Result<(), LogWireError> {
         let (link, limits) = (&mut self.core.links[source.link], &self.core.limits);
         if part.is_reply {
-            link.on_activity();
-            self.requests.get_mut(part.id).into_iter().for_each(|it| it.on_reply_part(driver.now.mono, limits));
+            self.requests
+                .get_mut(part.id)
+                .into_iter()
+                .for_each(|it| it.on_reply_part(driver.now.mono, part.bytes.len()));
         }
         let Some(bytes) = link.payloads.get_or_insert_default().on_part(part, limits.message_bytes) else {
             return Ok(());
