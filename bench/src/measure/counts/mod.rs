@@ -153,7 +153,7 @@ fn text_of_requests(rows: &[CountedRow]) -> String {
     }
     format!(
         "{table}All figures are per request, for all nodes together. messages, bytes, sections: between nodes.\n\
-         turns: of a shard's machine. batches: between cores. wakes: of any thread. allocs: allocations.\n\
+         turns: runs of a shard's log. batches: between cores. wakes: of any thread. allocs: allocations.\n\
          calls: system calls for the rings of sockets and to wake a core, but not those of the executor.\n"
     )
 }
