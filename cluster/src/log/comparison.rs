@@ -133,7 +133,11 @@ mod tests {
             world.run(3, 0);
             compared_at.resize((last(&world) - first) as usize, second);
         }
-        assert_eq!(compared_at, [10, 30, 70]);
+        // A core at rest looks at its shards every five seconds.
+        let [first, second, third] = compared_at[..] else { panic!("{compared_at:?}") };
+        for (gap, due) in [(first, 10), (second - first, 20), (third - second, 40)] {
+            assert!((due..=due + 5).contains(&gap), "{compared_at:?}");
+        }
     }
 
     #[test]
