@@ -5,7 +5,7 @@
 //! there each large block is a mapping of its own, and gone when it is freed.
 //!
 //! mimalloc also asks for huge pages. Their untouched and returned parts take about 10 MiB a core, so a process in a
-//! small group gets none.
+//! small group, or with a small `maxmemory`, gets none.
 //!
 //! It moves no block. It only lists its pages with holes, and the cores move their collections out of those.
 
@@ -30,6 +30,8 @@ const LEAST_MAPPED: usize = 512 << 10;
 const MAPPING_ALIGN: usize = 4096;
 /// The smallest control group that has room for huge pages.
 const LEAST_FOR_HUGE_PAGES: u64 = 1 << 30;
+/// The smallest `maxmemory` whose margin of 15 % has room for the huge pages of two cores.
+const LEAST_LIMIT_FOR_HUGE_PAGES: u64 = 128 << 20;
 
 /// mimalloc, except for large blocks.
 pub(crate) struct NodeAllocator {
@@ -64,6 +66,13 @@ pub(crate) fn start() {
         if group < LEAST_FOR_HUGE_PAGES {
             crate::system::forbid_huge_pages();
         }
+    }
+}
+
+/// Adapts the allocator to the `maxmemory` of the start, before the cores exist.
+pub(crate) fn fit_to(max_memory: u64) {
+    if (1..LEAST_LIMIT_FOR_HUGE_PAGES).contains(&max_memory) {
+        crate::system::forbid_huge_pages();
     }
 }
 

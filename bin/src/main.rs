@@ -111,6 +111,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
         ..settings.config
     };
     let (backend, shards, limit) = (config.backend.clone(), config.shards.get(), config.max_memory);
+    allocator::fit_to(limit);
     let (core_ports, unixsocket) = (config.core_ports, config.unixsocket.clone());
     let tls = if config.tls_mode() == TlsMode::Required { " --tls --cacert ca.crt" } else { "" };
     let has_aclfile = config.aclfile.is_some();
