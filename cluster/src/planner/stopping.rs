@@ -81,7 +81,9 @@ pub(super) fn drained(map: &Map, view: &PlannerView) -> Map {
 pub(super) fn is_completing(map: &Map, view: &PlannerView, placement: &Placement, life: NodeNo) -> bool {
     let leaves_it = placement.leaving == Some(life)
         && (view.leaving.get(&life) == Some(&false) || regrows(map, placement, placement.joining));
-    let takes_over = leaves_it && placement.joining.is_some_and(|no| view.stays(no));
+    // A move to a node that has died is about to be aborted. Only then can another node be chosen.
+    let is_aborted = |no| placement.stage == Stage::WriteBoth && !view.alive.contains(&no);
+    let takes_over = leaves_it && placement.joining.is_some_and(|no| view.stays(no) || is_aborted(no));
     let lacks_data = |r: &Replica| r.filling || view.syncing.contains(&r.node);
     let is_filled = || placement.replicas.iter().any(|r| lacks_data(r) && r.node != life && view.stays(r.node));
     // Until the move ends, every commit of the log needs a majority of the old set.

@@ -684,11 +684,15 @@ fn follow(mut map: Map, leaving: &[(u16, bool)]) -> Map {
 /// Node 1 of four is stopping. Returns the map from which it is released, and how long it waited for others. `fills`:
 /// whether nodes complete their copies.
 fn until_released(returns: bool, fills: bool) -> (Map, Millis) {
-    let mut map = follow(cluster(32, Q, &[(100, 0); 4]), &[]);
+    released_from(follow(cluster(32, Q, &[(100, 0); 4]), &[]), None, returns, fills)
+}
+
+/// The same from this map, while one node is `down`.
+fn released_from(mut map: Map, down: Option<NodeNo>, returns: bool, fills: bool) -> (Map, Millis) {
     let (mut planner, begun) = (Planner::new(PlannerSettings::default()), 50_000);
     let mut now = begun;
     for _ in 0..1000 {
-        let alive = all(&map);
+        let alive: BTreeSet<NodeNo> = all(&map).into_iter().filter(|no| Some(*no) != down).collect();
         let sets = map.placements.iter().enumerate().filter(|_| fills);
         let filled = sets.flat_map(|(shard, p)| p.written().map(move |no| (shard as u16, p.epoch, no))).collect();
         let adopted = alive.iter().map(|&no| (no, map.epoch)).collect();
@@ -701,6 +705,21 @@ fn until_released(returns: bool, fills: bool) -> (Map, Millis) {
         }
     }
     panic!("it is never released: {map:?}");
+}
+
+#[test]
+fn a_node_that_leaves_for_good_finds_another_taker_if_the_first_one_dies() {
+    let (mut map, [life, taker]) = (follow(cluster(32, Q, &[(100, 0); 5]), &[]).with_log(), [1, 5].map(NodeNo));
+    for placement in &mut map.placements {
+        placement.replicas = [2, 3, 4].map(|no| Replica { node: NodeNo(no), filling: false }).into();
+        placement.primary = NodeNo(2);
+    }
+    map.placements[0].replicas[2].node = life;
+    (map.placements[0].stage, map.voters) = (Stage::WriteBoth, [2, 3, 4].map(NodeNo).into());
+    (map.placements[0].joining, map.placements[0].leaving) = (Some(taker), Some(life));
+    let (map, waited) = released_from(map, Some(taker), false, true);
+    let holders = BTreeSet::from_iter(map.placements[0].replicas.iter().map(|replica| replica.node.0));
+    assert!(holders == [2, 3, 4].into() && waited < 5000, "after {waited} ms: {:?}", map.placements[0]);
 }
 
 /// It used to go as soon as a quorum held its shards. If another node failed within seconds, they were blocked.
