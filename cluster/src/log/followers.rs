@@ -470,7 +470,9 @@ impl Followers {
                 follower.took_ms = follower.lacks.map_or(0, |(_, since)| now.saturating_sub(since));
             }
             follower.lacks = lacks.or((follower.confirmed < last).then_some((last, now)));
+            // One that does not count may have answered by an older map, and drops its copy when it adopts the next.
             if follower.next.is_some()
+                && follower.counts()
                 && follower.is_whole
                 && follower.lacks.is_none()
                 && follower.applied >= log.commit()

@@ -123,7 +123,9 @@ impl LogReplica {
             LogSection::Probe => self.owes_standing = true,
             LogSection::Restart { base, answers, epoch, origins } => {
                 // A late one must not take back what has come since.
-                if self.is_at(base.index) {
+                // A copy that has the base has only not heard of its commit, and may be the last other one.
+                let has_base = copy.is_whole() && copy.log.commit() < base.index && copy.log.has(base);
+                if self.is_at(base.index) || has_base {
                     copy.commit_for_sync(cx, base.index);
                 } else if answers == copy.log.committed() {
                     copy.begin_sync(cx, false);
