@@ -30,7 +30,7 @@ pub struct Story {
 }
 
 /// All stories.
-pub const STORIES: [Story; 7] = {
+pub const STORIES: [Story; 8] = {
     use StoryStep::{Cut, Get, Heal, Incr, Kill, Move, Name, Restart};
     const fn story(
         name: &'static str,
@@ -55,6 +55,13 @@ pub const STORIES: [Story; 7] = {
             3,
             false,
             &[Cut(0), Incr(0), Incr(0), Name(1), Incr(1), Get(0), Heal, Name(0), Get(2)],
+        ),
+        story(
+            "3 replicas, a read at a deposed primary",
+            3,
+            3,
+            false,
+            &[Incr(0), Cut(0), Name(1), Incr(1), Get(0), Heal],
         ),
         story("3 replicas, a restart and a death", 3, 3, false, &[Incr(1), Restart(1), Incr(0), Kill(0), Get(2)]),
         story("2 replicas, both restart", 2, 2, false, &[Incr(1), Restart(1), Incr(0), Restart(0), Get(1)]),
