@@ -25,6 +25,7 @@ fn cores(number: usize, password: bool) -> Cores {
         output_high_water: 500,
         max_pending: 5,
         multi_queue: 6,
+        are_pipelines_ordered: false,
     };
     cores.room = 2;
     cores.password = password.then_some(b"sesame");

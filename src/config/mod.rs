@@ -359,6 +359,8 @@ pub struct RequestLimits {
     pub max_connections: u32,
     /// How long a client may be idle before it is disconnected; 0 means no limit. Default: 0.
     pub timeout: Duration,
+    /// Whether each request of a connection takes effect only after all earlier ones, whatever its keys. Default: no.
+    pub ordered_pipelines: bool,
 }
 
 /// The former name of [`RequestLimits`].
@@ -379,6 +381,7 @@ impl Default for RequestLimits {
             multi_queue: 1 << 16,
             max_connections: 10_000,
             timeout: Duration::ZERO,
+            ordered_pipelines: false,
         }
     }
 }

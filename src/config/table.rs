@@ -275,6 +275,13 @@ pub static SETTINGS: &[Setting] = &[
                [CONSISTENCY](CONSISTENCY.md#scans).",
     },
     Setting {
+        name: "ordered_pipelines",
+        group: DATA,
+        at: Running("ordered-pipelines", |c| YesNo(&mut c.limits.ordered_pipelines)),
+        help: "Let each command of a pipeline take effect after all earlier ones, not only after those for its keys",
+        more: "`CLIENT ORDERED` chooses for one connection. See [CONSISTENCY](CONSISTENCY.md#the-order-of-a-pipeline).",
+    },
+    Setting {
         name: "hash_seed",
         group: DATA,
         at: Node(|c| Seed(&mut c.seed)),

@@ -57,6 +57,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("client|list client|info client|kill", "`LIST` filters by `TYPE` and `ID` only, `KILL` also by `ADDR`, `LADDR`, `USER`, `MAXAGE` and `SKIPME`. Most fields about buffers are always 0."),
     ("client|no-evict client|no-touch asking readonly readwrite", "Accepted, without effect."),
     ("client|consistency", "Only in GridKV. Sets the connection's [consistency level](CONSISTENCY.md)."),
+    ("client|ordered", "Only in GridKV. Keeps the [order of a pipeline](CONSISTENCY.md#the-order-of-a-pipeline) across keys."),
     ("scancluster", "Only in GridKV. Until `RESET`, this connection's [scans](CONSISTENCY.md#scans) cover the whole cluster, whatever the setting and the port."),
     ("dumppart restorepart", "Only in GridKV. [`export` and `import`](MOVING.md) move values of any size with them."),
     ("delprefix", "Only in GridKV. `DELPREFIX prefix` deletes all keys of the database with that prefix, in the whole cluster, and returns their number. The prefix is no pattern, and must not be empty. [Not atomic](CONSISTENCY.md#scans)."),

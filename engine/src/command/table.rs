@@ -528,6 +528,7 @@ const ROWS: &[Spec] = &commands! {
     "function|help" 2 "loading stale" (0 0 0) "scripting" {"stateless"} Session, None; "scripting" "7.0.0" "O(1)" "Prints this help."
 
     "memory|malloc-stats" 2 "loading" (0 0 0) "" ["varies >all_shards <special"] Node, None; "server" "4.0.0" "O(1)" "The memory that holds the data, in words."
+    "client|ordered" 3 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "7.2.0" "O(1)" "Whether this connection's pipelines keep their order across keys: on, off, default."
 };
 
 #[cfg(test)]

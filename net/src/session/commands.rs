@@ -146,6 +146,12 @@ impl Session {
             "client|setinfo" => self.set_info(args)?,
             "client|no-evict" => self.client.no_evict = is_on(args[2])?,
             "client|no-touch" => self.client.no_touch = is_on(args[2])?,
+            "client|ordered" => {
+                let is_default = args[2].eq_ignore_ascii_case(b"default");
+                self.client.is_ordered = (!is_default).then(|| is_on(args[2])).transpose()?;
+                // The requests that are pending now may be of any shards.
+                self.written_shard = None;
+            }
             "client|consistency" => {
                 self.client.level = level_named(args[2])?;
                 back.set_level(self.client.level);
@@ -248,7 +254,7 @@ impl Session {
         self.client.database = Database::FIRST;
         self.client.name.clear();
         (self.client.no_evict, self.client.no_touch, self.client.level) = (false, false, 0);
-        self.client.scans_cluster = false;
+        (self.client.scans_cluster, self.client.is_ordered) = (false, None);
         back.set_level(0);
         if std::mem::replace(&mut self.reply_mode, ReplyMode::On) != ReplyMode::SkipNext {
             self.say(out, |w| w.simple("RESET"));

@@ -31,6 +31,7 @@ pub(super) struct ClientChoices {
     level: u32,
     names: [String; 3],
     flags: [bool; 2],
+    is_ordered: Option<bool>,
 }
 
 impl ClientChoices {
@@ -41,6 +42,7 @@ impl ClientChoices {
             level: client.level,
             names,
             flags: [client.no_evict, client.no_touch],
+            is_ordered: client.is_ordered,
         }
     }
 
@@ -48,6 +50,7 @@ impl ClientChoices {
         (client.database, client.level) = (self.database, self.level);
         [client.name, client.lib_name, client.lib_ver] = self.names;
         [client.no_evict, client.no_touch] = self.flags;
+        client.is_ordered = self.is_ordered;
         back.set_level(self.level);
     }
 }

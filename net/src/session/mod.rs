@@ -13,7 +13,7 @@
 //! - Commands of one connection reach each core in the order in which they were sent. If that is not enough (a
 //!   command for the whole node, WATCH), reading pauses until everything before has been answered. If requests may
 //!   overtake each other ([`CoreFacts::sharing`]), a command waits for earlier ones that touch its keys
-//!   (`claims`).
+//!   (`claims`). In an ordered pipeline it waits for all earlier ones (`order`).
 //! - All buffers are limited. If too much output is unread, too many replies are outstanding, or a sibling's lane is
 //!   full, [`Session::feed`] keeps the rest of the input and [`Session::is_stalled`] returns true. Then call
 //!   [`Session::resume`] when something has changed, and stop reading the socket when enough input is kept.
@@ -37,6 +37,7 @@ mod exec;
 mod listening;
 mod lookahead;
 mod memory;
+mod order;
 mod pause;
 mod reads;
 mod replies;
@@ -57,7 +58,7 @@ use std::time::Duration;
 use gridkv_engine::buffer::LONG;
 use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, Spec};
 use gridkv_engine::database::{Database, KeyMark};
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::reply::Reply;
 
 use crate::budget::FREE_BYTES;
@@ -97,6 +98,8 @@ pub struct SessionLimits {
     pub max_pending: usize,
     /// Commands queued by MULTI. Further commands are refused.
     pub multi_queue: usize,
+    /// Whether a request takes effect only after all earlier ones, unless its client has chosen otherwise.
+    pub are_pipelines_ordered: bool,
 }
 
 /// Data about a client.
@@ -133,6 +136,8 @@ pub struct Client {
     pub is_at_core: bool,
     /// SCANCLUSTER: its scans cover all keys, whatever the setting and the port.
     pub scans_cluster: bool,
+    /// CLIENT ORDERED: its own choice instead of [`SessionLimits::are_pipelines_ordered`].
+    pub is_ordered: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -238,6 +243,8 @@ pub struct Session {
     replies: ReplyQueue,
     /// Keys of pending requests that may be overtaken.
     claims: Claims,
+    /// In an ordered pipeline: the shard to which all pending requests write, if so.
+    written_shard: Option<ShardId>,
     /// Most outstanding replies at the moment. It grows with small replies, and shrinks with large ones. 0 while
     /// the session [drains](Session::drain).
     window: usize,
@@ -290,6 +297,7 @@ impl Session {
             skipped: None,
             replies: ReplyQueue::default(),
             claims: Claims::default(),
+            written_shard: None,
             window: FIRST_WINDOW,
             scans: 0,
             authenticated: !needs_password,
@@ -511,6 +519,7 @@ impl Session {
         // Commands of other clients are checked one by one while the node follows a primary, or is paused.
         let is_open = (back.access() == ClientAccess::Full && back.paused().is_none() || self.client.is_primary)
             & !(back.is_monitored() | back.logs_all());
+        let mut is_fast = is_open & !self.is_ordered(back);
         loop {
             if self.closing {
                 break;
@@ -527,10 +536,11 @@ impl Session {
                         break;
                     }
                     self.after_queued(mark, back, out);
+                    is_fast &= !self.is_ordered(back);
                     continue;
                 }
             }
-            if is_open && self.plain {
+            if is_fast && self.plain {
                 at = self.read_ahead(&mut ahead, input, at, back);
                 if ahead.len() == AHEAD {
                     if let Some(start) = self.run_ahead(&mut ahead, input, back, out) {
@@ -543,7 +553,7 @@ impl Session {
             let wire = if self.authenticated { back.limits().wire } else { WireLimits::STRANGER };
             let parsed = self.decoder.parse(&input[at..], &wire, &mut spans);
             if let Ok(ParsedInput::Command { consumed }) = parsed
-                && is_open
+                && is_fast
                 && let Some(hot) = self.hot(&spans, &input[at..])
                 && (consumed < LONG || !self.must_prepare(hot, &input[at..], back))
             {
@@ -608,6 +618,7 @@ impl Session {
                 self.stalled = true;
                 break;
             }
+            is_fast &= !self.is_ordered(back);
         }
         ahead.clear();
         self.inner_keys.clear();

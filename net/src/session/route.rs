@@ -30,6 +30,7 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         match back.placement().plan(back.sharing(), spec, args, may_wait) {
+            Ok(plan) if self.is_ordered(back) && self.awaits_earlier(spec, &plan, back) => CommandOutcome::Later,
             Ok(RequestPlan::Owner(hash)) => self.one(call, hash, back, out),
             Ok(RequestPlan::Session) => self.own(spec, args, back, out),
             Ok(RequestPlan::Split(merge)) => self.split(call, merge, back, out),

@@ -68,6 +68,7 @@ fn limits() -> SessionLimits {
         output_high_water: 1 << 16,
         max_pending: 64,
         multi_queue: 16,
+        are_pipelines_ordered: false,
     }
 }
 

@@ -55,6 +55,40 @@ fn replies_come_in_order_whatever_core_answers() {
     }
 }
 
+/// The most requests that wait for other cores at once.
+fn most_pending(cores: &mut Cores, script: &str) -> usize {
+    let (mut session, mut out) = (Session::new(1, false), Vec::new());
+    session.feed(&encode(script), cores, &mut out);
+    let pending = session.open_replies();
+    cores.settle(&mut session, &mut out, &mut || 0);
+    assert!(!out.contains(&b'-') && !session.is_waiting(), "{}", out.escape_ascii());
+    pending
+}
+
+#[test]
+fn an_ordered_pipeline_overlaps_only_writes_to_one_shard_of_a_log() {
+    let lines = |line: &str| Vec::from_iter((0..8).map(|n| line.replace('#', &n.to_string()))).join("\n");
+    for (sharing, line, overlap) in [
+        (Alone, "SET k# v", false),
+        (Logged, "SET k# v", false),
+        (Logged, "EXISTS {t}k#", false),
+        (Logged, "MSET a# v b# v", false),
+        (Unordered, "SET {t}k# v", false),
+        (Logged, "SET {t}k# v\nINCR {t}n#", true),
+    ] {
+        let mut cores = Cores::new(3);
+        (cores.sharing, cores.overtaking) = (sharing, (sharing != Alone).then_some(1));
+        assert!(most_pending(&mut cores, &lines(line)) > 1, "{line}");
+        let chosen = |word| format!("CLIENT ORDERED {word}\n{}", lines(line));
+        assert_eq!(most_pending(&mut cores, &chosen("on")) > 1, overlap, "{line}");
+        cores.limits.are_pipelines_ordered = true;
+        assert_eq!(most_pending(&mut cores, &lines(line)) > 1, overlap, "{line}");
+        assert_eq!(most_pending(&mut cores, &chosen("DEFAULT")) > 1, overlap, "{line}");
+        assert!(most_pending(&mut cores, &chosen("off")) > 1, "{line}");
+    }
+    assert_eq!(ask("CLIENT ORDERED maybe"), "-ERR syntax error ");
+}
+
 /// GETs of this core run before those of the others are sent, and a limit may end them anywhere.
 #[test]
 fn gets_of_a_pipeline_keep_their_order_wherever_a_limit_ends_them() {

@@ -60,6 +60,7 @@ impl ClientLimits {
             output_high_water: limits.output_high_water.min(limits.maxmemory_clients / 8),
             max_pending: limits.max_pending,
             multi_queue: limits.multi_queue,
+            are_pipelines_ordered: limits.ordered_pipelines,
         };
         let output_high_water = usual.output_high_water.min(TIGHT_OUTPUT);
         let tight = SessionLimits { output_high_water, max_pending: usual.max_pending.min(TIGHT_PENDING), ..usual };
@@ -85,6 +86,7 @@ pub(super) fn limits_of<'a>(session: &Session, of_clients: &'a SessionLimits) ->
         output_high_water: 1 << 20,
         max_pending: 1024,
         multi_queue: 0,
+        are_pipelines_ordered: false,
     };
     if session.client().is_primary { &OF_PRIMARY } else { of_clients }
 }

@@ -1,0 +1,37 @@
+//! Ordered pipelines: each request of a connection takes effect after all earlier ones, whatever its keys.
+//!
+//! Without that, requests for different cores or shards run side by side, and only those for one key keep their order
+//! (`claims`). With it a request waits for the replies to all earlier ones. Only writes to one shard of the replicated
+//! log go on together, because they enter that log in their order.
+
+use gridkv_engine::command::Spec;
+
+use super::claims::Touch;
+use super::route::touch_of;
+use super::{Backplane, Session};
+use crate::request::RequestPlan;
+
+impl Session {
+    /// Whether its pipelines are ordered, by its own choice or by that of the node.
+    #[inline]
+    pub(super) fn is_ordered(&self, back: &impl Backplane) -> bool {
+        self.client.is_ordered.unwrap_or(back.limits().are_pipelines_ordered)
+    }
+
+    /// Whether a command of an ordered pipeline must wait for earlier replies.
+    #[inline(never)]
+    pub(super) fn awaits_earlier(&mut self, spec: &Spec, plan: &RequestPlan, back: &impl Backplane) -> bool {
+        let shard = match plan {
+            RequestPlan::Owner(hash) if touch_of(spec, back) == Touch::OrderedWrite => {
+                Some(back.placement().keyspace().shard(*hash))
+            }
+            _ => None,
+        };
+        // Behind a barrier only the further scripts of a batch come here, and those run in turn.
+        if self.is_waiting() && self.barrier.is_none() {
+            return shard.is_none() || shard != self.written_shard;
+        }
+        self.written_shard = shard;
+        false
+    }
+}
