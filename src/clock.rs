@@ -17,7 +17,11 @@ pub(crate) fn unix_us() -> u64 {
 
 /// The reply of `TIME`.
 pub(crate) fn write_time(out: &mut dyn Reply) {
-    let now = unix_us();
+    write_micros(unix_us(), out);
+}
+
+/// The same for that time.
+pub(crate) fn write_micros(now: u64, out: &mut dyn Reply) {
     out.array(2);
     out.bulk((now / 1_000_000).to_string().as_bytes());
     out.bulk((now % 1_000_000).to_string().as_bytes());

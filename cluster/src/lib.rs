@@ -59,6 +59,7 @@ pub mod quorum;
 mod recorded;
 pub mod register;
 pub mod replication;
+pub mod spanning;
 mod switch;
 pub mod view;
 

@@ -165,6 +165,40 @@ pub enum Bug {
     RestsWithoutHeartbeat,
     /// A core rests on although a peer is held up.
     RestsBesideHeldUpCore,
+    /// A transaction over several shards runs in parts.
+    RunsInParts,
+    /// A `Lock` is answered before its commit.
+    GrantBeforeCommit,
+    /// So is a `Commit`.
+    OutcomeBeforeCommit,
+    /// A new primary drops the locks of its shard.
+    LocksNotReplicated,
+    /// A plain read passes a lock.
+    ReadIgnoresLock,
+    /// A plain write does.
+    WriteIgnoresLock,
+    /// A `Commit` uses a key of its shard that another transaction has locked.
+    CommitIgnoresLock,
+    /// `Resolve` says that a transaction is aborted, and its late `Commit` still runs.
+    NoFence,
+    /// A `Commit` runs in a later term, whose primary lacks the fences.
+    FenceOutlivesTerm,
+    /// A coordinator releases its locks when its `Commit` has timed out.
+    AbortOnTimeout,
+    /// It runs the work again then.
+    RetryAfterTimeout,
+    /// The outcome is removed before all shards have their changes.
+    ForgetEarly,
+    /// `Release` applies its changes without looking for its lock.
+    ReleaseAnyLock,
+    /// A read of several shards is not validated.
+    OneCollect,
+    /// A younger transaction waits with its locks.
+    YoungerWaits,
+    /// Steps stand behind plain writes that wait for a lock.
+    OneQueue,
+    /// Nobody finishes a transaction whose coordinator is gone.
+    NoRecovery,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -262,6 +296,27 @@ impl Bug {
         Bug::StuckWorkRunsAgain,
         Bug::RestsWithoutHeartbeat,
         Bug::RestsBesideHeldUpCore,
+    ];
+
+    /// Those of transactions over several shards.
+    pub const OF_TRANSACTIONS: [Bug; 17] = [
+        Bug::RunsInParts,
+        Bug::GrantBeforeCommit,
+        Bug::OutcomeBeforeCommit,
+        Bug::LocksNotReplicated,
+        Bug::ReadIgnoresLock,
+        Bug::WriteIgnoresLock,
+        Bug::CommitIgnoresLock,
+        Bug::NoFence,
+        Bug::FenceOutlivesTerm,
+        Bug::AbortOnTimeout,
+        Bug::RetryAfterTimeout,
+        Bug::ForgetEarly,
+        Bug::ReleaseAnyLock,
+        Bug::OneCollect,
+        Bug::YoungerWaits,
+        Bug::OneQueue,
+        Bug::NoRecovery,
     ];
 
     /// Those of the switch from leaderless replication to the log.

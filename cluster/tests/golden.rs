@@ -10,7 +10,7 @@ mod recorded;
 mod samples;
 
 use gridkv_cluster::control::message::{Body, Envelope, ShardDoubt, SwitchReport};
-use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault};
+use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault, StuckLock};
 use gridkv_cluster::ids::{LogPosition, NodeId, NodeNo};
 use gridkv_cluster::map::{ClusterFollowing, LOG_VERSION, Map, NodeStorage, Stage, Standing, SwitchStage};
 use gridkv_cluster::register::RegisterMessage;
@@ -60,7 +60,8 @@ fn survey_messages() -> [Body; 2] {
     let faults = vec![DiskFull, DiskHangs, CannotVote, WrongClock, CutOff, Stopping, CannotStart];
     assert_each_variant!(faults.clone(), DiskFull, DiskHangs, CannotVote, WrongClock, CutOff, Stopping, CannotStart);
     let (full_memory, behind) = (vec![NodeNo(4)], vec![CopyBehind { shard: 6, node: NodeNo(7), ms: 8 }]);
-    let report = HealthReport { faults, full_memory, stalled: vec![5], behind, is_settling: true };
+    let stuck_locks = vec![StuckLock { shard: 9, anchor: 10, ms: 11 }];
+    let report = HealthReport { faults, full_memory, stalled: vec![5], behind, is_settling: true, stuck_locks };
     [Body::HealthAsked { round: 3 }, Body::HealthTold { round: 3, report: Box::new(report) }]
 }
 

@@ -178,6 +178,9 @@ impl Keyspace {
 
     #[inline(never)]
     fn locate_in_database(&self, inner: &[u8]) -> KeyHash {
+        if let Some(ShardId(shard)) = shard_of_ledger(inner) {
+            return self.steer(self.first_hash(ShardId(shard)).0, xxh3_64_with_seed(inner, self.seed));
+        }
         let (database, key) = Database::of(inner);
         // An odd number with well distributed bits: a different one for each database, 0 for the first.
         let spread = (database.index() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -350,6 +353,15 @@ fn has_brace(key: &[u8]) -> bool {
         Some((head, tail)) if key.len() <= 16 => words_have(head, tail, b'{'),
         _ => memchr::memchr(b'{', key).is_some(),
     }
+}
+
+/// The inner key of a [ledger](crate::ledger) without its shard. Its first two bytes are no mark of a database.
+pub(crate) const LEDGER_NAME: &[u8; 16] = b"\xff\xf0gridkv:ledger:";
+
+/// The shard whose ledger has this inner key, if it is such a key.
+#[inline]
+pub fn shard_of_ledger(key: &[u8]) -> Option<ShardId> {
+    Some(ShardId(u16::from_be_bytes(key.strip_prefix(LEDGER_NAME)?.try_into().ok()?)))
 }
 
 #[cfg(test)]

@@ -52,6 +52,8 @@ pub mod hot;
 mod integer;
 pub mod journal;
 mod kind;
+#[doc(hidden)]
+pub mod ledger;
 pub mod rdb;
 pub mod record;
 pub mod reply;

@@ -7,13 +7,14 @@
 //! ```
 //!
 //! The checker sees requests, answers and times, and nothing of GridKV. A history is linearizable if that of each key
-//! is (Herlihy and Wing, 1990). Not here: commands on several keys, and the time at which a value expires.
+//! is (Herlihy and Wing, 1990). Not here: the time at which a value expires.
 //!
 //! | file | decides |
 //! |---|---|
 //! | `operation` | what a single copy answers |
 //! | `search` | whether an order exists |
 //! | `unknown` | which writes of unknown outcome can explain an answer |
+//! | [`lists`] | whether transactions over several keys are strictly serializable |
 //! | `excerpt` | which few operations show a violation |
 //!
 //! Why no library: `porcupine-rs` keeps a bit for each operation of the history in each state that it visits. Its
@@ -22,6 +23,7 @@
 #![forbid(unsafe_code)]
 
 mod excerpt;
+pub mod lists;
 mod operation;
 mod search;
 #[cfg(test)]

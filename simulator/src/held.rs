@@ -36,6 +36,8 @@ pub enum CoreOutput {
     Message(NodeNo, NodeNo, ShardId, Rc<AlignedVec<16>>),
     /// The end of a request.
     End(usize, Told, Option<RequestError>),
+    /// The end of a request of a transaction.
+    EndOfList(u64, Result<Vec<u8>, RequestError>),
     /// For the judges: a crash may take back a commit that nobody has seen.
     Commit(Box<CommitReport>),
     /// For the judges: the journal has the first map of this life.

@@ -166,6 +166,8 @@ pub enum Rule {
     EqualCopies,
     /// No status is `ok` while a member is away, full or behind, or a shard is not served; after healing it is.
     TrueStatus,
+    /// One order of all transactions explains their replies and the final lists, and keeps to their times.
+    Serializable,
 }
 
 impl Rule {
@@ -175,6 +177,21 @@ impl Rule {
     pub fn broken_by(bug: Bug) -> &'static [Rule] {
         use Rule::*;
         match bug {
+            Bug::RunsInParts
+            | Bug::GrantBeforeCommit
+            | Bug::OutcomeBeforeCommit
+            | Bug::LocksNotReplicated
+            | Bug::ReadIgnoresLock
+            | Bug::WriteIgnoresLock
+            | Bug::CommitIgnoresLock
+            | Bug::NoFence
+            | Bug::FenceOutlivesTerm
+            | Bug::AbortOnTimeout
+            | Bug::RetryAfterTimeout
+            | Bug::ForgetEarly
+            | Bug::ReleaseAnyLock
+            | Bug::OneCollect => &[Serializable],
+            Bug::YoungerWaits | Bug::OneQueue | Bug::NoRecovery => &[Liveness],
             Bug::BusyCoreIsSilent
             | Bug::BusyNodeIsDown
             | Bug::BusyTimeCounts

@@ -189,6 +189,14 @@ mod tests {
     }
 
     #[test]
+    fn a_few_seeds_with_transactions() {
+        for options in [Options::of_log(1, 6), Options::of_log_on_disk(2, 6)] {
+            let run = run(&options.with_transactions(), Planted::default());
+            assert!(run.violation.is_none() && run.stats.transactions[0] > 0, "{:?}", run.violation);
+        }
+    }
+
+    #[test]
     fn a_few_seeds_with_busy_cores() {
         for seed in 1..=3 {
             let run = run(&Options::of_log(seed, 10).with_busy_cores(), Planted::default());

@@ -73,6 +73,9 @@ struct Args {
     /// Under the log: most keys have collections, which are longer than a page. Also with `--disks`.
     #[arg(long, conflicts_with = "week")]
     collections: bool,
+    /// Under the log: transactions over several shards. Also with `--disks`.
+    #[arg(long, conflicts_with_all = ["full", "cache", "rewinds", "busy", "week"])]
+    transactions: bool,
     /// Under the log: cores are busy for seconds, or stuck. Also with `--disks` and `--collections`.
     #[arg(long, conflicts_with = "week")]
     busy: bool,
@@ -137,6 +140,7 @@ impl Args {
         match self.replication {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
+            Mode::Log if self.transactions => Bug::OF_TRANSACTIONS.to_vec(),
             Mode::Log if self.busy => Bug::OF_BUSY.to_vec(),
             Mode::Log if self.rewinds => Bug::OF_REWINDS.to_vec(),
             Mode::Log if self.full && self.disks => Bug::OF_FULL_DISKS.to_vec(),
@@ -159,8 +163,10 @@ fn main() -> ExitCode {
         eprintln!("--disks needs --replication leaderless or log");
         return ExitCode::from(2);
     }
-    if (args.busy || args.cache || args.collections || args.full || args.rewinds) && args.replication != Mode::Log {
-        eprintln!("--busy, --cache, --collections, --full and --rewinds need --replication log");
+    if (args.busy || args.cache || args.collections || args.full || args.rewinds || args.transactions)
+        && args.replication != Mode::Log
+    {
+        eprintln!("--busy, --cache, --collections, --full, --rewinds and --transactions need --replication log");
         return ExitCode::from(2);
     }
     // Panics are caught and reported; their message would only disturb the output.
@@ -262,6 +268,7 @@ fn draw_world(seed: u64, args: &Args) -> Options {
     let options = if args.rewinds { options.with_rewinds() } else { options };
     let options = if args.collections { options.with_collections() } else { options };
     let options = if args.full { options.with_full_nodes() } else { options };
+    let options = if args.transactions { options.with_transactions() } else { options };
     if seed % 4 == 3 { options.aged() } else { options }
 }
 
@@ -350,6 +357,7 @@ struct Sum {
     changes: u64,
     checked: u64,
     ended: [u64; 3],
+    transactions: [u64; 3],
     losses: [u64; 2],
     faults: BTreeMap<&'static str, u64>,
     failures: BTreeMap<&'static str, u64>,
@@ -398,6 +406,9 @@ fn many(args: &Args, planted: Planted) -> usize {
     println!("events {}, messages {}, map changes {}", sum.events, sum.messages, sum.changes);
     let [done, failed, unknown] = sum.ended;
     println!("operations: {done} done, {failed} failed, {unknown} unknown; {} checked", sum.checked);
+    if let [done @ (1..), failed, unknown] = sum.transactions {
+        println!("transactions: {done} done, {failed} failed, {unknown} unknown");
+    }
     println!("failed because: {:?}", sum.failures);
     let (fewest, seed) = sum.fewest.unwrap_or_default();
     println!("faults: {:?}, at least {fewest} in a run (seed {seed})", sum.faults);
@@ -430,6 +441,7 @@ fn add(sum: &mut Sum, seed: u64, run: &Run, differs: bool, is_full: bool) {
     sum.changes += run.stats.changes;
     sum.checked += run.stats.checked;
     sum.ended.iter_mut().zip(run.stats.ended).for_each(|(sum, n)| *sum += n);
+    sum.transactions.iter_mut().zip(run.stats.transactions).for_each(|(sum, n)| *sum += n);
     sum.losses.iter_mut().zip(run.stats.losses).for_each(|(sum, n)| *sum += n);
     run.stats.failures.iter().for_each(|(name, count)| *sum.failures.entry(name).or_default() += count);
     let mut faults = 0;

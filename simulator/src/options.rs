@@ -14,7 +14,7 @@ use gridkv_engine::Millis;
 pub use self::busy::BusyCompany;
 pub use self::disks::{DirectoryPart, DiskDamage, DiskOptions};
 pub use self::full::FullOptions;
-pub use self::log::{LogOptions, MOST_KEYS};
+pub use self::log::{ListOptions, LogOptions, MOST_KEYS};
 use crate::random::Random;
 use gridkv_cluster::map::Stage;
 use gridkv_cluster::quorum::Quorums;

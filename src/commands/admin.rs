@@ -153,6 +153,7 @@ fn reply_json(out: &mut dyn Reply, json: &Value) {
 pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &HealthVerdict) -> Value {
     let mut status = status(view, verdict);
     status["troubles"] = troubles::as_json(view, verdict);
+    status["stuck_locks"] = troubles::stuck_locks(verdict);
     lag::add_to_status(core, view, &mut status).await;
     let full = view::full_members(core).await;
     status["to_do"] = with_full_members(status["to_do"].as_str(), view, &full).into();

@@ -108,15 +108,21 @@ impl BackupPart {
             return Err(StepFailure::lasting(thread.finish(core, None).await.err().unwrap_or_default()));
         }
         (self.name, self.thread) = (name, Some(thread));
+        // A backup has no open transaction, so that it needs nobody to finish one.
+        let until = Instant::now() + HOLD;
+        while each_core(core, |core| pause_transactions(core, 2 * HOLD)).await.contains(&true) && Instant::now() < until
+        {
+            executor::sleep(LOOK).await;
+        }
         Ok(StepDone::Done)
     }
 
     async fn hold(&mut self, core: &CoreRc, epoch: u64) -> StepAnswer {
         self.is_holding = true;
         let until = Instant::now() + HOLD;
-        let cores: Option<Vec<_>> =
+        let cores: Result<Vec<_>, _> =
             each_core(core, move |core| hold_core(core, epoch, until)).await.into_iter().collect();
-        let (cuts, shards): (Vec<_>, Vec<_>) = cores.ok_or_else(|| StepFailure::passing(NEW_MAP))?.into_iter().unzip();
+        let (cuts, shards): (Vec<_>, Vec<_>) = cores.map_err(StepFailure::passing)?.into_iter().unzip();
         if cuts.len() < core.topology.cores() {
             return Err(StepFailure::passing(STOPS));
         }
@@ -197,21 +203,33 @@ impl BackupPart {
 type HeldCore = (LogCut, Vec<(u16, u64, u64)>);
 
 /// Holds the output of a core, if it has the map of that epoch.
-fn hold_core(core: &CoreRc, epoch: u64, until: Instant) -> Option<HeldCore> {
+fn hold_core(core: &CoreRc, epoch: u64, until: Instant) -> Result<HeldCore, &'static str> {
     core.keep();
+    if pause_transactions(core, HOLD) {
+        return Err("a transaction over several shards does not end");
+    }
     let (part, state) = (core.cluster_part.borrow(), &mut *core.state.borrow_mut());
-    let log = part.as_ref()?.log().filter(|log| log.view().map.epoch == epoch)?;
+    let log = part.as_ref().and_then(|part| part.log()).filter(|log| log.view().map.epoch == epoch).ok_or(NEW_MAP)?;
     let served = |shard: u16| {
         let (view, copy) = (log.view(), log.copy(ShardId(shard)));
         let serves = view.map.placement(ShardId(shard)).primary == view.me && (state.solo || copy.is_serving);
         serves.then_some((shard, copy.last.term, copy.last.index))
     };
     let shards = state.store.owned().filter_map(served).collect();
-    Some((state.kept.as_mut()?.hold(until), shards))
+    Ok((state.kept.as_mut().ok_or(NEW_MAP)?.hold(until), shards))
+}
+
+/// Lets no further transaction lock a key of this core's primaries for so long. Returns whether one has a lock.
+fn pause_transactions(core: &CoreRc, time: Duration) -> bool {
+    let mut part = core.cluster_part.borrow_mut();
+    let Some((now, log)) = part.as_mut().and_then(|part| Some((part.now(), part.log_mut()?))) else { return false };
+    log.pause_transactions(now.mono + time.as_millis() as Millis);
+    log.locked_shard(&mut core.state.borrow_mut().store).is_some()
 }
 
 /// Returns whether the core has held its output until now.
 fn release_core(core: &CoreRc) -> bool {
+    pause_transactions(core, Duration::ZERO);
     let has_held = core.state.borrow_mut().kept.as_mut().is_some_and(CoreLog::release);
     core.kick();
     has_held

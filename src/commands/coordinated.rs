@@ -7,14 +7,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
+use gridkv_engine::reply::Reply;
 use gridkv_net::budget::{MemoryNeed, Urgency};
+use gridkv_net::request::packed::{Transaction, TransactionStep};
+use gridkv_net::resp::Writer;
 
 use super::{after_panic, audit};
 use crate::clients::{Caller, ScriptCall};
 use crate::coordinate::{self, PlacedWork, RoundResults, WorkRound, failed};
 use crate::cores::{CoreRc, Counted};
 use crate::data::atomic::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
-use crate::data::atomic::{WorkHalt, WorkResult};
+use crate::data::atomic::{WorkHalt, WorkResult, in_database};
 use crate::data::replies::error_reply;
 use crate::executor;
 use crate::users::address::OF_CLUSTER;
@@ -24,7 +27,7 @@ const SHORT_REPLY: usize = 64;
 
 /// Runs the first script, and maybe further ones. Returns their replies and times.
 pub(super) async fn scripts(core: &CoreRc, caller: &Caller, calls: &[ScriptCall]) -> Vec<(Vec<u8>, Duration)> {
-    let most = if core.topology.flushes.is_shared() { 1 } else { calls.len() };
+    let most = if core.topology.flushes.is_shared() && !core.topology.owners.spans() { 1 } else { calls.len() };
     let mut round = Vec::<PlacedWork>::with_capacity(most);
     for call in &calls[..most] {
         let placed = PlacedWork::command(core, caller, call.spec, &call.args());
@@ -49,7 +52,31 @@ pub(super) async fn scripts(core: &CoreRc, caller: &Caller, calls: &[ScriptCall]
 pub(super) async fn answer(core: &CoreRc, caller: &Caller, placed: PlacedWork) -> Vec<u8> {
     let round = WorkRound::from([placed]);
     let (result, _) = with_answers(core, caller, &round).await.swap_remove(0);
-    reply_of(core, caller, result, round[0].work.is_limited).await
+    let (work, steps) = (&round[0].work, Transaction::read(&round[0].work.packed).expect("this node has packed it"));
+    let may_be_split = || work.is_transaction && work.sources.is_empty() && steps.watched().next().is_none();
+    if matches!(result, Err(WorkHalt::TooLarge)) && may_be_split() {
+        return in_parts(core, caller, steps).await;
+    }
+    reply_of(core, caller, result, work.is_limited).await
+}
+
+/// Runs the commands of a transaction that is too large for a cluster, each by itself.
+async fn in_parts(core: &CoreRc, caller: &Caller, mut steps: Transaction<'_>) -> Vec<u8> {
+    let (mut out, mut args) = (Vec::new(), Vec::new());
+    core.state.borrow_mut().metrics.split_transactions += 1;
+    Writer::new(caller.protocol, &mut out).array(steps.steps_left());
+    while let Some(step) = steps.next_step(&mut args).expect("this node has packed it") {
+        match step {
+            TransactionStep::Raw(reply) => out.extend_from_slice(reply),
+            TransactionStep::Command(spec) => {
+                let (args, database) = in_database(spec, &args).expect("this node has packed it");
+                let (caller, args) =
+                    (Caller { database, ..caller.clone() }, args.iter().map(|arg| arg.to_vec()).collect());
+                out.extend(Box::pin(super::answer(core.clone(), caller, spec, args)).await);
+            }
+        }
+    }
+    out
 }
 
 /// Shows the commands of a result's scripts to monitors, and runs its deferred commands.

@@ -19,6 +19,7 @@ use crate::cluster::requests::{OrderReply, ShardOrder};
 use crate::commands::changes::slots_of;
 use crate::commands::scans::ShardScan;
 use crate::commands::{Answered, Refused};
+use crate::coordinate;
 use crate::cores::gather::{STOPPING, all_logged, each_core};
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::CoreState;
@@ -36,7 +37,10 @@ const NO_PREFIX: &str = "ERR the prefix is empty, and nothing was deleted: FLUSH
 /// # Errors
 /// As [`delete`].
 pub(super) async fn empty_cluster(core: &CoreRc, database: Option<Database>, level: Level) -> Answered {
-    delete(core, database.map(KeyChoice::of), level).await.map(drop)
+    match coordinate::flush(core, database, level).await {
+        Some(whole) => whole.map_err(Refused::from),
+        None => delete(core, database.map(KeyChoice::of), level).await.map(drop),
+    }
 }
 
 /// Deletes the keys of a database that begin with `prefix`, and returns their number.

@@ -427,6 +427,10 @@ fn stats(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetr
     to.line("panics", total.panics);
     to.line("holds", total.holds);
     to.line("split_transactions", total.split_transactions);
+    to.line("spanning_transactions", total.spanning_transactions);
+    to.line("spanning_usec", total.spanning_microseconds);
+    to.line("spanning_retries", total.spanning_retries);
+    to.line("spanning_waits", total.spanning_waits);
     to.line("feed_readers", host.readers.iter().map(|core| core.of_feed).sum::<usize>());
     to.line("feed_changes", total.feed_changes);
     to.line("feed_resets", total.feed_resets);

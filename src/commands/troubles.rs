@@ -4,8 +4,9 @@
 
 use std::net::SocketAddr;
 
-use gridkv_cluster::health::{HealthVerdict, MemberTrouble, NodeFault};
+use gridkv_cluster::health::{HealthVerdict, MemberTrouble, NodeFault, StuckLock};
 use gridkv_cluster::ids::NodeNo;
+use gridkv_engine::hash::ShardId;
 use serde_json::{Value, json};
 
 use crate::cluster::NodeView;
@@ -14,7 +15,7 @@ use crate::cluster::NodeView;
 const NAMED: usize = 5;
 const MEMORY_CURE: &str = "raise maxmemory (in a container: its memory limit), delete keys, or add nodes";
 
-/// One step for each kind of trouble, and one for shards that stand still.
+/// One step for each kind of trouble, one for shards that stand still, and one for stuck locks.
 pub(super) fn cures(view: &NodeView, verdict: &HealthVerdict) -> Vec<String> {
     use {MemberTrouble::*, NodeFault::*};
     // The view has the advice for this node's own faults of these kinds.
@@ -34,6 +35,15 @@ pub(super) fn cures(view: &NodeView, verdict: &HealthVerdict) -> Vec<String> {
     if verdict.shards.stalled > 0 {
         let wait = if view.map.is_on_disk() { "; after a crash they wait --replace-after for absent ones" } else { "" };
         steps.push(format!("{} shards serve nothing until enough replicas follow{wait}", verdict.shards.stalled));
+    }
+    if let Some(StuckLock { shard, anchor, ms }) = verdict.stuck_locks.first() {
+        let primary = addresses(view, &[view.map.placement(ShardId(*anchor)).primary]);
+        steps.push(format!(
+            "a transaction has kept keys of shard {shard} locked for {} s too long ({} shards have such locks); it waits \
+             for shard {anchor}, and ends when that serves again: check its primary {primary} and its replicas",
+            ms / 1000,
+            verdict.stuck_locks.len()
+        ));
     }
     steps
 }
@@ -105,6 +115,12 @@ pub(super) fn as_json(view: &NodeView, verdict: &HealthVerdict) -> Value {
     verdict.troubles.iter().map(|&(trouble, no)| of(trouble, no)).collect()
 }
 
+/// The list `stuck_locks` of `admin status`.
+pub(super) fn stuck_locks(verdict: &HealthVerdict) -> Value {
+    let of = |lock: &StuckLock| json!({ "shard": lock.shard, "waits_for_shard": lock.anchor, "overdue_ms": lock.ms });
+    verdict.stuck_locks.iter().map(of).collect()
+}
+
 fn addresses(view: &NodeView, nodes: &[NodeNo]) -> String {
     list(nodes.iter().filter_map(|&no| view.map.member(no)).map(|member| member.about.peer))
 }
@@ -148,6 +164,20 @@ mod tests {
         assert_eq!(to_do(&view, HealthReport::default()), "");
         assert!(full(3).starts_with("the memory of the replica 10.0.0.3:7380 is full"), "{}", full(3));
         assert!(full(2).starts_with("this node's memory is full") && full(2).contains("raise maxmemory"));
+    }
+
+    #[test]
+    fn a_stuck_lock_is_named_with_the_shard_that_it_waits_for() {
+        let view = NodeView { map: (*three().map).clone().with_log().into(), ..three() };
+        let locks = [(1, 2, 1500), (3, 4, 7200), (5, u16::MAX, 9000)];
+        let stuck_locks = locks.map(|(shard, anchor, ms)| StuckLock { shard, anchor, ms }).into();
+        let verdict = reported(&view, HealthReport { stuck_locks, ..HealthReport::default() });
+        let to_do = next_steps(&view, &verdict).unwrap();
+        assert!(
+            to_do.contains("shard 3 locked for 7 s too long (2 shards") && to_do.contains("for shard 4,"),
+            "{to_do}"
+        );
+        assert_eq!(verdict.state, ClusterState::Degraded);
     }
 
     #[test]

@@ -12,7 +12,8 @@
 //! | `work` | what work is packed as, and which keys it names |
 //! | `round` | how one core runs several works in a row |
 //! | `holds` | the [`Coordination`] of a node that is alone |
-//! | `primary` | that of a cluster |
+//! | `primary` | that of a cluster, within one shard |
+//! | `spanning` | that of a cluster, over several shards |
 //!
 //! Not here: running the steps ([`crate::data::atomic`]), and the commands about the node that work defers or asks
 //! (`commands/coordinated.rs`).
@@ -20,12 +21,14 @@
 mod holds;
 mod primary;
 mod round;
+mod spanning;
 mod work;
 
 use std::borrow::Cow;
 use std::time::Duration;
 
 pub(crate) use round::{RoundResults, WorkRound, failed};
+pub(crate) use spanning::{finish_overdue, flush};
 pub(crate) use work::{PlacedWork, source_of};
 
 use crate::cluster::requests::NO_LOG;

@@ -1,19 +1,23 @@
-//! Coordination in a cluster. Work runs on the primary of its first key, within that shard, one work at a time.
+//! Coordination in a cluster. Work runs on the primary of its first key, within that shard. If it needs
+//! further shards and the cluster [spans](gridkv_net::request::KeyPlacement::spans), it is passed on to `spanning`.
 //!
 //! Work that names no key is tried here first: it ends, or tells the first key that it uses.
 
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_net::request::packed::{fields, joined};
 
 use super::round::{RoundResults, WorkRound, failed, on_one_core};
 use super::work::KeySet;
-use super::{Coordination, WorkRetry};
-use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, NO_LOG, ShardOrder, level_of};
+use super::{Coordination, WorkRetry, spanning};
+use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, NO_LOG, ShardOrder, ShareKind, error_in, level_of};
 use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
 use crate::data::atomic::hold::CORE_LOST;
 use crate::data::atomic::{WorkHalt, WorkResult, read_result};
+use crate::data::share::ShareRequest;
 
 const LEADERLESS: &str = "ERR a leaderless cluster runs no script that uses keys: switch it to the replicated log with \
     `gridkv-node admin replication log`";
@@ -23,10 +27,19 @@ pub(super) struct OnPrimary<'a>(pub(super) &'a CoreRc);
 impl Coordination for OnPrimary<'_> {
     async fn run(&self, keys: &KeySet, round: &WorkRound) -> Result<RoundResults, WorkRetry> {
         let (core, placed, began) = (self.0, &round[0], Instant::now());
+        let (keyspace, spans) = (core.topology.owners.keyspace(), core.topology.owners.spans());
+        match keys.shard(keyspace) {
+            Some(shard) if spans => return in_one_shard(core, shard, keys, round).await,
+            None if spans && !keys.is_empty() => return Ok(spanning::run(core, round).await),
+            _ => {}
+        }
         let Some(hash) = keys.first else {
             let (results, mut keys) = (on_one_core(core, core.id, round, 1).await, keys.clone());
-            let Err(WorkHalt::Beyond(key)) = &results[0].0 else { return Ok(results) };
-            keys.add(core.topology.owners.keyspace().locate(key));
+            match &results[0].0 {
+                Err(WorkHalt::Beyond(key)) => keys.add(keyspace.locate(key)),
+                Err(WorkHalt::AllShards(_)) if spans => keys.is_open = true,
+                _ => return Ok(results),
+            }
             return Err(WorkRetry::MissingKeys(keys));
         };
         if core.state.borrow().settings.is_leaderless {
@@ -40,6 +53,59 @@ impl Coordination for OnPrimary<'_> {
             Err(WorkHalt::Error(text)) if text == NO_LOG => Err(WorkRetry::Moved),
             result => Ok(vec![(result, began.elapsed())]),
         }
+    }
+}
+
+/// Runs the first works of a round as one request, so that they share its commit.
+async fn in_one_shard(
+    core: &CoreRc,
+    shard: ShardId,
+    keys: &KeySet,
+    round: &WorkRound,
+) -> Result<RoundResults, WorkRetry> {
+    let (began, host) = (Instant::now(), spanning::CoreHost::new(core, level_of(round[0].level)));
+    let mut results = Vec::new();
+    for has_sources in [false, true] {
+        let works = round.iter().enumerate().map(|(nth, placed)| placed.work.to_bytes(has_sources && nth == 0));
+        let request = ShareRequest::Works(&joined(works)).to_bytes();
+        if request.len() >= MAX_MESSAGE {
+            return Ok(failed(1, LONG_COMMAND));
+        }
+        results = match host.request(ShareKind::Write, vec![(shard, request)]).await.swap_remove(0) {
+            Ok(reply) => read_results(&reply.bytes, round.len()),
+            // Any of them may have run.
+            Err(text) if text.starts_with("UNKNOWN") => return Ok(failed(round.len(), &text)),
+            Err(text) => vec![Err(WorkHalt::Error(text))],
+        };
+        if !matches!(results[0], Err(WorkHalt::NoSource)) {
+            break;
+        }
+    }
+    // A work that has halted behind others begins the next round.
+    let is_final = |halt: &WorkHalt| matches!(halt, WorkHalt::Error(text) if text != NO_LOG);
+    match results.pop_if(|last| last.as_ref().is_err_and(|halt| !is_final(halt))) {
+        Some(Err(WorkHalt::Beyond(_))) => {
+            round[results.len()].work.sources.iter().for_each(|source| source.strays.store(true, Ordering::Relaxed));
+        }
+        Some(Err(WorkHalt::Locked)) | None => {}
+        Some(_) if results.is_empty() => return Err(WorkRetry::Moved),
+        Some(_) => {}
+    }
+    let Some(took) = began.elapsed().checked_div(results.len() as u32) else {
+        return Err(WorkRetry::MissingKeys(keys.opened()));
+    };
+    Ok(results.into_iter().map(|result| (result, took)).collect())
+}
+
+/// The results in the reply to a request with so many works; at least one.
+fn read_results(reply: &[u8], works: usize) -> Vec<Result<WorkResult, WorkHalt>> {
+    let read = |field: &[u8]| match field {
+        [1, text @ ..] => Err(WorkHalt::Error(String::from_utf8_lossy(text).into_owned())),
+        _ => read_result(field.get(1..).unwrap_or_default()),
+    };
+    match fields(reply).filter(|all| (1..=works).contains(&all.len())) {
+        Some(all) => all.into_iter().map(read).collect(),
+        None => (0..works).map(|_| Err(WorkHalt::Error(error_in(reply)))).collect(),
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use gridkv_engine::command::{AtomicRole, Spec, script_keys};
 use gridkv_engine::database::Database;
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_net::frame::OF_PRIMARY;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::{Packer, Transaction, TransactionStep};
@@ -44,6 +44,17 @@ impl KeySet {
     /// The owners of its keys; each may come several times.
     pub(super) fn cores<'a>(&'a self, owners: &'a KeyPlacement) -> impl Iterator<Item = CoreId> + 'a {
         self.first.iter().chain(&self.others).map(|key| owners.owner_of(*key))
+    }
+
+    /// The one shard that has all keys, if there is one.
+    pub(super) fn shard(&self, keyspace: Keyspace) -> Option<ShardId> {
+        let shard = keyspace.shard(self.first.filter(|_| !self.is_open)?);
+        self.others.iter().all(|key| keyspace.shard(*key) == shard).then_some(shard)
+    }
+
+    /// Whether it has no key, and is not known to need any.
+    pub(super) fn is_empty(&self) -> bool {
+        self.first.is_none() && !self.is_open
     }
 
     /// The one core that has all keys, if there is one. Without a key that is the core which asks.
@@ -148,9 +159,17 @@ impl PlacedWork {
         self
     }
 
-    /// Whether it can run in one round with other work, because both need the same core, or both need holds.
+    /// Whether it can run in one round with other work, because both need the same core or shard, or both need
+    /// several.
     pub(crate) fn shares_round_with(&self, other: &PlacedWork, core: &CoreRc) -> bool {
-        self.keys.home(core) == other.keys.home(core)
+        if !core.topology.flushes.is_shared() {
+            return self.keys.home(core) == other.keys.home(core);
+        }
+        let (owners, [own, other]) = (&core.topology.owners, [&self.keys, &other.keys]);
+        owners.spans()
+            && !own.is_empty()
+            && !other.is_empty()
+            && own.shard(owners.keyspace()) == other.shard(owners.keyspace())
     }
 
     pub(crate) fn answers(&self) -> MutexGuard<'_, Vec<Arc<NodeAnswer>>> {

@@ -23,12 +23,13 @@ pub(crate) mod run;
 pub(crate) mod scan;
 pub(crate) mod scan_cursor;
 pub(crate) mod serve;
+pub(crate) mod share;
 mod space;
 pub(crate) mod terms;
 pub(crate) mod values;
 pub(crate) mod waiters;
 pub(crate) mod whole_reply;
-mod work;
+pub(crate) mod work;
 
 use std::sync::Arc;
 

@@ -32,18 +32,23 @@ const LONGEST_NUMBER: usize = 330;
 
 /// Whether the remaining commands of a transaction are more than [`MOST_WORK`].
 pub(crate) fn is_too_much(store: &mut Store, now: Millis, transaction: Transaction<'_>) -> bool {
+    is_more_than(MOST_WORK, store, now, transaction)
+}
+
+/// The same for another bound.
+pub(crate) fn is_more_than(most: usize, store: &mut Store, now: Millis, transaction: Transaction<'_>) -> bool {
     if !transaction.any(may_work) {
         return false;
     }
     let (mut forecast, mut work) = (Forecast { store, now, lengths: HashMap::new() }, 0usize);
     transaction.any(|spec, args| {
         work = work.saturating_add(if spec.accepts(args.len()) { forecast.follow(spec, args) } else { 0 });
-        work > MOST_WORK
+        work > most
     })
 }
 
 /// Whether a command can be more work than its request and its reply are long.
-fn may_work(spec: &Spec, args: &[&[u8]]) -> bool {
+pub(crate) fn may_work(spec: &Spec, args: &[&[u8]]) -> bool {
     match spec.name {
         "set" | "delex" => compares_digest(args),
         _ => spec.scans() || spec.has(Property::FILLS),

@@ -150,6 +150,14 @@ pub struct CoreMetrics {
     pub holds: u64,
     /// Transactions that ran in parts.
     pub split_transactions: u64,
+    /// Transactions over several shards of a cluster that this core has coordinated.
+    pub spanning_transactions: u64,
+    /// The time that they have taken.
+    pub spanning_microseconds: u64,
+    /// How often one of them has begun again.
+    pub spanning_retries: u64,
+    /// How often one has waited for a lock, and kept its own.
+    pub spanning_waits: u64,
     /// Changes given to readers of the change feed.
     pub feed_changes: u64,
     /// Of these, resets.
@@ -597,7 +605,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 54] = [
+static NUMBERS: [Number<CoreMetrics>; 58] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -613,6 +621,10 @@ static NUMBERS: [Number<CoreMetrics>; 54] = [
     number!(Counter "panics_total" "Requests that panicked and were answered with an error.", panics),
     number!(Counter "holds_total" "Commands, transactions and scripts that ran over several cores.", holds),
     number!(Counter "split_transactions_total" "Transactions that ran in parts, and so were not atomic.", split_transactions),
+    number!(Counter "spanning_transactions_total" "Transactions over several shards of a cluster.", spanning_transactions),
+    number!(Counter "spanning_retries_total" "Further tries of transactions over several shards.", spanning_retries),
+    number!(Counter "spanning_waits_total" "Waits of transactions over several shards for a lock.", spanning_waits),
+    number!(Counter "spanning_microseconds_total" "Time of transactions over several shards.", spanning_microseconds),
     number!(Counter "feed_changes_total" "Changes given to readers of the change feed.", feed_changes),
     number!(Counter "feed_resets_total" "Resets given to readers of the change feed; a copy follows each.", feed_resets),
     number!(Gauge "connections" "Client connections open.", connections),

@@ -173,6 +173,9 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         core.update_for_threads();
         core.topology.tell_control(adopted);
     }
+    if core.replicated_log().is_some_and(|log| log.has_overdue()) {
+        crate::coordinate::finish_overdue(core);
+    }
     if !core.state.borrow().shelf.is_empty() {
         commands::coordinated::attend_shelf(core);
     }

@@ -5,6 +5,7 @@
 
 mod busy;
 mod long_values;
+mod spanning;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -26,6 +27,7 @@ struct LogCluster {
     peers: Vec<String>,
     folder: Scratch,
     flags: Vec<String>,
+    variables: &'static [(&'static str, &'static str)],
 }
 
 impl LogCluster {
@@ -35,13 +37,22 @@ impl LogCluster {
 
     /// `flags` gets the cluster's folder.
     fn start_with(count: usize, flags: impl FnOnce(&Path) -> Vec<String>) -> LogCluster {
+        LogCluster::start_in(&[], count, flags)
+    }
+
+    /// The same with these variables in the environment of each node.
+    fn start_in(
+        variables: &'static [(&str, &str)],
+        count: usize,
+        flags: impl FnOnce(&Path) -> Vec<String>,
+    ) -> LogCluster {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let (pid, number) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let folder = Scratch::new("log");
         // Addresses that only this process uses, so they are free when a node returns.
         let peer = |at| format!("127.{}.{}.{}:7381", 65 + (pid >> 8 & 0x3f), pid & 0xff, number as usize * 8 + at + 1);
         let (flags, peers) = (flags(&folder), (0..count).map(peer).collect());
-        let mut cluster = LogCluster { nodes: Vec::new(), peers, folder, flags };
+        let mut cluster = LogCluster { nodes: Vec::new(), peers, folder, flags, variables };
         for at in 0..count {
             let mut node = cluster.begin(at, 0..at);
             node.until_ready();
@@ -64,7 +75,7 @@ impl LogCluster {
         }
         seeds.for_each(|seed| flags.extend(["--seed", &self.peers[seed]]));
         flags.extend(self.flags.iter().map(String::as_str));
-        Node::begin(&flags)
+        Node::begin_in(self.variables, &flags)
     }
 
     /// Ends a node with a signal.

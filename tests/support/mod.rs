@@ -172,10 +172,17 @@ impl Node {
 
     /// The same without waiting.
     pub fn begin(flags: &[&str]) -> Node {
+        Node::begin_in(&[], flags)
+    }
+
+    /// The same with these variables in its environment.
+    pub fn begin_in(variables: &[(&str, &str)], flags: &[&str]) -> Node {
         let (resp, http) = (free_address(), free_address());
         let alone: &[&str] = if flags.contains(&"--peer-listen") { &[] } else { &["--peer-listen", "none"] };
         let addresses = ["--listen", &resp.to_string(), "--http", &http.to_string()];
-        let mut node = Node::launch(&[&addresses[..], alone, flags].concat());
+        let mut command = node_command(&[&addresses[..], alone, flags].concat());
+        command.envs(variables.iter().copied());
+        let mut node = Node::spawn(command);
         (node.resp, node.http) = (resp, http);
         node
     }

@@ -27,5 +27,5 @@ mod tests;
 mod verdict;
 
 pub use reach::ShardReach;
-pub use report::{BEHIND_MS, CopyBehind, HealthReport, HealthSurvey, NodeFault, STALLED_MS};
+pub use report::{BEHIND_MS, CopyBehind, HealthReport, HealthSurvey, NodeFault, STALLED_MS, STUCK_LOCK_MS, StuckLock};
 pub use verdict::{ClusterFacts, ClusterState, HealthVerdict, MemberTrouble, ShardCondition, ShardCounts};

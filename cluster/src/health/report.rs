@@ -17,6 +17,8 @@ use crate::map::{MAX_COPIES, MAX_MEMBERS};
 pub const BEHIND_MS: Millis = 1000;
 /// A planned change of primary takes less. After it, a shard that is not served counts as blocked.
 pub const STALLED_MS: Millis = 500;
+/// Recovery ends an overdue transaction sooner, unless the shard that decides it is blocked.
+pub const STUCK_LOCK_MS: Millis = 1000;
 
 /// A condition that only the node itself knows of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
@@ -48,6 +50,17 @@ pub struct CopyBehind {
     pub ms: Millis,
 }
 
+/// The oldest overdue lock of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct StuckLock {
+    /// The shard that has it.
+    pub shard: u16,
+    /// The shard that must say what becomes of its transaction.
+    pub anchor: u16,
+    /// For how long it has been overdue.
+    pub ms: Millis,
+}
+
 /// See the file's head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct HealthReport {
@@ -61,6 +74,8 @@ pub struct HealthReport {
     pub behind: Vec<CopyBehind>,
     /// Whether a shard has just got this node as its primary, and not all replicas follow yet.
     pub is_settling: bool,
+    /// Those in its primaries.
+    pub stuck_locks: Vec<StuckLock>,
 }
 
 impl HealthReport {
@@ -94,6 +109,7 @@ impl HealthReport {
         other.full_memory.into_iter().for_each(|node| insert(&mut self.full_memory, node));
         self.stalled.extend(other.stalled);
         self.behind.extend(other.behind);
+        self.stuck_locks.extend(other.stuck_locks);
         self.is_settling |= other.is_settling;
         self
     }
@@ -103,6 +119,7 @@ impl HealthReport {
         self.faults.is_sorted_by(|a, b| a < b)
             && self.full_memory.len() <= MAX_MEMBERS
             && self.stalled.len() <= shards
+            && self.stuck_locks.len() <= shards
             && self.behind.len() <= shards * (MAX_COPIES + 1)
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gridkv_engine::Millis;
 
 use super::reach::ShardReach;
-use super::report::{HealthSurvey, NodeFault};
+use super::report::{HealthSurvey, NodeFault, StuckLock};
 use crate::ids::NodeNo;
 use crate::map::Stage;
 
@@ -155,6 +155,8 @@ pub struct HealthVerdict {
     pub troubles: Vec<(MemberTrouble, NodeNo)>,
     /// Whether some shard has just got a new primary.
     pub is_settling: bool,
+    /// The locks that keep keys from all clients, the oldest first.
+    pub stuck_locks: Vec<StuckLock>,
 }
 
 impl HealthVerdict {
@@ -171,6 +173,9 @@ impl HealthVerdict {
         let troubles = troubles(facts.reach, survey, &behind);
         let has = |test: fn(MemberTrouble) -> bool| troubles.iter().any(|(trouble, _)| test(*trouble));
         let copies = usize::from(map.quorums.n).min(map.present().count());
+        let mut stuck_locks = Vec::from_iter(survey.reports.values().flat_map(|report| &report.stuck_locks).copied());
+        stuck_locks.retain(|lock| usize::from(lock.shard.max(lock.anchor)) < map.placements.len());
+        stuck_locks.sort_by_key(|lock| std::cmp::Reverse(lock.ms));
         let state = match () {
             () if facts.me == NodeNo(0) => ClusterState::Joining,
             () if facts.is_isolated => ClusterState::Isolated,
@@ -180,12 +185,12 @@ impl HealthVerdict {
             () if map.placements.iter().any(|placement| reach.serving(placement) < copies) => ClusterState::Degraded,
             // A replica that is full falls behind. The cause says more than the effect.
             () if has(MemberTrouble::is_full) => ClusterState::Full,
-            () if has(|trouble| !trouble.is_harmless()) => ClusterState::Degraded,
+            () if has(|trouble| !trouble.is_harmless()) || !stuck_locks.is_empty() => ClusterState::Degraded,
             () if copies < usize::from(map.quorums.n) => ClusterState::TooFewNodes,
             () => ClusterState::Ok,
         };
         let is_settling = survey.reports.values().any(|report| report.is_settling);
-        HealthVerdict { state, conditions, shards, troubles, is_settling }
+        HealthVerdict { state, conditions, shards, troubles, is_settling, stuck_locks }
     }
 
     /// Whether clients should go to another node than `me`. A full cluster keeps its clients, however little it serves:

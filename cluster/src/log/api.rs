@@ -51,7 +51,8 @@ pub struct LogRequest<'a> {
     pub kind: RequestKind,
     /// How many replicas it asks for.
     pub level: Level,
-    /// Parts whose concatenation is passed to the [`RequestRunner`]. It must not begin with eight bytes of 255.
+    /// Parts whose concatenation is passed to the [`RequestRunner`]. It must not begin with eight bytes of 255, nor of
+    /// 254.
     pub bytes: &'a [&'a [u8]],
 }
 
@@ -334,6 +335,10 @@ pub struct ReplicationStats {
     pub tail_bytes: u64,
     /// Bytes of all records that are kept.
     pub backlog_bytes: u64,
+    /// Steps of transactions over several shards that have found a key locked or claimed.
+    pub busy_steps: u64,
+    /// Transactions whose coordinators were overdue, so that this core has had them finished.
+    pub overdue_transactions: u64,
     /// Reads that the hot-key cache has answered.
     pub hot_hits: u64,
     /// Reads that it could have answered, had it had their keys.

@@ -17,6 +17,7 @@ use crate::ids::{NodeNo, Now};
 use crate::map::Placement;
 use crate::outbox::Outbox;
 use crate::planted::{Bug, Planted};
+use crate::spanning::LockTables;
 use crate::view::View;
 
 /// How long a machine waits for an answer before it asks again.
@@ -106,6 +107,7 @@ pub(super) struct LogCommons {
     pub(super) cold: ColdReads,
     pub(super) hot: HotKeyCache,
     pub(super) undone: UndoneWrites,
+    pub(super) locks: LockTables,
     pub(super) spare: Vec<Vec<u8>>,
 }
 

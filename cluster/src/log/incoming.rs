@@ -13,9 +13,11 @@ use super::api::{RequestKind, RequestRunner};
 use super::cold::is_at_hand;
 use super::context::{RETRY_MS, ShardContext};
 use super::copy::{ShardCopy, meets_tail};
+use super::origins::is_step;
 use super::primary::{Primary, ServedRequest};
 use super::wire::{Demand, Forward, ReplyKind};
 use crate::ids::{LogPosition, NodeNo};
+use crate::planted::Bug;
 use crate::view::View;
 
 #[derive(Clone, Debug)]
@@ -73,7 +75,9 @@ impl IncomingRequests {
         }
         // Half of the room is for shards with a short queue, so that one that is stuck does not stop the others.
         let (all, limits) = (cx.core.usage.incoming_bytes, &cx.core.limits);
-        if all >= limits.core_tail_bytes || all >= limits.core_tail_bytes / 2 && self.bytes >= limits.shard_tail_bytes {
+        // Writes that wait for a lock must not take that of the step which frees it.
+        let is_crowded = self.bytes >= limits.shard_tail_bytes && !asks.is_ok_and(|request| is_step(request.id));
+        if all >= limits.core_tail_bytes || all >= limits.core_tail_bytes / 2 && is_crowded {
             return;
         }
         if !self.queue.is_empty() && asks.is_ok_and(|request| self.has_read(cx, from, term, &request)) {
@@ -125,8 +129,8 @@ impl IncomingRequests {
             })
     }
 
-    /// Runs requests in their order, until one must wait. A write that waits for a computation only holds up the
-    /// later writes of its origin, and a read whose reply is being written holds up nothing.
+    /// Runs requests in their order, until one must wait. A write that waits for a computation or a lock only holds up
+    /// the later writes of its origin. A read that waits for a lock, or whose reply is being written, holds up nothing.
     #[inline]
     pub(super) fn turn(
         &mut self,
@@ -138,10 +142,11 @@ impl IncomingRequests {
         let (mut held, mut held_origins) = (0, Vec::new());
         while let Some(next) = self.queue.get(held) {
             let is_write = next.asks.is_ok_and(|request| request.kind != RequestKind::Read);
+            let sequence = (next.from, next.asks.is_ok_and(|request| is_step(request.id)));
             let asks = next.asks.map(|request| Forward { bytes: &next.bytes, ..request });
             let is_over = next.expires_at <= cx.now.mono
                 || match (primary.as_deref_mut(), asks) {
-                    _ if is_write && held_origins.contains(&next.from) => false,
+                    _ if is_write && held_origins.contains(&sequence) => false,
                     (primary, Ok(request)) => {
                         run_forwarded(cx, (copy, primary), runner, (next.from, next.term), &request)
                     }
@@ -152,8 +157,9 @@ impl IncomingRequests {
                     }
                     (None, Err(_)) => cx.placement().primary != cx.view.me,
                 };
-            if !is_over && (cx.store.is_preparing() || !is_write && runner.has_long_reads()) {
-                held_origins.extend(Some(next.from).filter(|from| is_write && !held_origins.contains(from)));
+            let may_be_locked = cx.store.entries().has_ledger(cx.shard) && !cx.core.planted.has(Bug::OneQueue);
+            if !is_over && (may_be_locked || cx.store.is_preparing() || !is_write && runner.has_long_reads()) {
+                held_origins.extend(Some(sequence).filter(|it| is_write && !held_origins.contains(it)));
                 held += 1;
                 continue;
             } else if !is_over {

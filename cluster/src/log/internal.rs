@@ -1,5 +1,6 @@
 //! The requests that the log begins itself: comparisons of replicas, refreshes of the hot-key cache, and barriers
-//! behind writes that were answered early. The driver sees none of them.
+//! behind writes that were answered early. The driver sees none of them. Of the steps of transactions it sees only the
+//! ends, and the requests within them.
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
@@ -8,6 +9,7 @@ use gridkv_engine::store::Store;
 use super::api::{CheckProgress, DiskShortage, ReadName, RequestError, RequestRun, RequestRunner};
 use super::hot::refresh::RefreshQuestion;
 use crate::ids::NodeNo;
+use crate::spanning::step::TxnStep;
 
 /// Their tokens. Those of the driver are lower.
 pub(super) const CHECK_TOKEN: u64 = 1 << 63;
@@ -26,6 +28,7 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
     #[inline]
     fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
         match RefreshQuestion::read(request) {
+            None if TxnStep::is_step(request) => TxnStep::keys(request).for_each(each),
             None => self.runner.keys(request, each),
             Some(question) => question.reads().for_each(|read| self.runner.keys(read, each)),
         }
@@ -55,11 +58,11 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
     }
 
     fn may_be_prepared(&mut self, request: &[u8]) -> bool {
-        self.runner.may_be_prepared(request)
+        !TxnStep::is_step(request) && self.runner.may_be_prepared(request)
     }
 
     fn may_take_long(&mut self, request: &[u8]) -> bool {
-        RefreshQuestion::read(request).is_none() && self.runner.may_take_long(request)
+        RefreshQuestion::read(request).is_none() && !TxnStep::is_step(request) && self.runner.may_take_long(request)
     }
 
     #[inline]

@@ -13,6 +13,7 @@
 //! | `requests`, `request_table` | in which order those of a shard go on; the one slot of each |
 //! | `incoming` | how long requests of peers wait for a shard that cannot run them yet |
 //! | `primary`, `waiters` | what a request does to the log, once; when its reply may leave |
+//! | `steps` | which requests wait for a lock; what a step of a transaction may take |
 //! | `origins` | which requests a log has had |
 //! | `followers` | what each replica is sent, and what is committed |
 //! | `replica`, `sync` | which records a replica takes; how it gets the entries of records that are gone |
@@ -76,6 +77,7 @@ mod requests;
 mod returning;
 mod shard;
 mod shards;
+mod steps;
 mod stream;
 mod stuck;
 mod sync;

@@ -1,8 +1,11 @@
 //! Which requests a log has had: the last id of each life. Ids rise, so a retry with a higher one has not run.
 //!
 //! A log may remember a life until its number is given again: after 65,536 epochs, or at once by voters with old
-//! directories. So each life counts from a place of its own among the 2^56 ids, which is a hash of its identity. A
+//! directories. So each life counts from a place of its own among the 2^55 ids, which is a hash of its identity. A
 //! retry is never far behind the last id, so one that is far ahead is a namesake's.
+//!
+//! The [steps of transactions](crate::spanning) must pass writes that wait for a lock. So they are a sequence of their
+//! own, whose ids have the highest bit, and a life has a last id of each sequence.
 //!
 //! Not here: what a primary does with a retry (`primary`).
 
@@ -19,12 +22,20 @@ const ENDED_ORIGINS: usize = 8;
 /// More requests than a core begins in a day.
 const FAR: u64 = 1 << 40;
 
+/// The bit of an id that makes it a step's.
+pub(super) const OF_STEP: u64 = MAX_ID / 2 + 1;
+
+#[inline(always)]
+pub(super) fn is_step(id: u64) -> bool {
+    id & OF_STEP != 0
+}
+
 /// The id before the first one of a life. It is far above those of older programs, which count from 0.
 pub(super) fn first_id(life: &Candidate, planted: Planted) -> u64 {
     if planted.has(Bug::NamesakesShareIds) {
         return 0;
     }
-    (FAR << 8) + xxh3_64_with_seed(&life.id.0.to_le_bytes(), life.boot) % (MAX_ID / 2)
+    (FAR << 8) + xxh3_64_with_seed(&life.id.0.to_le_bytes(), life.boot) % (MAX_ID / 4)
 }
 
 /// Whether the `last` id that a log has of a number says nothing about this one.
@@ -43,14 +54,15 @@ pub(super) struct OriginTable {
 }
 
 impl OriginTable {
+    /// The last id of a life in the sequence of this one.
     #[inline]
-    pub(super) fn get(&self, origin: NodeNo) -> Option<u64> {
-        self.last.iter().find(|known| known.0 == origin).map(|known| known.1)
+    pub(super) fn get(&self, origin: NodeNo, id: u64) -> Option<u64> {
+        self.last.iter().find(|known| known.0 == origin && !is_step(known.1 ^ id)).map(|known| known.1)
     }
 
     #[inline(always)]
     pub(super) fn note(&mut self, origin: NodeNo, id: u64) {
-        match self.last.iter_mut().find(|known| known.0 == origin) {
+        match self.last.iter_mut().find(|known| known.0 == origin && !is_step(known.1 ^ id)) {
             Some(known) => known.1 = id,
             None => self.add(origin, id),
         }
@@ -58,20 +70,20 @@ impl OriginTable {
 
     #[cold]
     fn add(&mut self, origin: NodeNo, id: u64) {
-        self.last.insert(self.last.partition_point(|known| known.0 < origin), (origin, id));
+        self.last.insert(self.last.partition_point(|known| *known < (origin, id)), (origin, id));
     }
 
     /// Drops all but a few lives that have ended.
     pub(super) fn prune(&mut self, map: &Map) {
         // A record may come before the map that admits its life.
         let has_ended = |&(origin, _): &(NodeNo, u64)| map.member(origin).is_none() && !map.may_soon_give(origin);
-        let mut excess = self.last.iter().filter(|known| has_ended(known)).count().saturating_sub(ENDED_ORIGINS);
+        let lives = self.last.chunk_by(|a, b| a.0 == b.0).filter(|ids| has_ended(&ids[0])).count();
+        let (mut excess, mut gone) = (lives.saturating_sub(ENDED_ORIGINS), None);
         self.last.retain(|&mut known @ (origin, _)| {
-            let goes = excess > 0 && has_ended(&known);
-            if goes {
-                (excess, self.forgotten) = (excess - 1, self.forgotten.max(origin));
+            if excess > 0 && gone != Some(origin) && has_ended(&known) {
+                (excess, gone, self.forgotten) = (excess - 1, Some(origin), self.forgotten.max(origin));
             }
-            !goes
+            gone != Some(origin)
         });
     }
 }
@@ -93,7 +105,7 @@ mod tests {
         let (map, mut table) = (Map { epoch: (3 << 16) + 8, next_no: u16::MAX, ..three() }, OriginTable::default());
         (60_000..60_020).chain([3000, 9]).for_each(|no| table.note(NodeNo(no), 5));
         table.prune(&map);
-        assert_eq!((table.get(NodeNo(9)), table.get(NodeNo(3000))), (Some(5), None));
+        assert_eq!((table.get(NodeNo(9), 0), table.get(NodeNo(3000), 0)), (Some(5), None));
         assert_eq!(table.last.len(), ENDED_ORIGINS + 1);
     }
 

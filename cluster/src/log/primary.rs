@@ -21,12 +21,12 @@ use super::context::{RETRY_MS, ShardContext, prefetch_start};
 use super::copy::{ShardCopy, digest_word, meets_expired};
 use super::followers::Followers;
 use super::landmarks::pack_landmarks;
-use super::origins::{OriginTable, is_of_namesake};
+use super::origins::{OriginTable, is_of_namesake, is_step};
 use super::record::{LogRecord, RecordKind};
 use super::stream::SentRecord;
-use super::stuck;
 use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply, ask_for_echo};
 use super::wire::{Demand, Forward, LogSection, LogStanding, ReplyKind};
+use super::{steps, stuck};
 use crate::ids::NodeNo;
 use crate::map::majority;
 use crate::planted::Bug;
@@ -263,7 +263,7 @@ impl Primary {
         if !self.is_serving(copy) {
             return ServedRequest::Later;
         }
-        let last = self.origins.get(origin).or_else(|| copy.log.origins.get(origin));
+        let last = self.origins.get(origin, request.id).or_else(|| copy.log.origins.get(origin, request.id));
         let last = last.filter(|&last| !is_of_namesake(last, request.id));
         let is_forgotten = || origin <= self.origins.forgotten.max(copy.log.origins.forgotten);
         if last.is_none() && is_forgotten() && cx.view.map.member(origin).is_none() {
@@ -280,12 +280,16 @@ impl Primary {
         if cx.store.recorder().role(cx.shard) == ShardRole::Closed || !self.has_room(cx, copy) {
             return ServedRequest::Later;
         }
-        if request.kind == RequestKind::Conditional && !is_at_hand(cx, runner, request.bytes) {
+        let is_step = is_step(request.id);
+        if !is_step && steps::awaits_lock(cx, runner, request)
+            || request.kind == RequestKind::Conditional && !is_at_hand(cx, runner, request.bytes)
+        {
             return ServedRequest::Later;
         }
         let is_long = request.bytes.len() > Spec::SHORT_PAYLOAD;
         if (cx.store.entries().has_large_values() || is_long || cx.store.is_preparing())
             && matches!(request.kind, RequestKind::Blind | RequestKind::Conditional)
+            && !is_step
         {
             if self.unprepared.contains(&(origin, request.id)) {
                 return ServedRequest::Later;
@@ -295,13 +299,17 @@ impl Primary {
             }
         }
         let (index, answer, bytes) = match request.kind {
+            _ if is_step => {
+                let (index, reply) = step(cx, copy, runner, (origin, token), request);
+                (index, WaiterAnswer::Reply(ReplyKind::Final), reply)
+            }
             RequestKind::Barrier | RequestKind::Sync => {
                 let (index, reply) = barrier(cx, copy, origin, request);
                 (index, WaiterAnswer::Reply(ReplyKind::Final), reply)
             }
             RequestKind::Check => (self.check(cx, copy, (origin, request.id)), WaiterAnswer::Check, Vec::new()),
             RequestKind::Clear => {
-                (clear(cx, copy, origin, request.id), WaiterAnswer::Reply(ReplyKind::Final), Vec::new())
+                (clear(cx, copy, (origin, request.id), &[]), WaiterAnswer::Reply(ReplyKind::Final), Vec::new())
             }
             _ => {
                 let (index, reply) = write(cx, copy, runner, (origin, token), request);
@@ -336,7 +344,8 @@ impl Primary {
         last: u64,
     ) {
         let mut records = (copy.log.base() + 1..=copy.log.last().index).rev().map(|at| (at, copy.log.record(at)));
-        let found = records.find(|(_, record)| record.origin == origin && record.id <= request.id);
+        let is_before = |id: u64| id <= request.id && !is_step(id ^ request.id);
+        let found = records.find(|(_, record)| record.origin == origin && is_before(record.id));
         let (index, answer, note) = match found {
             Some((index, record)) if record.id == request.id => match record.kind {
                 RecordKind::Request | RecordKind::Sync => (index, WaiterAnswer::Reply(ReplyKind::Final), record.note),
@@ -388,6 +397,7 @@ impl Primary {
         // Without room for their removal, expired keys are only hidden.
         let keeps_expired = room > DiskRoom::Removals;
         if link.is_some_and(|link| !cx.core.links.has_room_for_reply(link))
+            || steps::awaits_lock(cx, runner, request)
             || passes && !keeps_expired && meets_expired(cx, runner, request.bytes)
             || !keeps_expired && !remove_expired(cx, runner, request.bytes)
             || !is_at_hand(cx, runner, request.bytes)
@@ -436,6 +446,7 @@ fn demand_here(cx: &ShardContext<'_>, request: &Forward<'_>) -> Demand {
     let need = majority(cx.copies);
     match request.demand {
         _ if request.kind == RequestKind::Check => Demand::Applied,
+        _ if is_step(request.id) && steps::is_answered_early(cx, request.bytes) => Demand::Copies(1),
         Demand::Copies(copies)
             if usize::from(copies) < need && request.kind == RequestKind::Blind && !cx.view.isolated =>
         {
@@ -529,9 +540,32 @@ fn write(
         reply = Vec::new();
         runner.refuse_as_too_large(&mut reply);
     }
+    (push_request(cx, copy, (origin, request.id), &reply), reply)
+}
+
+/// Appends the record of a request that has run.
+#[inline]
+fn push_request(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, (origin, id): (NodeNo, u64), reply: &[u8]) -> u64 {
     let (kind, note) =
-        if reply.len() <= KEPT_REPLY { (RecordKind::Request, &reply[..]) } else { (RecordKind::LongRequest, &[][..]) };
-    (push_changes(cx, copy, LogRecord { kind, origin, id: request.id, note, changes: &[] }), reply)
+        if reply.len() <= KEPT_REPLY { (RecordKind::Request, reply) } else { (RecordKind::LongRequest, &[][..]) };
+    push_changes(cx, copy, LogRecord { kind, origin, id, note, changes: &[] })
+}
+
+/// As [`write`], for a step of a transaction.
+#[inline(never)]
+fn step(
+    cx: &mut ShardContext<'_>,
+    copy: &mut ShardCopy,
+    runner: &mut impl RequestRunner,
+    (origin, token): (NodeNo, Option<u64>),
+    request: &Forward<'_>,
+) -> (u64, Vec<u8>) {
+    // A step that is too large is undone, and must take nothing else along.
+    record_upkeep(cx, copy);
+    match steps::run(cx, copy, runner, request.bytes, token.is_some()) {
+        (reply, true) => (clear(cx, copy, (origin, request.id), &reply), reply),
+        (reply, false) => (push_request(cx, copy, (origin, request.id), &reply), reply),
+    }
 }
 
 /// Appends a barrier. Returns its index and its reply: the newest landmarks if it has bytes, and otherwise nothing.
@@ -548,7 +582,7 @@ fn barrier(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, origin: NodeNo, requ
 
 /// Appends a record that empties the shard. The store applies it at its commit, like a replica.
 #[cold]
-fn clear(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, origin: NodeNo, id: u64) -> u64 {
+fn clear(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, (origin, id): (NodeNo, u64), note: &[u8]) -> u64 {
     record_upkeep(cx, copy);
     let mut changes = Vec::new();
     JournalChange::Clear { shard: cx.shard }.write(&mut changes);
@@ -556,5 +590,5 @@ fn clear(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, origin: NodeNo, id: u6
         cx.store.set_role(cx.shard, ShardRole::Closed);
     }
     cx.core.stats.records += 1;
-    copy.log.push(&LogRecord { kind: RecordKind::Request, origin, id, note: &[], changes: &changes })
+    copy.log.push(&LogRecord { kind: RecordKind::Request, origin, id, note, changes: &changes })
 }

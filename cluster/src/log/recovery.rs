@@ -259,7 +259,7 @@ mod tests {
         let (_, copy) = read(store, 7).into_copies(store).next().unwrap();
         assert_eq!((copy.applied, copy.log.last().index, copy.sure_commit().index), (11, 12, 10));
         assert_eq!(copy.log.record(12), copy_with_tail().log.record(12));
-        assert_eq!((copy.log.origins.get(NodeNo(2)), store.recorder().role(SHARD)), (Some(1), ShardRole::Closed));
+        assert_eq!((copy.log.origins.get(NodeNo(2), 0), store.recorder().role(SHARD)), (Some(1), ShardRole::Closed));
     }
 
     #[test]

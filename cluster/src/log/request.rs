@@ -29,7 +29,9 @@ use super::context::{AwaitedEcho, RETRY_MS, ShardContext};
 use super::copy::{ShardCopy, meets_expired, meets_tail};
 use super::incoming::can_read_alone;
 use super::links::LinkIndex;
+use super::origins::is_step;
 use super::primary::{Primary, ServedRequest};
+use super::steps::meets_lock;
 use super::waiters::ask_for_echo;
 use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::ids::LogPosition;
@@ -313,6 +315,7 @@ impl OwnRequest {
             Cleared(index) if route.copy.applied >= index || planted.has(Bug::HastyReplicaRead) => {
                 if route.copy.is_whole()
                     && (planted.has(Bug::ReplicaExpires) || !meets_expired(cx, runner, &self.bytes))
+                    && !meets_lock(cx, runner, &self.bytes)
                 {
                     pass.has_run = true;
                     self.read_here(cx, route.copy, runner);
@@ -553,7 +556,9 @@ impl OwnRequest {
     /// Makes the reply of a write that has never left, if the disks of so many copies have no room for it.
     #[cold]
     fn refuse_for_disk(&mut self, cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, need: usize) -> bool {
-        let Some(shortage) = cx.shortage(need).filter(|_| self.kind.may_change()) else { return false };
+        let Some(shortage) = cx.shortage(need).filter(|_| self.kind.may_change() && !is_step(self.id)) else {
+            return false;
+        };
         let has_room = self.kind == RequestKind::Clear && shortage.room <= DiskRoom::Clearing;
         let is_refused = !has_room && runner.refuse_for_disk(&self.bytes, shortage, &mut self.reply);
         if is_refused {

@@ -1,7 +1,8 @@
 //! The requests that a core has begun and not ended: one slot for each, which its id names.
 //!
 //! The low bits of an id are the number of its slot. Ids only have to rise, so one whose slot is taken is left out, and
-//! a slow request holds up no other. The writes of each shard are linked in their order, and so are its reads.
+//! a slow request holds up no other. The writes of each shard are linked in their order, and so are its reads, and
+//! its steps of transactions.
 //!
 //! Invariant: at most half of the slots are taken.
 //!
@@ -11,10 +12,13 @@ use gridkv_engine::hash::ShardId;
 
 use super::api::RequestKind;
 use super::context::prefetch_whole;
+use super::origins::{OF_STEP, is_step};
 use super::request::OwnRequest;
 
 /// The slots of an idle core.
 const LEAST_SLOTS: usize = 64;
+/// The lists of a shard.
+pub(super) const LISTS: usize = 3;
 
 #[derive(Clone, Debug)]
 struct RequestSlot {
@@ -38,7 +42,7 @@ pub(super) struct RequestTable {
     /// Their number is a power of two.
     slots: Vec<Option<RequestSlot>>,
     first_shard: u16,
-    /// For each shard, its writes and then its reads.
+    /// For each shard, its writes, its reads and its steps.
     lists: Vec<ListEnds>,
     /// For each shard, the id of the last write that has begun.
     last_writes: Vec<u64>,
@@ -51,7 +55,7 @@ pub(super) struct RequestTable {
 
 impl RequestTable {
     pub(super) fn new(shards: &std::ops::Range<u16>) -> RequestTable {
-        let (slots, lists) = (vec![None; LEAST_SLOTS], vec![ListEnds::default(); 2 * shards.len()]);
+        let (slots, lists) = (vec![None; LEAST_SLOTS], vec![ListEnds::default(); LISTS * shards.len()]);
         let last_writes = vec![0; shards.len()];
         RequestTable { slots, first_shard: shards.start, lists, last_writes, last_id: 0, len: 0, bytes: 0, peak: 0 }
     }
@@ -97,11 +101,10 @@ impl RequestTable {
         self.slot_mut(id).map(|slot| &mut slot.request)
     }
 
-    /// The ids of a shard's oldest write and of its oldest read; 0 if there is none.
+    /// The ids of a shard's oldest write, read and step; 0 if there is none.
     #[inline]
-    pub(super) fn oldest(&self, shard: ShardId) -> [u64; 2] {
-        let writes = 2 * usize::from(shard.0 - self.first_shard);
-        [self.lists[writes].first, self.lists[writes + 1].first]
+    pub(super) fn oldest(&self, shard: ShardId) -> [u64; LISTS] {
+        self.lists.as_chunks::<LISTS>().0[usize::from(shard.0 - self.first_shard)].map(|list| list.first)
     }
 
     /// The id of the next request in the same list; 0 if there is none.
@@ -137,7 +140,7 @@ impl RequestTable {
         }
     }
 
-    /// Adds the request that `make` makes for an id. Returns that id.
+    /// Adds the request that `make` makes for an id, or for that id with [`OF_STEP`]. Returns its id.
     #[inline]
     pub(super) fn add(&mut self, shard: ShardId, make: impl FnOnce(u64) -> OwnRequest) -> u64 {
         self.len += 1;
@@ -149,12 +152,12 @@ impl RequestTable {
         while self.slots[self.place(self.last_id)].is_some() {
             self.last_id += 1;
         }
-        let (id, place) = (self.last_id, self.place(self.last_id));
-        let request = make(id);
-        let list = 2 * u32::from(shard.0 - self.first_shard) + u32::from(request.kind == RequestKind::Read);
+        let (request, place) = (make(self.last_id), self.place(self.last_id));
+        let (id, is_read) = (request.id, request.kind == RequestKind::Read);
+        let list = LISTS as u32 * u32::from(shard.0 - self.first_shard) + if is_step(id) { 2 } else { is_read.into() };
         let previous = std::mem::replace(&mut self.lists[list as usize].last, id);
         if request.kind.may_change() {
-            self.last_writes[usize::from(shard.0 - self.first_shard)] = id;
+            self.last_writes[usize::from(shard.0 - self.first_shard)] = id & !OF_STEP;
         }
         self.bytes += request.bytes.len();
         self.slots[place] = Some(RequestSlot { request, previous, next: 0, list });
@@ -247,7 +250,7 @@ mod tests {
             table.remove(id);
             assert!(table.get(id).is_none());
         }
-        assert_eq!((table.slots.len(), table.oldest(ShardId(4)), table.bytes()), (LEAST_SLOTS, [slow, 0], 3));
+        assert_eq!((table.slots.len(), table.oldest(ShardId(4)), table.bytes()), (LEAST_SLOTS, [slow, 0, 0], 3));
     }
 
     #[test]

@@ -12,8 +12,9 @@ use super::api::{RequestError, RequestKind, RequestRunner};
 use super::context::ShardContext;
 use super::copy::ShardCopy;
 use super::early::EarlyWrites;
+use super::origins::is_step;
 use super::request::{OwnRequest, RequestPass, RequestProgress, RequestRoute};
-use super::request_table::RequestTable;
+use super::request_table::{LISTS, RequestTable};
 use super::wire::ReplyKind;
 use crate::ids::LogPosition;
 use crate::planted::Bug;
@@ -25,8 +26,8 @@ use crate::quorum::Level;
 pub(super) struct OwnRequests {
     /// The id and the copies of the last `Barrier` that was answered, and of the last `Sync`.
     barriers: [(u64, u8); 2],
-    /// The oldest write and read at the last tick.
-    oldest: [u64; 2],
+    /// The oldest request of each list at the last tick.
+    oldest: [u64; LISTS],
     pub(super) early: EarlyWrites,
     /// The last write that was answered. Reads that may be old are not older.
     pub(super) seen: LogPosition,
@@ -98,7 +99,7 @@ impl OwnRequests {
         }
     }
 
-    /// Takes each request as far as it can go, the oldest first.
+    /// Takes each request as far as it can go: the oldest first, and steps last.
     pub(super) fn turn(
         &mut self,
         cx: &mut ShardContext<'_>,
@@ -106,11 +107,11 @@ impl OwnRequests {
         route: &mut RequestRoute<'_>,
         runner: &mut impl RequestRunner,
     ) {
-        let (mut pass, mut next) = (RequestPass::default(), table.oldest(cx.shard));
+        let (mut passes, mut next) = (<[RequestPass; 2]>::default(), table.oldest(cx.shard));
         self.has_held = false;
         while let Some(id) = next.iter_mut().filter(|id| **id > 0).min() {
             let id = std::mem::replace(id, table.next(*id));
-            self.advance(cx, (table, id), route, runner, &mut pass);
+            self.advance(cx, (table, id), route, runner, &mut passes[usize::from(is_step(id))]);
         }
     }
 

@@ -25,7 +25,7 @@ use super::primary::{Primary, record_upkeep};
 use super::promotion::Promotion;
 use super::replica::LogReplica;
 use super::request::{OwnRequest, RequestRoute};
-use super::request_table::RequestTable;
+use super::request_table::{LISTS, RequestTable};
 use super::requests::OwnRequests;
 use super::sync::WantedPage;
 use super::wire::{LogSection, unpack_versions};
@@ -145,7 +145,7 @@ impl LoggedShard {
 
     /// Whether requests wait here, or a promotion does.
     pub(super) fn is_waiting(&self, table: &RequestTable) -> bool {
-        table.oldest(self.id) != [0; 2] || self.holds_others()
+        table.oldest(self.id) != [0; LISTS] || self.holds_others()
     }
 
     /// The same, apart from this core's own requests.
@@ -464,6 +464,7 @@ impl LoggedShard {
         runner: &mut impl RequestRunner,
     ) {
         cx.core.stats.shard_turns += 1;
+        cx.core.locks.before_turn(self.id);
         // Replies that need no other replica are ready after one pass, and a `Clear` may then let more requests run.
         for pass in 0.. {
             let before = (self.copy.log.commit(), self.copy.applied);
@@ -471,7 +472,7 @@ impl LoggedShard {
             if !self.release(cx, table) && pass > 0 && before == (self.copy.log.commit(), self.copy.applied) {
                 break;
             }
-            let has_requests = !self.incoming.is_empty() || table.oldest(self.id) != [0; 2];
+            let has_requests = !self.incoming.is_empty() || table.oldest(self.id) != [0; LISTS];
             let primary = if let LogRole::Primary(primary) = &mut self.role { Some(primary) } else { None };
             let is_primary = primary.is_some();
             self.incoming.turn(cx, &mut self.copy, primary, runner);
@@ -484,6 +485,9 @@ impl LoggedShard {
             if !is_primary || !has_requests {
                 break;
             }
+        }
+        if runner.has_time() {
+            cx.core.locks.after_turn(self.id);
         }
         if let LogRole::Primary(primary) = &mut self.role {
             primary.send(cx, &self.copy);

@@ -33,6 +33,7 @@ use super::recovery::LogRecovery;
 use super::request::{OwnRequest, may_be_old};
 use super::request_table::RequestTable;
 use super::shard::LoggedShard;
+use super::steps;
 use super::stream::SentRecord;
 use super::tombstones::TombstoneRemoval;
 use crate::health::HealthReport;
@@ -41,6 +42,7 @@ use crate::map::{Map, Replica, Stage};
 use crate::outbox::Outbox;
 use crate::planted::{Bug, Planted};
 use crate::quorum::Level;
+use crate::spanning::LockTables;
 use crate::view::View;
 
 /// How often a doubt is repeated.
@@ -100,6 +102,7 @@ mod rest;
 mod stalls;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod trimming;
 mod turns;
 
@@ -124,6 +127,7 @@ impl LogShards {
             cold: ColdReads::default(),
             hot: HotKeyCache::default(),
             undone: UndoneWrites::default(),
+            locks: LockTables::default(),
             spare: Vec::new(),
         };
         LogShards {
@@ -245,12 +249,18 @@ impl LogShards {
     /// The same for a request with further bytes, which `write` appends where they will stay.
     #[inline]
     pub fn begin_with(&mut self, now: Now, request: LogRequest<'_>, write: impl FnOnce(&mut Vec<u8>)) {
+        self.begin_in(0, now, request, write);
+    }
+
+    /// The same in the sequence whose ids have these bits.
+    #[inline(always)]
+    fn begin_in(&mut self, sequence: u64, now: Now, request: LogRequest<'_>, write: impl FnOnce(&mut Vec<u8>)) {
         let (shard, mut bytes) = (self.view.shard(request.hash), self.core.buffer());
         let at = self.place(shard).expect("a request begins on the core that owns its shard");
         request.bytes.iter().for_each(|part| bytes.extend_from_slice(part));
         write(&mut bytes);
         let deadline = now.mono + self.core.limits.timeout_ms;
-        let id = self.requests.add(shard, |id| OwnRequest::new(id, &request, bytes, deadline));
+        let id = self.requests.add(shard, |id| OwnRequest::new(id | sequence, &request, bytes, deadline));
         if self.view.me == NodeNo(0) {
             self.shards[at].requests.on_life_over(&mut self.requests, shard);
         }
@@ -364,7 +374,8 @@ impl LogShards {
                 cx.out.doubt(doubt);
                 (self.doubt_at, self.is_busy) = (now.mono + DOUBT_MS, true);
             }
-            self.is_busy |= shard.is_waiting(&self.requests);
+            let is_serving = shard.as_primary().is_some_and(|primary| primary.is_serving(&shard.copy));
+            self.is_busy |= steps::on_tick(&mut cx, is_serving) | shard.is_waiting(&self.requests);
             let (id, needs_barrier) = (shard.id, shard.requests.early.on_tick(now.mono));
             if shard.on_tick(&mut cx, &self.requests) {
                 self.mark(at);
@@ -534,6 +545,11 @@ impl LogShards {
         &self.view
     }
 
+    /// Its bounds and times.
+    pub fn limits(&self) -> &LogLimits {
+        &self.core.limits
+    }
+
     /// This core's requests that have not ended.
     pub fn under_way(&self) -> usize {
         self.requests.len()
@@ -660,6 +676,7 @@ impl LogShards {
     /// Adds the shards that stand still, and the copies that are behind.
     pub(crate) fn add_health(&self, now: Now, report: &mut HealthReport) {
         self.shards.iter().for_each(|shard| super::health::add(now.mono, shard, &self.view, &self.core, report));
+        report.stuck_locks.extend(self.core.locks.stuck(now.mono));
     }
 
     /// Checks the invariants.

@@ -47,6 +47,7 @@ pub(crate) use change::head as change_head;
 pub use change::{CollectionChange, CollectionEdit, CollectionPages};
 pub use draft::CollectionDraft;
 pub use element::Element;
+pub(crate) use element::{push_varint, take_varint};
 pub(crate) use leaf::LeafView;
 pub(crate) use mark::{KeptView, TreeMark};
 pub(crate) use relocation::RelocationCursor;

@@ -5,12 +5,13 @@
 //!
 //! Not here: how a key contains its database ([`crate::database`]).
 
-use super::entries::is_live;
+use super::entries::{is_live, is_shown};
 use super::{KeyCount, Store, StoreError};
 use crate::Millis;
 use crate::database::Database;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
+use crate::ledger::is_ledger;
 use crate::record::Entry;
 use crate::together::TogetherRules;
 
@@ -83,7 +84,8 @@ impl Store {
             if self.entries.books(shard).count(database).keys > 0 {
                 next = self.entries.list(shard, from, budget - looked, &mut |hash, entry| {
                     looked += 1;
-                    if !entry.tombstone && entry.version.hlc <= until && Database::of(entry.key).0 == database {
+                    let is_meant = Database::of(entry.key).0 == database && !is_ledger(entry.key);
+                    if !entry.tombstone && entry.version.hlc <= until && is_meant {
                         found.push((hash, entry.key.to_vec(), is_live(&entry, now)));
                     }
                 });
@@ -125,7 +127,7 @@ impl Store {
         self.reads.doomed = None;
         let mut found: Vec<(KeyHash, Vec<u8>, usize, bool)> = Vec::new();
         let next = self.entries.list(shard, from, entries, &mut |hash, entry| {
-            if !entry.tombstone && is_chosen(entry.key) {
+            if !entry.tombstone && !is_ledger(entry.key) && is_chosen(entry.key) {
                 found.push((hash, entry.key.to_vec(), entry.value.len(), is_live(&entry, now)));
             }
         });
@@ -137,7 +139,7 @@ impl Store {
             }
             deleted += key.len() + value_len;
             keys += u64::from(live);
-            if live {
+            if live || self.lock_of(hash).is_some() {
                 self.bury(shard, hash, &key, now)?;
             } else {
                 self.expire(shard, hash, &key, now)?;
@@ -181,7 +183,7 @@ impl Store {
         let (mut chosen, mut rounds) = (false, 0);
         while !chosen && rounds < 2 {
             from = self.entries.list(shard, from.unwrap_or(first), STEP, &mut |_, entry| {
-                if !chosen && is_live(&entry, now) && Database::of(entry.key).0 == database {
+                if !chosen && is_shown(&entry, now) && Database::of(entry.key).0 == database {
                     chosen = rank == 0;
                     if chosen {
                         look(entry);

@@ -175,7 +175,7 @@ impl Store {
             }
             let hash = self.locate(key);
             let shard = self.entries.shard_of(hash);
-            if spared == Some(hash) || self.budget.spares(shard) {
+            if spared == Some(hash) || self.budget.spares(shard) || self.lock_of(hash).is_some() {
                 continue;
             }
             gone &= match have_expired && self.recorder.role(shard) != ShardRole::Closed {

@@ -11,7 +11,8 @@
 //! them, and readers do not see them. Its changes come late: one may prolong an entry that has expired here meanwhile.
 //! They are applied at the time 0, when nothing has expired.
 //!
-//! In a [closed](ShardRole::Closed) shard expired entries stay, too: the shard's primary removes them.
+//! In a [closed](ShardRole::Closed) shard expired entries stay, too: the shard's primary removes them. A key that is
+//! [locked](crate::ledger) stays until it is free: its transaction may prolong it.
 //!
 //! Not here: how long the tombstone stays (`tombstones.rs`), and the fields of hashes (`collections/expiry.rs`).
 
@@ -99,7 +100,9 @@ impl Store {
     /// Removes an expired entry. Where tombstones are kept, it becomes one under its own version, as on all other
     /// replicas.
     pub(super) fn expire(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], now: Millis) -> Result<(), StoreError> {
-        if !self.config.keep_tombstones {
+        if self.lock_of(hash).is_some() {
+            return Err(StoreError::locked());
+        } else if !self.config.keep_tombstones {
             self.bury_as(RemovalCause::Expired, shard, hash, key, now)?;
         } else if let Some(known) = self.entries.facts(hash, key).filter(|known| !known.meta.tombstone) {
             self.budget.admit_removal(key)?;

@@ -35,6 +35,7 @@
 //! | `expiry.rs` | when an entry has expired, and who removes it |
 //! | `merge.rs`, `tombstones.rs` | whether an entry from another replica replaces the local one; how long a tombstone stays |
 //! | `recording.rs`, `replay.rs`, `pages.rs` | commits and rollbacks; how replicas apply changes; full syncs |
+//! | `ledger.rs` | which keys a transaction over several shards has locked |
 //! | `present.rs` | the copies of entries that the change feed gets |
 //! | `stamps.rs`, `uses.rs` | how long a read stays true in a cache, and how reads from there count |
 //! | `counters.rs` | what the statistics show |
@@ -56,6 +57,7 @@ mod entries;
 mod eviction;
 mod expiry;
 mod groups;
+mod ledger;
 mod limit;
 mod merge;
 mod observers;

@@ -15,7 +15,7 @@ pub(crate) fn store(config: StoreConfig) -> Store {
     Store::new(config, backend)
 }
 
-pub(super) fn plain() -> Store {
+pub(crate) fn plain() -> Store {
     store(StoreConfig::default())
 }
 

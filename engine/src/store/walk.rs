@@ -9,9 +9,10 @@
 use super::Store;
 #[cfg(doc)]
 use super::StoredEntries;
-use super::entries::is_live;
+use super::entries::{is_live, is_shown};
 use crate::Millis;
 use crate::hash::{KeyHash, ShardId};
+use crate::ledger::is_ledger;
 use crate::record::Entry;
 
 /// Entries after a random position, among which [`Store::random`] chooses.
@@ -35,7 +36,7 @@ impl Store {
         while shard < owned.end {
             let next = self.entries.list(ShardId(shard), from, limit - seen, &mut |hash, entry| {
                 (seen, last) = (seen + 1, hash);
-                if is_live(&entry, now) {
+                if is_shown(&entry, now) {
                     look(entry);
                 }
             });
@@ -73,7 +74,7 @@ impl Store {
         let mut next = Some(from);
         while let Some(from) = next.filter(|from| is_before(*from)) {
             next = self.entries.list(shard, from, 1, &mut |hash, entry| {
-                if is_before(hash) && is_live(&entry, now) {
+                if is_before(hash) && is_shown(&entry, now) {
                     look(entry);
                 }
             });
@@ -99,7 +100,7 @@ impl Store {
         }
         let mut chosen = false;
         self.entries.list(shard, from, RANDOM_WINDOW as usize, &mut |_, entry| {
-            if !chosen && is_live(&entry, now) {
+            if !chosen && is_shown(&entry, now) {
                 chosen = rank == 0;
                 if chosen {
                     look(entry);
@@ -146,7 +147,11 @@ impl Store {
         now: Millis,
         look: &mut dyn FnMut(KeyHash, Entry<'_>, bool),
     ) -> Option<KeyHash> {
-        self.entries.list(shard, from, limit, &mut |hash, entry| look(hash, entry, is_live(&entry, now)))
+        self.entries.list(shard, from, limit, &mut |hash, entry| {
+            if !is_ledger(entry.key) {
+                look(hash, entry, is_live(&entry, now));
+            }
+        })
     }
 }
 

@@ -8,7 +8,7 @@
 //! ```
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount, ShardId};
 use gridkv_engine::together::TogetherRules;
@@ -34,6 +34,8 @@ pub struct KeyPlacement {
     pub together: TogetherRules,
     /// Seed of the key hash. A node that joins a cluster adopts its seed before the first client can connect.
     seed: AtomicU64,
+    /// See [`KeyPlacement::spans`].
+    spans: AtomicBool,
     owners: Box<[CoreId]>,
     cores: usize,
 }
@@ -45,7 +47,15 @@ impl KeyPlacement {
         let owners = (0..cores).flat_map(|core| shards_of(core, cores, shards).map(move |_| CoreId(core as u16)));
         let Keyspace { seed, shards, by_slots } = keyspace;
         let together = TogetherRules::NONE;
-        KeyPlacement { shards, by_slots, together, seed: AtomicU64::new(seed), owners: owners.collect(), cores }
+        KeyPlacement {
+            shards,
+            by_slots,
+            together,
+            seed: AtomicU64::new(seed),
+            spans: false.into(),
+            owners: owners.collect(),
+            cores,
+        }
     }
 
     /// How keys map to shards.
@@ -63,6 +73,17 @@ impl KeyPlacement {
     /// Adopts the seed of the cluster that this node joins. No key was hashed before.
     pub fn set_seed(&self, seed: u64) {
         self.seed.store(seed, Ordering::Relaxed);
+    }
+
+    /// Whether the node's cluster runs work over several shards as one transaction.
+    #[inline]
+    pub fn spans(&self) -> bool {
+        self.spans.load(Ordering::Relaxed)
+    }
+
+    /// Sets that.
+    pub fn set_spans(&self, spans: bool) {
+        self.spans.store(spans, Ordering::Relaxed);
     }
 
     /// The core that owns the shard.

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | one shard | its owner | its owner |
 //! | one core | that core | as the next row |
-//! | any | coordinated | refused, or a transaction in parts: see `docs/TRANSACTIONS.md` |
+//! | any | coordinated | coordinated if it [spans](KeyPlacement::spans); else refused, or in parts |
 //!
 //! Scripts are always coordinated, and so are transactions with messages, commands for all shards, or patterns of SORT.
 //! A transaction in parts runs its commands in order, each on its own. That is enough for client libraries that wrap
@@ -16,6 +16,11 @@ use gridkv_engine::together;
 
 use super::packed::{QueuedCommand, Watched};
 use super::placement::KeyPlacement;
+
+/// Most keys of a transaction over several shards of a cluster, and most bytes of its commands or its changes.
+pub const MOST_SPANNING_KEYS: usize = 65_535;
+/// See [`MOST_SPANNING_KEYS`]. With their heads they fit into one message.
+pub const MOST_SPANNING_BYTES: usize = 48 << 20;
 
 /// Whether other nodes hold copies of this node's shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +85,10 @@ impl KeyPlacement {
             Route::Node => RequestPlan::Node,
             Route::Every(merge) => RequestPlan::Every(merge),
             _ if self.leaves_shard(spec, args) && sharing == ShardSharing::Alone => RequestPlan::Coordinated,
+            // A pattern may name a key that is locked.
+            _ if spec.key_pattern(args).is_some() && sharing != ShardSharing::Alone && self.spans() => {
+                RequestPlan::Coordinated
+            }
             Route::Key => RequestPlan::Owner(self.keyspace().locate(args[spec.first_key as usize])),
             Route::Shard | Route::Split(_) => return self.plan_several(sharing, spec, args, may_wait),
         })
@@ -96,7 +105,15 @@ impl KeyPlacement {
             return Err(CommandRefusal::arity(spec).to_string());
         }
         let (route, is_alone) = (spec.route_of(args), sharing == ShardSharing::Alone);
-        let by_core = is_alone || route != Route::Shard;
+        let spans = !is_alone && self.spans();
+        let is_whole = || {
+            let bytes: usize = args.iter().map(|arg| 4 + arg.len()).sum();
+            !self.together.is_loose()
+                && spec.keys(args).count() <= MOST_SPANNING_KEYS
+                && bytes < MOST_SPANNING_BYTES - 64
+        };
+        let spans = spans && (route == Route::Shard || is_whole());
+        let by_core = is_alone || route != Route::Shard && !spans;
         let (first, apart) = self.first_and_apart(spec.keys(args).map(|at| args[at]), by_core);
         // In a cluster, a read of streams in several shards visits them in turn even without `BLOCK`.
         if may_wait && spec.awaits_keys() && (!is_alone && apart.is_some() || blocking::may_wait(spec, args)) {
@@ -104,6 +121,7 @@ impl KeyPlacement {
         }
         match (apart, route) {
             (None, _) => Ok(RequestPlan::Owner(first.expect("a command without its keys is not admitted"))),
+            (Some(_), _) if spans => Ok(RequestPlan::Coordinated),
             (Some(_), Route::Split(merge)) => Ok(RequestPlan::Split(merge)),
             (Some(_), _) if is_alone => Ok(RequestPlan::Coordinated),
             (Some([a, b]), _) => Err(together::apart(a, b)),
@@ -122,15 +140,17 @@ impl KeyPlacement {
         may_be_split: bool,
     ) -> Result<TransactionPlan, String> {
         let (is_alone, is_watching) = (sharing == ShardSharing::Alone, !watched.is_empty());
+        let spans = !is_alone && self.spans();
         let (first, apart) = self.first_and_apart(QueuedCommand::keys(queue, watched), is_alone);
         let (mut is_coordinated, mut has_script, mut obstacle) = (false, false, None);
         for QueuedCommand { spec, args } in queue {
             let role = spec.atomic_role();
             let fits = match role {
                 AtomicRole::Keyed if is_alone && self.leaves_shard(spec, args) => true,
+                AtomicRole::Keyed if spans && spec.name.starts_with("sort") => true,
                 AtomicRole::Session | AtomicRole::Keyed => continue,
-                AtomicRole::Script | AtomicRole::Deferred => sharing != ShardSharing::Unordered,
-                AtomicRole::AllShards => is_alone,
+                AtomicRole::Script | AtomicRole::Deferred => spans || sharing != ShardSharing::Unordered,
+                AtomicRole::AllShards => is_alone || spans && !self.together.is_loose(),
                 AtomicRole::Apart => false,
             };
             (is_coordinated, has_script) = (true, has_script || role == AtomicRole::Script);
@@ -147,10 +167,12 @@ impl KeyPlacement {
         match (apart, obstacle) {
             (None, _) if !is_coordinated => Ok(TransactionPlan::Owner(first)),
             _ if may_be_split && (apart.is_some() || has_script) && self.together.is_loose() => Ok(in_parts),
-            (Some([a, b]), _) if !is_alone => match may_be_split && !has_script && !queue.iter().any(needs_whole) {
-                true => Ok(in_parts),
-                false => Err(together::apart(a, b)),
-            },
+            (Some([a, b]), _) if !is_alone && !spans => {
+                match may_be_split && !has_script && !queue.iter().any(needs_whole) {
+                    true => Ok(in_parts),
+                    false => Err(together::apart(a, b)),
+                }
+            }
             (_, None) => Ok(TransactionPlan::Coordinated),
             (_, Some(_)) if may_be_split => Ok(in_parts),
             (_, Some(name)) => Err(format!(

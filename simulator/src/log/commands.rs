@@ -4,6 +4,8 @@
 //! shard's last key, which no command names. The greatest number in a shard is thus its last change, and each run
 //! knows which one it follows.
 
+use std::cell::RefCell;
+
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskRoom, DiskShortage, KEPT_REPLY, RequestError, RequestKind, RequestRun, RequestRunner};
 use gridkv_cluster::map::Map;
@@ -15,6 +17,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::ballast::{BALLAST_TOKEN, Ballast};
 use super::collections;
 use super::history::{CommandRun, LogCommand, LogHistory, LogOp, RunNo, ShardContents, Told};
+use super::lists::{LIST_TOKEN, ListCells};
 use crate::options::LogOptions;
 use crate::values::{bytes_of, value_of};
 
@@ -94,6 +97,8 @@ pub struct CommandRunner<'a> {
     pub history: &'a mut LogHistory,
     /// By shard.
     pub keys: &'a [ShardKeys],
+    /// The lists of transactions.
+    pub lists: &'a RefCell<ListCells>,
     /// The node.
     pub node: usize,
     /// The map of the core.
@@ -189,7 +194,9 @@ pub fn is_removal(command: LogCommand) -> bool {
 
 impl RequestRunner for CommandRunner<'_> {
     fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
-        if let Some(ballast) = Ballast::read(request) {
+        if let Some(actions) = ListCells::actions(request) {
+            return actions.for_each(|(list, _)| each(&self.lists.borrow().keys[list].1));
+        } else if let Some(ballast) = Ballast::read(request) {
             return each(&ballast.key);
         }
         let (_, op) = self.op_of(request);
@@ -199,7 +206,9 @@ impl RequestRunner for CommandRunner<'_> {
     }
 
     fn run(&mut self, mut run: RequestRun<'_>, reply: &mut Vec<u8>) {
-        if let Some(ballast) = Ballast::read(run.request) {
+        if let Some(actions) = ListCells::actions(run.request) {
+            return self.lists.borrow_mut().run(run.store, actions, run.wall, reply);
+        } else if let Some(ballast) = Ballast::read(run.request) {
             return ballast.run(run.store, run.wall);
         }
         let (number, op) = self.op_of(run.request);
@@ -257,7 +266,8 @@ impl RequestRunner for CommandRunner<'_> {
     }
 
     fn may_take_long(&mut self, request: &[u8]) -> bool {
-        let is_of_client = !request.is_empty() && Ballast::read(request).is_none();
+        let is_of_client =
+            !request.is_empty() && ListCells::actions(request).is_none() && Ballast::read(request).is_none();
         is_of_client && self.op_of(request).1.command == LogCommand::Transaction
     }
 
@@ -287,6 +297,8 @@ impl RequestRunner for CommandRunner<'_> {
     fn finish(&mut self, token: u64, _: &[u8], result: Result<&[u8], RequestError>) {
         if token == BALLAST_TOKEN {
             return;
+        } else if token & LIST_TOKEN != 0 {
+            return self.lists.borrow_mut().ended.push((token, result.map(<[u8]>::to_vec)));
         }
         let op = token as usize;
         let told = match result {

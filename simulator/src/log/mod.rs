@@ -5,6 +5,7 @@
 //! | [`ballast`] | the large collections that fill memory |
 //! | [`commands`] | what a request does to a store |
 //! | [`history`] | the requests, their runs and their replies |
+//! | [`lists`], [`transactions`] | the same for transactions over several shards |
 //! | [`serial`] | whether a single copy of each shard explains that history |
 //!
 //! Not here: the driver of a core, and the checks that look into nodes (`world/log/`).
@@ -13,4 +14,6 @@ pub mod ballast;
 mod collections;
 pub mod commands;
 pub mod history;
+pub mod lists;
 pub mod serial;
+pub mod transactions;

@@ -17,6 +17,24 @@ pub const MOST_KEYS: usize = 12;
 const LOG: u64 = 20;
 const CACHE: u64 = 40;
 const COLLECTIONS: u64 = 50;
+const LISTS: u64 = 57;
+
+/// The transactions of a world.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListOptions {
+    /// The shards with lists. They have no other keys.
+    pub shards: Vec<u16>,
+    /// Lists in each.
+    pub lists: usize,
+    /// Clients, which each run one transaction at a time.
+    pub clients: usize,
+    /// The mean time between two.
+    pub think_ms: Millis,
+    /// How often a coordinator stands still for seconds after a step, in 1/1000. A quarter as often it ends.
+    pub stalls: u64,
+    /// Whether the world has no faults, so that no transaction may fail.
+    pub is_calm: bool,
+}
 /// Time in which a cluster usually has its first copies.
 const FOUNDING_MS: Millis = 2_500;
 const HOUR_MS: i64 = 3_600_000;
@@ -58,6 +76,8 @@ pub struct LogOptions {
     pub other_levels: u64,
     /// The share of writes that edit a collection.
     pub collections: u64,
+    /// Set if clients run transactions over several shards.
+    pub lists: Option<ListOptions>,
     /// Set if disks or memory fill up.
     pub full: Option<FullOptions>,
     /// Set if the copies are on disk.
@@ -118,6 +138,28 @@ impl Options {
             log.shards.truncate(2);
         }
         options
+    }
+
+    /// The same world with transactions over several shards, and few other requests.
+    pub fn with_transactions(mut self) -> Options {
+        let (r, is_calm) = (&mut Random::new(self.seed, LISTS), self.seed % 8 == 2);
+        let Some(log) = &mut self.log else { return self };
+        log.shards.truncate(1);
+        let free: Vec<u16> = (0..self.shards).filter(|shard| !log.shards.contains(shard)).collect();
+        let shards = free.chunks(free.len() / r.within(2, 4) as usize + 1).map(|some| *r.pick(some)).collect();
+        let (clients, think_ms) = (r.within(3, 6) as usize, *r.pick(&[5, 20, 50]));
+        let stalls = if is_calm { 0 } else { *r.pick(&[0, 4, 20]) };
+        log.lists = Some(ListOptions { shards, lists: r.within(2, 3) as usize, clients, think_ms, stalls, is_calm });
+        let LogLimits { message_bytes, record_bytes, .. } = LogLimits::default();
+        (log.limits.message_bytes, log.limits.record_bytes, log.goes_solo) = (message_bytes, record_bytes, false);
+        self.clients = 1;
+        if is_calm {
+            (log.limits, log.meddle_ms, log.late_news) = (LogLimits::default(), 0, 0);
+            log.disks.iter_mut().for_each(|disks| (disks.append_us, disks.sync_us) = (100, 200));
+            (self.timeout_ms, self.loss, self.duplicates, self.delay_us) = (log.limits.timeout_ms, 0, 0, 300);
+            (self.faults, self.skew_ms, self.outlier) = (Vec::new(), 0, false);
+        }
+        self
     }
 
     /// The same world with collections, many of which are longer than a page.
@@ -198,6 +240,7 @@ impl LogOptions {
             other_levels: *r.pick(&[0, 200, 600]),
             calm_ms: if r.chance(100) { 12_000 } else { 500 },
             collections: 0,
+            lists: None,
             full: None,
             disks: None,
         }

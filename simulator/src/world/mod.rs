@@ -178,6 +178,8 @@ pub struct Stats {
     pub duplicated: u64,
     /// Operations by result: done, failed, unknown.
     pub ended: [u64; 3],
+    /// The same for transactions on lists.
+    pub transactions: [u64; 3],
     /// Operations that a promise applies to.
     pub checked: u64,
     /// Reasons for failed operations.
@@ -319,6 +321,7 @@ impl World {
         for client in 0..self.options.clients {
             self.push(client as u64 * MS, What::Client { client });
         }
+        self.start_list_clients();
         for at in 0..self.options.faults.len() {
             self.push(self.options.faults[at].at * MS, What::Fault { at, tries: 0 });
         }

@@ -44,7 +44,8 @@ use crate::cluster::backlog::Backlog;
 use crate::cluster::control;
 use crate::cluster::paused::{PausedRequest, PausedRequests, STILL_PAUSED};
 use crate::cluster::requests::{
-    AskedRequest, EndedRequests, OrderReply, Origin, RequestContext, RequestReplies, Requests, ShardOrder,
+    AskedRequest, EndedRequests, OrderReply, Origin, RequestContext, RequestReplies, Requests, ShardOrder, ShareKind,
+    ShareReply,
 };
 use crate::cluster::routes::Routes;
 use crate::cluster::sharing::WaitingMap;
@@ -323,6 +324,24 @@ impl ClusterPart {
             } else if !is_pausing {
                 requests.scratch.order_shard(&mut lent, shard, order, reply);
             }
+        }
+    }
+
+    /// The same for a transaction over several shards. A solo core takes these, too: it may have to finish one.
+    pub(crate) fn begin_share(
+        &mut self,
+        state: &mut CoreState,
+        shard: ShardId,
+        terms: (ShareKind, Level),
+        request: &[u8],
+        reply: oneshot::Sender<ShareReply>,
+    ) {
+        if self.is_logged()
+            && (!state.solo || terms.0 == ShareKind::Step)
+            && self.shards.view().owned.contains(&shard.0)
+        {
+            let (requests, mut lent) = self.lend(state);
+            requests.direct.begin_share(&mut lent, (shard, terms, request), reply);
         }
     }
 

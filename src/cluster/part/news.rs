@@ -1,6 +1,6 @@
 //! A core and the control plane: adopts maps and other news, and reports what the machines have reached.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::LogShards;
@@ -22,6 +22,14 @@ use crate::data::keep::CoreLog;
 const ROOM_MS: Millis = 200;
 const HAS_COLLECTIONS: &str = "its data has collections, and its leaderless cluster stores strings only: put the node's \
                                own data back, or send this data to a cluster with the log by `gridkv-node import`";
+
+/// Whether the cluster runs work over several shards as one transaction. Until that is complete, it does so only if the
+/// environment of its nodes has `GRIDKV_SPANNING`.
+fn may_span(map: &Map) -> bool {
+    static IS_ON: LazyLock<bool> =
+        LazyLock::new(|| std::env::var_os("GRIDKV_SPANNING").is_some_and(|it| !it.is_empty()));
+    *IS_ON && map.has_log() && map.version >= LOG_2_VERSION
+}
 
 impl ClusterPart {
     /// Keeps a map that must wait for requests on disk. Returns all other news.
@@ -46,7 +54,9 @@ impl ClusterPart {
     }
 
     fn is_solo_in(&self, map: &Map, me: NodeNo) -> bool {
-        self.shards.view().owned.clone().all(|shard| is_alone(map.placement(ShardId(shard)), me))
+        // Other nodes may lock its keys, and a solo core would not look at that.
+        let may_be_locked = may_span(map) && map.present().count() > 1;
+        !may_be_locked && self.shards.view().owned.clone().all(|shard| is_alone(map.placement(ShardId(shard)), me))
     }
 
     /// Applies news of the control plane. Returns the answer for it, if any.
@@ -66,6 +76,8 @@ impl ClusterPart {
                 if state.store.keyspace() != keyspace {
                     self.reseed(state, keyspace)?;
                 }
+                owners
+                    .set_spans(may_span(&map) && map.following.is_none() && state.store.entries().holds_collections());
                 if !state.store.set_leaderless(!map.has_log()) {
                     return Err(Error::Failed(HAS_COLLECTIONS));
                 }
@@ -170,7 +182,7 @@ impl ClusterPart {
         let is_through = self.requests.under_way() == 0 && self.waiting.is_empty() && !self.paused.holds();
         let is_due = self.solo_after.is_some() && is_through && !state.store.recorder().has_changes();
         let log = self.shards.log_mut().filter(|_| is_due)?;
-        let epoch = self.solo_after.take_if(|_| log.is_idle())?;
+        let epoch = self.solo_after.take_if(|_| log.is_idle() && log.locked_shard(&mut state.store).is_none())?;
         log.set_solo(&mut state.store, true);
         state.solo = true;
         Some(ControlInput::Adopted(epoch))

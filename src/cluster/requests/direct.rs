@@ -26,7 +26,7 @@ use gridkv_engine::command::{CommandRefusal, Merge, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hot::KeyUse;
 use gridkv_engine::reply::LongReply;
-use gridkv_engine::store::{Store, StoreError};
+use gridkv_engine::store::{LentEntry, Store, StoreError};
 use gridkv_net::budget::{ClientBudget, MemoryNeed};
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, OF_PRIMARY, ReplyStatus};
 use gridkv_net::mesh::CoreId;
@@ -61,6 +61,8 @@ const MOST_BYTES: usize = 2 * MAX_BYTES;
 const MOST_MERGED: usize = 256 << 20;
 /// A token has the number of its request in the low half, and that of its part above. Or it has this bit.
 const OF_ORDER: u64 = 1 << 62;
+/// That of an order has this one, too, if it is a part of a transaction over several shards.
+const OF_SHARE: u64 = 1 << 61;
 const UNREADABLE: &str = "UNKNOWN the reply of another node cannot be read; a write may have been done or not";
 
 /// A request to a whole shard.
@@ -84,6 +86,28 @@ pub(crate) enum ShardOrder<'a> {
 
 /// The reply to a [`ShardOrder`], or the error for a client.
 pub(crate) type OrderReply = Result<Vec<u8>, String>;
+
+/// What a request for a transaction over several shards is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ShareKind {
+    /// A [`gridkv_cluster::spanning::step::TxnStep`].
+    Step,
+    /// A [`crate::data::share::ShareRequest`] that only reads.
+    Read,
+    /// One that writes, like any plain request.
+    Write,
+}
+
+/// Its reply.
+#[derive(Debug, Default)]
+pub(crate) struct ShareAnswer {
+    pub(crate) bytes: Vec<u8>,
+    /// The entries and the names, if a copy on this node has lent them.
+    pub(crate) lent: Option<[Vec<LentEntry>; 2]>,
+}
+
+/// That, or the error for a client.
+pub(crate) type ShareReply = Result<ShareAnswer, String>;
 
 struct DirectRequest {
     origin: Origin,
@@ -182,6 +206,7 @@ impl<'a> RequestEnding<'a> {
 pub(crate) struct DirectRequests {
     requests: Slab<DirectRequest>,
     orders: Slab<(ShardId, oneshot::Sender<OrderReply>)>,
+    shares: Slab<(ShardId, ShareAnswer, oneshot::Sender<ShareReply>)>,
     pub(super) load: RequestLoad,
     /// A buffer for replies of the hot-key cache.
     cached_reply: Vec<u8>,
@@ -373,6 +398,29 @@ impl DirectRequests {
         self.load.add(Origin::Here, 1, 0);
         log.begin(lent.now, LogRequest { token, hash, kind, level, bytes });
     }
+
+    /// The same for a transaction over several shards.
+    pub(crate) fn begin_share(
+        &mut self,
+        lent: &mut RequestContext<'_>,
+        (shard, (kind, level), bytes): (ShardId, (ShareKind, Level), &[u8]),
+        reply: oneshot::Sender<ShareReply>,
+    ) {
+        let Some(log) = lent.shards.log_mut() else { return };
+        let token = OF_ORDER | OF_SHARE | self.shares.insert((shard, ShareAnswer::default(), reply)) as u64;
+        let (hash, is_read) = (lent.store.keyspace().first_hash(shard), kind == ShareKind::Read);
+        self.load.add(Origin::Here, 1, bytes.len());
+        if kind == ShareKind::Step {
+            return log.begin_step(lent.now, token, (hash, level), bytes);
+        }
+        let kind = if is_read { RequestKind::Read } else { RequestKind::Conditional };
+        log.begin(lent.now, LogRequest { token, hash, kind, level, bytes: &[bytes] });
+    }
+
+    /// Keeps what this core's copy lends to a pending read.
+    pub(super) fn keep_lent(&mut self, token: u64, lent: [Vec<LentEntry>; 2]) {
+        self.shares[token as u32 as usize].1.lent = Some(lent);
+    }
 }
 
 fn payload_of(request: Request<'_>) -> Vec<u8> {
@@ -558,7 +606,10 @@ impl DirectRequests {
     ) {
         let number = token as u32 as usize;
         if token & OF_ORDER != 0 {
-            return self.finish_order(ending.accounts.settings, number, result);
+            return match token & OF_SHARE {
+                0 => self.finish_order(ending.accounts.settings, number, result),
+                _ => self.finish_share(ending.accounts.settings, number, bytes.len(), result),
+            };
         }
         let (request, part, text) = (&mut self.requests[number], (token >> 32) as usize, &mut String::new());
         let (answer, reads) = match result {
@@ -672,6 +723,15 @@ impl DirectRequests {
         };
         // Its task may have ended.
         let _ = to.send(reply);
+    }
+
+    #[inline(never)]
+    fn finish_share(&mut self, settings: &Settings, number: usize, bytes: usize, result: Result<&[u8], RequestError>) {
+        let (shard, answer, to) = self.shares.remove(number);
+        self.load.remove(Origin::Here, 1, bytes);
+        let reply = result.map(|bytes| ShareAnswer { bytes: bytes.to_vec(), ..answer });
+        // Nobody waits for some steps.
+        let _ = to.send(reply.map_err(|why| error_text(why, shard, settings)));
     }
 
     #[inline]

@@ -8,6 +8,7 @@
 //!               command                each argument: u32 length, bytes
 //!               transaction            packed, as in a frame
 //!               order, scan, feed      the bytes of that `ShardOrder`
+//!               share                  a `ShareRequest`, whose reply has its own form
 //!
 //!   reply     bytes │ [number] │ [u32 hits, u32 misses] │ u8 tag: status (3 bits), forms of the two (2 each)
 //! ```
@@ -20,6 +21,8 @@ use gridkv_engine::command::{self, CommandId};
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, OF_PRIMARY, ReplyStatus};
 use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::resp::Protocol;
+
+use crate::data::share::{SHARE_FORM, ShareRequest};
 
 pub(super) const GET: u8 = 1;
 const SET: u8 = 2;
@@ -129,6 +132,7 @@ pub(super) enum LoggedRequest<'a> {
     Work(&'a [u8]),
     Scan(&'a [u8]),
     Feed(&'a [u8]),
+    Share(ShareRequest<'a>),
 }
 
 /// Calls `then` with a request, or with the error for its sender. A command is found by its name, and has the right
@@ -148,6 +152,7 @@ pub(super) fn with_request<T>(bytes: &[u8], then: impl FnOnce(Result<LoggedReque
         ORDER => return then(Ok(LoggedRequest::Order(rest))),
         SCAN => return then(Ok(LoggedRequest::Scan(rest))),
         FEED => return then(Ok(LoggedRequest::Feed(rest))),
+        SHARE_FORM => return then(ShareRequest::read(rest).map(LoggedRequest::Share).ok_or(MALFORMED)),
         COMMAND => {
             let protocol = (flag != 0).then(|| Protocol::from_flag(flag));
             return with_arguments(rest, |args| match args.map(|args| (command::resolve(args), args)) {
@@ -327,6 +332,7 @@ mod tests {
                 LoggedRequest::Scan(_) => "scan",
                 LoggedRequest::Feed(_) => "feed",
                 LoggedRequest::Work(_) => "work",
+                LoggedRequest::Share(_) => "share",
             })
         };
         assert_eq!(forms.each_ref().map(kind), ["order", "scan", "feed", "work"]);

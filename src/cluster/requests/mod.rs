@@ -13,6 +13,7 @@
 //! | `polls` | that of an order to a whole shard, such as a scan |
 //! | `direct` | its beginning and its end under the replicated log |
 //! | `runner` | how the node that the log chooses checks and runs it |
+//! | `spanning` | the same for a shard's part in a transaction over several shards |
 //! | `long_reads` | writing a long reply in slices, where it must be whole |
 //! | `encoding` | its bytes and those of its reply, in the log |
 //! | `plan` | what a command does to the data |
@@ -32,6 +33,7 @@ mod refusals;
 mod replies;
 mod runner;
 mod scratch;
+mod spanning;
 
 use std::time::Duration;
 
@@ -50,7 +52,7 @@ use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::resp::Writer;
 use gridkv_net::returns;
 
-pub(crate) use direct::{OrderReply, ShardOrder};
+pub(crate) use direct::{OrderReply, ShardOrder, ShareAnswer, ShareKind, ShareReply};
 pub(crate) use memory::need_of_copies;
 pub(crate) use replies::{AskedRequest, EndedRequests, RequestReplies};
 
@@ -244,6 +246,14 @@ fn failure_text(failure: Failure, settings: &Settings) -> String {
     match settings.eviction_halted().filter(|_| failure == Failure::Full) {
         Some(why) => format!("{failure} {why}."),
         None => failure.to_string(),
+    }
+}
+
+/// The error that the log has put in the place of a reply with a form of its own.
+pub(crate) fn error_in(reply: &[u8]) -> String {
+    match encoding::read_reply(reply).filter(|(answer, _)| answer.status == ReplyStatus::Error) {
+        Some((answer, _)) => String::from_utf8_lossy(answer.bytes).into_owned(),
+        None => "UNKNOWN the reply of another node cannot be read: read to find out".to_owned(),
     }
 }
 

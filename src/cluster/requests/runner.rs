@@ -34,6 +34,7 @@ use crate::data::pace::may_take_long;
 use crate::data::replies::AppendedReply;
 use crate::data::room;
 use crate::data::run::{CallSender, Runner, ShardPast, StoreRole};
+use crate::data::share::ShareRequest;
 use crate::data::terms::ReplyTerms;
 use crate::data::whole_reply::{WholeReply, encoder_of};
 use crate::data::{copies, feed, flush, scan};
@@ -69,10 +70,10 @@ pub(super) struct LogRunner<'a> {
 
 impl RequestRunner for LogRunner<'_> {
     fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
-        encoding::with_request(request, |request| {
-            if let Ok(LoggedRequest::Keyed(request, _)) = request {
-                each_key(&request, each);
-            }
+        encoding::with_request(request, |request| match request {
+            Ok(LoggedRequest::Keyed(request, _)) => each_key(&request, each),
+            Ok(LoggedRequest::Share(request)) => Self::each_key_of_share(request, each),
+            _ => {}
         });
     }
 
@@ -86,7 +87,7 @@ impl RequestRunner for LogRunner<'_> {
                     Err(WRITING_READ.to_owned())
                 }
                 Ok(LoggedRequest::Work(bytes)) => {
-                    self.run_work(&mut run, bytes).map(|result| push_value(reply, &result))
+                    self.run_work(&mut run, bytes, false).map(|result| push_value(reply, &result))
                 }
                 Ok(LoggedRequest::Order(bytes)) => {
                     flush::run_order(run.store, run.shard, bytes, run.wall).map(|next| push_value(reply, &next))
@@ -98,6 +99,7 @@ impl RequestRunner for LogRunner<'_> {
                     feed::run_order(run.store, run.history.records(), run.shard, bytes, run.wall)
                         .map(|step| push_value(reply, &step))
                 }
+                Ok(LoggedRequest::Share(request)) => return self.run_share(&mut run, request, reply),
                 Err(text) => Err(text.to_owned()),
             };
             if let Err(text) = ran {
@@ -164,6 +166,7 @@ impl RequestRunner for LogRunner<'_> {
         encoding::with_request(request, |request| match request {
             Ok(LoggedRequest::Keyed(Request::Command(spec, args, _), _)) => may_take_long(spec, args),
             Ok(LoggedRequest::Keyed(Request::Exec(..), _) | LoggedRequest::Work(_)) => true,
+            Ok(LoggedRequest::Share(ShareRequest::Works(_))) => true,
             _ => false,
         })
     }
@@ -270,7 +273,12 @@ impl LogRunner<'_> {
     }
 
     /// Runs a script, or a transaction with scripts or messages. Returns the bytes of its result.
-    fn run_work(&mut self, run: &mut RequestRun<'_>, work: &[u8]) -> Result<Vec<u8>, String> {
+    pub(super) fn run_work(
+        &mut self,
+        run: &mut RequestRun<'_>,
+        work: &[u8],
+        may_span: bool,
+    ) -> Result<Vec<u8>, String> {
         if self.is_quarantined {
             return Err(wrong_clock(run.shard));
         }
@@ -279,8 +287,13 @@ impl LogRunner<'_> {
         let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
         let runner = Runner { store: run.store, role, now: run.wall, sender: CallSender::Known(&OF_CLUSTER), accounts };
         let own = work.part(runner, self.ending.budget);
-        let reach =
-            WorkReach::new(&work, own, KeySpan::Shard(run.shard), self.messages, self.shelf.answers(Instant::now()));
+        let reach = WorkReach::new(
+            &work,
+            own,
+            KeySpan::Shard(run.shard, may_span),
+            self.messages,
+            self.shelf.answers(Instant::now()),
+        );
         let result = catch_unwind(AssertUnwindSafe(|| atomic::run(reach)));
         self.ending.accounts.metrics.panics += u64::from(result.is_err());
         self.ending.since = self.started.elapsed();
@@ -290,9 +303,11 @@ impl LogRunner<'_> {
                 // The work comes again, and then finds the answer.
                 Err(NO_LOG.to_owned())
             }
+            // Its sender tries again.
+            Err(WorkHalt::Locked) if !may_span => Err(NO_LOG.to_owned()),
             result => {
                 result.iter().for_each(|result| self.messages.show_script_lines(&result.shown));
-                atomic::write_result(result)
+                atomic::write_result(result, may_span)
             }
         }
     }
@@ -324,7 +339,7 @@ fn awaits_copies(store: &mut Store, request: &[u8]) -> bool {
     })
 }
 
-fn wrong_clock(ShardId(shard): ShardId) -> String {
+pub(super) fn wrong_clock(ShardId(shard): ShardId) -> String {
     format!(
         "CLOCK the clock of the primary of shard {shard} is too far from those of the others, so it sets no expiry; \
          nothing was written: try again, and correct its clock (NTP)"

@@ -18,11 +18,10 @@ use gridkv_net::request::packed::{fields, joined};
 use gridkv_net::request::{Gathering, RemoteAnswer};
 use gridkv_net::resp::{Protocol, Writer};
 
-use super::hold::HeldCores;
 use super::{KeySpan, WorkHalt, WorkPart, WorkReach, patterns};
 use crate::clock::random_seed;
 use crate::data::room::{self, TransactionRoom};
-use crate::data::run::Runner;
+use crate::data::run::{OwnPatternReader, Runner};
 use crate::data::scan_cursor;
 
 /// A step of a scan ends at about so many bytes of keys.
@@ -35,7 +34,7 @@ thread_local! {
     static SCRATCH: Cell<Option<Box<Store>>> = const { Cell::new(None) };
 }
 
-fn scratch_like(own: &Store) -> Box<Store> {
+pub(super) fn scratch_like(own: &Store) -> Box<Store> {
     let (keyspace, max_value) = (own.keyspace(), own.config().max_value);
     let fits = |it: &Store| it.keyspace() == keyspace && it.config().max_value == max_value;
     SCRATCH.take().filter(|it| fits(it)).unwrap_or_else(|| {
@@ -43,6 +42,11 @@ fn scratch_like(own: &Store) -> Box<Store> {
         let backend = Registry::default().make("memory", &config.backend()).expect("it is built in");
         Box::new(Store::new(config, backend))
     })
+}
+
+/// Keeps an empty scratch store for the next use.
+pub(super) fn keep_scratch(scratch: Box<Store>) {
+    SCRATCH.set(Some(scratch));
 }
 
 /// Why a command has no reply of its own.
@@ -99,7 +103,11 @@ impl WorkReach<'_, '_> {
             }
             let mut changed = BTreeMap::<usize, Vec<LentEntry>>::new();
             let KeySpan::Node(held) = &mut self.span else { unreachable!("only held cores have several stores") };
-            for entry in self.own.run_on_lent((lent, held), spec, args, protocol, out) {
+            let now = self.own.runner.now;
+            let read = &mut |own: &mut Store, keys: &[_], found: &mut PatternValueSink<'_>| {
+                patterns::read(own, held, now, keys, found)
+            };
+            for entry in self.own.run_on_lent((lent, read), spec, args, protocol, out) {
                 let owner = self.owner(&entry.key)?;
                 self.note_use(owner, spec);
                 changed.entry(owner).or_default().push(entry);
@@ -118,8 +126,16 @@ impl WorkReach<'_, '_> {
         protocol: Protocol,
         out: &mut Vec<u8>,
     ) -> Result<(), WorkHalt> {
-        let KeySpan::Node(held) = &self.span else { return Err(WorkHalt::AllShards(spec.name)) };
-        let (owners, cores) = (held.owners, 0..self.cores());
+        let (owners, seed) = match &mut self.span {
+            KeySpan::Node(held) => (Some(held.owners), random_seed()),
+            KeySpan::Lent(lent) => {
+                lent.on_all(spec, args, database);
+                // The next run must draw the same key, which is lent by then.
+                (None, lent.next_seed())
+            }
+            _ => return Err(WorkHalt::AllShards(spec.name)),
+        };
+        let cores = 0..self.cores();
         cores.clone().for_each(|core| self.note_use(core, spec));
         let all = cores.clone().map(|core| (core, ()));
         or_refusal(out, |out| {
@@ -138,7 +154,7 @@ impl WorkReach<'_, '_> {
             match spec.name {
                 "scan" => {
                     let (from, options) = (scan_cursor::read(args[1], true).map_err(refused)?, joined(&args[2..]));
-                    let input = [(owners.owner_of(from).index(), options)];
+                    let input = [(owners.map_or(0, |owners| owners.owner_of(from).index()), options)];
                     let mut found = self.on_each(input, move |part, options| part.scan(database, from, &options))?;
                     let (next, keys) = found.remove(0).map_err(refused)?;
                     out.array(2);
@@ -147,7 +163,7 @@ impl WorkReach<'_, '_> {
                     keys.iter().for_each(|key| out.bulk(key));
                 }
                 "randomkey" => {
-                    let keys = self.on_each(all, move |part, ()| part.random_key(database))?;
+                    let keys = self.on_each(all, move |part, ()| part.random_key(database, seed))?;
                     match keys.iter().flatten().max_by_key(|_| random_seed()) {
                         Some(key) => out.bulk(key),
                         None => out.null(),
@@ -167,7 +183,7 @@ impl WorkReach<'_, '_> {
 }
 
 impl WorkPart<'_> {
-    fn lend(&mut self, keys: BTreeSet<Vec<u8>>, needs_values: bool) -> Result<Vec<LentEntry>, String> {
+    pub(super) fn lend(&mut self, keys: BTreeSet<Vec<u8>>, needs_values: bool) -> Result<Vec<LentEntry>, String> {
         let mut room = self.budget().filter(|_| needs_values).map(|budget| TransactionRoom::new(budget, 0));
         let lend = |key: Vec<u8>| {
             let (hash, Runner { store, now, .. }) = (self.touch(&key), &mut self.runner);
@@ -178,9 +194,9 @@ impl WorkPart<'_> {
         keys.into_iter().map(lend).collect()
     }
 
-    fn run_on_lent(
+    pub(super) fn run_on_lent(
         &mut self,
-        (lent, held): (Vec<LentEntry>, &mut HeldCores<'_>),
+        (lent, read): (Vec<LentEntry>, &mut OwnPatternReader<'_>),
         spec: &'static Spec,
         args: &[&[u8]],
         protocol: Protocol,
@@ -190,18 +206,15 @@ impl WorkPart<'_> {
         scratch.work_for(self.runner.store);
         let now = self.runner.now;
         let changed = scratch.run_on_lent(lent, now, |store| {
-            let read = &mut |own: &mut Store, keys: &[_], found: &mut PatternValueSink<'_>| {
-                patterns::read(own, held, now, keys, found)
-            };
             self.run_on(Some((store, read)), (spec, args), protocol, out);
         });
         let (hits, misses) = scratch.take_reads();
         self.runner.store.count_reads(hits, misses);
-        SCRATCH.set(Some(scratch));
+        keep_scratch(scratch);
         changed
     }
 
-    fn take_over(&mut self, changed: Vec<LentEntry>) -> Result<(), String> {
+    pub(super) fn take_over(&mut self, changed: Vec<LentEntry>) -> Result<(), String> {
         self.check_undo()?;
         changed.into_iter().try_for_each(|entry| {
             self.touch(&entry.key);
@@ -227,9 +240,9 @@ impl WorkPart<'_> {
         Ok((next.or((end < keyspace.shards.get()).then(|| keyspace.first_hash(ShardId(end)))), keys))
     }
 
-    fn random_key(&mut self, database: Database) -> Option<Vec<u8>> {
+    fn random_key(&mut self, database: Database, seed: u64) -> Option<Vec<u8>> {
         let (Runner { store, now, .. }, mut key) = (&mut self.runner, None);
-        store.random_of(database, random_seed(), *now, &mut |entry| key = Some(Database::of(entry.key).1.to_vec()));
+        store.random_of(database, seed, *now, &mut |entry| key = Some(Database::of(entry.key).1.to_vec()));
         key
     }
 

@@ -77,7 +77,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         most_message_bytes: usize,
     ) -> Result<Self, String> {
         let is_call_read_only = spec.flags.contains(Flags::READONLY);
-        if flags.no_cluster && matches!(reach.span, KeySpan::Nothing | KeySpan::Shard(..)) {
+        if flags.no_cluster && matches!(reach.span, KeySpan::Nothing | KeySpan::Shard(..) | KeySpan::Lent(_)) {
             return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
         }
         if flags.has_shebang && !flags.no_writes {
@@ -183,7 +183,10 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
                 }
                 Err(text) => out.error(text),
             },
-            "time" => clock::write_time(out),
+            "time" => match &self.reach.span {
+                KeySpan::Lent(lent) if lent.is_time_fixed => clock::write_micros(lent.now_us, out),
+                _ => clock::write_time(out),
+            },
             "cluster|keyslot" => {
                 out.integer(slot_of_inner(&self.reach.settings.together.inner(self.database, args[2])).into());
             }

@@ -15,6 +15,7 @@
 //! | `steps` | which cores check a transaction, and which of its commands travel together |
 //! | `reach` | which store runs a command |
 //! | `across`, `patterns` | commands whose keys are on several cores, and those for all shards; the patterns of SORT |
+//! | `lent` | which keys work of a cluster has in a scratch store, and which it has missed |
 //! | `hold` | how a sibling is held and asked |
 //! | `script`, `calls` | a core's interpreter and its budgets; what a script may call |
 //! | `questions` | how a script gets the reply of a command about the node |
@@ -27,6 +28,7 @@ mod across;
 #[cfg(feature = "lua")]
 mod calls;
 pub(crate) mod hold;
+mod lent;
 pub(crate) mod libraries;
 mod patterns;
 pub(crate) mod questions;
@@ -38,6 +40,7 @@ mod steps;
 mod work;
 
 pub(crate) use crate::data::run::WorkPart;
+pub(crate) use lent::LentKeys;
 pub(crate) use reach::{KeySpan, WorkReach};
 pub(crate) use steps::run;
-pub(crate) use work::{AtomicWork, WorkHalt, WorkResult, in_database, read_result, write_result};
+pub(crate) use work::{AtomicWork, DeferredCommand, WorkHalt, WorkResult, in_database, read_result, write_result};

@@ -13,7 +13,7 @@ use gridkv_net::resp::Protocol;
 
 use super::hold::HeldCores;
 use super::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
-use super::{AtomicWork, WorkHalt, WorkPart};
+use super::{AtomicWork, LentKeys, WorkHalt, WorkPart};
 use crate::config::settings::Settings;
 use crate::messages::CoreMessages;
 use crate::metrics::Watch;
@@ -22,8 +22,10 @@ use crate::metrics::Watch;
 pub(crate) enum KeySpan<'a, 'h> {
     /// None: in a cluster its shard is not known yet.
     Nothing,
-    /// Those of one shard, on its primary.
-    Shard(ShardId),
+    /// Those of one shard that are not locked, on its primary. With whether its sender can go on with further ones.
+    Shard(ShardId, bool),
+    /// Those that several shards have lent.
+    Lent(&'a mut LentKeys),
     /// Those of this core.
     Core,
     /// All.
@@ -107,6 +109,9 @@ impl<'a, 'h> WorkReach<'a, 'h> {
 
     /// Notes that so many commands end. Returns whether they must be accounted, because no earlier try has done that.
     pub(super) fn are_new(&mut self, commands: usize) -> bool {
+        if matches!(&self.span, KeySpan::Lent(lent) if lent.is_doomed()) {
+            return false;
+        }
         self.ended += commands;
         let are_new = self.ended > self.work.accounted.load(Ordering::Relaxed);
         if are_new {
@@ -164,17 +169,19 @@ impl<'a, 'h> WorkReach<'a, 'h> {
 
     /// The core of an inner key.
     pub(super) fn owner(&mut self, key: &[u8]) -> Result<usize, WorkHalt> {
-        let store = &self.own.runner.store;
-        match (&self.span, store.locate(key)) {
+        let store = &mut *self.own.runner.store;
+        match (&mut self.span, store.locate(key)) {
             (KeySpan::Node(held), hash) => Ok(held.owners.owner_of(hash).index()),
+            (KeySpan::Lent(lent), _) => lent.on_use(key).map(|()| 0),
             (KeySpan::Core, hash) if store.entries().owns(hash) => Ok(0),
             (KeySpan::Core | KeySpan::Nothing, _) => Err(WorkHalt::Beyond(key.to_vec())),
-            (KeySpan::Shard(shard), hash) => {
+            (KeySpan::Shard(shard, may_span), hash) => {
                 let first = self.first_key.get_or_insert_with(|| key.to_vec());
-                if store.keyspace().shard(hash) == *shard {
-                    Ok(0)
-                } else {
-                    Err(WorkHalt::Error(together::apart(first, key)))
+                match store.keyspace().shard(hash) == *shard {
+                    true if store.lock_of(hash).is_some() => Err(WorkHalt::Locked),
+                    true => Ok(0),
+                    false if *may_span => Err(WorkHalt::Beyond(key.to_vec())),
+                    false => Err(WorkHalt::Error(together::apart(first, key))),
                 }
             }
         }
@@ -183,12 +190,20 @@ impl<'a, 'h> WorkReach<'a, 'h> {
     /// The core of all keys of a command; `None` if there may be several.
     pub(super) fn sole_owner(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<Option<usize>, WorkHalt> {
         let (mut first, mut is_sole) = (None, true);
-        if spec.may_leave_shard(args, self.own.runner.store.keyspace(), &self.settings.together) {
+        let store = &self.own.runner.store;
+        match self.span {
+            KeySpan::Lent(_) if spec.key_pattern(args).is_some() => return Ok(None),
+            KeySpan::Shard(shard, _) if spec.key_pattern(args).is_some() && store.entries().has_ledger(shard) => {
+                return Err(WorkHalt::Locked);
+            }
+            _ => {}
+        }
+        if spec.may_leave_shard(args, store.keyspace(), &self.settings.together) {
             match self.span {
                 KeySpan::Node(_) => return Ok(None),
-                KeySpan::Core => return Err(WorkHalt::AllShards(spec.name)),
+                KeySpan::Core | KeySpan::Shard(_, true) => return Err(WorkHalt::AllShards(spec.name)),
                 // The command itself refuses a key of another shard.
-                KeySpan::Nothing | KeySpan::Shard(..) => {}
+                KeySpan::Nothing | KeySpan::Shard(..) | KeySpan::Lent(_) => {}
             }
         }
         for at in spec.keys(args) {
@@ -232,7 +247,11 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         protocol: Protocol,
         out: &mut Vec<u8>,
     ) -> Result<(), WorkHalt> {
-        let Some(core) = self.sole_owner(spec, args)? else { return self.across(spec, args, protocol, out) };
+        let core = match self.sole_owner(spec, args)? {
+            Some(core) => core,
+            None if matches!(self.span, KeySpan::Lent(_)) => return self.sort_on_lent(spec, args, protocol, out),
+            None => return self.across(spec, args, protocol, out),
+        };
         self.note_use(core, spec);
         if core == self.here() {
             self.own.command(spec, args, protocol, out);

@@ -206,6 +206,9 @@ pub(super) fn run(
         if let (KeySpan::Shard(..), Some(first)) = (&reach.span, keys.first()) {
             reach.owner(&reach.settings.together.inner(database, first))?;
         }
+        if let KeySpan::Lent(lent) = &mut reach.span {
+            lua.seed_random(lent.next_seed());
+        }
         reach.attempt(true, |reach| {
             let budget = reach.own.budget();
             let mut calls = ScriptCalls::new(reach, &mut result.shown, database, (spec, flags), memory)?;

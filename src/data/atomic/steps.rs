@@ -58,7 +58,9 @@ impl KeyReach for WorkSteps<'_, '_, '_> {
     /// Each core checks its own watched keys, and the commands that it runs alone.
     fn may_begin(&mut self, transaction: Transaction<'_>) -> Result<bool, WorkHalt> {
         let (reach, mut watched) = (&mut *self.reach, BTreeMap::<usize, Vec<_>>::new());
-        for key in transaction.watched() {
+        // The shards that have lent them have checked them.
+        let are_checked = matches!(reach.span, KeySpan::Lent(_));
+        for key in transaction.watched().filter(|_| !are_checked) {
             watched.entry(reach.owner(key.key)?).or_default().push(key);
         }
         let mut shares: BTreeMap<_, _> =
@@ -73,7 +75,7 @@ impl KeyReach for WorkSteps<'_, '_, '_> {
                         shares.entry(core).or_default().0.command(spec, args);
                     }
                 }
-                AtomicRole::AllShards if !matches!(reach.span, KeySpan::Node(_)) => {
+                AtomicRole::AllShards if !matches!(reach.span, KeySpan::Node(_) | KeySpan::Lent(_)) => {
                     return Err(WorkHalt::AllShards(spec.name));
                 }
                 _ => {}

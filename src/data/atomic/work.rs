@@ -3,6 +3,7 @@
 //! ```text
 //!   work     fields: flags │ packed transaction │ the user's name │ rules │ texts of scripts …
 //!   result   0 reply   │   1 fields: reply, then place and arguments of each deferred command   │   2 (send the texts)
+//!            in a round of works also   3 (it needs further shards)   │   4 (a key is locked)
 //! ```
 
 use std::sync::Arc;
@@ -23,6 +24,9 @@ use crate::data::terms::ReplyTerms;
 use crate::messages::monitor::ScriptLines;
 use crate::users::address::{ClientLabel, OF_CLUSTER};
 use crate::users::whole_rules;
+
+const TOO_LARGE: &str = "ERR work over several shards may use 65,535 keys, move 48 MiB between nodes, and list a \
+    database of 200,000 keys; nothing was done: work in several calls, or keep its keys in one shard with a hash tag";
 
 /// A transaction, or a single command.
 #[derive(Debug)]
@@ -72,6 +76,10 @@ pub(crate) enum WorkHalt {
     Beyond(Vec<u8>),
     /// This command needs all shards.
     AllShards(&'static str),
+    /// A transaction over several shards has locked one of its keys.
+    Locked,
+    /// It exceeds the limits of such a transaction.
+    TooLarge,
     /// The primary has not compiled one of the scripts.
     NoSource,
     /// A script needs the answer to this.
@@ -158,7 +166,8 @@ impl WorkHalt {
                 "CROSSSLOT '{name}' works on all shards, and a script in a cluster within one; nothing was done: send it \
                  outside the script"
             ),
-            WorkHalt::Beyond(_) | WorkHalt::NoSource | WorkHalt::Asks(_) => {
+            WorkHalt::TooLarge => TOO_LARGE.into(),
+            WorkHalt::Beyond(_) | WorkHalt::Locked | WorkHalt::NoSource | WorkHalt::Asks(_) => {
                 "TRYAGAIN the cluster has changed meanwhile; nothing was done".into()
             }
         }
@@ -166,7 +175,7 @@ impl WorkHalt {
 }
 
 /// The answer of a primary, or the text of its error.
-pub(crate) fn write_result(result: Result<WorkResult, WorkHalt>) -> Result<Vec<u8>, String> {
+pub(crate) fn write_result(result: Result<WorkResult, WorkHalt>, may_span: bool) -> Result<Vec<u8>, String> {
     match result {
         Ok(WorkResult { reply, deferred, .. }) if deferred.is_empty() => Ok([&[0][..], &reply].concat()),
         Ok(WorkResult { reply, deferred, .. }) => {
@@ -175,6 +184,8 @@ pub(crate) fn write_result(result: Result<WorkResult, WorkHalt>) -> Result<Vec<u
             Ok([vec![1], joined([reply].into_iter().chain(commands))].concat())
         }
         Err(WorkHalt::NoSource) => Ok(vec![2]),
+        Err(WorkHalt::Beyond(_) | WorkHalt::AllShards(_)) if may_span => Ok(vec![3]),
+        Err(WorkHalt::Locked) if may_span => Ok(vec![4]),
         Err(halt) => Err(halt.into_text()),
     }
 }
@@ -184,6 +195,8 @@ pub(crate) fn read_result(bytes: &[u8]) -> Result<WorkResult, WorkHalt> {
         [0, reply @ ..] => Some(WorkResult { reply: reply.to_vec(), ..WorkResult::default() }),
         [1, rest @ ..] => with_deferred(rest),
         [2] => return Err(WorkHalt::NoSource),
+        [3] => return Err(WorkHalt::Beyond(Vec::new())),
+        [4] => return Err(WorkHalt::Locked),
         _ => None,
     };
     result.ok_or_else(|| WorkHalt::Error("UNKNOWN the reply of another node cannot be read: read to find out".into()))
@@ -215,7 +228,7 @@ mod tests {
 
     fn result_with(at: usize, args: &[&[u8]]) -> Vec<u8> {
         let deferred = vec![DeferredCommand { at: Some(at), spec: command::resolve(args).unwrap(), args: owned(args) }];
-        write_result(Ok(WorkResult { reply: b"*1\r\n".to_vec(), deferred, ..WorkResult::default() })).unwrap()
+        write_result(Ok(WorkResult { reply: b"*1\r\n".to_vec(), deferred, ..WorkResult::default() }), false).unwrap()
     }
 
     #[test]
@@ -265,9 +278,9 @@ mod tests {
         let samples = [
             work.to_bytes(true),
             AtomicWork { is_transaction: true, user: None, ..work }.to_bytes(false),
-            write_result(Ok(WorkResult { reply: b":1\r\n".to_vec(), ..WorkResult::default() })).unwrap(),
+            write_result(Ok(WorkResult { reply: b":1\r\n".to_vec(), ..WorkResult::default() }), false).unwrap(),
             result_with(4, &[b"time"]),
-            write_result(Err(WorkHalt::NoSource)).unwrap(),
+            write_result(Err(WorkHalt::NoSource), false).unwrap(),
         ];
         assert_recorded("work-7.txt", &samples, |bytes, to| to.extend(bytes));
     }

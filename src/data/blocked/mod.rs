@@ -90,9 +90,13 @@ pub(crate) enum AttemptPurpose {
     /// To learn what the `$` of this key stands for.
     Newest(FirstPass, usize),
     First(FirstPass),
+    /// To learn whether the last keys of the pass are worth a transaction over all its keys.
+    Probe(FirstPass),
     /// To learn what this key has.
     Survey(Arc<KeySurvey>, usize),
     Woken(LineTurn),
+    /// The same, as a transaction with all earlier keys.
+    WokenWithEarlier(LineTurn),
     Undo(AttemptReply),
 }
 

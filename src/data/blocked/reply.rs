@@ -57,6 +57,10 @@ impl AttemptReply {
         Some(AttemptReply::new(bytes, budget))
     }
 
+    pub(crate) fn is_zero(&self) -> bool {
+        self.bytes == b":0\r\n"
+    }
+
     pub(crate) fn is_null(&self) -> bool {
         matches!(&self.bytes[..], b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
     }

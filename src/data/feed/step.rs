@@ -21,6 +21,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::collection::CollectionChange;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::journal::{Changes, JournalChange};
+use gridkv_engine::ledger::is_ledger;
 use gridkv_engine::store::{CopyEnd, CopyRoom, PageObstacle, PieceOutcome, Store, key_of};
 
 use super::cursor::ShardMark;
@@ -137,6 +138,9 @@ impl FeedStep {
         bytes: &[u8],
         copy: Option<KeyHash>,
     ) -> Result<Option<ShardProgress>, PageObstacle> {
+        if key_of(&change).is_some_and(is_ledger) {
+            return Ok(None);
+        }
         let is_removal = matches!(change, JournalChange::Remove { .. });
         let is_whole =
             is_removal || matches!(change, JournalChange::Put { .. }) || CollectionChange::of(&change).is_some();

@@ -31,7 +31,7 @@ use gridkv_net::request::packed::{WatchedState, version_bytes};
 use gridkv_net::resp::Protocol;
 
 pub(crate) use account::{CallSender, CoreAccounts};
-pub(crate) use part::WorkPart;
+pub(crate) use part::{OwnPatternReader, WorkPart};
 pub(crate) use short::ShortRunner;
 
 use crate::data::cold;
@@ -70,6 +70,8 @@ pub(crate) enum StoreRole<'a> {
     Logged(&'a ShardPast<'a>),
     /// Copies of the entries that the request needs.
     Scratch,
+    /// The same for work over several shards of a cluster, whose changes go back to them.
+    Lent,
 }
 
 /// What a request knows of the replicated log of its shard.
@@ -83,7 +85,7 @@ pub(crate) struct ShardPast<'a> {
 
 impl ShardPast<'_> {
     /// The state for a WATCH of a key with this version.
-    fn state_of(&self, version: Option<Version>) -> WatchedState {
+    pub(crate) fn state_of(&self, version: Option<Version>) -> WatchedState {
         let absent = || WatchedState::AbsentAt { index: self.history.index(), losses: self.losses as u16 };
         version.map_or_else(absent, WatchedState::Present)
     }
@@ -260,7 +262,7 @@ impl Runner<'_> {
         });
         self.store.keep_unsplit(false);
         self.accounts.metrics.panics += u64::from(panicked);
-        if let Some(rest) = terms.rest.as_mut().filter(|_| !matches!(self.role, StoreRole::Scratch)) {
+        if let Some(rest) = terms.rest.as_mut().filter(|_| !matches!(self.role, StoreRole::Scratch | StoreRole::Lent)) {
             spec.keys(args).for_each(|at| self.store.keep_view_for(rest, args[at]));
         }
         aux

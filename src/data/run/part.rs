@@ -14,17 +14,19 @@ use gridkv_net::resp::Protocol;
 
 use crate::data::replies::{ReplySink, RespReply};
 use crate::data::room::{self, TransactionRoom};
-use crate::data::run::{Runner, StoreRole};
+use crate::data::run::{Runner, ShardPast, StoreRole};
 use crate::data::terms::ReplyTerms;
 use crate::data::work::{self, TOO_MUCH_WORK};
 
 /// The most bytes of changes and inverses that an attempt holds on one core, if half of the clients' memory is more.
 const MOST_ATTEMPTED: usize = 256 << 20;
+const REPLY_WITHOUT_ROOM: &str = "UNKNOWN the command has run, but its reply exceeds what is left of maxmemory-clients";
 const TOO_MUCH_UNDO: &str = "OOM a script may replace and write at most 256 MiB on a core, and half of \
     maxmemory-clients; nothing was done: work in several calls";
 
 /// A [`PatternReader`] that is given the store of the part.
-type OwnPatternReader<'a> = dyn FnMut(&mut Store, &[PatternKey], &mut PatternValueSink<'_>) -> Result<(), String> + 'a;
+pub(crate) type OwnPatternReader<'a> =
+    dyn FnMut(&mut Store, &[PatternKey], &mut PatternValueSink<'_>) -> Result<(), String> + 'a;
 
 pub(crate) struct WorkPart<'a> {
     pub(crate) runner: Runner<'a>,
@@ -84,7 +86,8 @@ impl<'a> WorkPart<'a> {
         let Runner { store, now, role, .. } = &mut self.runner;
         let hash = store.locate(key);
         store.attempt_on(hash);
-        if matches!(role, StoreRole::Logged(past) if !past.is_read) && store.has_expired(hash, key, *now) {
+        let may_remove = matches!(role, StoreRole::Logged(ShardPast { is_read: false, .. }) | StoreRole::Lent);
+        if may_remove && store.has_expired(hash, key, *now) {
             // The next primary's clock may be behind. If the backend fails, so does the command.
             let _ = store.remove_expired(hash, key, *now);
         }
@@ -114,13 +117,34 @@ impl<'a> WorkPart<'a> {
         protocol: Protocol,
         out: &mut Vec<u8>,
     ) -> i64 {
-        if !self.attempts.is_empty() || matches!(self.runner.role, StoreRole::Logged(_)) {
+        if !self.attempts.is_empty() || matches!(self.runner.role, StoreRole::Logged(_) | StoreRole::Lent) {
             spec.keys(args).for_each(|at| _ = self.touch(args[at]));
         }
         self.run_on(None, (spec, args), protocol, out)
     }
 
-    /// The same on a scratch store, if there is one. Then `read` finds the keys of patterns; it gets this part's store.
+    /// The same for a command of a transaction that is committed. A write runs even if its reply has no room.
+    pub(crate) fn committed_command(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+    ) -> i64 {
+        let mut room = self.room.take_if(|_| spec.flags.contains(Flags::WRITE));
+        let Runner { store, now, .. } = &mut self.runner;
+        let has_room = room.as_mut().is_none_or(|room| room.take(room::of_command(store, *now, spec, args)).is_ok());
+        let (start, aux) = (out.len(), self.command(spec, args, protocol, out));
+        self.room = self.room.take().or(room);
+        if !has_room {
+            out.truncate(start);
+            RespReply::new(protocol, out).put_error(REPLY_WITHOUT_ROOM);
+        }
+        aux
+    }
+
+    /// As [`WorkPart::command`], on a scratch store if there is one. Then `read` finds the keys of patterns; it gets
+    /// this part's store.
     pub(crate) fn run_on(
         &mut self,
         scratch: Option<(&mut Store, &mut OwnPatternReader<'_>)>,
@@ -180,7 +204,7 @@ impl<'a> WorkPart<'a> {
 
 impl Drop for WorkPart<'_> {
     fn drop(&mut self) {
-        while self.runner.store.recorder().is_attempting() {
+        while !self.attempts.is_empty() {
             self.end_attempt(false);
         }
         self.runner.store.hold_together(false);

@@ -9,7 +9,7 @@ use futures_lite::FutureExt;
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::command::{self, Spec};
 use gridkv_net::frame::FrameHead;
-use gridkv_net::request::Request;
+use gridkv_net::request::{MOST_SPANNING_KEYS, Request};
 
 use super::BlockedStep;
 use crate::clients::Caller;
@@ -42,6 +42,24 @@ impl BlockedStep<'_> {
         }
     }
 
+    /// Whether a pop from this key needs a transaction, because it must find keys of other shards empty at that moment.
+    pub(super) fn is_behind_other_shards(&self, call: &BlockedCall, key: usize) -> bool {
+        let owners = &self.core.topology.owners;
+        let shard_of = |key: usize| owners.keyspace().shard(call.hashes[key]);
+        owners.spans()
+            && self.core.topology.flushes.is_shared()
+            && !owners.together.is_loose()
+            && !call.command.reads_streams()
+            && key < MOST_SPANNING_KEYS
+            && (0..key).any(|earlier| shard_of(earlier) != shard_of(key))
+    }
+
+    /// Pops from the first of the keys before `end` that has something, as a transaction.
+    pub(super) fn attempt_up_to(&mut self, call: &Arc<BlockedCall>, end: usize, purpose: AttemptPurpose) {
+        let number = self.state.blocked.attempts.insert((call.clone(), purpose));
+        coordinate_attempt(self.core, call.clone(), &call.command.attempt(0..end, false), number);
+    }
+
     /// Returns the reply, unless it comes later, with this number.
     fn begin(
         &mut self,
@@ -56,7 +74,9 @@ impl BlockedStep<'_> {
         let hash = spec.keys(args).next().map_or(call.hashes[0], |at| keyspace.locate(args[at]));
         let target = call.command.target().map_or(hash, |target| keyspace.locate(target));
         if keyspace.shard(target) != keyspace.shard(hash) && topology.flushes.is_shared() {
-            return Err(MOVE_APART.to_owned());
+            topology.owners.spans().then_some(()).ok_or(MOVE_APART)?;
+            coordinate_attempt(self.core, call.clone(), args, number);
+            return Ok(None);
         }
         let request = Request::Command(spec, args, Some(call.terms.protocol));
         let index = number as u32;
@@ -69,7 +89,7 @@ impl BlockedStep<'_> {
                 // This checks the arguments, and names no key of that core.
                 return Ok(self.run_here(call, spec, &[&args[..2], &args[1..2], &args[3..]].concat(), number));
             }
-            coordinate_attempt(self.core, call.clone(), number);
+            coordinate_attempt(self.core, call.clone(), args, number);
         } else if !self.state.solo {
             cluster::begin_here(&self.core.cluster_part, self.state, head, request);
         } else if self.state.waits(hash, &request) {
@@ -110,14 +130,15 @@ impl BlockedStep<'_> {
     }
 }
 
-/// Has a task coordinate the attempt of a move whose lists belong to two cores.
-fn coordinate_attempt(core: &CoreRc, call: Arc<BlockedCall>, number: usize) {
+/// Has a task coordinate an attempt whose keys belong to several cores, or to several shards of a cluster.
+fn coordinate_attempt(core: &CoreRc, call: Arc<BlockedCall>, words: &[impl AsRef<[u8]>], number: usize) {
+    let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_ref().to_vec()).collect();
     let (core, counted) = (core.clone(), Counted::new(core));
     executor::spawn_later(async move {
         let (_counted, CallTerms { client, protocol, level, .. }) = (counted, call.terms);
         let client = ClientLabel { id: client.unwrap_or(0), ..APPLICATION.clone() };
         let caller = Caller { protocol, ..Caller::trusted(client, level) };
-        let args: Vec<&[u8]> = call.command.words.iter().map(|word| &**word).collect();
+        let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let round = WorkRound::from([PlacedWork::command(&core, &caller, call.command.spec, &args)]);
         let results = AssertUnwindSafe(coordinate::run(&core, &round)).catch_unwind().await;
         let reply = match results.map(|mut results| results.swap_remove(0).0) {

@@ -58,8 +58,19 @@ impl BlockedStep<'_> {
             return self.attempt(&call, &words, AttemptPurpose::Newest(pass, key));
         }
         keys.clone().for_each(|key| self.join(&call, key));
-        let purpose = AttemptPurpose::First(FirstPass { next_key: keys.end, ..pass });
-        self.attempt(&call, &call.command.attempt(keys, true), purpose);
+        let pass = FirstPass { next_key: keys.end, ..pass };
+        if !self.is_behind_other_shards(&call, first) {
+            self.attempt(&call, &call.command.attempt(keys, true), AttemptPurpose::First(pass));
+        } else if pass.candidates.is_some() {
+            self.attempt_up_to(&call, keys.end, AttemptPurpose::First(pass));
+        } else {
+            let names = call.command.keys()[keys].iter().map(|name| &**name);
+            self.attempt(
+                &call,
+                &Vec::from_iter([&b"exists"[..]].into_iter().chain(names)),
+                AttemptPurpose::Probe(pass),
+            );
+        }
     }
 
     pub(super) fn join(&mut self, call: &Arc<BlockedCall>, key: usize) {
@@ -106,16 +117,32 @@ impl BlockedStep<'_> {
             any = true;
             if call.writes() && self.state.following.is_on() {
                 self.on_turn_over(call, turn, AttemptReply::error(NOW_A_REPLICA));
+            } else if self.is_behind_other_shards(&call, turn.key) {
+                self.attempt_up_to(&call, turn.key + 1, AttemptPurpose::WokenWithEarlier(turn));
             } else {
-                self.attempt(&call, &call.command.attempt(turn.key..turn.key + 1, false), AttemptPurpose::Woken(turn));
+                self.attempt_in_turn(&call, turn);
             }
         }
+    }
+
+    fn attempt_in_turn(&mut self, call: &Arc<BlockedCall>, turn: LineTurn) {
+        self.attempt(call, &call.command.attempt(turn.key..turn.key + 1, false), AttemptPurpose::Woken(turn));
     }
 
     pub(super) fn on_reply(&mut self, call: Arc<BlockedCall>, purpose: AttemptPurpose, reply: AttemptReply) {
         let has_failed = reply.error_text().is_some();
         let pass = match purpose {
-            AttemptPurpose::Woken(turn) => return self.on_turn_over(call, turn, reply),
+            // An earlier key of another type must not keep the call from its own.
+            AttemptPurpose::WokenWithEarlier(turn) if reply.is_error_of(&["WRONGTYPE"]) => {
+                return self.attempt_in_turn(&call, turn);
+            }
+            AttemptPurpose::Woken(turn) | AttemptPurpose::WokenWithEarlier(turn) => {
+                return self.on_turn_over(call, turn, reply);
+            }
+            AttemptPurpose::Probe(pass) if reply.is_zero() => pass,
+            AttemptPurpose::Probe(pass) if !has_failed => {
+                return self.attempt_up_to(&call, pass.next_key, AttemptPurpose::First(pass));
+            }
             AttemptPurpose::Survey(survey, key) => return self.on_answer(call, survey, key, reply),
             AttemptPurpose::Undo(taken) => return self.on_undone(call, taken, &reply),
             AttemptPurpose::Newest(pass, key) if !has_failed => {
@@ -129,7 +156,9 @@ impl BlockedStep<'_> {
             }
             // What a group has delivered must reach the consumer. Its next call meets the error.
             AttemptPurpose::First(pass) if call.writes() && !pass.found.is_empty() => pass,
-            AttemptPurpose::First(_) | AttemptPurpose::Newest(..) => return self.finish(call, Some(reply)),
+            AttemptPurpose::First(_) | AttemptPurpose::Probe(_) | AttemptPurpose::Newest(..) => {
+                return self.finish(call, Some(reply));
+            }
         };
         self.state.blocked.work.push_front(BlockedWork::Visit(call, pass));
     }

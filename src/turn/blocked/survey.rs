@@ -9,8 +9,6 @@ use crate::data::blocked::reply::AttemptReply;
 use crate::data::blocked::survey::{KeySurvey, LANES};
 use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass};
 
-const ABSENT: &[u8] = b":0\r\n";
-
 impl BlockedStep<'_> {
     pub(super) fn begin_survey(&mut self, call: &Arc<BlockedCall>) {
         let survey = Arc::new(KeySurvey::of(call.hashes.len()));
@@ -48,7 +46,7 @@ impl BlockedStep<'_> {
         if reply.error_text().is_none() && call.command.question_for_newest(key).is_some() {
             // The call stands in the line already, so any later entry wakes it.
             call.command.set_newest(key, reply.strings().next());
-        } else if !reply.is_null() && reply.bytes != ABSENT {
+        } else if !reply.is_null() && !reply.is_zero() {
             survey.note(key, reply);
         }
         self.go_to(call, survey, key + LANES);

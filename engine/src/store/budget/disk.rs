@@ -110,6 +110,35 @@ impl MemoryBudget {
         (self.disk_full, self.removal_room) = (before.disk_full, before.removal_room);
         [self.counts.refused, self.counts.refused_by_disk] = before.refused;
     }
+
+    /// From now on no write is refused for lack of room, and none evicts.
+    pub(in crate::store) fn lift_limits(&mut self) -> LiftedLimits {
+        let MemoryBudget { disk_full, removal_room, is_unlimited, .. } = *self;
+        let before = LiftedLimits { disk_full, removal_room, is_unlimited, was_held: self.is_eviction_held() };
+        (self.disk_full, self.removal_room, self.is_unlimited) = (false, u64::MAX, true);
+        self.hold_eviction(true);
+        before
+    }
+
+    /// Ends that. What removals have taken meanwhile is missing from their room.
+    pub(in crate::store) fn restore_limits(&mut self, before: LiftedLimits) {
+        self.removal_room = before.removal_room.saturating_sub(u64::MAX - self.removal_room);
+        (self.disk_full, self.is_unlimited) = (before.disk_full, before.is_unlimited);
+        self.hold_eviction(before.was_held);
+    }
+
+    pub(in crate::store) fn is_unlimited(&self) -> bool {
+        self.is_unlimited
+    }
+}
+
+/// What [`MemoryBudget::restore_limits`] puts back.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::store) struct LiftedLimits {
+    disk_full: bool,
+    removal_room: u64,
+    is_unlimited: bool,
+    was_held: bool,
 }
 
 /// What a dry run changes of a budget.

@@ -103,6 +103,8 @@ pub struct MemoryBudget {
     overdraft: usize,
     /// See [`MemoryBudget::grant_rest`].
     grants_rest: bool,
+    /// See [`Store::without_limits`](crate::store::Store::without_limits).
+    is_unlimited: bool,
     /// Bytes that frozen views keep alive, as far as they count.
     viewed: usize,
     /// Writes that need room on disk are refused.
@@ -133,6 +135,7 @@ impl MemoryBudget {
             largest_entry: largest_entry(config.max_memory),
             overdraft: 0,
             grants_rest: false,
+            is_unlimited: false,
             viewed: 0,
             disk_full: false,
             holds_upkeep: false,
@@ -409,7 +412,7 @@ impl MemoryBudget {
     }
 
     pub(super) fn refuse_unless(&mut self, may: bool) -> Result<(), StoreError> {
-        let may = may || self.grants_rest;
+        let may = may || self.grants_rest || self.is_unlimited;
         self.counts.refused += u64::from(!may);
         if may { Ok(()) } else { Err(StoreError::OutOfMemory) }
     }

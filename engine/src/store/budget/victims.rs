@@ -15,6 +15,7 @@ use crate::evict::{EvictableEntry, EvictionPolicy, GhostPrints, LEAVING, READS_O
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
 use crate::hot::splitmix;
+use crate::ledger::is_ledger;
 use crate::record::Record;
 #[cfg(doc)]
 use crate::store::Store;
@@ -104,7 +105,7 @@ impl Leaving {
 /// The data of a record that the choice needs; `None` if it may not be evicted.
 #[inline]
 fn evictable(record: &Record, policy: EvictionPolicy, leaving: Leaving) -> Option<EvictableEntry> {
-    let entry = leaving.takes(record).then(|| record.meta())?;
+    let entry = (leaving.takes(record) && !is_ledger(record.key())).then(|| record.meta())?;
     let seen = EvictableEntry { reads: record.uses(), written: entry.version, expires_at: entry.expires_at };
     (!entry.tombstone && policy.takes(&seen)).then_some(seen)
 }
@@ -269,6 +270,12 @@ impl MemoryBudget {
     /// A random number of the whole range, for eviction or for a command that picks elements.
     pub fn draw(&mut self) -> u64 {
         splitmix(&mut self.eviction.chance)
+    }
+
+    /// Has the next numbers follow from this one.
+    #[doc(hidden)]
+    pub fn seed_draws(&mut self, seed: u64) {
+        self.eviction.chance = seed;
     }
 
     /// Takes a sample at the cost of some of `search`, and chooses from it. `None` if nothing may go.

@@ -37,6 +37,9 @@ impl Store {
     /// # Errors
     /// As [`Store::delete`].
     pub fn remove_expired(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<usize, StoreError> {
+        if self.lock_of(hash).is_some() {
+            return Err(StoreError::locked());
+        }
         let Some(view) = self.with_expired_fields(hash, key, now) else {
             return if self.exists(hash, key, now) { Ok(0) } else { self.delete(hash, key, now).map(|_| 0) };
         };

@@ -19,23 +19,50 @@ use crate::journal::Changes;
 use crate::record::Meta;
 use crate::store::{Store, StoreError, key_of};
 
-#[derive(Debug)]
-enum LentValue {
+#[derive(Clone, Debug)]
+pub(super) enum LentValue {
     Absent,
     String(Vec<u8>),
     Whole(Collection),
-    /// With whether they need room.
-    Edits(CollectionKind, Vec<u8>, bool),
+    /// With the version on which they build.
+    Edits(CollectionKind, Version, Vec<u8>),
 }
 
 /// A key on its way to a scratch store, or back.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[doc(hidden)]
 pub struct LentEntry {
     pub key: Vec<u8>,
-    value: LentValue,
-    meta: Meta,
-    events: Vec<KeyEvent>,
+    pub(super) value: LentValue,
+    pub(super) meta: Meta,
+    pub(super) events: Vec<KeyEvent>,
+    /// Whether it is a change that needs room.
+    pub grows: bool,
+}
+
+impl LentEntry {
+    pub(super) fn new(key: Vec<u8>, value: LentValue, meta: Meta) -> LentEntry {
+        LentEntry { key, value, meta, events: Vec::new(), grows: false }
+    }
+
+    /// About how many bytes it has, and [writes](LentEntry::write).
+    pub fn bytes(&self) -> usize {
+        size_of::<LentEntry>()
+            + self.key.len()
+            + match &self.value {
+                LentValue::Absent => 0,
+                LentValue::String(bytes) | LentValue::Edits(.., bytes) => bytes.len(),
+                LentValue::Whole(collection) => collection.view().memory_bytes(),
+            }
+    }
+
+    /// The part of them that a frozen view does not share with its store.
+    pub fn copied_bytes(&self) -> usize {
+        match &self.value {
+            LentValue::Whole(collection) if !collection.view().is_packed() => size_of::<LentEntry>() + self.key.len(),
+            _ => self.bytes(),
+        }
+    }
 }
 
 #[doc(hidden)]
@@ -47,10 +74,10 @@ impl Store {
     pub fn lend(&mut self, key: Vec<u8>, needs_value: bool, now: Millis) -> Result<LentEntry, StoreError> {
         let hash = self.locate(&key);
         let Some(meta) = self.describe(hash, &key, now).map(|known| known.meta) else {
-            return Ok(LentEntry { key, value: LentValue::Absent, meta: Meta::default(), events: Vec::new() });
+            return Ok(LentEntry::new(key, LentValue::Absent, Meta::default()));
         };
         if !needs_value {
-            return Ok(LentEntry { key, value: LentValue::String(Vec::new()), meta, events: Vec::new() });
+            return Ok(LentEntry::new(key, LentValue::String(Vec::new()), meta));
         }
         self.bring(hash, &key)?;
         let value = match self.entries.raw_collection(hash, &key) {
@@ -59,7 +86,7 @@ impl Store {
                 self.entries.raw(hash, &key).map_or(LentValue::Absent, |entry| LentValue::String(entry.value.to_vec()))
             }
         };
-        Ok(LentEntry { key, value, meta, events: Vec::new() })
+        Ok(LentEntry::new(key, value, meta))
     }
 
     /// Lets `run` use these keys in an empty store that is in memory, and empties it again. Returns the changed keys.
@@ -70,14 +97,17 @@ impl Store {
             let (hash, mut len) = (self.locate(&key), 0);
             self.entries.resume_clock(meta.version.hlc);
             match value {
-                LentValue::String(value) => self.write(hash, &key, &value, meta).expect(IN_MEMORY),
+                LentValue::String(value) => {
+                    len = value.len();
+                    self.write(hash, &key, &value, meta).expect(IN_MEMORY);
+                }
                 LentValue::Whole(mut collection) => {
                     len = collection.view().len();
                     self.place((hash, &key), (&mut collection, None), meta);
                 }
                 LentValue::Absent | LentValue::Edits(..) => {}
             }
-            lengths.insert(key, len);
+            lengths.insert(key, (len, meta.version));
         }
         self.begin_attempt(now);
         lengths.keys().for_each(|key| self.attempt_on(self.locate(key)));
@@ -89,9 +119,15 @@ impl Store {
         let mut changed = Vec::new();
         for (key, edits) in self.edits_by_key() {
             let mut entry = self.lend(key, true, now).expect(IN_MEMORY);
+            // A run that is given up may have written keys that were not lent.
+            let (len, base) = *lengths.entry(entry.key.clone()).or_default();
+            entry.grows = match (&entry.value, &edits) {
+                (LentValue::Whole(after), Some(_)) => after.view().len() > len,
+                (LentValue::String(after), _) => base == Version::ZERO || after.len() > len,
+                (value, _) => matches!(value, LentValue::Whole(_)),
+            };
             if let (LentValue::Whole(after), Some(edits)) = (&entry.value, edits) {
-                let grows = after.view().len() > lengths[&entry.key];
-                entry.value = LentValue::Edits(after.view().kind(), edits, grows);
+                entry.value = LentValue::Edits(after.view().kind(), base, edits);
             }
             changed.push(entry);
         }
@@ -132,7 +168,7 @@ impl Store {
     /// As [`Store::set`].
     pub fn take_over(
         &mut self,
-        LentEntry { key, value, meta, events }: LentEntry,
+        LentEntry { key, value, meta, events, grows }: LentEntry,
         now: Millis,
     ) -> Result<(), StoreError> {
         let (hash, mark) = (self.locate(&key), self.observers.event_mark());
@@ -140,7 +176,9 @@ impl Store {
             LentValue::Absent => self.delete(hash, &key, now).map(drop),
             LentValue::String(value) => self.set(hash, &key, &value, meta.expires_at, now).map(drop),
             LentValue::Whole(collection) => self.install(&key, CollectionDraft::new(collection), meta.expires_at, now),
-            LentValue::Edits(kind, edits, grows) => {
+            // A flush that takes no locks has removed the key, and counts as the later one.
+            LentValue::Edits(_, base, _) if self.entries.newest(hash, &key) != base => return Ok(()),
+            LentValue::Edits(kind, _, edits) => {
                 let growth = Growth { bytes: if grows { edits.len() } else { 0 }, ..Growth::NONE };
                 let mut writer = self.write_collection(&key, kind, growth, now)?;
                 writer.expire_at(meta.expires_at);

@@ -11,6 +11,7 @@
 mod apply;
 mod expiry;
 mod lent;
+mod lent_bytes;
 mod mirrored;
 mod pending;
 mod pieces;
@@ -67,6 +68,12 @@ impl StoreError {
     #[cold]
     pub fn wrong_type() -> StoreError {
         refusal(WRONG_TYPE)
+    }
+
+    /// A transaction has locked the key.
+    #[cold]
+    pub(in crate::store) fn locked() -> StoreError {
+        refusal(CHANGED)
     }
 
     /// Whether it is [`StoreError::wrong_type`].

@@ -68,7 +68,7 @@ pub(in crate::store) struct StoredResults {
 impl Store {
     /// Checks that a transaction or a script, if one runs, may store a further result of so many bytes.
     pub(super) fn admit_result(&mut self, hash: KeyHash, bytes: usize) -> Result<(), StoreError> {
-        if bytes == 0 || !self.budget.is_eviction_held() {
+        if bytes == 0 || !self.budget.is_eviction_held() || self.budget.is_unlimited() {
             return Ok(());
         }
         let (used, has_undo) = (self.memory_bytes(), self.recorder.is_open(self.entries.shard_of(hash)));

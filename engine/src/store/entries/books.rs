@@ -14,6 +14,7 @@ use crate::database::{Database, is_marked};
 use crate::digest::Digest;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
+use crate::ledger::is_ledger;
 use crate::record::{Entry, Meta};
 #[cfg(doc)]
 use crate::store::Store;
@@ -34,6 +35,8 @@ pub(in crate::store) struct ShardBooks {
     /// No entry of the shard expires before this; the sweep skips the shard until then.
     pub(in crate::store) next_expiry: Millis,
     pub(in crate::store) fields: FieldDeadlines,
+    /// Whether it has a [ledger](crate::ledger), which only the digest counts.
+    pub(super) has_ledger: bool,
     /// The part of `live` and `expiring` in databases other than the first.
     pub(super) databases: OtherDatabases,
 }
@@ -50,6 +53,7 @@ impl ShardBooks {
             below_floor: 0,
             next_expiry: Millis::MAX,
             fields: FieldDeadlines::NONE,
+            has_ledger: false,
             databases: OtherDatabases::default(),
         }
     }
@@ -146,6 +150,9 @@ impl StoredEntries {
     /// Records a change that the backend has made. `None` stands for no entry.
     #[inline(always)]
     pub(super) fn account(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], old: Option<Meta>, new: Option<Meta>) {
+        if is_marked(key) && self.account_marked(shard, hash, key, old, new) {
+            return;
+        }
         let bits = self.keyspace.shards.bits();
         let books = self.books_mut(shard);
         if let Some(old) = old {
@@ -161,12 +168,40 @@ impl StoredEntries {
                 books.next_expiry = books.next_expiry.min(new.expires_at);
             }
         }
-        if is_marked(key) {
-            books.databases.account(key, old, new);
-        }
         if new.is_some_and(|new| new.tombstone) || old.is_some_and(|old| old.tombstone) {
             self.account_graves(shard, key, old, new);
         }
+    }
+
+    /// What only an entry with a marked key needs. Returns true if that is all, because it is a ledger.
+    #[cold]
+    #[inline(never)]
+    fn account_marked(
+        &mut self,
+        shard: ShardId,
+        hash: KeyHash,
+        key: &[u8],
+        old: Option<Meta>,
+        new: Option<Meta>,
+    ) -> bool {
+        let (bits, is_ledger) = (self.keyspace.shards.bits(), is_ledger(key));
+        self.has_had_ledger |= is_ledger;
+        let books = self.books_mut(shard);
+        if is_ledger {
+            old.into_iter().for_each(|old| books.digest.remove(hash, old.version, bits));
+            new.into_iter().for_each(|new| books.digest.add(hash, new.version, bits));
+            books.has_ledger = new.is_some();
+        } else {
+            books.databases.account(key, old, new);
+        }
+        is_ledger
+    }
+
+    /// Whether a transaction over several shards is open in this one.
+    #[inline]
+    #[doc(hidden)]
+    pub fn has_ledger(&self, shard: ShardId) -> bool {
+        self.has_had_ledger && self.books(shard).has_ledger
     }
 
     /// Records that a tombstone was added, removed, or both.
@@ -209,11 +244,14 @@ impl StoredEntries {
         for at in 0..self.shards.len() {
             let shard = ShardId(self.owned.start + at as u16);
             let (mut digest, mut live, mut expiring) = (Digest::default(), 0, 0);
-            let mut earliest = Millis::MAX;
+            let (mut earliest, mut has_ledger) = (Millis::MAX, false);
             let (mut graves, mut grave_size, mut oldest) = (0, 0, Version::MAX);
             let mut databases = [KeyCount::default(); Database::COUNT];
             self.backend.list(shard, KeyHash(0), usize::MAX, &mut |hash, entry| {
                 digest.add(hash, entry.version, bits);
+                if is_ledger(entry.key) {
+                    return has_ledger = true;
+                }
                 live += u64::from(!entry.tombstone);
                 let count = &mut databases[Database::of(entry.key).0.index()];
                 count.keys += u64::from(!entry.tombstone);
@@ -231,6 +269,7 @@ impl StoredEntries {
             });
             let known = &self.shards[at];
             assert_eq!((known.digest, known.live, known.expiring), (digest, live, expiring), "{shard:?}");
+            assert_eq!(self.has_ledger(shard), has_ledger, "{shard:?}");
             let counted: Vec<KeyCount> = Database::all().map(|database| known.count(database)).collect();
             assert_eq!(counted, databases, "{shard:?}");
             let swept_now = swept == Some(at);

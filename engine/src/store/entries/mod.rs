@@ -31,6 +31,7 @@ use crate::collection::{Collection, CollectionKind, CollectionView};
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::{Clock, Hlc, TooFarAhead, Version};
 use crate::journal::Journal;
+use crate::ledger::is_ledger;
 use crate::record::{Entry, MOST_HEAD, Meta, Record};
 #[cfg(doc)]
 use crate::store::Store;
@@ -59,6 +60,8 @@ pub struct StoredEntries {
     /// The lowest and the highest hash of its shards.
     hashes: (KeyHash, KeyHash),
     shards: Vec<ShardBooks>,
+    /// Until then no request needs to look for one in the books.
+    has_had_ledger: bool,
     /// See [`StoredEntries::copied_ahead`].
     pub(super) copied: Option<StringCopy>,
 }
@@ -73,6 +76,7 @@ impl StoredEntries {
             hashes: (keyspace.first_hash(ShardId(owned.start)), keyspace.last_hash(ShardId(owned.end - 1))),
             shards: owned.clone().map(|_| ShardBooks::new()).collect(),
             owned,
+            has_had_ledger: false,
             copied: None,
         }
     }
@@ -88,6 +92,12 @@ impl StoredEntries {
         let shard = self.keyspace.shard(hash);
         debug_assert!(self.owned.contains(&shard.0), "a key of another core");
         shard
+    }
+
+    /// Whether the backend is a built-in one, which holds all types.
+    #[doc(hidden)]
+    pub fn holds_collections(&self) -> bool {
+        self.in_memory().is_some()
     }
 
     /// The tables of a built-in backend.
@@ -422,6 +432,12 @@ impl StoredEntries {
 #[inline]
 pub(super) fn is_live(entry: &Entry<'_>, now: Millis) -> bool {
     !entry.tombstone && (entry.expires_at == 0 || entry.expires_at > now)
+}
+
+/// Whether a walk shows an entry.
+#[inline]
+pub(super) fn is_shown(entry: &Entry<'_>, now: Millis) -> bool {
+    is_live(entry, now) && !is_ledger(entry.key)
 }
 
 /// As [`is_live`], for an entry without its value.

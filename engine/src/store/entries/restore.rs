@@ -9,6 +9,7 @@ use crate::database::is_marked;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
 use crate::journal::JournalChange;
+use crate::ledger::is_ledger;
 use crate::record::{MAX_VALUE_LEN, Meta};
 use crate::store::{StoreError, StoredEntries};
 
@@ -88,6 +89,9 @@ impl StoredEntries {
                 }
                 last = last.max(entry.version.hlc);
                 state.digest.add(hash, entry.version, bits);
+                if is_ledger(entry.key) {
+                    return (state.has_ledger, self.has_had_ledger) = (true, true);
+                }
                 state.live += u64::from(!entry.tombstone);
                 if is_marked(entry.key) {
                     state.databases.account(entry.key, None, Some(entry.meta()));

@@ -193,7 +193,16 @@ impl World {
         } else {
             let (history, keys, map) = (&mut self.log.history, &self.log.keys[..], &*shards.view().map);
             let value_bytes = self.options.value_bytes;
-            let mut runner = CommandRunner { history, keys, node, map, value_bytes, is_solo: true, ended: Vec::new() };
+            let mut runner = CommandRunner {
+                history,
+                keys,
+                lists: &self.log.lists.cells,
+                node,
+                map,
+                value_bytes,
+                is_solo: true,
+                ended: Vec::new(),
+            };
             let run = RequestRun { store, shard, kind, request, wall, token: Some(op as u64), history: &NoRecords };
             runner.run(run, &mut Vec::new());
             Told::Reply(first_run + 1)

@@ -85,6 +85,7 @@ impl World {
                 self.end_request(op, told, error);
                 self.on_answer(node, told);
             }
+            CoreOutput::EndOfList(token, result) => self.end_list_request(token, result),
             CoreOutput::Commit(report) => self.on_commit_report(&report),
             CoreOutput::Admitted => self.nodes[node].cores[core].driver.disk.has_noted_life = true,
             CoreOutput::Current(shard) => self.log.flaws.mend(node, shard, self.time),

@@ -17,6 +17,7 @@
 //! | `quiet.rs` | a fault among cores that rest |
 //! | `rewinds.rs` | on disk: directories that go back to any moment, and what must hold then |
 //! | `rest.rs` | the checks after healing |
+//! | `tasks.rs` | transactions over several shards |
 //! | `status.rs` | whether the status of each node is true |
 //!
 //! The mode is that of each core, not of the world: a core without a map has no log yet.
@@ -33,6 +34,7 @@ mod quiet;
 mod rest;
 mod rewinds;
 mod status;
+mod tasks;
 #[cfg(test)]
 mod tests;
 
@@ -67,6 +69,8 @@ pub(super) enum LogEvent {
     Busy(busy::BusyEvent),
     /// Something happens to cores that rest.
     Quiet(quiet::QuietEvent),
+    /// Something happens to a transaction over several shards.
+    Task(tasks::TaskEvent),
     /// A core has collected enough inputs.
     Turn { node: usize, boot: u64, core: usize },
     /// A core notices that the links to a life are closed.
@@ -89,6 +93,7 @@ pub(super) struct LogWorld {
     history: LogHistory,
     busy: busy::BusyWorld,
     quiet: quiet::QuietEnd,
+    lists: tasks::ListWorld,
     /// By shard.
     keys: Vec<ShardKeys>,
     clients: Vec<clients::LogClient>,
@@ -114,8 +119,10 @@ impl LogWorld {
     pub(super) fn new(options: &Options) -> LogWorld {
         let Some(log) = &options.log else { return LogWorld::default() };
         let shards = ShardCount::new(options.shards.into()).expect("a world has a valid number of shards");
+        let keyspace = Keyspace { seed: options.seed, shards, by_slots: true };
         LogWorld {
-            keys: ShardKeys::all(Keyspace { seed: options.seed, shards, by_slots: true }, log),
+            keys: ShardKeys::all(keyspace, log),
+            lists: tasks::ListWorld::new(keyspace, log.lists.as_ref()),
             clients: vec![clients::LogClient::default(); options.clients],
             commits: vec![copies::Commits::default(); options.shards.into()],
             ..LogWorld::default()
@@ -147,6 +154,7 @@ impl World {
         match event {
             LogEvent::Busy(event) => self.on_busy_event(event),
             LogEvent::Quiet(event) => self.on_quiet_event(event),
+            LogEvent::Task(event) => self.on_task_event(event),
             LogEvent::Turn { node, boot, core } => {
                 if self.is_life(node, boot) && self.awake(node, again) {
                     self.nodes[node].cores[core].driver.is_turn_due = true;
@@ -205,6 +213,7 @@ impl World {
     /// Runs the turns of a core that has work, now or after more inputs.
     pub(super) fn turn_log(&mut self, node: usize, core: usize) {
         self.limit_core(node, core);
+        self.attend_tasks(node, core);
         let boot = self.nodes[node].boot;
         let Some(Core { shards, store, driver, .. }) = self.nodes[node].cores.get_mut(core) else { return };
         let (Some(log), Some(options)) = (shards.log_mut(), &self.options.log) else { return };
@@ -249,8 +258,16 @@ impl World {
         let map = log.view().map.clone();
         let (history, keys, value_bytes) = (&mut self.log.history, &self.log.keys[..], self.options.value_bytes);
         let first_run = history.runs.len();
-        let mut runner =
-            CommandRunner { history, keys, node, map: &map, value_bytes, is_solo: false, ended: Vec::new() };
+        let mut runner = CommandRunner {
+            history,
+            keys,
+            lists: &self.log.lists.cells,
+            node,
+            map: &map,
+            value_bytes,
+            is_solo: false,
+            ended: Vec::new(),
+        };
         let result = input(log, now, store, &mut runner, out);
         let (ended, has_work) = (runner.ended, log.has_work());
         self.note_runs(core, first_run);
@@ -262,6 +279,7 @@ impl World {
         self.look_at_early_writes(node, core, &ended);
         self.judge_refusals();
         ended.into_iter().for_each(|(op, told, error)| self.emit(node, core, CoreOutput::End(op, told, error)));
+        self.attend_tasks(node, core);
         Some(result)
     }
 
@@ -310,6 +328,7 @@ impl World {
         let life_boot = self.nodes[node].plane.as_ref().map_or(0, |plane| plane.control.about().boot);
         self.log.full.changed_at = self.time;
         self.abandon_requests(node);
+        self.abandon_tasks(node);
         self.close_files(node);
         for peer in (0..self.nodes.len()).filter(|&peer| closes_links && peer != node) {
             for core in 0..self.nodes[peer].cores.len() {

@@ -14,7 +14,8 @@ impl World {
     pub(in crate::world) fn meddle(&mut self) {
         let Some(options) = self.options.log.as_ref().filter(|log| log.meddle_ms > 0 && !self.healed) else { return };
         let (map, r) = (self.newest.clone(), &mut self.random);
-        let (shard, after) = (*r.pick(&options.shards), r.exponential(options.meddle_ms * MS));
+        let shards = options.lists.as_ref().map_or(&options.shards, |lists| &lists.shards);
+        let (shard, after) = (*r.pick(shards), r.exponential(options.meddle_ms * MS));
         let placement = map.placement(ShardId(shard));
         let holder = r.pick(&placement.replicas).node;
         let is_up = |no| map.member(no).is_some_and(|member| member.standing == Standing::Up);

@@ -67,6 +67,9 @@ impl World {
 
     /// Why the logs are not at rest, although the map is.
     fn log_unrest(&mut self) -> Option<String> {
+        if let Some(why) = self.list_unrest() {
+            return Some(why);
+        }
         let map = self.newest.clone();
         let mut first_copies = vec![None; map.placements.len()];
         for (index, node) in self.nodes.iter_mut().enumerate() {
@@ -118,6 +121,6 @@ impl World {
                 None => self.judge_across_losses(shard, fate).err(),
             }
         });
-        violations.min_by_key(|violation| violation.at)
+        violations.min_by_key(|violation| violation.at).or_else(|| self.judge_lists())
     }
 }

@@ -133,6 +133,15 @@ impl World {
         for flaw in [WorldFlaw::DiskFull(life), WorldFlaw::MemoryFull(life)].iter().filter(|it| !lacks.contains(it)) {
             self.log.status.open.values_mut().for_each(|question| _ = question.flaws.remove(flaw));
         }
+        // And a primary may have served between its promotion and a `Clear`.
+        let serves = |shard: &ShardId| self.log_of(life, *shard).is_some_and(|log| log.copy(*shard).is_serving);
+        let served: Vec<_> =
+            self.options.log.iter().flat_map(|log| &log.shards).copied().map(ShardId).filter(serves).collect();
+        let is_over = |flaw: &WorldFlaw| match flaw {
+            WorldFlaw::Unserved(of, shard, _) => *of == life && served.contains(shard),
+            _ => false,
+        };
+        self.log.status.open.values_mut().for_each(|question| question.flaws.retain(|flaw| !is_over(flaw)));
         if let Some(plane) = &mut self.nodes[node].plane {
             plane.control.on_health(report, &mut plane.out);
         }

@@ -1,0 +1,147 @@
+//! The log's part in [transactions over several shards](crate::spanning): which requests wait for a lock, and what a
+//! step may take.
+//!
+//! A plain write or a linearizable read of a locked key waits at the primary, and a replica forwards such a read. The
+//! later writes of the same origin wait behind a write. Reads pass it, and so do steps.
+//!
+//! Not here: what a step does to the ledger (`spanning/table.rs`), and its record (`primary`).
+
+use gridkv_engine::Millis;
+use gridkv_engine::store::Store;
+
+use super::api::{DiskRoom, RequestKind, RequestRun, RequestRunner, ShardHistory};
+use super::context::ShardContext;
+use super::copy::ShardCopy;
+use super::wire::{Demand, Forward};
+use crate::map::LOG_2_VERSION;
+use crate::planted::Bug;
+use crate::spanning::step::{StepReply, TxnStep, TxnTry};
+use crate::spanning::{StepEffect, StepPlace, drop_lock, drop_locks};
+
+/// Whether a linearizable read names a locked key.
+#[inline]
+pub(super) fn meets_lock(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
+    cx.store.entries().has_ledger(cx.shard)
+        && !cx.core.planted.has(Bug::ReadIgnoresLock)
+        && is_locked(cx, runner, request)
+}
+
+#[inline(never)]
+fn is_locked(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
+    let mut is_locked = false;
+    runner.keys(request, &mut |key| {
+        let hash = cx.store.locate(key);
+        is_locked = is_locked || cx.view.shard(hash) == cx.shard && cx.store.lock_of(hash).is_some();
+    });
+    is_locked
+}
+
+/// Whether a plain request must wait at its primary. If so, it claims its keys.
+#[inline]
+pub(super) fn awaits_lock(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &Forward<'_>) -> bool {
+    cx.store.entries().has_ledger(cx.shard) && claims_keys(cx, runner, request)
+}
+
+#[inline(never)]
+fn claims_keys(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &Forward<'_>) -> bool {
+    let waits = match request.kind {
+        RequestKind::Read => request.demand == Demand::Commit && meets_lock(cx, runner, request.bytes),
+        RequestKind::Blind | RequestKind::Conditional => {
+            !cx.core.planted.has(Bug::WriteIgnoresLock) && is_locked(cx, runner, request.bytes)
+        }
+        // It would take the ledger along. With full disks no transaction can end before it, though.
+        RequestKind::Clear if cx.shortage(0).is_none_or(|shortage| shortage.room <= DiskRoom::Removals) => {
+            cx.core.locks.on_waiting(cx.shard, cx.term, None);
+            return true;
+        }
+        _ => false,
+    };
+    if waits {
+        runner.keys(request.bytes, &mut |key| cx.core.locks.on_waiting(cx.shard, cx.term, Some(cx.store.locate(key))));
+    }
+    waits
+}
+
+/// Whether a planted bug answers this step before its commit.
+#[inline]
+pub(super) fn is_answered_early(cx: &ShardContext<'_>, step: &[u8]) -> bool {
+    cx.core.planted.has(Bug::GrantBeforeCommit) && matches!(TxnStep::read(step), Some((_, TxnStep::Lock(_))))
+        || cx.core.planted.has(Bug::OutcomeBeforeCommit)
+            && matches!(TxnStep::read(step), Some((_, TxnStep::Commit { .. })))
+}
+
+/// Runs a step, which `is_own` if this core has begun it. Returns its reply, and whether its record empties the shard.
+pub(super) fn run(
+    cx: &mut ShardContext<'_>,
+    copy: &mut ShardCopy,
+    runner: &mut impl RequestRunner,
+    request: &[u8],
+    is_own: bool,
+) -> (Vec<u8>, bool) {
+    let Some((txn, step)) = TxnStep::read(request).filter(|_| cx.view.map.version >= LOG_2_VERSION) else {
+        return (StepReply::NotNow.to_bytes(), false);
+    };
+    let shortage = cx.shortage(0).map(|shortage| shortage.room);
+    let StepEffect { mut reply, mut frees, clears } = match step {
+        // Its driver runs plain requests without a look at locks.
+        TxnStep::Lock(_) | TxnStep::Commit { .. } if cx.core.is_solo => StepReply::NotNow.into(),
+        TxnStep::Lock(_) if shortage > Some(DiskRoom::Removals) => StepReply::NoRoom.into(),
+        _ => {
+            let before = shortage.map(|room| cx.store.budget_mut().begin_shortage(room == DiskRoom::Removals));
+            let effect = run_in_table(cx, copy, runner, &txn, &step);
+            before.into_iter().for_each(|before| cx.store.budget_mut().end_shortage(before));
+            effect
+        }
+    };
+    if cx.store.recorder().untaken_changes(cx.shard).len() > cx.core.limits.record_bytes {
+        if cx.store.roll_back(cx.shard, copy.applied).is_err() {
+            copy.on_mismatch(cx);
+        }
+        frees = matches!(step, TxnStep::Release(_)) && drop_lock(cx.store, cx.shard, &txn, cx.now.wall).is_some();
+        reply = StepReply::TooLarge.to_bytes();
+    } else if !is_own && reply.len() > cx.core.limits.message_bytes {
+        // For `Resolve` the other reply would mean that there is no outcome.
+        reply = if matches!(step, TxnStep::Resolve(_)) { StepReply::NotNow } else { StepReply::Absent }.to_bytes();
+    }
+    cx.core.stats.busy_steps += u64::from(matches!(StepReply::read(&reply), Some(StepReply::Busy(_))));
+    if frees && cx.core.locks.is_awaited(cx.shard) {
+        cx.core.unfinished.push(cx.shard);
+    }
+    (reply, clears)
+}
+
+fn run_in_table(
+    cx: &mut ShardContext<'_>,
+    copy: &ShardCopy,
+    runner: &mut impl RequestRunner,
+    txn: &TxnTry,
+    step: &TxnStep<'_>,
+) -> StepEffect {
+    let (shard, history): (_, &dyn ShardHistory) = (cx.shard, copy);
+    let run = &mut |store: &mut Store, request: &[u8], wall: Millis| {
+        let (mut reply, kind) = (Vec::new(), RequestKind::Conditional);
+        runner.run(RequestRun { store, shard, kind, request, wall, token: None, history }, &mut reply);
+        reply
+    };
+    let (store, planted) = (&mut *cx.store, cx.core.planted);
+    cx.core.locks.on_step(
+        &mut StepPlace { store, shard, term: cx.term, now: cx.now, view: cx.view, planted, run },
+        txn,
+        step,
+    )
+}
+
+/// Looks for overdue transactions. Returns whether any is open, so that the core must tick on.
+#[inline]
+pub(super) fn on_tick(cx: &mut ShardContext<'_>, is_serving: bool) -> bool {
+    let is_open = cx.store.entries().has_ledger(cx.shard) && cx.placement().primary == cx.view.me;
+    if !is_open || !is_serving || cx.core.planted.has(Bug::NoRecovery) {
+        cx.core.locks.on_quiet(cx.shard, cx.now.mono);
+    } else if cx.core.planted.has(Bug::LocksNotReplicated) && !cx.core.locks.has_term(cx.shard, cx.term) {
+        drop_locks(cx.store, cx.shard, cx.now.wall);
+    } else {
+        cx.core.stats.overdue_transactions +=
+            cx.core.locks.on_tick(cx.store, (cx.shard, cx.term), cx.view, cx.now.mono);
+    }
+    is_open
+}

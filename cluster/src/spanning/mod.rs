@@ -1,0 +1,33 @@
+//! Transactions over several shards: two-phase commit, with a lock as the prepare.
+//!
+//! ```text
+//!   coordinator            participants                 anchor
+//!       ├── Lock ─────────▶ notes the lock
+//!       ├── Commit ───────────────────────────────────▶ runs its own share, and notes those of the others
+//!       ├── Release ──────▶ runs its share, drops the lock
+//!       └── Forget ───────────────────────────────────▶ drops its note
+//! ```
+//!
+//! Each step is one record in the log of its shard, and is answered after its commit. The record of `Commit` decides.
+//! Locks and outcomes are fields of the shard's [ledger](gridkv_engine::ledger), so every copy has them.
+//!
+//! A *share* is what one shard has to do: a request of the driver, which this module never reads.
+//!
+//! | file | decides |
+//! |---|---|
+//! | [`step`] | nothing: the steps, their replies, and the bytes of both |
+//! | `table` | what a step does at a primary; who must wait; which transactions are overdue |
+//! | [`coordinator`] | in which order steps are sent, and when a try is given up; how anyone finishes a transaction |
+//!
+//! No rule of safety reads a clock. `docs/internals/protocols/transactions.md` has the rules, and why they are safe.
+//!
+//! Not here: how steps travel and pass waiting writes (`log/steps.rs`), and what a share is made of (the driver).
+
+pub mod coordinator;
+pub mod step;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use table::OverdueTxn;
+pub(crate) use table::{LockTables, StepEffect, StepPlace, drop_lock, drop_locks};

@@ -1,0 +1,306 @@
+//! The steps of a transaction, their replies, and the bytes of both. Whatever is read may come from another node.
+//!
+//! ```text
+//!   step     MARK │ u8 kind │ try │ by kind:  Lock     scope
+//!                                             Commit   scope │ own share │ shares
+//!                                             Release  share
+//!                                             Resolve  u16 shard, if only its share is wanted
+//!   try      u64 coordinator, number, age, term │ u32 patience │ u16 life, anchor
+//!   scope    u8 is whole │ field: check │ u32 count │ a field for each key
+//!   share    u8 kind │ field          shares   for each: u16 shard │ share          field   u32 length │ bytes
+//!   reply    u8 kind │ the rest
+//! ```
+//!
+//! Integers are little endian.
+
+use std::borrow::Cow;
+
+use gridkv_engine::hash::ShardId;
+
+use crate::ids::NodeNo;
+
+/// No request of a driver begins so.
+const MARK: [u8; 8] = [254; 8];
+
+/// One try of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TxnTry {
+    /// Names one core in one start of its process.
+    pub coordinator: u64,
+    /// Rises with each try that the coordinator begins.
+    pub number: u64,
+    /// When its first try began, in microseconds. No two transactions of a coordinator have the same.
+    pub age: u64,
+    /// The term of the anchor in which alone it can commit.
+    pub term: u64,
+    /// For how long a primary waits for its next step.
+    pub patience_ms: u32,
+    /// The life of its coordinator's node.
+    pub life: NodeNo,
+    /// The shard that decides.
+    pub anchor: ShardId,
+}
+
+/// Of two transactions that want one key, the lower one may wait, and the higher one begins again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Seniority(u64, u64);
+
+impl TxnTry {
+    /// It is the same in all tries.
+    pub fn seniority(&self) -> Seniority {
+        Seniority(self.age, self.coordinator)
+    }
+
+    pub(super) fn write(&self, to: &mut Vec<u8>) {
+        to.extend([self.coordinator, self.number, self.age, self.term].map(u64::to_le_bytes).as_flattened());
+        to.extend(self.patience_ms.to_le_bytes());
+        to.extend([self.life.0, self.anchor.0].map(u16::to_le_bytes).as_flattened());
+    }
+
+    pub(super) fn take(from: &mut &[u8]) -> Option<TxnTry> {
+        let [coordinator, number, age, term] = [take_u64(from)?, take_u64(from)?, take_u64(from)?, take_u64(from)?];
+        let (patience_ms, life) = (u32::from_le_bytes(take(from)?), NodeNo(u16::from_le_bytes(take(from)?)));
+        Some(TxnTry { coordinator, number, age, term, patience_ms, life, anchor: take_shard(from)? })
+    }
+}
+
+/// The keys of one shard that a step needs for itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LockScope<'a> {
+    /// Inner keys.
+    pub keys: Vec<Cow<'a, [u8]>>,
+    /// All other keys too, in all databases.
+    pub is_whole: bool,
+    /// A request of the driver that runs once the keys are free, unless it is empty. It must change nothing. The step
+    /// goes on if its reply begins with [`PASSED`].
+    pub check: Cow<'a, [u8]>,
+}
+
+/// See [`LockScope::check`].
+pub const PASSED: u8 = 0;
+
+impl<'a> LockScope<'a> {
+    fn write(&self, to: &mut Vec<u8>) {
+        to.push(self.is_whole.into());
+        put_field(to, &self.check);
+        to.extend((self.keys.len() as u32).to_le_bytes());
+        self.keys.iter().for_each(|key| put_field(to, key));
+    }
+
+    fn take(from: &mut &'a [u8]) -> Option<LockScope<'a>> {
+        let (is_whole, check) = (*from.split_off_first()? != 0, take_field(from)?.into());
+        let keys = (0..u32::from_le_bytes(take(from)?)).map(|_| take_field(from).map(Cow::from));
+        Some(LockScope { keys: keys.collect::<Option<_>>()?, is_whole, check })
+    }
+}
+
+/// What one shard has to do for a transaction that is committed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ShardShare<'a> {
+    /// It has only lent its keys.
+    #[default]
+    Nothing,
+    /// A request of the driver. No lack of room refuses it.
+    Run(Cow<'a, [u8]>),
+    /// It is emptied, with its ledger. So the transaction must have locked all shards whole.
+    Clear,
+}
+
+impl<'a> ShardShare<'a> {
+    fn write(&self, to: &mut Vec<u8>) {
+        let (kind, bytes) = match self {
+            ShardShare::Nothing => (0, &[][..]),
+            ShardShare::Run(bytes) => (1, &bytes[..]),
+            ShardShare::Clear => (2, &[][..]),
+        };
+        to.push(kind);
+        put_field(to, bytes);
+    }
+
+    fn take(from: &mut &'a [u8]) -> Option<ShardShare<'a>> {
+        Some(match (*from.split_off_first()?, take_field(from)?) {
+            (0, _) => ShardShare::Nothing,
+            (1, bytes) => ShardShare::Run(bytes.into()),
+            (2, _) => ShardShare::Clear,
+            _ => return None,
+        })
+    }
+
+    /// Appends it to the shares of an outcome.
+    pub(super) fn write_for(&self, shard: ShardId, to: &mut Vec<u8>) {
+        to.extend(shard.0.to_le_bytes());
+        self.write(to);
+    }
+
+    /// The shares of an outcome.
+    pub(super) fn read_all(mut bytes: &'a [u8]) -> Option<Vec<(ShardId, ShardShare<'a>)>> {
+        let mut shares = Vec::new();
+        while !bytes.is_empty() {
+            shares.push((take_shard(&mut bytes)?, ShardShare::take(&mut bytes)?));
+        }
+        Some(shares)
+    }
+}
+
+/// What a primary is asked to do for a try.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TxnStep<'a> {
+    /// Locks further keys, unless another transaction has or claims one of them.
+    Lock(LockScope<'a>),
+    /// At the anchor: if the keys are free and the try is not fenced, runs the anchor's share, drops its lock, and
+    /// keeps the shares of the others as the *outcome*. With [`ShardShare::Clear`] the anchor is among those others.
+    Commit {
+        /// The anchor's keys that are not locked.
+        scope: LockScope<'a>,
+        /// The anchor's share.
+        own: ShardShare<'a>,
+        /// The bytes of the outcome.
+        shares: &'a [u8],
+    },
+    /// If the try has a lock here, drops it and runs the share.
+    Release(ShardShare<'a>),
+    /// At the anchor: tells the outcome, or only one shard's share of it. Without one the try is *fenced*.
+    Resolve(Option<ShardId>),
+    /// At the anchor: drops the outcome.
+    Forget,
+}
+
+impl<'a> TxnStep<'a> {
+    /// Whether these bytes are meant as a step.
+    #[inline]
+    pub fn is_step(request: &[u8]) -> bool {
+        request.starts_with(&MARK)
+    }
+
+    /// The keys that a step names.
+    pub(crate) fn keys(request: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+        let keys = match TxnStep::read(request) {
+            Some((_, TxnStep::Lock(scope) | TxnStep::Commit { scope, .. })) => scope.keys,
+            _ => Vec::new(),
+        };
+        keys.into_iter().filter_map(|key| if let Cow::Borrowed(key) = key { Some(key) } else { None })
+    }
+
+    /// The request for this step of a try.
+    pub fn to_bytes(&self, txn: &TxnTry) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(256);
+        let mut head = |kind: u8| {
+            bytes.extend(MARK);
+            bytes.push(kind);
+            txn.write(&mut bytes);
+        };
+        match self {
+            TxnStep::Lock(scope) => {
+                head(1);
+                scope.write(&mut bytes);
+            }
+            TxnStep::Commit { scope, own, shares } => {
+                head(2);
+                scope.write(&mut bytes);
+                own.write(&mut bytes);
+                bytes.extend_from_slice(shares);
+            }
+            TxnStep::Release(share) => {
+                head(3);
+                share.write(&mut bytes);
+            }
+            TxnStep::Resolve(only) => {
+                head(4);
+                bytes.extend(only.iter().flat_map(|shard| shard.0.to_le_bytes()));
+            }
+            TxnStep::Forget => head(5),
+        }
+        bytes
+    }
+
+    /// `None` if the bytes are malformed.
+    pub fn read(request: &'a [u8]) -> Option<(TxnTry, TxnStep<'a>)> {
+        let from = &mut request.strip_prefix(&MARK)?;
+        let (kind, txn) = (*from.split_off_first()?, TxnTry::take(from)?);
+        let step = match kind {
+            1 => TxnStep::Lock(LockScope::take(from)?),
+            2 => TxnStep::Commit { scope: LockScope::take(from)?, own: ShardShare::take(from)?, shares: from },
+            3 => TxnStep::Release(ShardShare::take(from)?),
+            4 => TxnStep::Resolve(take_shard(from)),
+            5 => TxnStep::Forget,
+            _ => return None,
+        };
+        Some((txn, step))
+    }
+}
+
+/// The reply to a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepReply<'a> {
+    /// With the reply of its check or its share; for `Resolve`, with the outcome.
+    Done(&'a [u8]),
+    /// Nothing was done, because of a transaction with this seniority or a later one.
+    Busy(Seniority),
+    /// Nothing was done, because the check has given this reply.
+    Refused(&'a [u8]),
+    /// This try cannot commit any more.
+    Fenced,
+    /// The try has no lock here, or no outcome. Or the reply of its share is too long to be sent.
+    Absent,
+    /// Nothing was done, for a reason that passes.
+    NotNow,
+    /// Nothing was done, because the disks take no further record but a flush.
+    NoRoom,
+    /// The share was not run, because its changes exceed a record. A `Release` has dropped its lock all the same.
+    TooLarge,
+}
+
+impl<'a> StepReply<'a> {
+    /// Its bytes.
+    pub fn to_bytes(self) -> Vec<u8> {
+        match self {
+            StepReply::Done(bytes) => [&[1], bytes].concat(),
+            StepReply::Busy(Seniority(age, coordinator)) => {
+                [&[2], [age, coordinator].map(u64::to_le_bytes).as_flattened()].concat()
+            }
+            StepReply::Refused(bytes) => [&[3], bytes].concat(),
+            StepReply::Fenced => vec![4],
+            StepReply::Absent => vec![5],
+            StepReply::NotNow => vec![6],
+            StepReply::NoRoom => vec![7],
+            StepReply::TooLarge => vec![8],
+        }
+    }
+
+    /// `None` if the bytes are malformed.
+    pub fn read(mut bytes: &'a [u8]) -> Option<StepReply<'a>> {
+        Some(match bytes.split_off_first()? {
+            1 => StepReply::Done(bytes),
+            2 => StepReply::Busy(Seniority(take_u64(&mut bytes)?, take_u64(&mut bytes)?)),
+            3 => StepReply::Refused(bytes),
+            4 => StepReply::Fenced,
+            5 => StepReply::Absent,
+            6 => StepReply::NotNow,
+            7 => StepReply::NoRoom,
+            8 => StepReply::TooLarge,
+            _ => return None,
+        })
+    }
+}
+
+fn put_field(to: &mut Vec<u8>, bytes: &[u8]) {
+    to.extend((bytes.len() as u32).to_le_bytes());
+    to.extend_from_slice(bytes);
+}
+
+fn take<const N: usize>(from: &mut &[u8]) -> Option<[u8; N]> {
+    from.split_off(..N)?.try_into().ok()
+}
+
+pub(super) fn take_u64(from: &mut &[u8]) -> Option<u64> {
+    take(from).map(u64::from_le_bytes)
+}
+
+fn take_shard(from: &mut &[u8]) -> Option<ShardId> {
+    take(from).map(u16::from_le_bytes).map(ShardId)
+}
+
+fn take_field<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = u32::from_le_bytes(take(from)?);
+    from.split_off(..len as usize)
+}

@@ -1,0 +1,202 @@
+//! The bytes of steps, and the rules of one shard's lock table. The simulator judges whole transactions.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use gridkv_engine::Millis;
+use gridkv_engine::backend::Registry;
+use gridkv_engine::hash::ShardId;
+use gridkv_engine::store::{Store, StoreConfig};
+use proptest::prelude::*;
+
+use super::coordinator::scope_of;
+use super::step::{LockScope, ShardShare, StepReply, TxnStep, TxnTry};
+use super::{LockTables, OverdueTxn, StepPlace};
+use crate::health::StuckLock;
+use crate::ids::{NodeNo, Now};
+use crate::map::testing::three;
+use crate::planted::Planted;
+use crate::recorded::{assert_each_variant, assert_recorded};
+use crate::view::View;
+
+const DONE: StepReply<'_> = StepReply::Done(&[]);
+const RUN: ShardShare<'_> = ShardShare::Run(Cow::Borrowed(b"share"));
+
+/// The primary of the shard that has the keys with the tag `{t}`.
+struct LonePrimary {
+    tables: LockTables,
+    store: Store,
+    view: View,
+    shard: ShardId,
+    term: u64,
+    now: Millis,
+    /// How many requests of the driver have run.
+    runs: usize,
+}
+
+impl LonePrimary {
+    fn new() -> LonePrimary {
+        let (map, alive) = (Arc::new(three().with_log()), (1..=3).map(NodeNo).collect());
+        let view = View { me: NodeNo(1), map, alive, owned: 0..32, isolated: false, quarantined: false, ends_at: None };
+        let config = StoreConfig { keyspace: view.keyspace(), owned: 0..32, ..StoreConfig::default() };
+        let backend = Registry::default().make("memory-sharded", &config.backend()).unwrap();
+        let store = Store::new(config, backend);
+        let shard = view.shard(store.locate(b"{t}"));
+        LonePrimary { tables: LockTables::default(), store, view, shard, term: 5, now: 1000, runs: 0 }
+    }
+
+    /// The first try of a transaction of this age, whose anchor is this shard.
+    fn txn(&self, age: u64) -> TxnTry {
+        let (term, anchor) = (self.term, self.shard);
+        TxnTry { coordinator: age, number: 1, age, term, patience_ms: 800, life: NodeNo(2), anchor }
+    }
+
+    #[track_caller]
+    fn says(&mut self, txn: &TxnTry, step: TxnStep<'_>, expected: StepReply<'_>) {
+        let (now, planted) = (Now { mono: self.now, wall: self.now }, Planted::default());
+        let run = &mut |_: &mut Store, _: &[u8], _| {
+            self.runs += 1;
+            Vec::new()
+        };
+        let (store, shard, term, view) = (&mut self.store, self.shard, self.term, &self.view);
+        let effect = self.tables.on_step(&mut StepPlace { store, shard, term, now, view, planted, run }, txn, &step);
+        assert_eq!(StepReply::read(&effect.reply), Some(expected));
+    }
+
+    fn tick(&mut self, after: Millis) -> Vec<OverdueTxn> {
+        self.now += after;
+        self.tables.on_tick(&mut self.store, (self.shard, self.term), &self.view, self.now);
+        std::mem::take(&mut self.tables.overdue)
+    }
+}
+
+fn keys(names: &str) -> LockScope<'static> {
+    scope_of(names.chars().map(|name| format!("{{t}}{name}").into_bytes()), Vec::new())
+}
+
+fn commit<'a>(names: &str, shares: &'a [u8]) -> TxnStep<'a> {
+    TxnStep::Commit { scope: keys(names), own: RUN, shares }
+}
+
+#[test]
+fn a_key_has_one_holder_and_its_share_runs_once() {
+    let mut primary = LonePrimary::new();
+    let [holder, rival] = [2, 3].map(|age| primary.txn(age));
+    primary.says(&holder, TxnStep::Lock(keys("ab")), DONE);
+    primary.says(&rival, TxnStep::Lock(keys("bc")), StepReply::Busy(holder.seniority()));
+    primary.says(&rival, commit("a", &[]), StepReply::Busy(holder.seniority()));
+    primary.says(&rival, TxnStep::Lock(LockScope { is_whole: true, ..keys("") }), StepReply::Busy(holder.seniority()));
+    primary.says(&rival, TxnStep::Release(RUN), StepReply::Absent);
+    primary.says(&holder, TxnStep::Release(RUN), DONE);
+    primary.says(&holder, TxnStep::Release(RUN), StepReply::Absent);
+    assert!(primary.runs == 1 && primary.store.ledger(primary.shard).is_none());
+    primary.says(&rival, TxnStep::Lock(keys("bc")), DONE);
+}
+
+#[test]
+fn a_freed_key_goes_to_the_most_senior_that_has_asked_and_to_a_plain_request_before_all() {
+    let mut primary = LonePrimary::new();
+    let [senior, holder, junior] = [1, 2, 3].map(|age| primary.txn(age));
+    primary.says(&holder, TxnStep::Lock(keys("a")), DONE);
+    primary.says(&senior, TxnStep::Lock(keys("a")), StepReply::Busy(holder.seniority()));
+    primary.says(&holder, TxnStep::Release(ShardShare::Nothing), DONE);
+    primary.says(&junior, TxnStep::Lock(keys("a")), StepReply::Busy(senior.seniority()));
+    primary.tables.on_waiting(primary.shard, primary.term, Some(primary.store.locate(b"{t}a")));
+    primary.says(&senior, TxnStep::Lock(keys("a")), StepReply::Busy(Default::default()));
+    primary.tables.before_turn(primary.shard);
+    primary.tables.after_turn(primary.shard);
+    // The senior one has not come back.
+    primary.now += 1000;
+    primary.says(&junior, TxnStep::Lock(keys("a")), DONE);
+}
+
+#[test]
+fn a_try_that_was_called_aborted_commits_in_no_term() {
+    let mut primary = LonePrimary::new();
+    let txn = primary.txn(1);
+    primary.says(&TxnTry { term: 6, ..txn }, TxnStep::Resolve(None), StepReply::NotNow);
+    primary.says(&txn, TxnStep::Resolve(None), StepReply::Absent);
+    primary.says(&txn, commit("a", &[]), StepReply::Fenced);
+    primary.term += 1;
+    primary.says(&txn, commit("a", &[]), StepReply::Fenced);
+    primary.says(&TxnTry { number: 2, ..primary.txn(1) }, commit("a", &[]), DONE);
+    assert_eq!(primary.runs, 1);
+}
+
+#[test]
+fn an_outcome_outlasts_a_term_until_it_is_forgotten() {
+    let (mut primary, mut shares) = (LonePrimary::new(), [Vec::new(), Vec::new()]);
+    let txn = primary.txn(1);
+    RUN.write_for(ShardId(30), &mut shares[0]);
+    ShardShare::Clear.write_for(ShardId(31), &mut shares[1]);
+    primary.says(&txn, commit("a", &shares.concat()), DONE);
+    primary.term += 1;
+    primary.says(&txn, TxnStep::Resolve(None), StepReply::Done(&shares.concat()));
+    primary.says(&txn, TxnStep::Resolve(Some(ShardId(31))), StepReply::Done(&shares[1]));
+    primary.says(&txn, TxnStep::Forget, DONE);
+    assert!(primary.store.ledger(primary.shard).is_none());
+}
+
+#[test]
+fn a_lock_is_overdue_after_its_patience_or_with_its_coordinator_and_then_stuck() {
+    let mut primary = LonePrimary::new();
+    let (shard, txn) = (primary.shard, TxnTry { anchor: ShardId(9), ..primary.txn(1) });
+    primary.says(&txn, TxnStep::Lock(keys("a")), DONE);
+    assert!(primary.tick(0).is_empty() && primary.tick(799).is_empty());
+    assert_eq!(primary.tick(1), [OverdueTxn { txn, shard }]);
+    assert!(primary.tick(1).is_empty() && primary.tables.stuck(primary.now).next().is_none());
+    assert_eq!(primary.tick(999), [OverdueTxn { txn, shard }]);
+    assert_eq!(Vec::from_iter(primary.tables.stuck(primary.now)), [StuckLock { shard: shard.0, anchor: 9, ms: 1000 }]);
+    primary.term += 1;
+    primary.view.alive.remove(&txn.life);
+    assert_eq!(primary.tick(0), [OverdueTxn { txn, shard }]);
+}
+
+#[test]
+fn steps_replies_and_the_ledger_have_their_recorded_bytes() {
+    use {StepReply::*, TxnStep::*};
+    let txn =
+        TxnTry { coordinator: 1, number: 2, age: 3, term: 4, patience_ms: 5, life: NodeNo(6), anchor: ShardId(7) };
+    let steps = [
+        Lock(LockScope { is_whole: true, check: b"check".into(), ..keys("ab") }),
+        commit("a", b"shares"),
+        Release(ShardShare::Nothing),
+        Release(ShardShare::Clear),
+        Resolve(None),
+        Resolve(Some(ShardId(8))),
+        Forget,
+    ];
+    assert_each_variant!(steps.clone(), Lock(_), Commit { .. }, Release(_), Resolve(_), Forget);
+    steps.iter().for_each(|step| assert_eq!(TxnStep::read(&step.to_bytes(&txn)), Some((txn, step.clone()))));
+    let replies = [Done(b"reply"), Busy(txn.seniority()), Refused(b"why"), Fenced, Absent, NotNow, NoRoom, TooLarge];
+    assert_each_variant!(replies, Done(_), Busy(_), Refused(_), Fenced, Absent, NotNow, NoRoom, TooLarge);
+    replies.iter().for_each(|reply| assert_eq!(StepReply::read(&reply.to_bytes()), Some(*reply)));
+    let mut primary = LonePrimary::new();
+    primary.says(&primary.txn(1), commit("", b"shares"), DONE);
+    primary.says(&primary.txn(2), Lock(LockScope { is_whole: true, ..keys("a") }), DONE);
+    let ledger = primary.store.ledger(primary.shard).unwrap();
+    let mut fields = Vec::from_iter(ledger.iter().map(|field| [field.name, field.value].concat()));
+    fields.sort();
+    let all = steps.iter().map(|step| step.to_bytes(&txn)).chain(replies.map(StepReply::to_bytes)).chain(fields);
+    assert_recorded("transactions-8.txt", &Vec::from_iter(all), |bytes, to| to.extend(bytes));
+}
+
+proptest! {
+    #[test]
+    fn a_damaged_step_is_read_or_refused(at: prop::sample::Index, byte: u8, cut: prop::sample::Index) {
+        let mut primary = LonePrimary::new();
+        let mut bytes = commit("ab", b"\x01\x00\x01\x01\x00\x00\x00x").to_bytes(&primary.txn(1));
+        let (at, len) = (at.index(bytes.len()), cut.index(2 * bytes.len()));
+        bytes[at] = byte;
+        bytes.truncate(len);
+        if let Some((txn, step)) = TxnStep::read(&bytes) {
+            let (now, planted) = (Now::default(), Planted::default());
+            let run = &mut |_: &mut Store, _: &[u8], _| Vec::new();
+            let (store, shard, term, view) = (&mut primary.store, primary.shard, primary.term, &primary.view);
+            let mut place = StepPlace { store, shard, term, now, view, planted, run };
+            for step in [step, TxnStep::Resolve(None)] {
+                prop_assert!(StepReply::read(&primary.tables.on_step(&mut place, &txn, &step).reply).is_some());
+            }
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! The driver of transactions over several shards: their clients, their tasks, and the judgement of their lists.
+//!
+//! Besides the faults of its world, a coordinator now and then stands still for seconds, or ends without a word. A
+//! *calm* world has no fault at all. There each transaction must succeed, and none may need another node to finish it.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+use gridkv_cluster::log::{LogRequest, RequestError};
+use gridkv_cluster::quorum::Level;
+use gridkv_cluster::spanning::coordinator::{self, StepError};
+use gridkv_engine::hash::{Keyspace, ShardId};
+use gridkv_judge::lists::{ListAccess, ListOutcome, ListTransaction, check_lists};
+
+use super::{CoreOutput, LogEvent};
+use crate::history::{Rule, Violation};
+use crate::log::lists::{LIST_TOKEN, ListCells};
+use crate::log::transactions::{ListWish, ListWork, ListsFound, TaskHost, TaskPost};
+use crate::options::ListOptions;
+use crate::world::{MS, What, World};
+
+/// A calm world has its nodes and its placements by then.
+const CALM_FROM: u64 = 8000 * MS;
+
+/// Something happens to a transaction.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::world) enum TaskEvent {
+    /// A client begins its next one.
+    Begin,
+    /// A task goes on, perhaps after its pause.
+    Poll { task: u64, has_paused: bool },
+}
+
+struct Task {
+    node: usize,
+    boot: u64,
+    core: usize,
+    post: Rc<RefCell<TaskPost>>,
+    future: Pin<Box<dyn Future<Output = ListsFound>>>,
+    /// The place of its transaction in the history; `None` if it finishes that of another.
+    place: Option<usize>,
+}
+
+/// What a world knows about its transactions.
+#[derive(Default)]
+pub(super) struct ListWorld {
+    pub(super) cells: Rc<RefCell<ListCells>>,
+    tasks: BTreeMap<u64, Task>,
+    begun: u64,
+    /// By token: the task that waits for a request, and the place of its result.
+    requests: Vec<(u64, Option<usize>)>,
+    /// The number of the last try of all coordinators.
+    tries: u64,
+    history: Vec<ListTransaction>,
+}
+
+impl std::fmt::Debug for ListWorld {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ListWorld").field("history", &self.history).finish_non_exhaustive()
+    }
+}
+
+impl ListWorld {
+    pub(super) fn new(keyspace: Keyspace, options: Option<&ListOptions>) -> ListWorld {
+        let cells = options.map(|options| ListCells::new(keyspace, &options.shards, options.lists));
+        ListWorld { cells: Rc::new(RefCell::new(cells.unwrap_or_default())), ..ListWorld::default() }
+    }
+}
+
+fn event(event: TaskEvent) -> What {
+    What::Log(LogEvent::Task(event))
+}
+
+impl World {
+    fn list_options(&self) -> Option<&ListOptions> {
+        self.options.log.as_ref()?.lists.as_ref()
+    }
+
+    fn is_calm(&self) -> bool {
+        self.list_options().is_some_and(|options| options.is_calm) && self.time > CALM_FROM
+    }
+
+    pub(in crate::world) fn start_list_clients(&mut self) {
+        (0..self.list_options().map_or(0, |options| options.clients))
+            .for_each(|_| self.push(MS, event(TaskEvent::Begin)));
+    }
+
+    pub(super) fn on_task_event(&mut self, what: TaskEvent) {
+        match what {
+            TaskEvent::Begin => self.begin_transaction(),
+            TaskEvent::Poll { task, has_paused } => {
+                let Some(&Task { node, ref post, .. }) = self.log.lists.tasks.get(&task) else { return };
+                let post = post.clone();
+                if self.awake(node, || event(what)) {
+                    post.borrow_mut().pause.take_if(|_| has_paused);
+                    self.poll_task(task);
+                }
+            }
+        }
+    }
+
+    fn begin_transaction(&mut self) {
+        let awake: Vec<_> =
+            self.running_nodes().into_iter().filter(|node| self.nodes[*node].paused_until <= self.time).collect();
+        if self.healed || self.log.quiet.has_begun {
+            return;
+        } else if awake.is_empty() {
+            return self.push(100 * MS, event(TaskEvent::Begin));
+        }
+        let (r, all) = (&mut self.chooser, self.log.lists.cells.borrow().keys.len() as u64);
+        let (node, count, only_reads) = (*r.pick(&awake), *r.pick(&[1, 1, 2, 2, 3]), r.chance(350));
+        let mut lists: Vec<(usize, bool)> = Vec::new();
+        while lists.len() < count {
+            let (list, appends) = (r.below(all) as usize, !only_reads && (lists.is_empty() || r.chance(700)));
+            lists.extend(lists.iter().all(|known| known.0 != list).then_some((list, appends)));
+        }
+        let (place, strays) = (self.log.lists.history.len(), !only_reads && r.chance(250));
+        let appends = lists.iter().filter(|list| list.1).count() + usize::from(strays);
+        let (id, core) = (place as u32 + 1, r.below(self.nodes[node].cores.len() as u64) as usize);
+        self.log.lists.history.push(ListTransaction {
+            id: id.into(),
+            call: self.time,
+            outcome: ListOutcome::Unknown(appends),
+        });
+        let wish = ListWish { id, lists, strays };
+        self.trace.note(self.time, node, None, || format!("begins {wish:?}"));
+        let (cells, timeout, planted) = (self.log.lists.cells.clone(), self.options.timeout_ms, self.planted);
+        self.spawn(node, core, Some(place), |host| {
+            ListWork { host, cells, wish, found: Vec::new(), anchor: ShardId(0) }.run_to_end(timeout, planted)
+        });
+    }
+
+    fn spawn<F: Future<Output = ListsFound> + 'static>(
+        &mut self,
+        node: usize,
+        core: usize,
+        place: Option<usize>,
+        make: impl FnOnce(TaskHost) -> F,
+    ) {
+        let (lists, post) = (&mut self.log.lists, Rc::<RefCell<TaskPost>>::default());
+        lists.begun += 1;
+        let (task, boot) = (lists.begun, self.nodes[node].boot);
+        let future = Box::pin(make(TaskHost { post: post.clone(), task, age: None }));
+        lists.tasks.insert(task, Task { node, boot, core, post, future, place });
+        self.push(1, event(TaskEvent::Poll { task, has_paused: false }));
+    }
+
+    /// Takes what a core's log has for the tasks: the ends of their requests, and overdue transactions.
+    pub(super) fn attend_tasks(&mut self, node: usize, core: usize) {
+        let ended = std::mem::take(&mut self.log.lists.cells.borrow_mut().ended);
+        ended.into_iter().for_each(|(token, result)| self.emit(node, core, CoreOutput::EndOfList(token, result)));
+        let log = self.nodes[node].cores.get_mut(core).and_then(|core| core.shards.log_mut());
+        for overdue in log.filter(|log| log.has_overdue()).map(|log| log.take_overdue()).unwrap_or_default() {
+            if self.is_calm() {
+                return self.violate(Rule::Liveness, format!("without a fault, {overdue:?} is overdue"));
+            }
+            let planted = self.planted;
+            self.trace.note(self.time, node, Some(overdue.shard.0), || format!("finishes {:?}", overdue.txn));
+            self.spawn(node, core, None, async move |mut host| {
+                coordinator::finish(&mut host, overdue, planted).await;
+                Ok(Vec::new())
+            });
+        }
+    }
+
+    pub(super) fn end_list_request(&mut self, token: u64, result: Result<Vec<u8>, RequestError>) {
+        let (task, place) = self.log.lists.requests[(token & !LIST_TOKEN) as usize];
+        let Some((post, place)) = self.log.lists.tasks.get(&task).map(|task| &task.post).zip(place) else { return };
+        let is_certain = |error| matches!(error, RequestError::Failed(_));
+        let mut post = post.borrow_mut();
+        post.results[place] =
+            Some(result.map_err(|it| if is_certain(it) { StepError::NotDone } else { StepError::Unknown }));
+        if post.results.iter().all(Option::is_some) {
+            drop(post);
+            let stalls = if self.healed { 0 } else { self.list_options().map_or(0, |options| options.stalls) };
+            let longest = if self.chooser.chance(stalls) { 2500 * MS } else { 200 };
+            let after = self.chooser.within(1, longest);
+            match self.chooser.chance(stalls / 4) {
+                true => self.end_task(task, Err(StepError::Unknown)),
+                false => self.push(after, event(TaskEvent::Poll { task, has_paused: false })),
+            }
+        }
+    }
+
+    fn poll_task(&mut self, number: u64) {
+        let lists = &mut self.log.lists;
+        let Some(Task { node, boot, core, post, future, .. }) = lists.tasks.get_mut(&number) else { return };
+        let (node, post, state) = (*node, post.clone(), &self.nodes[*node]);
+        let (view, now) = (state.cores[*core].shards.view(), state.now(self.time));
+        let name = (*boot << 16 | (node as u64) << 8 | *core as u64, lists.tries);
+        let (mono_us, wall_us, view) =
+            (self.time, now.wall * 1000 + self.time % 1000, Some((view.map.clone(), view.me)));
+        post.replace_with(|post| TaskPost { mono_us, wall_us, view, name, ..std::mem::take(post) });
+        let polled = future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let (requests, pause) = {
+            let post = &mut *post.borrow_mut();
+            lists.tries = post.name.1;
+            (std::mem::take(&mut post.requests), post.pause)
+        };
+        let mut cores = Vec::new();
+        for (shard, form, bytes, place) in requests {
+            let (core, token) = (
+                self.nodes[node].core_of(shard.0).expect("it runs"),
+                LIST_TOKEN | self.log.lists.requests.len() as u64,
+            );
+            self.log.lists.requests.push((number, place));
+            let state = &mut self.nodes[node].cores[core];
+            let hash = state.store.keyspace().first_hash(shard);
+            match (state.shards.log_mut(), form) {
+                (Some(log), None) => log.begin_step(now, token, (hash, Level::One), &bytes),
+                (Some(log), Some((kind, level))) => {
+                    log.begin(now, LogRequest { token, hash, kind, level, bytes: &[&bytes] })
+                }
+                (None, _) => self.end_list_request(token, Err(RequestError::Unknown)),
+            }
+            cores.push(core);
+        }
+        if let Poll::Ready(found) = polled {
+            self.end_task(number, found);
+        } else if let Some(micros) = pause {
+            let after = self.chooser.within(micros / 2, micros);
+            self.push(after, event(TaskEvent::Poll { task: number, has_paused: true }));
+        }
+        cores.into_iter().for_each(|core| self.drain(node, core));
+    }
+
+    fn end_task(&mut self, number: u64, found: ListsFound) {
+        let Some(Task { node, place: Some(place), .. }) = self.log.lists.tasks.remove(&number) else { return };
+        self.trace.hash(&[9, self.time, place as u64]);
+        self.trace.note(self.time, node, None, || format!("transaction {} ends: {found:?}", place + 1));
+        if self.is_calm() && found.is_err() && self.log.lists.history[place].call > CALM_FROM {
+            self.violate(Rule::Liveness, format!("without a fault, transaction {} ends with {found:?}", place + 1));
+        }
+        let (cells, outcome) = (self.log.lists.cells.borrow(), &mut self.log.lists.history[place].outcome);
+        let access = |&(list, cell, appends): &(usize, _, bool)| {
+            let (len, last) = cells.end_of(cell);
+            ListAccess { key: list as u64, len, last, appends }
+        };
+        match &found {
+            Ok(found) => *outcome = ListOutcome::Done(self.time, found.iter().map(access).collect()),
+            Err(StepError::NotDone) => *outcome = ListOutcome::Failed,
+            Err(StepError::Unknown) => {}
+        }
+        drop(cells);
+        self.stats.transactions
+            [found.as_ref().map_or_else(|error| 1 + usize::from(*error == StepError::Unknown), |_| 0)] += 1;
+        let mean = self.list_options().map_or(0, |options| options.think_ms) * MS;
+        let think = 1 + self.chooser.exponential(mean) + u64::from(found.is_err()) * 30 * MS;
+        self.push(think, event(TaskEvent::Begin));
+    }
+
+    /// The tasks of a process end with it.
+    pub(super) fn abandon_tasks(&mut self, node: usize) {
+        let tasks = self.log.lists.tasks.iter().filter(|(_, task)| task.node == node).map(|(number, _)| *number);
+        tasks.collect::<Vec<_>>().into_iter().for_each(|task| self.end_task(task, Err(StepError::Unknown)));
+    }
+
+    /// Why the transactions are not at rest.
+    pub(super) fn list_unrest(&self) -> Option<String> {
+        let cores = self.nodes.iter().flat_map(|node| &node.cores);
+        let mut shards =
+            cores.flat_map(|core| core.store.owned().filter(|shard| core.store.entries().has_ledger(ShardId(*shard))));
+        let open = self.log.lists.tasks.keys().next().map(|task| format!("task {task} has not ended"));
+        open.or_else(|| shards.next().map(|shard| format!("shard {shard} has a lock or an outcome")))
+    }
+
+    /// Judges the lists of a world at rest. After a counted loss a transaction may be half applied.
+    pub(super) fn judge_lists(&mut self) -> Option<Violation> {
+        let is_whole = |shard: &u16| !self.log.losses.contains_key(shard);
+        self.list_options().filter(|options| self.log.rests && options.shards.iter().all(is_whole))?;
+        let (cells, mut lists) = (self.log.lists.cells.borrow(), BTreeMap::new());
+        for (list, &(shard, _)) in cells.keys.iter().enumerate() {
+            let primary =
+                self.nodes.iter_mut().find(|node| node.up && node.no == self.newest.placement(shard).primary)?;
+            let core = primary.core_of(shard.0)?;
+            lists.insert(list as u64, cells.list_of(cells.cell_in(&mut primary.cores[core].store, list)));
+        }
+        let what = check_lists(&self.log.lists.history, &lists).err()?.to_string();
+        Some(Violation { rule: Rule::Serializable, what, at: self.time, key: None })
+    }
+}

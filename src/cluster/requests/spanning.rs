@@ -1,0 +1,223 @@
+//! Runs one shard's part in a transaction over several shards, on the node that the log has chosen.
+//!
+//! Its commands are accounted by the coordinator, on the node of the client.
+//!
+//! Not here: locks and outcomes ([`gridkv_cluster::spanning`]), and the bytes of the requests ([`crate::data::share`]).
+
+use std::time::Instant;
+
+use gridkv_cluster::log::{RequestKind, RequestRun};
+use gridkv_engine::command::{AtomicRole, Flags, Spec};
+use gridkv_engine::database::Database;
+use gridkv_engine::hash::KeyHash;
+use gridkv_engine::store::{LentEntry, Store};
+use gridkv_net::request::packed::{Transaction, fields, push_field};
+use gridkv_net::resp::Protocol;
+
+use super::encoding::MALFORMED;
+use super::plan;
+use super::runner::{LogRunner, wrong_clock};
+use crate::data::pace::SLICE;
+use crate::data::run::{CallSender, Runner, ShardPast, StoreRole, WorkPart};
+use crate::data::share::{CheckReply, MOST_SHARED, READ_DONE, READ_REFUSED, READ_TOO_LARGE, ShareRequest};
+use crate::data::terms::ReplyTerms;
+use crate::data::work;
+use crate::users::address::OF_CLUSTER;
+
+/// Most bytes that the commands of one share may copy or fill. With their arguments that fits into a record.
+const MOST_WORK: usize = 128 << 20;
+/// Further works of a round wait for the next request once the replies have so many bytes.
+const ROUND_BYTES: usize = 32 << 10;
+
+fn is_in_shard(run: &RequestRun<'_>, key: &[u8]) -> bool {
+    run.store.keyspace().shard(run.store.locate(key)) == run.shard
+}
+
+/// A transaction whose commands are sound, and stay within the shard.
+fn checked<'a>(run: &RequestRun<'_>, packed: &'a [u8], may_write: bool) -> Option<Transaction<'a>> {
+    let is_unsound = |spec: &'static Spec, args: &[&[u8]]| {
+        spec.atomic_role() != AtomicRole::Keyed
+            || plan::fits(spec, args).is_err()
+            || spec.key_pattern(args).is_some()
+            || !may_write && spec.flags.contains(Flags::WRITE)
+            || spec.keys(args).any(|at| !is_in_shard(run, args[at]))
+    };
+    let all = Transaction::read(packed).ok()?;
+    (!all.any(is_unsound) && all.watched().all(|watched| is_in_shard(run, watched.key))).then_some(all)
+}
+
+impl LogRunner<'_> {
+    /// Calls `each` with the keys for whose locks a read must wait.
+    pub(super) fn each_key_of_share(request: ShareRequest<'_>, each: &mut dyn FnMut(&[u8])) {
+        if let ShareRequest::Check { packed, .. } | ShareRequest::Collect { packed, .. } = request {
+            Transaction::read(packed).iter().flat_map(Transaction::watched).for_each(|watched| each(watched.key));
+            Transaction::each_command(packed, |spec, args| {
+                spec.keys(args).filter(|_| plan::fits(spec, args).is_ok()).for_each(|at| each(args[at]));
+            });
+        }
+    }
+
+    /// Appends the reply. A malformed request gets none.
+    pub(super) fn run_share(&mut self, run: &mut RequestRun<'_>, request: ShareRequest<'_>, reply: &mut Vec<u8>) {
+        let may_write = run.kind != RequestKind::Read;
+        match request {
+            ShareRequest::Check { sets_expiry: true, .. } if self.is_quarantined => {
+                CheckReply::Refused(wrong_clock(run.shard)).write(reply);
+            }
+            ShareRequest::Check { packed, takes_memory, counted, .. } => {
+                let refused = CheckReply::Refused(MALFORMED.into());
+                checked(run, packed, true)
+                    .map_or(refused, |all| self.check(run, all, takes_memory, counted))
+                    .write(reply);
+            }
+            ShareRequest::Commands { packed, protocol, is_limited }
+                if may_write && checked(run, packed, true).is_some() =>
+            {
+                self.run_commands(run, packed, (protocol, is_limited), reply);
+            }
+            ShareRequest::Collect { packed, protocol, is_limited } if checked(run, packed, false).is_some() => {
+                let (past, mut states) = (self.past_of(run), Vec::new());
+                Self::each_key_of_share(request, &mut |key| {
+                    states.extend(past.state_of(run.store.version(run.store.locate(key), key, run.wall)).to_bytes());
+                });
+                reply.push(READ_DONE);
+                push_field(reply, &states);
+                self.run_commands(run, packed, (protocol, is_limited), reply);
+            }
+            ShareRequest::Changes(entries) if may_write => take_over(run, entries),
+            ShareRequest::Flush(database) if may_write => {
+                let (is_chosen, all) = (|key: &[u8]| Database::of(key).0 == database, (usize::MAX, usize::MAX));
+                if let Err(error) = run.store.delete_in(run.shard, &is_chosen, KeyHash::MIN, all, run.wall) {
+                    tracing::error!(%error, shard = run.shard.0, "a shard could not do its part of a FLUSHDB");
+                }
+            }
+            ShareRequest::Lend { keys, databases } => self.lend(run, keys, databases, reply),
+            ShareRequest::Works(works) if may_write => self.run_works(run, &fields(works).unwrap_or_default(), reply),
+            _ => {}
+        }
+        self.ending.since = self.started.elapsed();
+    }
+
+    fn past_of<'a>(&self, run: &RequestRun<'a>) -> ShardPast<'a> {
+        let (losses, is_read) = (self.map.placement(run.shard).losses, run.kind == RequestKind::Read);
+        ShardPast { history: run.history, losses, is_read }
+    }
+
+    fn with_part<T>(
+        &mut self,
+        run: &mut RequestRun<'_>,
+        is_limited: bool,
+        work: impl FnOnce(&mut WorkPart<'_>) -> T,
+    ) -> T {
+        let (past, terms) = (self.past_of(run), ReplyTerms::new(is_limited.then_some(self.ending.budget), false));
+        let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
+        let runner = Runner { store: run.store, role, now: run.wall, sender: CallSender::Known(&OF_CLUSTER), accounts };
+        work(&mut WorkPart::new(runner, terms.for_transaction(), 0))
+    }
+
+    fn check(
+        &mut self,
+        run: &mut RequestRun<'_>,
+        all: Transaction<'_>,
+        takes_memory: bool,
+        counted: Option<Database>,
+    ) -> CheckReply {
+        let shard = run.shard;
+        self.with_part(run, false, |part| match part.check(all, takes_memory) {
+            Ok(false) => CheckReply::WatchFailed,
+            Err(text) => CheckReply::Refused(text),
+            Ok(true) if work::is_more_than(MOST_WORK, part.runner.store, part.runner.now, all) => CheckReply::TooLarge,
+            Ok(true) => CheckReply::Passed {
+                keys: [counted, None].map(|database| part.runner.store.count_in(shard, database)),
+                full: part.full.as_ref().map(ToString::to_string),
+            },
+        })
+    }
+
+    fn run_commands(
+        &mut self,
+        run: &mut RequestRun<'_>,
+        packed: &[u8],
+        (protocol, is_limited): (Protocol, bool),
+        to: &mut Vec<u8>,
+    ) {
+        self.with_part(run, is_limited, |part| {
+            Transaction::each_command(packed, |spec, args| {
+                let start = to.len();
+                to.extend([0; 12]);
+                let aux = part.committed_command(spec, args, protocol, to);
+                let len = (to.len() - start - 4) as u32;
+                to[start..start + 4].copy_from_slice(&len.to_le_bytes());
+                to[start + 4..start + 12].copy_from_slice(&aux.to_le_bytes());
+            });
+        });
+    }
+
+    /// The reply has a field with the entries, and one with the names. A coordinator on this node gets them as they
+    /// are, so a collection costs it nothing at any size.
+    fn lend(&mut self, run: &mut RequestRun<'_>, keys: &[u8], databases: u16, reply: &mut Vec<u8>) {
+        let Some(keys) = fields(keys).filter(|keys| keys.iter().all(|key| is_in_shard(run, key))) else { return };
+        let (store, mut names) = (&mut *run.store, Vec::new());
+        if databases != 0 {
+            store.list_keys(run.shard, KeyHash::MIN, usize::MAX, 0, &mut |_, entry, _| {
+                names.extend((databases >> Database::of(entry.key).0.index() & 1 == 1).then(|| entry.key.to_vec()));
+            });
+        }
+        let (is_here, mut bytes) = (run.token.is_some(), 0);
+        let mut lend_all = |store: &mut Store, keys: Vec<Vec<u8>>, needs_values: bool| {
+            // The work decides by its own clock what has expired.
+            let lend = |key| {
+                let entry = store.lend(key, needs_values, 0).map_err(|error| Some(error.to_string()))?;
+                bytes += if is_here { entry.copied_bytes() } else { entry.bytes() };
+                if bytes > MOST_SHARED { Err(None) } else { Ok(entry) }
+            };
+            keys.into_iter().map(lend).collect::<Result<Vec<LentEntry>, Option<String>>>()
+        };
+        let lent = lend_all(store, keys.into_iter().map(<[u8]>::to_vec).collect(), true)
+            .and_then(|entries| Ok([entries, lend_all(store, names, false)?]));
+        match (lent, run.token) {
+            (Err(None), _) => reply.push(READ_TOO_LARGE),
+            (Err(Some(text)), _) => reply.extend([READ_REFUSED].into_iter().chain(text.bytes())),
+            (Ok(lent), Some(token)) => {
+                self.requests.keep_lent(token, lent);
+                reply.push(READ_DONE);
+            }
+            (Ok(lent), None) => {
+                reply.push(READ_DONE);
+                for entries in lent {
+                    let mut bytes = Vec::new();
+                    entries.iter().for_each(|entry| entry.write(&mut bytes));
+                    push_field(reply, &bytes);
+                }
+            }
+        }
+    }
+
+    /// Each field of the reply is a result behind a 0, or an error behind a 1.
+    fn run_works(&mut self, run: &mut RequestRun<'_>, works: &[&[u8]], reply: &mut Vec<u8>) {
+        let (began, start) = (Instant::now(), reply.len());
+        for work in works {
+            let result = self.run_work(run, work, true);
+            // Any other result has halted the work, or defers commands that must run before the next one.
+            let is_complete = result.as_ref().is_ok_and(|result| result.first() == Some(&0));
+            match result {
+                Ok(result) => push_field(reply, &[&[0][..], &result].concat()),
+                Err(text) => push_field(reply, &[&[1], text.as_bytes()].concat()),
+            }
+            if !is_complete || reply.len() - start > ROUND_BYTES || began.elapsed() > SLICE {
+                break;
+            }
+        }
+    }
+}
+
+fn take_over(run: &mut RequestRun<'_>, entries: &[u8]) {
+    let entries = LentEntry::read_all(entries, run.store.keyspace(), run.store.observers().notes_events());
+    for entry in entries.into_iter().flatten() {
+        if is_in_shard(run, &entry.key)
+            && let Err(error) = run.store.take_over(entry, run.wall)
+        {
+            tracing::error!(%error, shard = run.shard.0, "a change of a committed transaction could not be made");
+        }
+    }
+}

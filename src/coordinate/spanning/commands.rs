@@ -1,0 +1,284 @@
+//! Work whose commands each stay within one shard, or split like `MSET`. The commands travel, and no value does.
+//!
+//! No command of a transaction depends on the reply of another, and none is undone if a later one fails. So once all
+//! keys are locked and checked, each shard can run its own commands by itself.
+//!
+//! The anchor's keys are not locked: its commands run with the commit. So a hot key with cold partners keeps its rate,
+//! and the anchor is the shard that most other transactions want.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gridkv_cluster::planted::Planted;
+use gridkv_cluster::quorum::Level;
+use gridkv_cluster::spanning::coordinator::{
+    TxnEnd, TxnReads, TxnWork, WantedLocks, WorkVerdict, read_without_locks, scope_of,
+};
+use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
+use gridkv_engine::command::{AtomicRole, Flags, Route, Spec};
+use gridkv_engine::hash::{Keyspace, ShardId};
+use gridkv_engine::reply::Reply;
+use gridkv_net::budget::{FREE_BYTES, Reservation};
+use gridkv_net::frame::ReplyStatus;
+use gridkv_net::request::packed::{Packer, Transaction, TransactionStep, Watched, WatchedState, fields};
+use gridkv_net::request::{CallEnd, Gathering, MOST_SPANNING_KEYS, RemoteAnswer, SplitCommand};
+use gridkv_net::resp::Writer;
+
+use super::lines::{PlaceInLines, uses_of};
+use super::{CoreHost, REPLY_LOST, level_for, transact, without_commit};
+use crate::cluster::requests::ShareKind;
+use crate::coordinate::work::PlacedWork;
+use crate::cores::CoreRc;
+use crate::data::atomic::{DeferredCommand, WorkHalt, WorkResult, in_database};
+use crate::data::run::CallSender;
+use crate::data::share::{CheckReply, MOST_SHARED, READ_DONE, ShareRequest};
+use crate::data::work::may_work;
+
+/// Where the reply to a step comes from.
+enum ReplySource<'a> {
+    Known(&'a [u8]),
+    Deferred(&'static Spec, Vec<&'a [u8]>),
+    /// From the next replies of these shards. Those of several are gathered.
+    Shards(&'static Spec, Vec<&'a [u8]>, Vec<ShardId>, Option<Gathering>),
+}
+
+/// What one shard gets.
+#[derive(Default)]
+struct ShardCommands<'a> {
+    packer: Packer,
+    /// Those of the packer, once all commands are in.
+    packed: Vec<u8>,
+    /// The keys of its commands, in their order.
+    keys: Vec<&'a [u8]>,
+    watched: Vec<Watched<&'a [u8]>>,
+    takes_memory: bool,
+    sets_expiry: bool,
+    may_work: bool,
+}
+
+impl<'a> ShardCommands<'a> {
+    fn add(&mut self, spec: &'static Spec, args: &[&[u8]], keys: impl Iterator<Item = &'a [u8]>) {
+        self.packer.command(spec, args);
+        self.keys.extend(keys);
+        self.takes_memory |= spec.flags.contains(Flags::DENYOOM);
+        self.sets_expiry |= spec.sets_expiry(args);
+        self.may_work |= may_work(spec, args);
+    }
+
+    fn all_keys(&self) -> BTreeSet<&'a [u8]> {
+        self.keys.iter().copied().chain(self.watched.iter().map(|watched| watched.key)).collect()
+    }
+
+    fn scope(&self) -> LockScope<'static> {
+        let mut check = Packer::new(&self.watched);
+        if self.may_work {
+            Transaction::each_command(&self.packed, |spec, args| check.command(spec, args));
+        }
+        let ShardCommands { takes_memory, sets_expiry, .. } = *self;
+        let check = (self.may_work || takes_memory || sets_expiry || !self.watched.is_empty()).then(|| {
+            ShareRequest::Check { packed: &check.into_bytes(), takes_memory, sets_expiry, counted: None }.to_bytes()
+        });
+        scope_of(self.all_keys().into_iter().map(<[u8]>::to_vec), check.unwrap_or_default())
+    }
+}
+
+/// One work, as the commands of its shards.
+pub(super) struct CommandShares<'a> {
+    core: &'a CoreRc,
+    placed: &'a PlacedWork,
+    sources: Vec<ReplySource<'a>>,
+    shards: BTreeMap<ShardId, ShardCommands<'a>>,
+    anchor: ShardId,
+    only_reads: bool,
+    /// Of the last collect: the replies, and the checks that repeat what it has seen.
+    replies: BTreeMap<ShardId, Vec<u8>>,
+    seen: Vec<(ShardId, Vec<u8>)>,
+}
+
+impl<'a> CommandShares<'a> {
+    /// `None` if some command needs the values of several shards.
+    pub(super) fn of(core: &'a CoreRc, placed: &'a PlacedWork) -> Option<CommandShares<'a>> {
+        let (keyspace, max_value) = (core.topology.owners.keyspace(), core.state.borrow().store.config().max_value);
+        let (mut steps, mut args) = (Transaction::read(&placed.work.packed).ok()?, Vec::new());
+        let (sources, shards, replies, seen) = Default::default();
+        let mut all =
+            CommandShares { core, placed, sources, shards, anchor: ShardId(0), only_reads: true, replies, seen };
+        for watched in steps.watched() {
+            all.only_reads = false;
+            all.shards.entry(keyspace.shard(watched.hash)).or_default().watched.push(watched);
+        }
+        while let Some(step) = steps.next_step(&mut args).ok()? {
+            let source = match step {
+                TransactionStep::Raw(reply) => ReplySource::Known(reply),
+                TransactionStep::Command(spec) => match spec.atomic_role() {
+                    AtomicRole::Deferred => {
+                        ReplySource::Deferred(spec, args[..in_database(spec, &args)?.0.len()].to_vec())
+                    }
+                    // One part of an `MSET` would fail alone.
+                    AtomicRole::Keyed if args.iter().all(|arg| arg.len() <= max_value) => {
+                        all.add(keyspace, spec, &args)?
+                    }
+                    _ => return None,
+                },
+            };
+            all.sources.push(source);
+        }
+        all.shards.values_mut().for_each(|shard| shard.packed = std::mem::take(&mut shard.packer).into_bytes());
+        let worth =
+            |(shard, commands): (&ShardId, &ShardCommands<'_>)| (uses_of(*shard), commands.packed.len(), *shard);
+        all.anchor = all.shards.iter().map(worth).max()?.2;
+        Some(all)
+    }
+
+    fn add(&mut self, keyspace: Keyspace, spec: &'static Spec, args: &[&'a [u8]]) -> Option<ReplySource<'a>> {
+        let (shard_of, keys) = (|key| keyspace.shard(keyspace.locate(key)), || spec.keys(args).map(|at| args[at]));
+        let first = shard_of(keys().next().filter(|_| spec.key_pattern(args).is_none())?);
+        self.only_reads &= !spec.flags.contains(Flags::WRITE);
+        if keys().all(|key| shard_of(key) == first) {
+            self.shards.entry(first).or_default().add(spec, args, keys());
+            return Some(ReplySource::Shards(spec, args.to_vec(), vec![first], None));
+        }
+        let Route::Split(merge) = spec.route_of(args) else { return None };
+        let step = spec.step as usize;
+        // Only the whole command knows what is wrong with it.
+        spec.keys(args).last().filter(|last| last + step <= args.len())?;
+        (spec.first_key > 1 || (args.len() - 1).is_multiple_of(step)).then_some(())?;
+        let (split, mut shards) = (SplitCommand::new(spec, args, keyspace, |hash| keyspace.shard(hash).0), Vec::new());
+        for part in split.parts() {
+            self.shards.entry(ShardId(part.place)).or_default().add(spec, &part.args, std::iter::empty());
+            shards.push(ShardId(part.place));
+        }
+        keys().for_each(|key| self.shards.entry(shard_of(key)).or_default().keys.push(key));
+        Some(ReplySource::Shards(spec, args.to_vec(), shards, Some(split.gathering(merge))))
+    }
+
+    pub(super) async fn run(mut self) -> Result<WorkResult, WorkHalt> {
+        let (core, placed, keyspace) = (self.core, self.placed, self.core.topology.owners.keyspace());
+        let keys: usize = self.shards.values().map(|shard| shard.keys.len() + shard.watched.len()).sum();
+        if keys > MOST_SPANNING_KEYS || placed.work.packed.len() > MOST_SHARED {
+            return Err(WorkHalt::TooLarge);
+        }
+        // The shares, the steps and the log's requests.
+        let (budget, mut copies) = (core.state.borrow().mesh.budget().clone(), Reservation::default());
+        if placed.work.is_limited && placed.work.packed.len() > FREE_BYTES {
+            budget.count(&mut copies, 3 * placed.work.packed.len());
+        }
+        if !self.only_reads || !read_without_locks(&mut self, Planted::default()).await? {
+            let locked = self.shards.iter().filter(|(shard, _)| **shard != self.anchor);
+            let locked = locked.flat_map(|(_, shard)| shard.all_keys()).map(|key| keyspace.locate(key)).collect();
+            let _place = PlaceInLines::take(locked, self.shards.keys().copied().collect()).await;
+            match transact(core, level_for(placed), &mut self).await {
+                (TxnEnd::Committed(replies), _) => self.replies = replies,
+                end => return without_commit(placed, end),
+            }
+        }
+        let mut result = self.merged().ok_or_else(|| WorkHalt::Error(REPLY_LOST.into()))?;
+        if placed.work.is_limited && result.reply.len() > FREE_BYTES {
+            budget.count(&mut result.counted, result.reply.len());
+        }
+        Ok(result)
+    }
+
+    /// Puts the replies of the shards together, and accounts the commands. `None` if one is missing.
+    fn merged(self) -> Option<WorkResult> {
+        let (work, mut result) = (&self.placed.work, WorkResult::default());
+        let read = |(shard, bytes): (&ShardId, _)| Some((*shard, fields(bytes)?.into_iter()));
+        let mut replies: BTreeMap<_, _> =
+            self.replies.iter().map(|(shard, it)| read((shard, &it[..]))).collect::<Option<_>>()?;
+        let (out, state) = (&mut result.reply, &mut *self.core.state.borrow_mut());
+        if work.is_transaction {
+            Writer::new(work.protocol, out).array(self.sources.len());
+        }
+        for source in self.sources {
+            let start = out.len();
+            let (spec, args, shards, mut gathering) = match source {
+                ReplySource::Known(reply) => {
+                    out.extend_from_slice(reply);
+                    continue;
+                }
+                ReplySource::Deferred(spec, args) => {
+                    let args = args.into_iter().map(<[u8]>::to_vec).collect();
+                    result.deferred.push(DeferredCommand { at: Some(start), spec, args });
+                    continue;
+                }
+                ReplySource::Shards(spec, args, shards, gathering) => (spec, args, shards, gathering),
+            };
+            for (number, shard) in shards.iter().enumerate() {
+                let (aux, bytes) = replies.get_mut(shard)?.next()?.split_first_chunk()?;
+                let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux: i64::from_le_bytes(*aux), bytes };
+                match &mut gathering {
+                    Some(gathering) => gathering.add(number, &answer),
+                    None => out.extend_from_slice(bytes),
+                }
+            }
+            gathering.into_iter().for_each(|gathering| gathering.finish(work.protocol, out));
+            spec.note_keys(&args, &mut state.store);
+            // Work that is one command is accounted by its sender.
+            if work.is_transaction {
+                let (mut accounts, end) = (state.accounts(), CallEnd::of_reply(&out[start..]));
+                let watch = accounts.begin(spec, &args);
+                accounts.end(CallSender::Known(&work.client), spec, &args, watch, end);
+            }
+        }
+        Some(result)
+    }
+}
+
+impl TxnWork for CommandShares<'_> {
+    fn plan(&mut self, busy: Option<ShardId>) -> (ShardId, WantedLocks) {
+        self.anchor = busy.unwrap_or(self.anchor);
+        let others = self.shards.iter().filter(|(shard, _)| **shard != self.anchor);
+        (self.anchor, others.map(|(shard, commands)| (*shard, commands.scope())).collect())
+    }
+
+    async fn run(&mut self, _: &TxnTry, _: Vec<(ShardId, Vec<u8>)>) -> WorkVerdict {
+        let (protocol, is_limited) = (self.placed.work.protocol, self.placed.work.is_limited);
+        let share = |packed| ShardShare::Run(ShareRequest::Commands { packed, protocol, is_limited }.to_bytes().into());
+        let with_commands = self.shards.iter().filter(|(_, commands)| !commands.keys.is_empty());
+        let shares = with_commands.map(|(shard, commands)| (*shard, share(&commands.packed))).collect();
+        WorkVerdict::Ready { scope: self.shards[&self.anchor].scope(), shares }
+    }
+}
+
+impl TxnReads for CommandShares<'_> {
+    type Error = WorkHalt;
+
+    async fn collect(&mut self) -> Result<(), WorkHalt> {
+        let (protocol, is_limited) = (self.placed.work.protocol, self.placed.work.is_limited);
+        let request = |packed| ShareRequest::Collect { packed, protocol, is_limited }.to_bytes();
+        let requests = self.shards.iter().map(|(shard, commands)| (*shard, request(&commands.packed))).collect();
+        let replies = CoreHost::new(self.core, level_for(self.placed)).request(ShareKind::Read, requests).await;
+        let keyspace = self.core.topology.owners.keyspace();
+        self.seen.clear();
+        for ((shard, commands), reply) in self.shards.iter().zip(replies) {
+            let reply = reply.map_err(WorkHalt::Error)?.bytes;
+            let Some((&[READ_DONE, len @ ..], rest)) = reply.split_first_chunk::<5>() else {
+                return Err(WorkHalt::TooLarge);
+            };
+            let (states, replies) =
+                rest.split_at_checked(u32::from_le_bytes(len) as usize).ok_or(WorkHalt::TooLarge)?;
+            let watched = commands.keys.iter().zip(states.chunks(11)).map(|(key, state)| Watched {
+                key: *key,
+                hash: keyspace.locate(key),
+                state: WatchedState::from_bytes(state),
+            });
+            let packed = &Packer::new(&watched.collect::<Vec<_>>()).into_bytes();
+            self.seen.push((
+                *shard,
+                ShareRequest::Check { packed, takes_memory: false, sets_expiry: false, counted: None }.to_bytes(),
+            ));
+            self.replies.insert(*shard, replies.to_vec());
+        }
+        Ok(())
+    }
+
+    async fn validate(&mut self) -> Result<bool, WorkHalt> {
+        let level = level_for(self.placed);
+        // A client that accepts old values has not asked for one moment.
+        if level == Level::One || self.shards.len() == 1 {
+            return Ok(true);
+        }
+        let replies = CoreHost::new(self.core, level).request(ShareKind::Read, std::mem::take(&mut self.seen)).await;
+        let is_unchanged = |bytes: &[u8]| matches!(CheckReply::read(bytes), CheckReply::Passed { .. });
+        replies.into_iter().try_fold(true, |all, reply| Ok(is_unchanged(&reply.map_err(WorkHalt::Error)?.bytes) && all))
+    }
+}

@@ -1,0 +1,166 @@
+//! Carries the steps and reads of a transaction to the cores of this node that own their shards, and their replies
+//! back.
+//!
+//! Each core gets all of its requests in one message, and answers with one.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures_channel::oneshot;
+use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::quorum::Level;
+use gridkv_cluster::spanning::coordinator::{StepError, StepResult, TxnHost};
+use gridkv_cluster::spanning::step::TxnTry;
+use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
+
+use super::lines;
+use crate::clock::random_seed;
+use crate::cluster::requests::{NO_LOG, ShareKind, ShareReply};
+use crate::cores::inbox::CoreMessage;
+use crate::cores::{CoreRc, spawn_counted};
+use crate::data::atomic::hold::CORE_LOST;
+use crate::executor;
+
+type ShardRequests = Vec<(ShardId, Vec<u8>)>;
+
+/// The [`TxnHost`] of one transaction.
+pub(in crate::coordinate) struct CoreHost<'a> {
+    core: &'a CoreRc,
+    level: Level,
+    began: Instant,
+    /// That of the first try.
+    age: Option<u64>,
+    /// Steps without a reply that have not left yet.
+    told: ShardRequests,
+    /// The error for a client about the last step that has not run.
+    pub(super) last_error: String,
+}
+
+impl<'a> CoreHost<'a> {
+    pub(in crate::coordinate) fn new(core: &'a CoreRc, level: Level) -> CoreHost<'a> {
+        CoreHost { core, level, began: Instant::now(), age: None, told: Vec::new(), last_error: String::new() }
+    }
+
+    /// Runs requests of one kind in their shards. Returns the replies in the same order.
+    pub(in crate::coordinate) async fn request(&self, kind: ShareKind, requests: ShardRequests) -> Vec<ShareReply> {
+        let mut replies: Vec<ShareReply> = requests.iter().map(|_| Err(CORE_LOST.to_owned())).collect();
+        let (mut begun, mut own) = (Vec::new(), None);
+        for (owner, (places, requests)) in self.by_owner(requests) {
+            if owner == self.core.id.index() {
+                own = Some((places, begin(self.core, (kind, self.level), requests)));
+                continue;
+            }
+            let ((tell, told), from, terms) = (oneshot::channel(), self.core.id.index(), (kind, self.level));
+            let answer = move |core: &CoreRc| {
+                let replies = begin(core, terms, requests);
+                // An executor notices a message in its inbox sooner than a wake-up from another thread.
+                drop(spawn_counted(core, async move |core| {
+                    let replies = replies.await;
+                    core.topology.inboxes[from].send(CoreMessage::Run(Box::new(move |_| _ = tell.send(replies)))).await;
+                }));
+            };
+            self.core.topology.inboxes[owner].send(CoreMessage::Run(Box::new(answer))).await;
+            begun.push((places, told));
+        }
+        let mut fill = |places: Vec<usize>, got: Vec<ShareReply>| {
+            places.into_iter().zip(got).for_each(|(at, it)| replies[at] = it)
+        };
+        if let Some((places, own)) = own {
+            fill(places, own.await);
+        }
+        for (places, told) in begun {
+            fill(places, told.await.unwrap_or_default());
+        }
+        replies
+    }
+
+    /// Sends the steps that were only told. Call it at the end.
+    pub(super) async fn send_told(&mut self) {
+        let told = std::mem::take(&mut self.told);
+        for (owner, (_, steps)) in self.by_owner(told) {
+            let start = move |core: &CoreRc| drop(begin(core, (ShareKind::Step, Level::One), steps));
+            match owner == self.core.id.index() {
+                true => start(self.core),
+                false => _ = self.core.topology.inboxes[owner].send(CoreMessage::Run(Box::new(start))).await,
+            }
+        }
+    }
+
+    fn by_owner(&self, requests: ShardRequests) -> BTreeMap<usize, (Vec<usize>, ShardRequests)> {
+        let (owners, mut by_owner) = (&self.core.topology.owners, BTreeMap::<_, (Vec<_>, Vec<_>)>::new());
+        // The shard of an overdue transaction comes from another node.
+        for (at, request) in requests.into_iter().enumerate().filter(|(_, it)| it.0.0 < owners.keyspace().shards.get())
+        {
+            let (places, requests) = by_owner.entry(owners.owner(request.0).index()).or_default();
+            places.push(at);
+            requests.push(request);
+        }
+        by_owner
+    }
+}
+
+/// Begins requests for shards of this core. They go on if the future is dropped.
+fn begin(
+    core: &CoreRc,
+    terms: (ShareKind, Level),
+    requests: ShardRequests,
+) -> impl Future<Output = Vec<ShareReply>> + use<> {
+    let (mut part, mut begun) = (core.cluster_part.borrow_mut(), Vec::with_capacity(requests.len()));
+    for (shard, request) in requests {
+        let (tell, told) = oneshot::channel();
+        if let Some(part) = &mut *part {
+            part.begin_share(&mut core.state.borrow_mut(), shard, terms, &request, tell);
+        }
+        begun.push(told);
+    }
+    core.kick();
+    let core = core.clone();
+    async move {
+        let mut replies = Vec::with_capacity(begun.len());
+        for told in begun {
+            replies.push(told.await.unwrap_or_else(|_| Err(NO_LOG.to_owned())));
+        }
+        // A commit may count this core's own copy, which its disk must have before anything follows from it.
+        let is_safe = terms.0 == ShareKind::Read || core.logged().await;
+        if is_safe { replies } else { Vec::new() }
+    }
+}
+
+impl TxnHost for CoreHost<'_> {
+    fn now(&self) -> Millis {
+        self.began.elapsed().as_millis() as Millis
+    }
+
+    fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {
+        let log = self.core.replicated_log().filter(|log| log.view().me != NodeNo(0))?;
+        let (life, term) = (log.view().me, log.view().map.placement(anchor).term());
+        let (coordinator, number) = lines::next_try();
+        let age = *self.age.get_or_insert_with(lines::next_age);
+        Some(TxnTry { coordinator, number, age, term, patience_ms, life, anchor })
+    }
+
+    async fn ask(&mut self, steps: ShardRequests) -> Vec<StepResult> {
+        self.send_told().await;
+        let replies = self.request(ShareKind::Step, steps).await;
+        let mut result = |reply: ShareReply| match reply {
+            Ok(reply) => Ok(reply.bytes),
+            // A core that stops may have begun the step.
+            Err(text) if text.starts_with("UNKNOWN") || text == CORE_LOST || text == NO_LOG => Err(StepError::Unknown),
+            Err(text) => {
+                self.last_error = text;
+                Err(StepError::NotDone)
+            }
+        };
+        replies.into_iter().map(&mut result).collect()
+    }
+
+    fn tell(&mut self, mut steps: ShardRequests) {
+        self.told.append(&mut steps);
+    }
+
+    async fn pause(&mut self, micros: u64) {
+        self.send_told().await;
+        executor::sleep(Duration::from_micros(micros - random_seed() % (micros / 2 + 1))).await;
+    }
+}

@@ -1,0 +1,136 @@
+//! Coordination of work whose keys are in several shards of a cluster. The client's core is its coordinator.
+//!
+//! | the work | what travels | file |
+//! |---|---|---|
+//! | each command stays in one shard, or splits like `MSET` | commands: each shard runs its own | `commands` |
+//! | the same, and all only read | the same, twice, without locks | `commands` |
+//! | a script, `RENAME`, `LMOVE`, `…STORE`, `SORT`, `KEYS` | values come here, and changes go back | `values` |
+//! | `FLUSHALL`, `FLUSHDB` | nothing | `flush` |
+//!
+//! `host` carries steps and reads to the cores that own their shards, and `lines` lets this core's transactions take
+//! turns at a key.
+//!
+//! Not here: the protocol ([`gridkv_cluster::spanning`]), and what a shard does (`cluster/requests/spanning.rs`).
+
+mod commands;
+mod flush;
+mod host;
+mod lines;
+mod values;
+
+use std::time::Instant;
+
+use gridkv_cluster::planted::Planted;
+use gridkv_cluster::quorum::Level;
+use gridkv_cluster::spanning::coordinator::{self, TxnCoordinator, TxnEnd, TxnWork};
+use gridkv_net::request::packed::discarded;
+use gridkv_net::resp::Writer;
+
+pub(crate) use flush::flush;
+pub(super) use host::CoreHost;
+
+use super::round::{RoundResults, WorkRound};
+use super::work::PlacedWork;
+use crate::cluster::requests::level_of;
+use crate::cores::{CoreRc, spawn_counted};
+use crate::data::atomic::{WorkHalt, WorkResult};
+use crate::data::share::CheckReply;
+use gridkv_engine::reply::Reply;
+
+/// A transaction may wait and try again for so many times as long as a plain request may take.
+const TIMEOUTS: u64 = 2;
+/// Most overdue transactions that a core finishes at once. The others are reported again.
+const MOST_FINISHED: usize = 1024;
+
+const UNKNOWN: &str = "UNKNOWN the shard that decides this transaction did not confirm it in time; all of it may have \
+    been done, or nothing: read to find out";
+const REPLY_LOST: &str = "UNKNOWN the transaction is committed, but the reply of one of its shards was lost; do not \
+    send it again: read to find out its result";
+const LATE: &str = "TRYAGAIN other transactions have kept the keys of this one locked for too long, or one of its \
+    shards is changing its primary; nothing was done";
+
+/// Runs the first works of a round, at least one, as one transaction.
+pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> RoundResults {
+    let began = Instant::now();
+    let results = match commands::CommandShares::of(core, &round[0]) {
+        Some(shares) => vec![shares.run().await],
+        None => values::run(core, round).await,
+    };
+    let took = began.elapsed() / results.len() as u32;
+    results.into_iter().map(|result| (result, took)).collect()
+}
+
+/// Runs a transaction, and counts it. Also returns the error of the last step that has failed.
+async fn transact(core: &CoreRc, level: Level, work: &mut impl TxnWork) -> (TxnEnd, String) {
+    let (began, timeout) = (Instant::now(), core.replicated_log().map_or(0, |log| log.limits().timeout_ms));
+    let host = CoreHost::new(core, level);
+    let mut coordinator = TxnCoordinator::new(host, TIMEOUTS * timeout, Planted::default());
+    let end = coordinator.run(work).await;
+    coordinator.host.send_told().await;
+    let counts = &mut core.state.borrow_mut().metrics;
+    counts.spanning_transactions += 1;
+    counts.spanning_retries += coordinator.effort.retries;
+    counts.spanning_waits += coordinator.effort.waits;
+    counts.spanning_microseconds += began.elapsed().as_micros() as u64;
+    (end, coordinator.host.last_error)
+}
+
+/// The result of work whose transaction has not ended with all its replies.
+fn without_commit(placed: &PlacedWork, (end, last_error): (TxnEnd, String)) -> Result<WorkResult, WorkHalt> {
+    Err(WorkHalt::Error(match end {
+        TxnEnd::Refused(reply) => return after_check(placed, CheckReply::read(&reply)),
+        TxnEnd::TooLarge => return Err(WorkHalt::TooLarge),
+        TxnEnd::Committed(_) => REPLY_LOST.into(),
+        TxnEnd::Unknown => UNKNOWN.into(),
+        TxnEnd::Incomplete(shard) => format!(
+            "UNKNOWN the transaction is committed, but its changes in shard {} exceed 256 MiB and were left out; read \
+             to find out its result, and send such work in parts",
+            shard.0
+        ),
+        TxnEnd::NoRoom(shard) => refusal(
+            placed,
+            &format!(
+                "MISCONF the disks of shard {} are full; nothing was done: see `gridkv-node admin status`",
+                shard.0
+            ),
+        ),
+        TxnEnd::Unreachable if !last_error.is_empty() => last_error,
+        TxnEnd::Unreachable | TxnEnd::Late | TxnEnd::Over => LATE.into(),
+    }))
+}
+
+fn after_check(placed: &PlacedWork, reply: CheckReply) -> Result<WorkResult, WorkHalt> {
+    match reply {
+        CheckReply::WatchFailed => {
+            let mut result = WorkResult::default();
+            Writer::new(placed.work.protocol, &mut result.reply).null_array();
+            Ok(result)
+        }
+        CheckReply::TooLarge => Err(WorkHalt::TooLarge),
+        CheckReply::Refused(text) => Err(WorkHalt::Error(refusal(placed, text.trim_start_matches(&discarded(""))))),
+        CheckReply::Passed { .. } => Err(WorkHalt::Error(LATE.into())),
+    }
+}
+
+/// The error for work that has not begun.
+fn refusal(placed: &PlacedWork, why: &str) -> String {
+    if placed.work.is_transaction { discarded(why) } else { why.to_owned() }
+}
+
+fn level_for(placed: &PlacedWork) -> Level {
+    level_of(placed.level)
+}
+
+/// Starts the tasks that finish the transactions whose coordinators this core's primaries have waited for too long.
+pub(crate) fn finish_overdue(core: &CoreRc) {
+    let overdue = core.cluster_part.borrow_mut().as_mut().and_then(|part| Some(part.log_mut()?.take_overdue()));
+    for overdue in overdue.into_iter().flatten() {
+        let Some(finishing) = lines::Finishing::begin(overdue, MOST_FINISHED) else { continue };
+        drop(spawn_counted(core, async move |core| {
+            // Whatever its client has asked for, a majority is enough to free the keys.
+            let (_finishing, mut host) = (finishing, CoreHost::new(core, Level::One));
+            coordinator::finish(&mut host, overdue, Planted::default()).await;
+            host.send_told().await;
+        }));
+    }
+}

@@ -1,0 +1,184 @@
+//! The requests that a shard runs for a transaction over several shards, and their replies, as bytes. Pure.
+//!
+//! ```text
+//!   request   u8 kind │ by kind:  check              u8 flags │ u8 database │ packed transaction
+//!                                 commands, collect  u8 protocol │ u8 is limited │ packed transaction
+//!                                 changes            lent entries
+//!                                 flush              u8 database
+//!                                 lend               u16 databases │ fields: inner keys
+//!                                 works              fields: atomic work
+//! ```
+//!
+//! Whatever is read may come from another node. Not here: running them (`cluster/requests/spanning.rs`), and which of
+//! them a transaction needs (`coordinate/spanning/`).
+
+use gridkv_cluster::spanning::step::PASSED;
+use gridkv_engine::database::Database;
+use gridkv_net::resp::Protocol;
+
+/// The first byte of each in the log, beside those of `cluster/requests/encoding.rs`.
+pub(crate) const SHARE_FORM: u8 = 13;
+/// Most bytes of all shares of a transaction, and of what one shard lends to another node.
+pub(crate) const MOST_SHARED: usize = gridkv_net::request::MOST_SPANNING_BYTES;
+const ALL_DATABASES: u8 = u8::MAX;
+
+/// See the file's head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ShareRequest<'a> {
+    /// Whether the watched keys are unchanged, and the commands may run. The reply is a [`CheckReply`].
+    Check {
+        packed: &'a [u8],
+        takes_memory: bool,
+        sets_expiry: bool,
+        /// The database whose keys are counted; `None` for all.
+        counted: Option<Database>,
+    },
+    /// Runs commands. The reply has a field for each: the number that it sets besides, and its reply.
+    Commands { packed: &'a [u8], protocol: Protocol, is_limited: bool },
+    /// The same for commands that only read. A first field has the `WATCH` state of each of their keys.
+    Collect { packed: &'a [u8], protocol: Protocol, is_limited: bool },
+    /// Takes over what work has changed on lent keys.
+    Changes(&'a [u8]),
+    /// Deletes the keys of a database.
+    Flush(Database),
+    /// Lends these keys, and the names of all keys in the databases of a bit set.
+    Lend { keys: &'a [u8], databases: u16 },
+    /// Runs the first few of these works, at least one. The reply has a field for each.
+    Works(&'a [u8]),
+}
+
+impl<'a> ShareRequest<'a> {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        let number = |database: Option<Database>| database.map_or(ALL_DATABASES, |it| it.index() as u8);
+        let (head, rest): ([u8; 3], &[u8]) = match self {
+            ShareRequest::Check { packed, takes_memory, sets_expiry, counted } => {
+                ([0, u8::from(takes_memory) + 2 * u8::from(sets_expiry), number(counted)], packed)
+            }
+            ShareRequest::Commands { packed, protocol, is_limited } => {
+                ([1, protocol.flag(), is_limited.into()], packed)
+            }
+            ShareRequest::Collect { packed, protocol, is_limited } => ([2, protocol.flag(), is_limited.into()], packed),
+            ShareRequest::Changes(entries) => ([3, 0, 0], entries),
+            ShareRequest::Flush(database) => ([4, number(Some(database)), 0], &[]),
+            ShareRequest::Lend { keys, databases } => ([5, databases as u8, (databases >> 8) as u8], keys),
+            ShareRequest::Works(works) => ([6, 0, 0], works),
+        };
+        [&[SHARE_FORM][..], &head, rest].concat()
+    }
+
+    /// Reads the bytes behind [`SHARE_FORM`].
+    pub(crate) fn read(bytes: &'a [u8]) -> Option<ShareRequest<'a>> {
+        let (&[kind, first, second], rest) = bytes.split_first_chunk()?;
+        let (protocol, is_limited) = (Protocol::from_flag(first), second != 0);
+        Some(match kind {
+            0 => ShareRequest::Check {
+                packed: rest,
+                takes_memory: first & 1 != 0,
+                sets_expiry: first & 2 != 0,
+                counted: Database::new(second.into()),
+            },
+            1 => ShareRequest::Commands { packed: rest, protocol, is_limited },
+            2 => ShareRequest::Collect { packed: rest, protocol, is_limited },
+            3 => ShareRequest::Changes(rest),
+            4 => ShareRequest::Flush(Database::new(first.into())?),
+            5 => ShareRequest::Lend { keys: rest, databases: u16::from_le_bytes([first, second]) },
+            6 => ShareRequest::Works(rest),
+            _ => return None,
+        })
+    }
+}
+
+/// The reply to [`ShareRequest::Check`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum CheckReply {
+    Passed {
+        /// The keys of the database that was asked for, and of all.
+        keys: [u64; 2],
+        /// The error for a write that needs room, if there is none.
+        full: Option<String>,
+    },
+    WatchFailed,
+    /// The commands might change more than a record holds.
+    TooLarge,
+    Refused(String),
+}
+
+impl CheckReply {
+    pub(crate) fn write(&self, to: &mut Vec<u8>) {
+        match self {
+            CheckReply::Passed { keys, full } => {
+                to.push(PASSED);
+                to.extend(keys.map(u64::to_le_bytes).as_flattened());
+                to.extend(full.iter().flat_map(|text| text.bytes()));
+            }
+            CheckReply::WatchFailed => to.push(1),
+            CheckReply::TooLarge => to.push(2),
+            CheckReply::Refused(text) => to.extend([3].into_iter().chain(text.bytes())),
+        }
+    }
+
+    pub(crate) fn read(bytes: &[u8]) -> CheckReply {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        match bytes {
+            [PASSED, rest @ ..] if rest.len() >= 16 => {
+                let (counts, full) = rest.split_at(16);
+                let keys = [0, 1].map(|at| u64::from_le_bytes(counts.as_chunks().0[at]));
+                CheckReply::Passed { keys, full: (!full.is_empty()).then(|| text(full)) }
+            }
+            [1] => CheckReply::WatchFailed,
+            [2] => CheckReply::TooLarge,
+            [3, rest @ ..] => CheckReply::Refused(text(rest)),
+            _ => CheckReply::Refused("TRYAGAIN the reply of another node cannot be read; nothing was done".into()),
+        }
+    }
+}
+
+/// The first byte of the reply to a `Collect` or a `Lend`.
+pub(crate) const READ_DONE: u8 = 0;
+/// The rest is the error for the client.
+pub(crate) const READ_REFUSED: u8 = 1;
+/// There is more to lend than may travel.
+pub(crate) const READ_TOO_LARGE: u8 = 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recorded::{assert_each_variant, assert_recorded};
+
+    #[test]
+    fn each_request_and_reply_is_read_as_it_was_written_and_has_its_recorded_bytes() {
+        use ShareRequest::*;
+        let (packed, protocol, third) = (&b"packed"[..], Protocol::Resp3, Database::new(3).unwrap());
+        let requests = [
+            Check { packed, takes_memory: true, sets_expiry: false, counted: Some(third) },
+            Check { packed, takes_memory: false, sets_expiry: true, counted: None },
+            Commands { packed, protocol, is_limited: true },
+            Collect { packed, protocol, is_limited: false },
+            Changes(b"entries"),
+            Flush(third),
+            Lend { keys: b"keys", databases: 0x8001 },
+            Works(b"works"),
+        ];
+        assert_each_variant!(
+            requests,
+            Check { .. },
+            Commands { .. },
+            Collect { .. },
+            Changes(_),
+            Flush(_),
+            Lend { .. },
+            Works(_)
+        );
+        requests.iter().for_each(|it| assert_eq!(ShareRequest::read(&it.to_bytes()[1..]), Some(*it)));
+        assert_recorded("shares-8.txt", &requests, |request, to| to.extend(request.to_bytes()));
+        let passed = |full| CheckReply::Passed { keys: [1, 2], full };
+        let refused = CheckReply::Refused("OOM".into());
+        let replies =
+            [passed(None), passed(Some("OOM".into())), CheckReply::WatchFailed, CheckReply::TooLarge, refused];
+        assert_recorded("share-checks-8.txt", &replies, |reply, to| {
+            let start = to.len();
+            reply.write(to);
+            assert_eq!(CheckReply::read(&to[start..]), *reply);
+        });
+    }
+}
