@@ -25,6 +25,7 @@ use super::probes::{MOST_PROBES, ProbedShard, ShardProbes};
 use super::saturation::{self, Saturation};
 use super::scene::Scene;
 use super::schedule::PlannedFault;
+use super::transactions::{TransactionClients, TransactionRecord};
 use super::{ChaosArgs, WHOLE, copies, mismatches};
 use crate::figures::failure::RunFailure;
 use crate::figures::{interrupt, units};
@@ -225,6 +226,7 @@ pub(super) struct ChaosRecord {
     /// Every operation of the clients, if linearizability is demanded.
     pub(super) histories: Option<KeyHistories>,
     pub(super) collections: Option<WrittenCollections>,
+    pub(super) transactions: Option<TransactionRecord>,
 }
 
 /// Founds a cluster, puts load on it and causes all planned faults, until a contradiction is found or somebody
@@ -249,6 +251,8 @@ pub(super) fn run(
     let readers = args.hot_key_cache.then(|| HotKeyReaders::start(&nodes.clients(), args.load.clients()));
     let has_collections = mode == ClusterMode::Log && !args.no_collections;
     let writers = has_collections.then(|| CollectionWriters::start(&nodes.clients(), args.load.seed));
+    let transactions =
+        args.transactions.map(|_| TransactionClients::start(&nodes.clients(), 4 * args.load.clients(), args.load.seed));
     std::thread::sleep(REST);
     let all = clients.take();
     eprintln!("before: {}", all.in_words());
@@ -262,6 +266,7 @@ pub(super) fn run(
         last: Observations::default(),
         histories: None,
         collections: None,
+        transactions: None,
     };
     let mut course = Course { args, mode, mismatches: 0, writers, clients, scene, drained: BTreeSet::new() };
     for (at, fault) in planned.iter().enumerate() {
@@ -272,6 +277,9 @@ pub(super) fn run(
             transport.wait_until_used(course.scene.nodes)?;
         }
         course.wait_for_writes(args.writes * (at as u64 + 1) / planned.len() as u64, &mut record.all)?;
+        if let Some((clients, count)) = transactions.as_ref().zip(args.transactions) {
+            course.wait_for_transactions(clients, count * (at as u64 + 1) / planned.len() as u64, &mut record.all)?;
+        }
         if keeps_directories {
             course.copy_a_directory(&mut record.all)?;
         }
@@ -293,7 +301,9 @@ pub(super) fn run(
     let (nodes, (rested, rest)) = (&mut *course.scene.nodes, course.clients.stop());
     record.all.add(&rest);
     record.collections = course.writers.map(CollectionWriters::stop);
+    record.transactions = transactions.map(TransactionClients::stop);
     nodes.wait_until_whole(WHOLE)?;
+    record.transactions.iter_mut().try_for_each(|transactions| transactions.read_back(nodes))?;
     (record.last, record.histories) = rested.check(&nodes.live());
     record.collections.iter_mut().try_for_each(|collections| collections.read_back(nodes))?;
     record.hot_key_hits = readers.map(HotKeyReaders::stop);
@@ -318,6 +328,22 @@ struct Course<'a, 'b> {
 }
 
 impl Course<'_, '_> {
+    /// Waits until so many transactions are committed, or until a whole rest has passed without one.
+    fn wait_for_transactions(
+        &mut self,
+        clients: &TransactionClients,
+        count: u64,
+        all: &mut Observations,
+    ) -> Result<(), RunFailure> {
+        let mut before = None;
+        while clients.committed() < count && before.replace(clients.committed()) != before && !interrupt::requested() {
+            std::thread::sleep(REST);
+            all.add(&self.clients.take());
+            self.scene.nodes.check()?;
+        }
+        Ok(())
+    }
+
     /// Pauses a random node, and keeps its directory as a crash at this moment would leave it.
     fn copy_a_directory(&mut self, all: &mut Observations) -> Result<(), RunFailure> {
         let hit = [*self.scene.nodes.live().choose(&mut self.scene.random).expect("nodes run")];

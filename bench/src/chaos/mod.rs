@@ -14,6 +14,7 @@
 //! | [`ledger`], [`counter`], [`entries`] | what a read may find |
 //! | [`contention`], [`histories`] | requests on shared keys; whether each key is linearizable |
 //! | [`collections`] | writes to collections; which elements each may hold |
+//! | [`transactions`] | transactions over several shards; whether they are strictly serializable |
 //! | [`hot_keys`] | which keys are kept in the nodes' hot-key caches |
 //! | [`probes`], [`outages`] | for how long a shard takes no writes |
 //! | [`saturation`], [`mismatches`] | failovers without a fault; replicas that differ from their primary |
@@ -46,6 +47,7 @@ mod promises;
 mod saturation;
 mod scene;
 mod schedule;
+mod transactions;
 mod verdict;
 
 use std::time::Duration;
@@ -117,6 +119,9 @@ pub(crate) struct ChaosArgs {
     /// Spread the faults over at least this many acknowledged writes
     #[arg(long, default_value = "0", value_parser = units::number, value_name = "COUNT")]
     writes: u64,
+    /// Also run transactions over several shards, and spread the faults over at least this many
+    #[arg(long, hide = true, value_parser = units::number, value_name = "COUNT")]
+    transactions: Option<u64>,
     /// Shuffle the faults; the last one stays the last
     #[arg(long)]
     shuffle: bool,
@@ -207,6 +212,7 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
             eprintln!("{lost} of {all} packets between nodes were lost");
         }
         record.collections.iter().for_each(|collections| collections.judge(&mut verdict));
+        record.transactions.iter().for_each(|transactions| transactions.judge(&mut verdict));
         record.histories.iter().for_each(|histories| histories.judge(&mut verdict));
         last.iter().enumerate().try_for_each(|(nth, last)| last.fault.press(&[], nth, Duration::ZERO, scene))?;
         scene.findings.judge(&mut verdict);

@@ -319,7 +319,9 @@ impl NodeProcesses {
         }
         let mut command = Command::new(&line[0]);
         command.args(&line[1..]).stdin(Stdio::null()).stdout(said).stderr(twice).process_group(0);
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("GRIDKV_")) {
+        // The switch of transactions over several shards is no setting.
+        let is_setting = |name: &str| name.starts_with("GRIDKV_") && name != "GRIDKV_SPANNING";
+        for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy())) {
             command.env_remove(name);
         }
         // The networks of `chaos` are closed. A variable and not a flag, because older programs ignore it.
