@@ -61,7 +61,8 @@ pub const STORIES: [Story; 8] = {
             3,
             3,
             false,
-            &[Incr(0), Cut(0), Name(1), Incr(1), Get(0), Heal],
+            // The first read lets a tick pass. Its record would keep the second one waiting, with or without an echo.
+            &[Incr(0), Cut(2), Get(2), Heal, Cut(0), Name(1), Incr(1), Get(0), Heal],
         ),
         story("3 replicas, a restart and a death", 3, 3, false, &[Incr(1), Restart(1), Incr(0), Kill(0), Get(2)]),
         story("2 replicas, both restart", 2, 2, false, &[Incr(1), Restart(1), Incr(0), Restart(0), Get(1)]),
