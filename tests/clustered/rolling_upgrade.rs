@@ -120,7 +120,7 @@ fn count(machine: &Machine, commands: &[&[&str]], acknowledged: &AtomicI64, is_o
         let Some(open) = &mut client else {
             let is_up = || TcpStream::connect(machine.resp).is_ok();
             until("the node is back", || (is_over.load(Ordering::Relaxed) || is_up()).then_some(()));
-            client = is_up().then(|| Client::connect(machine.resp));
+            client = Client::try_connect(machine.resp).ok();
             continue;
         };
         let words = commands.next().unwrap().iter().map(|&word| if word == "KEY" { &key } else { word });

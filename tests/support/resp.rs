@@ -83,12 +83,16 @@ pub struct Client {
 
 impl Client {
     pub fn connect(address: SocketAddr) -> Client {
-        let stream = TcpStream::connect_timeout(&address, PATIENCE)
-            .unwrap_or_else(|error| panic!("cannot connect to {address}: {error}"));
+        Client::try_connect(address).unwrap_or_else(|error| panic!("cannot connect to {address}: {error}"))
+    }
+
+    /// For a node that may be ending.
+    pub fn try_connect(address: SocketAddr) -> std::io::Result<Client> {
+        let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
         stream.set_nodelay(true).expect("an option of a socket");
         stream.set_read_timeout(Some(PATIENCE)).expect("an option of a socket");
         stream.set_write_timeout(Some(PATIENCE)).expect("an option of a socket");
-        Client { stream: BufReader::new(stream) }
+        Ok(Client { stream: BufReader::new(stream) })
     }
 
     /// The socket itself, for tests that send or read in unusual ways.
