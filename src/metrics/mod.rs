@@ -432,6 +432,7 @@ impl CoreMetrics {
         self.disk.log.longest_append = self.disk.log.longest_append.max(other.disk.log.longest_append);
         self.batch_sizes.add(&other.batch_sizes);
         self.table_bytes += other.table_bytes;
+        self.spanning_microseconds += other.spanning_microseconds;
         for number in &NUMBERS {
             (number.add)(self, (number.get)(other));
         }
@@ -605,7 +606,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 58] = [
+static NUMBERS: [Number<CoreMetrics>; 57] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -624,7 +625,6 @@ static NUMBERS: [Number<CoreMetrics>; 58] = [
     number!(Counter "spanning_transactions_total" "Transactions over several shards of a cluster.", spanning_transactions),
     number!(Counter "spanning_retries_total" "Further tries of transactions over several shards.", spanning_retries),
     number!(Counter "spanning_waits_total" "Waits of transactions over several shards for a lock.", spanning_waits),
-    number!(Counter "spanning_microseconds_total" "Time of transactions over several shards.", spanning_microseconds),
     number!(Counter "feed_changes_total" "Changes given to readers of the change feed.", feed_changes),
     number!(Counter "feed_resets_total" "Resets given to readers of the change feed; a copy follows each.", feed_resets),
     number!(Gauge "connections" "Client connections open.", connections),
@@ -695,6 +695,10 @@ pub(crate) fn page(node: &NodeMetrics) -> MetricsPage {
     let help = "The longest turn of the event loop since the start or CONFIG RESETSTAT.";
     page.both("longest_turn_seconds", "gauge", help, cores, &total, |page, name, labels, metrics| {
         page.sample(name, labels, metrics.longest_turn.as_secs_f64());
+    });
+    let help = "The time that transactions over several shards have taken.";
+    page.both("spanning_duration_seconds_total", "counter", help, cores, &total, |page, name, labels, metrics| {
+        page.sample(name, labels, metrics.spanning_microseconds as f64 / 1e6);
     });
     let help = "The longest time that one append to a log has taken. Replies wait for it.";
     page.both("log_longest_append_seconds", "gauge", help, cores, &total, |page, name, labels, metrics| {
