@@ -335,10 +335,6 @@ pub struct ReplicationStats {
     pub tail_bytes: u64,
     /// Bytes of all records that are kept.
     pub backlog_bytes: u64,
-    /// Steps of transactions over several shards that have found a key locked or claimed.
-    pub busy_steps: u64,
-    /// Transactions whose coordinators were overdue, so that this core has had them finished.
-    pub overdue_transactions: u64,
     /// Reads that the hot-key cache has answered.
     pub hot_hits: u64,
     /// Reads that it could have answered, had it had their keys.

@@ -103,7 +103,6 @@ pub(super) fn run(
         // For `Resolve` the other reply would mean that there is no outcome.
         reply = if matches!(step, TxnStep::Resolve(_)) { StepReply::NotNow } else { StepReply::Absent }.to_bytes();
     }
-    cx.core.stats.busy_steps += u64::from(matches!(StepReply::read(&reply), Some(StepReply::Busy(_))));
     if frees && cx.core.locks.is_awaited(cx.shard) {
         cx.core.unfinished.push(cx.shard);
     }
@@ -140,8 +139,7 @@ pub(super) fn on_tick(cx: &mut ShardContext<'_>, is_serving: bool) -> bool {
     } else if cx.core.planted.has(Bug::LocksNotReplicated) && !cx.core.locks.has_term(cx.shard, cx.term) {
         drop_locks(cx.store, cx.shard, cx.now.wall);
     } else {
-        cx.core.stats.overdue_transactions +=
-            cx.core.locks.on_tick(cx.store, (cx.shard, cx.term), cx.view, cx.now.mono);
+        cx.core.locks.on_tick(cx.store, (cx.shard, cx.term), cx.view, cx.now.mono);
     }
     is_open
 }

@@ -210,19 +210,12 @@ impl LockTables {
         }
     }
 
-    /// Looks for overdue transactions in a shard that this core serves in a term. Returns how many are new.
-    pub(crate) fn on_tick(
-        &mut self,
-        store: &mut Store,
-        (shard, term): (ShardId, u64),
-        view: &View,
-        now: Millis,
-    ) -> u64 {
+    /// Looks for overdue transactions in a shard that this core serves in a term.
+    pub(crate) fn on_tick(&mut self, store: &mut Store, (shard, term): (ShardId, u64), view: &View, now: Millis) {
         let Some(ledger) = store.ledger(shard) else {
-            self.on_quiet(shard, now);
-            return 0;
+            return self.on_quiet(shard, now);
         };
-        let (table, mut due, mut new) = (self.of(shard, term), Vec::new(), 0);
+        let (table, mut due) = (self.of(shard, term), Vec::new());
         let before = std::mem::take(&mut table.seen);
         for (kind, txn) in
             [HOLDER, OUTCOME].into_iter().flat_map(|kind| tries_of(ledger, kind).map(move |it| (kind, it)))
@@ -233,7 +226,6 @@ impl LockTables {
                 seen.due_at = seen.due_at.min(now);
             }
             if seen.due_at.max(seen.report_at) <= now {
-                new += u64::from(seen.report_at == 0);
                 seen.report_at = now + AGAIN_MS;
                 due.push(OverdueTxn { txn, shard });
             }
@@ -242,7 +234,6 @@ impl LockTables {
         table.claims.retain(|_, (_, until)| now < *until);
         due.retain(|overdue| !self.overdue.contains(overdue));
         self.overdue.append(&mut due);
-        new
     }
 
     /// A shard has no open transaction, or this core does not serve it.
