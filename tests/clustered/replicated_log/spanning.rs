@@ -123,7 +123,7 @@ fn who_has_seen_a_write_of_an_ordered_pipeline_finds_the_earlier_ones() {
     let number = |reply: &Reply| if *reply == Reply::Null { 0 } else { text(reply).trim().parse::<usize>().unwrap() };
     std::thread::scope(|scope| {
         let writing = scope.spawn(move || {
-            for job in 1..=40 {
+            for job in 1..=240 {
                 let ready = (0..8).map(|n| encode(&["SET", &format!("ready:{n}"), &job.to_string()]));
                 let first = encode(&["SET", &format!("job:{}", job % 8), &(job.to_string() + &" ".repeat(500_000))]);
                 writer.send_raw(&Vec::from_iter([first].into_iter().chain(ready).flatten()));
