@@ -181,16 +181,22 @@ fn clients_that_stall_are_closed_and_others_are_served() {
         until_all_is_back(&node);
 
         // One alone stays until another client needs its memory.
-        let mut hog = node.connect();
-        hog.send_raw(request);
-        until("it holds memory", || (held(&mut good) > 2 * MIB).then_some(()));
         let large = [b"SET".to_vec(), b"large".to_vec(), value(0, 11 * MIB)];
-        until("a large request gets room", || (good.call(&large) == Reply::ok()).then_some(()));
-        hog.drain();
+        until("it is closed", || {
+            let mut hog = node.connect();
+            let id = hog.call(&["CLIENT", "ID"]).integer().to_string();
+            hog.send_raw(request);
+            until("it holds memory", || (held(&mut good) > 2 * MIB).then_some(()));
+            until("a large request gets room", || (good.call(&large) == Reply::ok()).then_some(()));
+            // The large request may have come before the hog had all that it asks for, and so has fitted beside it.
+            let is_closed = good.call(&["CLIENT", "LIST", "ID", &id]).bytes().is_empty();
+            drop(hog);
+            until_all_is_back(&node);
+            is_closed.then_some(())
+        });
         assert!(
             node.output().lines().any(|line| line.contains("closed a client") && line.contains("maxmemory_clients"))
         );
-        until_all_is_back(&node);
         node.assert_well();
     }
 }
