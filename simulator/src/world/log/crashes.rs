@@ -191,6 +191,7 @@ impl World {
             (DiskDamage::OldDirectory, Some(old)) if has_voters => {
                 (state.files, state.disk.map, state.disk.voter) = (old.files, Some(old.map), old.voter);
                 self.votes.forget(state.id);
+                self.log.flaws.add(node, 0..self.options.shards, CopyHarm::Old);
             }
             (_, Some(old)) => state.files = old.files,
         }

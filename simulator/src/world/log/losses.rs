@@ -7,6 +7,7 @@
 //! | a kill under an interval, or a crash before a life was noted | if a majority, or after the patience | none |
 //! | a power cut under an interval | the same | the same condition: those of the interval and 0.5 s |
 //! | a bad disk | the same | the same condition: all |
+//! | an old directory, which may show a record that a later power cut has undone | at once | as for a bad disk |
 //!
 //! A filling copy is part of such a majority. So is one in a full sync, if a power cut or a bad disk has left no
 //! sound copy.
@@ -43,6 +44,8 @@ pub(super) enum CopyHarm {
     Cut(u64),
     /// It may lack anything.
     Bad,
+    /// Besides that, it may call a record committed that the others never had.
+    Old,
 }
 
 /// A counted loss that may be real.
@@ -121,7 +124,8 @@ impl World {
                 has_waited && count(&|harm| harm != CopyHarm::Absent && is_harmed(harm)) > 0
                     || count(&|harm| harm == CopyHarm::Absent || is_harmed(harm)) > copies.len() / 2
             };
-            if !are_enough(&|harm| has_waited || harm != CopyHarm::Torn) {
+            let has_old = copies.iter().flatten().any(|harm| *harm == CopyHarm::Old);
+            if !has_old && !are_enough(&|harm| has_waited || harm != CopyHarm::Torn) {
                 let what = format!("shard {shard}: a loss is counted without a cause: {}; {copies:?}", set(before));
                 let key = Some((shard.into(), false));
                 self.violation.get_or_insert(Violation { rule: Rule::Durability, what, at: self.time, key });
@@ -129,7 +133,7 @@ impl World {
             }
             let lost_from = |harm: CopyHarm| match harm {
                 CopyHarm::Cut(at) => Some(at.saturating_sub((disks.interval_ms.unwrap_or(0) + SYNC_SLACK_MS) * MS)),
-                CopyHarm::Bad => Some(0),
+                CopyHarm::Bad | CopyHarm::Old => Some(0),
                 CopyHarm::Absent | CopyHarm::Torn | CopyHarm::Doubted => None,
             };
             let from = copies.iter().flatten().filter_map(|&harm| lost_from(harm)).min();
