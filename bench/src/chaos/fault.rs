@@ -54,6 +54,8 @@ pub(super) enum ChaosFault {
     Corrupt,
     /// Like kill, and give the node its directory from any earlier moment of the run (needs --fsync)
     Rewind,
+    /// Kill all nodes at once, and start them again (needs --fsync always)
+    Blackout,
     /// Fill the disks of some nodes, or of all; then remove keys, and make room (needs --fsync and root)
     FullDisk,
     /// Fill some nodes, or all, with collections up to --maxmemory, and restart one; then remove them
@@ -101,13 +103,15 @@ impl ChaosFault {
             ChaosFault::Join | ChaosFault::Drain => Damage::Move,
             ChaosFault::Load => Damage::Strain,
             ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::Busy => Damage::Pressure,
-            ChaosFault::Squeeze | ChaosFault::OldMajority => Damage::Pressure,
+            ChaosFault::Squeeze | ChaosFault::OldMajority | ChaosFault::Blackout => Damage::Pressure,
         }
     }
 
     /// Refuses a fault that cannot happen to nodes on disk, or to nodes in memory.
-    pub(super) fn check_storage(self, is_on_disk: bool) -> Result<(), RunFailure> {
+    pub(super) fn check_storage(self, fsync: Option<&str>) -> Result<(), RunFailure> {
+        let is_on_disk = fsync.is_some();
         let why = match self {
+            ChaosFault::Blackout if fsync != Some("always") => "needs --fsync always",
             ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind if !is_on_disk => "needs --fsync",
             ChaosFault::FullDisk | ChaosFault::OldMajority if !is_on_disk => "needs --fsync",
             ChaosFault::KillInFill | ChaosFault::Redeploy if is_on_disk => "needs nodes in memory: leave out --fsync",
@@ -124,7 +128,7 @@ impl ChaosFault {
     /// Whether the processes of the nodes that it affects may end.
     pub(super) fn ends_processes(self) -> bool {
         matches!(self.damage(), Damage::Death | Damage::Handover)
-            || matches!(self, ChaosFault::FullMemory | ChaosFault::Squeeze)
+            || matches!(self, ChaosFault::FullMemory | ChaosFault::Squeeze | ChaosFault::Blackout)
     }
 
     /// Whether it gives a node an earlier directory.
@@ -162,7 +166,7 @@ impl ChaosFault {
             ChaosFault::Partition | ChaosFault::Load | ChaosFault::Squeeze => [30_000, 30_000],
             ChaosFault::FullDisk | ChaosFault::FullMemory => [4000, 10_000],
             ChaosFault::Busy => [2000, 3000],
-            ChaosFault::OldMajority => [0, 0],
+            ChaosFault::OldMajority | ChaosFault::Blackout => [0, 0],
             ChaosFault::Kill | ChaosFault::KillInFill | ChaosFault::Restart | ChaosFault::Redeploy => [0, 0],
             ChaosFault::Join | ChaosFault::Drain => [0, 0],
             ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind => [0, 0],
@@ -178,7 +182,7 @@ impl ChaosFault {
     pub(super) fn usual_hit(self, nodes: usize) -> usize {
         match self {
             ChaosFault::Partition => (nodes - 1) / 2,
-            ChaosFault::Squeeze => nodes,
+            ChaosFault::Squeeze | ChaosFault::Blackout => nodes,
             _ => 1,
         }
     }
@@ -209,7 +213,7 @@ impl ChaosFault {
                 Ok(())
             }),
             ChaosFault::Drain => hit.iter().try_for_each(|&node| begin_drain(scene.nodes, node)),
-            ChaosFault::Load | ChaosFault::Squeeze | ChaosFault::Busy => Ok(()),
+            ChaosFault::Load | ChaosFault::Squeeze | ChaosFault::Busy | ChaosFault::Blackout => Ok(()),
             ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::OldMajority => Ok(()),
         }
     }
@@ -241,7 +245,7 @@ impl ChaosFault {
                 let what = "does not see the copies spread to the new node";
                 nodes.wait(WHOLE, asked, what, || copies::are_spread(nodes)?.then_some(()))?;
             }
-            ChaosFault::Load | ChaosFault::Squeeze | ChaosFault::Busy => {}
+            ChaosFault::Load | ChaosFault::Squeeze | ChaosFault::Busy | ChaosFault::Blackout => {}
             ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::OldMajority => {}
         }
         Ok(None)
@@ -282,6 +286,11 @@ impl ChaosFault {
             ChaosFault::FullMemory => pressure::full_memory::run(scene, hit, lasts),
             ChaosFault::Busy => pressure::busy::run(scene, hit[0], nth, lasts),
             ChaosFault::Squeeze => pressure::squeeze::run(scene, lasts),
+            ChaosFault::Blackout => {
+                scene.nodes.kill_at_once(hit)?;
+                hit.iter().try_for_each(|&node| scene.nodes.begin(node, hit))?;
+                hit.iter().try_for_each(|&node| scene.nodes.wait_until_it_answers(node))
+            }
             ChaosFault::OldMajority => pressure::old_majority::run(scene, nth),
             _ => Ok(()),
         }

@@ -120,7 +120,7 @@ pub(crate) struct ChaosArgs {
     #[arg(long, default_value = "0", value_parser = units::number, value_name = "COUNT")]
     writes: u64,
     /// Also run transactions over several shards, and spread the faults over at least this many
-    #[arg(long, hide = true, value_parser = units::number, value_name = "COUNT")]
+    #[arg(long, value_parser = units::number, value_name = "COUNT")]
     transactions: Option<u64>,
     /// Shuffle the faults; the last one stays the last
     #[arg(long)]
@@ -155,7 +155,7 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     let mut random = seeded(args.load.seed, u64::MAX);
     let mut planned = schedule::plan(&faults, args.nodes, args.replicas, args.lasts, args.shuffle, &mut random)?;
     planned.iter_mut().for_each(|planned| planned.stay_dead(args.dead_for));
-    planned.iter().try_for_each(|planned| planned.fault.check_storage(args.fsync.is_some()))?;
+    planned.iter().try_for_each(|planned| planned.fault.check_storage(args.fsync.as_deref()))?;
     let count = args.nodes + schedule::joins(&faults);
     let impairment = Impairment { round_trip: args.round_trip, loss: args.loss };
     let is_split = planned.iter().any(|planned| planned.fault == ChaosFault::Partition);

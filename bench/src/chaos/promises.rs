@@ -250,9 +250,9 @@ impl Verdict {
         }
         self.check("nodes reached", unreached == 0, format!("{unreached} connections to nodes that were up failed"));
         self.check("clear errors", silent == 0, format!("{silent} requests to nodes that were up had no answer"));
-        // Beside long work and busy loops an operation may wait, as long as it gets its reply.
-        let (waiting, others): (Vec<_>, Vec<_>) =
-            incidents.iter().partition(|one| matches!(one.fault, ChaosFault::Busy | ChaosFault::Squeeze));
+        // Beside long work and busy loops, or while all nodes start, an operation may wait.
+        let may_wait = [ChaosFault::Busy, ChaosFault::Squeeze, ChaosFault::Blackout];
+        let (waiting, others): (Vec<_>, Vec<_>) = incidents.iter().partition(|one| may_wait.contains(&one.fault));
         let mut beside = Observations::default();
         waiting.iter().filter(|one| one.fault == ChaosFault::Busy).for_each(|one| beside.add(&one.during.seen));
         if !beside.counts.is_empty() {

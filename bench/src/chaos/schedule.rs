@@ -107,8 +107,9 @@ pub(super) fn plan(
                 word.fault.name()
             )));
         }
-        if word.fault == ChaosFault::Squeeze && hit < nodes {
-            return Err(RunFailure::Usage("squeeze affects all nodes: give it no number of nodes".into()));
+        if matches!(word.fault, ChaosFault::Squeeze | ChaosFault::Blackout) && hit < nodes {
+            let name = word.fault.name();
+            return Err(RunFailure::Usage(format!("{name} affects all nodes: give it no number of nodes")));
         }
         if word.fault == ChaosFault::OldMajority && (nodes + joins(schedule), replicas) != (3, 3) {
             return Err(RunFailure::Usage("old-majority needs --nodes 3 with three copies, and no join".into()));

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::Value;
 
 use crate::figures::failure::RunFailure;
@@ -319,9 +319,7 @@ impl NodeProcesses {
         }
         let mut command = Command::new(&line[0]);
         command.args(&line[1..]).stdin(Stdio::null()).stdout(said).stderr(twice).process_group(0);
-        // The switch of transactions over several shards is no setting.
-        let is_setting = |name: &str| name.starts_with("GRIDKV_") && name != "GRIDKV_SPANNING";
-        for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy())) {
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("GRIDKV_")) {
             command.env_remove(name);
         }
         // The networks of `chaos` are closed. A variable and not a flag, because older programs ignore it.
@@ -368,6 +366,13 @@ impl NodeProcesses {
         }
     }
 
+    /// Kills several nodes before any can notice the death of another.
+    pub(crate) fn kill_at_once(&mut self, all: &[usize]) -> Result<(), RunFailure> {
+        all.iter().try_for_each(|&at| self.signal(at, Signal::KILL))?;
+        all.iter().for_each(|&at| self.kill(at));
+        Ok(())
+    }
+
     /// Tells a node to stop. It ends when the others no longer need its copies ([`NodeProcesses::has_left`]).
     pub(crate) fn tell_to_stop(&self, at: usize) -> Result<(), RunFailure> {
         self.signal(at, Signal::TERM)
@@ -395,7 +400,11 @@ impl NodeProcesses {
     /// Pauses a node, like a machine that hangs: its connections stay open, new ones are accepted, and everything
     /// sent to it waits.
     pub(crate) fn stop(&self, at: usize) -> Result<(), RunFailure> {
-        self.signal(at, Signal::STOP)
+        self.signal(at, Signal::STOP)?;
+        // On a busy machine its threads may run on for a while.
+        let pid = Pid::from_child(self.running[at].as_ref().expect("it has got the signal"));
+        let events = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(pid), events).map(drop).map_err(|error| self.failed(at, &format!("does not pause: {error}")))
     }
 
     /// Continues a paused node.
