@@ -383,7 +383,7 @@ fn complete(told: &mut ProcessConfig) -> Result<(), Refusal> {
 }
 
 /// Other variables with a purpose: here, for `gridkv-node admin`, and for the tests.
-const OTHER_VARIABLES: [&str; 4] = ["GRIDKV_CONFIG", "GRIDKV_NODE", "GRIDKV_PASSWORD", "GRIDKV_SPANNING"];
+const OTHER_VARIABLES: [&str; 3] = ["GRIDKV_CONFIG", "GRIDKV_NODE", "GRIDKV_PASSWORD"];
 
 fn variable_of(name: &str) -> String {
     format!("GRIDKV_{}", name.to_ascii_uppercase())

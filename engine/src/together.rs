@@ -181,6 +181,9 @@ impl TogetherRules {
     }
 }
 
+/// The last sentence of a `CROSSSLOT` error.
+const ANY_KEYS: &str = "A cluster with the replicated log takes any keys after gridkv-node admin upgrade";
+
 /// The error for two inner keys that must be in one shard and are not. It names a rule that would join them.
 #[cold]
 pub fn apart(a_inner: &[u8], b_inner: &[u8]) -> String {
@@ -205,7 +208,7 @@ pub fn apart(a_inner: &[u8], b_inner: &[u8]) -> String {
         None => format!("Keep them in one with a common prefix that the setting together names{tag}"),
     };
     let (a, b) = (shown(a_database, a), shown(b_database, b));
-    format!("CROSSSLOT {a} and {b} are in different shards; nothing was done. {advice}")
+    format!("CROSSSLOT {a} and {b} are in different shards; nothing was done. {advice}. {ANY_KEYS}")
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ use gridkv_net::session::{
 use crate::clients::connections::{ConnectedClient, KEEP_BUFFER, UnfinishedReply};
 use crate::clients::memory::ConnectionMemory;
 use crate::clients::writes::ConnectionWrites;
-use crate::clients::{About, Caller, Clients, CoreParts, Question, ScriptCall, listening};
+use crate::clients::{About, Caller, Clients, CoreParts, Question, WorkCall, listening};
 use crate::cluster::requests::{level_of, writer_of};
 use crate::cluster::{self, ClusterPart};
 use crate::data::CoreState;
@@ -378,12 +378,12 @@ impl Dispatch for CoreBackplane<'_> {
 
     fn start_task(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
         self.note_command(spec, args);
-        let is_script = spec.atomic_role() == AtomicRole::Script;
-        if is_script
-            && let Some(Question { conn, about: About::Scripts(_, calls), .. }) = self.questions.last_mut()
+        let is_work = WorkCall::is_for(spec);
+        if is_work
+            && let Some(Question { conn, about: About::Batch(_, calls), .. }) = self.questions.last_mut()
             && *conn == self.conn
         {
-            return calls.push(ScriptCall::new(slot, spec, args));
+            return calls.push(WorkCall::new(slot, spec, args));
         }
         let Client { protocol, database, scans_cluster, ref user, .. } = *client;
         let is_at_core = client.is_at_core && !scans_cluster;
@@ -397,8 +397,8 @@ impl Dispatch for CoreBackplane<'_> {
             user: user.clone(),
             writes: Some(self.writes().clone()),
         };
-        let about = match is_script {
-            true => About::Scripts(caller, vec![ScriptCall::new(slot, spec, args)]),
+        let about = match is_work {
+            true => About::Batch(caller, vec![WorkCall::new(slot, spec, args)]),
             false => About::Command { caller, spec, args: args.iter().map(|arg| arg.to_vec()).collect() },
         };
         self.questions.push(Question { conn: self.conn, slot, about });
@@ -618,7 +618,8 @@ impl CallAccounts for CoreBackplane<'_> {
             }
             SessionNote::TransactionInParts => {
                 state.metrics.split_transactions += 1;
-                let hint = "keep its keys in one shard with `together`, and send commands about the node apart";
+                let hint =
+                    "send commands about the node apart, and fewer keys or bytes at once; see docs/TRANSACTIONS.md";
                 if !self.core.owners.together.is_loose()
                     && let Some(left_out) = state.split_lines.due(state.now)
                 {

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use gridkv_engine::Millis;
-use gridkv_engine::command::{CommandId, Spec};
+use gridkv_engine::command::{AtomicRole, CommandId, Spec};
 use gridkv_engine::database::Database;
 use gridkv_net::frame::OF_PRIMARY;
 use gridkv_net::mesh::CoreId;
@@ -59,8 +59,8 @@ pub(crate) struct Question {
 pub(crate) enum About {
     /// A command about the node.
     Command { caller: Caller, spec: &'static Spec, args: Vec<Vec<u8>> },
-    /// Scripts that follow each other in a pipeline.
-    Scripts(Caller, Vec<ScriptCall>),
+    /// Coordinated work of one pipeline, in its order.
+    Batch(Caller, Vec<WorkCall>),
     /// The error of a refused login, which the client gets later.
     RefusedLogin(&'static str),
     /// An HTTP page.
@@ -69,16 +69,21 @@ pub(crate) enum About {
     Web(Box<http::connection::WebQuestion>),
 }
 
-/// An `EVAL`, an `FCALL` or their like, and the place of its reply.
-pub(crate) struct ScriptCall {
+/// A script, a command over several shards or cores, or an `EXEC` with its packed commands; and the place of its reply.
+pub(crate) struct WorkCall {
     pub(crate) slot: u32,
     pub(crate) spec: &'static Spec,
     args: Vec<u8>,
 }
 
-impl ScriptCall {
-    fn new(slot: u32, spec: &'static Spec, args: &[&[u8]]) -> ScriptCall {
-        ScriptCall { slot, spec, args: joined(args) }
+impl WorkCall {
+    /// Whether a task runs this command as coordinated work.
+    pub(crate) fn is_for(spec: &Spec) -> bool {
+        spec.id == CommandId::EXEC || matches!(spec.atomic_role(), AtomicRole::Keyed | AtomicRole::Script)
+    }
+
+    fn new(slot: u32, spec: &'static Spec, args: &[&[u8]]) -> WorkCall {
+        WorkCall { slot, spec, args: joined(args) }
     }
 
     pub(crate) fn args(&self) -> Vec<&[u8]> {

@@ -42,7 +42,7 @@ use crate::cluster::door::JoinDoor;
 use crate::cluster::history::{MapHistory, MapLine};
 use crate::cluster::holdings::Holdings;
 use crate::cluster::mode::{ModeChoice, SwitchWatch};
-use crate::cluster::part::is_alone;
+use crate::cluster::part::{is_alone, may_be_locked};
 use crate::cluster::seeds::Seeds;
 use crate::cluster::shutdown_calls::{ShutdownCall, ShutdownEffect, ShutdownMail};
 use crate::cluster::start_stage::StartStage;
@@ -595,7 +595,7 @@ impl ControlDriver {
                 self.disk.map(map.encode(), holdings);
                 self.history.on_map(self.now().mono, map, self.control.alive()).iter().for_each(MapLine::log);
             }
-            let alone = map.placements.iter().all(|placement| is_alone(placement, *me));
+            let alone = !may_be_locked(map) && map.placements.iter().all(|placement| is_alone(placement, *me));
             let is_sole = |placement| is_alone(placement, *me) || !placement.names(*me);
             self.has_sole_copies = map.quorums.n == 1 && map.placements.iter().all(is_sole);
             self.adopting = Some((map.epoch, alone, self.cores));

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
+use gridkv_engine::command::AtomicRole;
 use gridkv_engine::reply::Reply;
-use gridkv_net::budget::{MemoryNeed, Urgency};
+use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
 use gridkv_net::request::packed::{Transaction, TransactionStep};
 use gridkv_net::resp::Writer;
 
 use super::{after_panic, audit};
-use crate::clients::{Caller, ScriptCall};
+use crate::clients::{Caller, WorkCall};
 use crate::coordinate::{self, PlacedWork, RoundResults, WorkRound, failed};
 use crate::cores::{CoreRc, Counted};
 use crate::data::atomic::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
@@ -25,25 +26,25 @@ use crate::users::address::OF_CLUSTER;
 /// A deferred reply of up to this size fits into the memory of its queued command.
 const SHORT_REPLY: usize = 64;
 
-/// Runs the first script, and maybe further ones. Returns their replies and times.
-pub(super) async fn scripts(core: &CoreRc, caller: &Caller, calls: &[ScriptCall]) -> Vec<(Vec<u8>, Duration)> {
+/// Runs the first work of a batch, and maybe further ones. Returns their replies and times.
+pub(super) async fn first_of(core: &CoreRc, caller: &Caller, calls: &[WorkCall]) -> Vec<(Vec<u8>, Duration)> {
     let most = if core.topology.flushes.is_shared() && !core.topology.owners.spans() { 1 } else { calls.len() };
     let mut round = Vec::<PlacedWork>::with_capacity(most);
     for call in &calls[..most] {
-        let placed = PlacedWork::command(core, caller, call.spec, &call.args());
+        let placed = PlacedWork::of(core, caller, call.spec, &call.args());
         if round.first().is_some_and(|first| !first.shares_round_with(&placed, core)) {
             break;
         }
         // An unknown script must be answered before a later `EVAL` makes it known.
-        let is_refused = placed.work.sources.is_empty();
+        let is_refused = call.spec.atomic_role() == AtomicRole::Script && placed.work.sources.is_empty();
         round.push(placed);
         if is_refused {
             break;
         }
     }
-    let (round, mut replies) = (round.into(), Vec::with_capacity(most));
-    for (result, took) in with_answers(core, caller, &round).await {
-        replies.push((reply_of(core, caller, result, round[0].work.is_limited).await, took));
+    let (round, mut replies) = (WorkRound::from(round), Vec::with_capacity(most));
+    for ((result, took), placed) in with_answers(core, caller, &round).await.into_iter().zip(&*round) {
+        replies.push((finish(core, caller, placed, result).await, took));
     }
     replies
 }
@@ -52,17 +53,24 @@ pub(super) async fn scripts(core: &CoreRc, caller: &Caller, calls: &[ScriptCall]
 pub(super) async fn answer(core: &CoreRc, caller: &Caller, placed: PlacedWork) -> Vec<u8> {
     let round = WorkRound::from([placed]);
     let (result, _) = with_answers(core, caller, &round).await.swap_remove(0);
-    let (work, steps) = (&round[0].work, Transaction::read(&round[0].work.packed).expect("this node has packed it"));
-    let may_be_split = || work.is_transaction && work.sources.is_empty() && steps.watched().next().is_none();
-    if matches!(result, Err(WorkHalt::TooLarge)) && may_be_split() {
-        return in_parts(core, caller, steps).await;
-    }
-    reply_of(core, caller, result, work.is_limited).await
+    finish(core, caller, &round[0], result).await
 }
 
-/// Runs the commands of a transaction that is too large for a cluster, each by itself.
+/// The reply to work that has ended, or is too large to run as one step.
+async fn finish(core: &CoreRc, caller: &Caller, placed: &PlacedWork, result: Result<WorkResult, WorkHalt>) -> Vec<u8> {
+    // Only a connection has `writes`; the crate promises one step.
+    if matches!(result, Err(WorkHalt::TooLarge))
+        && caller.writes.is_some()
+        && placed.may_run_in_parts(&core.topology.owners)
+    {
+        return in_parts(core, caller, Transaction::read(&placed.work.packed).expect("this node has packed it")).await;
+    }
+    reply_of(core, caller, result, placed.work.is_limited).await
+}
+
+/// Runs the commands of a transaction that has turned out too large for a cluster, each by itself.
 async fn in_parts(core: &CoreRc, caller: &Caller, mut steps: Transaction<'_>) -> Vec<u8> {
-    let (mut out, mut args) = (Vec::new(), Vec::new());
+    let (mut out, mut args, mut counted) = (Vec::new(), Vec::new(), Reservation::default());
     core.state.borrow_mut().metrics.split_transactions += 1;
     Writer::new(caller.protocol, &mut out).array(steps.steps_left());
     while let Some(step) = steps.next_step(&mut args).expect("this node has packed it") {
@@ -72,7 +80,8 @@ async fn in_parts(core: &CoreRc, caller: &Caller, mut steps: Transaction<'_>) ->
                 let (args, database) = in_database(spec, &args).expect("this node has packed it");
                 let (caller, args) =
                     (Caller { database, ..caller.clone() }, args.iter().map(|arg| arg.to_vec()).collect());
-                out.extend(Box::pin(super::answer(core.clone(), caller, spec, args)).await);
+                let reply = Box::pin(super::answer(core.clone(), caller, spec, args)).await;
+                out.extend(within_budget(core, &mut counted, reply));
             }
         }
     }
@@ -96,18 +105,24 @@ async fn reply_of(core: &CoreRc, caller: &Caller, result: Result<WorkResult, Wor
     };
     let (mut whole, mut copied) = (Vec::new(), 0);
     for command in deferred {
-        let mut its = Box::pin(super::answer(core.clone(), caller.clone(), command.spec, command.args)).await;
+        let its = Box::pin(super::answer(core.clone(), caller.clone(), command.spec, command.args)).await;
         if let Some(at) = command.at {
-            let (budget, need) = (core.state.borrow().mesh.budget().clone(), MemoryNeed::of(its.len()));
-            if is_limited && its.len() > SHORT_REPLY && !budget.grant(&mut counted, need, Urgency::Next) {
-                its = error_reply(&budget.refusal(&counted, need));
-            }
+            let its = if is_limited { within_budget(core, &mut counted, its) } else { its };
             whole.extend_from_slice(&reply[std::mem::replace(&mut copied, at)..at]);
             whole.extend_from_slice(&its);
         }
     }
     whole.extend_from_slice(&reply[copied..]);
     whole
+}
+
+/// The reply of one command of a transaction, or an error if the clients' memory has no room for it.
+fn within_budget(core: &CoreRc, counted: &mut Reservation, reply: Vec<u8>) -> Vec<u8> {
+    let (budget, need) = (core.state.borrow().mesh.budget().clone(), MemoryNeed::of(reply.len()));
+    match reply.len() <= SHORT_REPLY || budget.grant(counted, need, Urgency::Next) {
+        true => reply,
+        false => error_reply(&budget.refusal(counted, need)),
+    }
 }
 
 /// Tries the first work until it has the answers to all its questions.

@@ -1,6 +1,8 @@
 //! Deletes keys in every shard of the cluster, whichever node is asked: `DELPREFIX`, and under the replicated log also
 //! `FLUSHALL` and `FLUSHDB`.
 //!
+//! A flush is first tried as one transaction ([`crate::coordinate::flush`]). Otherwise it goes as follows.
+//!
 //! Each core sends orders for its range of shards to their primaries. `FLUSHALL` is one record for each shard. The
 //! others are ordinary removals, in slices; a leaderless cluster scans for the keys of a slice. None is atomic across
 //! shards: a key that is written meanwhile may stay. A session begins the command when its earlier ones are answered,

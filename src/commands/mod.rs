@@ -18,7 +18,7 @@
 //! | `info` | `INFO` |
 //! | `acl` | `ACL`: users and their rights |
 //! | `coordinated`, `scripts` | scripts, and transactions or commands over several cores; `SCRIPT` |
-//! | `script_batch` | the scripts of a pipeline |
+//! | `batch` | the coordinated work of a pipeline |
 //! | `functions` | `FUNCTION` |
 //! | `audit` | the log's lines about orders |
 //! | `clients` | `CLIENT LIST`, `INFO`, `KILL` |
@@ -51,6 +51,7 @@ pub(crate) mod admin;
 mod advice;
 mod audit;
 pub(crate) mod backup_part;
+mod batch;
 mod blocked;
 pub(crate) mod changes;
 pub(crate) mod clients;
@@ -79,7 +80,6 @@ mod replication;
 mod restart;
 pub(crate) mod saving;
 pub(crate) mod scans;
-mod script_batch;
 mod scripts;
 pub(crate) mod shutdown;
 pub(crate) mod slow;
@@ -95,12 +95,12 @@ use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{AtomicRole, CommandId, Spec};
+use gridkv_engine::command::{CommandId, Spec};
 use gridkv_engine::reply::Reply;
 use gridkv_net::request::CallEnd;
 use gridkv_net::resp::Writer;
 
-use crate::clients::Caller;
+use crate::clients::{Caller, WorkCall};
 use crate::cluster::control::ControlInput;
 use crate::cluster::requests::level_of;
 use crate::coordinate::PlacedWork;
@@ -142,14 +142,11 @@ type Answered = Result<(), Refused>;
 
 /// Runs and accounts a command about the node, or coordinated work. Returns exactly one reply in the caller's protocol.
 /// The one argument of an EXEC is its packed transaction.
-pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, mut args: Vec<Vec<u8>>) -> Vec<u8> {
+pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, args: Vec<Vec<u8>>) -> Vec<u8> {
     let (began, mut out) = (Instant::now(), Vec::new());
-    let transaction =
-        args.pop_if(|_| spec.id == CommandId::EXEC).map(|packed| PlacedWork::transaction(&core, &caller, &packed));
     let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-    let is_work = matches!(spec.atomic_role(), AtomicRole::Keyed | AtomicRole::Script);
-    if let Some(work) = transaction.or_else(|| is_work.then(|| PlacedWork::command(&core, &caller, spec, &args))) {
-        out = coordinated::answer(&core, &caller, work).await;
+    if WorkCall::is_for(spec) {
+        out = coordinated::answer(&core, &caller, PlacedWork::of(&core, &caller, spec, &args)).await;
     } else {
         let result = dispatch(&core, &caller, spec, &args, &mut out).await;
         audit::order(&core, &caller, spec, &args, &result);
@@ -160,9 +157,14 @@ pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, mu
     }
     // As in Redis, the time for which a client has chosen to wait does not count.
     let took = if spec.categories.contains("blocking") { Duration::ZERO } else { began.elapsed() };
-    let (shown, took) = (|| slowlog::shown(&args), Some(took.into()));
+    let (shown, took) = (|| shown(spec, &args), Some(took.into()));
     core.state.borrow_mut().accounts().account(caller.sender(), spec, &shown, took, CallEnd::of_reply(&out));
     out
+}
+
+/// The words of a command in the slow log: not the packed commands of an `EXEC`.
+fn shown(spec: &Spec, args: &[&[u8]]) -> Vec<Vec<u8>> {
+    slowlog::shown(if spec.id == CommandId::EXEC { &args[..args.len().min(1)] } else { args })
 }
 
 /// Counts the panic of a task, and returns the reply for its client.

@@ -9,7 +9,7 @@ use gridkv_net::ring::ConnId;
 
 use crate::clients::http::{self, Content, HttpRequest, Page};
 use crate::clients::{About, Question};
-use crate::commands::{self, health, readiness, restart, script_batch, web};
+use crate::commands::{self, batch, health, readiness, restart, web};
 use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, Counted};
 use crate::executor;
@@ -24,7 +24,7 @@ pub(crate) fn answer(core: &CoreRc, question: Question) {
         About::Command { caller, spec, args } => {
             answer_later(core, conn, slot, commands::answer(core.clone(), caller, spec, args));
         }
-        About::Scripts(caller, calls) => script_batch::answer(core, conn, caller, calls),
+        About::Batch(caller, calls) => batch::answer(core, conn, caller, calls),
         About::RefusedLogin(text) => answer_later(core, conn, slot, refused_login(text)),
         About::Page(request) => answer_later(core, conn, slot, page(core.clone(), request)),
         About::Web(question) => answer_later(core, conn, slot, web::answer(core.clone(), *question)),

@@ -29,8 +29,8 @@ impl Coordination for CoreHolds<'_> {
 
 async fn with_holds(core: &CoreRc, keys: &KeySet, round: &WorkRound) -> Result<RoundResults, WorkRetry> {
     let topology = &core.topology;
-    // Any script may stray.
-    let mut is_needed = vec![keys.is_open || !round[0].work.sources.is_empty(); topology.cores()];
+    // Any script may stray, and further works have further keys.
+    let mut is_needed = vec![keys.is_open || round.len() > 1 || !round[0].work.sources.is_empty(); topology.cores()];
     keys.cores(&topology.owners).for_each(|core| is_needed[core.index()] = true);
     let (results, logs) = {
         let _permit = topology.holding.take().await;

@@ -30,7 +30,11 @@ impl Coordination for OnPrimary<'_> {
         let (keyspace, spans) = (core.topology.owners.keyspace(), core.topology.owners.spans());
         match keys.shard(keyspace) {
             Some(shard) if spans => return in_one_shard(core, shard, keys, round).await,
-            None if spans && !keys.is_empty() => return Ok(spanning::run(core, round).await),
+            None if spans && !keys.is_empty() => {
+                let results = spanning::run(core, round).await;
+                let has_moved = matches!(&results[0].0, Err(WorkHalt::Error(text)) if text == NO_LOG);
+                return if has_moved { Err(WorkRetry::Moved) } else { Ok(results) };
+            }
             _ => {}
         }
         let Some(hash) = keys.first else {

@@ -22,7 +22,7 @@ const ROUND_BYTES: usize = 32 << 10;
 /// After so many holds a core logs, once, how to do without.
 const MANY_HOLDS: u64 = 100_000;
 
-/// Work that runs in one place, in order. Only scripts share one.
+/// Work that runs in one place, in order. Only its first may watch keys.
 pub(crate) type WorkRound = Arc<[PlacedWork]>;
 
 /// The results of the first works of a round, at least one, each with its time.
@@ -83,7 +83,7 @@ fn count_hold(state: &mut CoreState) {
     state.metrics.holds += 1;
     if state.metrics.holds == MANY_HOLDS {
         tracing::info!(
-            hint = "keep the application's keys in one shard with the setting `together`; a cluster needs that, too",
+            hint = "keep the application's keys in one shard with the setting `together`",
             "transactions or scripts often span cores, which then wait for each other"
         );
     }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use gridkv_engine::command::{AtomicRole, Spec, script_keys};
+use gridkv_engine::command::{AtomicRole, CommandId, Spec, script_keys};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_net::frame::OF_PRIMARY;
@@ -75,6 +75,14 @@ pub(crate) struct PlacedWork {
 }
 
 impl PlacedWork {
+    /// A script, a command, or an `EXEC`. The one argument of that is its packed transaction.
+    pub(crate) fn of(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&[u8]]) -> PlacedWork {
+        match spec.id {
+            CommandId::EXEC => PlacedWork::transaction(core, caller, args[1]),
+            _ => PlacedWork::command(core, caller, spec, args),
+        }
+    }
+
     /// A script, or a command with inner keys of any cores.
     pub(crate) fn command(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&[u8]]) -> PlacedWork {
         let (mut placed, mut packer) = (PlacedWork::new(core, caller, false), Packer::default());
@@ -85,7 +93,7 @@ impl PlacedWork {
     }
 
     /// A transaction that this node has packed.
-    pub(crate) fn transaction(core: &CoreRc, caller: &Caller, packed: &[u8]) -> PlacedWork {
+    fn transaction(core: &CoreRc, caller: &Caller, packed: &[u8]) -> PlacedWork {
         let (mut placed, sound) = (PlacedWork::new(core, caller, true), "this node has checked and packed it");
         let (mut steps, mut args) = (Transaction::read(packed).expect(sound), Vec::new());
         let mut packer = Packer::new(&steps.watched().collect::<Vec<_>>());
@@ -170,6 +178,17 @@ impl PlacedWork {
             && !own.is_empty()
             && !other.is_empty()
             && own.shard(owners.keyspace()) == other.shard(owners.keyspace())
+    }
+
+    /// Whether it is a transaction whose commands may run one by one if it is too large.
+    pub(crate) fn may_run_in_parts(&self, owners: &KeyPlacement) -> bool {
+        let steps = Transaction::read(&self.work.packed).expect("this node has packed it");
+        let is_apart = KeySet { is_open: false, ..self.keys.clone() }.shard(owners.keyspace()).is_none();
+        let needs_whole = |spec: &'static Spec, args: &[&[u8]]| is_apart && owners.needs_whole(spec, args);
+        self.work.is_transaction
+            && self.work.sources.is_empty()
+            && steps.watched().next().is_none()
+            && !steps.any(needs_whole)
     }
 
     pub(crate) fn answers(&self) -> MutexGuard<'_, Vec<Arc<NodeAnswer>>> {

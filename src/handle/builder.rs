@@ -72,7 +72,7 @@ impl Builder {
         Ok(self)
     }
 
-    /// Keeps keys in one shard, so that a cluster can use them in one atomic step: a database (`db:0`), all keys with
+    /// Keeps keys in one shard, so that their transactions need no locks: a database (`db:0`), all keys with
     /// a prefix (`bull:`), or those of each of many prefixes (`app:*:`). Spaces separate the rules.
     ///
     /// The start fails if they are invalid, or differ from those of the cluster or of the data on disk.

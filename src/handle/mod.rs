@@ -499,8 +499,8 @@ impl GridKv {
         self.running.reload_keys()
     }
 
-    /// Deletes every key on every core. Under the replicated log those are the keys of the whole cluster, shard by
-    /// shard. In a leaderless cluster with one copy of each shard, they are the keys of this node.
+    /// Deletes every key on every core. Under the replicated log those are the keys of the whole cluster.
+    /// In a leaderless cluster with one copy of each shard, they are the keys of this node.
     ///
     /// # Errors
     /// [`Error::Closed`]. [`Error::Unknown`] if a shard has not confirmed it: some keys may be left. [`Error::Reply`]

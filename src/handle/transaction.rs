@@ -21,7 +21,7 @@ const MOST_WATCHED: usize = 4096;
 
 /// Commands that run as one step; made by [`GridKv::transaction`].
 ///
-/// On one node they may use any keys; in a cluster those of one shard. As in Redis, a command that fails does not undo
+/// They may use any keys, also in a cluster. As in Redis, a command that fails does not undo
 /// the others.
 ///
 /// ```

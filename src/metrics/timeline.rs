@@ -35,6 +35,8 @@ pub(crate) struct CoreTotals {
     store: StoreStats,
     /// Requests by [`class_of`] their latency.
     latencies: Vec<u64>,
+    /// Transactions over several shards, their microseconds, their retries, and their waits.
+    spanning: [u64; 4],
 }
 
 impl CoreTotals {
@@ -46,7 +48,10 @@ impl CoreTotals {
             latencies[class] += found.count_at_value();
         }
         let (commands, errors) = (metrics.operations(), metrics.errors.iter().sum());
-        CoreTotals { uptime, commands, errors, clients: metrics.connections, memory_limit, store, latencies }
+        let CoreMetrics { spanning_transactions, spanning_microseconds, spanning_retries, spanning_waits, .. } =
+            *metrics;
+        let spanning = [spanning_transactions, spanning_microseconds, spanning_retries, spanning_waits];
+        CoreTotals { uptime, commands, errors, clients: metrics.connections, memory_limit, store, latencies, spanning }
     }
 }
 
@@ -79,6 +84,11 @@ pub(crate) struct TimelinePoint {
     clients: u64,
     commands_total: u64,
     errors_total: u64,
+    /// Transactions over several shards.
+    spanning: f32,
+    spanning_microseconds: f32,
+    spanning_retries: f32,
+    spanning_waits: f32,
 }
 
 impl TimelinePoint {
@@ -93,6 +103,10 @@ impl TimelinePoint {
             point.errors += rate(|core| core.errors);
             point.hits += rate(|core| core.store.hits);
             point.misses += rate(|core| core.store.misses);
+            point.spanning += rate(|core| core.spanning[0]);
+            point.spanning_microseconds += rate(|core| core.spanning[1]);
+            point.spanning_retries += rate(|core| core.spanning[2]);
+            point.spanning_waits += rate(|core| core.spanning[3]);
             point.memory += after.store.memory_bytes;
             point.memory_limit += after.memory_limit;
             point.keys += after.store.keys;

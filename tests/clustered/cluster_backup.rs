@@ -129,6 +129,45 @@ fn metric(node: &Node, name: &str) -> f64 {
 }
 
 #[test]
+fn a_backup_and_an_export_beside_transactions_have_none_by_half_and_no_lock() {
+    let (cluster, is_over, done) = (DiskCluster::start(3, &[]), AtomicBool::new(false), AtomicU64::new(0));
+    let pair = |n: usize| [format!("left:{n}"), format!("right:{n}")];
+    let exported = cluster.folder.at("export.rdb");
+    let backups = std::thread::scope(|scope| {
+        for n in 0..9 {
+            let (mut client, [left, right], is_over, done) = (cluster.nodes[n % 3].connect(), pair(n), &is_over, &done);
+            assert_eq!(client.call(&["MSET", &left, "0", &right, "0"]), Reply::ok());
+            scope.spawn(move || {
+                for next in (1..20_000).map(|n| n.to_string()).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                    done.fetch_add(
+                        u64::from(!client.call(&["MSET", &left, &next, &right, &next]).is_error()),
+                        Ordering::Relaxed,
+                    );
+                }
+            });
+        }
+        until("transactions run", || (done.load(Ordering::Relaxed) > 20).then_some(()));
+        let backups = [0, 1, 2].map(|n| gather(&cluster.nodes[n], &format!("b{n}")));
+        succeeds(&["export", &exported, "--from", &cluster.nodes[0].resp.to_string()]);
+        is_over.store(true, Ordering::Relaxed);
+        backups
+    });
+    for backup in &backups {
+        let node = Node::with_cores(1);
+        import(backup, &node);
+        let mut client = node.connect();
+        for [left, right] in (0..9).map(pair) {
+            assert_eq!(client.call(&["GET", &left]), client.call(&["GET", &right]));
+        }
+        assert_eq!(client.call(&["DBSIZE"]), Reply::Integer(18));
+    }
+    // An export is of no one moment.
+    let node = Node::with_cores(1);
+    succeeds(&["import", &exported, "--into", &node.resp.to_string()]);
+    assert_eq!(node.connect().call(&["KEYS", "*"]).elements().len(), 18);
+}
+
+#[test]
 fn a_backup_under_load_shows_one_moment_in_one_two_and_five_nodes() {
     let cluster = DiskCluster::start(3, &[]);
     let (written, is_over) = ([(); CHAINS].map(|()| Arc::new(AtomicU64::new(0))), Arc::new(AtomicBool::new(false)));

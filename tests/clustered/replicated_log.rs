@@ -27,7 +27,6 @@ struct LogCluster {
     peers: Vec<String>,
     folder: Scratch,
     flags: Vec<String>,
-    variables: &'static [(&'static str, &'static str)],
 }
 
 impl LogCluster {
@@ -37,22 +36,13 @@ impl LogCluster {
 
     /// `flags` gets the cluster's folder.
     fn start_with(count: usize, flags: impl FnOnce(&Path) -> Vec<String>) -> LogCluster {
-        LogCluster::start_in(&[], count, flags)
-    }
-
-    /// The same with these variables in the environment of each node.
-    fn start_in(
-        variables: &'static [(&str, &str)],
-        count: usize,
-        flags: impl FnOnce(&Path) -> Vec<String>,
-    ) -> LogCluster {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let (pid, number) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let folder = Scratch::new("log");
         // Addresses that only this process uses, so they are free when a node returns.
         let peer = |at| format!("127.{}.{}.{}:7381", 65 + (pid >> 8 & 0x3f), pid & 0xff, number as usize * 8 + at + 1);
         let (flags, peers) = (flags(&folder), (0..count).map(peer).collect());
-        let mut cluster = LogCluster { nodes: Vec::new(), peers, folder, flags, variables };
+        let mut cluster = LogCluster { nodes: Vec::new(), peers, folder, flags };
         for at in 0..count {
             let mut node = cluster.begin(at, 0..at);
             node.until_ready();
@@ -75,7 +65,7 @@ impl LogCluster {
         }
         seeds.for_each(|seed| flags.extend(["--seed", &self.peers[seed]]));
         flags.extend(self.flags.iter().map(String::as_str));
-        Node::begin_in(self.variables, &flags)
+        Node::begin(&flags)
     }
 
     /// Ends a node with a signal.
@@ -161,8 +151,7 @@ fn every_node_answers_like_a_single_one_at_every_level() {
         }
     }
     let mut client = cluster.nodes[0].connect();
-    assert!(ask(&mut client, "RENAME a b").is_error() && ask(&mut client, "MSETNX a 1 b 2").is_error());
-    let many: Vec<String> = ["MGET".to_owned()].into_iter().chain((0..4097).map(|key| key.to_string())).collect();
+    let many: Vec<String> = ["MGET".to_owned()].into_iter().chain((0..4097).map(|key| format!("{{a}}{key}"))).collect();
     assert!(matches!(client.call(&many), Reply::Error(text) if text.contains("at most 4096 keys")));
     assert_eq!(client.call(&many[..4097]).elements().len(), 4096);
     assert_eq!(ask(&mut client, "WAIT 1 0"), Reply::Integer(1));
@@ -486,6 +475,15 @@ fn embedded_nodes_share_the_data_of_a_node_that_was_alone() {
     });
     block_on(async {
         assert!(matches!(nodes[2].on_core(0, write_in_place).await.unwrap(), Err(Error::Reply(_))));
+        let mut transfer = nodes[1].transaction().watch("key:2").await.unwrap();
+        let replies = Vec::from_iter((1..=8).map(|n| transfer.incr(format!("account:{n}"), n)));
+        let done = transfer.commit().await.expect("a transaction may use any shards");
+        assert!(replies.into_iter().map(|reply| done.get(reply).unwrap()).eq(1..=8));
+        let mut transfer = nodes[1].transaction().watch("account:1").await.unwrap();
+        (2..=8).for_each(|n| _ = transfer.delete(format!("account:{n}")));
+        nodes[0].incr("account:1", 1).await.unwrap();
+        assert!(matches!(transfer.commit().await, Err(Error::Conflict)));
+        assert_eq!(nodes[2].get("account:8").await.unwrap().unwrap(), "8");
         // The read cache of the first node has the old value.
         nodes[0].set("key:1", "new").await.unwrap();
         assert_eq!(nodes[2].get("key:1").await.unwrap().unwrap(), "new");

@@ -526,6 +526,9 @@ fn upgrade_from_1152e539(name: &str, flags: &[&str]) {
                 assert_eq!(status(&nodes[n])["version"], if has_log || round > 1 { 7 } else { 6 });
                 if has_log {
                     assert_all_agree(&nodes, &mut elements);
+                    let refused = ask(&mut nodes[n].connect(), "MSETNX a 1 b 2");
+                    assert!(matches!(refused, Reply::Error(text) if text.starts_with("CROSSSLOT")));
+                    assert_eq!(ask(&mut nodes[n].connect(), "MSET k1 v1 k2 v2 k3 v3"), Reply::ok());
                 }
                 if is_on_disk {
                     admin(&nodes[n], &["backup", &format!("step-{round}-{n}")]).unwrap();
@@ -540,9 +543,14 @@ fn upgrade_from_1152e539(name: &str, flags: &[&str]) {
             assert_nothing_lost(&nodes, &counters);
             if has_log {
                 assert_all_agree(&nodes, &mut elements);
+                for line in ["RENAME k1 rule:k1", "RENAME rule:k1 other", "RENAME other k1"] {
+                    assert_eq!(ask(&mut nodes[n].connect(), line), Reply::ok(), "{line}");
+                }
             }
         }
-        let newcomer = Machine::new(&free_peer_address().to_string(), 1, &["--seed", &peers[0]]);
+        let rules = flags.iter().skip_while(|flag| **flag != "--together").copied();
+        let flags = Vec::from_iter(["--seed", &peers[0]].into_iter().chain(rules));
+        let newcomer = Machine::new(&free_peer_address().to_string(), 1, &flags);
         assert_refused(newcomer.begin(&released), TOO_OLD);
     });
 }
@@ -562,5 +570,8 @@ fn a_cluster_of_1152e539_with_the_log_in_memory_upgrades_and_goes_back() {
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn a_cluster_of_1152e539_with_the_log_on_disk_upgrades_and_goes_back() {
-    upgrade_from_1152e539("log-on-disk", &["--replication", "log", "--backend", "file"]);
+    upgrade_from_1152e539(
+        "log-on-disk",
+        &["--replication", "log", "--backend", "file", "--together", "rule: counter:"],
+    );
 }

@@ -35,22 +35,6 @@ const KEYS: [&str; 9] = ["a", "b", "c", "{t}list", "{t}sorted", "{t}moved", "{t}
 const USER: &str = "ACL SETUSER ann on nopass +@all &* ~? ~{t}*";
 const CALL: &str = "return redis.pcall(unpack(ARGV))";
 
-/// What depends on the way, as `aspect, deployment, way: commands`. This list may only shrink.
-///
-/// All have one cause, which `docs/COMMANDS.md` and `docs/TRANSACTIONS.md` state: in a cluster, scripts and the
-/// crate's transactions refuse keys of several shards.
-const KNOWN_DIFFERENCES: &str = "
-    SLOWLOG, cluster, CrateTransaction: mget
-    SLOWLOG, cluster, Script: mget
-    SLOWLOG, cluster, ScriptInMulti: mget
-    commandstats, cluster, CrateTransaction: mget
-    commandstats, cluster, Script: mget
-    commandstats, cluster, ScriptInMulti: mget
-    reply, cluster, CrateTransaction: mget
-    reply, cluster, Script: mget
-    reply, cluster, ScriptInMulti: mget
-";
-
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Way {
     Alone,
@@ -241,8 +225,7 @@ fn every_way_shows_the_same_replies_refusals_logs_counts_and_events() {
         }
     }
     let found: Vec<String> = found.iter().map(|(place, names)| format!("{place}: {}", names.join(" "))).collect();
-    let known: Vec<&str> = KNOWN_DIFFERENCES.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    assert!(found == known, "{details}\nthe differences are now:\n{}", found.join("\n"));
+    assert!(found.is_empty(), "{details}\nthe differences are:\n{}", found.join("\n"));
 }
 
 fn calls(client: &mut Client, name: &str) -> String {

@@ -121,16 +121,9 @@ fn a_cluster_keeps_keys_together_through_a_failover() {
         client,
         &format!(
             "CLUSTER KEYSLOT bull:x => {bull}
-             RENAME rq:a rq:b =~ CROSSSLOT 'rq:a' and 'rq:b' are in different shards
-             RENAME rq:a rq:b =~ together = rq:
-             SORT app:x:ids BY app:*:w =~ must be in the shard
-             SORT {{tag}} BY bull:{{tag}}* =~ must be in the shard
-             RENAME a b =~ together = db:0
-             MULTI => OK
-             RENAME rq:a rq:b => QUEUED
-             DEL rq:a => QUEUED
-             EXEC =~ CROSSSLOT
-             MOVE a 2 =~ CROSSSLOT 'a' of database 0 and 'a' of database 2
+             SET rq:a 1 => OK
+             RENAME rq:a rq:b => OK
+             MOVE rq:b 2 => 1
              RPUSH bull:wait job => 1"
         ),
     );
@@ -142,6 +135,22 @@ fn a_cluster_keeps_keys_together_through_a_failover() {
     let client = &mut cluster.nodes[0].connect();
     until("another primary serves", || (flat(&ask(client, "LLEN bull:wait")) == "1").then_some(()));
     check(client, "LMOVE bull:wait bull:active LEFT LEFT => job");
+}
+
+#[test]
+fn a_cluster_without_transactions_over_several_shards_suggests_a_rule() {
+    let cluster = Cluster::of_three_with(&["--together", RULES, "--replication", "leaderless"]);
+    check(
+        &mut cluster.nodes[0].connect(),
+        "RENAME rq:a rq:b =~ CROSSSLOT 'rq:a' and 'rq:b' are in different shards
+         RENAME rq:a rq:b =~ together = rq:
+         RENAME a b =~ together = db:0
+         MULTI => OK
+         RENAME rq:a rq:b => QUEUED
+         DEL rq:a => QUEUED
+         EXEC =~ CROSSSLOT
+         MOVE a 2 =~ CROSSSLOT 'a' of database 0 and 'a' of database 2",
+    );
 }
 
 /// The port of each slot's primary.

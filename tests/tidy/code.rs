@@ -161,7 +161,7 @@ const CIRCLES: &[(&str, &str)] = &[
     ("src/cluster/requests", "direct runner"),
     (
         "src/commands",
-        "admin advice backup_part cluster cluster_backup emptying following pages replication saving scans script_batch web",
+        "admin advice backup_part batch cluster cluster_backup emptying following pages replication saving scans web",
     ),
     ("src/config", "hints settings table"),
     ("src/data", "cold room run work"),

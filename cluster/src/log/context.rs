@@ -20,6 +20,9 @@ use crate::planted::{Bug, Planted};
 use crate::spanning::LockTables;
 use crate::view::View;
 
+/// Bytes of the longest reply to a write that is not looked at for a refusal.
+pub(super) const USUAL_REPLY: usize = 48;
+
 /// How long a machine waits for an answer before it asks again.
 pub(super) const RETRY_MS: Millis = 100;
 /// The longest wait for a page. One entry may have 64 MiB.
@@ -186,6 +189,11 @@ impl ShardContext<'_> {
             return None;
         }
         self.core.disks.shortage(&self.core.links, self.view, self.shard, need)
+    }
+
+    /// The nodes that a refusal for want of memory names, and one for want of disk.
+    pub(super) fn full_nodes(&self) -> [NodeNo; 2] {
+        [self.core.fullest, self.shortage(0).map(|it| it.node)].map(|node| node.unwrap_or(self.view.me))
     }
 
     /// Whether the log on disk takes so many bytes of changes, and has `kept` bytes left then.

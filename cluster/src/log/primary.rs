@@ -17,7 +17,7 @@ use gridkv_engine::store::ShardRole;
 use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRunner};
 use super::cold::is_at_hand;
 use super::comparison::DigestComparisons;
-use super::context::{RETRY_MS, ShardContext, prefetch_start};
+use super::context::{RETRY_MS, ShardContext, USUAL_REPLY, prefetch_start};
 use super::copy::{ShardCopy, digest_word, meets_expired};
 use super::followers::Followers;
 use super::landmarks::pack_landmarks;
@@ -30,9 +30,6 @@ use super::{steps, stuck};
 use crate::ids::NodeNo;
 use crate::map::majority;
 use crate::planted::Bug;
-
-/// Bytes of the longest reply to a write that is not looked at for a refusal.
-const USUAL_REPLY: usize = 48;
 
 /// What has become of a request at its primary.
 #[derive(Debug)]
@@ -527,7 +524,7 @@ fn write(
     let mut reply = copy.run(cx, runner, (request.kind, request.bytes), token);
     before.into_iter().for_each(|before| cx.store.budget_mut().end_shortage(before));
     if reply.len() > USUAL_REPLY {
-        let [memory, disk] = [cx.core.fullest, shortage.map(|it| it.node)].map(|node| node.unwrap_or(cx.view.me));
+        let [memory, disk] = cx.full_nodes();
         runner.name_full_node(request.bytes, memory, disk, &mut reply);
     }
     let limits = &cx.core.limits;

@@ -10,7 +10,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::store::Store;
 
 use super::api::{DiskRoom, RequestKind, RequestRun, RequestRunner, ShardHistory};
-use super::context::ShardContext;
+use super::context::{ShardContext, USUAL_REPLY};
 use super::copy::ShardCopy;
 use super::wire::{Demand, Forward};
 use crate::map::LOG_2_VERSION;
@@ -117,9 +117,13 @@ fn run_in_table(
     step: &TxnStep<'_>,
 ) -> StepEffect {
     let (shard, history): (_, &dyn ShardHistory) = (cx.shard, copy);
+    let [memory, disk] = cx.full_nodes();
     let run = &mut |store: &mut Store, request: &[u8], wall: Millis| {
         let (mut reply, kind) = (Vec::new(), RequestKind::Conditional);
         runner.run(RequestRun { store, shard, kind, request, wall, token: None, history }, &mut reply);
+        if reply.len() > USUAL_REPLY {
+            runner.name_full_node(request, memory, disk, &mut reply);
+        }
         reply
     };
     let (store, planted) = (&mut *cx.store, cx.core.planted);

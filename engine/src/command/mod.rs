@@ -143,8 +143,8 @@ pub enum Route {
     Session,
     /// On the owner of its one key.
     Key,
-    /// As one step on all its keys. A node that is alone coordinates their cores; in a cluster, keys in several shards
-    /// are refused with `CROSSSLOT`.
+    /// As one step on all its keys. A node coordinates their cores or shards; an older or leaderless cluster refuses
+    /// keys in several shards with `CROSSSLOT`.
     Shard,
     /// Each owner runs it on its own keys, and the results are merged.
     Split(Merge),

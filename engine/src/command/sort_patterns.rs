@@ -18,7 +18,7 @@ use crate::store::{Store, StoreError};
 use crate::together::TogetherRules;
 
 pub(super) const ELSEWHERE: CommandFailure = CommandFailure::Text(
-    "ERR in a cluster the keys of a BY or GET pattern of SORT must be in the shard of the sorted key; give both one \
+    "ERR in this cluster the keys of a BY or GET pattern of SORT must be in the shard of the sorted key; give both one \
      hash tag, as in SORT {user}:ids BY {user}:age:*, or one rule of the setting together",
 );
 const TOO_MUCH: CommandFailure =

@@ -105,15 +105,15 @@ impl KeyPlacement {
             return Err(CommandRefusal::arity(spec).to_string());
         }
         let (route, is_alone) = (spec.route_of(args), sharing == ShardSharing::Alone);
-        let spans = !is_alone && self.spans();
-        let is_whole = || {
+        let is_within_limits = || {
             let bytes: usize = args.iter().map(|arg| 4 + arg.len()).sum();
-            !self.together.is_loose()
-                && spec.keys(args).count() <= MOST_SPANNING_KEYS
-                && bytes < MOST_SPANNING_BYTES - 64
+            spec.keys(args).count() <= MOST_SPANNING_KEYS && bytes < MOST_SPANNING_BYTES - 64
         };
-        let spans = spans && (route == Route::Shard || is_whole());
-        let by_core = is_alone || route != Route::Shard && !spans;
+        let (spans, by_core) = match route {
+            Route::Shard => (!is_alone && self.spans(), is_alone),
+            _ if self.is_all_atomic(sharing) => (is_within_limits(), false),
+            _ => (false, true),
+        };
         let (first, apart) = self.first_and_apart(spec.keys(args).map(|at| args[at]), by_core);
         // In a cluster, a read of streams in several shards visits them in turn even without `BLOCK`.
         if may_wait && spec.awaits_keys() && (!is_alone && apart.is_some() || blocking::may_wait(spec, args)) {
@@ -150,26 +150,27 @@ impl KeyPlacement {
                 AtomicRole::Keyed if spans && spec.name.starts_with("sort") => true,
                 AtomicRole::Session | AtomicRole::Keyed => continue,
                 AtomicRole::Script | AtomicRole::Deferred => spans || sharing != ShardSharing::Unordered,
-                AtomicRole::AllShards => is_alone || spans && !self.together.is_loose(),
+                AtomicRole::AllShards => is_alone || self.is_all_atomic(sharing),
                 AtomicRole::Apart => false,
             };
             (is_coordinated, has_script) = (true, has_script || role == AtomicRole::Script);
             obstacle = obstacle.or((!fits && may_be_split).then_some(spec.name));
         }
-        // A command over several shards would fail, and the ones behind it may count on it: RENAME, then DEL.
-        let needs_whole = |QueuedCommand { spec, args }: &QueuedCommand| {
-            let crosses = || self.first_and_apart(spec.keys(args).map(|at| &*args[at]), false).1.is_some();
-            spec.flags.contains(Flags::WRITE) && spec.shows_elements() && spec.group != "hyperloglog"
-                || spec.route == Route::Shard && crosses()
+        let is_too_large = || {
+            let bytes: usize = queue.iter().flat_map(|step| &step.args).map(|arg| 4 + arg.len()).sum();
+            bytes > MOST_SPANNING_BYTES || QueuedCommand::keys(queue, watched).count() > MOST_SPANNING_KEYS
         };
         let (may_be_split, in_parts) =
             (may_be_split && !is_watching, TransactionPlan::InParts { has_keys: first.is_some() || has_script });
         match (apart, obstacle) {
             (None, _) if !is_coordinated => Ok(TransactionPlan::Owner(first)),
             _ if may_be_split && (apart.is_some() || has_script) && self.together.is_loose() => Ok(in_parts),
-            (Some([a, b]), _) if !is_alone && !spans => {
-                match may_be_split && !has_script && !queue.iter().any(needs_whole) {
+            (Some([a, b]), _) if !is_alone && (!spans || is_too_large()) => {
+                let needs_whole = |step: &QueuedCommand| self.needs_whole(step.spec, &step.args);
+                match may_be_split && !queue.iter().any(needs_whole) {
                     true => Ok(in_parts),
+                    // It is refused where it would run.
+                    false if spans && obstacle.is_none() => Ok(TransactionPlan::Coordinated),
                     false => Err(together::apart(a, b)),
                 }
             }
@@ -179,6 +180,21 @@ impl KeyPlacement {
                 "ERR '{name}' works on all shards or on the node; a transaction with WATCH cannot have it: send it apart"
             )),
         }
+    }
+
+    /// Whether a transaction over several shards that has this command must not run in parts. Applications count on
+    /// the atomicity of writes to collections, and a command over several shards may fail: RENAME, then DEL.
+    pub fn needs_whole(&self, spec: &Spec, args: &[impl AsRef<[u8]>]) -> bool {
+        let crosses = || self.first_and_apart(spec.keys(args).map(|at| args[at].as_ref()), false).1.is_some();
+        spec.atomic_role() == AtomicRole::Script
+            || spec.flags.contains(Flags::WRITE) && spec.shows_elements() && spec.group != "hyperloglog"
+            || spec.route == Route::Shard && crosses()
+    }
+
+    /// Whether even commands like `MSET` are transactions, unless they are too large.
+    #[inline]
+    pub fn is_all_atomic(&self, sharing: ShardSharing) -> bool {
+        sharing != ShardSharing::Alone && self.spans() && !self.together.is_loose()
     }
 
     /// Whether a command may read keys of other shards than those of the keys that it names.

@@ -214,8 +214,9 @@ impl Session {
     /// Handles EXEC. One that is passed on as a whole is accounted where it ends.
     pub(super) fn exec(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
         let begun = self.plan_exec(back).and_then(|plan| match plan {
-            TransactionPlan::Owner(hash) => self.exec_whole(false, hash, back, out),
             TransactionPlan::Coordinated => self.exec_whole(true, None, back, out),
+            _ if self.batch.is_some() => Ok(CommandOutcome::Later),
+            TransactionPlan::Owner(hash) => self.exec_whole(false, hash, back, out),
             TransactionPlan::InParts { has_keys } => {
                 if has_keys {
                     back.note(SessionNote::TransactionInParts);
@@ -273,7 +274,7 @@ impl Session {
         let touch = touches.find(|touch| *touch != Touch::Read).unwrap_or(Touch::Read);
         if self.claims.forbid_any(keys.iter().copied(), touch)
             || !own && !back.has_room(owner)
-            || is_task && self.is_waiting()
+            || is_task && self.is_waiting() && self.batch.is_none()
         {
             return Ok(CommandOutcome::Later);
         }
@@ -313,7 +314,7 @@ impl Session {
         }
         if is_task {
             self.promise(queued_bytes + need.bytes);
-            self.barrier = Some(slot);
+            (self.barrier, self.batch) = (Some(slot), Some(slot).filter(|_| self.before_exec.is_none()));
             back.start_task(slot, &self.client, CommandId::EXEC.spec(), &[b"exec", &packed]);
         } else {
             self.claim(slot, keys, touch, back);

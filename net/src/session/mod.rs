@@ -31,6 +31,7 @@
 //! sockets ([`crate::ring`]), and the replies to commands of the node.
 
 mod backplane;
+mod batch;
 mod claims;
 mod commands;
 mod exec;
@@ -42,7 +43,6 @@ mod pause;
 mod reads;
 mod replies;
 mod route;
-mod scripts;
 pub mod sentinel;
 mod stateless;
 #[cfg(any(test, feature = "testing"))]
@@ -271,6 +271,8 @@ pub struct Session {
     running_bytes: usize,
     /// The slot that must be answered before reading continues.
     barrier: Option<u32>,
+    /// The same slot, if further work may join what it waits for.
+    batch: Option<u32>,
     stalled: bool,
     /// It is stalled by `CLIENT PAUSE`.
     is_paused: bool,
@@ -314,6 +316,7 @@ impl Session {
             running: VecDeque::new(),
             running_bytes: 0,
             barrier: None,
+            batch: None,
             stalled: false,
             is_paused: false,
             closing: false,
@@ -497,7 +500,7 @@ impl Session {
             }
             self.claims.release(slot);
             if self.barrier == Some(slot) {
-                self.barrier = None;
+                (self.barrier, self.batch) = (None, None);
                 if let Some(before) = self.before_exec.take()
                     && !exec::has_run(answer.bytes)
                 {
@@ -581,7 +584,7 @@ impl Session {
                     let step = self.dispatch(&spans, &input[at..], back, out);
                     at += if step == CommandOutcome::Done { consumed } else { 0 };
                     if self.barrier.is_some() && is_open && at < input.len() {
-                        at += self.batch_scripts(&input[at..], &mut spans, back, out);
+                        at += self.fill_batch(&input[at..], &mut spans, back, out);
                     }
                     step
                 }

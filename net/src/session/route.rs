@@ -3,11 +3,11 @@
 //! Its keys are inner keys, and its user may run it. Not here: the fast path of GET and SET, and EXEC (`exec`).
 
 use gridkv_engine::buffer::LONG;
-use gridkv_engine::command::{Flags, Merge, Property, Spec};
+use gridkv_engine::command::{Flags, Merge, Property, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace};
 
 use super::claims::Touch;
-use super::{Backplane, CommandOutcome, Session};
+use super::{Backplane, CommandOutcome, Session, SessionNote};
 use crate::budget::MemoryNeed;
 use crate::frame::ReplyStatus;
 use crate::mesh::CoreId;
@@ -30,15 +30,32 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         match back.placement().plan(back.sharing(), spec, args, may_wait) {
+            Ok(RequestPlan::Coordinated) => {
+                // In a transaction that runs in parts, a further transaction for each command would only cost time.
+                if let (false, Route::Split(merge)) = (may_wait, spec.route_of(args)) {
+                    return self.split(call, merge, back, out);
+                }
+                let outcome = self.in_task(call, back, out);
+                self.batch = self.barrier;
+                outcome
+            }
+            // Nothing else joins a batch.
+            Ok(_) if self.batch.is_some() && spec.route != Route::Session => CommandOutcome::Later,
             Ok(plan) if self.is_ordered(back) && self.awaits_earlier(spec, &plan, back) => CommandOutcome::Later,
             Ok(RequestPlan::Owner(hash)) => self.one(call, hash, back, out),
             Ok(RequestPlan::Session) => self.own(spec, args, back, out),
-            Ok(RequestPlan::Split(merge)) => self.split(call, merge, back, out),
+            Ok(RequestPlan::Split(merge)) => {
+                let outcome = self.split(call, merge, back, out);
+                if may_wait && outcome == CommandOutcome::Done && back.placement().is_all_atomic(back.sharing()) {
+                    back.note(SessionNote::TransactionInParts);
+                }
+                outcome
+            }
             Ok(RequestPlan::Every(merge)) if !back.needs_task(&self.client, spec) => self.every(call, merge, back, out),
             Ok(RequestPlan::Node) if spec.has(Property::PUBLISHES) && !self.is_waiting() => {
                 self.run_own(spec, args, back, out)
             }
-            Ok(RequestPlan::Every(_) | RequestPlan::Node | RequestPlan::Coordinated) => self.in_task(call, back, out),
+            Ok(RequestPlan::Every(_) | RequestPlan::Node) => self.in_task(call, back, out),
             // It begins when all earlier replies are in, and nothing behind it runs before its own.
             Ok(RequestPlan::Wait) if self.is_waiting() => CommandOutcome::Later,
             Ok(RequestPlan::Wait) => {
@@ -60,7 +77,7 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        // Only a further script of a batch comes here behind a barrier.
+        // Only further work of a batch comes here behind a barrier.
         if self.is_waiting() && self.barrier.is_none() {
             return CommandOutcome::Later;
         }

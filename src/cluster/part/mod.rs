@@ -37,6 +37,7 @@ use gridkv_net::request::{RemoteAnswer, Request};
 pub(crate) use self::copies::CopyCounts;
 pub(crate) use self::limits::{backlog_bytes, link_config};
 use self::limits::{leaderless_limits, link_queue, log_limits};
+pub(crate) use self::news::may_be_locked;
 use crate::Error;
 use crate::clock::{unix_ms, unix_us};
 use crate::cluster::Level;
@@ -45,7 +46,7 @@ use crate::cluster::control;
 use crate::cluster::paused::{PausedRequest, PausedRequests, STILL_PAUSED};
 use crate::cluster::requests::{
     AskedRequest, EndedRequests, OrderReply, Origin, RequestContext, RequestReplies, Requests, ShardOrder, ShareKind,
-    ShareReply,
+    ShareReply, ShareTerms,
 };
 use crate::cluster::routes::Routes;
 use crate::cluster::sharing::WaitingMap;
@@ -332,12 +333,12 @@ impl ClusterPart {
         &mut self,
         state: &mut CoreState,
         shard: ShardId,
-        terms: (ShareKind, Level),
+        terms: ShareTerms,
         request: &[u8],
         reply: oneshot::Sender<ShareReply>,
     ) {
         if self.is_logged()
-            && (!state.solo || terms.0 == ShareKind::Step)
+            && (!state.solo || terms.kind == ShareKind::Step)
             && self.shards.view().owned.contains(&shard.0)
         {
             let (requests, mut lent) = self.lend(state);

@@ -1,6 +1,6 @@
 //! A core and the control plane: adopts maps and other news, and reports what the machines have reached.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::LogShards;
@@ -23,12 +23,14 @@ const ROOM_MS: Millis = 200;
 const HAS_COLLECTIONS: &str = "its data has collections, and its leaderless cluster stores strings only: put the node's \
                                own data back, or send this data to a cluster with the log by `gridkv-node import`";
 
-/// Whether the cluster runs work over several shards as one transaction. Until that is complete, it does so only if the
-/// environment of its nodes has `GRIDKV_SPANNING`.
+/// Whether the cluster runs work over several shards as one transaction.
 fn may_span(map: &Map) -> bool {
-    static IS_ON: LazyLock<bool> =
-        LazyLock::new(|| std::env::var_os("GRIDKV_SPANNING").is_some_and(|it| !it.is_empty()));
-    *IS_ON && map.has_log() && map.version >= LOG_2_VERSION
+    map.has_log() && map.version >= LOG_2_VERSION
+}
+
+/// Whether another node may lock keys, even one that has no shard. A node that is alone would not look at that.
+pub(crate) fn may_be_locked(map: &Map) -> bool {
+    may_span(map) && map.present().count() > 1
 }
 
 impl ClusterPart {
@@ -54,9 +56,7 @@ impl ClusterPart {
     }
 
     fn is_solo_in(&self, map: &Map, me: NodeNo) -> bool {
-        // Other nodes may lock its keys, and a solo core would not look at that.
-        let may_be_locked = may_span(map) && map.present().count() > 1;
-        !may_be_locked && self.shards.view().owned.clone().all(|shard| is_alone(map.placement(ShardId(shard)), me))
+        !may_be_locked(map) && self.shards.view().owned.clone().all(|shard| is_alone(map.placement(ShardId(shard)), me))
     }
 
     /// Applies news of the control plane. Returns the answer for it, if any.

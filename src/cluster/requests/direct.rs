@@ -27,7 +27,7 @@ use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hot::KeyUse;
 use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::{LentEntry, Store, StoreError};
-use gridkv_net::budget::{ClientBudget, MemoryNeed};
+use gridkv_net::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, OF_PRIMARY, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::push_field;
@@ -98,12 +98,23 @@ pub(crate) enum ShareKind {
     Write,
 }
 
+/// How such a part runs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ShareTerms {
+    pub(crate) kind: ShareKind,
+    pub(crate) level: Level,
+    /// Whether its reply is dropped if the clients' memory has no room for it.
+    pub(crate) is_limited: bool,
+}
+
 /// Its reply.
 #[derive(Debug, Default)]
 pub(crate) struct ShareAnswer {
     pub(crate) bytes: Vec<u8>,
     /// The entries and the names, if a copy on this node has lent them.
     pub(crate) lent: Option<[Vec<LentEntry>; 2]>,
+    /// That of the bytes, if they are limited.
+    pub(crate) memory: Option<Reservation>,
 }
 
 /// That, or the error for a client.
@@ -403,11 +414,12 @@ impl DirectRequests {
     pub(crate) fn begin_share(
         &mut self,
         lent: &mut RequestContext<'_>,
-        (shard, (kind, level), bytes): (ShardId, (ShareKind, Level), &[u8]),
+        (shard, ShareTerms { kind, level, is_limited }, bytes): (ShardId, ShareTerms, &[u8]),
         reply: oneshot::Sender<ShareReply>,
     ) {
         let Some(log) = lent.shards.log_mut() else { return };
-        let token = OF_ORDER | OF_SHARE | self.shares.insert((shard, ShareAnswer::default(), reply)) as u64;
+        let answer = ShareAnswer { memory: is_limited.then(Reservation::default), ..ShareAnswer::default() };
+        let token = OF_ORDER | OF_SHARE | self.shares.insert((shard, answer, reply)) as u64;
         let (hash, is_read) = (lent.store.keyspace().first_hash(shard), kind == ShareKind::Read);
         self.load.add(Origin::Here, 1, bytes.len());
         if kind == ShareKind::Step {
@@ -608,7 +620,7 @@ impl DirectRequests {
         if token & OF_ORDER != 0 {
             return match token & OF_SHARE {
                 0 => self.finish_order(ending.accounts.settings, number, result),
-                _ => self.finish_share(ending.accounts.settings, number, bytes.len(), result),
+                _ => self.finish_share(ending, number, bytes.len(), result),
             };
         }
         let (request, part, text) = (&mut self.requests[number], (token >> 32) as usize, &mut String::new());
@@ -726,12 +738,26 @@ impl DirectRequests {
     }
 
     #[inline(never)]
-    fn finish_share(&mut self, settings: &Settings, number: usize, bytes: usize, result: Result<&[u8], RequestError>) {
-        let (shard, answer, to) = self.shares.remove(number);
+    fn finish_share(
+        &mut self,
+        ending: &RequestEnding<'_>,
+        number: usize,
+        bytes: usize,
+        result: Result<&[u8], RequestError>,
+    ) {
+        let (shard, mut answer, to) = self.shares.remove(number);
         self.load.remove(Origin::Here, 1, bytes);
-        let reply = result.map(|bytes| ShareAnswer { bytes: bytes.to_vec(), ..answer });
+        let reply = result.map_err(|why| error_text(why, shard, ending.accounts.settings)).and_then(|bytes| {
+            let need = MemoryNeed::of_value(bytes.len());
+            if let Some(memory) = answer.memory.as_mut().filter(|_| need.bytes > SHORT_NEED)
+                && !ending.budget.grant(memory, need, Urgency::Next)
+            {
+                return Err(ending.budget.refusal(memory, need));
+            }
+            Ok(ShareAnswer { bytes: bytes.to_vec(), ..answer })
+        });
         // Nobody waits for some steps.
-        let _ = to.send(reply.map_err(|why| error_text(why, shard, settings)));
+        let _ = to.send(reply);
     }
 
     #[inline]

@@ -52,7 +52,7 @@ use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::resp::Writer;
 use gridkv_net::returns;
 
-pub(crate) use direct::{OrderReply, ShardOrder, ShareAnswer, ShareKind, ShareReply};
+pub(crate) use direct::{OrderReply, ShardOrder, ShareAnswer, ShareKind, ShareReply, ShareTerms};
 pub(crate) use memory::need_of_copies;
 pub(crate) use replies::{AskedRequest, EndedRequests, RequestReplies};
 

@@ -8,10 +8,11 @@ use gridkv_cluster::map::Map;
 use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::store::StoreError;
 use gridkv_net::frame::ReplyStatus;
-use gridkv_net::request::packed::{Transaction, discarded};
+use gridkv_net::request::packed::{Transaction, discarded, fields, joined};
 use gridkv_net::request::{RemoteAnswer, Request};
 
 use super::encoding::{self, LoggedRequest};
+use crate::data::share::{CheckReply, SHARE_FORM, ShareRequest};
 
 /// A longer reply is no refusal.
 const LONGEST_REFUSAL: usize = 1024;
@@ -49,6 +50,17 @@ pub(super) fn refuse_for_disk(map: &Map, request: &[u8], shortage: DiskShortage,
 /// See [`gridkv_cluster::log::RequestRunner::name_full_node`].
 #[inline(never)]
 pub(super) fn name_full_node(map: &Map, request: &[u8], [memory, disk]: [NodeNo; 2], reply: &mut Vec<u8>) {
+    let with_name = |bytes: &[u8]| {
+        let (text, no_memory) = (str::from_utf8(bytes).ok(), StoreError::OutOfMemory.to_string());
+        let named = text
+            .filter(|text| text.len() <= LONGEST_REFUSAL)?
+            .replacen(&no_memory, &format!("{no_memory} The memory of {} is full.", name_of(map, memory)), 1)
+            .replacen(&StoreError::DiskFull.to_string(), &disk_text(map, disk), 1);
+        Some(named)
+    };
+    if let [SHARE_FORM, share @ ..] = request {
+        return name_in_share(ShareRequest::read(share), reply, with_name);
+    }
     let Some((RemoteAnswer { status, aux, bytes }, reads)) = encoding::read_reply(reply) else { return };
     let is_work = || encoding::with_request(request, |request| matches!(request, Ok(LoggedRequest::Work(_))));
     let is_error = match (status, bytes) {
@@ -56,14 +68,26 @@ pub(super) fn name_full_node(map: &Map, request: &[u8], [memory, disk]: [NodeNo;
         (ReplyStatus::Value, [0, b'-', ..]) => is_work(),
         _ => false,
     };
-    if !is_error || bytes.len() > LONGEST_REFUSAL {
-        return;
-    }
-    let Ok(text) = str::from_utf8(bytes) else { return };
-    let no_memory = StoreError::OutOfMemory.to_string();
-    let named = text
-        .replacen(&no_memory, &format!("{no_memory} The memory of {} is full.", name_of(map, memory)), 1)
-        .replacen(&StoreError::DiskFull.to_string(), &disk_text(map, disk), 1);
+    let Some(named) = is_error.then(|| with_name(bytes)).flatten() else { return };
     *reply = named.into_bytes();
     encoding::end_reply(reply, 0, status, aux, reads);
+}
+
+/// The same for the requests of transactions and scripts that can be refused.
+fn name_in_share(request: Option<ShareRequest<'_>>, reply: &mut Vec<u8>, with_name: impl Fn(&[u8]) -> Option<String>) {
+    let named = |text: String| with_name(text.as_bytes()).unwrap_or(text);
+    match request {
+        Some(ShareRequest::Check { .. }) => match CheckReply::read(&std::mem::take(reply)) {
+            CheckReply::Refused(text) => CheckReply::Refused(named(text)).write(reply),
+            CheckReply::Passed { keys, full } => CheckReply::Passed { keys, full: full.map(named) }.write(reply),
+            other => other.write(reply),
+        },
+        Some(ShareRequest::Works(_)) => {
+            let is_error = |result: &&[u8]| matches!(result, [0, 0, b'-', ..] | [1, ..]);
+            let Some(results) = fields(reply).filter(|results| results.iter().any(is_error)) else { return };
+            let named = |result: &[u8]| is_error(&result).then(|| with_name(result)).flatten().map(String::into_bytes);
+            *reply = joined(results.into_iter().map(|result| named(result).unwrap_or_else(|| result.to_vec())));
+        }
+        _ => {}
+    }
 }

@@ -20,7 +20,7 @@ use gridkv_engine::store::Store;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation};
 use gridkv_net::frame::ReplyStatus;
 use gridkv_net::request::Request;
-use gridkv_net::request::packed::{Transaction, discarded};
+use gridkv_net::request::packed::{Transaction, discarded, fields};
 
 use super::direct::{DirectRequests, RequestEnding};
 use super::encoding::{self, LoggedRequest};
@@ -137,6 +137,13 @@ impl RequestRunner for LogRunner<'_> {
                     work = AtomicWork::read(bytes);
                     let Some(work) = &work else { return };
                     Request::Exec(&work.packed, work.protocol)
+                }
+                Ok(LoggedRequest::Share(ShareRequest::Works(works))) if store.is_preparing() => {
+                    for work in fields(works).into_iter().flatten().filter_map(AtomicWork::read) {
+                        let request = Request::Exec(&work.packed, work.protocol);
+                        each_key(&request, &mut |key| is_free &= !store.waits_for_prepared(store.locate(key)));
+                    }
+                    return;
                 }
                 _ => return,
             };

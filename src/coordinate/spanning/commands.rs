@@ -5,6 +5,8 @@
 //!
 //! The anchor's keys are not locked: its commands run with the commit. So a hot key with cold partners keeps its rate,
 //! and the anchor is the shard that most other transactions want.
+//!
+//! Works that follow each other in a pipeline run as one transaction, and so share its commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +16,7 @@ use gridkv_cluster::spanning::coordinator::{
     TxnEnd, TxnReads, TxnWork, WantedLocks, WorkVerdict, read_without_locks, scope_of,
 };
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
-use gridkv_engine::command::{AtomicRole, Flags, Route, Spec};
+use gridkv_engine::command::{AtomicRole, Flags, Property, Route, Spec};
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_engine::reply::Reply;
 use gridkv_net::budget::{FREE_BYTES, Reservation};
@@ -23,12 +25,12 @@ use gridkv_net::request::packed::{Packer, Transaction, TransactionStep, Watched,
 use gridkv_net::request::{CallEnd, Gathering, MOST_SPANNING_KEYS, RemoteAnswer, SplitCommand};
 use gridkv_net::resp::Writer;
 
-use super::lines::{PlaceInLines, uses_of};
-use super::{CoreHost, REPLY_LOST, level_for, transact, without_commit};
-use crate::cluster::requests::ShareKind;
+use super::lines::uses_of;
+use super::{CoreHost, LATE, REPLY_LOST, WorkResults, transact, without_commit};
+use crate::cluster::requests::{ShareAnswer, ShareKind, level_of};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
-use crate::data::atomic::{DeferredCommand, WorkHalt, WorkResult, in_database};
+use crate::data::atomic::{AtomicWork, DeferredCommand, WorkHalt, WorkResult, in_database};
 use crate::data::run::CallSender;
 use crate::data::share::{CheckReply, MOST_SHARED, READ_DONE, ShareRequest};
 use crate::data::work::may_work;
@@ -39,6 +41,17 @@ enum ReplySource<'a> {
     Deferred(&'static Spec, Vec<&'a [u8]>),
     /// From the next replies of these shards. Those of several are gathered.
     Shards(&'static Spec, Vec<&'a [u8]>, Vec<ShardId>, Option<Gathering>),
+}
+
+/// The replies of each shard that are not used yet.
+type ShardReplies<'a> = BTreeMap<ShardId, std::vec::IntoIter<&'a [u8]>>;
+
+/// Whether a reply may be as long as stored data.
+fn may_show_data(spec: &Spec, args: &[&[u8]]) -> bool {
+    !spec.flags.contains(Flags::WRITE)
+        || spec.has(Property::SHOWS_VALUES)
+        || ["pop", "move", "get", "read", "claim", "sort", "geo"].iter().any(|word| spec.name.contains(word))
+        || spec.name == "set" && args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get"))
 }
 
 /// What one shard gets.
@@ -81,52 +94,73 @@ impl<'a> ShardCommands<'a> {
     }
 }
 
-/// One work, as the commands of its shards.
+/// The first works of a round, as the commands of their shards.
 pub(super) struct CommandShares<'a> {
     core: &'a CoreRc,
-    placed: &'a PlacedWork,
-    sources: Vec<ReplySource<'a>>,
+    works: &'a [PlacedWork],
+    /// For each work, one for each of its steps.
+    sources: Vec<Vec<ReplySource<'a>>>,
     shards: BTreeMap<ShardId, ShardCommands<'a>>,
     anchor: ShardId,
     only_reads: bool,
     /// Of the last collect: the replies, and the checks that repeat what it has seen.
     replies: BTreeMap<ShardId, Vec<u8>>,
     seen: Vec<(ShardId, Vec<u8>)>,
+    memory: Vec<Reservation>,
 }
 
 impl<'a> CommandShares<'a> {
-    /// `None` if some command needs the values of several shards.
-    pub(super) fn of(core: &'a CoreRc, placed: &'a PlacedWork) -> Option<CommandShares<'a>> {
-        let (keyspace, max_value) = (core.topology.owners.keyspace(), core.state.borrow().store.config().max_value);
-        let (mut steps, mut args) = (Transaction::read(&placed.work.packed).ok()?, Vec::new());
-        let (sources, shards, replies, seen) = Default::default();
+    /// As many works as can run together. `None` if the first needs the values of several shards.
+    pub(super) fn of(core: &'a CoreRc, works: &'a [PlacedWork]) -> Option<CommandShares<'a>> {
+        let (sources, shards, replies, seen, memory) = Default::default();
         let mut all =
-            CommandShares { core, placed, sources, shards, anchor: ShardId(0), only_reads: true, replies, seen };
-        for watched in steps.watched() {
-            all.only_reads = false;
-            all.shards.entry(keyspace.shard(watched.hash)).or_default().watched.push(watched);
-        }
-        while let Some(step) = steps.next_step(&mut args).ok()? {
-            let source = match step {
-                TransactionStep::Raw(reply) => ReplySource::Known(reply),
-                TransactionStep::Command(spec) => match spec.atomic_role() {
-                    AtomicRole::Deferred => {
-                        ReplySource::Deferred(spec, args[..in_database(spec, &args)?.0.len()].to_vec())
-                    }
-                    // One part of an `MSET` would fail alone.
-                    AtomicRole::Keyed if args.iter().all(|arg| arg.len() <= max_value) => {
-                        all.add(keyspace, spec, &args)?
-                    }
-                    _ => return None,
-                },
-            };
-            all.sources.push(source);
+            CommandShares { core, works, sources, shards, anchor: ShardId(0), only_reads: true, replies, seen, memory };
+        let mut is_open = true;
+        for (nth, placed) in works.iter().enumerate() {
+            let only_read = std::mem::replace(&mut all.only_reads, true);
+            // Reads need no locks, so they do not join writes.
+            match all.add_work(placed).filter(|_| nth == 0 || is_open && only_read == all.only_reads) {
+                Some(may_go_on) => is_open = may_go_on,
+                None => return works.get(..nth).filter(|_| nth > 0).and_then(|works| CommandShares::of(core, works)),
+            }
         }
         all.shards.values_mut().for_each(|shard| shard.packed = std::mem::take(&mut shard.packer).into_bytes());
         let worth =
             |(shard, commands): (&ShardId, &ShardCommands<'_>)| (uses_of(*shard), commands.packed.len(), *shard);
         all.anchor = all.shards.iter().map(worth).max()?.2;
         Some(all)
+    }
+
+    /// Returns whether a further work may follow: this one watches nothing, defers nothing, and has a short reply or
+    /// can run again.
+    fn add_work(&mut self, placed: &'a PlacedWork) -> Option<bool> {
+        let keyspace = self.core.topology.owners.keyspace();
+        let max_value = self.core.state.borrow().store.config().max_value;
+        let (mut steps, mut args) = (Transaction::read(&placed.work.packed).ok()?, Vec::new());
+        let (mut sources, mut may_go_on, mut shows_data) = (Vec::new(), true, false);
+        for watched in steps.watched() {
+            (self.only_reads, may_go_on) = (false, false);
+            self.shards.entry(keyspace.shard(watched.hash)).or_default().watched.push(watched);
+        }
+        while let Some(step) = steps.next_step(&mut args).ok()? {
+            sources.push(match step {
+                TransactionStep::Raw(reply) => ReplySource::Known(reply),
+                TransactionStep::Command(spec) => match spec.atomic_role() {
+                    AtomicRole::Deferred => {
+                        may_go_on = false;
+                        ReplySource::Deferred(spec, args[..in_database(spec, &args)?.0.len()].to_vec())
+                    }
+                    // One part of an `MSET` would fail alone.
+                    AtomicRole::Keyed if args.iter().all(|arg| arg.len() <= max_value) => {
+                        shows_data |= may_show_data(spec, &args);
+                        self.add(keyspace, spec, &args)?
+                    }
+                    _ => return None,
+                },
+            });
+        }
+        self.sources.push(sources);
+        Some(may_go_on && (self.only_reads || !shows_data))
     }
 
     fn add(&mut self, keyspace: Keyspace, spec: &'static Spec, args: &[&'a [u8]]) -> Option<ReplySource<'a>> {
@@ -151,44 +185,77 @@ impl<'a> CommandShares<'a> {
         Some(ReplySource::Shards(spec, args.to_vec(), shards, Some(split.gathering(merge))))
     }
 
-    pub(super) async fn run(mut self) -> Result<WorkResult, WorkHalt> {
-        let (core, placed, keyspace) = (self.core, self.placed, self.core.topology.owners.keyspace());
+    /// Returns the results of the first works, at least one.
+    pub(super) async fn run(self) -> WorkResults {
+        let (core, works) = (self.core, self.works);
+        match self.run_all().await {
+            Ok(results) => results.into_iter().map(Ok).collect(),
+            // Any of them may have run, or each has waited as long as it may.
+            Err(Err(WorkHalt::Error(text))) if text.starts_with("UNKNOWN") || text == LATE => {
+                works.iter().map(|_| Err(WorkHalt::Error(text.clone()))).collect()
+            }
+            // Nothing was done, and that may not be the fault of the first work.
+            Err(_) if works.len() > 1 => {
+                Box::pin(CommandShares::of(core, &works[..1]).expect("it is among the others").run()).await
+            }
+            Err(result) => vec![result],
+        }
+    }
+
+    /// Fails with the result of the first work, if there is no reply for each.
+    async fn run_all(mut self) -> Result<Vec<WorkResult>, Result<WorkResult, WorkHalt>> {
+        let (core, placed, keyspace) = (self.core, &self.works[0], self.core.topology.owners.keyspace());
+        let bytes: usize = self.works.iter().map(|placed| placed.work.packed.len()).sum();
         let keys: usize = self.shards.values().map(|shard| shard.keys.len() + shard.watched.len()).sum();
-        if keys > MOST_SPANNING_KEYS || placed.work.packed.len() > MOST_SHARED {
-            return Err(WorkHalt::TooLarge);
+        if keys > MOST_SPANNING_KEYS || bytes > MOST_SHARED {
+            return Err(Err(WorkHalt::TooLarge));
         }
         // The shares, the steps and the log's requests.
         let (budget, mut copies) = (core.state.borrow().mesh.budget().clone(), Reservation::default());
-        if placed.work.is_limited && placed.work.packed.len() > FREE_BYTES {
-            budget.count(&mut copies, 3 * placed.work.packed.len());
+        if placed.work.is_limited && bytes > FREE_BYTES {
+            budget.count(&mut copies, 3 * bytes);
         }
-        if !self.only_reads || !read_without_locks(&mut self, Planted::default()).await? {
+        if !self.only_reads || !read_without_locks(&mut self, Planted::default()).await.map_err(Err)? {
             let locked = self.shards.iter().filter(|(shard, _)| **shard != self.anchor);
             let locked = locked.flat_map(|(_, shard)| shard.all_keys()).map(|key| keyspace.locate(key)).collect();
-            let _place = PlaceInLines::take(locked, self.shards.keys().copied().collect()).await;
-            match transact(core, level_for(placed), &mut self).await {
+            let shards = self.shards.keys().copied().collect();
+            match transact(core, CoreHost::of(core, placed), (locked, shards), &mut self).await {
                 (TxnEnd::Committed(replies), _) => self.replies = replies,
-                end => return without_commit(placed, end),
+                end => return Err(without_commit(placed, end)),
             }
         }
-        let mut result = self.merged().ok_or_else(|| WorkHalt::Error(REPLY_LOST.into()))?;
-        if placed.work.is_limited && result.reply.len() > FREE_BYTES {
-            budget.count(&mut result.counted, result.reply.len());
+        let lost = || Err(WorkHalt::Error(REPLY_LOST.into()));
+        let read = |(shard, bytes): (&ShardId, _)| Some((*shard, fields(bytes)?.into_iter()));
+        let replies = self.replies.iter().map(|(shard, it)| read((shard, &it[..]))).collect::<Option<_>>();
+        let mut replies: ShardReplies<'_> = replies.ok_or_else(lost)?;
+        // Together they may lack the room that each has alone.
+        let lacks_room = |field: &&[u8]| field.get(8..).is_some_and(|reply| reply.starts_with(b"-OOM"));
+        if self.only_reads && self.works.len() > 1 && replies.values().flat_map(|it| it.as_slice()).any(lacks_room) {
+            return Err(Err(WorkHalt::TooLarge));
         }
-        Ok(result)
+        let results = self.works.iter().zip(self.sources).map(|(placed, sources)| {
+            let mut result = CommandShares::merged(core, &placed.work, sources, &mut replies).ok_or_else(lost)?;
+            if placed.work.is_limited && result.reply.len() > FREE_BYTES {
+                budget.count(&mut result.counted, result.reply.len());
+            }
+            Ok(result)
+        });
+        results.collect()
     }
 
-    /// Puts the replies of the shards together, and accounts the commands. `None` if one is missing.
-    fn merged(self) -> Option<WorkResult> {
-        let (work, mut result) = (&self.placed.work, WorkResult::default());
-        let read = |(shard, bytes): (&ShardId, _)| Some((*shard, fields(bytes)?.into_iter()));
-        let mut replies: BTreeMap<_, _> =
-            self.replies.iter().map(|(shard, it)| read((shard, &it[..]))).collect::<Option<_>>()?;
-        let (out, state) = (&mut result.reply, &mut *self.core.state.borrow_mut());
+    /// Puts the next replies of the shards together, and accounts the commands. `None` if one is missing.
+    fn merged(
+        core: &CoreRc,
+        work: &AtomicWork,
+        sources: Vec<ReplySource<'_>>,
+        replies: &mut ShardReplies<'_>,
+    ) -> Option<WorkResult> {
+        let mut result = WorkResult::default();
+        let (out, state) = (&mut result.reply, &mut *core.state.borrow_mut());
         if work.is_transaction {
-            Writer::new(work.protocol, out).array(self.sources.len());
+            Writer::new(work.protocol, out).array(sources.len());
         }
-        for source in self.sources {
+        for source in sources {
             let start = out.len();
             let (spec, args, shards, mut gathering) = match source {
                 ReplySource::Known(reply) => {
@@ -231,7 +298,7 @@ impl TxnWork for CommandShares<'_> {
     }
 
     async fn run(&mut self, _: &TxnTry, _: Vec<(ShardId, Vec<u8>)>) -> WorkVerdict {
-        let (protocol, is_limited) = (self.placed.work.protocol, self.placed.work.is_limited);
+        let (protocol, is_limited) = (self.works[0].work.protocol, self.works[0].work.is_limited);
         let share = |packed| ShardShare::Run(ShareRequest::Commands { packed, protocol, is_limited }.to_bytes().into());
         let with_commands = self.shards.iter().filter(|(_, commands)| !commands.keys.is_empty());
         let shares = with_commands.map(|(shard, commands)| (*shard, share(&commands.packed))).collect();
@@ -243,14 +310,15 @@ impl TxnReads for CommandShares<'_> {
     type Error = WorkHalt;
 
     async fn collect(&mut self) -> Result<(), WorkHalt> {
-        let (protocol, is_limited) = (self.placed.work.protocol, self.placed.work.is_limited);
+        let (protocol, is_limited) = (self.works[0].work.protocol, self.works[0].work.is_limited);
         let request = |packed| ShareRequest::Collect { packed, protocol, is_limited }.to_bytes();
         let requests = self.shards.iter().map(|(shard, commands)| (*shard, request(&commands.packed))).collect();
-        let replies = CoreHost::new(self.core, level_for(self.placed)).request(ShareKind::Read, requests).await;
+        (self.replies, self.seen, self.memory) = Default::default();
+        let replies = CoreHost::of(self.core, &self.works[0]).request(ShareKind::Read, requests).await;
         let keyspace = self.core.topology.owners.keyspace();
-        self.seen.clear();
         for ((shard, commands), reply) in self.shards.iter().zip(replies) {
-            let reply = reply.map_err(WorkHalt::Error)?.bytes;
+            let ShareAnswer { bytes: reply, memory, .. } = reply.map_err(WorkHalt::Error)?;
+            self.memory.extend(memory.filter(|memory| memory.bytes() > 0));
             let Some((&[READ_DONE, len @ ..], rest)) = reply.split_first_chunk::<5>() else {
                 return Err(WorkHalt::TooLarge);
             };
@@ -272,7 +340,7 @@ impl TxnReads for CommandShares<'_> {
     }
 
     async fn validate(&mut self) -> Result<bool, WorkHalt> {
-        let level = level_for(self.placed);
+        let level = level_of(self.works[0].level);
         // A client that accepts old values has not asked for one moment.
         if level == Level::One || self.shards.len() == 1 {
             return Ok(true);

@@ -12,7 +12,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::ShardId;
 use gridkv_net::request::packed::Packer;
 
-use super::{UNKNOWN, transact};
+use super::{CoreHost, UNKNOWN, transact};
 use crate::clock::random_seed;
 use crate::cores::CoreRc;
 use crate::data::share::{CheckReply, ShareRequest};
@@ -28,7 +28,8 @@ struct ShardFlushes {
 /// Empties one database, or all. `None` if nothing was done, and the caller must do it in parts.
 pub(crate) async fn flush(core: &CoreRc, database: Option<Database>, level: Level) -> Option<Result<(), &'static str>> {
     let owners = Some(&core.topology.owners).filter(|owners| owners.spans() && !owners.together.is_loose())?;
-    match transact(core, level, &mut ShardFlushes { database, shards: owners.keyspace().shards.get() }).await.0 {
+    let mut flushes = ShardFlushes { database, shards: owners.keyspace().shards.get() };
+    match transact(core, CoreHost::new(core, level), Default::default(), &mut flushes).await.0 {
         TxnEnd::Committed(_) => Some(Ok(())),
         TxnEnd::Unknown | TxnEnd::Incomplete(_) => Some(Err(UNKNOWN)),
         _ => {

@@ -3,6 +3,7 @@
 //!
 //! Each core gets all of its requests in one message, and answers with one.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -10,13 +11,15 @@ use futures_channel::oneshot;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{StepError, StepResult, TxnHost};
-use gridkv_cluster::spanning::step::TxnTry;
+use gridkv_cluster::spanning::step::{TxnStep, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
+use gridkv_net::budget::{NO_ROOM, Reservation};
 
 use super::lines;
 use crate::clock::random_seed;
-use crate::cluster::requests::{NO_LOG, ShareKind, ShareReply};
+use crate::cluster::requests::{NO_LOG, ShareAnswer, ShareKind, ShareReply, ShareTerms, level_of};
+use crate::coordinate::work::PlacedWork;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::atomic::hold::CORE_LOST;
@@ -24,10 +27,20 @@ use crate::executor;
 
 type ShardRequests = Vec<(ShardId, Vec<u8>)>;
 
+/// Nothing waits for a `Forget`. So those of this time leave together, and share their packets and wake-ups.
+const FORGET_AFTER: Duration = Duration::from_millis(10);
+
+thread_local! {
+    /// The `Forget` steps of this core that have not left yet.
+    static FORGETS: RefCell<ShardRequests> = RefCell::default();
+}
+
 /// The [`TxnHost`] of one transaction.
 pub(in crate::coordinate) struct CoreHost<'a> {
     core: &'a CoreRc,
     level: Level,
+    /// The memory of the replies to its steps, if that is limited.
+    memory: Option<Vec<Reservation>>,
     began: Instant,
     /// That of the first try.
     age: Option<u64>,
@@ -39,19 +52,30 @@ pub(in crate::coordinate) struct CoreHost<'a> {
 
 impl<'a> CoreHost<'a> {
     pub(in crate::coordinate) fn new(core: &'a CoreRc, level: Level) -> CoreHost<'a> {
-        CoreHost { core, level, began: Instant::now(), age: None, told: Vec::new(), last_error: String::new() }
+        let (memory, age, told, last_error) = Default::default();
+        CoreHost { core, level, memory, began: Instant::now(), age, told, last_error }
+    }
+
+    /// For the work of a client: a reply is lost if the clients' memory has no room for it.
+    pub(super) fn of(core: &'a CoreRc, placed: &PlacedWork) -> CoreHost<'a> {
+        CoreHost { memory: placed.work.is_limited.then(Vec::new), ..CoreHost::new(core, level_of(placed.level)) }
+    }
+
+    pub(super) fn at(self, level: Level) -> CoreHost<'a> {
+        CoreHost { level, ..self }
     }
 
     /// Runs requests of one kind in their shards. Returns the replies in the same order.
     pub(in crate::coordinate) async fn request(&self, kind: ShareKind, requests: ShardRequests) -> Vec<ShareReply> {
         let mut replies: Vec<ShareReply> = requests.iter().map(|_| Err(CORE_LOST.to_owned())).collect();
         let (mut begun, mut own) = (Vec::new(), None);
+        let terms = ShareTerms { kind, level: self.level, is_limited: self.memory.is_some() };
         for (owner, (places, requests)) in self.by_owner(requests) {
             if owner == self.core.id.index() {
-                own = Some((places, begin(self.core, (kind, self.level), requests)));
+                own = Some((places, begin(self.core, terms, requests)));
                 continue;
             }
-            let ((tell, told), from, terms) = (oneshot::channel(), self.core.id.index(), (kind, self.level));
+            let ((tell, told), from) = (oneshot::channel(), self.core.id.index());
             let answer = move |core: &CoreRc| {
                 let replies = begin(core, terms, requests);
                 // An executor notices a message in its inbox sooner than a wake-up from another thread.
@@ -79,7 +103,8 @@ impl<'a> CoreHost<'a> {
     pub(super) async fn send_told(&mut self) {
         let told = std::mem::take(&mut self.told);
         for (owner, (_, steps)) in self.by_owner(told) {
-            let start = move |core: &CoreRc| drop(begin(core, (ShareKind::Step, Level::One), steps));
+            let terms = ShareTerms { kind: ShareKind::Step, level: Level::One, is_limited: false };
+            let start = move |core: &CoreRc| drop(begin(core, terms, steps));
             match owner == self.core.id.index() {
                 true => start(self.core),
                 false => _ = self.core.topology.inboxes[owner].send(CoreMessage::Run(Box::new(start))).await,
@@ -101,11 +126,7 @@ impl<'a> CoreHost<'a> {
 }
 
 /// Begins requests for shards of this core. They go on if the future is dropped.
-fn begin(
-    core: &CoreRc,
-    terms: (ShareKind, Level),
-    requests: ShardRequests,
-) -> impl Future<Output = Vec<ShareReply>> + use<> {
+fn begin(core: &CoreRc, terms: ShareTerms, requests: ShardRequests) -> impl Future<Output = Vec<ShareReply>> + use<> {
     let (mut part, mut begun) = (core.cluster_part.borrow_mut(), Vec::with_capacity(requests.len()));
     for (shard, request) in requests {
         let (tell, told) = oneshot::channel();
@@ -122,8 +143,21 @@ fn begin(
             replies.push(told.await.unwrap_or_else(|_| Err(NO_LOG.to_owned())));
         }
         // A commit may count this core's own copy, which its disk must have before anything follows from it.
-        let is_safe = terms.0 == ShareKind::Read || core.logged().await;
+        let is_safe = terms.kind == ShareKind::Read || core.logged().await;
         if is_safe { replies } else { Vec::new() }
+    }
+}
+
+fn forget_later(core: &CoreRc, step: (ShardId, Vec<u8>)) {
+    let is_first = FORGETS.with_borrow_mut(|all| {
+        all.push(step);
+        all.len() == 1
+    });
+    if is_first {
+        drop(spawn_counted(core, async |core| {
+            executor::sleep(FORGET_AFTER).await;
+            CoreHost { told: FORGETS.take(), ..CoreHost::new(core, Level::One) }.send_told().await;
+        }));
     }
 }
 
@@ -144,7 +178,14 @@ impl TxnHost for CoreHost<'_> {
         self.send_told().await;
         let replies = self.request(ShareKind::Step, steps).await;
         let mut result = |reply: ShareReply| match reply {
-            Ok(reply) => Ok(reply.bytes),
+            Ok(ShareAnswer { bytes, memory, .. }) => {
+                if let Some((all, memory)) = self.memory.as_mut().zip(memory).filter(|(_, it)| it.bytes() > 0) {
+                    all.push(memory);
+                }
+                Ok(bytes)
+            }
+            // The step has run, and its reply is dropped.
+            Err(text) if text.starts_with(NO_ROOM) => Err(StepError::Unknown),
             // A core that stops may have begun the step.
             Err(text) if text.starts_with("UNKNOWN") || text == CORE_LOST || text == NO_LOG => Err(StepError::Unknown),
             Err(text) => {
@@ -155,8 +196,13 @@ impl TxnHost for CoreHost<'_> {
         replies.into_iter().map(&mut result).collect()
     }
 
-    fn tell(&mut self, mut steps: ShardRequests) {
-        self.told.append(&mut steps);
+    fn tell(&mut self, steps: ShardRequests) {
+        for step in steps {
+            match TxnStep::read(&step.1) {
+                Some((_, TxnStep::Forget)) => forget_later(self.core, step),
+                _ => self.told.push(step),
+            }
+        }
     }
 
     async fn pause(&mut self, micros: u64) {

@@ -3,7 +3,7 @@
 //! A refused `Lock` costs a record on every copy. So the transactions of a core take turns at a key, in the order of
 //! their arrival, and a primary sees at most one rival from each core. The lines only save work: the locks decide.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -51,8 +51,11 @@ pub(super) fn uses_of(shard: ShardId) -> u32 {
     OF_CORE.with_borrow(|core| core.uses.get(&shard).copied().unwrap_or(0))
 }
 
-/// `None` once it is over; until then, who waits for that.
-type Turn = RefCell<Option<Vec<Waker>>>;
+struct Turn {
+    /// `None` once it is over; until then, who waits for that.
+    waiting: RefCell<Option<Vec<Waker>>>,
+    is_in_vain: Cell<bool>,
+}
 
 /// A transaction's place in the lines of its keys, until it is dropped.
 pub(super) struct PlaceInLines {
@@ -63,9 +66,10 @@ pub(super) struct PlaceInLines {
 
 impl PlaceInLines {
     /// Waits until all earlier transactions with one of these keys have ended. It joins all lines at once, so no two
-    /// wait for each other.
-    pub(super) async fn take(keys: Vec<KeyHash>, shards: Vec<ShardId>) -> PlaceInLines {
-        let place = PlaceInLines { turn: Rc::new(RefCell::new(Some(Vec::new()))), keys, shards };
+    /// wait for each other. Also returns whether one of them has waited in vain.
+    pub(super) async fn take(keys: Vec<KeyHash>, shards: Vec<ShardId>) -> (PlaceInLines, bool) {
+        let turn = Rc::new(Turn { waiting: RefCell::new(Some(Vec::new())), is_in_vain: Cell::new(false) });
+        let (place, mut is_stuck) = (PlaceInLines { turn, keys, shards }, false);
         let mut ahead: Vec<Rc<Turn>> = OF_CORE.with_borrow_mut(|core| {
             place.shards.iter().for_each(|shard| *core.uses.entry(*shard).or_default() += 1);
             place.keys.iter().filter_map(|key| core.last.insert(*key, place.turn.clone())).collect()
@@ -73,15 +77,21 @@ impl PlaceInLines {
         ahead.retain(|turn| !Rc::ptr_eq(turn, &place.turn));
         std::future::poll_fn(|context| {
             while let Some(turn) = ahead.pop() {
-                if turn.borrow_mut().as_mut().map(|wakers| wakers.push(context.waker().clone())).is_some() {
+                if turn.waiting.borrow_mut().as_mut().map(|wakers| wakers.push(context.waker().clone())).is_some() {
                     ahead.push(turn);
                     return Poll::Pending;
                 }
+                is_stuck |= turn.is_in_vain.get();
             }
             Poll::Ready(())
         })
         .await;
-        place
+        (place, is_stuck)
+    }
+
+    /// Tells those behind it that this transaction has not got its keys.
+    pub(super) fn give_up(self) {
+        self.turn.is_in_vain.set(true);
     }
 }
 
@@ -97,7 +107,7 @@ impl Drop for PlaceInLines {
             }
             self.shards.iter().for_each(|shard| *core.uses.entry(*shard).or_insert(1) -= 1);
         });
-        self.turn.take().into_iter().flatten().for_each(Waker::wake);
+        self.turn.waiting.take().into_iter().flatten().for_each(Waker::wake);
     }
 }
 
@@ -129,9 +139,9 @@ mod tests {
 
     use super::*;
 
-    type Waiting = Pin<Box<dyn Future<Output = PlaceInLines>>>;
+    type Waiting = Pin<Box<dyn Future<Output = (PlaceInLines, bool)>>>;
 
-    fn look(waiting: &mut Waiting) -> Option<PlaceInLines> {
+    fn look(waiting: &mut Waiting) -> Option<(PlaceInLines, bool)> {
         if let Poll::Ready(place) = waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Some(place)
         } else {
@@ -146,11 +156,11 @@ mod tests {
         };
         let [mut first, mut second, mut both, mut other] = [join(&[1]), join(&[2]), join(&[2, 1, 1]), join(&[3])];
         let (first, second) = (look(&mut first).unwrap(), look(&mut second).unwrap());
-        assert!(look(&mut both).is_none() && look(&mut other).is_some());
+        assert!(look(&mut both).is_none() && look(&mut other).is_some_and(|(_, is_stuck)| !is_stuck));
         drop(second);
         assert_eq!((look(&mut both).is_some(), uses_of(ShardId(1))), (false, 2));
-        drop(first);
-        assert!(look(&mut both).is_some());
+        first.0.give_up();
+        assert!(look(&mut both).is_some_and(|(_, is_stuck)| is_stuck));
         assert!(uses_of(ShardId(1)) == 0 && OF_CORE.with_borrow(|core| core.last.is_empty()));
     }
 }

@@ -23,6 +23,7 @@ use std::time::Instant;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{self, TxnCoordinator, TxnEnd, TxnWork};
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_net::request::packed::discarded;
 use gridkv_net::resp::Writer;
 
@@ -31,11 +32,11 @@ pub(super) use host::CoreHost;
 
 use super::round::{RoundResults, WorkRound};
 use super::work::PlacedWork;
-use crate::cluster::requests::level_of;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::atomic::{WorkHalt, WorkResult};
 use crate::data::share::CheckReply;
 use gridkv_engine::reply::Reply;
+use lines::PlaceInLines;
 
 /// A transaction may wait and try again for so many times as long as a plain request may take.
 const TIMEOUTS: u64 = 2;
@@ -49,23 +50,37 @@ const REPLY_LOST: &str = "UNKNOWN the transaction is committed, but the reply of
 const LATE: &str = "TRYAGAIN other transactions have kept the keys of this one locked for too long, or one of its \
     shards is changing its primary; nothing was done";
 
+type WorkResults = Vec<Result<WorkResult, WorkHalt>>;
+
 /// Runs the first works of a round, at least one, as one transaction.
 pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> RoundResults {
     let began = Instant::now();
-    let results = match commands::CommandShares::of(core, &round[0]) {
-        Some(shares) => vec![shares.run().await],
+    let results = match commands::CommandShares::of(core, round) {
+        Some(shares) => shares.run().await,
         None => values::run(core, round).await,
     };
     let took = began.elapsed() / results.len() as u32;
     results.into_iter().map(|result| (result, took)).collect()
 }
 
-/// Runs a transaction, and counts it. Also returns the error of the last step that has failed.
-async fn transact(core: &CoreRc, level: Level, work: &mut impl TxnWork) -> (TxnEnd, String) {
+/// Runs a transaction in its turn at the keys that it locks, and counts it. Also returns the error of the last step
+/// that has failed.
+async fn transact(
+    core: &CoreRc,
+    host: CoreHost<'_>,
+    (locked, shards): (Vec<KeyHash>, Vec<ShardId>),
+    work: &mut impl TxnWork,
+) -> (TxnEnd, String) {
     let (began, timeout) = (Instant::now(), core.replicated_log().map_or(0, |log| log.limits().timeout_ms));
-    let host = CoreHost::new(core, level);
-    let mut coordinator = TxnCoordinator::new(host, TIMEOUTS * timeout, Planted::default());
-    let end = coordinator.run(work).await;
+    let (place, is_stuck) = PlaceInLines::take(locked, shards).await;
+    // The time in a line that moves does not count, so nobody starves. Behind a stuck lock each waits only once.
+    let left = (TIMEOUTS * timeout).saturating_sub(if is_stuck { began.elapsed().as_millis() as u64 } else { 0 });
+    let mut coordinator = TxnCoordinator::new(host, left, Planted::default());
+    let end = if is_stuck && left == 0 { TxnEnd::Late } else { coordinator.run(work).await };
+    match end {
+        TxnEnd::Late | TxnEnd::Unreachable | TxnEnd::Unknown => place.give_up(),
+        _ => drop(place),
+    }
     coordinator.host.send_told().await;
     let counts = &mut core.state.borrow_mut().metrics;
     counts.spanning_transactions += 1;
@@ -115,10 +130,6 @@ fn after_check(placed: &PlacedWork, reply: CheckReply) -> Result<WorkResult, Wor
 /// The error for work that has not begun.
 fn refusal(placed: &PlacedWork, why: &str) -> String {
     if placed.work.is_transaction { discarded(why) } else { why.to_owned() }
-}
-
-fn level_for(placed: &PlacedWork) -> Level {
-    level_of(placed.level)
 }
 
 /// Starts the tasks that finish the transactions whose coordinators this core's primaries have waited for too long.

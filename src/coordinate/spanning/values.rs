@@ -12,6 +12,7 @@
 //! or flushes a database locks all shards.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{TxnEnd, TxnWork, WantedLocks, WorkVerdict, scope_of};
@@ -24,13 +25,12 @@ use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::request::MOST_SPANNING_KEYS;
 use gridkv_net::request::packed::{Packer, Transaction, Watched, fields, joined};
 
-use super::lines::PlaceInLines;
-use super::{CoreHost, level_for, refusal, transact, without_commit};
+use super::{CoreHost, LATE, WorkResults, refusal, transact, without_commit};
 use crate::clock::{random_seed, unix_us};
 use crate::cluster::requests::{ShareAnswer, ShareKind};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
-use crate::data::atomic::{LentKeys, WorkHalt, WorkResult, in_database};
+use crate::data::atomic::{LentKeys, WorkHalt, in_database};
 use crate::data::share::{CheckReply, MOST_SHARED, READ_DONE, READ_REFUSED, ShareRequest};
 
 /// From this run of a try on the time stands still, since names of keys may follow from it.
@@ -40,10 +40,10 @@ const MOST_RUNS: u32 = 4096;
 /// Most keys of the databases that work lists or flushes.
 const MOST_NAMES: u64 = 200_000;
 
+const TOO_MANY_RUNS: &str = "ERR this script runs again for each key that it has not declared, and those runs have \
+    used up script-time-limit; nothing was done: pass its keys in KEYS, or keep them in one shard with a hash tag";
 const WRONG_CLOCK: &str = "CLOCK the clock of this node is too far from those of the others, so it runs no work over \
     several shards; nothing was done: use another node, and correct its clock (NTP)";
-
-type WorkResults = Vec<Result<WorkResult, WorkHalt>>;
 
 /// Runs the first works of a round, at least one.
 pub(super) async fn run(core: &CoreRc, round: &[PlacedWork]) -> WorkResults {
@@ -52,13 +52,14 @@ pub(super) async fn run(core: &CoreRc, round: &[PlacedWork]) -> WorkResults {
     }
     let mut work = LentWork::new(core, round);
     let hashes = work.keys.iter().map(|key| work.keyspace.locate(key)).collect();
-    let _place = PlaceInLines::take(hashes, Vec::new()).await;
-    match transact(core, level_for(&round[0]), &mut work).await {
+    match transact(core, CoreHost::of(core, &round[0]), (hashes, Vec::new()), &mut work).await {
         (TxnEnd::Committed(_) | TxnEnd::Over, _) => work.results,
+        // Each has waited as long as it may.
+        (TxnEnd::Late, _) => round.iter().map(|_| Err(WorkHalt::Error(LATE.into()))).collect(),
         (end @ (TxnEnd::Unknown | TxnEnd::Incomplete(_)), _) => {
-            let unknown =
+            let text =
                 without_commit(&round[0], (end, String::new())).map_or_else(WorkHalt::into_text, |_| String::new());
-            work.results.iter().map(|_| Err(WorkHalt::Error(unknown.clone()))).collect()
+            work.results.iter().map(|_| Err(WorkHalt::Error(text.clone()))).collect()
         }
         end => vec![without_commit(&round[0], end)],
     }
@@ -75,6 +76,8 @@ struct LentWork<'a> {
     asked: (BTreeSet<Vec<u8>>, u16),
     lent: LentKeys,
     runs: u32,
+    /// The time of all runs of this try.
+    spent: Duration,
     /// The locked shards that have no room, each with its error.
     full: BTreeMap<ShardId, String>,
     memory: Reservation,
@@ -95,9 +98,9 @@ impl<'a> LentWork<'a> {
                 _ => {}
             });
         }
-        let (databases, asked, runs, full, memory, results) = Default::default();
+        let (databases, asked, runs, spent, full, memory, results) = Default::default();
         let (keyspace, lent) = (owners.keyspace(), LentKeys::default());
-        LentWork { core, round, keyspace, keys, databases, asked, lent, runs, full, memory, results }
+        LentWork { core, round, keyspace, keys, databases, asked, lent, runs, spent, full, memory, results }
     }
 
     fn shard_of(&self, key: &[u8]) -> ShardId {
@@ -132,8 +135,8 @@ impl<'a> LentWork<'a> {
         let request = |keys| ShareRequest::Lend { keys: &joined(keys), databases }.to_bytes();
         let requests = self.asked_by_shard().into_iter().map(|(shard, keys)| (shard, request(keys))).collect();
         // Such a read shows at least the writes of its core, and so the lock.
-        for reply in CoreHost::new(self.core, Level::One).request(ShareKind::Read, requests).await {
-            let ShareAnswer { bytes, lent } = reply.map_err(WorkHalt::Error)?;
+        for reply in CoreHost::of(self.core, &self.round[0]).at(Level::One).request(ShareKind::Read, requests).await {
+            let ShareAnswer { bytes, lent, .. } = reply.map_err(WorkHalt::Error)?;
             let read = |bytes| LentEntry::read_all(bytes, self.keyspace, false);
             let lent = match (&bytes[..], lent) {
                 ([READ_DONE], Some(lent)) => lent,
@@ -180,9 +183,14 @@ impl<'a> LentWork<'a> {
             (self.lent.now_us, self.lent.is_time_fixed) = (unix_us(), self.runs == FIXED_FROM);
         }
         let works = self.round.iter().map(|placed| (&placed.work, placed.answers().clone()));
+        let (began, limit) = (Instant::now(), self.core.state.borrow().settings.script_time());
         let (results, changed) = self.lent.run(&mut self.core.state.borrow_mut(), works);
-        self.runs += 1;
+        let took = began.elapsed();
+        (self.runs, self.spent) = (self.runs + 1, self.spent + took);
         if self.lent.is_doomed() {
+            if self.runs > FIXED_FROM && self.spent >= limit {
+                return Err(WorkHalt::Error(refusal(&self.round[0], TOO_MANY_RUNS)));
+            }
             self.asked = (std::mem::take(&mut self.lent.missing), self.lent.unlisted);
             if self.runs >= MOST_RUNS || self.lent.keys() + self.asked.0.len() > MOST_SPANNING_KEYS {
                 return Err(WorkHalt::TooLarge);
@@ -191,8 +199,8 @@ impl<'a> LentWork<'a> {
             return Ok(WorkVerdict::More(self.locks()));
         }
         self.results = results;
-        // A work that has halted is undone.
-        if self.results[0].is_err() {
+        // A work that has halted is undone, and so is a script that has run out of time.
+        if self.results[0].is_err() || took >= limit && changed.is_empty() {
             return Ok(WorkVerdict::Over);
         }
         self.shares(changed).map(|shares| WorkVerdict::Ready { scope: LockScope::default(), shares })
@@ -222,7 +230,7 @@ impl TxnWork for LentWork<'_> {
         // Undeclared keys are found again: by now the declared ones may name others.
         self.asked = (self.keys.clone(), self.databases);
         (self.lent, self.runs) = (LentKeys::new(random_seed()), 0);
-        (self.full, self.memory, self.results) = Default::default();
+        (self.spent, self.full, self.memory, self.results) = Default::default();
         let any = || ShardId(random_seed() as u16 % self.keyspace.shards.get());
         (self.keys.first().map_or_else(any, |key| self.shard_of(key)), self.locks())
     }

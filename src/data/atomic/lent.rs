@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::{PatternKey, PatternValueSink, Spec};
@@ -18,6 +19,7 @@ use super::across::{keep_scratch, scratch_like};
 use super::questions::NodeAnswer;
 use super::{AtomicWork, KeySpan, WorkHalt, WorkReach, WorkResult};
 use crate::data::CoreState;
+use crate::data::pace::SLICE;
 use crate::data::run::{Runner, StoreRole};
 
 /// A doomed run ends after so many uses of keys: with its keys absent it may never end by itself.
@@ -91,8 +93,8 @@ impl LentKeys {
         self.seed.wrapping_add(self.scripts)
     }
 
-    /// Runs works in their order, until one halts or defers commands. Returns their results, and the changed keys.
-    /// Neither counts if the run [is doomed](LentKeys::is_doomed).
+    /// Runs works in their order, until one halts or defers commands, or they have used their time. Returns their
+    /// results, and the changed keys. Neither counts if the run [is doomed](LentKeys::is_doomed).
     pub(crate) fn run<'a>(
         &mut self,
         state: &mut CoreState,
@@ -104,6 +106,7 @@ impl LentKeys {
         scratch.budget_mut().seed_draws(self.seed);
         let only_named = self.named.values().filter(|entry| !self.entries.contains_key(&entry.key));
         let (lent, budget) = (self.entries.values().chain(only_named).cloned().collect(), state.mesh.budget().clone());
+        let began = Instant::now();
         let changed = scratch.run_on_lent(lent, now, |store| {
             for (work, answers) in works {
                 let (runner, messages) = state.runner_and_messages();
@@ -111,7 +114,7 @@ impl LentKeys {
                 let result = super::run(WorkReach::new(work, part, KeySpan::Lent(self), messages, answers));
                 let is_complete = result.as_ref().is_ok_and(|result| result.deferred.is_empty());
                 results.push(result);
-                if !is_complete {
+                if !is_complete || began.elapsed() > SLICE {
                     break;
                 }
             }

@@ -26,7 +26,7 @@ use crate::users::address::{ClientLabel, OF_CLUSTER};
 use crate::users::whole_rules;
 
 const TOO_LARGE: &str = "ERR work over several shards may use 65,535 keys, move 48 MiB between nodes, and list a \
-    database of 200,000 keys; nothing was done: work in several calls, or keep its keys in one shard with a hash tag";
+    database of 200,000 keys; nothing was done: work in several calls";
 
 /// A transaction, or a single command.
 #[derive(Debug)]
@@ -163,8 +163,8 @@ impl WorkHalt {
         match self {
             WorkHalt::Error(text) => text,
             WorkHalt::AllShards(name) => format!(
-                "CROSSSLOT '{name}' works on all shards, and a script in a cluster within one; nothing was done: send it \
-                 outside the script"
+                "CROSSSLOT '{name}' works on all shards, and a script in this cluster within one; nothing was done: send \
+                 it outside the script, or run gridkv-node admin upgrade"
             ),
             WorkHalt::TooLarge => TOO_LARGE.into(),
             WorkHalt::Beyond(_) | WorkHalt::Locked | WorkHalt::NoSource | WorkHalt::Asks(_) => {

@@ -53,7 +53,7 @@ impl<C: Decode> ListHandle<C> {
         self.key.command("BLMOVE").arg(target).arg("LEFT").arg("RIGHT").seconds(timeout).optional::<C>()
     }
 
-    /// Moves the first item to the back of the list under another key of the same shard, and returns it.
+    /// Moves the first item to the back of the list under another key, and returns it.
     pub fn move_front_to(&self, target: impl AsRef<[u8]>) -> CollectionCall<Option<C::Value>> {
         self.key.command("LMOVE").arg(target).arg("LEFT").arg("RIGHT").optional::<C>()
     }

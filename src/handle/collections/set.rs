@@ -34,7 +34,7 @@ impl<C: Decode> SetHandle<C> {
         self.key.command("SPOP").optional::<C>()
     }
 
-    /// Moves a member to the set under another key of the same shard. Returns whether it was one.
+    /// Moves a member to the set under another key. Returns whether it was one.
     pub fn move_to(&self, target: impl AsRef<[u8]>, member: impl Encode<C>) -> CollectionCall<bool> {
         self.key.command("SMOVE").arg(target).value(member).flag()
     }

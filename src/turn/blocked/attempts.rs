@@ -26,8 +26,8 @@ use crate::error::PANIC_REPLY;
 use crate::users::address::{APPLICATION, ClientLabel};
 use crate::{cluster, executor};
 
-const MOVE_APART: &str = "CROSSSLOT in a cluster both lists must be in one shard; nothing was done. Keep them in one \
-                          with the setting together, or with a hash tag";
+const MOVE_APART: &str = "CROSSSLOT in this cluster both lists must be in one shard; nothing was done. Keep them in one \
+                          with the setting together or a hash tag, or run gridkv-node admin upgrade";
 
 impl BlockedStep<'_> {
     pub(super) fn attempt(&mut self, call: &Arc<BlockedCall>, words: &[impl AsRef<[u8]>], purpose: AttemptPurpose) {

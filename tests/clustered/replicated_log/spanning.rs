@@ -5,10 +5,6 @@
 
 use super::*;
 
-fn spanning_cluster(count: usize, flags: &[&str]) -> LogCluster {
-    LogCluster::start_in(&[("GRIDKV_SPANNING", "1")], count, |_| flags.iter().map(ToString::to_string).collect())
-}
-
 /// Commands whose keys are in several shards; `_` stands for a prefix of the keys, and `~` for a space in a script.
 const COMMANDS: &str = "MSET _a 1 _b 2 _c 3;MSETNX _a 1 _z 2;MSETNX _y 1 _z 2;DEL _y _z _w;EXISTS _a _b _y;\
     RENAME _a _aa;RENAMENX _aa _b;RENAME _none _b;MGET _a _aa _b;RPUSH _l 3 1 2 4;LMOVE _l _m LEFT RIGHT;\
@@ -26,12 +22,13 @@ const COMMANDS: &str = "MSET _a 1 _b 2 _c 3;MSETNX _a 1 _z 2;MSETNX _y 1 _z 2;DE
     EVAL redis.call('set','_e',1)redis.call('set','_f',1)return~redis.error_reply('late') 0;MGET _e _f;\
     EVAL return~redis.call('incr',KEYS[1]) 1 _n;EVAL return~redis.call('incr',KEYS[1]) 1 _n;\
     EVAL redis.call('incr',KEYS[2])return~redis.call('incr',KEYS[1]) 2 _n _o;MGET _n _o;\
+    SELECT 2;SET _only 1;EVAL return~redis.call('randomkey') 0;DEL _only;\
     SELECT 1;MSET _a 1 _b 2;FLUSHDB;EXISTS _a _b;SELECT 0;EXISTS _c _q";
 
 #[test]
 fn every_node_runs_work_over_several_shards_like_a_single_one() {
     // With four nodes each lacks some shards.
-    let (cluster, single) = (spanning_cluster(4, &[]), Node::with_cores(1));
+    let (cluster, single) = (LogCluster::start(4, &[]), Node::with_cores(1));
     for (at, node) in cluster.nodes.iter().enumerate() {
         let lines =
             COMMANDS.replace('_', &format!("k{at}:")).replace(&format!("errork{at}:"), "error_").replace('~', "\t");
@@ -43,7 +40,7 @@ fn every_node_runs_work_over_several_shards_like_a_single_one() {
         for ((line, found), expected) in lines.split(';').zip(found).zip(expected) {
             assert_eq!(found, expected, "{line} at node {at}");
         }
-        assert!(info(node, "spanning_transactions:") > 20 && info(node, "split_transactions:") == 0);
+        assert!(info(node, "spanning_transactions:") > 10 && info(node, "split_transactions:") == 0);
     }
     assert_eq!(ask(&mut cluster.nodes[0].connect(), "FLUSHALL"), Reply::ok());
     cluster
@@ -68,7 +65,7 @@ fn transfer(client: &mut Client, number: usize) -> Option<Reply> {
 
 #[test]
 fn no_reader_sees_half_a_transfer_while_a_coordinator_is_killed() {
-    let mut cluster = spanning_cluster(3, &[]);
+    let mut cluster = LogCluster::start(3, &[]);
     let (is_over, done) = (AtomicBool::new(false), AtomicU64::new(0));
     let all = Vec::from_iter(["MGET".to_owned()].into_iter().chain((0..ACCOUNTS).map(|n| format!("account:{n}"))));
     let (clients, mut reader) =
@@ -102,8 +99,102 @@ fn no_reader_sees_half_a_transfer_while_a_coordinator_is_killed() {
 }
 
 #[test]
+fn the_transactions_of_a_pipeline_share_their_commits_and_keep_their_order() {
+    let (cluster, single) = (LogCluster::start(3, &[]), Node::with_cores(1));
+    let transfers = (0..64).map(|n| format!("MULTI;INCR left;INCRBY right {n};EXEC;MSET a {n} b {n} c{n} {n}"));
+    let mixed = "MGET a b;MGET left right c7;MULTI;SET a x;INCR b;INCR a;EXEC;MULTI;GETDEL a;LPOP b;EXEC;MGET a b;\
+        MSET a 1 b 2;MULTI;SET a 2;NOSUCH;EXEC;MULTI;SET a 3;SET b 3;DISCARD;RENAME a c0;MSET a 4 b 4;GET a;\
+        MSET a 5 b 5;MULTI;SELECT 1;SET a 6;SET b 6;EXEC;MGET a b;SELECT 0;MSET a 7 b 7;MULTI;INCR a;EXEC;MGET a b;\
+        WATCH a;MSET a 8 b 8;MULTI;SET a 9;SET b 9;EXEC;WATCH b;RENAME b c1;MULTI;SET a 9;SET b 9;EXEC;MGET a b;\
+        DEL a b;MULTI;INCR a;INCR b;PUBLISH c x;EXEC;EVAL return\tredis.call('incr','b') 1 a;EXISTS a b c0";
+    let lines = Vec::from_iter(transfers).join(";");
+    for (lines, most) in [(&*lines, 64), (mixed, 100)] {
+        let [found, expected] =
+            [&cluster.nodes[0], &single].map(|node| pipeline(&mut node.connect(), lines.split(';')));
+        assert_eq!(found, expected);
+        assert!((1..most).contains(&info(&cluster.nodes[0], "spanning_transactions:")));
+    }
+}
+
+#[test]
+fn clients_on_one_hot_key_and_on_keys_in_opposite_orders_all_end() {
+    let cluster = LogCluster::start(3, &[]);
+    let script = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
+    std::thread::scope(|scope| {
+        for (n, mut client) in (0..64).map(|n| (n, cluster.nodes[n % 3].connect())) {
+            scope.spawn(move || {
+                let [first, second] = if n % 2 == 0 { ["one", "two"] } else { ["two", "one"] };
+                for [a, b] in [["hot", &format!("cold:{n}")], [first, second]] {
+                    let replies = pipeline(&mut client, ["MULTI", &format!("INCR {a}"), &format!("INCR {b}"), "EXEC"]);
+                    assert_eq!(replies[3].elements().len(), 2);
+                    assert!(client.call(&["EVAL", script, "2", a, b]).integer() > 1);
+                }
+            });
+        }
+    });
+    let counts = ask(&mut cluster.nodes[0].connect(), "MGET hot one two cold:63");
+    assert_eq!(counts.elements(), ["128", "128", "128", "2"].map(Reply::bulk));
+}
+
+#[test]
+fn work_beyond_the_limits_runs_in_parts_and_is_counted_or_is_refused_whole() {
+    let cluster = LogCluster::start(3, &["--maxmemory-clients", "1gb"]);
+    let (node, value) = (&cluster.nodes[0], "v".repeat(MIB));
+    let (mut client, keys) = (node.connect(), Vec::from_iter((0..49).map(|n| format!("key:{n}"))));
+    let all = |name| Vec::from_iter([name].into_iter().chain(keys.iter().flat_map(|key| [key.as_str(), &value])));
+    assert!(matches!(client.call(&all("MSETNX")), Reply::Error(text) if text.contains("nothing was done")));
+    assert_eq!(ask(&mut client, "EXISTS key:0 key:1 key:48"), Reply::Integer(0));
+    assert_eq!(client.call(&all("MSET")), Reply::ok());
+    assert_eq!(ask(&mut client, "EXISTS key:0 key:1 key:48"), Reply::Integer(3));
+    assert_eq!(info(node, "split_transactions:"), 1);
+    for (last, runs) in [("RPUSH list a", false), ("SET last a", true)] {
+        let mut queue = [vec!["MULTI"], all("MSET"), last.split(' ').collect()].into_iter();
+        assert!(queue.all(|words| !client.call(&words).is_error()));
+        let reply = ask(&mut client, "EXEC");
+        assert!(if runs { reply.elements() == [Reply::ok(), Reply::ok()] } else { reply.is_error() }, "{reply:?}");
+    }
+    assert_eq!(ask(&mut client, "EXISTS list"), Reply::Integer(0));
+}
+
+#[test]
+fn the_replies_of_all_shards_count_against_the_memory_of_clients() {
+    let cluster = LogCluster::start(3, &["--maxmemory-clients", "16mb"]);
+    let (node, value) = (&cluster.nodes[0], "v".repeat(MIB / 4));
+    let (mut client, keys) = (node.connect(), Vec::from_iter((0..32).map(|n| format!("key:{n}"))));
+    keys.iter().for_each(|key| assert_eq!(client.call(&["SET", key, &value]), Reply::ok()));
+    // Each shard's reply fits by itself.
+    let many = Vec::from_iter(["MGET"].into_iter().chain(keys.iter().map(String::as_str).cycle().take(32 * 8)));
+    assert!(matches!(client.call(&many), Reply::Error(text) if text.starts_with("OOM")));
+    assert_eq!(client.call(&many[..5]).elements(), [(); 4].map(|()| Reply::bulk(&value)));
+}
+
+#[test]
+fn a_node_that_has_all_shards_beside_a_drained_one_runs_transactions_of_both() {
+    let cluster = LogCluster::start(2, &[]);
+    let drained = cluster.member(0)["no"].to_string();
+    assert_eq!(cluster.nodes[1].connect().call(&["CLUSTER", "GRIDKV", "DRAIN", &drained]), Reply::ok());
+    until("it has no copy", || (cluster.member(0)["shards"] == 0).then_some(()));
+    for node in &cluster.nodes {
+        until("no shard moves", || (json(node, "STATUS")["shards"]["moving"] == 0).then_some(()));
+        let renames = (0..16).map(|n| format!("RENAME k{n} k{}", n + 1));
+        let lines = ["SET k0 v".to_owned()].into_iter().chain(renames).chain(["FLUSHALL".to_owned()]);
+        pipeline(&mut node.connect(), lines).into_iter().for_each(|reply| assert_eq!(reply, Reply::ok()));
+    }
+}
+
+#[test]
+fn the_runs_that_find_the_keys_of_a_script_share_its_time_limit() {
+    let cluster = LogCluster::start(3, &["--script-time-limit", "100ms"]);
+    let mut client = cluster.nodes[0].connect();
+    pipeline(&mut client, (0..2000).map(|n| format!("SET link:{n} link:{}", n + 1)));
+    let script = "redis.call('set', 'mark', 1) local key = 'link:0' while key do key = redis.call('get', key) end";
+    assert!(matches!(client.call(&["EVAL", script, "0"]), Reply::Error(text) if text.contains("script-time-limit")));
+    assert_eq!(ask(&mut client, "EXISTS mark link:7"), Reply::Integer(1));
+}
+
+#[test]
 fn a_waiting_pop_gets_the_first_of_its_keys_that_a_transaction_fills() {
-    let cluster = spanning_cluster(3, &[]);
+    let cluster = LogCluster::start(3, &[]);
     let (mut waiter, mut writer) = (cluster.nodes[1].connect(), cluster.nodes[0].connect());
     for round in 0..12 {
         let [high, low] = ["high", "low"].map(|name| format!("{name}:{round}"));
@@ -115,7 +206,6 @@ fn a_waiting_pop_gets_the_first_of_its_keys_that_a_transaction_fills() {
     }
 }
 
-/// It needs no transaction.
 #[test]
 fn who_has_seen_a_write_of_an_ordered_pipeline_finds_the_earlier_ones() {
     let cluster = LogCluster::start(3, &["--ordered-pipelines"]);

@@ -129,3 +129,14 @@ fn a_script_is_unknown_before_its_eval() {
     assert_eq!(replies[3], Reply::Integer(1));
     assert_error(replies.remove(1), "NOSCRIPT");
 }
+
+#[test]
+fn a_script_behind_a_command_over_two_cores_may_use_all_others() {
+    let node = crate::support::Node::start(&["--cores", "4", "--oversubscribe"]);
+    let script = "for\tn=1,16\tdo\tredis.call('incr','n'..n)end\treturn\t1";
+    let mut client = node.connect();
+    for n in 0..8 {
+        let lines = [format!("MSETNX a{n} 1 b{n} 1"), format!("EVAL {script} 4 n1 n2 n3 n4")];
+        assert_eq!(client.pipeline(&lines.map(|line| super::words(&line))), [Reply::Integer(1), Reply::Integer(1)]);
+    }
+}

@@ -99,7 +99,7 @@ fn a_script_asks_about_the_primary_that_runs_it() {
     let client = &mut cluster.nodes[0].connect();
     assert_questions_are_answered(client, &mut cluster.nodes[1].connect());
     assert!(text(&eval(client, "return redis.call('CLUSTER', 'INFO')", &["a"])).starts_with("cluster_state:ok"));
-    assert_error(eval(client, "return redis.call('FLUSHALL')", &["a"]), "works on all shards");
+    assert_eq!(eval(client, "return redis.call('FLUSHALL')", &["a"]), Reply::ok());
     assert_error(eval(client, "for n = 1, 17 do redis.call('INFO', n) end", &["a"]), "16 different");
     // Nobody has checked the copies, so none is claimed.
     let waits = eval(client, "return {redis.call('WAIT', 1, 0), redis.call('WAITAOF', 0, 1, 0)}", &["a"]);

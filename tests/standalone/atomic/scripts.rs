@@ -54,7 +54,7 @@ fn a_script_that_runs_twice_counts_once_and_its_own_error_keeps_its_writes() {
 }
 
 #[test]
-fn in_a_cluster_work_stays_within_a_shard_and_outlives_its_primary() {
+fn in_a_cluster_work_outlives_its_primary() {
     let mut cluster = Cluster::of_three_with(&["--script-time-limit", "300ms"]);
     let (client, listener) = (&mut cluster.nodes[0].connect(), &mut cluster.nodes[1].connect());
     ask(listener, "SUBSCRIBE news");
@@ -66,11 +66,10 @@ fn in_a_cluster_work_stays_within_a_shard_and_outlives_its_primary() {
         assert_eq!(replies.elements(), [2, 1, 2].map(Reply::Integer));
         assert_eq!(listener.receive().elements()[2], Reply::bulk(n.to_string()));
     }
-    assert_error(eval(client, "redis.call('DEL', 'q0') redis.pcall('DEL', 'q1')", &[]), "'q0' and 'q1'");
-    assert_error(multi(client, &["LPOP q0", "LPOP q1"]), "together");
-    assert_error(multi(client, &["LPOP q0", &push(1)]), "together");
+    assert_eq!(multi(client, &[push(0), push(1)]).elements(), [3, 3].map(Reply::Integer));
+    assert_eq!(eval(client, "redis.call('LPOP', 'q0') return redis.call('LPOP', 'q1')", &[]), Reply::bulk("job"));
     assert_eq!(multi(client, &["SET a 1", "SET b 1"]).elements(), [Reply::ok(), Reply::ok()]);
-    assert_eq!(statistic(client, "split_transactions"), 1);
+    assert_eq!(statistic(client, "split_transactions"), 0);
     assert_rights_hold_for_each_call(&mut cluster.nodes[0].connect());
 
     cluster.nodes[2].signal(libc::SIGKILL);

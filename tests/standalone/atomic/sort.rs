@@ -111,10 +111,12 @@ fn a_pattern_with_the_tag_of_its_key_holds_no_core() {
 }
 
 #[test]
-fn a_cluster_refuses_a_pattern_for_other_shards() {
+fn a_cluster_reads_the_keys_of_a_pattern_in_other_shards() {
     let cluster = Cluster::of_three();
     let client = &mut cluster.nodes[0].connect();
     ask(client, "RPUSH ids 1 2");
-    assert_error(ask(client, "SORT ids BY w*"), "in a cluster");
-    assert_error(eval(client, "return redis.call('SORT', KEYS[1], 'BY', 'w*')", &["ids"]), "in a cluster");
+    ask(client, "MSET w1 9 w2 8");
+    assert_eq!(ask(client, "SORT ids BY w*").elements(), ["2", "1"].map(Reply::bulk));
+    let sorted = eval(client, "return redis.call('SORT', KEYS[1], 'BY', 'w*')", &["ids"]);
+    assert_eq!(sorted.elements(), ["2", "1"].map(Reply::bulk));
 }

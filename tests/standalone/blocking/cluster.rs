@@ -87,8 +87,9 @@ fn a_wait_outlasts_new_copies_and_a_failover() {
     let clients = wait_everywhere(&cluster.nodes[2]);
     items_arrive_once(&cluster.nodes);
     each_command_is_woken(&cluster.nodes[1], &cluster.nodes[2]);
-    let replies = run(&cluster.nodes[0], "XREAD STREAMS a b c 0 $ 0; XREAD STREAMS a b $ $; BRPOPLPUSH x y 0");
-    assert_eq!(replies, "a 1-0 f v c 1-0 f v; nil; CROSSSLOT");
+    let replies =
+        run(&cluster.nodes[0], "XREAD STREAMS a b c 0 $ 0; XREAD STREAMS a b $ $; RPUSH x 1; BRPOPLPUSH x y 0");
+    assert_eq!(replies, "a 1-0 f v c 1-0 f v; nil; 1; 1");
     cluster.nodes[0].signal(libc::SIGKILL);
     cluster.nodes[0].wait();
     serve_everywhere(&cluster.nodes[1], clients);

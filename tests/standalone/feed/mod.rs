@@ -54,6 +54,19 @@ fn tells_each_change_whole(node: &Node, reader: &Node) {
     }
     assert!(seen[0].starts_with("set 0 brief v 1") && seen[1] == "remove 0 brief expired", "{seen:?}");
 
+    // Keys of several shards come in any order, and without the locks of their transaction.
+    for command in ["MSET left 1 right 2", "RENAME left middle", "DEL middle right"] {
+        assert!(!ask(&mut writer, command).is_error());
+        let mut seen = changes(&mut reader, cursor);
+        seen.sort();
+        let expected = match &command[..3] {
+            "MSE" => ["set 0 left 1 0", "set 0 right 2 0"],
+            "REN" => ["remove 0 left deleted", "set 0 middle 1 0"],
+            _ => ["remove 0 middle deleted", "remove 0 right deleted"],
+        };
+        assert_eq!(seen, expected, "{command}");
+    }
+
     let mut mirror = Mirror::default();
     mirror.catch_up(&mut reader);
     assert_eq!(mirror.entries.len(), 4);

@@ -79,6 +79,10 @@ export interface Point {
   clients: number;
   commands_total: number;
   errors_total: number;
+  spanning: number;
+  spanning_microseconds: number;
+  spanning_retries: number;
+  spanning_waits: number;
 }
 
 /** A list is null if the user has no right to it. Ages are in seconds, `took` in nanoseconds. */

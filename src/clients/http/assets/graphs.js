@@ -21,6 +21,7 @@ const GAP_SECONDS = 3;
  * @property {(value: number) => string} format
  * @property {(point: Point) => Content[]} note
  * @property {(most: number) => number} [top] The end of the axis, if not the next round number.
+ * @property {boolean} [isRare] It is hidden while it has only zeros.
  */
 
 /** @type {Graph[]} */
@@ -78,6 +79,20 @@ const GRAPHS = [
     format: whole,
     note: () => ["open connections"],
   },
+  {
+    id: "spanning",
+    title: "Transactions over several shards",
+    lines: [["first", (point) => point.spanning]],
+    format: (value) => `${short(value)}/s`,
+    note: ({ spanning, spanning_microseconds: took, spanning_retries: retries, spanning_waits: waits }) => [
+      dotted(
+        spanning > 0 && `${nanoseconds((1000 * took) / spanning)} each`,
+        `${short(retries)} retries/s`,
+        `${short(waits)} waits/s`,
+      ),
+    ],
+    isRare: true,
+  },
 ];
 
 /** @type {Point[]} */
@@ -86,12 +101,13 @@ const cursor = new Cursor(draw);
 const cards = GRAPHS.map((graph) => {
   const [value, note, plot] = [element("span", "value"), element("p", "note"), element("div", "plot")];
   const head = element("div", "head", element("h3", "", graph.title), value);
-  byId("graphs").appendChild(element("section", "card", head, note, plot)).id = graph.id;
+  const card = byId("graphs").appendChild(element("section", "card", head, note, plot));
+  card.id = graph.id;
   plot.tabIndex = 0;
   plot.setAttribute("role", "slider");
   plot.setAttribute("aria-label", graph.title);
   cursor.attach(plot);
-  return { graph, value, note, plot };
+  return { graph, card, value, note, plot };
 });
 
 /** @param {Point[]} points */
@@ -135,8 +151,9 @@ function draw() {
   const chosen = shown.find((point) => point.at >= start + (cursor.at ?? span)) ?? last;
   const when = chosen === last ? "now" : `${last.at - chosen.at} s ago`;
   fill(byId("span"), dotted(`the last ${age(span + 1)}`, chosen !== last && `numbers of ${when}`));
-  for (const { graph, value, note, plot } of cards) {
+  for (const { graph, card, value, note, plot } of cards) {
     const values = graph.lines.flatMap(([, measure]) => shown.map((point) => measure(point) ?? 0));
+    card.hidden = Boolean(graph.isRare) && !values.some(Boolean);
     const top = (graph.top ?? roundUp)(Math.max(...values));
     /** @type {[string, string][]} */
     const paths = [["rule", `M0 0H${span}M0 50H${span}M0 100H${span}`]];

@@ -1,33 +1,35 @@
-//! The task that answers a batch of one connection's scripts, in their order.
+//! The task that answers a batch of one connection's coordinated work, in its order.
 //!
 //! Between two rounds it acts as a session would: it waits for a client that does not read, and during `CLIENT PAUSE`;
 //! it follows the user's present rights; and it runs nothing for a connection that is being closed.
 //!
-//! Not here: how many scripts run in a round, and where (`coordinated`).
+//! Not here: how many works run in a round, and where (`coordinated`).
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures_lite::FutureExt;
 use futures_lite::future::yield_now;
+use gridkv_engine::command::CommandId;
 use gridkv_net::budget::Reservation;
 use gridkv_net::frame::OF_PRIMARY;
-use gridkv_net::request::{CallEnd, CallRefusal, RefusalContext};
+use gridkv_net::request::packed::Transaction;
+use gridkv_net::request::{CallEnd, CallRefusal, ClientAccess, RefusalContext};
 use gridkv_net::ring::ConnId;
 
 use super::{coordinated, pages};
-use crate::clients::{Caller, ScriptCall};
+use crate::clients::{Caller, WorkCall};
 use crate::cores::{CoreRc, Counted};
+use crate::data::atomic::in_database;
 use crate::data::replies::error_reply;
 use crate::executor;
-use crate::metrics::slowlog;
 
 /// The shortest and the longest time between two looks at a connection that must wait.
 const PAUSES: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(100));
 
 const CLOSING: &str = "TRYAGAIN this connection is being closed; nothing was done";
 
-pub(super) fn answer(core: &CoreRc, conn: ConnId, caller: Caller, calls: Vec<ScriptCall>) {
+pub(super) fn answer(core: &CoreRc, conn: ConnId, caller: Caller, calls: Vec<WorkCall>) {
     let (core, counted) = (core.clone(), Counted::new(core));
     executor::spawn_later(async move {
         let (_counted, mut left) = (counted, &calls[..]);
@@ -39,12 +41,12 @@ pub(super) fn answer(core: &CoreRc, conn: ConnId, caller: Caller, calls: Vec<Scr
 }
 
 /// Takes each call from `left` when it is answered.
-async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[ScriptCall]) {
+async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[WorkCall]) {
     let (mut reserved, mut admitted) = (Reservation::default(), left.len());
     while admitted > 0 {
-        for (reply, took) in coordinated::scripts(core, &caller, &left[..admitted]).await {
+        for (reply, took) in coordinated::first_of(core, &caller, &left[..admitted]).await {
             let call = left.split_off_first().expect("each reply has its call");
-            let (shown, end) = (|| slowlog::shown(&call.args()), CallEnd::of_reply(&reply));
+            let (shown, end) = (|| super::shown(call.spec, &call.args()), CallEnd::of_reply(&reply));
             core.state.borrow_mut().accounts().account(caller.sender(), call.spec, &shown, Some(took.into()), end);
             pages::give(core, conn, call.slot, reply);
         }
@@ -52,11 +54,11 @@ async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[Scrip
             return;
         }
         // The session counts them only until its first reply.
-        core.state.borrow().mesh.budget().count(&mut reserved, left.iter().map(ScriptCall::bytes).sum());
+        core.state.borrow().mesh.budget().count(&mut reserved, left.iter().map(WorkCall::bytes).sum());
         let is_open = may_go_on(core, conn).await && follow_user(core, &mut caller);
         let access = core.state.borrow().following.access();
-        let why_not = |call: &ScriptCall| match is_open {
-            true => caller.requester().admit_again(access, call.spec, &call.args()).err(),
+        let why_not = |call: &WorkCall| match is_open {
+            true => refusal_of(&caller, access, call),
             false => Some(CLOSING.into()),
         };
         while let Some(refusal) = left.first().and_then(why_not) {
@@ -71,13 +73,26 @@ async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[Scrip
     }
 }
 
+/// Why a call may not run any more, if so.
+fn refusal_of(caller: &Caller, access: ClientAccess, call: &WorkCall) -> Option<CallRefusal> {
+    let (args, mut refusal) = (call.args(), None);
+    if call.spec.id != CommandId::EXEC {
+        return caller.requester().admit_again(access, call.spec, &args).err();
+    }
+    Transaction::each_command(args[1], |spec, args| {
+        let (args, _) = in_database(spec, args).expect("this node has packed it");
+        refusal = refusal.take().or_else(|| caller.requester().admit_again(access, spec, args).err());
+    });
+    refusal
+}
+
 /// Takes over the present rights. False if the user is deleted.
 fn follow_user(core: &CoreRc, caller: &mut Caller) -> bool {
     let Some(user) = caller.user.as_mut().filter(|_| caller.level != OF_PRIMARY) else { return true };
     core.state.borrow().users.present(Some(user)).map(|present| user.clone_from(present)).is_some()
 }
 
-/// Waits until further scripts may run. False if the connection ends.
+/// Waits until further work may run. False if the connection ends.
 async fn may_go_on(core: &CoreRc, conn: ConnId) -> bool {
     yield_now().await;
     let mut pause = PAUSES.0;
