@@ -25,3 +25,31 @@ test_redis_suite() {
     wait "$pid" || { say "the node ended with $?, not 0"; return 1; }
     return "$code"
 }
+
+# test_redis_suite_on_cluster PROGRAM FLAGS...: the same through one of three nodes with default settings.
+test_redis_suite_on_cluster() {
+    local program=$1 n port=0 http=0 peer=0 seeds=() log
+    shift
+    ensure_python_client
+    ensure_redis_suite
+    # Not local: the trap runs when the function is over.
+    pids=()
+    trap 'kill -KILL "${pids[@]}" 2>/dev/null || true' EXIT
+    for n in 1 2 3; do
+        port=$(free_port "$peer")
+        http=$(free_port "$port")
+        peer=$(free_port "$http")
+        log=$TARGET/test-logs/redis-suite-node-$n.log
+        "$program" --listen "127.0.0.1:$port" --http "127.0.0.1:$http" --peer-listen "127.0.0.1:$peer" "${seeds[@]}" \
+            --cores "$(cores_up_to 2)" >"$log" 2>&1 &
+        pids+=($!)
+        wait_for_node $! "$http" 30 "$log"
+        seeds=(--seed "127.0.0.1:$peer")
+    done
+    until http_ok "$http" /safe-to-restart; do
+        kill -0 "${pids[@]}" || die "a node has ended; see $log"
+        sleep 0.2
+    done
+    "$ROOT/.venv/bin/python" "$ROOT/tests/redis-suite/run.py" --port "$port" "$@"
+    for n in "${pids[@]}"; do kill -0 "$n" || die "a node did not survive; see $log"; done
+}

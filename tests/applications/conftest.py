@@ -1,4 +1,7 @@
-"""Runs each test against redis-server, one node, and three nodes. docs/APPLICATIONS.md describes the suite."""
+"""Runs each test against redis-server, one node, and three nodes without and with a rule of `together`.
+
+docs/APPLICATIONS.md describes the suite.
+"""
 
 import contextlib
 import os
@@ -27,12 +30,13 @@ def pytest_runtest_setup(item):
         pytest.skip("the libraries for Node.js are missing: run `npm ci` in tests/applications, with Node.js 20")
 
 
-@pytest.fixture(params=["redis", "node", "cluster"], ids=lambda target: f"on_{target}")
+@pytest.fixture(params=["redis", "node", "cluster", "cluster_with_rule"], ids=lambda target: f"on_{target}")
 def site(request):
-    program = "redis-server" if request.param == "redis" else os.environ["GRIDKV_NODE"]
+    target = request.param.removesuffix("_with_rule")
+    program = "redis-server" if target == "redis" else os.environ["GRIDKV_NODE"]
     timeout = request.config.getoption("cluster_timeout")
-    flags = ["--cluster-timeout", timeout] if timeout and request.param == "cluster" else []
-    with contextlib.closing(Deployment(request.param, program, *flags)) as site:
+    flags = ["--cluster-timeout", timeout] if timeout and target == "cluster" else []
+    with contextlib.closing(Deployment(target, program, *flags, has_rule=target != request.param)) as site:
         yield site
 
 

@@ -97,32 +97,42 @@ class Process:
 
 
 class Deployment:
-    """The target `redis`, `node` or `cluster`, and an application on it.
+    """The target `redis`, `replicas` (Redis with two), `node` or `cluster`, and an application on it.
 
     Applications use the ports `front` and `back`. In a cluster these are the two nodes that survive.
     """
 
-    def __init__(self, target: str, program: str, *flags: str) -> None:
+    def __init__(self, target: str, program: str, *flags: str, has_rule: bool = False) -> None:
         self.target = target
+        self.has_rule = has_rule
         self.command = [os.path.abspath(shutil.which(program) or program), *flags]
         self.processes: list[Process] = []
         self.servers: dict[int, Process] = {}
         self.folder = Path(tempfile.mkdtemp(prefix="gridkv-applications-"))
 
     def start(self, rule: str = "", key: str = "") -> None:
-        """Only a cluster gets the rule. `key` is in the shard whose primary will be killed."""
+        """Only a cluster with `has_rule` gets the rule. `key` is in the shard whose primary will be killed."""
         (self.folder / "events").write_text("")
         if self.target == "cluster":
             self.key = key
-            self.start_cluster(["--together", rule] if rule else [])
+            self.start_cluster(["--together", rule] if rule and self.has_rule else [])
             self.front, self.back = self.servers.keys() - {self.primary()}
             return
         self.front = self.back = port = next(FREE_PORTS)
         if self.target == "node":
             self.start_node(port, next(FREE_PORTS))
         else:
-            self.servers[port] = self.spawn([*self.command, "--bind", "127.0.0.1", "--port", str(port), "--save", ""])
-            self.until("the server listens", lambda: listens(port))
+            self.start_redis(port)
+        if self.target == "replicas":
+            ask(port, "CONFIG", "SET", "repl-diskless-sync-delay", "0")
+            for _ in range(2):
+                self.start_redis(next(FREE_PORTS), "--replicaof", "127.0.0.1", str(port))
+            self.until("both replicas follow", lambda: ask(port, "WAIT", "2", "100") == 2)
+
+    def start_redis(self, port: int, *flags: str) -> None:
+        own = ["--bind", "127.0.0.1", "--port", str(port), "--save", "", "--dbfilename", f"{port}.rdb"]
+        self.servers[port] = self.spawn([*self.command, *own, *flags])
+        self.until("the server listens", lambda: listens(port))
 
     def start_node(self, port: int, peer: int, *flags: str) -> None:
         addresses = ["--listen", f"127.0.0.1:{port}", "--peer-listen", f"127.0.0.1:{peer}", "--http", "none"]

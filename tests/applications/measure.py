@@ -1,11 +1,15 @@
 """Measures a node with two cores beside Valkey: job queues, a rate limiter's script, and PUBLISH.
 
+With --cluster it measures three nodes beside Valkey with two replicas: job queues, and transfers between two keys.
+
 The servers take their rounds in turn, after one round each to warm up. All numbers are medians. The CPU time is that
 of all threads of the server. Workers and clients share the machine with it.
 """
 
 import argparse
 import contextlib
+import random
+import selectors
 import socket
 import statistics
 import subprocess
@@ -30,8 +34,8 @@ redis.call('PEXPIRE', KEYS[1], 60000)
 return taken
 """
 
-# Each step of a load is one round of so many jobs or requests.
-Load = Callable[[Deployment, int], Iterator[None]]
+# Each step of a load is one round of so many jobs or requests. It may give their median time in seconds.
+Load = Callable[[Deployment, int], Iterator[float | None]]
 
 
 def jobs(library: str, flags: list[str], site: Deployment, count: int) -> Iterator[None]:
@@ -82,6 +86,37 @@ def publish(depth: int, site: Deployment, count: int) -> Iterator[None]:
             yield
 
 
+def writes(lines: list[str], replies: int, site: Deployment, count: int) -> Iterator[float]:
+    """32 clients send these commands for random keys, and wait for so many lines. Valkey waits for one replica."""
+    is_valkey = site.target == "replicas"
+    ports = [site.front] if is_valkey else list(site.servers)
+    text, replies = "".join(f"{line}\r\n" for line in lines + ["WAIT 1 0"] * is_valkey), replies + is_valkey
+    keys = random.Random(1)
+    requests = [text.format(*keys.sample(range(100_000), 2)).encode() for _ in range(count)]
+    with contextlib.ExitStack() as stack:
+        ready = stack.enter_context(selectors.DefaultSelector())
+        links = [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for port in (ports * 32)[:32]]
+        for link in links:
+            ready.register(link, selectors.EVENT_READ, link)
+        while True:
+            left, sent, missing = iter(requests), dict.fromkeys(links, 0.0), dict.fromkeys(links, 0)
+            took: list[float] = []
+            idle = list(links)
+            while len(took) < count:
+                for link, request in zip(idle, left, strict=False):
+                    sent[link], missing[link] = time.monotonic(), replies
+                    link.sendall(request)
+                idle = []
+                for key, _ in ready.select(PATIENCE):
+                    part = key.data.recv(4096)
+                    assert part and b"TRYAGAIN" not in part and b"ERR" not in part, part
+                    missing[key.data] -= part.count(b"\n")
+                    if not missing[key.data]:
+                        took.append(time.monotonic() - sent[key.data])
+                        idle.append(key.data)
+            yield statistics.median(took)
+
+
 LOADS: dict[str, tuple[Load, int]] = {
     "bullmq": (partial(jobs, "bullmq", ["32"]), 4000),
     "celery": (partial(jobs, "celery", []), 600),
@@ -92,19 +127,32 @@ LOADS: dict[str, tuple[Load, int]] = {
 }
 
 
+CLUSTER_LOADS: dict[str, tuple[Load, int]] = {
+    "rq": (partial(jobs, "rq", ["--worker-class", "rq.SimpleWorker"]), 300),
+    "celery": (partial(jobs, "celery", []), 400),
+    "sidekiq": (partial(jobs, "sidekiq", []), 2000),
+    "bullmq": (partial(jobs, "bullmq", ["32"]), 1000),
+    "set": (partial(writes, ["SET account:{} {}"], 1), 20_000),
+    "transfer": (partial(writes, ["MULTI", "DECRBY account:{} 1", "INCRBY account:{} 1", "EXEC"], 6), 10_000),
+}
+
+
 def cpu_seconds(site: Deployment) -> float:
-    threads = Path(f"/proc/{site.servers[site.front].child.pid}/task").glob("*/schedstat")
+    tasks = (Path(f"/proc/{server.child.pid}/task") for server in site.servers.values())
+    threads = (thread for task in tasks for thread in task.glob("*/schedstat"))
     return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
 
-def compare(name: str, node: str, valkey: str, rounds: int) -> None:
-    load, count = LOADS[name]
-    sites = {"Valkey": Deployment("redis", valkey), "GridKV": Deployment("node", node)}
+def compare(name: str, node: str, valkey: str, rounds: int, is_cluster: bool) -> None:
+    load, count = (CLUSTER_LOADS if is_cluster else LOADS)[name]
+    theirs, ours = ("replicas", "cluster") if is_cluster else ("redis", "node")
+    sites = {"Valkey": Deployment(theirs, valkey), "GridKV": Deployment(ours, node)}
     if name in QUEUES:
-        sites[f"GridKV, {QUEUES[name].rule}"] = Deployment("node", node, "--together", QUEUES[name].rule)
+        sites[f"GridKV, {QUEUES[name].rule}"] = Deployment(ours, node, "--together", QUEUES[name].rule)
     loads = {server: load(site, count) for server, site in sites.items()}
     rates: dict[str, list[float]] = {server: [] for server in sites}
     costs: dict[str, list[float]] = {server: [] for server in sites}
+    times: dict[str, list[float]] = {server: [] for server in sites}
     try:
         for server, site in sites.items():
             site.start()
@@ -112,7 +160,8 @@ def compare(name: str, node: str, valkey: str, rounds: int) -> None:
         for _ in range(rounds):
             for server, site in sites.items():
                 used, began = cpu_seconds(site), time.monotonic()
-                next(loads[server])
+                if took := next(loads[server]):
+                    times[server].append(took * 1e6)
                 rates[server].append(count / (time.monotonic() - began))
                 costs[server].append((cpu_seconds(site) - used) / count * 1e6)
     except Exception:
@@ -122,7 +171,8 @@ def compare(name: str, node: str, valkey: str, rounds: int) -> None:
         for site in sites.values():
             site.close()
     for server in sites:
-        print(f"{name:18} {server:14} {columns(rates, server)} {columns(costs, server)}", flush=True)
+        figures = (columns(rounds, server) for rounds in (rates, costs, times) if rounds[server])
+        print(f"{name:18} {server:14}", *figures, flush=True)
 
 
 def columns(rounds: dict[str, list[float]], server: str) -> str:
@@ -136,11 +186,15 @@ def main() -> None:
     parser.add_argument("node", help="an optimised gridkv-node")
     parser.add_argument("--valkey", default="valkey-server")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--only", nargs="+", choices=LOADS, default=LOADS)
+    parser.add_argument("--cluster", action="store_true")
+    parser.add_argument("--only", nargs="+", choices=LOADS | CLUSTER_LOADS)
     options = parser.parse_args()
-    print(f"{'':33} {'per second':>12} {'ratio':>22} {'CPU µs each':>12} {'ratio':>22}")
-    for name in options.only:
-        compare(name, options.node, options.valkey, options.rounds)
+    known = CLUSTER_LOADS if options.cluster else LOADS
+    if other := set(options.only or []) - known.keys():
+        parser.error(f"{' '.join(other)}: {'leave out' if options.cluster else 'add'} --cluster")
+    print(" " * 33, *(f"{title:>12} {'ratio':>22}" for title in ("per second", "CPU µs each", "median µs")))
+    for name in options.only or known:
+        compare(name, options.node, options.valkey, options.rounds, options.cluster)
 
 
 if __name__ == "__main__":

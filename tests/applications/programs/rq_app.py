@@ -4,7 +4,7 @@
 
 from datetime import timedelta
 
-from harness import URL, perform, serve
+from harness import URL, perform, record, serve
 from redis import Redis
 from rq import Queue, Retry, Worker, get_current_job
 
@@ -28,6 +28,11 @@ def enqueue_flaky(name: str) -> None:
     queue.enqueue(perform, name, retry=Retry(max=1))
 
 
+def enqueue_empty(count: int) -> None:
+    for _ in range(count):
+        queue.enqueue(record, "done", "empty")
+
+
 def sum_of_squares(numbers: list[int]) -> object:
     job = queue.enqueue("rq_app.total", depends_on=[queue.enqueue(pow, number, 2) for number in numbers])
     while not (result := job.latest_result(timeout=1)):
@@ -40,4 +45,4 @@ def workers() -> int:
 
 
 if __name__ == "__main__":
-    serve(enqueue, enqueue_delayed, enqueue_flaky, sum_of_squares, workers)
+    serve(enqueue, enqueue_delayed, enqueue_flaky, enqueue_empty, sum_of_squares, workers)

@@ -20,10 +20,17 @@ class Job
   end
 end
 
+class EmptyJob
+  include Sidekiq::Worker
+
+  def perform = File.write("events", "done empty\n", mode: "a")
+end
+
 module Producer
   def self.enqueue(name) = Job.perform_async(name)
   def self.enqueue_delayed(name) = Job.set(queue: "urgent").perform_in(1, name)
   def self.enqueue_flaky(name) = Job.perform_async(name)
+  def self.enqueue_empty(count) = count.times { EmptyJob.perform_async }
   def self.workers = Sidekiq::ProcessSet.new.to_a.size
 end
 
