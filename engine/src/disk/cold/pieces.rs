@@ -288,7 +288,8 @@ fn run(
     for job in todo {
         let is_closing = || state.is_closing.load(Ordering::Acquire);
         match job {
-            PieceJob::Write(_) | PieceJob::Finish if is_closing() => {}
+            // A snapshot that waits for pieces which are left out must fail.
+            PieceJob::Write(_) | PieceJob::Finish | PieceJob::Tell(_) if is_closing() => {}
             PieceJob::Write(piece) => {
                 while let Err(error) = write_piece(place, &mut file, &piece) {
                     if !is_full(&error) {
@@ -318,4 +319,26 @@ fn run(
         }
     }
     close(place, file, sync);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hash::ShardCount;
+
+    #[test]
+    fn a_snapshot_does_not_take_pieces_for_written_that_a_closing_writer_leaves_out() {
+        let dir = std::env::temp_dir().join(format!("gridkv-pieces-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        let place = Arc::new(DataDirectory::open(&dir, ShardCount::new(32).unwrap(), None, 1).unwrap());
+        let mut writer = PieceWriter::start(&place, Arc::default(), Arc::new(|| {})).unwrap();
+        assert!(writer.present_pieces().wait().is_ok());
+        writer.state.is_closing.store(true, Ordering::Release);
+        let name = ColdName { number: 1, first: 0, end: 32 };
+        writer.write(ColdPiece { name, offset: 0, bytes: Arc::new(vec![1; 100]) });
+        let waited = writer.present_pieces().wait();
+        drop(writer);
+        std::fs::remove_dir_all(dir).unwrap();
+        assert!(waited.is_err());
+    }
 }
