@@ -29,13 +29,15 @@ impl World {
         let restarts = (0..self.nodes.len()).any(|at| self.nodes[at].next.is_some_and(|next| next.node == at));
         let keeps_copies =
             self.options.log.is_some() && !self.options.is_week && (staying <= map.quorums.n.into() || restarts);
+        // Nor one that is cut off from some: its moves are aborted, and it may rely on a node that has just died.
+        let is_cut = |index: usize| (0..self.nodes.len()).any(|other| !self.network.is_open(index, other));
         let is_away = |no: NodeNo| {
             let Some(&(index, boot)) = self.lives.get(&no) else { return true };
             let lost = map.member(no).is_none_or(|m| m.standing == Standing::Lost);
             lost || index == node
                 || !self.is_life(index, boot)
                 // It restarts without handing its copies over, and its release may be on its way.
-                || self.nodes[index].next.is_some_and(|next| next.node == index || keeps_copies)
+                || self.nodes[index].next.is_some_and(|next| next.node == index || keeps_copies || is_cut(index))
                 || self.nodes[index].paused_until > self.time
                 || self.nodes[index].no != no
                 || !self.is_seen(no)
