@@ -275,7 +275,11 @@ mod tests {
             ((0, "rq:a"), (1, "rq:a"), "use keys of one database"),
         ] {
             let [a, b] = [a, b].map(|(number, key)| rules.inner(database(number), key.as_bytes()));
-            assert!(apart(&a, &b).ends_with(end) && !apart(&a, &b).contains('\n'), "{}", apart(&a, &b));
+            assert!(
+                apart(&a, &b).ends_with(&format!("{end}. {ANY_KEYS}")) && !apart(&a, &b).contains('\n'),
+                "{}",
+                apart(&a, &b)
+            );
         }
     }
 

@@ -195,8 +195,9 @@ pub static SETTINGS: &[Setting] = &[
         name: "together",
         group: DATA,
         at: Node(|c| Text(&mut c.together)),
-        help: "Keys to keep in one shard, for faster transactions: a database (`db:0`), a prefix (`bull:`), or a pattern (`app:*:`)",
-        more: "Spaces separate rules. They are the same on all nodes, and fixed once there is a cluster or data on \
+        help: "Keys to keep in one shard: a database (`db:0`), a prefix (`bull:`), or a pattern (`app:*:`)",
+        more: "Rules are optional, and make transactions faster. \
+               Spaces separate them. They are the same on all nodes, and fixed once there is a cluster or data on \
                disk. See [TOGETHER](TOGETHER.md), also for the word `loose`.",
     },
     Setting {

@@ -140,9 +140,13 @@ fn hashes_that_fill_the_memory_fit_again_after_a_restart_and_a_refusal_names_the
     assert!(after <= before, "{before} bytes, then {after}");
 
     assert_eq!(ask(&mut cluster.nodes[2].connect(), "CONFIG SET maxmemory 3mb"), Reply::ok());
-    for line in
-        ["SET # v", "SADD # v", "EVAL return(redis.call('SET',KEYS[1],'v')) 1 #", "MSET # v other v", "COPY hash1 #"]
-    {
+    for line in [
+        "SET # v",
+        "SADD # v",
+        "EVAL return(redis.call('SET',KEYS[1],'v')) 1 #",
+        "MSET # v other v",
+        "EVAL return(redis.call('SADD',KEYS[1],'v')) 2 #set other",
+    ] {
         until_refused(&cluster.nodes[0], line, "OOM command not allowed", &cluster.peers[2..]);
     }
 }
