@@ -1,7 +1,7 @@
 //! Coordinated work that follows each other in a pipeline is passed on as a batch, so that it shares hops and commits.
 //!
 //! Such work may use any key, so other commands wait for it. Further work need not: the backplane runs it in order. On
-//! a node that is alone a batch has only scripts.
+//! a node that is alone only scripts join a batch.
 
 use gridkv_engine::command::{self, AtomicRole, CommandId, Route, Spec};
 

@@ -27,7 +27,7 @@ impl Session {
             }
             _ => None,
         };
-        // Behind a barrier only the transactions of a batch come here, and those run in turn.
+        // Behind a barrier only the MULTI and EXEC of a batch come here, and those run in turn.
         if self.is_waiting() && self.barrier.is_none() {
             return shard.is_none() || shard != self.written_shard;
         }
