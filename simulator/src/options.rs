@@ -95,6 +95,11 @@ pub enum Kind {
         /// For how long the messages are held back.
         ms: Millis,
     },
+    /// Waits until a step of a move has taken keys along. Then all nodes lose power.
+    PowerCutInMove {
+        /// Time from the step's commit to the cut.
+        after_ms: Millis,
+    },
     /// The disk of a node is full.
     FullDisk {
         /// The node.
@@ -238,6 +243,7 @@ impl Kind {
             Kind::FullDisk { .. } => "full disk",
             Kind::FullMemory { .. } => "full memory",
             Kind::CrashAtAnswer { .. } => "crash at an answer",
+            Kind::PowerCutInMove { .. } => "power cut in a move",
             Kind::BadDisk { damage: DiskDamage::Empty, .. } => "empty disk",
             Kind::BadDisk { damage: DiskDamage::FlippedBit, .. } => "flipped bit",
             Kind::BadDisk { .. } => "old directory",

@@ -101,6 +101,20 @@ impl Options {
         self
     }
 
+    /// The same world with moves, whose nodes all lose power just after some steps. No disk goes bad, because that
+    /// would excuse any loss. Few other faults are left, so that keys move and appends grow older than the interval.
+    pub(super) fn with_power_cuts_in_moves(mut self, r: &mut Random) -> Options {
+        let kept = *r.pick(&[0, 0, 300]);
+        self.faults.retain(|fault| !matches!(fault.kind, Kind::BadDisk { .. }) && r.chance(kept));
+        let mut at = FOUNDING_MS + r.within(2000, 4000);
+        while at + 1000 < self.seconds * 1000 {
+            self.faults.push(Fault { at, kind: Kind::PowerCutInMove { after_ms: *r.pick(&[0, 5, 30, 100, 300]) } });
+            at += r.within(1500, 4000);
+        }
+        self.faults.sort_by_key(|fault| fault.at);
+        self
+    }
+
     /// The disks, if the world has the replicated log on them.
     pub fn disks(&self) -> Option<DiskOptions> {
         self.log.as_ref()?.disks

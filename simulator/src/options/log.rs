@@ -169,10 +169,12 @@ impl Options {
 
     /// The same world with transactions, whose rules of `together` change without pause.
     pub fn with_moves(mut self) -> Options {
-        if let Some(lists) = self.log.as_mut().and_then(|log| log.lists.as_mut()) {
-            lists.errand_ms = *Random::new(self.seed, MOVES).pick(&[100, 250, 600]);
-        }
-        self
+        let lists = self.log.as_mut().and_then(|log| log.lists.as_mut());
+        let Some(lists) = lists.filter(|lists| lists.errand_ms == 0) else { return self };
+        let (r, is_calm) = (&mut Random::new(self.seed, MOVES), lists.is_calm);
+        lists.errand_ms = *r.pick(&[100, 250, 600]);
+        let has_interval = self.disks().is_some_and(|disks| disks.interval_ms.is_some());
+        if has_interval && !is_calm && r.chance(500) { self.with_power_cuts_in_moves(r) } else { self }
     }
 
     /// The same world with collections, many of which are longer than a page.

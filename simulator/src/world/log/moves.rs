@@ -9,17 +9,19 @@
 //!
 //! Not here: what the tasks do (`log/moves.rs`), and how they are polled (`tasks.rs`).
 
+use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 use gridkv_engine::together::TogetherRules;
 use gridkv_engine::together::layout::{LAYOUT_SHARD, LearnedRule, RuleSet};
 
+use super::LogEvent;
 use super::tasks::{TaskEvent, event};
 use crate::history::{Rule, Violation};
 use crate::log::lists::CellNo;
 use crate::log::moves::{LayoutErrand, is_move_due};
-use crate::world::{MS, World};
+use crate::world::{MS, What, World};
 
 /// The time between two looks of the nodes for a move that is due.
 const ROUND: u64 = 50 * MS;
@@ -78,6 +80,22 @@ impl World {
         self.log.lists.errands.others = open;
         let after = 1 + self.chooser.exponential(mean * MS);
         self.push(after, event(TaskEvent::Errand));
+    }
+
+    /// Lets a power cut wait for the next step that moves keys. False if another one waits.
+    pub(in crate::world) fn await_moved_keys(&mut self, after_ms: Millis) -> bool {
+        let moved = self.log.lists.layouts.borrow().counts[0];
+        self.log.lists.errands.power_cut.replace((moved, after_ms)).is_none()
+    }
+
+    /// Lets all nodes lose power, if a cut has waited for the step that a task has just committed.
+    pub(super) fn cut_power_after_step(&mut self) {
+        let moved = self.log.lists.layouts.borrow().counts[0];
+        if let Some((_, after_ms)) = self.log.lists.errands.power_cut.take_if(|(before, _)| *before < moved) {
+            for node in 0..self.nodes.len() {
+                self.push(after_ms * MS, What::Log(LogEvent::Crash { node, cuts_power: true }));
+            }
+        }
     }
 
     fn draw_rules(&mut self) -> RuleSet {

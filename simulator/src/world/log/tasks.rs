@@ -12,6 +12,7 @@ use std::task::{Context, Poll, Waker};
 use gridkv_cluster::log::{LogRequest, RequestError};
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{self, StepError};
+use gridkv_engine::Millis;
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_judge::lists::{ListAccess, ListOutcome, ListTransaction, check_lists};
 
@@ -45,6 +46,8 @@ pub(super) struct ErrandTasks {
     /// By node.
     pub(super) movers: BTreeMap<usize, u64>,
     pub(super) others: Vec<u64>,
+    /// A power cut that waits for a step: the keys that had moved before, and its delay.
+    pub(super) power_cut: Option<(u64, Millis)>,
 }
 
 struct Task {
@@ -255,6 +258,7 @@ impl World {
             }
             cores.push(core);
         }
+        self.cut_power_after_step();
         if let Poll::Ready(found) = polled {
             self.end_task(number, found);
         } else if let Some(micros) = pause {
