@@ -560,14 +560,18 @@ fn step(
 ) -> (u64, Vec<u8>) {
     // A step that is too large is undone, and must take nothing else along.
     record_upkeep(cx, copy);
-    match steps::run(cx, copy, runner, request.bytes, token.is_some()) {
+    let recorded = match steps::run(cx, copy, runner, request.bytes, token.is_some()) {
         (reply, StepRecord::Plain) => (push_request(cx, copy, (origin, request.id), &reply), reply),
         (reply, StepRecord::Clear) => (clear(cx, copy, (origin, request.id), &reply), reply),
         (reply, StepRecord::Synced) => {
             let record = LogRecord { kind: RecordKind::Sync, origin, id: request.id, note: &reply, changes: &[] };
             (push_changes(cx, copy, record), reply)
         }
-    }
+    };
+    // A step may be streamed or answered without a turn of its shard, which does this for all other unusual records.
+    copy.note_tail(cx);
+    cx.core.wants_sync |= std::mem::take(&mut copy.log.wants_sync);
+    recorded
 }
 
 /// Appends a barrier. Returns its index and its reply: the newest landmarks if it has bytes, and otherwise nothing.
