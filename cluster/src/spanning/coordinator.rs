@@ -131,6 +131,8 @@ pub struct TxnEffort {
 enum TryEnd {
     /// Another one follows. It has met a rival in this shard, if so.
     Again(Option<ShardId>),
+    /// Another one follows. A primary may have lost its patience with this one.
+    Fenced,
     Over(TxnEnd),
 }
 
@@ -164,17 +166,25 @@ impl<H: TxnHost> TxnCoordinator<H> {
             let Some(txn) = self.host.new_try(anchor, self.patience_ms.try_into().unwrap_or(u32::MAX)) else {
                 return TxnEnd::Unreachable;
             };
+            let began = self.host.now();
             let end = self.attempt(&txn, wanted, work).await;
             let release = TxnStep::Release(ShardShare::Nothing).to_bytes(&txn);
             self.host.tell(std::mem::take(&mut self.locked).into_iter().map(|it| (it, release.clone())).collect());
             match end {
                 Ok(end) | Err(TryEnd::Over(end)) => return end,
-                Err(TryEnd::Again(_)) if self.host.now() >= self.deadline => return TxnEnd::Late,
+                Err(_) if self.host.now() >= self.deadline => return TxnEnd::Late,
+                // Its locks may be slow to get. With the same patience each further try would be fenced, too.
+                Err(TryEnd::Fenced) => self.allow_for(self.host.now() - began),
                 Err(TryEnd::Again(rival)) => busy = rival.or(busy),
             }
             (self.effort.retries, pause) = (self.effort.retries + 1, LONGEST_PAUSE_US.min(2 * pause));
             self.host.pause(pause).await;
         }
+    }
+
+    /// Has further tries ask for the patience that a try of this length needs.
+    fn allow_for(&mut self, took_ms: Millis) {
+        self.patience_ms = self.patience_ms.max(PATIENCE_MS + 2 * took_ms);
     }
 
     /// One try. Whatever `locked` has afterwards may be released without changes.
@@ -192,7 +202,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
             let took = self.host.now() - began;
             // If primaries have lost their patience meanwhile, the next try asks for more.
             worked_ms += took;
-            self.patience_ms = self.patience_ms.max(PATIENCE_MS + 2 * worked_ms);
+            self.allow_for(worked_ms);
             match verdict {
                 WorkVerdict::More(more) => (wanted, self.deadline) = (more, self.deadline + took),
                 WorkVerdict::Ready { scope, shares } => {
@@ -288,6 +298,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
                 return Ok(());
             }
             Ok(StepReply::Busy(_)) => TryEnd::Again(Some(shard)),
+            Ok(StepReply::Fenced) => TryEnd::Fenced,
             Ok(StepReply::Refused(reply)) => TryEnd::Over(TxnEnd::Refused(reply.to_vec())),
             Ok(StepReply::Moved) => TryEnd::Over(TxnEnd::Moved),
             Ok(StepReply::NoRoom) => TryEnd::Over(TxnEnd::NoRoom(shard)),

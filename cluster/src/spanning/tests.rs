@@ -1,7 +1,9 @@
-//! The bytes of steps, and the rules of one shard's lock table. The simulator judges whole transactions.
+//! The bytes of steps, a shard's lock table, and a coordinator's patience. The simulator judges whole transactions.
 
 use std::borrow::Cow;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
 use gridkv_engine::Millis;
 use gridkv_engine::backend::Registry;
@@ -10,7 +12,9 @@ use gridkv_engine::store::{LentEntry, Store, StoreConfig};
 use gridkv_engine::together::layout::GroupLayout;
 use proptest::prelude::*;
 
-use super::coordinator::scope_of;
+use super::coordinator::{
+    PATIENCE_MS, StepResult, TxnCoordinator, TxnEnd, TxnHost, TxnWork, WantedLocks, WorkVerdict, scope_of,
+};
 use super::moving::{LONGEST_REST, is_resting, is_whole_walk};
 use super::step::{LockScope, ShardShare, StepReply, TxnStep, TxnTry};
 use super::{LockTables, OverdueTxn, StepPlace};
@@ -152,6 +156,54 @@ fn a_lock_is_overdue_after_its_patience_or_with_its_coordinator_and_then_stuck()
     primary.term += 1;
     primary.view.alive.remove(&txn.life);
     assert_eq!(primary.tick(0), [OverdueTxn { txn, shard }]);
+}
+
+/// Shards whose locks take longer than the usual patience. A try that does not ask for more is fenced meanwhile.
+struct SlowShards {
+    now: Millis,
+}
+
+impl TxnHost for SlowShards {
+    fn now(&self) -> Millis {
+        self.now
+    }
+
+    fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {
+        let (number, life) = (self.now, NodeNo(1));
+        Some(TxnTry { coordinator: 1, number, age: 1, term: 1, layout: 0, patience_ms, life, anchor })
+    }
+
+    async fn ask(&mut self, steps: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
+        let (txn, step) = TxnStep::read(&steps[0].1).unwrap();
+        self.now += if matches!(step, TxnStep::Lock(_)) { PATIENCE_MS + 200 } else { 1 };
+        let is_fenced = matches!(step, TxnStep::Commit { .. }) && self.now > txn.number + Millis::from(txn.patience_ms);
+        vec![Ok(if is_fenced { StepReply::Fenced } else { DONE }.to_bytes())]
+    }
+
+    fn tell(&mut self, _: Vec<(ShardId, Vec<u8>)>) {}
+
+    async fn pause(&mut self, _: u64) {}
+}
+
+/// Work that locks one key, and takes no time.
+struct OneLock;
+
+impl TxnWork for OneLock {
+    fn plan(&mut self, _: Option<ShardId>) -> (ShardId, WantedLocks) {
+        (ShardId(0), [(ShardId(1), keys("a"))].into())
+    }
+
+    async fn run(&mut self, _: &TxnTry, _: Vec<(ShardId, Vec<u8>)>) -> WorkVerdict {
+        WorkVerdict::Ready { scope: LockScope::default(), shares: [(ShardId(1), RUN)].into() }
+    }
+}
+
+#[test]
+fn a_try_that_is_fenced_while_it_gets_its_locks_is_followed_by_one_with_more_patience() {
+    let mut coordinator = TxnCoordinator::new(SlowShards { now: 0 }, 3000, Planted::default());
+    let end = pin!(coordinator.run(&mut OneLock)).poll(&mut Context::from_waker(Waker::noop()));
+    assert!(matches!(end, Poll::Ready(TxnEnd::Committed(_))), "{end:?}");
+    assert_eq!(coordinator.effort.retries, 1);
 }
 
 #[test]
