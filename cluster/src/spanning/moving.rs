@@ -29,6 +29,8 @@ use crate::planted::{Bug, Planted};
 
 /// No move is asked to rest for longer.
 pub const LONGEST_REST: Millis = 61_000;
+/// No mover pauses for longer after a failure.
+const LONGEST_PAUSE: Millis = 5000;
 
 /// What a change of the layout needs of its node. Errors are texts for an operator.
 pub trait LayoutHost {
@@ -99,6 +101,14 @@ pub fn source_of(layout: &GroupLayout) -> ShardId {
 /// Whether no key may move at this time. A rest that ends too late was asked for by a wrong clock, and does not count.
 pub fn is_resting(layout: &GroupLayout, now: Millis, planted: Planted) -> bool {
     now < layout.rests_until && (layout.rests_until - now <= LONGEST_REST || planted.has(Bug::RestTrustsClock))
+}
+
+/// For how long a mover pauses after a change that has failed, and has taken so long.
+///
+/// The releases of that change are still on their way. On a slow link the locks of the next one would wait behind them,
+/// time out, and leave as many releases again. Meanwhile no client would get the shards.
+pub fn pause_after_failure(took_ms: Millis) -> Millis {
+    LONGEST_PAUSE.min(3 * took_ms)
 }
 
 /// Whether a shard with this floor must refuse a plain request whose keys were named by a layout of this version.

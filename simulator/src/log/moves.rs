@@ -9,7 +9,9 @@ use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{
     StepError, TxnCoordinator, TxnEnd, TxnHost, TxnWork, WantedLocks, WorkVerdict, scope_of,
 };
-use gridkv_cluster::spanning::moving::{LayoutChange, LayoutHost, LayoutWork, is_resting, is_whole_walk, source_of};
+use gridkv_cluster::spanning::moving::{
+    LayoutChange, LayoutHost, LayoutWork, is_resting, is_whole_walk, pause_after_failure, source_of,
+};
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
@@ -96,6 +98,18 @@ impl ErrandRunner {
         }
     }
 
+    async fn change_or_pause(&self, change: LayoutChange<'_>) -> Result<(), StepError> {
+        let began = self.host.now();
+        let result = self.change(change).await;
+        if result.is_err() {
+            let until = self.host.now() + pause_after_failure(self.host.now() - began);
+            while self.host.now() < until {
+                self.host.clone().pause(1000 * (until - self.host.now())).await;
+            }
+        }
+        result
+    }
+
     async fn move_keys(&self) -> Result<(), StepError> {
         let is_primary = || {
             self.host.post.borrow().view.as_ref().is_some_and(|(map, me)| map.placement(LAYOUT_SHARD).primary == *me)
@@ -105,9 +119,9 @@ impl ErrandRunner {
             if !is_primary() || !is_move_due(&layout, self.wall(), self.planted) {
                 return Ok(());
             } else if layout.moves.is_empty() || is_resting(&layout, self.wall(), self.planted) {
-                return self.change(LayoutChange::Rest(&mut |_| Ok(()))).await;
+                return self.change_or_pause(LayoutChange::Rest(&mut |_| Ok(()))).await;
             }
-            self.change(LayoutChange::Step(self.wall())).await?;
+            self.change_or_pause(LayoutChange::Step(self.wall())).await?;
         }
     }
 

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use gridkv_cluster::learning;
-use gridkv_cluster::spanning::moving::source_of;
+use gridkv_cluster::spanning::moving::{LayoutEdit, pause_after_failure, source_of};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::together::layout::{GroupLayout, LAYOUT_SHARD};
@@ -21,6 +21,8 @@ use crate::executor;
 const BEHIND_OBSTACLE: Millis = 10_000;
 /// How often a step is tried before that, and the pause: a store with values on disk needs a moment to make room.
 const TRIES: (u32, Duration) = (20, Duration::from_millis(50));
+/// How soon a pause notices that the node stops.
+const PAUSE_SLICE: Duration = Duration::from_millis(50);
 
 /// What there is to do.
 pub(super) enum MoverTask {
@@ -60,7 +62,7 @@ impl MoverTask {
     pub(super) async fn run(self, core: &CoreRc) {
         let failure = match self {
             MoverTask::Move => move_keys(core).await.err().map(|why| why.to_string()),
-            MoverTask::Repair => layout::rest(core, |_| true, &mut |_| Ok(())).await.err().map(|why| why.to_string()),
+            MoverTask::Repair => rest(core, |_| true, &mut |_| Ok(())).await.err().map(|why| why.to_string()),
             MoverTask::Read => layout::read(core, LAYOUT_SHARD).await.err(),
         };
         if let Some(why) = failure {
@@ -74,7 +76,7 @@ async fn move_keys(core: &CoreRc) -> Result<(), LayoutFailure> {
     while !core.stopping() && is_primary(core, LAYOUT_SHARD) && layout.is_changing() {
         if layout.moves.is_empty() || layout::rests(&layout) {
             let was_last = layout.moves.is_empty();
-            let layout = layout::rest(core, GroupLayout::is_moving, &mut |_| Ok(())).await?;
+            let layout = rest(core, GroupLayout::is_moving, &mut |_| Ok(())).await?;
             if was_last {
                 tracing::info!(keys = layout.moved_keys, "the keys have moved, and follow the rules of together");
             }
@@ -86,7 +88,7 @@ async fn move_keys(core: &CoreRc) -> Result<(), LayoutFailure> {
             }
         }
         let (began, shard) = (Instant::now(), source_of(&layout));
-        (layout, tries) = match layout::step(core).await {
+        (layout, tries) = match pause_if_failed(core, began, layout::step(core).await).await {
             Err(LayoutFailure::Obstacle(_)) if tries < TRIES.0 && layout.obstacle.is_empty() => {
                 executor::sleep(TRIES.1).await;
                 (layout::known(core), tries + 1)
@@ -103,6 +105,31 @@ async fn move_keys(core: &CoreRc) -> Result<(), LayoutFailure> {
     Ok(())
 }
 
+/// As [`layout::rest`], with a pause after a failure.
+async fn rest(
+    core: &CoreRc,
+    is_needed: impl Fn(&GroupLayout) -> bool,
+    edit: &mut LayoutEdit<'_>,
+) -> Result<GroupLayout, LayoutFailure> {
+    let began = Instant::now();
+    pause_if_failed(core, began, layout::rest(core, is_needed, edit).await).await
+}
+
+/// Returns the result of a change that `began` then: after a passing failure, only when the next change may begin.
+async fn pause_if_failed(
+    core: &CoreRc,
+    began: Instant,
+    result: Result<GroupLayout, LayoutFailure>,
+) -> Result<GroupLayout, LayoutFailure> {
+    if matches!(result, Err(LayoutFailure::Passing(_))) {
+        let until = Instant::now() + Duration::from_millis(pause_after_failure(began.elapsed().as_millis() as Millis));
+        while Instant::now() < until && !core.stopping() {
+            executor::sleep(PAUSE_SLICE).await;
+        }
+    }
+    result
+}
+
 /// Lets the move wait. A change that learning has made is taken back instead.
 async fn stop_at(core: &CoreRc, obstacle: &str) -> Result<(), LayoutFailure> {
     if layout::known(core).obstacle != obstacle {
@@ -114,5 +141,5 @@ async fn stop_at(core: &CoreRc, obstacle: &str) -> Result<(), LayoutFailure> {
         }
         Ok(())
     };
-    layout::rest(core, |_| true, stop).await.map(drop)
+    rest(core, |_| true, stop).await.map(drop)
 }
