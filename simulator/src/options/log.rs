@@ -41,6 +41,10 @@ pub struct ListOptions {
 
 /// Time in which a cluster usually has its first copies.
 const FOUNDING_MS: Millis = 2_500;
+/// A smaller window takes about one step of a transaction in each round trip. A move ends with a step in each shard, so
+/// it needs a timeout in which all of those can pass.
+const NARROW_WINDOW: usize = 1000;
+const NARROW_TIMEOUT_MS: Millis = 4000;
 const HOUR_MS: i64 = 3_600_000;
 
 /// What only a world with the replicated log has. Shares are per 1,000.
@@ -162,7 +166,8 @@ impl Options {
             (log.limits, log.meddle_ms, log.late_news) = (LogLimits::default(), 0, 0);
             log.disks.iter_mut().for_each(|disks| (disks.append_us, disks.sync_us) = (100, 200));
             (self.timeout_ms, self.loss, self.duplicates, self.delay_us) = (log.limits.timeout_ms, 0, 0, 300);
-            (self.faults, self.skew_ms, self.outlier) = (Vec::new(), 0, false);
+            // The log takes a message that is overtaken for a lost one, and repeats it only after 100 ms.
+            (self.faults, self.skew_ms, self.outlier, self.reorder) = (Vec::new(), 0, false, false);
         }
         if self.seed.is_multiple_of(3) { self.with_moves() } else { self }
     }
@@ -173,6 +178,9 @@ impl Options {
         let Some(lists) = lists.filter(|lists| lists.errand_ms == 0) else { return self };
         let (r, is_calm) = (&mut Random::new(self.seed, MOVES), lists.is_calm);
         lists.errand_ms = *r.pick(&[100, 250, 600]);
+        if let Some(log) = self.log.as_mut().filter(|log| log.limits.window_bytes < NARROW_WINDOW) {
+            (log.limits.timeout_ms, self.timeout_ms) = (NARROW_TIMEOUT_MS, NARROW_TIMEOUT_MS);
+        }
         let has_interval = self.disks().is_some_and(|disks| disks.interval_ms.is_some());
         if has_interval && !is_calm && r.chance(500) { self.with_power_cuts_in_moves(r) } else { self }
     }

@@ -1,8 +1,11 @@
 //! Stories that are too rare for the seeds of a test run.
 
+use gridkv_cluster::log::LogLimits;
 use gridkv_cluster::map::{MapChange, ShardStep, Stage, Transition};
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Quorums;
+use gridkv_cluster::spanning::coordinator::TxnHost;
+use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnStep, TxnTry};
 use gridkv_engine::hash::ShardId;
 
 use crate::authority::is_whole;
@@ -133,4 +136,85 @@ fn a_counted_loss_keeps_the_copy_that_was_about_to_leave() {
 #[test]
 fn a_full_sync_ahead_of_the_new_primary_begins_again() {
     assert_eq!(crate::run(&Options::of_log_on_disk(70, 15), Planted::default()).violation, None);
+}
+
+/// Three nodes at rest with so many copies on disk, in which only a story begins transactions.
+fn idle_with_transactions(n: u8, interval_ms: Option<u64>) -> World {
+    let (quorums, drawn) = (Quorums { n, w: n, r: n }, Options::of_log_on_disk(1, 1000).with_transactions());
+    let mut options = Options { nodes: 3, quorums, clients: 0, loss: 0, delay_us: 1000, faults: Vec::new(), ..drawn };
+    (options.duplicates, options.reorder, options.timeout_ms) = (0, false, LogLimits::default().timeout_ms);
+    let log = options.log.as_mut().expect("it is drawn with one");
+    (log.meddle_ms, log.late_news, log.cores, log.limits) = (0, 0, vec![1], LogLimits::default());
+    log.lists.iter_mut().for_each(|lists| (lists.clients, lists.stalls, lists.errand_ms) = (0, 0, 0));
+    log.disks = Some(DiskOptions { interval_ms, append_us: 50, sync_us: 6000, snapshot_ms: 1 << 30 });
+    let mut world = World::new(&options, Planted::default(), Trace::new());
+    until(&mut world, "founding", |world| is_whole(&world.newest) && world.time > 15_000 * MS);
+    world
+}
+
+/// Has a node run the steps of one try on the shard, one after the other. Returns the number of the task.
+fn begin_steps(world: &mut World, node: usize, layout: u64, steps: Vec<TxnStep<'static>>) -> u64 {
+    world.spawn(node, 0, None, async move |mut host| {
+        let txn = TxnTry { layout, ..host.new_try(SHARD, 800).expect("the node is a member") };
+        for step in steps {
+            host.ask(vec![(SHARD, step.to_bytes(&txn))]).await;
+        }
+        Ok(Vec::new())
+    })
+}
+
+fn lock_whole() -> TxnStep<'static> {
+    TxnStep::Lock(LockScope { is_whole: true, ..LockScope::default() })
+}
+
+/// A primary must have each record on disk that it has sent: its replica commits by counting it. A step that empties
+/// the shard leaves in the stream, and the store shows it only after the commit. Both nodes are killed before that.
+#[test]
+fn a_primary_returns_with_the_flush_that_its_replica_has_committed() {
+    let world = &mut idle_with_transactions(2, None);
+    let [primary, replica, _] = nodes_by_role(world);
+    let copy = |world: &World, node: usize| world.nodes[node].cores[0].shards.log().map(|log| log.copy(SHARD));
+    begin_steps(world, primary, TxnTry::ANY_LAYOUT, vec![lock_whole(), TxnStep::Release(ShardShare::Clear)]);
+    until(world, "flush", |world| copy(world, primary).is_some_and(|copy| copy.applied < copy.last.index));
+    let flush = copy(world, primary).expect("it runs").last;
+    until(world, "commit", |world| copy(world, replica).is_some_and(|copy| copy.commit == flush));
+    [primary, replica].into_iter().for_each(|node| world.stop(node));
+    world.start(primary);
+
+    until(world, "promotion", |world| copy(world, primary).is_some_and(|copy| copy.last.term > flush.term));
+    assert_eq!(copy(world, primary).expect("it runs").last.index, flush.index + 1);
+}
+
+/// A step that changes the layout is answered only when the disk has it. The only copy of a shard commits it at once.
+#[test]
+fn a_single_copy_syncs_a_step_of_a_move_before_its_answer() {
+    let world = &mut idle_with_transactions(1, Some(100_000));
+    let [primary, ..] = nodes_by_role(world);
+    let before = world.nodes[primary].files[0].log.end();
+    let task = begin_steps(world, primary, TxnTry::CHANGES_LAYOUT, vec![lock_whole()]);
+    until(world, "answer", |world| !world.log.lists.is_running(task));
+    assert!(world.nodes[primary].files[0].synced > before);
+}
+
+/// A mover must not keep a slow link full with its own failures. In this seed the locks of all shards fit into the
+/// timeout only if they do not wait behind the releases of the try before.
+#[test]
+fn a_move_ends_although_its_rest_has_timed_out_on_a_slow_link() {
+    let mut options = Options::of_log_on_disk(2671, 15).with_transactions().with_moves().aged();
+    options.timeout_ms = 400;
+    options.log.iter_mut().for_each(|log| (log.limits.window_bytes, log.limits.timeout_ms) = (300, 400));
+    assert_eq!(crate::run(&options, Planted::default()).violation, None);
+}
+
+/// The power fails just after steps of a move. That loses keys only if the steps are not synced.
+#[test]
+fn a_power_cut_in_a_move_loses_no_key() {
+    let options = Options::of_log_on_disk(176, 15).with_transactions().with_moves();
+    let sound = crate::run(&options, Planted::default());
+    assert!(sound.violation.is_none() && sound.stats.faults["power cut in a move"] > 0, "{:?}", sound.violation);
+    #[cfg(feature = "planted")]
+    {
+        let broken = crate::run(&options, Planted::with(gridkv_cluster::planted::Bug::MoveNotSynced)).violation;
+        assert_eq!(broken.map(|violation| violation.rule), Some(crate::history::Rule::Durability));
+    }
 }
