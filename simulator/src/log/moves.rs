@@ -34,8 +34,9 @@ pub enum LayoutErrand {
     Edit(RuleSet),
     /// A rest without a cause, as that of a repair.
     Rest,
-    /// Reads these shards and then the others, which are all together. It may first pause a move.
-    Walk([Vec<ShardId>; 2], bool),
+    /// Reads these shards and then the others, which are all together. It may first pause a move, by a clock that
+    /// is so far ahead.
+    Walk([Vec<ShardId>; 2], Option<Millis>),
     /// Empties the shards that have no key. The first is its anchor; the second, of plain requests, is left out.
     Flush(ShardId, ShardId),
 }
@@ -50,7 +51,7 @@ impl LayoutErrand {
                 node.change(LayoutChange::Edit(&mut |layout| Ok(layout.change_to(rules.clone())?))).await
             }
             LayoutErrand::Rest => node.change(LayoutChange::Rest(&mut |_| Ok(()))).await,
-            LayoutErrand::Walk(parts, pauses) => node.walk(parts, pauses).await,
+            LayoutErrand::Walk(parts, pause) => node.walk(parts, pause).await,
             LayoutErrand::Flush(anchor, spared) => {
                 let shards = node.host.keyspace().shards.get();
                 node.transact(TxnTry::ANY_LAYOUT, &mut EmptyShards { anchor, spared, shards }).await;
@@ -125,10 +126,10 @@ impl ErrandRunner {
         }
     }
 
-    async fn walk(&self, parts: [Vec<ShardId>; 2], pauses: bool) -> Result<(), StepError> {
-        if pauses && self.host.known().is_changing() {
+    async fn walk(&self, parts: [Vec<ShardId>; 2], pause: Option<Millis>) -> Result<(), StepError> {
+        if let Some(ahead) = pause.filter(|_| self.host.known().is_changing()) {
             let pause = &mut |layout: &mut GroupLayout| {
-                layout.rests_until = self.wall() + WALK_PAUSE;
+                layout.rests_until = self.wall() + ahead + WALK_PAUSE;
                 Ok(())
             };
             self.change(LayoutChange::Rest(pause)).await?;

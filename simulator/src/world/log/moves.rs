@@ -27,6 +27,8 @@ use crate::world::{MS, What, World};
 const ROUND: u64 = 50 * MS;
 /// Most errands at a time, besides those of movers.
 const MOST_ERRANDS: usize = 3;
+/// In each fifth seed, a walk pauses a move by a clock that is so far ahead.
+const WRONG_CLOCK_MS: Millis = 5 * 3_600_000;
 
 /// The entries of each list in the primaries: their inner keys and their cells.
 pub(super) type ListEntries = Vec<Vec<(Vec<u8>, CellNo)>>;
@@ -72,7 +74,8 @@ impl World {
                 3..9 => LayoutErrand::Edit(self.draw_rules()),
                 _ => {
                     let (first, rest) = (0..self.options.shards).map(ShardId).partition(|_| self.chooser.chance(500));
-                    LayoutErrand::Walk([first, rest], self.chooser.chance(150))
+                    let ahead = if self.options.seed % 5 == 4 { WRONG_CLOCK_MS } else { 0 };
+                    LayoutErrand::Walk([first, rest], self.chooser.chance(150).then_some(ahead))
                 }
             };
             open.push(self.begin_errand(node, errand));
