@@ -128,18 +128,25 @@ pub enum JournalChange<'a> {
     },
 }
 
-impl JournalChange<'_> {
+impl<'a> JournalChange<'a> {
     /// Appends the record.
     ///
     /// # Panics
     /// If a key or a value is too long for a record.
     pub fn write(&self, to: &mut Vec<u8>) {
+        let value = self.write_head(to);
+        reserve_long(to, value.len());
+        to.extend_from_slice(value);
+    }
+
+    /// Appends the record without its value, and returns that.
+    #[inline(always)]
+    pub(crate) fn write_head(&self, to: &mut Vec<u8>) -> &'a [u8] {
         match *self {
             JournalChange::Put { key, value, meta } => {
                 described(to, 1, key, value.len(), meta);
                 to.extend_from_slice(key);
-                reserve_long(to, value.len());
-                to.extend_from_slice(value);
+                return value;
             }
             JournalChange::Meta { key, meta } => {
                 described(to, 2, key, 0, meta);
@@ -148,15 +155,13 @@ impl JournalChange<'_> {
             JournalChange::Patch { key, at: OF_COLLECTION, bytes, meta } => {
                 described(to, EDITS, key, bytes.len(), meta);
                 to.extend_from_slice(key);
-                reserve_long(to, bytes.len());
-                to.extend_from_slice(bytes);
+                return bytes;
             }
             JournalChange::Patch { key, at, bytes, meta } => {
                 described(to, 3, key, bytes.len(), meta);
                 to.extend_from_slice(&at.to_le_bytes());
                 to.extend_from_slice(key);
-                reserve_long(to, bytes.len());
-                to.extend_from_slice(bytes);
+                return bytes;
             }
             JournalChange::Cold { key, len, meta, place } => {
                 described(to, 9, key, len as usize, meta);
@@ -177,6 +182,7 @@ impl JournalChange<'_> {
                 to.extend_from_slice(&length.to_le_bytes());
             }
         }
+        &[]
     }
 }
 

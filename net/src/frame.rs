@@ -42,6 +42,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Serialize};
 
 use crate::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
+use crate::long_frame;
 
 /// The fixed part of a frame. `rkyv` derives the archived form that travels.
 #[derive(Archive, Serialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -395,7 +396,7 @@ impl Batch {
         let len: usize = parts.iter().map(|p| p.len()).sum();
         head.kind = kind as u8;
         head.len = u32::try_from(len).expect("payloads are bounded by the limits on keys, values and arguments");
-        self.bytes.reserve(HEAD_LEN + len + 8);
+        long_frame::reserve(&mut self.bytes, HEAD_LEN + len + 8);
         self.write_head(&head);
         for part in parts {
             self.bytes.extend_from_slice(part);
@@ -416,7 +417,7 @@ impl Batch {
         head.kind = FrameKind::Command as u8;
         head.a = (args.len() + more.len()) as u32;
         head.len = u32::try_from(len).expect("payloads are bounded by the limits on keys, values and arguments");
-        self.bytes.reserve(HEAD_LEN + len + 8);
+        long_frame::reserve(&mut self.bytes, HEAD_LEN + len + 8);
         self.write_head(&head);
         args.iter().chain(more).for_each(|arg| {
             self.bytes.extend_from_slice(&(arg.len() as u32).to_le_bytes());
@@ -619,11 +620,20 @@ impl<'a> Frame<'a> {
     /// [`FrameError::Length`] if the lengths inside do not fill the payload exactly.
     #[inline]
     pub fn args<'v>(&self, args: &'v mut Vec<&'a [u8]>) -> Result<&'v [&'a [u8]], FrameError> {
-        let bad = FrameError::Length { at: self.at() };
+        self.first_args(usize::MAX, args)
+    }
+
+    /// The same for so many arguments at most.
+    ///
+    /// # Errors
+    /// As [`Frame::args`], as far as it reads.
+    #[inline]
+    pub fn first_args<'v>(&self, most: usize, args: &'v mut Vec<&'a [u8]>) -> Result<&'v [&'a [u8]], FrameError> {
+        let (bad, count) = (FrameError::Length { at: self.at() }, most.min(self.head.a as usize));
         args.clear();
-        args.reserve((self.head.a as usize).min(self.payload.len() / 4));
+        args.reserve(count.min(self.payload.len() / 4));
         let mut rest = self.payload;
-        for _ in 0..self.head.a {
+        for _ in 0..count {
             let (len, tail) = rest.split_first_chunk::<4>().ok_or(bad)?;
             let len = u32::from_le_bytes(*len) as usize;
             if len > tail.len() {
@@ -633,7 +643,7 @@ impl<'a> Frame<'a> {
             args.push(arg);
             rest = tail;
         }
-        if rest.is_empty() { Ok(args) } else { Err(bad) }
+        if rest.is_empty() || count < self.head.a as usize { Ok(args) } else { Err(bad) }
     }
 
     /// Key and value of a `Set` frame.

@@ -34,6 +34,8 @@ pub mod feed;
 pub mod frame;
 pub mod gossip;
 pub mod line;
+#[doc(hidden)]
+pub mod long_frame;
 pub mod mesh;
 pub mod peer;
 #[cfg(test)]

@@ -6,17 +6,18 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use gridkv_engine::buffer::LONG;
+use gridkv_engine::buffer::{ArgumentNeed, LONG};
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{AtomicRole, CommandId, Flags, Route, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::LongReply;
-use gridkv_engine::store::EventMark;
+use gridkv_engine::store::{EventMark, RequestName};
 use gridkv_engine::together::TogetherRules;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
 use gridkv_net::frame::{FrameHead, GroupKey};
+use gridkv_net::long_frame;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{
     AccessRefusal, CallEnd, ClientAccess, KeyPlacement, PartedCall, Request, SessionUser, ShardSharing,
@@ -98,6 +99,15 @@ impl CoreBackplane<'_> {
         }
         self.state.short().get(hash, key, &mut reply);
         MemoryVerdict::Granted
+    }
+
+    /// Has the session resumed in the next turn if its request `waits`. Returns that.
+    #[inline]
+    fn awaits_turn(&mut self, waits: bool) -> bool {
+        if waits {
+            self.pace.end_turn();
+        }
+        waits
     }
 
     /// The label of the session's client, with a name that it has only just set.
@@ -495,19 +505,25 @@ impl ReplyMemory for CoreBackplane<'_> {
     #[inline]
     fn awaits_copies(&mut self, request: &Request<'_>) -> bool {
         let waits = copies::prepare(&mut self.state.store, request) == Some(false);
-        if waits {
-            self.pace.end_turn();
-        }
-        waits
+        self.awaits_turn(waits)
     }
 
     fn awaits_buffer(&mut self, to: CoreId, hash: KeyHash, len: usize) -> bool {
-        let is_logged = self.state.way_to(to) == Way::Replicas && self.sharing() == ShardSharing::Logged;
-        let waits = is_logged && self.state.store.prepare_buffer(hash, len) == Some(false);
-        if waits {
-            self.pace.end_turn();
-        }
-        waits
+        let is_ready = match self.state.way_to(to) {
+            Way::Replicas if self.sharing() != ShardSharing::Logged => true,
+            Way::Replicas => self.state.store.prepare_buffer(hash, len) != Some(false),
+            Way::Here | Way::Lane => long_frame::prepare(len),
+        };
+        self.awaits_turn(!is_ready)
+    }
+
+    fn awaits_tables(&mut self, need: ArgumentNeed) -> bool {
+        let is_ready = self.state.store.prepare_arguments(None, need);
+        self.awaits_turn(!is_ready)
+    }
+
+    fn name_request(&mut self, name: Option<RequestName>) {
+        self.state.store.name_request(name);
     }
 
     fn is_short_of_memory(&self) -> bool {

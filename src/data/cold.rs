@@ -33,11 +33,11 @@ use std::collections::VecDeque;
 use gridkv_cluster::leaderless::cold::CLUSTER_TICKET;
 use gridkv_engine::Millis;
 use gridkv_engine::backend::BackendError;
-use gridkv_engine::buffer::LONG;
+use gridkv_engine::buffer::{ArgumentTable, LONG, LONG_TABLE};
 use gridkv_engine::cold::AwaitedValues;
 use gridkv_engine::command::{Flags, Property, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, NumberMap};
-use gridkv_engine::store::{Store, StoreError};
+use gridkv_engine::store::{RequestName, Store, StoreError};
 #[cfg(test)]
 use gridkv_net::frame::FrameHead;
 use gridkv_net::frame::{Batch, FrameKind};
@@ -53,9 +53,8 @@ use crate::data::run::time_of;
 /// further ones.
 const MOST_WAITING: usize = 4096;
 const MOST_BYTES: usize = 64 << 20;
-/// To copy so many arguments takes some milliseconds, and to begin their computation some more. So the two have turns
+/// To copy very many arguments takes some milliseconds, and to begin their computation some more. So the two have turns
 /// of their own, with so many between them that other clients get their replies.
-const MANY_ARGUMENTS: usize = 1 << 17;
 const RESTING_TURNS: u8 = 3;
 /// The queue of requests that have no key.
 const ALL_KEYS: KeyHash = KeyHash::MAX;
@@ -81,6 +80,18 @@ pub(crate) struct WaitingRequest {
     writes: bool,
     /// Its part of [`ColdRequests::bytes`].
     bytes: usize,
+}
+
+impl WaitingRequest {
+    /// As [`is_prepared`]. If so, the store knows a single request of a core by its `id` until it has run.
+    fn is_prepared(&self, store: &mut Store, id: u64, now: Millis) -> bool {
+        let is_named = self.requests.len() == 1 && matches!(self.way, ReplyWay::Core(_));
+        let name = Some(RequestName::Queued(id)).filter(|_| is_named);
+        store.name_request(name);
+        let is_prepared = is_prepared(store, now, &self.requests);
+        store.name_request(name.filter(|_| is_prepared));
+        is_prepared
+    }
 }
 
 /// The requests of a core that wait for values, or for earlier requests that do.
@@ -156,7 +167,7 @@ impl ColdRequests {
         self.may_hold(store) && self.must_wait(store, hash, request)
             || matches!(request, Request::Command(spec, args, _)
                 if spec.may_be_prepared(args)
-                    && (args.len() > MANY_ARGUMENTS || spec.is_prepared(args, store, now, None) == Some(false)))
+                    && (args.len() >= LONG_TABLE || spec.is_prepared(args, store, now, None) == Some(false)))
     }
 
     /// A computation has ended, or left its place.
@@ -225,7 +236,7 @@ impl ColdRequests {
                 let mut keys = frame.keys(0).map(|key| key.expect("groups are made inside a node"));
                 return keys.any(|key| self.must_wait(store, KeyHash(key.hash), &Request::Get(key.bytes)));
             }
-            let request = Request::read(&frame, &mut args);
+            let request = Request::read_start(&frame, &mut args);
             // A malformed request gets its error when it runs.
             request.is_ok_and(|request| self.must_wait(store, KeyHash(frame.head.hash), &request))
         })
@@ -252,11 +263,7 @@ impl ColdRequests {
             self.queues.entry(*key).or_default().push_back(id);
         }
         self.set_bytes(self.bytes + bytes, store);
-        let is_long = requests
-            .frames()
-            .flatten()
-            .next()
-            .is_some_and(|frame| frame.kind == FrameKind::Command && frame.head.a as usize > MANY_ARGUMENTS);
+        let is_long = requests.frames().flatten().next().is_some_and(|frame| copies::has_long_table(&frame));
         self.waiting.insert(id, WaitingRequest { requests, way, keys, missing, writes, bytes });
         match missing {
             0 if is_long => self.resting.push((id, RESTING_TURNS)),
@@ -313,7 +320,7 @@ impl ColdRequests {
                 // To ask would take a pass through all of its arguments.
                 let is_long = request.requests.bytes().len() > Spec::SHORT_PAYLOAD;
                 if is_long && request.keys.iter().any(|key| store.is_computing(*key))
-                    || !is_prepared(store, now, &request.requests)
+                    || !request.is_prepared(store, id, now)
                 {
                     self.unprepared.push(id);
                     continue;
@@ -329,13 +336,16 @@ impl ColdRequests {
     }
 
     /// Whether a request that can run names a key that has moved. If so, it is on a detour from now on.
-    pub(crate) fn begins_detour(&mut self, store: &Store, request: &WaitingRequest) -> bool {
+    pub(crate) fn begins_detour(&mut self, store: &mut Store, request: &WaitingRequest) -> bool {
         let mut has_moved = false;
         if store.together().layout().is_some() {
             let look = &mut |hash, key: &[u8], _| has_moved |= hash != ALL_KEYS && store.together().is_outdated(key);
             each_key_of_batch(store.keyspace(), &request.requests, look);
         }
         self.detours += usize::from(has_moved);
+        if has_moved {
+            store.name_request(None);
+        }
         has_moved
     }
 
@@ -348,6 +358,7 @@ impl ColdRequests {
     /// Lets the requests behind one that has run take their turn.
     pub(crate) fn done(&mut self, store: &mut Store, id: u64, request: &WaitingRequest) {
         store.release(id);
+        store.name_request(None);
         for key in &request.keys {
             let Some(queue) = self.queues.get_mut(key) else { continue };
             queue.pop_front();
@@ -361,8 +372,12 @@ impl ColdRequests {
 
 /// Whether a batch can run without waiting for a computation or for long copies. Only its first long request gets them.
 pub(crate) fn is_prepared(store: &mut Store, now: Millis, requests: &Batch) -> bool {
-    let (has_any, mut args) =
-        (store.entries().has_large_values() || requests.bytes().len() > Spec::SHORT_PAYLOAD, Vec::new());
+    if !store.entries().has_large_values() && requests.bytes().len() <= Spec::SHORT_PAYLOAD {
+        return true;
+    } else if requests.frames().flatten().next().is_some_and(|first| copies::awaits_table(store, &first)) {
+        return false;
+    }
+    let mut args = ArgumentTable::for_bytes(requests.bytes().len());
     let may_copy = store.has_long_strings() || requests.bytes().len() >= LONG;
     let is_asked = |kind| kind == FrameKind::Command || may_copy && kind == FrameKind::Set;
     let mut frames = requests.frames().flatten().filter(|frame| is_asked(frame.kind));
@@ -374,7 +389,7 @@ pub(crate) fn is_prepared(store: &mut Store, now: Millis, requests: &Batch) -> b
         };
         computed.or_else(|| copies::prepare(store, &request))
     };
-    !has_any || frames.find_map(look) != Some(false)
+    frames.find_map(look) != Some(false)
 }
 
 /// The values on disk that a request needs, each once.
@@ -428,7 +443,7 @@ fn each_key_of_batch(keyspace: Keyspace, requests: &Batch, look: &mut impl FnMut
                 let key = key.expect("groups are made inside a node");
                 look(KeyHash(key.hash), key.bytes, ValueNeed::Always);
             }
-        } else if let Ok(request) = Request::read(&frame, &mut args) {
+        } else if let Ok(request) = Request::read_start(&frame, &mut args) {
             writes |= takes_room(&request);
             each_key(keyspace, KeyHash(frame.head.hash), &request, look);
         }

@@ -1,12 +1,14 @@
-//! Asks the store whether the long copies of a request are prepared, in whichever form the request has come.
+//! Asks the store whether the long copies and tables of a request are prepared, in whichever form the request has come.
 //!
 //! A client's request waits for that in its session, and any other with the [cold](crate::data::cold) ones.
 //!
 //! Not here: which copies a command makes, and the work for them (the engine).
 
-use gridkv_engine::buffer::LONG;
+use gridkv_engine::buffer::{ArgumentNeed, LONG, LONG_TABLE};
 use gridkv_engine::command::{self, CommandId};
+use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::Store;
+use gridkv_net::frame::{Frame, FrameKind};
 use gridkv_net::request::Request;
 
 /// Whether the request may run; then run it in this turn. `None` if it makes no long copies.
@@ -21,6 +23,20 @@ pub(crate) fn prepare(store: &mut Store, request: &Request<'_>) -> Option<bool> 
         Request::Set(key, value, 0) => as_command(store, CommandId::SET, &[b"set", key, value]),
         Request::Set(key, value, _) => as_command(store, CommandId::SET, &[b"set", key, value, b"pxat", b"1"]),
         Request::Delete(key) => as_command(store, CommandId::DEL, &[b"del", key]),
+    }
+}
+
+#[inline]
+pub(crate) fn has_long_table(frame: &Frame<'_>) -> bool {
+    frame.kind == FrameKind::Command && frame.head.a as usize >= LONG_TABLE
+}
+
+/// Whether the arguments of a frame must not be read yet, because they are very many and their table is not ready.
+#[inline]
+pub(crate) fn awaits_table(store: &mut Store, frame: &Frame<'_>) -> bool {
+    has_long_table(frame) && {
+        let need = ArgumentNeed { count: frame.head.a as usize, tables: 1, bytes: frame.payload.len() };
+        !store.prepare_arguments(Some(store.keyspace().shard(KeyHash(frame.head.hash))), need)
     }
 }
 

@@ -3,12 +3,13 @@
 //! Batches are read in windows, so that the cache misses of several keys overlap. Not here: running, counting and
 //! timing a request ([`crate::data::run`]), and how much memory it needs ([`crate::data::room`]).
 
-use gridkv_engine::buffer::LONG;
-use gridkv_engine::command::{self, AtomicRole, CommandId};
+use gridkv_engine::buffer::{ArgumentTable, LONG};
+use gridkv_engine::command::{self, AtomicRole, CommandId, Flags, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{READ_WINDOW, Store};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Urgency};
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, Frames, GroupKey, HEAD_LEN, Mark, ReplyStatus};
+use gridkv_net::long_frame;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::discarded;
 use gridkv_net::request::{CallEnd, PartIndex, Request};
@@ -116,7 +117,26 @@ impl Serving<'_> {
             && self.cold.as_mut().is_some_and(|cold| cold.waits(self.runner.store, self.runner.now, hash, request))
     }
 
-    /// Whether a sibling's command has to wait for its long copies. To keep a long one would be a long copy, too.
+    /// Whether a sibling's long request has to wait in its lane for the memory that it will fill. To set it aside would
+    /// be a long copy, too.
+    #[cold]
+    fn awaits_memory(&mut self, frame: &Frame<'_>) -> bool {
+        let (store, len) = (&mut *self.runner.store, frame.payload.len());
+        let writes = || command::by_id(CommandId(frame.head.spec)).is_some_and(|it| it.flags.contains(Flags::WRITE));
+        let awaits_copies = |store| {
+            Request::read(frame, &mut Vec::new()).is_ok_and(|request| copies::prepare(store, &request) == Some(false))
+        };
+        match self.pace {
+            None => false,
+            // Such a write is set aside, to be computed ahead.
+            _ if copies::has_long_table(frame) => {
+                copies::awaits_table(store, frame) || writes() && !long_frame::prepare(len)
+            }
+            _ => len >= LONG && awaits_copies(store),
+        }
+    }
+
+    /// Whether a sibling's short command has to wait for its long copies.
     #[inline]
     fn awaits_copies(&mut self, frame: &Frame<'_>, request: &Request<'_>) -> bool {
         matches!(request, Request::Command(..))
@@ -171,7 +191,7 @@ pub(crate) fn batch(
     stop_at: usize,
     replies: &mut Batch,
 ) -> Option<Mark> {
-    let mut args = Vec::new();
+    let mut args = ArgumentTable::default();
     let mut frames = Frames::from(requests.bytes(), mark.at).peekable();
     let (mut keys_done, mut fetched_to) = (mark.keys, 0);
     let mut window = Vec::new();
@@ -208,6 +228,13 @@ pub(crate) fn batch(
         for frame in &window {
             if replies.bytes().len() >= stop_at || serving.is_out_of_time(frame) {
                 return Some(Mark { at: frame.at(), keys: 0 });
+            }
+            if frame.payload.len() > Spec::SHORT_PAYLOAD {
+                drop(args);
+                if serving.awaits_memory(frame) {
+                    return Some(Mark { at: frame.at(), keys: 0 });
+                }
+                args = ArgumentTable::for_bytes(frame.payload.len());
             }
             one_of(serving, frame, requests.reserved_bytes(), &mut args, replies);
         }

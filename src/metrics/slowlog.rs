@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
-use gridkv_engine::command::{self, Route};
+use gridkv_engine::command::{self, Route, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 use gridkv_net::mesh::CoreId;
@@ -125,14 +125,20 @@ pub(crate) fn merge(cores: Vec<Vec<Slow>>, most: usize) -> Vec<Slow> {
 
 /// The arguments as the log shows them: trimmed, without passwords, and with the keys as the client named them.
 pub(crate) fn shown(args: &[&[u8]]) -> Vec<Vec<u8>> {
+    shown_of(args, args.len())
+}
+
+/// The same for the first of so many.
+pub(crate) fn shown_of(args: &[&[u8]], count: usize) -> Vec<Vec<u8>> {
     let mut shown = Vec::new();
-    show(args, |word| shown.push(word.to_vec()));
+    show(args, count, |word| shown.push(word.to_vec()));
     shown
 }
 
 /// Passes each of those arguments to `put`.
-pub(crate) fn show(args: &[&[u8]], mut put: impl FnMut(&[u8])) {
-    let args = &as_sent(args);
+pub(crate) fn show(args: &[&[u8]], count: usize, mut put: impl FnMut(&[u8])) {
+    let read = command::lookup(args[0]).map_or(usize::MAX, Spec::telling_arguments).min(args.len());
+    let (args, unread) = (&as_sent(&args[..read]), count - read);
     let secret = secrets(args);
     let kept = if args.len() > MAX_ARGS { MAX_ARGS - 1 } else { args.len() };
     for (at, arg) in args[..kept].iter().enumerate() {
@@ -143,7 +149,7 @@ pub(crate) fn show(args: &[&[u8]], mut put: impl FnMut(&[u8])) {
         }
     }
     if kept < args.len() {
-        put(format!("... ({} more arguments)", args.len() - kept).as_bytes());
+        put(format!("... ({} more arguments)", args.len() + unread - kept).as_bytes());
     }
 }
 

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use gridkv_cluster::log::{LogShards, REST_MS};
 use gridkv_engine::evict::EvictionPolicy;
+use gridkv_net::long_frame;
 
 use crate::clock::unix_ms;
 use crate::commands::{lag, sentinel};
@@ -75,6 +76,7 @@ impl BackgroundWork {
     /// Does a round.
     pub(super) fn on_deadline(&mut self, core: &CoreRc, now: Instant) {
         close_clients(core);
+        long_frame::free_unwanted();
         core.count_cached_reads();
         feed::tidy(&mut core.state.borrow_mut(), unix_ms());
         core.state.borrow_mut().store.count_views();

@@ -261,7 +261,7 @@ impl Core {
                     }
                     continue;
                 }
-                if state.cold.begins_detour(&state.store, &request) {
+                if state.cold.begins_detour(&mut state.store, &request) {
                     detours::begin_cold(self, id, request);
                     continue;
                 }

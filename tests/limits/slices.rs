@@ -61,6 +61,44 @@ fn long_commands_give_the_right_replies_through_every_node() {
     cluster().nodes.iter().for_each(|node| gives_the_right_long_replies(&mut node.connect()));
 }
 
+/// More than a core takes without preparing their table.
+const MANY: usize = 140_000;
+/// More bytes than it copies without preparing.
+const LONG: usize = 5 << 20;
+
+fn call(client: &mut Client, line: &str, long: &str) -> Reply {
+    client.send_raw(&encode(&line.split(' ').map(|word| if word == "$" { long } else { word }).collect::<Vec<_>>()));
+    client.receive()
+}
+
+fn takes_long_requests(client: &mut Client, tag: usize) {
+    // The key gets a mark there.
+    assert_eq!(ask(client, &format!("SELECT {}", tag % 2)), Reply::ok());
+    let items = spread((0..MANY).map(|number| format!("{number:030}")));
+    // What is behind such a request waits, and is not lost.
+    let lines = [format!("RPUSH l{tag} {items}"), format!("LLEN l{tag}"), format!("SMISMEMBER s{tag} {items}")];
+    client.send_raw(&lines.map(|line| encode(&line.split(' ').collect::<Vec<_>>())).concat());
+    assert_eq!([client.receive().integer(), client.receive().integer()], [MANY as i64; 2]);
+    assert_eq!(client.receive().elements().len(), MANY);
+    let popped = ask(client, &format!("BLMPOP 1 1 l{tag} LEFT COUNT {MANY}"));
+    assert!(popped.elements()[1].elements().iter().map(text).eq(items.split(' ')));
+
+    let long: String = (0..LONG).map(|at| char::from(b'a' + ((at + tag) % 23) as u8)).collect();
+    for (write, read) in [("SET v{} $", "GET v{}"), ("HSET h{} f $", "HGET h{} f"), ("RPUSH l{} $", "LINDEX l{} 0")] {
+        let [write, read] = [write, read].map(|line| line.replace("{}", &tag.to_string()));
+        assert!(!call(client, &write, &long).is_error(), "{write}");
+        assert!(text(&ask(client, &read)) == long, "{read}");
+    }
+}
+
+#[test]
+fn long_values_and_very_many_arguments_arrive_whole_through_every_node() {
+    let node = Node::with_cores(support::cpus().min(2));
+    (0..2).for_each(|tag| takes_long_requests(&mut node.connect(), tag));
+    let cluster = cluster();
+    cluster.nodes.iter().enumerate().for_each(|(tag, node)| takes_long_requests(&mut node.connect(), tag));
+}
+
 /// A client of the same node reads the same shard again and again while a command runs. On a busy machine that may take
 /// a few tries.
 fn lets_others_pass(node: &Node, line: &str) {

@@ -87,6 +87,8 @@ const CASES: [(&str, &[&str]); 8] = [
             "APPEND :w v", "APPEND :to $", "SETRANGE :w 1 $", "EXPIRE :w 900", "BITCOUNT :w", "BITOP NOT :to :w",
             "BITOP XOR :to :w :k", "DIGEST :w", "DUMP :w", "RESTORE :to 0 !", "COPY :w :to", "RENAME :w :to", "DEL :w",
             "RPUSH :to $", "RPUSH :to $; RPUSH :to v", "RPUSH :to $; LPOP :to", "HSET :to f $", "XADD :to * f $",
+            "HSET :to f $; HGET :to f", "HSET :to f $; HSET :to f v", "HSET :to f $ g v; HDEL :to f",
+            "SADD :to v; SADD :to $",
         ],
     ),
     ("SETRANGE :k 4095 v", &["LCS :w :k", "PFADD :to @"]),
@@ -99,6 +101,9 @@ pub(crate) struct StallsArgs {
     /// Number of nodes; with more than three, some have no copy of a key
     #[arg(long, default_value = "4", value_parser = count, value_name = "COUNT")]
     nodes: usize,
+    /// Cores of each node, instead of one; the CPU time is then that of all
+    #[arg(long, value_parser = count, value_name = "COUNT")]
+    cores: Option<usize>,
     /// Elements of a collection; a request names half as many
     #[arg(long, default_value = "1m", value_parser = units::number, value_name = "COUNT")]
     elements: u64,
@@ -279,6 +284,7 @@ pub(crate) fn run(args: StallsArgs) -> Result<(), RunFailure> {
     }
     let mut nodes = NodeProcesses::new(&args.each, loopback(args.nodes, 1)?)?;
     nodes.ask_for_mode(ClusterMode::Log);
+    nodes.set_cores(args.cores.as_slice());
     let waits = "longest wait at each node, ms";
     let mut table = TextTable::new(["command", "through node", "took", waits, "CPU time in it", "over 20 ms"]);
     let measured = nodes.found(args.nodes, PATIENCE).and_then(|()| {

@@ -31,6 +31,10 @@ use crate::ids::{LogPosition, NodeNo};
 use crate::map::{MAX_COPIES, Stage, majority};
 use crate::planted::Bug;
 
+/// A follower gets so many pages of a shard in one turn. A whole window at once would need new buffers all the way to
+/// the socket.
+const PAGES_AT_ONCE: usize = 4;
+
 /// Another replica of the shard.
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
@@ -249,9 +253,14 @@ impl LogFollower {
             return;
         };
         let needs_commit = !(self.is_pair && self.is_whole);
+        let mut sent = 0;
         while (next.after < log.last().index || self.is_due || needs_commit && self.told_commit < log.commit())
             && cx.core.links.has_room(self.link)
         {
+            if sent >= PAGES_AT_ONCE * cx.core.limits.page_bytes {
+                cx.core.unfinished.push(cx.shard);
+                break;
+            }
             let prev = log.position(next.after).expect("it was not trimmed");
             let (bytes, end) = log.slice(next, cx.core.limits.page_bytes);
             let (commit, commits) = (log.commit(), self.is_pair && end.after >= term_start);
@@ -261,7 +270,7 @@ impl LogFollower {
             let insists = cx.core.disks.is_any_short && needs_a_full_disk(cx);
             let append = Append { prev, offset: next.offset, commit: told, commits, asks, insists, bytes };
             cx.send(self.link, &LogSection::Append(append));
-            (next, self.told_commit) = (end, commit);
+            (next, self.told_commit, sent) = (end, commit, sent + bytes.len());
         }
         self.next = Some(next);
         // A page claims to show the commit. The store of a new primary may still be applying long records.

@@ -12,7 +12,7 @@
 use gridkv_engine::Millis;
 use gridkv_engine::command::Spec;
 use gridkv_engine::journal::JournalChange;
-use gridkv_engine::store::ShardRole;
+use gridkv_engine::store::{RequestName, ShardRole};
 
 use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRunner};
 use super::cold::is_at_hand;
@@ -291,7 +291,10 @@ impl Primary {
         {
             if self.unprepared.contains(&(origin, request.id)) {
                 return ServedRequest::Later;
-            } else if !runner.is_prepared(cx.store, cx.shard, request.bytes, cx.now.wall) {
+            }
+            cx.store.name_request(Some(RequestName::Logged(origin.0, request.id)));
+            if !runner.is_prepared(cx.store, cx.shard, request.bytes, cx.now.wall) {
+                cx.store.name_request(None);
                 self.unprepared.extend(is_long.then_some((origin, request.id)));
                 return ServedRequest::Later;
             }
@@ -311,6 +314,7 @@ impl Primary {
             }
             _ => {
                 let (index, reply) = write(cx, copy, runner, (origin, token), request);
+                cx.store.name_request(None);
                 (index, WaiterAnswer::Reply(ReplyKind::Final), reply)
             }
         };
@@ -472,7 +476,10 @@ fn push(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: &LogRecord<'_>)
 fn push_changes(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: LogRecord<'_>) -> u64 {
     let index = match cx.store.recorder().untaken_changes(cx.shard) {
         changes if changes.len() <= cx.core.limits.page_bytes => copy.log.push(&LogRecord { changes, ..record }),
-        _ => copy.log.push_long(&record, cx.store.recorder_mut().take_changes(cx.shard), 0),
+        _ => {
+            let (buffer, start) = cx.store.recorder_mut().take_changes(cx.shard);
+            copy.log.push_long(&record, buffer, start)
+        }
     };
     cx.store.seal_changes(cx.shard, index);
     debug_assert_eq!(copy.applied + 1, index, "only a primary that serves changes its store");

@@ -49,6 +49,15 @@ impl<'a> CollectionEdit<'a> {
     /// Appends its bytes.
     #[inline]
     pub fn write(&self, kind: CollectionKind, to: &mut Vec<u8>) {
+        let [name, value] = self.write_head(kind, to);
+        reserve_long(to, name.len() + value.len());
+        to.extend_from_slice(name);
+        to.extend_from_slice(value);
+    }
+
+    /// Appends its bytes before the name and the value, and returns those.
+    #[inline(always)]
+    pub(super) fn write_head(&self, kind: CollectionKind, to: &mut Vec<u8>) -> [&'a [u8]; 2] {
         let (code, rank, element, kind) = match *self {
             CollectionEdit::Put(element) => (1, None, element, kind),
             CollectionEdit::Remove(name) => (2, None, Element::plain(name), CollectionKind::Set),
@@ -56,7 +65,8 @@ impl<'a> CollectionEdit<'a> {
             CollectionEdit::Cut(rank, count) => {
                 to.push(4);
                 push_varint(to, rank as u64);
-                return push_varint(to, count as u64);
+                push_varint(to, count as u64);
+                return [&[]; 2];
             }
         };
         to.push(code);
@@ -65,11 +75,9 @@ impl<'a> CollectionEdit<'a> {
         }
         element.with_body(kind, |[head, name, value]| {
             push_varint(to, (head.len() + name.len() + value.len()) as u64);
-            reserve_long(to, name.len() + value.len());
             to.extend_from_slice(head);
-            to.extend_from_slice(name);
-            to.extend_from_slice(value);
-        });
+            [element.name, &element.value[..value.len()]]
+        })
     }
 
     /// The edits of these bytes, up to a malformed one.

@@ -12,7 +12,7 @@ use super::in_record::{EditedElements, LentRecord};
 use super::{
     Collection, CollectionEdit, CollectionEditor, CollectionKind, CollectionView, DroppedNodes, Element, PutOutcome,
 };
-use crate::buffer::reserve_ahead;
+use crate::buffer::{HeadedBuffer, LONG, reserve_ahead};
 use crate::hlc::Version;
 use crate::journal::MalformedChange;
 use crate::work::{STEP, WorkMeter};
@@ -37,7 +37,7 @@ pub(super) struct InverseEdits {
 pub(super) struct EditNotes {
     pub(super) kind: CollectionKind,
     /// The bytes of the change; empty if edits are not noted.
-    change: Vec<u8>,
+    change: HeadedBuffer,
     pub(super) inverses: InverseEdits,
     pub(super) is_changed: bool,
 }
@@ -47,8 +47,11 @@ impl EditNotes {
     pub(super) fn note(&mut self, edit: CollectionEdit<'_>) {
         self.is_changed = true;
         if !self.change.is_empty() {
-            reserve_ahead(&mut self.change);
-            edit.write(self.kind, &mut self.change);
+            // Behind a long element there is room for further edits.
+            if self.change.capacity() < 2 * LONG && !self.change.has_room_before() {
+                reserve_ahead(self.change.end());
+            }
+            edit.write_head(self.kind, self.change.end()).into_iter().for_each(|part| self.change.append(part));
         }
     }
 
@@ -75,14 +78,15 @@ impl CollectionDraft {
     /// Edits a collection, and notes nothing.
     pub fn new(collection: Collection) -> CollectionDraft {
         let kind = collection.view().kind();
-        let notes = EditNotes { kind, change: Vec::new(), inverses: InverseEdits::default(), is_changed: false };
+        let notes =
+            EditNotes { kind, change: HeadedBuffer::default(), inverses: InverseEdits::default(), is_changed: false };
         CollectionDraft { collection, dropped: DroppedNodes::default(), base: Version::ZERO, notes }
     }
 
     /// A draft whose change is known. It builds all of the collection.
     pub(crate) fn with_change(collection: Collection, change: Vec<u8>) -> CollectionDraft {
         let mut draft = CollectionDraft::new(collection);
-        draft.notes.change = change;
+        draft.notes.change = change.into();
         draft
     }
 
@@ -107,14 +111,15 @@ impl CollectionDraft {
         let notes = &mut self.notes;
         (notes.kind, self.base, notes.is_changed, notes.inverses.is_on) = (kind, base, false, notes_inverses);
         if notes_edits {
-            notes.change.extend_from_slice(&head(kind, base));
+            notes.change.append(&head(kind, base));
         }
     }
 
     /// Forgets the change.
     #[inline]
     pub(crate) fn end(&mut self) {
-        for buffer in [&mut self.notes.change, &mut self.notes.inverses.bytes] {
+        self.notes.change.truncate(0);
+        for buffer in [self.notes.change.end(), &mut self.notes.inverses.bytes] {
             buffer.clear();
             buffer.shrink_to(KEPT_BYTES);
         }
@@ -133,10 +138,17 @@ impl CollectionDraft {
         (self.notes.change.len() >= CHANGE_HEAD).then_some(&self.notes.change)
     }
 
+    /// The same in their own buffer, if a log can take that over.
+    #[inline]
+    pub(crate) fn take_long_change(&mut self) -> Option<HeadedBuffer> {
+        self.notes.change.has_room_before().then(|| std::mem::take(&mut self.notes.change))
+    }
+
     /// Turns the change into its inverse, which builds on the version `base`, or on the frozen view if there is one.
     pub(crate) fn invert(&mut self, base: Version) -> (&[u8], Option<Collection>) {
         let EditNotes { kind, change, inverses, .. } = &mut self.notes;
-        change.clear();
+        change.truncate(0);
+        let change = change.end();
         change.extend_from_slice(&head(*kind, base));
         let mut end = inverses.bytes.len();
         for &start in inverses.starts.iter().rev() {
@@ -191,6 +203,18 @@ impl CollectionDraft {
     #[inline]
     pub fn put(&mut self, element: Element<'_>) -> PutOutcome {
         self.editor().put(element)
+    }
+
+    /// The same for a new name whose value has a buffer of its own, in which the change goes on.
+    #[cold]
+    pub(crate) fn put_long(&mut self, name: &[u8], value: HeadedBuffer) {
+        let (element, mut change) = (Element::pair(name, &value), std::mem::take(&mut self.notes.change));
+        if self.put(element) != PutOutcome::Same && !change.is_empty() {
+            CollectionEdit::Put(element).write_head(self.notes.kind, change.end());
+            change.append(name);
+            change.join(value);
+        }
+        self.notes.change = change;
     }
 
     /// See [`CollectionEditor::remove`].

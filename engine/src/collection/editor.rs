@@ -9,6 +9,7 @@ use super::draft::{EditNotes, INVERSE_BYTES};
 use super::in_record::EditedElements;
 use super::leaf::{LeafMemory, is_long};
 use super::{CollectionEdit, CollectionKind, CollectionView, DroppedNodes, Element, PutOutcome, put_packed};
+use crate::buffer::LONG;
 use crate::journal::MalformedChange;
 
 /// For a cut of more elements a frozen view is cheaper than the inverses.
@@ -48,6 +49,16 @@ impl CollectionEditor<'_> {
         }
     }
 
+    /// Takes a frozen view if the inverse of an edit of this name would be a long copy. `may_replace` a value.
+    #[inline]
+    fn freeze_before(&mut self, name: &[u8], may_replace: bool) {
+        if self.notes.inverses.is_on {
+            let view = self.view();
+            let has_long_value = || view.get(name).is_some_and(|old| old.value.len() >= LONG);
+            self.freeze_if(name.len() >= LONG || may_replace && view.memory_bytes() >= LONG && has_long_value());
+        }
+    }
+
     /// Adds an element, or replaces the one of its name. A list gets it at its end.
     pub fn put(&mut self, element: Element<'_>) -> PutOutcome {
         let (outcome, removal) = if self.notes.kind == CollectionKind::List {
@@ -55,6 +66,7 @@ impl CollectionEditor<'_> {
             self.insert_item(end, element);
             (PutOutcome::Added, CollectionEdit::Cut(end, 1))
         } else {
+            self.freeze_before(element.name, self.notes.kind == CollectionKind::Hash);
             self.leave_record_for(element);
             let old = &mut |old: Element<'_>| self.notes.note_inverse(CollectionEdit::Put(old));
             let outcome = self.elements.edit_record(|leaf| put_packed(leaf, element, old));
@@ -78,6 +90,7 @@ impl CollectionEditor<'_> {
     /// In a list.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         assert_ne!(self.notes.kind, CollectionKind::List, "items are cut by rank");
+        self.freeze_before(name, matches!(self.notes.kind, CollectionKind::Hash | CollectionKind::Stream));
         let old = &mut |old: Element<'_>| self.notes.note_inverse(CollectionEdit::Put(old));
         let was_there = self.elements.edit_record(|leaf| leaf.remove(leaf.view().find(name), old));
         let was_there = was_there.unwrap_or_else(|| self.elements.collection.remove(name, old));

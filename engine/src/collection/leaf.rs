@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{CollectionKind, Element, PutOutcome};
 use crate::Millis;
-use crate::buffer::make_way_for;
+use crate::buffer::zeros;
 use crate::record::{byte_sum, prefetch};
 use crate::work::count_touch;
 
@@ -360,11 +360,7 @@ impl Leaf {
     fn with_room(bytes: usize) -> Leaf {
         static ZEROS: [u8; 16 << 10] = [0; _];
         let room = allocated(bytes) - ARC_HEAD;
-        let long = || {
-            make_way_for(room);
-            std::iter::repeat_n(0, room).collect()
-        };
-        Leaf(ZEROS.get(..room).map_or_else(long, Arc::from))
+        Leaf(ZEROS.get(..room).map_or_else(|| zeros(room), Arc::from))
     }
 
     pub(super) fn copy_of(view: LeafView<'_>) -> Leaf {

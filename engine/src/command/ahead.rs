@@ -14,9 +14,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::failure::CommandFailure;
 use super::number::parse_i64;
-use super::{CommandContext, Property, Spec, resolve};
+use super::{CommandContext, Property, Route, Spec, resolve};
 use crate::Millis;
-use crate::buffer::{ReadyBuffer, reserve_ahead};
+use crate::buffer::{LONG_TABLE, ReadyBuffer, reserve_ahead};
 use crate::collection::CollectionDraft;
 use crate::rdb::DumpPayload;
 use crate::reply::{Discard, Reply, ReplyEncoder, ReplyParts};
@@ -123,6 +123,15 @@ fn with_protocol(name: u64, is_resp3: Option<bool>) -> u128 {
     u128::from(name) << 2 | is_resp3.map_or(0, |is_resp3| 2 + u128::from(is_resp3))
 }
 
+fn hash_of(args: &[&[u8]], seed: u64) -> [u64; 4] {
+    // The CPU works on four chains at once.
+    let mut chains = [seed; 4];
+    for args in args.chunks(chains.len()) {
+        chains.iter_mut().zip(args).for_each(|(chain, arg)| *chain = xxh3_64_with_seed(arg, *chain));
+    }
+    chains
+}
+
 /// The same computation, which goes on until its reply is bytes.
 fn encoding(work: WriteComputation, encoder: ReplyEncoder) -> WriteComputation {
     Box::pin(async move {
@@ -158,6 +167,12 @@ impl Spec {
         self.has(Property::SLICED) && !self.is_short(args)
             || self.has(Property::POPS) && args.len() > 2 && parse_i64(args[args.len() - 1]) > Some(SHORT_WORK as i64)
             || self.has_many_items(args)
+    }
+
+    /// So many first arguments tell its keys, and whether it may take long.
+    #[inline]
+    pub fn telling_arguments(&self) -> usize {
+        if self.route == Route::Key { MANY_ITEMS + 1 } else { usize::MAX }
     }
 
     #[inline]
@@ -234,13 +249,12 @@ impl Spec {
     /// A hash of all that the result of a write depends on. Clients do not know its seed.
     fn name_of_write(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> u64 {
         let mut name = xxh3_64_with_seed(self.name.as_bytes(), store.keyspace().seed);
-        // The CPU works on four chains at once.
-        let mut chains = [name; 4];
-        for args in args[1..].chunks(chains.len()) {
-            chains.iter_mut().zip(args).for_each(|(chain, arg)| *chain = xxh3_64_with_seed(arg, *chain));
-        }
-        name = xxh3_64_with_seed(chains.map(u64::to_le_bytes).as_flattened(), name);
+        // A pass through very many arguments would hold the core.
+        let request = store.request_name().filter(|_| args.len() >= LONG_TABLE);
+        let words = request.map_or_else(|| hash_of(&args[1..], name), |request| request.to_words());
+        name = xxh3_64_with_seed(words.map(u64::to_le_bytes).as_flattened(), name ^ args.len() as u64);
         for at in self.keys(args) {
+            name = xxh3_64_with_seed(args[at], name);
             let version = store.version(store.locate(args[at]), args[at], now);
             let bits = version.map_or(u128::MAX, |it| u128::from(it.hlc.0) << 16 | u128::from(it.node));
             name = xxh3_64_with_seed(&bits.to_le_bytes(), name);

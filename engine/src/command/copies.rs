@@ -8,10 +8,15 @@ use super::number::parse_i64;
 use super::string::range;
 use super::{Flags, Property, Spec};
 use crate::buffer::LONG;
-use crate::store::{LongCopies, Store};
+use crate::store::{LoggedBytes, LongCopies, Store};
 use crate::work::MANY_ITEMS;
 
 const LONG_DIGITS: usize = LONG.ilog10() as usize + 1;
+
+/// What an argument may add to an element that has another, long one.
+fn short(arg: &&[u8]) -> usize {
+    if arg.len() < LONG { arg.len() + size_of::<u32>() } else { 0 }
+}
 
 #[doc(hidden)]
 impl Spec {
@@ -26,7 +31,8 @@ impl Spec {
     /// them has begun, and [`Store::take_unblocked`] will name its shard. `None` if it makes none.
     pub fn prepare_copies(&self, args: &[&[u8]], store: &mut Store) -> Option<bool> {
         let at = self.run.filter(|_| args.len() <= MANY_ITEMS).and_then(|_| self.keys(args).next())?;
-        let (key, given) = (args[at], args[at + 1..].iter().map(|arg| arg.len()).max().unwrap_or(0));
+        let (key, longest) = (args[at], args[at + 1..].iter().copied().max_by_key(|arg| arg.len()).unwrap_or_default());
+        let given = longest.len();
         let hash = Some(store.locate(key)).filter(|hash| store.entries().owns(*hash))?;
         let stored = store.string_in_memory(hash, key);
         let (held, expires) = stored.unwrap_or_default();
@@ -37,6 +43,13 @@ impl Spec {
         let most = store.budget().longest_value();
         // A value stays in its record if that keeps its size.
         let record = |len, will_expire| if stored == Some((len, will_expire)) { 0 } else { key.len() + len };
+        // The replicated log takes over a copy that is made ahead. That on disk copies for itself.
+        let is_named = store.request_name().is_some();
+        let (fills, mut logged, mut element) = (is_named && has_undo, None, 0);
+        let mut copying_logs = |bytes| {
+            logged = fills.then_some(bytes);
+            logs - usize::from(fills)
+        };
         let (taken, record, buffers) = match self.name {
             "get" | "mget" => (None, 0, (1, held)),
             "getrange" | "substr" => {
@@ -48,7 +61,9 @@ impl Spec {
             "dump" => (taken(true), 0, (0, 0)),
             "getdel" => (taken(true), 0, (1, held)),
             "del" | "unlink" => (taken(has_undo), 0, (0, 0)),
-            "copy" | "rename" | "renamenx" | "move" => (taken(true), key.len() + held, (logs, held)),
+            "copy" | "rename" | "renamenx" | "move" => {
+                (taken(true), key.len() + held, (copying_logs(LoggedBytes::Taken), held))
+            }
             "append" | "setrange" | "setbit" => {
                 let from = match self.name {
                     "append" => held,
@@ -58,7 +73,8 @@ impl Spec {
                 let end = Some(from + given).filter(|end| *end <= most)?;
                 // A record grows in its place by a part of its size.
                 let record = if end >= held + LONG { key.len() + end } else { 0 };
-                (None, record, (logs + usize::from(has_undo && from < held), given))
+                let replaces_much = held.saturating_sub(from).min(given) >= LONG;
+                (taken(has_undo && replaces_much), record, (copying_logs(LoggedBytes::Given(longest)), given))
             }
             _ if !self.flags.contains(Flags::WRITE) || given > most + LONG => return None,
             "set" | "setnx" | "setex" | "psetex" | "getset" | "mset" | "msetnx" | "msetex" | "restore"
@@ -66,11 +82,18 @@ impl Spec {
                 let is_get = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"get");
                 let shows = self.name == "getset" || self.name == "set" && args[3..].iter().any(is_get);
                 let len = given.max(if shows { held } else { 0 });
-                (taken(shows || has_undo), record(given, self.sets_expiry(args)), (logs + usize::from(shows), len))
+                let buffers = copying_logs(LoggedBytes::Given(longest)) + usize::from(shows);
+                (taken(shows || has_undo), record(given, self.sets_expiry(args)), (buffers, len))
             }
-            // The leaf of a long element, its edit, and the logs. A stream encodes its entry first.
-            _ => (None, 0, (1 + logs.min(1) + logs + usize::from(self.group == "stream"), given)),
+            // A long element is copied into the entry of a stream, into its edit, and into the logs. With a name, one
+            // copy serves for all but the log on disk.
+            _ => {
+                let passes = usize::from(self.group == "stream") + logs.min(1) + usize::from(has_undo);
+                logged = (is_named && passes > 0).then_some(LoggedBytes::Given(longest));
+                element = if given < LONG { 0 } else { given + args[at + 1..].iter().map(short).sum::<usize>() };
+                (None, 0, (logs - usize::from(has_undo) + if is_named { 0 } else { passes }, given))
+            }
         };
-        store.prepare_copies(hash, LongCopies { taken, record, buffers })
+        store.prepare_copies(hash, LongCopies { taken, record, buffers, logged, element })
     }
 }

@@ -4,7 +4,7 @@ use crate::buffer::{LONG, SLICE, withdraw_offers};
 use crate::command::resolve;
 use crate::command::testing::Console;
 use crate::hash::ShardId;
-use crate::store::ShardRole;
+use crate::store::{RequestName, ShardRole};
 
 const LEN: usize = 4 * LONG;
 
@@ -92,6 +92,92 @@ fn each_long_copy_is_prepared_in_slices_and_the_result_and_its_undo_are_the_same
                 assert_eq!(ahead.store.recorder().undo_bytes(shard), 0, "{line}");
             }
         }
+    }
+}
+
+/// As [`ask`], for a request with a name, which it keeps if it may run.
+fn ask_as(console: &mut Console, id: u64, args: &[&[u8]]) -> bool {
+    console.store.name_request(Some(RequestName::Logged(1, id)));
+    let may_run = ask(console, args) != Some(false);
+    if !may_run {
+        console.store.name_request(None);
+    }
+    may_run
+}
+
+/// What a replica has after the changes that a primary has made since it was [`filled`].
+fn replica_of(primary: &Console, shard: ShardId) -> Console {
+    let (mut replica, _) = filled(ShardRole::Closed);
+    replica.store.replay(shard, primary.store.recorder().untaken_changes(shard), None).unwrap();
+    replica
+}
+
+fn dumps(console: &mut Console) -> [String; 2] {
+    ["DUMP {a}k", "DUMP {a}to"].map(|line| console.run(line))
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn the_log_takes_over_the_copy_that_was_made_ahead_for_a_request_with_a_name() {
+    let lines = "SET {a}to $; SET {a}k $ EX 9; APPEND {a}to $; APPEND {a}k $; SETRANGE {a}k 1 $; COPY {a}k {a}to; \
+        RENAME {a}k {a}to; RESTORE {a}to 0 $; RPUSH {a}to first $ last; HSET {a}to f $; SADD {a}to $; \
+        XADD {a}to 1 f $; XADD {a}to 1 f $ g v";
+    for line in lines.split("; ") {
+        let new = if line.starts_with("RESTORE") { crate::rdb::dump_string(&value(1)) } else { value(1) };
+        let (args, (mut plain, _), (mut ahead, shard)) =
+            (words(line, &new), filled(ShardRole::Open), filled(ShardRole::Open));
+        let before = dumps(&mut ahead);
+        while !ask_as(&mut ahead, 1, &args) {
+            ahead.store.step_prepared(ahead.now);
+        }
+        let reply = ahead.run_args(&args);
+        assert_eq!(withdraw_offers(), 0, "{line}: buffers that no copy has taken");
+        assert_eq!(reply, plain.run_args(&args), "{line}");
+        let [ours, theirs] = [&ahead, &plain].map(|console| console.store.recorder().untaken_changes(shard));
+        assert!(ours == theirs, "{line}: another record");
+        assert!(dumps(&mut replica_of(&ahead, shard)) == dumps(&mut ahead), "{line}: the replica differs");
+        assert!(ahead.store.recorder_mut().take_changes(shard).1 > 0, "{line}: the record is a new copy");
+        ahead.store.roll_back(shard, 0).unwrap();
+        assert!(dumps(&mut ahead) == before, "{line}: the undo");
+    }
+}
+
+/// Both requests come in the same buffer, as they may when the first has been given up.
+#[test]
+#[cfg_attr(miri, ignore)]
+fn a_request_never_gets_the_copy_that_was_made_for_another() {
+    for moment in 0..=3 * LEN / SLICE {
+        let ((mut console, shard), mut buffer) = (filled(ShardRole::Open), value(1));
+        for _ in 0..moment {
+            if ask_as(&mut console, 1, &words("SET {a}to $", &buffer)) {
+                break;
+            }
+            console.store.step_prepared(console.now);
+        }
+        buffer.copy_from_slice(&value(2));
+        while !ask_as(&mut console, 2, &words("SET {a}to $", &buffer)) {
+            console.now += 10;
+            console.store.step_prepared(console.now);
+        }
+        console.run_args(&words("SET {a}to $", &buffer));
+        assert!(replica_of(&console, shard).run("GET {a}to").as_bytes()[1..=LEN] == buffer, "after {moment} steps");
+    }
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn the_undo_of_a_long_element_is_no_copy_of_it() {
+    let (long, set_up) = (value(1), ["HSET {a}h f $ g v", "SADD {a}s v", "XADD {a}q 1 f $"]);
+    for line in ["HSET {a}h f v", "HDEL {a}h f", "SADD {a}s $", "XDEL {a}q 1"] {
+        let (mut console, shard) = filled(ShardRole::Unlogged);
+        set_up.iter().for_each(|line| _ = console.run_args(&words(line, &long)));
+        let all = |console: &mut Console| ["HGET {a}h f", "SMEMBERS {a}s", "XRANGE {a}q - +"].map(|it| console.run(it));
+        let before = all(&mut console);
+        console.store.set_role(shard, ShardRole::Open);
+        console.run_args(&words(line, &long));
+        assert!(all(&mut console) != before && console.store.recorder().undo_bytes(shard) < 1000, "{line}");
+        console.store.roll_back(shard, 0).unwrap();
+        assert!(all(&mut console) == before, "{line}");
     }
 }
 

@@ -10,6 +10,7 @@ use super::ahead;
 use super::elements::bulk_or_null;
 use super::failure::CommandFailure;
 use super::long::{self, ELEMENT_BYTES, ReplyParts, STEP, STEP_BYTES, WorkMeter};
+use crate::buffer;
 use crate::collection::{CollectionDraft, CollectionEditor, CollectionKind, CollectionView, Element};
 use crate::reply::Reply;
 use crate::store::{Growth, InstallTerms};
@@ -33,28 +34,33 @@ fn value_len(hash: CollectionView<'_>, name: &[u8]) -> usize {
 
 /// A copy of arguments, in one block.
 pub(super) struct CopiedArguments {
+    /// Where each begins, and where the last ends; then their bytes. A request is shorter than 4 GiB.
     bytes: Vec<u8>,
-    /// Where each begins, and where the last ends. A request is shorter than 4 GiB.
-    borders: Vec<u32>,
+    count: usize,
 }
 
 impl CopiedArguments {
-    fn of(args: &[&[u8]]) -> CopiedArguments {
-        let mut bytes = Vec::with_capacity(args.iter().map(|arg| arg.len()).sum());
-        let end_of = |arg: &&[u8]| {
+    const BORDER: usize = size_of::<u32>();
+
+    pub(super) fn of(args: &[&[u8]]) -> CopiedArguments {
+        let (mut bytes, borders) = (Vec::new(), (args.len() + 1) * Self::BORDER);
+        buffer::reserve(&mut bytes, borders + args.iter().map(|arg| arg.len()).sum::<usize>());
+        bytes.resize(borders, 0);
+        for (nth, arg) in args.iter().chain([&&[][..]]).enumerate() {
+            let border = u32::try_from(bytes.len()).expect("requests are bounded");
+            bytes.as_chunks_mut().0[nth] = border.to_le_bytes();
             bytes.extend_from_slice(arg);
-            u32::try_from(bytes.len()).expect("requests are bounded")
-        };
-        let borders = [0].into_iter().chain(args.iter().map(end_of)).collect();
-        CopiedArguments { bytes, borders }
+        }
+        CopiedArguments { bytes, count: args.len() }
     }
 
     fn at(&self, nth: usize) -> &[u8] {
-        &self.bytes[self.borders[nth] as usize..self.borders[nth + 1] as usize]
+        let border = |nth: usize| u32::from_le_bytes(self.bytes.as_chunks().0[nth]) as usize;
+        &self.bytes[border(nth)..border(nth + 1)]
     }
 
     pub(super) fn items<const N: usize>(&self) -> impl Iterator<Item = [&[u8]; N]> + Clone {
-        (0..(self.borders.len() - 1) / N).map(|nth| std::array::from_fn(|at| self.at(nth * N + at)))
+        (0..self.count / N).map(|nth| std::array::from_fn(|at| self.at(nth * N + at)))
     }
 }
 
@@ -283,11 +289,12 @@ async fn edit_all<const N: usize>(
 
 #[cfg(test)]
 mod tests {
+    use crate::buffer::LONG_TABLE;
     use crate::command::slice_tests::ReplyLines;
     use crate::command::{CommandContext, resolve};
     use crate::reply::LongReply;
     use crate::store::testing::store;
-    use crate::store::{Store, StoreConfig};
+    use crate::store::{RequestName, Store, StoreConfig};
     use crate::work::MANY_ITEMS;
 
     /// Runs a command as the driver does. Returns the beginning of its reply, and the rest.
@@ -314,6 +321,39 @@ mod tests {
         let (first, rest) = run(store, &line("HMGET h", [&b"f"[..]; 2 * MANY_ITEMS]));
         assert!(rest.unwrap().write_next(&mut ReplyLines { text: &mut text, rest: None }));
         assert_eq!([first.len() / 100_000, text.len() / 100_000], [1, 1]);
+    }
+
+    #[test]
+    fn the_result_for_very_many_arguments_goes_only_to_the_request_of_its_name() {
+        let (store, spec) = (&mut store(StoreConfig::default()), crate::command::lookup(b"sadd").unwrap());
+        let names = Vec::from_iter((0..LONG_TABLE).map(usize::to_le_bytes));
+        let (all, one) = (line("SADD s", names.iter().map(|it| &it[..])), line("SADD s", vec![&b"x"[..]; LONG_TABLE]));
+        let is_prepared = |store: &mut Store, id, args: &[&[u8]]| {
+            store.name_request(Some(RequestName::Queued(id)));
+            spec.is_prepared(args, store, 1, None)
+        };
+        assert_eq!(is_prepared(store, 1, &all), Some(false));
+        while store.step_prepared(1) {}
+        assert_eq!([is_prepared(store, 2, &one), is_prepared(store, 1, &all)], [Some(false), Some(true)]);
+        assert_eq!(run(store, &all).0, format!(":{LONG_TABLE}\n"));
+        assert!(!store.waits_for_prepared(store.locate(b"s")), "the result is taken");
+    }
+
+    #[test]
+    fn pfadd_of_many_items_goes_in_slices_and_sets_the_same_registers() {
+        let [sliced, plain] = &mut [(); 2].map(|()| store(StoreConfig::default()));
+        let items = Vec::from_iter((0..8 * MANY_ITEMS).map(usize::to_le_bytes));
+        // It becomes sparse, stays as it is, and becomes dense.
+        for (count, reply) in [(MANY_ITEMS, ":1\n"), (MANY_ITEMS, ":0\n"), (8 * MANY_ITEMS, ":1\n")] {
+            let args = line("PFADD h", items[..count].iter().map(|item| &item[..]));
+            assert_eq!(resolve(&args).unwrap().is_prepared(&args, sliced, 1, None), Some(false));
+            assert_eq!(run(sliced, &args).0, reply);
+            args[2..].chunks(100).for_each(|some| _ = run(plain, &line("PFADD h", some.iter().copied())));
+            assert_eq!(run(sliced, &line("GET h", [])).0, run(plain, &line("GET h", [])).0);
+            assert!(!sliced.waits_for_prepared(sliced.locate(b"h")), "the result is taken");
+        }
+        run(sliced, &line("SET h text", []));
+        assert!(run(sliced, &line("PFADD h", items.iter().map(|item| &item[..]))).0.starts_with("-WRONGTYPE"));
     }
 
     #[test]

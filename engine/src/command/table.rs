@@ -424,7 +424,7 @@ const ROWS: &[Spec] = &commands! {
     "georadiusbymember_ro" -5 "readonly" (1 1 1 "RO access") "" Key, Some(geo::georadiusbymember_ro); "geo" "3.2.10" "O(N log N) with N members near the area" "The members around a member."
 
     // HyperLogLog and SORT.
-    "pfadd" -2 "write denyoom fast" (1 1 1 "RW insert") "" Key, Some(hyperloglog::pfadd); "hyperloglog" "2.8.9" "O(N) with N items" "Adds items to a HyperLogLog."
+    "pfadd" -2 "write denyoom fast" (1 1 1 "RW insert") "" {"items"} Key, Some(hyperloglog::pfadd); "hyperloglog" "2.8.9" "O(N) with N items" "Adds items to a HyperLogLog."
     "pfcount" -2 "readonly" (1 -1 1 "RW access") "" {"may_write"} Shard, Some(hyperloglog::pfcount); "hyperloglog" "2.8.9" "O(N) with N keys" "Estimates the number of distinct items in HyperLogLogs."
     "pfmerge" -2 "write denyoom" (1 -1 1 "RW access insert" "RO access") "" Shard, Some(hyperloglog::pfmerge); "hyperloglog" "2.8.9" "O(N) with N keys" "Adds the items of other HyperLogLogs to one."
     "pfdebug" 3 "write denyoom admin" (2 2 1 "RW access") "" Key, Some(hyperloglog::pfdebug); "hyperloglog" "2.8.9" "O(1)" "Shows or changes the encoding of a HyperLogLog."

@@ -4,6 +4,8 @@
 //! | made ahead | so that the step |
 //! |---|---|
 //! | the pages of a new record, and of [buffers](crate::buffer) for a reply or a log | copies without page faults |
+//! | the block of a long element | need not fill it with zeros |
+//! | a copy of the value that the log will get, if the request has a [name](RequestName) | copies it only once |
 //! | a copy of the stored string, which an undo, a reply and a new key share | does not copy it out of the store |
 //!
 //! All of it is only a cache. The copy is named by its version, and a request that finds nothing does the work at once
@@ -16,7 +18,7 @@ use std::sync::Arc;
 
 use super::{ResultRoom, Store, StoredEntries};
 use crate::Millis;
-use crate::buffer::{self, LONG, ReadyBuffer, SLICE};
+use crate::buffer::{self, ArgumentMemory, FilledCopy, LONG, ReadyBlock, ReadyBuffer, SLICE};
 use crate::collection::{CollectionChange, CollectionEdit};
 use crate::hash::KeyHash;
 use crate::hlc::Version;
@@ -25,11 +27,42 @@ use crate::journal::{Changes, JournalChange};
 /// Most keys of a core for which this work is done at once.
 const MOST_KEYS: usize = 4;
 /// On a core whose turns are long, a request runs after this time with what is ready. Others may time out behind it.
-const PATIENCE_MS: Millis = 1000;
+pub(super) const PATIENCE_MS: Millis = 1000;
 /// How long the results wait for their request, which may have been given up.
-const KEPT_MS: Millis = 200;
+pub(super) const KEPT_MS: Millis = 200;
 /// A long element is among the first edits of its change.
 const FIRST_EDITS: usize = 4;
+
+/// What tells one request from all others while it waits. Under one name a driver shows only the same bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RequestName {
+    /// In the replicated log: its origin, and its id.
+    Logged(u16, u64),
+    /// In the input of a session: the client's id, and the offset in its stream.
+    Received(u64, u64),
+    /// In the queue of a core: its number there.
+    Queued(u64),
+}
+
+impl RequestName {
+    pub(crate) fn to_words(self) -> [u64; 4] {
+        match self {
+            RequestName::Logged(origin, id) => [0, 0, origin.into(), id],
+            RequestName::Received(client, offset) => [0, 1, client, offset],
+            RequestName::Queued(number) => [0, 2, 0, number],
+        }
+    }
+}
+
+/// The long value that a request gives to a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LoggedBytes<'a> {
+    /// An argument, or its computed result.
+    Given(&'a [u8]),
+    /// The string that it takes out of the store.
+    Taken,
+}
 
 /// The long copies of one request. Lengths below [`LONG`] count as none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,6 +73,10 @@ pub(crate) struct LongCopies<'a> {
     pub(crate) record: usize,
     /// So many buffers get so many bytes.
     pub(crate) buffers: (usize, usize),
+    /// What one further buffer gets. Only a request with a name may say so.
+    pub(crate) logged: Option<LoggedBytes<'a>>,
+    /// Bytes of a new element.
+    pub(crate) element: usize,
 }
 
 /// A string outside of its record.
@@ -86,6 +123,15 @@ enum CopiesStage {
     Given,
 }
 
+/// The copy for a log. Only its request has the source, so it gets a slice each time that the request asks.
+#[derive(Debug)]
+struct LoggedCopy {
+    request: RequestName,
+    bytes: FilledCopy,
+    /// The step after its last slice; `None` before that step.
+    fed_at: Option<Millis>,
+}
+
 /// The work for one key.
 #[derive(Debug)]
 pub(super) struct CopiesAhead {
@@ -94,6 +140,10 @@ pub(super) struct CopiesAhead {
     string: Option<StringCopy>,
     record: Option<usize>,
     buffers: Vec<ReadyBuffer>,
+    block: Option<ReadyBlock>,
+    /// Whether all of those are ready.
+    is_touched: bool,
+    logged: Option<LoggedCopy>,
     _room: ResultRoom,
 }
 
@@ -117,6 +167,42 @@ impl CopiesAhead {
         }
         self.record.is_none_or(|bytes| entries.touch_record(bytes))
             && self.buffers.iter_mut().all(ReadyBuffer::touch_slice)
+            && self.block.as_mut().is_none_or(ReadyBlock::zero_slice)
+    }
+
+    /// Takes the copy for a log a slice further: once after each step, when all else is ready.
+    fn feed(&mut self, request: Option<RequestName>, logged: Option<LoggedBytes<'_>>) {
+        let Some(copy) = self.logged.as_mut().filter(|copy| Some(copy.request) == request) else { return };
+        match source_of(logged, self.string.as_ref()) {
+            Some(source) if copy.fed_at.take().is_some() => copy.bytes.fill_slice(source),
+            Some(_) => {}
+            None => self.logged = None,
+        }
+    }
+
+    /// Whether that copy needs its request to ask again. It is given up if the request stays away.
+    fn needs_request(&mut self, now: Millis) -> bool {
+        self.logged.take_if(|copy| !copy.bytes.is_full() && now.abs_diff(*copy.fed_at.get_or_insert(now)) > KEPT_MS);
+        self.logged.as_ref().is_some_and(|copy| !copy.bytes.is_full())
+    }
+
+    /// Offers all that is ready to the request that runs next.
+    fn offer(&mut self, request: Option<RequestName>, logged: Option<LoggedBytes<'_>>) {
+        self.stage = CopiesStage::Given;
+        self.buffers.drain(..).for_each(ReadyBuffer::offer);
+        self.block.take().into_iter().for_each(ReadyBlock::offer);
+        if let Some(copy) = self.logged.take().filter(|copy| Some(copy.request) == request)
+            && let Some(source) = source_of(logged, self.string.as_ref())
+        {
+            copy.bytes.offer(source);
+        }
+    }
+}
+
+fn source_of<'a>(logged: Option<LoggedBytes<'a>>, taken: Option<&'a StringCopy>) -> Option<&'a [u8]> {
+    match logged? {
+        LoggedBytes::Given(bytes) => Some(bytes),
+        LoggedBytes::Taken => taken.map(|copy| &copy.bytes[..]),
     }
 }
 
@@ -137,21 +223,41 @@ impl StoredEntries {
 }
 
 impl Store {
+    /// Says which single request is prepared and run from now on; `None` after that. Its work ahead is then known by
+    /// this name, without a look at all of its bytes. Those must stay where they are until the next call.
+    #[inline]
+    #[doc(hidden)]
+    pub fn name_request(&mut self, name: Option<RequestName>) {
+        if std::mem::replace(&mut self.request, name).is_some() && !self.copies.is_empty() {
+            FilledCopy::withdraw();
+        }
+    }
+
+    #[inline]
+    pub(crate) fn request_name(&self) -> Option<RequestName> {
+        self.request
+    }
+
     /// Whether a request about this hash may run. If so, it must run in this turn to profit. If not, the work has
     /// begun, and [`Store::take_unblocked`] will name its shard. `None` if it makes no long copies.
     pub(crate) fn prepare_copies(&mut self, hash: KeyHash, copies: LongCopies<'_>) -> Option<bool> {
         let taken = copies.taken.filter(|(_, len)| *len >= LONG);
         let record = Some(copies.record).filter(|bytes| *bytes >= LONG);
         let (count, len) = if copies.buffers.1 >= LONG { copies.buffers } else { (0, 0) };
-        let bytes = taken.map_or(0, |(_, len)| len) + record.unwrap_or(0) + count * len;
+        let logged = copies.logged.map(|logged| match logged {
+            LoggedBytes::Given(bytes) => bytes.len(),
+            LoggedBytes::Taken => taken.map_or(0, |(_, len)| len),
+        });
+        let [logged, element] = [logged, Some(copies.element)].map(|len| len.filter(|len| *len >= LONG));
+        let bytes = [taken.map(|(_, len)| len), record, logged, element].into_iter().flatten().sum::<usize>();
+        let bytes = bytes + count * len;
         if bytes == 0 {
             return None;
         }
         match self.copies.iter_mut().find(|ahead| ahead.hash == hash) {
-            Some(CopiesAhead { stage: CopiesStage::Working(_), .. }) => {}
+            Some(ahead @ CopiesAhead { stage: CopiesStage::Working(_), .. }) => ahead.feed(self.request, copies.logged),
             Some(ahead) => {
-                ahead.stage = CopiesStage::Given;
-                ahead.buffers.drain(..).for_each(ReadyBuffer::offer);
+                ahead.offer(self.request, copies.logged);
                 self.entries.copied = ahead.string.take().or(self.entries.copied.take());
                 return Some(true);
             }
@@ -165,9 +271,18 @@ impl Store {
                     version: self.entries.newest(hash, key),
                     bytes: Arc::new(Vec::with_capacity(len)),
                 });
-                let (stage, buffers) =
-                    (CopiesStage::Working(None), (0..count).map(|_| ReadyBuffer::new(len)).collect());
-                self.copies.push(CopiesAhead { hash, stage, string, record, buffers, _room: room });
+                let copy = |(request, len)| LoggedCopy { request, bytes: FilledCopy::new(len), fed_at: None };
+                self.copies.push(CopiesAhead {
+                    hash,
+                    stage: CopiesStage::Working(None),
+                    string,
+                    record,
+                    buffers: (0..count).map(|_| ReadyBuffer::new(len)).collect(),
+                    block: element.map(ReadyBlock::new),
+                    is_touched: false,
+                    logged: self.request.zip(logged).map(copy),
+                    _room: room,
+                });
             }
         }
         self.note_waiting(self.entries.shard_of(hash));
@@ -176,6 +291,7 @@ impl Store {
 
     /// As [`Spec::prepare_copies`](crate::command::Spec::prepare_copies), for one copy of a request that is passed on.
     pub fn prepare_buffer(&mut self, hash: KeyHash, len: usize) -> Option<bool> {
+        (!ArgumentMemory::has_buffer(len)).then_some(())?;
         // It may run on this core next, and needs other work then. A neighbouring hash has the same shard.
         self.prepare_copies(KeyHash(hash.0 ^ 1), LongCopies { buffers: (1, len), ..LongCopies::default() })
     }
@@ -198,10 +314,16 @@ impl Store {
         let mut has_worked = false;
         for ahead in copies {
             let CopiesStage::Working(since) = &mut ahead.stage else { continue };
-            let is_first = !std::mem::replace(&mut has_worked, true);
-            if now.abs_diff(*since.get_or_insert(now)) > PATIENCE_MS || is_first && ahead.step(entries) {
-                (ahead.stage, has_news) = (CopiesStage::Ready(now), true);
+            let is_late = now.abs_diff(*since.get_or_insert(now)) > PATIENCE_MS;
+            if !is_late && !ahead.is_touched && !std::mem::replace(&mut has_worked, true) {
+                ahead.is_touched = ahead.step(entries);
             }
+            let needs_request = ahead.is_touched && ahead.needs_request(now);
+            let is_ready = is_late || ahead.is_touched && !needs_request;
+            if is_ready {
+                ahead.stage = CopiesStage::Ready(now);
+            }
+            has_news |= is_ready || needs_request;
         }
         (has_worked, has_news)
     }
@@ -243,16 +365,17 @@ impl Store {
             _ => return None,
         };
         let hash = Some(self.locate(key)).filter(|hash| self.entries.owns(*hash))?;
-        let (old, mut buffers) = (self.string_in_memory(hash, key), usize::from(self.entries.journal().is_some()));
+        let (old, mut element) = (self.string_in_memory(hash, key), 0);
+        let buffers = (usize::from(self.entries.journal().is_some()), new.len());
         let len = match (change, CollectionChange::of(&change)) {
             (_, Some(change)) => {
-                let is_long = |edit| {
-                    matches!(edit, CollectionEdit::Put(it) | CollectionEdit::Insert(_, it)
-                        if it.name.len() + it.value.len() >= LONG)
+                let length = |edit| match edit {
+                    CollectionEdit::Put(it) | CollectionEdit::Insert(_, it) => it.name.len() + it.value.len(),
+                    _ => 0,
                 };
                 // A change of many elements is rehearsed over many turns.
-                CollectionEdit::all(change.kind, change.edits).take(FIRST_EDITS).any(is_long).then_some(())?;
-                buffers += 1;
+                let mut lengths = CollectionEdit::all(change.kind, change.edits).take(FIRST_EDITS).map(length);
+                element = lengths.find(|len| *len >= LONG)?;
                 0
             }
             (JournalChange::Patch { at, .. }, _) => old?.0.max(at as usize + new.len()),
@@ -260,6 +383,6 @@ impl Store {
             _ => new.len(),
         };
         let record = if old == Some((len, meta.expires_at != 0)) { 0 } else { key.len() + len };
-        self.prepare_copies(hash, LongCopies { taken: None, record, buffers: (buffers, new.len()) })
+        self.prepare_copies(hash, LongCopies { record, buffers, element, ..LongCopies::default() })
     }
 }

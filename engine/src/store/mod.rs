@@ -30,7 +30,7 @@
 //! | `walk.rs`, `databases.rs` | how live entries are visited in bounded steps: all, or those of one database |
 //! | `limit.rs`, `eviction.rs` | whether a write is let in, and how much is evicted for it |
 //! | `replicas.rs` | what a replica tells its primaries about its memory |
-//! | `copies.rs` | what is done ahead for a request that copies a long value |
+//! | `copies.rs`, `arguments.rs` | what is done ahead for a request with a long value, or with very many arguments |
 //! | `bring.rs` | how a value comes back from disk |
 //! | `expiry.rs` | when an entry has expired, and who removes it |
 //! | `merge.rs`, `tombstones.rs` | whether an entry from another replica replaces the local one; how long a tombstone stays |
@@ -46,6 +46,7 @@
 //!
 //! Not here: what commands do with the data ([`crate::command`]), and who may write (the session).
 
+mod arguments;
 mod backlog;
 mod bring;
 mod budget;
@@ -99,7 +100,9 @@ use entries::{grave_bytes, is_live, lives};
 use expiry::ExpiryState;
 
 pub(crate) use collections::{ComputedString, InstallTerms, LeftWork, PreparedResult, ResultRoom, WriteComputation};
-pub(crate) use copies::{CopiedString, LongCopies};
+#[doc(hidden)]
+pub use copies::RequestName;
+pub(crate) use copies::{CopiedString, LoggedBytes, LongCopies};
 
 pub use backlog::ShardBacklog;
 pub use budget::MemoryBudget;
@@ -280,6 +283,9 @@ pub struct Store {
     expiry: ExpiryState,
     collections: CollectionsInWork,
     copies: Vec<copies::CopiesAhead>,
+    arguments: Option<arguments::ArgumentsAhead>,
+    /// See [`Store::name_request`].
+    request: Option<RequestName>,
     together: TogetherRules,
     pins: KeyPins,
     /// See [`Store::set_leaderless`].
@@ -311,6 +317,8 @@ impl Store {
             expiry: ExpiryState::new(),
             collections: CollectionsInWork::default(),
             copies: Vec::new(),
+            arguments: None,
+            request: None,
             together: TogetherRules::NONE,
             is_leaderless: false,
             config,
@@ -600,6 +608,18 @@ impl Store {
         now: Millis,
         change: &mut dyn FnMut(&mut [u8]),
     ) -> Result<usize, StoreError> {
+        self.edit_to((hash, key), (part, None), now, change)
+    }
+
+    /// The same. If the part's new bytes are `given`, the logs get those.
+    #[inline]
+    fn edit_to(
+        &mut self,
+        (hash, key): (KeyHash, &[u8]),
+        (part, given): (Range<usize>, Option<&[u8]>),
+        now: Millis,
+        change: &mut dyn FnMut(&mut [u8]),
+    ) -> Result<usize, StoreError> {
         self.settle(now);
         let shard = self.entries.shard_of(hash);
         if self.kind_of(hash, key, now).is_some() {
@@ -613,13 +633,16 @@ impl Store {
         let meta = Meta { version: self.entries.mint(now), expires_at, tombstone: false };
         if len.is_some() {
             if self.recorder.is_recorded(shard) {
-                self.recorder.save_part(&mut self.entries, shard, hash, key, part.clone());
+                match part.len() >= LONG && self.entries.copied_ahead(hash, key).is_some() {
+                    true => self.recorder.save_entry(&mut self.entries, shard, hash, key),
+                    false => self.recorder.save_part(&mut self.entries, shard, hash, key, part.clone()),
+                }
             }
             let edited = ValuePart { whole, from: part.start, to: part.end };
             if self.entries.edit(hash, key, edited, meta, change) {
                 self.after_write(shard, hash, key, false, meta);
                 if self.recorder.is_recorded(shard) {
-                    self.recorder.note_part(&mut self.entries, shard, hash, key, part);
+                    self.recorder.note_part(&mut self.entries, shard, hash, key, (part, given));
                 }
                 return Ok(whole);
             }
@@ -645,7 +668,8 @@ impl Store {
         if bytes.len() >= LONG && at == 0 && !self.exists(hash, key, now) {
             return self.set(hash, key, bytes, 0, now).map(|_| bytes.len());
         }
-        self.edit(hash, key, at..at.saturating_add(bytes.len()), now, &mut |part| part.copy_from_slice(bytes))
+        let part = at..at.saturating_add(bytes.len());
+        self.edit_to((hash, key), (part, Some(bytes)), now, &mut |part| part.copy_from_slice(bytes))
     }
 
     /// A copy of [`Store::value`].

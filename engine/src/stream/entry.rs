@@ -9,7 +9,7 @@
 
 use super::id::{ShortBytes, take_number};
 use super::{EntryId, SCHEMA, StreamView};
-use crate::buffer;
+use crate::buffer::{self, HeadedBuffer, LONG};
 use crate::collection::{CollectionDraft, Element};
 
 const SCHEMAS: usize = 7;
@@ -48,15 +48,17 @@ fn schema_for(draft: &mut CollectionDraft, pairs: &[&[u8]]) -> usize {
 pub(crate) fn append(draft: &mut CollectionDraft, id: EntryId, pairs: &[&[u8]]) {
     let schema = schema_for(draft, pairs);
     let (last, others) = pairs.split_last().expect("an entry has a field");
-    let (most, mut stack, mut heap) = (pairs.iter().map(|part| part.len() + 5).sum(), [0; STACK_BYTES], Vec::new());
-    if most > STACK_BYTES {
-        buffer::reserve(&mut heap, most);
+    let (most, mut stack) = (pairs.iter().map(|part| part.len() + 5).sum(), [0; STACK_BYTES]);
+    let is_one_long_part = most >= LONG && pairs.iter().filter(|part| part.len() >= LONG).count() == 1;
+    let mut heap = HeadedBuffer::default();
+    if most > STACK_BYTES && !is_one_long_part {
+        buffer::reserve(heap.end(), most);
     }
     let mut len = 0;
     let mut push = |bytes: &[u8]| {
         match most {
             ..=STACK_BYTES => stack[len..][..bytes.len()].copy_from_slice(bytes),
-            _ => heap.extend_from_slice(bytes),
+            _ => heap.append(bytes),
         }
         len += bytes.len();
     };
@@ -71,6 +73,10 @@ pub(crate) fn append(draft: &mut CollectionDraft, id: EntryId, pairs: &[&[u8]]) 
     push(last);
     let value = if most > STACK_BYTES { &heap[..] } else { &stack[..] };
     let start = usize::from(schema == 0 && value[1] < FIRST_TAG);
+    if heap.has_room_before() {
+        heap.skip(start);
+        return draft.put_long(&id.name(), heap);
+    }
     draft.put(Element::pair(&id.name(), &value[start..len]));
 }
 

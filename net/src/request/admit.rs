@@ -100,16 +100,18 @@ impl<T: Into<Cow<'static, str>>> From<T> for CallRefusal {
 #[derive(Debug)]
 pub struct AdmittedCall<'a> {
     sent: &'a [&'a [u8]],
-    /// `None` if the keys were inner keys as they were sent.
+    /// Its first arguments, with all keys; `None` if those were inner keys as they were sent.
     inner: Option<InnerArguments<'a>>,
 }
 
 impl AdmittedCall<'_> {
     /// Its arguments with inner keys. They lie in `list` if they differ from those that were sent.
     #[inline]
-    pub fn args<'s>(&'s self, list: &'s mut Vec<&'s [u8]>) -> &'s [&'s [u8]] {
+    pub fn args<'s, 'l>(&'s self, list: &'l mut Vec<&'s [u8]>) -> &'l [&'s [u8]] {
         let Some(inner) = &self.inner else { return self.sent };
+        list.reserve(self.sent.len());
         list.extend(inner.iter().map(AsRef::as_ref));
+        list.extend_from_slice(&self.sent[inner.len()..]);
         list
     }
 }
@@ -190,6 +192,7 @@ impl Requester<'_> {
         if let Some(refusal) = CommandRefusal::keyless(spec, args) {
             return Err(refusal.to_string().into());
         }
+        let args = &args[..args.len().min(spec.telling_arguments())];
         let inner = inner_arguments(spec, args, self.database, rules.together)?;
         match spec.keys(&inner).find(|at| inner[*at].len() > rules.max_key) {
             Some(at) => Err(rules.key_too_long(&inner[at]).into()),

@@ -117,6 +117,24 @@ impl<'a> Request<'a> {
     /// [`FrameError`] if a length is wrong, or if the frame is not a single request of a known command.
     #[inline]
     pub fn read<'f: 'a>(frame: &Frame<'f>, args: &'a mut Vec<&'f [u8]>) -> Result<Request<'a>, FrameError> {
+        Request::read_up_to(frame, |_| usize::MAX, args)
+    }
+
+    /// The same with only those arguments that [tell its keys](Spec::telling_arguments). It must not be run.
+    ///
+    /// # Errors
+    /// As [`Request::read`].
+    #[inline]
+    pub fn read_start<'f: 'a>(frame: &Frame<'f>, args: &'a mut Vec<&'f [u8]>) -> Result<Request<'a>, FrameError> {
+        Request::read_up_to(frame, Spec::telling_arguments, args)
+    }
+
+    #[inline(always)]
+    fn read_up_to<'f: 'a>(
+        frame: &Frame<'f>,
+        most: impl FnOnce(&Spec) -> usize,
+        args: &'a mut Vec<&'f [u8]>,
+    ) -> Result<Request<'a>, FrameError> {
         let head = &frame.head;
         Ok(match frame.kind {
             FrameKind::Get => Request::Get(frame.payload),
@@ -127,8 +145,9 @@ impl<'a> Request<'a> {
             FrameKind::Delete => Request::Delete(frame.payload),
             FrameKind::Version => Request::Version(frame.payload),
             FrameKind::Command => {
-                let args = frame.args(args)?;
-                let spec = command::by_id(CommandId(head.spec)).ok_or(FrameError::NoRequest { at: frame.at() })?;
+                let spec = command::by_id(CommandId(head.spec));
+                let args = frame.first_args(spec.map_or(usize::MAX, most), args)?;
+                let spec = spec.ok_or(FrameError::NoRequest { at: frame.at() })?;
                 Request::Command(spec, args, (head.flag != 0).then(|| Protocol::from_flag(head.flag)))
             }
             FrameKind::Exec => Request::Exec(frame.payload, Protocol::from_flag(head.flag)),

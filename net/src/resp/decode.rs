@@ -340,6 +340,18 @@ impl Decoder {
         Ok(ParsedInput::Command { consumed: at })
     }
 
+    /// Goes back to the last argument of the array that it has just found, so that finding it again takes no time.
+    pub(crate) fn repeat(&mut self, spans: &mut Vec<ArgumentSpan>) {
+        if let Some(ArgumentSpan { at, len }) = spans.pop() {
+            (self.at, self.bulk, self.missing) = (at as usize, Some(len), 1);
+        }
+    }
+
+    /// The arguments of an unfinished array that are still to come.
+    pub(crate) fn missing(&self) -> usize {
+        self.missing as usize
+    }
+
     /// Where parsing stopped in the input: after [`ProtocolError::LongBulk`], the first byte of that argument.
     pub fn position(&self) -> usize {
         self.at

@@ -5,11 +5,13 @@
 
 use std::sync::Arc;
 
+use gridkv_engine::buffer::ArgumentNeed;
 use gridkv_engine::command::{CommandId, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Version;
 use gridkv_engine::store::EventMark;
+use gridkv_engine::store::RequestName;
 use gridkv_engine::together::TogetherRules;
 
 #[cfg(doc)]
@@ -170,6 +172,10 @@ pub trait ReplyMemory {
     fn awaits_copies(&mut self, request: &Request<'_>) -> bool;
     /// The same for the copy that sending a long request to that core makes.
     fn awaits_buffer(&mut self, to: CoreId, hash: KeyHash, len: usize) -> bool;
+    /// The same for the tables and the copy of very many arguments.
+    fn awaits_tables(&mut self, need: ArgumentNeed) -> bool;
+    /// Says which long request is handled from now on; `None` after that.
+    fn name_request(&mut self, name: Option<RequestName>);
 }
 
 /// Subscriptions, tracked keys and monitors.

@@ -8,6 +8,7 @@
 
 use gridkv_engine::command::Spec;
 
+use super::input::{InputBuffer, MOST_MOVED};
 use super::{Backplane, CommandOutcome, Session};
 use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::resp::{ArgumentSpan, Protocol};
@@ -48,13 +49,13 @@ impl Session {
     pub fn held_bytes(&self) -> usize {
         let queued = self.multi.as_ref().map_or(0, |multi| multi.bytes) + self.running_bytes + self.watched_bytes;
         let tables = self.spans.capacity() * size_of::<ArgumentSpan>() + self.claims.held_bytes();
-        self.input.capacity() + queued + tables + self.replies.held_bytes()
+        self.input.room() + queued + tables + self.replies.held_bytes()
     }
 
     /// Frees buffers that hold nothing.
     pub fn trim(&mut self) {
         if self.input.is_empty() {
-            (self.input, self.spans) = (Vec::new(), Vec::new());
+            (self.input, self.spans) = Default::default();
         }
         self.replies.trim();
         self.claims.trim();
@@ -171,7 +172,7 @@ impl Session {
         if self.input_bytes() + bytes.len() > back.limits().query_buffer {
             return self.cut_off("ERR Protocol error: the query buffer is full", back, out);
         }
-        let had = self.input.capacity();
+        let had = self.input.room();
         if self.input.len() + bytes.len() > had && self.input_at > had / 4 {
             self.input.drain(..std::mem::take(&mut self.input_at));
         }
@@ -181,7 +182,7 @@ impl Session {
             let spare = if back.is_short_of_memory() { had / 16 } else { (had / 2).min(MOST_GROWTH) };
             let mut grow_to = |size: usize| back.reserve_arrived(MemoryNeed::of(size - had)).map(|()| size);
             match grow_to(least + spare).or_else(|_| grow_to(least)) {
-                Ok(size) => self.input.reserve_exact(size - self.input.len()),
+                Ok(size) => self.input.grow_to(size, self.spans.len() > KEPT_SPANS),
                 Err(text) => return self.refuse_input(&text, bytes, back, out),
             }
         }
@@ -194,8 +195,8 @@ impl Session {
         if self.input_at == self.input.len() || self.closing {
             self.input_at = 0;
             self.input.clear();
-            if self.input.capacity() > KEPT_INPUT {
-                self.input = Vec::new();
+            if self.input.room() > KEPT_INPUT {
+                self.input = InputBuffer::default();
             }
         }
         self.forget_spans();
@@ -205,11 +206,11 @@ impl Session {
     fn compact_input(&mut self, back: &impl Backplane, out: &[u8]) {
         self.input.drain(..std::mem::take(&mut self.input_at));
         let needed = (self.input.len().max(self.awaited) + INPUT_SLACK).max(KEPT_INPUT);
-        if self.input.capacity() > KEPT_INPUT && self.is_ahead(out) && back.is_short_of_memory() {
+        if self.input.room() > KEPT_INPUT && self.is_ahead(out) && back.is_short_of_memory() {
             // A lane, a transaction or a reply may have taken over the grant for this buffer. The next command must
             // ask for its own, or one grant would admit a whole pipeline.
             self.input.shrink_to(self.input.len() + INPUT_SLACK);
-        } else if self.input.capacity() > 2 * needed {
+        } else if self.input.room() > 2 * needed {
             self.input.shrink_to(needed);
         }
     }
@@ -235,7 +236,7 @@ impl Session {
 
     #[cold]
     fn make_room_for_rest(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
-        let (had, before) = (self.input.capacity(), self.decoder.position());
+        let (had, before) = (self.input.room(), self.decoder.position());
         // If arguments are short, the next read is what must fit.
         let least = if self.awaited - before > INPUT_SLACK { self.awaited } else { self.awaited + INPUT_SLACK };
         if self.input_at + least <= had || self.awaited > back.limits().query_buffer {
@@ -249,12 +250,17 @@ impl Session {
         let size = (least + 2 * INPUT_SLACK).max(before + before / 4);
         // The spans of short arguments take more than their text. Those to come are taken to be like those so far.
         let known = self.spans.len();
-        let spans = if known > KEPT_SPANS && least > self.awaited { size / (before / known).max(1) } else { 0 };
+        let spans = match known > KEPT_SPANS && least > self.awaited {
+            // To move their table at each step would hold the core.
+            true if known * size_of::<ArgumentSpan>() >= MOST_MOVED / 2 => known + self.decoder.missing(),
+            true => size / (before / known).max(1),
+            false => 0,
+        };
         let bytes = size - had + spans.saturating_sub(self.spans.capacity()) * size_of::<ArgumentSpan>();
         let need = MemoryNeed { bytes, is_one_value: before <= back.limits().max_key + INPUT_SLACK };
         match back.reserve_input(need, self.is_ahead(out)) {
             MemoryVerdict::Granted => {
-                self.input.reserve_exact(size - self.input.len());
+                self.input.grow_to(size, self.spans.len() > KEPT_SPANS);
                 self.spans.reserve_exact(spans.saturating_sub(known));
             }
             MemoryVerdict::Later => self.stalled = true,

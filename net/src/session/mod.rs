@@ -35,8 +35,10 @@ mod batch;
 mod claims;
 mod commands;
 mod exec;
+mod input;
 mod layout;
 mod listening;
+mod long;
 mod lookahead;
 mod memory;
 mod order;
@@ -57,7 +59,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gridkv_engine::buffer::LONG;
+use gridkv_engine::buffer::{ArgumentTable, LONG, LONG_TABLE};
 use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, Spec};
 use gridkv_engine::database::{Database, KeyMark};
 use gridkv_engine::hash::{KeyHash, ShardId};
@@ -83,6 +85,7 @@ pub use scripts::{ScriptHome, ScriptTry};
 pub use stateless::{answer_stateless, is_stateless};
 
 use claims::{Claims, Touch};
+use input::InputBuffer;
 use replies::{Loudness, ReplyQueue};
 use scripts::ScriptRun;
 use user::{UserChecks, rules_of};
@@ -239,8 +242,10 @@ pub struct Session {
     /// Inner keys for commands that are read ahead, if they differ from the keys received. Otherwise empty.
     inner_keys: Vec<u8>,
     /// Bytes received and not parsed yet; valid from `input_at` on.
-    input: Vec<u8>,
+    input: InputBuffer,
     input_at: usize,
+    /// Bytes of the commands that have been handled.
+    handled: u64,
     /// The length that the input must reach, if it ends in an unfinished command and nothing else waits; otherwise 0.
     awaited: usize,
     /// The rest of a command that was refused for lack of memory.
@@ -302,8 +307,9 @@ impl Session {
             spans: Vec::new(),
             ahead: Vec::new(),
             inner_keys: Vec::new(),
-            input: Vec::new(),
+            input: InputBuffer::default(),
             input_at: 0,
+            handled: 0,
             awaited: 0,
             skipped: None,
             replies: ReplyQueue::default(),
@@ -599,9 +605,12 @@ impl Session {
                     if at >= fetched_to && at + consumed < input.len() && self.plain && reads::uses_store_soon(back) {
                         fetched_to = at + lookahead::prefetch_keys(&input[at..], self.client.database, back);
                     }
-                    let step = self.dispatch(&spans, &input[at..], back, out);
+                    let step = match consumed < LONG && spans.len() < LONG_TABLE {
+                        true => self.dispatch(&spans, &input[at..], back, out),
+                        false => self.dispatch_long(&mut spans, (at, &input[at..at + consumed]), back, out),
+                    };
                     at += if step == CommandOutcome::Done { consumed } else { 0 };
-                    if self.barrier.is_some() && is_open && at < input.len() {
+                    if self.barrier.is_some() && step == CommandOutcome::Done && is_open && at < input.len() {
                         at += self.fill_batch(&input[at..], &mut spans, back, out);
                     }
                     step
@@ -645,6 +654,7 @@ impl Session {
         self.inner_keys.clear();
         self.spans = spans;
         self.ahead = ahead;
+        self.handled += at as u64;
         at
     }
 
@@ -757,7 +767,8 @@ impl Session {
         } else if let Some(step) = self.lacks_tables(spans.len(), back, out) {
             step
         } else {
-            let args: Vec<&[u8]> = spans.iter().map(|span| span.of(bytes)).collect();
+            let mut args = ArgumentTable::for_count(spans.len());
+            args.extend(spans.iter().map(|span| span.of(bytes)));
             self.command(&args, back, out)
         }
     }
@@ -917,7 +928,7 @@ impl Session {
         if back.paused().is_some_and(|paused| self.meets_pause(spec, paused)) {
             return CommandOutcome::Later;
         }
-        let list = &mut Vec::new();
+        let list = &mut ArgumentTable::for_count(args.len());
         match self.listening.is_any() | back.is_monitored() {
             true => self.observed(spec, call.args(list), back, out),
             false => self.queue_or_route(spec, call.args(list), back, out),

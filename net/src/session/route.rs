@@ -119,7 +119,9 @@ impl Session {
         if let Some(step) = self.lacks(need, back, out) {
             return step;
         }
-        if !is_call && need.bytes >= LONG && back.awaits_buffer(owner, hash, args.iter().map(|arg| 4 + arg.len()).sum())
+        if !is_call
+            && let len @ LONG.. = args.iter().map(|arg| 4 + arg.len()).sum()
+            && back.awaits_buffer(owner, hash, len)
         {
             return CommandOutcome::Later;
         } else if !is_call {

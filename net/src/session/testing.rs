@@ -4,11 +4,13 @@
 //! Compiled only for tests and, with the feature `testing`, for the fuzz targets.
 
 use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
+use gridkv_engine::buffer::ArgumentNeed;
 use gridkv_engine::command::rights::Rights;
 use gridkv_engine::command::{CommandContext, CommandId, Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::Reply;
+use gridkv_engine::store::RequestName;
 use gridkv_engine::store::{EventMark, Store, StoreConfig};
 
 use super::*;
@@ -397,6 +399,10 @@ impl ReplyMemory for Cores {
     fn awaits_buffer(&mut self, _: CoreId, _: KeyHash, _: usize) -> bool {
         false
     }
+    fn awaits_tables(&mut self, _: ArgumentNeed) -> bool {
+        false
+    }
+    fn name_request(&mut self, _: Option<RequestName>) {}
     fn need_of(&mut self, _: CoreId, _: KeyHash, _: &Request<'_>) -> MemoryNeed {
         MemoryNeed::default()
     }

@@ -5,6 +5,8 @@
 use std::time::Instant;
 
 use gridkv_engine::Millis;
+use gridkv_engine::buffer::LONG;
+use gridkv_engine::reply::LongReply;
 use gridkv_net::ring::ConnId;
 use gridkv_net::session::Session;
 
@@ -47,6 +49,12 @@ impl Connections {
         // The wait is neither latency nor idleness.
         (conn.read_at, conn.client.last_active) = (Instant::now(), now);
         conn.asked.iter_mut().for_each(|(since, _)| *since = conn.read_at);
-        self.made(id, slot, reply.unwrap_or_default());
+        match reply.unwrap_or_default() {
+            bytes if bytes.len() < LONG => self.made(id, slot, bytes),
+            bytes => {
+                let all = 0..bytes.len();
+                self.answer_in_part(id.to_bits(), slot, &[], LongReply::encoded(bytes, all, b""));
+            }
+        }
     }
 }

@@ -732,17 +732,16 @@ impl DirectRequests {
         }
     }
 
-    /// As [`DirectRequests::finish`]. A client's connection takes the reply over, and sends it in pieces.
+    /// As [`DirectRequests::finish`]. A client's connection or a blocking command takes the reply over, in pieces.
     #[cold]
     pub(super) fn finish_long(&mut self, ending: &mut RequestEnding<'_>, token: u64, bytes: &[u8], reply: Vec<u8>) {
         let number = token as u32 as usize;
         let takes_rest = |request: &&mut DirectRequest| {
             let DirectRequest { origin, kind, head, split, .. } = &**request;
             token & OF_ORDER == 0
-                && origin.client_core(head, ending.here).is_some()
+                && (origin.client_core(head, ending.here).is_some() || is_attempt(head))
                 && matches!(kind, FrameKind::Get | FrameKind::Command)
                 && split.is_none()
-                && !is_attempt(head)
                 && PartIndex::is_timed(head).is_none()
         };
         let request = self.requests.get_mut(number).filter(takes_rest);

@@ -18,7 +18,8 @@
 //! because it is known last. Whatever is read may come from another node.
 
 use gridkv_engine::Millis;
-use gridkv_engine::command::{self, CommandId};
+use gridkv_engine::buffer::{ArgumentNeed, ArgumentTable, LONG_TABLE};
+use gridkv_engine::command::{self, CommandId, Spec};
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, OF_PRIMARY, ReplyStatus};
 use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::resp::Protocol;
@@ -49,6 +50,7 @@ const OK: &[u8] = b"+OK\r\n";
 
 /// Arguments that are read without an allocation.
 const FEW_ARGS: usize = 8;
+/// So many first ones tell how long the others are.
 const MANY_ARGS: usize = 4096;
 pub(super) const MALFORMED: &str = "ERR another node has sent a malformed request";
 
@@ -137,27 +139,55 @@ pub(super) fn moved_floor(reply: &[u8]) -> Option<u64> {
     (answer.status == ReplyStatus::Error && answer.bytes == MOVED.as_bytes()).then_some(answer.aux as u64)
 }
 
+#[inline(always)]
+fn take_argument<'a>(payload: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (len, rest) = payload.split_first_chunk::<4>()?;
+    let (argument, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+    *payload = rest;
+    Some(argument)
+}
+
+/// About how many arguments a command has. Those of a long one are taken to be like its first ones.
+fn count_of(payload: &[u8]) -> usize {
+    let mut rest = payload;
+    let seen = std::iter::from_fn(|| take_argument(&mut rest)).take(MANY_ARGS).count();
+    seen + rest.len() * seen / (payload.len() - rest.len()).max(1)
+}
+
+/// The memory for the arguments of a request, if it is a command with very many.
+#[inline]
+pub(super) fn need_of_arguments(request: &[u8]) -> Option<ArgumentNeed> {
+    let (tag, payload) = unstamped(request).1.split_first().filter(|_| request.len() >= 4 * LONG_TABLE)?;
+    let count = Some(payload).filter(|_| tag & 15 == COMMAND).map(count_of).filter(|count| *count >= LONG_TABLE)?;
+    Some(ArgumentNeed { count, tables: 1, bytes: payload.len() })
+}
+
 /// Calls `then` with the arguments of a command; with `None` if there are none, or a length is wrong.
 #[inline]
-pub(super) fn with_arguments<'a, T>(mut payload: &'a [u8], then: impl FnOnce(Option<&[&'a [u8]]>) -> T) -> T {
-    let (mut few, mut many, mut count, len_at_first) = ([&[][..]; FEW_ARGS], Vec::new(), 0, payload.len());
-    while let Some((len, rest)) = payload.split_first_chunk::<4>()
-        && let Some((argument, rest)) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)
+pub(super) fn with_arguments<'a, T>(payload: &'a [u8], then: impl FnOnce(Option<&[&'a [u8]]>) -> T) -> T {
+    with_first_arguments(payload, usize::MAX, then)
+}
+
+/// The same for so many at most, which are more than a few.
+#[inline]
+fn with_first_arguments<'a, T>(payload: &'a [u8], most: usize, then: impl FnOnce(Option<&[&'a [u8]]>) -> T) -> T {
+    let (mut few, mut count, mut rest) = ([&[][..]; FEW_ARGS], 0, payload);
+    while count < FEW_ARGS
+        && let Some(argument) = take_argument(&mut rest)
     {
-        if count < FEW_ARGS {
-            few[count] = argument;
-        } else {
-            if many.is_empty() {
-                many.extend(few);
-            } else if count == MANY_ARGS {
-                // To double the table would copy it again and again. The rest is taken to be like the first ones.
-                many.reserve(payload.len() / ((len_at_first - payload.len()) / MANY_ARGS));
-            }
-            many.push(argument);
-        }
-        (payload, count) = (rest, count + 1);
+        (few[count], count) = (argument, count + 1);
     }
-    then((payload.is_empty() && count > 0).then(|| few.get(..count).unwrap_or(&many)))
+    let mut many = ArgumentTable::default();
+    if count == FEW_ARGS && !rest.is_empty() {
+        // To double the table would copy it again and again.
+        let expected = most.min(if payload.len() < 4 * LONG_TABLE { 2 * FEW_ARGS } else { count_of(payload) });
+        many = ArgumentTable::for_count(expected);
+        many.reserve(expected);
+        many.extend(few);
+        many.extend(std::iter::from_fn(|| take_argument(&mut rest)).take(most - FEW_ARGS));
+        count = many.len();
+    }
+    then((count > 0 && (rest.is_empty() || count == most)).then(|| few.get(..count).unwrap_or(&many)))
 }
 
 /// Calls `then` with the request of a frame of this node; with `None` if it is no single request.
@@ -186,6 +216,26 @@ pub(super) enum LoggedRequest<'a> {
 /// number of arguments.
 #[inline]
 pub(super) fn with_request<T>(bytes: &[u8], then: impl FnOnce(Result<LoggedRequest<'_>, &str>) -> T) -> T {
+    with_request_up_to(bytes, |_| usize::MAX, then)
+}
+
+/// The same with only those arguments that [tell its keys](Spec::telling_arguments). It must not be run.
+#[inline]
+pub(super) fn with_start<T>(bytes: &[u8], then: impl FnOnce(Result<LoggedRequest<'_>, &str>) -> T) -> T {
+    let most = |mut payload: &[u8]| {
+        let name = take_argument(&mut payload).filter(|_| bytes.len() >= 4 * LONG_TABLE);
+        name.and_then(command::lookup).map_or(usize::MAX, Spec::telling_arguments)
+    };
+    with_request_up_to(bytes, most, then)
+}
+
+/// `most` says how many arguments to read of the payload of a command.
+#[inline(always)]
+fn with_request_up_to<T>(
+    bytes: &[u8],
+    most: impl FnOnce(&[u8]) -> usize,
+    then: impl FnOnce(Result<LoggedRequest<'_>, &str>) -> T,
+) -> T {
     let Some((&tag, rest)) = unstamped(bytes).1.split_first() else { return then(Err(MALFORMED)) };
     let (flag, is_client) = (tag >> 4 & 3, tag & OF_CLIENT != 0);
     let request = match tag & 15 {
@@ -202,12 +252,14 @@ pub(super) fn with_request<T>(bytes: &[u8], then: impl FnOnce(Result<LoggedReque
         SHARE_FORM => return then(ShareRequest::read(rest).map(LoggedRequest::Share).ok_or(MALFORMED)),
         COMMAND => {
             let protocol = (flag != 0).then(|| Protocol::from_flag(flag));
-            return with_arguments(rest, |args| match args.map(|args| (command::resolve(args), args)) {
-                Some((Ok(spec), args)) => {
-                    then(Ok(LoggedRequest::Keyed(Request::Command(spec, args, protocol), is_client)))
+            return with_first_arguments(rest, most(rest), |args| {
+                match args.map(|args| (command::resolve(args), args)) {
+                    Some((Ok(spec), args)) => {
+                        then(Ok(LoggedRequest::Keyed(Request::Command(spec, args, protocol), is_client)))
+                    }
+                    Some((Err(refusal), _)) => then(Err(refusal.text())),
+                    None => then(Err(MALFORMED)),
                 }
-                Some((Err(refusal), _)) => then(Err(refusal.text())),
-                None => then(Err(MALFORMED)),
             });
         }
         _ => None,
@@ -343,6 +395,23 @@ mod tests {
             let read = with_request(&encoded(request, is_client), |read| format!("{:?}", read.unwrap()));
             assert_eq!(read, format!("{:?}", LoggedRequest::Keyed(request, is_client)));
         }
+    }
+
+    #[test]
+    fn the_keys_of_a_long_command_are_found_without_a_table_of_all_its_arguments() {
+        for (name, seen) in [("SADD", MANY_ARGS + 1), ("DEL", 2 * LONG_TABLE)] {
+            let mut args = vec![&b"item"[..]; 2 * LONG_TABLE];
+            args[0] = name.as_bytes();
+            let bytes = encoded(Request::Command(command::resolve(&args).unwrap(), &args, None), true);
+            let count = |read: Result<LoggedRequest<'_>, &str>| match read {
+                Ok(LoggedRequest::Keyed(Request::Command(_, args, _), _)) => args.len(),
+                _ => 0,
+            };
+            assert_eq!([with_start(&bytes, count), with_request(&bytes, count)], [seen, args.len()]);
+            assert_eq!(with_request(&bytes[..bytes.len() - 1], count), 0);
+            assert_eq!(need_of_arguments(&bytes).unwrap().count / 100, args.len() / 100);
+        }
+        assert!(need_of_arguments(&encoded(Request::Set(b"key", &vec![0; 8 * LONG_TABLE], 0), true)).is_none());
     }
 
     /// A leaderless node forwards a request as its frame.

@@ -23,7 +23,11 @@ pub(crate) fn need_of_copies(request: &Request<'_>) -> MemoryNeed {
     let need = match request {
         Request::Set(key, value, _) => MemoryNeed::of_value(key.len() + value.len()),
         Request::Command(_, args, _) => {
-            args.iter().fold(MemoryNeed::default(), |need, arg| need.and(MemoryNeed::of_value(arg.len())))
+            // With very many short arguments, a plain sum is several times faster.
+            match args.iter().fold((0, 0), |(sum, longest), arg| (sum + arg.len(), arg.len().max(longest))) {
+                (sum, ..=FREE_BYTES) => MemoryNeed::of_value(sum),
+                _ => args.iter().fold(MemoryNeed::default(), |need, arg| need.and(MemoryNeed::of_value(arg.len()))),
+            }
         }
         _ => MemoryNeed::default(),
     };

@@ -190,7 +190,7 @@ impl RequestReplies {
 pub(super) fn abridged(args: &[&[u8]]) -> Option<Vec<u8>> {
     let mut payload = Vec::new();
     let has_long_arguments = args.iter().map(|arg| arg.len()).sum::<usize>() > LONG_ARGUMENT * args.len();
-    has_long_arguments.then(|| slowlog::show(args, |word| push_field(&mut payload, word)))?;
+    has_long_arguments.then(|| slowlog::show(args, args.len(), |word| push_field(&mut payload, word)))?;
     Some(payload)
 }
 
@@ -211,8 +211,9 @@ fn shown(request: AskedRequest<'_>, spec: &Spec) -> Vec<Vec<u8>> {
         FrameKind::Command => {
             // If a request ends while `run` uses its arguments, they are missing here.
             let frame = Frame { kind: request.kind, head, payload, payload_at: HEAD_LEN };
-            if frame.args(&mut args).is_err() {
-                args = vec![spec.name.as_bytes()];
+            match frame.first_args(spec.telling_arguments(), &mut args) {
+                Ok(first) => return slowlog::shown_of(first, head.a as usize),
+                Err(_) => args = vec![spec.name.as_bytes()],
             }
         }
         _ => {}
@@ -240,5 +241,14 @@ mod tests {
         assert!(told[2].len() < 200 && told[2].ends_with(b"more bytes)"));
         assert_eq!(shown(AskedRequest { payload: &abridged(&args).unwrap(), ..request }, spec), told);
         assert_eq!(shown(AskedRequest { payload: &[], ..request }, spec), [b"append"]);
+    }
+
+    #[test]
+    fn the_arguments_that_are_not_read_of_a_slow_request_are_counted() {
+        let (spec, mut batch, args) = (command::lookup(b"SADD").unwrap(), Batch::new(), [&b"sadd"[..]; 10_031]);
+        batch.push_command(FrameHead { spec: spec.id.0, ..FrameHead::default() }, &args);
+        let told = shown(AskedRequest::of(Origin::Here, &batch.frames().next().unwrap().unwrap()), spec);
+        assert_eq!(told.last().unwrap(), b"... (10000 more arguments)");
+        assert_eq!(told, slowlog::shown(&args));
     }
 }

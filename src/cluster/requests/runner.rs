@@ -72,7 +72,7 @@ pub(super) struct LogRunner<'a> {
 
 impl RequestRunner for LogRunner<'_> {
     fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
-        encoding::with_request(request, |request| match request {
+        encoding::with_start(request, |request| match request {
             Ok(LoggedRequest::Keyed(request, _)) => each_key(&request, each),
             Ok(LoggedRequest::Share(request)) => Self::each_key_of_share(request, each),
             _ => {}
@@ -119,7 +119,9 @@ impl RequestRunner for LogRunner<'_> {
         if let Some(is_whole) = self.requests.long_reads.take(name, reply) {
             return is_whole;
         }
-        if run.store.has_long_strings() && awaits_copies(run.store, run.request) {
+        if awaits_table(run.store, run.shard, run.request)
+            || run.store.has_long_strings() && awaits_copies(run.store, run.request)
+        {
             return false;
         }
         self.read = Some(name);
@@ -133,6 +135,9 @@ impl RequestRunner for LogRunner<'_> {
     }
 
     fn is_prepared(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {
+        if awaits_table(store, shard, request) {
+            return false;
+        }
         let (wall, mut is_free) = (encoding::time_of(request, wall), true);
         encoding::with_request(request, |request| {
             let work;
@@ -169,14 +174,14 @@ impl RequestRunner for LogRunner<'_> {
     }
 
     fn may_be_prepared(&mut self, request: &[u8]) -> bool {
-        encoding::with_request(request, |request| match request {
+        encoding::with_start(request, |request| match request {
             Ok(LoggedRequest::Keyed(Request::Command(spec, args, _), _)) => spec.may_be_sliced(args),
             _ => false,
         })
     }
 
     fn may_take_long(&mut self, request: &[u8]) -> bool {
-        encoding::with_request(request, |request| match request {
+        encoding::with_start(request, |request| match request {
             Ok(LoggedRequest::Keyed(Request::Command(spec, args, _), _)) => may_take_long(spec, args),
             Ok(LoggedRequest::Keyed(Request::Exec(..), _) | LoggedRequest::Work(_)) => true,
             Ok(LoggedRequest::Share(ShareRequest::Works(_))) => true,
@@ -362,10 +367,16 @@ fn is_below(floor: u64, run: &RequestRun<'_>, request: LoggedRequest<'_>) -> boo
     }
 }
 
+/// Whether a request has to wait for the table of its arguments.
+#[inline]
+fn awaits_table(store: &mut Store, shard: ShardId, request: &[u8]) -> bool {
+    encoding::need_of_arguments(request).is_some_and(|need| !store.prepare_arguments(Some(shard), need))
+}
+
 /// Whether a read has to wait for its long copies.
 #[cold]
 fn awaits_copies(store: &mut Store, request: &[u8]) -> bool {
-    encoding::with_request(request, |request| match request {
+    encoding::with_start(request, |request| match request {
         Ok(LoggedRequest::Keyed(request, _)) => copies::prepare(store, &request) == Some(false),
         _ => false,
     })

@@ -218,7 +218,7 @@ pub(crate) fn command_of(kind: FrameKind, head: &FrameHead) -> Option<&'static S
 pub(crate) fn parted(spec: &'static Spec, args: &[&[u8]], is_sample: Option<bool>, may_be_logged: bool) -> PartedCall {
     let mut shown = Vec::new();
     if may_be_logged {
-        slowlog::show(args, |word| push_field(&mut shown, word));
+        slowlog::show(args, args.len(), |word| push_field(&mut shown, word));
     }
     PartedCall { spec, is_sample, took: Duration::ZERO, shown }
 }

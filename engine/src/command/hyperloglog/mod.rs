@@ -7,11 +7,15 @@ mod format;
 #[cfg(test)]
 mod tests;
 
+use std::task::Poll;
+
 use super::failure::{CommandFailure, or_error};
-use super::{CommandContext, one_line};
+use super::items::CopiedArguments;
+use super::{CommandContext, ahead, one_line};
 use crate::Millis;
 use crate::reply::Reply;
 use crate::store::{Store, StoreError};
+use crate::work::{MANY_ITEMS, WorkMeter, advance};
 use estimate::{count, observe};
 use format::{DenseRegister, EMPTY, HllRegisters, REGISTERS};
 
@@ -42,7 +46,40 @@ pub(super) fn pfadd(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| add(ctx).map(|is_changed| ctx.out.integer(is_changed.into())));
 }
 
+/// Ends a dry run with the steps towards the new value, and the real one with that. `None` if there is none.
+#[cold]
+fn add_many(ctx: &mut CommandContext<'_>) -> Result<Option<bool>, CommandFailure> {
+    let (key, computed) = (ctx.args[1], ahead::take_string(ctx));
+    if computed.is_none() && !ahead::is_dry_run(ctx) {
+        return Ok(None);
+    }
+    let old = read(ctx.store, key, ctx.now)?;
+    if let Some((new, _room)) = computed {
+        let is_changed = old != Some(&new);
+        if is_changed {
+            write(ctx, key, &new)?;
+        }
+        return Ok(Some(is_changed));
+    }
+    let (mut new, copy) = (old.unwrap_or(EMPTY).to_vec(), CopiedArguments::of(&ctx.args[2..]));
+    let mut work = Box::pin(async move {
+        let mut meter = WorkMeter::default();
+        for [item] in copy.items() {
+            format::raise(&mut new, observe(item)).ok()?;
+            meter.tick().await;
+        }
+        Some(new)
+    });
+    ahead::leave_string(ctx, key, EMPTY.len(), move |_| advance(work.as_mut(), 1).map_or(Poll::Pending, Poll::Ready));
+    Ok(Some(false))
+}
+
 fn add(ctx: &mut CommandContext<'_>) -> Result<bool, CommandFailure> {
+    if ctx.args.len() > MANY_ITEMS
+        && let Some(is_changed) = add_many(ctx)?
+    {
+        return Ok(is_changed);
+    }
     let (key, observed) = (ctx.args[1], ctx.args[2..].iter().map(|item| observe(item)));
     let old = read(ctx.store, key, ctx.now)?;
     // Most additions to a dense one change no register, or one. They need no copy.

@@ -59,7 +59,10 @@ pub(super) async fn trim(
 ) -> usize {
     let stream = StreamView(draft.view());
     let (groups, entries) = (groups_of(stream), stream.entries());
-    let (mut runs, mut pending, mut count) = (Vec::<Range<usize>>::new(), Vec::new(), 0);
+    // To double a long list would copy all of it in one step. Each pending entry is an element of the stream.
+    let most_pending = if policy == ReferencePolicy::Delete { most.saturating_mul(groups.len()) } else { 0 };
+    let mut pending = Vec::with_capacity(most_pending.min(stream.0.len() - entries.len()));
+    let (mut runs, mut count) = (Vec::<Range<usize>>::new(), 0);
     let mut meter = WorkMeter::default();
     for (rank, entry) in (entries.start..).zip(stream.0.range(entries.start..entries.start + among)) {
         meter.tick().await;

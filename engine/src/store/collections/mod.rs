@@ -27,6 +27,7 @@ use super::entries::lives;
 use super::{Store, StoreError};
 use crate::Millis;
 use crate::backend::{BackendError, EditSite, FoundEntry, WalkedValue};
+use crate::buffer::HeadedBuffer;
 use crate::collection::{
     Collection, CollectionChange, CollectionDraft, CollectionKind, CollectionPages, CollectionView, MAX_ELEMENTS,
 };
@@ -437,6 +438,16 @@ impl Store {
         self.entries.journal().into_iter().for_each(|journal| journal.note_edits(change));
         if self.recorder.is_recorded(shard) {
             self.recorder.note_change(shard, change);
+        }
+    }
+
+    /// The same for a change with a long element. The recorder takes its buffer over.
+    #[cold]
+    fn note_long_edits(&mut self, shard: ShardId, key: &[u8], edits: HeadedBuffer, meta: Meta) {
+        let change = CollectionChange::record(key, &edits, meta);
+        self.entries.journal().into_iter().for_each(|journal| journal.note_edits(change));
+        if self.recorder.is_recorded(shard) {
+            self.recorder.note_long_edits(shard, key, edits, meta);
         }
     }
 

@@ -5,7 +5,7 @@
 //!   the command runs again, and takes the result instead of computing it
 //! ```
 //!
-//! A result is only a cache. It is named by the command's arguments and the versions of its keys, so a command that
+//! A result is only a cache. It is named by the command's request and the versions of its keys, so a command that
 //! finds none, for whatever reason, computes at once and is as right. The driver holds other writes of those keys
 //! back, so that it does find one.
 
@@ -18,7 +18,7 @@ use crate::collection::CollectionDraft;
 use crate::hash::{KeyHash, ShardId};
 use crate::reply::ReplyParts;
 use crate::store::budget::BudgetBeforeDryRun;
-use crate::store::{LongCopies, Store};
+use crate::store::{LoggedBytes, LongCopies, Store};
 
 /// Most writes of a core that are prepared at once.
 const MOST_PREPARED: usize = 2;
@@ -138,14 +138,20 @@ impl Store {
     /// Prepares the copies of a result, for its record and for the logs.
     fn prepare_copies_of(&mut self, name: u128, hash: KeyHash) -> Option<bool> {
         let at = self.collections.prepared.writes.iter().position(|write| write.name == name)?;
-        let (record, logged) = match self.collections.prepared.writes[at].result.as_ref()? {
-            PreparedResult::String((value, _)) => (value.len(), value.len()),
+        let (result, logs) = (self.collections.prepared.writes[at].result.take()?, self.logs_of(hash));
+        let copies = match &result {
+            PreparedResult::String((value, _)) => {
+                let logged = self.request.filter(|_| self.has_undo(hash)).map(|_| LoggedBytes::Given(value));
+                let buffers = (logs - usize::from(logged.is_some()), value.len());
+                LongCopies { record: value.len(), buffers, logged, ..LongCopies::default() }
+            }
             PreparedResult::Collections(result) => {
-                (0, result.as_ref().ok()?.0.iter().filter_map(|draft| draft.change()).map(<[u8]>::len).max()?)
+                let changes = result.iter().flat_map(|(drafts, _)| drafts).filter_map(|draft| draft.change());
+                LongCopies { buffers: (logs, changes.map(<[u8]>::len).max().unwrap_or(0)), ..LongCopies::default() }
             }
         };
-        let buffers = (self.logs_of(hash), logged);
-        let may_run = self.prepare_copies(hash, LongCopies { taken: None, record, buffers });
+        let may_run = self.prepare_copies(hash, copies);
+        self.collections.prepared.writes[at].result = Some(result);
         self.collections.prepared.writes[at].awaits_copies = may_run == Some(false);
         may_run
     }
@@ -195,15 +201,19 @@ impl Store {
     /// Whether [`Store::step_prepared`] or [`Store::take_unblocked`] has something to do, now or soon.
     #[inline]
     pub fn is_preparing(&self) -> bool {
-        !self.collections.prepared.writes.is_empty() || self.collections.prepared.has_news || !self.copies.is_empty()
+        let PreparedWrites { writes, has_news, .. } = &self.collections.prepared;
+        !writes.is_empty() || *has_news || !self.copies.is_empty() || self.arguments.is_some()
     }
 
     /// Takes each computation some microseconds further, and the work for long copies. Returns whether any goes on.
     pub fn step_prepared(&mut self, now: Millis) -> bool {
-        let (is_copying, has_news) = self.step_copies(now);
-        self.collections.prepared.has_news |= has_news;
-        for write in self.collections.prepared.writes.iter_mut().filter(|write| write.awaits_copies) {
-            write.awaits_copies = self.copies.iter().any(|ahead| ahead.is_working_for(write.keys[0]));
+        // A panic may have left it.
+        self.name_request(None);
+        let (is_copying, has_copies) = self.step_copies(now);
+        let (is_touching, has_arguments) = self.step_arguments(now, !self.collections.prepared.writes.is_empty());
+        self.collections.prepared.has_news |= has_copies || has_arguments;
+        for write in self.collections.prepared.writes.iter_mut().filter(|write| write.awaits_copies || is_touching) {
+            write.awaits_copies &= self.copies.iter().any(|ahead| ahead.is_working_for(write.keys[0]));
             write.stepped_at = now;
         }
         for at in 0..self.collections.prepared.writes.len() {
@@ -220,7 +230,7 @@ impl Store {
         }
         let PreparedWrites { writes, has_news, .. } = &mut self.collections.prepared;
         *has_news |= writes.extract_if(.., |write| now.abs_diff(write.stepped_at) > KEPT_MS).count() > 0;
-        is_copying || writes.iter().any(|write| write.computation.is_some())
+        is_copying || is_touching || writes.iter().any(|write| write.computation.is_some())
     }
 
     /// The shards whose waiting writes should be tried again.

@@ -8,6 +8,9 @@ use crate::hlc::Version;
 use crate::journal::Changes;
 use crate::store::Store;
 
+/// Most edits of one slice. Each may copy a leaf in two trees.
+const MOST_EDITS: usize = 512;
+
 /// The result of a change, with the versions before and after it.
 pub(super) type RehearsedChange = ([Version; 2], Collection);
 
@@ -22,8 +25,8 @@ pub struct ChangeRehearsal {
 }
 
 impl Store {
-    /// Makes about so many bytes of edits, of the changes that are longer. Returns whether none is left. Each call must
-    /// get the same changes.
+    /// Makes up to about so many bytes of edits, of the changes that are longer. Returns whether none is left. Each
+    /// call must get the same changes.
     pub fn rehearse(&mut self, rehearsal: &mut ChangeRehearsal, changes: &[u8], bytes: usize) -> bool {
         let mut rest = Changes::new(&changes[rehearsal.at..]);
         while let Some(Ok(change)) = rest.next() {
@@ -32,7 +35,11 @@ impl Store {
             {
                 let (mut draft, edits) = (CollectionDraft::new(collection), &change.edits[done..]);
                 let mut left = edits;
-                while edits.len() - left.len() < bytes && CollectionEdit::take(change.kind, &mut left).is_some() {}
+                for _ in 0..MOST_EDITS {
+                    if edits.len() - left.len() >= bytes || CollectionEdit::take(change.kind, &mut left).is_none() {
+                        break;
+                    }
+                }
                 let len = edits.len() - left.len();
                 match draft.apply(&edits[..len]) {
                     Ok(()) if left.is_empty() => {

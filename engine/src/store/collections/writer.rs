@@ -189,7 +189,9 @@ impl OpenCollection<'_> {
             if self.old.is_none() && store.recorder.is_recorded(shard) {
                 store.recorder.save_entry(&mut store.entries, shard, hash, key);
             }
-            if let Some(change) = draft.change() {
+            if let Some(change) = draft.take_long_change() {
+                store.note_long_edits(shard, key, change, meta);
+            } else if let Some(change) = draft.change() {
                 store.note_edits(shard, CollectionChange::record(key, change, meta));
             }
             store.place(self.key, (&mut draft.collection, site), meta);

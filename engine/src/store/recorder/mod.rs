@@ -23,12 +23,12 @@ use std::ops::Range;
 use slab::Slab;
 
 use crate::Millis;
-use crate::buffer::LONG;
+use crate::buffer::{HeadedBuffer, LONG};
 use crate::collection::{Collection, CollectionChange, CollectionDraft};
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::Version;
 use crate::journal::{Changes, JournalChange};
-use crate::record::prefetch_to_write;
+use crate::record::{Meta, prefetch_to_write};
 #[cfg(doc)]
 use crate::store::Store;
 use crate::store::backlog::SoloBacklog;
@@ -75,7 +75,7 @@ impl UndoEntry {
 #[repr(align(64))]
 pub(super) struct ShardRecording {
     role: ShardRole,
-    redo: Vec<u8>,
+    redo: HeadedBuffer,
     /// The inverse changes of `entries`, from `undo_start` on.
     undo: Vec<u8>,
     undo_start: usize,
@@ -162,7 +162,7 @@ pub struct ChangeRecorder {
     /// Shards whose `redo` may have changes.
     changed: Vec<ShardId>,
     /// The buffer of the last `redo` that was sealed. The next one takes it, because it is in the CPU's cache.
-    spare_redo: Vec<u8>,
+    spare_redo: HeadedBuffer,
     /// The innermost is last.
     attempts: Vec<Attempt>,
     backlog: Option<Box<SoloBacklog>>,
@@ -181,7 +181,7 @@ impl ChangeRecorder {
             shards: Vec::new(),
             logged: 0,
             changed: Vec::new(),
-            spare_redo: Vec::new(),
+            spare_redo: HeadedBuffer::default(),
             attempts: Vec::new(),
             backlog: None,
             backlog_limit: 0,
@@ -284,7 +284,7 @@ impl ChangeRecorder {
     }
 
     #[inline]
-    fn redo(&mut self, shard: ShardId) -> &mut Vec<u8> {
+    fn redo(&mut self, shard: ShardId) -> &mut HeadedBuffer {
         let redo = &mut self.shards[usize::from(shard.0 - self.owned.start)].redo;
         if redo.is_empty() {
             self.changed.push(shard);
@@ -300,32 +300,46 @@ impl ChangeRecorder {
         if self.has_backlog() {
             return self.note_in_backlog(shard, change, RemovalCause::Deleted);
         }
-        change.write(self.redo(shard));
+        let redo = self.redo(shard);
+        let value = change.write_head(redo.end());
+        redo.append(value);
     }
 
-    /// Notes these bytes of a value as they are now.
+    /// The same for the change of a collection, whose buffer it takes over.
+    #[cold]
+    pub(super) fn note_long_edits(&mut self, shard: ShardId, key: &[u8], edits: HeadedBuffer, meta: Meta) {
+        let change = CollectionChange::record(key, &edits, meta);
+        if self.has_backlog() {
+            return self.note_in_backlog(shard, change, RemovalCause::Deleted);
+        }
+        let redo = self.redo(shard);
+        change.write_head(redo.end());
+        redo.join(edits);
+    }
+
+    /// Notes these bytes of a value as they are now. The caller may know that they are those that were `given`.
     pub(super) fn note_part(
         &mut self,
         entries: &mut StoredEntries,
         shard: ShardId,
         hash: KeyHash,
         key: &[u8],
-        part: Range<usize>,
+        (part, given): (Range<usize>, Option<&[u8]>),
     ) {
         let Some(entry) = entries.raw(hash, key) else { return };
         if self.backlog.is_some() {
             let meta = entry.meta();
             return self.note_in_backlog(shard, JournalChange::Meta { key, meta }, RemovalCause::Deleted);
         }
-        let change = JournalChange::Patch { key, at: part.start as u32, bytes: &entry.value[part], meta: entry.meta() };
-        change.write(self.redo(shard));
+        let (at, bytes) = (part.start as u32, given.unwrap_or(&entry.value[part]));
+        self.note_change(shard, JournalChange::Patch { key, at, bytes, meta: entry.meta() });
     }
 
     pub(super) fn note_removal(&mut self, shard: ShardId, key: &[u8], cause: RemovalCause) {
         if self.has_backlog() {
             return self.note_in_backlog(shard, JournalChange::Remove { key }, cause);
         }
-        let redo = self.redo(shard);
+        let redo = self.redo(shard).end();
         let at = redo.len();
         JournalChange::Remove { key }.write(redo);
         cause.mark(&mut redo[at..]);
@@ -390,14 +404,14 @@ impl ChangeRecorder {
         self.recording(shard).map_or(&[], |recording| &recording.redo)
     }
 
-    /// The same in their own buffer, for a log that keeps long ones without a copy. Seal them next.
-    pub fn take_changes(&mut self, shard: ShardId) -> Vec<u8> {
-        let mut redo =
-            self.recording_mut(shard).map(|recording| std::mem::take(&mut recording.redo)).unwrap_or_default();
-        if redo.len() < LONG {
-            redo.shrink_to_fit();
+    /// The same in their own buffer, from an offset on, for a log that keeps long ones without a copy. Seal them next.
+    pub fn take_changes(&mut self, shard: ShardId) -> (Vec<u8>, usize) {
+        let redo = self.recording_mut(shard).map(|recording| std::mem::take(&mut recording.redo));
+        let (mut bytes, start) = redo.unwrap_or_default().into_parts();
+        if bytes.len() < LONG {
+            bytes.shrink_to_fit();
         }
-        redo
+        (bytes, start)
     }
 
     /// The hash of the key that the record with this index changes, if that is the shard's last and has one change.
@@ -412,7 +426,8 @@ impl ChangeRecorder {
     #[inline]
     pub(super) fn seal(&mut self, shard: ShardId, index: u64) {
         let Some(recording) = self.shards.get_mut(usize::from(shard.0 - self.owned.start)) else { return };
-        empty(&mut recording.redo);
+        recording.redo.truncate(0);
+        empty(recording.redo.end());
         self.changed.pop_if(|changed| *changed == shard);
         if recording.redo.capacity() > 0 {
             self.spare_redo = std::mem::take(&mut recording.redo);
@@ -457,7 +472,7 @@ impl ChangeRecorder {
         recording.undo.truncate(recording.undo.len() - undone);
         recording.compact();
         recording.redo.truncate(redo);
-        recording.redo.shrink_to(KEPT_BYTES);
+        recording.redo.end().shrink_to(KEPT_BYTES);
         *self.recording_mut(shard).expect("it was suspended") = recording;
     }
 
