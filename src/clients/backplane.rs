@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use gridkv_engine::Millis;
 use gridkv_engine::buffer::{ArgumentNeed, LONG};
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{AtomicRole, CommandId, Flags, Route, Spec};
@@ -13,7 +14,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::LongReply;
-use gridkv_engine::store::{EventMark, RequestName};
+use gridkv_engine::store::{EventMark, PREPARATION_MS, RequestName};
 use gridkv_engine::together::TogetherRules;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
 use gridkv_net::frame::{FrameHead, GroupKey};
@@ -520,6 +521,10 @@ impl ReplyMemory for CoreBackplane<'_> {
     fn awaits_tables(&mut self, need: ArgumentNeed) -> bool {
         let is_ready = self.state.store.prepare_arguments(None, need);
         self.awaits_turn(!is_ready)
+    }
+
+    fn has_patience(&self, since: &mut Option<Millis>) -> bool {
+        self.state.now.abs_diff(*since.get_or_insert(self.state.now)) <= PREPARATION_MS
     }
 
     fn name_request(&mut self, name: Option<RequestName>) {

@@ -4,12 +4,11 @@
 //! timing a request ([`crate::data::run`]), and how much memory it needs ([`crate::data::room`]).
 
 use gridkv_engine::buffer::{ArgumentTable, LONG};
-use gridkv_engine::command::{self, AtomicRole, CommandId, Flags, Spec};
+use gridkv_engine::command::{self, AtomicRole, CommandId, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{READ_WINDOW, Store};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Urgency};
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, Frames, GroupKey, HEAD_LEN, Mark, ReplyStatus};
-use gridkv_net::long_frame;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::discarded;
 use gridkv_net::request::{CallEnd, PartIndex, Request};
@@ -122,16 +121,12 @@ impl Serving<'_> {
     #[cold]
     fn awaits_memory(&mut self, frame: &Frame<'_>) -> bool {
         let (store, len) = (&mut *self.runner.store, frame.payload.len());
-        let writes = || command::by_id(CommandId(frame.head.spec)).is_some_and(|it| it.flags.contains(Flags::WRITE));
         let awaits_copies = |store| {
             Request::read(frame, &mut Vec::new()).is_ok_and(|request| copies::prepare(store, &request) == Some(false))
         };
         match self.pace {
             None => false,
-            // Such a write is set aside, to be computed ahead.
-            _ if copies::has_long_table(frame) => {
-                copies::awaits_table(store, frame) || writes() && !long_frame::prepare(len)
-            }
+            _ if copies::has_long_table(frame) => copies::awaits_table(store, frame),
             _ => len >= LONG && awaits_copies(store),
         }
     }

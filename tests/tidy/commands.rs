@@ -27,7 +27,7 @@ const FOR_COMMANDS: [(&str, &str); 7] = [
     ),
     (
         "long commands, and events",
-        "add_event dry_run due_changes is_preparing mirroring prepare take_prepared observers.event_mark \
+        "add_event dry_run due_changes is_preparing mirroring prepare request_name take_prepared observers.event_mark \
          observers.remove_events_since",
     ),
     (

@@ -15,8 +15,8 @@ use super::context::ShardContext;
 use super::copy::ShardCopy;
 use super::transfer::piece_bytes;
 
-/// A turn applies at least this part of what waits beyond the size of a backlog, so that a copy cannot fall further and
-/// further behind.
+/// A turn applies at least this part of what waits beyond a quarter of a backlog, so that a copy cannot fall further
+/// and further behind.
 const LEAST_PART: usize = 32;
 /// An edit takes about as long as so many bytes of strings.
 const EDIT_BYTES: usize = 64;
@@ -38,7 +38,7 @@ impl ShardCopy {
             let waiting = || self.log.bytes_until(until) - self.log.bytes_until(self.applied);
             let has_had_enough = applied + edits * EDIT_BYTES > page_bytes
                 && cx.store.entries().has_large_collections()
-                && applied > waiting().saturating_sub(cx.core.limits.backlog_bytes) / LEAST_PART;
+                && applied > waiting().saturating_sub(cx.core.limits.backlog_bytes / 4) / LEAST_PART;
             let awaits_pages = !has_had_enough
                 && (bytes >= LONG || cx.store.has_long_strings())
                 && self.rehearsal.is_none()

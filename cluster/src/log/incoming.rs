@@ -189,8 +189,15 @@ pub(super) fn run_forwarded(
         || match primary {
             _ if term > cx.term => false,
             Some(primary) => !matches!(primary.serve(cx, copy, runner, (from, None), request), ServedRequest::Later),
+            // This copy may answer it when its memory is prepared.
+            None if is_weak_read(request) && cx.store.is_preparing() => false,
             None => cx.placement().primary != cx.view.me,
         }
+}
+
+#[inline]
+fn is_weak_read(request: &Forward<'_>) -> bool {
+    request.kind == RequestKind::Read && request.demand != Demand::Commit
 }
 
 /// Answers a read that may be old from this copy alone, if it can.
@@ -203,10 +210,7 @@ fn read_alone(
     request: &Forward<'_>,
 ) -> bool {
     let seen = LogPosition { term, index: request.after };
-    if request.kind != RequestKind::Read
-        || request.demand == Demand::Commit
-        || !can_read_alone(cx.view, cx.shard, copy, seen)
-    {
+    if !is_weak_read(request) || !can_read_alone(cx.view, cx.shard, copy, seen) {
         return false;
     }
     let link = cx.core.links.find(from, cx.shard).filter(|&link| cx.core.links.has_room_for_reply(link));

@@ -96,11 +96,12 @@ pub(crate) struct ArgumentMemory {
 }
 
 impl ArgumentMemory {
-    /// What the thread lacks for a need, if anything. It frees what is of no use for that.
+    /// What the thread lacks for a need, if anything. It frees only what is too small, so that two requests do not
+    /// undo each other's work.
     pub(crate) fn missing(need: ArgumentNeed) -> Option<ArgumentMemory> {
         KEPT.with_borrow_mut(|kept| {
             kept.tables.retain(|table| table.capacity() >= need.count);
-            kept.buffer.take_if(|buffer| !fits(&buffer.bytes, need.bytes));
+            kept.buffer.take_if(|buffer| buffer.bytes.capacity() < need.bytes);
             let tables = Vec::from_iter((kept.tables.len()..need.tables).map(|_| Vec::with_capacity(need.count)));
             let buffer = (kept.buffer.is_none() && need.bytes >= LONG).then(|| ReadyBuffer::new(need.bytes));
             (!tables.is_empty() || buffer.is_some()).then_some(ArgumentMemory { tables, buffer })

@@ -164,6 +164,31 @@ fn a_request_never_gets_the_copy_that_was_made_for_another() {
     }
 }
 
+/// A transaction with the same command takes the first result, and so changes a source of the second.
+#[test]
+#[cfg_attr(miri, ignore)]
+fn a_request_that_is_computed_again_does_not_log_its_first_result() {
+    let ((mut console, shard), args) = (filled(ShardRole::Open), words("BITOP NOT {a}k {a}k", b""));
+    let prepare = |console: &mut Console, until_step| {
+        for _ in 0..until_step {
+            console.store.name_request(Some(RequestName::Logged(1, 1)));
+            if resolve(&args).unwrap().is_prepared(&args, &mut console.store, console.now, None) == Some(true) {
+                return;
+            }
+            console.store.step_prepared(console.now);
+            console.now += u64::from(!console.store.is_computing(console.store.locate(b"{a}k")));
+        }
+    };
+    prepare(&mut console, 1);
+    while console.store.step_prepared(console.now) {}
+    prepare(&mut console, LEN / SLICE + 4);
+    console.run_args(&args);
+    prepare(&mut console, usize::MAX);
+    console.run_args(&args);
+    assert!(console.run("GET {a}k").as_bytes()[1..=LEN] == value(0));
+    assert!(dumps(&mut replica_of(&console, shard)) == dumps(&mut console), "the replica differs");
+}
+
 #[test]
 #[cfg_attr(miri, ignore)]
 fn the_undo_of_a_long_element_is_no_copy_of_it() {

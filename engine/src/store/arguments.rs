@@ -48,14 +48,17 @@ impl Store {
     /// [`Store::take_unblocked`] will name that shard.
     #[doc(hidden)]
     pub fn prepare_arguments(&mut self, shard: Option<ShardId>, need: ArgumentNeed) -> bool {
-        let room = self.result_room();
+        // It must leave room for the result, which is worth more.
+        let (is_roomy, room) =
+            (self.result_room().hold(4 * need.bytes + need.memory_bytes()).is_ok(), self.result_room());
         let ahead =
             self.arguments.get_or_insert_with(|| ArgumentsAhead { stage: ArgumentsStage::Kept, since: None, room });
         match ahead.stage {
             ArgumentsStage::Touching(_) => {}
             ArgumentsStage::Ready | ArgumentsStage::Given => (ahead.stage, ahead.since) = (ArgumentsStage::Given, None),
             ArgumentsStage::Kept => {
-                let missing = ahead.room.hold(need.memory_bytes()).ok().and_then(|()| ArgumentMemory::missing(need));
+                let has_room = is_roomy && ahead.room.hold(need.memory_bytes()).is_ok();
+                let missing = has_room.then(|| ArgumentMemory::missing(need)).flatten();
                 (ahead.stage, ahead.since) = (missing.map_or(ArgumentsStage::Kept, ArgumentsStage::Touching), None);
             }
         }
@@ -64,9 +67,9 @@ impl Store {
         !waits
     }
 
-    /// Touches a slice, or frees memory that is not wanted. A computation `is_under_way` whose request will ask again.
-    /// Returns whether it has worked, and whether a request may go on now.
-    pub(super) fn step_arguments(&mut self, now: Millis, is_under_way: bool) -> (bool, bool) {
+    /// Touches a slice, or frees memory that is not wanted. Returns whether it has worked, and whether a request may go
+    /// on now.
+    pub(super) fn step_arguments(&mut self, now: Millis) -> (bool, bool) {
         let Some(ahead) = &mut self.arguments else { return (false, false) };
         let age = now.abs_diff(*ahead.since.get_or_insert(now));
         match &mut ahead.stage {
@@ -79,7 +82,6 @@ impl Store {
                 return (true, is_ready);
             }
             ArgumentsStage::Given => ahead.stage = ArgumentsStage::Kept,
-            _ if is_under_way => ahead.since = None,
             _ if age > KEPT_MS => self.arguments = None,
             _ => {}
         }

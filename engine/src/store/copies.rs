@@ -27,7 +27,7 @@ use crate::journal::{Changes, JournalChange};
 /// Most keys of a core for which this work is done at once.
 const MOST_KEYS: usize = 4;
 /// On a core whose turns are long, a request runs after this time with what is ready. Others may time out behind it.
-pub(super) const PATIENCE_MS: Millis = 1000;
+pub const PATIENCE_MS: Millis = 1000;
 /// How long the results wait for their request, which may have been given up.
 pub(super) const KEPT_MS: Millis = 200;
 /// A long element is among the first edits of its change.
@@ -58,10 +58,19 @@ impl RequestName {
 /// The long value that a request gives to a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoggedBytes<'a> {
-    /// An argument, or its computed result.
+    /// An argument.
     Given(&'a [u8]),
+    /// The result of the computation with that name. One request may have several, one after the other.
+    Computed(&'a [u8], u128),
     /// The string that it takes out of the store.
     Taken,
+}
+
+/// What tells the bytes of one source from those of any other.
+type SourceName = (RequestName, Option<u128>);
+
+fn name_of(request: Option<RequestName>, logged: Option<LoggedBytes<'_>>) -> Option<SourceName> {
+    Some((request?, if let LoggedBytes::Computed(_, result) = logged? { Some(result) } else { None }))
 }
 
 /// The long copies of one request. Lengths below [`LONG`] count as none.
@@ -126,7 +135,7 @@ enum CopiesStage {
 /// The copy for a log. Only its request has the source, so it gets a slice each time that the request asks.
 #[derive(Debug)]
 struct LoggedCopy {
-    request: RequestName,
+    source: SourceName,
     bytes: FilledCopy,
     /// The step after its last slice; `None` before that step.
     fed_at: Option<Millis>,
@@ -172,7 +181,9 @@ impl CopiesAhead {
 
     /// Takes the copy for a log a slice further: once after each step, when all else is ready.
     fn feed(&mut self, request: Option<RequestName>, logged: Option<LoggedBytes<'_>>) {
-        let Some(copy) = self.logged.as_mut().filter(|copy| Some(copy.request) == request) else { return };
+        let Some(copy) = self.logged.as_mut().filter(|copy| Some(copy.source) == name_of(request, logged)) else {
+            return;
+        };
         match source_of(logged, self.string.as_ref()) {
             Some(source) if copy.fed_at.take().is_some() => copy.bytes.fill_slice(source),
             Some(_) => {}
@@ -191,7 +202,7 @@ impl CopiesAhead {
         self.stage = CopiesStage::Given;
         self.buffers.drain(..).for_each(ReadyBuffer::offer);
         self.block.take().into_iter().for_each(ReadyBlock::offer);
-        if let Some(copy) = self.logged.take().filter(|copy| Some(copy.request) == request)
+        if let Some(copy) = self.logged.take().filter(|copy| Some(copy.source) == name_of(request, logged))
             && let Some(source) = source_of(logged, self.string.as_ref())
         {
             copy.bytes.offer(source);
@@ -201,7 +212,7 @@ impl CopiesAhead {
 
 fn source_of<'a>(logged: Option<LoggedBytes<'a>>, taken: Option<&'a StringCopy>) -> Option<&'a [u8]> {
     match logged? {
-        LoggedBytes::Given(bytes) => Some(bytes),
+        LoggedBytes::Given(bytes) | LoggedBytes::Computed(bytes, _) => Some(bytes),
         LoggedBytes::Taken => taken.map(|copy| &copy.bytes[..]),
     }
 }
@@ -245,7 +256,7 @@ impl Store {
         let record = Some(copies.record).filter(|bytes| *bytes >= LONG);
         let (count, len) = if copies.buffers.1 >= LONG { copies.buffers } else { (0, 0) };
         let logged = copies.logged.map(|logged| match logged {
-            LoggedBytes::Given(bytes) => bytes.len(),
+            LoggedBytes::Given(bytes) | LoggedBytes::Computed(bytes, _) => bytes.len(),
             LoggedBytes::Taken => taken.map_or(0, |(_, len)| len),
         });
         let [logged, element] = [logged, Some(copies.element)].map(|len| len.filter(|len| *len >= LONG));
@@ -271,7 +282,7 @@ impl Store {
                     version: self.entries.newest(hash, key),
                     bytes: Arc::new(Vec::with_capacity(len)),
                 });
-                let copy = |(request, len)| LoggedCopy { request, bytes: FilledCopy::new(len), fed_at: None };
+                let copy = |(source, len)| LoggedCopy { source, bytes: FilledCopy::new(len), fed_at: None };
                 self.copies.push(CopiesAhead {
                     hash,
                     stage: CopiesStage::Working(None),
@@ -280,7 +291,7 @@ impl Store {
                     buffers: (0..count).map(|_| ReadyBuffer::new(len)).collect(),
                     block: element.map(ReadyBlock::new),
                     is_touched: false,
-                    logged: self.request.zip(logged).map(copy),
+                    logged: name_of(self.request, copies.logged).zip(logged).map(copy),
                     _room: room,
                 });
             }

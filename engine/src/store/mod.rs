@@ -100,9 +100,9 @@ use entries::{grave_bytes, is_live, lives};
 use expiry::ExpiryState;
 
 pub(crate) use collections::{ComputedString, InstallTerms, LeftWork, PreparedResult, ResultRoom, WriteComputation};
-#[doc(hidden)]
-pub use copies::RequestName;
 pub(crate) use copies::{CopiedString, LoggedBytes, LongCopies};
+#[doc(hidden)]
+pub use copies::{PATIENCE_MS as PREPARATION_MS, RequestName};
 
 pub use backlog::ShardBacklog;
 pub use budget::MemoryBudget;

@@ -59,6 +59,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gridkv_engine::Millis;
 use gridkv_engine::buffer::{ArgumentTable, LONG, LONG_TABLE};
 use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, Spec};
 use gridkv_engine::database::{Database, KeyMark};
@@ -246,6 +247,8 @@ pub struct Session {
     input_at: usize,
     /// Bytes of the commands that have been handled.
     handled: u64,
+    /// Since when the next command waits for the memory that it will fill.
+    prepares_since: Option<Millis>,
     /// The length that the input must reach, if it ends in an unfinished command and nothing else waits; otherwise 0.
     awaited: usize,
     /// The rest of a command that was refused for lack of memory.
@@ -310,6 +313,7 @@ impl Session {
             input: InputBuffer::default(),
             input_at: 0,
             handled: 0,
+            prepares_since: None,
             awaited: 0,
             skipped: None,
             replies: ReplyQueue::default(),
@@ -655,6 +659,7 @@ impl Session {
         self.spans = spans;
         self.ahead = ahead;
         self.handled += at as u64;
+        self.prepares_since.take_if(|_| at > 0);
         at
     }
 
@@ -833,7 +838,10 @@ impl Session {
                 let need = back.need_of(owner, hash, &Request::Set(key, value, 0));
                 if let Some(step) = self.lacks_for_copy(need, back, out) {
                     return step;
-                } else if value.len() >= LONG && back.awaits_buffer(owner, hash, key.len() + value.len()) {
+                } else if value.len() >= LONG
+                    && back.has_patience(&mut self.prepares_since)
+                    && back.awaits_buffer(owner, hash, key.len() + value.len())
+                {
                     return CommandOutcome::Later;
                 }
             }

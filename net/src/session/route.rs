@@ -121,6 +121,7 @@ impl Session {
         }
         if !is_call
             && let len @ LONG.. = args.iter().map(|arg| 4 + arg.len()).sum()
+            && back.has_patience(&mut self.prepares_since)
             && back.awaits_buffer(owner, hash, len)
         {
             return CommandOutcome::Later;

@@ -402,6 +402,9 @@ impl ReplyMemory for Cores {
     fn awaits_tables(&mut self, _: ArgumentNeed) -> bool {
         false
     }
+    fn has_patience(&self, _: &mut Option<gridkv_engine::Millis>) -> bool {
+        true
+    }
     fn name_request(&mut self, _: Option<RequestName>) {}
     fn need_of(&mut self, _: CoreId, _: KeyHash, _: &Request<'_>) -> MemoryNeed {
         MemoryNeed::default()

@@ -141,7 +141,7 @@ impl Store {
         let (result, logs) = (self.collections.prepared.writes[at].result.take()?, self.logs_of(hash));
         let copies = match &result {
             PreparedResult::String((value, _)) => {
-                let logged = self.request.filter(|_| self.has_undo(hash)).map(|_| LoggedBytes::Given(value));
+                let logged = self.request.filter(|_| self.has_undo(hash)).map(|_| LoggedBytes::Computed(value, name));
                 let buffers = (logs - usize::from(logged.is_some()), value.len());
                 LongCopies { record: value.len(), buffers, logged, ..LongCopies::default() }
             }
@@ -210,7 +210,7 @@ impl Store {
         // A panic may have left it.
         self.name_request(None);
         let (is_copying, has_copies) = self.step_copies(now);
-        let (is_touching, has_arguments) = self.step_arguments(now, !self.collections.prepared.writes.is_empty());
+        let (is_touching, has_arguments) = self.step_arguments(now);
         self.collections.prepared.has_news |= has_copies || has_arguments;
         for write in self.collections.prepared.writes.iter_mut().filter(|write| write.awaits_copies || is_touching) {
             write.awaits_copies &= self.copies.iter().any(|ahead| ahead.is_working_for(write.keys[0]));
