@@ -22,6 +22,7 @@ use crate::data::{CoreState, feed};
 use crate::executor::BackgroundQueue;
 use crate::turn::defragment::Defragmenter;
 use crate::turn::grouping::GroupingWork;
+use crate::turn::slices::SlicePauses;
 use crate::turn::snapshots;
 
 /// The time between two rounds, unless the core rests.
@@ -90,9 +91,9 @@ impl BackgroundWork {
             let (working, queue, defragmenter) = (Counted::new(core), self.queue, self.defragmenter.clone());
             let core = core.clone();
             queue.spawn_later(async move {
-                let _working = working;
+                let (_working, mut pauses) = (working, SlicePauses::default());
                 while !core.stopping() && slice(&core, queue, &defragmenter) {
-                    futures_lite::future::yield_now().await;
+                    pauses.pause(&core).await;
                 }
             });
         }

@@ -9,6 +9,7 @@ use crate::cluster::ClusterPart;
 use crate::commands::saving::back_up_by_schedule;
 use crate::cores::{Core, CoreRc, Counted};
 use crate::executor::{self, BackgroundQueue};
+use crate::turn::slices::SlicePauses;
 
 /// Pause after a snapshot that failed.
 const AFTER_FAILURE: Duration = Duration::from_secs(60);
@@ -109,6 +110,7 @@ async fn run_snapshot(core: CoreRc) {
 async fn take_snapshot(core: &CoreRc) -> Result<Option<u64>, String> {
     let begun = core.state.borrow().kept.as_ref().map(|kept| Snapshot::begin(&kept.log.borrow()));
     let Some(mut snapshot) = begun.transpose().map_err(|error| error.to_string())? else { return Ok(None) };
+    let mut pauses = SlicePauses::default();
     while !core.stopping() {
         // A slice must not contain changes that are not in the log.
         if let Some(part) = &mut *core.cluster_part.borrow_mut() {
@@ -131,7 +133,7 @@ async fn take_snapshot(core: &CoreRc) -> Result<Option<u64>, String> {
             step.map_err(|error| error.to_string())?
         };
         match step {
-            SnapshotStep::More => futures_lite::future::yield_now().await,
+            SnapshotStep::More => pauses.pause(core).await,
             SnapshotStep::Wait => executor::sleep(FOR_THE_DISK).await,
             SnapshotStep::Done(bytes) => return Ok(Some(bytes)),
         }

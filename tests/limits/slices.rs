@@ -89,6 +89,9 @@ fn takes_long_requests(client: &mut Client, tag: usize) {
         assert!(!call(client, &write, &long).is_error(), "{write}");
         assert!(text(&ask(client, &read)) == long, "{read}");
     }
+    let other = long.to_uppercase();
+    assert!(text(&call(client, &format!("GETSET v{tag} $"), &other)) == long);
+    assert!(text(&call(client, &format!("SET v{tag} $ GET"), &long)) == other);
 }
 
 #[test]

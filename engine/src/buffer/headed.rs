@@ -1,4 +1,4 @@
-//! Buffers of logs, which take a long value over instead of copying it.
+//! Buffers of logs and replies, which take a long value over instead of copying it.
 //!
 //! ```text
 //!   while the request waits   [ room         | the value, in slices ]      a FilledCopy
@@ -10,17 +10,48 @@
 use std::cell::RefCell;
 use std::ops::{Deref, Range};
 
-use super::{LONG, ROOM_BEHIND, SLICE, reserve_long};
+use super::{LONG, ROOM_BEHIND, ReadyBuffer, SLICE, reserve_long};
 
 /// Room for the longest key, twice, and the heads of a record.
 const ROOM_BEFORE: usize = ROOM_BEHIND;
 
 thread_local! {
-    static OFFERED: RefCell<Option<(Range<usize>, HeadedBuffer)>> = const { RefCell::new(None) };
+    static OFFERED: RefCell<Vec<(Range<usize>, HeadedBuffer)>> = const { RefCell::new(Vec::new()) };
 }
 
 fn addresses(bytes: &[u8]) -> Range<usize> {
     bytes.as_ptr().addr()..bytes.as_ptr().addr() + bytes.len()
+}
+
+fn take_copy_of(bytes: &[u8]) -> Option<HeadedBuffer> {
+    let wanted = addresses(bytes);
+    let has_all = |(source, _): &(Range<usize>, _)| source.start <= wanted.start && wanted.end <= source.end;
+    let (source, mut copy) =
+        OFFERED.with_borrow_mut(|all| all.iter().position(has_all).map(|at| all.swap_remove(at)))?;
+    copy.truncate(wanted.end - source.start);
+    copy.skip(wanted.start - source.start);
+    debug_assert!(*copy == *bytes, "an offer has outlived its source");
+    Some(copy)
+}
+
+/// Appends a long value to a reply. If that has only its head yet, it goes on in a copy that was made ahead.
+#[cold]
+pub fn append_to_reply(reply: &mut Vec<u8>, value: &[u8]) {
+    match take_copy_of(value).map(HeadedBuffer::into_parts) {
+        Some((mut copy, start)) if start == reply.len() => {
+            copy[..start].copy_from_slice(reply);
+            *reply = copy;
+        }
+        unfit => {
+            // Its pages are touched, at least.
+            let ready = unfit.map(|(mut bytes, _)| {
+                bytes.clear();
+                ReadyBuffer { bytes, touched: 0 }
+            });
+            ReadyBuffer::offer_during(ready, || reserve_long(reply, value.len() + b"\r\n".len()));
+            reply.extend_from_slice(value);
+        }
+    }
 }
 
 /// Bytes that may have unused room before them.
@@ -77,15 +108,10 @@ impl HeadedBuffer {
 
     #[cold]
     fn append_long(&mut self, bytes: &[u8]) {
-        let wanted = addresses(bytes);
-        let has_all = |(source, _): &mut (Range<usize>, _)| source.start <= wanted.start && wanted.end <= source.end;
-        let Some((source, mut copy)) = OFFERED.with_borrow_mut(|offered| offered.take_if(has_all)) else {
-            return self.copy(bytes);
-        };
-        copy.truncate(wanted.end - source.start);
-        copy.skip(wanted.start - source.start);
-        debug_assert!(*copy == *bytes, "an offer has outlived its source");
-        self.join(copy);
+        match take_copy_of(bytes) {
+            Some(copy) => self.join(copy),
+            None => self.copy(bytes),
+        }
     }
 
     fn copy(&mut self, bytes: &[u8]) {
@@ -122,37 +148,46 @@ impl HeadedBuffer {
 /// A copy of a long value that is made in slices.
 #[derive(Debug)]
 pub(crate) struct FilledCopy {
-    bytes: Vec<u8>,
+    buffer: HeadedBuffer,
     len: usize,
 }
 
 impl FilledCopy {
-    pub(crate) fn new(len: usize) -> FilledCopy {
-        let mut bytes = Vec::with_capacity(ROOM_BEFORE + len + ROOM_BEHIND);
-        bytes.resize(ROOM_BEFORE, 0);
-        FilledCopy { bytes, len }
+    pub(crate) fn for_log(len: usize) -> FilledCopy {
+        FilledCopy::behind(ROOM_BEFORE, len)
+    }
+
+    /// With room for just the head of a bulk string.
+    pub(crate) fn for_reply(len: usize) -> FilledCopy {
+        FilledCopy::behind(format!("${len}\r\n").len(), len)
+    }
+
+    fn behind(start: usize, len: usize) -> FilledCopy {
+        let mut bytes = Vec::with_capacity(start + len + ROOM_BEHIND);
+        bytes.resize(start, 0);
+        FilledCopy { buffer: HeadedBuffer { bytes, start }, len }
     }
 
     /// Copies the next slice of the value, of which `source` has the first bytes or all.
     pub(crate) fn fill_slice(&mut self, source: &[u8]) {
-        let rest = source[..source.len().min(self.len)].get(self.bytes.len() - ROOM_BEFORE..).unwrap_or_default();
-        self.bytes.extend_from_slice(&rest[..rest.len().min(SLICE)]);
+        let rest = source[..source.len().min(self.len)].get(self.buffer.len()..).unwrap_or_default();
+        self.buffer.bytes.extend_from_slice(&rest[..rest.len().min(SLICE)]);
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes.len() == ROOM_BEFORE + self.len
+        self.buffer.len() == self.len
     }
 
     /// Offers it in the place of `source`, if it is all of that, until [`FilledCopy::withdraw`].
     pub(crate) fn offer(self, source: &[u8]) {
         if self.is_full() && source.len() == self.len {
-            OFFERED.set(Some((addresses(source), HeadedBuffer { bytes: self.bytes, start: ROOM_BEFORE })));
+            OFFERED.with_borrow_mut(|offered| offered.push((addresses(source), self.buffer)));
         }
     }
 
-    /// Frees the offered copy. Returns whether nothing had taken it.
-    pub(crate) fn withdraw() -> bool {
-        OFFERED.take().is_some()
+    /// Frees the offered copies that nothing has taken. Returns their number.
+    pub(crate) fn withdraw() -> usize {
+        OFFERED.take().len()
     }
 }
 
@@ -160,12 +195,11 @@ impl FilledCopy {
 mod tests {
     use super::*;
 
-    fn offer(source: &[u8]) -> *const u8 {
-        let mut copy = FilledCopy::new(source.len());
+    fn offer(mut copy: FilledCopy, source: &[u8]) -> *const u8 {
         while !copy.is_full() {
             copy.fill_slice(source);
         }
-        let address = copy.bytes.as_ptr();
+        let address = copy.buffer.bytes.as_ptr();
         copy.offer(source);
         address
     }
@@ -182,7 +216,8 @@ mod tests {
             (4, &other[..], false),
         ];
         for (head, value, is_taken) in cases {
-            let (address, mut buffer) = (offer(&source), HeadedBuffer::from(vec![9; head]));
+            let (address, mut buffer) =
+                (offer(FilledCopy::for_log(source.len()), &source), HeadedBuffer::from(vec![9; head]));
             buffer.append(value);
             buffer.append(b"end");
             assert!(*buffer == [&vec![9; head], value, b"end"].concat(), "behind {head} bytes");
@@ -196,9 +231,20 @@ mod tests {
     #[test]
     #[cfg_attr(miri, ignore)]
     fn a_copy_that_lacks_a_slice_is_not_offered() {
-        let (source, mut copy) = (vec![1; LONG], FilledCopy::new(LONG));
+        let (source, mut copy) = (vec![1; LONG], FilledCopy::for_log(LONG));
         copy.fill_slice(&source);
         copy.offer(&source);
-        assert!(!FilledCopy::withdraw());
+        assert_eq!(FilledCopy::withdraw(), 0);
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn a_reply_goes_on_in_the_pages_of_the_copy_whatever_is_before_it() {
+        let value = Vec::from_iter((0..LONG).map(|at| at as u8));
+        for before in [format!("${LONG}\r\n"), format!("+OK\r\n${LONG}\r\n"), String::new()] {
+            let (address, mut reply) = (offer(FilledCopy::for_reply(LONG), &value), before.clone().into_bytes());
+            append_to_reply(&mut reply, &value);
+            assert!(reply == [before.as_bytes(), &value].concat() && reply.as_ptr() == address, "{before}");
+        }
     }
 }

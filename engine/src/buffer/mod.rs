@@ -4,7 +4,7 @@
 //! is foreseen, and a [`ReadyBuffer`] is touched for it in slices. It is *offered* to the thread just before the copy,
 //! and the first vector that needs about so much room takes it. An offer changes only how long the copy takes.
 //!
-//! A request may copy its value more than once. Then the copy for a log is made ahead as a whole (`headed`). Long
+//! A request may copy its value more than once. Then the other copies are made ahead as a whole (`headed`). Long
 //! elements have blocks of their own (`block`), and many arguments have tables (`table`).
 //!
 //! Not here: which requests make long copies (`command/copies.rs`), and when they wait (`store/copies.rs`).
@@ -18,6 +18,7 @@ use std::cell::RefCell;
 use crate::work::WorkMeter;
 
 pub(crate) use block::{ReadyBlock, zeros};
+pub use headed::append_to_reply;
 pub(crate) use headed::{FilledCopy, HeadedBuffer};
 pub(crate) use table::ArgumentMemory;
 pub use table::{ArgumentNeed, ArgumentTable, LONG_TABLE};
@@ -89,7 +90,7 @@ fn take_offered(len: usize) -> Option<Vec<u8>> {
 
 /// Frees all that was offered, and that nothing has taken. Returns the number of those buffers.
 pub(crate) fn withdraw_offers() -> usize {
-    OFFERED.take().len() + usize::from(ReadyBlock::withdraw()) + usize::from(FilledCopy::withdraw())
+    OFFERED.take().len() + usize::from(ReadyBlock::withdraw()) + FilledCopy::withdraw()
 }
 
 /// An empty buffer whose pages are touched in slices.

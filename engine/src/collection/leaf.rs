@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{CollectionKind, Element, PutOutcome};
 use crate::Millis;
-use crate::buffer::zeros;
+use crate::buffer::{LONG, zeros};
 use crate::record::{byte_sum, prefetch};
 use crate::work::count_touch;
 
@@ -47,9 +47,10 @@ pub(super) fn is_long(element: Element<'_>) -> bool {
     element.name.len() + element.value.len() > LONG_ELEMENT
 }
 
+/// To hash a name of megabytes takes milliseconds. No record has one, so its tag is no stored format.
 #[inline]
 fn tag_of(name: &[u8]) -> u8 {
-    xxh3_64(name) as u8
+    if name.len() < LONG { xxh3_64(name) as u8 } else { name.len() as u8 }
 }
 
 /// Bytes of a length and of a tag.
@@ -226,7 +227,7 @@ impl<'a> LeafView<'a> {
         (0..self.count).map(move |at| {
             let body;
             (body, rest) = rest.split_at(self.body_len(at));
-            LeafEntry { body, tag: tags.get(at).copied().unwrap_or(0), flags: self.flags, alone_in: None }
+            LeafEntry { body, tag: tags.get(at).copied().unwrap_or(0), flags: self.flags, alone_in: None, key: None }
         })
     }
 
@@ -298,6 +299,8 @@ pub(super) struct LeafEntry<'a> {
     flags: u8,
     /// The leaf of a long element.
     alone_in: Option<&'a Leaf>,
+    /// Its place in the order of a tree, once a split has hashed its name.
+    pub(super) key: Option<u64>,
 }
 
 impl<'a> LeafEntry<'a> {

@@ -347,11 +347,12 @@ impl TreeRules {
     /// elements as waste least. So a tree that is built in its order, as from pages, is the smallest of its elements.
     #[cold]
     fn split(self, entries: &mut [LeafEntry<'_>], key: u64, edges: TreeEdges, pieces: &mut Vec<Branch>) {
-        let key_of = |entry: &LeafEntry<'_>| self.key_of(entry.element(self.kind));
+        let key_of = |entry: &LeafEntry<'_>| entry.key.unwrap_or_else(|| self.key_of(entry.element(self.kind)));
         let len = entries.len();
         let at = match (self.order, edges) {
             _ if !self.is_overfull(len, bytes_for(entries)) => None,
             (TreeOrder::Hashed(_), _) => {
+                entries.iter_mut().for_each(|entry| entry.key = Some(key_of(entry)));
                 entries.sort_by_cached_key(key_of);
                 let differs = |at: usize| key_of(&entries[at - 1]) != key_of(&entries[at]);
                 match edges {

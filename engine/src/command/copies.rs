@@ -45,7 +45,7 @@ impl Spec {
         let record = |len, will_expire| if stored == Some((len, will_expire)) { 0 } else { key.len() + len };
         // The replicated log takes over a copy that is made ahead. That on disk copies for itself.
         let is_named = store.request_name().is_some();
-        let (fills, mut logged, mut element) = (is_named && has_undo, None, 0);
+        let (fills, mut logged, mut shows_taken, mut element) = (is_named && has_undo, None, false, 0);
         let mut copying_logs = |bytes| {
             logged = fills.then_some(bytes);
             logs - usize::from(fills)
@@ -81,8 +81,9 @@ impl Spec {
             | "restore-asking" => {
                 let is_get = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"get");
                 let shows = self.name == "getset" || self.name == "set" && args[3..].iter().any(is_get);
-                let len = given.max(if shows { held } else { 0 });
-                let buffers = copying_logs(LoggedBytes::Given(longest)) + usize::from(shows);
+                shows_taken = shows && is_named && given >= LONG;
+                let len = given.max(if shows && !shows_taken { held } else { 0 });
+                let buffers = copying_logs(LoggedBytes::Given(longest)) + usize::from(shows && !shows_taken);
                 (taken(shows || has_undo), record(given, self.sets_expiry(args)), (buffers, len))
             }
             // A long element is copied into the entry of a stream, into its edit, and into the logs. With a name, one
@@ -94,6 +95,6 @@ impl Spec {
                 (None, 0, (logs - usize::from(has_undo) + if is_named { 0 } else { passes }, given))
             }
         };
-        store.prepare_copies(hash, LongCopies { taken, record, buffers, logged, element })
+        store.prepare_copies(hash, LongCopies { taken, record, buffers, logged, shows_taken, element })
     }
 }

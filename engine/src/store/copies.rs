@@ -5,7 +5,7 @@
 //! |---|---|
 //! | the pages of a new record, and of [buffers](crate::buffer) for a reply or a log | copies without page faults |
 //! | the block of a long element | need not fill it with zeros |
-//! | a copy of the value that the log will get, if the request has a [name](RequestName) | copies it only once |
+//! | the values that the log and the reply will get, if the request has a [name](RequestName) | makes one long copy |
 //! | a copy of the stored string, which an undo, a reply and a new key share | does not copy it out of the store |
 //!
 //! All of it is only a cache. The copy is named by its version, and a request that finds nothing does the work at once
@@ -84,8 +84,17 @@ pub(crate) struct LongCopies<'a> {
     pub(crate) buffers: (usize, usize),
     /// What one further buffer gets. Only a request with a name may say so.
     pub(crate) logged: Option<LoggedBytes<'a>>,
+    /// Whether its reply gets the taken string, besides. The same holds for this.
+    pub(crate) shows_taken: bool,
     /// Bytes of a new element.
     pub(crate) element: usize,
+}
+
+impl<'a> LongCopies<'a> {
+    /// What the log gets, and the reply.
+    fn sources(&self) -> [Option<LoggedBytes<'a>>; 2] {
+        [self.logged, self.shows_taken.then_some(LoggedBytes::Taken)]
+    }
 }
 
 /// A string outside of its record.
@@ -132,9 +141,9 @@ enum CopiesStage {
     Given,
 }
 
-/// The copy for a log. Only its request has the source, so it gets a slice each time that the request asks.
+/// The copy for a log or a reply. Only its request has the source, so it gets a slice each time that the request asks.
 #[derive(Debug)]
-struct LoggedCopy {
+struct FedCopy {
     source: SourceName,
     bytes: FilledCopy,
     /// The step after its last slice; `None` before that step.
@@ -152,7 +161,8 @@ pub(super) struct CopiesAhead {
     block: Option<ReadyBlock>,
     /// Whether all of those are ready.
     is_touched: bool,
-    logged: Option<LoggedCopy>,
+    /// As [`LongCopies::sources`].
+    fed: [Option<FedCopy>; 2],
     _room: ResultRoom,
 }
 
@@ -179,35 +189,44 @@ impl CopiesAhead {
             && self.block.as_mut().is_none_or(ReadyBlock::zero_slice)
     }
 
-    /// Takes the copy for a log a slice further: once after each step, when all else is ready.
-    fn feed(&mut self, request: Option<RequestName>, logged: Option<LoggedBytes<'_>>) {
-        let Some(copy) = self.logged.as_mut().filter(|copy| Some(copy.source) == name_of(request, logged)) else {
-            return;
-        };
+    /// Takes the first open copy a slice further: once after each step, when all else is ready.
+    fn feed(&mut self, request: Option<RequestName>, sources: [Option<LoggedBytes<'_>>; 2]) {
+        let Some((place, logged)) = self.fed.iter_mut().zip(sources).find(|(copy, _)| is_open(copy)) else { return };
+        let Some(copy) = place.as_mut().filter(|copy| Some(copy.source) == name_of(request, logged)) else { return };
         match source_of(logged, self.string.as_ref()) {
             Some(source) if copy.fed_at.take().is_some() => copy.bytes.fill_slice(source),
             Some(_) => {}
-            None => self.logged = None,
+            None => *place = None,
         }
     }
 
-    /// Whether that copy needs its request to ask again. It is given up if the request stays away.
+    /// Whether a copy needs its request to ask again. All are given up if the request stays away.
     fn needs_request(&mut self, now: Millis) -> bool {
-        self.logged.take_if(|copy| !copy.bytes.is_full() && now.abs_diff(*copy.fed_at.get_or_insert(now)) > KEPT_MS);
-        self.logged.as_ref().is_some_and(|copy| !copy.bytes.is_full())
+        let Some(copy) = self.fed.iter_mut().find(|copy| is_open(copy)).and_then(Option::as_mut) else { return false };
+        let is_away = now.abs_diff(*copy.fed_at.get_or_insert(now)) > KEPT_MS;
+        if is_away {
+            self.fed = Default::default();
+        }
+        !is_away
     }
 
     /// Offers all that is ready to the request that runs next.
-    fn offer(&mut self, request: Option<RequestName>, logged: Option<LoggedBytes<'_>>) {
+    fn offer(&mut self, request: Option<RequestName>, sources: [Option<LoggedBytes<'_>>; 2]) {
         self.stage = CopiesStage::Given;
         self.buffers.drain(..).for_each(ReadyBuffer::offer);
         self.block.take().into_iter().for_each(ReadyBlock::offer);
-        if let Some(copy) = self.logged.take().filter(|copy| Some(copy.source) == name_of(request, logged))
-            && let Some(source) = source_of(logged, self.string.as_ref())
-        {
-            copy.bytes.offer(source);
+        for (copy, logged) in std::mem::take(&mut self.fed).into_iter().zip(sources) {
+            if let Some(copy) = copy.filter(|copy| Some(copy.source) == name_of(request, logged))
+                && let Some(source) = source_of(logged, self.string.as_ref())
+            {
+                copy.bytes.offer(source);
+            }
         }
     }
+}
+
+fn is_open(copy: &Option<FedCopy>) -> bool {
+    copy.as_ref().is_some_and(|copy| !copy.bytes.is_full())
 }
 
 fn source_of<'a>(logged: Option<LoggedBytes<'a>>, taken: Option<&'a StringCopy>) -> Option<&'a [u8]> {
@@ -255,20 +274,22 @@ impl Store {
         let taken = copies.taken.filter(|(_, len)| *len >= LONG);
         let record = Some(copies.record).filter(|bytes| *bytes >= LONG);
         let (count, len) = if copies.buffers.1 >= LONG { copies.buffers } else { (0, 0) };
-        let logged = copies.logged.map(|logged| match logged {
+        let length = |source| match source {
             LoggedBytes::Given(bytes) | LoggedBytes::Computed(bytes, _) => bytes.len(),
             LoggedBytes::Taken => taken.map_or(0, |(_, len)| len),
-        });
-        let [logged, element] = [logged, Some(copies.element)].map(|len| len.filter(|len| *len >= LONG));
-        let bytes = [taken.map(|(_, len)| len), record, logged, element].into_iter().flatten().sum::<usize>();
+        };
+        let sources = copies.sources();
+        let [logged, shown] = sources.map(|source| source.map(length).filter(|len| *len >= LONG));
+        let element = Some(copies.element).filter(|len| *len >= LONG);
+        let bytes = [taken.map(|(_, len)| len), record, logged, shown, element].into_iter().flatten().sum::<usize>();
         let bytes = bytes + count * len;
         if bytes == 0 {
             return None;
         }
         match self.copies.iter_mut().find(|ahead| ahead.hash == hash) {
-            Some(ahead @ CopiesAhead { stage: CopiesStage::Working(_), .. }) => ahead.feed(self.request, copies.logged),
+            Some(ahead @ CopiesAhead { stage: CopiesStage::Working(_), .. }) => ahead.feed(self.request, sources),
             Some(ahead) => {
-                ahead.offer(self.request, copies.logged);
+                ahead.offer(self.request, sources);
                 self.entries.copied = ahead.string.take().or(self.entries.copied.take());
                 return Some(true);
             }
@@ -282,7 +303,13 @@ impl Store {
                     version: self.entries.newest(hash, key),
                     bytes: Arc::new(Vec::with_capacity(len)),
                 });
-                let copy = |(source, len)| LoggedCopy { source, bytes: FilledCopy::new(len), fed_at: None };
+                let fed = |source, bytes: Option<FilledCopy>| {
+                    Some(FedCopy { source: name_of(self.request, source)?, bytes: bytes?, fed_at: None })
+                };
+                let fed = [
+                    fed(sources[0], logged.map(FilledCopy::for_log)),
+                    fed(sources[1], shown.map(FilledCopy::for_reply)),
+                ];
                 self.copies.push(CopiesAhead {
                     hash,
                     stage: CopiesStage::Working(None),
@@ -291,7 +318,7 @@ impl Store {
                     buffers: (0..count).map(|_| ReadyBuffer::new(len)).collect(),
                     block: element.map(ReadyBlock::new),
                     is_touched: false,
-                    logged: name_of(self.request, copies.logged).zip(logged).map(copy),
+                    fed,
                     _room: room,
                 });
             }

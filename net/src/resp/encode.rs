@@ -153,9 +153,14 @@ impl Reply for Writer<'_> {
 
     #[inline(always)]
     fn bulk(&mut self, value: &[u8]) {
-        buffer::reserve(self.out, value.len() + 16);
-        self.header(b'$', value.len());
-        self.out.extend_from_slice(value);
+        if value.len() < buffer::LONG {
+            self.out.reserve(value.len() + 16);
+            self.header(b'$', value.len());
+            self.out.extend_from_slice(value);
+        } else {
+            self.header(b'$', value.len());
+            buffer::append_to_reply(self.out, value);
+        }
         self.out.extend_from_slice(b"\r\n");
     }
 
