@@ -1,9 +1,9 @@
 //! Writes the reply to a request: for a client, into a frame, for the replicated log, or into memory of its own.
 
 use bytes::Bytes;
-use gridkv_engine::buffer::reserve_long;
+use gridkv_engine::buffer::{LONG, reserve_long};
 use gridkv_engine::reply::{LongReply, Reply};
-use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, ReplyStatus};
+use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, HAS_REST, ReplyStatus};
 use gridkv_net::request::CallEnd;
 use gridkv_net::resp::{Protocol, Writer};
 
@@ -108,16 +108,31 @@ pub(crate) struct FrameReply<'a> {
     is_error: bool,
     /// Times a part of a command, whose reply tells how long it has taken.
     pub(crate) watch: Option<Watch>,
+    /// Whether a client's connection takes a long reply over in its own buffer, so that no frame copies it.
+    pub(crate) takes_long: bool,
 }
 
 impl<'a> FrameReply<'a> {
     #[inline]
     pub(crate) fn new(to: &'a FrameHead, replies: &'a mut Batch, buffer: &'a mut Vec<u8>) -> FrameReply<'a> {
-        FrameReply { to, start: replies.bytes().len(), replies, buffer, is_error: false, watch: None }
+        FrameReply {
+            to,
+            start: replies.bytes().len(),
+            replies,
+            buffer,
+            is_error: false,
+            watch: None,
+            takes_long: false,
+        }
     }
 
     fn put_buffer(&mut self, aux: i64) {
         self.is_error = self.buffer.first() == Some(&b'-');
+        if self.takes_long && self.buffer.len() >= LONG && aux != HAS_REST && !self.is_error {
+            let (all, bytes) = (0..self.buffer.len(), std::mem::take(self.buffer));
+            self.replies.push_reply(self.to, ReplyStatus::Encoded, HAS_REST, b"");
+            return self.replies.rests().push(LongReply::encoded(bytes, all, b""));
+        }
         let took = self.watch.map(|watch| watch.elapsed()).unwrap_or_default();
         self.replies.push_timed_reply(self.to, ReplyStatus::Encoded, aux, self.buffer, took);
         if self.buffer.capacity() > KEPT_BUFFER {
@@ -131,6 +146,10 @@ impl ReplySink for FrameReply<'_> {
     #[inline]
     fn put_value(&mut self, value: Option<&[u8]>) {
         match value {
+            // Both protocols write a string alike.
+            Some(value) if self.takes_long && value.len() >= LONG => {
+                self.put_encoded(|out| Writer::new(Protocol::Resp2, out).bulk(value));
+            }
             Some(value) => self.replies.push_reply(self.to, ReplyStatus::Value, 0, value),
             None => self.replies.push_reply(self.to, ReplyStatus::Nil, 0, b""),
         }

@@ -131,10 +131,10 @@ impl Serving<'_> {
         }
     }
 
-    /// Whether a sibling's short command has to wait for its long copies.
+    /// Whether a sibling's short request has to wait for its long copies.
     #[inline]
     fn awaits_copies(&mut self, frame: &Frame<'_>, request: &Request<'_>) -> bool {
-        matches!(request, Request::Command(..))
+        matches!(request, Request::Command(..) | Request::Get(_))
             && self.from.is_some()
             && !self.have_waited()
             && frame.payload.len() < LONG
@@ -308,7 +308,9 @@ fn group(
                         match value {
                             Ok(Some(value))
                                 if value.len() > SHORT_REPLY
-                                    && budget.is_some_and(|budget| !replies.make_room(budget, value.len())) =>
+                                    && budget.is_some_and(|budget| {
+                                        value.len() >= LONG || !replies.make_room(budget, value.len())
+                                    }) =>
                             {
                                 lacks_room = true;
                                 return false;
@@ -328,7 +330,7 @@ fn group(
                 }
             }
             if read == 0 {
-                // It is kept or returned.
+                // It is kept, returned, or long.
                 one(serving, &single(&frame.head, key), &mut Vec::new(), replies);
                 read = 1;
             }
@@ -375,7 +377,11 @@ fn one_of<'f>(
     let (head, now) = (&frame.head, runner.now);
     runner.now = time_of(head.level, now);
     match request {
-        Request::Get(key) => runner.short().get(hash, key, &mut FrameReply::new(head, replies, buffer)),
+        Request::Get(key) => {
+            let mut reply = FrameReply::new(head, replies, buffer);
+            reply.takes_long = is_limited;
+            runner.short().get(hash, key, &mut reply);
+        }
         Request::Set(key, value, at) => {
             runner.short().set(hash, key, value, at, &mut FrameReply::new(head, replies, buffer))
         }
@@ -408,7 +414,11 @@ fn answer(
             runner.run_for_sender(hash, request, &mut terms, &mut reply);
         }
         None if blocked::is_attempt(head) => runner.run_for_sender(hash, request, &mut terms, &mut reply),
-        None => runner.run(hash, request, &mut terms, &mut reply),
+        None => {
+            // A session looks into the reply to a transaction.
+            reply.takes_long = terms.budget.is_some() && matches!(request, Request::Command(..));
+            runner.run(hash, request, &mut terms, &mut reply);
+        }
     }
     if let Some(rest) = terms.rest {
         replies.rests().push(rest);

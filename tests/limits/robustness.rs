@@ -35,6 +35,20 @@ fn a_port_that_is_taken_is_named() {
     assert_plain(&refused(&["--listen", &http, "--http", &address, "--cores", "1"]), &[&address, "in use"]);
 }
 
+/// The reset comes while the node has not read all that is before it.
+#[test]
+fn a_client_that_is_reset_within_a_long_request_loses_its_place() {
+    let (node, request) = (Node::with_cores(1), encode(&["SET", "k", &"v".repeat(8 << 20)]));
+    let mut other = node.connect();
+    for _ in 0..20 {
+        let mut socket = TcpStream::connect(node.resp).unwrap();
+        socket.write_all(&request[..request.len() - 10]).unwrap();
+        socket2::SockRef::from(&socket).set_linger(Some(Duration::ZERO)).unwrap();
+    }
+    let is_alone = |info: Reply| String::from_utf8_lossy(info.bytes()).contains("connected_clients:1\r");
+    until("the clients are gone", || is_alone(other.call(&["INFO", "clients"])).then_some(()));
+}
+
 #[test]
 fn two_nodes_on_one_port_do_not_share_it_by_accident() {
     let node = Node::with_cores(1);

@@ -98,6 +98,16 @@ fn takes_long_requests(client: &mut Client, tag: usize) {
 fn long_values_and_very_many_arguments_arrive_whole_through_every_node() {
     let node = Node::with_cores(support::cpus().min(2));
     (0..2).for_each(|tag| takes_long_requests(&mut node.connect(), tag));
+    // Some of these keys belong to the other core. Their replies keep their places among the short ones.
+    let (mut client, long) = (node.connect(), |key: usize| key.to_string().repeat(LONG));
+    (0..4).for_each(|key| assert_eq!(call(&mut client, &format!("SET {key} $"), &long(key)), Reply::ok()));
+    for command in ["GET", "GETDEL"] {
+        let lines = (0..4).flat_map(|key| [encode(&[command, &key.to_string()]), encode(&["GET", "absent"])]);
+        client.send_raw(&lines.collect::<Vec<_>>().concat());
+        for key in 0..4 {
+            assert!(text(&client.receive()) == long(key) && client.receive() == Reply::Null, "{command} {key}");
+        }
+    }
     let cluster = cluster();
     cluster.nodes.iter().enumerate().for_each(|(tag, node)| takes_long_requests(&mut node.connect(), tag));
 }

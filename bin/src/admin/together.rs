@@ -84,8 +84,9 @@ impl TogetherOrder {
 
 fn progress(moving: &Value) -> String {
     let Some(done) = moving["done"].as_f64() else { return String::new() };
-    let so_far =
-        format!("{:.0} % of the shards are done, and {} keys have moved", 100.0 * done, plain(&moving["keys"]));
+    // The last shard may have most of the keys.
+    let percent = (100.0 * done).min(99.0);
+    let so_far = format!("{percent:.0} % of the shards are done, and {} keys have moved", plain(&moving["keys"]));
     match &moving["obstacle"] {
         Value::Null => format!("keys are moving: {so_far}\n"),
         why => format!("keys cannot move on, because {}; {so_far}\n", plain(why)),

@@ -773,6 +773,16 @@ impl RingPort<'_> {
         }
     }
 
+    /// Begins the receive anew. A receive of io_uring misses a reset that comes while it still has data to deliver, and
+    /// then waits for ever; a new one reports it.
+    #[doc(hidden)]
+    pub fn renew_reads(&mut self, conn: ConnId) {
+        if self.inner.places.get_mut(conn).is_some_and(|place| place.reading) {
+            self.pause_reads(conn);
+            self.resume_reads(conn);
+        }
+    }
+
     /// Starts receiving again.
     pub fn resume_reads(&mut self, conn: ConnId) {
         let Some(place) = self.inner.places.get_mut(conn) else { return };

@@ -380,6 +380,11 @@ impl Session {
         self.input.len() - self.input_at
     }
 
+    /// Whether it has a part of a request, and waits for the rest.
+    pub fn awaits_input(&self) -> bool {
+        self.awaited > 0 && self.input_bytes() > 0 || self.skipped.is_some()
+    }
+
     /// Bytes of replies that wait for earlier ones.
     pub fn parked_bytes(&self) -> usize {
         self.replies.parked()

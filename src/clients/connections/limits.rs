@@ -97,8 +97,8 @@ impl Connections {
         self.table.held as u64
     }
 
-    /// Closes clients that hold too much and stall. Returns whether a turn has work: it closed any, or a request waits
-    /// for memory that another core may have freed.
+    /// Closes clients that hold too much and stall. Returns whether a turn has work: it closed any, looks for a reset,
+    /// or a request waits for memory that another core may have freed.
     pub(crate) fn close_greedy(&mut self, now: Millis) -> bool {
         let Connections { ring, table, .. } = self;
         let (is_tight, share) = (table.budget.is_tight(), table.share());
@@ -107,20 +107,28 @@ impl Connections {
             (is_tight && conn.memory.bytes() + conn.long_reply_bytes > share || is_refusing)
                 && !conn.memory.is_unlimited()
         };
-        if is_tight || now >= table.look_at_buffers {
-            table.look_at_buffers = now + IDLE_BUFFERS_MS;
+        let (is_due, mut some) = (now >= table.look_at_buffers, false);
+        if is_tight || is_due {
+            table.look_at_buffers = if is_due { now + IDLE_BUFFERS_MS } else { table.look_at_buffers };
             for conn in table.conns.iter_mut().flatten() {
                 if conn.memory.bytes() > 0 && (is_tight || now >= conn.client.last_active + IDLE_BUFFERS_MS) {
                     conn.trim();
                     settle(&mut table.held, conn);
+                }
+                // No reply would show that a client has gone which has sent a part of a request.
+                let is_silent = is_due && now >= conn.client.last_active + IDLE_BUFFERS_MS;
+                if is_silent && conn.session().is_some_and(Session::awaits_input) {
+                    ring.port().renew_reads(conn.id);
+                    some = true;
                 }
                 if is_hog(conn) {
                     list_full(&mut table.full, conn, now);
                 }
             }
         }
-        let mut some = table.budget.is_wanted();
-        let patience = if some { SHORT_PATIENCE_MS } else { PATIENCE_MS };
+        let is_wanted = table.budget.is_wanted();
+        some |= is_wanted;
+        let patience = if is_wanted { SHORT_PATIENCE_MS } else { PATIENCE_MS };
         let mut full = std::mem::take(&mut table.full);
         full.retain(|&id| {
             // Its allowance may have grown.
