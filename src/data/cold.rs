@@ -379,7 +379,7 @@ pub(crate) fn is_prepared(store: &mut Store, now: Millis, requests: &Batch) -> b
     }
     let mut args = ArgumentTable::for_bytes(requests.bytes().len());
     let may_copy = store.has_long_strings() || requests.bytes().len() >= LONG;
-    let is_asked = |kind| kind == FrameKind::Command || may_copy && matches!(kind, FrameKind::Get | FrameKind::Set);
+    let is_asked = |kind| kind == FrameKind::Command || may_copy && kind == FrameKind::Set;
     let mut frames = requests.frames().flatten().filter(|frame| is_asked(frame.kind));
     let look = |frame| {
         let request = Request::read(&frame, &mut args).ok()?;

@@ -131,10 +131,18 @@ impl Serving<'_> {
         }
     }
 
-    /// Whether a sibling's short request has to wait for its long copies.
+    /// The same for a key of a group. Set aside, it would hold the memory for its reply twice.
+    #[cold]
+    fn awaits_value(&mut self, head: &FrameHead, key: &GroupKey<'_>) -> bool {
+        self.pace.is_some()
+            && !self.follows_returned(head)
+            && copies::prepare(self.runner.store, &Request::Get(key.bytes)) == Some(false)
+    }
+
+    /// Whether a sibling's short command has to wait for its long copies.
     #[inline]
     fn awaits_copies(&mut self, frame: &Frame<'_>, request: &Request<'_>) -> bool {
-        matches!(request, Request::Command(..) | Request::Get(_))
+        matches!(request, Request::Command(..))
             && self.from.is_some()
             && !self.have_waited()
             && frame.payload.len() < LONG
@@ -331,6 +339,9 @@ fn group(
             }
             if read == 0 {
                 // It is kept, returned, or long.
+                if serving.awaits_value(&frame.head, key) {
+                    return Some(done);
+                }
                 one(serving, &single(&frame.head, key), &mut Vec::new(), replies);
                 read = 1;
             }

@@ -251,6 +251,8 @@ fn wait_speaks_about_the_writes_of_its_connection_and_fails_if_a_failover_has_un
         // A long value fills the links to the frozen replicas, so that the last write stays on its primary.
         signal(&[1, 2], libc::SIGSTOP);
         filler.call(&["SET", &other, &"v".repeat(3 << 20)]);
+        // That takes some turns. If it has not happened yet, the write survives, and all is tried again.
+        ask(filler, "WAIT 2 50");
         let is_written = loser.call(&["SET", &key, "v"]) == Reply::ok();
         says(loser, "CLIENT CONSISTENCY all", "OK");
         let (own, others) = (shown(&ask(loser, "WAIT 2 20")), shown(&ask(idle, "WAIT 2 20000")));

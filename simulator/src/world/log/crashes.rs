@@ -28,6 +28,8 @@ pub(super) struct OldDirectory {
     pub(super) files: Vec<CoreFiles>,
     pub(super) map: Arc<Map>,
     pub(super) voter: AcceptorState,
+    /// A power cut has followed, so its files may have records that the disk has lost.
+    may_be_ahead: bool,
 }
 
 impl OldDirectory {
@@ -35,7 +37,7 @@ impl OldDirectory {
     pub(super) fn of(node: &Node) -> Option<OldDirectory> {
         let mut files = node.files.clone();
         files.iter_mut().for_each(CoreFiles::kill);
-        Some(OldDirectory { files, map: node.disk.map.clone()?, voter: node.disk.voter.clone() })
+        Some(OldDirectory { files, map: node.disk.map.clone()?, voter: node.disk.voter.clone(), may_be_ahead: false })
     }
 }
 
@@ -126,6 +128,7 @@ impl World {
             }
             self.trace.note(self.time, node, None, || "loses power".into());
             state.files.iter_mut().for_each(|files| files.cut_power(&mut self.random));
+            self.log.old_directories.get_mut(&state.id).into_iter().for_each(|old| old.may_be_ahead = true);
             if has_interval {
                 self.log.flaws.add(node, 0..self.options.shards, CopyHarm::Cut(self.time));
             }
@@ -193,7 +196,12 @@ impl World {
                 self.votes.forget(state.id);
                 self.log.flaws.add(node, 0..self.options.shards, CopyHarm::Old);
             }
-            (_, Some(old)) => state.files = old.files,
+            (_, Some(old)) => {
+                state.files = old.files;
+                if old.may_be_ahead {
+                    self.log.flaws.add(node, 0..self.options.shards, CopyHarm::Old);
+                }
+            }
         }
         self.note_bad_disk(node);
         true

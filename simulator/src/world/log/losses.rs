@@ -7,7 +7,7 @@
 //! | a kill under an interval, or a crash before a life was noted | if a majority, or after the patience | none |
 //! | a power cut under an interval | the same | the same condition: those of the interval and 0.5 s |
 //! | a bad disk | the same | the same condition: all |
-//! | an old directory, which may show a record that a later power cut has undone | at once | as for a bad disk |
+//! | an old directory, or old data that may show what a later power cut has undone | at once | as for a bad disk |
 //!
 //! A filling copy is part of such a majority. So is one in a full sync, if a power cut or a bad disk has left no
 //! sound copy.
