@@ -31,9 +31,11 @@ use crate::ids::{LogPosition, NodeNo};
 use crate::map::{MAX_COPIES, Stage, majority};
 use crate::planted::Bug;
 
-/// A follower gets so many pages of a shard in one turn. A whole window at once would need new buffers all the way to
-/// the socket.
+/// A follower gets so many pages of a shard in one turn, or this share of the window if that is more. A whole window at
+/// once would need new buffers all the way to the socket. Much smaller parts would be many messages, of which each one
+/// that is overtaken has the rest sent again.
 const PAGES_AT_ONCE: usize = 4;
+const PARTS_OF_WINDOW: usize = 8;
 
 /// Another replica of the shard.
 #[derive(Clone, Debug)]
@@ -253,11 +255,12 @@ impl LogFollower {
             return;
         };
         let needs_commit = !(self.is_pair && self.is_whole);
-        let mut sent = 0;
+        let (limits, mut sent) = (&cx.core.limits, 0);
+        let most = (PAGES_AT_ONCE * limits.page_bytes).max(limits.window_bytes / PARTS_OF_WINDOW);
         while (next.after < log.last().index || self.is_due || needs_commit && self.told_commit < log.commit())
             && cx.core.links.has_room(self.link)
         {
-            if sent >= PAGES_AT_ONCE * cx.core.limits.page_bytes {
+            if sent >= most {
                 cx.core.unfinished.push(cx.shard);
                 break;
             }
