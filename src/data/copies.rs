@@ -1,6 +1,7 @@
 //! Asks the store whether the long copies and tables of a request are prepared, in whichever form the request has come.
 //!
-//! A client's request waits for that in its session, and any other with the [cold](crate::data::cold) ones.
+//! Until they are, a client's request waits in its session, another core's in its lane, and any other with the
+//! [cold](crate::data::cold) ones.
 //!
 //! Not here: which copies a command makes, and the work for them (the engine).
 
