@@ -71,6 +71,18 @@
 //! | [`GridKv::stats`] | metrics of the node, for your log or your monitoring |
 //! | [`backend`] | a storage backend of your own |
 //!
+//! # Cargo features
+//!
+//! | feature | adds | needs |
+//! |---|---|---|
+//! | `glommio` (default) | the I/O driver `io_uring` | a glibc older than 2.43 to compile |
+//! | `glommio-ng` | the same driver, on the maintained fork of glommio | `default-features = false`, and Rust 1.92 |
+//! | `lua` | scripts and functions: `EVAL`, `FCALL` | a C++ compiler, no other Lua in the program, and the feature on all nodes |
+//! | `quic` | `transport::Quic`, for links between nodes | |
+//! | `fault-injection` | a request that panics, only for GridKV's own tests | |
+//!
+//! Without `glommio` and `glommio-ng`, a node always uses [`Io::Poll`].
+//!
 //! # How it works
 //!
 //! One thread runs on each core that the node may use. The key space is divided into shards. Only the core that

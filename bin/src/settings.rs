@@ -388,8 +388,8 @@ fn complete(told: &mut ProcessConfig) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Other variables with a purpose: here, for `gridkv-node admin`, and for the tests.
-const OTHER_VARIABLES: [&str; 3] = ["GRIDKV_CONFIG", "GRIDKV_NODE", "GRIDKV_PASSWORD"];
+/// Other variables with a purpose: here, for `gridkv-node admin`, for the tests, and for the build.
+const OTHER_VARIABLES: [&str; 4] = ["GRIDKV_COMMIT", "GRIDKV_CONFIG", "GRIDKV_NODE", "GRIDKV_PASSWORD"];
 
 fn variable_of(name: &str) -> String {
     format!("GRIDKV_{}", name.to_ascii_uppercase())

@@ -282,8 +282,9 @@ fn server(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, _: &CoreMetrics
     to.line("redis_version", REDIS_VERSION);
     to.line("gridkv_version", env!("CARGO_PKG_VERSION"));
     to.line("server_name", "gridkv");
-    to.line("redis_git_sha1", "00000000");
-    to.line("redis_git_dirty", 0);
+    let commit = host.settings.config.build_commit;
+    to.line("redis_git_sha1", if commit.is_empty() { "00000000" } else { commit.trim_end_matches("-dirty") });
+    to.line("redis_git_dirty", u8::from(commit.ends_with("-dirty")));
     to.line("redis_build_id", env!("CARGO_PKG_VERSION"));
     to.line("redis_mode", if host.is_cluster() { "cluster" } else { "standalone" });
     to.line("os", &host.machine.os);
@@ -646,6 +647,8 @@ mod tests {
     fn the_numbers_are_sums_over_cores() {
         let text = text(&["all"]);
         for line in [
+            "redis_git_sha1:00000000",
+            "redis_git_dirty:0",
             "process_id:77",
             "uptime_in_seconds:90000",
             "uptime_in_days:1",

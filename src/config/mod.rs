@@ -133,6 +133,10 @@ pub struct Config {
     /// Counts the allocations of the calling thread so far. Default: counts none.
     #[doc(hidden)]
     pub count_allocations: fn() -> u64,
+    /// The program's commit for `INFO`: `0123abcd`, or `0123abcd-dirty`. It is no constant of this crate, because each
+    /// commit would then compile the crate again. Default: empty, for an unknown commit.
+    #[doc(hidden)]
+    pub build_commit: &'static str,
     /// Each setting of the program that runs the node: its name, its value and where that is from. Default: none.
     #[doc(hidden)]
     pub origins: Vec<(&'static str, String, String)>,
@@ -457,6 +461,7 @@ impl Default for Config {
             give_memory_back: || {},
             pages_with_holes: Vec::new,
             count_allocations: || 0,
+            build_commit: "",
             origins: Vec::new(),
             sentinel_name: "mymaster".to_owned(),
             requirepass: None,
