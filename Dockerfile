@@ -10,13 +10,14 @@ ARG BUILDER=docker.io/library/rust:1-bookworm
 FROM ${BUILDER} AS build
 WORKDIR /src
 COPY . .
+# The build sees no .git. For `--version` to name the commit: --build-arg GRIDKV_COMMIT=$(git rev-parse HEAD)
+ARG GRIDKV_COMMIT
 RUN scripts/cargo build --locked --release --package gridkv-node \
     && scripts/image-root target/release/gridkv-node /image
 
 FROM scratch
 COPY --from=build /image/ /
 LABEL org.opencontainers.image.title="GridKV" \
-    org.opencontainers.image.source="https://github.com/gridkv/gridkv" \
     org.opencontainers.image.licenses="MIT OR Apache-2.0"
 # Others can reach these ports, so the node does not start without a password, or `insecure`.
 ENV PATH=/usr/local/bin \

@@ -24,7 +24,12 @@ third_party() {
         done
 }
 
-# lay_out PROGRAM PREFIX: the stripped program and its documents, as they lie below /usr or /usr/local.
+# commit_of PROGRAM: the commit that it names, or nothing. It fails unless the program is gridkv-node of this version.
+commit_of() {
+    [[ $(run_on "$(machine_of "$1")" "$1" --version) =~ ^"gridkv-node $VERSION"( \((.+)\))?$ ]] && say "${BASH_REMATCH[2]}"
+}
+
+# lay_out PROGRAM PREFIX [REPOSITORY]: the stripped program and its documents, as they lie below /usr or /usr/local.
 lay_out() {
     local machine program=$2/bin/gridkv-node share=$2/share doc=$2/share/doc/gridkv place
     machine=$(machine_of "$1")
@@ -32,7 +37,7 @@ lay_out() {
     mkdir -p "$2/bin" "$doc"
     "$(tool_for "$machine" strip)" --remove-section .comment -o "$program" "$1"
     chmod 755 "$program"
-    [ "$(run_on "$machine" "$program" --version)" = "gridkv-node $VERSION" ] || die "$1 is not gridkv-node $VERSION"
+    commit_of "$program" >/dev/null || die "$1 is not gridkv-node $VERSION"
     run_on "$machine" "$program" man-pages "$share/man/man1" >/dev/null
     gzip -9n "$share"/man/man1/*
     for place in bash-completion/completions/gridkv-node zsh/site-functions/_gridkv-node fish/vendor_completions.d/gridkv-node.fish; do
@@ -42,10 +47,11 @@ lay_out() {
     # Not all of deploy/, where an operator may keep passwords.
     cp -R --parents --no-preserve=mode README.md CHANGELOG.md SECURITY.md LICENSE-* docs \
         deploy/{alerts.yml,embedded.yaml,grafana,gridkv.service,gridkv.toml} "$doc"
+    if [ -n "${3:-}" ]; then sed -i "s|^Documentation=.*|& $3|" "$doc/deploy/gridkv.service"; fi
     third_party "$machine" | gzip -9n >"$doc/THIRD-PARTY.gz"
 }
 
-# make_deb PREFIX VERSION FILE [MAINTAINER]: the package of what lay_out has made.
+# make_deb PREFIX VERSION FILE [MAINTAINER [REPOSITORY]]: the package of what lay_out has made.
 make_deb() {
     local root=$1.deb-root program=$1/bin/gridkv-node glibc gcc
     mkdir -p "$root/lib/systemd/system"
@@ -56,7 +62,8 @@ make_deb() {
         printf 'THIRD-PARTY.gz has the licences of its libraries.\n\n'
         cat LICENSE-MIT
     } >"$root/usr/share/doc/gridkv/copyright"
-    sed 's|/usr/local/bin/|/usr/bin/|' deploy/gridkv.service >"$root/lib/systemd/system/gridkv.service"
+    sed 's|/usr/local/bin/|/usr/bin/|' "$1/share/doc/gridkv/deploy/gridkv.service" \
+        >"$root/lib/systemd/system/gridkv.service"
     install -D -m 644 -t "$root/etc/gridkv" deploy/gridkv.toml
     install -D -t "$root/DEBIAN" deploy/debian/{postinst,prerm,postrm}
     install -m 644 -t "$root/DEBIAN" deploy/debian/conffiles
@@ -68,6 +75,7 @@ make_deb() {
         MAINTAINER=$4 awk '/^Maintainer:/ { $0 = "Maintainer: " ENVIRON["MAINTAINER"] } 1' "$root/DEBIAN/control" >"$root.control"
         mv "$root.control" "$root/DEBIAN/control"
     fi
+    if [ -n "${5:-}" ]; then sed -i "/^Description:/i Homepage: $5" "$root/DEBIAN/control"; fi
     (cd "$root" && find lib usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum >DEBIAN/md5sums)
     dpkg-deb --root-owner-group --build "$root" "$3" >/dev/null
     rm -r "$root"
