@@ -1,0 +1,35 @@
+# Runs .ci/run for each change. The scripts decide what is tested.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # Debian 12 has the Redis that the tests compare with. Docker's defaults forbid io_uring, mounts and namespaces.
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged --cgroupns host --ulimit memlock=-1
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+      - run: .ci/run
+      - if: failure()
+        uses: actions/upload-artifact@v6
+        with:
+          name: test-logs
+          path: target/test-logs
