@@ -8,74 +8,29 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::process::Stdio;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::resp::{Client, Reply};
-use crate::support::{self, Node, Scratch, until};
+use crate::support::{self, Member, Node, until};
 use serde_json::Value;
 
 const SHARDS: &str = "32";
 const KEYS: usize = 300;
 
-/// The address and directory of a node, which outlive the process.
-struct Place {
-    peer: String,
-    dir: Scratch,
-}
-
-impl Place {
-    fn new() -> Place {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let (pid, count) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let dir = Scratch::new("cluster");
-        // An address that only this process uses, with a port that the kernel assigns to no client, so it is free
-        // when a node returns.
-        let peer = format!("127.{}.{}.{}:7380", 1 + (pid >> 8 & 0x3f), pid & 0xff, count + 1);
-        Place { peer, dir }
-    }
-
-    fn start(&self, seeds: &[&Place]) -> Node {
-        let mut node = self.begin(seeds);
-        node.until_ready();
-        node
-    }
-
-    /// Starts a node without waiting until it is ready.
-    fn begin(&self, seeds: &[&Place]) -> Node {
-        self.begin_with(seeds, &[])
-    }
-
-    fn begin_with(&self, seeds: &[&Place], more: &[&str]) -> Node {
-        let dir = self.dir.to_str().expect("a plain path");
-        let mut flags = vec!["--cores", "1", "--shards", SHARDS, "--peer-listen", &self.peer, "--dir", dir];
-        seeds.iter().for_each(|seed| flags.extend(["--seed", &seed.peer]));
-        flags.extend(more);
-        Node::begin(&flags)
-    }
-
-    /// Starts an instance like a pod: it has no directory and never comes back.
-    fn deploy(&self, seeds: &[&Place]) -> Node {
-        self.deploy_with(seeds, &[])
-    }
-
-    fn deploy_with(&self, seeds: &[&Place], more: &[&str]) -> Node {
-        let mut flags = vec!["--cores", "1", "--shards", SHARDS, "--peer-listen", &self.peer];
-        seeds.iter().for_each(|seed| flags.extend(["--seed", &seed.peer]));
-        flags.extend(more);
-        Node::begin(&flags)
-    }
+fn member() -> Member {
+    Member::new(&[]).on_own_host()
 }
 
 /// Three nodes with all copies of their shards.
-fn three() -> ([Place; 3], [Node; 3]) {
+fn three() -> ([Member; 3], [Node; 3]) {
     three_with(&[])
 }
 
 /// The same, with these flags for the node that founds the cluster.
-fn three_with(flags: &[&str]) -> ([Place; 3], [Node; 3]) {
-    let places = [Place::new(), Place::new(), Place::new()];
-    let mut first = places[0].begin_with(&[], flags);
+fn three_with(flags: &[&str]) -> ([Member; 3], [Node; 3]) {
+    let places = [member(), member(), member()];
+    let mut first = places[0].with(flags).begin(&[]);
     first.until_ready();
     let second = places[1].start(&[&places[0]]);
     let third = places[2].start(&[&places[0], &places[1]]);
@@ -84,25 +39,16 @@ fn three_with(flags: &[&str]) -> ([Place; 3], [Node; 3]) {
     (places, nodes)
 }
 
-fn status(node: &Node) -> Option<Value> {
-    match node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]) {
-        Reply::Bulk(json) => Some(serde_json::from_slice(&json).expect("the status is JSON")),
-        _ => None,
-    }
-}
-
 /// Number of copies on a node, and how many of them are being filled.
 fn copies(node: &Node) -> (u64, u64) {
-    let members = node.connect().call(&["CLUSTER", "GRIDKV", "MEMBERS"]);
-    let members: Vec<Value> = serde_json::from_slice(members.bytes()).expect("a list of members");
-    let me = members.iter().find(|member| member["me"] == true).expect("it is one of them");
+    let me = node.membership();
     (me["shards"].as_u64().expect("a number"), me["filling"].as_u64().expect("a number"))
 }
 
 /// Waits until a node sees `count` nodes with all copies that they should have.
 fn whole(node: &Node, count: usize) {
     until("every shard has its copies", || {
-        let status = status(node)?;
+        let status = node.try_status()?;
         let all = status["members"]["alive"] == count && status["members"]["present"] == count;
         let none = |what: &str| status["shards"][what] == 0;
         (all && none("degraded") && none("filling") && none("moving")).then_some(())
@@ -122,7 +68,7 @@ fn assert_holds(node: &Node, value: &str) {
 
 #[test]
 fn clients_are_told_the_address_that_is_advertised() {
-    let place = Place::new();
+    let place = member();
     let node = Node::start(&["--peer-listen", &place.peer, "--advertise-client", "192.0.2.7:7000"]);
     let slots = until("the node knows its slots", || {
         let slots = node.connect().call(&["CLUSTER", "SLOTS"]);
@@ -150,7 +96,7 @@ fn what_was_acknowledged_outlives_each_node_in_turn() {
             });
         }
         assert_holds(&nodes[survivor], &value);
-        let seeds: Vec<&Place> = (0..3).filter(|&at| at != victim).map(|at| &places[at]).collect();
+        let seeds: Vec<&Member> = (0..3).filter(|&at| at != victim).map(|at| &places[at]).collect();
         nodes[victim] = places[victim].start(&seeds);
         assert_eq!(copies(&nodes[victim]), (32, 0), "when it is ready its copies are complete");
         nodes.iter().for_each(|node| whole(node, 3));
@@ -161,10 +107,10 @@ fn what_was_acknowledged_outlives_each_node_in_turn() {
 /// Four of these deploys in a row once left a cluster that refused most writes for ever.
 #[test]
 fn a_third_instance_that_is_deployed_again_and_again_disturbs_nobody() {
-    let places = [Place::new(), Place::new()];
-    let first = places[0].deploy(&[]);
+    let places = [member(), member()];
+    let first = places[0].without_dir().begin(&[]);
     until("the first one serves", || (first.http_get("/readyz")?.0 == 200).then_some(()));
-    let mut second = places[1].deploy(&[&places[0]]);
+    let mut second = places[1].without_dir().begin(&[&places[0]]);
     second.until_ready();
     whole(&first, 2);
     let mut client = first.connect();
@@ -177,8 +123,8 @@ fn a_third_instance_that_is_deployed_again_and_again_disturbs_nobody() {
             let status = former.wait();
             assert!(round % 3 == 0 || status.success(), "{status}");
         }
-        let place = Place::new();
-        instance = Some(place.deploy(&[&places[0], &places[1]]));
+        let place = member();
+        instance = Some(place.without_dir().begin(&[&places[0], &places[1]]));
         if round % 2 == 0 {
             instance.as_mut().expect("it has just been started").until_ready();
         }
@@ -199,8 +145,8 @@ fn a_third_instance_that_is_deployed_again_and_again_disturbs_nobody() {
 /// A client that writes without a pause must not lose a value, at any moment of a deploy.
 #[test]
 fn what_is_written_while_an_instance_is_deployed_anew_is_read_back() {
-    let places = [Place::new(), Place::new()];
-    let mut nodes = [places[0].deploy(&[]), places[1].deploy(&[&places[0]])];
+    let places = [member(), member()];
+    let mut nodes = [places[0].without_dir().begin(&[]), places[1].without_dir().begin(&[&places[0]])];
     nodes.iter_mut().for_each(Node::until_ready);
     let over = AtomicBool::new(false);
     // The last acknowledged value of each key.
@@ -229,7 +175,7 @@ fn what_is_written_while_an_instance_is_deployed_anew_is_read_back() {
                 former.signal(if round % 2 == 0 { libc::SIGKILL } else { libc::SIGTERM });
                 former.wait();
             }
-            let mut next = Place::new().deploy(&[&places[0], &places[1]]);
+            let mut next = member().without_dir().begin(&[&places[0], &places[1]]);
             next.until_ready();
             instance = Some(next);
         }
@@ -250,11 +196,7 @@ fn what_is_written_while_an_instance_is_deployed_anew_is_read_back() {
 fn a_node_of_a_cluster_counts_what_its_clients_see() {
     let (_places, nodes) = three();
     let mut client = nodes[0].connect();
-    let number = |name: &str| {
-        let (_, page) = nodes[0].http_get("/metrics").expect("the page");
-        let line = page.lines().find(|line| line.starts_with(&format!("{name} "))).expect("the number is there");
-        line[name.len() + 1..].parse::<f64>().expect("a number")
-    };
+    let number = |name: &str| nodes[0].metric(name);
     let before = ["gridkv_hits_total", "gridkv_misses_total"].map(number);
     set(&mut client, 1, "x");
     assert_eq!(client.call(&["GET", "key:1"]), Reply::bulk("x"));
@@ -346,11 +288,12 @@ fn an_increment_that_a_planned_restart_interrupts_is_done_once() {
 #[test]
 fn nodes_that_stop_one_by_one_leave_the_last_one_with_everything() {
     for flags in [&[][..], &["--replicas", "1"]] {
-        let places = [Place::new(), Place::new(), Place::new()];
+        let places = [member(), member(), member()];
         let seeds = [&places[0]];
-        let mut last = places[0].deploy_with(&[], flags);
+        let mut last = places[0].without_dir().with(flags).begin(&[]);
         last.until_ready();
-        let mut others = [places[1].deploy_with(&seeds, flags), places[2].deploy_with(&seeds, flags)];
+        let mut others =
+            [places[1].without_dir().with(flags).begin(&seeds), places[2].without_dir().with(flags).begin(&seeds)];
         others.iter_mut().for_each(Node::until_ready);
         let is_spread = || others.iter().all(|node| copies(node).0 > 0 && copies(node).1 == 0).then_some(());
         until("each node has copies", is_spread);
@@ -363,7 +306,7 @@ fn nodes_that_stop_one_by_one_leave_the_last_one_with_everything() {
             assert_holds(&last, "before");
             assert_eq!(client.call(&["SET", "another", "key"]), Reply::ok(), "{flags:?}: it serves at once");
         }
-        let mut newcomer = places[1].deploy_with(&seeds, flags);
+        let mut newcomer = places[1].without_dir().with(flags).begin(&seeds);
         newcomer.until_ready();
         assert_holds(&newcomer, "before");
     }
@@ -371,7 +314,7 @@ fn nodes_that_stop_one_by_one_leave_the_last_one_with_everything() {
 
 #[test]
 fn a_node_that_cannot_be_spared_says_what_is_lost_with_it() {
-    let places = [Place::new(), Place::new(), Place::new()];
+    let places = [member(), member(), member()];
     let mut first = places[0].start(&[]);
     let mut flags = vec!["--cores", "1", "--shards", SHARDS, "--peer-listen", &places[1].peer];
     flags.extend(["--seed", &places[0].peer, "--shutdown-timeout", "2s"]);
@@ -380,7 +323,7 @@ fn a_node_that_cannot_be_spared_says_what_is_lost_with_it() {
     [&first, &second, &third].into_iter().for_each(|node| whole(node, 3));
     third.signal(libc::SIGKILL);
     third.wait();
-    until("its end is noticed", || (status(&first)?["members"]["alive"] == 2).then_some(()));
+    until("its end is noticed", || (first.try_status()?["members"]["alive"] == 2).then_some(()));
     second.signal(libc::SIGTERM);
     // It serves until its time is over.
     set(&mut second.connect(), 1, "x");
@@ -397,10 +340,10 @@ fn a_node_that_cannot_be_spared_says_what_is_lost_with_it() {
 /// Of two instances one votes alone. When it was killed, the other one had all data, and no way to serve it.
 #[test]
 fn the_instance_that_is_left_takes_over_on_an_operators_word() {
-    let places = [Place::new(), Place::new(), Place::new()];
-    let mut first = places[0].deploy(&[]);
+    let places = [member(), member(), member()];
+    let mut first = places[0].without_dir().begin(&[]);
     first.until_ready();
-    let mut second = places[1].deploy(&[&places[0]]);
+    let mut second = places[1].without_dir().begin(&[&places[0]]);
     second.until_ready();
     [&first, &second].into_iter().for_each(|node| whole(node, 2));
     let mut client = second.connect();
@@ -408,9 +351,9 @@ fn the_instance_that_is_left_takes_over_on_an_operators_word() {
     assert!(client.call(&["CLUSTER", "GRIDKV", "TAKEOVER"]).is_error(), "the voter is there");
     first.signal(libc::SIGKILL);
     first.wait();
-    until("it names the way out", || status(&second)?["to_do"].as_str()?.contains("admin takeover").then_some(()));
-    assert!(admin(&second, &["takeover"]).starts_with("done"));
-    let mut third = places[2].deploy(&[&places[1]]);
+    until("it names the way out", || second.try_status()?["to_do"].as_str()?.contains("admin takeover").then_some(()));
+    assert!(second.admin(&["takeover"]).success().starts_with("done"));
+    let mut third = places[2].without_dir().begin(&[&places[1]]);
     third.until_ready();
     [&second, &third].into_iter().for_each(|node| whole(node, 2));
     assert_holds(&third, "before");
@@ -429,22 +372,22 @@ fn the_end_of_a_process_shows_as_soon_as_requests_notice_it() {
     let is_refused = |reply| matches!(reply, Reply::Error(text) if text.starts_with("CLUSTERDOWN"));
     until("requests notice it", || is_refused(client.call(&["GET", "key:1"])).then_some(()));
     assert_eq!(nodes[0].http_get("/safe-to-restart").expect("an answer").0, 503);
-    let status = status(&nodes[0]).expect("a status");
+    let status = nodes[0].try_status().expect("a status");
     assert_eq!((&status["members"]["alive"], &status["shards"]["blocked"]), (&1.into(), &32.into()), "{status}");
 }
 
 /// A node was once given up, and the voters went from three to one, without a line in any log.
 #[test]
 fn the_log_tells_each_change_of_members_and_each_move_once() {
-    let places = [Place::new(), Place::new(), Place::new()];
+    let places = [member(), member(), member()];
     let flags = ["--replace-after", "2s"];
-    let mut first = places[0].deploy_with(&[], &flags);
+    let mut first = places[0].without_dir().with(&flags).begin(&[]);
     first.until_ready();
-    let others = [1, 2].map(|at| places[at].deploy_with(&[&places[0]], &flags));
+    let others = [1, 2].map(|at| places[at].without_dir().with(&flags).begin(&[&places[0]]));
     let count = |words: &str| first.output().lines().filter(|line| line.contains(words)).count();
     let is_at_rest = || count("shards begin to move") == count("no shard moves any more");
     whole(&first, 3);
-    until("three vote", || (status(&first)?["voters"].as_array()?.len() == 3 && is_at_rest()).then_some(()));
+    until("three vote", || (first.try_status()?["voters"].as_array()?.len() == 3 && is_at_rest()).then_some(()));
     let moves = count("shards begin to move");
     assert!((1..=2).contains(&moves) && count("declared dead") == 0, "{}", first.output());
     others[1].signal(libc::SIGKILL);
@@ -460,7 +403,7 @@ fn the_replacement_of_a_killed_node_is_ready_when_it_has_the_copies() {
     let (places, mut nodes) = three();
     nodes[2].signal(libc::SIGKILL);
     nodes[2].wait();
-    let mut new = Place::new().deploy(&[&places[0]]);
+    let mut new = member().without_dir().begin(&[&places[0]]);
     new.until_ready();
     until("it is ready", || (new.http_get("/readyz")?.0 == 200).then_some(()));
     assert_eq!(copies(&new), (32, 0));
@@ -469,21 +412,21 @@ fn the_replacement_of_a_killed_node_is_ready_when_it_has_the_copies() {
 /// Readiness was once noted only when somebody asked: a node that nobody had asked was not ready when another died.
 #[test]
 fn a_node_that_was_ready_stays_so_although_nobody_has_asked() {
-    let places = [Place::new(), Place::new(), Place::new()];
+    let places = [member(), member(), member()];
     let mut first = places[0].start(&[]);
     let others = [1, 2].map(|at| places[at].begin(&[&places[0]]));
     whole(&first, 3);
     until("it says so", || others[0].output().contains("this node is ready for traffic").then_some(()));
     first.signal(libc::SIGKILL);
     first.wait();
-    until("its end is noticed", || (status(&others[0])?["members"]["alive"] == 2).then_some(()));
+    until("its end is noticed", || (others[0].try_status()?["members"]["alive"] == 2).then_some(()));
     assert_eq!(others[0].http_get("/readyz").expect("an answer").0, 200);
 }
 
 #[test]
 fn systemd_is_told_when_the_copies_are_complete() {
     let (places, nodes) = three();
-    let (place, resp) = (Place::new(), support::free_address());
+    let (place, resp) = (member(), support::free_address());
     let name = format!("gridkv-notify-{}", std::process::id());
     let address = UnixAddress::from_abstract_name(&name).expect("a short name");
     let systemd = UnixDatagram::bind_addr(&address).expect("nobody else has it");
@@ -508,9 +451,10 @@ fn systemd_is_told_when_the_copies_are_complete() {
 /// A link takes 4 MB. Further answers were once lost, each time they were asked for, until the command timed out.
 #[test]
 fn one_command_reads_more_from_another_node_than_a_link_holds() {
-    let places = [Place::new(), Place::new()];
+    let places = [member(), member()];
     let flags = ["--replicas", "1", "--cluster-timeout", "2s"];
-    let mut nodes = [places[0].deploy_with(&[], &flags), places[1].deploy_with(&[&places[0]], &flags)];
+    let mut nodes =
+        [places[0].without_dir().with(&flags).begin(&[]), places[1].without_dir().with(&flags).begin(&[&places[0]])];
     nodes.iter_mut().for_each(Node::until_ready);
     until("each node has half", || (copies(&nodes[1]) == (16, 0)).then_some(()));
     whole(&nodes[0], 2);
@@ -547,13 +491,13 @@ fn a_node_without_a_quorum_says_so() {
 /// waited in its sockets, although the others had given it up and written newer values.
 #[test]
 fn a_node_that_stood_still_answers_no_read_from_its_old_copy() {
-    let places = [Place::new(), Place::new(), Place::new()];
-    let seeds: Vec<&Place> = places.iter().collect();
+    let places = [member(), member(), member()];
+    let seeds: Vec<&Member> = places.iter().collect();
     let flags = ["--expect-nodes", "3", "--write-quorum", "3", "--read-quorum", "1", "--replace-after", "1s"];
-    let mut nodes = places.each_ref().map(|place| place.deploy_with(&seeds, &flags));
+    let mut nodes = places.each_ref().map(|place| place.without_dir().with(&flags).begin(&seeds));
     nodes.iter_mut().for_each(Node::until_ready);
     nodes.iter().for_each(|node| whole(node, 3));
-    until("all three vote", || (status(&nodes[0])?["voters"].as_array()?.len() == 3).then_some(()));
+    until("all three vote", || (nodes[0].try_status()?["voters"].as_array()?.len() == 3).then_some(()));
     let (mut writer, mut reader) = (nodes[0].connect(), nodes[2].connect());
     set(&mut writer, 1, "old");
     assert_eq!(reader.call(&["GET", "key:1"]), Reply::bulk("old"));
@@ -624,10 +568,10 @@ fn what_was_deleted_stays_deleted_when_a_node_returns() {
 
 #[test]
 fn what_is_written_at_any_of_five_nodes_is_read_at_every_other() {
-    let mut places: Vec<Place> = Vec::new();
+    let mut places: Vec<Member> = Vec::new();
     let mut nodes: Vec<Node> = Vec::new();
     for _ in 0..5 {
-        let place = Place::new();
+        let place = member();
         nodes.push(place.start(&places.iter().take(2).collect::<Vec<_>>()));
         places.push(place);
     }
@@ -658,7 +602,7 @@ fn a_node_that_joins_answers_for_all_keys() {
     let (places, nodes) = three();
     let mut client = nodes[0].connect();
     (0..KEYS).for_each(|key| set(&mut client, key, "x"));
-    let place = Place::new();
+    let place = member();
     let fourth = place.start(&[&places[0], &places[1]]);
     // Check while copies still move to the node, and again when it has them all.
     assert_holds(&fourth, "x");
@@ -671,7 +615,7 @@ fn a_node_that_joins_answers_for_all_keys() {
 
 #[test]
 fn a_node_says_of_itself_that_it_is_one_of_a_cluster_or_stands_alone() {
-    let place = Place::new();
+    let place = member();
     for (node, mode, enabled) in [(place.start(&[]), "cluster", 1), (Node::start(&[]), "standalone", 0)] {
         let mut client = node.connect();
         let Reply::Array(fields) = client.call(&["HELLO", "2"]) else { panic!("HELLO answers with fields") };
@@ -689,7 +633,8 @@ fn a_node_says_of_itself_that_it_is_one_of_a_cluster_or_stands_alone() {
 #[test]
 fn a_second_process_with_the_directory_of_a_node_gives_up_and_the_node_goes_on() {
     let (places, mut nodes) = three();
-    let copy = Place::new();
+    let copy = member();
+    std::fs::create_dir(&copy.dir).expect("a directory");
     for entry in std::fs::read_dir(&places[1].dir).expect("the directory of a node") {
         let entry = entry.expect("an entry of it");
         std::fs::copy(entry.path(), copy.dir.join(entry.file_name())).expect("a copy");
@@ -704,16 +649,6 @@ fn a_second_process_with_the_directory_of_a_node_gives_up_and_the_node_goes_on()
     nodes.iter().for_each(|node| whole(node, 3));
 }
 
-/// The output of `gridkv-node admin` for this node.
-fn admin(node: &Node, words: &[&str]) -> String {
-    let mut command = support::node_command(&["admin", "--node", &node.resp.to_string()]);
-    let output = command.args(words).output().expect("gridkv-node runs");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{words:?} {said}");
-    assert!(!said.contains('\r'), "progress is for terminals");
-    String::from_utf8(output.stdout).expect("it prints text")
-}
-
 #[test]
 fn an_operator_has_copies_compared_and_sees_the_end() {
     let (_places, mut nodes) = three();
@@ -721,18 +656,21 @@ fn an_operator_has_copies_compared_and_sees_the_end() {
     (0..KEYS).for_each(|key| set(&mut client, key, "x"));
     // The order works on any node.
     for node in &nodes {
-        let end: Value = serde_json::from_str(&admin(node, &["repair", "--json"])).expect("JSON");
+        let end: Value = serde_json::from_str(&node.admin(&["repair", "--json"]).success()).expect("JSON");
         assert_eq!((&end["running"], &end["shards"], &end["done"]), (&false.into(), &32.into(), &32.into()), "{end}");
         assert_eq!(end["incomplete"], 0, "{end}");
     }
     assert!(
-        admin(&nodes[1], &["repair", "--shard", "7"]).starts_with("shards compared: 1, different: 0; entries sent: 0")
+        nodes[1]
+            .admin(&["repair", "--shard", "7"])
+            .success()
+            .starts_with("shards compared: 1, different: 0; entries sent: 0")
     );
     assert!(client.call(&["CLUSTER", "GRIDKV", "REPAIR", "32"]).is_error());
     nodes[2].signal(libc::SIGKILL);
     nodes[2].wait();
     let end: Value = until("it says what it could not compare", || {
-        let end: Value = serde_json::from_str(&admin(&nodes[0], &["repair", "--json"])).expect("JSON");
+        let end: Value = serde_json::from_str(&nodes[0].admin(&["repair", "--json"]).success()).expect("JSON");
         (end["incomplete"] == 32).then_some(end)
     });
     assert_eq!(end["done"], 32, "{end}");
@@ -740,7 +678,7 @@ fn an_operator_has_copies_compared_and_sees_the_end() {
 
 #[test]
 fn a_node_that_waits_for_its_cluster_can_be_stopped() {
-    let place = Place::new();
+    let place = member();
     let flags = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", &place.peer, "--seed", "127.0.0.1:1"];
     let mut child =
         support::node_command(&flags).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");

@@ -8,58 +8,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::support::resp::{Reply, encode};
-use crate::support::{Node, Scratch, cpus, free_peer_address, refused, until};
-use serde_json::Value;
+use crate::support::{Cluster, Node, Scratch, refused, until};
 
 /// Keys of a chain: more than there are shards.
 const LINKS: u64 = 64;
 const CHAINS: usize = 3;
 
-/// Nodes on disk. Node `n` has the directory `n` of the folder.
-struct DiskCluster {
-    nodes: Vec<Node>,
-    folder: Scratch,
+/// Nodes on disk. Every second one has two cores.
+fn on_disk(count: usize, more: &[&str]) -> Cluster {
+    let plan = Cluster::plan(count, &["--backend", "file"]);
+    let cluster = plan.each_member(|at, member| member.with(more).with_cores(1 + at % 2)).start();
+    cluster.until_all("each node is a primary, and no shard moves", |status| {
+        status["members"]["alive"] == count
+            && status["lag"]["primary_of"].as_u64() >= Some(32 / count as u64 - 1)
+            && status["voters"].as_array().is_some_and(|voters| count < 3 || voters.len() >= 3)
+            && ["moving", "filling", "blocked"].iter().all(|what| status["shards"][what] == 0)
+    });
+    cluster
 }
 
-impl DiskCluster {
-    fn start(count: usize, more: &[&str]) -> DiskCluster {
-        let (folder, peers) =
-            (Scratch::new("backup"), Vec::from_iter((0..count).map(|_| free_peer_address().to_string())));
-        let start = |n: usize| {
-            let (dir, cores) = (folder.at(&n.to_string()), (1 + n % 2).min(cpus()).to_string());
-            let flags = ["--backend", "file", "--shards", "32", "--dir", &dir, "--cores", &cores];
-            let seed: &[&str] = if n == 0 { &[] } else { &["--seed", &peers[0]] };
-            Node::start(&[&flags[..], &["--peer-listen", &peers[n]], seed, more].concat())
-        };
-        let nodes: Vec<Node> = (0..count).map(start).collect();
-        until("each node is a primary, and no shard moves", || {
-            let is_settled = |node: &Node| {
-                let status = json(admin(node, &["STATUS"]));
-                status["members"]["alive"] == count
-                    && status["lag"]["primary_of"].as_u64() >= Some(32 / count as u64 - 1)
-                    && status["voters"].as_array().is_some_and(|voters| count < 3 || voters.len() >= 3)
-                    && ["moving", "filling", "blocked"].iter().all(|what| status["shards"][what] == 0)
-            };
-            nodes.iter().all(is_settled).then_some(())
-        });
-        DiskCluster { nodes, folder }
-    }
-
-    fn backups(&self, n: usize) -> Vec<String> {
-        let found = fs::read_dir(self.folder.at(&format!("{n}/data/backups"))).into_iter().flatten().flatten();
-        let mut names: Vec<String> = found.map(|entry| entry.file_name().into_string().unwrap()).collect();
-        names.sort();
-        names
-    }
-}
-
-fn admin(node: &Node, words: &[&str]) -> Reply {
-    node.connect().call(&[&["CLUSTER", "GRIDKV"], words].concat())
-}
-
-fn json(reply: Reply) -> Value {
-    assert!(!reply.is_error(), "{reply:?}");
-    serde_json::from_slice(reply.bytes()).expect("the answer is JSON")
+fn backups_of(cluster: &Cluster, n: usize) -> Vec<String> {
+    let found = fs::read_dir(cluster.folder.at(&format!("{n}/data/backups"))).into_iter().flatten().flatten();
+    let mut names: Vec<String> = found.map(|entry| entry.file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
 }
 
 fn copy(from: &str, to: &str) {
@@ -68,7 +40,7 @@ fn copy(from: &str, to: &str) {
 
 /// Makes a backup, and copies its parts into the subfolders 0, 1, … of a new folder.
 fn gather(node: &Node, name: &str) -> Scratch {
-    let (made, folder) = (json(admin(node, &["BACKUP", name])), Scratch::new("backup"));
+    let (made, folder) = (node.json(&format!("BACKUP {name}")), Scratch::new("backup"));
     assert!(made["path"].is_string() && made["files"].as_u64() > Some(0) && made["bytes"].as_u64() > Some(0));
     for (n, part) in made["parts"].as_array().unwrap().iter().enumerate() {
         copy(part["path"].as_str().unwrap(), &folder.at(&n.to_string()));
@@ -123,14 +95,9 @@ fn end_of_chain(node: &Node, chain: usize) -> u64 {
     numbers[numbers.len() - 1]
 }
 
-fn metric(node: &Node, name: &str) -> f64 {
-    let page = node.http_get("/metrics").unwrap().1;
-    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).expect(name)
-}
-
 #[test]
 fn a_backup_and_an_export_beside_transactions_have_none_by_half_and_no_lock() {
-    let (cluster, is_over, done) = (DiskCluster::start(3, &[]), AtomicBool::new(false), AtomicU64::new(0));
+    let (cluster, is_over, done) = (on_disk(3, &[]), AtomicBool::new(false), AtomicU64::new(0));
     let pair = |n: usize| [format!("left:{n}"), format!("right:{n}")];
     let exported = cluster.folder.at("export.rdb");
     let backups = std::thread::scope(|scope| {
@@ -169,7 +136,7 @@ fn a_backup_and_an_export_beside_transactions_have_none_by_half_and_no_lock() {
 
 #[test]
 fn a_backup_under_load_shows_one_moment_in_one_two_and_five_nodes() {
-    let cluster = DiskCluster::start(3, &[]);
+    let cluster = on_disk(3, &[]);
     let (written, is_over) = ([(); CHAINS].map(|()| Arc::new(AtomicU64::new(0))), Arc::new(AtomicBool::new(false)));
     let writers = (0..CHAINS).map(|n| std::thread::spawn(write_chain(&cluster.nodes[n], n, &written[n], &is_over)));
     let writers: Vec<_> = writers.collect();
@@ -187,7 +154,7 @@ fn a_backup_under_load_shows_one_moment_in_one_two_and_five_nodes() {
     drop(cluster);
 
     for (count, backups) in [(1, &backups[..]), (2, &backups[4..5]), (5, &backups[8..])] {
-        let restored = DiskCluster::start(count, &[]);
+        let restored = on_disk(count, &[]);
         for (before, backup, after) in backups {
             assert!(succeeds(&["check", &backup.at("")]).contains("has all its 3 parts"));
             import(backup, &restored.nodes[0]);
@@ -201,7 +168,7 @@ fn a_backup_under_load_shows_one_moment_in_one_two_and_five_nodes() {
 
 #[test]
 fn parts_that_are_missing_mixed_or_damaged_are_refused_and_a_failed_backup_leaves_nothing() {
-    let (cluster, target) = (DiskCluster::start(3, &[]), Node::with_cores(1));
+    let (cluster, target) = (on_disk(3, &[]), Node::with_cores(1));
     let (first, into) = (&cluster.nodes[0], target.resp.to_string());
     (0..100).for_each(|key| assert_eq!(first.connect().call(&["SET", &format!("k{key}"), "v"]), Reply::ok()));
     let printed = succeeds(&["admin", "backup", "shown", "--node", &first.resp.to_string()]);
@@ -237,13 +204,13 @@ fn parts_that_are_missing_mixed_or_damaged_are_refused_and_a_failed_backup_leave
     succeeds(&["admin", "backup", "taken", "--local", "--node", &cluster.nodes[1].resp.to_string()]);
     let refusal = fails(&["admin", "backup", "taken", "--node", &first.resp.to_string()]);
     assert!(refusal.contains("there is a backup of this name already"), "{refusal}");
-    let have_it = [0, 1, 2].map(|n| cluster.backups(n).contains(&"taken".to_owned()));
+    let have_it = [0, 1, 2].map(|n| backups_of(&cluster, n).contains(&"taken".to_owned()));
     assert_eq!(have_it, [false, true, false]);
 }
 
 #[test]
 fn a_backup_is_made_while_one_node_of_three_is_dead() {
-    let (mut cluster, target) = (DiskCluster::start(3, &[]), Node::with_cores(1));
+    let (mut cluster, target) = (on_disk(3, &[]), Node::with_cores(1));
     let mut client = cluster.nodes[1].connect();
     (0..200).for_each(|key| assert_eq!(client.call(&["SET", &format!("k{key}"), "v"]), Reply::ok()));
     cluster.nodes[0].signal(libc::SIGKILL);
@@ -256,23 +223,23 @@ fn a_backup_is_made_while_one_node_of_three_is_dead() {
 
 #[test]
 fn the_others_go_on_when_the_node_that_conducts_a_backup_dies() {
-    let mut cluster = DiskCluster::start(3, &[]);
+    let mut cluster = on_disk(3, &[]);
     // The conductor waits for this node, while the other one has begun.
     cluster.nodes[2].signal(libc::SIGSTOP);
     let mut client = cluster.nodes[0].connect();
     client.send_raw(&encode(&["CLUSTER", "GRIDKV", "BACKUP", "monday"]));
-    until("a part is begun", || (!cluster.backups(1).is_empty()).then_some(()));
+    until("a part is begun", || (!backups_of(&cluster, 1).is_empty()).then_some(()));
     cluster.nodes[0].signal(libc::SIGKILL);
     cluster.nodes[0].wait();
     cluster.nodes[2].signal(libc::SIGCONT);
     let backup = gather(&cluster.nodes[1], "tuesday");
     assert!(succeeds(&["check", &backup.at("")]).contains("has all its 2 parts"));
-    assert_eq!([cluster.backups(1), cluster.backups(2)], [["tuesday"], ["tuesday"]]);
+    assert_eq!([backups_of(&cluster, 1), backups_of(&cluster, 2)], [["tuesday"], ["tuesday"]]);
 }
 
 #[test]
 fn a_backup_follows_a_change_of_the_number_of_copies() {
-    let (cluster, target) = (DiskCluster::start(2, &["--replicas", "1"]), Node::with_cores(1));
+    let (cluster, target) = (on_disk(2, &["--replicas", "1"]), Node::with_cores(1));
     let (mut client, at) = (cluster.nodes[0].connect(), cluster.nodes[1].resp.to_string());
     (0..200).for_each(|key| assert_eq!(client.call(&["SET", &format!("k{key}"), "v"]), Reply::ok()));
     import(&gather(&cluster.nodes[0], "one"), &target);
@@ -286,10 +253,10 @@ fn a_backup_follows_a_change_of_the_number_of_copies() {
 
 #[test]
 fn the_leader_makes_backups_by_schedule_and_every_node_keeps_the_last_ones() {
-    let cluster = DiskCluster::start(3, &["--backup-interval", "1s", "--backups-kept", "2"]);
+    let cluster = on_disk(3, &["--backup-interval", "1s", "--backups-kept", "2"]);
     let same_two = || {
-        let names = cluster.backups(0);
-        (names.len() == 2 && (1..3).all(|n| cluster.backups(n) == names)).then_some(names)
+        let names = backups_of(&cluster, 0);
+        (names.len() == 2 && (1..3).all(|n| backups_of(&cluster, n) == names)).then_some(names)
     };
     let first = until("all nodes have the same two backups", same_two);
     until("both are replaced", || same_two().filter(|names| names[0] > first[1]));
@@ -302,16 +269,16 @@ fn the_leader_makes_backups_by_schedule_and_every_node_keeps_the_last_ones() {
         refused(&["check", &folder.at("")]).output.contains("has all its 3 parts").then_some(())
     });
     for node in &cluster.nodes {
-        let started = metric(node, "gridkv_last_snapshot_timestamp_seconds");
-        assert!(started > 1e9 && metric(node, "gridkv_last_backup_timestamp_seconds") >= started);
-        assert_eq!(metric(node, "gridkv_backup_interval_seconds"), 1.0);
-        assert_eq!(metric(node, "gridkv_cluster_log_lost_commits_total"), 0.0);
+        let started = node.metric("gridkv_last_snapshot_timestamp_seconds");
+        assert!(started > 1e9 && node.metric("gridkv_last_backup_timestamp_seconds") >= started);
+        assert_eq!(node.metric("gridkv_backup_interval_seconds"), 1.0);
+        assert_eq!(node.metric("gridkv_cluster_log_lost_commits_total"), 0.0);
     }
 }
 
 #[test]
 fn the_libraries_of_all_parts_are_merged_and_a_deleted_one_stays_away() {
-    let cluster = DiskCluster::start(3, &[]);
+    let cluster = on_disk(3, &[]);
     let mut client = cluster.nodes[0].connect();
     for name in ["kept", "gone"] {
         let code = format!("#!lua name={name}\nredis.register_function('{name}', function() return 42 end)");
@@ -324,7 +291,7 @@ fn the_libraries_of_all_parts_are_merged_and_a_deleted_one_stays_away() {
     // The node of this part has missed the last change.
     fs::write(backup.at("0/functions"), earlier).unwrap();
 
-    let new = DiskCluster::start(2, &[]);
+    let new = on_disk(2, &[]);
     let said = succeeds(&["import", &backup.at(""), "--into", &new.nodes[0].resp.to_string()]);
     assert!(said.contains("1 function libraries were imported") && said.ends_with("left out: nothing\n"), "{said}");
     let mut client = new.nodes[1].connect();

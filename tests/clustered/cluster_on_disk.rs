@@ -5,10 +5,10 @@ use super::MODE;
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support::resp::{Client, Reply};
-use crate::support::{Node, Scratch, cpus, free_peer_address, refused, until};
+use crate::support::{Member, Node, free_peer_address, refused, until};
 use serde_json::Value;
 
 /// With values of a kilobyte, that is three times [`TIERED`]'s memory.
@@ -16,46 +16,11 @@ const KEYS: usize = 6000;
 const TIERED: &[&str] = &["--backend", "tiered", "--maxmemory", "2mb"];
 const FILE: &[&str] = &["--backend", "file", "--fsync", "always"];
 
-/// The address and the directory of a node.
-struct Machine {
-    peer: String,
-    dir: PathBuf,
-    _folder: Scratch,
-    cores: String,
-    backend: &'static [&'static str],
-}
-
-impl Machine {
-    fn new(backend: &'static [&'static str]) -> Machine {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let folder = Scratch::new("on-disk");
-        let dir = folder.join("node");
-        let cores = (1 + count as usize % 2).min(cpus()).to_string();
-        Machine { peer: free_peer_address().to_string(), dir, _folder: folder, cores, backend }
-    }
-
-    fn path(&self) -> &str {
-        self.dir.to_str().expect("a plain path")
-    }
-
-    fn flags<'a>(&'a self, seeds: &[&'a Machine]) -> Vec<&'a str> {
-        let mut flags = vec!["--cores", &self.cores, "--shards", "32", "--replicas", "1", "--dir", self.path()];
-        flags.extend(["--replication", MODE, "--peer-listen", &self.peer].iter().chain(self.backend));
-        flags.extend(seeds.iter().flat_map(|seed| ["--seed", &seed.peer]));
-        flags
-    }
-
-    fn start(&self, seeds: &[&Machine]) -> Node {
-        Node::start(&self.flags(seeds))
-    }
-
-    /// What the node says when it does not start.
-    fn refusal(&self, seeds: &[&Machine]) -> String {
-        let ended = refused(&[&self.flags(seeds)[..], &["--listen", "127.0.0.1:0", "--http", "none"]].concat());
-        assert!(!ended.status.success(), "{}", ended.output);
-        ended.output
-    }
+/// Every second one has two cores.
+fn machine(backend: &[&str]) -> Member {
+    static COUNT: AtomicUsize = AtomicUsize::new(0);
+    let cores = 1 + COUNT.fetch_add(1, Ordering::Relaxed) % 2;
+    Member::new(&["--replicas", "1", "--replication", MODE]).with(backend).with_cores(cores)
 }
 
 fn kill(node: &mut Node) {
@@ -63,16 +28,8 @@ fn kill(node: &mut Node) {
     node.wait();
 }
 
-fn admin(node: &Node, words: &[&str]) -> Reply {
-    node.connect().call(&[&["CLUSTER", "GRIDKV"], words].concat())
-}
-
-fn ask(node: &Node, what: &str) -> Value {
-    serde_json::from_slice(admin(node, &[what]).bytes()).expect("the answer is JSON")
-}
-
-fn member(node: &Node, machine: &Machine) -> Value {
-    let members = ask(node, "MEMBERS");
+fn member(node: &Node, machine: &Member) -> Value {
+    let members = node.json("MEMBERS");
     members.as_array().unwrap().iter().rfind(|member| member["peer"] == *machine.peer).expect("a member").clone()
 }
 
@@ -81,10 +38,9 @@ fn spread(node: &Node, count: usize) {
     until("the shards are spread", || {
         let has_share =
             |member: &&Value| member["alive"] == true && member["shards"].as_u64() >= Some(32 / count as u64);
-        let holders = ask(node, "MEMBERS").as_array()?.iter().filter(has_share).count();
-        (holders == count
-            && ["moving", "filling", "blocked"].iter().all(|what| ask(node, "STATUS")["shards"][what] == 0))
-        .then_some(())
+        let holders = node.json("MEMBERS").as_array()?.iter().filter(has_share).count();
+        (holders == count && ["moving", "filling", "blocked"].iter().all(|what| node.status()["shards"][what] == 0))
+            .then_some(())
     });
 }
 
@@ -141,7 +97,7 @@ fn under_load(mut client: Client, faults: impl FnOnce()) -> Vec<u32> {
 
 #[test]
 fn a_node_with_data_grows_into_a_cluster_and_shrinks_again_while_nodes_are_killed() {
-    let [a, b, c] = [TIERED, TIERED, FILE].map(Machine::new);
+    let [a, b, c] = [TIERED, TIERED, FILE].map(machine);
     let mut alone = Node::start(&[&["--cores", "1", "--shards", "32", "--dir", a.path()], TIERED].concat());
     fill(&alone);
     kill(&mut alone);
@@ -154,9 +110,9 @@ fn a_node_with_data_grows_into_a_cluster_and_shrinks_again_while_nodes_are_kille
         }
         spread(&first, 3);
         for (node, machine) in [(&mut second, &b), (&mut third, &c)] {
-            let drain = || admin(&first, &["DRAIN", &member(&first, machine)["no"].to_string()]);
+            let drain = || first.order(&["DRAIN", &member(&first, machine)["no"].to_string()]);
             until("it is drained", || (drain() == Reply::ok()).then_some(()));
-            let has_begun = || ask(&first, "STATUS")["shards"]["moving"] != 0 || member(&first, machine)["shards"] == 0;
+            let has_begun = || first.status()["shards"]["moving"] != 0 || member(&first, machine)["shards"] == 0;
             until("its shards move", || has_begun().then_some(()));
             kill(node);
             *node = machine.start(&[&a]);
@@ -167,12 +123,12 @@ fn a_node_with_data_grows_into_a_cluster_and_shrinks_again_while_nodes_are_kille
     kill(&mut first);
     let first = a.start(&[]);
     assert_all(&first, &acknowledged);
-    assert_eq!(ask(&first, "STATUS")["shards"]["losses"], 0);
+    assert_eq!(first.status()["shards"]["losses"], 0);
 }
 
 #[test]
 fn all_nodes_are_killed_and_return_at_other_addresses() {
-    let [mut a, mut b, mut c] = [TIERED, FILE, TIERED].map(Machine::new);
+    let [mut a, mut b, mut c] = [TIERED, FILE, TIERED].map(machine);
     let mut nodes = [a.start(&[]), b.start(&[&a]), c.start(&[&a])];
     spread(&nodes[0], 3);
     until("all vote", || (member(&nodes[2], &c)["voter"] == true).then_some(()));
@@ -189,12 +145,12 @@ fn all_nodes_are_killed_and_return_at_other_addresses() {
 
 #[test]
 fn mistakes_at_a_start_delete_nothing_and_a_backup_replaces_a_lost_disk() {
-    let [a, b] = [FILE, TIERED].map(Machine::new);
+    let [a, b] = [FILE, TIERED].map(machine);
     let (first, mut second) = (a.start(&[]), b.start(&[&a]));
     spread(&first, 2);
     fill(&first);
-    assert!(Machine::new(&[]).refusal(&[&a]).contains("the cluster keeps its data on disk"));
-    assert!(!admin(&second, &["BACKUP", "monday", "LOCAL"]).is_error());
+    assert!(machine(&[]).refusal(&[&a]).contains("the cluster keeps its data on disk"));
+    assert!(!second.order(&["BACKUP", "monday", "LOCAL"]).is_error());
     let later = |command: &str| {
         for_keys(&mut first.connect(), &Vec::from_iter(0..100), |key| command.replace('#', &key.to_string()))
     };
@@ -205,7 +161,7 @@ fn mistakes_at_a_start_delete_nothing_and_a_backup_replaces_a_lost_disk() {
     let (data, aside) = (b.dir.join("data"), b.dir.join("aside"));
     fs::rename(&data, &aside).unwrap();
     assert!(b.refusal(&[&a]).contains("holds the only copy"));
-    assert!(!admin(&first, &["BACKUP", "other", "LOCAL"]).is_error());
+    assert!(!first.order(&["BACKUP", "other", "LOCAL"]).is_error());
     assert!(refused(&["restore", &format!("{}/data/backups/other", a.path()), b.path()]).status.success());
     assert!(b.refusal(&[&a]).contains("lacks 16 of this node's shards"));
     fs::remove_dir_all(&data).unwrap();
@@ -214,18 +170,18 @@ fn mistakes_at_a_start_delete_nothing_and_a_backup_replaces_a_lost_disk() {
         ["--shards", "32", "--dir", b.path(), "--peer-listen", "none", "--listen", "127.0.0.1:0", "--http", "none"];
     assert!(refused(&[&alone, TIERED].concat()).output.contains("with 16 of 32 shards"));
 
-    let remove = || admin(&first, &["REMOVE", &member(&first, &b)["no"].to_string()]);
+    let remove = || first.order(&["REMOVE", &member(&first, &b)["no"].to_string()]);
     until("it is removed", || (remove() == Reply::ok()).then_some(()));
     assert!(b.refusal(&[&a]).contains("joining would delete that data"));
-    assert_eq!(ask(&first, "STATUS")["shards"]["losses"], 0, "only an operator gives up data");
-    until("the empty copies are in place", || (ask(&first, "STATUS")["shards"]["filling"] == 16).then_some(()));
+    assert_eq!(first.status()["shards"]["losses"], 0, "only an operator gives up data");
+    until("the empty copies are in place", || (first.status()["shards"]["filling"] == 16).then_some(()));
     let answers = later("GET later#");
     assert!(answers.iter().any(Reply::is_error), "{answers:?}");
     assert!(
         answers.iter().all(|answer| answer.is_error() || *answer == Reply::bulk("x")),
         "no key is said to be absent"
     );
-    assert!(!admin(&first, &["ACCEPT-LOSS", "all"]).is_error());
+    assert!(!first.order(&["ACCEPT-LOSS", "all"]).is_error());
     spread(&first, 1);
 
     let import = |dir: PathBuf| refused(&["import", dir.to_str().unwrap(), "--into", &first.resp.to_string()]);
@@ -240,15 +196,15 @@ fn mistakes_at_a_start_delete_nothing_and_a_backup_replaces_a_lost_disk() {
 /// they had got since, and served others as empty.
 #[test]
 fn after_a_takeover_the_data_of_other_nodes_comes_back_by_import() {
-    let [a, b] = [FILE, FILE].map(Machine::new);
+    let [a, b] = [FILE, FILE].map(machine);
     let (mut first, second) = (a.start(&[]), b.start(&[&a]));
     spread(&first, 2);
     fill(&first);
     kill(&mut first);
-    until("its end is noticed", || (ask(&second, "STATUS")["members"]["alive"] == 1).then_some(()));
-    assert_eq!(admin(&second, &["TAKEOVER"]), Reply::ok());
+    until("its end is noticed", || (second.status()["members"]["alive"] == 1).then_some(()));
+    assert_eq!(second.order(&["TAKEOVER"]), Reply::ok());
     assert!(a.refusal(&[&b]).contains("joining would delete that data"));
-    assert!(!admin(&second, &["ACCEPT-LOSS", "all"]).is_error());
+    assert!(!second.order(&["ACCEPT-LOSS", "all"]).is_error());
     spread(&second, 1);
     let import = |more: &[&str]| refused(&[&["import", a.path(), "--into", &second.resp.to_string()], more].concat());
     assert!(import(&[]).status.success());
@@ -271,12 +227,12 @@ fn after_a_takeover_the_data_of_other_nodes_comes_back_by_import() {
 /// the node with data was told to remove its directory.
 #[test]
 fn no_empty_cluster_is_founded_beside_a_node_with_data() {
-    let machines = [FILE, FILE, FILE].map(Machine::new);
-    let seeds: Vec<&Machine> = machines.iter().collect();
+    let machines = [FILE, FILE, FILE].map(machine);
+    let seeds: Vec<&Member> = machines.iter().collect();
     let flags = |at: usize| [&machines[at].flags(&seeds)[..], &["--expect-nodes", "3"]].concat();
     let mut nodes = [0, 1, 2].map(|at| Node::begin(&flags(at)));
     nodes.iter_mut().for_each(Node::until_ready);
-    until("all three vote", || nodes.iter().all(|node| ask(node, "STATUS")["voters"][2].is_u64()).then_some(()));
+    until("all three vote", || nodes.iter().all(|node| node.status()["voters"][2].is_u64()).then_some(()));
     spread(&nodes[0], 3);
     fill(&nodes[0]);
     nodes.iter_mut().for_each(kill);
@@ -290,7 +246,7 @@ fn no_empty_cluster_is_founded_beside_a_node_with_data() {
 
 #[test]
 fn a_damaged_value_is_an_error_at_every_node_and_ends_none() {
-    let [a, b] = [TIERED, FILE].map(Machine::new);
+    let [a, b] = [TIERED, FILE].map(machine);
     let mut nodes = [a.start(&[]), b.start(&[&a])];
     spread(&nodes[0], 2);
     fill(&nodes[0]);
@@ -305,8 +261,8 @@ fn a_damaged_value_is_an_error_at_every_node_and_ends_none() {
         assert!(replies.iter().any(|reply| format!("{reply:?}").contains("cannot read the value from its disk")));
     }
     // The shards cannot move until their damaged values are overwritten.
-    assert_eq!(admin(&nodes[1], &["DRAIN", "1"]), Reply::ok());
-    until("its shards move", || (ask(&nodes[1], "STATUS")["shards"]["moving"] != 0).then_some(()));
+    assert_eq!(nodes[1].order(&["DRAIN", "1"]), Reply::ok());
+    until("its shards move", || (nodes[1].status()["shards"]["moving"] != 0).then_some(()));
     fill(&nodes[1]);
     spread(&nodes[1], 1);
     assert_all(&nodes[1], &[0; KEYS]);
@@ -317,7 +273,7 @@ fn a_damaged_value_is_an_error_at_every_node_and_ends_none() {
 #[test]
 fn a_pipeline_keeps_its_order_when_the_first_move_begins() {
     static HAS_MOVED: AtomicBool = AtomicBool::new(false);
-    let [a, b] = [TIERED, TIERED].map(Machine::new);
+    let [a, b] = [TIERED, TIERED].map(machine);
     let first = a.start(&[]);
     fill(&first);
     // Without a pause, so that some APPEND waits for its cold value when the map changes.
@@ -367,20 +323,20 @@ fn a_pipeline_keeps_its_order_when_the_first_move_begins() {
 /// The move waited for ever, and no key of its shards could be read.
 #[test]
 fn shards_stay_where_they_are_if_their_target_has_no_room() {
-    let [a, b] = [FILE, &["--backend", "file", "--maxmemory", "1mb"]].map(Machine::new);
+    let [a, b] = [FILE, &["--backend", "file", "--maxmemory", "1mb"]].map(machine);
     let first = a.start(&[]);
     fill(&first);
     let second = b.start(&[&a]);
     until("it is full", || second.output().contains("no room for further shards").then_some(()));
     let advice = format!("no shard can move to {}", b.peer);
-    until("the leader names it", || ask(&first, "STATUS")["to_do"].as_str()?.contains(&advice).then_some(()));
-    until("no shard moves", || (ask(&first, "STATUS")["shards"]["moving"] == 0).then_some(()));
+    until("the leader names it", || first.status()["to_do"].as_str()?.contains(&advice).then_some(()));
+    until("no shard moves", || (first.status()["shards"]["moving"] == 0).then_some(()));
     assert_all(&first, &[0; KEYS]);
 }
 
 #[test]
 fn a_start_that_is_refused_for_its_shards_leaves_a_directory_that_takes_the_right_number() {
-    let [a, b] = [FILE, FILE].map(Machine::new);
+    let [a, b] = [FILE, FILE].map(machine);
     let first = a.start(&[]);
     let mut flags: Vec<&str> = b.flags(&[&a]).into_iter().map(|flag| if flag == "32" { "64" } else { flag }).collect();
     flags.extend(["--listen", "127.0.0.1:0", "--http", "none"]);
@@ -394,15 +350,4 @@ fn a_start_that_is_refused_for_its_shards_leaves_a_directory_that_takes_the_righ
     let before = layout();
     assert!(!refused(&flags).status.success());
     assert_eq!(layout(), before);
-}
-
-#[test]
-fn a_path_that_misses_the_data_by_one_level_starts_no_empty_node() {
-    let [machine, mut too_deep] = [FILE, FILE].map(Machine::new);
-    kill(&mut machine.start(&[]));
-    too_deep.dir = machine.dir.join("data");
-    assert!(too_deep.refusal(&[]).contains("has no data, but"));
-    let embedded = gridkv::GridKv::builder().data(&machine.dir, gridkv::config::Fsync::Never).start();
-    assert!(embedded.is_err_and(|error| error.to_string().contains("has no data, but")));
-    machine.start(&[]);
 }

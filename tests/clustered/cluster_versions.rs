@@ -4,14 +4,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
 use crate::support::resp::Reply;
-use crate::support::{Node, Scratch, free_peer_address, node_command, refused, until};
-use futures_lite::future::block_on;
-use gridkv::{GridKv, ReplicationMode};
-use serde_json::Value;
+use crate::support::{Node, Scratch, free_peer_address, refused, until};
 
 fn begin(peer: &str, flags: &[&str]) -> Node {
     Node::begin(&[&["--cores", "1", "--shards", "32", "--peer-listen", peer], flags].concat())
@@ -20,17 +15,8 @@ fn begin(peer: &str, flags: &[&str]) -> Node {
 /// The version and the mode of the node's cluster, once the node is a member.
 fn version_and_mode(node: &Node) -> (u64, String) {
     until("the node is a member, and listens", || node.output().contains("ready: ").then_some(()));
-    let status = until("the node answers", || {
-        let Reply::Bulk(text) = node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]) else { return None };
-        serde_json::from_slice::<Value>(&text).ok()
-    });
+    let status = until("the node answers", || node.try_status());
     (status["version"].as_u64().unwrap(), status["replication"].as_str().unwrap().to_owned())
-}
-
-/// What `gridkv-node admin` prints, and whether it succeeds.
-fn admin(node: &Node, words: &[&str]) -> (bool, String) {
-    let output = node_command(&[&["admin", "--node", &node.resp.to_string()], words].concat()).output().unwrap();
-    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
 #[test]
@@ -48,30 +34,6 @@ fn the_founder_sets_the_mode_and_a_joiner_with_the_other_one_warns() {
         let warning = format!("the cluster has replication {mode}; this node's setting, {other}, has no effect");
         assert!(differing.output().contains(&warning));
         assert!(!indifferent.output().contains("has no effect") && !founder.output().contains("has no effect"));
-    }
-}
-
-#[test]
-fn an_application_sees_the_mode_the_version_and_the_primaries() {
-    let start = |mode, seeds: &[String]| {
-        let builder = GridKv::builder().cores("1").unwrap().shards(32).unwrap().shutdown_timeout(Duration::ZERO);
-        builder.peer_listen("127.0.0.1:0".parse().unwrap()).seeds(seeds.to_vec()).replication(mode).start().unwrap()
-    };
-    let view = |db: &GridKv| block_on(db.cluster_status()).unwrap().unwrap();
-    let alone = start(ReplicationMode::Leaderless, &[]);
-    let seen = view(&alone);
-    assert_eq!((seen.replication, seen.version, seen.primaries.len()), (ReplicationMode::Leaderless, 6, 0));
-    assert!(Arc::ptr_eq(&seen.map, &view(&alone).map), "a map is converted once");
-
-    let first = start(ReplicationMode::Log, &[]);
-    let second = start(ReplicationMode::Log, &[first.peer_addr().unwrap().to_string()]);
-    let seen = until("the joiner is a primary", || {
-        Some(view(&second)).filter(|seen| seen.primaries.iter().any(|primary| primary.node == seen.me))
-    });
-    assert_eq!((seen.replication, seen.version, seen.primaries.len()), (ReplicationMode::Log, 8, 32));
-    for (placement, primary) in seen.map.placements.iter().zip(seen.primaries.iter()) {
-        assert_eq!(placement.orderer(), Some(primary.node));
-        assert!((1..=placement.epoch).contains(&primary.term));
     }
 }
 
@@ -117,17 +79,17 @@ fn a_node_that_is_alone_upgrades_keeps_its_data_and_admits_others() {
     let mut node = begin(&first, &on_disk(0));
     node.until_ready();
     assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
-    assert!(admin(&node, &["status"]).1.contains("6; this node's program speaks 8\n") && !has_version(0));
+    assert!(node.admin(&["status"]).text().contains("6; this node's program speaks 8\n") && !has_version(0));
 
     let monitor = ["ACL", "SETUSER", "monitor", "on", ">sesame", "+cluster|info"];
     assert_eq!(node.connect().call(&monitor), Reply::ok());
-    let (is_done, said) = admin(&node, &["upgrade", "--user", "monitor", "--password", "sesame"]);
-    assert!(!is_done && said.contains("+cluster|gridkv"), "{said}");
+    let said = node.admin(&["upgrade", "--user", "monitor", "--password", "sesame"]).result().unwrap_err();
+    assert!(said.contains("+cluster|gridkv"), "{said}");
 
     let done = "done: the cluster has version 8, and admits no older program\n";
-    assert_eq!(admin(&node, &["upgrade"]), (true, done.into()));
+    assert_eq!(node.admin(&["upgrade"]).result(), Ok(done.into()));
     assert!(has_version(0));
-    assert_eq!(admin(&node, &["upgrade", "--json"]), (true, "{\"ok\":true,\"version\":8}\n".into()), "once more");
+    assert_eq!(node.admin(&["upgrade", "--json"]).result(), Ok("{\"ok\":true,\"version\":8}\n".into()), "once more");
 
     drop(node);
     let mut nodes = [begin(&first, &on_disk(0)), begin(&second, &[&on_disk(1)[..], &["--seed", &first]].concat())];

@@ -19,8 +19,7 @@ fn totals<const N: usize>(nodes: &[Node], names: [&str; N]) -> [f64; N] {
 fn until_primaries_are_spread(cluster: &Cluster) {
     for node in &cluster.nodes {
         until("the node has its share of the primaries, and there are three voters", || {
-            let status = node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]);
-            let status: serde_json::Value = serde_json::from_slice(status.bytes()).expect("JSON");
+            let status = node.status();
             (status["lag"]["primary_of"].as_u64()? >= 10 && status["voters"].as_array()?.len() == 3).then_some(())
         });
     }

@@ -4,54 +4,34 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use crate::support::resp::Reply;
-use crate::support::{Node, Scratch, free_address, free_peer_address, node_command, refused, until};
+use crate::support::{Cluster, Node, Scratch, Seeds, free_address, free_peer_address, node_command, refused, until};
 
 /// Instances with the same configuration; their seeds are the addresses of all of them.
-struct Instances {
-    peers: Vec<String>,
-    seeds: String,
-    nodes: Vec<Node>,
+fn plan(count: usize) -> Cluster {
+    Cluster::plan(count, &["--expect-nodes", &count.to_string()])
+        .seeds(Seeds::All)
+        .each_member(|_, member| member.without_dir())
 }
 
-impl Instances {
-    fn start(count: usize) -> Instances {
-        let peers: Vec<String> = (0..count).map(|_| free_peer_address().to_string()).collect();
-        let mut instances = Instances { seeds: peers.join(","), peers, nodes: Vec::new() };
-        for at in 0..count {
-            let node = instances.begin(at);
-            instances.nodes.push(node);
-        }
-        instances.nodes.iter_mut().for_each(Node::until_ready);
-        instances
-    }
-
-    fn begin(&self, at: usize) -> Node {
-        let count = self.peers.len().to_string();
-        let common = ["--cores", "1", "--shards", "32", "--seed", &self.seeds, "--expect-nodes", &count];
-        Node::begin(&[&common[..], &["--peer-listen", &self.peers[at]]].concat())
-    }
-
-    /// Waits until all nodes are members of one cluster. Returns its name.
-    fn cluster(&self) -> String {
-        let names: Vec<String> = self.nodes.iter().map(|node| cluster(node, self.nodes.len())).collect();
-        assert!(names.iter().all(|name| *name == names[0]), "{names:?}");
-        names[0].clone()
-    }
+/// Waits until all nodes are members of one cluster. Returns its name.
+fn common_name(instances: &Cluster) -> String {
+    let names: Vec<String> = instances.nodes.iter().map(|node| cluster(node, instances.nodes.len())).collect();
+    assert!(names.iter().all(|name| *name == names[0]), "{names:?}");
+    names[0].clone()
 }
 
 /// Waits until a node's cluster has `members` members. Returns its name.
 fn cluster(node: &Node, members: usize) -> String {
     until("the cluster has all members", || {
-        let Reply::Bulk(json) = node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]) else { return None };
-        let status: serde_json::Value = serde_json::from_slice(&json).expect("the status is JSON");
+        let status = node.try_status()?;
         (status["members"]["alive"] == members).then(|| status["cluster"].to_string())
     })
 }
 
 #[test]
 fn three_instances_with_one_configuration_found_one_cluster_and_a_restart_finds_it() {
-    let mut instances = Instances::start(3);
-    let name = instances.cluster();
+    let mut instances = plan(3).start_together();
+    let name = common_name(&instances);
     let founders =
         instances.nodes.iter().filter(|node| node.output().contains("bootstraps a new, empty cluster")).count();
     assert_eq!(founders, 1);
@@ -64,7 +44,7 @@ fn three_instances_with_one_configuration_found_one_cluster_and_a_restart_finds_
     instances.nodes[founder].wait();
     instances.nodes[founder] = instances.begin(founder);
     instances.nodes[founder].until_ready();
-    assert_eq!(instances.cluster(), name);
+    assert_eq!(common_name(&instances), name);
     assert_eq!(instances.nodes[founder].connect().call(&["GET", "key"]), Reply::bulk("value"));
 }
 
@@ -72,8 +52,7 @@ fn three_instances_with_one_configuration_found_one_cluster_and_a_restart_finds_
 /// 40 logins ended with `UNKNOWN` long before their timeout.
 #[test]
 fn whoever_logs_in_in_the_first_seconds_of_a_cluster_is_served() {
-    let peers: Vec<String> = (0..3).map(|_| free_peer_address().to_string()).collect();
-    let mut instances = Instances { seeds: peers.join(","), peers, nodes: Vec::new() };
+    let mut instances = plan(3);
     instances.nodes = (0..3).map(|at| instances.begin(at)).collect();
     let login = |node: &Node, at: usize| {
         let mut client = until("it answers", || TcpStream::connect(node.resp).ok().map(|_| node.connect()));
@@ -103,15 +82,15 @@ fn whoever_logs_in_in_the_first_seconds_of_a_cluster_is_served() {
             scope.spawn(move || login(node, at));
         }
     });
-    instances.cluster();
+    common_name(&instances);
 }
 
 /// Two instances were deployed anew without waiting. The second one was alone when it was told to stop, so it ended at
 /// once, with code 0, and its successors founded an empty cluster.
 #[test]
 fn the_last_of_the_expected_instances_waits_for_a_successor() {
-    let mut instances = Instances::start(2);
-    let name = instances.cluster();
+    let mut instances = plan(2).start_together();
+    let name = common_name(&instances);
     assert_eq!(instances.nodes[0].connect().call(&["SET", "key", "value"]), Reply::ok());
     instances.nodes[0].signal(libc::SIGTERM);
     assert!(instances.nodes[0].wait().success());
@@ -220,7 +199,7 @@ fn instances_with_other_replicas_do_not_vote_together() {
 
 #[test]
 fn five_instances_with_one_configuration_found_one_cluster() {
-    Instances::start(5).cluster();
+    common_name(&plan(5).start_together());
 }
 
 #[test]

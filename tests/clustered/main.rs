@@ -15,10 +15,9 @@ mod rolling_upgrade;
 mod scans;
 mod shutdown;
 mod status;
-#[path = "../support/mod.rs"]
-mod support;
-mod switch;
 mod transports;
+
+use gridkv_tests as support;
 
 /// The same tests run in each replication mode.
 #[path = "."]

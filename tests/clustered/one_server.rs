@@ -4,101 +4,33 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use serde_json::Value;
-
 use crate::network::Network;
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Node, Scratch, free_peer_address, refused, until};
+use crate::support::{Cluster, Node, Scratch, Seeds, free_peer_address, refused, until};
 
-/// Three nodes that keep their directories and peer addresses over restarts.
-struct ThreeNodes {
-    nodes: Vec<Node>,
-    peers: [String; 3],
-    flags: [Vec<String>; 3],
-    folder: Scratch,
-    network: Option<Network>,
+fn three(flags: &[&str]) -> Cluster {
+    start(Cluster::plan(3, flags))
 }
 
-impl ThreeNodes {
-    fn start(flags: &[&str]) -> ThreeNodes {
-        ThreeNodes::start_in(Scratch::new("one-server"), [flags; 3])
-    }
+fn three_in(folder: Scratch, flags: [&[&str]; 3]) -> Cluster {
+    start(Cluster::plan_in(folder, 3, &[]).each_member(|at, member| member.with(flags[at])))
+}
 
-    fn start_in(folder: Scratch, flags: [&[&str]; 3]) -> ThreeNodes {
-        ThreeNodes::start_with(folder, flags, false)
-    }
+fn start(plan: Cluster) -> Cluster {
+    let cluster = plan.seeds(Seeds::All).start();
+    until_well(&cluster);
+    cluster
+}
 
-    fn start_with(folder: Scratch, flags: [&[&str]; 3], has_network: bool) -> ThreeNodes {
-        let peers = [(); 3].map(|()| free_peer_address());
-        let network = has_network.then(|| Network::between(peers.into()));
-        let flags = flags.map(|flags| flags.iter().map(|flag| flag.to_string()).collect());
-        let mut cluster =
-            ThreeNodes { nodes: Vec::new(), peers: peers.map(|it| it.to_string()), flags, folder, network };
-        for at in 0..3 {
-            cluster.nodes.push(cluster.begin(at));
-            cluster.nodes[at].until_ready();
-        }
-        cluster.until_well();
-        cluster
-    }
+/// Sends a command, and returns when the node has begun it.
+fn submit(cluster: &Cluster, at: usize, client: &mut Client, line: &str) {
+    client.send_raw(&encode(&Vec::from_iter(line.split(' '))));
+    cluster.ask(at, "PING");
+}
 
-    /// The first node founds the cluster.
-    fn begin(&self, at: usize) -> Node {
-        let (dir, seeds) = (self.folder.at(&at.to_string()), self.advertised().join(","));
-        let mut flags = vec!["--cores", "1", "--shards", "32", "--peer-listen", &self.peers[at], "--dir", &dir];
-        flags.extend(if self.nodes.is_empty() { vec![] } else { vec!["--seed", &seeds] });
-        flags.extend(self.network.iter().flat_map(|network| ["--advertise", &network.advertised[at]]));
-        flags.extend(self.flags[at].iter().map(String::as_str));
-        Node::begin(&flags)
-    }
-
-    fn advertised(&self) -> &[String] {
-        self.network.as_ref().map_or(&self.peers, |network| &network.advertised)
-    }
-
-    /// Sends a command, and returns when the node has begun it.
-    fn submit(&self, at: usize, client: &mut Client, line: &str) {
-        client.send_raw(&encode(&Vec::from_iter(line.split(' '))));
-        self.ask(at, "PING");
-    }
-
-    fn until_well(&self) {
-        for node in &self.nodes {
-            until("a node may stop", || (node.http_get("/safe-to-restart")?.0 == 200).then_some(()));
-        }
-    }
-
-    fn kill(&mut self, at: usize) {
-        self.nodes[at].signal(libc::SIGKILL);
-        self.nodes[at].wait();
-    }
-
-    /// Starts a node again, and returns the first connection that it takes.
-    fn restart(&mut self, at: usize) -> Client {
-        self.nodes[at] = self.begin(at);
-        until("the node listens", || Client::try_connect(self.nodes[at].resp).ok())
-    }
-
-    fn ask(&self, at: usize, line: &str) -> Reply {
-        ask(&mut self.nodes[at].connect(), line)
-    }
-
-    fn run(&self, at: usize, line: &str) {
-        assert_eq!(self.ask(at, line), Reply::ok(), "{line}");
-    }
-
-    fn each<T>(&self, look: impl Fn(&mut Client) -> T) -> Vec<T> {
-        self.nodes.iter().map(|node| look(&mut node.connect())).collect()
-    }
-
-    /// The exit code and the output of `gridkv-node admin`.
-    fn admin(&self, at: usize, words: &[&str]) -> (i32, String) {
-        let ended = refused(&[&["admin"], words, &["--node", &self.nodes[at].resp.to_string()]].concat());
-        (ended.status.code().unwrap(), ended.output)
-    }
-
-    fn status(&self, at: usize) -> Value {
-        serde_json::from_slice(self.ask(at, "CLUSTER GRIDKV STATUS").bytes()).unwrap()
+fn until_well(cluster: &Cluster) {
+    for node in &cluster.nodes {
+        until("a node may stop", || (node.http_get("/safe-to-restart")?.0 == 200).then_some(()));
     }
 }
 
@@ -128,7 +60,7 @@ fn catalog(client: &mut Client) -> Vec<Reply> {
 
 #[test]
 fn users_are_made_turned_off_and_deleted_on_all_nodes() {
-    let cluster = ThreeNodes::start(&[]);
+    let cluster = three(&[]);
     for user in ["ann", "bob", "eve"] {
         cluster.run(0, &format!("ACL SETUSER {user} on >sesame ~* +@all"));
     }
@@ -156,7 +88,7 @@ fn users_are_made_turned_off_and_deleted_on_all_nodes() {
 
 #[test]
 fn a_node_that_was_away_has_all_changes_at_its_first_connection_and_so_has_a_cluster_that_was_down() {
-    let mut cluster = ThreeNodes::start(&[]);
+    let mut cluster = three(&[]);
     cluster.run(0, "ACL SETUSER ann on >sesame +@all");
     // The first round stays in the map, and the second is trimmed from it.
     for (away, padding) in [(2, 0), (1, 100_000)] {
@@ -170,7 +102,7 @@ fn a_node_that_was_away_has_all_changes_at_its_first_connection_and_so_has_a_clu
         assert!(!logs_in(first, "ann"));
         assert_eq!(catalog(first), catalog(&mut cluster.nodes[0].connect()));
         assert_eq!(ask(first, &format!("EVALSHA {script} 0")), Reply::Integer(away as i64));
-        cluster.until_well();
+        until_well(&cluster);
     }
     let before = catalog(&mut cluster.nodes[0].connect());
     assert!(fs::metadata(cluster.folder.join("0/map")).unwrap().len() < 50_000);
@@ -184,13 +116,13 @@ fn a_node_that_was_away_has_all_changes_at_its_first_connection_and_so_has_a_clu
 
 #[test]
 fn a_node_without_a_quorum_refuses_changes_and_all_end_equal_after_kills_and_pauses() {
-    let mut cluster = ThreeNodes::start(&[]);
+    let mut cluster = three(&[]);
     cluster.nodes[1..].iter().for_each(|node| node.signal(libc::SIGSTOP));
     for line in ["ACL SETUSER lonely on", "CONFIG SET slowlog-max-len 3"] {
         assert!(text(&cluster.ask(0, line)).starts_with("CLUSTERDOWN"), "{line}");
     }
     cluster.nodes[1..].iter().for_each(|node| node.signal(libc::SIGCONT));
-    cluster.until_well();
+    until_well(&cluster);
 
     let (goes_on, addresses) = (AtomicBool::new(true), [0, 1].map(|at| cluster.nodes[at].resp));
     let change = |at: usize| {
@@ -234,10 +166,10 @@ fn a_node_without_a_quorum_refuses_changes_and_all_end_equal_after_kills_and_pau
 #[test]
 fn settings_are_shared_unless_they_describe_a_machine_and_each_has_an_origin() {
     let flags: [&[&str]; 3] = [&[], &["--slowlog-len", "9"], &["--query-buffer", "4mb", "--max-value", "2mb"]];
-    let mut cluster = ThreeNodes::start_in(Scratch::new("settings"), flags);
-    let values = |cluster: &ThreeNodes, name| cluster.each(|client| setting(client, name));
-    let rows = |cluster: &ThreeNodes, name: &str| {
-        let (_, table) = cluster.admin(0, &["settings"]);
+    let mut cluster = three_in(Scratch::new("settings"), flags);
+    let values = |cluster: &Cluster, name| cluster.each(|client| setting(client, name));
+    let rows = |cluster: &Cluster, name: &str| {
+        let table = cluster.nodes[0].admin(&["settings"]).text();
         let rows = table.lines().map(|line| Vec::from_iter(line.split_whitespace()));
         Vec::from_iter(rows.filter(|row| row[0] == name).map(|row| row[1..].join(" ")))
     };
@@ -253,7 +185,7 @@ fn settings_are_shared_unless_they_describe_a_machine_and_each_has_an_origin() {
     assert!(refusal.contains(&cluster.nodes[2].resp.to_string()), "{refusal}");
     cluster.kill(1);
     assert_eq!(setting(&mut cluster.restart(1), "slowlog-max-len"), "5");
-    assert_eq!(cluster.admin(2, &["unset", "slowlog_len"]).0, 0);
+    assert_eq!(cluster.nodes[2].admin(&["unset", "slowlog_len"]).code, 0);
     assert_eq!(values(&cluster, "slowlog-max-len"), ["128", "9", "128"]);
     assert!(rows(&cluster, "slowlog_len").contains(&format!("{} flag: --slowlog-len 9", cluster.nodes[1].resp)));
 }
@@ -263,7 +195,7 @@ fn with_an_aclfile_each_node_keeps_its_own_until_the_operator_has_seen_the_diffe
     let folder = Scratch::new("share");
     let file = folder.at("users.acl");
     fs::write(&file, "user default on nopass ~* &* +@all\nuser ann on >sesame +@all\n").unwrap();
-    let mut cluster = ThreeNodes::start_in(folder, [&[], &[], &["--aclfile", &file]]);
+    let mut cluster = three_in(folder, [&[], &[], &["--aclfile", &file]]);
     cluster.run(0, "ACL SETUSER bob on >sesame +@all");
     cluster.run(0, "CONFIG SET slowlog-max-len 5");
     cluster.run(1, "CONFIG SET timeout 900");
@@ -271,13 +203,14 @@ fn with_an_aclfile_each_node_keeps_its_own_until_the_operator_has_seen_the_diffe
     assert_eq!(cluster.each(|client| logs_in(client, "bob")), [true, false, false]);
     assert_eq!(cluster.each(|client| setting(client, "slowlog-max-len")), ["5", "128", "128"]);
     let differing = serde_json::json!({ "shared": false, "differing": [cluster.nodes[1].resp, cluster.nodes[2].resp] });
-    until("the status names the others", || (cluster.status(0)["users"] == differing).then_some(()));
+    until("the status names the others", || (cluster.nodes[0].status()["users"] == differing).then_some(()));
 
-    let (code, shown) = cluster.admin(0, &["share"]);
+    let ended = cluster.nodes[0].admin(&["share"]);
+    let (code, shown) = (ended.code, ended.text());
     let parts = ["the user ann is deleted", "the user bob is added", "slowlog_len changes", "timeout changes", "--yes"];
     assert!(code != 0 && parts.iter().all(|part| shown.contains(part)), "{shown}");
     let (mut ann, mut bob) = (as_user(&cluster.nodes[2], "ann"), as_user(&cluster.nodes[0], "bob"));
-    assert_eq!(cluster.admin(0, &["share", "--yes"]).0, 0);
+    assert_eq!(cluster.nodes[0].admin(&["share", "--yes"]).code, 0);
     assert_eq!((ann.try_call(&["PING"]).is_some(), bob.try_call(&["PING"]).is_some()), (false, true));
     assert_eq!(cluster.each(|client| setting(client, "timeout")), ["0"; 3]);
     assert_eq!(cluster.each(|client| ask(client, "FCALL f 0").integer()), [7; 3]);
@@ -285,7 +218,7 @@ fn with_an_aclfile_each_node_keeps_its_own_until_the_operator_has_seen_the_diffe
     // The file has no effect at a start any more.
     cluster.kill(2);
     assert_eq!(catalog(&mut cluster.restart(2)), catalog(&mut cluster.nodes[0].connect()));
-    assert_eq!(cluster.status(0)["users"], serde_json::json!({ "shared": true, "differing": [] }));
+    assert_eq!(cluster.nodes[0].status()["users"], serde_json::json!({ "shared": true, "differing": [] }));
     cluster.nodes[2].signal(libc::SIGHUP);
     until("the signal is handled", || cluster.nodes[2].output().contains("SIGHUP was handled").then_some(()));
     assert_eq!(cluster.each(|client| (logs_in(client, "ann"), logs_in(client, "bob"))), [(false, true); 3]);
@@ -299,7 +232,7 @@ fn no_file_and_no_log_has_a_password_and_the_secret_lets_a_locked_out_operator_i
     let [secret, other] = ["secret", "other"].map(|name| folder.at(name));
     assert!([&secret, &other].iter().all(|file| refused(&["secret", "init", file]).status.success()));
     let flags = ["--secret-file", &secret, "--backend", "file"];
-    let cluster = ThreeNodes::start_in(folder, [&flags; 3]);
+    let cluster = three_in(folder, [&flags; 3]);
     cluster.run(0, "ACL SETUSER ann on >sesame");
     cluster.run(1, "CONFIG SET masterauth sesame requirepass sesame");
     assert_eq!(cluster.each(|client| (ask(client, "PING").is_error(), logs_in(client, "default"))), [(true, true); 3]);
@@ -325,7 +258,7 @@ fn no_file_and_no_log_has_a_password_and_the_secret_lets_a_locked_out_operator_i
 
 #[test]
 fn a_backup_brings_users_and_settings_only_to_a_new_node() {
-    let cluster = ThreeNodes::start(&["--backend", "file"]);
+    let cluster = three(&["--backend", "file"]);
     cluster.run(0, "ACL SETUSER ann on >sesame ~a:* +get (~b +set)");
     cluster.run(1, "CONFIG SET slowlog-max-len 5");
     cluster.run(2, "SET k v");
@@ -418,47 +351,47 @@ fn a_file_without_default_leaves_the_default_of_the_cluster_as_it_is() {
 /// takes seconds, and meanwhile a node with an `aclfile` ends the sharing.
 #[test]
 fn a_change_names_a_running_node_that_has_not_confirmed_it_and_none_begins_a_catalog_that_has_ended() {
-    let cluster = ThreeNodes::start(&[]);
+    let cluster = three(&[]);
     cluster.nodes[2].signal(libc::SIGSTOP);
-    let is_missed = |at: usize| cluster.status(at)["members"]["alive"] == 2;
+    let is_missed = |at: usize| cluster.nodes[at].status()["members"]["alive"] == 2;
     until("it gets no maps any more", || (0..2).all(is_missed).then_some(()));
     assert!(!cluster.nodes[0].connect().call(&library("f", 100_000)).is_error());
     assert!(std::process::Command::new("mkfifo").arg(cluster.folder.join("2/catalog")).status().unwrap().success());
     cluster.nodes[2].signal(libc::SIGCONT);
-    cluster.until_well();
+    until_well(&cluster);
 
     let (mut first, mut second) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
-    cluster.submit(0, &mut first, "CONFIG SET slowlog-max-len 5");
+    submit(&cluster, 0, &mut first, "CONFIG SET slowlog-max-len 5");
     until("it is agreed", || (setting(&mut cluster.nodes[1].connect(), "slowlog-max-len") == "5").then_some(()));
-    cluster.submit(0, &mut second, "CONFIG SET slowlog-max-len 6");
+    submit(&cluster, 0, &mut second, "CONFIG SET slowlog-max-len 6");
     let (file, peer) = (cluster.folder.at("users.acl"), free_peer_address().to_string());
     fs::write(&file, "user default on nopass +@all\n").unwrap();
-    let flags = ["--cores", "1", "--shards", "32", "--peer-listen", &peer, "--seed", &cluster.peers[0]];
+    let flags = ["--cores", "1", "--shards", "32", "--peer-listen", &peer, "--seed", &cluster.members[0].peer];
     let _fourth = Node::start(&[&flags[..], &["--aclfile", &file]].concat());
     let (first, second) = (first.receive(), second.receive());
     let names_it = first.is_error()
         && text(&first).starts_with("UNKNOWN")
         && text(&first).contains(&cluster.nodes[2].resp.to_string());
-    let is_shared = cluster.status(0)["users"]["shared"] == true;
+    let is_shared = cluster.nodes[0].status()["users"]["shared"] == true;
     assert!(names_it && !is_shared && second.is_error(), "{first:?}, {second:?}, shared: {is_shared}");
 }
 
 /// While a node is frozen, each change takes a second, so others happen meanwhile.
 #[test]
 fn a_user_who_loses_his_rights_while_his_change_waits_changes_nothing_and_is_not_spared() {
-    let cluster = ThreeNodes::start(&[]);
+    let cluster = three(&[]);
     for user in ["ann", "bob", "eve"] {
         cluster.run(0, &format!("ACL SETUSER {user} on >sesame +@all"));
     }
     let [mut ann, mut bob, mut eve] = ["ann", "bob", "eve"].map(|user| as_user(&cluster.nodes[0], user));
     let mut operators = [0, 1].map(|at| cluster.nodes[at].connect());
     cluster.nodes[2].signal(libc::SIGSTOP);
-    cluster.submit(0, &mut bob, "ACL SETUSER first");
+    submit(&cluster, 0, &mut bob, "ACL SETUSER first");
     until("it is agreed", || (cluster.ask(1, "ACL GETUSER first") != Reply::Null).then_some(()));
-    cluster.submit(0, &mut operators[0], "ACL DELUSER ann");
-    cluster.submit(0, &mut ann, "ACL SETUSER ann on >sesame");
-    cluster.submit(0, &mut eve, "ACL SETUSER eve +@all >second");
-    cluster.submit(1, &mut operators[1], "ACL SETUSER bob off");
+    submit(&cluster, 0, &mut operators[0], "ACL DELUSER ann");
+    submit(&cluster, 0, &mut ann, "ACL SETUSER ann on >sesame");
+    submit(&cluster, 0, &mut eve, "ACL SETUSER eve +@all >second");
+    submit(&cluster, 1, &mut operators[1], "ACL SETUSER bob off");
     until("bob is off", || {
         text(&cluster.ask(0, "ACL GETUSER bob").elements()[1].elements()[0]).eq("off").then_some(())
     });
@@ -476,7 +409,7 @@ fn a_user_who_loses_his_rights_while_his_change_waits_changes_nothing_and_is_not
 
 #[test]
 fn a_frozen_node_is_named_by_commands_about_connections_and_ends_those_of_a_deleted_user_when_it_goes_on() {
-    let cluster = ThreeNodes::start(&[]);
+    let cluster = three(&[]);
     cluster.run(0, "ACL SETUSER ann on >sesame +@all");
     let mut ann = Vec::from_iter(cluster.nodes.iter().map(|node| as_user(node, "ann")));
     let frozen = cluster.nodes[2].resp;
@@ -499,15 +432,17 @@ fn a_frozen_node_is_named_by_commands_about_connections_and_ends_those_of_a_dele
 
 #[test]
 fn a_node_that_is_cut_off_refuses_changes_and_all_end_equal_after_partitions_and_kills() {
-    let mut cluster = ThreeNodes::start_with(Scratch::new("partitions"), [&[]; 3], true);
+    let plan = Cluster::plan(3, &[]);
+    let network = Network::between(plan.members.iter().map(|member| member.peer.parse().unwrap()).collect());
+    let mut cluster = start(plan.each_member(|at, member| member.with(&["--advertise", &network.advertised[at]])));
     // The oldest node leads, and is cut off first. The second one is killed before its partition ends.
     for (lonely, other) in [(0, 1), (1, 2)] {
         cluster.run(other, "ACL SETUSER ann on >sesame +@all");
         let mut ann = as_user(&cluster.nodes[lonely], "ann");
-        cluster.network.as_ref().unwrap().cut_off(lonely, cluster.nodes[lonely].pid());
+        network.cut_off(lonely, cluster.nodes[lonely].pid());
         let mut refused = ["ACL SETUSER lonely on", "CONFIG SET slowlog-log-slower-than 3"].map(|line| {
             let mut client = cluster.nodes[lonely].connect();
-            cluster.submit(lonely, &mut client, line);
+            submit(&cluster, lonely, &mut client, line);
             client
         });
         for line in ["ACL DELUSER ann", &format!("CONFIG SET slowlog-max-len {other}")] {
@@ -521,13 +456,13 @@ fn a_node_that_is_cut_off_refuses_changes_and_all_end_equal_after_partitions_and
         if lonely == 1 {
             cluster.kill(lonely);
         }
-        cluster.network.as_ref().unwrap().heal();
+        network.heal();
         if lonely == 1 {
             assert_eq!(catalog(&mut cluster.restart(lonely)), wanted);
         }
         until("all nodes are equal", || cluster.each(catalog).iter().all(|it| *it == wanted).then_some(()));
         until("the deleted user's connection ends", || ann.try_call(&["PING"]).is_none().then_some(()));
-        cluster.until_well();
+        until_well(&cluster);
         assert_eq!(cluster.ask(lonely, "ACL USERS").elements(), [Reply::bulk("default")]);
     }
 }
@@ -549,8 +484,8 @@ fn a_node_that_has_lost_its_catalog_starts_only_when_its_operator_says_so() {
 
 #[test]
 fn a_script_that_one_node_has_loaded_runs_through_all_until_it_is_flushed() {
-    let mut cluster = ThreeNodes::start(&[]);
-    let load = |cluster: &ThreeNodes, at: usize| {
+    let mut cluster = three(&[]);
+    let load = |cluster: &Cluster, at: usize| {
         text(&cluster.nodes[at].connect().call(&["SCRIPT", "LOAD", "return redis.call('incr', KEYS[1])"]))
     };
     let name = load(&cluster, 0);
@@ -576,7 +511,7 @@ fn field(node: &Reply, name: &str) -> String {
 
 #[test]
 fn all_nodes_name_one_that_is_ready_and_announce_another_when_it_dies_or_is_drained() {
-    let mut cluster = ThreeNodes::start(&["--sentinel-name", "shop"]);
+    let mut cluster = three(&["--sentinel-name", "shop"]);
     for name in ["", "my shop", "a\r\nb"] {
         assert!(cluster.nodes[0].connect().call(&["CONFIG", "SET", "sentinel-name", name]).is_error(), "{name:?}");
     }
@@ -600,17 +535,17 @@ fn all_nodes_name_one_that_is_ready_and_announce_another_when_it_dies_or_is_drai
     cluster.kill(0);
     until_switch_to(ports[1]);
     cluster.restart(0);
-    cluster.until_well();
+    until_well(&cluster);
     until("the node that is back takes no clients", || (cluster.each(master) == [Some(ports[1]); 3]).then_some(()));
-    cluster.run(0, &format!("CLUSTER GRIDKV DRAIN {}", cluster.peers[1]));
+    cluster.run(0, &format!("CLUSTER GRIDKV DRAIN {}", cluster.members[1].peer));
     until_switch_to(ports[2]);
     until("all name the third", || (cluster.each(master) == [Some(ports[2]); 3]).then_some(()));
 }
 
 #[test]
 fn role_info_and_wait_count_the_same_replicas() {
-    let mut cluster = ThreeNodes::start(&[]);
-    let counts = |cluster: &ThreeNodes| {
+    let mut cluster = three(&[]);
+    let counts = |cluster: &Cluster| {
         let client = &mut cluster.nodes[0].connect();
         ask(client, "SET k v");
         let (info, role) = (text(&ask(client, "INFO replication")), ask(client, "ROLE"));

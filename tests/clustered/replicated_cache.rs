@@ -1,15 +1,10 @@
 //! A cache with copies, under the replicated log: memory limits, eviction, flushing, slots, and the lag of replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::TcpListener;
 use std::ops::Range;
-use std::time::Duration;
 
 use crate::support::resp::{Client, Reply, ask};
-use crate::support::{Node, free_address, free_peer_address, node_command, until};
-use futures_lite::future::block_on;
-use gridkv::GridKv;
-use serde_json::Value;
+use crate::support::{Cluster, Node, free_port_pair, until};
 
 const SHARDS: u64 = 32;
 const MIB: u64 = 1 << 20;
@@ -17,45 +12,22 @@ const MIB: u64 = 1 << 20;
 const PER_MIB: usize = 950;
 
 /// Three nodes, each with its own further flags, when all copies are complete and each node has its primaries.
-fn cluster(flags: [&[&str]; 3]) -> [Node; 3] {
-    let peers = [(); 3].map(|()| free_peer_address().to_string());
-    let mut nodes = std::array::from_fn(|at| {
-        let mut all = vec!["--replication", "log", "--shards", "32", "--cluster-timeout", "20s"];
-        all.extend(["--peer-listen", &peers[at], "--scan-scope", "node"]);
-        all.extend(["--seed", &peers[0]].iter().filter(|_| at > 0));
-        all.extend(["--cores", "1"].iter().filter(|_| !flags[at].contains(&"--cores")));
-        all.extend(flags[at]);
-        if at == 0 { Node::start(&all) } else { Node::begin(&all) }
+fn cluster(flags: [&[&str]; 3]) -> Vec<Node> {
+    let plan = Cluster::plan(3, &["--replication", "log", "--scan-scope", "node"]);
+    let mut plan = plan.each_member(|at, member| member.with(flags[at]).patient().without_dir());
+    plan.grow_to(1);
+    let cluster = plan.start_together();
+    cluster.until_all("the cluster is at rest", |status| {
+        status["state"] == "ok"
+            && status["members"]["alive"] == 3
+            && status["shards"]["moving"] == 0
+            && status["lag"]["primary_of"].as_u64().is_some_and(|count| count.abs_diff(SHARDS / 3) <= 2)
     });
-    for node in &mut nodes {
-        node.until_ready();
-    }
-    until("the cluster is at rest", || {
-        let rests = |node: &Node| {
-            let status = admin(node, "STATUS");
-            status["state"] == "ok"
-                && status["members"]["alive"] == 3
-                && status["shards"]["moving"] == 0
-                && status["lag"]["primary_of"].as_u64().is_some_and(|count| count.abs_diff(SHARDS / 3) <= 2)
-        };
-        nodes.iter().all(rests).then_some(())
-    });
-    nodes
-}
-
-fn admin(node: &Node, what: &str) -> Value {
-    serde_json::from_slice(node.connect().call(&["CLUSTER", "GRIDKV", what]).bytes()).expect("JSON")
-}
-
-/// The value of a sample on the metrics page.
-fn metric(node: &Node, name: &str) -> f64 {
-    let (_, page) = node.http_get("/metrics").expect("the page");
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.unwrap_or_else(|| panic!("no {name}")).parse().expect("a number")
+    cluster.nodes
 }
 
 fn memory(node: &Node) -> u64 {
-    metric(node, "gridkv_memory_bytes") as u64
+    node.metric("gridkv_memory_bytes") as u64
 }
 
 fn configure(nodes: &[Node], setting: &str) {
@@ -117,7 +89,7 @@ fn assert_even(nodes: &[Node], keys: &BTreeSet<Vec<u8>>) {
 #[test]
 fn a_full_cache_takes_writes_under_each_policy_and_its_copies_stay_equal() {
     let nodes = cluster([&["--maxmemory", "1mb"]; 3]);
-    let evicted = || nodes.iter().map(|node| metric(node, "gridkv_evicted_keys_total")).sum::<f64>() as usize;
+    let evicted = || nodes.iter().map(|node| node.metric("gridkv_evicted_keys_total")).sum::<f64>() as usize;
     let policies = "allkeys-lru allkeys-lfu allkeys-random volatile-lru volatile-lfu volatile-random volatile-ttl";
     for (round, policy) in policies.split(' ').enumerate() {
         configure(&nodes, &format!("maxmemory-policy {policy}"));
@@ -132,11 +104,11 @@ fn a_full_cache_takes_writes_under_each_policy_and_its_copies_stay_equal() {
     }
     let info = ask(&mut nodes[1].connect(), "INFO memory");
     assert!(String::from_utf8_lossy(info.bytes()).contains("maxmemory_policy_halted:\r\n"));
-    admin(&nodes[0], "REPAIR");
-    let repair = until("the repair ends", || Some(admin(&nodes[0], "REPAIR-STATUS")).filter(|r| r["running"] == false));
+    nodes[0].json("REPAIR");
+    let repair = until("the repair ends", || Some(nodes[0].json("REPAIR-STATUS")).filter(|r| r["running"] == false));
     let counts = ["shards", "done", "differed", "incomplete"].map(|name| repair[name].as_u64());
     assert_eq!(counts, [SHARDS, SHARDS, 0, 0].map(Some), "{repair}");
-    assert!(nodes.iter().all(|node| metric(node, "gridkv_cluster_log_mismatches_total") == 0.0));
+    assert!(nodes.iter().all(|node| node.metric("gridkv_cluster_log_mismatches_total") == 0.0));
 }
 
 #[test]
@@ -170,7 +142,7 @@ fn without_a_policy_all_primaries_refuse_writes_while_one_replica_is_full() {
     assert_eq!(kept.len() + refused.len(), 2 * PER_MIB, "a refused write changes nothing, and nothing is evicted");
     // What a process uses besides data may take half of its limit.
     assert!(kept.len() > PER_MIB / 3 && memory(&nodes[2]) <= MIB + MIB / 4, "{} keys", kept.len());
-    let status = until("the status says so", || Some(admin(&nodes[0], "STATUS")).filter(|s| s["state"] == "full"));
+    let status = until("the status says so", || Some(nodes[0].status()).filter(|s| s["state"] == "full"));
     assert!(status["to_do"].as_str().is_some_and(|text| text.starts_with("the memory of the replica ")), "{status}");
 
     let deleted = pipeline(&mut client, kept.iter().map(|key| format!("DEL {}", key.escape_ascii())));
@@ -196,7 +168,7 @@ fn keys_that_are_read_only_at_replicas_are_not_evicted() {
     }
     let kept = equal_keys(&nodes);
     let left = hot.iter().filter(|key| kept.contains(key.as_bytes())).count();
-    let forwarded = metric(&nodes[1], "gridkv_cluster_log_forwarded_total") as usize;
+    let forwarded = nodes[1].metric("gridkv_cluster_log_forwarded_total") as usize;
     assert!(forwarded < hot.len(), "the replica serves the reads itself, but has forwarded {forwarded}");
     assert!(hot.len() > 50 && left >= hot.len() * 9 / 10, "{left} of {}", hot.len());
 }
@@ -230,44 +202,22 @@ fn flushing_empties_all_shards_in_the_order_of_the_connection() {
     // Two copies are the quorum, so the shards of a dead node take no writes.
     nodes[2].signal(libc::SIGKILL);
     nodes[2].wait();
-    until("the others know", || (admin(&nodes[0], "STATUS")["state"] == "blocked").then_some(()));
+    until("the others know", || (nodes[0].status()["state"] == "blocked").then_some(()));
     let reply = ask(&mut client, "FLUSHALL");
     assert!(reply.bytes().starts_with(b"UNKNOWN some keys may be left"), "{reply:?}");
 }
 
 #[test]
-fn an_application_clears_the_whole_cluster() {
-    let peer = free_peer_address().to_string();
-    let flags = ["--replication", "log", "--replicas", "1", "--shards", "32", "--cores", "1", "--peer-listen", &peer];
-    let node = Node::start(&flags);
-    write(&mut node.connect(), 0..200);
-    let builder = GridKv::builder().cores("1").unwrap().shards(32).unwrap().peer_listen(free_peer_address());
-    let db = builder.seeds([peer]).shutdown_timeout(Duration::ZERO).start().unwrap();
-    until("each has its shards", || {
-        let status = admin(&node, "STATUS");
-        (status["shards"]["moving"] == 0 && status["here"]["copies"] == SHARDS / 2).then_some(())
-    });
-    assert!(!keys(&node).is_empty());
-    block_on(db.clear()).unwrap();
-    until("the other node is empty", || keys(&node).is_empty().then_some(()));
-    assert!((0..200).all(|key| block_on(db.get(format!("key:{key}"))) == Ok(None)));
-}
-
-#[test]
 fn slots_name_the_core_of_each_primary() {
-    let two_ports = || {
-        let first = free_address().port();
-        TcpListener::bind(("127.0.0.1", first.checked_add(1)?)).is_ok().then(|| first.to_string())
-    };
-    let ports = [(); 3].map(|()| until("two free ports, one after the other", two_ports));
+    let ports = [(); 3].map(|()| free_port_pair().to_string());
     let flags = ports.each_ref().map(|port| ["--cores", "2", "--core-ports", port]);
     let nodes = cluster(flags.each_ref().map(|flags| &flags[..]));
     let first_ports: BTreeMap<u64, i64> = (nodes.iter().zip(&ports))
-        .map(|(node, port)| (admin(node, "STATUS")["me"].as_u64().expect("a number"), port.parse().expect("a port")))
+        .map(|(node, port)| (node.status()["me"].as_u64().expect("a number"), port.parse().expect("a port")))
         .collect();
     for node in &nodes {
         until("the slots lead to the primaries", || {
-            let (shards, ranges) = (admin(node, "SHARDS"), ask(&mut node.connect(), "CLUSTER SLOTS"));
+            let (shards, ranges) = (node.json("SHARDS"), ask(&mut node.connect(), "CLUSTER SLOTS"));
             let mut named = Vec::new();
             for range in ranges.elements().iter().map(Reply::elements) {
                 assert_eq!(range.len(), 3, "no replica is listed");
@@ -283,9 +233,9 @@ fn slots_name_the_core_of_each_primary() {
 #[test]
 fn a_frozen_replica_lags_at_each_other_node_until_it_has_caught_up() {
     let nodes = cluster([&[]; 3]);
-    let me = admin(&nodes[2], "STATUS")["me"].clone();
+    let me = nodes[2].status()["me"].clone();
     let lag = |node: &Node| {
-        let replicas = admin(node, "STATUS")["lag"]["replicas"].clone();
+        let replicas = node.status()["lag"]["replicas"].clone();
         replicas.as_array().expect("a list").iter().find(|replica| replica["no"] == me).expect("it is there").clone()
     };
     nodes[2].signal(libc::SIGSTOP);
@@ -294,16 +244,15 @@ fn a_frozen_replica_lags_at_each_other_node_until_it_has_caught_up() {
         let seen = until("the lag has grown", || Some(lag(node)).filter(|lag| lag["seconds"].as_f64() > Some(0.5)));
         assert!(seen["records"].as_u64() >= Some(30), "{seen}");
         let replica = format!("{{replica={}}}", seen["peer"]);
-        assert!(metric(node, &format!("gridkv_cluster_replica_lag_seconds{replica}")) > 0.5);
-        assert!(metric(node, &format!("gridkv_cluster_replica_lag_records{replica}")) >= 30.0);
+        assert!(node.metric(&format!("gridkv_cluster_replica_lag_seconds{replica}")) > 0.5);
+        assert!(node.metric(&format!("gridkv_cluster_replica_lag_records{replica}")) >= 30.0);
     }
-    let shown = node_command(&["admin", "--node", &nodes[0].resp.to_string(), "status"]).output().expect("it runs");
-    let shown = String::from_utf8_lossy(&shown.stdout);
+    let shown = nodes[0].admin(&["status"]).stdout;
     let line = shown.lines().find(|line| line.starts_with("replica lag")).unwrap_or_else(|| panic!("{shown}"));
     assert!(line.contains(&format!("{}: ", lag(&nodes[0])["peer"].as_str().expect("text"))), "{line}");
     assert!(line.contains(" records, "), "{line}");
     until("the log has the failover", || nodes[..2].iter().any(|n| n.output().contains("failover")).then_some(()));
-    assert!(metric(&nodes[0], "gridkv_cluster_operations_total") >= 200.0);
+    assert!(nodes[0].metric("gridkv_cluster_operations_total") >= 200.0);
 
     nodes[2].signal(libc::SIGCONT);
     until("it has caught up", || nodes[..2].iter().all(|node| lag(node)["records"] == 0).then_some(()));

@@ -6,80 +6,14 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Node, PATIENCE, Scratch, cpus, node_command, until};
+use crate::support::{Cluster, Node, PATIENCE, node_command, until};
 use serde_json::Value;
 
 const ON_DISK: &[&str] = &["--backend", "file"];
 const KEYS: usize = 200;
 
-/// Processes with directories, so that each can be started again. Every second one has two cores.
-struct Members {
-    nodes: Vec<Node>,
-    peers: Vec<String>,
-    folder: Scratch,
-    flags: Vec<&'static str>,
-}
-
-impl Members {
-    /// `number` is unique among the tests.
-    fn start(number: usize, count: usize, flags: &[&'static str]) -> Members {
-        let pid = std::process::id();
-        let folder = Scratch::new("commands");
-        // Addresses that only this process uses, so they are free when a node returns.
-        let peer = |at| format!("127.{}.{}.{}:7383", 65 + (pid >> 8 & 0x3f), pid & 0xff, number * 8 + at + 1);
-        let peers = (0..count).map(peer).collect();
-        let mut members = Members { nodes: Vec::new(), peers, folder, flags: flags.to_vec() };
-        for at in 0..count {
-            let mut node = members.begin(at, 0..at);
-            node.until_ready();
-            members.nodes.push(node);
-        }
-        members.until_whole();
-        members
-    }
-
-    fn begin(&self, at: usize, seeds: impl Iterator<Item = usize>) -> Node {
-        let (cores, dir) = ((1 + at % 2).min(cpus()).to_string(), self.folder.join(at.to_string()));
-        let mut flags = vec!["--cores", &cores, "--shards", "32", "--peer-listen", &self.peers[at]];
-        flags.extend(["--dir", dir.to_str().expect("a plain path")]);
-        if !self.flags.contains(&"--cluster-timeout") {
-            // These tests check the replies, not the speed of a busy machine.
-            flags.extend(["--cluster-timeout", "20s"]);
-        }
-        seeds.for_each(|seed| flags.extend(["--seed", &self.peers[seed]]));
-        Node::begin(&[&flags[..], &self.flags].concat())
-    }
-
-    fn kill(&mut self, at: usize) {
-        self.nodes[at].signal(libc::SIGKILL);
-        self.nodes[at].wait();
-    }
-
-    fn start_again(&mut self, at: usize) {
-        self.nodes[at] = self.begin(at, (0..self.peers.len()).filter(|seed| *seed != at));
-        self.nodes[at].until_ready();
-        self.until_whole();
-    }
-
-    fn until_whole(&self) {
-        for node in &self.nodes {
-            until("every shard has its copies", || {
-                let status = json(node, "STATUS");
-                let all = ["alive", "present"].iter().all(|what| status["members"][what] == self.nodes.len());
-                let rests = ["degraded", "filling", "moving"].iter().all(|what| status["shards"][what] == 0);
-                let votes = self.nodes.len() < 3 || status["voters"].as_array()?.len() >= 3;
-                (all && rests && votes).then_some(())
-            });
-        }
-    }
-
-    fn until_all_say(&self, line: &str, start: &str) {
-        self.nodes.iter().for_each(|node| until_says(node, line, start));
-    }
-}
-
-fn json(node: &Node, what: &str) -> Value {
-    serde_json::from_slice(ask(&mut node.connect(), &format!("CLUSTER GRIDKV {what}")).bytes()).expect("JSON")
+fn until_all_say(cluster: &Cluster, line: &str, start: &str) {
+    cluster.nodes.iter().for_each(|node| until_says(node, line, start));
 }
 
 /// A reply in one line.
@@ -189,7 +123,7 @@ fn a_node_that_is_alone_syncs_for_waitaof_or_says_why_not() {
     ] {
         says(client, line, reply);
     }
-    let members = Members::start(0, 1, &["--backend", "file", "--fsync", "never"]);
+    let members = Cluster::restartable(1, &["--backend", "file", "--fsync", "never"]);
     let client = &mut members.nodes[0].connect();
     write_keys(client);
     says(client, "WAITAOF 0 0 0", "0 0");
@@ -198,7 +132,7 @@ fn a_node_that_is_alone_syncs_for_waitaof_or_says_why_not() {
 
 #[test]
 fn wait_and_waitaof_count_only_copies_that_have_the_writes() {
-    let mut members = Members::start(1, 3, ON_DISK);
+    let mut members = Cluster::restartable(3, ON_DISK);
     let client = &mut members.nodes[1].connect();
     write_keys(client);
     says(client, "WAIT 1 0", "1");
@@ -238,7 +172,7 @@ fn two_keys_led_by(node: &Node) -> [String; 2] {
 #[test]
 fn wait_speaks_about_the_writes_of_its_connection_and_fails_if_a_failover_has_undone_one() {
     const UNDONE: &str = "ERR a failover has undone a write";
-    let members = Members::start(20, 3, ON_DISK);
+    let members = Cluster::restartable(3, ON_DISK);
     let signal = |nodes: &[usize], signal| nodes.iter().for_each(|&at| members.nodes[at].signal(signal));
     let [loser, filler, keeper, idle] = &mut [(); 4].map(|()| members.nodes[0].connect());
     [&mut *loser, &mut *filler, &mut *keeper].into_iter().for_each(|it| says(it, "CLIENT CONSISTENCY one", "OK"));
@@ -276,7 +210,7 @@ fn wait_speaks_about_the_writes_of_its_connection_and_fails_if_a_failover_has_un
 
 #[test]
 fn a_leaderless_cluster_refuses_what_needs_the_log() {
-    let members = Members::start(2, 2, &["--backend", "file", "--replication", "leaderless", "--replicas", "1"]);
+    let members = Cluster::restartable(2, &["--backend", "file", "--replication", "leaderless", "--replicas", "1"]);
     let client = &mut members.nodes[0].connect();
     // The first node is alone until a shard has moved.
     until_says(&members.nodes[0], "WAITAOF 1 0 0", "ERR WAITAOF cannot sync the disks of other nodes");
@@ -286,22 +220,22 @@ fn a_leaderless_cluster_refuses_what_needs_the_log() {
 
 #[test]
 fn the_number_of_copies_changes_and_imported_data_stays() {
-    let mut members = Members::start(3, 3, &["--backend", "file", "--replicas", "1"]);
+    let mut members = Cluster::restartable(3, &["--backend", "file", "--replicas", "1"]);
     let (client, file) = (&mut members.nodes[0].connect(), members.folder.join("dump.rdb"));
     for count in ["0", "8", "many"] {
         says(client, &format!("CLUSTER GRIDKV REPLICAS {count}"), "ERR the number of copies must be from 1 to 7");
     }
-    let set = |members: &Members, copies: usize| {
+    let set = |members: &Cluster, copies: usize| {
         says(&mut members.nodes[0].connect(), &format!("CLUSTER GRIDKV REPLICAS {copies}"), "OK");
         until("each shard has that many copies", || {
-            let shards = json(&members.nodes[0], "SHARDS");
+            let shards = members.nodes[0].json("SHARDS");
             let has = |shard: &Value| shard["serving"] == copies && shard["stage"] == "normal";
             shards.as_array()?.iter().all(has).then_some(())
         });
         members.until_whole();
     };
     says(client, "SET early 1", "OK");
-    assert_eq!(json(&members.nodes[0], "COST REPLICAS 3")["cost"], Value::Null);
+    assert_eq!(members.nodes[0].json("COST REPLICAS 3")["cost"], Value::Null);
     set(&members, 3);
     fs::write(&file, snapshot()).expect("a file in target/tmp");
     run(&["import", file.to_str().expect("a plain path"), "--into", &members.nodes[1].resp.to_string()]);
@@ -309,7 +243,7 @@ fn the_number_of_copies_changes_and_imported_data_stays() {
     read_keys(client);
     members.start_again(1);
 
-    let cost = json(&members.nodes[0], "COST REPLICAS 1")["cost"].to_string();
+    let cost = members.nodes[0].json("COST REPLICAS 1")["cost"].to_string();
     assert!(cost.contains("1 instead of 3 copies"), "{cost}");
     set(&members, 1);
     read_keys(client);
@@ -318,33 +252,33 @@ fn the_number_of_copies_changes_and_imported_data_stays() {
 
 #[test]
 fn the_status_names_damaged_files_while_they_exist() {
-    let members = Members::start(4, 1, ON_DISK);
+    let members = Cluster::restartable(1, ON_DISK);
     let folder = members.folder.join("0/data/damaged");
     fs::create_dir(&folder).expect("a directory in target/tmp");
-    let (status, name) = (json(&members.nodes[0], "STATUS"), folder.display().to_string());
+    let (status, name) = (members.nodes[0].status(), folder.display().to_string());
     assert_eq!(status["here"]["damaged_files"], name);
     assert!(status["to_do"].to_string().contains(&name), "{status}");
     fs::remove_dir(&folder).expect("it is empty");
-    assert_eq!(json(&members.nodes[0], "STATUS")["here"]["damaged_files"], Value::Null);
+    assert_eq!(members.nodes[0].status()["here"]["damaged_files"], Value::Null);
 }
 
 #[test]
 fn a_cluster_follows_through_one_node_and_is_read_only_on_all() {
-    let (mut members, primary) = (Members::start(5, 3, ON_DISK), PlayedPrimary::new());
+    let (mut members, primary) = (Cluster::restartable(3, ON_DISK), PlayedPrimary::new());
     let (follower, other) = (&mut members.nodes[1].connect(), &mut members.nodes[0].connect());
     says(other, "SET old 1", "OK");
     says(follower, &primary.order(), "OK");
-    members.until_all_say("DEL nothing", "READONLY");
+    until_all_say(&members, "DEL nothing", "READONLY");
     let refusal = shown(&ask(other, "REPLICAOF NO ONE"));
     assert!(refusal.starts_with("ERR") && refusal.contains(&members.nodes[1].resp.to_string()), "{refusal}");
 
     let mut link = primary.copy(1);
-    members.until_all_say("GET old", "LOADING");
+    until_all_say(&members, "GET old", "LOADING");
     assert_eq!(members.nodes[2].http_get("/readyz").expect("a page").0, 503);
     let status = run(&["admin", "--node", &members.nodes[2].resp.to_string(), "status"]);
     assert!(status.contains("answers LOADING") && status.contains("REPLICAOF NO ONE"), "{status}");
     link.write_all(&[0]).expect("the node reads");
-    members.until_all_say("GET old", "nil");
+    until_all_say(&members, "GET old", "nil");
     read_keys(other);
 
     // The keys of these commands lie in different shards.
@@ -360,19 +294,19 @@ fn a_cluster_follows_through_one_node_and_is_read_only_on_all() {
     says(&mut members.nodes[2].connect(), "SET a 1", "READONLY");
 
     assert_eq!(ask(follower, "REPLICAOF NO ONE"), Reply::ok());
-    members.until_all_say("SET a 1", "OK");
+    until_all_say(&members, "SET a 1", "OK");
     says(other, "MGET b e", "3 1x");
 }
 
 #[test]
 fn a_late_change_of_the_primary_prolongs_a_key_in_a_cluster() {
-    let (members, primary) = (Members::start(6, 3, &[]), PlayedPrimary::new());
+    let (members, primary) = (Cluster::restartable(3, &[]), PlayedPrimary::new());
     says(&mut members.nodes[0].connect(), &primary.order(), "OK");
     let mut link = primary.copy(0);
     let soon = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock").as_millis() + 300;
     let mut position = send(&mut link, &format!("SET a 1 PXAT {soon};SET b 1 PXAT 1000"));
     until_applied(&members.nodes[0], position);
-    members.until_all_say("MGET a b", "nil nil");
+    until_all_say(&members, "MGET a b", "nil nil");
     position += send(&mut link, "INCR a;PERSIST a;PEXPIREAT b 99999999999999");
     until_applied(&members.nodes[0], position);
     says(&mut members.nodes[1].connect(), "MGET a b", "2 1");
@@ -380,13 +314,13 @@ fn a_late_change_of_the_primary_prolongs_a_key_in_a_cluster() {
 
 #[test]
 fn after_the_death_of_the_follower_any_node_takes_the_next_order() {
-    let (mut members, primary) = (Members::start(7, 3, &[]), PlayedPrimary::new());
+    let (mut members, primary) = (Cluster::restartable(3, &[]), PlayedPrimary::new());
     says(&mut members.nodes[0].connect(), &primary.order(), "OK");
     let _link = primary.copy(0);
     until_applied(&members.nodes[0], 0);
-    members.until_all_say("GET k1", "v1");
+    until_all_say(&members, "GET k1", "v1");
     members.kill(0);
-    until("the status says so", || json(&members.nodes[1], "STATUS")["to_do"].as_str()?.find("at any node"));
+    until("the status says so", || members.nodes[1].status()["to_do"].as_str()?.find("at any node"));
     says(&mut members.nodes[2].connect(), "SET a 1", "READONLY");
     until_says(&members.nodes[1], &primary.order(), "OK");
     let _link = primary.copy(0);
@@ -394,10 +328,10 @@ fn after_the_death_of_the_follower_any_node_takes_the_next_order() {
     members.start_again(0);
 
     says(&mut members.nodes[1].connect(), "REPLICAOF NO ONE", "OK");
-    members.until_all_say("SET a 1", "OK");
+    until_all_say(&members, "SET a 1", "OK");
     says(&mut members.nodes[1].connect(), &primary.order(), "OK");
     let _link = primary.copy(1);
-    members.until_all_say("GET k1", "LOADING");
+    until_all_say(&members, "GET k1", "LOADING");
     members.kill(1);
     until_says(&members.nodes[2], "REPLICAOF NO ONE", "OK The copy was not complete");
     until_says(&members.nodes[0], "DBSIZE", "0");
@@ -406,7 +340,7 @@ fn after_the_death_of_the_follower_any_node_takes_the_next_order() {
 
 #[test]
 fn a_change_that_the_cluster_does_not_confirm_causes_a_new_copy() {
-    let (members, primary) = (Members::start(8, 3, &["--cluster-timeout", "2s"]), PlayedPrimary::new());
+    let (members, primary) = (Cluster::restartable(3, &["--cluster-timeout", "2s"]), PlayedPrimary::new());
     let follower = &members.nodes[0];
     says(&mut follower.connect(), &primary.order(), "OK");
     let mut link = primary.copy(0);
@@ -417,21 +351,21 @@ fn a_change_that_the_cluster_does_not_confirm_causes_a_new_copy() {
     members.nodes[1..].iter().for_each(|node| node.signal(libc::SIGCONT));
     let _link = primary.copy(0);
     until_applied(follower, 0);
-    members.until_all_say("MGET a k1", "nil v1");
+    until_all_say(&members, "MGET a k1", "nil v1");
 }
 
 /// The old follower must not remove what clients have written since.
 #[test]
 fn a_follower_that_was_replaced_in_a_pause_ends_its_link() {
-    let (members, primary) = (Members::start(9, 3, &[]), PlayedPrimary::new());
+    let (members, primary) = (Cluster::restartable(3, &[]), PlayedPrimary::new());
     says(&mut members.nodes[0].connect(), &primary.order(), "OK");
     let _link = primary.copy(0);
     until_applied(&members.nodes[0], 0);
-    members.until_all_say("GET k1", "v1");
+    until_all_say(&members, "GET k1", "v1");
     members.nodes[0].signal(libc::SIGSTOP);
     until_says(&members.nodes[1], "REPLICAOF NO ONE", "OK The link to the primary was not up");
     members.nodes[0].signal(libc::SIGCONT);
     until_says(&members.nodes[0], "ROLE", "master");
-    members.until_all_say("SET a 1", "OK");
+    until_all_say(&members, "SET a 1", "OK");
     read_keys(&mut members.nodes[0].connect());
 }

@@ -1,5 +1,5 @@
-//! Clusters under the replicated log, as real processes and as embedded nodes: commands give the replies of a single
-//! node, and the loss of a primary costs time and nothing else.
+//! Clusters under the replicated log, as real processes: commands give the replies of a single node, and the loss of a
+//! primary costs time and nothing else.
 //!
 //! Longer, and with a linearizability check: `gridkv-bench chaos`.
 
@@ -7,107 +7,21 @@ mod busy;
 mod long_values;
 mod spanning;
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::time::Duration;
 
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Node, Scratch, cpus, node_command, until};
-use futures_lite::future::block_on;
-use gridkv::config::ClusterConfig;
-use gridkv::{Builder, Config, CoreHandle, Error, GridKv, Level, ReplicationMode, SetOptions};
-use serde_json::Value;
+use crate::support::{Cluster, Node, RaiseOnDrop, Scratch, new_secret, until};
 
 const SHARDS: usize = 32;
 const MIB: usize = 1 << 20;
 
-/// Processes with directories, so that each can be started again. Every second one has two cores.
-struct LogCluster {
-    nodes: Vec<Node>,
-    peers: Vec<String>,
-    folder: Scratch,
-    flags: Vec<String>,
+/// With this scope, `KEYS` and `DBSIZE` show what a node holds itself.
+fn log_cluster(count: usize, flags: &[&str]) -> Cluster {
+    Cluster::restartable(count, &[&["--replication", "log", "--scan-scope", "node"], flags].concat())
 }
 
-impl LogCluster {
-    fn start(count: usize, flags: &[&str]) -> LogCluster {
-        LogCluster::start_with(count, |_| flags.iter().map(|flag| flag.to_string()).collect())
-    }
-
-    /// `flags` gets the cluster's folder.
-    fn start_with(count: usize, flags: impl FnOnce(&Path) -> Vec<String>) -> LogCluster {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let (pid, number) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let folder = Scratch::new("log");
-        // Addresses that only this process uses, so they are free when a node returns.
-        let peer = |at| format!("127.{}.{}.{}:7381", 65 + (pid >> 8 & 0x3f), pid & 0xff, number as usize * 8 + at + 1);
-        let (flags, peers) = (flags(&folder), (0..count).map(peer).collect());
-        let mut cluster = LogCluster { nodes: Vec::new(), peers, folder, flags };
-        for at in 0..count {
-            let mut node = cluster.begin(at, 0..at);
-            node.until_ready();
-            cluster.nodes.push(node);
-        }
-        cluster.until_whole();
-        cluster
-    }
-
-    fn begin(&self, at: usize, seeds: impl Iterator<Item = usize>) -> Node {
-        let (cores, shards) = ((1 + at % 2).min(cpus()).to_string(), SHARDS.to_string());
-        let dir = self.folder.join(at.to_string());
-        let mut flags = vec!["--replication", "log", "--cores", &cores, "--shards", &shards];
-        // `KEYS` and `DBSIZE` show what a node holds itself.
-        flags.extend(["--scan-scope", "node"]);
-        flags.extend(["--peer-listen", &self.peers[at], "--dir", dir.to_str().expect("a plain path")]);
-        if !self.flags.iter().any(|flag| flag == "--cluster-timeout") {
-            // These tests check the replies, not the speed of a busy machine.
-            flags.extend(["--cluster-timeout", "20s"]);
-        }
-        seeds.for_each(|seed| flags.extend(["--seed", &self.peers[seed]]));
-        flags.extend(self.flags.iter().map(String::as_str));
-        Node::begin(&flags)
-    }
-
-    /// Ends a node with a signal.
-    fn end(&mut self, at: usize, signal: i32) {
-        self.nodes[at].signal(signal);
-        let status = self.nodes[at].wait();
-        assert!(signal == libc::SIGKILL || status.success(), "{}", self.nodes[at].output());
-    }
-
-    fn start_again(&mut self, at: usize) {
-        self.nodes[at] = self.begin(at, (0..self.peers.len()).filter(|seed| *seed != at));
-        self.nodes[at].until_ready();
-        self.until_whole();
-    }
-
-    /// Waits until all nodes see all copies, and enough voters for a failover.
-    fn until_whole(&self) {
-        for node in &self.nodes {
-            until("every shard has its copies", || {
-                let status = json(node, "STATUS");
-                assert_eq!(status["replication"], "log");
-                let all = ["alive", "present"].iter().all(|what| status["members"][what] == self.nodes.len());
-                let rests = ["degraded", "filling", "moving"].iter().all(|what| status["shards"][what] == 0);
-                let votes = self.nodes.len() < 3 || status["voters"].as_array()?.len() >= 3;
-                (all && rests && votes).then_some(())
-            });
-        }
-    }
-
-    /// The node's own entry among the members.
-    fn member(&self, at: usize) -> Value {
-        let members = json(&self.nodes[at], "MEMBERS");
-        members.as_array().and_then(|all| all.iter().find(|member| member["me"] == true)).expect("it is one").clone()
-    }
-
-    fn until_primary(&self, at: usize) {
-        until("the node is the primary of some shards", || (self.member(at)["orders"] != 0).then_some(()));
-    }
-}
-
-fn json(node: &Node, what: &str) -> Value {
-    serde_json::from_slice(node.connect().call(&["CLUSTER", "GRIDKV", what]).bytes()).expect("JSON")
+fn until_primary(cluster: &Cluster, at: usize) {
+    until("the node is the primary of some shards", || (cluster.nodes[at].membership()["orders"] != 0).then_some(()));
 }
 
 fn pipeline(client: &mut Client, lines: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<Reply> {
@@ -135,7 +49,7 @@ const SCRIPT: &str = "SET _a 1;GET _a;GET _none;INCR _a;INCRBY _a 5000000000;APP
 #[test]
 fn every_node_answers_like_a_single_one_at_every_level() {
     // With four nodes each lacks some shards.
-    let (cluster, single) = (LogCluster::start(4, &[]), Node::with_cores(1));
+    let (cluster, single) = (log_cluster(4, &[]), Node::with_cores(1));
     for (at, node) in cluster.nodes.iter().enumerate() {
         for (level, protocol) in [("quorum", "2"), ("one", "3"), ("all", "3"), ("2", "2")] {
             let script = SCRIPT.replace('_', &format!("{at}{level}:"));
@@ -159,7 +73,7 @@ fn every_node_answers_like_a_single_one_at_every_level() {
 
 #[test]
 fn what_one_node_has_acknowledged_is_read_at_the_others_and_counted_once() {
-    let cluster = LogCluster::start(3, &[]);
+    let cluster = log_cluster(3, &[]);
     let mut clients: Vec<Client> = cluster.nodes.iter().map(Node::connect).collect();
     for round in 0..90 {
         let key = format!("key:{}", round % 30);
@@ -197,7 +111,7 @@ fn what_one_node_has_acknowledged_is_read_at_the_others_and_counted_once() {
 
 #[test]
 fn pipelined_writes_keep_their_order_even_if_some_are_returned_for_lack_of_memory() {
-    let cluster = LogCluster::start(3, &[]);
+    let cluster = log_cluster(3, &[]);
     for (at, node) in cluster.nodes.iter().enumerate() {
         let lines =
             (0..200).flat_map(|_| [format!("INCR n{at}"), format!("MSET x 1 m{at} 0 y 1"), format!("INCR m{at}")]);
@@ -219,7 +133,7 @@ fn pipelined_writes_keep_their_order_even_if_some_are_returned_for_lack_of_memor
 
 #[test]
 fn exec_runs_only_if_no_watched_key_has_changed() {
-    let cluster = LogCluster::start(3, &[]);
+    let cluster = log_cluster(3, &[]);
     let (mut watcher, mut other) = (cluster.nodes[1].connect(), cluster.nodes[2].connect());
     // What another client does to a key, which is absent or has a value, and whether that is a change.
     let cases = [
@@ -262,16 +176,10 @@ fn count_during(clients: Vec<Client>, disturb: impl FnOnce(&dyn Fn())) {
     static RUNS: AtomicU32 = AtomicU32::new(0);
     let (run, is_over) = (RUNS.fetch_add(1, Ordering::Relaxed), &AtomicBool::new(false));
     let rounds: Vec<AtomicU64> = clients.iter().map(|_| AtomicU64::new(0)).collect();
-    struct Over<'a>(&'a AtomicBool);
-    impl Drop for Over<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
     std::thread::scope(|scope| {
         for (at, (mut client, rounds)) in clients.into_iter().zip(&rounds).enumerate() {
             scope.spawn(move || {
-                let _over = Over(is_over);
+                let _over = RaiseOnDrop(is_over);
                 let lines: Vec<String> = (0..SHARDS * 6).map(|nth| format!("INCR n:{run}:{at}:{}", nth / 3)).collect();
                 while !is_over.load(Ordering::Relaxed) {
                     let before = rounds.load(Ordering::Relaxed) as i64 * 3;
@@ -282,7 +190,7 @@ fn count_during(clients: Vec<Client>, disturb: impl FnOnce(&dyn Fn())) {
                 }
             });
         }
-        let _over = Over(is_over);
+        let _over = RaiseOnDrop(is_over);
         disturb(&|| {
             for rounds in &rounds {
                 let goal = rounds.load(Ordering::Relaxed) + 3;
@@ -294,7 +202,7 @@ fn count_during(clients: Vec<Client>, disturb: impl FnOnce(&dyn Fn())) {
 }
 
 /// Ends nodes in turn under load, and starts each again.
-fn lose_nodes(cluster: &mut LogCluster, victims: &[usize], signal: i32) {
+fn lose_nodes(cluster: &mut Cluster, victims: &[usize], signal: i32) {
     let keys = || (0..200).map(|key| format!("kept:{key}"));
     let replies = pipeline(&mut cluster.nodes[0].connect(), keys().map(|key| format!("SET {key} {key}")));
     assert!(replies.iter().all(|reply| *reply == Reply::ok()));
@@ -319,38 +227,35 @@ fn lose_nodes(cluster: &mut LogCluster, victims: &[usize], signal: i32) {
 
 #[test]
 fn killed_primaries_cost_no_error_and_no_increment_counts_twice() {
-    let mut cluster = LogCluster::start(3, &[]);
-    cluster.until_primary(0);
+    let mut cluster = log_cluster(3, &[]);
+    until_primary(&cluster, 0);
     lose_nodes(&mut cluster, &[0, 1, 2], libc::SIGKILL);
 }
 
 #[test]
 fn the_same_holds_with_tls_and_without_io_uring() {
-    let mut cluster = LogCluster::start_with(3, |folder| {
-        let (file, secret) = (folder.join("secret"), node_command(&["secret"]).output().expect("gridkv-node runs"));
-        std::fs::write(&file, secret.stdout).expect("a file in target/tmp");
-        ["--secret-file", file.to_str().expect("a plain path"), "--io", "poll"].map(str::to_owned).into()
-    });
-    cluster.until_primary(1);
+    let folder = Scratch::new("log");
+    let mut cluster = log_cluster(3, &["--secret-file", &new_secret(&folder), "--io", "poll"]);
+    until_primary(&cluster, 1);
     lose_nodes(&mut cluster, &[1], libc::SIGKILL);
 }
 
 #[test]
 fn nodes_stop_and_are_drained_under_load() {
-    let mut cluster = LogCluster::start(3, &[]);
+    let mut cluster = log_cluster(3, &[]);
     lose_nodes(&mut cluster, &[0], libc::SIGTERM);
     count_during(cluster.nodes.iter().map(Node::connect).collect(), |advance| {
-        let number = cluster.member(1)["no"].to_string();
+        let number = cluster.nodes[1].membership()["no"].to_string();
         assert_eq!(cluster.nodes[0].connect().call(&["CLUSTER", "GRIDKV", "DRAIN", &number]), Reply::ok());
-        until("it holds nothing", || (cluster.member(1)["shards"] == 0).then_some(()));
+        until("it holds nothing", || (cluster.nodes[1].membership()["shards"] == 0).then_some(()));
         advance();
     });
     // The last node is alone with all data.
     cluster.end(1, libc::SIGTERM);
     count_during(vec![cluster.nodes[0].connect()], |advance| {
-        let number = cluster.member(2)["no"].to_string();
+        let number = cluster.nodes[2].membership()["no"].to_string();
         assert_eq!(cluster.nodes[0].connect().call(&["CLUSTER", "GRIDKV", "DRAIN", &number]), Reply::ok());
-        until("it holds nothing", || (cluster.member(2)["shards"] == 0).then_some(()));
+        until("it holds nothing", || (cluster.nodes[2].membership()["shards"] == 0).then_some(()));
         advance();
     });
     assert_eq!(ask(&mut cluster.nodes[0].connect(), "KEYS kept:*").elements().len(), 200);
@@ -358,8 +263,8 @@ fn nodes_stop_and_are_drained_under_load() {
 
 #[test]
 fn a_frozen_primary_is_replaced_and_shows_no_old_value_afterwards() {
-    let cluster = LogCluster::start(3, &[]);
-    cluster.until_primary(2);
+    let cluster = log_cluster(3, &[]);
+    until_primary(&cluster, 2);
     let (mut writer, mut reader) = (cluster.nodes[0].connect(), cluster.nodes[2].connect());
     let keys = || (0..SHARDS * 4).map(|key| format!("key:{key}"));
     let mut set_all = |value: &str| {
@@ -391,7 +296,7 @@ fn a_frozen_primary_is_replaced_and_shows_no_old_value_afterwards() {
 
 #[test]
 fn without_a_quorum_errors_say_whether_a_write_may_have_been_done() {
-    let mut cluster = LogCluster::start(3, &["--cluster-timeout", "300ms"]);
+    let mut cluster = log_cluster(3, &["--cluster-timeout", "300ms"]);
     let mut client = cluster.nodes[0].connect();
     let lines = |name: &str| (0..SHARDS).map(|key| format!("{name} key:{key}")).collect::<Vec<_>>();
     until("all shards serve", || (!pipeline(&mut client, lines("GET")).iter().any(Reply::is_error)).then_some(()));
@@ -413,7 +318,7 @@ fn without_a_quorum_errors_say_whether_a_write_may_have_been_done() {
 
 #[test]
 fn a_flush_has_the_level_of_its_connection() {
-    let mut cluster = LogCluster::start(3, &["--cluster-timeout", "300ms"]);
+    let mut cluster = log_cluster(3, &["--cluster-timeout", "300ms"]);
     let mut client = cluster.nodes[0].connect();
     cluster.end(2, libc::SIGKILL);
     until("a quorum is enough", || (ask(&mut client, "FLUSHALL") == Reply::ok()).then_some(()));
@@ -424,84 +329,17 @@ fn a_flush_has_the_level_of_its_connection() {
 /// Replies wait for the window of their link, for longer than a request waits before it is sent again.
 #[test]
 fn long_replies_that_wait_for_their_link_travel_once() {
-    let cluster = LogCluster::start(2, &["--replicas", "1"]);
-    until("each node has half", || (cluster.member(1)["shards"] == SHARDS / 2).then_some(()));
+    let cluster = log_cluster(2, &["--replicas", "1"]);
+    until("each node has half", || (cluster.nodes[1].membership()["shards"] == SHARDS / 2).then_some(()));
     cluster.until_whole();
     let (mut client, value) = (cluster.nodes[0].connect(), "v".repeat(MIB));
     let words: Vec<String> = ["MGET".to_owned()].into_iter().chain((0..100).map(|key| format!("key:{key}"))).collect();
     words[1..].iter().for_each(|key| assert_eq!(client.call(&["SET", key, &value]), Reply::ok()));
-    let received = || {
-        let (_, page) = cluster.nodes[0].http_get("/metrics").expect("the page");
-        let line = page.lines().find_map(|line| line.strip_prefix("gridkv_cluster_received_bytes_total "));
-        line.expect("the metric").parse::<usize>().expect("a number")
-    };
+    let received = || cluster.nodes[0].count("gridkv_cluster_received_bytes_total") as usize;
     let (before, elsewhere) = (received(), ask(&mut cluster.nodes[1].connect(), "DBSIZE").integer() as usize);
     assert!(client.call(&words).elements().iter().map(Reply::bytes).eq([value.as_bytes(); 100]));
     // These wait behind any further replies.
     assert_eq!(pipeline(&mut client, words[1..].iter().map(|key| format!("EXISTS {key}"))).len(), 100);
     let mib = (received() - before) / MIB;
     assert!(mib < elsewhere * 2, "{mib} MiB have come for {elsewhere} values");
-}
-
-fn embedded(cores: usize, seed: Option<&GridKv>) -> GridKv {
-    let cluster = Some(ClusterConfig { timeout: Duration::from_secs(20), ..ClusterConfig::default() });
-    let builder = Builder::from_config(Config { cluster, listen: None, http: None, ..Config::default() })
-        .cores(&cores.min(cpus()).to_string())
-        .unwrap()
-        .shards(SHARDS as u32)
-        .unwrap();
-    let builder = builder.replication(ReplicationMode::Log).peer_listen("127.0.0.1:0".parse().unwrap());
-    let seeds = seed.map(|seed| seed.peer_addr().unwrap().to_string());
-    builder.shutdown_timeout(Duration::ZERO).seeds(seeds).start().unwrap()
-}
-
-#[test]
-fn embedded_nodes_share_the_data_of_a_node_that_was_alone() {
-    let first = embedded(2, None);
-    let keys: Vec<String> = (0..3000).map(|key| format!("key:{key}")).collect();
-    let pairs: Vec<(&String, &String)> = keys.iter().zip(&keys).collect();
-    assert!(block_on(first.set_many(&pairs)).unwrap().iter().all(Result::is_ok));
-    let write_in_place = |core: CoreHandle| async move {
-        core.write((0..).map(|key| format!("own:{key}")).find(|key| core.owns(key)).unwrap(), "x")
-    };
-    block_on(first.on_core(0, write_in_place)).unwrap().expect("a node that is alone writes in place");
-    assert_eq!(block_on(first.get("key:1")).unwrap().unwrap(), "key:1");
-
-    let nodes = [embedded(1, Some(&first)), embedded(2, Some(&first)), first];
-    until("three copies everywhere", || {
-        let views = nodes.each_ref().map(|node| block_on(node.cluster_status()).unwrap().unwrap());
-        let mut placements = views.iter().flat_map(|view| &view.map.placements);
-        placements.all(|it| it.replicas.iter().filter(|replica| !replica.filling).count() == 3).then_some(())
-    });
-    block_on(async {
-        assert!(matches!(nodes[2].on_core(0, write_in_place).await.unwrap(), Err(Error::Reply(_))));
-        let mut transfer = nodes[1].transaction().watch("key:2").await.unwrap();
-        let replies = Vec::from_iter((1..=8).map(|n| transfer.incr(format!("account:{n}"), n)));
-        let done = transfer.commit().await.expect("a transaction may use any shards");
-        assert!(replies.into_iter().map(|reply| done.get(reply).unwrap()).eq(1..=8));
-        let mut transfer = nodes[1].transaction().watch("account:1").await.unwrap();
-        (2..=8).for_each(|n| _ = transfer.delete(format!("account:{n}")));
-        nodes[0].incr("account:1", 1).await.unwrap();
-        assert!(matches!(transfer.commit().await, Err(Error::Conflict)));
-        assert_eq!(nodes[2].get("account:8").await.unwrap().unwrap(), "8");
-        // The read cache of the first node has the old value.
-        nodes[0].set("key:1", "new").await.unwrap();
-        assert_eq!(nodes[2].get("key:1").await.unwrap().unwrap(), "new");
-        nodes[1].set_with("key:1", "key:1", SetOptions::default().level(Level::All)).await.unwrap();
-        for (at, node) in (1..).zip(&nodes) {
-            let values = node.get_many(&keys).await.unwrap();
-            assert!(keys.iter().enumerate().all(|(nth, key)| values.get(nth) == Some(key.as_bytes())));
-            assert_eq!(node.incr("n", 1).await.unwrap(), at * 2 - 1);
-            let on_core = node.on_core(0, |core| async move {
-                let found = core.get_many(&["key:1", "none", "key:2"]).await?;
-                Ok::<_, Error>((core.incr("n", 1).await?, found.get(2).map(<[u8]>::to_vec)))
-            });
-            assert_eq!(on_core.await.unwrap().unwrap(), (at * 2, Some(b"key:2".to_vec())));
-            assert_eq!(node.incr_with_ttl("brief", 1, Duration::from_secs(1000)).await.unwrap(), at);
-            assert_eq!(node.command("EXISTS").args(&keys[..100]).arg("none").await.unwrap().as_i64(), Some(100));
-        }
-        assert!(nodes[0].incr("key:1", 1).await.is_err());
-        assert!(nodes[1].delete_many(&keys).await.unwrap().into_iter().all(|deleted| deleted.unwrap()));
-        assert_eq!(nodes[0].get("key:2999").await.unwrap(), None);
-    });
 }

@@ -1,56 +1,20 @@
-//! Scans of the whole cluster and deletion by prefix: on real nodes, and through the crate.
+//! Scans of the whole cluster and deletion by prefix, on real nodes.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use crate::support::resp::{Client, Reply, ask, text};
-use crate::support::{self, Node, free_peer_address, until};
-use futures_lite::future::block_on;
-use gridkv::Change;
-use serde_json::Value;
+use crate::support::{self, Cluster, Node, until};
 
-/// A cluster of 32 shards, whose nodes have one or two cores.
-struct Members {
-    nodes: Vec<Node>,
-    seed: String,
-    flags: String,
-    has_core_ports: bool,
-}
-
-impl Members {
-    fn start(count: usize, has_core_ports: bool, flags: &str) -> Members {
-        let (seed, flags) = (free_peer_address().to_string(), flags.to_owned());
-        let mut members = Members { nodes: Vec::new(), seed, flags, has_core_ports };
-        (0..count).for_each(|_| members.add());
-        until("the cluster is at rest", || members.is_at_rest(count).then_some(()));
-        members
-    }
-
-    fn add(&mut self) {
-        let cores = (1 + self.nodes.len() % 2).min(support::cpus());
-        let mut flags = format!("{} --shards 32 --cores {cores} --peer-listen ", self.flags);
-        flags += &if self.nodes.is_empty() {
-            self.seed.clone()
-        } else {
-            format!("{} --seed {}", free_peer_address(), self.seed)
-        };
-        if self.has_core_ports {
-            flags += &format!(" --core-ports {}", support::free_port_pair());
-        }
-        self.nodes.push(Node::start(&flags.split(' ').collect::<Vec<_>>()));
-    }
-
-    /// Whether so many members are alive, and have equal parts of complete copies.
-    fn is_at_rest(&self, alive: usize) -> bool {
-        let status = |node: &Node| serde_json::from_slice(ask(&mut node.connect(), "CLUSTER GRIDKV STATUS").bytes());
-        let all: Vec<Value> = self.nodes.iter().map(|node| status(node).expect("JSON")).collect();
-        let copies = |status: &Value| status["here"]["copies"].as_u64().unwrap();
-        all.iter().all(|status| {
-            let is_whole = status["shards"]["degraded"] == 0 && status["shards"]["moving"] == 0;
-            is_whole && status["members"]["alive"] == alive && copies(status).abs_diff(copies(&all[0])) <= 3
-        })
-    }
+/// So many nodes of at most five, at rest. Every second one has two cores.
+fn start(count: usize, has_core_ports: bool, flags: &str) -> Cluster {
+    let mut cluster = Cluster::plan(5, &Vec::from_iter(flags.split(' '))).each_member(|at, member| {
+        let member = member.without_dir().with_cores(1 + at % 2);
+        if has_core_ports { member.with(&["--core-ports", &support::free_port_pair().to_string()]) } else { member }
+    });
+    cluster.grow_to(count);
+    until("the cluster is at rest", || cluster.is_at_rest(count).then_some(()));
+    cluster
 }
 
 /// Writes so many keys, and returns them sorted.
@@ -168,7 +132,7 @@ fn until_sum(nodes: &[Node], sum: usize) {
 
 #[test]
 fn each_of_five_nodes_answers_for_all_unless_it_is_told_otherwise() {
-    let Members { nodes, .. } = &Members::start(5, true, "--cluster-timeout 20s");
+    let Cluster { nodes, .. } = &start(5, true, "--cluster-timeout 20s");
     check_all_commands(nodes);
     check_core_ports(&nodes[0], 300);
     let (mut wide, mut narrow, clients) = (Walk::default(), Walk::default(), &mut [nodes[0].connect()]);
@@ -190,7 +154,7 @@ fn each_of_five_nodes_answers_for_all_unless_it_is_told_otherwise() {
 fn leaderless_nodes_and_single_copies_answer_for_themselves_unless_they_are_told_otherwise() {
     for (count, copies, mode) in [(5, 3, "leaderless"), (2, 1, "leaderless"), (2, 1, "log")] {
         let flags = format!("--cluster-timeout 20s --replicas {copies} --replication {mode}");
-        let Members { nodes, .. } = &Members::start(count, true, &flags);
+        let Cluster { nodes, .. } = &start(count, true, &flags);
         fill(&mut nodes[0].connect(), "first:", 200);
         until_sum(nodes, 200 * copies);
         check_core_ports(&nodes[0], 200);
@@ -220,11 +184,10 @@ fn a_standalone_node_answers_the_same_and_deletes_only_what_its_user_may_write()
 }
 
 fn check_moves_and_kills(mode: &str) {
-    let mut members =
-        Members::start(3, false, &format!("--replace-after 2s --scan-scope cluster --replication {mode}"));
+    let mut members = start(3, false, &format!("--replace-after 2s --scan-scope cluster --replication {mode}"));
     let (keys, mut slow) = (fill(&mut members.nodes[0].connect(), "key:", 1500), Walk::default());
     // One walk lasts through all changes. Others follow each other while shards move.
-    let mut walk_until_rest = |members: &Members| {
+    let mut walk_until_rest = |members: &Cluster| {
         let clients = &mut members.nodes.iter().map(Node::connect).collect::<Vec<_>>();
         assert!(!until("a step", || slow.step(clients.last_mut()?, "COUNT 200").ok()));
         until("the cluster is at rest", || {
@@ -232,8 +195,8 @@ fn check_moves_and_kills(mode: &str) {
             members.is_at_rest(clients.len()).then_some(())
         });
     };
-    for _ in 0..2 {
-        members.add();
+    for count in [4, 5] {
+        members.grow_to(count);
         walk_until_rest(&members);
     }
     members.nodes.remove(0).signal(libc::SIGKILL);
@@ -264,45 +227,11 @@ fn a_leaderless_walk_is_whole_or_fails_while_shards_move_and_nodes_die() {
 #[test]
 fn keys_beyond_the_memory_for_clients_are_refused_and_a_walk_gets_them() {
     let flags = "--cluster-timeout 20s --replicas 1 --scan-scope cluster --maxmemory-clients 16mb";
-    let Members { nodes, .. } = &Members::start(2, false, flags);
+    let Cluster { nodes, .. } = &start(2, false, flags);
     let mut client = nodes[0].connect();
     let keys: Vec<_> = (10..30).flat_map(|part| fill(&mut client, &part.to_string().repeat(25_000), 10)).collect();
     assert!(error(ask(&mut client, "KEYS *")).starts_with("OOM"));
     let mut walk = Walk::default();
     assert_eq!(walk.step(&mut client, "COUNT 10000"), Ok(false));
     assert!(walk.finish(&mut [client], "COUNT 10000") == keys);
-}
-
-#[test]
-fn an_application_scans_and_deletes_in_its_whole_cluster() {
-    for mode in ["log", "leaderless"] {
-        let members = Members::start(4, false, &format!("--cluster-timeout 20s --replication {mode}"));
-        let client = &mut members.nodes[0].connect();
-        let (keys, _) = (fill(client, "key:", 1200), fill(client, "other:", 100));
-        let scope = if mode == "log" { gridkv::ScanScope::Auto } else { gridkv::ScanScope::Cluster };
-        let mut config = gridkv::Config::default();
-        config.cluster.get_or_insert_default().timeout = Duration::from_secs(20);
-        let builder = gridkv::Builder::from_config(config).cores("1").unwrap().shards(32).unwrap().scan_scope(scope);
-        let builder = builder.peer_listen(free_peer_address()).seeds([&members.seed]);
-        let node = builder.shutdown_timeout(Duration::ZERO).start().unwrap();
-        block_on(node.ready()).unwrap();
-        let (db, word) = (node.blocking(), |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap());
-        assert_eq!(sorted(db.scan_keys("key:").map(|key| word(&key.unwrap()))), keys);
-        let pairs = db.scan("key:").map(Result::unwrap).inspect(|(key, value)| assert_eq!(key, value));
-        assert_eq!(sorted(pairs.map(|(key, _)| word(&key))), keys);
-        until("the cluster is at rest", || members.is_at_rest(5).then_some(()));
-        assert_eq!(node.command("DBSIZE").wait().unwrap().as_i64(), Some(1300));
-        let (mut begun, set_scope) =
-            (db.scan("key:"), |to| node.command("CONFIG").arg("SET").arg("scan-scope").arg(to).wait());
-        begun.next().unwrap().unwrap();
-        set_scope("node").unwrap();
-        assert_eq!(begun.flatten().count(), 1199, "a scan keeps its scope");
-        set_scope("cluster").unwrap();
-        assert_eq!(db.delete_prefix("key:"), Ok(1200));
-        assert_eq!(ask(client, &format!("EXISTS other:0000 {}", keys.join(" "))).integer(), 1);
-        assert_eq!(db.scan_keys("").count(), 100);
-        let slot = ask(client, "CLUSTER KEYSLOT other:0007").integer() as u16;
-        db.apply(&[Change::Reset { slots: 0..=slot - 1 }, Change::Reset { slots: slot + 1..=16383 }]).unwrap();
-        assert_eq!(sorted(db.scan_keys("").map(|key| word(&key.unwrap()))), ["other:0007"]);
-    }
 }

@@ -7,53 +7,31 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use crate::support::resp::{Reply, ask};
-use crate::support::{Node, Scratch, cpus, free_peer_address, refused, until};
-use futures_lite::future::block_on;
-use gridkv::{Error, GridKv};
+use crate::support::{Cluster, Node, Seeds, until};
 use serde_json::Value;
 
 const KEYS: usize = 200;
 
-/// The addresses, directories and flags of three nodes.
-struct Site {
-    peers: [String; 3],
-    folder: Scratch,
-    flags: &'static str,
+/// Three members that expect each other. Every second one has two cores.
+fn plan(flags: &str) -> Cluster {
+    let flags = format!("--expect-nodes 3 --shutdown-timeout 10m {flags}");
+    let plan = Cluster::plan(3, &Vec::from_iter(flags.split_whitespace())).seeds(Seeds::All);
+    plan.each_member(|at, member| member.patient().with_cores(1 + at % 2))
 }
 
-impl Site {
-    fn new(flags: &'static str) -> Site {
-        let peers = [(); 3].map(|()| free_peer_address().to_string());
-        Site { peers, folder: Scratch::new("shutdown"), flags }
-    }
-
-    fn start(&self) -> [Node; 3] {
-        let mut nodes = [0, 1, 2].map(|n: usize| {
-            let (peer, seeds, cores) = (&self.peers[n], self.peers.join(","), (1 + n % 2).min(cpus()));
-            let flags = format!(
-                "--cores {cores} --shards 32 --peer-listen {peer} --seed {seeds} --expect-nodes 3 \
-                 --shutdown-timeout 10m --cluster-timeout 20s {} --dir",
-                self.flags
-            );
-            let dir = self.folder.join(n.to_string());
-            Node::begin(&Vec::from_iter(flags.split_whitespace().chain(dir.to_str())))
-        });
-        nodes.iter_mut().for_each(Node::until_ready);
-        until("all nodes vote, and have all their copies", || {
-            let is_whole = |status: Value| {
-                status["state"] == "ok"
-                    && status["shards"]["moving"] == 0
-                    && status["here"]["copies"] != 0
-                    && status["voters"].as_array().is_some_and(|voters| voters.len() == 3)
-            };
-            nodes.iter().map(status).all(is_whole).then_some(())
-        });
-        nodes
-    }
-}
-
-fn status(node: &Node) -> Value {
-    serde_json::from_slice(ask(&mut node.connect(), "CLUSTER GRIDKV STATUS").bytes()).unwrap()
+fn start(site: &Cluster) -> [Node; 3] {
+    let mut nodes = [0, 1, 2].map(|at| site.begin(at));
+    nodes.iter_mut().for_each(Node::until_ready);
+    until("all nodes vote, and have all their copies", || {
+        let is_whole = |status: Value| {
+            status["state"] == "ok"
+                && status["shards"]["moving"] == 0
+                && status["here"]["copies"] != 0
+                && status["voters"].as_array().is_some_and(|voters| voters.len() == 3)
+        };
+        nodes.iter().map(Node::status).all(is_whole).then_some(())
+    });
+    nodes
 }
 
 fn fill(node: &Node) {
@@ -65,8 +43,7 @@ fn fill(node: &Node) {
 
 /// What the command prints, as an error if it fails.
 fn shutdown(node: &Node, flags: &[&str]) -> Result<String, String> {
-    let ended = refused(&[&["admin", "shutdown", "--node", &node.resp.to_string()], flags].concat());
-    if ended.status.success() { Ok(ended.output) } else { Err(ended.output) }
+    node.admin(&[&["shutdown"], flags].concat()).result()
 }
 
 #[track_caller]
@@ -79,8 +56,8 @@ fn assert_all_end(nodes: &mut [Node]) {
 }
 
 fn in_memory(flags: &'static str) {
-    let site = Site::new(flags);
-    let mut nodes = site.start();
+    let site = plan(flags);
+    let mut nodes = start(&site);
     fill(&nodes[0]);
     until("each key is counted once", || {
         let plan: Value =
@@ -101,7 +78,7 @@ fn in_memory(flags: &'static str) {
     nodes.iter().for_each(|node| assert_says(&node.output(), "shuts the cluster down"));
 
     // The same directories give an empty cluster, which needs no consent.
-    let mut nodes = site.start();
+    let mut nodes = start(&site);
     until("it serves", || (ask(&mut nodes[0].connect(), "DEL 1") == Reply::Integer(0)).then_some(()));
     assert_says(&shutdown(&nodes[0], &[]).unwrap(), "no data is lost");
     assert_all_end(&mut nodes);
@@ -119,8 +96,8 @@ fn data_in_memory_ends_only_with_consent_in_a_leaderless_cluster() {
 
 /// Stops all nodes in that way while clients count, and starts them again.
 fn on_disk(flags: &'static str, stop: impl FnOnce(&[Node])) {
-    let site = Site::new(flags);
-    let mut nodes = site.start();
+    let site = plan(flags);
+    let mut nodes = start(&site);
     let acknowledged = [const { AtomicI64::new(0) }; 6];
     let clients = Vec::from_iter((0..acknowledged.len()).map(|key| nodes[key % 3].connect()));
     std::thread::scope(|scope| {
@@ -139,12 +116,12 @@ fn on_disk(flags: &'static str, stop: impl FnOnce(&[Node])) {
         // After a failure, too, the clients end with the nodes.
         drop(nodes);
     });
-    let nodes = site.start();
+    let nodes = start(&site);
     for (key, last) in acknowledged.into_iter().enumerate() {
         let read = || Some(ask(&mut nodes[0].connect(), &format!("INCRBY {key} 0"))).filter(|reply| !reply.is_error());
         assert!(until("the counter is served", read).integer() >= last.into_inner());
     }
-    assert_eq!(status(&nodes[0])["shards"]["losses"], 0);
+    assert_eq!(nodes[0].status()["shards"]["losses"], 0);
 }
 
 fn by_command(nodes: &[Node]) {
@@ -168,8 +145,8 @@ fn data_on_disk_returns_after_a_signal_to_all_nodes() {
 
 #[test]
 fn the_node_that_is_left_with_all_data_after_a_signal_to_all_names_the_command_that_ends_it() {
-    let site = Site::new("");
-    let mut nodes = site.start();
+    let site = plan("");
+    let mut nodes = start(&site);
     fill(&nodes[0]);
     nodes.iter().for_each(|node| node.signal(libc::SIGTERM));
     let last = until("one is left", || nodes.iter().find(|node| node.output().contains("gridkv-node admin shutdown")));
@@ -179,37 +156,18 @@ fn the_node_that_is_left_with_all_data_after_a_signal_to_all_names_the_command_t
 
 #[test]
 fn an_unreachable_member_is_named_and_left_running_and_no_majority_is_needed() {
-    let site = Site::new("--replace-after 10m");
-    let mut nodes = site.start();
+    let site = plan("--replace-after 10m");
+    let mut nodes = start(&site);
     nodes[2].signal(libc::SIGSTOP);
     let said = shutdown(&nodes[0], &["--yes"]).unwrap_err();
     assert_says(&said, "cannot be stopped: unreachable");
     assert_says(&said, "nothing was stopped");
-    let left = format!("2 of 3 nodes stop now; these may still run: {} (unreachable)", site.peers[2]);
+    let left = format!("2 of 3 nodes stop now; these may still run: {} (unreachable)", site.members[2].peer);
     assert_says(&shutdown(&nodes[0], &["--force"]).unwrap(), &left);
     assert_all_end(&mut nodes[..2]);
     nodes[2].signal(libc::SIGCONT);
     assert_says(&shutdown(&nodes[2], &["--force"]).unwrap(), "1 of 3 nodes stop now");
     assert_all_end(&mut nodes[2..]);
-}
-
-#[test]
-fn an_embedded_node_without_a_port_for_clients_closes_with_consent_and_can_give_the_order() {
-    for is_ordered_by_application in [false, true] {
-        let peer = free_peer_address().to_string();
-        let mut node = Node::start(&["--cores", "1", "--shards", "32", "--peer-listen", &peer]);
-        let builder = GridKv::builder().cores("1").unwrap().shards(32).unwrap();
-        let db = builder.peer_listen(free_peer_address()).seeds([peer]).start().unwrap();
-        until("both know each other", || (status(&node)["members"]["alive"] == 2).then_some(()));
-        assert_says(&shutdown(&node, &[]).unwrap_err(), "their requests fail: 1 embedded node");
-        match is_ordered_by_application {
-            true => drop(db.command("CLUSTER").args(["GRIDKV", "SHUTDOWN", "YES"]).wait().unwrap()),
-            false => assert_says(&shutdown(&node, &["--yes"]).unwrap(), "stops; its application goes on"),
-        }
-        assert!(node.wait().success());
-        until("the handle is closed", || matches!(block_on(db.get("k")), Err(Error::Closed)).then_some(()));
-        block_on(db.close()).unwrap();
-    }
 }
 
 #[test]

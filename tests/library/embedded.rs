@@ -510,7 +510,7 @@ fn threads_named_gridkv() -> usize {
 /// The kernel releases a ring and its sockets only some time after a node was closed.
 #[test]
 fn a_node_starts_at_once_where_another_one_was_closed() {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = crate::support::free_address();
     for _ in 0..20 {
         let db = GridKv::builder().cores("1").unwrap().shards(32).unwrap().listen(free).start().unwrap();
         let client = std::net::TcpStream::connect(free).unwrap();

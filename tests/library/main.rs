@@ -1,10 +1,54 @@
 //! The crate `gridkv`: nodes in the process of the test.
 
+mod cluster_versions;
+mod command_statistics;
+mod drivers;
 mod embedded;
 mod embedded_cluster;
+mod faults;
+mod following;
 mod handles;
+mod hot_keys;
+mod kept;
+mod messages;
 mod read_cache;
 mod read_cache_model;
-#[path = "../support/mod.rs"]
-mod support;
+mod regrouping;
+mod replicated_cache;
+mod replicated_log;
+mod scans;
+mod shutdown;
+mod switch;
+mod together;
+mod transports;
 mod ways;
+
+use gridkv_tests as support;
+
+mod atomic {
+    mod embedded;
+}
+
+mod blocking {
+    mod embedded;
+}
+
+mod feed {
+    mod collections;
+    mod embedded;
+}
+
+/// The same tests run in each replication mode.
+#[path = "."]
+mod log {
+    const MODE: &str = "log";
+    mod cluster_on_disk;
+}
+
+/// The clusters on disk of a327891 have this one.
+#[path = "."]
+mod leaderless {
+    const MODE: &str = "leaderless";
+    #[expect(clippy::duplicate_mod, reason = "it runs once for each mode")]
+    mod cluster_on_disk;
+}

@@ -8,5 +8,5 @@ mod long_commands;
 mod memory;
 mod robustness;
 mod slices;
-#[path = "../support/mod.rs"]
-mod support;
+
+use gridkv_tests as support;

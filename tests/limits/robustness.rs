@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::resp::{Client, Reply, encode};
-use crate::support::{self, Node, PATIENCE, Scratch, refused, until};
+use crate::support::{self, Node, PATIENCE, RaiseOnDrop, Scratch, refused, until};
 
 const MIB: u64 = 1 << 20;
 
@@ -491,7 +491,7 @@ fn a_client_may_write_all_its_requests_before_it_reads() {
         let mut node = Node::with_cores(cores);
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            let _stop = Raise(&stop);
+            let _stop = RaiseOnDrop(&stop);
             let (stop, mut good) = (&stop, node.connect());
             scope.spawn(move || {
                 let value = "g".repeat(50_000);
@@ -861,15 +861,6 @@ fn noise_on_the_http_port_hurts_nobody() {
     node.assert_well();
 }
 
-/// Sets a flag when it is dropped.
-struct Raise<'a>(&'a AtomicBool);
-
-impl Drop for Raise<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// While one client floods the node, a second one gets its replies.
 #[test]
 fn a_flood_does_not_starve_others() {
@@ -887,7 +878,7 @@ fn a_flood_does_not_starve_others() {
             });
         }
         // The flood must end with this test in any case, or the scope would wait for ever.
-        let _flood = Raise(&stop);
+        let _flood = RaiseOnDrop(&stop);
         let mut client = node.connect();
         let mut slowest = Duration::ZERO;
         for n in 0..500 {

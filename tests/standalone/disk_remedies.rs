@@ -106,17 +106,12 @@ fn says(node: &Node, command: &[&str], text: &str) -> bool {
     String::from_utf8_lossy(node.connect().call(command).bytes()).contains(text)
 }
 
-fn metric(node: &Node, name: &str) -> u64 {
-    let (_, page) = node.http_get("/metrics").unwrap();
-    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).expect(name).parse().unwrap()
-}
-
 fn until_full(node: &Node) {
-    until("all cores know", || (metric(node, "gridkv_disk_full") == metric(node, "gridkv_cores")).then_some(()));
+    until("all cores know", || (node.count("gridkv_disk_full") == node.count("gridkv_cores")).then_some(()));
 }
 
 fn until_writable(node: &Node) {
-    until("all cores have room", || (metric(node, "gridkv_disk_full") == 0).then_some(()));
+    until("all cores have room", || (node.count("gridkv_disk_full") == 0).then_some(()));
     assert_eq!(node.connect().call(&["SET", "later", "v"]), Reply::ok());
 }
 
@@ -139,7 +134,7 @@ fn outlives_a_full_disk(name: &str, flags: &[&str]) {
     assert!(is_refused(&client.call(&["SET", "k", "v"])));
     has_exactly(&node, 1500..3000);
     assert!(says(&node, &["INFO"], "aof_last_write_status:err") && says(&node, &["MEMORY", "DOCTOR"], "The disk"));
-    assert!(metric(&node, "gridkv_disk_refused_writes_total") == 1 && !says(&node, &["MEMORY", "DOCTOR"], "raise"));
+    assert!(node.count("gridkv_disk_refused_writes_total") == 1 && !says(&node, &["MEMORY", "DOCTOR"], "raise"));
     end(node, libc::SIGKILL);
 
     for first in [1500, 1600] {
@@ -231,17 +226,17 @@ fn when_even_deletes_have_no_room_reads_go_on_and_flushall_frees_the_disk() {
     disk.fill();
     let node = disk.start("node", 1, FILE);
     let is_large = |entry: fs::DirEntry| entry.metadata().is_ok_and(|file| file.len() > 1 << 20);
-    until("the node takes a snapshot", || (metric(&node, "gridkv_snapshots_total") > 0).then_some(()));
+    until("the node takes a snapshot", || (node.count("gridkv_snapshots_total") > 0).then_some(()));
     assert!(!fs::read_dir(disk.dir("node/data")).unwrap().flatten().any(is_large));
-    assert_eq!(metric(&node, "gridkv_history_bytes"), 0);
+    assert_eq!(node.count("gridkv_history_bytes"), 0);
     has_exactly(&node, 0..0);
 }
 
 fn snapshot(node: &Node) {
-    let done = metric(node, "gridkv_snapshots_total") + metric(node, "gridkv_cores");
+    let done = node.count("gridkv_snapshots_total") + node.count("gridkv_cores");
     assert!(!node.connect().call(&["BGSAVE"]).is_error());
     until("every core has a snapshot", || {
-        (metric(node, "gridkv_snapshots_total") >= done && says(node, &["INFO"], "bgsave_in_progress:0")).then_some(())
+        (node.count("gridkv_snapshots_total") >= done && says(node, &["INFO"], "bgsave_in_progress:0")).then_some(())
     });
 }
 

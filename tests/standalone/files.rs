@@ -10,8 +10,8 @@ use std::time::SystemTime;
 
 use crate::support::resp::{Reply, ask};
 use crate::support::{Node, Scratch, free_address, node_command, refused, until};
-use gridkv::trust::client::TrustedServers;
-use gridkv::trust::{ClusterSecret, certificate};
+use gridkv_net::trust::client::TrustedServers;
+use gridkv_net::trust::{ClusterSecret, certificate};
 
 /// A folder for the files of one test.
 struct Saved(Scratch);

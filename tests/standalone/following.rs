@@ -3,14 +3,13 @@
 //! Most tests play the primary themselves, so that it fails at an exact byte. What it sends is in `moving.rs`.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use crate::support::primary::{POSITION, PlayedLink, PlayedPrimary, strings};
 use crate::support::redis::RedisServer;
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{self, Node, PATIENCE, Scratch, free_address, node_binary, root, until};
+use crate::support::{self, Node, Scratch, free_address, node_binary, root, until};
 
 /// A field of INFO; empty if it is missing.
 fn info(client: &mut Client, field: &str) -> String {
@@ -63,71 +62,6 @@ impl Folder {
     }
 }
 
-/// A primary that does what the test says.
-struct PlayedPrimary(TcpListener);
-
-/// A connection of the node to it.
-struct PlayedLink(BufReader<TcpStream>);
-
-/// The position of every snapshot.
-const POSITION: usize = 1000;
-
-impl PlayedPrimary {
-    fn new() -> PlayedPrimary {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        listener.set_nonblocking(true).expect("a socket");
-        PlayedPrimary(listener)
-    }
-
-    fn port(&self) -> u16 {
-        self.0.local_addr().expect("an address").port()
-    }
-
-    fn accept(&self) -> PlayedLink {
-        let (socket, _) = until("the node connects", || self.0.accept().ok());
-        socket.set_nonblocking(false).and_then(|()| socket.set_read_timeout(Some(PATIENCE))).expect("a socket");
-        PlayedLink(BufReader::new(socket))
-    }
-
-    /// Agrees to everything until the node sends PSYNC, which must have these arguments.
-    fn until_psync(&self, arguments: &str) -> PlayedLink {
-        let mut link = self.accept();
-        loop {
-            match link.command().strip_prefix("PSYNC ") {
-                Some(found) => break assert_eq!(found, arguments),
-                None => link.send(b"+OK\r\n"),
-            }
-        }
-        link
-    }
-}
-
-impl PlayedLink {
-    fn command(&mut self) -> String {
-        let mut line = || self.0.by_ref().lines().next().expect("the node goes on").expect("a line");
-        let count: usize = line()[1..].parse().expect("a list");
-        (0..count).map(|_| (line(), line()).1).collect::<Vec<_>>().join(" ")
-    }
-
-    /// The node may hang up at any byte.
-    fn send(&mut self, bytes: &[u8]) {
-        let _ = self.0.get_mut().write_all(bytes);
-    }
-
-    /// Sends a snapshot with these entries, except its last `missing` bytes.
-    fn snapshot(&mut self, entries: &[u8], missing: usize) {
-        let file = [b"REDIS0009\xfe\0", entries, b"\xff\0\0\0\0\0\0\0\0"].concat();
-        self.send(format!("+FULLRESYNC first {POSITION}\r\n${}\r\n", file.len()).as_bytes());
-        self.send(&file[..file.len() - missing]);
-    }
-}
-
-/// Entries of a snapshot: the keys `k0` and so on, each with 60 bytes.
-fn strings(count: usize) -> Vec<u8> {
-    let entry = |key: String| [&[0, key.len() as u8], key.as_bytes(), &[60], &[b'v'; 60]].concat();
-    (0..count).flat_map(|number| entry(format!("k{number}"))).collect()
-}
-
 /// Sends a whole snapshot of so many keys, and waits until the node serves it.
 fn copy(link: &mut PlayedLink, node: &Node, keys: usize) {
     link.snapshot(&strings(keys), 0);
@@ -150,7 +84,7 @@ fn copy_a_part(link: &mut PlayedLink, node: &Node) {
 #[test]
 fn a_full_follower_evicts_nothing_and_stops_until_it_has_more_memory() {
     let node = Node::start(&["--cores", "1", "--maxmemory", "8mb", "--maxmemory-policy", "allkeys-lru"]);
-    let (primary, client) = (PlayedPrimary::new(), &mut node.connect());
+    let (primary, client) = (PlayedPrimary::listen(), &mut node.connect());
     follow(client, primary.port());
     let mut link = primary.until_psync("? -1");
     copy(&mut link, &node, 10);
@@ -175,7 +109,7 @@ fn a_full_follower_evicts_nothing_and_stops_until_it_has_more_memory() {
 
 /// Ends a node in its first copy and in a later one, and takes each way out.
 fn end_while_copying(backend: &str) {
-    let (folder, primary) = (Folder::new(backend), PlayedPrimary::new());
+    let (folder, primary) = (Folder::new(backend), PlayedPrimary::listen());
     let cores = support::cpus().min(2).to_string();
     let flags = ["--cores", &cores, "--backend", backend, "--dir", &folder.at("node"), "--maxmemory", "64mb"];
     let restart = |mut node: Node, signal| {
@@ -229,7 +163,7 @@ fn a_tiered_node_knows_an_incomplete_copy_after_a_restart() {
 
 #[test]
 fn no_scheduled_backup_holds_a_part_and_the_part_is_served_without_its_mark() {
-    let (folder, primary) = (Folder::new("backups"), PlayedPrimary::new());
+    let (folder, primary) = (Folder::new("backups"), PlayedPrimary::listen());
     let flags = ["--cores", "1", "--backend", "file", "--dir", &folder.at("node")];
     let node = Node::start(&flags);
     follow(&mut node.connect(), primary.port());
@@ -247,7 +181,7 @@ fn no_scheduled_backup_holds_a_part_and_the_part_is_served_without_its_mark() {
 
 #[test]
 fn a_snapshot_that_breaks_off_is_never_continued() {
-    let (node, primary, other) = (Node::with_cores(2), PlayedPrimary::new(), PlayedPrimary::new());
+    let (node, primary, other) = (Node::with_cores(2), PlayedPrimary::listen(), PlayedPrimary::listen());
     let client = &mut node.connect();
     follow(client, primary.port());
     assert_eq!(info(client, "slave_repl_offset"), "-1", "a primary that has written nothing is at 0");
@@ -269,7 +203,7 @@ fn a_snapshot_that_breaks_off_is_never_continued() {
 
 #[test]
 fn a_snapshot_that_cannot_be_read_is_ordered_three_times() {
-    let (node, primary) = (Node::with_cores(1), PlayedPrimary::new());
+    let (node, primary) = (Node::with_cores(1), PlayedPrimary::listen());
     let (client, began) = (&mut node.connect(), Instant::now());
     follow(client, primary.port());
     let _links = [(); 3].map(|()| {
@@ -288,7 +222,7 @@ fn a_snapshot_that_cannot_be_read_is_ordered_three_times() {
 
 #[test]
 fn each_attempt_logs_in_with_the_present_settings() {
-    let (node, primary) = (Node::with_cores(1), PlayedPrimary::new());
+    let (node, primary) = (Node::with_cores(1), PlayedPrimary::listen());
     let client = &mut node.connect();
     assert!(client.call(&["REPLICAOF", "host\r\nrole:master", "1"]).is_error());
     follow(client, primary.port());
@@ -337,7 +271,7 @@ fn order_as_sentinel(node: &Node, name: &str, order: &str) -> Reply {
 #[test]
 fn a_sentinel_may_name_another_primary_and_nothing_else() {
     const NAME: &str = "sentinel-1a2b3c4d-cmd";
-    let (node, primary, next) = (Node::with_cores(2), PlayedPrimary::new(), PlayedPrimary::new());
+    let (node, primary, next) = (Node::with_cores(2), PlayedPrimary::listen(), PlayedPrimary::listen());
     follow(&mut node.connect(), primary.port());
     copy(&mut primary.until_psync("? -1"), &node, 1);
     assert!(text(&order_as_sentinel(&node, NAME, "SLAVEOF NO ONE")).contains("may not promote"));
@@ -508,7 +442,7 @@ fn the_recipe_of_the_manual_loses_no_write_beside_another_replica() {
 
 #[test]
 fn no_node_joins_a_follower_before_the_switch() {
-    let (primary, seed) = (PlayedPrimary::new(), support::free_peer_address().to_string());
+    let (primary, seed) = (PlayedPrimary::listen(), support::free_peer_address().to_string());
     let node = Node::start(&["--cores", "1", "--shards", "32", "--peer-listen", &seed]);
     follow(&mut node.connect(), primary.port());
     let mut link = primary.until_psync("? -1");
@@ -524,7 +458,7 @@ fn no_node_joins_a_follower_before_the_switch() {
 
 #[test]
 fn the_switch_says_if_the_link_was_down_and_keeps_the_copy() {
-    let (primary, node) = (PlayedPrimary::new(), Node::with_cores(1));
+    let (primary, node) = (PlayedPrimary::listen(), Node::with_cores(1));
     let client = &mut node.connect();
     follow(client, primary.port());
     copy(&mut primary.until_psync("? -1"), &node, 3);
@@ -544,30 +478,4 @@ fn a_node_gives_up_following_a_gridkv_node_at_once_and_keeps_its_keys() {
     assert!(why.contains("a GridKV node, which cannot be followed"), "{why}");
     until_info(client, "master_link_given_up", "1");
     assert_eq!(ask(client, "GET mine"), Reply::bulk("x"));
-}
-
-#[test]
-fn changes_and_new_copies_of_a_primary_reach_the_read_cache_of_an_embedded_node() {
-    let builder = gridkv::GridKv::builder().cores("1").unwrap().listen(free_address());
-    let (primary, node) = (PlayedPrimary::new(), builder.start().unwrap());
-    let db = node.blocking();
-    let until_cached = |key: &str, value: Option<&[u8]>| {
-        until(&format!("{key} is {value:?}, from the cache"), || {
-            let hits = || db.stats().unwrap().read_cache().hits;
-            let before = hits();
-            (db.get(key).is_ok_and(|found| found.as_deref() == value) && hits() > before).then_some(())
-        });
-    };
-    db.set("own", "v").unwrap();
-    until_cached("own", Some(b"v"));
-    until_cached("k0", None);
-    node.command("REPLICAOF").arg("127.0.0.1").arg(primary.port().to_string()).wait().unwrap();
-    let mut link = primary.until_psync("? -1");
-    link.snapshot(&strings(2), 0);
-    until_cached("own", None);
-    until_cached("k0", Some(&[b'v'; 60]));
-    link.send(&encode(&["SET", "k0", "new"]));
-    until_cached("k0", Some(b"new"));
-    link.send(&encode(&["DEL", "k0"]));
-    until_cached("k0", None);
 }

@@ -6,15 +6,19 @@ use std::fs;
 use crate::support::redis::RedisServer;
 use crate::support::resp::{Client, Reply, ask, encode, text};
 use crate::support::{Cluster, Node, Scratch, refused, until};
-use gridkv::engine::database::Database;
-use gridkv::engine::rdb::{RdbDialect, RdbWriter, WholeValue, dump_libraries};
+
+/// Libraries in the format of RDB, between a head and a tail, and then the checksum.
+fn rdb(head: &[u8], codes: &[impl AsRef<[u8]>], tail: &[u8]) -> Vec<u8> {
+    // The opcode of a library, and the mark of a length of 32 bits.
+    let entry = |code: &[u8]| [&[0xf5, 0x80][..], &(code.len() as u32).to_be_bytes(), code].concat();
+    let mut bytes = [head, &Vec::from_iter(codes.iter().flat_map(|code| entry(code.as_ref()))), tail].concat();
+    bytes.extend(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Redis, &bytes).to_le_bytes());
+    bytes
+}
 
 /// Writes an RDB file with one key and these libraries, and returns its path.
 fn snapshot(folder: &Scratch, codes: &[impl AsRef<[u8]>]) -> String {
-    let mut writer = RdbWriter::new(fs::File::create(folder.at("dump.rdb")).unwrap(), RdbDialect::Redis70);
-    codes.iter().for_each(|code| writer.add_library(code.as_ref()));
-    writer.write(Database::FIRST, b"key", &WholeValue::String(b"value".to_vec()), 0).unwrap();
-    writer.finish().unwrap();
+    fs::write(folder.at("dump.rdb"), rdb(b"REDIS0010", codes, b"\xfe\0\0\x03key\x05value\xff")).unwrap();
     folder.at("dump.rdb")
 }
 
@@ -125,7 +129,7 @@ fn an_append_only_file_brings_the_libraries_of_its_end_and_removes_none_of_the_n
     let (node, folder) = (Node::with_cores(1), Scratch::new("log"));
     let client = &mut node.connect();
     load(client, &library("own", "o", "1"));
-    let payload = dump_libraries([library("b", "b", "2"), library("c", "c", "3")].iter().map(String::as_bytes));
+    let payload = rdb(b"", &[library("b", "b", "2"), library("c", "c", "3")], &10_u16.to_le_bytes());
     let log = [
         fs::read(snapshot(&folder, &[library("a", "a", "4")])).unwrap(),
         encode(&["FUNCTION", "FLUSH"]),
@@ -203,18 +207,12 @@ fn an_export_has_the_libraries_that_its_servers_load_and_names_the_others() {
     }
 }
 
-/// A number on the metrics page of a node.
-fn metric(node: &Node, name: &str) -> u64 {
-    let (_, page) = node.http_get("/metrics").expect("the node answers");
-    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).expect("it is there")
-}
-
 #[test]
 fn a_change_sends_other_nodes_only_its_own_library() {
     let cluster = Cluster::of_three();
     let client = &mut cluster.nodes[0].connect();
     (0..4).for_each(|n| load(client, &(library(&format!("n{n}"), &format!("n{n}"), "0") + &" ".repeat(200_000))));
-    let sent = || cluster.nodes.iter().map(|node| metric(node, "gridkv_cluster_sent_bytes_total")).sum::<u64>();
+    let sent = || cluster.nodes.iter().map(|node| node.count("gridkv_cluster_sent_bytes_total")).sum::<u64>();
     // The nodes pass the large libraries on, and have other things to say.
     until("two changes cost fewer bytes than one of the other libraries has", || {
         let before = sent();

@@ -1,9 +1,7 @@
-//! Hot keys, as an application, an operator and a client see them.
+//! Hot keys, as an operator and a client see them.
 
 use crate::support::resp::{Client, Reply, ask, text};
-use crate::support::{Cluster, Node, cpus, node_command, until};
-use gridkv::metrics::HotKey;
-use gridkv::{CoreHandle, GridKv};
+use crate::support::{Cluster, Node, until};
 use serde_json::Value;
 
 fn repeat(client: &mut Client, times: usize, words: &[&[u8]]) {
@@ -19,12 +17,6 @@ fn names(list: &[Value]) -> Vec<&str> {
     let mut names: Vec<&str> = list.iter().map(|hot| hot["key"].as_str().expect("a text")).collect();
     names.sort_unstable();
     names
-}
-
-fn admin(node: &Node, words: &[&str]) -> String {
-    let output = node_command(&[&["admin", "--node", &node.resp.to_string()], words].concat()).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("it prints text")
 }
 
 /// The first letter of a key says whether it is read or written. With two cores, some keys belong to the sibling.
@@ -62,42 +54,9 @@ fn requests_on_replicated_keys_count_at_the_node_that_was_asked() {
 }
 
 #[test]
-fn calls_of_an_application_count() {
-    let db = GridKv::builder().cores(&cpus().min(2).to_string()).unwrap().start().unwrap();
-    let blocking = db.blocking();
-    let on_core = |core: CoreHandle| async move {
-        // Each core is refused the keys of its sibling.
-        let _ = core.read("read", <[u8]>::len);
-        let _ = core.read_many(&["read_many"], |_, _| {});
-        let _ = core.write("write", "v");
-        core.get("core get").await.unwrap();
-        core.get_many(&["core get_many"]).await.unwrap();
-    };
-    let mut seen = until("all keys are hot", || {
-        blocking.set("set", "v").unwrap();
-        blocking.get("set").unwrap();
-        blocking.incr("incr", 1).unwrap();
-        (0..db.cores()).for_each(|core| blocking.on_core(core, on_core).unwrap());
-        Some(blocking.stats().unwrap().hot_keys()).filter(|hot| hot.len() >= 7)
-    });
-    assert!(seen.is_sorted_by(|a, b| a.per_second() >= b.per_second()));
-    seen.sort_by(|a, b| a.key.cmp(&b.key));
-    let told = |hot: &HotKey| {
-        let kinds = [("r", hot.reads_per_second), ("w", hot.writes_per_second)];
-        let kinds = kinds.map(|(kind, rate)| if rate > 0.0 { kind } else { "" }).concat();
-        format!("{} {kinds}", String::from_utf8_lossy(&hot.key))
-    };
-    let expected = ["core get r", "core get_many r", "incr w", "read r", "read_many r", "set rw", "write w"];
-    assert_eq!(seen.iter().map(told).collect::<Vec<_>>(), expected);
-    let stats = blocking.stats().unwrap();
-    assert!(!serde_json::to_string(&stats).unwrap().contains("read_many"));
-    assert!(!gridkv::metrics::render_prometheus(&stats).contains("read_many"));
-}
-
-#[test]
 fn the_admin_command_shows_any_key_safely_and_nothing_else_shows_it() {
     let node = Node::with_cores(2);
-    assert!(admin(&node, &["hotkeys"]).starts_with("no hot keys"));
+    assert!(node.admin(&["hotkeys"]).success().starts_with("no hot keys"));
     let (mut first, mut third, long) = (node.connect(), node.connect(), "private".repeat(1000));
     assert_eq!(ask(&mut third, "SELECT 3"), Reply::ok());
     until("all keys are hot", || {
@@ -107,16 +66,16 @@ fn the_admin_command_shows_any_key_safely_and_nothing_else_shows_it() {
         (listed(&mut first).len() == 3).then_some(())
     });
     let (binary, cut) = (r#"\xff\x01\"\\\x0a\x1b[2J\xe2\x80\xae"#, &long[..256]);
-    let list: Vec<Value> = serde_json::from_str(&admin(&node, &["hotkeys", "--json"])).expect("JSON");
+    let list: Vec<Value> = serde_json::from_str(&node.admin(&["hotkeys", "--json"]).success()).expect("JSON");
     let facts = |hot: &Value| serde_json::json!([hot["key"], hot["database"], hot["key_len"], hot["truncated"]]);
     let expected = serde_json::json!([["private größe", 3, 15, false], [binary, 0, 12, false], [cut, 0, 7000, true]]);
     assert_eq!(list.iter().map(facts).collect::<Value>(), expected);
 
-    let table = admin(&node, &["hotkeys"]);
+    let table = node.admin(&["hotkeys"]).success();
     let ends =
         ["DB  KEY", "3   \"private größe\"", &format!("0   \"{binary}\""), &format!("\"{cut}\"... (7000 bytes)")];
     assert!(table.lines().count() == 4 && table.lines().zip(ends).all(|(line, end)| line.ends_with(end)), "{table}");
-    assert_eq!(admin(&node, &["hotkeys", "--count", "1"]).lines().count(), 2);
+    assert_eq!(node.admin(&["hotkeys", "--count", "1"]).success().lines().count(), 2);
     for wrong in ["0", "101", "-1", "many", "1 2"] {
         let reply = ask(&mut first, &format!("CLUSTER GRIDKV HOTKEYS {wrong}"));
         assert_eq!(reply, Reply::Error("ERR HOTKEYS takes a count from 1 to 100, or no argument".into()));

@@ -13,9 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::support::resp::{Client, Reply, encode};
-use crate::support::{self, Node, Refusal, Scratch, cpus, node_command, refused, until};
-use gridkv::config::Fsync;
-use gridkv::{Error, GridKv};
+use crate::support::{self, Node, RaiseOnDrop, Refusal, Scratch, cpus, node_command, refused, until};
 
 const SHARDS: &str = "32";
 
@@ -73,30 +71,24 @@ fn kill(node: &mut Node) {
     assert!(!node.wait().success());
 }
 
-fn metric(node: &Node, name: &str) -> u64 {
-    let (_, page) = node.http_get("/metrics").expect("the node answers");
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.unwrap_or_else(|| panic!("no {name} in {page}")).parse().expect("a number")
-}
-
 /// Waits until everything appended is on disk.
 fn until_synced(node: &Node) {
     until("the log is on disk", || {
-        let written = metric(node, "gridkv_log_written_bytes_total");
-        (metric(node, "gridkv_log_synced_bytes_total") == written).then_some(())
+        let written = node.count("gridkv_log_written_bytes_total");
+        (node.count("gridkv_log_synced_bytes_total") == written).then_some(())
     });
 }
 
 /// Makes every core take a snapshot, and waits for all of them.
 fn snapshot(node: &Node) {
-    let cores = metric(node, "gridkv_cores");
-    let done = metric(node, "gridkv_snapshots_total") + cores;
+    let cores = node.count("gridkv_cores");
+    let done = node.count("gridkv_snapshots_total") + cores;
     let mut client = node.connect();
     until("a snapshot begins", || {
         let begun = client.call(&["BGSAVE"]);
         (begun == Reply::Simple("Background saving started".into())).then_some(())
     });
-    until("every core has taken a snapshot", || (metric(node, "gridkv_snapshots_total") >= done).then_some(()));
+    until("every core has taken a snapshot", || (node.count("gridkv_snapshots_total") >= done).then_some(()));
 }
 
 fn now() -> u64 {
@@ -417,14 +409,14 @@ fn a_kill_while_snapshots_are_taken_takes_nothing_either() {
 
     let node = directory.start(2, "never");
     snapshot(&node);
-    let (cores, names) = (metric(&node, "gridkv_cores") as usize, directory.names());
+    let (cores, names) = (node.count("gridkv_cores") as usize, directory.names());
     let of = |kind: &str| names.iter().filter(|name| name.ends_with(kind)).count();
     assert_eq!((of(".snapshot"), of(".log"), names.len()), (cores, cores, 2 * cores + 5), "{names:?}");
     assert!(
         ["LOCK", "files", "history", "layout", "reserve"].iter().all(|name| names.contains(&(*name).into())),
         "{names:?}"
     );
-    assert!(metric(&node, "gridkv_log_since_snapshot_bytes") < 10_000);
+    assert!(node.count("gridkv_log_since_snapshot_bytes") < 10_000);
     check(&node, &mut writers);
     stop(node);
     check(&directory.start(1, "always"), &mut writers);
@@ -441,7 +433,7 @@ fn what_was_answered_is_synced_if_it_is_to_be() {
         for key in ["a", "b", "c", "d"] {
             assert_eq!(client.call(&[&b"SET"[..], key.as_bytes(), &vec![b'v'; len]]), Reply::ok());
             written += len as u64;
-            let synced = metric(&node, "gridkv_log_synced_bytes_total");
+            let synced = node.count("gridkv_log_synced_bytes_total");
             assert!(synced >= written, "{synced} bytes are on disk, {written} were answered, the last of them {len}");
         }
     }
@@ -457,7 +449,7 @@ fn a_node_is_ready_when_all_its_cores_have_read() {
     for n in 0..12 {
         assert_eq!(node.connect().call(&["SET", &format!("{{one}}{n}"), &"x".repeat(4 << 20)]), Reply::ok());
     }
-    let cores = metric(&node, "gridkv_cores") as usize;
+    let cores = node.count("gridkv_cores") as usize;
     stop(node);
     let node = directory.start(2, "never");
     let output = node.output();
@@ -613,94 +605,11 @@ fn a_directory_is_of_one_node_and_of_one_layout() {
     assert_eq!(node.connect().call(&["GET", "key"]), Reply::bulk("value"));
 }
 
-#[test]
-fn an_embedded_node_is_kept_too() {
-    let directory = Directory::new();
-    let start = |cores: usize| {
-        let cores = cores.min(cpus()).to_string();
-        GridKv::builder().cores(&cores).unwrap().data(&directory.0, Fsync::Always).start()
-    };
-    let db = start(2).unwrap();
-    let blocking = db.blocking();
-    for n in 0..50 {
-        blocking.set(format!("set:{n}"), n.to_string()).unwrap();
-    }
-    blocking.set_many(&(0..50).map(|n| (format!("many:{n}"), n.to_string())).collect::<Vec<_>>()).unwrap();
-    for core in 0..db.cores() {
-        let written = blocking.on_core(core, move |core| async move {
-            let own: Vec<String> = (0..100).map(|n| format!("core:{n}")).filter(|key| core.owns(key)).collect();
-            for key in &own {
-                core.write(key, key).unwrap();
-            }
-            own.len()
-        });
-        assert!(written.unwrap() > 0);
-    }
-    assert!(blocking.delete("set:7").unwrap());
-    match start(1) {
-        Err(Error::Start(error)) => assert!(error.to_string().contains("in use"), "{error}"),
-        other => panic!("{other:?}"),
-    }
-    blocking.close().unwrap();
-
-    let db = start(1).unwrap();
-    let blocking = db.blocking();
-    for n in 0..50 {
-        let expected = (n != 7).then(|| n.to_string());
-        assert_eq!(blocking.get(format!("set:{n}")).unwrap().as_deref(), expected.as_ref().map(|text| text.as_bytes()));
-        assert_eq!(blocking.get(format!("many:{n}")).unwrap().as_deref(), Some(n.to_string().as_bytes()));
-    }
-    for key in (0..100).map(|n| format!("core:{n}")) {
-        assert_eq!(blocking.get(&key).unwrap().as_deref(), Some(key.as_bytes()));
-    }
-    blocking.close().unwrap();
-}
-
-/// The snapshot is cancelled, and the next node of the process can use the directory and the address at once.
-#[test]
-fn a_node_is_closed_while_a_snapshot_is_taken() {
-    let directory = Directory::new();
-    let start = || {
-        let any = "127.0.0.1:0".parse().unwrap();
-        let fsync = Fsync::Every(std::time::Duration::from_secs(1));
-        GridKv::builder().cores("1").unwrap().data(&directory.0, fsync).listen(any).start()
-    };
-    let mut given_up = false;
-    for round in 0..20 {
-        let db = start().unwrap();
-        let blocking = db.blocking();
-        let entries: Vec<_> = (0..3000).map(|n| (format!("{round}:{n}"), [b'v'; 1000])).collect();
-        blocking.set_many(&entries).unwrap();
-        let mut client = Client::connect(db.resp_addr().unwrap());
-        // An error only means that a snapshot is being taken already.
-        client.call(&["BGSAVE"]);
-        blocking.close().unwrap();
-        drop(db);
-        let snapshots = fs::read_dir(&directory.0).unwrap().map(|entry| entry.unwrap().path());
-        let mut snapshots = snapshots.filter(|path| path.extension().is_some_and(|kind| kind == "snapshot"));
-        given_up |= snapshots.next().is_none();
-    }
-    assert!(given_up, "each snapshot was through before the node was closed");
-    let db = start().unwrap();
-    assert_eq!(db.blocking().get("19:2999").unwrap().as_deref(), Some(&[b'v'; 1000][..]));
-    assert_eq!(db.blocking().get("0:0").unwrap().as_deref(), Some(&[b'v'; 1000][..]));
-    db.blocking().close().unwrap();
-}
-
 /// Runs `gridkv-node` with an order about data. Returns its exit code and what it printed.
 fn order(arguments: &[&str]) -> (Option<i32>, String) {
     let output = node_command(arguments).output().expect("gridkv-node runs");
     let text = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8_lossy(&text).into_owned())
-}
-
-/// Ends a thread of a test, even if the test fails.
-struct StopAtEnd<'a>(&'a AtomicBool);
-
-impl Drop for StopAtEnd<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 /// A client writes each number to all keys in turn. So at one moment the keys have at most two numbers, and the first
@@ -712,7 +621,7 @@ fn a_backup_of_a_busy_node_has_one_moment() {
     let keys: Vec<String> = (0..16).map(|n| format!("key:{n}")).collect();
     let (stop, written) = (AtomicBool::new(false), AtomicU64::new(0));
     let backup = std::thread::scope(|scope| {
-        let _end = StopAtEnd(&stop);
+        let _end = RaiseOnDrop(&stop);
         scope.spawn(|| {
             let mut client = node.connect();
             for number in 1.. {

@@ -3,11 +3,9 @@
 
 mod atomic;
 mod blocking;
-mod command_statistics;
 mod damaged_disk;
 mod disk_remedies;
 mod drivers;
-mod faults;
 mod feed;
 mod files;
 mod following;
@@ -28,9 +26,9 @@ mod replaced_files;
 mod reply_shapes;
 mod secured;
 mod stored_by_releases;
-#[path = "../support/mod.rs"]
-mod support;
 mod tiered;
 mod together;
 mod unix_socket;
 mod users;
+
+use gridkv_tests as support;

@@ -1,8 +1,7 @@
 //! Publish and subscribe, keyspace notifications, `MONITOR` and `CLIENT TRACKING`, over cores and nodes.
 
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Node, Scratch, free_peer_address, until};
-use gridkv::{GridKv, Lagged};
+use crate::support::{Cluster, Node, Scratch, until};
 
 /// A reply as words.
 fn flat(reply: &Reply) -> String {
@@ -186,13 +185,11 @@ fn an_invalidation_follows_its_read_and_nothing_stays_of_a_closed_client() {
 
 #[test]
 fn one_subscription_hears_the_cluster_while_nodes_join_and_die() {
-    let (dir, peers) = (Scratch::new("cluster"), [(); 3].map(|()| free_peer_address().to_string()));
+    let cluster = Cluster::plan(3, &["--cores", "2", "--cluster-timeout", "20s"]);
     let start = |n: usize| {
-        let dir = dir.at(&n.to_string());
-        std::fs::create_dir_all(&dir).unwrap();
-        let mut flags = vec!["--cores", "2", "--shards", "32", "--cluster-timeout", "20s", "--dir", &dir];
-        flags.extend(["--peer-listen", &peers[n], "--seed", &peers[0]].iter().take(if n == 0 { 2 } else { 4 }));
-        Node::start(&flags)
+        let mut node = cluster.begin(n);
+        node.until_ready();
+        node
     };
     let first = start(0);
     let (mut news, mut events) = (on_core(&first, 1), on_core(&first, 1));
@@ -250,20 +247,4 @@ fn one_subscription_hears_the_cluster_while_nodes_join_and_die() {
     until("the writes have begun", || say(&mut first.connect(), "CLIENT LIST").contains("cmd=set ").then_some(()));
     assert_eq!(say(&mut events, "PSUBSCRIBE other"), "psubscribe other 2");
     assert_eq!(say(&mut events, "PING"), "pong ");
-}
-
-#[test]
-fn an_application_is_told_how_many_messages_it_has_missed() {
-    let db = GridKv::builder().start().unwrap().blocking();
-    let (mut news, mut all) = (db.subscribe(["news"]).unwrap(), db.subscribe_patterns(["n*"]).unwrap());
-    for n in 0..12 {
-        assert_eq!(db.publish("news", vec![n; 1 << 20]).unwrap(), 2);
-        let message = all.next().unwrap().unwrap();
-        assert_eq!((message.payload[0], &message.pattern.unwrap()[..]), (n, &b"n*"[..]));
-    }
-    drop(all);
-    until("a dropped stream is no subscriber", || (db.publish("none", "").unwrap() == 0).then_some(()));
-    db.close().unwrap();
-    let Some(Err(Lagged(missed))) = news.next() else { panic!("12 MiB do not fit") };
-    assert!(news.map(|message| message.unwrap().payload[0]).eq(missed as u8..12));
 }

@@ -23,14 +23,6 @@ fn printed(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("it prints text")
 }
 
-fn admin(node: &Node, words: &[&str]) -> String {
-    printed(&[&["admin", "--node", &node.resp.to_string()], words].concat())
-}
-
-fn status(node: &Node) -> Value {
-    serde_json::from_slice(ask(&mut node.connect(), "CLUSTER GRIDKV STATUS").bytes()).expect("JSON")
-}
-
 /// A file that is removed at the end of the test.
 struct TestFile(PathBuf, #[expect(dead_code, reason = "it removes the file")] Scratch);
 
@@ -130,18 +122,18 @@ fn a_drain_below_the_number_of_copies_says_what_is_left() {
     let first = &cluster.nodes[0];
     let [second, third] = [1, 2].map(|at| cluster.nodes[at].resp.to_string());
     assert_eq!(ask(&mut first.connect(), "FLUSHDB"), Reply::ok());
-    let asked = admin(first, &["drain", &third, "--dry-run"]);
+    let asked = first.admin(&["drain", &third, "--dry-run"]).success();
     assert!(asked.starts_with("nothing was changed") && asked.contains("2 of 3 copies"), "{asked}");
-    assert_eq!(status(first)["members"]["draining"], 0);
+    assert_eq!(first.status()["members"]["draining"], 0);
 
-    let done = admin(first, &["drain", &third]);
+    let done = first.admin(&["drain", &third]).success();
     assert!(done.starts_with("done\nwarning: ") && done.contains("2 of 3 copies"), "{done}");
-    until("the node has the new map", || (status(first)["members"]["draining"] == 1).then_some(()));
-    let done: Value = serde_json::from_str(&admin(first, &["drain", &second, "--json"])).expect("JSON");
+    until("the node has the new map", || (first.status()["members"]["draining"] == 1).then_some(()));
+    let done: Value = serde_json::from_str(&first.admin(&["drain", &second, "--json"]).success()).expect("JSON");
     assert!(done["ok"] == true && done["cost"].as_str().is_some_and(|cost| cost.contains("1 of 3 copies")), "{done}");
     assert!(first.output().lines().any(|line| line.contains("WARN") && line.contains("1 of 3 copies")));
-    until("the status names the cause", || status(first)["to_do"].as_str()?.contains("1 of 3 copies").then_some(()));
-    assert_eq!(admin(first, &["undrain", &second]), "done\n");
+    until("the status names the cause", || first.status()["to_do"].as_str()?.contains("1 of 3 copies").then_some(()));
+    assert_eq!(first.admin(&["undrain", &second]).success(), "done\n");
 }
 
 #[test]
@@ -156,7 +148,7 @@ fn with_one_copy_each_node_empties_its_own_shards_and_counts_its_own_reads() {
     ];
     until("the shards are shared out and at rest", || {
         let is_at_rest = |status: Value| status["here"]["copies"] == 16 && status["shards"]["moving"] == 0;
-        nodes.iter().map(status).all(is_at_rest).then_some(())
+        nodes.iter().map(Node::status).all(is_at_rest).then_some(())
     });
     let mut clients = nodes.each_ref().map(Node::connect);
     let keys: Vec<String> = (0..100).map(|number| format!("key:{number}")).collect();
@@ -189,9 +181,9 @@ fn the_state_is_full_only_while_memory_is() {
     let node = Node::start(&["--cores", "1", "--replicas", "1", "--peer-listen", &peer, "--maxmemory", "4mb"]);
     let (mut client, value) = (node.connect(), "v".repeat(16 << 10));
     assert!((0..1000).any(|key| client.call(&["SET", &key.to_string(), &value]).is_error()));
-    until("the state is full", || (status(&node)["state"] == "full").then_some(()));
+    until("the state is full", || (node.status()["state"] == "full").then_some(()));
     assert_eq!(ask(&mut client, "CONFIG SET maxmemory 6mb"), Reply::ok());
-    assert_eq!(status(&node)["state"], "ok");
+    assert_eq!(node.status()["state"], "ok");
 }
 
 #[test]
@@ -217,9 +209,9 @@ fn a_users_file_that_turns_the_password_off_is_named_at_each_load() {
 fn a_dry_run_says_that_a_running_member_returns_and_that_voters_forbid_a_takeover() {
     let cluster = Cluster::of_three();
     let (first, third) = (&cluster.nodes[0], cluster.nodes[2].resp.to_string());
-    let asked = admin(first, &["takeover", "--dry-run"]);
+    let asked = first.admin(&["takeover", "--dry-run"]).success();
     assert!(asked.contains("a takeover is refused"), "{asked}");
-    admin(first, &["drain", &third]);
+    first.admin(&["drain", &third]).success();
     let asked = until("the member holds no shard", || {
         let reply = ask(&mut first.connect(), &format!("CLUSTER GRIDKV COST REMOVE {third}"));
         (!reply.is_error()).then(|| text(&reply))
@@ -236,7 +228,9 @@ fn an_isolated_node_names_no_leader_and_its_advice_logs_in_as_the_status_did() {
     let first = start(&["--peer-listen", &seed]);
     let mut others = [(); 2].map(|()| start(&["--peer-listen", "127.0.0.1:0", "--seed", &seed]));
     let login = ["--password-file", password.path(), "status"];
-    let json = || -> Value { serde_json::from_str(&admin(&first, &[&login[..], &["--json"]].concat())).expect("JSON") };
+    let json = || -> Value {
+        serde_json::from_str(&first.admin(&[&login[..], &["--json"]].concat()).success()).expect("JSON")
+    };
     until("all three vote", || Some(json()).filter(|now| now["voters"][2].is_u64() && now["next_voters"][0].is_null()));
     until("it leads", || (json()["leader"] == 1).then_some(()));
     for node in &mut others {
@@ -244,7 +238,7 @@ fn an_isolated_node_names_no_leader_and_its_advice_logs_in_as_the_status_did() {
         node.wait();
     }
     let isolated = until("it is isolated", || Some(json()).filter(|now| now["isolated"] == true));
-    let (table, quoted) = (admin(&first, &login), password.path().replace('\'', r"'\''"));
+    let (table, quoted) = (first.admin(&login).success(), password.path().replace('\'', r"'\''"));
     let command = format!("`gridkv-node admin --node {} --password-file '{quoted}' takeover`", first.resp);
     assert_eq!((&isolated["leader"], table.contains(&command)), (&Value::Null, true), "{table}");
 }
@@ -260,7 +254,7 @@ fn the_slips_of_a_first_backup_get_a_hint_that_helps() {
     let node = Node::start(&["--cores", "1", "--backend", "file", "--dir", &dir]);
     says(&["backup", "monday"], "`gridkv-node admin backup`");
     says(&["admin", "--node", "127.0.0.1", "backup", "monday"], "add the port");
-    admin(&node, &["backup", "monday"]);
+    node.admin(&["backup", "monday"]).success();
     let backup = format!("{dir}/data/backups/monday");
     let alone = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none", "--backend", "file"];
     says(&[&alone[..], &["--dir", &backup]].concat(), "`gridkv-node restore BACKUP NEW`");

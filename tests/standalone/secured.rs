@@ -9,9 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::support::resp::{Client, Reply, encode};
-use crate::support::{self, Node, Scratch, free_address, free_peer_address, node_command, refused, until};
-use gridkv::trust::client::TrustedServers;
-use gridkv::trust::{ClusterSecret, certificate};
+use crate::support::{
+    self, Node, RaiseOnDrop, Scratch, free_address, free_address_on_own_host, free_peer_address, node_command, refused,
+    until,
+};
+use gridkv_net::trust::client::TrustedServers;
+use gridkv_net::trust::{ClusterSecret, certificate};
 use serde_json::Value;
 
 /// A folder for the files of one test.
@@ -66,11 +69,6 @@ fn ping_and_quit() -> Vec<u8> {
     [encode(&["PING"]), encode(&["QUIT"])].concat()
 }
 
-fn status(node: &Node) -> Value {
-    let reply = node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]);
-    serde_json::from_slice(reply.bytes()).expect("JSON")
-}
-
 /// Everybody who could reach a node could read and change all of its data, and join its cluster.
 #[test]
 fn a_port_that_others_can_reach_does_not_open_without_protection() {
@@ -104,7 +102,7 @@ fn only_nodes_with_the_secret_join_and_others_learn_why() {
     let first = Node::start(&[&common[..], &["--peer-listen", &one, "--secret-file", &file]].concat());
     let join = ["--peer-listen", &two, "--seed", &one, "--secret-file", &file];
     let second = Node::start(&[&common[..], &join].concat());
-    until("two members", || (status(&first)["members"]["alive"] == 2).then_some(()));
+    until("two members", || (first.status()["members"]["alive"] == 2).then_some(()));
     assert_eq!(second.connect().call(&["SET", "k", "v"]), Reply::Simple("OK".into()));
     assert_eq!(first.connect().call(&["GET", "k"]), Reply::Bulk(b"v".to_vec()));
 
@@ -129,7 +127,7 @@ fn only_nodes_with_the_secret_join_and_others_learn_why() {
     let mut answer = Vec::new();
     let _ = socket.read_to_end(&mut answer);
     assert_eq!(answer.first(), Some(&0x15), "{answer:?}");
-    assert_eq!(status(&first)["members"]["present"], 2);
+    assert_eq!(first.status()["members"]["present"], 2);
 }
 
 /// Its links went on, so the others said that all is well. The next node that restarted could not reach it.
@@ -144,11 +142,11 @@ fn a_wrong_secret_on_a_running_node_is_noticed_by_all() {
     };
     let nodes = [start(0, &[]), start(1, &["--seed", &peers[0]])];
     let all_say = |code| nodes.iter().all(|node| node.http_get("/safe-to-restart").is_some_and(|got| got.0 == code));
-    let is_heard = |node: &Node| status(node)["secret"]["behind"] == serde_json::json!([]);
+    let is_heard = |node: &Node| node.status()["secret"]["behind"] == serde_json::json!([]);
     until("all is well", || (all_say(200) && nodes.iter().all(is_heard)).then_some(()));
     folder.write("1", &secret(&[]));
     until("no node may be restarted", || all_say(503).then_some(()));
-    let advice = status(&nodes[0])["to_do"].to_string();
+    let advice = nodes[0].status()["to_do"].to_string();
     assert!(advice.contains("the same secret file") && advice.contains(&peers[1]), "{advice}");
     assert!(nodes[1].output().contains("is not the next step"), "{}", nodes[1].output());
     folder.write("1", &right);
@@ -342,7 +340,7 @@ fn the_secret_changes_while_the_cluster_works() {
     let common = secret(&[]);
     let next = folder.write("next", &common);
     let files = [0, 1, 2, 3, 4].map(|n| folder.write(&format!("node-{n}"), &common));
-    let peers = own_peer_addresses::<5>(129);
+    let peers = [(); 5].map(|()| free_address_on_own_host().to_string());
     let start = |n: usize| {
         let place = ["--cores", "1", "--shards", "32", "--peer-listen", &peers[n], "--secret-file", &files[n]];
         let seed = ["--seed", &peers[0]];
@@ -352,7 +350,7 @@ fn the_secret_changes_while_the_cluster_works() {
     let whole = |nodes: &[Node]| {
         for node in nodes {
             until("three copies of each shard", || {
-                let status = status(node);
+                let status = node.status();
                 (status["members"]["alive"] == nodes.len() && status["shards"]["degraded"] == 0).then_some(())
             });
         }
@@ -360,12 +358,12 @@ fn the_secret_changes_while_the_cluster_works() {
     whole(&nodes);
     let works = |nodes: &[Node], step: usize| {
         for (n, node) in nodes.iter().enumerate() {
-            assert_eq!(status(node)["members"]["alive"], nodes.len(), "step {step}, node {n}");
+            assert_eq!(node.status()["members"]["alive"], nodes.len(), "step {step}, node {n}");
             let (key, value) = (format!("{step}-{n}"), format!("{step}"));
             assert_eq!(node.connect().call(&["SET", &key, &value]), Reply::Simple("OK".into()));
         }
     };
-    let all_have_it = |node: &Node| (status(node)["secret"]["behind"] == Value::Array(vec![])).then_some(());
+    let all_have_it = |node: &Node| (node.status()["secret"]["behind"] == Value::Array(vec![])).then_some(());
     let lost = nodes.pop().expect("five nodes");
     drop(lost);
     whole(&nodes);
@@ -374,10 +372,10 @@ fn the_secret_changes_while_the_cluster_works() {
         let text = fs::read_to_string(&next).expect("the changed file");
         for (n, node) in nodes.iter().enumerate() {
             folder.write(&format!("node-{n}"), &text);
-            until("the node reads its file", || (status(node)["secret"]["stage"] == stage).then_some(()));
+            until("the node reads its file", || (node.status()["secret"]["stage"] == stage).then_some(()));
             works(&nodes, step);
         }
-        assert_eq!(status(&nodes[0])["secret"]["outdated_links"] == 0, step < 3, "step {step}");
+        assert_eq!(nodes[0].status()["secret"]["outdated_links"] == 0, step < 3, "step {step}");
         nodes.iter().for_each(|node| until("all know that all have it", || all_have_it(node)));
         if step == 1 {
             let early = nodes[0].connect().call(&["CLUSTER", "GRIDKV", "LINKS", "RESET"]);
@@ -391,7 +389,7 @@ fn the_secret_changes_while_the_cluster_works() {
     }
     works(&nodes, 4);
     // The links of the beginning are still there: whoever had stolen the old secret could have opened one.
-    let outdated = |node: &Node| status(node)["secret"]["outdated_links"].as_u64().expect("a number");
+    let outdated = |node: &Node| node.status()["secret"]["outdated_links"].as_u64().expect("a number");
     for node in &nodes {
         let count = outdated(node);
         let mut order = node_command(&["admin", "links", "reset", "--json", "--node", &node.resp.to_string()]);
@@ -416,13 +414,6 @@ fn the_secret_changes_while_the_cluster_works() {
     assert!(refusal.output.contains("another secret"), "the old secret is worth nothing: {}", refusal.output);
 }
 
-/// Addresses that only this process uses, so that the ports are free when a node returns. `net` is the first of 64
-/// networks; each test has its own.
-fn own_peer_addresses<const COUNT: usize>(net: u32) -> [String; COUNT] {
-    let pid = std::process::id();
-    std::array::from_fn(|n| format!("127.{}.{}.{}:7380", net + (pid >> 8 & 0x3f), pid & 0xff, n + 1))
-}
-
 /// Writes a key over a connection of its own. Returns whether the node has acknowledged it.
 fn writes(at: SocketAddr, key: &str, value: &str) -> bool {
     let write = || {
@@ -436,21 +427,12 @@ fn writes(at: SocketAddr, key: &str, value: &str) -> bool {
     write().unwrap_or(false)
 }
 
-/// Is true when its owner has gone, even by a panic.
-struct Ends<'a>(&'a AtomicBool);
-
-impl Drop for Ends<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// An open cluster once had to stop as a whole to get its first secret.
 #[test]
 fn a_cluster_gets_its_first_secret_node_by_node_while_clients_write() {
     let folder = Folder::new("first");
     let file = folder.write("secret", &secret(&[]));
-    let peers = own_peer_addresses::<3>(65);
+    let peers = [(); 3].map(|()| free_address_on_own_host().to_string());
     let begin = |n: usize, is_first: bool, keys: &[&str]| {
         let dir = folder.0.join(n.to_string());
         let dir = dir.to_str().expect("a path that can be printed");
@@ -460,7 +442,7 @@ fn a_cluster_gets_its_first_secret_node_by_node_while_clients_write() {
     };
     let mut nodes = [0, 1, 2].map(|n| begin(n, n == 0, &[]));
     let whole = |node: &Node| {
-        let status = status(node);
+        let status = node.status();
         let is_whole = status["members"]["alive"] == 3 && status["shards"]["degraded"] == 0;
         (is_whole && status["shards"]["filling"] == 0).then_some(())
     };
@@ -487,7 +469,7 @@ fn a_cluster_gets_its_first_secret_node_by_node_while_clients_write() {
     };
     let last = std::thread::scope(|scope| {
         let writer = scope.spawn(write);
-        let end = Ends(&over);
+        let end = RaiseOnDrop(&over);
         for keys in [&["--secret-file", &file, "--peers", "either"][..], &["--secret-file", &file]] {
             for n in 0..3 {
                 serving.lock().expect("nobody panics with it").retain(|at| *at != nodes[n].resp);
@@ -509,7 +491,7 @@ fn a_cluster_gets_its_first_secret_node_by_node_while_clients_write() {
             let found = client.call(&["GET", &format!("k{}", number % 100)]);
             assert_eq!(found, Reply::bulk(number.to_string()), "node {n}");
         }
-        until("all have the secret", || (status(node)["secret"]["behind"] == Value::Array(vec![])).then_some(()));
+        until("all have the secret", || (node.status()["secret"]["behind"] == Value::Array(vec![])).then_some(()));
         let mut stranger = TcpStream::connect(&peers[n]).expect("the port is open");
         stranger.write_all(&encode(&["PING"])).expect("a few bytes");
         let mut answer = [0];

@@ -205,3 +205,11 @@ pub fn ask(client: &mut Client, line: &str) -> Reply {
 pub fn text(reply: &Reply) -> String {
     String::from_utf8_lossy(reply.bytes()).into_owned()
 }
+
+/// The slot of a key, as a cluster client computes it: the CRC-16 of its hash tag, or else of the whole key.
+pub fn slot_of(key: &[u8]) -> u16 {
+    let rest = key.splitn(2, |byte| *byte == b'{').nth(1).unwrap_or_default();
+    let hashed = rest.iter().position(|byte| *byte == b'}').filter(|len| *len > 0).map_or(key, |len| &rest[..len]);
+    let shift = |sum: u16, _| if sum & 0x8000 == 0 { sum << 1 } else { (sum << 1) ^ 0x1021 };
+    hashed.iter().fold(0, |sum, byte| (0..8).fold(sum ^ (u16::from(*byte) << 8), shift)) % 16384
+}

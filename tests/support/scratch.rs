@@ -6,14 +6,21 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+/// The folder `target/tmp`. Cargo does not tell a library where that is.
+pub(crate) fn target_tmp() -> PathBuf {
+    let test = std::env::current_exe().expect("a running test has a path");
+    let tmp = test.ancestors().nth(3).expect("tests lie in target/<profile>/deps").join("tmp");
+    fs::create_dir_all(&tmp).expect("target/tmp can be made");
+    tmp
+}
+
 /// An empty folder that no other test has. It is removed when it is dropped, unless its test has failed.
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// In `target/tmp`; cargo does not tell unit tests where that is, so theirs is public. The name helps to find it.
+    /// In `target/tmp`; that of a unit test is public. The name helps to find it.
     pub fn new(name: &str) -> Scratch {
-        option_env!("CARGO_TARGET_TMPDIR")
-            .map_or_else(|| Scratch::public(name), |tmp| Scratch::below(Path::new(tmp), name))
+        if cfg!(test) { Scratch::public(name) } else { Scratch::below(&target_tmp(), name) }
     }
 
     /// Where every user can reach it, and with a short path.

@@ -14,7 +14,7 @@ const SOURCE: [&str; 11] =
 const NOT_OURS: [&str; 6] = ["target", "node_modules", ".git", ".venv", "corpus", "artifacts"];
 
 pub(crate) fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this package is tests/tidy")
 }
 
 pub(crate) fn read(path: &Path) -> String {
@@ -454,11 +454,29 @@ fn scripts_can_be_run_and_stop_at_errors() {
     complain("scripts", &wrong);
 }
 
+/// The names of all packages that `Cargo.lock` lists for one, also those that only its tests use.
+fn dependencies(lock: &str, package: &str) -> Vec<String> {
+    let entry = lock.split("[[package]]").find(|entry| entry.contains(&format!("name = \"{package}\"\n")));
+    let lines = entry.unwrap_or_else(|| panic!("Cargo.lock has no {package}")).lines();
+    lines.filter_map(|line| line.strip_prefix(" \"")?.split([' ', '"']).next()).map(str::to_owned).collect()
+}
+
+/// Otherwise each edit in `src/` would compile them again.
+#[test]
+fn neither_these_rules_nor_the_tests_of_processes_depend_on_gridkv() {
+    let lock = read(&root().join("Cargo.lock"));
+    complain("gridkv-tidy runs before anything is built, but depends on", &dependencies(&lock, "gridkv-tidy"));
+    let mut ours = dependencies(&lock, "gridkv-tests");
+    ours.retain(|name| name.starts_with("gridkv"));
+    assert_eq!(ours, ["gridkv-cluster", "gridkv-net"], "a test that embeds a node belongs in tests/library");
+}
+
 /// Cargo builds nothing if the manifest of one member is missing.
 #[test]
 fn the_build_of_the_image_sees_every_member_of_the_workspace() {
     let (manifest, ignored) = (read(&root().join("Cargo.toml")), read(&root().join(".dockerignore")));
-    let members = manifest.lines().find(|line| line.starts_with("members = ")).expect("a workspace has members");
+    let members = manifest.split_once("\nmembers = [").expect("a workspace has members").1;
+    let members = members.split_once(']').expect("the list ends").0;
     let is_seen = |member: &str| {
         let file = Path::new(member).join("Cargo.toml");
         ignored.lines().filter_map(|line| line.strip_prefix('!')).any(|seen| file.starts_with(seen))

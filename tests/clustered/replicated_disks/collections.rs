@@ -72,7 +72,7 @@ impl ModelledWrites {
                     std::thread::sleep(std::time::Duration::from_millis(20));
                 }
             });
-            let _ending = Ending(&is_over);
+            let _ending = RaiseOnDrop(&is_over);
             faults()
         })
     }
@@ -103,7 +103,7 @@ impl ModelledWrites {
 
 #[test]
 fn every_copy_and_a_backup_have_the_collections_of_the_model_after_kills_a_lost_disk_and_a_move() {
-    let mut cluster = DiskCluster::alone(&["--backend", "tiered", "--maxmemory", "9mb"], MANY_KEYS * 2);
+    let mut cluster = WrittenCluster::alone(&["--backend", "tiered", "--maxmemory", "9mb"], MANY_KEYS * 2);
     let mut writes = ModelledWrites { model: Node::start(&[]), seed: 1 };
     writes.fill(&mut cluster.nodes[0].connect());
     // These strings push collections out of memory.
@@ -115,25 +115,26 @@ fn every_copy_and_a_backup_have_the_collections_of_the_model_after_kills_a_lost_
     });
     writes.during(cluster.nodes[1].connect(), || {
         cluster.end(0, libc::SIGKILL);
-        cluster.start(&[0]);
+        cluster.start_in_order(&[0]);
         cluster.snapshot(1);
         cluster.end(2, libc::SIGKILL);
         fs::remove_dir_all(cluster.dir(2).join("data")).unwrap();
-        cluster.start(&[2]);
+        cluster.start_in_order(&[2]);
     });
     for node in &cluster.nodes {
         assert!(node.http_get("/metrics").unwrap().1.contains("cluster_log_mismatches_total 0"));
     }
     cluster.end_all(libc::SIGKILL);
-    cluster.start(&[2, 1, 0]);
+    cluster.start_in_order(&[2, 1, 0]);
     cluster.nodes.iter().for_each(|node| writes.assert_equal(node));
 
-    let (peer, dir) = (new_peer(), cluster.dir(3));
-    let flags = ["--shards", "32", "--peer-listen", &peer, "--seed", &cluster.peers[0], "--dir", dir.to_str().unwrap()];
+    let (peer, dir) = (support::free_address_on_own_host().to_string(), cluster.dir(3));
+    let flags =
+        ["--shards", "32", "--peer-listen", &peer, "--seed", &cluster.members[0].peer, "--dir", dir.to_str().unwrap()];
     let fourth = writes.during(cluster.nodes[0].connect(), || {
         let fourth = Node::start(&[&flags, FILE].concat());
         let has_moved = |it: Value| it["here"]["copies"].as_u64() >= Some(20) && it["shards"]["moving"] == 0;
-        until("shards have moved", || has_moved(status(&fourth)).then_some(()));
+        until("shards have moved", || has_moved(fourth.status()).then_some(()));
         fourth
     });
     writes.assert_equal(&fourth);
@@ -153,7 +154,8 @@ fn every_copy_and_a_backup_have_the_collections_of_the_model_after_kills_a_lost_
 
 #[test]
 fn a_leaderless_cluster_takes_no_collection_from_a_client_or_from_a_directory() {
-    let mut cluster = DiskCluster::alone(&["--backend", "file", "--replicas", "1", "--replication", "leaderless"], 1);
+    let flags: &[&str] = &["--backend", "file", "--replicas", "1", "--replication", "leaderless"];
+    let mut cluster = WrittenCluster::alone(flags, 1);
     let assert_refuses = |node: &Node| {
         for key in 0..20 {
             let reply = ask(&mut node.connect(), &format!("RPUSH list{key} item"));
@@ -168,8 +170,8 @@ fn a_leaderless_cluster_takes_no_collection_from_a_client_or_from_a_directory() 
         let alone = Node::start(&[&files, FILE, &["--peer-listen", "none"]].concat());
         assert_eq!(ask(&mut alone.connect(), "RPUSH list item"), Reply::Integer(1));
         drop(alone);
-        let ports = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", &cluster.peers[0]];
-        let ended = refused(&[&files, cluster.flags, &ports].concat());
+        let ports = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", &cluster.members[0].peer];
+        let ended = refused(&[&files, flags, &ports].concat());
         assert!(!ended.status.success() && ended.output.contains(words), "{}", ended.output);
     }
 

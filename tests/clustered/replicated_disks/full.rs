@@ -31,8 +31,8 @@ impl Drop for OwnDisk {
 }
 
 /// Three nodes, of which the last two have disks of their own.
-fn with_own_disks() -> (DiskCluster, [OwnDisk; 2]) {
-    let mut cluster = DiskCluster::alone(NO_HISTORY, 100);
+fn with_own_disks() -> (WrittenCluster, [OwnDisk; 2]) {
+    let mut cluster = WrittenCluster::alone(NO_HISTORY, 100);
     let disks = [1, 2].map(|at| {
         let disk = OwnDisk(cluster.dir(at));
         fs::create_dir_all(&disk.0).unwrap();
@@ -54,9 +54,9 @@ fn until_holds(node: &Node, keys: usize) {
 }
 
 /// Waits until each of a hundred writes through this node is refused with the code, in the name of one of `full`.
-fn until_refused(node: &Node, line: &str, code: &str, full: &[String]) {
+fn until_refused(node: &Node, line: &str, code: &str, full: &[support::Member]) {
     let is_named = |reply: &Reply| {
-        reply.is_error() && text(reply).contains(code) && full.iter().any(|peer| text(reply).contains(peer))
+        reply.is_error() && text(reply).contains(code) && full.iter().any(|member| text(reply).contains(&member.peer))
     };
     let keys = Vec::from_iter(0..100);
     until(&format!("{line} gets {code}"), || {
@@ -66,7 +66,7 @@ fn until_refused(node: &Node, line: &str, code: &str, full: &[String]) {
 }
 
 /// Fills the log of the last node with 24 MB, which the others take.
-fn leave_behind(cluster: &DiskCluster, disk: &OwnDisk) {
+fn leave_behind(cluster: &WrittenCluster, disk: &OwnDisk) {
     disk.fill();
     until_logged(&cluster.nodes[2], "the disk is nearly full");
     insist(&cluster.nodes[0], 400, |key| format!("SET long{} {}", key % 100, "v".repeat(60_000)));
@@ -78,9 +78,14 @@ fn two_full_disks_refuse_writes_at_once_and_take_reads_and_removals() {
     let (mut cluster, disks) = with_own_disks();
     disks.iter().for_each(OwnDisk::fill);
     for node in &cluster.nodes {
-        until_refused(node, "SET # v", "MISCONF", &cluster.peers[1..]);
+        until_refused(node, "SET # v", "MISCONF", &cluster.members[1..]);
     }
-    until_refused(&cluster.nodes[0], "EVAL return(redis.call('SET',KEYS[1],'v')) 1 #", "MISCONF", &cluster.peers[1..]);
+    until_refused(
+        &cluster.nodes[0],
+        "EVAL return(redis.call('SET',KEYS[1],'v')) 1 #",
+        "MISCONF",
+        &cluster.members[1..],
+    );
     insist(&cluster.nodes[0], 100, |key| format!("DEL {{k{key}}}new"));
     cluster.assert_all();
     insist(&cluster.nodes[0], 40, |key| format!("DEL k{key}"));
@@ -113,7 +118,7 @@ fn reads_go_on_when_one_replica_is_left_behind_and_another_dies() {
     let (mut cluster, disks) = with_own_disks();
     leave_behind(&cluster, &disks[1]);
     cluster.end(1, libc::SIGKILL);
-    until_refused(&cluster.nodes[0], "SET # v", "MISCONF", &cluster.peers[2..]);
+    until_refused(&cluster.nodes[0], "SET # v", "MISCONF", &cluster.members[2..]);
     for node in [0, 2].map(|at| &cluster.nodes[at]) {
         let values = insist(node, 100, |key| format!("GET k{key}"));
         assert!((0..100).all(|key| values[key] == Reply::bulk(value(key, cluster.rounds[key]))));
@@ -123,7 +128,7 @@ fn reads_go_on_when_one_replica_is_left_behind_and_another_dies() {
 #[test]
 fn hashes_that_fill_the_memory_fit_again_after_a_restart_and_a_refusal_names_the_fullest_node() {
     const LIMIT: usize = 6 << 20;
-    let mut cluster = DiskCluster::of_three(&["--maxmemory", "6mb", "--backlog-size", "64kb"], 1);
+    let mut cluster = WrittenCluster::of_three(&["--maxmemory", "6mb", "--backlog-size", "64kb"], 1);
     let (mut client, keys) = (cluster.nodes[0].connect(), Vec::from_iter(0..24));
     let fields = |round: usize| (0..20).map(|at| format!(" {round}.{at} {}", "v".repeat(200))).collect::<String>();
     for round in (0..).take_while(|_| info(&cluster.nodes[2], "memory", "used_memory:") < LIMIT / 100 * 97) {
@@ -135,7 +140,7 @@ fn hashes_that_fill_the_memory_fit_again_after_a_restart_and_a_refusal_names_the
     let before = info(&cluster.nodes[2], "memory", "used_memory:");
     cluster.end(2, libc::SIGTERM);
     cluster.nodes[2] = cluster.begin(2);
-    cluster.until_whole();
+    cluster.until_safe();
     let after = info(&cluster.nodes[2], "memory", "used_memory:");
     assert!(after <= before, "{before} bytes, then {after}");
 
@@ -147,6 +152,6 @@ fn hashes_that_fill_the_memory_fit_again_after_a_restart_and_a_refusal_names_the
         "MSET # v other v",
         "EVAL return(redis.call('SADD',KEYS[1],'v')) 2 #set other",
     ] {
-        until_refused(&cluster.nodes[0], line, "OOM command not allowed", &cluster.peers[2..]);
+        until_refused(&cluster.nodes[0], line, "OOM command not allowed", &cluster.members[2..]);
     }
 }

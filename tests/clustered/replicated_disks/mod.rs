@@ -9,13 +9,14 @@ mod old_directories;
 
 use std::fs;
 use std::io::Write;
+use std::ops::{Deref, DerefMut};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::resp::{Client, Reply, encode};
-use crate::support::{self, Node, Scratch, cpus, until};
+use crate::support::{self, Cluster, Node, RaiseOnDrop, until};
 use serde_json::Value;
 
 const FILE: &[&str] = &["--backend", "file", "--fsync", "always"];
@@ -25,25 +26,25 @@ const KEYS: usize = 1000;
 /// With values of a kilobyte, that is more than twice [`TIERED`]'s memory.
 const MANY_KEYS: usize = 5000;
 
-/// Nodes and their directories. The second one has two cores.
-struct DiskCluster {
-    nodes: Vec<Node>,
-    peers: [String; 3],
-    folder: Scratch,
-    flags: &'static [&'static str],
+/// A cluster with a record of the keys that were written to it.
+struct WrittenCluster {
+    cluster: Cluster,
     /// For each key the last round whose write was acknowledged.
     rounds: Vec<u32>,
 }
 
-/// An address that only this process uses, so it is free when a node returns.
-fn new_peer() -> String {
-    static COUNT: AtomicU32 = AtomicU32::new(1);
-    let (pid, count) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-    format!("127.{}.{}.{count}:7382", 65 + (pid >> 8 & 0x3f), pid & 0xff)
+impl Deref for WrittenCluster {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
 }
 
-fn status(node: &Node) -> Value {
-    serde_json::from_slice(node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]).bytes()).expect("the answer is JSON")
+impl DerefMut for WrittenCluster {
+    fn deref_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
 }
 
 fn value(key: usize, round: u32) -> String {
@@ -86,28 +87,17 @@ fn until_logged(node: &Node, words: &str) {
     until(&format!("the log says {words:?}"), || node.output().contains(words).then_some(()));
 }
 
-/// Ends a writer, after a failure too.
-struct Ending<'a>(&'a AtomicBool);
-
-impl Drop for Ending<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-impl DiskCluster {
+impl WrittenCluster {
     /// One node with so many keys.
-    fn alone(flags: &'static [&'static str], keys: usize) -> DiskCluster {
-        let peers = [(); 3].map(|()| new_peer());
-        let folder = Scratch::new("disks");
-        let mut cluster = DiskCluster { nodes: Vec::new(), peers, folder, flags, rounds: vec![0; keys] };
+    fn alone(flags: &[&str], keys: usize) -> WrittenCluster {
+        let mut cluster = WrittenCluster { cluster: Cluster::plan_restartable(3, flags), rounds: vec![0; keys] };
         cluster.add();
         cluster.write(0, keys);
         cluster
     }
 
-    fn of_three(flags: &'static [&'static str], keys: usize) -> DiskCluster {
-        let mut cluster = DiskCluster::alone(flags, keys);
+    fn of_three(flags: &[&str], keys: usize) -> WrittenCluster {
+        let mut cluster = WrittenCluster::alone(flags, keys);
         cluster.add();
         cluster.add();
         cluster
@@ -117,45 +107,26 @@ impl DiskCluster {
         self.folder.join(at.to_string())
     }
 
-    fn begin(&self, at: usize) -> Node {
-        let (cores, dir) = ((1 + at % 2).min(cpus()).to_string(), self.dir(at));
-        let mut flags = vec!["--cores", &cores, "--shards", "32", "--cluster-timeout", "20s"];
-        flags.extend(["--peer-listen", &self.peers[at], "--dir", dir.to_str().expect("a plain path")]);
-        let seeds = (0..self.nodes.len()).filter(|seed| *seed != at);
-        flags.extend(seeds.flat_map(|seed| ["--seed", &self.peers[seed]]));
-        Node::begin(&[&flags, self.flags].concat())
-    }
-
     fn add(&mut self) {
-        self.nodes.push(self.begin(self.nodes.len()));
-        self.until_whole();
-    }
-
-    fn end(&mut self, at: usize, signal: i32) {
-        self.nodes[at].signal(signal);
-        assert!(self.nodes[at].wait().success() || signal == libc::SIGKILL);
-    }
-
-    fn end_all(&mut self, signal: i32) {
-        self.nodes.iter().for_each(|node| node.signal(signal));
-        self.nodes.iter_mut().for_each(|node| assert!(node.wait().success() || signal == libc::SIGKILL));
+        self.cluster.grow_to(self.nodes.len() + 1);
+        self.until_safe();
     }
 
     /// Starts these nodes in this order. Each has read its files before the next one starts.
-    fn start(&mut self, order: &[usize]) {
+    fn start_in_order(&mut self, order: &[usize]) {
         for &at in order {
             self.nodes[at] = self.begin(at);
             until_logged(&self.nodes[at], "data was read from disk");
         }
-        self.until_whole();
+        self.until_safe();
     }
 
-    fn until_whole(&mut self) {
+    fn until_safe(&mut self) {
         self.nodes.iter_mut().for_each(Node::until_ready);
         let count = self.nodes.len();
         for node in &self.nodes {
             until("every shard has its copies", || {
-                let status = status(node);
+                let status = node.status();
                 let all = ["alive", "present"].iter().all(|what| status["members"][what] == count);
                 let rests = ["blocked", "filling", "moving"].iter().all(|what| status["shards"][what] == 0);
                 let is_safe = || {
@@ -175,7 +146,7 @@ impl DiskCluster {
     }
 
     /// Runs `faults` while a client of the first node overwrites about fifty keys, round after round.
-    fn under_load(&mut self, faults: impl FnOnce(&mut DiskCluster)) {
+    fn under_load(&mut self, faults: impl FnOnce(&mut WrittenCluster)) {
         let (mut client, mut rounds, is_over) = (self.nodes[0].connect(), self.rounds.clone(), AtomicBool::new(false));
         let (first, count) = (rounds.iter().max().expect("there are keys") + 2, rounds.len());
         let keys = Vec::from_iter((0..count).step_by(count / 100 * 2 + 1));
@@ -193,7 +164,7 @@ impl DiskCluster {
                     }
                 }
             });
-            let _ending = Ending(&is_over);
+            let _ending = RaiseOnDrop(&is_over);
             faults(self);
         });
         self.rounds = rounds;
@@ -228,7 +199,7 @@ impl DiskCluster {
     fn assert_no_loss(&self) {
         self.assert_all();
         for node in &self.nodes {
-            assert!(status(node)["shards"]["losses"] == 0 && !node.output().contains("may be lost"));
+            assert!(node.status()["shards"]["losses"] == 0 && !node.output().contains("may be lost"));
         }
     }
 
@@ -245,7 +216,7 @@ impl DiskCluster {
             cluster.end(2, libc::SIGKILL);
             harm(&cluster.dir(2));
             cluster.until_written();
-            cluster.start(&[2]);
+            cluster.start_in_order(&[2]);
             cluster.until_written();
         });
         let is_logged = || self.nodes.iter().any(|node| node.output().contains(words));
@@ -255,20 +226,20 @@ impl DiskCluster {
         // The repair is on the disk, and the node can stand in for another one.
         self.end_all(libc::SIGTERM);
         fs::remove_dir_all(self.dir(0).join("data")).unwrap();
-        self.start(&[2, 1, 0]);
+        self.start_in_order(&[2, 1, 0]);
         self.assert_no_loss();
     }
 }
 
 #[test]
 fn a_node_on_disk_works_alone_and_others_join_it() {
-    let mut cluster = DiskCluster::alone(&["--backend", "file"], KEYS);
-    let alone = status(&cluster.nodes[0]);
+    let mut cluster = WrittenCluster::alone(&["--backend", "file"], KEYS);
+    let alone = cluster.nodes[0].status();
     assert!(alone["replication"] == "log" && alone["replicas"] == 3, "{alone:#}");
     for signal in [libc::SIGTERM, libc::SIGKILL] {
         cluster.write(0, 100);
         cluster.end(0, signal);
-        cluster.start(&[0]);
+        cluster.start_in_order(&[0]);
         cluster.assert_all();
     }
     cluster.under_load(|cluster| (0..2).for_each(|_| cluster.add()));
@@ -277,28 +248,28 @@ fn a_node_on_disk_works_alone_and_others_join_it() {
 
 #[test]
 fn a_node_that_returns_gets_only_what_it_missed() {
-    let mut cluster = DiskCluster::of_three(INTERVAL, MANY_KEYS);
-    let filled = |node: &Node| status(node)["here"]["filled_bytes"].as_u64().unwrap() as usize;
+    let mut cluster = WrittenCluster::of_three(INTERVAL, MANY_KEYS);
+    let filled = |node: &Node| node.status()["here"]["filled_bytes"].as_u64().unwrap() as usize;
     assert!(filled(&cluster.nodes[2]) >= MANY_KEYS * 1000, "a full sync is counted");
     for signal in [libc::SIGTERM, libc::SIGKILL] {
         cluster.end(2, signal);
         cluster.write(0, MANY_KEYS / 100);
-        cluster.start(&[2]);
+        cluster.start_in_order(&[2]);
         cluster.assert_no_loss();
         let bytes = filled(&cluster.nodes[2]);
         assert!(bytes <= MANY_KEYS * 1000 * 4 / 100, "{bytes} bytes after signal {signal}");
     }
 }
 
-fn end_all_and_move(flags: &'static [&'static str], signal: i32) -> DiskCluster {
-    let mut cluster = DiskCluster::of_three(flags, KEYS);
+fn end_all_and_move(flags: &[&str], signal: i32) -> WrittenCluster {
+    let mut cluster = WrittenCluster::of_three(flags, KEYS);
     for order in [[2, 0, 1], [1, 2, 0]] {
         cluster.under_load(|cluster| {
             cluster.until_written();
             cluster.end_all(signal);
         });
-        cluster.peers = [(); 3].map(|()| new_peer());
-        cluster.start(&order);
+        cluster.members.iter_mut().for_each(|member| *member = member.on_own_host());
+        cluster.start_in_order(&order);
         cluster.assert_all();
     }
     cluster
@@ -317,40 +288,40 @@ fn all_nodes_are_killed_and_return_in_any_order_at_new_addresses() {
 #[test]
 fn with_an_interval_a_kill_of_all_nodes_loses_nothing_but_counts_as_a_possible_loss() {
     let cluster = end_all_and_move(INTERVAL, libc::SIGKILL);
-    assert_ne!(status(&cluster.nodes[0])["shards"]["losses"], 0);
+    assert_ne!(cluster.nodes[0].status()["shards"]["losses"], 0);
     assert!(cluster.nodes.iter().any(|node| node.output().contains("may be lost")));
 }
 
 #[test]
 fn all_nodes_return_from_snapshots_that_were_taken_under_load() {
-    let mut cluster = DiskCluster::of_three(FILE, KEYS);
+    let mut cluster = WrittenCluster::of_three(FILE, KEYS);
     for signal in [libc::SIGKILL, libc::SIGTERM] {
         cluster.under_load(|cluster| {
             (0..3).for_each(|at| cluster.snapshot(at));
             cluster.end_all(signal);
         });
-        cluster.start(&[1, 0, 2]);
+        cluster.start_in_order(&[1, 0, 2]);
         cluster.assert_no_loss();
     }
 }
 
 #[test]
 fn a_torn_end_is_repaired() {
-    DiskCluster::of_three(FILE, KEYS).assert_repaired("the end of a log is incomplete", |dir| {
+    WrittenCluster::of_three(FILE, KEYS).assert_repaired("the end of a log is incomplete", |dir| {
         change_log(dir, |bytes| bytes.truncate(bytes.len() - 7));
     });
 }
 
 #[test]
 fn a_flipped_bit_is_repaired() {
-    DiskCluster::of_three(FILE, KEYS).assert_repaired("the data on disk is damaged", |dir| {
+    WrittenCluster::of_three(FILE, KEYS).assert_repaired("the data on disk is damaged", |dir| {
         change_log(dir, |bytes| bytes[5000] ^= 1);
     });
 }
 
 #[test]
 fn a_damaged_layout_is_repaired() {
-    DiskCluster::of_three(FILE, 100).assert_repaired("layout is damaged", |dir| {
+    WrittenCluster::of_three(FILE, 100).assert_repaired("layout is damaged", |dir| {
         let (path, text) = (dir.join("data/layout"), fs::read_to_string(dir.join("data/layout")).unwrap());
         fs::write(path, text.replace("format = 2", "format = 3")).unwrap();
     });
@@ -358,12 +329,12 @@ fn a_damaged_layout_is_repaired() {
 
 #[test]
 fn a_damaged_list_of_shards_is_written_again() {
-    let mut cluster = DiskCluster::of_three(FILE, 10);
+    let mut cluster = WrittenCluster::of_three(FILE, 10);
     cluster.end(2, libc::SIGTERM);
     let path = cluster.dir(2).join("data/shards");
     let damaged = fs::read_to_string(&path).unwrap().replace("cluster = ", "cluster = 0");
     fs::write(&path, &damaged).unwrap();
-    cluster.start(&[2]);
+    cluster.start_in_order(&[2]);
     until_logged(&cluster.nodes[2], "the file `shards` is damaged");
     until("it is whole", || (!fs::read_to_string(&path).unwrap().contains("cluster = 0")).then_some(()));
     cluster.assert_no_loss();
@@ -372,31 +343,31 @@ fn a_damaged_list_of_shards_is_written_again() {
 /// Of two nodes only the first votes, so the second has no other copy of the map.
 #[test]
 fn a_member_that_has_lost_its_map_founds_no_second_cluster() {
-    let mut cluster = DiskCluster::alone(FILE, 10);
+    let mut cluster = WrittenCluster::alone(FILE, 10);
     cluster.add();
     cluster.end(1, libc::SIGTERM);
     let dir = cluster.dir(1);
     fs::write(dir.join("map"), "damage").unwrap();
-    let flags = ["--peer-listen", &cluster.peers[1], "--dir", dir.to_str().unwrap(), "--shards", "32"];
+    let flags = ["--peer-listen", &cluster.members[1].peer, "--dir", dir.to_str().unwrap(), "--shards", "32"];
     let ended = support::refused(&[&flags, FILE, &["--listen", "127.0.0.1:0", "--http", "none"]].concat());
     assert!(!ended.status.success() && ended.output.contains("set --seed"), "{}", ended.output);
-    cluster.start(&[1]);
+    cluster.start_in_order(&[1]);
     cluster.assert_no_loss();
 }
 
 /// The files are from before a loss that an earlier process has seen. A later refill is no reason to remove them.
 #[test]
 fn files_that_are_set_aside_stay_once_a_loss_is_counted() {
-    let mut cluster = DiskCluster::of_three(INTERVAL, 10);
+    let mut cluster = WrittenCluster::of_three(INTERVAL, 10);
     let kept = cluster.dir(2).join("data/damaged");
     fs::create_dir(&kept).unwrap();
     cluster.end_all(libc::SIGKILL);
-    cluster.start(&[0, 1, 2]);
+    cluster.start_in_order(&[0, 1, 2]);
     cluster.assert_all();
-    assert_ne!(status(&cluster.nodes[0])["shards"]["losses"], 0);
+    assert_ne!(cluster.nodes[0].status()["shards"]["losses"], 0);
     cluster.end(2, libc::SIGTERM);
     fs::remove_file(files(&cluster.dir(2), "log").pop().expect("a log")).unwrap();
-    cluster.start(&[2]);
+    cluster.start_in_order(&[2]);
     until_logged(&cluster.nodes[2], "the data on disk is damaged");
     cluster.assert_all();
     cluster.end(2, libc::SIGTERM);
@@ -405,45 +376,45 @@ fn files_that_are_set_aside_stay_once_a_loss_is_counted() {
 
 #[test]
 fn a_missing_file_is_repaired() {
-    DiskCluster::of_three(FILE, KEYS).assert_repaired("the data on disk is damaged", |dir| {
+    WrittenCluster::of_three(FILE, KEYS).assert_repaired("the data on disk is damaged", |dir| {
         fs::remove_file(files(dir, "log").pop().expect("a log")).unwrap();
     });
 }
 
 #[test]
 fn an_empty_data_directory_is_filled() {
-    DiskCluster::of_three(FILE, KEYS).assert_repaired("the data directory is empty", |dir| {
+    WrittenCluster::of_three(FILE, KEYS).assert_repaired("the data directory is empty", |dir| {
         fs::remove_dir_all(dir.join("data")).unwrap();
     });
 }
 
 #[test]
 fn a_node_whose_whole_directory_is_gone_is_filled() {
-    DiskCluster::of_three(FILE, KEYS)
+    WrittenCluster::of_three(FILE, KEYS)
         .assert_repaired("a node is declared dead", |dir| fs::remove_dir_all(dir).unwrap());
 }
 
 #[test]
 fn a_member_does_not_run_alone_in_its_directory() {
-    let mut cluster = DiskCluster::of_three(FILE, 10);
+    let mut cluster = WrittenCluster::of_three(FILE, 10);
     cluster.end(2, libc::SIGTERM);
     let dir = cluster.dir(2);
     let alone =
         ["--peer-listen", "none", "--listen", "127.0.0.1:0", "--http", "none", "--shards", "32", "--backend", "file"];
     let ended = support::refused(&[&alone[..], &["--dir", dir.to_str().unwrap()]].concat());
     assert!(!ended.status.success() && ended.output.contains("a cluster with several copies"), "{}", ended.output);
-    cluster.start(&[2]);
-    cluster.until_whole();
+    cluster.start_in_order(&[2]);
+    cluster.until_safe();
     cluster.assert_all();
 }
 
 #[test]
 fn an_old_directory_is_brought_up_to_date() {
-    let mut cluster = DiskCluster::of_three(FILE, KEYS);
+    let mut cluster = WrittenCluster::of_three(FILE, KEYS);
     let old = cluster.folder.join("old");
     cluster.end(2, libc::SIGTERM);
     assert!(Command::new("cp").arg("-a").args([&cluster.dir(2), &old]).status().unwrap().success());
-    cluster.start(&[2]);
+    cluster.start_in_order(&[2]);
     cluster.write(2, KEYS / 2);
     cluster.assert_repaired("directory is old", |dir| {
         fs::remove_dir_all(dir).unwrap();
@@ -453,7 +424,7 @@ fn an_old_directory_is_brought_up_to_date() {
 
 #[test]
 fn damaged_cold_values_are_repaired() {
-    let mut cluster = DiskCluster::of_three(TIERED, MANY_KEYS);
+    let mut cluster = WrittenCluster::of_three(TIERED, MANY_KEYS);
     // Until a snapshot, cold values may wait in a buffer.
     cluster.snapshot(2);
     cluster.under_load(|cluster| {
@@ -475,7 +446,7 @@ fn damaged_cold_values_are_repaired() {
 
 #[test]
 fn three_copies_hold_more_data_than_memory() {
-    let mut cluster = DiskCluster::of_three(TIERED, MANY_KEYS);
+    let mut cluster = WrittenCluster::of_three(TIERED, MANY_KEYS);
     // Each replica must fetch the beginning of a value from its disk.
     let (mut client, keys) = (cluster.nodes[1].connect(), Vec::from_iter(0..MANY_KEYS));
     insist(&cluster.nodes[0], MANY_KEYS, |key| format!("SET k{key} {}", &value(key, 9)[..900]));

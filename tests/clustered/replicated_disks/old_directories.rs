@@ -5,7 +5,7 @@ use super::*;
 
 const FEW_KEYS: usize = 200;
 
-impl DiskCluster {
+impl WrittenCluster {
     fn copy_directory(&self, at: usize) {
         let copy = Command::new("cp").arg("-a").args([&self.dir(at), &self.folder.join("old")]).status();
         assert!(copy.unwrap().success());
@@ -25,19 +25,19 @@ impl DiskCluster {
         fs::remove_dir_all(self.dir(0)).unwrap();
         fs::rename(self.folder.join("old"), self.dir(0)).unwrap();
         self.write_on([0, 1]);
-        assert_eq!(status(&self.nodes[0])["shards"]["losses"], 0, "nobody can know yet");
-        self.start(&[2]);
+        assert_eq!(self.nodes[0].status()["shards"]["losses"], 0, "nobody can know yet");
+        self.start_in_order(&[2]);
         self.assert_all();
         for node in &self.nodes {
-            until("the loss is counted", || (status(node)["shards"]["losses"] != 0).then_some(()));
-            assert_eq!(status(node)["here"]["mismatches"], 0);
+            until("the loss is counted", || (node.status()["shards"]["losses"] != 0).then_some(()));
+            assert_eq!(node.status()["here"]["mismatches"], 0);
         }
     }
 }
 
 #[test]
 fn a_directory_that_has_missed_maps_splits_the_history_and_the_later_part_goes_on() {
-    let mut cluster = DiskCluster::of_three(FILE, FEW_KEYS);
+    let mut cluster = WrittenCluster::of_three(FILE, FEW_KEYS);
     cluster.end_all(libc::SIGKILL);
     cluster.copy_directory(0);
     cluster.write_on([0, 2]);
@@ -47,7 +47,7 @@ fn a_directory_that_has_missed_maps_splits_the_history_and_the_later_part_goes_o
 
 #[test]
 fn a_copy_from_the_same_life_loses_writes_that_a_returning_replica_has_counted() {
-    let mut cluster = DiskCluster::of_three(FILE, FEW_KEYS);
+    let mut cluster = WrittenCluster::of_three(FILE, FEW_KEYS);
     cluster.end(1, libc::SIGKILL);
     // The failover is over, so the copy has the last map.
     cluster.write(0, FEW_KEYS);

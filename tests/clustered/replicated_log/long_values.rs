@@ -5,7 +5,7 @@ use super::*;
 /// Four nodes with one or two cores: a primary, its replicas and a node without a copy, with and without a hop.
 #[test]
 fn long_values_and_the_short_requests_around_them_keep_their_order_through_each_node() {
-    let cluster = LogCluster::start(4, &[]);
+    let cluster = log_cluster(4, &[]);
     let [old, new] = [b'a', b'A'].map(|first| String::from_iter((0..23).map(|at| char::from(first + at))));
     let (old, new) = (old.repeat(5 * MIB / 23), new.repeat(5 * MIB / 23));
     let (whole, one, len) = (|text: &str| Reply::bulk(text), Reply::Integer(1), Reply::Integer(old.len() as i64));

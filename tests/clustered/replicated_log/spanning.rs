@@ -28,7 +28,7 @@ const COMMANDS: &str = "MSET _a 1 _b 2 _c 3;MSETNX _a 1 _z 2;MSETNX _y 1 _z 2;DE
 #[test]
 fn every_node_runs_work_over_several_shards_like_a_single_one() {
     // With four nodes each lacks some shards.
-    let (cluster, single) = (LogCluster::start(4, &[]), Node::with_cores(1));
+    let (cluster, single) = (log_cluster(4, &[]), Node::with_cores(1));
     for (at, node) in cluster.nodes.iter().enumerate() {
         let lines =
             COMMANDS.replace('_', &format!("k{at}:")).replace(&format!("errork{at}:"), "error_").replace('~', "\t");
@@ -65,7 +65,7 @@ fn transfer(client: &mut Client, number: usize) -> Option<Reply> {
 
 #[test]
 fn no_reader_sees_half_a_transfer_while_a_coordinator_is_killed() {
-    let mut cluster = LogCluster::start(3, &[]);
+    let mut cluster = log_cluster(3, &[]);
     let (is_over, done) = (AtomicBool::new(false), AtomicU64::new(0));
     let all = Vec::from_iter(["MGET".to_owned()].into_iter().chain((0..ACCOUNTS).map(|n| format!("account:{n}"))));
     let (clients, mut reader) =
@@ -100,7 +100,7 @@ fn no_reader_sees_half_a_transfer_while_a_coordinator_is_killed() {
 
 #[test]
 fn the_transactions_of_a_pipeline_share_their_commits_and_keep_their_order() {
-    let (cluster, single) = (LogCluster::start(3, &[]), Node::with_cores(1));
+    let (cluster, single) = (log_cluster(3, &[]), Node::with_cores(1));
     let transfers = (0..64).map(|n| format!("MULTI;INCR left;INCRBY right {n};EXEC;MSET a {n} b {n} c{n} {n}"));
     let mixed = "MGET a b;MGET left right c7;MULTI;SET a x;INCR b;INCR a;EXEC;MULTI;GETDEL a;LPOP b;EXEC;MGET a b;\
         MSET a 1 b 2;MULTI;SET a 2;NOSUCH;EXEC;MULTI;SET a 3;SET b 3;DISCARD;RENAME a c0;MSET a 4 b 4;GET a;\
@@ -118,7 +118,7 @@ fn the_transactions_of_a_pipeline_share_their_commits_and_keep_their_order() {
 
 #[test]
 fn clients_on_one_hot_key_and_on_keys_in_opposite_orders_all_end() {
-    let cluster = LogCluster::start(3, &[]);
+    let cluster = log_cluster(3, &[]);
     let script = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
     std::thread::scope(|scope| {
         for (n, mut client) in (0..64).map(|n| (n, cluster.nodes[n % 3].connect())) {
@@ -138,7 +138,7 @@ fn clients_on_one_hot_key_and_on_keys_in_opposite_orders_all_end() {
 
 #[test]
 fn work_beyond_the_limits_runs_in_parts_and_is_counted_or_is_refused_whole() {
-    let cluster = LogCluster::start(3, &["--maxmemory-clients", "1gb"]);
+    let cluster = log_cluster(3, &["--maxmemory-clients", "1gb"]);
     let (node, value) = (&cluster.nodes[0], "v".repeat(MIB));
     let (mut client, keys) = (node.connect(), Vec::from_iter((0..49).map(|n| format!("key:{n}"))));
     let all = |name| Vec::from_iter([name].into_iter().chain(keys.iter().flat_map(|key| [key.as_str(), &value])));
@@ -158,7 +158,7 @@ fn work_beyond_the_limits_runs_in_parts_and_is_counted_or_is_refused_whole() {
 
 #[test]
 fn the_replies_of_all_shards_count_against_the_memory_of_clients() {
-    let cluster = LogCluster::start(3, &["--maxmemory-clients", "16mb"]);
+    let cluster = log_cluster(3, &["--maxmemory-clients", "16mb"]);
     let (node, value) = (&cluster.nodes[0], "v".repeat(MIB / 4));
     let (mut client, keys) = (node.connect(), Vec::from_iter((0..32).map(|n| format!("key:{n}"))));
     keys.iter().for_each(|key| assert_eq!(client.call(&["SET", key, &value]), Reply::ok()));
@@ -170,12 +170,12 @@ fn the_replies_of_all_shards_count_against_the_memory_of_clients() {
 
 #[test]
 fn a_node_that_has_all_shards_beside_a_drained_one_runs_transactions_of_both() {
-    let cluster = LogCluster::start(2, &[]);
-    let drained = cluster.member(0)["no"].to_string();
+    let cluster = log_cluster(2, &[]);
+    let drained = cluster.nodes[0].membership()["no"].to_string();
     assert_eq!(cluster.nodes[1].connect().call(&["CLUSTER", "GRIDKV", "DRAIN", &drained]), Reply::ok());
-    until("it has no copy", || (cluster.member(0)["shards"] == 0).then_some(()));
+    until("it has no copy", || (cluster.nodes[0].membership()["shards"] == 0).then_some(()));
     for node in &cluster.nodes {
-        until("no shard moves", || (json(node, "STATUS")["shards"]["moving"] == 0).then_some(()));
+        until("no shard moves", || (node.status()["shards"]["moving"] == 0).then_some(()));
         let renames = (0..16).map(|n| format!("RENAME k{n} k{}", n + 1));
         let lines = ["SET k0 v".to_owned()].into_iter().chain(renames).chain(["FLUSHALL".to_owned()]);
         pipeline(&mut node.connect(), lines).into_iter().for_each(|reply| assert_eq!(reply, Reply::ok()));
@@ -184,7 +184,7 @@ fn a_node_that_has_all_shards_beside_a_drained_one_runs_transactions_of_both() {
 
 #[test]
 fn the_runs_that_find_the_keys_of_a_script_share_its_time_limit() {
-    let cluster = LogCluster::start(3, &["--script-time-limit", "100ms"]);
+    let cluster = log_cluster(3, &["--script-time-limit", "100ms"]);
     let mut client = cluster.nodes[0].connect();
     pipeline(&mut client, (0..2000).map(|n| format!("SET link:{n} link:{}", n + 1)));
     let script = "redis.call('set', 'mark', 1) local key = 'link:0' while key do key = redis.call('get', key) end";
@@ -194,7 +194,7 @@ fn the_runs_that_find_the_keys_of_a_script_share_its_time_limit() {
 
 #[test]
 fn a_waiting_pop_gets_the_first_of_its_keys_that_a_transaction_fills() {
-    let cluster = LogCluster::start(3, &[]);
+    let cluster = log_cluster(3, &[]);
     let (mut waiter, mut writer) = (cluster.nodes[1].connect(), cluster.nodes[0].connect());
     for round in 0..12 {
         let [high, low] = ["high", "low"].map(|name| format!("{name}:{round}"));
@@ -208,7 +208,7 @@ fn a_waiting_pop_gets_the_first_of_its_keys_that_a_transaction_fills() {
 
 #[test]
 fn who_has_seen_a_write_of_an_ordered_pipeline_finds_the_earlier_ones() {
-    let cluster = LogCluster::start(3, &["--ordered-pipelines"]);
+    let cluster = log_cluster(3, &["--ordered-pipelines"]);
     let (mut writer, mut readers) = (cluster.nodes[0].connect(), [1, 2].map(|at| cluster.nodes[at].connect()));
     let number = |reply: &Reply| if *reply == Reply::Null { 0 } else { text(reply).trim().parse::<usize>().unwrap() };
     std::thread::scope(|scope| {

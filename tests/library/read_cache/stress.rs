@@ -9,7 +9,7 @@ use gridkv::{Builder, Error, GridKv, LoadOptions, SetOptions};
 
 use super::history::{Sighting, TimedCall, judge};
 use crate::support::resp::{Client, Reply};
-use crate::support::until;
+use crate::support::{RaiseOnDrop, until};
 
 const KEYS: usize = 6;
 const WRITERS: u64 = 2;
@@ -170,18 +170,12 @@ pub(crate) fn stress(builder: Builder, doors: &[WriterDoor]) -> Result<(), Strin
         }
     };
 
-    /// Ends the others also if its thread panics.
-    struct EndOfRun<'a>(&'a AtomicBool);
-    impl Drop for EndOfRun<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
     let mut reads = std::thread::scope(|scope| {
         let (reader, writer, is_over) = (&reader, &writer, &is_over);
-        let readers: Vec<_> = (0..READERS).map(|me| scope.spawn(move || (EndOfRun(is_over), reader(me)).1)).collect();
+        let readers: Vec<_> =
+            (0..READERS).map(|me| scope.spawn(move || (RaiseOnDrop(is_over), reader(me)).1)).collect();
         let writers: Vec<_> = (0..WRITERS).map(|seed| scope.spawn(move || writer(100 + seed))).collect();
-        let end = EndOfRun(is_over);
+        let end = RaiseOnDrop(is_over);
         writers.into_iter().for_each(|writer| writer.join().unwrap());
         drop(end);
         readers.into_iter().map(|reader| reader.join().unwrap()).collect::<Vec<_>>()

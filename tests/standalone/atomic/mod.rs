@@ -2,7 +2,6 @@
 
 mod batches;
 mod cores;
-mod embedded;
 mod script_calls;
 mod scripts;
 mod sort;

@@ -1,7 +1,6 @@
-//! Blocking commands and pauses on one node; `cluster` has several, `embedded` the crate, and `rights` users.
+//! Blocking commands and pauses on one node; `cluster` has several, and `rights` users.
 
 mod cluster;
-mod embedded;
 mod rights;
 
 use std::net::Shutdown;

@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use gridkv::slot_of;
-
 use super::collections::MirroredCollection;
-use crate::support::resp::{Client, Reply, ask, text};
+use crate::support::resp::{Client, Reply, ask, slot_of, text};
 use crate::support::until;
 
 /// Value and expiry, by database and key.

@@ -1,12 +1,12 @@
-//! The change feed: `CHANGES` on real nodes, and the calls of the crate.
+//! The change feed: `CHANGES` on real nodes. The calls of the crate are in `tests/library/feed/`.
 
 mod collections;
-mod embedded;
 mod mirror;
 mod pace;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::support::collections::{edit, fill};
 use crate::support::resp::{Client, Reply, ask, encode, text};
 use crate::support::{Cluster, Node, Scratch, free_peer_address, until};
 use mirror::{Mirror, keys, write};
@@ -144,7 +144,7 @@ fn values_on_disk_are_copied_and_changed_like_others() {
     let cluster = Cluster::of_three_with(&flags);
     for node in [&alone, &cluster.nodes[0]] {
         let (mut client, mut mirror) = (node.connect(), Mirror::default());
-        collections::edit(&mut client, &mut 1, 500);
+        edit(&mut client, &mut 1, 500);
         // Three times as much as fits into memory.
         for key in keys(3000) {
             assert_eq!(client.call(&["SET", &key, &key.repeat(250)]), Reply::ok());
@@ -204,8 +204,7 @@ fn member(seed: Option<&str>, cores: &str) -> (Node, String) {
 }
 
 fn is_settled(node: &Node, members: usize) -> bool {
-    let status = node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]);
-    let status: serde_json::Value = serde_json::from_slice(status.bytes()).expect("JSON");
+    let status = node.status();
     let copies = text(&ask(&mut node.connect(), "INFO keyspace")).contains("db0:");
     copies
         && status["members"]["alive"] == members
@@ -219,7 +218,7 @@ fn a_cursor_outlasts_kills_and_moves() {
     let mut nodes = vec![first, member(Some(&seed), "2").0, member(Some(&seed), "1").0];
     let (mut writer, mut random) = (nodes[1].connect(), 1);
     write(&mut writer, &mut random, (2000, 2000));
-    collections::fill(&mut writer, 200);
+    fill(&mut writer, 200);
     nodes.iter().for_each(|node| until("three copies", || is_settled(node, 3).then_some(())));
     // One reader follows all the time, through one node after the other. The other one sleeps through it all.
     let (mut eager, mut sleepy) = (Mirror::default(), Mirror::default());
@@ -230,7 +229,7 @@ fn a_cursor_outlasts_kills_and_moves() {
         scope.spawn(|| {
             for _ in (0..20_000).take_while(|_| !stops.load(Ordering::Relaxed)) {
                 write(&mut writer, &mut random, (2, 2000));
-                collections::edit(&mut writer, &mut random, 1);
+                edit(&mut writer, &mut random, 1);
             }
         });
         let mut follow = |nodes: &[Node]| {

@@ -3,7 +3,7 @@
 use super::mirror::keys;
 use super::{changes, error};
 use crate::support::resp::{Reply, ask, encode, text};
-use crate::support::{Cluster, Node, free_peer_address, until};
+use crate::support::{Cluster, Node, until};
 
 #[test]
 fn a_burst_in_one_shard_of_a_full_backlog_resets_nobody() {
@@ -51,26 +51,17 @@ fn a_reader_that_waits_is_a_blocked_client() {
 /// The smallest batch asks four shards at a time, and a third of the 256 have their only copy on a frozen node.
 #[test]
 fn the_timeouts_of_shards_that_do_not_answer_do_not_add_up() {
-    let peers = [(); 3].map(|()| free_peer_address());
-    let nodes = peers.map(|peer| {
-        let seed = if peer == peers[0] { String::new() } else { format!("--seed {}", peers[0]) };
-        let flags = format!("--cores 1 --replicas 1 --cluster-timeout 1100ms --peer-listen {peer} {seed}");
-        Node::start(&flags.split_whitespace().collect::<Vec<_>>())
-    });
+    let plan = Cluster::plan(3, &["--shards", "256", "--replicas", "1", "--cluster-timeout", "1100ms"]);
+    let nodes = plan.each_member(|_, member| member.without_dir()).start().nodes;
     until("the last node has its shards", || {
-        let status = ask(&mut nodes[2].connect(), "CLUSTER GRIDKV STATUS");
-        let status: serde_json::Value = serde_json::from_slice(status.bytes()).expect("JSON");
+        let status = nodes[2].status();
         (status["here"]["copies"].as_u64()? >= 80 && status["shards"]["moving"] == 0).then_some(())
     });
     let mut client = nodes[0].connect();
     let first = until("a cursor", || Some(ask(&mut client, "CHANGES $")).filter(|reply| !reply.is_error()));
     nodes[2].signal(libc::SIGSTOP);
     until("it is frozen", || nodes[2].stands_still().then_some(()));
-    let failed = || {
-        let page = nodes[0].http_get("/metrics").expect("a page").1;
-        let count = page.lines().find_map(|line| line.strip_prefix("gridkv_cluster_operations_failed_total "));
-        count.expect("the metric").parse::<u64>().expect("a number")
-    };
+    let failed = || nodes[0].count("gridkv_cluster_operations_failed_total");
     let before = failed();
     let reply = client.call(&["CHANGES", &text(&first.elements()[0]), "BYTES", "1024"]);
     let shards = failed() - before;

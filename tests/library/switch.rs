@@ -10,58 +10,33 @@ use std::thread::Scope;
 use std::time::Duration;
 
 use crate::support::resp::{Client, Reply, ask};
-use crate::support::{Node, Scratch, cpus, free_address, free_peer_address, node_command, until};
-use serde_json::Value;
+use crate::support::{Cluster, Member, Node, RaiseOnDrop, until};
 
 const KEYS: usize = 600;
 
-/// The addresses and the directory of a node, which outlive its process.
-struct Machine {
-    resp: SocketAddr,
-    http: SocketAddr,
-    peer: SocketAddr,
-    seed: Option<SocketAddr>,
-    dir: Scratch,
+/// Members with so many cores and with fixed ports, of which none runs yet.
+fn plan(cores: &[usize]) -> Cluster {
+    let plan = Cluster::plan(cores.len(), &["--replication", "leaderless"]);
+    plan.each_member(|at, member| member.patient().with_fixed_ports().with_cores(cores[at]))
 }
 
-impl Machine {
-    fn all(count: usize) -> Vec<Machine> {
-        let peers: Vec<SocketAddr> = (0..count).map(|_| free_peer_address()).collect();
-        let machine = |(n, &peer)| Machine {
-            resp: free_address(),
-            http: free_address(),
-            peer,
-            seed: (n > 0).then_some(peers[0]),
-            dir: Scratch::new("switch"),
-        };
-        peers.iter().enumerate().map(machine).collect()
-    }
+fn start(plan: &Cluster, at: usize) -> Node {
+    let mut node = plan.begin(at);
+    node.until_ready();
+    node
+}
 
-    fn start(&self, cores: usize) -> Node {
-        let mut command = node_command(&["--replication", "leaderless", "--shards", "32", "--cluster-timeout", "20s"]);
-        command.args(["--cores", &cores.min(cpus()).to_string()]).arg("--dir").arg(&self.dir);
-        let addresses = [("--listen", self.resp), ("--http", self.http), ("--peer-listen", self.peer)];
-        for (flag, address) in addresses.into_iter().chain(self.seed.map(|seed| ("--seed", seed))) {
-            command.args([flag, &address.to_string()]);
-        }
-        self.spawn(command)
-    }
-
-    /// Starts a node that freezes in that stage.
-    fn start_to_freeze(&self, stage: &str) -> Node {
-        let mut command = Command::new(std::env::current_exe().expect("a running test has a path"));
-        let addresses = [self.resp, self.http, self.peer, self.seed.expect("it joins")].map(|at| at.to_string());
-        command.args(["--ignored", "--exact", "switch::embedded_node"]).env("FREEZE_IN_STAGE", stage);
-        command.env("NODE_ADDRESSES", addresses.join(" ")).env("NODE_DIR", &self.dir);
-        self.spawn(command)
-    }
-
-    fn spawn(&self, command: Command) -> Node {
-        let mut node = Node::spawn(command);
-        (node.resp, node.http) = (self.resp, self.http);
-        node.until_ready();
-        node
-    }
+/// Starts a node that freezes in that stage.
+fn start_to_freeze(plan: &Cluster, at: usize, stage: &str) -> Node {
+    let (member, seed) = (&plan.members[at], &plan.members[0]);
+    let mut command = Command::new(std::env::current_exe().expect("a running test has a path"));
+    command.args(["--ignored", "--exact", "switch::embedded_node"]).env("FREEZE_IN_STAGE", stage);
+    let addresses = format!("{} {} {} {}", member.resp(), member.http(), member.peer, seed.peer);
+    command.env("NODE_ADDRESSES", addresses).env("NODE_DIR", &member.dir);
+    let mut node = Node::spawn(command);
+    (node.resp, node.http) = (member.resp(), member.http());
+    node.until_ready();
+    node
 }
 
 #[test]
@@ -76,25 +51,14 @@ fn embedded_node() {
     }
 }
 
-fn json(node: &Node, what: &str) -> Value {
-    serde_json::from_slice(node.connect().call(&["CLUSTER", "GRIDKV", what]).bytes()).expect("the answer is JSON")
-}
-
 fn until_whole(nodes: &[Node]) {
     for node in nodes {
         until("every shard has its copies", || {
-            let status = json(node, "STATUS");
+            let status = node.status();
             let is_whole = ["degraded", "moving", "filling"].iter().all(|what| status["shards"][what] == 0);
             (is_whole && status["members"]["alive"] == nodes.len()).then_some(())
         });
     }
-}
-
-/// Runs `gridkv-node admin`. Returns its output, as an error if it has failed.
-fn admin(at: SocketAddr, words: &[&str]) -> Result<String, String> {
-    let output = node_command(&["admin", "--node", &at.to_string()]).args(words).output().expect("it runs");
-    let text = |bytes| String::from_utf8(bytes).expect("it prints text");
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
 /// Orders the switch until it is done. The planner may still change the map, and a busy machine may be too slow.
@@ -104,10 +68,10 @@ fn switch(nodes: &[Node]) {
             eprint!("{why}");
             std::thread::sleep(Duration::from_millis(200));
         };
-        admin(nodes[0].resp, &["replication", "log"]).inspect_err(wait).ok()
+        nodes[0].admin(&["replication", "log"]).result().inspect_err(wait).ok()
     });
     for node in nodes {
-        until("every node has the log", || (json(node, "REPLICATION-STATUS")["replication"] == "log").then_some(()));
+        until("every node has the log", || (node.json("REPLICATION-STATUS")["replication"] == "log").then_some(()));
     }
 }
 
@@ -128,24 +92,18 @@ fn assert_filled(node: &Node) {
     assert_eq!(for_keys(node, |key| format!("GET k{key}")), Vec::from_iter(values));
 }
 
-fn metric(node: &Node, name: &str) -> f64 {
-    let (_, page) = node.http_get("/metrics").expect("the page");
-    let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
-    page.lines().find_map(value).unwrap_or_else(|| panic!("there is no metric {name}"))
-}
-
 /// A client at each node, which counts. They end with this value, after a failure too.
 struct Load<'a> {
     counts: &'a [AtomicI64],
-    is_over: &'a AtomicBool,
+    is_over: RaiseOnDrop<'a>,
 }
 
 impl<'a> Load<'a> {
     /// `has_faults`: errors and broken connections are expected.
-    fn start(&self, scope: &'a Scope<'a, '_>, machines: &'a [Machine], has_faults: bool) {
-        let is_over = self.is_over;
+    fn start(&self, scope: &'a Scope<'a, '_>, machines: &'a [Member], has_faults: bool) {
+        let is_over = self.is_over.0;
         for (machine, acknowledged) in machines.iter().zip(self.counts) {
-            scope.spawn(move || count(machine.resp, acknowledged, is_over, has_faults));
+            scope.spawn(move || count(machine.resp(), acknowledged, is_over, has_faults));
         }
         self.until_served();
     }
@@ -159,12 +117,6 @@ impl<'a> Load<'a> {
             let wanted = count.load(Ordering::Relaxed) + 10;
             until("the node takes writes", || (count.load(Ordering::Relaxed) >= wanted).then_some(()));
         }
-    }
-}
-
-impl Drop for Load<'_> {
-    fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
     }
 }
 
@@ -205,28 +157,28 @@ fn count(at: SocketAddr, acknowledged: &AtomicI64, is_over: &AtomicBool, has_fau
 fn prepare(nodes: &[Node]) {
     until_whole(nodes);
     fill(&nodes[0]);
-    until("the cluster is upgraded", || admin(nodes[0].resp, &["upgrade"]).ok());
+    until("the cluster is upgraded", || nodes[0].admin(&["upgrade"]).result().ok());
 }
 
 #[test]
 fn a_cluster_switches_under_load_and_no_client_sees_an_error() {
     // With four nodes, each lacks some shards. Their numbers of cores differ.
-    let machines = Machine::all(4);
-    let nodes: Vec<Node> = machines.iter().enumerate().map(|(n, machine)| machine.start(1 + n % 2)).collect();
+    let plan = plan(&[1, 2, 1, 2]);
+    let nodes: Vec<Node> = (0..4).map(|at| start(&plan, at)).collect();
     until_whole(&nodes);
-    assert!(admin(nodes[0].resp, &["replication", "log"]).unwrap_err().contains("gridkv-node admin upgrade"));
+    assert!(nodes[0].admin(&["replication", "log"]).failure().contains("gridkv-node admin upgrade"));
     prepare(&nodes);
     until("every node orders commands, so that no change of orderers disturbs the clients", || {
-        json(&nodes[0], "MEMBERS").as_array()?.iter().all(|member| member["orders"] != 0).then_some(())
+        nodes[0].json("MEMBERS").as_array()?.iter().all(|member| member["orders"] != 0).then_some(())
     });
-    assert!(metric(&nodes[0], "gridkv_tombstones") > 0.0);
+    assert!(nodes[0].metric("gridkv_tombstones") > 0.0);
     let (mut watcher, mut other) = (nodes[1].connect(), nodes[2].connect());
     assert_eq!(ask(&mut watcher, "WATCH watched"), Reply::ok());
 
     let (counts, is_over) = ([(); 4].map(|()| AtomicI64::new(0)), AtomicBool::new(false));
     std::thread::scope(|scope| {
-        let load = Load { counts: &counts, is_over: &is_over };
-        load.start(scope, &machines, false);
+        let load = Load { counts: &counts, is_over: RaiseOnDrop(&is_over) };
+        load.start(scope, &plan.members, false);
         switch(&nodes);
         load.until_served();
     });
@@ -236,21 +188,21 @@ fn a_cluster_switches_under_load_and_no_client_sees_an_error() {
     assert!(["MULTI", "SET watched 2", "EXEC"].iter().all(|line| !ask(&mut watcher, line).is_error()));
     assert_eq!(ask(&mut other, "GET watched"), Reply::bulk("1"), "a WATCH from before the switch holds");
     for node in &nodes {
-        until("the primaries have removed all tombstones", || (metric(node, "gridkv_tombstones") == 0.0).then_some(()));
+        until("the primaries have removed all tombstones", || (node.metric("gridkv_tombstones") == 0.0).then_some(()));
     }
-    assert!(admin(nodes[3].resp, &["replication", "log"]).unwrap().contains("already"));
-    assert!(admin(nodes[3].resp, &["replication", "leaderless"]).unwrap_err().contains("no way back"));
+    assert!(nodes[3].admin(&["replication", "log"]).success().contains("already"));
+    assert!(nodes[3].admin(&["replication", "leaderless"]).failure().contains("no way back"));
     assert_eq!(ask(&mut other, "FLUSHALL"), Reply::ok(), "only the log takes it");
 }
 
 #[test]
 fn a_node_alone_switches_and_then_shares_its_data() {
-    let machines = Machine::all(2);
-    let mut nodes = vec![machines[0].start(2)];
+    let plan = plan(&[2, 1]);
+    let mut nodes = vec![start(&plan, 0)];
     prepare(&nodes);
     switch(&nodes);
     assert_filled(&nodes[0]);
-    nodes.push(machines[1].start(1));
+    nodes.push(start(&plan, 1));
     until_whole(&nodes);
     until("the second node has the data", || {
         (ask(&mut nodes[1].connect(), "GET k0") == Reply::bulk("v0")).then_some(())
@@ -268,17 +220,17 @@ enum Fate {
 
 /// The third node freezes in a stage of a switch that the node `by` has begun.
 fn fail_in(stage: &str, by: usize, fate: Fate) {
-    let machines = Machine::all(3);
-    let mut nodes = vec![machines[0].start(1), machines[1].start(1), machines[2].start_to_freeze(stage)];
+    let plan = plan(&[1; 3]);
+    let mut nodes = vec![start(&plan, 0), start(&plan, 1), start_to_freeze(&plan, 2, stage)];
     prepare(&nodes);
     let (counts, is_over) = ([(); 3].map(|()| AtomicI64::new(0)), AtomicBool::new(false));
     std::thread::scope(|scope| {
-        let load = Load { counts: &counts, is_over: &is_over };
-        load.start(scope, &machines, true);
+        let load = Load { counts: &counts, is_over: RaiseOnDrop(&is_over) };
+        load.start(scope, &plan.members, true);
         // The order may never be answered, so the test does not wait for that.
         let mut orders = Vec::new();
         until("the node freezes", || {
-            if json(&nodes[0], "REPLICATION-STATUS")["stage"].is_null() && !nodes[2].stands_still() {
+            if nodes[0].json("REPLICATION-STATUS")["stage"].is_null() && !nodes[2].stands_still() {
                 orders.push(nodes[by].connect());
                 orders.last_mut()?.send_raw(b"CLUSTER GRIDKV REPLICATION LOG\r\n");
                 std::thread::sleep(Duration::from_millis(100));
@@ -290,7 +242,7 @@ fn fail_in(stage: &str, by: usize, fate: Fate) {
             nodes[2].wait();
         }
         let status = until("the switch ends", || {
-            Some(json(&nodes[0], "REPLICATION-STATUS")).filter(|status| status["stage"].is_null())
+            Some(nodes[0].json("REPLICATION-STATUS")).filter(|status| status["stage"].is_null())
         });
         if stage != "log" {
             assert_eq!(status["replication"], "leaderless");
@@ -300,7 +252,7 @@ fn fail_in(stage: &str, by: usize, fate: Fate) {
         }
         load.until_served_at(0..2);
         match fate {
-            Fate::Killed => nodes[2] = machines[2].start(1),
+            Fate::Killed => nodes[2] = start(&plan, 2),
             Fate::Thawed => nodes[2].signal(libc::SIGCONT),
         }
         until_whole(&nodes);

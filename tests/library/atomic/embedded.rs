@@ -5,8 +5,10 @@ use std::time::Duration;
 use futures_lite::future::block_on;
 use gridkv::{CoreHandle, Error, GridKv};
 
-use super::ACCOUNTS;
 use crate::support::{PATIENCE, cpus};
+
+/// Enough keys to lie on all cores.
+const ACCOUNTS: usize = 16;
 
 fn start() -> GridKv {
     GridKv::builder().cores(&cpus().min(2).to_string()).unwrap().start().unwrap()

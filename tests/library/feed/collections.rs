@@ -1,0 +1,49 @@
+//! A mirror of all five types, through `changes` and `apply`.
+
+use gridkv::{Change, ChangeCursor, FeedState, GridKv};
+
+use super::embedded::{builder, cluster_with};
+use crate::support::collections::{edit, elements, fill, names, read};
+use crate::support::resp::Client;
+use crate::support::until;
+
+/// Applies each batch, forgets its cursor, and reads from the same place again, after `between`. Returns the resets.
+fn follow_twice(source: &GridKv, mirror: &GridKv, cursor: &mut ChangeCursor, mut between: impl FnMut()) -> usize {
+    let mut resets = 0;
+    loop {
+        let [_, batch] = [(); 2].map(|()| {
+            between();
+            let batch = until("a batch is read", || source.blocking().changes(cursor.clone()).next()?.ok());
+            until("it is applied", || mirror.blocking().apply(&batch.changes).inspect_err(|it| eprintln!("{it}")).ok());
+            batch
+        });
+        resets += batch.changes.iter().filter(|change| matches!(change, Change::Reset { .. })).count();
+        *cursor = batch.cursor;
+        if batch.state == FeedState::Current {
+            return resets;
+        }
+    }
+}
+
+#[test]
+fn a_mirror_stays_equal_over_repeated_batches_resets_and_a_lost_node() {
+    let alone = || vec![builder("2").backlog_size(256 << 10).start().unwrap()];
+    for (source, mirror) in [(cluster_with(32, 256 << 10), alone()), (alone(), cluster_with(32, 16 << 20))] {
+        let [mut from, mut to] = [&source, &mirror].map(|nodes| Client::connect(nodes[0].resp_addr().unwrap()));
+        let (mut cursor, mut seed) = (ChangeCursor::start(), 2);
+        for round in 0..5 {
+            match round {
+                0 | 2 => fill(&mut from, 1000),
+                3 => source.iter().skip(2).chain(mirror.get(2)).for_each(|node| node.blocking().close().unwrap()),
+                _ => {}
+            }
+            let resets = follow_twice(&source[0], &mirror[0], &mut cursor, || edit(&mut from, &mut seed, 100));
+            assert!(round != 2 || resets > 0);
+            for (kind, key) in names() {
+                let [here, there] = [&mut from, &mut to]
+                    .map(|client| (elements(client, kind, &key), read(client, &format!("PEXPIRETIME {key}"))));
+                assert!(here == there, "{key} in round {round}");
+            }
+        }
+    }
+}
