@@ -7,19 +7,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
+use crate::code::root;
+
 /// Folders that are never read.
 const NOT_OURS: [&str; 7] = ["target", "node_modules", ".git", ".venv", "corpus", "artifacts", "__pycache__"];
 /// Pages that may name a release by its commit.
-const NAME_RELEASES: [&str; 3] = ["CHANGELOG.md", "docs/COMPATIBILITY.md", "docs/internals/details/COMPATIBILITY.md"];
-/// A page that is also shown elsewhere, such as a crate's README, links to our files with this prefix.
-const REPOSITORY: &str = "https://github.com/gridkv/gridkv/blob/main/";
-/// The beginning of a page that only leads the readers of a release to its successor.
-const MOVED: &str = "# Moved\n";
+const NAME_RELEASES: [&str; 2] = ["CHANGELOG.md", "docs/COMPATIBILITY.md"];
 const MONTHS: &str = "January February March April May June July August September October November December";
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
 
 /// All text files below a folder, as their path from the root and their text.
 fn texts(folder: &Path) -> Vec<(PathBuf, String)> {
@@ -134,12 +128,10 @@ fn anchors(page: &str) -> BTreeSet<String> {
 /// The file that a link on `page` leads to, from the root, and the anchor. `None` for another site.
 fn follow<'a>(page: &Path, target: &'a str) -> Option<(PathBuf, &'a str)> {
     let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
-    let joined = match file.strip_prefix(REPOSITORY) {
-        Some(ours) => PathBuf::from(ours),
-        None if file.contains(':') => return None,
-        None if file.is_empty() => page.to_owned(),
-        None => page.with_file_name(file),
-    };
+    if file.contains(':') {
+        return None;
+    }
+    let joined = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
     let mut path = PathBuf::new();
     for part in joined.components().filter(|part| *part != Component::CurDir) {
         if part != Component::ParentDir || !path.pop() {
@@ -252,8 +244,7 @@ fn pages_and_headings_that_any_file_names_exist() {
     for (path, text) in texts(Path::new("")).into_iter().filter(|(path, _)| !path.ends_with("tests/tidy/pages.rs")) {
         for (number, line) in (1..).zip(text.lines()) {
             for (file, anchor) in mentions(line) {
-                let below = ["", "docs", "docs/internals", "docs/internals/details"]
-                    .map(|folder| Path::new(folder).join(&file));
+                let below = ["", "docs", "docs/internals"].map(|folder| Path::new(folder).join(&file));
                 if !below.iter().chain([&path.with_file_name(&file)]).any(|place| resolves(place, &anchor)) {
                     broken.push(format!("{}:{number}: {file} {anchor}", path.display()));
                 }
@@ -271,7 +262,6 @@ fn links_lead_from_the_readme_to_every_page() {
         let manifest = fs::read_to_string(root().join(path).with_file_name("Cargo.toml")).unwrap_or_default();
         path == Path::new("README.md") || !(path.ends_with("README.md") && manifest.contains("\nreadme = "))
     });
-    unreached.retain(|(_, text)| !text.starts_with(MOVED));
     let mut next = vec![PathBuf::from("README.md")];
     while let Some(reached) = next.pop() {
         // A folder shows its README, or else a list of its files.
@@ -302,8 +292,7 @@ fn the_index_lists_every_page_for_users() {
     let text = fs::read_to_string(root().join(index)).expect("the manual has an index");
     let targets = links(&text).into_iter().filter_map(|link| link.target);
     let listed: BTreeSet<PathBuf> = targets.filter_map(|target| Some(follow(index, &target)?.0)).collect();
-    let for_users = |(path, text): &(PathBuf, String)| path.parent() == index.parent() && !text.starts_with(MOVED);
-    let paths = pages().into_iter().filter(for_users).map(|(path, _)| path);
+    let paths = pages().into_iter().map(|(path, _)| path).filter(|path| path.parent() == index.parent());
     let missing = paths.filter(|path| path != index && !listed.contains(path));
     complain("docs/README.md does not list", &missing.map(|path| path.display().to_string()).collect::<Vec<_>>());
 }

@@ -50,7 +50,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("client|pause client|unpause", "Apply to the clients of this node. `CLIENT UNPAUSE` also ends a pause of `ALL`."),
     ("client|unblock", "Does not end `WAIT`, `WAITAOF` or `CHANGES`."),
     ("xadd xtrim", "`~` removes blocks of 100 entries, whatever their size. No `IDMP` or `IDMPAUTO`."),
-    ("swapdb", "Moves each key of both databases, while other clients wait. It is refused if they have [too much data](internals/details/LIMITS.md#swapdb)."),
+    ("swapdb", "Moves each key of both databases, while other clients wait. It is refused if they have [too much data](LIMITS.md#swapdb)."),
     ("sentinel", "Every node [answers as a Sentinel](CONNECT.md#sentinel-clients), and takes writes. Replies have only the fields that clients read."),
     ("xreadgroup xclaim xautoclaim", "At the memory limit, a new consumer gets `-OOM`, and so may a call for more than 1,024 entries."),
     ("xinfo", "`radix-tree-keys` and `radix-tree-nodes` follow from the length alone."),
