@@ -7,7 +7,8 @@
 scripts/record-release runs it, with that release's gridkv-node, on Linux with two CPUs. Never record a release again:
 its files are the promise. A recording is a folder with
 
-    recording.json   its kind, the flags of its nodes, their directories and peer addresses, and cursors of the feed
+    recording.json   its kind, the flags of its nodes, their directories and peer addresses, cursors of the feed,
+                     the rules of `together` if they have changed, and whether it has functions and a catalog
     keys.tsv         what clients stored: database, key, expiry in Unix ms or 0, and the value as count and pattern
 
 keys.tsv comes from the commands that were sent, and is compared with what the release itself answers. For a
@@ -19,6 +20,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -27,7 +29,7 @@ import tempfile
 import time
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
@@ -44,6 +46,10 @@ LIBRARY = "#!lua name=%s\nredis.register_function('%s', function(keys, words) re
 Word = bytes | str | int
 # (database, key) -> (value, expiry)
 Keys = dict[tuple[int, bytes], tuple[bytes, int]]
+
+
+class MomentMissed(Exception):
+    """The nodes were killed too early or too late for the state that a recording must have."""
 
 
 def until(what: str, condition: Callable[[], Any]) -> None:
@@ -77,12 +83,15 @@ class Node:
         self.stream: Any = None
 
     def call(self, *words: Word) -> Any:
+        self.send(*words)
+        return self.reply()
+
+    def send(self, *words: Word) -> None:
         if self.stream is None:
             self.stream = socket.create_connection(("127.0.0.1", self.port), timeout=60).makefile("rwb")
         parts = [word if isinstance(word, bytes) else str(word).encode() for word in words]
         self.stream.write(b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts))
         self.stream.flush()
-        return self.reply()
 
     def reply(self) -> Any:
         line = self.stream.readline()
@@ -150,6 +159,14 @@ class Node:
         for name in [name for name in self.keys if name[0] == self.database]:
             del self.keys[name]
 
+    def together(self, *words: str) -> Any:
+        return json.loads(self.call("CLUSTER", "GRIDKV", "TOGETHER", *words))
+
+    def settled_rules(self) -> list[str]:
+        """Waits for the end of a move. Returns each rule with its origin."""
+        until("all keys have moved", lambda: self.together("PROGRESS")["moving"] is None)
+        return [f"{rule['rule']} {rule['origin']}" for rule in self.together("LIST")["rules"]]
+
     def snapshot(self) -> None:
         replaced = list(self.directory.glob("data/*.log"))
         until("a snapshot begins", lambda: self.call("BGSAVE"))
@@ -198,6 +215,8 @@ class Release:
         self.is_first = b"tiered" not in self.run("--help")
         # With them came the replicated log, rules, joint writes, functions and the change feed.
         self.has_collections = b"--together" in self.run("--help")
+        # With it came cluster version 8: rules that change, transactions over several shards, and the catalog.
+        self.has_learning = b"--together-learning" in self.run("--help")
         self.databases = 1 if self.is_first else 16
 
     def run(self, *words: str | Path) -> bytes:
@@ -231,6 +250,15 @@ class Release:
         (to / "recording.json").write_text(json.dumps(about) + "\n")
         for table, keys in tables.items():
             (to / f"{table}.tsv").write_text("".join(row(name, keys[name]) for name in sorted(keys)))
+
+
+def kill_at_once(nodes: list[Node]) -> None:
+    """Kills the nodes before any notices the end of another, and empties the list."""
+    for how in (signal.SIGSTOP, signal.SIGKILL):
+        for node in nodes:
+            os.kill(node.process.pid, how)
+    while nodes:
+        nodes.pop().process.wait()
 
 
 def row(name: tuple[int, bytes], entry: tuple[bytes, int]) -> str:
@@ -327,6 +355,22 @@ def load_functions(node: Node) -> None:
     node.call("FUNCTION", "DELETE", "deleted")
 
 
+def write_catalog(node: Node) -> None:
+    """Users and settings: some in the file `catalog`, and later changes that only the map has."""
+    for user in ("early", "deleted"):
+        node.call("ACL", "SETUSER", user, "on", ">sesame", "~shop:*", "+@read")
+    node.call("CONFIG", "SET", "slowlog-max-len", 77)
+    # The map keeps 16 KiB of changes, and then the file gets their result.
+    for n in range(18):
+        if (node.directory / "catalog").exists():
+            break
+        node.call("ACL", "SETUSER", "deleted", "resetkeys", f"~{n:01000}")
+    until("the catalog is saved", (node.directory / "catalog").exists)
+    node.call("ACL", "DELUSER", "deleted")
+    node.call("ACL", "SETUSER", "late", "on", ">sesame", "~shop:*", "+@read")
+    node.call("CONFIG", "SET", "slowlog-log-slower-than", 7777)
+
+
 def record_file(release: Release, work: Path) -> None:
     """Snapshots and logs of two cores, and the log of one core that was killed."""
     directory, flags = work / "file", ["--backend", "file"]
@@ -402,21 +446,50 @@ def record_tiered(release: Release, work: Path) -> None:
 
 
 RULES = ["--together", "db:2 app:*:"]
+ADDED_RULES = ["a:", "app:"]
+# The formats with changed rules. A node that is alone changes them by a joint write, which adds 8, and a member of a
+# cluster has notes, which add 1. So no node writes 17, 19, 21 or 23.
+LATER_FORMATS = [18, 20, 22, 24, *range(25, 33)]
+
+
+def inherit_rules(release: Release, directory: Path, flags: list[str]) -> None:
+    """Makes a node the last member of a cluster whose rules have changed before it joined.
+
+    So it has neither a joint write nor a ledger, which counts as a collection.
+    """
+    seed = f"127.0.0.2:{PEER_PORT}"
+    with release.node(directory.with_suffix(".founder"), flags, {}, peer=seed) as founder:
+        founder.together("ADD", *ADDED_RULES)
+        founder.settled_rules()
+        with release.node(directory, [*flags, "--seed", seed], {}, peer=f"127.0.0.1:{PEER_PORT}") as node:
+            until("the shards are spread", lambda: node.is_whole(2) and founder.is_whole(2))
+            node.call("CLUSTER", "GRIDKV", "DRAIN", 1)
+            until("it is drained", lambda: json.loads(node.call("CLUSTER", "GRIDKV", "MEMBERS"))[0]["shards"] == 0)
+            founder.end(signal.SIGTERM)
+            until("it is removed", lambda: node.is_whole(1) or node.call("CLUSTER", "GRIDKV", "REMOVE", 1))
+            until("the node is alone", lambda: node.is_whole(1))
 
 
 def record_format(release: Release, work: Path, number: int) -> None:
     """A directory of this format, killed, with a snapshot and a log. Some have a backup, too."""
-    has_notes, has_collections, has_rules, has_joint = ((number - 1) >> bit & 1 for bit in range(4))
+    has_notes, has_collections, has_rules, has_joint, has_changes = ((number - 1) >> bit & 1 for bit in range(5))
     directory, name = work / f"format-{number}", f"format-{number:02}"
     flags = ["--backend", "file", "--shards", "32", *RULES * has_rules]
     keys: Keys = {}
+    about: dict[str, Any] = {"flags": flags, "functions": True}
     peer = f"127.0.0.1:{PEER_PORT}" if has_notes else "none"
+    if has_changes and not has_joint:
+        inherit_rules(release, directory, flags)
     with release.node(directory, flags, keys, cores=1 + has_joint, peer=peer) as node:
         write_strings(node, b"a")
         if has_collections:
-            write_collections(node, b"a", 130 if number == 3 else 4)
+            write_collections(node, b"a", 130 if number in (3, 27) else 4)
         if has_joint:
             write_jointly(node, b"a")
+        if has_changes:
+            if has_joint:
+                node.together("ADD", *ADDED_RULES)
+            about["rules"] = node.settled_rules()
         node.snapshot()
         write_strings(node, b"b")
         node.delete(b"a")
@@ -425,11 +498,13 @@ def record_format(release: Release, work: Path, number: int) -> None:
         if has_joint:
             write_jointly(node, b"b")
         load_functions(node)
-        backup = node.back_up(release) if number in (5, 11) else None
+        if number == 32:
+            write_catalog(node)
+            about["catalog"] = True
+        backup = node.back_up(release) if number in (5, 11, 32) else None
         node.verify(release.databases)
         node.end(signal.SIGKILL)
     assert f"format = {number}\n" in (directory / "data/layout").read_text(), f"{name} has another format"
-    about = {"flags": flags, "functions": True}
     release.keep(name, {"kind": "node", **about}, {"dir": directory}, keys=keys)
     if backup:
         release.keep(f"{name}-backup", {"kind": "backup", **about}, {"dir": backup[0]}, keys=backup[1])
@@ -455,6 +530,121 @@ def record_cold_collections(release: Release, work: Path) -> None:
     release.keep("tiered-collections", {"kind": "node", "flags": TIERED}, {"dir": directory}, keys=keys)
 
 
+def record_learned(release: Release, work: Path) -> None:
+    """A rule that the node has learned from a queue."""
+    directory, flags = work / "learned", ["--backend", "file", "--shards", "32"]
+    keys: Keys = {}
+    with release.node(directory, flags, keys, cores=2) as node:
+
+        def run_jobs() -> Any:
+            for n in range(12):
+                node.call("MULTI")
+                for key in (b"jobs:last", b"jobs:job:%d" % n):
+                    node.set(key, b"job %d" % n)
+                node.call("EXEC")
+            return node.together("LIST")["rules"]
+
+        write_strings(node, b"a")
+        until("the node has learned a rule", run_jobs)
+    # A node that learns would drop the rule, because nothing uses it any more.
+    flags.append("--together-learning=false")
+    with release.node(directory, flags, keys) as node:
+        about = {"kind": "node", "flags": flags, "rules": node.settled_rules()}
+        node.snapshot()
+        node.verify(release.databases)
+    release.keep("learned", about, {"dir": directory}, keys=keys)
+
+
+def kill_within_move(_: Release, nodes: list[Node]) -> dict[str, Any]:
+    """Adds a rule, and kills the nodes when only some of its keys have moved."""
+    first, directories = nodes[0], [node.directory for node in nodes]
+    write_strings(first, b"a")
+    write_collections(first, b"a", 4)
+    for n in range(24):
+        first.set(b"a:%d" % n, b"value %d" % n, n % 2 * YEAR_2100)
+    for node in nodes:
+        node.snapshot()
+    moving = first.together("ADD", "a:")["moving"]
+    while moving and moving["done"] < 0.25:
+        moving = first.together("PROGRESS")["moving"]
+    kill_at_once(nodes)
+    # Each of the 32 steps raises the version in the layout of shard 0 (engine/src/together/layout.rs).
+    logs = b"".join(log.read_bytes() for directory in directories for log in directory.glob("data/*.log"))
+    versions = re.findall(rb"gridkv:layout:\x00\x00.{8}\x01(.)", logs, re.DOTALL)
+    if not 8 <= max(map(ord, versions), default=0) <= 24:
+        raise MomentMissed
+    return {"rules": ["a: operator"]}
+
+
+def record_moving(release: Release, work: Path) -> None:
+    """A node of two cores in the middle of a move."""
+    directory, flags = work / "moving", ["--backend", "file", "--shards", "32"]
+    keys: Keys = {}
+    with release.node(directory, [*flags, "--fsync", "always"], keys, cores=2) as node:
+        more = kill_within_move(release, [node])
+    release.keep("moving", {"kind": "node", "flags": flags, **more}, {"dir": directory}, keys=keys)
+
+
+def key_of_each_shard(node: Node) -> list[bytes]:
+    """The name of one key for each shard of which this node is the primary. The cluster has 32 shards."""
+    own = [range(first, last + 1) for first, last, at, *_ in node.call("CLUSTER", "SLOTS") if at[1] == node.port]
+    slots = {node.call("CLUSTER", "KEYSLOT", key): key for key in (b"key:%d" % n for n in range(200))}
+    return list({slot // 512: key for slot, key in slots.items() if any(slot in part for part in own)}.values())
+
+
+def kill_within_transactions(release: Release, nodes: list[Node]) -> dict[str, Any]:
+    """Kills two nodes while some transactions have only their locks, and others have written one of their two keys.
+
+    One node coordinates, and the other has all keys. They run in turns, so each transaction makes one step in a round.
+    Each round begins an MSET, whose shares are commands, and a RENAME, whose shares are changes.
+    """
+    coordinator, owner = nodes
+    names, keys = iter(key_of_each_shard(owner)), owner.keys
+    transactions = [(command, next(names), next(names)) for command in ("MSET", "RENAME") * 3]
+    for command, first, second in transactions:
+        owner.edit("SET" if command == "MSET" else "RPUSH", first, b"before")
+        owner.set(second, b"replaced")
+    for node in nodes:
+        node.snapshot()
+    clients = [Node(coordinator.process, coordinator.port, coordinator.directory, {}) for _ in transactions]
+    for client in clients:
+        client.call("PING")
+    owner.process.send_signal(signal.SIGSTOP)
+    for client, (command, first, second) in zip(clients, transactions, strict=True):
+        if command == "MSET":
+            client.send(command, first, "after", second, "after")
+            continue
+        client.send(command, first, second)
+        for node in nodes:
+            node.process.send_signal(signal.SIGCONT)
+            time.sleep(0.08)
+            node.process.send_signal(signal.SIGSTOP)
+    kill_at_once(nodes)
+    # An import finishes no transaction, so it shows the keys as the files have them.
+    with release.node(owner.directory.with_name("imported"), [], {}) as node:
+        release.run("import", owner.directory, "--into", f"127.0.0.1:{node.port}")
+        stored = node.readable(1)
+    states = set()
+    for command, first, second in transactions:
+        written = sum(stored.get((0, key)) != keys[0, key] for key in (first, second))
+        states.add((command, written))
+        if written and command == "MSET":
+            keys[0, first] = keys[0, second] = (b"after", 0)
+        elif written:
+            keys[0, second] = keys.pop((0, first))
+    if not states >= {("MSET", 0), ("MSET", 1), ("RENAME", 0), ("RENAME", 1)}:
+        raise MomentMissed
+    return {}
+
+
+def until_caught(record: Callable[..., None], release: Release, work: Path, *more: Any) -> None:
+    """Repeats a recording, each time in a new folder, until it has its state."""
+    for _ in range(30):
+        with suppress(MomentMissed):
+            return record(release, Path(tempfile.mkdtemp(dir=work)), *more)
+    raise SystemExit(f"{record.__name__}{more} always misses its moment: try it on an idle machine")
+
+
 def cursor_within_copy(node: Node) -> dict[str, Any]:
     """The cursor of a reader that has begun its copy, and the keys of database 0 that it lacks."""
     cursor, lacking = b"0", {key for database, key in node.keys if database == 0}
@@ -473,12 +663,15 @@ def fill_replicas(release: Release, nodes: list[Node]) -> dict[str, Any]:
     for n in range(6):
         first.set(b"long:%d" % n, b"." * 400)
     load_functions(first)
+    if release.has_learning:
+        write_catalog(first)
     first.snapshot()
     cursors = [cursor_within_copy(first), {"cursor": first.call("CHANGES", "$")[0].decode(), "lacks": []}]
     edit_collections(first, b"a")
     backed_up = first.back_up(release)[1]
     parts = {f"dir/{n}": node.directory / "data/backups/recorded" for n, node in enumerate(nodes)}
-    release.keep("cluster-backup", {"kind": "cluster-backup", "flags": []}, parts, keys=backed_up)
+    shared = {"functions": True, "catalog": release.has_learning}
+    release.keep("cluster-backup", {"kind": "cluster-backup", "flags": [], **shared}, parts, keys=backed_up)
     # One node stops cleanly and misses writes.
     nodes.pop().end(signal.SIGTERM)
     write_strings(first, b"b")
@@ -487,10 +680,25 @@ def fill_replicas(release: Release, nodes: list[Node]) -> dict[str, Any]:
             {*cursor["lacks"], "a:hash", "a:list", "a:set", "a:stream", "a:zset", "app:shop:b", "b"}
         )
     first.verify(release.databases)
-    return {"functions": True, "cursors": cursors}
+    return {**shared, "cursors": cursors}
 
 
-def record_cluster(release: Release, work: Path, name: str, flags: list[str], count: int) -> None:
+def fill_single_copies(release: Release, nodes: list[Node]) -> dict[str, Any]:
+    write_round(nodes[0], b"a")
+    write_databases(nodes[1], b"a")
+    nodes[1].snapshot()
+    write_over(nodes[0], b"a")
+    nodes[0].verify(release.databases)
+    return {}
+
+
+# Writes to a cluster, and returns what recording.json says besides.
+Fill = Callable[[Release, list[Node]], dict[str, Any]]
+
+
+def record_cluster(
+    release: Release, work: Path, name: str, flags: list[str], count: int, fill: Fill | None = None
+) -> None:
     """A cluster whose machines all stop at once. In memory it keeps its members, and no keys."""
     network = zlib.crc32(f"{release.to.name} {name}".encode()).to_bytes(4, "big")
     peers = [f"127.{1 + network[0] % 254}.{network[1]}.{n + 1}:{PEER_PORT}" for n in range(count)]
@@ -506,23 +714,11 @@ def record_cluster(release: Release, work: Path, name: str, flags: list[str], co
         if "leaderless" in flags:
             release.run("admin", "--node", f"127.0.0.1:{nodes[0].port}", "upgrade")
             identities = [directory / "identity" for directory in directories.values()]
-            until("all have the version", lambda: all("version = 7" in file.read_text() for file in identities))
+            until("all have the version", lambda: all("version = " in file.read_text() for file in identities))
         members = json.loads(nodes[0].call("CLUSTER", "GRIDKV", "MEMBERS"))
-        more = {}
-        if name == "cluster-replicated":
-            more = fill_replicas(release, nodes)
-        elif "file" in flags:
-            write_round(nodes[0], b"a")
-            write_databases(nodes[1], b"a")
-            nodes[1].snapshot()
-            write_over(nodes[0], b"a")
-            nodes[0].verify(release.databases)
+        more = fill(release, nodes) if fill else {}
         ids = {member["peer"]: member["id"] for member in members}
-        for how in (signal.SIGSTOP, signal.SIGKILL):
-            for node in nodes:
-                os.kill(node.process.pid, how)
-        for node in nodes:
-            node.process.wait()
+        kill_at_once(nodes)
     about = [{"dir": f"node{n}", "peer": peers[n], "id": ids[peers[n]], "flags": own[n]} for n in range(count)]
     release.keep(name, {"kind": "cluster", "flags": flags, "nodes": about, **more}, directories, keys=keys)
 
@@ -625,15 +821,22 @@ def main() -> None:
         record_cluster(release, work, "cluster-in-memory", ["--shards", "32"], 4)
         if not release.is_first:
             on_disk = ["--shards", "32", "--replicas", "1", "--backend", "file"]
-            record_cluster(release, work, "cluster-on-disk", on_disk, 2)
+            record_cluster(release, work, "cluster-on-disk", on_disk, 2, fill_single_copies)
             record_tiered(release, work)
             record_access(release, work)
         if release.has_collections:
-            for number in range(1, 17):
+            # The later formats have all kinds of records that the earlier ones have.
+            for number in LATER_FORMATS if release.has_learning else range(1, 17):
                 record_format(release, work, number)
             record_cold_collections(release, work)
-            record_cluster(release, work, "cluster-replicated", ["--shards", "32", "--backend", "file", *RULES], 3)
+            replicated = ["--shards", "32", "--backend", "file", *RULES]
+            record_cluster(release, work, "cluster-replicated", replicated, 3, fill_replicas)
             record_cluster(release, work, "cluster-leaderless", ["--shards", "32", "--replication", "leaderless"], 2)
+        if release.has_learning:
+            record_learned(release, work)
+            until_caught(record_moving, release, work)
+            until_caught(record_cluster, release, work, "cluster-moving", on_disk, 2, kill_within_move)
+            until_caught(record_cluster, release, work, "cluster-transactions", on_disk, 2, kill_within_transactions)
         if told.first:
             record_marked(Release(told.first, work), release, work)
         shutil.copytree(release.to, to)

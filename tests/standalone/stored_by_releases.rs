@@ -83,12 +83,42 @@ impl Recording {
         Node::start(&[&["--dir", dir, "--cores", &cores][..], &words(&self.about["flags"])].concat())
     }
 
-    /// Asserts that a node has the libraries of functions that were recorded, if any.
-    fn assert_functions(&self, node: &Node) {
+    /// Asserts that a node has the functions, users and settings that were recorded, if any.
+    fn assert_catalog(&self, node: &Node) {
         if self.about["functions"] == true {
             assert_eq!(node.connect().call(&["FCALL", "greet", "0", "you"]), Reply::bulk("hello you"));
             assert_eq!(node.connect().call(&["FUNCTION", "LIST"]).elements().len(), 1);
         }
+        if self.about["catalog"] == true {
+            for (name, value) in [("slowlog-max-len", "77"), ("slowlog-log-slower-than", "7777")] {
+                assert_eq!(node.connect().call(&["CONFIG", "GET", name]).elements()[1], Reply::bulk(value));
+            }
+            assert!(node.connect().call(&["AUTH", "deleted", "sesame"]).bytes().starts_with(b"WRONGPASS"));
+            for user in ["early", "late"] {
+                let mut client = node.connect();
+                assert_eq!(client.call(&["AUTH", user, "sesame"]), Reply::ok());
+                assert_eq!(client.call(&["GET", "shop:1"]), Reply::Null);
+                assert!(client.call(&["GET", "other"]).bytes().starts_with(b"NOPERM"));
+            }
+        }
+    }
+
+    /// Asserts that all keys come to follow the rules that were changed or learned, if any.
+    fn assert_rules(&self, node: &Node) {
+        let Some(recorded) = self.about.get("rules") else { return };
+        until("all keys have moved", || ask(node, "TOGETHER PROGRESS")["moving"].is_null().then_some(()));
+        let shown = |rule: &Value| ["rule", "origin"].map(|part| rule[part].as_str().unwrap()).join(" ");
+        let found = ask(node, "TOGETHER LIST");
+        assert_eq!(Vec::from_iter(found["rules"].as_array().unwrap().iter().map(shown)), words(recorded));
+    }
+
+    /// Asserts what `import` sends of a copy's directory or backup.
+    fn assert_imported(&self, dir: &str, keys: &Keys) {
+        let (node, before) = (Node::with_cores(1), files(Path::new(dir)));
+        run(&["import", dir, "--into", &node.resp.to_string()]);
+        assert_keys(&[&node], keys);
+        self.assert_catalog(&node);
+        assert!(files(Path::new(dir)) == before, "an import changes no file");
     }
 
     /// The keys of a table that have not expired.
@@ -215,6 +245,7 @@ fn snapshot(node: &Node, dir: &str) {
 fn assert_lasting(recording: &Recording, dir: &str, cores: usize, mut keys: Keys) {
     let node = recording.start(dir, cores);
     assert_keys(&[&node], &keys);
+    recording.assert_rules(&node);
     write_over(&node, &mut keys);
     drop(node);
     let node = recording.start(dir, 3 - cores);
@@ -224,16 +255,9 @@ fn assert_lasting(recording: &Recording, dir: &str, cores: usize, mut keys: Keys
     run(&["check", dir]);
     let node = recording.start(dir, cores);
     assert_keys(&[&node], &keys);
-    recording.assert_functions(&node);
+    recording.assert_catalog(&node);
+    recording.assert_rules(&node);
     assert!(!node.output().contains(WARNING));
-}
-
-/// Asserts what `import` sends of a directory or a backup.
-fn assert_imported(dir: &str, keys: &Keys) {
-    let (node, before) = (Node::with_cores(1), files(Path::new(dir)));
-    run(&["import", dir, "--into", &node.resp.to_string()]);
-    assert_keys(&[&node], keys);
-    assert!(files(Path::new(dir)) == before, "an import changes no file");
 }
 
 #[test]
@@ -251,9 +275,29 @@ fn no_recording_is_gone() {
     for name in later.split(' ') {
         Recording::named(&format!("1152e539/{name}"));
     }
-    for (release, format) in (1..=16).map(|format| ("1152e539", format)).chain([("next", 32)]) {
+    let later = "file file-flushed file-backup tiered tiered-backup tiered-collections access format-32-backup learned \
+                 moving cluster-in-memory cluster-on-disk cluster-replicated cluster-leaderless cluster-backup \
+                 cluster-moving cluster-transactions";
+    for name in later.split(' ') {
+        Recording::named(&format!("a99fcc0a/{name}"));
+    }
+    // No node writes the odd formats from 17 to 23.
+    for format in (1..=16).chain([18, 20, 22, 24]).chain(25..=32) {
+        let release = if format <= 16 { "1152e539" } else { "a99fcc0a" };
         let layout = Recording::named(&format!("{release}/format-{format:02}")).path.join("dir/data/layout");
         assert!(fs::read_to_string(layout).unwrap().lines().any(|line| line == format!("format = {format}")));
+    }
+}
+
+#[test]
+fn the_recorded_checksums_reveal_a_changed_file() {
+    for (name, file) in [("format-32", "data/layout"), ("format-32", "data/shards"), ("format-32-backup", "backup")] {
+        let copy = Recording::named(&format!("a99fcc0a/{name}")).copy();
+        let path = copy.join("dir").join(file);
+        fs::write(&path, fs::read_to_string(&path).unwrap() + "added = 1\n").unwrap();
+        let output = node_command(&["check", &copy.at("dir")]).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && said.contains(&format!("{file} is damaged")), "{file}: {said}");
     }
 }
 
@@ -272,7 +316,7 @@ fn directories_open_with_every_key_and_any_number_of_cores() {
 fn directories_are_imported_and_salvaged_with_every_key() {
     for recording in Recording::all("node") {
         let (copy, keys) = (recording.copy(), recording.table("keys"));
-        assert_imported(&copy.at("dir"), &keys);
+        recording.assert_imported(&copy.at("dir"), &keys);
         assert!(run(&["salvage", &copy.at("dir"), &copy.at("new")]).contains("; 0 bytes could not be used"));
         assert_keys(&[&recording.start(&copy.at("new"), 2)], &keys);
     }
@@ -283,7 +327,7 @@ fn backups_are_checked_restored_and_imported_as_of_their_moment() {
     for recording in Recording::all("backup") {
         let (copy, keys) = (recording.for_node(), recording.table("keys"));
         assert!(run(&["check", &copy.at("backup")]).contains("are in order"));
-        assert_imported(&copy.at("backup"), &keys);
+        recording.assert_imported(&copy.at("backup"), &keys);
         assert_lasting(&recording, &copy.at("dir"), 2, keys);
     }
 }
@@ -293,7 +337,7 @@ fn backups_of_clusters_are_checked_and_imported() {
     for recording in Recording::all("cluster-backup") {
         let copy = recording.copy();
         run(&["check", &copy.at("dir")]);
-        assert_imported(&copy.at("dir"), &recording.table("keys"));
+        recording.assert_imported(&copy.at("dir"), &recording.table("keys"));
     }
 }
 
@@ -314,7 +358,8 @@ fn assert_feed_goes_on(node: &Node, recorded: &Value) {
 }
 
 fn ask(node: &Node, what: &str) -> Value {
-    serde_json::from_slice(node.connect().call(&["CLUSTER", "GRIDKV", what]).bytes()).expect("the answer is JSON")
+    let words = Vec::from_iter(["CLUSTER", "GRIDKV"].into_iter().chain(what.split(' ')));
+    serde_json::from_slice(node.connect().call(&words).bytes()).expect("the answer is JSON")
 }
 
 #[test]
@@ -354,7 +399,10 @@ fn clusters_come_back_with_their_members_keys_functions_and_cursors() {
         for (node, cursor) in nodes.iter().zip(recording.about["cursors"].as_array().into_iter().flatten()) {
             assert_feed_goes_on(node, cursor);
         }
-        nodes.iter().for_each(|node| recording.assert_functions(node));
+        for node in &nodes {
+            recording.assert_catalog(node);
+            recording.assert_rules(node);
+        }
         let is_on_disk = !keys.is_empty();
         write_over(&nodes[1], &mut keys);
         if is_on_disk {
@@ -408,7 +456,7 @@ fn keys_that_begin_with_0xff_return_at_the_start_or_by_the_command_of_the_warnin
         let dir = copy.at("dir");
         assert!(before.contains_key(&(0, b"\xff".to_vec())) && before.contains_key(&(0, b"\xff\x10a1".to_vec())));
         assert!(before.keys().any(|(database, _)| *database == 15));
-        assert_imported(&dir, &before);
+        recording.assert_imported(&dir, &before);
         // A snapshot must not lose what the command needs.
         for cores in [2, 1] {
             let node = recording.start(&dir, cores);
