@@ -6,9 +6,13 @@
 // No lint applies to a record.
 #![allow(warnings, clippy::all)]
 
-// The examples name their shared library so. It is the same in both releases that have one.
+// The examples name their shared library so. It is the same in all releases that have one.
 extern crate self as measured;
 pub use a327891::shared::*;
+
+#[path = "../support/scratch.rs"]
+mod scratch;
+mod unfinished;
 
 #[rustfmt::skip]
 mod b5790df {
@@ -46,4 +50,10 @@ mod r1152e539 {
     #[path = "examples/04_low_latency/main.rs"] mod low_latency;
     #[path = "examples/05_large_cluster/main.rs"] mod large_cluster;
     #[path = "examples/06_dev_testing/tests.rs"] mod dev_testing;
+}
+
+// Its examples are those of 1152e539, byte for byte.
+#[rustfmt::skip]
+mod a99fcc0a {
+    mod api;
 }
