@@ -8,6 +8,8 @@
 mod recorded;
 #[path = "golden/samples.rs"]
 mod samples;
+#[path = "golden/version_8.rs"]
+mod version_8;
 
 use gridkv_cluster::control::message::{Body, Envelope, ShardDoubt, SwitchReport};
 use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault, StuckLock};

@@ -171,6 +171,7 @@ pub(super) fn silent<T>(view: &NodeView, answers: &[(Member, T)]) -> Vec<SocketA
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::settings::SettingShown;
     use crate::recorded::{assert_each_variant, assert_recorded};
 
     #[test]
@@ -210,5 +211,7 @@ mod tests {
         let asked = inquiries.iter().map(|about| InquiryCall::Inquiry { id: 3, about: json!(about) });
         let calls = Vec::from_iter([InquiryCall::Finding { id: 3, found: json!(true) }].into_iter().chain(asked));
         assert_recorded("inquiries-8.txt", &calls, |call, to| serde_json::to_writer(to, call).unwrap());
+        let setting = SettingShown { name: "timeout".into(), value: "1".into(), origin: SettingShown::SET.into() };
+        assert_recorded("findings-8.txt", &[setting], |found, to| serde_json::to_writer(to, found).unwrap());
     }
 }

@@ -156,7 +156,12 @@ pub(crate) const READ_TOO_LARGE: u8 = 2;
 
 #[cfg(test)]
 mod tests {
+    use gridkv_engine::hash::Keyspace;
+    use gridkv_engine::store::{GroupSize, LentEntry};
+
     use super::*;
+    use crate::data::atomic::lending::{KeyListing, KeysOnLoan, ListingExtent};
+    use crate::data::layout::ShardSurvey;
     use crate::recorded::{assert_each_variant, assert_recorded};
 
     #[test]
@@ -200,5 +205,18 @@ mod tests {
             reply.write(to);
             assert_eq!(CheckReply::read(&to[start..]), *reply);
         });
+    }
+
+    #[test]
+    fn listings_loans_and_surveys_have_their_recorded_bytes() {
+        let listing = |extent| KeyListing { database: Database::new(3).unwrap(), extent }.to_bytes();
+        let absent = |key: u8| LentEntry::read_all(&[4, 0, 1, 0, key, 0], Keyspace::default(), false).unwrap();
+        let (mut loan, mut survey) = (Vec::new(), Vec::new());
+        KeysOnLoan { entries: absent(b'a'), names: absent(b'b'), numbers: vec![7] }.write(&mut loan);
+        let sizes = vec![GroupSize { keys: 4, bytes: 5 }];
+        ShardSurvey { sizes, memory: (2, 3), has_feed_readers: true }.write(&mut survey);
+        let [count, matching] = [ListingExtent::Count, ListingExtent::Matching(b"k*".into())].map(listing);
+        let samples = [count, matching, loan, survey, vec![READ_DONE, READ_REFUSED, READ_TOO_LARGE]];
+        assert_recorded("share-payloads-8.txt", &samples, |bytes, to| to.extend(bytes));
     }
 }

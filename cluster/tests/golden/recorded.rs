@@ -6,9 +6,13 @@ use std::fmt::Debug;
 use std::fs;
 use std::path::Path;
 
+/// The highest cluster version that a release speaks. The name of a file ends with its version.
+const RELEASED_VERSION: u16 = 8;
+
 /// Asserts that each sample has the bytes of its line in `file`.
 ///
-/// A line never changes. Samples behind the last line are added to the file, and the test fails once.
+/// A line never changes, and a released version gets no further one. In a later version, samples behind the last line
+/// are added to the file, and the test fails once.
 #[track_caller]
 pub(crate) fn assert_recorded<T: Debug>(file: &str, samples: &[T], write: impl Fn(&T, &mut Vec<u8>)) {
     let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|root| root.join("cluster/tests/golden"));
@@ -24,6 +28,13 @@ pub(crate) fn assert_recorded<T: Debug>(file: &str, samples: &[T], write: impl F
     }
     assert!(written.len() >= recorded.lines().count(), "{file}: a sample is gone");
     if written.len() > recorded.lines().count() {
+        let version = file.rsplit(['-', '.']).nth(1).and_then(|number| number.parse::<u16>().ok());
+        assert!(
+            version > Some(RELEASED_VERSION),
+            "{file}: version {RELEASED_VERSION} is released, so new messages need a later cluster version and a file \
+             of that version. The samples are\n{}",
+            written.join("\n")
+        );
         fs::write(&path, written.join("\n") + "\n").expect("the file can be written");
         panic!("{file} has new lines. Commit them if no node of a release gets these messages, or if it drops them");
     }

@@ -477,6 +477,13 @@ mod tests {
     }
 
     #[test]
+    fn a_stamp_and_its_refusal_have_their_recorded_bytes() {
+        let mut refusal = Vec::new();
+        push_moved(&mut refusal, 6);
+        assert_recorded("stamps-8.txt", &[LayoutStamp::of(5).bytes().to_vec(), refusal], |bytes, to| to.extend(bytes));
+    }
+
+    #[test]
     fn ok_takes_one_byte_of_a_record() {
         for (status, bytes) in [(ReplyStatus::Done, &b""[..]), (ReplyStatus::Encoded, OK)] {
             let mut out = bytes.to_vec();

@@ -296,5 +296,7 @@ mod tests {
             write_result(Err(WorkHalt::NoSource), false).unwrap(),
         ];
         assert_recorded("work-7.txt", &samples, |bytes, to| to.extend(bytes));
+        let halts = [WorkHalt::Beyond(Vec::new()), WorkHalt::Locked].map(|halt| write_result(Err(halt), true).unwrap());
+        assert_recorded("work-8.txt", &halts, |bytes, to| to.extend(bytes));
     }
 }
