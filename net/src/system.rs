@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 
 pub use this::alarm;
-pub(crate) use this::{TakenName, keep_alarm_working, limit_tcp_unsent, set_tcp_min_rto, take_name};
+pub(crate) use this::{TakenName, keep_alarm_working, limit_tcp_unsent, set_tcp_min_rto, take_name, tcp_acknowledged};
 
 #[cfg(target_os = "linux")]
 use linux as this;
@@ -74,6 +74,18 @@ mod linux {
         Ok(())
     }
 
+    /// The bytes that the peer has acknowledged. `None` if the socket is not of TCP, or the kernel does not count them.
+    pub(crate) fn tcp_acknowledged(socket: &socket2::Socket) -> Option<u64> {
+        // The start of `tcp_info`, up to `tcpi_bytes_acked`, which `libc` does not name for every C library.
+        let mut words = [0_u64; 16];
+        let (mut len, value) = (size_of_val(&words) as libc::socklen_t, words.as_mut_ptr().cast());
+        // SAFETY: the socket is borrowed, so it is open; the kernel writes at most `len` bytes to `words`, in the call.
+        let status =
+            unsafe { libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, value, &raw mut len) };
+        let [.., bytes] = words;
+        (status == 0 && bytes > 0).then_some(bytes)
+    }
+
     pub(crate) type TakenName = UnixDatagram;
 
     /// Abstract names belong to a network namespace, as ports do, and vanish with their process.
@@ -116,6 +128,11 @@ mod portable {
     #[cfg(not(target_os = "linux"))]
     pub(crate) fn set_tcp_min_rto(_: &socket2::Socket, _: std::time::Duration) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn tcp_acknowledged(_: &socket2::Socket) -> Option<u64> {
+        None
     }
 
     pub(crate) type TakenName = File;

@@ -76,7 +76,9 @@ impl BackgroundWork {
 
     /// Does a round.
     pub(super) fn on_deadline(&mut self, core: &CoreRc, now: Instant) {
-        close_clients(core);
+        // For as long as this round is late, the core has served nobody.
+        let due = self.rests_until.unwrap_or(self.began + ROUND);
+        close_clients(core, now.min(due).saturating_duration_since(self.began));
         long_frame::free_unwanted();
         core.count_cached_reads();
         feed::tidy(&mut core.state.borrow_mut(), unix_ms());
@@ -265,7 +267,7 @@ fn report_refused(core: &CoreRc, before: &mut u64) {
     }
 }
 
-fn close_clients(core: &CoreRc) {
+fn close_clients(core: &CoreRc, served: Duration) {
     let (timeout, need_login) = {
         let state = core.state.borrow();
         (state.settings.config.limits.timeout, state.users.need_login())
@@ -274,7 +276,7 @@ fn close_clients(core: &CoreRc) {
     if let Some(connections) = &mut *core.connections.borrow_mut()
         && connections.kill_idle(unix_ms(), patience)
             | connections.close_refused(unix_ms())
-            | connections.close_greedy(unix_ms())
+            | connections.close_greedy(unix_ms(), served.as_millis() as u64)
             | connections.close_slow_readers(unix_ms())
             | connections.close_revoked()
             | connections.close_strangers(unix_ms(), need_login)

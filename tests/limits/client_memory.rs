@@ -1,6 +1,7 @@
 //! All that a node holds for its clients stays within `maxmemory_clients`, whatever they send or do not read.
 
-use std::io::Write;
+use std::io::{Read, Write};
+use std::time::Duration;
 
 use crate::support::redis::RedisServer;
 use crate::support::resp::{Client, Reply, encode};
@@ -344,6 +345,51 @@ fn clients_that_read_while_they_send_are_slowed_and_not_closed() {
         }
     });
     until_all_is_back(&node);
+}
+
+/// Longer than a client above its share may stall.
+const LONG_STALL: Duration = Duration::from_secs(12);
+
+/// The kernel holds megabytes of the reply, and takes no more from the node in all that time.
+#[test]
+fn a_client_that_reads_slowly_is_not_closed() {
+    const PARTS: u32 = 100;
+    let node = limited(1, &[]);
+    let mut client = node.connect();
+    fill(&mut client, 1, 10 * MIB);
+    client.send_raw(&encode(&["GET", "big0"]));
+    let mut reply = vec![0; 10 * MIB];
+    let (start, rest) = reply.split_at_mut(PARTS as usize * 8000);
+    for part in start.chunks_mut(8000) {
+        client.socket().read_exact(part).expect("the reply goes on");
+        std::thread::sleep(LONG_STALL / PARTS);
+    }
+    client.socket().read_exact(rest).expect("the reply goes on");
+}
+
+#[test]
+fn the_time_in_which_a_node_stands_still_does_not_count_against_a_client() {
+    let node = limited(1, &[]);
+    let (mut client, mut other) = (node.connect(), node.connect());
+    let set = encode(&[b"SET".to_vec(), b"k".to_vec(), value(0, 10 * MIB)]);
+    let (most, end) = set.split_at(set.len() - 1);
+    client.send_raw(most);
+    until("the node has read it", || {
+        (info_number(&mut other, "stats", "total_net_input_bytes") > most.len()).then_some(())
+    });
+    // The round that removes expired keys also looks for clients that stall.
+    let mut until_a_round = || {
+        let before = info_number(&mut other, "stats", "expired_keys");
+        assert_eq!(other.call(&["SET", "brief", "v", "PX", "1"]), Reply::ok());
+        until("the key is removed", || (info_number(&mut other, "stats", "expired_keys") > before).then_some(()));
+    };
+    until_a_round();
+    node.signal(libc::SIGSTOP);
+    std::thread::sleep(LONG_STALL);
+    node.signal(libc::SIGCONT);
+    until_a_round();
+    client.send_raw(end);
+    assert_eq!(client.try_receive(), Some(Reply::ok()));
 }
 
 /// The client pauses for longer than the node waits for the rest of a refused request.

@@ -88,7 +88,7 @@ use kernel::{Completion, Kernel, KernelOperation, Operands, ReceiveBuffers, Rece
 use listen::{Listener, WatchedDescriptor};
 use tls::TlsFault;
 
-use crate::system::set_tcp_min_rto;
+use crate::system::{set_tcp_min_rto, tcp_acknowledged};
 use crate::trust::TlsKeys;
 
 /// Size of a ring.
@@ -755,6 +755,14 @@ impl RingPort<'_> {
     pub fn sent(&self, conn: ConnId) -> usize {
         let place = self.inner.places.get(conn).filter(|place| place.has_buffer());
         place.map_or(0, |place| place.tls.as_ref().map_or(place.sent, |tls| tls.sent(place.sent)))
+    }
+
+    /// Bytes of all sends that have reached the peer, if the system tells. It takes a system call.
+    ///
+    /// While a peer reads slowly, this grows and [`RingPort::sent`] stands still: the kernel takes more only when a
+    /// third of its buffer is free, which may be more than a megabyte.
+    pub fn delivered(&self, conn: ConnId) -> Option<u64> {
+        tcp_acknowledged(&SockRef::from(self.inner.places.get(conn)?.fd.as_ref()?))
     }
 
     /// Reads a part of a file. [`RingEvent::FileRead`] returns it with the `tag`. The caller limits how many reads are

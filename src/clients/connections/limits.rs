@@ -10,6 +10,9 @@
 //! buffers are freed, and each client's limit is an equal share. A client that holds more and stalls, with replies that
 //! it does not read, a request that it does not finish or a transaction that it does not end, is disconnected: after
 //! [`PATIENCE_MS`], or sooner if another client waits for the memory.
+//!
+//! Only the client's own delay counts against it: not the time in which this core stood still, and not the time in
+//! which the client read what the kernel held.
 
 use std::sync::atomic::Ordering;
 
@@ -98,8 +101,9 @@ impl Connections {
     }
 
     /// Closes clients that hold too much and stall. Returns whether a turn has work: it closed any, looks for a reset,
-    /// or a request waits for memory that another core may have freed.
-    pub(crate) fn close_greedy(&mut self, now: Millis) -> bool {
+    /// or a request waits for memory that another core may have freed. This core has served its clients for
+    /// `served_ms` since the last call.
+    pub(crate) fn close_greedy(&mut self, now: Millis, served_ms: Millis) -> bool {
         let Connections { ring, table, .. } = self;
         let (is_tight, share) = (table.budget.is_tight(), table.share());
         let is_hog = |conn: &ClientConnection| {
@@ -122,7 +126,7 @@ impl Connections {
                     some = true;
                 }
                 if is_hog(conn) {
-                    list_full(&mut table.full, conn, now);
+                    list_full(&mut table.full, conn);
                 }
             }
         }
@@ -132,7 +136,7 @@ impl Connections {
         let mut full = std::mem::take(&mut table.full);
         full.retain(|&id| {
             // Its allowance may have grown.
-            table.regulate(&mut ring.port(), id, now);
+            table.regulate(&mut ring.port(), id);
             let Some(conn) = live(&mut table.conns, id) else { return false };
             let is_hog = is_hog(conn);
             // If nothing is being sent, the client is the reason for the wait only if the node waits for nothing else.
@@ -141,17 +145,20 @@ impl Connections {
                     (conn.taken + conn.given, "holds memory and does not finish its request or transaction")
                 }
                 1.. if is_hog || conn.paused => {
-                    (conn.taken + ring.port().sent(id) as u64, "sends requests and does not read the replies")
+                    let port = ring.port();
+                    let read = port.delivered(id).unwrap_or(conn.taken + port.sent(id) as u64);
+                    (read, "sends requests and does not read the replies")
                 }
                 _ => {
                     conn.full = None;
                     return false;
                 }
             };
-            let Some((before, since)) = &mut conn.full else { return false };
+            let Some((before, stalled_ms)) = &mut conn.full else { return false };
+            *stalled_ms += served_ms;
             if came.abs_diff(*before) >= if is_hog { LEAST_PROGRESS } else { 1 } {
-                (*before, *since) = (came, now);
-            } else if now.saturating_sub(*since) > if is_hog { patience } else { PATIENCE_MS } {
+                (*before, *stalled_ms) = (came, 0);
+            } else if *stalled_ms > if is_hog { patience } else { PATIENCE_MS } {
                 some = true;
                 let own = table.limits.set.client_output_buffer_limit;
                 let (setting, limit) = match is_hog || conn.held <= own {
@@ -221,9 +228,9 @@ pub(super) fn settle(held: &mut usize, conn: &mut ClientConnection) {
 }
 
 #[inline]
-fn list_full(full: &mut Vec<ConnId>, conn: &mut ClientConnection, now: Millis) {
+fn list_full(full: &mut Vec<ConnId>, conn: &mut ClientConnection) {
     if conn.full.is_none() {
-        conn.full = Some((u64::MAX, now));
+        conn.full = Some((u64::MAX, 0));
         full.push(conn.id);
     }
 }
@@ -266,7 +273,7 @@ impl ConnectionTable {
 
     /// Stops reading the socket of a stalled session when too much is held for it, and starts again afterwards.
     #[cold]
-    pub(super) fn regulate(&mut self, port: &mut RingPort<'_>, id: ConnId, now: Millis) {
+    pub(super) fn regulate(&mut self, port: &mut RingPort<'_>, id: ConnId) {
         let is_tight = self.budget.is_tight();
         let (limits, most_waiting) =
             if is_tight { (&self.limits.tight, TIGHT_OUTPUT) } else { (&self.limits.usual, PAUSE_ABOVE) };
@@ -289,7 +296,7 @@ impl ConnectionTable {
         }
         conn.paused = pause;
         if pause && for_client {
-            list_full(&mut self.full, conn, now);
+            list_full(&mut self.full, conn);
         }
     }
 }

@@ -146,7 +146,7 @@ struct ClientConnection {
     /// Bytes that it has sent.
     given: u64,
     /// Set while the connection is in the list of those at their limit: how far the client had come at the last
-    /// progress, and when that was seen.
+    /// progress, and for how long the core has served clients since.
     full: Option<(u64, Millis)>,
     /// Since when many of its messages are unread.
     slow_since: Option<Millis>,
@@ -791,8 +791,7 @@ impl ConnectionTable {
             self.held_back.push(id);
         }
         if conn.stalled || conn.paused {
-            let now = state.now;
-            self.regulate(port, id, now);
+            self.regulate(port, id);
         }
     }
 
@@ -816,7 +815,7 @@ impl ConnectionTable {
                 conn.listed = true;
                 self.stalled.push(id);
             }
-            return self.regulate(port, id, now);
+            return self.regulate(port, id);
         }
         let ConnectionKind::Resp(session) = &mut conn.kind else { return };
         let state = &mut *core.state.borrow_mut();
@@ -844,7 +843,7 @@ impl ConnectionTable {
             mark(&mut self.marked, conn);
         }
         if conn.stalled || conn.paused {
-            self.regulate(port, id, now);
+            self.regulate(port, id);
         }
     }
 
