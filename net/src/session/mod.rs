@@ -872,7 +872,8 @@ impl Session {
                 return CommandOutcome::Done;
             }
         };
-        if !back.has_time(spec, args) {
+        // Work that joins a batch does not run in this turn, and the batch has its own bounds.
+        if !back.has_time(spec, args) && self.batch.is_none() {
             return CommandOutcome::Later;
         }
         self.asked = Some(spec.id);

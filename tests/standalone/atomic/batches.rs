@@ -117,6 +117,28 @@ fn a_node_that_stops_refuses_the_rest_of_a_pipeline() {
     (done..16).for_each(|_| assert_error(client.receive(), "nothing was done"));
 }
 
+/// It takes more than a connection's time in a turn to pass on the first script, with its many arguments.
+#[test]
+fn a_slow_turn_does_not_cut_a_batch() {
+    let node = Node::with_cores(1);
+    let (mut client, mut other) = (node.connect(), node.connect());
+    let line = |rest: &str| encode(&script("for n = 1, 2e6 do end return redis.call('INCR', KEYS[1])", rest));
+    let pipeline = [line(&format!("1 count{}", " x".repeat(30_000))), line("1 count").repeat(15)].concat();
+    assert_eq!(ask(&mut other, "CLIENT PAUSE 600000 WRITE"), Reply::ok());
+    client.send_raw(&pipeline);
+    until("the node has read it", || {
+        let clients = text(&ask(&mut other, "CLIENT LIST"));
+        clients.contains(&format!(" qbuf={} ", pipeline.len())).then_some(())
+    });
+    ask(&mut other, "CLIENT UNPAUSE");
+    assert_eq!(client.receive(), Reply::Integer(1));
+    assert_eq!(ask(&mut other, "CLIENT PAUSE 600000 WRITE"), Reply::ok());
+    let done = count(&mut other);
+    node.signal(libc::SIGTERM);
+    (2..=done).for_each(|n| assert_eq!(client.receive(), Reply::Integer(n)));
+    (done..16).for_each(|_| assert_error(client.receive(), "nothing was done"));
+}
+
 #[test]
 fn a_script_is_unknown_before_its_eval() {
     let node = Node::with_cores(1);
