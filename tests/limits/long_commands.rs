@@ -1,52 +1,62 @@
 //! No client keeps a core to itself: a pipeline of long commands takes turns, and such a transaction is refused.
 
-use std::io::Write;
+use std::collections::BTreeSet;
 
-use crate::support::resp::{Client, Reply, encode};
+use crate::support::resp::{Client, Reply, encode, text};
 use crate::support::{Cluster, Node, until};
 
 const COMMANDS: usize = 400;
 
-/// How often a node has run `LCS`.
+/// How often a node has run `BITCOUNT`.
 fn calls(client: &mut Client) -> usize {
     let info = String::from_utf8_lossy(client.call(&["INFO", "commandstats"]).bytes()).into_owned();
-    let calls = info.lines().find_map(|line| line.strip_prefix("cmdstat_lcs:calls=")?.split(',').next()?.parse().ok());
+    let calls =
+        info.lines().find_map(|line| line.strip_prefix("cmdstat_bitcount:calls=")?.split(',').next()?.parse().ok());
     calls.unwrap_or(0)
 }
 
 /// One client sends long commands on `key` at once. Another one asks all cores meanwhile, and so sees how many commands
 /// have run between two of its own.
-fn takes_turns(node: &Node, key: &str) {
-    let (mut heavy, mut other) = (node.connect(), node.connect());
-    assert_eq!(heavy.call(&["SET", key, &"v".repeat(200)]), Reply::ok());
-    // On a busy machine the other client may be too slow to see the turns.
+///
+/// The pipeline is work for seconds, so a client that waits for a CPU misses little of it. Nobody waits for its end.
+fn takes_turns(node: &Node, mut heavy: Client, key: &str) {
+    let (mut other, mut seen) = (node.connect(), BTreeSet::from([0]));
+    assert_eq!(heavy.call(&["SETBIT", key, "100000000", "1"]), Reply::Integer(0));
+    heavy.send_raw(&encode(&["BITCOUNT", key]).repeat(COMMANDS));
     until("a client is served amid the pipeline", || {
-        let before = calls(&mut other);
-        heavy.socket().write_all(&encode(&["LCS", key, key, "LEN"]).repeat(COMMANDS)).expect("the node reads");
-        let mut seen = vec![before];
-        while seen.last() != Some(&(before + COMMANDS)) {
-            seen.push(calls(&mut other));
-        }
-        seen.dedup();
-        assert!((0..COMMANDS).all(|_| heavy.receive() == Reply::Integer(200)));
+        assert!(seen.last() < Some(&COMMANDS), "it was served only after {seen:?} commands");
+        seen.insert(calls(&mut other));
         (seen.len() > 12).then_some(())
     });
+    (0..12).for_each(|_| assert_eq!(heavy.receive(), Reply::Integer(1)));
 }
 
 #[test]
 fn a_pipeline_takes_turns_on_the_core_of_its_connection() {
-    takes_turns(&Node::with_cores(1), "k");
+    let node = Node::with_cores(1);
+    takes_turns(&node, node.connect(), "k");
 }
 
 #[test]
 fn a_pipeline_takes_turns_on_the_core_of_its_key() {
     let node = Node::with_cores(2);
-    ["a", "b", "c", "d", "e", "f"].iter().for_each(|key| takes_turns(&node, key));
+    let mut heavy = node.connect();
+    let hops = |client: &mut Client| -> u64 {
+        let page = text(&client.call(&["INFO", "everything"]));
+        page.split([',', ':']).filter_map(|part| part.strip_prefix("hops_served=")?.parse::<u64>().ok()).sum()
+    };
+    let key = (0..100).map(|n| format!("k{n}")).find(|key| {
+        let before = hops(&mut heavy);
+        heavy.call(&["GET", key]);
+        hops(&mut heavy) > before
+    });
+    takes_turns(&node, heavy, &key.expect("the other core has a key"));
 }
 
 #[test]
 fn a_pipeline_takes_turns_in_a_cluster() {
-    takes_turns(&Cluster::of_three().nodes[0], "k");
+    let cluster = Cluster::of_three();
+    takes_turns(&cluster.nodes[0], cluster.nodes[0].connect(), "k");
 }
 
 #[test]
