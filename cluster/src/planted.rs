@@ -217,6 +217,8 @@ pub enum Bug {
     WalkIgnoresEpoch,
     /// A move rests for as long as a wrong clock has asked for.
     RestTrustsClock,
+    /// Each further try asks all its shards at once. Few worlds fail by that load, so only named tests plant it.
+    RetriesLockAll,
 }
 
 #[cfg(any(test, feature = "planted"))]

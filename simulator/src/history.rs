@@ -229,7 +229,7 @@ impl Rule {
             Bug::NamesakesShareIds => &[Invariants, Liveness],
             Bug::LostCommitsUncounted => &[Committed],
             Bug::UndoneWritesUnnoticed => &[Durability],
-            Bug::NumbersRunOut => &[Liveness],
+            Bug::NumbersRunOut | Bug::RetriesLockAll => &[Liveness],
             Bug::FillNeverExpires => &[Expiry, Convergence],
             Bug::PageTooLate => &[Durability, Convergence],
             Bug::SwitchesUnequal => &[Durability, Monotonic, Resurrection, Counters, Linearizable, EqualCopies],

@@ -9,6 +9,9 @@
 //! **No deadlock** (wait-die): a try that meets a junior rival keeps its locks and asks again. Any other lets go of
 //! all, and the next try has the same seniority. So each transaction is the most senior one in the end.
 //!
+//! Each lock and each release is a record in its shard's log. So a try over many shards first asks only the shard in
+//! which the last try has met its rival. The other shards then get no records while that rival stays.
+//!
 //! The machine is a future. It reads no clock and sends nothing but through its [`TxnHost`], so a simulator runs it.
 //!
 //! Not here: what a step does (`table`), and what the work is (the driver's [`TxnWork`]).
@@ -29,6 +32,9 @@ pub const PATIENCE_MS: Millis = 800;
 const FIRST_PAUSE_US: u64 = 250;
 const LONGEST_WAIT_US: u64 = 2000;
 const LONGEST_PAUSE_US: u64 = 16_000;
+/// A try with locks in at most so many shards always asks for all at once. A further round trip would cost more than
+/// their records: it would hold the contended key for longer.
+const FEW_SHARDS: usize = 4;
 /// Most tries of a read without locks.
 const COLLECTS: usize = 2;
 
@@ -167,7 +173,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
                 return TxnEnd::Unreachable;
             };
             let began = self.host.now();
-            let end = self.attempt(&txn, wanted, work).await;
+            let end = self.attempt(&txn, wanted, busy, work).await;
             let release = TxnStep::Release(ShardShare::Nothing).to_bytes(&txn);
             self.host.tell(std::mem::take(&mut self.locked).into_iter().map(|it| (it, release.clone())).collect());
             match end {
@@ -192,11 +198,18 @@ impl<H: TxnHost> TxnCoordinator<H> {
         &mut self,
         txn: &TxnTry,
         mut wanted: WantedLocks,
+        busy: Option<ShardId>,
         work: &mut impl TxnWork,
     ) -> Result<TxnEnd, TryEnd> {
         let mut worked_ms = 0;
         let (scope, mut shares) = loop {
-            let granted = self.lock(txn, wanted).await?;
+            let is_wide = wanted.len() > FEW_SHARDS && !self.planted.has(Bug::RetriesLockAll);
+            let contended = busy.filter(|_| is_wide).and_then(|shard| wanted.remove_entry(&shard));
+            let mut granted = Vec::new();
+            if let Some(contended) = contended {
+                self.lock(txn, [contended].into(), &mut granted).await?;
+            }
+            self.lock(txn, wanted, &mut granted).await?;
             let began = self.host.now();
             let verdict = work.run(txn, granted).await;
             let took = self.host.now() - began;
@@ -232,11 +245,16 @@ impl<H: TxnHost> TxnCoordinator<H> {
         Ok(end)
     }
 
-    /// Returns the replies of the checks.
-    async fn lock(&mut self, txn: &TxnTry, wanted: WantedLocks) -> Result<Vec<(ShardId, Vec<u8>)>, TryEnd> {
+    /// Adds the replies of the checks to `granted`.
+    async fn lock(
+        &mut self,
+        txn: &TxnTry,
+        wanted: WantedLocks,
+        granted: &mut Vec<(ShardId, Vec<u8>)>,
+    ) -> Result<(), TryEnd> {
         let mut steps: Vec<_> =
             wanted.into_iter().map(|(shard, it)| (shard, TxnStep::Lock(it).to_bytes(txn))).collect();
-        let (mut granted, mut pause) = (Vec::new(), FIRST_PAUSE_US);
+        let mut pause = FIRST_PAUSE_US;
         while !steps.is_empty() {
             let (results, mut end) = (self.host.ask(steps.clone()).await, None);
             for ((shard, step), result) in std::mem::take(&mut steps).into_iter().zip(results) {
@@ -258,7 +276,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
                 self.wait(&mut pause).await?;
             }
         }
-        Ok(granted)
+        Ok(())
     }
 
     /// Returns the reply of the anchor's share.

@@ -21,7 +21,7 @@ use super::{LockTables, OverdueTxn, StepPlace};
 use crate::health::StuckLock;
 use crate::ids::{NodeNo, Now};
 use crate::map::testing::three;
-use crate::planted::Planted;
+use crate::planted::{Bug, Planted};
 use crate::recorded::{assert_each_variant, assert_recorded};
 use crate::view::View;
 
@@ -204,6 +204,71 @@ fn a_try_that_is_fenced_while_it_gets_its_locks_is_followed_by_one_with_more_pat
     let end = pin!(coordinator.run(&mut OneLock)).poll(&mut Context::from_waker(Waker::noop()));
     assert!(matches!(end, Poll::Ready(TxnEnd::Committed(_))), "{end:?}");
     assert_eq!(coordinator.effort.retries, 1);
+}
+
+const SHARDS: u16 = 32;
+const CONTENDED: ShardId = ShardId(7);
+
+/// Shards of which one has a senior rival until its patience is over.
+#[derive(Default)]
+struct StalledRival {
+    now_us: u64,
+    /// The shard of each step so far.
+    steps: Vec<ShardId>,
+}
+
+impl TxnHost for StalledRival {
+    fn now(&self) -> Millis {
+        self.now_us / 1000
+    }
+
+    fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {
+        SlowShards { now: self.now_us }.new_try(anchor, patience_ms)
+    }
+
+    async fn ask(&mut self, steps: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
+        let is_busy = |shard| shard == CONTENDED && self.now() < PATIENCE_MS;
+        let reply = |shard| if is_busy(shard) { StepReply::Busy(Default::default()) } else { DONE };
+        let results = steps.iter().map(|(shard, _)| Ok(reply(*shard).to_bytes())).collect();
+        self.tell(steps);
+        results
+    }
+
+    fn tell(&mut self, steps: Vec<(ShardId, Vec<u8>)>) {
+        self.steps.extend(steps.iter().map(|(shard, _)| *shard));
+    }
+
+    async fn pause(&mut self, micros: u64) {
+        self.now_us += micros;
+    }
+}
+
+/// Work that locks each shard, as a flush does.
+struct AllLocks;
+
+impl TxnWork for AllLocks {
+    fn plan(&mut self, _: Option<ShardId>) -> (ShardId, WantedLocks) {
+        let whole = |shard| (ShardId(shard), LockScope { is_whole: true, ..keys("") });
+        (ShardId(0), (0..SHARDS).map(whole).collect())
+    }
+
+    async fn run(&mut self, _: &TxnTry, granted: Vec<(ShardId, Vec<u8>)>) -> WorkVerdict {
+        assert_eq!(granted.len(), usize::from(SHARDS));
+        WorkVerdict::Ready { scope: LockScope::default(), shares: [(CONTENDED, RUN)].into() }
+    }
+}
+
+/// A wait for one shard must not fill the logs of all. Only the first try and the last one lock and release the others.
+#[test]
+fn tries_over_many_shards_ask_only_the_shard_of_their_rival_until_it_is_free() {
+    let steps_elsewhere = |planted| {
+        let mut coordinator = TxnCoordinator::new(StalledRival::default(), 3000, planted);
+        let end = pin!(coordinator.run(&mut AllLocks)).poll(&mut Context::from_waker(Waker::noop()));
+        assert!(matches!(end, Poll::Ready(TxnEnd::Committed(_))), "{end:?}");
+        coordinator.host.steps.iter().filter(|shard| **shard == ShardId(1)).count()
+    };
+    assert_eq!(steps_elsewhere(Planted::default()), 4);
+    assert!(steps_elsewhere(Planted::with(Bug::RetriesLockAll)) > 100);
 }
 
 #[test]

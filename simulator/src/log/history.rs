@@ -204,6 +204,20 @@ impl CommandRun {
     }
 }
 
+/// The entries with which a shard goes on after a counted loss that has left no whole copy. A full sync may have
+/// brought only some keys, so no run need have left them together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardRemains {
+    /// Their shard.
+    pub shard: u16,
+    /// When the new log began, in microseconds.
+    pub at: u64,
+    /// The number of runs until then.
+    pub runs: RunNo,
+    /// What the store of its primary had then.
+    pub contents: ShardContents,
+}
+
 /// All requests and runs of a world.
 #[derive(Clone, Debug, Default)]
 pub struct LogHistory {
@@ -215,6 +229,8 @@ pub struct LogHistory {
     pub confirmed: std::collections::BTreeMap<usize, u64>,
     /// The nodes that refusals have called full, until the world has looked at them.
     pub named_full: Vec<NodeNo>,
+    /// Only a world in which directories have gone back has any.
+    pub remains: Vec<ShardRemains>,
 }
 
 impl LogHistory {
@@ -228,6 +244,13 @@ impl LogHistory {
         let before =
             |no: &RunNo| Some(self.runs.get(no.checked_sub(1)?)?.before.last_change).filter(|before| before < no);
         std::iter::successors(Some(change), before).take_while(|&no| no != 0)
+    }
+
+    /// Whether a run has found the remains with which its shard has gone on since the run `previous`.
+    pub fn finds_remains(&self, previous: RunNo, no: RunNo) -> bool {
+        let run = self.run(no);
+        let is_between = |it: &&ShardRemains| it.shard == self.ops[run.op].shard && (previous..no).contains(&it.runs);
+        self.remains.iter().filter(is_between).any(|remains| remains.contents.unexplained(&run.before).is_none())
     }
 
     /// A run and its request, for a report.

@@ -10,7 +10,8 @@
 //!
 //! The chain and the reads between its links are the only order that is possible. The shard is linearizable if each
 //! run in it finds what the one before has left, and if the order agrees with the times of the clients. A key with an
-//! expiry may vanish at any place.
+//! expiry may vanish at any place. If a shard has lost all whole copies, the next run finds its
+//! [remains](super::history::ShardRemains) instead.
 //!
 //! Not here: what a command should answer. The store's own tests check that.
 
@@ -73,6 +74,7 @@ struct ShardJudge<'a> {
 pub fn check(history: &LogHistory, quorums: Quorums, shard: u16, fate: ShardFate) -> Result<(), Violation> {
     let ops = answers(history, shard, fate);
     let mut judge = ShardJudge { history, quorums, shard, ops, chain: Vec::new(), places: BTreeMap::new() };
+    judge.check_remains()?;
     judge.find_chain(fate)?;
     judge.check_requests()?;
     judge.check_watches()?;
@@ -122,6 +124,20 @@ impl ShardJudge<'_> {
     /// A time after a run, for the drawing of a report.
     fn after(&self, run: RunNo) -> u64 {
         self.history.ops[self.history.run(run).op].end
+    }
+
+    /// Each entry that remains after a loss is one that a run has left.
+    fn check_remains(&self) -> Result<(), Violation> {
+        for remains in self.history.remains.iter().filter(|remains| remains.shard == self.shard) {
+            let runs = || self.history.runs[..remains.runs].iter().filter(|run| self.ops.contains_key(&run.op));
+            for (key, &entry) in remains.contents.entries.iter().enumerate() {
+                if entry != 0 && runs().all(|run| run.after.entries[key] != entry) {
+                    let what = format!("after a loss, key {key} remains as it never was");
+                    return self.broken(Rule::Committed, remains.at, what);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn find_chain(&mut self, fate: ShardFate) -> Result<(), Violation> {
@@ -240,7 +256,9 @@ impl ShardJudge<'_> {
             if run.before.last_change == 0 {
                 held = ShardContents::default();
             }
-            if let Some(key) = held.unexplained(&run.before) {
+            if let Some(key) = held.unexplained(&run.before)
+                && !self.history.finds_remains(previous, placed.run)
+            {
                 let [this, previous] = [placed.run, previous].map(|run| self.history.describe(run));
                 let what = format!("{this} does not find key {key} as it was left by {previous}");
                 return self.broken(Rule::Linearizable, self.after(placed.run), what);
@@ -304,7 +322,9 @@ impl ShardJudge<'_> {
         let mut breaks = gaps.len().saturating_sub(2);
         for read in self.strong_reads().filter(|read| self.history.run(read.run).after.last_change == 0) {
             let fits = |gap: &Gap| gap.emptied.is_some_and(|at| at.max(gap.from) <= read.end) && read.call <= gap.until;
-            match gaps.iter().position(fits).filter(|_| self.history.run(read.run).before.count() == 0) {
+            let is_explained =
+                self.history.run(read.run).before.count() == 0 || self.history.finds_remains(0, read.run);
+            match gaps.iter().position(fits).filter(|_| is_explained) {
                 Some(gap) => breaks = breaks.max(gap),
                 None => {
                     let what = format!("{} misses what was written", self.history.describe(read.run));
@@ -346,7 +366,9 @@ impl ShardJudge<'_> {
             let rank = place.map_or_else(|| gap().map_or(0, |gap| 2 * gap.at), |place| 2 * place + 1);
             let last = self.history.runs.get(seen.last_change.wrapping_sub(1));
             let written = last.map_or(ShardContents::default(), |run| run.after);
-            if let Some(key) = written.unexplained(seen) {
+            if let Some(key) = written.unexplained(seen)
+                && !self.history.finds_remains(seen.last_change, run)
+            {
                 let what = format!("{} shows key {key} as it never was in that state", self.history.describe(run));
                 return self.broken(Rule::Committed, op.end, what);
             }

@@ -3,7 +3,7 @@
 use gridkv_cluster::ids::NodeNo;
 
 use super::*;
-use crate::log::history::CommandRun;
+use crate::log::history::{CommandRun, ShardRemains};
 use LogCommand::{Clear, Get, Increment, Set, Transaction, Watched};
 
 const NEVER: u64 = u64::MAX;
@@ -90,6 +90,29 @@ fn a_write_of_unknown_outcome_may_be_lost_until_somebody_has_seen_it() {
     assert_eq!(story.then(|story| _ = story.ask(1, Increment, open, (80, 90))), None);
     assert_eq!(story.then(|story| _ = story.ask(1, Increment, 2, (80, 90))), Some(Rule::Durability));
     assert_eq!(story.then(|story| _ = story.ask(2, Get, 2, (80, 90))), Some(Rule::Linearizable));
+}
+
+/// The only copy that is left has one of two keys. A read may lack the other key, and nothing else may differ.
+#[test]
+fn a_shard_without_a_whole_copy_goes_on_with_exactly_its_remains() {
+    for (level, rule) in [(Level::Quorum, Rule::Linearizable), (Level::One, Rule::Committed)] {
+        let read = |hidden, edit: fn(&mut ShardRemains)| {
+            two_writes().then(|story| {
+                let mut remains = ShardRemains { shard: 0, at: 45, runs: 2, contents: story.0.run(2).after };
+                remains.contents.entries[1] = 0;
+                edit(&mut remains);
+                story.0.remains.push(remains);
+                story.ask(1, Get, 2, (50, 60));
+                story.last_op().level = level;
+                story.hide(hidden);
+            })
+        };
+        assert_eq!(read(1, |_| {}), None);
+        assert_eq!(read(0, |_| {}), Some(rule), "it lacks a key that has remained");
+        assert_eq!(read(1, |remains| remains.shard = 1), Some(rule), "the loss is another shard's");
+        assert_eq!(read(1, |remains| remains.runs = 3), Some(rule), "the loss follows the read");
+        assert_eq!(read(1, |remains| remains.contents.entries[0] = 9), Some(Rule::Committed), "nobody wrote that");
+    }
 }
 
 #[test]

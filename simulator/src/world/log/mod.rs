@@ -254,7 +254,7 @@ impl World {
         is_turn: bool,
         input: impl FnOnce(&mut LogShards, Now, &mut Store, &mut CommandRunner<'_>, &mut Outbox) -> T,
     ) -> Option<T> {
-        let now = self.nodes[node].now(self.time);
+        let (now, remains) = (self.nodes[node].now(self.time), self.possible_remains(node, core));
         let Core { shards, store, out, .. } = &mut self.nodes[node].cores[core];
         let log = shards.log_mut()?;
         let map = log.view().map.clone();
@@ -273,6 +273,7 @@ impl World {
         let result = input(log, now, store, &mut runner, out);
         let (ended, has_work) = (runner.ended, log.has_work());
         self.note_runs(core, first_run);
+        self.note_remains(node, core, remains);
         // A copy that has only got an append has yet to note it, and nobody can see it before that turn.
         if !has_work || is_turn {
             self.look_at_copies(node, core);

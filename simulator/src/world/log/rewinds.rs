@@ -10,6 +10,9 @@
 //! | `Liveness` | after healing, all nodes have one map and equal copies, and serve |
 //! | all others | for the answers before the first rewind, and for those after healing |
 //!
+//! A directory may go back into the middle of a full sync. If no whole copy is left, the map counts a loss, and the
+//! shard goes on with the keys that its primary has. The answers after healing must then follow from exactly those.
+//!
 //! Not here: one old directory among current ones, which must lose nothing (`crashes.rs`).
 
 use std::collections::BTreeMap;
@@ -21,8 +24,9 @@ use gridkv_engine::hash::ShardId;
 
 use super::crashes::OldDirectory;
 use crate::history::{Rule, Violation};
-use crate::log::history::Told;
+use crate::log::history::{ShardRemains, Told};
 use crate::log::serial::{self, ShardFate};
+use crate::node::Core;
 use crate::options::DirectoryPart;
 use crate::plane::index_of;
 use crate::world::{AUTHORITY, World};
@@ -128,6 +132,31 @@ impl World {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The contents of each copy of a core that is not whole, and is named primary after a counted loss.
+    pub(super) fn possible_remains(&mut self, node: usize, core: usize) -> Vec<ShardRemains> {
+        let (has_rewound, at, runs) = (self.has_rewound(), self.time, self.log.history.runs.len());
+        let Core { shards, store, .. } = &mut self.nodes[node].cores[core];
+        let (Some(log), Some(options), true) = (shards.log(), &self.options.log, has_rewound) else {
+            return Vec::new();
+        };
+        let is_left = |shard: &u16| {
+            let (view, placement) = (log.view(), log.view().map.placement(ShardId(*shard)));
+            view.owned.contains(shard)
+                && placement.primary == view.me
+                && placement.losses > 0
+                && !log.copy(ShardId(*shard)).is_whole
+        };
+        let remains =
+            |shard| ShardRemains { shard, at, runs, contents: self.log.keys[usize::from(shard)].contents(store) };
+        options.shards.iter().copied().filter(is_left).map(remains).collect()
+    }
+
+    /// Keeps those of them with which the core has begun a log in its last input.
+    pub(super) fn note_remains(&mut self, node: usize, core: usize, possible: Vec<ShardRemains>) {
+        let Some(log) = self.nodes[node].cores[core].shards.log() else { return };
+        self.log.history.remains.extend(possible.into_iter().filter(|it| log.copy(ShardId(it.shard)).is_whole));
     }
 
     /// Judges the answers before the first rewind, and then those after healing.

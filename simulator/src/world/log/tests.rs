@@ -2,6 +2,8 @@
 
 use gridkv_cluster::log::LogLimits;
 use gridkv_cluster::map::{MapChange, ShardStep, Stage, Transition};
+#[cfg(feature = "planted")]
+use gridkv_cluster::planted::Bug;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::spanning::coordinator::TxnHost;
@@ -9,6 +11,7 @@ use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnStep, TxnTry};
 use gridkv_engine::hash::ShardId;
 
 use crate::authority::is_whole;
+use crate::history::Rule;
 use crate::options::{DiskOptions, Options};
 use crate::trace::Trace;
 use crate::world::{MS, PATIENCE, World};
@@ -138,8 +141,19 @@ fn a_full_sync_ahead_of_the_new_primary_begins_again() {
     assert_eq!(crate::run(&Options::of_log_on_disk(70, 15), Planted::default()).violation, None);
 }
 
-/// Three nodes at rest with so many copies on disk, in which only a story begins transactions.
-fn idle_with_transactions(n: u8, interval_ms: Option<u64>) -> World {
+/// A shard that has lost all whole copies keeps the keys that are left. In this seed one of two copies has a bad disk,
+/// and the directory of the other goes back into the middle of its full sync.
+#[test]
+fn a_shard_goes_on_with_half_of_a_full_sync_if_nothing_else_is_left() {
+    let options = Options::of_log_on_disk(911, 15).with_rewinds().aged();
+    let mut world = World::new(&options, Planted::default(), Trace::new());
+    assert_eq!(world.run(), None);
+    world.log.history.remains.clear();
+    assert!(world.judge_log_history().is_some(), "this seed no longer leaves half of a copy");
+}
+
+/// Three nodes without faults and with so many copies on disk, in which only a story begins transactions.
+fn calm_with_transactions(n: u8, interval_ms: Option<u64>) -> Options {
     let (quorums, drawn) = (Quorums { n, w: n, r: n }, Options::of_log_on_disk(1, 1000).with_transactions());
     let mut options = Options { nodes: 3, quorums, clients: 0, loss: 0, delay_us: 1000, faults: Vec::new(), ..drawn };
     (options.duplicates, options.reorder, options.timeout_ms) = (0, false, LogLimits::default().timeout_ms);
@@ -147,7 +161,12 @@ fn idle_with_transactions(n: u8, interval_ms: Option<u64>) -> World {
     (log.meddle_ms, log.late_news, log.cores, log.limits) = (0, 0, vec![1], LogLimits::default());
     log.lists.iter_mut().for_each(|lists| (lists.clients, lists.stalls, lists.errand_ms) = (0, 0, 0));
     log.disks = Some(DiskOptions { interval_ms, append_us: 50, sync_us: 6000, snapshot_ms: 1 << 30 });
-    let mut world = World::new(&options, Planted::default(), Trace::new());
+    options
+}
+
+/// Those nodes at rest.
+fn idle_with_transactions(n: u8, interval_ms: Option<u64>) -> World {
+    let mut world = World::new(&calm_with_transactions(n, interval_ms), Planted::default(), Trace::new());
     until(&mut world, "founding", |world| is_whole(&world.newest) && world.time > 15_000 * MS);
     world
 }
@@ -197,24 +216,62 @@ fn a_single_copy_syncs_a_step_of_a_move_before_its_answer() {
 }
 
 /// A mover must not keep a slow link full with its own failures. In this seed the locks of all shards fit into the
-/// timeout only if they do not wait behind the releases of the try before.
+/// timeout only if they do not wait behind the releases of the try before. The planted retries fill the link.
 #[test]
 fn a_move_ends_although_its_rest_has_timed_out_on_a_slow_link() {
     let mut options = Options::of_log_on_disk(2671, 15).with_transactions().with_moves().aged();
     options.timeout_ms = 400;
     options.log.iter_mut().for_each(|log| (log.limits.window_bytes, log.limits.timeout_ms) = (300, 400));
+    #[cfg(feature = "planted")]
+    assert_eq!(crate::run(&options, Planted::with(Bug::RetriesLockAll)).violation, None);
     assert_eq!(crate::run(&options, Planted::default()).violation, None);
 }
 
-/// The power fails just after steps of a move. That loses keys only if the steps are not synced.
+/// The power fails just after a list has moved. The files of its former core have all that was written, and
+/// those of the other cores have only what was synced. Returns the rule that this breaks.
+fn cut_power_in_a_move(planted: Planted) -> Option<Rule> {
+    let mut options = calm_with_transactions(2, Some(1000));
+    (options.seconds, options.nodes) = (8, 2);
+    options.log.iter_mut().for_each(|log| log.cores = vec![4]);
+    let lists = options.log.as_mut().and_then(|log| log.lists.as_mut()).expect("it is drawn with them");
+    (lists.clients, lists.think_ms, lists.errand_ms) = (2, 100, 250);
+    let world = &mut World::new(&options, planted, Trace::new());
+    let wait = |world: &mut World, ms| {
+        let end = world.time + ms * MS;
+        until(world, "wait", |world| world.time >= end);
+    };
+    // The shard of each list that has one name.
+    let shards = |world: &mut World| -> Vec<Option<ShardId>> {
+        let (lists, view) = (world.list_entries().expect("all nodes run"), world.nodes[0].cores[0].shards.view());
+        lists.iter().map(|names| (names.len() == 1).then(|| view.shard(view.keyspace().locate(&names[0].0)))).collect()
+    };
+    // The judge asks only for appends that are older than the interval.
+    wait(world, 2500);
+    let old: Vec<usize> = world.log.lists.cells.borrow().appends.iter().map(|append| append.list).collect();
+    wait(world, 2000);
+    let before = shards(world);
+    let source = loop {
+        assert!(!world.healed, "no list has left its core");
+        wait(world, 10);
+        let after = shards(world);
+        let core = |shard: Option<ShardId>| world.nodes[0].core_of(shard?.0);
+        let mut moves = old.iter().filter_map(|&list| core(before[list]).zip(core(after[list])));
+        if let Some((from, _)) = moves.find(|(from, to)| from != to) {
+            break from;
+        }
+    };
+    // The anchor forgets the outcome meanwhile.
+    wait(world, 30);
+    world.nodes.iter_mut().filter(|node| node.up).for_each(|node| node.files[source].sync());
+    world.nodes.iter_mut().flat_map(|node| &mut node.files).for_each(|files| files.appended = files.synced);
+    assert!(world.cut_power(None, 20));
+    world.run().map(|violation| violation.rule)
+}
+
+/// A power cut loses moved keys only if the steps are not synced.
 #[test]
 fn a_power_cut_in_a_move_loses_no_key() {
-    let options = Options::of_log_on_disk(176, 15).with_transactions().with_moves();
-    let sound = crate::run(&options, Planted::default());
-    assert!(sound.violation.is_none() && sound.stats.faults["power cut in a move"] > 0, "{:?}", sound.violation);
+    assert_eq!(cut_power_in_a_move(Planted::default()), None);
     #[cfg(feature = "planted")]
-    {
-        let broken = crate::run(&options, Planted::with(gridkv_cluster::planted::Bug::MoveNotSynced)).violation;
-        assert_eq!(broken.map(|violation| violation.rule), Some(crate::history::Rule::Durability));
-    }
+    assert_eq!(cut_power_in_a_move(Planted::with(Bug::MoveNotSynced)), Some(Rule::Durability));
 }
