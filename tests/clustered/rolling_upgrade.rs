@@ -6,71 +6,56 @@
 //! `scripts/test-long` builds them.
 
 use std::fs;
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use crate::support::resp::{Client, Reply, ask, text};
-use crate::support::{Node, Scratch, cpus, free_address, free_peer_address, node_binary, node_command, until};
-use gridkv_cluster::map::Map;
+use crate::support::{Cluster, Member, Node, RaiseOnDrop, Scratch, node_binary, until};
+use gridkv_cluster::map::{HIGHEST_VERSION, Map};
 use gridkv_cluster::register::slots::{self, Slot};
 use serde_json::Value;
 
 const KEYS: usize = 1000;
 const TOO_OLD: &str = "the cluster has version 8, and this node's program speaks only version";
 
-/// The addresses and the directory that a node has with either program.
-struct Machine {
-    resp: SocketAddr,
-    http: SocketAddr,
-    flags: Vec<String>,
+/// Members whose seed is the first. They keep their ports and directories with either program.
+fn plan(cores: &[usize], flags: &[&str]) -> Vec<Member> {
+    let cluster = Cluster::plan(cores.len(), flags);
+    let first = cluster.members[0].peer.clone();
+    let planned = |n: usize, member: &Member| {
+        let member = member.patient().with_fixed_ports().with_cores(cores[n]);
+        if n == 0 { member } else { member.with(&["--seed", &first]) }
+    };
+    cluster.each_member(planned).members
 }
 
-impl Machine {
-    fn new(peer: &str, cores: usize, flags: &[&str]) -> Machine {
-        let cores = cores.min(cpus()).to_string();
-        let common = ["--cores", &cores, "--shards", "32", "--cluster-timeout", "20s", "--peer-listen", peer];
-        let flags = common.iter().chain(flags).map(ToString::to_string).collect();
-        Machine { resp: free_address(), http: free_address(), flags }
-    }
-
-    /// Unless a flag says otherwise, the new program asks for the log. That must not harm a cluster with the release.
-    fn begin(&self, program: &Path) -> Node {
-        let mut command = Command::new(program);
-        command.env_clear().args(&self.flags).args(["--listen", &self.resp.to_string()]);
-        command.args(["--http", &self.http.to_string()]);
-        command.envs((program == node_binary()).then_some(("GRIDKV_REPLICATION", "log")));
-        let mut node = Node::spawn(command);
-        (node.resp, node.http) = (self.resp, self.http);
-        node
-    }
-
-    fn start(&self, program: &Path) -> Node {
-        let mut node = self.begin(program);
-        node.until_ready();
-        node
-    }
+/// A member that starts only once.
+fn without_dir(flags: &[&str]) -> Member {
+    Member::new(flags).patient().without_dir()
 }
 
-/// Ends the writers, after a failure too.
-struct Cleanup<'a>(&'a AtomicBool);
-
-impl Drop for Cleanup<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+/// Unless a flag says otherwise, the new program asks for the log. That must not harm a cluster with the release.
+fn begin(member: &Member, program: &Path) -> Node {
+    let mut command = member.command(program, &[]);
+    command.envs((program == node_binary()).then_some(("GRIDKV_REPLICATION", "log")));
+    member.spawn(command)
 }
 
-fn status(node: &Node) -> Value {
-    serde_json::from_slice(node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]).bytes()).expect("the answer is JSON")
+fn start(member: &Member, program: &Path) -> Node {
+    let mut node = begin(member, program);
+    node.until_ready();
+    node
+}
+
+fn start_all(members: &[Member], program: &Path) -> Vec<Node> {
+    members.iter().map(|member| start(member, program)).collect()
 }
 
 /// Runs this program's `admin` at a node. Returns what it prints, as an error if it fails.
 fn admin(node: &Node, words: &[&str]) -> Result<String, String> {
-    let output = node_command(&[&["admin", "--node", &node.resp.to_string()], words].concat()).output().unwrap();
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    if output.status.success() { Ok(said) } else { Err(said) }
+    node.admin(words).result()
 }
 
 /// Waits for a node that must fail with this reason.
@@ -88,7 +73,7 @@ fn program_of(release: &str) -> PathBuf {
 fn until_whole(nodes: &[Node]) {
     for node in nodes {
         until("all copies of every shard, and any node may stop", || {
-            let status = status(node);
+            let status = node.status();
             let is_whole = ["degraded", "moving", "filling"].iter().all(|what| status["shards"][what] == 0);
             (is_whole && status["members"]["alive"] == nodes.len() && node.http_get("/safe-to-restart")?.0 == 200)
                 .then_some(())
@@ -110,17 +95,24 @@ const OF_HASH: &[&[&str]] = &[
     &["EVAL", "return redis.call('hincrby', KEYS[1], 'count', 1)", "1", "KEY"],
     &["FCALL", "count", "1", "KEY"],
 ];
+/// The script also counts in a key of another shard, and fails if only one of the two was ever written.
+const OF_TWINS: &[&[&str]] = &[&[
+    "EVAL",
+    "local sum = redis.call('incr', KEYS[1]) assert(sum == redis.call('incr', 'twin:' .. KEYS[1])) return sum",
+    "1",
+    "KEY",
+]];
 
 /// Increments a counter through one node, with each command in turn. Each increment is done at most once, and an
-/// acknowledged one exactly once.
-fn count(machine: &Machine, commands: &[&[&str]], acknowledged: &AtomicI64, is_over: &AtomicBool) {
-    let (key, mut client, mut unknown) = (format!("counter:{}", machine.resp), None, 0);
+/// acknowledged one exactly once. The nodes must outlive it, because it takes `CLUSTERDOWN` for a failure.
+fn count(member: &Member, commands: &[&[&str]], acknowledged: &AtomicI64, is_over: &AtomicBool) {
+    let (key, mut client, mut unknown) = (format!("counter:{}", member.resp()), None, 0);
     let mut commands = commands.iter().cycle();
     while !is_over.load(Ordering::Relaxed) {
         let Some(open) = &mut client else {
-            let is_up = || TcpStream::connect(machine.resp).is_ok();
+            let is_up = || TcpStream::connect(member.resp()).is_ok();
             until("the node is back", || (is_over.load(Ordering::Relaxed) || is_up()).then_some(()));
-            client = Client::try_connect(machine.resp).ok();
+            client = Client::try_connect(member.resp()).ok();
             continue;
         };
         let words = commands.next().unwrap().iter().map(|&word| if word == "KEY" { &key } else { word });
@@ -163,53 +155,47 @@ fn upgrade(size: usize, has_secret: bool) {
     let dir = Scratch::new("upgrade");
     let secret = dir.join("secret");
     fs::write(&secret, Command::new(&released).arg("secret").output().expect("the release runs").stdout).unwrap();
-    let peers: Vec<String> = (0..=size).map(|_| free_peer_address().to_string()).collect();
-    let machine = |n: usize| {
-        let own = dir.join(n.to_string());
-        let mut flags = vec!["--dir", own.to_str().unwrap()];
-        flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
-        flags.extend(["--secret-file", secret.to_str().unwrap()].into_iter().filter(|_| has_secret));
-        Machine::new(&peers[n], 1 + n % 2, &flags)
-    };
-    let machines: Vec<Machine> = (0..size).map(machine).collect();
-    let mut nodes: Vec<Node> = machines.iter().map(|machine| machine.start(&released)).collect();
+    let flags: &[&str] = if has_secret { &["--secret-file", secret.to_str().unwrap()] } else { &[] };
+    let mut members = plan(&Vec::from_iter((0..=size).map(|n| 1 + n % 2)), flags);
+    let newcomer = members.pop().unwrap();
+    let mut nodes = start_all(&members, &released);
     until_whole(&nodes);
     let expiry = |key: usize| 4_102_444_800_000 + key as i64;
     let written = for_keys(&nodes[0], |key| format!("SET k{key} v{key} PXAT {}", expiry(key)));
     assert!(written.iter().all(|reply| *reply == Reply::ok()));
 
-    let counters: Vec<AtomicI64> = machines.iter().map(|_| AtomicI64::new(0)).collect();
+    let counters: Vec<AtomicI64> = members.iter().map(|_| AtomicI64::new(0)).collect();
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let _cleanup = Cleanup(&is_over);
-        for (machine, counter) in machines.iter().zip(&counters) {
-            scope.spawn(|| count(machine, OF_STRING, counter, &is_over));
+        let _cleanup = RaiseOnDrop(&is_over);
+        for (member, counter) in members.iter().zip(&counters) {
+            scope.spawn(|| count(member, OF_STRING, counter, &is_over));
         }
         // All nodes also go back once, so that the release reads the files and the copies of this version.
         for (round, program) in [node_binary(), &released, node_binary()].into_iter().enumerate() {
             for n in 0..size {
                 if round == 0 && n == size - 1 {
                     let refusal = admin(&nodes[0], &["upgrade"]).unwrap_err();
-                    assert!(refusal.contains("an older program runs on member ") && refusal.contains(&peers[n]));
+                    assert!(refusal.contains("an older program runs on member ") && refusal.contains(&members[n].peer));
                     assert!(admin(&nodes[n], &["upgrade"]).unwrap_err().contains("runs an older program"));
                 }
                 stop(&mut nodes[n]);
-                nodes[n] = machines[n].start(program);
+                nodes[n] = start(&members[n], program);
                 assert_nothing_lost(&nodes, &counters);
             }
         }
-        assert!(nodes.iter().all(|node| status(node)["version"] == 6));
+        assert!(nodes.iter().all(|node| node.status()["version"] == 6));
         admin(&nodes[size - 1], &["upgrade"]).unwrap();
         for node in &nodes {
-            until("each node has the version", || (status(node)["version"] == 8).then_some(()));
-            assert_eq!(status(node)["replication"], "leaderless");
+            until("each node has the version", || (node.status()["version"] == 8).then_some(()));
+            assert_eq!(node.status()["replication"], "leaderless");
         }
-        assert_refused(machine(size).begin(&released), TOO_OLD);
+        assert_refused(begin(&newcomer, &released), TOO_OLD);
         assert_nothing_lost(&nodes, &counters);
         for n in 0..size {
             stop(&mut nodes[n]);
-            assert_refused(machines[n].begin(&released), "identity");
-            nodes[n] = machines[n].start(node_binary());
+            assert_refused(begin(&members[n], &released), "identity");
+            nodes[n] = start(&members[n], node_binary());
             assert_nothing_lost(&nodes, &counters);
         }
         let expiries = (0..KEYS).map(|key| Reply::Integer(expiry(key)));
@@ -245,18 +231,11 @@ fn a_cluster_with_a_secret_upgrades_node_by_node() {
 #[ignore = "needs the programs of the releases"]
 fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
     let released = program_of("a327891");
-    let dir = Scratch::new("upgrade");
-    let peers = [(); 3].map(|()| free_peer_address().to_string());
-    let machines = [0, 1, 2].map(|n| {
-        let own = dir.join(n.to_string());
-        let mut flags = vec!["--dir", own.to_str().unwrap(), "--backend", "file", "--replicas", "1"];
-        flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
-        Machine::new(&peers[n], 1 + n % 2, &flags)
-    });
+    let members = plan(&[1, 2, 1], &["--backend", "file", "--replicas", "1"]);
     let until_all = |nodes: &[Node], what: &str, is_so: &dyn Fn(&Value) -> bool| {
         for node in nodes {
             until(what, || {
-                let status = status(node);
+                let status = node.status();
                 let rests = ["degraded", "blocked", "moving", "filling"].iter().all(|of| status["shards"][of] == 0);
                 (rests && status["members"]["alive"] == 3 && is_so(&status)).then_some(())
             });
@@ -272,15 +251,15 @@ fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
         let wanted = counter.load(Ordering::Relaxed) + 20;
         until("the cluster takes writes", || (counter.load(Ordering::Relaxed) >= wanted).then_some(()));
     };
+    let mut nodes = start_all(&members, &released);
     std::thread::scope(|scope| {
-        let _cleanup = Cleanup(&is_over);
-        let mut nodes = machines.each_ref().map(|machine| machine.start(&released));
+        let _cleanup = RaiseOnDrop(&is_over);
         until_all(&nodes, "the shards are spread", &|status| status["here"]["copies"].as_u64() >= Some(10));
         assert!(for_keys(&nodes[0], |key| format!("SET k{key} v{key}")).iter().all(|reply| *reply == Reply::ok()));
-        scope.spawn(|| count(&machines[0], OF_STRING, &counter, &is_over));
-        for (node, machine) in nodes.iter_mut().zip(&machines) {
+        scope.spawn(|| count(&members[0], OF_STRING, &counter, &is_over));
+        for (node, member) in nodes.iter_mut().zip(&members) {
             stop(node);
-            *node = machine.start(node_binary());
+            *node = start(member, node_binary());
             assert_keys(node);
             until_counted();
         }
@@ -298,13 +277,13 @@ fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
             until_whole(&nodes);
             stop(&mut nodes[n]);
             assert_keys(&nodes[(n + 1) % 3]);
-            fs::remove_dir_all(dir.join(format!("{n}/data"))).unwrap();
-            nodes[n] = machines[n].start(node_binary());
+            fs::remove_dir_all(members[n].dir.join("data")).unwrap();
+            nodes[n] = start(&members[n], node_binary());
             until_all(&nodes, "each node has every shard again", &has_all);
             until_counted();
         }
         assert_keys(&nodes[2]);
-        assert_eq!(status(&nodes[0])["shards"]["losses"], 0);
+        assert_eq!(nodes[0].status()["shards"]["losses"], 0);
     });
 }
 
@@ -322,28 +301,21 @@ fn leave_numbers(dir: &Path, numbers: u16) {
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn a_cluster_that_has_used_all_numbers_for_lives_upgrades_node_by_node() {
-    let (released, dir) = (program_of("1152e539"), Scratch::new("upgrade"));
-    let peers = [(); 3].map(|()| free_peer_address().to_string());
-    let machines = [0, 1, 2].map(|n| {
-        let own = dir.at(&n.to_string());
-        let mut flags = vec!["--dir", &own, "--backend", "file"];
-        flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
-        Machine::new(&peers[n], 1 + n % 2, &flags)
-    });
-    stop(&mut machines[0].start(&released));
-    leave_numbers(&dir.join("0"), 3);
-    let mut nodes = machines.each_ref().map(|machine| machine.start(&released));
+    let (released, members) = (program_of("1152e539"), plan(&[1, 2, 1], &["--backend", "file"]));
+    stop(&mut start(&members[0], &released));
+    leave_numbers(&members[0].dir, 3);
+    let mut nodes = start_all(&members, &released);
     until_whole(&nodes);
     assert!(for_keys(&nodes[0], |key| format!("SET k{key} v{key}")).iter().all(|reply| *reply == Reply::ok()));
     stop(&mut nodes[2]);
-    assert_refused(machines[2].begin(&released), "which is the most");
-    nodes[2] = machines[2].start(node_binary());
+    assert_refused(begin(&members[2], &released), "which is the most");
+    nodes[2] = start(&members[2], node_binary());
 
     let (counters, is_over) = ([(); 3].map(|()| AtomicI64::new(0)), AtomicBool::new(false));
     std::thread::scope(|scope| {
-        let _cleanup = Cleanup(&is_over);
-        for (machine, counter) in machines.iter().zip(&counters) {
-            scope.spawn(|| count(machine, OF_STRING, counter, &is_over));
+        let _cleanup = RaiseOnDrop(&is_over);
+        for (member, counter) in members.iter().zip(&counters) {
+            scope.spawn(|| count(member, OF_STRING, counter, &is_over));
         }
         for (step, n) in [1, 0, 2].into_iter().enumerate() {
             assert_nothing_lost(&nodes, &counters);
@@ -351,7 +323,7 @@ fn a_cluster_that_has_used_all_numbers_for_lives_upgrades_node_by_node() {
                 admin(&nodes[0], &["upgrade"]).unwrap();
             }
             stop(&mut nodes[n]);
-            nodes[n] = machines[n].start(node_binary());
+            nodes[n] = start(&members[n], node_binary());
         }
         assert_nothing_lost(&nodes, &counters);
     });
@@ -361,23 +333,29 @@ fn a_cluster_that_has_used_all_numbers_for_lives_upgrades_node_by_node() {
 #[ignore = "needs the programs of the releases"]
 fn a_bootstrap_with_the_release_gives_version_6() {
     let nodes = bootstrap_with("a327891");
-    assert_eq!(status(&nodes[0])["version"], 6);
+    assert_eq!(nodes[0].status()["version"], 6);
     assert!(nodes[2].output().contains("this node's setting, log, has no effect"));
 }
 
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn a_bootstrap_with_1152e539_gives_version_7() {
-    assert_eq!(status(&bootstrap_with("1152e539")[0])["version"], 7);
+    assert_eq!(bootstrap_with("1152e539")[0].status()["version"], 7);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_bootstrap_with_a99fcc0a_gives_version_8() {
+    assert_eq!(bootstrap_with("a99fcc0a")[0].status()["version"], 8);
 }
 
 /// Three nodes that start together, of which the second runs a release.
 fn bootstrap_with(release: &str) -> [Node; 3] {
     let released = program_of(release);
-    let peers = [(); 3].map(|()| free_peer_address().to_string());
-    let flags = ["--seed", &peers.join(","), "--expect-nodes", "3"];
+    let members = [(); 3].map(|()| without_dir(&["--expect-nodes", "3"]));
+    let seeds = members.each_ref().map(|member| member.peer.as_str()).join(",");
     let programs = [node_binary(), &released, node_binary()];
-    let mut nodes = [0, 1, 2].map(|n| Machine::new(&peers[n], 1, &flags).begin(programs[n]));
+    let mut nodes = [0, 1, 2].map(|n| begin(&members[n].with(&["--seed", &seeds]), programs[n]));
     nodes.iter_mut().for_each(Node::until_ready);
     until_whole(&nodes);
     nodes
@@ -387,11 +365,11 @@ fn bootstrap_with(release: &str) -> [Node; 3] {
 #[ignore = "needs the programs of the releases"]
 fn a_node_that_is_alone_with_the_log_refuses_the_release() {
     let released = program_of("a327891");
-    let [first, second, third] = [(); 3].map(|()| free_peer_address().to_string());
-    let node = Machine::new(&first, 1, &[]).start(node_binary());
-    assert_refused(Machine::new(&second, 1, &["--seed", &first]).begin(&released), TOO_OLD);
-    assert_refused(Machine::new(&third, 1, &["--seed", &first, "--expect-nodes", "2"]).begin(&released), TOO_OLD);
-    assert_eq!(status(&node)["members"]["present"], 1);
+    let first = without_dir(&[]);
+    let node = start(&first, node_binary());
+    assert_refused(begin(&without_dir(&["--seed", &first.peer]), &released), TOO_OLD);
+    assert_refused(begin(&without_dir(&["--seed", &first.peer, "--expect-nodes", "2"]), &released), TOO_OLD);
+    assert_eq!(node.status()["members"]["present"], 1);
 }
 
 #[test]
@@ -402,14 +380,14 @@ fn a_node_of_the_release_that_was_removed_while_it_stood_still_ends_with_the_rea
 
 fn remove_while_frozen(release: &str) {
     let released = program_of(release);
-    let peers = [(); 2].map(|()| free_peer_address().to_string());
-    let founder = Machine::new(&peers[0], 1, &["--replication", "leaderless"]).start(node_binary());
-    let nodes = [founder, Machine::new(&peers[1], 1, &["--seed", &peers[0]]).start(&released)];
+    let first = without_dir(&["--replication", "leaderless"]);
+    let second = without_dir(&["--seed", &first.peer]);
+    let nodes = [start(&first, node_binary()), start(&second, &released)];
     until_whole(&nodes);
     let [founder, old] = nodes;
     old.signal(libc::SIGSTOP);
     let refusal = admin(&founder, &["upgrade"]).unwrap_err();
-    assert!(refusal.contains(&format!("no answer from member 2 ({})", peers[1])), "{refusal}");
+    assert!(refusal.contains(&format!("no answer from member 2 ({})", second.peer)), "{refusal}");
     until("the member is removed", || admin(&founder, &["remove", "2"]).ok());
     admin(&founder, &["upgrade"]).unwrap();
     old.signal(libc::SIGCONT);
@@ -420,16 +398,16 @@ fn remove_while_frozen(release: &str) {
 #[ignore = "needs the programs of the releases"]
 fn a_shutdown_names_the_nodes_of_the_release_which_it_cannot_stop() {
     let released = program_of("a327891");
-    let peers = [(); 3].map(|()| free_peer_address().to_string());
-    let new = |n: usize| Machine::new(&peers[n], 1, &["--seed", &peers[0]]).start(node_binary());
-    let mut nodes = [Machine::new(&peers[0], 1, &[]).start(&released), new(1), new(2)];
+    let first = without_dir(&[]);
+    let new = || start(&without_dir(&["--seed", &first.peer]), node_binary());
+    let mut nodes = [start(&first, &released), new(), new()];
     until_whole(&nodes);
     for node in &nodes {
         let said = admin(node, &["shutdown", "--yes"]).unwrap_err();
         assert!(said.contains("older program"), "{said}");
     }
     let said = admin(&nodes[1], &["shutdown", "--force"]).unwrap();
-    assert!(said.contains(&format!("these may still run: {} (older program)", peers[0])), "{said}");
+    assert!(said.contains(&format!("these may still run: {} (older program)", first.peer)), "{said}");
     assert!(nodes[1].wait().success() && nodes[2].wait().success());
     nodes[0].assert_well();
     assert_eq!(nodes[0].connect().try_call(&["SHUTDOWN", "NOW"]), None);
@@ -489,20 +467,13 @@ fn assert_all_agree(nodes: &[Node], elements: &mut i64) {
 }
 
 /// Three nodes of 1152e539 get this program, go back, and get it again. At each step both programs work together.
-fn upgrade_from_1152e539(name: &str, flags: &[&str]) {
+fn upgrade_from_1152e539(flags: &[&str]) {
     let (released, has_log, is_on_disk) = (program_of("1152e539"), flags.contains(&"log"), flags.contains(&"file"));
-    let dir = Scratch::new(name);
-    let peers = [(); 3].map(|()| free_peer_address().to_string());
-    let machines = [0, 1, 2].map(|n| {
-        let own = dir.join(n.to_string());
-        let mut flags = [&["--dir", own.to_str().unwrap()], flags].concat();
-        flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
-        Machine::new(&peers[n], 1 + n % 2, &flags)
-    });
+    let members = plan(&[1, 2, 1], flags);
     let (counters, is_over, mut elements) = ([0; 3].map(AtomicI64::new), AtomicBool::new(false), 0);
+    let mut nodes = start_all(&members, &released);
     std::thread::scope(|scope| {
-        let _cleanup = Cleanup(&is_over);
-        let mut nodes = machines.each_ref().map(|machine| machine.start(&released));
+        let _cleanup = RaiseOnDrop(&is_over);
         until_whole(&nodes);
         assert!(for_keys(&nodes[0], |key| format!("SET k{key} v{key}")).iter().all(|reply| *reply == Reply::ok()));
         if has_log {
@@ -511,8 +482,8 @@ fn upgrade_from_1152e539(name: &str, flags: &[&str]) {
             let mut client = nodes[0].connect();
             (0..120).for_each(|_| add_elements(&mut client, &mut elements));
         }
-        for (machine, counter) in machines.iter().zip(&counters) {
-            scope.spawn(|| count(machine, if has_log { OF_HASH } else { OF_STRING }, counter, &is_over));
+        for (member, counter) in members.iter().zip(&counters) {
+            scope.spawn(|| count(member, if has_log { OF_HASH } else { OF_STRING }, counter, &is_over));
         }
         for (round, program) in [node_binary(), &released, node_binary()].into_iter().enumerate() {
             // A leaderless cluster goes to this program and back at version 6, and then again at version 7.
@@ -521,9 +492,9 @@ fn upgrade_from_1152e539(name: &str, flags: &[&str]) {
             }
             for n in 0..3 {
                 stop(&mut nodes[n]);
-                nodes[n] = machines[n].start(program);
+                nodes[n] = start(&members[n], program);
                 assert_nothing_lost(&nodes, &counters);
-                assert_eq!(status(&nodes[n])["version"], if has_log || round > 1 { 7 } else { 6 });
+                assert_eq!(nodes[n].status()["version"], if has_log || round > 1 { 7 } else { 6 });
                 if has_log {
                     assert_all_agree(&nodes, &mut elements);
                     let refused = ask(&mut nodes[n].connect(), "MSETNX a 1 b 2");
@@ -537,9 +508,9 @@ fn upgrade_from_1152e539(name: &str, flags: &[&str]) {
         }
         admin(&nodes[0], &["upgrade"]).unwrap();
         for n in 0..3 {
-            until("each node has the version", || (status(&nodes[n])["version"] == 8).then_some(()));
+            until("each node has the version", || (nodes[n].status()["version"] == 8).then_some(()));
             stop(&mut nodes[n]);
-            nodes[n] = machines[n].start(node_binary());
+            nodes[n] = start(&members[n], node_binary());
             assert_nothing_lost(&nodes, &counters);
             if has_log {
                 assert_all_agree(&nodes, &mut elements);
@@ -549,59 +520,49 @@ fn upgrade_from_1152e539(name: &str, flags: &[&str]) {
             }
         }
         let rules = flags.iter().skip_while(|flag| **flag != "--together").copied();
-        let flags = Vec::from_iter(["--seed", &peers[0]].into_iter().chain(rules));
-        let newcomer = Machine::new(&free_peer_address().to_string(), 1, &flags);
-        assert_refused(newcomer.begin(&released), TOO_OLD);
+        let flags = Vec::from_iter(["--seed", &members[0].peer].into_iter().chain(rules));
+        let newcomer = without_dir(&flags);
+        assert_refused(begin(&newcomer, &released), TOO_OLD);
     });
 }
 
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn a_leaderless_cluster_of_1152e539_upgrades_and_goes_back() {
-    upgrade_from_1152e539("leaderless", &["--replication", "leaderless"]);
+    upgrade_from_1152e539(&["--replication", "leaderless"]);
 }
 
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn a_cluster_of_1152e539_with_the_log_in_memory_upgrades_and_goes_back() {
-    upgrade_from_1152e539("log-in-memory", &["--replication", "log"]);
+    upgrade_from_1152e539(&["--replication", "log"]);
 }
 
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn a_cluster_of_1152e539_with_the_log_on_disk_upgrades_and_goes_back() {
-    upgrade_from_1152e539(
-        "log-on-disk",
-        &["--replication", "log", "--backend", "file", "--together", "rule: counter:"],
-    );
+    upgrade_from_1152e539(&["--replication", "log", "--backend", "file", "--together", "rule: counter:"]);
 }
 
-/// Three nodes of 1152e539 with the log, and their machines.
-fn three_of_1152e539(dir: &Scratch) -> ([Machine; 3], [Node; 3]) {
-    let peers = [(); 3].map(|()| free_peer_address().to_string());
-    let machines = [0, 1, 2].map(|n| {
-        let own = dir.at(&n.to_string());
-        let mut flags = vec!["--dir", &own, "--replication", "log"];
-        flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
-        Machine::new(&peers[n], 1, &flags)
-    });
-    let nodes = machines.each_ref().map(|machine| machine.start(&program_of("1152e539")));
+/// Three nodes of 1152e539 with the log, and their members.
+fn three_of_1152e539() -> (Vec<Member>, Vec<Node>) {
+    let members = plan(&[1; 3], &["--replication", "log"]);
+    let nodes = start_all(&members, &program_of("1152e539"));
     until_whole(&nodes);
-    (machines, nodes)
+    (members, nodes)
 }
 
-fn replace_program(nodes: &mut [Node], machines: &[Machine], n: usize) {
+fn replace_program(nodes: &mut [Node], members: &[Member], n: usize) {
     stop(&mut nodes[n]);
-    nodes[n] = machines[n].start(node_binary());
+    nodes[n] = start(&members[n], node_binary());
     until_whole(nodes);
 }
 
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn commands_that_1152e539_does_not_know_wait_for_the_upgrade() {
-    let dir = Scratch::new("new-commands");
-    let (machines, mut nodes) = three_of_1152e539(&dir);
-    replace_program(&mut nodes, &machines, 0);
+    let (members, mut nodes) = three_of_1152e539();
+    replace_program(&mut nodes, &members, 0);
     let lines = [
         "XADD KEY ACKED MAXLEN 5 * a b",
         "XADD KEY NOMKSTREAM MAXLEN ~ 5 LIMIT 9 keepref * a b",
@@ -624,7 +585,7 @@ fn commands_that_1152e539_does_not_know_wait_for_the_upgrade() {
         let replies = replies(&nodes[0], key);
         assert!(replies.iter().all(names_upgrade), "{replies:?}");
     }
-    (1..3).for_each(|n| replace_program(&mut nodes, &machines, n));
+    (1..3).for_each(|n| replace_program(&mut nodes, &members, n));
     admin(&nodes[0], &["upgrade"]).unwrap();
     until("they run", || (!replies(&nodes[0], "b").iter().any(names_upgrade)).then_some(()));
     assert_eq!(ask(&mut nodes[0].connect(), "XDELEX c IDS 1 1-1").elements(), [Reply::Integer(1)]);
@@ -633,8 +594,7 @@ fn commands_that_1152e539_does_not_know_wait_for_the_upgrade() {
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn each_node_of_1152e539_keeps_its_own_users_and_settings_until_they_are_shared() {
-    let dir = Scratch::new("own-users");
-    let (machines, mut nodes) = three_of_1152e539(&dir);
+    let (members, mut nodes) = three_of_1152e539();
     let each = |nodes: &[Node], line: &str| Vec::from_iter(nodes.iter().map(|node| ask(&mut node.connect(), line)));
     let knows = |nodes: &[Node], user: &str| {
         Vec::from_iter(each(nodes, &format!("AUTH {user} sesame")).iter().map(|reply| *reply == Reply::ok()))
@@ -652,14 +612,14 @@ fn each_node_of_1152e539_keeps_its_own_users_and_settings_until_they_are_shared(
         load_functions(&nodes[0], length);
         assert_eq!(each(nodes, "FCALL edition 0"), vec![Reply::Integer(length); 3]);
     };
-    replace_program(&mut nodes, &machines, 0);
+    replace_program(&mut nodes, &members, 0);
     assert_own(&nodes, "ann", 1);
-    (1..3).for_each(|n| replace_program(&mut nodes, &machines, n));
+    (1..3).for_each(|n| replace_program(&mut nodes, &members, n));
     let differing = serde_json::json!({ "shared": false, "differing": [nodes[1].resp, nodes[2].resp] });
-    until("the status names the others", || (status(&nodes[0])["users"] == differing).then_some(()));
+    until("the status names the others", || (nodes[0].status()["users"] == differing).then_some(()));
     assert!(admin(&nodes[0], &["share", "--yes"]).unwrap_err().contains("admin upgrade"));
     admin(&nodes[0], &["upgrade"]).unwrap();
-    until("each node has the version", || nodes.iter().all(|node| status(node)["version"] == 8).then_some(()));
+    until("each node has the version", || nodes.iter().all(|node| node.status()["version"] == 8).then_some(()));
     assert_own(&nodes, "bob", 2);
 
     assert_eq!(ask(&mut nodes[1].connect(), "ACL SETUSER eve on >sesame"), Reply::ok());
@@ -668,8 +628,122 @@ fn each_node_of_1152e539_keeps_its_own_users_and_settings_until_they_are_shared(
     assert_eq!(knows(&nodes, "eve"), [false, true, false]);
     admin(&nodes[0], &["share", "--yes"]).unwrap();
     assert_eq!(ask(&mut nodes[2].connect(), "ACL DELUSER ann"), Reply::Integer(1));
-    replace_program(&mut nodes, &machines, 0);
+    replace_program(&mut nodes, &members, 0);
     assert_eq!(["ann", "bob", "eve"].map(|user| knows(&nodes, user)), [[false; 3], [true; 3], [false; 3]]);
     assert_eq!(lengths(&nodes), ["2"; 3]);
     assert_eq!(each(&nodes, "FCALL edition 0"), vec![Reply::Integer(2); 3]);
+}
+
+/// Asserts that each node coordinates each kind of work over several shards, and that the next node sees the result.
+fn assert_transactions_span(nodes: &[Node]) {
+    for (writer, reader) in nodes.iter().zip(nodes.iter().cycle().skip(1)) {
+        let [mut writer, mut reader] = [writer, reader].map(Node::connect);
+        assert_eq!(ask(&mut writer, "MSETNX span:a 1 span:b 2"), Reply::Integer(1));
+        let [.., sums] = ["WATCH span:a", "MULTI", "INCR span:a", "INCR span:b", "EXEC"].map(|it| ask(&mut writer, it));
+        assert_eq!(sums.elements(), [2, 3].map(Reply::Integer));
+        assert_eq!(ask(&mut writer, "RENAME span:a span:c"), Reply::ok());
+        assert_eq!(ask(&mut writer, "SUNIONSTORE span:d set"), ask(&mut reader, "SCARD set"));
+        assert_eq!(ask(&mut reader, "MGET span:b span:c").elements(), ["3", "2"].map(Reply::bulk));
+        assert_eq!(reader.call(&["EVAL", "return #redis.call('keys', 'span:*')", "0"]), Reply::Integer(3));
+        assert_eq!(ask(&mut reader, "DEL span:a span:b span:c span:d"), Reply::Integer(3));
+    }
+}
+
+/// Gives the user `ann` this number as her password, and sets `slowlog-max-len` to it.
+fn change_catalog(node: &Node, edition: i64) {
+    for line in [format!("ACL SETUSER ann on resetpass >{edition}"), format!("CONFIG SET slowlog-max-len {edition}")] {
+        assert_eq!(ask(&mut node.connect(), &line), Reply::ok(), "{line}");
+    }
+}
+
+/// Asserts that all nodes have the last change of users and settings, and get one from each node.
+fn assert_catalog_is_shared(nodes: &[Node], edition: &mut i64) {
+    let assert_known = |edition: i64| {
+        for mut client in nodes.iter().map(Node::connect) {
+            assert_eq!(text(&ask(&mut client, "CONFIG GET slowlog-max-len").elements()[1]), edition.to_string());
+            assert!(ask(&mut client, &format!("AUTH ann {}", edition - 1)).is_error());
+            assert_eq!(ask(&mut client, &format!("AUTH ann {edition}")), Reply::ok());
+        }
+    };
+    assert_known(*edition);
+    for node in nodes {
+        *edition += 1;
+        change_catalog(node, *edition);
+        assert_known(*edition);
+    }
+}
+
+/// Waits for the end of a move, and asserts that each node has so many rules.
+fn assert_rules(nodes: &[Node], count: usize) {
+    for node in nodes {
+        until("all keys have moved", || node.json("TOGETHER PROGRESS")["moving"].is_null().then_some(()));
+        assert_eq!(node.json("TOGETHER LIST")["rules"].as_array().unwrap().len(), count);
+    }
+}
+
+/// Three nodes of a99fcc0a get this program, go back, and get it again, all at version 8. With the log, each node stops
+/// right after a change of the rules, while transactions over several shards run.
+fn upgrade_from_a99fcc0a(flags: &[&str]) {
+    let (released, has_log, is_on_disk) = (program_of("a99fcc0a"), flags.contains(&"log"), flags.contains(&"file"));
+    // Learning would bring each counter and its twin into one shard.
+    let members = plan(&[1, 2, 1], &[flags, &["--together-learning=false"]].concat());
+    let (counters, is_over, mut elements, mut edition) = ([0; 3].map(AtomicI64::new), AtomicBool::new(false), 0, 1);
+    let mut nodes = start_all(&members, &released);
+    std::thread::scope(|scope| {
+        let _cleanup = RaiseOnDrop(&is_over);
+        until_whole(&nodes);
+        if !has_log {
+            assert_eq!(ask(&mut nodes[0].connect(), "CLUSTER GRIDKV UPGRADE"), Reply::Integer(8));
+            until("each node has the version", || nodes.iter().all(|node| node.status()["version"] == 8).then_some(()));
+            admin(&nodes[0], &["share", "--yes"]).unwrap();
+        }
+        change_catalog(&nodes[0], edition);
+        assert!(for_keys(&nodes[0], |key| format!("SET k{key} v{key}")).iter().all(|reply| *reply == Reply::ok()));
+        for (member, counter) in members.iter().zip(&counters) {
+            scope.spawn(|| count(member, if has_log { OF_TWINS } else { OF_STRING }, counter, &is_over));
+        }
+        let steps = [node_binary(), &released, node_binary()].into_iter().flat_map(|it| [(0, it), (1, it), (2, it)]);
+        for (step, (n, program)) in steps.enumerate() {
+            let (order, rules) = [("add", 2), ("remove", 0)][step % 2];
+            if has_log {
+                admin(&nodes[n], &["together", order, "db:1", "counter:", "--no-wait"]).unwrap();
+            }
+            stop(&mut nodes[n]);
+            nodes[n] = start(&members[n], program);
+            assert_nothing_lost(&nodes, &counters);
+            assert_eq!(nodes[n].status()["version"], 8);
+            assert_catalog_is_shared(&nodes, &mut edition);
+            if has_log {
+                assert_rules(&nodes, rules);
+                assert_all_agree(&nodes, &mut elements);
+                assert_transactions_span(&nodes);
+            }
+            if is_on_disk {
+                admin(&nodes[n], &["backup", &format!("step-{step}")]).unwrap();
+            }
+        }
+        admin(&nodes[0], &["upgrade"]).unwrap();
+        for node in &nodes {
+            until("each node has the version", || (node.status()["version"] == HIGHEST_VERSION).then_some(()));
+        }
+        assert_nothing_lost(&nodes, &counters);
+    });
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_leaderless_cluster_of_a99fcc0a_upgrades_and_goes_back() {
+    upgrade_from_a99fcc0a(&["--replication", "leaderless"]);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_cluster_of_a99fcc0a_with_the_log_in_memory_upgrades_and_goes_back() {
+    upgrade_from_a99fcc0a(&["--replication", "log"]);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_cluster_of_a99fcc0a_with_the_log_on_disk_upgrades_and_goes_back() {
+    upgrade_from_a99fcc0a(&["--replication", "log", "--backend", "file"]);
 }
