@@ -91,9 +91,10 @@ ensure_rust() {
     fi
 }
 
+# ensure_rust_lints fmt|clippy...
 ensure_rust_lints() {
     local component
-    for component in fmt clippy; do
+    for component; do
         if cargo "$component" --version >/dev/null 2>&1; then
             say "  have      cargo $component"
         else
@@ -102,6 +103,36 @@ ensure_rust_lints() {
             say "  installed cargo $component"
         fi
     done
+}
+
+# The oldest that these scripts were tried with.
+NEXTEST_WANTED=0.9.132
+
+nextest_fits() {
+    have cargo-nextest && version_at_least "$(cargo-nextest --version | awk 'NR == 1 { print $2 }')" "$NEXTEST_WANTED"
+}
+
+# Debian has no package of it, and compiling it takes many minutes. So this first tries the build of conda-forge, and
+# then that of its makers.
+ensure_nextest() {
+    local own=$TARGET/tools/nextest
+    PATH="$own/bin:$PATH"
+    if nextest_fits; then
+        say "  have      cargo-nextest"
+        return
+    fi
+    rm -rf "$own"
+    if ! { have micromamba &&
+        micromamba create --yes --quiet --prefix "$own" --channel conda-forge "cargo-nextest=$NEXTEST_WANTED"; }; then
+        need curl "fetches cargo-nextest" curl ca-certificates
+        mkdir -p "$own/bin"
+        curl --proto '=https' --tlsv1.2 -LsSf "https://get.nexte.st/$NEXTEST_WANTED/$(uname -m)-unknown-linux-gnu.tar.gz" |
+            tar -xz -C "$own/bin" ||
+            cargo install --locked --debug --root "$own" "cargo-nextest@$NEXTEST_WANTED" || true
+    fi
+    hash -r
+    nextest_fits || die "missing: cargo-nextest $NEXTEST_WANTED or newer, which runs the tests; see https://nexte.st"
+    say "  installed cargo-nextest, in target/tools"
 }
 
 # The crates of both lock files, whole. A machine that is cut off while cargo unpacks them leaves some with files missing or empty,

@@ -5,9 +5,21 @@
 # skip_part WHAT: the step goes on without something. The summary names it.
 skip_part() { say "skipped: $*" | tee -a "${SKIPPED_PARTS:?run_steps sets it}"; }
 
-# run_steps [STEP... | --list | --help]
+# The steps of this script that have failed, or were asked for and have not ended, a line for each.
+UNFINISHED_STEPS=$TARGET/test-logs/unfinished-steps-of-${0##*/}
+# A step ends with this code if only tests have failed, and they are listed for --failed: it need not run again whole.
+FAILED_AND_LISTED=78
+
+# unfinished_steps: in the order of STEPS.
+unfinished_steps() {
+    [ ! -f "$UNFINISHED_STEPS" ] || printf '%s\n' "${STEPS[@]}" | grep -xFf "$UNFINISHED_STEPS" || true
+}
+
+is_step() { [[ $1 != *" "* && " ${STEPS[*]} " == *" $1 "* ]]; }
+
+# run_steps [STEP... | --failed | --list | --help]
 run_steps() {
-    local chosen=("${STEPS[@]}") step started code passed=0 failed=() skipped=() result part summary=()
+    local chosen=("${STEPS[@]}") step
     case "${1:-}" in
     --list)
         printf '%s\n' "${STEPS[@]}"
@@ -17,17 +29,25 @@ run_steps() {
         sed -n '2,/^set /s/^# \{0,1\}//p' "${BASH_SOURCE[1]}"
         exit 0
         ;;
+    --failed) mapfile -t chosen < <(unfinished_steps) ;;
     "") ;;
     *)
         for step in "$@"; do
-            [[ " ${STEPS[*]} " == *" $step "* ]] || die "no step is called '$step'; there are: ${STEPS[*]}"
+            is_step "$step" || die "no step is called '$step'; there are: ${STEPS[*]}"
         done
         chosen=("$@")
         ;;
     esac
+    run_each "${chosen[@]}"
+}
 
+# run_each STEP...: runs them, and prints the summary.
+run_each() {
+    local step started code passed=0 failed=() skipped=() result part summary=()
+    if [ $# = 0 ]; then say "Nothing is left to repeat." && return; fi
     mkdir -p "$TARGET/test-logs"
-    for step in "${chosen[@]}"; do
+    printf '%s\n' "$@" >>"$UNFINISHED_STEPS"
+    for step; do
         started=$SECONDS SKIPPED_PARTS=$TARGET/test-logs/$step.skipped
         : >"$SKIPPED_PARTS"
         # What a step installs or exports ends with its shell.
@@ -49,16 +69,17 @@ run_steps() {
         else
             failed+=("$step") result=FAILED
         fi
+        if [ "$result" != FAILED ] || [ "$code" = "$FAILED_AND_LISTED" ]; then sed -i "/^$step\$/d" "$UNFINISHED_STEPS"; fi
         while read -r part; do skipped+=("$step, $part"); done <"$SKIPPED_PARTS"
         printf '==== %s: %s in %d s\n' "$step" "$result" $((SECONDS - started))
         summary+=("$(printf '%-14s %-8s %5d s' "$step" "$result" $((SECONDS - started)))")
-        # Nothing else can work without the tools.
-        if [ "$step $result" = "tools FAILED" ]; then break; fi
+        # Later steps would fail for the same reason, or try an old program.
+        if [[ $result = FAILED && $step =~ ^(tools|build|build-rest)$ ]]; then break; fi
     done
 
     printf '\n'
     printf '%s\n' "${summary[@]}" "$(printf '%-23s %5d s' all "$SECONDS")" ""
-    [ ${#failed[@]} -eq 0 ] || printf 'failed: %s (see %s)\n' "${failed[*]}" "$TARGET/test-logs"
+    [ ${#failed[@]} -eq 0 ] || printf 'failed: %s (see %s; --failed repeats it)\n' "${failed[*]}" "$TARGET/test-logs"
     [ ${#skipped[@]} -eq 0 ] || printf '%s\n' "${skipped[@]}"
     printf '%d passed, %d failed%s\n' "$passed" "${#failed[@]}" "${skipped:+, ${#skipped[@]} skipped}"
     [ ${#failed[@]} -eq 0 ]
