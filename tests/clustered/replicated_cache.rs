@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::Duration;
 
-use crate::support::resp::{Client, Reply, ask};
+use crate::support::resp::{Client, Reply, ask, slot_of};
 use crate::support::{Cluster, Node, free_port_pair, until};
 
+const LFU: &[&str] = &["--maxmemory-policy", "allkeys-lfu"];
 const SHARDS: u64 = 32;
 const MIB: u64 = 1 << 20;
 /// About so many of the tests' entries fit into a MiB.
@@ -70,20 +72,40 @@ fn equal_keys(nodes: &[Node]) -> BTreeSet<Vec<u8>> {
 fn primaries<'k>(node: &Node, keys: impl Iterator<Item = &'k [u8]>) -> Vec<u16> {
     let mut client = node.connect();
     let ranges = ask(&mut client, "CLUSTER SLOTS");
-    let port = |slot: &Reply| {
-        let range = ranges.elements().iter().map(Reply::elements).find(|range| slot.integer() <= range[1].integer());
+    let port = |slot: u16| {
+        let range = ranges.elements().iter().map(Reply::elements).find(|range| i64::from(slot) <= range[1].integer());
         range.expect("every slot has a node")[2].elements()[1].integer() as u16
     };
-    pipeline(&mut client, keys.map(|key| format!("CLUSTER KEYSLOT {}", key.escape_ascii()))).iter().map(port).collect()
+    keys.map(slot_of).map(port).collect()
 }
 
-/// No node is the primary of far fewer keys than its third.
+/// The first so many keys, by their primary. Take them early: a node that is slow for a moment loses all its primaries.
+fn thirds(nodes: &[Node], keys: usize) -> Vec<BTreeSet<Vec<u8>>> {
+    let names = Vec::from_iter((0..keys).map(|key| format!("key:{key}").into_bytes()));
+    until("each node is the primary of a third", || {
+        let ports = primaries(&nodes[0], names.iter().map(Vec::as_slice));
+        let third = |node: &Node| {
+            let own = names.iter().zip(&ports).filter(|(_, port)| **port == node.resp.port());
+            Some(BTreeSet::from_iter(own.map(|(name, _)| name.clone()))).filter(|own| own.len() > keys / 5)
+        };
+        nodes.iter().map(third).collect()
+    })
+}
+
+/// None of the [`thirds`] has far fewer of these keys than the others.
 #[track_caller]
-fn assert_even(nodes: &[Node], keys: &BTreeSet<Vec<u8>>) {
-    let ports = primaries(&nodes[0], keys.iter().map(Vec::as_slice));
-    let counts: Vec<usize> =
-        nodes.iter().map(|n| ports.iter().filter(|port| **port == n.resp.port()).count()).collect();
+fn assert_even(thirds: &[BTreeSet<Vec<u8>>], keys: &BTreeSet<Vec<u8>>) {
+    let counts = Vec::from_iter(thirds.iter().map(|third| third.intersection(keys).count()));
     assert!(counts.iter().all(|count| *count > keys.len() / 6), "{counts:?}");
+}
+
+/// The last node comes within its limit of a MiB, and the cache stays nearly full and even.
+#[track_caller]
+fn assert_shrinks_evenly(nodes: &[Node], thirds: &[BTreeSet<Vec<u8>>]) {
+    until("the replica is within its new limit", || (memory(&nodes[2]) <= MIB).then_some(()));
+    let kept = equal_keys(nodes);
+    assert!(kept.len() > PER_MIB * 2 / 3, "{}", kept.len());
+    assert_even(thirds, &kept);
 }
 
 #[test]
@@ -91,6 +113,7 @@ fn a_full_cache_takes_writes_under_each_policy_and_its_copies_stay_equal() {
     let nodes = cluster([&["--maxmemory", "1mb"]; 3]);
     let evicted = || nodes.iter().map(|node| node.metric("gridkv_evicted_keys_total")).sum::<f64>() as usize;
     let policies = "allkeys-lru allkeys-lfu allkeys-random volatile-lru volatile-lfu volatile-random volatile-ttl";
+    let thirds = thirds(&nodes, policies.split(' ').count() * 2 * PER_MIB);
     for (round, policy) in policies.split(' ').enumerate() {
         configure(&nodes, &format!("maxmemory-policy {policy}"));
         let written = (round + 1) * 2 * PER_MIB;
@@ -100,7 +123,7 @@ fn a_full_cache_takes_writes_under_each_policy_and_its_copies_stay_equal() {
             Some(equal_keys(&nodes)).filter(|kept| kept.len() + evicted() == written)
         });
         assert!(kept.len() > PER_MIB * 3 / 4, "{policy}: only {} keys are left", kept.len());
-        assert_even(&nodes, &kept);
+        assert_even(&thirds, &kept);
     }
     let info = ask(&mut nodes[1].connect(), "INFO memory");
     assert!(String::from_utf8_lossy(info.bytes()).contains("maxmemory_policy_halted:\r\n"));
@@ -116,20 +139,45 @@ fn the_smallest_replica_sets_the_limit_and_its_own_shards_are_not_drained_first(
     let nodes = cluster([&["--cores", "2"], &["--maxmemory", "64mb"], &["--maxmemory", "4mb"]]);
     configure(&nodes, "maxmemory-policy allkeys-lfu");
     let mut client = nodes[0].connect();
+    let thirds = thirds(&nodes, 20 * 500);
     for part in 0..20 {
         write(&mut client, part * 500..(part + 1) * 500);
         assert!(memory(&nodes[2]) <= 4 * MIB + MIB / 2, "{} bytes", memory(&nodes[2]));
     }
     let kept = equal_keys(&nodes);
     assert!(kept.len() > 3 * PER_MIB, "{}", kept.len());
-    assert_even(&nodes, &kept);
+    assert_even(&thirds, &kept);
 
     // No client writes now, so the replica must tell its primaries by itself.
     configure(&nodes[2..], "maxmemory 1mb");
-    until("the replica is within its new limit", || (memory(&nodes[2]) <= MIB).then_some(()));
-    let kept = equal_keys(&nodes);
-    assert!(kept.len() > PER_MIB * 2 / 3, "{}", kept.len());
-    assert_even(&nodes, &kept);
+    assert_shrinks_evenly(&nodes, &thirds);
+}
+
+/// After a failover, the replica answers its new primaries before it takes their evictions.
+#[test]
+fn primaries_do_not_evict_again_for_a_full_replica_that_is_behind() {
+    let nodes = cluster([LFU; 3]);
+    let thirds = thirds(&nodes, 4 * PER_MIB);
+    write(&mut nodes[0].connect(), 0..4 * PER_MIB);
+    configure(&nodes[2..], "maxmemory 1mb");
+    nodes[2].signal(libc::SIGSTOP);
+    let led = || nodes[..2].iter().map(|node| node.metric("gridkv_cluster_log_primaries") as u64).sum::<u64>();
+    until("the others have all primaries", || (led() == SHARDS).then_some(()));
+    nodes[2].signal(libc::SIGCONT);
+    assert_shrinks_evenly(&nodes, &thirds);
+}
+
+/// The first node is late because it gets its policy late.
+#[test]
+fn a_primary_that_evicts_late_does_not_drain_the_others() {
+    let nodes = cluster([&[], LFU, LFU]);
+    let thirds = thirds(&nodes, 4 * PER_MIB);
+    write(&mut nodes[0].connect(), 0..4 * PER_MIB);
+    configure(&nodes[2..], "maxmemory 1mb");
+    // The delay is the fault that is tested.
+    std::thread::sleep(Duration::from_secs(5));
+    configure(&nodes[..1], "maxmemory-policy allkeys-lfu");
+    assert_shrinks_evenly(&nodes, &thirds);
 }
 
 #[test]

@@ -9,7 +9,9 @@
 //! - A primary whose shards have more keys than the others here evicts a little **below** the ceiling. That evens out
 //!   what chance and delay make uneven.
 //! - An excess, as after a lower `maxmemory`, goes in **steps**. In each a primary evicts its share of it. The next
-//!   step waits for an echo, so that nobody evicts again for a report that is old, or while the others have not.
+//!   step waits until the replica has those evictions and has told its room again. That report may still lack the last
+//!   step of other primaries, so steps are small.
+//! - A primary that is far ahead of the others **waits** for them, because even its least step costs a key.
 //!
 //! Replicas also send samples of their reads, or keys that are read only there would look unused.
 //!
@@ -32,6 +34,11 @@ const ANY_ROOM: i64 = i64::MAX;
 const NO_CEILING: u64 = u64::MAX;
 /// The shortest time between two steps.
 const STEP_MS: Millis = 20;
+/// All primaries together evict at most this part of the memory in one step, as a divisor.
+const STEP_PART: u64 = 8;
+/// Below this density a primary waits for the others, but only for so long: their policy may evict nothing.
+const FAR_AHEAD: f64 = 0.5;
+const AHEAD_MS: Millis = 10_000;
 /// The shortest time between two samples of reads.
 const SAMPLE_MS: Millis = 10;
 /// A primary evicts at most this part below the ceiling, as a divisor: when its shards have a quarter more keys.
@@ -87,6 +94,10 @@ pub(super) struct SharedMemory {
     stepped_at: Millis,
     /// The round whose echo the next step waits for.
     asked_round: Option<u64>,
+    /// The last index of each shard at that round.
+    asked_ends: Vec<u64>,
+    /// Since when there is an excess, and this core is far ahead.
+    ahead_since: Option<Millis>,
     sampled_at: Millis,
     /// The node whose room sets the ceiling, unless this core's own limit does.
     pub(super) fullest: Option<NodeNo>,
@@ -99,6 +110,8 @@ impl Default for SharedMemory {
             floor: NO_CEILING,
             stepped_at: 0,
             asked_round: None,
+            asked_ends: Vec::new(),
+            ahead_since: None,
             sampled_at: 0,
             fullest: None,
         }
@@ -140,18 +153,30 @@ impl SharedMemory {
         }
         let level = self.shares.level(ceiling);
         if used <= level {
-            (self.floor, self.asked_round) = (level, None);
-        } else if is_due && self.has_heard(links, ceiling) {
-            self.floor = used - self.shares.part_of((used - level).div_ceil(spread as u64));
+            (self.floor, self.asked_round, self.ahead_since) = (level, None, None);
+        } else if is_due && !self.is_evicting(store) && self.has_heard(links, ceiling, shards) && !self.waits(now) {
+            let excess = (used - level).div_ceil(spread as u64).min(used / STEP_PART);
+            (self.floor, self.asked_round) = (used - self.shares.part_of(excess), None);
         }
         // Between two steps each write evicts what it takes.
         store.share_limit(Some((ceiling, level.max(self.floor.min(used)))));
         used > level && self.shares.evictable > 0.0
     }
 
+    /// Whether much of the last step is still to be done. Writes keep the store a little above the floor.
+    fn is_evicting(&self, store: &Store) -> bool {
+        store.budget().owes_room() && store.needed_bytes().saturating_sub(self.floor) > self.floor / MARGIN
+    }
+
+    /// Whether this core leaves the next step to the other primaries.
+    fn waits(&mut self, now: Millis) -> bool {
+        self.ahead_since = (self.shares.density < FAR_AHEAD).then_some(self.ahead_since.unwrap_or(now));
+        self.ahead_since.is_some_and(|since| now < since + AHEAD_MS)
+    }
+
     /// Whether the cores that a step concerns have answered since the last one, which asks them again. Those are the
     /// full replicas; or, if this core is the full one, its other primaries, which must keep up.
-    fn has_heard(&mut self, links: &mut CoreLinks, ceiling: u64) -> bool {
+    fn has_heard(&mut self, links: &mut CoreLinks, ceiling: u64, shards: &[LoggedShard]) -> bool {
         let (round, mut has_heard) = (links.round(), true);
         let concerns = |link: &CoreLink| match self.fullest {
             Some(_) => link.leads && link.ceiling == Some(ceiling),
@@ -161,10 +186,13 @@ impl SharedMemory {
             has_heard &= self.asked_round.is_some_and(|asked| link.echoed_round >= asked) && !link.is_stalled;
             link.wants_echo = true;
         }
-        if has_heard || self.asked_round.is_none() {
+        if self.asked_round.is_none() {
             self.asked_round = Some(round);
+            self.asked_ends = shards.iter().map(|shard| shard.copy.log.last().index).collect();
         }
-        has_heard
+        // An echo does not wait for records, as when the replica lacks the map of a failover.
+        let lags = |node| shards.iter().zip(&self.asked_ends).any(|(shard, end)| lacks_record(shard, node, *end));
+        has_heard && !self.fullest.is_some_and(lags)
     }
 
     /// Whether a primary has been told another room than this core has.
@@ -189,6 +217,18 @@ impl SharedMemory {
         }
         room
     }
+}
+
+/// Whether a node follows this core in a shard, and is not known to have the record with that index.
+fn lacks_record(shard: &LoggedShard, replica: NodeNo, index: u64) -> bool {
+    let Some(primary) = shard.as_primary() else { return false };
+    let (last, mut lacks) = (shard.copy.log.last().index, false);
+    // Counted from the next record, only a replica that has not answered has no lag.
+    primary.followers.add_lags(0, last + 1, |node, lag| {
+        let holds = if lag.records == 0 { 0 } else { last + 1 - lag.records };
+        lacks |= node == replica && holds < index.min(last);
+    });
+    lacks
 }
 
 #[inline]
