@@ -169,6 +169,13 @@ fn two_keys_led_by(node: &Node) -> [String; 2] {
     })
 }
 
+/// A core sends a part of a long record in each turn while its link has room, and each look at it takes a turn.
+fn until_nothing_more_is_sent(node: &Node) {
+    let sent = || node.metric("gridkv_cluster_log_sections_total") as u64;
+    let mut before = sent();
+    until("the links are full", || (std::mem::replace(&mut before, sent()) == before).then_some(()));
+}
+
 #[test]
 fn wait_speaks_about_the_writes_of_its_connection_and_fails_if_a_failover_has_undone_one() {
     const UNDONE: &str = "ERR a failover has undone a write";
@@ -182,14 +189,16 @@ fn wait_speaks_about_the_writes_of_its_connection_and_fails_if_a_failover_has_un
         let key = format!("{tag}{:?}", SystemTime::now().duration_since(UNIX_EPOCH).unwrap());
         says(keeper, &format!("SET {key}kept v"), "OK");
         says(&mut members.nodes[0].connect(), &format!("INCR {key}behind"), "1");
-        // A long value fills the links to the frozen replicas, so that the last write stays on its primary.
         signal(&[1, 2], libc::SIGSTOP);
+        // This comes first, because frozen replicas count only until their node is found to be silent.
+        filler.call(&["SET", &other, "v"]);
+        let others = shown(&ask(idle, "WAIT 2 20000"));
+        // A long value fills the links to the frozen replicas, so that the last write stays on its primary.
         filler.call(&["SET", &other, &"v".repeat(3 << 20)]);
-        // That takes some turns. If it has not happened yet, the write survives, and all is tried again.
-        ask(filler, "WAIT 2 50");
+        until_nothing_more_is_sent(&members.nodes[0]);
         let is_written = loser.call(&["SET", &key, "v"]) == Reply::ok();
         says(loser, "CLIENT CONSISTENCY all", "OK");
-        let (own, others) = (shown(&ask(loser, "WAIT 2 20")), shown(&ask(idle, "WAIT 2 20000")));
+        let own = shown(&ask(loser, "WAIT 2 20"));
         says(loser, "CLIENT CONSISTENCY one", "OK");
         signal(&[0], libc::SIGSTOP);
         signal(&[1, 2], libc::SIGCONT);
