@@ -125,8 +125,14 @@ pub(super) async fn ask<T: DeserializeOwned>(
     about: &Inquiry,
     patience: Duration,
 ) -> Vec<(Member, T)> {
+    let mut found = answers_of(core, &members, about, patience).await;
+    let read = |member: Member| serde_json::from_value(found.remove(&member.no)?).ok().map(|found| (member, found));
+    members.into_iter().filter_map(read).collect()
+}
+
+async fn answers_of(core: &CoreRc, members: &[Member], about: &Inquiry, patience: Duration) -> BTreeMap<NodeNo, Value> {
     if members.is_empty() {
-        return Vec::new();
+        return BTreeMap::new();
     }
     // The link to a member takes only so many messages at once.
     let _permit = core.topology.inquiries.take().await;
@@ -147,8 +153,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
         found.extend(future::or(async { told.recv_async().await.ok() }, pause).await);
     }
     with_control(core, |control| control.inquiries.awaited.remove(&id));
-    let read = |member: Member| serde_json::from_value(found.remove(&member.no)?).ok().map(|found| (member, found));
-    members.into_iter().filter_map(read).collect()
+    found
 }
 
 /// Asks all other members, from any core.

@@ -222,7 +222,8 @@ fn start_thread<T: Send + 'static>(
     let place = core.state.borrow().kept.as_ref().map(|kept| kept.log.borrow().place().clone()).ok_or(GIVEN_UP)?;
     let (end, ended) = flume::bounded(1);
     // The client may have gone.
-    let thread = thread::Builder::new().name("gridkv-backup".to_owned()).spawn(move || drop(end.send(work(&place))));
+    let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(end.send(work(&place))));
+    let thread = thread::Builder::new().name("gridkv-backup".to_owned()).spawn(work);
     thread.map(|_| ended).map_err(|error| format!("no thread can be started: {error}"))
 }
 

@@ -2,7 +2,11 @@
 //!
 //! The question is code. It travels through the other core's inbox and runs there between two turns, with exclusive
 //! access to that core's state. All cores work at the same time. The asking task awaits and blocks nothing.
+//!
+//! A hundred places ask, and generic code is compiled for each of them. So answers travel without their type, and the
+//! functions that send and wait are not generic.
 
+use std::any::Any;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -15,19 +19,38 @@ use crate::cores::{Core, CoreRc};
 /// The error for a client if a core no longer answers.
 pub(crate) const STOPPING: &str = "ERR this node is stopping";
 
+type AnyAnswer = Box<dyn Any + Send>;
+type AnyQuestion = Box<dyn FnOnce(&CoreRc) -> AnyAnswer + Send>;
+
+fn untyped<T: Send + 'static>(f: impl FnOnce(&CoreRc) -> T + Send + 'static) -> AnyQuestion {
+    Box::new(move |core| Box::new(f(core)))
+}
+
+fn typed<T: 'static>(answer: AnyAnswer) -> T {
+    *answer.downcast().expect("an answer has the type of its question")
+}
+
 /// Runs `f` on every core and collects the answers in core order. Omits cores that are gone because the node stops.
-pub(crate) async fn each_core<T: Send + 'static>(
+pub(crate) fn each_core<T: Send + 'static>(
     core: &CoreRc,
     f: impl Fn(&CoreRc) -> T + Clone + Send + 'static,
-) -> Vec<T> {
+) -> impl Future<Output = Vec<T>> {
+    all_typed(ask_each(core, Box::new(move || untyped(f.clone()))))
+}
+
+async fn all_typed<T: 'static>(answers: impl Future<Output = Vec<AnyAnswer>>) -> Vec<T> {
+    answers.await.into_iter().map(typed).collect()
+}
+
+async fn ask_each(core: &CoreRc, copy: Box<dyn Fn() -> AnyQuestion>) -> Vec<AnyAnswer> {
     let mut pending = Vec::with_capacity(core.topology.cores());
     for to in (0..core.topology.cores()).filter(|&to| to != core.id.index()) {
         let (answer, receiver) = oneshot::channel();
         // Not through this core's inbox: the metrics are gathered here, and would count their own answers as its depth.
-        core.topology.inboxes[to].send(question(f.clone(), move |_, found| drop(answer.send(found)))).await;
+        core.topology.inboxes[to].send(question(copy(), move |_, found| drop(answer.send(found)))).await;
         pending.push(receiver);
     }
-    let mut own = Some(f(core));
+    let mut own = Some(copy()(core));
     let mut answers = Vec::with_capacity(core.topology.cores());
     for answer in pending {
         if answers.len() == core.id.index() {
@@ -54,10 +77,14 @@ pub(crate) async fn on_core<T: Send + 'static>(
     to: usize,
     f: impl FnOnce(&CoreRc) -> T + Send + 'static,
 ) -> Option<T> {
-    let (from, (answer, receiver)) = (core.id, oneshot::channel());
-    if to == from.index() {
+    if to == core.id.index() {
         return Some(f(core));
     }
+    ask_sibling(core, to, untyped(f)).await.map(typed)
+}
+
+async fn ask_sibling(core: &CoreRc, to: usize, f: AnyQuestion) -> Option<AnyAnswer> {
+    let (from, (answer, receiver)) = (core.id, oneshot::channel());
     core.topology.inboxes[to].send(question(f, move |core, found| core.answer_task(from, answer, found))).await;
     receiver.await.ok()
 }
@@ -91,9 +118,13 @@ impl Core {
 pub(crate) async fn in_thread<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
+    ask_thread(Box::new(move || Box::new(work()))).await.and_then(typed)
+}
+
+async fn ask_thread(work: Box<dyn FnOnce() -> AnyAnswer + Send>) -> io::Result<AnyAnswer> {
     let (tell, told) = oneshot::channel();
     std::thread::Builder::new().name("gridkv-file".into()).spawn(move || drop(tell.send(work())))?;
-    told.await.map_err(io::Error::other)?
+    told.await.map_err(io::Error::other)
 }
 
 /// A panic in `f` ends only this question, not the core. The asking task sees that no answer came.

@@ -5,13 +5,14 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::Poll;
 
 use slab::Slab;
 
-type TaskCell = RefCell<Option<Pin<Box<dyn Future<Output = ()>>>>>;
+use super::BoxedWork;
+
+type TaskCell = RefCell<Option<BoxedWork>>;
 
 thread_local! {
     static TASKS: RefCell<Slab<Weak<TaskCell>>> = const { RefCell::new(Slab::new()) };
@@ -33,8 +34,8 @@ impl Drop for ListedTask {
 }
 
 /// `work`, which [`drop_tasks`] can end.
-pub(super) fn listed(work: impl Future<Output = ()> + 'static) -> impl Future<Output = ()> {
-    let cell: Rc<TaskCell> = Rc::new(RefCell::new(Some(Box::pin(work))));
+pub(super) fn listed(work: BoxedWork) -> impl Future<Output = ()> {
+    let cell: Rc<TaskCell> = Rc::new(RefCell::new(Some(work)));
     let place = TASKS.with_borrow_mut(|tasks| tasks.insert(Rc::downgrade(&cell)));
     let task = ListedTask(cell, place);
     poll_fn(move |cx| task.poll(cx))

@@ -14,6 +14,7 @@ mod uring;
 
 use std::future::Future;
 use std::os::fd::{AsFd, OwnedFd};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,9 @@ const BACKGROUND_SHARES: u32 = 50;
 const FOREGROUND_SHARES: u32 = 1000;
 /// A longer time could not be added to the clock.
 const LONGEST_SLEEP: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
+/// The work of a task. Both executors are compiled once for this type, not once for each future.
+type BoxedWork = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The executor of the thread that created it.
 pub(crate) enum Executor {
@@ -52,6 +56,7 @@ impl Executor {
 
     /// Runs `main` to its end, and other tasks meanwhile. Tasks that are left go on at the next call.
     pub(crate) fn run(&self, main: impl Future<Output = ()> + 'static) {
+        let main = Box::pin(main);
         match self {
             Executor::Uring(executor) => executor.run(main),
             Executor::Poll(executor) => executor.run(main),
@@ -68,7 +73,10 @@ impl Executor {
 /// Runs `work` as a task of this core. It may begin before this function returns: a caller that holds a borrow
 /// must use [`spawn_later`].
 pub(crate) fn spawn(work: impl Future<Output = ()> + 'static) {
-    let work = agenda::counted(work);
+    spawn_boxed(Box::pin(agenda::counted(work)));
+}
+
+fn spawn_boxed(work: BoxedWork) {
     match poll::current() {
         Some(scheduler) => scheduler.spawn(work, poll::TaskClass::Foreground),
         None => uring::spawn(leftovers::listed(work)),
@@ -78,7 +86,7 @@ pub(crate) fn spawn(work: impl Future<Output = ()> + 'static) {
 /// As [`spawn`], for a task that does nothing when it is woken: [`quiet_until`] does not count it.
 pub(crate) fn spawn_inert(work: impl Future<Output = ()> + 'static) {
     match poll::current() {
-        Some(scheduler) => scheduler.spawn(work, poll::TaskClass::Foreground),
+        Some(scheduler) => scheduler.spawn(Box::pin(work), poll::TaskClass::Foreground),
         None => uring::spawn(work),
     }
 }
@@ -89,7 +97,7 @@ pub(crate) fn spawn_later(work: impl Future<Output = ()> + 'static) {
     spawn(later(Box::pin(work)));
 }
 
-async fn later(work: impl Future<Output = ()>) {
+async fn later(work: BoxedWork) {
     yield_now().await;
     work.await;
 }
@@ -120,7 +128,7 @@ impl BackgroundQueue {
 
     /// As [`spawn_later`], in this queue.
     pub(crate) fn spawn_later(self, work: impl Future<Output = ()> + 'static) {
-        let work = agenda::counted(later(work));
+        let work = Box::pin(agenda::counted(later(Box::pin(work))));
         match (self.0, poll::current()) {
             (Some(queue), _) => queue.spawn(leftovers::listed(work)),
             (None, scheduler) => scheduler.expect("a queue stays on its core").spawn(work, poll::TaskClass::Background),

@@ -14,10 +14,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +28,7 @@ use gridkv_net::system::{AlarmEnds, alarm, silence_alarm};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use slab::Slab;
 
-use super::{BACKGROUND_SHARES, FOREGROUND_SHARES};
+use super::{BACKGROUND_SHARES, BoxedWork, FOREGROUND_SHARES};
 
 /// How often the descriptor is checked while tasks keep the thread busy.
 const BETWEEN_CHECKS: Duration = Duration::from_micros(50);
@@ -94,7 +93,7 @@ impl Wake for TaskWaker {
 }
 
 struct LocalTask {
-    future: Pin<Box<dyn Future<Output = ()>>>,
+    future: BoxedWork,
     state: Arc<TaskWaker>,
     waker: Waker,
 }
@@ -131,12 +130,12 @@ impl<F: FnMut()> Drop for AtEnd<F> {
 
 impl Scheduler {
     /// Adds a task, which begins after the caller has awaited.
-    pub(super) fn spawn(&self, work: impl Future<Output = ()> + 'static, class: TaskClass) {
+    pub(super) fn spawn(&self, work: BoxedWork, class: TaskClass) {
         let mut tasks = self.tasks.borrow_mut();
         let place = tasks.vacant_entry();
         let name = TaskName { place: place.key(), serial: self.next_serial(), class };
         let state = Arc::new(TaskWaker { name, is_queued: AtomicBool::new(true), door: self.door.clone() });
-        place.insert(Some(LocalTask { future: Box::pin(work), waker: state.clone().into(), state }));
+        place.insert(Some(LocalTask { future: work, waker: state.clone().into(), state }));
         self.queue(name);
     }
 
@@ -262,14 +261,14 @@ impl PollExecutor {
         Ok(PollExecutor(scheduler))
     }
 
-    pub(super) fn run(&self, main: impl Future<Output = ()> + 'static) {
+    pub(super) fn run(&self, main: BoxedWork) {
         let (scheduler, has_ended) = (&*self.0, Rc::new(Cell::new(false)));
         let ends = has_ended.clone();
         let main = async move {
             main.await;
             ends.set(true);
         };
-        scheduler.spawn(main, TaskClass::Foreground);
+        scheduler.spawn(Box::pin(main), TaskClass::Foreground);
         let mut now = Instant::now();
         let (mut background_from, mut next_check) = (now, now);
         while !has_ended.get() {

@@ -38,7 +38,7 @@ impl UringExecutor {
         made.map(UringExecutor).map_err(|error| error.to_string())
     }
 
-    pub(super) fn run(&self, main: impl Future<Output = ()>) {
+    pub(super) fn run(&self, main: super::BoxedWork) {
         self.0.run(main);
     }
 }

@@ -8,6 +8,7 @@
 //! Not here: keeping the computations (`store/collections/prepared.rs`), and holding requests back (the driver).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::task::Poll;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -41,6 +42,10 @@ pub(super) fn leave(
     ctx: &mut CommandContext<'_>,
     work: impl Future<Output = ComputedResult<CollectionDraft>> + 'static,
 ) {
+    leave_boxed(ctx, Box::pin(work));
+}
+
+fn leave_boxed(ctx: &mut CommandContext<'_>, work: Pin<Box<dyn Future<Output = ComputedResult<CollectionDraft>>>>) {
     leave_all(ctx, async move { work.await.map(|(draft, parts)| (vec![draft], parts)) });
 }
 

@@ -7,7 +7,7 @@
 //! The functions here are the last thing that a command calls: it writes nothing after them.
 
 use std::ops::Range;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 
 use super::failure::CommandFailure;
 use super::{CommandContext, ahead};
@@ -148,6 +148,14 @@ pub(super) fn compute(
     elements: usize,
     work: impl Future<Output = Result<ReplyParts, CommandFailure>> + Send + 'static,
 ) -> Result<(), CommandFailure> {
+    compute_boxed(ctx, elements, Box::pin(work))
+}
+
+fn compute_boxed(
+    ctx: &mut CommandContext<'_>,
+    elements: usize,
+    mut work: Pin<Box<dyn Future<Output = Result<ReplyParts, CommandFailure>> + Send>>,
+) -> Result<(), CommandFailure> {
     // `SORT` and `GEORADIUS` count as writes even if they store nothing, so their replies may have to be whole.
     if ahead::is_dry_run(ctx) {
         if ctx.out.encoded(&[]) {
@@ -157,7 +165,7 @@ pub(super) fn compute(
     } else if let Some(result) = ahead::take_all(ctx) {
         return result.map(|(_, parts)| reply_parts(ctx.out, elements, parts));
     }
-    let (mut work, mut computed) = (Box::pin(work), None);
+    let mut computed = None;
     if let Some(result) = advance(work.as_mut(), SHORT_WORK / STEP) {
         return result.map(|parts| reply_parts(ctx.out, elements, parts));
     }

@@ -66,14 +66,16 @@ pub(super) async fn change<T: Send + 'static>(
     plan: impl Fn(&CoreRc, &CatalogChange) -> Result<(CatalogChange, T), String> + Send + 'static,
 ) -> Result<T, Refused> {
     // Without a catalog, the change would begin one that has nothing else.
-    change_or_begin(core, caller, move |core, all| plan(core, all.ok_or(ENDED)?)).await
+    change_or_begin(core, caller, Box::new(move |core, all| plan(core, all.ok_or(ENDED)?))).await
 }
+
+type CatalogPlan<T> = Box<dyn Fn(&CoreRc, Option<&CatalogChange>) -> Result<(CatalogChange, T), String> + Send>;
 
 /// The same for a plan that is also asked if the cluster has no catalog.
 async fn change_or_begin<T: Send + 'static>(
     core: &CoreRc,
     caller: &Caller,
-    plan: impl Fn(&CoreRc, Option<&CatalogChange>) -> Result<(CatalogChange, T), String> + Send + 'static,
+    plan: CatalogPlan<T>,
 ) -> Result<T, Refused> {
     // A change may wait for seconds, and must not undo one that has taken its caller's rights meanwhile.
     let admitted = caller.user.clone().map(|user| (standing(core, &user), user));

@@ -140,7 +140,7 @@ pub(in crate::commands) async fn share(
     }
     differences.sort_by_key(|(node, _)| *node);
     if is_ordered {
-        change_or_begin(core, caller, all_of_this_node).await?;
+        change_or_begin(core, caller, Box::new(all_of_this_node)).await?;
     }
     let differences = Vec::from_iter(differences.iter().map(|(node, text)| json!({ "node": node, "change": text })));
     Ok(json!({ "shared": is_ordered, "from": own_address(view), "differences": differences }))
