@@ -50,7 +50,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Measures GridKV and other key-value servers under load.
 #[derive(Debug, Parser)]
-#[command(name = "gridkv-bench", version, max_term_width = 100)]
+#[command(name = "gridkv-bench", version = env!("BUILD_VERSION"), max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

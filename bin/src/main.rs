@@ -93,9 +93,8 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     let deaf = |error| Refusal::new(format!("cannot listen for signals: {error}"));
     let hangups = Hangups::listen().map_err(deaf)?;
     logging::start(&settings.log_level, settings.log_format);
-    if let Some(fitted) = &settings.fitted {
-        tracing::info!("{fitted}");
-    }
+    let fitted = settings.fitted.map(|fitted| format!("; {fitted}")).unwrap_or_default();
+    tracing::info!("gridkv-node {} starts{fitted}", env!("BUILD_VERSION"));
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
@@ -107,6 +106,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
         give_memory_back: allocator::give_back,
         pages_with_holes: allocator::pages_with_holes,
         count_allocations: allocator::allocations,
+        build_commit: env!("BUILD_COMMIT"),
         is_whole_process: true,
         ..settings.config
     };

@@ -178,7 +178,7 @@ fn misunderstood(error: &clap::Error) -> ! {
 /// Defines the command line.
 pub(crate) fn command() -> Command {
     let mut command = Command::new("gridkv-node")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("BUILD_VERSION"))
         .about("An in-memory key-value server that speaks Redis's protocol: one thread per CPU core, nothing shared.")
         .after_help(
             "Every setting can also be an environment variable (GRIDKV_MAXMEMORY=4gb) or a line of the file that \

@@ -30,5 +30,6 @@ mod tiered;
 mod together;
 mod unix_socket;
 mod users;
+mod version;
 
 use gridkv_tests as support;

@@ -3,3 +3,4 @@
 mod code;
 mod commands;
 mod pages;
+mod publishing;
