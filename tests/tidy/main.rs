@@ -4,3 +4,4 @@ mod code;
 mod commands;
 mod pages;
 mod publishing;
+mod tiers;
