@@ -489,7 +489,7 @@ fn primary(to: &mut Section<'_>, link: &PrimaryLink, now: u64) -> i64 {
     if state != LinkState::Up {
         to.line("master_link_down_since_seconds", seconds_since(numbers.down_since));
     }
-    // A Sentinel must neither promote this node nor send clients to it: it has only the strings.
+    // A Sentinel must neither promote this node nor send clients to it: it feeds no replicas.
     to.line("slave_priority", 0);
     to.line("slave_read_only", 1);
     to.line("replica_announced", 0);

@@ -8,14 +8,14 @@
 //! ```
 //!
 //! It may send a node that follows to another primary. It may not make a node follow, which would wipe what was written
-//! since the switch, and not promote one, which has only strings and can feed no replica. It repeats such an order for
+//! since the switch, and not promote one, which can feed no replica. It repeats such an order for
 //! ever, so the whole transaction is refused: else all clients would be closed each time.
 
 use crate::request::packed::QueuedCommand;
 
 const FOLLOWS_NOBODY: &str = "ERR this node follows nobody, and a Sentinel may not replace its data: make the Sentinel \
                               forget it (SENTINEL RESET, or REMOVE)";
-const NO_PROMOTION: &str = "ERR a Sentinel may not promote this node: it has only strings, and feeds no replicas";
+const NO_PROMOTION: &str = "ERR a Sentinel may not promote this node: it feeds no replicas";
 
 /// Whether a Sentinel gives its connection this name.
 pub fn is_name(name: &str) -> bool {
