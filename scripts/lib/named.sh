@@ -5,6 +5,9 @@
 # Cargo chooses the features of each crate by the packages that a command names. With these it chooses as for the whole
 # workspace, and so compiles nothing twice. tests/features checks that.
 SAME_FEATURES=(--package gridkv-features --package gridkv-node --package gridkv-bench)
+# For --failed: a line for each test, and for each name whose programs are not built yet.
+FAILED_TESTS=$TARGET/test-logs/failed-tests
+UNFINISHED_NAMES=$TARGET/test-logs/unfinished-names
 
 # program_of FILE: nextest's name for the program that has the tests of this file.
 program_of() {
@@ -49,27 +52,28 @@ programs_with() {
     for file in $found; do program_of "$file"; done | sort -u
 }
 
-# build_programs PROGRAM...: builds them, and the node if one may start it. Sets TARGETS to cargo's flags for them.
+# build_programs PROGRAM...: builds them, and the node if one may start it. Sets BUILT to cargo's flags for them.
 build_programs() {
-    local program target libraries=() others=() starts_nodes=
+    local program name libraries=() others=() starts_nodes=
     for program; do
-        target=${program#*::}
+        name=${program#*::}
         case $program in
-        *::*/*) others+=("--${target%/*}" "${target#*/}") ;;
-        *::*) others+=(--test "$target") ;;
+        *::*/*) others+=("--${name%/*}" "${name#*/}") ;;
+        *::*) others+=(--test "$name") ;;
         *) libraries=(--lib) ;;
         esac
         case $program in gridkv-tests::* | gridkv::library) starts_nodes=1 ;; esac
         others+=(--package "${program%%::*}")
     done
-    TARGETS=("${SAME_FEATURES[@]}" "${libraries[@]}" "${others[@]}")
+    BUILT=("${SAME_FEATURES[@]}" "${libraries[@]}" "${others[@]}")
     [ -z "$starts_nodes" ] || build_node
-    "$CARGO" test --no-run "${TARGETS[@]}"
+    "$CARGO" test --no-run "${BUILT[@]}"
 }
 
 # run_named NAME...: the tests that have one of these in their names.
 run_named() {
     local name found programs=() filter='none()'
+    rm -f "$UNFINISHED_NAMES"
     for name; do
         found=
         [[ ! $name =~ ^[a-zA-Z0-9_]+(::[a-zA-Z0-9_]+)*(::)?$ ]] || found=$(programs_with "$name")
@@ -78,18 +82,46 @@ run_named() {
         mapfile -t -O ${#programs[@]} programs <<<"$found"
         filter+=" | test(~$name)"
     done
-    run_programs "$filter" "${programs[@]}"
+    # From here on --failed repeats them, also if they do not compile.
+    printf '%s\n' "$@" >"$UNFINISHED_NAMES"
+    build_programs "${programs[@]}"
+    found=$(list_tests "${BUILT[@]}" --run-ignored all --filterset "$filter")
+    rm "$UNFINISHED_NAMES"
+    for name; do
+        cut -d ' ' -f 2 <<<"$found" | grep -F -- "$name" >/dev/null || die "no test has '$name' in its name"
+    done
+    printf '%s\n' "$found" >>"$FAILED_TESTS"
+    run_listed "$found"
 }
 
-# run_listed TESTS: a line for each.
+# Runs the tests that have failed, or were named and have no result.
+run_failed() {
+    local programs found gone
+    [ -s "$FAILED_TESTS" ] || return 0
+    mapfile -t programs < <(cut -d ' ' -f 1 "$FAILED_TESTS" | sort -u)
+    build_programs "${programs[@]}"
+    filters_of "$(cat "$FAILED_TESTS")"
+    found=$(list_tests "${BUILT[@]}" --run-ignored all "${FILTERS[@]}")
+    gone=$(grep -vxF -- "$found" "$FAILED_TESTS") || true
+    [ -z "$gone" ] || skip_part "renamed or removed: ${gone//$'\n'/, }"
+    forget_tests "$gone"
+    run_listed "$found"
+}
+
+# forget_tests TESTS: --failed does not repeat these.
+forget_tests() {
+    { grep -vxF -- "$1" "$FAILED_TESTS" || true; } | sort -o "$FAILED_TESTS"
+}
+
+# run_listed TESTS: those that can run here. Their programs are built.
 run_listed() {
-    local programs
-    mapfile -t programs < <(cut -d ' ' -f 1 <<<"$1" | sort -u)
-    run_programs "$(filter_of "$1")" "${programs[@]}"
-}
-
-# run_programs FILTER PROGRAM...
-run_programs() {
-    build_programs "${@:2}"
-    run_tests "$1" "$1" "${TARGETS[@]}"
+    local ignored absent tests
+    filters_of "$1"
+    ignored=$(ignored_tests "${BUILT[@]}" "${FILTERS[@]}")
+    meet_needs "$ignored"
+    absent=$(cut -d ' ' -f 1,2 <<<"$ignored" | grep -vxF -- "$READY") || true
+    forget_tests "$absent"
+    tests=$(grep -vxF -- "$absent" <<<"$1") || skip "none of these tests can run here"
+    filters_of "$tests"
+    run_nextest "${BUILT[@]}" --run-ignored all "${FILTERS[@]}"
 }

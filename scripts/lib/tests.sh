@@ -6,7 +6,7 @@
 
 . "$ROOT/scripts/lib/needs.sh"
 
-# The exit code of nextest if all tests have run, and some have failed.
+# The exit code of nextest if tests have failed.
 TESTS_HAVE_FAILED=100
 
 # build_node [CARGO_FLAGS...]: the node that tests start. The test among the targets gives it their features.
@@ -22,25 +22,30 @@ nextest() {
     cargo-nextest nextest "$1" "${executor[@]}" "${@:2}"
 }
 
-# filter_of TESTS: nextest's filter for these lines.
-filter_of() {
-    awk 'NF { printf "binary_id(=%s) & test(=%s) | ", $1, $2 } END { print "none()" }' <<<"$1"
+# filters_of TESTS: sets FILTERS to nextest's flags for these lines. One argument could not hold a thousand tests.
+filters_of() {
+    mapfile -t FILTERS < <(awk 'BEGIN { print "--filterset=none()" }
+        NF { printf "--filterset=binary_id(=%s) & test(=%s)\n", $1, $2 }' <<<"$1")
 }
 
-# ignored_tests FILTER CARGO_FLAGS...: a line for each, with its reason. Only the program itself gives the reason, when
+# ignored_tests FLAGS...: a line for each, with its reason. Only the program itself gives the reason, when
 # it is asked to run the test.
 ignored_tests() {
-    local filter=$1 tests programs program path names
-    shift
-    tests=$(nextest list "$@" --cargo-quiet --message-format oneline --run-ignored only --filterset "$filter") || return
+    local tests programs program path names
+    tests=$(list_tests "$@" --run-ignored only) || return
     [ -n "$tests" ] || return 0
-    programs=$(nextest list "$@" --cargo-quiet --message-format oneline --list-type binaries-only --verbose) || return
+    programs=$(list_tests "$@" --list-type binaries-only --verbose) || return
     for program in $(cut -d ' ' -f 1 <<<"$tests" | uniq); do
         mapfile -t names < <(sed -n "s|^$program ||p" <<<"$tests")
         path=$(sed -n "s|^$program \[bin: \(.*\)\] \[build platform.*|\1|p" <<<"$programs")
         "$path" --exact "${names[@]}" --format pretty --color never |
             sed -nE "s|^test ([^ ]+).* \.\.\. ignored(, )?|$program \1 |p" || return
     done
+}
+
+# list_tests FLAGS...: a line for each test that run_nextest runs with these flags.
+list_tests() {
+    nextest list --profile quick --ignore-default-filter --cargo-quiet --message-format oneline "$@"
 }
 
 # run_nextest FLAGS...: runs tests, and keeps the list of the failed ones for `scripts/test --failed`.
@@ -55,26 +60,33 @@ run_nextest() {
             /^ *<(failure|error)/ { failed[test] }
             END { for (test in failed) print test }' "$FAILED_TESTS" "$report" | sort -o "$FAILED_TESTS"
         # The list stands for the step. Not so if the run was cut short, which leaves tests without a result.
-        if [ "$code" = "$TESTS_HAVE_FAILED" ] && [ -s "$FAILED_TESTS" ]; then return "$FAILED_AND_LISTED"; fi
+        if [ "$code" = "$TESTS_HAVE_FAILED" ] && [ -s "$FAILED_TESTS" ] &&
+            [ "$(grep -c '^ *<testcase name=' "$report")" = "$(list_tests "$@" | wc -l)" ]; then
+            return "$FAILED_AND_LISTED"
+        fi
     fi
     return "$code"
 }
 
-# run_tests PLAIN NEEDY CARGO_FLAGS...: the tests of the first filter that need nothing, and those of the second whose
-# needs can be met here. In the first, `default()` means the tests of the first tier.
+# run_tests FILTER CARGO_FLAGS...: the tests of the filter that need nothing, and all whose needs can be met here.
+# `default()` means the tests of the first tier.
 run_tests() {
-    local plain=$1 needy=$2 ignored
-    shift 2
-    ignored=$(ignored_tests "$needy" "$@")
+    local plain=$1 ignored
+    shift
+    ignored=$(ignored_tests "$@")
     meet_needs "$ignored"
-    run_nextest "$@" --run-ignored all --filterset "($plain) - ($(filter_of "$ignored")) | $(filter_of "$READY")"
+    filters_of "$ignored"
+    plain="($plain)$(printf ' - (%s)' "${FILTERS[@]#--filterset=}")"
+    filters_of "$READY"
+    run_nextest "$@" --run-ignored all --filterset "$plain" "${FILTERS[@]}"
 }
 
 # run_tests_that_need NEED CARGO_FLAGS...
 run_tests_that_need() {
     local ignored
-    ignored=$(ignored_tests 'all()' --workspace "${@:2}")
+    ignored=$(ignored_tests --workspace "${@:2}")
     IS_LONG_RUN=1 meet_needs "$(grep -F "$1" <<<"$ignored")"
     [ -n "$READY" ] || skip "no test that needs $1 can run here"
-    run_nextest --workspace "${@:2}" --run-ignored only --filterset "$(filter_of "$READY")"
+    filters_of "$READY"
+    run_nextest --workspace "${@:2}" --run-ignored only "${FILTERS[@]}"
 }

@@ -18,7 +18,7 @@ fn calls(client: &mut Client) -> usize {
 /// One client sends long commands on `key` at once. Another one asks all cores meanwhile, and so sees how many commands
 /// have run between two of its own.
 ///
-/// The pipeline is work for seconds, so a client that waits for a CPU misses little of it. Nobody waits for its end.
+/// The pipeline is work for seconds, so a client that waits for a CPU misses little of it.
 fn takes_turns(node: &Node, mut heavy: Client, key: &str) {
     let (mut other, mut seen) = (node.connect(), BTreeSet::from([0]));
     assert_eq!(heavy.call(&["SETBIT", key, "100000000", "1"]), Reply::Integer(0));
@@ -28,7 +28,9 @@ fn takes_turns(node: &Node, mut heavy: Client, key: &str) {
         seen.insert(calls(&mut other));
         (seen.len() > 12).then_some(())
     });
-    (0..12).for_each(|_| assert_eq!(heavy.receive(), Reply::Integer(1)));
+    // One bit in one byte makes the rest short.
+    assert_eq!(other.call(&["SET", key, "@"]), Reply::ok());
+    (0..COMMANDS).for_each(|_| assert_eq!(heavy.receive(), Reply::Integer(1)));
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub fn node_binary() -> &'static Path {
         let mut build = Command::new(env!("CARGO"));
         // Without a test among the targets, cargo would choose other features and compile the same crates again.
         build.args(["build", "--quiet", "--workspace", "--bin", "gridkv-node", "--test", "tidy"]).current_dir(root());
-        build.args((!cfg!(feature = "glommio")).then_some("--no-default-features"));
+        build.args(cfg!(all(feature = "glommio-ng", not(feature = "glommio"))).then_some("--no-default-features"));
         build.args(cfg!(feature = "glommio-ng").then_some("--features=glommio-ng"));
         // Cargo has set these for the test. A build script that watches them would run again.
         remove_variables(&mut build, &["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"]);
