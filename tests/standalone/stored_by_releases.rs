@@ -199,7 +199,6 @@ fn value_of(client: &mut Client, key: &[u8]) -> Vec<u8> {
 /// Asserts that the nodes list these keys and no others, and that the first one has their values and expiries.
 #[track_caller]
 fn assert_keys(nodes: &[&Node], expected: &Keys) {
-    let show = |(database, key): &(u8, Vec<u8>)| format!("{database} {}", key.escape_ascii());
     let mut listed = BTreeSet::new();
     for (node, database) in nodes.iter().flat_map(|node| (0..16).map(move |database| (node, database))) {
         let keys = in_database(node, database).call(&["KEYS", "*"]);
@@ -209,7 +208,16 @@ fn assert_keys(nodes: &[&Node], expected: &Keys) {
     let (missing, others): (Vec<_>, Vec<_>) =
         (names.difference(&listed).collect(), listed.difference(&names).collect());
     assert!(missing.is_empty() && others.is_empty(), "missing: {missing:#?}, too many: {others:#?}");
-    let mut client = nodes[0].connect();
+    assert_values(nodes[0], expected);
+}
+
+fn show((database, key): &(u8, Vec<u8>)) -> String {
+    format!("{database} {}", key.escape_ascii())
+}
+
+#[track_caller]
+fn assert_values(node: &Node, expected: &Keys) {
+    let mut client = node.connect();
     for (name @ (database, key), (value, expiry)) in expected {
         assert_eq!(client.call(&["SELECT", &database.to_string()]), Reply::ok());
         let found = [Reply::bulk(value_of(&mut client, key)), client.call(&[b"PEXPIRETIME", &key[..]])];
@@ -395,14 +403,14 @@ fn clusters_come_back_with_their_members_keys_functions_and_cursors() {
             let is_same = |life: &&Value| life["id"] == member["id"] && life["zone"] == member["flags"][1];
             assert!(!lives.is_empty() && lives.iter().all(|life| is_same(life) && life["cores"] == 1), "{found:#}");
         }
+        // With one copy each node lists only its own keys, so a key that moves between two lists is in neither.
+        assert_values(&nodes[0], &keys);
+        nodes.iter().for_each(|node| recording.assert_rules(node));
         assert_keys(&Vec::from_iter(&nodes), &keys);
         for (node, cursor) in nodes.iter().zip(recording.about["cursors"].as_array().into_iter().flatten()) {
             assert_feed_goes_on(node, cursor);
         }
-        for node in &nodes {
-            recording.assert_catalog(node);
-            recording.assert_rules(node);
-        }
+        nodes.iter().for_each(|node| recording.assert_catalog(node));
         let is_on_disk = !keys.is_empty();
         write_over(&nodes[1], &mut keys);
         if is_on_disk {
