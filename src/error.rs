@@ -372,6 +372,9 @@ pub enum StartError {
         /// The address of one core.
         addr: SocketAddr,
     },
+    /// The node has joined its cluster, and has then obeyed `admin shutdown`. Nothing is wrong; do not start it again.
+    #[error("an operator has shut the cluster down while this node was starting")]
+    ShutDown,
 }
 
 impl From<DiskError> for Error {
@@ -453,6 +456,7 @@ impl StartError {
             StartError::DirectoryInUse { .. } => "stop the other node, or give this one another directory".into(),
             StartError::Directory { hint, .. } | StartError::Data { hint, .. } => hint.as_str().into(),
             StartError::Backend { .. } | StartError::Executor { .. } | StartError::Os { .. } => return None,
+            StartError::ShutDown => return None,
         })
     }
 }

@@ -43,7 +43,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use gridkv::config::{Config, TlsMode, format_size, is_on_disk};
-use gridkv::{Builder, Error, GridKv};
+use gridkv::{Builder, Error, GridKv, StartError};
 use refusal::Refusal;
 use reload::Hangups;
 use settings::{Order, Settings};
@@ -123,6 +123,11 @@ fn run(settings: Settings) -> Result<(), Refusal> {
         drop(starter.send(End::Started(Box::new(started.unwrap_or(Err(Error::Panicked))))));
     });
     let db = match ends.recv().expect("the thread that watches signals holds a sender for ever") {
+        // A service manager would start the node again after a failure.
+        End::Started(started) if matches!(*started, Err(Error::Start(StartError::ShutDown))) => {
+            tracing::info!("stopped before the node was ready");
+            return Ok(());
+        }
         End::Started(started) => (*started).map_err(Refusal::from)?,
         End::Signal(signal) => {
             tracing::info!(signal = name_of(signal), "stopped before the node was ready");

@@ -453,7 +453,7 @@ impl ControlDriver {
     fn look_whether_to_end(&mut self, part: &ClusterPart, lifecycle: &Lifecycle, orders: &mut ControlOrders) {
         let mono = self.now().mono;
         if self.shutdown.is_due(mono) {
-            return lifecycle.stop();
+            return lifecycle.shut_down();
         }
         let Some(stopping) = &mut self.stopping else { return };
         let now = Instant::now();

@@ -13,6 +13,7 @@ pub(crate) struct Lifecycle {
     /// One per core; a core checks this struct after its signal was posted.
     signals: Box<[Arc<Signal>]>,
     stop: AtomicBool,
+    is_shut_down: AtomicBool,
     /// See [`Lifecycle::is_ready`].
     ready: AtomicBool,
     opening: AtomicBool,
@@ -34,6 +35,7 @@ impl Lifecycle {
         Lifecycle {
             signals,
             stop,
+            is_shut_down: AtomicBool::new(false),
             ready,
             opening: AtomicBool::new(false),
             in_trouble,
@@ -51,6 +53,17 @@ impl Lifecycle {
                 signal.post();
             }
         }
+    }
+
+    /// Stops the node because an operator shuts its cluster down.
+    pub(crate) fn shut_down(&self) {
+        self.is_shut_down.store(true, Ordering::Release);
+        self.stop();
+    }
+
+    /// Whether that is why it stops.
+    pub(crate) fn is_shut_down(&self) -> bool {
+        self.is_shut_down.load(Ordering::Acquire)
     }
 
     /// Stops the node because it cannot go on. Callers that wait for its end get the reason.

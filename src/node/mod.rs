@@ -304,9 +304,12 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
     if listens_late {
         topology.lifecycle.set_opening(true);
         stage.enter("this node is getting the users and settings of its cluster");
-        get_catalog(&running.topology)?;
-        stage.enter("this node is opening its ports");
-        listen(&running.topology, addresses)?;
+        let opened = get_catalog(&topology).and_then(|()| {
+            stage.enter("this node is opening its ports");
+            listen(&topology, addresses)
+        });
+        // A member obeys `admin shutdown` also now. Its cores then end, and leave these steps undone.
+        opened.map_err(|error| if topology.lifecycle.is_shut_down() { StartError::ShutDown.into() } else { error })?;
         drop(probes);
         topology.lifecycle.set_opening(false);
     }

@@ -170,6 +170,25 @@ fn an_unreachable_member_is_named_and_left_running_and_no_majority_is_needed() {
     assert_all_end(&mut nodes[2..]);
 }
 
+/// The third node is a member again, but cannot open its ports: the catalog is too long for the map, and its file hangs.
+#[test]
+fn a_member_that_is_still_starting_ends_with_success_too() {
+    let site = plan("--replace-after 10m");
+    let mut nodes = start(&site);
+    nodes[2].signal(libc::SIGKILL);
+    nodes[2].wait();
+    let library = format!("#!lua name=long\nredis.register_function('f', function() end) --{}", "x".repeat(100_000));
+    assert!(!nodes[0].connect().call(&["FUNCTION", "LOAD", &library]).is_error());
+    let catalog = site.folder.join("2/catalog");
+    _ = std::fs::remove_file(&catalog);
+    assert!(std::process::Command::new("mkfifo").arg(catalog).status().unwrap().success());
+    nodes[2] = site.begin(2);
+    until("it has joined", || nodes[2].output().contains("is a member of its cluster").then_some(()));
+    assert_says(&until("all take the order", || shutdown(&nodes[0], &["--yes"]).ok()), "3 of 3 nodes stop now");
+    assert_all_end(&mut nodes);
+    assert_says(&nodes[2].output(), "stopped before the node was ready");
+}
+
 #[test]
 fn a_standalone_node_says_how_it_is_stopped() {
     assert_says(&shutdown(&Node::with_cores(1), &["--yes"]).unwrap_err(), "stop it with SIGTERM");
