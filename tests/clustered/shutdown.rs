@@ -170,7 +170,7 @@ fn an_unreachable_member_is_named_and_left_running_and_no_majority_is_needed() {
     assert_all_end(&mut nodes[2..]);
 }
 
-/// The third node is a member again, but cannot open its ports: the catalog is too long for the map, and its file hangs.
+/// The third node is a member again, but cannot open its ports: its file of a long catalog hangs.
 #[test]
 fn a_member_that_is_still_starting_ends_with_success_too() {
     let site = plan("--replace-after 10m");
