@@ -34,6 +34,14 @@ fn numbers(list: &Value) -> Vec<u64> {
     list.as_array().into_iter().flatten().filter_map(Value::as_u64).collect()
 }
 
+/// Waits until the voters can spare one, if there are three of these nodes or more. New nodes get their votes some
+/// seconds after their copies. Until then the status says that the cluster bears no failure.
+pub(super) fn wait_for_voters(nodes: &NodeProcesses, staying: &[usize]) -> Result<(), RunFailure> {
+    let [asked, _, _, ..] = *staying else { return Ok(()) };
+    let has_three = || (numbers(&nodes.ask(asked, "STATUS")?["voters"]).len() >= 3).then_some(());
+    nodes.wait(WHOLE, asked, "does not see three voters", has_three)
+}
+
 impl MapSide {
     /// The nodes `side`, in the map of the first one.
     pub(super) fn ask(nodes: &NodeProcesses, side: &[usize]) -> Result<MapSide, RunFailure> {

@@ -512,6 +512,9 @@ impl Course<'_, '_> {
             ChaosFault::Join => (0..self.scene.nodes.count()).filter(|at| !live.contains(at)).collect(),
             _ => live.iter().copied().filter(|at| !self.drained.contains(at)).collect(),
         };
+        if planned.fault.is_sudden() {
+            copies::wait_for_voters(self.scene.nodes, &hit)?;
+        }
         if planned.fault != ChaosFault::Join {
             hit.shuffle(&mut self.scene.random);
         }
