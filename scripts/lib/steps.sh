@@ -26,7 +26,7 @@ run_steps() {
         exit 0
         ;;
     -h | --help)
-        sed -n '2,/^set /s/^# \{0,1\}//p' "${BASH_SOURCE[1]}"
+        sed -n '2,/^set /s/^# \{0,1\}//p' "$ROOT/scripts/${0##*/}"
         exit 0
         ;;
     --failed) mapfile -t chosen < <(unfinished_steps) ;;
@@ -62,9 +62,12 @@ run_each() {
         ) 2>&1 </dev/null | tee "$TARGET/test-logs/$step.log"
         code=${PIPESTATUS[0]}
         set -e
+        # A tool may end with the same codes, and mean something else.
+        if [ "$code" = "${SKIPPED:?common.sh sets it}" ] && ! grep -q 'skipped: ' "$TARGET/test-logs/$step.log"; then code=1; fi
+        if [ "$code" = "$FAILED_AND_LISTED" ] && [ ! -s "${FAILED_TESTS:-}" ]; then code=1; fi
         if [ "$code" = 0 ]; then
             passed=$((passed + 1)) result=passed
-        elif [ "$code" = "${SKIPPED:?common.sh sets it}" ]; then
+        elif [ "$code" = "$SKIPPED" ]; then
             skipped+=("$step, $(tail -n 1 "$TARGET/test-logs/$step.log")") result=SKIPPED
         else
             failed+=("$step") result=FAILED

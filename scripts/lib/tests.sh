@@ -53,6 +53,7 @@ run_nextest() {
     local report=$ROOT/target/nextest/quick/junit.xml code=0
     rm -f "$report"
     nextest run --profile quick --ignore-default-filter --test-threads "${TEST_THREADS:-$((2 * $(nproc)))}" "$@" || code=$?
+    [ "$code" != 0 ] || [ -f "$report" ] || die "cargo-nextest has ended without its report, $report"
     if [ -n "${FAILED_TESTS:-}" ] && [ -f "$report" ]; then
         touch "$FAILED_TESTS"
         awk -F '"' 'FILENAME == ARGV[1] { failed[$0]; next }
