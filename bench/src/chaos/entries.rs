@@ -82,12 +82,18 @@ impl LastingEntries {
         Ok(())
     }
 
-    /// The number of copies on the running nodes, and the expected number.
+    /// The number of copies on the running nodes, and the expected number. `None` if it must be asked again.
     pub(super) fn copies(&self, nodes: &NodeProcesses) -> Option<(u64, u64)> {
         let live = nodes.live();
         let replicas = nodes.ask(*live.first()?, "STATUS")?["replicas"].as_u64()?.min(live.len() as u64);
-        let held: Option<Vec<u64>> = live.iter().map(|&at| nodes.keys(at, "entry:*")).collect();
-        Some((held?.iter().sum(), replicas * self.count))
+        let replica_sets = |at: &usize| {
+            Some(Vec::from_iter(nodes.ask(*at, "SHARDS")?.as_array()?.iter().map(|shard| shard["replicas"].clone())))
+        };
+        let maps = || live.iter().map(replica_sets).collect::<Option<Vec<_>>>();
+        let before = maps()?;
+        let held: u64 = live.iter().map(|&at| nodes.keys(at, "entry:*")).sum::<Option<_>>()?;
+        // The nodes are asked in turn, so a copy that has changed its node meanwhile may be in no answer.
+        (maps()? == before).then_some((held, replicas * self.count))
     }
 
     /// Reads all entries, from the running nodes in turn, and adds the result to the verdict.
