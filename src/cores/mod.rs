@@ -17,7 +17,7 @@ use std::cell::{Cell, Ref, RefCell};
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
@@ -39,6 +39,7 @@ use crate::cores::permits::TaskPermits;
 use crate::cores::topology::Topology;
 use crate::data::CoreState;
 use crate::data::keep::CoreLog;
+use crate::data::locks::LocalTerms;
 use crate::executor::CoreSleep;
 use crate::metrics::CoreMetrics;
 use crate::metrics::timeline::CoreTotals;
@@ -56,6 +57,8 @@ pub(crate) struct Core {
     pub(crate) control: RefCell<Option<ControlDriver>>,
     /// For the group that a task of the application begins.
     pub(crate) keys_by_owner: RefCell<KeysByOwner>,
+    /// The transaction that the running task has made begin again, by a write in place.
+    pub(crate) overruled: Cell<Option<Weak<LocalTerms>>>,
     /// Whether the node takes part in a cluster.
     pub(crate) clustered: bool,
     /// How often other threads have had code run here.
@@ -229,7 +232,8 @@ pub(crate) fn spawn_guarded<T: 'static>(
     let counted = Counted::new(core);
     executor::note_application();
     executor::spawn(async move {
-        let result = AssertUnwindSafe(work).catch_unwind().await.map_err(|_| Error::Panicked);
+        let work = counted.0.giving_way(AssertUnwindSafe(work).catch_unwind());
+        let result = work.await.map_err(|_| Error::Panicked);
         if counted.0.logged().await {
             let _ = done.send(result);
         }

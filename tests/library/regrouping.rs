@@ -78,3 +78,35 @@ fn an_application_and_its_mirror_miss_nothing_while_rules_change() {
         assert_eq!((0..20).map(count).sum::<u64>(), added);
     }
 }
+
+/// Each write in place makes a transaction that has read its key begin again, and this task leaves no gap for one.
+#[test]
+fn a_task_that_keeps_writing_in_place_starves_neither_a_command_nor_a_move() {
+    static IS_OVER: AtomicBool = AtomicBool::new(false);
+    let db = embedded();
+    db.blocking().set("q:hot", [0; 8]).unwrap();
+    let write = async |core: CoreHandle| {
+        let mut written = 0u64;
+        while !IS_OVER.load(Ordering::Relaxed) {
+            if let Ok(count) = core.read("q:hot", |value| u64::from_le_bytes(value.try_into().unwrap())) {
+                written += u64::from(core.write("q:hot", (count.unwrap() + 1).to_le_bytes()).is_ok());
+            }
+            core.yield_now().await;
+        }
+        written
+    };
+    let written: u64 = std::thread::scope(|scope| {
+        let _end = RaiseOnDrop(&IS_OVER);
+        let writers = scope.spawn(|| block_on(db.on_each_core(write)).unwrap());
+        until("the task writes", || db.blocking().get("q:hot").unwrap().filter(|value| value[..] != [0; 8]));
+        let db = &db;
+        let copy = move |n| db.command("COPY").args(["q:hot", &format!("copy:{n}")]).wait().unwrap();
+        let copying = scope.spawn(move || (0..20).map(copy).count());
+        until("all copies are made", || copying.is_finished().then_some(()));
+        change_embedded(db, "ADD q:");
+        IS_OVER.store(true, Ordering::Relaxed);
+        writers.join().unwrap().into_iter().sum()
+    });
+    assert_eq!(db.blocking().get("q:hot").unwrap().unwrap()[..], written.to_le_bytes());
+    assert!((0..20).all(|n| db.blocking().get(format!("copy:{n}")).unwrap().is_some()));
+}
