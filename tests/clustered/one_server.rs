@@ -353,7 +353,11 @@ fn a_file_without_default_leaves_the_default_of_the_cluster_as_it_is() {
 fn a_change_names_a_running_node_that_has_not_confirmed_it_and_none_begins_a_catalog_that_has_ended() {
     let cluster = three(&[]);
     cluster.nodes[2].signal(libc::SIGSTOP);
-    let is_missed = |at: usize| cluster.nodes[at].status()["members"]["alive"] == 2;
+    // Maps go to every member with a link, which may outlast the verdict that it is down.
+    let is_missed = |at: usize| {
+        let status = cluster.nodes[at].status();
+        status["members"]["alive"] == 2 && status["transport"]["links"]["tcp"] == 2
+    };
     until("it gets no maps any more", || (0..2).all(is_missed).then_some(()));
     assert!(!cluster.nodes[0].connect().call(&library("f", 100_000)).is_error());
     assert!(std::process::Command::new("mkfifo").arg(cluster.folder.join("2/catalog")).status().unwrap().success());
