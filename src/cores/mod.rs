@@ -6,6 +6,7 @@
 //! Not here: the order in which a core does its work ([`crate::turn`]).
 
 pub(crate) mod gather;
+pub(crate) mod in_place;
 pub(crate) mod inbox;
 mod layout;
 pub(crate) mod permits;
@@ -17,7 +18,7 @@ use std::cell::{Cell, Ref, RefCell};
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
@@ -39,7 +40,7 @@ use crate::cores::permits::TaskPermits;
 use crate::cores::topology::Topology;
 use crate::data::CoreState;
 use crate::data::keep::CoreLog;
-use crate::data::locks::LocalTerms;
+use crate::data::locks::PutOff;
 use crate::executor::CoreSleep;
 use crate::metrics::CoreMetrics;
 use crate::metrics::timeline::CoreTotals;
@@ -57,8 +58,8 @@ pub(crate) struct Core {
     pub(crate) control: RefCell<Option<ControlDriver>>,
     /// For the group that a task of the application begins.
     pub(crate) keys_by_owner: RefCell<KeysByOwner>,
-    /// The transaction that the running task has made begin again, by a write in place.
-    pub(crate) overruled: Cell<Option<Weak<LocalTerms>>>,
+    /// The tries whose keys the running task has used in place since its last `await`.
+    pub(crate) met: RefCell<Vec<PutOff>>,
     /// Whether the node takes part in a cluster.
     pub(crate) clustered: bool,
     /// How often other threads have had code run here.

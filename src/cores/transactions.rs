@@ -8,23 +8,16 @@
 //! No core waits for another. On disk a change of several cores is a [joint](gridkv_engine::disk) one: all logs get
 //! its number. They get those numbers in one order, because such decisions take turns at a mutex.
 //!
-//! Code on a core that reads or writes in place cannot wait for a lock. If the holder is decided, the core runs its
-//! share first. Otherwise a read comes before the transaction, and a write makes it begin again. The writing task
-//! then gives way at its next `await`, so that it cannot do that for ever.
-//!
-//! Not here: who gets a lock ([`crate::data::locks`]), and the course of a transaction (`coordinate/spanning/`).
+//! Not here: who gets a lock ([`crate::data::locks`]), the course of a transaction (`coordinate/spanning/`), and code
+//! that cannot wait for a lock ([`super::in_place`]).
 
-use std::future::poll_fn;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use futures_channel::oneshot;
-use gridkv_cluster::spanning::step::{LockScope, StepReply, TxnTry};
+use gridkv_cluster::spanning::step::{LockScope, StepReply};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{Store, StoreError};
@@ -35,17 +28,11 @@ use super::gather::each_core;
 use super::{Core, CoreRc};
 use crate::clock::unix_ms;
 use crate::data::CoreState;
-use crate::data::locks::{DecidedShare, LocalShare, LocalTerms, LocalTry, TryFate};
+use crate::data::locks::{DecidedShare, LocalShare, LocalTerms, LocalTry};
 use crate::data::run::{CallSender, WorkPart};
 use crate::data::share::{CheckReply, ShareRequest};
 use crate::data::terms::ReplyTerms;
 use crate::error::PANIC_REPLY;
-use crate::executor;
-
-/// How long a task gives way to one transaction at most. That may in turn wait for something that the task holds.
-const LONGEST_GIVING_WAY: Duration = Duration::from_secs(10);
-/// The time between two looks at that transaction.
-const BETWEEN_LOOKS: Duration = Duration::from_micros(100);
 
 /// When joint changes may be decided.
 #[derive(Default)]
@@ -156,60 +143,6 @@ impl Core {
             std::mem::take(&mut state.locks.unlocked_work).into_iter().for_each(|work| work(state));
         }
         self.kick();
-    }
-
-    /// Call it before code of the application uses an inner key in place.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn before_use_in_place(&self, key: &[u8], writes: bool) {
-        let state = self.state.borrow();
-        let hash = state.store.locate(key);
-        let Some(owner) = state.store.pins().holder(hash).map(|holder| state.locks.holder(holder).clone()) else {
-            return;
-        };
-        let stays = || state.store.together().layout().is_none_or(|layout| layout.target_of(key).is_none());
-        let writes = writes && !(owner.terms.layout == TxnTry::CHANGES_LAYOUT && stays());
-        drop(state);
-        let mut fate = owner.fate();
-        match *fate {
-            TryFate::Open | TryFate::Ended if writes && owner.terms.has_read.load(Ordering::Relaxed) => {
-                *fate = TryFate::Ended;
-                self.overruled.set(Some(Arc::downgrade(&owner.terms)));
-            }
-            TryFate::Open | TryFate::Ended => {}
-            TryFate::Decided => {
-                drop(fate);
-                self.take_shares();
-            }
-        }
-    }
-
-    /// Runs a task of the application. If it has made a transaction begin again, it goes on when that has ended.
-    pub(super) async fn giving_way<T>(&self, work: impl Future<Output = T>) -> T {
-        let mut work = pin!(work);
-        loop {
-            let (step, overruled) = poll_fn(|cx| {
-                self.overruled.take();
-                match (work.as_mut().poll(cx), self.overruled.take()) {
-                    (Poll::Pending, None) => Poll::Pending,
-                    ended => Poll::Ready(ended),
-                }
-            })
-            .await;
-            if let Some(transaction) = overruled {
-                self.give_way(transaction).await;
-            }
-            if let Poll::Ready(result) = step {
-                return result;
-            }
-        }
-    }
-
-    async fn give_way(&self, transaction: Weak<LocalTerms>) {
-        let began = Instant::now();
-        while transaction.strong_count() > 0 && began.elapsed() < LONGEST_GIVING_WAY && !self.stopping() {
-            executor::sleep(BETWEEN_LOOKS).await;
-        }
     }
 
     /// Runs `work`, which removes keys without naming them, as soon as no key of this core is locked.

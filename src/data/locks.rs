@@ -10,7 +10,7 @@
 //! Not here: the requests that wait ([`crate::data::cold`]), and how steps reach a core (`cores/transactions.rs`).
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use futures_channel::oneshot;
@@ -48,8 +48,16 @@ pub(crate) struct LocalTerms {
     pub(crate) is_limited: bool,
     /// Whether it relies on what its keys had when they were locked.
     pub(crate) has_read: AtomicBool,
+    /// Whether code that uses keys in place has ended a try, or delayed its decision.
+    pub(crate) is_hindered: AtomicBool,
     /// As [`TxnTry::layout`](gridkv_cluster::spanning::step::TxnTry::layout).
     pub(crate) layout: u64,
+}
+
+impl LocalTerms {
+    pub(crate) fn new(home: CoreId, client: Arc<ClientLabel>, level: u32, is_limited: bool, layout: u64) -> LocalTerms {
+        LocalTerms { home, client, level, is_limited, has_read: false.into(), is_hindered: false.into(), layout }
+    }
 }
 
 /// One try of a transaction over several cores.
@@ -58,15 +66,48 @@ pub(crate) struct LocalTry {
     pub(crate) terms: Arc<LocalTerms>,
     seniority: Seniority,
     fate: Mutex<TryFate>,
+    /// The number of its [`PutOff`]s. It rises only under the lock of `fate`.
+    put_off: AtomicUsize,
+}
+
+/// A try is not decided while one of these exists.
+pub(crate) struct PutOff(Arc<LocalTry>);
+
+impl PutOff {
+    /// Call it with the lock of the try's fate.
+    pub(crate) fn new(owner: &Arc<LocalTry>) -> PutOff {
+        owner.put_off.fetch_add(1, Ordering::Relaxed);
+        PutOff(owner.clone())
+    }
+
+    pub(crate) fn is_of(&self, owner: &Arc<LocalTry>) -> bool {
+        Arc::ptr_eq(&self.0, owner)
+    }
+
+    /// The transaction, if code on a core has been in its way.
+    pub(crate) fn hindered(self) -> Option<Weak<LocalTerms>> {
+        self.0.terms.is_hindered.load(Ordering::Relaxed).then(|| Arc::downgrade(&self.0.terms))
+    }
+}
+
+impl Drop for PutOff {
+    fn drop(&mut self) {
+        self.0.put_off.fetch_sub(1, Ordering::Release);
+    }
 }
 
 impl LocalTry {
     pub(crate) fn new(terms: Arc<LocalTerms>, seniority: Seniority) -> Arc<LocalTry> {
-        Arc::new(LocalTry { terms, seniority, fate: Mutex::new(TryFate::Open) })
+        Arc::new(LocalTry { terms, seniority, fate: Mutex::new(TryFate::Open), put_off: 0.into() })
     }
 
     pub(crate) fn fate(&self) -> MutexGuard<'_, TryFate> {
         self.fate.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Call it with the lock of the fate.
+    pub(crate) fn is_put_off(&self) -> bool {
+        self.put_off.load(Ordering::Acquire) > 0
     }
 
     /// Unique while a lock table holds the try.
@@ -230,9 +271,7 @@ mod tests {
     const KEYS: [KeyHash; 2] = [KeyHash(1), KeyHash(2)];
 
     fn try_of_age(age: u64) -> Arc<LocalTry> {
-        let client = Arc::new(APPLICATION.clone());
-        let terms =
-            LocalTerms { home: CoreId(0), client, level: 0, is_limited: false, has_read: true.into(), layout: 0 };
+        let terms = LocalTerms::new(CoreId(0), Arc::new(APPLICATION.clone()), 0, false, 0);
         let txn = TxnTry {
             coordinator: 0,
             number: 0,

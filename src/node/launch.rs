@@ -250,7 +250,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         cluster_part: RefCell::new(cluster_part),
         control: RefCell::new(control),
         keys_by_owner: RefCell::default(),
-        overruled: Cell::default(),
+        met: RefCell::default(),
         clustered,
         visits: Cell::new(0),
         connections: RefCell::new(connections),

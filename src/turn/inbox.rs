@@ -58,6 +58,8 @@ impl Core {
             // A thread asks because its cached value has expired: an old time would bring that value back.
             self.state.borrow_mut().now = unix_ms();
         }
+        // A task that was spawned with glommio directly has left them.
+        self.met.borrow_mut().clear();
         self.take_shares();
         for work in self.topology.inboxes[self.id.index()].take_blocked() {
             self.state.borrow_mut().blocked.push(work);

@@ -31,6 +31,7 @@ use crate::clock::unix_ms;
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
 use crate::cores::gather::{STOPPING, begin_on_core, on_core};
+use crate::cores::in_place::BETWEEN_LOOKS;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::transactions::with_part;
 use crate::data::atomic::lending::{KeyListing, KeysOnLoan, LoanRefusal};
@@ -75,16 +76,14 @@ struct PresentTry {
 
 impl<'a> CoreTransaction<'a> {
     pub(super) fn new(core: &'a CoreRc, placed: &PlacedWork) -> CoreTransaction<'a> {
-        let (client, is_limited) = (placed.work.client.clone(), placed.work.is_limited);
-        let PlacedWork { level, layout, .. } = *placed;
-        let terms = LocalTerms { home: core.id, client, level, is_limited, has_read: false.into(), layout };
+        let PlacedWork { level, layout, ref work, .. } = *placed;
+        let terms = LocalTerms::new(core.id, work.client.clone(), level, work.is_limited, layout);
         CoreTransaction { core, terms: Arc::new(terms), state: RefCell::default() }
     }
 
     /// For a change of the layout of keys.
     pub(super) fn of_layout(core: &'a CoreRc) -> CoreTransaction<'a> {
-        let (client, layout) = (Arc::new(OF_CLUSTER.clone()), TxnTry::CHANGES_LAYOUT);
-        let terms = LocalTerms { home: core.id, client, level: 0, is_limited: false, has_read: false.into(), layout };
+        let terms = LocalTerms::new(core.id, Arc::new(OF_CLUSTER.clone()), 0, false, TxnTry::CHANGES_LAYOUT);
         CoreTransaction { core, terms: Arc::new(terms), state: RefCell::default() }
     }
 
@@ -300,6 +299,10 @@ impl<'a> CoreTransaction<'a> {
         }
         let mut fate = owner.fate();
         (*fate == TryFate::Open).then_some(()).ok_or(Undecided::Overruled)?;
+        if owner.is_put_off() {
+            self.terms.is_hindered.store(true, Ordering::Relaxed);
+            return Err(Undecided::Until(Instant::now() + BETWEEN_LOOKS));
+        }
         *fate = TryFate::Decided;
         let (locked, joint) = (std::mem::take(&mut self.state.borrow_mut().locked), order.is_some().then(unix_ms));
         let mut told = Vec::new();

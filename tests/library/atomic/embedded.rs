@@ -108,6 +108,8 @@ async fn add_in_place(core: CoreHandle, rounds: usize) -> i64 {
     for _ in 0..rounds {
         for key in &own {
             let balance: i64 = core.read(key, |text| str::from_utf8(text).unwrap().parse().unwrap()).unwrap().unwrap();
+            // Time for another core to decide a transaction.
+            std::thread::sleep(Duration::from_micros(20));
             core.write(key, (balance + 1).to_string()).unwrap();
         }
         core.sleep(Duration::from_micros(200)).await;
@@ -121,7 +123,7 @@ fn code_on_a_core_loses_no_write_and_gets_no_error_while_its_keys_are_locked() {
     let script = "redis.call('SET', KEYS[1], redis.call('GET', KEYS[1]) - 1) return redis.call('INCR', KEYS[2])";
     (0..ACCOUNTS).for_each(|n| db.blocking().set(format!("a{n}"), "0").unwrap());
     let added: i64 = std::thread::scope(|scope| {
-        let adders = scope.spawn(|| block_on(db.on_each_core(|core| add_in_place(core, 1000))).unwrap());
+        let adders = scope.spawn(|| block_on(db.on_each_core(|core| add_in_place(core, 500))).unwrap());
         for step in (0..).take_while(|_| !adders.is_finished()) {
             let [from, to] = [step * 7, step / 3].map(|n| format!("a{}", n % ACCOUNTS));
             if step % 2 == 0 {
