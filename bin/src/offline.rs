@@ -141,7 +141,7 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
             let from = data_of(dir);
             // An application that embeds a node has no folder in its directory.
             let to = if from == *dir { new.clone() } else { new.join(DATA) };
-            let saved = disk::salvage(&from, &to, *beyond).map_err(refused)?;
+            let (saved, unfinished) = disk::begin_salvage(&from, &to, *beyond).map_err(refused)?;
             let (keys, lost) = (saved.entries, saved.lost_bytes);
             let mut text = format!("{keys} keys were saved into {}; {lost} bytes could not be used\n", new.display());
             if from.join(INCOMPLETE_FILE).exists() {
@@ -161,6 +161,7 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
                 Ok(_) => copy_file(USERS_FILE, &from, &to)?,
                 Err(_) => text += "left out: all users and settings, because their file cannot be read\n",
             }
+            unfinished.finish().map_err(refused)?;
             if saved.missing > 0 {
                 text += &format!(
                     "{} files are missing or too short: keys may be missing or have old values\n",

@@ -12,7 +12,6 @@ use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{AtomicRole, CommandId, Flags, Route, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
-use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::{EventMark, PREPARATION_MS, RequestName};
 use gridkv_engine::together::TogetherRules;
@@ -20,6 +19,7 @@ use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
 use gridkv_net::frame::{FrameHead, GroupKey};
 use gridkv_net::long_frame;
 use gridkv_net::mesh::CoreId;
+use gridkv_net::request::packed::WatchedState;
 use gridkv_net::request::{
     AccessRefusal, CallEnd, ClientAccess, KeyPlacement, PartedCall, Request, SessionUser, ShardSharing,
 };
@@ -40,6 +40,7 @@ use crate::data::CoreState;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::pace::{TurnPace, may_take_long};
 use crate::data::replies::{ReplySink, RespReply};
+use crate::data::run::watch_absent;
 use crate::data::run::{CallSender, Way};
 use crate::data::terms::ReplyTerms;
 use crate::data::{copies, room};
@@ -344,8 +345,9 @@ impl OwnData for CoreBackplane<'_> {
         );
     }
 
-    fn version(&mut self, hash: KeyHash, key: &[u8]) -> Option<Version> {
-        self.state.store.version(hash, key, self.state.now)
+    fn watch(&mut self, hash: KeyHash, key: &[u8]) -> WatchedState {
+        let CoreState { store, now, .. } = &mut *self.state;
+        store.version(hash, key, *now).map_or_else(|| watch_absent(store, hash, key), WatchedState::Present)
     }
 }
 
@@ -431,7 +433,7 @@ impl Dispatch for CoreBackplane<'_> {
     fn needs_task(&self, client: &Client, spec: &Spec) -> bool {
         match self.core.flushes.is_shared() {
             true => empties(spec) || client.is_at_core || client.scans_cluster || self.state.settings.scans_cluster(),
-            false => self.rules().is_changing(),
+            false => self.rules().is_changing() || empties(spec) && self.core.owners.cores() > 1,
         }
     }
 
@@ -639,6 +641,10 @@ impl CallAccounts for CoreBackplane<'_> {
         self.state.solo && self.state.settings.config.slowlog_threshold.is_some_and(|least| least.is_zero())
     }
 
+    fn refuses_parts(&self) -> bool {
+        self.state.settings.config.limits.refuse_parts && !self.core.owners.together.is_loose()
+    }
+
     #[cold]
     fn note(&mut self, note: SessionNote<'_>) {
         let (state, from) = (&mut *self.state, &self.client.label.addr);
@@ -653,17 +659,7 @@ impl CallAccounts for CoreBackplane<'_> {
                     tracing::warn!(%from, why, left_out, "a command of a Sentinel was refused");
                 }
             }
-            SessionNote::TransactionInParts => {
-                state.metrics.split_transactions += 1;
-                let hint =
-                    "send commands about the node apart, and fewer keys or bytes at once; see docs/TRANSACTIONS.md";
-                if !self.core.owners.together.is_loose()
-                    && let Some(left_out) = state.split_lines.due(state.now)
-                {
-                    let text = "a transaction runs in parts: other clients may see some of its writes before the rest";
-                    tracing::warn!(%from, left_out, hint, "{text}");
-                }
-            }
+            SessionNote::TransactionInParts => state.note_parts(from),
         }
     }
 }

@@ -69,6 +69,7 @@ async fn finish(core: &CoreRc, caller: &Caller, placed: &PlacedWork, result: Res
     if matches!(result, Err(WorkHalt::TooLarge))
         && caller.writes.is_some()
         && placed.may_run_in_parts(&core.topology.owners)
+        && !core.state.borrow().settings.config.limits.refuse_parts
     {
         return in_parts(core, caller, Transaction::read(&placed.work.packed).expect("this node has packed it")).await;
     }
@@ -78,7 +79,7 @@ async fn finish(core: &CoreRc, caller: &Caller, placed: &PlacedWork, result: Res
 /// Runs the commands of a transaction that has turned out too large for a cluster, each by itself.
 async fn in_parts(core: &CoreRc, caller: &Caller, mut steps: Transaction<'_>) -> Vec<u8> {
     let (mut out, mut args, mut counted) = (Vec::new(), Vec::new(), Reservation::default());
-    core.state.borrow_mut().metrics.split_transactions += 1;
+    core.state.borrow_mut().note_parts(&caller.client.addr);
     Writer::new(caller.protocol, &mut out).array(steps.steps_left());
     while let Some(step) = steps.next_step(&mut args).expect("this node has packed it") {
         match step {

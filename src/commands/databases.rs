@@ -1,9 +1,9 @@
 //! `FLUSHDB`: deletes the keys of one database and keeps those of the others. Also `FLUSHALL` in a cluster of several
 //! nodes.
 //!
-//! All cores work at the same time, in slices between their turns, so no turn takes long, however large the
-//! database is. Keys written after the start are kept. A core without keys of other databases drops its tables,
-//! which is faster.
+//! A node that is alone empties its cores as [one transaction](coordinate::flush_cores). If it cannot, all cores work
+//! at the same time, in slices between their turns, so no turn takes long, however large the database is. Keys written
+//! after the start are kept then. A core without keys of other databases drops its tables, which is faster.
 //!
 //! Under the replicated log the shards of all nodes are emptied instead ([`super::emptying`]).
 //!
@@ -22,7 +22,7 @@ use gridkv_engine::store::{Store, StoreError};
 
 use crate::cluster::Level;
 use crate::commands::{Answered, Refused, SYNTAX, emptying};
-use crate::coordinate::walks;
+use crate::coordinate::{self, walks};
 use crate::cores::CoreRc;
 use crate::cores::gather::all_logged;
 use crate::cores::transactions::each_core_unlocked;
@@ -62,9 +62,15 @@ pub(crate) async fn flush(
 
 /// Deletes the keys of one database, or of all: those of this node, or under the replicated log those of the cluster.
 pub(crate) async fn empty(core: &CoreRc, database: Option<Database>, level: Level) -> Answered {
+    if let Some(whole) = coordinate::flush_cores(core, database).await {
+        return whole.map_err(Refused::from);
+    }
     let Some(_part) = permission(core).await? else { return emptying::empty_cluster(core, database, level).await };
     for each in Database::all().filter(|each| database.is_none_or(|only| only == *each)) {
-        walks::at_rest(core, Level::Quorum, async || empty_one(core, each).await).await?;
+        // The first pass of a node that is alone empties all.
+        if database.is_some() || each == Database::FIRST || core.topology.flushes.is_shared() {
+            walks::at_rest(core, Level::Quorum, async || empty_one(core, each, database.is_none()).await).await?;
+        }
     }
     if all_logged(core).await { Ok(()) } else { Err(STOPPING.into()) }
 }
@@ -85,14 +91,14 @@ async fn permission(core: &CoreRc) -> Result<Option<FlushPart<'_>>, Refused> {
     }
 }
 
-async fn empty_one(core: &CoreRc, database: Database) -> Answered {
+async fn empty_one(core: &CoreRc, database: Database, is_of_all: bool) -> Answered {
     let mut rests: Vec<Rest> = Vec::new();
     loop {
         let so_far = rests.clone();
         let done = each_core_unlocked(core, move |state, number| {
             let rest = match so_far.get(number) {
                 Some(None) => Ok(None),
-                None => begin(state, database),
+                None => begin(state, database, is_of_all),
                 Some(Some((until, from))) => slice(&mut state.store, database, *until, *from, state.now),
             };
             rest.map_err(|error| Refused::from(error.to_string()))
@@ -110,10 +116,10 @@ async fn empty_one(core: &CoreRc, database: Database) -> Answered {
     }
 }
 
-fn begin(state: &mut CoreState, database: Database) -> Result<Rest, StoreError> {
+fn begin(state: &mut CoreState, database: Database, is_of_all: bool) -> Result<Rest, StoreError> {
     let (store, now) = (&mut state.store, state.now);
     // This marks every shard of the core as emptied, so all must be its own.
-    if state.solo && store.count(database).keys == store.len() {
+    if state.solo && (is_of_all || store.count(database).keys == store.len()) {
         store.clear(now)?;
         return Ok(None);
     }

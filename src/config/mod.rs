@@ -373,6 +373,8 @@ pub struct RequestLimits {
     pub timeout: Duration,
     /// Whether each request of a connection takes effect only after all earlier ones, whatever its keys. Default: no.
     pub ordered_pipelines: bool,
+    /// Whether a request that cannot run as one step is refused, instead of running in parts. Default: no.
+    pub refuse_parts: bool,
 }
 
 /// The former name of [`RequestLimits`].
@@ -394,6 +396,7 @@ impl Default for RequestLimits {
             max_connections: 10_000,
             timeout: Duration::ZERO,
             ordered_pipelines: false,
+            refuse_parts: false,
         }
     }
 }

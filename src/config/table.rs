@@ -291,6 +291,13 @@ pub static SETTINGS: &[Setting] = &[
         more: "`CLIENT ORDERED` chooses for one connection. See [CONSISTENCY](CONSISTENCY.md#the-order-of-a-pipeline).",
     },
     Setting {
+        name: "refuse_parts",
+        group: DATA,
+        at: Running("refuse-parts", |c| YesNo(&mut c.limits.refuse_parts)),
+        help: "Refuse a transaction, an MSET or a flush that cannot be atomic, instead of running it in parts",
+        more: "See [TRANSACTIONS](TRANSACTIONS.md#transactions-in-parts).",
+    },
+    Setting {
         name: "sentinel_name",
         group: DATA,
         at: Running("sentinel-name", |c| Text(&mut c.sentinel_name)),

@@ -35,7 +35,7 @@ use gridkv_engine::together::layout::LAYOUT_SHARD;
 
 pub(crate) use detour::Detour;
 pub(crate) use round::{RoundResults, WorkRound, failed};
-pub(crate) use spanning::{finish_overdue, flush, layout};
+pub(crate) use spanning::{finish_overdue, flush, flush_cores, layout};
 pub(crate) use work::{PlacedWork, source_of};
 
 use crate::cluster::requests::NO_LOG;

@@ -32,7 +32,8 @@ impl Core {
     pub(crate) fn before_use_in_place(&self, key: &[u8], writes: bool) {
         let state = self.state.borrow();
         let hash = state.store.locate(key);
-        let Some(owner) = state.store.pins().holder(hash).map(|holder| state.locks.holder(holder).clone()) else {
+        let Some(owner) = state.store.pins().holder_of(hash, key).map(|holder| state.locks.holder(holder).clone())
+        else {
             return;
         };
         let stays = || state.store.together().layout().is_none_or(|layout| layout.target_of(key).is_none());

@@ -13,11 +13,13 @@
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use futures_channel::oneshot;
 use gridkv_cluster::spanning::step::{LockScope, StepReply};
+use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{Store, StoreError};
@@ -29,8 +31,8 @@ use super::{Core, CoreRc};
 use crate::clock::unix_ms;
 use crate::data::CoreState;
 use crate::data::locks::{DecidedShare, LocalShare, LocalTerms, LocalTry};
-use crate::data::run::{CallSender, WorkPart};
-use crate::data::share::{CheckReply, ShareRequest};
+use crate::data::run::{CallSender, Runner, WorkPart, time_of};
+use crate::data::share::{CheckReply, Preparation, PreparedShare, ShareRequest};
 use crate::data::terms::ReplyTerms;
 use crate::error::PANIC_REPLY;
 
@@ -53,13 +55,13 @@ impl JointTurns {
     }
 }
 
-/// Calls `work` with this store's part in a transaction.
+/// Calls `work` with this store's part in a transaction of so many bytes, whose replies may be limited.
 pub(crate) fn with_part<T>(
     state: &mut CoreState,
-    (terms, bytes): (&LocalTerms, usize),
+    (terms, bytes, is_limited): (&LocalTerms, usize, bool),
     work: impl FnOnce(&mut WorkPart<'_>) -> T,
 ) -> T {
-    let budget: Option<Arc<ClientBudget>> = terms.is_limited.then(|| state.mesh.budget().clone());
+    let budget: Option<Arc<ClientBudget>> = is_limited.then(|| state.mesh.budget().clone());
     let runner = state.runner().of(CallSender::Known(&terms.client), terms.level);
     work(&mut WorkPart::new(runner, ReplyTerms::new(budget.as_ref(), false).for_transaction(), bytes))
 }
@@ -88,19 +90,11 @@ impl Core {
             return (StepReply::Busy(rival).to_bytes(), Some(told));
         }
         let mut reply = Vec::new();
-        if let Some(ShareRequest::Check { packed, takes_memory, .. }) =
-            scope.check.get(1..).and_then(ShareRequest::read)
+        if let Some(ShareRequest::Prepare(preparation)) = scope.check.get(1..).and_then(ShareRequest::read)
+            && let Err(refusal) = prepare(state, owner, preparation, &mut reply)
         {
-            let checked =
-                with_part(state, (&owner.terms, 0), |part| match part.check_with_room(packed, takes_memory) {
-                    Ok(true) => CheckReply::Passed { keys: [0; 2], full: part.full.as_ref().map(ToString::to_string) },
-                    Ok(false) => CheckReply::WatchFailed,
-                    Err(text) => CheckReply::Refused(text),
-                });
-            checked.write(&mut reply);
-            if !matches!(checked, CheckReply::Passed { .. }) {
-                return (StepReply::Refused(&reply).to_bytes(), None);
-            }
+            refusal.write(&mut reply);
+            return (StepReply::Refused(&reply).to_bytes(), None);
         }
         let is_locked = state.lock_place().lock(owner, keys, scope.is_whole);
         (if is_locked { StepReply::Done(&reply) } else { StepReply::Fenced }.to_bytes(), None)
@@ -113,13 +107,13 @@ impl Core {
     }
 
     #[inline(never)]
-    fn run_share(&self, DecidedShare { owner, share, joint, done }: DecidedShare) {
+    fn run_share(&self, DecidedShare { owner, share, time, joint, done }: DecidedShare) {
         let state = &mut *self.state.borrow_mut();
         let locked_at = state.lock_place().release(&owner);
         if !matches!(share, LocalShare::Nothing) {
             state.now = unix_ms();
         }
-        let run = AssertUnwindSafe(|| apply(state, &owner.terms, share, locked_at));
+        let run = AssertUnwindSafe(|| apply(state, &owner.terms, share, (locked_at, time)));
         let reply = catch_unwind(run).unwrap_or_else(|_| {
             state.metrics.panics += 1;
             Err(PANIC_REPLY.into())
@@ -182,25 +176,56 @@ pub(crate) async fn each_core_unlocked<T: Send + 'static>(
     results
 }
 
+/// Checks a share whose keys are free, and appends the reply.
+fn prepare(
+    state: &mut CoreState,
+    owner: &LocalTry,
+    Preparation { check, rehearsed, protocol, is_limited, .. }: Preparation<'_>,
+    reply: &mut Vec<u8>,
+) -> Result<(), CheckReply> {
+    let sound = "this node has packed it";
+    let Some(ShareRequest::Check { packed, takes_memory, .. }) = ShareRequest::read(check) else {
+        unreachable!("{sound}")
+    };
+    with_part(state, (&owner.terms, packed.len(), is_limited), |part| {
+        if !part.check_with_room(packed, takes_memory).map_err(CheckReply::Refused)? {
+            return Err(CheckReply::WatchFailed);
+        }
+        let all = Transaction::read(packed).expect(sound);
+        let reply_bytes = part.rehearse(all, rehearsed, protocol)?;
+        let Runner { store, now, .. } = &mut part.runner;
+        let ends = all.watched().filter_map(|it| store.describe(it.hash, it.key, *now)).map(|it| it.meta.expires_at);
+        ends.filter(|end| *end != 0).for_each(|end| _ = owner.valid_until.fetch_min(end, Ordering::Relaxed));
+        PreparedShare { now: *now, first_end: Millis::MAX, room_to_finish: store.room_to_finish(), reply_bytes }
+            .write(reply);
+        CheckReply::Passed { keys: [0; 2], full: part.full.as_ref().map(ToString::to_string) }.write(reply);
+        Ok(())
+    })
+}
+
 /// The locks were granted while there was room, so a store that has filled up since refuses nothing.
 fn apply(
     state: &mut CoreState,
     terms: &LocalTerms,
     share: LocalShare,
-    locked_at: Option<u64>,
+    (locked_at, time): (Option<Millis>, Millis),
 ) -> Result<Vec<u8>, String> {
     let mut reply = Vec::new();
     match share {
         LocalShare::Nothing => {}
-        LocalShare::Commands(packed, protocol) => with_part(state, (terms, packed.len()), |part| {
-            let takes_memory =
-                Transaction::read(&packed).is_ok_and(|all| part.full.is_some() && WorkPart::takes_memory(all));
-            let before = takes_memory.then(|| part.runner.store.budget_mut().lift_limits());
-            part.committed_commands(&packed, protocol, &mut reply);
-            before.into_iter().for_each(|before| part.runner.store.budget_mut().restore_limits(before));
-        }),
+        LocalShare::Commands(packed, protocol, is_limited) => {
+            with_part(state, (terms, packed.len(), is_limited), |part| {
+                // What is left of a full disk is for removals, each of which asks for its room.
+                let takes_memory = || Transaction::read(&packed).is_ok_and(WorkPart::takes_memory);
+                let is_lifted = !part.runner.store.budget().is_disk_full() || takes_memory();
+                let before = is_lifted.then(|| part.runner.store.budget_mut().lift_limits());
+                part.runner.now = time_of(terms.level, time);
+                part.committed_commands(&packed, protocol, &mut reply);
+                before.into_iter().for_each(|before| part.runner.store.budget_mut().restore_limits(before));
+            })
+        }
         LocalShare::Changes(flushed, entries) => {
-            with_part(state, (terms, 0), |part| {
+            with_part(state, (terms, 0, false), |part| {
                 // So no key has expired since the work has seen it.
                 let now = locked_at.map_or(part.runner.now, |then| then.min(part.runner.now));
                 part.runner.store.without_limits(|store| {
@@ -216,7 +241,8 @@ fn apply(
 
 fn flush(store: &mut Store, databases: u16, now: u64) -> Result<(), StoreError> {
     let chosen = || Database::all().filter(|database| databases >> database.index() & 1 == 1);
-    if databases != 0 && chosen().map(|database| store.count(database).keys).sum::<u64>() >= store.len() {
+    let has_no_others = || chosen().map(|database| store.count(database).keys).sum::<u64>() >= store.len();
+    if databases == u16::MAX || databases != 0 && has_no_others() {
         return store.clear(now);
     }
     for database in chosen() {

@@ -207,7 +207,7 @@ impl ColdRequests {
     #[inline]
     fn is_taken(&self, store: &Store, hash: KeyHash, key: &[u8]) -> bool {
         !self.is_empty() && self.queues.contains_key(&hash)
-            || store.pins().holder(hash).is_some()
+            || store.pins().holder_of(hash, key).is_some()
             || store.together().is_outdated(key)
     }
 

@@ -10,7 +10,7 @@
 //! Not here: the requests that wait ([`crate::data::cold`]), and how steps reach a core (`cores/transactions.rs`).
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use futures_channel::oneshot;
@@ -68,6 +68,8 @@ pub(crate) struct LocalTry {
     fate: Mutex<TryFate>,
     /// The number of its [`PutOff`]s. It rises only under the lock of `fate`.
     put_off: AtomicUsize,
+    /// The first deadline of its watched keys. It commits only before that.
+    pub(crate) valid_until: AtomicU64,
 }
 
 /// A try is not decided while one of these exists.
@@ -98,7 +100,8 @@ impl Drop for PutOff {
 
 impl LocalTry {
     pub(crate) fn new(terms: Arc<LocalTerms>, seniority: Seniority) -> Arc<LocalTry> {
-        Arc::new(LocalTry { terms, seniority, fate: Mutex::new(TryFate::Open), put_off: 0.into() })
+        let (fate, valid_until) = (Mutex::new(TryFate::Open), Millis::MAX.into());
+        Arc::new(LocalTry { terms, seniority, fate, put_off: 0.into(), valid_until })
     }
 
     pub(crate) fn fate(&self) -> MutexGuard<'_, TryFate> {
@@ -122,8 +125,8 @@ pub(crate) enum LocalShare {
     /// It only releases its locks.
     #[default]
     Nothing,
-    /// Packed commands.
-    Commands(Vec<u8>, Protocol),
+    /// Packed commands, with whether their replies may be refused.
+    Commands(Vec<u8>, Protocol, bool),
     /// It flushes the databases of a bit set, and then takes these changes over.
     Changes(u16, Vec<LentEntry>),
 }
@@ -135,6 +138,8 @@ pub(crate) type ShareDone = (Result<Vec<u8>, String>, Option<oneshot::Receiver<(
 pub(crate) struct DecidedShare {
     pub(crate) owner: Arc<LocalTry>,
     pub(crate) share: LocalShare,
+    /// The time of the decision, at which all commands run.
+    pub(crate) time: Millis,
     /// The time of the joint change of which it is a part.
     pub(crate) joint: Option<Hlc>,
     pub(crate) done: Option<oneshot::Sender<ShareDone>>,
@@ -230,7 +235,9 @@ impl LockPlace<'_> {
     pub(crate) fn release(&mut self, owner: &LocalTry) -> Option<Millis> {
         let (holder, pins) = (self.locks.holders.remove(&owner.number())?, self.store.pins_mut());
         holder.keys.iter().for_each(|key| _ = pins.keys.remove(key));
-        pins.whole.take_if(|whole| *whole == owner.number());
+        if pins.whole.take_if(|whole| *whole == owner.number()).is_some() {
+            pins.only = None;
+        }
         if pins.keys.is_empty() {
             pins.keys.shrink_to(MOST_CLAIMS);
         }

@@ -331,6 +331,19 @@ impl CoreState {
         }
     }
 
+    /// Counts and logs a request that cannot be one step, and runs in parts. Who has chosen that gets no warning.
+    pub(crate) fn note_parts(&mut self, from: &dyn std::fmt::Display) {
+        self.metrics.split_transactions += 1;
+        let hint = "send commands about the node apart, and fewer keys or bytes at once, or set refuse-parts; see \
+            docs/TRANSACTIONS.md";
+        if !self.store.together().is_loose()
+            && let Some(left_out) = self.split_lines.due(self.now)
+        {
+            let text = "a transaction runs in parts: other clients may see some of its writes before the rest";
+            tracing::warn!(%from, left_out, hint, "{text}");
+        }
+    }
+
     pub(crate) fn has_work(&self) -> bool {
         let safe = self.gate.safe();
         let goes_on = |from: CoreId| self.unfinished[from.index()].is_some() && !self.mesh.is_gated(from, safe);

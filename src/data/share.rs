@@ -9,14 +9,21 @@
 //!                                 works              fields: atomic work
 //!                                 layout             u8 whether it waits for a lock
 //!                                 sweep, survey      a layout; sets of rules
+//!                                 prepare            u8 protocol │ u8 flags │ u64 rehearsed, time, before │
+//!                                                    field: inner keys │ a check
+//!                                 commands at        u8 protocol │ u8 is limited │ u64 time │ packed transaction
 //! ```
 //!
 //! Whatever is read may come from another node. Not here: running them (`cluster/requests/spanning.rs`), and which of
 //! them a transaction needs (`coordinate/spanning/`).
 
 use gridkv_cluster::spanning::step::PASSED;
+use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
+use gridkv_net::request::packed::push_field;
 use gridkv_net::resp::Protocol;
+
+use super::choice::take_numbers;
 
 /// The first byte of each in the log, beside those of `cluster/requests/encoding.rs`.
 pub(crate) const SHARE_FORM: u8 = 13;
@@ -53,11 +60,62 @@ pub(crate) enum ShareRequest<'a> {
     Sweep(&'a [u8]),
     /// The reply is a [`ShardSurvey`](super::layout::ShardSurvey).
     Survey(&'a [u8]),
+    /// From version 9 on. If it passes, the reply is a [`PreparedShare`], and then that of its check.
+    Prepare(Preparation<'a>),
+    /// From version 9 on: as `Commands`, at the time of their transaction.
+    CommandsAt { time: Millis, packed: &'a [u8], protocol: Protocol, is_limited: bool },
+}
+
+/// A check that also finds what could go wrong after the commit, and tells the shard's time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Preparation<'a> {
+    /// A [`ShareRequest::Check`], without [`SHARE_FORM`].
+    pub(crate) check: &'a [u8],
+    /// Fields: the inner keys whose deadlines matter, besides the watched ones. `None` if they are too long to send.
+    pub(crate) keys: Option<&'a [u8]>,
+    /// So many commands of the check are run and undone.
+    pub(crate) rehearsed: u64,
+    pub(crate) protocol: Protocol,
+    pub(crate) is_limited: bool,
+    /// For keys that are not locked: the time of the transaction, and the first deadline in its other shards. If any
+    /// key ends between that time and the shard's own, the reply is [`CheckReply::Outdated`].
+    pub(crate) time: Millis,
+    pub(crate) before: Millis,
+}
+
+/// What a shard tells of a [`Preparation`] that has passed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PreparedShare {
+    /// Its primary's clock.
+    pub(crate) now: Millis,
+    /// The first deadline of the keys and their fields.
+    pub(crate) first_end: Millis,
+    /// See [`Store::room_to_finish`](gridkv_engine::store::Store::room_to_finish).
+    pub(crate) room_to_finish: u64,
+    /// Of the commands that were rehearsed.
+    pub(crate) reply_bytes: u64,
+}
+
+impl PreparedShare {
+    pub(crate) fn write(&self, to: &mut Vec<u8>) {
+        to.push(PASSED);
+        to.extend(
+            [self.now, self.first_end, self.room_to_finish, self.reply_bytes].map(u64::to_le_bytes).as_flattened(),
+        );
+    }
+
+    /// Takes it from the start of a reply.
+    pub(crate) fn take(from: &mut &[u8]) -> Option<PreparedShare> {
+        from.split_off_first().filter(|first| **first == PASSED)?;
+        let [now, first_end, room_to_finish, reply_bytes] = take_numbers(from)?;
+        Some(PreparedShare { now, first_end, room_to_finish, reply_bytes })
+    }
 }
 
 impl<'a> ShareRequest<'a> {
     pub(crate) fn to_bytes(self) -> Vec<u8> {
         let number = |database: Option<Database>| database.map_or(ALL_DATABASES, |it| it.index() as u8);
+        let mut middle = Vec::new();
         let (head, rest): ([u8; 3], &[u8]) = match self {
             ShareRequest::Check { packed, takes_memory, sets_expiry, counted } => {
                 ([0, u8::from(takes_memory) + 2 * u8::from(sets_expiry), number(counted)], packed)
@@ -73,13 +131,22 @@ impl<'a> ShareRequest<'a> {
             ShareRequest::Layout { is_final } => ([7, is_final.into(), 0], &[]),
             ShareRequest::Sweep(layout) => ([8, 0, 0], layout),
             ShareRequest::Survey(question) => ([9, 0, 0], question),
+            ShareRequest::Prepare(Preparation { check, keys, rehearsed, protocol, is_limited, time, before }) => {
+                middle.extend([rehearsed, time, before].map(u64::to_le_bytes).as_flattened());
+                push_field(&mut middle, keys.unwrap_or_default());
+                ([10, protocol.flag(), u8::from(is_limited) + 2 * u8::from(keys.is_some())], check)
+            }
+            ShareRequest::CommandsAt { time, packed, protocol, is_limited } => {
+                middle.extend(time.to_le_bytes());
+                ([11, protocol.flag(), is_limited.into()], packed)
+            }
         };
-        [&[SHARE_FORM][..], &head, rest].concat()
+        [&[SHARE_FORM][..], &head, &middle, rest].concat()
     }
 
     /// Reads the bytes behind [`SHARE_FORM`].
     pub(crate) fn read(bytes: &'a [u8]) -> Option<ShareRequest<'a>> {
-        let (&[kind, first, second], rest) = bytes.split_first_chunk()?;
+        let (&[kind, first, second], mut rest) = bytes.split_first_chunk()?;
         let (protocol, is_limited) = (Protocol::from_flag(first), second != 0);
         Some(match kind {
             0 => ShareRequest::Check {
@@ -97,6 +164,17 @@ impl<'a> ShareRequest<'a> {
             7 => ShareRequest::Layout { is_final: first != 0 },
             8 => ShareRequest::Sweep(rest),
             9 => ShareRequest::Survey(rest),
+            10 => {
+                let [rehearsed, time, before] = take_numbers(&mut rest)?;
+                let (len, rest) = rest.split_first_chunk()?;
+                let (keys, check) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+                let (keys, is_limited) = ((second & 2 != 0).then_some(keys), second & 1 != 0);
+                ShareRequest::Prepare(Preparation { check, keys, rehearsed, protocol, is_limited, time, before })
+            }
+            11 => {
+                let [time] = take_numbers(&mut rest)?;
+                ShareRequest::CommandsAt { time, packed: rest, protocol, is_limited }
+            }
             _ => return None,
         })
     }
@@ -115,6 +193,8 @@ pub(crate) enum CheckReply {
     /// The commands might change more than a record holds.
     TooLarge,
     Refused(String),
+    /// See [`Preparation::time`].
+    Outdated,
 }
 
 impl CheckReply {
@@ -128,6 +208,7 @@ impl CheckReply {
             CheckReply::WatchFailed => to.push(1),
             CheckReply::TooLarge => to.push(2),
             CheckReply::Refused(text) => to.extend([3].into_iter().chain(text.bytes())),
+            CheckReply::Outdated => to.push(4),
         }
     }
 
@@ -142,6 +223,7 @@ impl CheckReply {
             [1] => CheckReply::WatchFailed,
             [2] => CheckReply::TooLarge,
             [3, rest @ ..] => CheckReply::Refused(text(rest)),
+            [4] => CheckReply::Outdated,
             _ => CheckReply::Refused("TRYAGAIN the reply of another node cannot be read; nothing was done".into()),
         }
     }
@@ -156,7 +238,7 @@ pub(crate) const READ_TOO_LARGE: u8 = 2;
 
 #[cfg(test)]
 mod tests {
-    use gridkv_engine::hash::Keyspace;
+    use gridkv_engine::hash::{KeyHash, Keyspace};
     use gridkv_engine::store::{GroupSize, LentEntry};
 
     use super::*;
@@ -181,8 +263,15 @@ mod tests {
             Sweep(b"layout"),
             Survey(b"rules"),
         ];
+        let (check, keys) = (&b"check"[..], Some(&b"keys"[..]));
+        let preparation = Preparation { check, keys, rehearsed: 2, protocol, is_limited: true, time: 3, before: 4 };
+        let later = [
+            Prepare(preparation),
+            Prepare(Preparation { keys: None, is_limited: false, ..preparation }),
+            CommandsAt { time: 5, packed, protocol, is_limited: true },
+        ];
         assert_each_variant!(
-            requests,
+            requests.into_iter().chain(later),
             Check { .. },
             Commands { .. },
             Collect { .. },
@@ -192,9 +281,22 @@ mod tests {
             Works(_),
             Layout { .. },
             Sweep(_),
-            Survey(_)
+            Survey(_),
+            Prepare(_),
+            CommandsAt { .. }
         );
-        requests.iter().for_each(|it| assert_eq!(ShareRequest::read(&it.to_bytes()[1..]), Some(*it)));
+        assert_recorded("shares-9.txt", &later, |request, to| to.extend(request.to_bytes()));
+        let (prepared, mut answers) =
+            (PreparedShare { now: 1, first_end: 2, room_to_finish: 3, reply_bytes: 4 }, [Vec::new(), Vec::new()]);
+        prepared.write(&mut answers[0]);
+        CheckReply::Outdated.write(&mut answers[1]);
+        assert_eq!(PreparedShare::take(&mut &answers[0][..]), Some(prepared));
+        assert_eq!(CheckReply::read(&answers[1]), CheckReply::Outdated);
+        let step = KeyListing { database: third, extent: ListingExtent::Step(b"k*".into(), KeyHash(6), 7) };
+        assert_eq!(KeyListing::read(&step.to_bytes()).as_ref(), Some(&step));
+        let payloads = [&answers[..], &[step.to_bytes()]].concat();
+        assert_recorded("share-payloads-9.txt", &payloads, |bytes, to| to.extend(bytes));
+        requests.iter().chain(&later).for_each(|it| assert_eq!(ShareRequest::read(&it.to_bytes()[1..]), Some(*it)));
         assert_recorded("shares-8.txt", &requests, |request, to| to.extend(request.to_bytes()));
         let passed = |full| CheckReply::Passed { keys: [1, 2], full };
         let refused = CheckReply::Refused("OOM".into());

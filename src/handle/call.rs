@@ -263,7 +263,7 @@ impl<'a> CommandCall<'a> {
                 let split = SplitCommand::new(spec, words, owners.keyspace(), |hash| owners.owner_of(hash).0);
                 self.in_parts(spec, words, split.parts().collect(), split.gathering(merge)).await?
             }
-            Ok(RequestPlan::Every(merge)) if !self.is_for_cluster(spec).await? => {
+            Ok(RequestPlan::Every(merge)) if !self.needs_task(spec).await? => {
                 if empties(spec) && !db.topology().flushes.begin(db.cores()) {
                     return Err(db.refuse(Some(spec.id), NO_FLUSH.into()));
                 }
@@ -286,12 +286,12 @@ impl<'a> CommandCall<'a> {
         CommandReply::read(reply)
     }
 
-    /// Whether a command for all cores concerns other nodes, too, or keys that move.
-    async fn is_for_cluster(&self, spec: &Spec) -> Result<bool, Error> {
+    /// Whether a command for all cores concerns other nodes, too, or keys that move, or must be one step on all.
+    async fn needs_task(&self, spec: &Spec) -> Result<bool, Error> {
         let covers_cluster = |core: &CoreHandle| commands::scans::covers_cluster(core.core());
         match self.db.topology().flushes.is_shared() {
             true => Ok(empties(spec) || self.db.call(0, covers_cluster).await?),
-            false => Ok(self.db.topology().owners.rules().is_changing()),
+            false => Ok(self.db.topology().owners.rules().is_changing() || empties(spec) && self.db.cores() > 1),
         }
     }
 

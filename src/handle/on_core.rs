@@ -17,10 +17,7 @@ use gridkv_net::resp::Protocol;
 
 use crate::cluster;
 use crate::commands::databases;
-use crate::coordinate::walks;
-use crate::cores::transactions::each_core_unlocked;
-use crate::cores::{CoreRc, gather, spawn_guarded};
-use crate::data::flush::NO_FLUSH;
+use crate::cores::{CoreRc, spawn_guarded};
 use crate::data::replies::OwnedReply;
 use crate::data::run::Way;
 use crate::data::terms::ReplyTerms;
@@ -428,27 +425,11 @@ impl CoreHandle {
 
     /// Empties all cores or none. It runs to its end as a task of a core, even if nobody waits for it any more.
     pub(crate) async fn clear_all(&self) -> Result<(), Error> {
-        let flushes = &self.core.topology.flushes;
-        if !flushes.begin(1) {
-            let emptied = databases::empty(&self.core, None, crate::cluster::Level::Quorum).await;
-            return emptied.map_err(|refused| Error::from_reply(refused.to_string().as_bytes()));
+        let emptied = databases::empty(&self.core, None, crate::cluster::Level::Quorum).await;
+        match emptied.map_err(|refused| refused.to_string()) {
+            Err(_) if self.core.stopping() => Err(Error::Closed),
+            emptied => emptied.map_err(|text| Error::from_reply(text.as_bytes())),
         }
-        let _all = flushes.part();
-        let clear = async || Ok::<_, String>(each_core_unlocked(&self.core, |state, _| CoreHandle::clear(state)).await);
-        let done = walks::at_rest(&self.core, crate::cluster::Level::Quorum, clear).await;
-        let done = done.map_err(|why| Error::from_reply(why.as_bytes()))?;
-        if done.len() < self.cores() || !gather::all_logged(&self.core).await {
-            return Err(Error::Closed);
-        }
-        done.into_iter().collect()
-    }
-
-    fn clear(state: &mut CoreState) -> Result<(), Error> {
-        if !state.solo {
-            return Err(Error::Reply(NO_FLUSH.into()));
-        }
-        let now = state.now;
-        Ok(state.store.clear(now)?)
     }
 
     /// A copy of this core's metrics.

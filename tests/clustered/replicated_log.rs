@@ -6,6 +6,7 @@
 mod busy;
 mod long_values;
 mod spanning;
+mod whole;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
@@ -66,8 +67,7 @@ fn every_node_answers_like_a_single_one_at_every_level() {
     }
     let mut client = cluster.nodes[0].connect();
     let many: Vec<String> = ["MGET".to_owned()].into_iter().chain((0..4097).map(|key| format!("{{a}}{key}"))).collect();
-    assert!(matches!(client.call(&many), Reply::Error(text) if text.contains("at most 4096 keys")));
-    assert_eq!(client.call(&many[..4097]).elements().len(), 4096);
+    assert_eq!(client.call(&many).elements().len(), 4097);
     assert_eq!(ask(&mut client, "WAIT 1 0"), Reply::Integer(1));
 }
 

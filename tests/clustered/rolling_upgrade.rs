@@ -18,7 +18,7 @@ use gridkv_cluster::register::slots::{self, Slot};
 use serde_json::Value;
 
 const KEYS: usize = 1000;
-const TOO_OLD: &str = "the cluster has version 8, and this node's program speaks only version";
+const TOO_OLD: &str = "the cluster has version 9, and this node's program speaks only version";
 
 /// Members whose seed is the first. They keep their ports and directories with either program.
 fn plan(cores: &[usize], flags: &[&str]) -> Vec<Member> {
@@ -187,7 +187,7 @@ fn upgrade(size: usize, has_secret: bool) {
         assert!(nodes.iter().all(|node| node.status()["version"] == 6));
         admin(&nodes[size - 1], &["upgrade"]).unwrap();
         for node in &nodes {
-            until("each node has the version", || (node.status()["version"] == 8).then_some(()));
+            until("each node has the version", || (node.status()["version"] == HIGHEST_VERSION).then_some(()));
             assert_eq!(node.status()["replication"], "leaderless");
         }
         assert_refused(begin(&newcomer, &released), TOO_OLD);
@@ -265,7 +265,7 @@ fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
         }
         until_all(&nodes, "all nodes are back", &|_| true);
         admin(&nodes[0], &["upgrade"]).unwrap();
-        until_all(&nodes, "each node has the version", &|status| status["version"] == 8);
+        until_all(&nodes, "each node has the version", &|status| status["version"] == HIGHEST_VERSION);
         admin(&nodes[1], &["replication", "log"]).unwrap();
         until_all(&nodes, "each node has the log", &|status| status["replication"] == "log");
         until_counted();
@@ -508,7 +508,7 @@ fn upgrade_from_1152e539(flags: &[&str]) {
         }
         admin(&nodes[0], &["upgrade"]).unwrap();
         for n in 0..3 {
-            until("each node has the version", || (nodes[n].status()["version"] == 8).then_some(()));
+            until("each node has the version", || (nodes[n].status()["version"] == HIGHEST_VERSION).then_some(()));
             stop(&mut nodes[n]);
             nodes[n] = start(&members[n], node_binary());
             assert_nothing_lost(&nodes, &counters);
@@ -619,7 +619,9 @@ fn each_node_of_1152e539_keeps_its_own_users_and_settings_until_they_are_shared(
     until("the status names the others", || (nodes[0].status()["users"] == differing).then_some(()));
     assert!(admin(&nodes[0], &["share", "--yes"]).unwrap_err().contains("admin upgrade"));
     admin(&nodes[0], &["upgrade"]).unwrap();
-    until("each node has the version", || nodes.iter().all(|node| node.status()["version"] == 8).then_some(()));
+    until("each node has the version", || {
+        nodes.iter().all(|node| node.status()["version"] == HIGHEST_VERSION).then_some(())
+    });
     assert_own(&nodes, "bob", 2);
 
     assert_eq!(ask(&mut nodes[1].connect(), "ACL SETUSER eve on >sesame"), Reply::ok());

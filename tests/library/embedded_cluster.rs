@@ -132,10 +132,7 @@ fn what_one_node_writes_the_others_read() {
         says(&mut client(&nodes[1]), &[("SET past w PXAT 1", "+OK"), ("GET past", "$-1")]);
         assert_eq!(nodes[2].get("past").await.unwrap(), None);
         let many = (0..5000).map(|key| format!(" {{many}}:{key}")).collect::<String>();
-        says(
-            &mut client(&nodes[1]),
-            &[(&format!("MGET{many}"), "-ERR a command in a cluster may name at most 4096 keys of one core")],
-        );
+        says(&mut client(&nodes[1]), &[(&format!("EXISTS{many}"), ":0")]);
         // With a wrong count, `WAIT 1 0` would wait for a minute and return 0.
         let mut client = client(&nodes[1]);
         says(&mut client, &[("SET k v", "+OK"), ("WAIT 1 0", ":1"), ("WAIT 2 0", ":2")]);

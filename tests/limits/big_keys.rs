@@ -204,8 +204,15 @@ fn the_long_commands_of_a_transaction_are_refused_after_a_bounded_amount_of_work
     for long in ["SRANDMEMBER {a}set -5000000", "LPOS {a}list none", "LREM {a}list 0 none", &fields] {
         send(&mut client, &[&["MULTI"][..], &[long; 120], &["LREM {a}short 0 0", "SCARD {a}set", "EXEC"]].concat());
         let [.., done] = [(); 124].map(|()| client.receive());
-        let [.., last, short_write, short_read] = done.elements() else { panic!("{done:?}") };
-        assert!(last.is_error() && text(last).contains("send it without MULTI"), "{long}: {last:?}");
-        assert!(!short_write.is_error() && short_read.integer() == 1);
+        assert!(done.is_error() && text(&done).starts_with("EXECABORT"), "{long}: {done:?}");
+        assert_eq!(ask(&mut client, "LLEN {a}short"), Reply::Integer(500));
+        // Where nothing is written, the commands before the limit keep their replies.
+        if !long.starts_with("LREM") {
+            send(&mut client, &[&["MULTI"][..], &[long; 120], &["SCARD {a}set", "EXEC"]].concat());
+            let [.., done] = [(); 123].map(|()| client.receive());
+            let [.., last, short] = done.elements() else { panic!("{done:?}") };
+            assert!(last.is_error() && text(last).contains("send it without MULTI"), "{long}: {last:?}");
+            assert_eq!(short.integer(), 1);
+        }
     }
 }

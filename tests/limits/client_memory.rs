@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 use crate::support::redis::RedisServer;
-use crate::support::resp::{Client, Reply, encode};
+use crate::support::resp::{Client, Reply, encode, text};
 use crate::support::{Cluster, Node, Scratch, until};
 
 const MIB: usize = 1 << 20;
@@ -239,9 +239,8 @@ fn a_write_whose_reply_has_no_room_is_not_done() {
         // Here the reply becomes large only while the transaction runs.
         let lines = ["MULTI", "SETRANGE _ 1000000 x", "GET _", "GETDEL _", "STRLEN _", "EXEC"];
         let replies = client.pipeline(&lines.map(|line| words(&line.replace('_', &format!("grown{n}")))));
-        let [_, read, deleted, length] = replies[5].elements() else { panic!("four replies") };
-        assert_refused(deleted);
-        assert_eq!((read.bytes().len(), length), (1_000_001, &Reply::Integer(1_000_001)));
+        assert!(text(&replies[5]).starts_with("EXECABORT Transaction discarded because of: OOM"), "{:?}", replies[5]);
+        assert_eq!(client.call(&words(&format!("EXISTS grown{n}"))), Reply::Integer(0));
     }
 }
 

@@ -302,3 +302,35 @@ fn a_refused_certificate_of_a_peer_is_named_with_its_cause() {
     let (_, said) = meeting(&folder, "bad", "all", "good");
     assert!(said.contains("has no subjectAltName"), "{said}");
 }
+
+#[test]
+fn no_node_starts_in_what_a_killed_restore_or_salvage_leaves() {
+    use crate::support::{node_command, refused, until};
+    let scratch = crate::support::Scratch::new("killed-restore");
+    let flags = ["--backend", "file", "--cores", "1", "--peer-listen", "none", "--dir"];
+    let node = crate::support::Node::start(&[&flags[..], &[&scratch.at("node")]].concat());
+    for words in [&["SET", "k", "v"][..], &["CLUSTER", "GRIDKV", "BACKUP", "b"]] {
+        assert!(!node.connect().call(words).is_error());
+    }
+    // Both read this file after the data, and wait there for ever.
+    let backup = scratch.at("node/data/backups/b");
+    assert!(std::process::Command::new("mkfifo").arg(format!("{backup}/functions")).status().unwrap().success());
+    for order in ["restore", "salvage"] {
+        let new = scratch.at(order);
+        let data = if order == "restore" { format!("{new}/data") } else { new.clone() };
+        let mut child = node_command(&[order, &backup, &new]).spawn().unwrap();
+        let is_log = |file: std::fs::DirEntry| file.path().extension().is_some_and(|end| end == "log");
+        until("it has written", || std::fs::read_dir(&data).ok()?.flatten().any(is_log).then_some(()));
+        child.kill().and_then(|()| child.wait()).unwrap();
+        if order == "salvage" {
+            std::fs::create_dir(scratch.at("outer"))
+                .and_then(|()| std::fs::rename(&new, scratch.at("outer/data")))
+                .unwrap();
+        }
+        let dir = if order == "restore" { new } else { scratch.at("outer") };
+        for arguments in [[&flags[..], &[&dir]].concat(), vec!["check", &dir]] {
+            let said = refused(&arguments).output;
+            assert!(said.contains("has not finished making it"), "{order}, {arguments:?}: {said}");
+        }
+    }
+}

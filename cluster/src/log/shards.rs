@@ -74,6 +74,8 @@ pub struct LogShards {
     ticked_at: Millis,
     /// Something has waited at the last tick, or begun since.
     is_busy: bool,
+    /// See [`LogShards::busy_ms`].
+    busy_ms: Millis,
     rest: CoreRest,
     doubt_at: Millis,
     check: CheckProgress,
@@ -144,6 +146,7 @@ impl LogShards {
             usage_seen: LogUsage::default(),
             ticked_at: 0,
             is_busy: false,
+            busy_ms: 0,
             rest: CoreRest::default(),
             doubt_at: 0,
             check: CheckProgress::default(),

@@ -15,7 +15,7 @@ use super::copy::ShardCopy;
 use super::wire::{Demand, Forward};
 use crate::map::LOG_2_VERSION;
 use crate::planted::Bug;
-use crate::spanning::step::{StepReply, TxnStep, TxnTry};
+use crate::spanning::step::{ShardShare, StepReply, TxnStep, TxnTry};
 use crate::spanning::{StepEffect, StepPlace, drop_lock, drop_locks};
 
 /// Whether a linearizable read names a locked key.
@@ -108,7 +108,11 @@ pub(super) fn run(
         }
         frees = matches!(step, TxnStep::Release(_)) && drop_lock(cx.store, cx.shard, &txn, cx.now.wall).is_some();
         reply = StepReply::TooLarge.to_bytes();
-    } else if !is_own && reply.len() > cx.core.limits.message_bytes {
+    }
+    if matches!(step, TxnStep::Release(ShardShare::Run(_))) {
+        reply = cx.core.locks.replies.on_release((cx.shard, cx.term), &txn, cx.now.mono, reply);
+    }
+    if !is_own && reply.len() > cx.core.limits.message_bytes {
         // For `Resolve` the other reply would mean that there is no outcome.
         reply = if matches!(step, TxnStep::Resolve(_)) { StepReply::NotNow } else { StepReply::Absent }.to_bytes();
     }

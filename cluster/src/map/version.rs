@@ -14,8 +14,10 @@ pub const LEADERLESS_VERSION: u16 = 6;
 pub const LOG_VERSION: u16 = 7;
 /// The cluster version that adds to the log's messages and files what 1152e539 cannot read.
 pub const LOG_2_VERSION: u16 = 8;
+/// The cluster version that adds to the log's requests what a99fcc0a cannot run.
+pub const LOG_3_VERSION: u16 = 9;
 /// The highest cluster version that this program speaks.
-pub const HIGHEST_VERSION: u16 = LOG_2_VERSION;
+pub const HIGHEST_VERSION: u16 = LOG_3_VERSION;
 
 impl Map {
     /// The lives whose programs must speak a version before the cluster takes it: the present ones, and the last life

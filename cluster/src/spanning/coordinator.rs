@@ -55,6 +55,11 @@ pub trait TxnHost {
     /// A clock that is never set back.
     fn now(&self) -> Millis;
 
+    /// How much of that time has passed while cores were busy. It does not count against a deadline.
+    fn excused_ms(&self) -> Millis {
+        0
+    }
+
     /// Names a further try, in the anchor's present term. `None` while the node is no member.
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry>;
 
@@ -101,7 +106,7 @@ pub trait TxnWork {
 /// How a transaction has ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TxnEnd {
-    /// With the replies of its shares. One is missing if somebody else has released its shard, or will.
+    /// With the replies of its shares. One is missing if its shard has not answered, or has changed its primary.
     Committed(BTreeMap<ShardId, Vec<u8>>),
     /// It is committed, but the share of this shard was too large to run.
     Incomplete(ShardId),
@@ -178,7 +183,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
             self.host.tell(std::mem::take(&mut self.locked).into_iter().map(|it| (it, release.clone())).collect());
             match end {
                 Ok(end) | Err(TryEnd::Over(end)) => return end,
-                Err(_) if self.host.now() >= self.deadline => return TxnEnd::Late,
+                Err(_) if self.is_late() => return TxnEnd::Late,
                 // Its locks may be slow to get. With the same patience each further try would be fenced, too.
                 Err(TryEnd::Fenced) => self.allow_for(self.host.now() - began),
                 Err(TryEnd::Again(rival)) => busy = rival.or(busy),
@@ -186,6 +191,10 @@ impl<H: TxnHost> TxnCoordinator<H> {
             (self.effort.retries, pause) = (self.effort.retries + 1, LONGEST_PAUSE_US.min(2 * pause));
             self.host.pause(pause).await;
         }
+    }
+
+    fn is_late(&self) -> bool {
+        self.host.now() >= self.deadline + self.host.excused_ms()
     }
 
     /// Has further tries ask for the patience that a try of this length needs.
@@ -327,7 +336,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
     }
 
     async fn wait(&mut self, pause: &mut u64) -> Result<(), TryEnd> {
-        if self.host.now() >= self.deadline {
+        if self.is_late() {
             return Err(TryEnd::Over(TxnEnd::Late));
         }
         self.effort.waits += 1;
@@ -377,7 +386,7 @@ async fn release_all(
 
 /// Takes an overdue transaction to its end, as far as one of its shards needs that. Anyone may do so at any time.
 pub async fn finish(host: &mut impl TxnHost, OverdueTxn { txn, shard }: OverdueTxn, planted: Planted) {
-    let only = Some(shard).filter(|shard| *shard != txn.anchor);
+    let (txn, only) = (txn.for_recovery(), Some(shard).filter(|shard| *shard != txn.anchor));
     let result = host.ask(vec![(txn.anchor, TxnStep::Resolve(only).to_bytes(&txn))]).await.swap_remove(0);
     let mut shares = match read(&result) {
         Ok(StepReply::Done(shares)) => ShardShare::read_all(shares).unwrap_or_default(),

@@ -17,6 +17,7 @@
 //! |---|---|
 //! | [`step`] | nothing: the steps, their replies, and the bytes of both |
 //! | `table` | what a step does at a primary; who must wait; which transactions are overdue |
+//! | `replies` | which replies a primary keeps for a coordinator that is late |
 //! | [`coordinator`] | in which order steps are sent, and when a try is given up; how anyone finishes a transaction |
 //! | [`moving`] | the transactions that change the rules of `together`, and move keys |
 //!
@@ -26,6 +27,7 @@
 
 pub mod coordinator;
 pub mod moving;
+mod replies;
 pub mod step;
 mod table;
 #[cfg(test)]

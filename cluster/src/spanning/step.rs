@@ -59,6 +59,15 @@ impl TxnTry {
         Seniority(self.age, self.coordinator)
     }
 
+    /// The try as one names it who finishes it in the place of its coordinator: without patience.
+    pub(super) fn for_recovery(self) -> TxnTry {
+        TxnTry { patience_ms: 0, ..self }
+    }
+
+    pub(super) fn is_of_recovery(&self) -> bool {
+        self.patience_ms == 0
+    }
+
     pub(super) fn write(&self, to: &mut Vec<u8>) {
         to.extend(
             [self.coordinator, self.number, self.age, self.term, self.layout].map(u64::to_le_bytes).as_flattened(),

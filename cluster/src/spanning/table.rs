@@ -23,6 +23,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::ledger::{SHARD_LOCK, key_lock};
 use gridkv_engine::store::Store;
 
+use super::replies::KeptReplies;
 use super::step::{LockScope, PASSED, Seniority, ShardShare, StepReply, TxnStep, TxnTry, take_u64};
 use crate::health::{STUCK_LOCK_MS, StuckLock};
 use crate::ids::Now;
@@ -133,6 +134,7 @@ pub(crate) struct LockTables {
     /// Whether a plain request has ever waited.
     has_awaited: bool,
     pub(crate) overdue: Vec<OverdueTxn>,
+    pub(crate) replies: KeptReplies,
     /// Until then no transaction gets its first lock in a shard.
     pub(crate) paused_until: Millis,
 }
@@ -239,6 +241,7 @@ impl LockTables {
     /// A shard has no open transaction, or this core does not serve it.
     #[inline]
     pub(crate) fn on_quiet(&mut self, shard: ShardId, now: Millis) {
+        self.replies.expire(now);
         if let Some(table) = self.tables.get_mut(&shard) {
             table.seen.clear();
             table.awaited.clear();

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::backup::{self, listed_files, make_empty};
+use super::backup::{self, listed_files};
 use super::checksum::read_shards_file;
 use super::cold::{ColdFiles, has_cold_files};
 use super::log::Log;
@@ -16,6 +16,7 @@ use super::names::{FileKind, Newest};
 use super::old_keys::StrayRecords;
 use super::read::{CountedShards, LogFrames, shard_of};
 use super::snapshot::{Snapshot, SnapshotStep};
+use super::unfinished::{UnfinishedDirectory, require_finished};
 use super::{DataDirectory, DiskError, SHARDS_FILE, reopen, write_whole};
 use crate::backend::{FILE_BACKEND, Registry, TIERED_BACKEND};
 use crate::cold::{ColdPlace, ColdShape, ColdValues};
@@ -71,6 +72,7 @@ pub struct Salvaged {
 /// # Errors
 /// [`DiskError`] if the directory itself cannot be read. Faults of files are in their reports.
 pub fn check(dir: &Path) -> Result<Vec<FileReport>, DiskError> {
+    require_finished(dir)?;
     let place = Arc::new(reopen(dir)?);
     let mut cold = ColdCheck { files: cold_values(&place)?, reports: BTreeMap::new() };
     let names = place.names()?;
@@ -185,8 +187,22 @@ fn examine(
 /// # Errors
 /// [`DiskError`]: the old directory is in use or has no layout, or the new one is not empty or cannot be written.
 pub fn salvage(from: &Path, to: &Path, beyond: bool) -> Result<Salvaged, DiskError> {
+    let (salvaged, unfinished) = begin_salvage(from, to, beyond)?;
+    unfinished.finish().map(|()| salvaged)
+}
+
+/// As [`salvage`], for a caller that adds files of its own.
+///
+/// # Errors
+/// The same.
+pub fn begin_salvage<'a>(
+    from: &Path,
+    to: &'a Path,
+    beyond: bool,
+) -> Result<(Salvaged, UnfinishedDirectory<'a>), DiskError> {
+    require_finished(from)?;
     let old = Arc::new(reopen(from)?);
-    make_empty(to)?;
+    let unfinished = UnfinishedDirectory::begin(to)?;
     write_whole(&to.join("layout"), &old.layout_text()?)?;
     let place = Arc::new(reopen(to)?);
     let keyspace = place.keyspace();
@@ -257,5 +273,5 @@ pub fn salvage(from: &Path, to: &Path, beyond: bool) -> Result<Salvaged, DiskErr
     }
     log.close(hlc).map_err(|why| DiskError::io("writing", to)(std::io::Error::other(why)))?;
     salvaged.entries = store.len();
-    Ok(salvaged)
+    Ok((salvaged, unfinished))
 }

@@ -18,6 +18,7 @@ use crate::store::{Store, StoreConfig};
 /// # Errors
 /// [`DiskError`]: the directory is in use, or a file in it is missing or damaged.
 pub fn read_entries(dir: &Path) -> Result<Store, DiskError> {
+    super::unfinished::require_finished(dir)?;
     require_whole(dir)?;
     read_shards(dir, |_| true)
 }

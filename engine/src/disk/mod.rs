@@ -60,6 +60,7 @@ mod snapshot;
 mod space;
 #[cfg(test)]
 mod tests;
+mod unfinished;
 mod upkeep;
 mod writers;
 
@@ -97,6 +98,8 @@ pub use self::snapshot::{Snapshot, SnapshotStep};
 pub use self::space::{DiskSpace, is_full};
 #[doc(hidden)]
 pub use self::upkeep::DiskUpkeep;
+#[doc(hidden)]
+pub use self::{check::begin_salvage, unfinished::UnfinishedDirectory};
 
 // Deprecated names, which programs of a release may use.
 #[doc(hidden)]
@@ -268,6 +271,7 @@ impl DataDirectory {
             let why = "it is a backup; `gridkv-node restore` makes a directory for a node of it".to_owned();
             return Err(DiskError::Layout { path: dir.to_owned(), why });
         }
+        unfinished::require_finished(dir)?;
         let mut place = DataDirectory::open_damaged(dir, shards, seed, random)?;
         if let Some(fault) = place.faults()?.into_iter().next() {
             return Err(fault);

@@ -13,12 +13,13 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::backup::{self, BackupSummary, copy_small_files, listed_files, make_empty};
+use super::backup::{self, BackupSummary, copy_small_files, listed_files};
 use super::checksum::read_checked;
 use super::cold::cold_names;
 use super::history::{former_cold_files, step_of};
 use super::names::{FileKind, Name, Newest};
 use super::read::{LogFrames, shard_of};
+use super::unfinished::UnfinishedDirectory;
 use super::{DataDirectory, DiskError, LIST, number_in, read_list, reopen, sync_directory, write_whole};
 use crate::Millis;
 use crate::hlc::Hlc;
@@ -34,9 +35,10 @@ type ChosenFiles = BTreeMap<String, (PathBuf, Option<u64>)>;
 /// [`DiskError`]: it is no backup, a file is missing or too short, it has no state as old as `until`, or the new
 /// directory is not empty. The new directory is empty again then.
 pub fn restore(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary, DiskError> {
-    make_empty(to)?;
+    let unfinished = UnfinishedDirectory::begin(to)?;
     // It was empty before.
-    fill(backup, to, until).inspect_err(|_| _ = fs::remove_dir_all(to))
+    let summary = fill(backup, to, until).inspect_err(|_| _ = fs::remove_dir_all(to))?;
+    unfinished.finish().map(|()| summary)
 }
 
 fn fill(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary, DiskError> {
@@ -49,7 +51,7 @@ fn fill(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary
     copy_small_files(backup, to)?;
     sync_directory(to).map_err(DiskError::io("syncing", to))?;
     let text = read_checked(&backup.join("layout"))?;
-    // A node starts only where there is a layout, so not in half of a copy.
+    // Earlier releases know no mark, and start only where there is a layout.
     write_whole(&to.join("layout"), &text)?;
     let place = reopen(to)?;
     for (name, (from, length)) in &files {

@@ -91,7 +91,8 @@ impl Store {
                 });
             }
             for (hash, key, live) in found.drain(..) {
-                if live {
+                // No key expires under a lock, which is then that of the flush.
+                if live || self.pins.holder(hash).is_some() {
                     self.bury(shard, hash, &key, now)?;
                 } else {
                     self.expire(shard, hash, &key, now)?;

@@ -124,6 +124,25 @@ impl Store {
         self.budget.grant_overdraft(&self.entries, request_bytes);
     }
 
+    /// Whether the running transaction may be refused a growth of so many bytes.
+    #[inline]
+    #[doc(hidden)]
+    pub fn may_refuse(&self, bytes: usize) -> bool {
+        self.budget.may_refuse(&self.entries, bytes)
+    }
+
+    /// How many bytes work that has begun to free memory may still take from a full store.
+    #[doc(hidden)]
+    pub fn room_to_finish(&self) -> u64 {
+        self.budget.room_to_finish(&self.entries)
+    }
+
+    /// Lets the running script take those, until [`Store::hold_together`] ends it.
+    #[doc(hidden)]
+    pub fn allow_to_finish(&mut self) {
+        self.budget.grant_to_finish(&self.entries);
+    }
+
     /// Makes the memory limit this store's part of one that so many stores share.
     pub fn join_pool(&mut self, pool: &Arc<MemoryPool>, cores: usize) {
         self.budget.join_pool(&self.entries, pool, cores);

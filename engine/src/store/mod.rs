@@ -46,6 +46,7 @@
 //!
 //! Not here: what commands do with the data ([`crate::command`]), and who may write (the session).
 
+mod absent;
 mod arguments;
 mod backlog;
 mod bring;
@@ -288,6 +289,8 @@ pub struct Store {
     request: Option<RequestName>,
     together: TogetherRules,
     pins: KeyPins,
+    /// `None` until an absent key is watched.
+    absent: Option<Box<absent::WatchedAbsences>>,
     /// See [`Store::set_leaderless`].
     is_leaderless: bool,
 }
@@ -312,6 +315,7 @@ impl Store {
             heat: KeyHeat::new(config.keyspace.seed),
             reads: ReadCounts::default(),
             pins: KeyPins::default(),
+            absent: None,
             writes: 0,
             expired: 0,
             expiry: ExpiryState::new(),
@@ -827,9 +831,12 @@ impl Store {
     /// Removes whatever is stored under a key, and leaves no tombstone.
     fn take_out(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> Result<Option<Meta>, BackendError> {
         let old = self.entries.remove(shard, hash, key)?;
-        if old.is_some() {
+        if let Some(old) = old {
             self.observers.changed(hash);
             self.observers.note_event(&self.recorder, shard, key, false, None);
+            if let Some(absent) = &mut self.absent {
+                absent.on_removal(hash, old.version.hlc);
+            }
         }
         Ok(old)
     }
@@ -867,6 +874,7 @@ impl Store {
         self.reads.doomed = None;
         self.observers.changed_all();
         self.observers.note_clearing();
+        self.note_watched_before_clearing();
         let all_at_once = !self.config.keep_tombstones && self.entries.clear_all()?;
         for shard in self.config.owned.clone().map(ShardId) {
             if self.config.keep_tombstones {

@@ -4,6 +4,7 @@
 //! that wait for it (the driver).
 
 use super::Store;
+use crate::database::Database;
 use crate::hash::{KeyHash, NumberMap};
 
 /// The holders of a store's locks, each by a number that the driver has given it.
@@ -13,6 +14,8 @@ pub struct KeyPins {
     pub keys: NumberMap<KeyHash, u64>,
     /// It holds all keys.
     pub whole: Option<u64>,
+    /// By now that one needs only the keys of this database.
+    pub only: Option<Database>,
 }
 
 #[doc(hidden)]
@@ -25,6 +28,12 @@ impl KeyPins {
     #[inline]
     pub fn holder(&self, hash: KeyHash) -> Option<u64> {
         if self.keys.is_empty() { self.whole } else { self.whole.or_else(|| self.keys.get(&hash).copied()) }
+    }
+
+    /// As [`KeyPins::holder`], for one who knows the inner key.
+    #[inline]
+    pub fn holder_of(&self, hash: KeyHash, key: &[u8]) -> Option<u64> {
+        self.holder(hash).filter(|_| self.only.is_none_or(|only| only == Database::of(key).0))
     }
 }
 

@@ -106,6 +106,12 @@ impl PoolMember {
         (self.cores > 1).then(|| self.limit(own, even, wanted as i64, evicts).max(1) as u64)
     }
 
+    /// The limit of all cores, and by how much they exceed it, if this one has such a use and even share.
+    pub(super) fn limit_and_excess(&self, used: u64, even: u64) -> (u64, u64) {
+        let (total, all) = (even.saturating_mul(self.cores as u64), self.pool.all.load(Relaxed) - self.told.all);
+        (total, used.saturating_add_signed(all).saturating_sub(total))
+    }
+
     fn tell(&mut self, now: PoolUse) {
         let before = std::mem::replace(&mut self.told, now);
         self.pool.all.fetch_add(now.all - before.all, Relaxed);

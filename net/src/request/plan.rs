@@ -22,6 +22,10 @@ pub const MOST_SPANNING_KEYS: usize = 65_535;
 /// See [`MOST_SPANNING_KEYS`]. With their heads they fit into one message.
 pub const MOST_SPANNING_BYTES: usize = 48 << 20;
 
+/// The error for a request that would run in parts, if the node refuses that.
+pub const NOT_IN_PARTS: &str = "ERR this request cannot run as one step, and refuse-parts is set; nothing was done: \
+    send fewer keys or bytes at once, and commands about the node apart";
+
 /// Whether other nodes hold copies of this node's shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShardSharing {

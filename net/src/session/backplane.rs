@@ -10,7 +10,6 @@ use gridkv_engine::buffer::ArgumentNeed;
 use gridkv_engine::command::{CommandId, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::hlc::Version;
 use gridkv_engine::store::EventMark;
 use gridkv_engine::store::RequestName;
 use gridkv_engine::together::TogetherRules;
@@ -20,6 +19,7 @@ use super::Session;
 use super::{Client, Listening, MemoryVerdict, PausedCommands, ScriptHome, ScriptTry, SessionLimits};
 use crate::budget::MemoryNeed;
 use crate::mesh::CoreId;
+use crate::request::packed::WatchedState;
 use crate::request::{
     AccessRefusal, CallEnd, ClientAccess, KeyPlacement, PartedCall, Request, SessionUser, ShardSharing,
 };
@@ -99,8 +99,8 @@ pub trait OwnData {
     fn run_part(&mut self, call: &mut PartedCall, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>) -> i64;
     /// Runs a [packed](crate::request::packed) transaction.
     fn exec(&mut self, transaction: &[u8], protocol: Protocol, out: &mut Vec<u8>);
-    /// The version of a key.
-    fn version(&mut self, hash: KeyHash, key: &[u8]) -> Option<Version>;
+    /// The state of a key that a client begins to watch.
+    fn watch(&mut self, hash: KeyHash, key: &[u8]) -> WatchedState;
 }
 
 /// Requests that run elsewhere or later, and are accounted there. Pass each reply to [`Session::answer`].
@@ -239,6 +239,8 @@ pub trait CallAccounts {
     fn deny(&mut self, client: &Client, refusal: AccessRefusal<'_>);
     /// Whether the slow log wants every command, also the GETs and SETs that are not timed when they are read ahead.
     fn logs_all(&self) -> bool;
+    /// Whether a request that cannot run as one step is refused, instead of running in parts.
+    fn refuses_parts(&self) -> bool;
     /// Tells the node's log of something that an operator may want to know.
     fn note(&mut self, note: SessionNote<'_>);
 }

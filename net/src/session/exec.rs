@@ -16,7 +16,9 @@ use super::{Backplane, Client, CommandOutcome, Multi, ReplyMode, Session, Sessio
 use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::mesh::CoreId;
 use crate::request::packed::{Packer, QueuedCommand, USUAL_ARGUMENTS, Watched, WatchedState, discarded};
-use crate::request::{CallEnd, CallRefusal, ClientAccess, Request, ShardSharing, TransactionPlan, numbered};
+use crate::request::{
+    CallEnd, CallRefusal, ClientAccess, NOT_IN_PARTS, Request, ShardSharing, TransactionPlan, numbered,
+};
 
 /// Most bytes of replies to the session's own commands in a transaction.
 const MAX_ANSWERED: usize = 16 << 20;
@@ -193,7 +195,7 @@ impl Session {
             self.watched[known..].iter().filter(|key| !back.runs(back.placement().owner_of(key.hash))).count() as u32;
         for key in &mut self.watched[known..] {
             if back.runs(back.placement().owner_of(key.hash)) {
-                key.state = back.version(key.hash, &key.key).into();
+                key.state = back.watch(key.hash, &key.key);
             }
         }
         if remote == 0 {
@@ -221,6 +223,7 @@ impl Session {
             }
             _ if self.batch.is_some() => Ok(CommandOutcome::Later),
             TransactionPlan::Owner(hash) => self.exec_whole(false, hash, back, out),
+            TransactionPlan::InParts { has_keys: true } if back.refuses_parts() => Err(discarded(NOT_IN_PARTS).into()),
             TransactionPlan::InParts { has_keys } => {
                 if has_keys {
                     back.note(SessionNote::TransactionInParts);

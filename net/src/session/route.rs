@@ -12,7 +12,8 @@ use crate::budget::MemoryNeed;
 use crate::frame::ReplyStatus;
 use crate::mesh::CoreId;
 use crate::request::{
-    CallEnd, CommandPart, Gathering, PartIndex, RemoteAnswer, Request, RequestPlan, ShardSharing, SplitCommand,
+    CallEnd, CommandPart, Gathering, NOT_IN_PARTS, PartIndex, RemoteAnswer, Request, RequestPlan, ShardSharing,
+    SplitCommand,
 };
 
 /// Most commands that scan, of one connection, on their way to other cores or nodes.
@@ -51,8 +52,13 @@ impl Session {
             Ok(RequestPlan::Owner(hash)) => self.one(call, hash, back, out),
             Ok(RequestPlan::Session) => self.own(spec, args, back, out),
             Ok(RequestPlan::Split(merge)) => {
+                let is_too_large = may_wait && back.placement().is_all_atomic(back.sharing());
+                if is_too_large && back.refuses_parts() {
+                    self.refuse(NOT_IN_PARTS, back, out);
+                    return CommandOutcome::Done;
+                }
                 let outcome = self.split(call, merge, back, out);
-                if may_wait && outcome == CommandOutcome::Done && back.placement().is_all_atomic(back.sharing()) {
+                if is_too_large && outcome == CommandOutcome::Done {
                     back.note(SessionNote::TransactionInParts);
                 }
                 outcome

@@ -8,7 +8,6 @@ use gridkv_engine::buffer::ArgumentNeed;
 use gridkv_engine::command::rights::Rights;
 use gridkv_engine::command::{CommandContext, CommandId, Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount};
-use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::RequestName;
 use gridkv_engine::store::{EventMark, Store, StoreConfig};
@@ -16,6 +15,7 @@ use gridkv_engine::store::{EventMark, Store, StoreConfig};
 use super::*;
 use crate::budget::MemoryNeed;
 use crate::mesh::CoreId;
+use crate::request::packed::WatchedState;
 use crate::request::packed::{Transaction, TransactionStep, joined, version_bytes};
 use crate::request::{AccessRefusal, KeyPlacement, PartedCall, ShardSharing, shards_of};
 
@@ -320,8 +320,8 @@ impl OwnData for Cores {
     fn exec(&mut self, transaction: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
         self.exec_on(0, transaction, protocol, out);
     }
-    fn version(&mut self, hash: KeyHash, key: &[u8]) -> Option<Version> {
-        self.stores[0].version(hash, key, NOW)
+    fn watch(&mut self, hash: KeyHash, key: &[u8]) -> WatchedState {
+        self.stores[0].version(hash, key, NOW).into()
     }
 }
 
@@ -479,6 +479,10 @@ impl CallAccounts for Cores {
     fn deny(&mut self, _: &Client, refusal: AccessRefusal<'_>) {
         self.refused.push(String::from_utf8_lossy(refusal.object).into_owned());
     }
+    fn refuses_parts(&self) -> bool {
+        false
+    }
+
     fn logs_all(&self) -> bool {
         false
     }

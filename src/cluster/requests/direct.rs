@@ -41,7 +41,7 @@ use super::held::{self, HeldRequest, HeldRequests, LineErrand, RequestTicket};
 use super::long_reads::LongReads;
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
 use super::novelties;
-use super::plan::{self, CROSS_SLOT, CommandClass, MAX_KEYS};
+use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::replies::{AskedRequest, RequestReplies, abridged};
 use super::runner::{LONGEST_TURN, LogRunner};
 use super::{
@@ -501,9 +501,6 @@ fn enter_command<'a>(
     args: &'a [&'a [u8]],
 ) -> Result<LogEntrance<'a>, String> {
     plan::fits(spec, args)?;
-    if args.len() > MAX_KEYS {
-        plan::distinct_keys(spec, args)?;
-    }
     let (keyspace, mut split) = (lent.store.keyspace(), None);
     let is_apart = |at: usize| keyspace.shard(keyspace.locate(args[at])) != keyspace.shard(KeyHash(head.hash));
     if spec.route != Route::Key && spec.keys(args).any(is_apart) {

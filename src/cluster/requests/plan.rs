@@ -7,8 +7,8 @@ use gridkv_net::frame::{Frame, FrameKind};
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
 
-/// Most keys of one command.
-pub(super) const MAX_KEYS: usize = gridkv_cluster::leaderless::coordinator::MAX_JOINED;
+/// Most keys of one request in a leaderless cluster.
+const MAX_KEYS: usize = gridkv_cluster::leaderless::coordinator::MAX_JOINED;
 pub(super) const CROSS_SLOT: &str =
     "CROSSSLOT Keys in request don't hash to the same slot; a hash tag {...} puts them together";
 
@@ -43,7 +43,9 @@ pub(super) enum CommandClass {
 pub(super) fn plan<'f>(frame: &Frame<'f>) -> Result<(CommandClass, Vec<&'f [u8]>), String> {
     let mut args = Vec::new();
     if frame.kind == FrameKind::Exec {
-        return transaction(frame.payload);
+        let (class, keys) = transaction(frame.payload)?;
+        let why = || format!("ERR a transaction in a cluster may name at most {MAX_KEYS} keys: send it in parts");
+        return if keys.len() <= MAX_KEYS { Ok((class, keys)) } else { Err(why()) };
     }
     let args = frame.args(&mut args).map_err(|error| format!("ERR {error}"))?;
     let spec = command::by_id(CommandId(frame.head.spec)).ok_or("ERR unknown command number")?;
@@ -52,7 +54,7 @@ pub(super) fn plan<'f>(frame: &Frame<'f>) -> Result<(CommandClass, Vec<&'f [u8]>
 }
 
 /// The keys of a command, unless they are too many.
-pub(super) fn distinct_keys<'f>(spec: &Spec, args: &[&'f [u8]]) -> Result<Vec<&'f [u8]>, String> {
+fn distinct_keys<'f>(spec: &Spec, args: &[&'f [u8]]) -> Result<Vec<&'f [u8]>, String> {
     let mut keys = BTreeSet::new();
     if spec.keys(args).any(|at| keys.insert(args[at]) && keys.len() > MAX_KEYS) {
         return Err(format!(
@@ -81,10 +83,7 @@ pub(super) fn transaction(payload: &[u8]) -> Result<(CommandClass, Vec<&[u8]>), 
         fits(spec, args)?;
         keys.extend(spec.keys(args).map(|at| args[at]));
         only_reads &= class(spec, args) == CommandClass::Read;
-        match keys.len() <= MAX_KEYS {
-            true => Ok(()),
-            false => Err(format!("ERR a transaction in a cluster may name at most {MAX_KEYS} keys: send it in parts")),
-        }
+        Ok::<_, String>(())
     })?;
     let class = match () {
         _ if !only_reads => CommandClass::Ordered,

@@ -5,6 +5,7 @@
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskRoom, DiskShortage};
 use gridkv_cluster::map::Map;
+use gridkv_cluster::spanning::step::PASSED;
 use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::store::StoreError;
 use gridkv_net::frame::ReplyStatus;
@@ -12,7 +13,7 @@ use gridkv_net::request::packed::{Transaction, discarded, fields, joined};
 use gridkv_net::request::{RemoteAnswer, Request};
 
 use super::encoding::{self, LoggedRequest};
-use crate::data::share::{CheckReply, SHARE_FORM, ShareRequest};
+use crate::data::share::{CheckReply, PreparedShare, SHARE_FORM, ShareRequest};
 
 /// A longer reply is no refusal.
 const LONGEST_REFUSAL: usize = 1024;
@@ -79,11 +80,18 @@ pub(super) fn name_full_node(map: &Map, request: &[u8], [memory, disk]: [NodeNo;
 fn name_in_share(request: Option<ShareRequest<'_>>, reply: &mut Vec<u8>, with_name: impl Fn(&[u8]) -> Option<String>) {
     let named = |text: String| with_name(text.as_bytes()).unwrap_or(text);
     match request {
-        Some(ShareRequest::Check { .. }) => match CheckReply::read(&std::mem::take(reply)) {
-            CheckReply::Refused(text) => CheckReply::Refused(named(text)).write(reply),
-            CheckReply::Passed { keys, full } => CheckReply::Passed { keys, full: full.map(named) }.write(reply),
-            other => other.write(reply),
-        },
+        Some(request @ (ShareRequest::Check { .. } | ShareRequest::Prepare(_))) => {
+            let all = std::mem::take(reply);
+            let mut checked = &all[..];
+            if matches!(request, ShareRequest::Prepare(_)) && all.first() == Some(&PASSED) {
+                PreparedShare::take(&mut checked).into_iter().for_each(|prepared| prepared.write(reply));
+            }
+            match CheckReply::read(checked) {
+                CheckReply::Refused(text) => CheckReply::Refused(named(text)).write(reply),
+                CheckReply::Passed { keys, full } => CheckReply::Passed { keys, full: full.map(named) }.write(reply),
+                other => other.write(reply),
+            }
+        }
         Some(ShareRequest::Works(_)) => {
             let is_error = |result: &&[u8]| matches!(result, [0, 0, b'-', ..] | [1, ..]);
             let Some(results) = fields(reply).filter(|results| results.iter().any(is_error)) else { return };

@@ -8,6 +8,8 @@ use std::time::Instant;
 
 use gridkv_cluster::log::{RequestKind, RequestRun};
 use gridkv_cluster::spanning::moving::source_of;
+use gridkv_cluster::spanning::step::PASSED;
+use gridkv_engine::Millis;
 use gridkv_engine::command::{AtomicRole, Flags, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
@@ -17,20 +19,24 @@ use gridkv_net::request::packed::{Transaction, fields, push_field};
 use gridkv_net::resp::Protocol;
 
 use super::encoding::MALFORMED;
-use super::plan;
 use super::runner::{LogRunner, wrong_clock};
+use super::{MAX_MESSAGE, plan};
 use crate::data::atomic::ROUND_BYTES;
 use crate::data::atomic::lending::{KeyListing, KeysOnLoan, LoanRefusal};
 use crate::data::layout::{ShardSurvey, is_too_large, sweep};
 use crate::data::pace::SLICE;
 use crate::data::run::{CallSender, Runner, ShardPast, StoreRole, WorkPart};
-use crate::data::share::{CheckReply, MOST_SHARED, READ_DONE, READ_REFUSED, READ_TOO_LARGE, ShareRequest};
+use crate::data::share::{
+    CheckReply, MOST_SHARED, Preparation, PreparedShare, READ_DONE, READ_REFUSED, READ_TOO_LARGE, ShareRequest,
+};
 use crate::data::terms::ReplyTerms;
 use crate::data::work;
 use crate::users::address::OF_CLUSTER;
 
 /// Most bytes that the commands of one share may copy or fill. With their arguments that fits into a record.
 const MOST_WORK: usize = 128 << 20;
+/// Most bytes of their replies, so that these fit into a message.
+const MOST_REPLIED: usize = MAX_MESSAGE - 1;
 
 fn is_in_shard(run: &RequestRun<'_>, key: &[u8]) -> bool {
     run.store.keyspace().shard(run.store.locate(key)) == run.shard
@@ -74,6 +80,11 @@ impl LogRunner<'_> {
                 checked(run, packed, true)
                     .map_or(refused, |all| self.check(run, all, takes_memory, counted))
                     .write(reply);
+            }
+            ShareRequest::Prepare(preparation) if may_write => self.prepare(run, preparation, reply),
+            ShareRequest::CommandsAt { time, packed, protocol, is_limited } => {
+                run.wall = time;
+                self.run_share(run, ShareRequest::Commands { packed, protocol, is_limited }, reply);
             }
             ShareRequest::Commands { packed, protocol, is_limited }
                 if may_write && checked(run, packed, true).is_some() =>
@@ -152,6 +163,52 @@ impl LogRunner<'_> {
                 full: part.full.as_ref().map(ToString::to_string),
             },
         })
+    }
+
+    fn prepare(&mut self, run: &mut RequestRun<'_>, preparation: Preparation<'_>, reply: &mut Vec<u8>) {
+        let Some(check @ ShareRequest::Check { packed, .. }) = ShareRequest::read(preparation.check) else { return };
+        let mut checked = Vec::new();
+        self.run_share(run, check, &mut checked);
+        let passed = Transaction::read(packed).ok().filter(|_| checked.first() == Some(&PASSED));
+        match passed.map(|all| self.look_ahead(run, all, preparation)) {
+            Some(Err(refusal)) => return refusal.write(reply),
+            Some(Ok(prepared)) => prepared.write(reply),
+            None => {}
+        }
+        reply.append(&mut checked);
+    }
+
+    fn look_ahead(
+        &mut self,
+        run: &mut RequestRun<'_>,
+        all: Transaction<'_>,
+        Preparation { keys, rehearsed, protocol, is_limited, time, before, .. }: Preparation<'_>,
+    ) -> Result<PreparedShare, CheckReply> {
+        let (now, mut first_end) = (run.wall, Millis::MAX);
+        if run.store.entries().has_expiring(run.shard) {
+            let named = keys.and_then(fields).filter(|keys| keys.iter().all(|key| is_in_shard(run, key)));
+            // Without the keys, any may end at once.
+            first_end = if named.is_some() { first_end } else { now };
+            for key in named.into_iter().flatten().chain(all.watched().map(|it| it.key)) {
+                first_end = first_end.min(run.store.first_deadline(run.store.locate(key), key, now));
+            }
+        }
+        if now >= before || first_end <= time {
+            return Err(CheckReply::Outdated);
+        }
+        let mut reply_bytes = Ok(0);
+        if rehearsed > 0 {
+            // As in the share, no lack of room refuses a write.
+            let limits = run.store.budget_mut().lift_limits();
+            reply_bytes = self.with_part(run, is_limited, |part| part.rehearse(all, rehearsed, protocol));
+            run.store.budget_mut().restore_limits(limits);
+        }
+        match reply_bytes? {
+            bytes if bytes > MOST_REPLIED as u64 => Err(CheckReply::TooLarge),
+            reply_bytes => {
+                Ok(PreparedShare { now, first_end, room_to_finish: run.store.room_to_finish(), reply_bytes })
+            }
+        }
     }
 
     fn run_commands(

@@ -100,7 +100,8 @@ pub(crate) async fn read(
     let mut counted = CountedRead { core, is_blocked: false };
     let (keyspace, until) = (core.topology.owners.keyspace_by_names(), Instant::now() + patience);
     core.state.borrow().settings.facts.feed_read_at.store(clock::unix_ms(), Ordering::Relaxed);
-    let mut plan = FeedPlan::new(keyspace, source_of(core)?, cursor);
+    let plan = FeedPlan::new(keyspace, source_of(core)?, cursor);
+    let mut plan = if core.topology.flushes.is_shared() { plan.in_cluster() } else { plan };
     let (mut pause, longest) = (Duration::ZERO, PAUSES.1 * u32::from(keyspace.shards.get()).div_ceil(1024));
     loop {
         // Each step of a move would reset the reader.

@@ -5,11 +5,15 @@
 //!
 //! A reader may apply a batch and then send its cursor again. So a shard's copy begins behind its reset in one batch,
 //! or from a mark that the reader has sent: otherwise nothing would tell it of keys that were removed in between.
+//!
+//! It may send that cursor to another node, too, which still has the records. So in a cluster a reset takes two
+//! batches. The first only gives a mark that no replica has, and the reader drops its keys when it has sent that.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use gridkv_cluster::ids::LogPosition;
 use gridkv_engine::hash::{KeyHash, Keyspace, SLOTS, ShardId};
 
 use super::batch::{Change, ChangeBatch, FeedState, read_changes};
@@ -24,6 +28,9 @@ const MOST_ROUNDS: usize = 128;
 /// The least room of a question. A smaller rest of the batch stays empty.
 const LEAST_ROOM: usize = 256;
 const ALL_SLOTS: RangeInclusive<u16> = 0..=SLOTS - 1;
+/// No shard has this term, so each replica of each release answers that the reader has lost its place.
+const BEFORE_RESET: ShardMark =
+    ShardMark { at: LogPosition { term: u64::MAX, index: 1 }, offset: 0, copy: None, pieces: None };
 pub(super) const UNREADABLE: &str = "ERR another node's part of the change feed cannot be read";
 
 /// The slots that a shard may have keys of.
@@ -42,6 +49,8 @@ pub(super) struct FeedPlan {
     is_from_now: bool,
     /// The shards that an earlier batch has reset without reaching them. They get only a mark, before their first page.
     lacks_mark: Vec<bool>,
+    /// The shards that this batch may reset.
+    may_reset: Vec<bool>,
     /// Whether the reader has had all of a shard at some moment of this read.
     is_through: Vec<bool>,
     /// The shards to ask, with the room that each needs.
@@ -71,6 +80,7 @@ impl FeedPlan {
             keyspace,
             source,
             lacks_mark,
+            may_reset: vec![true; shards],
             marks,
             is_from_now,
             is_through: vec![false; shards],
@@ -83,6 +93,11 @@ impl FeedPlan {
             failure: None,
             awaits_disk: false,
         }
+    }
+
+    /// The same where other nodes may answer the reader's cursor, too.
+    pub(super) fn in_cluster(self) -> FeedPlan {
+        FeedPlan { may_reset: self.marks.iter().map(|mark| *mark == Some(BEFORE_RESET)).collect(), ..self }
     }
 
     /// Queues all shards, for so many bytes of changes. `random` chooses the first.
@@ -163,6 +178,9 @@ impl FeedPlan {
                 // The next question for it is the same one.
                 (self.awaits_disk, self.has_passed) = (true, self.has_passed && needs <= self.left);
                 self.queue.push_back((shard, needs));
+            }
+            ShardProgress::Lost if !self.may_reset[shard.index()] => {
+                (self.marks[shard.index()], self.is_through[shard.index()]) = (Some(BEFORE_RESET), false);
             }
             ShardProgress::Lost => {
                 (self.marks[shard.index()], self.is_from_now) = (None, false);
@@ -258,6 +276,27 @@ mod tests {
                 return plan.finish();
             }
             round.into_iter().for_each(|(id, question)| plan.on_answer(id, shard(id.0, question)));
+        }
+    }
+
+    #[test]
+    fn in_a_cluster_only_a_cursor_that_every_replica_resets_gets_a_reset() {
+        let lost = |has_records: bool| {
+            move |shard, question: FeedQuestion| match question.ask {
+                FeedAsk::Changes(Some(mark)) if shard == 3 && (!has_records || mark == BEFORE_RESET) => {
+                    answer(0, ShardProgress::Lost)
+                }
+                _ => answer(0, ShardProgress::Through),
+            }
+        };
+        let first = run(plan(true, 1, 10_000).in_cluster(), lost(false)).unwrap();
+        assert_eq!((first.changes, first.state), (Vec::new(), FeedState::Behind));
+        for has_records in [false, true] {
+            let (keyspace, cursor) = (plan(true, 1, 0).keyspace, first.cursor.to_string().parse().unwrap());
+            let mut next = FeedPlan::new(keyspace, 1, cursor).in_cluster();
+            next.look(10_000, 0);
+            let slots = slots_of(keyspace, ShardId(3));
+            assert_eq!(run(next, lost(has_records)).unwrap().changes, [Change::Reset { slots }]);
         }
     }
 

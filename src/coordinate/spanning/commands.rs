@@ -1,10 +1,12 @@
 //! Work whose commands each stay within one shard, or split like `MSET`. The commands travel, and no value does.
 //!
 //! No command of a transaction depends on the reply of another, and none is undone if a later one fails. So once all
-//! keys are locked and checked, each shard can run its own commands by itself.
+//! keys are locked and checked, each shard can run its own commands by itself. Those that could meet a limit are
+//! rehearsed with the check, so nothing is refused after the commit.
 //!
 //! The anchor's keys are not locked: its commands run with the commit. So a hot key with cold partners keeps its rate,
 //! and the anchor is the shard that most other transactions want. On a node that is alone it is the client's core.
+//! They are locked, too, if the [time](super::clock) of the transaction depends on the anchor's clock.
 //!
 //! Works that follow each other in a pipeline run as one transaction, and so share its commits.
 
@@ -16,22 +18,26 @@ use gridkv_cluster::spanning::coordinator::{
     TxnEnd, TxnReads, TxnWork, WantedLocks, WorkVerdict, read_without_locks, scope_of,
 };
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
+use gridkv_engine::Millis;
 use gridkv_engine::command::{AtomicRole, Flags, Property, Route, Spec};
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_engine::reply::Reply;
-use gridkv_net::budget::{FREE_BYTES, Reservation};
+use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::ReplyStatus;
 use gridkv_net::request::packed::{Packer, Transaction, TransactionStep, Watched, WatchedState, fields};
 use gridkv_net::request::{CallEnd, Gathering, MOST_SPANNING_KEYS, RemoteAnswer, SplitCommand};
 use gridkv_net::resp::Writer;
 
+use super::checks::{GrantedLock, LookAhead};
+use super::clock::TxnClock;
 use super::lines::uses_of;
-use super::{LATE, REPLY_LOST, ShardHost, TxnPlaces, WorkResults, note_use, without_commit};
+use super::{LATE, REPLY_LOST, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
 use crate::cluster::requests::{ShareAnswer, ShareKind, level_of};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
 use crate::data::atomic::{AtomicWork, DeferredCommand, WorkHalt, WorkResult, in_database};
 use crate::data::run::CallSender;
+use crate::data::run::whole::{may_meet_limit, writes};
 use crate::data::share::{CheckReply, MOST_SHARED, READ_DONE, ShareRequest};
 use crate::data::work::may_work;
 
@@ -69,31 +75,53 @@ struct ShardCommands<'a> {
     sets_expiry: bool,
     /// Whether its commands are looked at with the lock.
     is_checked: bool,
+    /// How many it has, and how many of the first are rehearsed.
+    commands: u64,
+    rehearsed: u64,
+}
+
+/// What a lock does with a command.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum CommandCare {
+    None,
+    Checked,
+    Rehearsed,
 }
 
 impl<'a> ShardCommands<'a> {
-    fn add(&mut self, (spec, args): (&'static Spec, &[&[u8]]), keys: impl Iterator<Item = &'a [u8]>, is_checked: bool) {
+    fn add(
+        &mut self,
+        (spec, args): (&'static Spec, &[&[u8]]),
+        keys: impl Iterator<Item = &'a [u8]>,
+        care: CommandCare,
+    ) {
         self.packer.command(spec, args);
         self.keys.extend(keys);
         self.takes_memory |= spec.flags.contains(Flags::DENYOOM);
         self.sets_expiry |= spec.sets_expiry(args);
-        self.is_checked |= is_checked;
+        self.is_checked |= care >= CommandCare::Checked;
+        self.commands += 1;
+        if care == CommandCare::Rehearsed {
+            self.rehearsed = self.commands;
+        }
     }
 
     fn named_keys(&self) -> impl Iterator<Item = &'a [u8]> {
         self.keys.iter().copied().chain(self.watched.iter().map(|watched| watched.key))
     }
 
-    fn scope(&self) -> LockScope<'static> {
+    /// The check of the watched keys, and of the commands if it `has_commands`.
+    fn with_check<T>(&self, has_commands: bool, then: impl FnOnce(ShareRequest<'_>) -> T) -> T {
         let mut check = Packer::new(&self.watched);
-        if self.is_checked {
+        if has_commands && self.is_checked {
             Transaction::each_command(&self.packed, |spec, args| check.command(spec, args));
         }
-        let ShardCommands { takes_memory, sets_expiry, .. } = *self;
-        let check = (self.is_checked || takes_memory || sets_expiry || !self.watched.is_empty()).then(|| {
-            ShareRequest::Check { packed: &check.into_bytes(), takes_memory, sets_expiry, counted: None }.to_bytes()
-        });
-        scope_of(BTreeSet::from_iter(self.named_keys()).into_iter().map(<[u8]>::to_vec), check.unwrap_or_default())
+        let (takes_memory, sets_expiry) = (has_commands && self.takes_memory, self.sets_expiry);
+        then(ShareRequest::Check { packed: &check.into_bytes(), takes_memory, sets_expiry, counted: None })
+    }
+
+    fn needs_check(&self) -> bool {
+        self.is_checked || self.takes_memory || self.sets_expiry || !self.watched.is_empty()
     }
 }
 
@@ -107,6 +135,14 @@ pub(super) struct CommandShares<'a> {
     shards: BTreeMap<ShardId, ShardCommands<'a>>,
     anchor: ShardId,
     only_reads: bool,
+    /// Whether the places know preparations.
+    is_prepared: bool,
+    /// Whether the anchor's keys are locked in all tries, and in this one.
+    locks_anchor: [bool; 2],
+    clock: TxnClock,
+    /// The memory for the replies that are foreseen, and why there is none.
+    promised: Reservation,
+    refusal: Option<String>,
     /// Of the last collect: the replies, and the checks that repeat what it has seen.
     replies: BTreeMap<ShardId, Vec<u8>>,
     seen: Vec<(ShardId, Vec<u8>)>,
@@ -117,7 +153,7 @@ impl<'a> CommandShares<'a> {
     /// As many works as can run together. `None` if the first needs the values of several shards.
     pub(super) fn of(places: TxnPlaces<'a>, works: &'a [PlacedWork]) -> Option<CommandShares<'a>> {
         let core = places.core();
-        let (sources, shards, replies, seen, memory) = Default::default();
+        let (sources, shards, locks_anchor, clock, promised, refusal, replies, seen, memory) = Default::default();
         let mut all = CommandShares {
             core,
             places,
@@ -126,6 +162,11 @@ impl<'a> CommandShares<'a> {
             shards,
             anchor: ShardId(0),
             only_reads: true,
+            is_prepared: places.prepare(),
+            locks_anchor,
+            clock,
+            promised,
+            refusal,
             replies,
             seen,
             memory,
@@ -156,7 +197,7 @@ impl<'a> CommandShares<'a> {
     /// can run again.
     fn add_work(&mut self, placed: &'a PlacedWork) -> Option<bool> {
         let keyspace = self.core.topology.owners.keyspace();
-        let max_value = self.core.state.borrow().store.config().max_value;
+        let max_value = self.core.state.borrow().store.budget().longest_value();
         let (mut steps, mut args) = (Transaction::read(&placed.work.packed).ok()?, Vec::new());
         let (mut sources, mut may_go_on, mut shows_data) = (Vec::new(), true, false);
         for watched in steps.watched() {
@@ -194,11 +235,17 @@ impl<'a> CommandShares<'a> {
         let places = self.places;
         let (shard_of, keys) = (|key| places.of(keyspace.locate(key)), || spec.keys(args).map(|at| args[at]));
         let first = shard_of(keys().next().filter(|_| spec.key_pattern(args).is_none())?);
-        self.only_reads &= !spec.flags.contains(Flags::WRITE);
-        // A core also asks whether the replies have room.
-        let is_checked = may_work(spec, args) || shows_data && places.is_alone();
+        self.only_reads &= !writes(spec);
+        // The reply of a pop is never refused, but must fit into a message.
+        let is_risky = may_meet_limit(spec, args) || shows_data && writes(spec) && !places.is_alone();
+        let care = match () {
+            () if is_risky && self.is_prepared => CommandCare::Rehearsed,
+            // A core also asks whether the replies have room.
+            () if may_work(spec, args) || shows_data && places.is_alone() => CommandCare::Checked,
+            () => CommandCare::None,
+        };
         if keys().skip(1).all(|key| shard_of(key) == first) {
-            self.shards.entry(first).or_default().add((spec, args), keys(), is_checked);
+            self.shards.entry(first).or_default().add((spec, args), keys(), care);
             return Some(ReplySource::Shards(spec, args.to_vec(), vec![first], None));
         }
         let Route::Split(merge) = spec.route_of(args) else { return None };
@@ -208,7 +255,7 @@ impl<'a> CommandShares<'a> {
         (spec.first_key > 1 || (args.len() - 1).is_multiple_of(step)).then_some(())?;
         let (split, mut shards) = (SplitCommand::new(spec, args, keyspace, |hash| places.of(hash).0), Vec::new());
         for part in split.parts() {
-            self.shards.entry(ShardId(part.place)).or_default().add((spec, &part.args), std::iter::empty(), is_checked);
+            self.shards.entry(ShardId(part.place)).or_default().add((spec, &part.args), std::iter::empty(), care);
             shards.push(ShardId(part.place));
         }
         keys().for_each(|key| self.shards.entry(shard_of(key)).or_default().keys.push(key));
@@ -237,7 +284,7 @@ impl<'a> CommandShares<'a> {
 
     /// Fails with the result of the first work, if there is no reply for each.
     async fn run_all(mut self) -> Result<Vec<WorkResult>, Result<WorkResult, WorkHalt>> {
-        let (core, placed, keyspace) = (self.core, &self.works[0], self.core.topology.owners.keyspace());
+        let (core, placed) = (self.core, &self.works[0]);
         let bytes: usize = self.works.iter().map(|placed| placed.work.packed.len()).sum();
         let keys: usize = self.shards.values().map(|shard| shard.keys.len() + shard.watched.len()).sum();
         let is_alone = self.places.is_alone();
@@ -250,13 +297,9 @@ impl<'a> CommandShares<'a> {
             budget.count(&mut copies, 3 * bytes);
         }
         if is_alone || !self.only_reads || !read_without_locks(&mut self, Planted::default()).await.map_err(Err)? {
-            let locked = self.shards.iter().filter(|(shard, _)| **shard != self.anchor);
-            let locked = locked.flat_map(|(_, shard)| shard.named_keys()).map(|key| keyspace.locate(key)).collect();
-            let shards = self.shards.keys().copied().collect();
-            match self.places.transact(placed, (locked, shards), &mut self).await {
-                (TxnEnd::Committed(replies), _) => self.replies = replies,
-                end => return Err(without_commit(placed, end)),
-            }
+            // The step of its commit would have the anchor's commands twice.
+            self.locks_anchor[0] = self.is_prepared && !is_alone && bytes > MOST_SHARED / 4;
+            self.replies = self.commit().await?;
         }
         let lost = || Err(WorkHalt::Error(REPLY_LOST.into()));
         let read = |(shard, bytes): (&ShardId, _)| Some((*shard, fields(bytes)?.into_iter()));
@@ -275,6 +318,70 @@ impl<'a> CommandShares<'a> {
             Ok(result)
         });
         results.collect()
+    }
+
+    /// Runs the transaction, and returns the replies of its shares.
+    async fn commit(&mut self) -> Result<BTreeMap<ShardId, Vec<u8>>, Result<WorkResult, WorkHalt>> {
+        let (placed, keyspace) = (&self.works[0], self.core.topology.owners.keyspace());
+        loop {
+            let locked = self.shards.iter().filter(|(shard, _)| **shard != self.anchor);
+            let locked = locked.flat_map(|(_, shard)| shard.named_keys()).map(|key| keyspace.locate(key)).collect();
+            let shards = self.shards.keys().copied().collect();
+            match (self.places.transact(placed, (locked, shards), self).await, self.refusal.take()) {
+                ((TxnEnd::Committed(replies), _), _) => return Ok(replies),
+                ((TxnEnd::Over, _), Some(why)) => return Err(Err(WorkHalt::Error(refusal(placed, &why)))),
+                ((TxnEnd::Refused(reply), _), _)
+                    if CheckReply::read(&reply) == CheckReply::Outdated && !self.locks_anchor[0] =>
+                {
+                    self.locks_anchor[0] = true;
+                }
+                (end, _) => return Err(without_commit(placed, end)),
+            }
+        }
+    }
+
+    /// Whether its replies are foreseen, so that none may be refused. Reads on cores have nothing to lose.
+    fn is_rehearsed(&self) -> bool {
+        self.is_prepared && !(self.only_reads && self.places.is_alone())
+    }
+
+    /// What a shard's lock takes and checks. `times` are those for an anchor that is not locked.
+    fn scope(&self, shard: &ShardCommands<'_>, times: Option<(Millis, Millis)>) -> LockScope<'static> {
+        let (keys, is_alone) = (Vec::from_iter(BTreeSet::from_iter(shard.named_keys())), self.places.is_alone());
+        let rehearsed = if self.is_rehearsed() { shard.rehearsed } else { 0 };
+        let ahead = LookAhead { keys: if is_alone { &[] } else { &keys }, rehearsed, times };
+        let check = match self.is_prepared {
+            true if !is_alone || shard.needs_check() => {
+                shard.with_check(true, |it| ahead.around(it, &self.works[0].work))
+            }
+            false if shard.needs_check() => shard.with_check(true, |check| check.to_bytes()),
+            _ => Vec::new(),
+        };
+        scope_of(keys.iter().map(|key| key.to_vec()), check)
+    }
+
+    /// Takes what shards have told with their locks. Returns what must be asked before the commit.
+    fn on_locks(&mut self, granted: &[(ShardId, Vec<u8>)]) -> Result<WantedLocks, String> {
+        let told = |(shard, reply): &(ShardId, Vec<u8>)| Some((*shard, GrantedLock::read(reply, true).prepared?));
+        let (told, work) = (Vec::from_iter(granted.iter().filter_map(told)), &self.works[0].work);
+        // The replies of the shards, and the one that is made of them.
+        let need = MemoryNeed::of_value(2 * told.iter().map(|(_, it)| it.reply_bytes as usize).sum::<usize>());
+        if work.is_limited && need.bytes > FREE_BYTES {
+            let budget = self.core.state.borrow().mesh.budget().clone();
+            if !budget.grant(&mut self.promised, need, Urgency::Next) {
+                return Err(budget.refusal(&self.promised, need));
+            }
+        }
+        if self.places.is_alone() {
+            return Ok(WantedLocks::new());
+        }
+        self.clock.on_answers(told);
+        if !self.clock.is_calm() && !std::mem::replace(&mut self.locks_anchor[1], true) {
+            return Ok([(self.anchor, self.scope(&self.shards[&self.anchor], None))].into());
+        }
+        let doubts = self.clock.take_doubts();
+        let ask = |shard| self.shards[&shard].with_check(false, |check| LookAhead::default().around(check, work));
+        Ok(doubts.into_iter().map(|shard| (shard, scope_of([], ask(shard)))).collect())
     }
 
     /// Puts the next replies of the shards together, and accounts the commands. `None` if one is missing.
@@ -329,19 +436,40 @@ impl<'a> CommandShares<'a> {
 impl TxnWork for CommandShares<'_> {
     fn plan(&mut self, busy: Option<ShardId>) -> (ShardId, WantedLocks) {
         self.anchor = busy.filter(|_| !self.places.is_alone()).unwrap_or(self.anchor);
-        let others = self.shards.iter().filter(|(shard, _)| **shard != self.anchor);
-        (self.anchor, others.map(|(shard, commands)| (*shard, commands.scope())).collect())
+        let (anchor, is_timed) = (self.anchor, self.is_prepared && !self.places.is_alone());
+        // Equal lifetimes must give equal deadlines, and none may begin before its primary's clock.
+        let setters = || self.shards.iter().filter(|(_, commands)| commands.sets_expiry).map(|(shard, _)| *shard);
+        let shares_lifetimes = is_timed && setters().any(|it| it == anchor) && setters().any(|it| it != anchor);
+        self.locks_anchor[1] = self.locks_anchor[0] || shares_lifetimes;
+        (self.clock, self.promised) = Default::default();
+        let locked = self.shards.iter().filter(|(shard, _)| **shard != anchor || self.locks_anchor[1]);
+        (anchor, locked.map(|(shard, commands)| (*shard, self.scope(commands, None))).collect())
     }
 
-    async fn run(&mut self, _: &TxnTry, _: Vec<(ShardId, Vec<u8>)>) -> WorkVerdict {
-        let (protocol, is_limited) = (self.works[0].work.protocol, self.works[0].work.is_limited);
-        let share = |packed| ShardShare::Run(ShareRequest::Commands { packed, protocol, is_limited }.to_bytes().into());
-        let with_commands = self.shards.iter().filter(|(_, commands)| !commands.keys.is_empty());
-        let shares = with_commands.map(|(shard, commands)| (*shard, share(&commands.packed))).collect();
-        WorkVerdict::Ready {
-            scope: self.shards.get(&self.anchor).map(ShardCommands::scope).unwrap_or_default(),
-            shares,
+    async fn run(&mut self, _: &TxnTry, granted: Vec<(ShardId, Vec<u8>)>) -> WorkVerdict {
+        match self.is_rehearsed().then(|| self.on_locks(&granted)) {
+            Some(Ok(more)) if !more.is_empty() => return WorkVerdict::More(more),
+            Some(Err(why)) => {
+                self.refusal = Some(why);
+                return WorkVerdict::Over;
+            }
+            _ => {}
         }
+        let (work, time) = (&self.works[0].work, self.clock.time());
+        let (protocol, is_limited) = (work.protocol, work.is_limited && !self.is_rehearsed());
+        let is_unlocked = |shard: &ShardId| *shard == self.anchor && !self.locks_anchor[1];
+        let share = |(shard, commands): (&ShardId, &ShardCommands<'_>)| {
+            let packed = &commands.packed;
+            let request = match time.filter(|_| !(is_unlocked(shard) && commands.sets_expiry)) {
+                Some(time) => ShareRequest::CommandsAt { time, packed, protocol, is_limited },
+                None => ShareRequest::Commands { packed, protocol, is_limited },
+            };
+            (*shard, ShardShare::Run(request.to_bytes().into()))
+        };
+        let shares = self.shards.iter().filter(|(_, commands)| !commands.keys.is_empty()).map(share).collect();
+        let (anchor, times) = (self.shards.get(&self.anchor), time.map(|time| (time, self.clock.first_end())));
+        let scope = anchor.filter(|_| is_unlocked(&self.anchor)).map(|commands| self.scope(commands, times));
+        WorkVerdict::Ready { scope: scope.unwrap_or_default(), shares }
     }
 }
 

@@ -26,6 +26,7 @@ use gridkv_engine::together::layout::GroupLayout;
 use gridkv_net::budget::MemoryNeed;
 use gridkv_net::request::packed::Transaction;
 
+use super::checks::FullPlace;
 use super::lines;
 use crate::clock::unix_ms;
 use crate::coordinate::work::PlacedWork;
@@ -81,9 +82,9 @@ impl<'a> CoreTransaction<'a> {
         CoreTransaction { core, terms: Arc::new(terms), state: RefCell::default() }
     }
 
-    /// For a change of the layout of keys.
-    pub(super) fn of_layout(core: &'a CoreRc) -> CoreTransaction<'a> {
-        let terms = LocalTerms::new(core.id, Arc::new(OF_CLUSTER.clone()), 0, false, TxnTry::CHANGES_LAYOUT);
+    /// For a flush, or a change of the layout of keys. `layout` is as [`TxnTry::layout`].
+    pub(super) fn of_node(core: &'a CoreRc, layout: u64) -> CoreTransaction<'a> {
+        let terms = LocalTerms::new(core.id, Arc::new(OF_CLUSTER.clone()), 0, false, layout);
         CoreTransaction { core, terms: Arc::new(terms), state: RefCell::default() }
     }
 
@@ -140,20 +141,21 @@ impl<'a> CoreTransaction<'a> {
         Ok(loans)
     }
 
-    /// Locks and lends a key in the middle of a run, with why its core has no room. This core's own keys cost nothing.
-    /// For that of a sibling the core waits, if it `may_wait`: a chain of names would need a run for each link.
+    /// Locks and lends a key in the middle of a run, with what its core lacks if it is full. This core's own keys cost
+    /// nothing. For that of a sibling the core waits, if it `may_wait`: each link of a chain of names would need a run.
     pub(super) fn fetch(
         &self,
         own: LockPlace<'_>,
         key: &[u8],
         may_wait: bool,
-    ) -> Option<(LentEntry, Option<StoreError>)> {
+    ) -> Option<(LentEntry, Option<FullPlace>)> {
         let (owner, hash) = (self.owner(), own.store.locate(key));
         let (to, key) = (self.core.topology.owners.owner_of(hash), key.to_vec());
         let fetch = move |mut place: LockPlace<'_>| {
             let (is_disk_full, now) = (place.store.budget().is_disk_full(), time_of(owner.terms.level, place.now));
             let full = is_disk_full.then_some(StoreError::DiskFull);
             let full = full.or_else(|| place.store.is_full(place.now).then_some(StoreError::OutOfMemory));
+            let full = full.map(|why| FullPlace { why: why.to_string(), room_to_finish: place.store.room_to_finish() });
             (!place.store.together().is_outdated(&key)).then_some(())?;
             (place.rival(&owner, &[hash], false).is_none() && place.lock(&owner, vec![hash], false)).then_some(())?;
             Some((place.store.lend(key, true, now).ok()?, full))
@@ -179,7 +181,7 @@ impl<'a> CoreTransaction<'a> {
         &self,
         place: ShardId,
         changes: Vec<LentEntry>,
-        work_bytes: usize,
+        (work_bytes, may_finish): (usize, bool),
     ) -> Result<(), String> {
         if changes.iter().any(LentEntry::is_collection) {
             self.core.state.borrow().store.allows_collections().map_err(|error| error.to_string())?;
@@ -188,7 +190,10 @@ impl<'a> CoreTransaction<'a> {
         if bytes > FEW_BYTES {
             let terms = self.terms.clone();
             let admit = move |core: &CoreRc| {
-                with_part(&mut core.state.borrow_mut(), (&terms, work_bytes), |part| {
+                with_part(&mut core.state.borrow_mut(), (&terms, work_bytes, false), |part| {
+                    if may_finish && part.full.is_some() {
+                        part.runner.store.allow_to_finish();
+                    }
                     part.runner.store.admit_changes(bytes, part.runner.now).map_err(|error| error.to_string())
                 })
             };
@@ -242,10 +247,10 @@ impl<'a> CoreTransaction<'a> {
         for (to, share) in shares.iter().map(|(place, share)| (self.core_of(*place), share)) {
             let request = if let ShardShare::Run(bytes) = share { ShareRequest::read(&bytes[1..]) } else { None };
             match request {
-                Some(ShareRequest::Commands { packed, protocol, .. }) => {
+                Some(ShareRequest::Commands { packed, protocol, is_limited }) => {
                     let writes = |all: Transaction<'_>| all.any(|spec, _| spec.flags.contains(Flags::WRITE));
                     writers += usize::from(Transaction::read(packed).is_ok_and(writes));
-                    by_core.insert(to, LocalShare::Commands(packed.to_vec(), protocol));
+                    by_core.insert(to, LocalShare::Commands(packed.to_vec(), protocol, is_limited));
                 }
                 Some(ShareRequest::Changes { flushed, .. }) => {
                     let changes = self.state.borrow_mut().changes.remove(&to).unwrap_or_default();
@@ -297,14 +302,15 @@ impl<'a> CoreTransaction<'a> {
             quiet.map_or(Ok(()), |quiet| Err(Undecided::Until(quiet.end)))?;
             (!order.is_closed).then_some(()).ok_or(Undecided::Stopping)?;
         }
-        let mut fate = owner.fate();
-        (*fate == TryFate::Open).then_some(()).ok_or(Undecided::Overruled)?;
+        let (mut fate, time) = (owner.fate(), unix_ms());
+        let is_valid = *fate == TryFate::Open && time < owner.valid_until.load(Ordering::Relaxed);
+        is_valid.then_some(()).ok_or(Undecided::Overruled)?;
         if owner.is_put_off() {
             self.terms.is_hindered.store(true, Ordering::Relaxed);
             return Err(Undecided::Until(Instant::now() + BETWEEN_LOOKS));
         }
         *fate = TryFate::Decided;
-        let (locked, joint) = (std::mem::take(&mut self.state.borrow_mut().locked), order.is_some().then(unix_ms));
+        let (locked, joint) = (std::mem::take(&mut self.state.borrow_mut().locked), order.is_some().then_some(time));
         let mut told = Vec::new();
         let cores = if joint.is_some() { (0..topology.cores()).collect() } else { locked.clone() };
         for &to in &cores {
@@ -315,6 +321,7 @@ impl<'a> CoreTransaction<'a> {
             topology.inboxes[to].add_share(DecidedShare {
                 owner: owner.clone(),
                 share,
+                time,
                 joint: joint.map(Hlc::at),
                 done,
             });
@@ -336,7 +343,8 @@ impl<'a> CoreTransaction<'a> {
         let Some(owner) = self.state.borrow().owner.clone().filter(|_| !locked.is_empty()) else { return };
         *owner.fate() = TryFate::Ended;
         for inbox in locked.into_iter().map(|to| &self.core.topology.inboxes[to]) {
-            inbox.add_share(DecidedShare { owner: owner.clone(), share: LocalShare::Nothing, joint: None, done: None });
+            let (owner, share) = (owner.clone(), LocalShare::Nothing);
+            inbox.add_share(DecidedShare { owner, share, time: 0, joint: None, done: None });
             inbox.post();
         }
     }
@@ -345,7 +353,7 @@ impl<'a> CoreTransaction<'a> {
 /// Why a try is not committed now.
 enum Undecided {
     Until(Instant),
-    /// Code on a core has written a key that it has read.
+    /// Code on a core has written a key that it has read, or a watched key has expired.
     Overruled,
     Stopping,
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::map::LOG_3_VERSION;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{StepError, StepResult, TxnHost};
 use gridkv_cluster::spanning::step::{TxnStep, TxnTry};
@@ -30,6 +31,11 @@ type ShardRequests = Vec<(ShardId, Vec<u8>)>;
 /// Nothing waits for a `Forget`. So those of this time leave together, and share their packets and wake-ups.
 const FORGET_AFTER: Duration = Duration::from_millis(10);
 
+/// A step or a pause that takes longer has waited for a busy core, or for a new primary.
+const USUAL_DELAY: Duration = Duration::from_millis(100);
+/// At most so many of the longest scripts do not count against the deadline of a transaction.
+const EXCUSED_SCRIPTS: u32 = 2;
+
 thread_local! {
     /// The `Forget` steps of this core that have not left yet.
     static FORGETS: RefCell<ShardRequests> = RefCell::default();
@@ -44,6 +50,10 @@ pub(in crate::coordinate) struct ShardHost<'a> {
     /// The memory of the replies to its steps, if that is limited.
     memory: Option<Vec<Reservation>>,
     began: Instant,
+    /// The log's time with busy peers by then.
+    busy_before: Millis,
+    /// How much longer than usual its steps and pauses have taken.
+    delay: Duration,
     /// That of the first try.
     age: Option<u64>,
     /// Steps without a reply that have not left yet.
@@ -54,8 +64,9 @@ pub(in crate::coordinate) struct ShardHost<'a> {
 
 impl<'a> ShardHost<'a> {
     pub(in crate::coordinate) fn new(core: &'a CoreRc, level: Level, layout: u64) -> ShardHost<'a> {
-        let (memory, age, told, last_error) = Default::default();
-        ShardHost { core, level, layout, memory, began: Instant::now(), age, told, last_error }
+        let (memory, delay, age, told, last_error) = Default::default();
+        let (began, busy_before) = (Instant::now(), busy_ms(core));
+        ShardHost { core, level, layout, memory, began, busy_before, delay, age, told, last_error }
     }
 
     /// For the work of a client: a reply is lost if the clients' memory has no room for it.
@@ -74,7 +85,9 @@ impl<'a> ShardHost<'a> {
     pub(in crate::coordinate) async fn request(&self, kind: ShareKind, requests: ShardRequests) -> Vec<ShareReply> {
         let mut replies: Vec<ShareReply> = requests.iter().map(|_| Err(CORE_LOST.to_owned())).collect();
         let (mut begun, mut own) = (Vec::new(), None);
-        let terms = ShareTerms { kind, level: self.level, is_limited: self.memory.is_some(), layout: self.layout };
+        // The memory for the replies of prepared shares is taken before the commit.
+        let is_limited = self.memory.is_some() && !(kind == ShareKind::Step && prepares(self.core));
+        let terms = ShareTerms { kind, level: self.level, is_limited, layout: self.layout };
         for (owner, (places, requests)) in self.by_owner(requests) {
             if owner == self.core.id.index() {
                 own = Some((places, begin(self.core, terms, requests)));
@@ -153,6 +166,15 @@ fn begin(core: &CoreRc, terms: ShareTerms, requests: ShardRequests) -> impl Futu
     }
 }
 
+/// Whether the primaries of the cluster know [`ShareRequest::Prepare`](crate::data::share::ShareRequest::Prepare).
+pub(super) fn prepares(core: &CoreRc) -> bool {
+    core.replicated_log().is_some_and(|log| log.view().map.version >= LOG_3_VERSION)
+}
+
+fn busy_ms(core: &CoreRc) -> Millis {
+    core.replicated_log().map_or(0, |log| log.busy_ms())
+}
+
 fn forget_later(core: &CoreRc, step: (ShardId, Vec<u8>)) {
     let is_first = FORGETS.with_borrow_mut(|all| {
         all.push(step);
@@ -171,6 +193,12 @@ impl TxnHost for ShardHost<'_> {
         self.began.elapsed().as_millis() as Millis
     }
 
+    fn excused_ms(&self) -> Millis {
+        let of_peers = Duration::from_millis(busy_ms(self.core).saturating_sub(self.busy_before));
+        let most = self.core.state.borrow().settings.script_time().saturating_mul(EXCUSED_SCRIPTS);
+        (self.delay + of_peers).min(most).as_millis() as Millis
+    }
+
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {
         let log = self.core.replicated_log().filter(|log| log.view().me != NodeNo(0))?;
         let (life, term) = (log.view().me, log.view().map.placement(anchor).term());
@@ -181,7 +209,10 @@ impl TxnHost for ShardHost<'_> {
 
     async fn ask(&mut self, steps: ShardRequests) -> Vec<StepResult> {
         self.send_told().await;
-        let replies = self.request(ShareKind::Step, steps).await;
+        let (began, replies) = (Instant::now(), self.request(ShareKind::Step, steps).await);
+        if replies.iter().all(Result::is_ok) {
+            self.delay += began.elapsed().saturating_sub(USUAL_DELAY);
+        }
         let mut result = |reply: ShareReply| match reply {
             Ok(ShareAnswer { bytes, memory, .. }) => {
                 if let Some((all, memory)) = self.memory.as_mut().zip(memory).filter(|(_, it)| it.bytes() > 0) {
@@ -212,6 +243,8 @@ impl TxnHost for ShardHost<'_> {
 
     async fn pause(&mut self, micros: u64) {
         self.send_told().await;
+        let began = Instant::now();
         executor::sleep(Duration::from_micros(micros - random_seed() % (micros / 2 + 1))).await;
+        self.delay += began.elapsed().saturating_sub(USUAL_DELAY);
     }
 }

@@ -137,7 +137,7 @@ pub(crate) async fn step(core: &CoreRc) -> Result<GroupLayout, LayoutFailure> {
 async fn change(core: &CoreRc, change: LayoutChange<'_>) -> Result<GroupLayout, LayoutFailure> {
     let (flushes, planted) = (&core.topology.flushes, Planted::default());
     // No map shares a shard before this is dropped.
-    let alone = flushes.begin(1).then(|| (flushes.part(), CoreTransaction::of_layout(core)));
+    let alone = flushes.begin(1).then(|| (flushes.part(), CoreTransaction::of_node(core, TxnTry::CHANGES_LAYOUT)));
     let places = alone.as_ref().map_or(TxnPlaces::Shards(core), |(_, cores)| TxnPlaces::Cores(cores));
     let mut work = LayoutWork::new(NodeLayout { places, has_lost_contact: false }, change, planted);
     let (end, last_error) = match places {
@@ -264,7 +264,7 @@ impl LayoutHost for NodeLayout<'_> {
         match self.places {
             TxnPlaces::Cores(cores) => {
                 cores.will_publish(layout);
-                cores.hand_over(place, changes, 0).await.map_err(no_room)?;
+                cores.hand_over(place, changes, (0, false)).await.map_err(no_room)?;
             }
             TxnPlaces::Shards(_) => changes.iter().for_each(|entry| entry.write(&mut entries)),
         }

@@ -10,13 +10,17 @@
 //! | a change of the rules of `together` | the keys that move | `layout` |
 //!
 //! `host` carries steps and reads to the logs of shards, and `cores` to the cores themselves. `lines` lets this core's
-//! transactions take turns at a key.
+//! transactions take turns at a key. `checks` says what is asked with a lock, and `clock` finds the transaction's time.
+//! `guesses` names the keys that a script will probably use next.
 //!
 //! Not here: the protocol ([`gridkv_cluster::spanning`]), and what a shard does (`cluster/requests/spanning.rs`).
 
+mod checks;
+mod clock;
 mod commands;
 mod cores;
 mod flush;
+mod guesses;
 mod host;
 pub(crate) mod layout;
 mod lines;
@@ -33,7 +37,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_net::request::packed::{Transaction, discarded};
 use gridkv_net::resp::Writer;
 
-pub(crate) use flush::flush;
+pub(crate) use flush::{flush, flush_cores};
 pub(super) use host::ShardHost;
 
 use super::round::{RoundResults, WorkRound};
@@ -79,6 +83,11 @@ impl<'a> TxnPlaces<'a> {
 
     fn is_alone(self) -> bool {
         matches!(self, TxnPlaces::Cores(_))
+    }
+
+    /// Whether they know [`ShareRequest::Prepare`](crate::data::share::ShareRequest::Prepare).
+    fn prepare(self) -> bool {
+        self.is_alone() || host::prepares(self.core())
     }
 
     /// The place of a key. A core is named by its first shard.
@@ -207,7 +216,7 @@ fn after_check(placed: &PlacedWork, reply: CheckReply) -> Result<WorkResult, Wor
         }
         CheckReply::TooLarge => Err(WorkHalt::TooLarge),
         CheckReply::Refused(text) => Err(WorkHalt::Error(refusal(placed, text.trim_start_matches(&discarded(""))))),
-        CheckReply::Passed { .. } => Err(WorkHalt::Error(LATE.into())),
+        CheckReply::Passed { .. } | CheckReply::Outdated => Err(WorkHalt::Error(LATE.into())),
     }
 }
 

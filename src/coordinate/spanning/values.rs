@@ -20,13 +20,18 @@ use std::time::{Duration, Instant};
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{TxnEnd, TxnWork, WantedLocks, WorkVerdict, scope_of};
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
+use gridkv_engine::Millis;
 use gridkv_engine::command::{AtomicRole, script_keys};
+use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::LentEntry;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::request::MOST_SPANNING_KEYS;
 use gridkv_net::request::packed::{Packer, Transaction, Watched, joined};
 
+use super::checks::{FullPlace, GrantedLock, LookAhead};
+use super::clock::TxnClock;
+use super::guesses::{elements_of, next_names};
 use super::{LATE, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
 use crate::clock::{random_seed, unix_us};
 use crate::cluster::requests::{ShareAnswer, ShareKind};
@@ -36,7 +41,7 @@ use crate::data::atomic::lending::{KeyListing, KeysOnLoan, ListingExtent};
 use crate::data::atomic::{LentKeys, WorkHalt, in_database, is_blind};
 use crate::data::locks::LockPlace;
 use crate::data::run::time_of;
-use crate::data::share::{CheckReply, MOST_SHARED, READ_DONE, READ_REFUSED, ShareRequest};
+use crate::data::share::{MOST_SHARED, READ_DONE, READ_REFUSED, ShareRequest};
 
 /// From this run of a try on the time stands still, since names of keys may follow from it.
 const FIXED_FROM: u32 = 2;
@@ -44,8 +49,14 @@ const FIXED_FROM: u32 = 2;
 const MOST_FETCHED: usize = 16 << 20;
 /// Most runs of one try.
 const MOST_RUNS: u32 = 4096;
-/// Most keys of the databases that work lists or flushes.
+/// Most keys of the databases of a cluster whose names work needs, or that it flushes.
 const MOST_NAMES: u64 = 200_000;
+/// Up to so many, a step of a scan gets all names.
+const FEW_NAMES: u64 = 2048;
+/// So many keys are guessed after a run, and so many times more after each further one; from so many missed ones.
+const FIRST_GUESSES: usize = 32;
+const MORE_GUESSES: usize = 8;
+const MOST_EXAMPLES: usize = 4;
 
 /// Most undeclared keys in a sample for learning.
 const MOST_SAMPLED: usize = 16;
@@ -102,8 +113,17 @@ struct LentWork<'a> {
     runs: u32,
     /// The time of all runs of this try.
     spent: Duration,
-    /// The locked shards that have no room, each with its error.
-    full: BTreeMap<ShardId, String>,
+    /// The locked shards that have no room.
+    full: BTreeMap<ShardId, FullPlace>,
+    /// Whether the places know preparations.
+    is_prepared: bool,
+    clock: TxnClock,
+    /// The time at which keys end in the last run.
+    now: Millis,
+    /// The keys of the databases that it lists or flushes.
+    names: u64,
+    /// How many runs of this try have had their next keys guessed; `None` if that has done harm.
+    guesses: Option<u32>,
     memory: Reservation,
     results: WorkResults,
 }
@@ -129,7 +149,7 @@ impl<'a> LentWork<'a> {
         }
         bare.retain(|key| !keys.contains(key));
         keys.extend(bare.iter().cloned());
-        let (listings, asked, runs, spent, full, memory, results) = Default::default();
+        let (listings, asked, runs, spent, full, clock, now, names, memory, results) = Default::default();
         let (keyspace, lent) = (owners.keyspace(), LentKeys::default());
         LentWork {
             core,
@@ -144,6 +164,11 @@ impl<'a> LentWork<'a> {
             runs,
             spent,
             full,
+            is_prepared: places.prepare(),
+            clock,
+            now,
+            names,
+            guesses: Some(0),
             memory,
             results,
         }
@@ -161,19 +186,30 @@ impl<'a> LentWork<'a> {
         by_shard
     }
 
-    /// The locks for what was asked for. The first ones of a try check the watched keys.
+    /// The locks for what was asked for.
     fn locks(&self) -> WantedLocks {
-        let watched = Transaction::read(&self.round[0].work.packed).into_iter().flat_map(|it| it.watched());
+        self.locks_of(self.asked_by_shard(), &self.asked.1)
+    }
+
+    /// The locks for some keys and listings. Each checks the watched keys of its shard, which may expire meanwhile.
+    fn locks_of(&self, keys: BTreeMap<ShardId, Vec<&[u8]>>, listings: &[KeyListing]) -> WantedLocks {
+        let work = &self.round[0].work;
         let mut watched_in = BTreeMap::<ShardId, Vec<Watched<&[u8]>>>::new();
-        watched.filter(|_| self.runs == 0).for_each(|it| watched_in.entry(self.shard_of(it.key)).or_default().push(it));
-        let (listings, is_whole) = (&self.asked.1, !self.asked.1.is_empty());
+        for watched in Transaction::read(&work.packed).iter().flat_map(Transaction::watched) {
+            watched_in.entry(self.shard_of(watched.key)).or_default().push(watched);
+        }
         let counted = listings.first().map(|it| it.database).filter(|db| listings.iter().all(|it| it.database == *db));
         let lock = |(shard, keys): (ShardId, Vec<&[u8]>)| {
             let packed = &Packer::new(watched_in.get(&shard).map_or(&[][..], Vec::as_slice)).into_bytes();
-            let check = ShareRequest::Check { packed, takes_memory: false, sets_expiry: false, counted }.to_bytes();
-            (shard, LockScope { is_whole, ..scope_of(keys.into_iter().map(<[u8]>::to_vec), check) })
+            let check = ShareRequest::Check { packed, takes_memory: false, sets_expiry: false, counted };
+            let ahead = LookAhead { keys: if self.places.is_alone() { &[] } else { &keys }, ..LookAhead::default() };
+            let check = if self.is_prepared { ahead.around(check, work) } else { check.to_bytes() };
+            (
+                shard,
+                LockScope { is_whole: !listings.is_empty(), ..scope_of(keys.iter().map(|key| key.to_vec()), check) },
+            )
         };
-        self.asked_by_shard().into_iter().map(lock).collect()
+        keys.into_iter().map(lock).collect()
     }
 
     /// Fetches what was asked for.
@@ -216,10 +252,15 @@ impl<'a> LentWork<'a> {
 
     /// Runs the works once. Returns their results, the changed keys, and the time of the run.
     async fn run_once(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
-        if self.runs <= FIXED_FROM {
-            (self.lent.now_us, self.lent.is_time_fixed) = (unix_us(), self.runs == FIXED_FROM);
+        let now_us = unix_us();
+        let now = self.clock.time().unwrap_or(now_us / 1000);
+        // A key that is locked later may be gone, so one with the same deadline must end, too.
+        if self.runs <= FIXED_FROM || self.lent.has_deadline_in(self.now + 1..=now) {
+            (self.now, self.lent.now_us, self.lent.is_time_fixed) =
+                (now, now_us.max(now * 1000), self.runs >= FIXED_FROM);
         }
-        let now = time_of(self.round[0].level, self.lent.now_us / 1000);
+        self.lent.keeps_lists = self.runs > 0 && self.guesses.is_some() && !self.places.is_alone();
+        let now = time_of(self.round[0].level, self.now);
         let mut store = self.lent.in_store(&mut self.core.state.borrow_mut().store, now);
         while !store.prepare(&self.round[0].work) {
             futures_lite::future::yield_now().await;
@@ -229,7 +270,7 @@ impl<'a> LentWork<'a> {
             let TxnPlaces::Cores(cores) = places else { return None };
             let (entry, full) = (fetched < MOST_FETCHED).then(|| cores.fetch(own, key, may_wait))??;
             fetched += entry.copied_bytes();
-            self.full.extend(full.map(|why| (places.of(self.keyspace.locate(key)), why.to_string())));
+            self.full.extend(full.map(|full| (places.of(self.keyspace.locate(key)), full)));
             Some(entry)
         };
         let (works, began) = (self.round.iter().map(|placed| (&placed.work, placed.answers().clone())), Instant::now());
@@ -248,16 +289,59 @@ impl<'a> LentWork<'a> {
         }
     }
 
-    async fn go_on(&mut self, granted: Vec<(ShardId, Vec<u8>)>) -> Result<WorkVerdict, WorkHalt> {
-        let mut names = 0;
+    /// Takes what places have told with their locks. Returns those that must be asked for their clocks again.
+    fn on_locks(&mut self, granted: Vec<(ShardId, Vec<u8>)>) -> Vec<ShardId> {
+        let (mut names, is_alone) = (0, self.places.is_alone());
+        let counts_names = !self.asked.1.is_empty() && !self.clock.is_asking();
         for (shard, reply) in granted {
-            if let CheckReply::Passed { keys, full } = CheckReply::read(&reply) {
-                names += keys[0];
-                self.full.extend(full.map(|why| (shard, why)));
-            }
+            let GrantedLock { prepared, keys, full } = GrantedLock::read(&reply, self.is_prepared);
+            names += keys;
+            self.full.extend(full.map(|full| (shard, full)));
+            self.clock.on_answers(prepared.filter(|_| !is_alone).map(|told| (shard, told)));
         }
-        if !self.asked.1.is_empty() && names > MOST_NAMES {
-            return Err(WorkHalt::TooLarge);
+        if counts_names {
+            self.names = names;
+        }
+        self.clock.take_doubts()
+    }
+
+    /// Asks for the keys that a script which has failed without its last one will probably use next.
+    fn guess(&mut self, results: &WorkResults) {
+        // The error of a script in a transaction is not at the start of the reply.
+        let has_failed =
+            self.runs > FIXED_FROM || results.iter().flatten().any(|result| result.reply.starts_with(b"-"));
+        let (Some(guesses), true) = (self.guesses, self.lent.keeps_lists && has_failed) else { return };
+        let room = MOST_SPANNING_KEYS.saturating_sub(self.lent.keys() + self.asked.0.len());
+        let most = FIRST_GUESSES.saturating_mul(MORE_GUESSES.saturating_pow(guesses)).min(room / 2);
+        let rules = self.core.state.borrow().store.together().clone();
+        let (mut lists, mut guessed) = (Vec::from_iter(self.lent.lists.iter().map(|it| elements_of(it))), Vec::new());
+        self.round
+            .iter()
+            .for_each(|it| Transaction::each_command(&it.work.packed, |_, args| lists.push(args.to_vec())));
+        for (database, missed) in self.asked.0.iter().take(MOST_EXAMPLES).map(|key| Database::of(key)) {
+            let names = next_names(missed, &lists).take(most / self.asked.0.len().min(MOST_EXAMPLES));
+            guessed.extend(names.map(|name| rules.inner(database, &name).into_owned()));
+        }
+        let max_key = self.core.state.borrow().settings.config.limits.max_key;
+        guessed.retain(|key| key.len() <= max_key && !self.lent.has(key));
+        self.guesses = Some(guesses + u32::from(!guessed.is_empty()));
+        self.asked.0.extend(guessed);
+    }
+
+    async fn go_on(&mut self, granted: Vec<(ShardId, Vec<u8>)>) -> Result<WorkVerdict, WorkHalt> {
+        let doubts = self.on_locks(granted);
+        if !doubts.is_empty() {
+            return Ok(WorkVerdict::More(self.locks_of(doubts.into_iter().map(|it| (it, Vec::new())).collect(), &[])));
+        }
+        for listing in &mut self.asked.1 {
+            match listing.extent {
+                // A step of a cluster stays within one shard.
+                ListingExtent::Step(..) if !self.places.is_alone() && self.names <= FEW_NAMES => {
+                    listing.extent = ListingExtent::Matching(b"*".to_vec());
+                }
+                ListingExtent::Matching(_) if self.names > MOST_NAMES => return Err(WorkHalt::TooLarge),
+                _ => {}
+            }
         }
         self.lend().await?;
         let (results, changed, took) = self.run_once().await?;
@@ -268,6 +352,7 @@ impl<'a> LentWork<'a> {
                 return Err(WorkHalt::Error(refusal(&self.round[0], TOO_MANY_RUNS)));
             }
             self.asked = (std::mem::take(&mut self.lent.missing), std::mem::take(&mut self.lent.unlisted));
+            self.guess(&results);
             let keys = self.lent.keys() + self.asked.0.len();
             if !self.places.is_alone() && (self.runs >= MOST_RUNS || keys > MOST_SPANNING_KEYS) {
                 return Err(WorkHalt::TooLarge);
@@ -288,6 +373,12 @@ impl<'a> LentWork<'a> {
         mut changed: Vec<LentEntry>,
     ) -> Result<BTreeMap<ShardId, ShardShare<'static>>, WorkHalt> {
         let (placed, flushed) = (&self.round[0], self.lent.flushed);
+        // Which work of a round has made a key grow is not known.
+        let may_finish = self.lent.may_finish && self.results.len() == 1;
+        // Its shards delete key by key, each in one record.
+        if flushed != 0 && self.names > MOST_NAMES {
+            return Err(WorkHalt::TooLarge);
+        }
         // The followed server decides when keys end.
         changed.retain(|_| !placed.work.is_read_only);
         if !self.places.is_alone() {
@@ -297,18 +388,17 @@ impl<'a> LentWork<'a> {
         }
         let all = (flushed != 0).then(|| self.places.all()).into_iter().flatten();
         let mut by_shard: BTreeMap<ShardId, Vec<LentEntry>> = all.map(|shard| (shard, Vec::new())).collect();
-        for entry in changed {
-            let shard = self.shard_of(&entry.key);
-            if let Some(why) = self.full.get(&shard).filter(|_| entry.grows && flushed == 0) {
-                return Err(WorkHalt::Error(refusal(placed, why)));
-            }
-            by_shard.entry(shard).or_default().push(entry);
-        }
+        changed.into_iter().for_each(|entry| by_shard.entry(self.shard_of(&entry.key)).or_default().push(entry));
         let mut shares = BTreeMap::new();
         for (shard, changes) in by_shard {
+            let growth: usize = changes.iter().filter(|entry| entry.grows).map(LentEntry::bytes).sum();
+            let lacks_room = |full: &&FullPlace| growth as u64 > if may_finish { full.room_to_finish } else { 0 };
+            if let Some(full) = self.full.get(&shard).filter(|_| flushed == 0).filter(lacks_room) {
+                return Err(WorkHalt::Error(refusal(placed, &full.why)));
+            }
             let mut entries = Vec::new();
             if let TxnPlaces::Cores(cores) = self.places {
-                let handed = cores.hand_over(shard, changes, placed.work.packed.len()).await;
+                let handed = cores.hand_over(shard, changes, (placed.work.packed.len(), may_finish)).await;
                 handed.map_err(|why| WorkHalt::Error(refusal(placed, &why)))?;
             } else {
                 changes.iter().for_each(|entry| entry.write(&mut entries));
@@ -326,9 +416,10 @@ impl TxnWork for LentWork<'_> {
         self.asked = (self.keys.clone(), std::mem::take(&mut self.listings));
         self.asked.1.retain(|listing| !matches!(listing.extent, ListingExtent::Sample(_)));
         self.listings.clone_from(&self.asked.1);
-        (self.lent, self.runs) = (LentKeys::new(random_seed(), self.places.is_alone()), 0);
+        (self.lent, self.runs) = (LentKeys::new(random_seed(), self.places.is_alone(), self.is_prepared), 0);
         self.lent.bare.clone_from(&self.bare);
-        (self.spent, self.full, self.memory, self.results) = Default::default();
+        (self.spent, self.full, self.clock, self.names, self.memory, self.results) = Default::default();
+        self.guesses = self.guesses.and(Some(0));
         let any = || self.places.of(KeyHash(random_seed()));
         (self.keys.first().map_or_else(any, |key| self.shard_of(key)), self.locks())
     }
@@ -336,6 +427,11 @@ impl TxnWork for LentWork<'_> {
     async fn run(&mut self, _: &TxnTry, granted: Vec<(ShardId, Vec<u8>)>) -> WorkVerdict {
         match self.go_on(granted).await {
             Ok(verdict) => verdict,
+            // It may be the fault of keys that the work does not need.
+            Err(_) if self.guesses > Some(0) => {
+                self.guesses = None;
+                WorkVerdict::Again
+            }
             // It may not be the fault of the first work.
             Err(_) if self.round.len() > 1 => {
                 *self = LentWork::new(self.places, &self.round[..1]);

@@ -90,7 +90,7 @@ impl AllKeys<'_, '_, '_> {
         let mark = mark.unwrap_or(WalkMark::at(rules.layout(), false));
         let (from, (options, wanted)) = (scan_cursor::read(&text, true)?, ScanOptions::parse_typed(&args[2..])?);
         let (pattern, database) = (options.pattern.unwrap_or(ANY).to_vec(), self.database);
-        let is_step = self.lent.is_alone && !std::mem::replace(&mut self.lent.has_scanned, true);
+        let is_step = self.lent.lends_steps && !std::mem::replace(&mut self.lent.has_scanned, true);
         let extent = match is_step {
             true => ListingExtent::Step(pattern, from, options.count),
             false => ListingExtent::Matching(pattern),

@@ -3,7 +3,8 @@
 //! Of the commands without keys, it answers those that one core can. The others become [questions](super::questions).
 //!
 //! Messages leave when the script's changes are safe. A lack of memory or disk after its first write undoes the script:
-//! Redis never refuses such a command, so no script expects to end there.
+//! Redis never refuses such a command, so no script expects to end there. A script that begins by removing something
+//! may exceed a full store's limit by a little. Otherwise no worker could take a job from a queue that has filled it.
 
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{self, AtomicRole, CommandId, Flags, Property, Route, Spec};
@@ -20,6 +21,7 @@ use super::script::why_stop;
 use super::work::{DeferredCommand, owned};
 use super::{KeySpan, WorkHalt, WorkReach};
 use crate::clock;
+use crate::data::run::whole;
 use crate::messages::monitor::ScriptLines;
 use crate::messages::topics::TopicKind;
 use crate::metrics::slowlog;
@@ -38,6 +40,8 @@ const FAST_CALLS_PER_LOOK: usize = 4;
 pub(super) enum ScriptStop {
     /// This is its reply.
     Refused(String),
+    /// It has met a limit that Redis lacks. This is its reply, or the reason why its whole transaction is undone.
+    AtLimit(String),
     /// So is the whole work.
     Halted(WorkHalt),
 }
@@ -91,6 +95,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
                 }
                 _ if reach.work.is_read_only => return Err(Requester::READ_ONLY.into()),
                 Some(why) if !flags.allow_oom => return Err(why.to_string()),
+                _ if flags.allow_oom => reach.let_finish(),
                 _ => {}
             }
         }
@@ -160,22 +165,26 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         if has_ended {
             self.reach.account(spec, args, watch, &reply[start..]);
         }
+        if let KeySpan::Lent(lent) = &mut self.reach.span {
+            lent.on_reply(&reply[start..]);
+        }
         if let Some(shown) = self.shown.as_mut().filter(|_| !spec.flags.contains(Flags::ADMIN)) {
             shown.add(clock::unix_us(), self.database, &slowlog::as_sent(args));
         }
-        match &reply[start..] {
-            [b'-', text @ ..] if self.has_written && (text.starts_with(b"OOM ") || text.starts_with(b"MISCONF ")) => {
-                return Err(String::from_utf8_lossy(text.trim_ascii_end()).into_owned().into());
+        if let Some(why) = whole::limit_in(&reply[start..]).filter(|_| self.has_written) {
+            return Err(ScriptStop::AtLimit(why));
+        } else if !self.has_written && whole::writes(spec) && !reply[start..].starts_with(b"-") {
+            self.has_written = true;
+            if !spec.flags.contains(Flags::DENYOOM) {
+                self.reach.let_finish();
             }
-            [b'-', ..] => {}
-            _ => self.has_written |= spec.flags.contains(Flags::WRITE),
         }
         self.fast_calls += 1;
         if spec.flags.contains(Flags::FAST) && self.fast_calls < FAST_CALLS_PER_LOOK {
             return Ok(());
         }
         self.fast_calls = 0;
-        why_stop().map_or(Ok(()), |why| Err(why.to_owned().into()))
+        why_stop().map_or(Ok(()), |why| Err(ScriptStop::AtLimit(why.into())))
     }
 
     /// Returns whether the command has ended here. Otherwise a task runs and accounts it.
@@ -189,7 +198,9 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         let out = &mut Writer::new(protocol, reply);
         match spec.name {
             _ if spec.has(Property::PUBLISHES) && self.reach.work.is_direct => return Err(WorkHalt::NeedsTask.into()),
-            _ if spec.has(Property::PUBLISHES) => return Ok(self.publish(spec, args, out).map(|()| false)?),
+            _ if spec.has(Property::PUBLISHES) => {
+                return self.publish(spec, args, out).map(|()| false).map_err(ScriptStop::AtLimit);
+            }
             _ if is_stateless(spec, args) => answer_stateless(spec, args, out),
             "ping" => out.error("ERR wrong number of arguments for 'ping' command"),
             "select" => match numbered(args[1]) {
@@ -201,6 +212,8 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             },
             "time" => match &self.reach.span {
                 KeySpan::Lent(lent) if lent.is_time_fixed => clock::write_micros(lent.now_us, out),
+                // The clock of this node may be behind those by which the keys end.
+                KeySpan::Lent(lent) => clock::write_micros(lent.now_us.max(clock::unix_us()), out),
                 _ => clock::write_time(out),
             },
             "cluster|keyslot" => {

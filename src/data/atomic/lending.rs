@@ -6,11 +6,13 @@ use std::ops::Range;
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::glob::{self, GlobPattern};
-use gridkv_engine::command::scan::{ScanOptions, scan_while};
+use gridkv_engine::command::scan::{MAX_COUNT, ScanOptions, scan_while};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::{LentEntry, Store};
 use gridkv_net::request::packed::{fields, joined, push_field};
+
+use crate::data::choice::take_numbers;
 
 /// A step of a scan ends at about so many bytes of keys.
 const SCANNED_BYTES: usize = 256 << 10;
@@ -22,7 +24,7 @@ pub(crate) struct KeyListing {
     pub(crate) extent: ListingExtent,
 }
 
-/// See [`KeyListing`]. The last two are only for the cores of a node that is alone.
+/// See [`KeyListing`]. A step needs cluster version 9, and a sample is only for the cores of a node that is alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ListingExtent {
     /// The number of its keys.
@@ -42,13 +44,22 @@ impl KeyListing {
         match &self.extent {
             ListingExtent::Count => vec![database],
             ListingExtent::Matching(pattern) => [&[database, 0], &pattern[..]].concat(),
-            ListingExtent::Step(..) | ListingExtent::Sample(_) => Vec::new(),
+            ListingExtent::Step(pattern, from, count) => {
+                [&[database, 1], [from.0, *count as u64].map(u64::to_le_bytes).as_flattened(), pattern].concat()
+            }
+            ListingExtent::Sample(_) => Vec::new(),
         }
     }
 
     pub(crate) fn read(bytes: &[u8]) -> Option<KeyListing> {
         let extent = match bytes.get(1..)? {
             [] => ListingExtent::Count,
+            [1, rest @ ..] => {
+                let mut pattern = rest;
+                let [from, count] = take_numbers(&mut pattern)?;
+                glob::check(pattern).ok()?;
+                ListingExtent::Step(pattern.to_vec(), KeyHash(from), (count as usize).clamp(1, MAX_COUNT))
+            }
             [_, pattern @ ..] => glob::check(pattern).ok().map(|()| ListingExtent::Matching(pattern.to_vec()))?,
         };
         Some(KeyListing { database: Database::new(bytes[0].into())?, extent })
@@ -71,11 +82,16 @@ impl KeyListing {
             ListingExtent::Step(pattern, from, count) if shards.contains(&keyspace.shard(*from).0) => {
                 let options = ScanOptions { count: *count, pattern: Some(pattern), only: None };
                 let (rules, mut bytes) = (store.together().clone(), 0);
+                // The store may have copies of the next shards, which are not this owner's to lend.
+                let is_own = |hash| shards.contains(&keyspace.shard(hash).0);
                 let next = scan_while(store, database, *from, (&options, None), now, &mut |key| {
-                    names.push(rules.inner(database, key).into_owned());
+                    let inner = rules.inner(database, key).into_owned();
+                    let goes_on = is_own(keyspace.locate(&inner));
+                    names.extend(goes_on.then_some(inner));
                     bytes += key.len();
-                    bytes < SCANNED_BYTES
+                    goes_on && bytes < SCANNED_BYTES
                 });
+                let next = next.filter(|next| is_own(*next));
                 let behind = (shards.end < keyspace.shards.get()).then(|| keyspace.first_hash(ShardId(shards.end)));
                 return next.or(behind).map_or(0, |next| next.0);
             }

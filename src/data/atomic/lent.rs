@@ -7,8 +7,9 @@
 //! Not here: locking and fetching the keys, and what becomes of the changes (`coordinate/spanning/`).
 
 use std::cell::Cell;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, RangeInclusive};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -33,6 +34,9 @@ use crate::data::whole_reply::encoder_of;
 const DOOMED_USES: usize = 1 << 17;
 /// A run that asks for more listings gets all names of the database instead.
 const MOST_LISTINGS: usize = 32;
+/// Most replies that a run keeps, and most bytes of each.
+const MOST_LISTS: usize = 4;
+const LONGEST_LIST: usize = 2 << 20;
 
 thread_local! {
     /// Empty between two works. It is lost in a panic.
@@ -82,6 +86,8 @@ pub(crate) struct LentKeys {
     pub(crate) unlisted: Vec<KeyListing>,
     /// A bit for each database that the last run has flushed.
     pub(crate) flushed: u16,
+    /// Whether a script of the last run may exceed the limit of a full store by a little.
+    pub(crate) may_finish: bool,
     /// All that is random in a run follows from this, so that the next one asks for the same keys.
     seed: u64,
     /// The time of the run, in microseconds.
@@ -90,6 +96,11 @@ pub(crate) struct LentKeys {
     pub(crate) is_time_fixed: bool,
     /// Whether the cores of one node have lent them.
     pub(crate) is_alone: bool,
+    /// Whether their owners lend one step of a scan.
+    pub(super) lends_steps: bool,
+    /// Whether a run keeps some replies with several elements that its scripts have got; and those.
+    pub(crate) keeps_lists: bool,
+    pub(crate) lists: Vec<Vec<u8>>,
 }
 
 /// A scratch store with lent keys, before their run.
@@ -125,8 +136,8 @@ impl LentStore {
 }
 
 impl LentKeys {
-    pub(crate) fn new(seed: u64, is_alone: bool) -> LentKeys {
-        LentKeys { seed, is_alone, ..LentKeys::default() }
+    pub(crate) fn new(seed: u64, is_alone: bool, lends_steps: bool) -> LentKeys {
+        LentKeys { seed, is_alone, lends_steps, ..LentKeys::default() }
     }
 
     /// Adds what all shards or cores have lent for some keys and these listings.
@@ -150,6 +161,28 @@ impl LentKeys {
         self.entries.keys()
     }
 
+    /// Whether it has an inner key with its value.
+    pub(crate) fn has(&self, key: &[u8]) -> bool {
+        self.entries.contains_key(key)
+    }
+
+    pub(crate) fn has_deadline_in(&self, times: RangeInclusive<Millis>) -> bool {
+        self.entries.values().any(|entry| times.contains(&entry.expires_at()))
+    }
+
+    /// A script has got this reply.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
+    pub(super) fn on_reply(&mut self, reply: &[u8]) {
+        if self.keeps_lists && !self.is_doomed() && matches!(reply.first(), Some(b'*' | b'~' | b'%')) {
+            // The shortest goes: the replies for single ids must not push out the list of the ids.
+            if self.lists.len() == MOST_LISTS {
+                self.lists.sort_by_key(|list| Reverse(list.len()));
+                self.lists.pop();
+            }
+            self.lists.push(reply[..reply.len().min(LONGEST_LIST)].to_vec());
+        }
+    }
+
     pub(crate) fn is_doomed(&self) -> bool {
         !self.missing.is_empty() || !self.unlisted.is_empty()
     }
@@ -171,7 +204,7 @@ impl LentKeys {
         works: impl Iterator<Item = (&'a AtomicWork, Vec<Arc<NodeAnswer>>)>,
         lender: &mut KeyLender<'_>,
     ) -> (Vec<Result<WorkResult, WorkHalt>>, Vec<LentEntry>) {
-        (self.missing, self.unlisted, self.flushed) = Default::default();
+        (self.missing, self.unlisted, self.flushed, self.may_finish, self.lists) = Default::default();
         let (budget, began, mut results) = (state.mesh.budget().clone(), Instant::now(), Vec::new());
         let CoreState { store: own, locks, cold, metrics, logs, settings, messages, now: wall, .. } = state;
         let lend = &mut |key: &[u8]| lender(LockPlace { store: own, locks, cold, now: *wall }, key);

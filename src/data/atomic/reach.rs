@@ -167,12 +167,22 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         }
     }
 
+    /// The running script may exceed the limit of a full store by a little.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
+    pub(super) fn let_finish(&mut self) {
+        match &mut self.span {
+            KeySpan::Lent(lent) => lent.may_finish = true,
+            _ if self.own.full.is_some() => self.own.runner.store.allow_to_finish(),
+            _ => {}
+        }
+    }
+
     /// Halts the work unless it may use an inner key.
     pub(super) fn admit_key(&mut self, key: &[u8]) -> Result<(), WorkHalt> {
         let store = &mut *self.own.runner.store;
         match (&mut self.span, store.locate(key)) {
             (KeySpan::Lent(lent), _) => lent.on_use(store, key),
-            (KeySpan::Core, hash) if store.pins().holder(hash).is_some() => Err(WorkHalt::Locked),
+            (KeySpan::Core, hash) if store.pins().holder_of(hash, key).is_some() => Err(WorkHalt::Locked),
             (KeySpan::Core, _) if store.together().is_outdated(key) => Err(WorkHalt::Error(MOVED.into())),
             (KeySpan::Core, hash) if store.entries().owns(hash) => Ok(()),
             (KeySpan::Core | KeySpan::Nothing, _) => Err(WorkHalt::Beyond(key.to_vec())),

@@ -1,7 +1,7 @@
 //! The interpreter of a core, which is made at first use, and the budgets of a script.
 //!
 //! A script's own error keeps its earlier writes, as in Redis. One that is ended for its time or its memory, or by
-//! `SCRIPT KILL`, is undone.
+//! `SCRIPT KILL`, is undone, and so is the transaction around it.
 //!
 //! Not here: what it may call (`calls`), and Lua (the crate `gridkv-lua`).
 
@@ -16,6 +16,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 use gridkv_lua::{Interpreter, Invocation, LibraryFunction, ScriptEnd, ScriptFlags, ScriptHash};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Urgency};
+use gridkv_net::request::packed::discarded;
 use gridkv_net::resp::{Protocol, Writer};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -234,14 +235,14 @@ pub(super) fn run(
             match end {
                 ScriptEnd::Replied => {}
                 ScriptEnd::Aborted => return Err(calls.stop.expect("each abort has its reason")),
-                ScriptEnd::Interrupted => return Err(why_stop().unwrap_or(TOO_LONG).to_owned().into()),
-                ScriptEnd::OutOfMemory => return Err(TOO_LARGE.to_owned().into()),
+                ScriptEnd::Interrupted => return Err(ScriptStop::AtLimit(why_stop().unwrap_or(TOO_LONG).into())),
+                ScriptEnd::OutOfMemory => return Err(ScriptStop::AtLimit(TOO_LARGE.into())),
             }
             let need = MemoryNeed::of(out.len() - start + calls.message_bytes);
             if let Some(budget) = budget.filter(|_| need.bytes > FREE_BYTES || work.is_transaction)
                 && !budget.grant(&mut result.counted, need, Urgency::Next)
             {
-                return Err(budget.refusal(&result.counted, need).into());
+                return Err(ScriptStop::AtLimit(budget.refusal(&result.counted, need)));
             }
             if let Some(source) = work.sources.iter().find(|source| !calls.messages.is_empty() && source.name == name) {
                 source.publishes.store(true, Ordering::Relaxed);
@@ -256,14 +257,18 @@ pub(super) fn run(
         reach.script_time +=
             began.elapsed().min(MOMENT) + slow_since.map_or(Duration::ZERO, |since| cpu_time() - since);
     }
+    let ends_transaction = work.is_transaction && matches!(ran, Err(ScriptStop::AtLimit(_)));
     match ran {
         Err(ScriptStop::Halted(halt)) => return Err(halt),
-        Err(ScriptStop::Refused(mut text)) => {
+        Err(ScriptStop::Refused(mut text) | ScriptStop::AtLimit(mut text)) => {
             if text == TOO_LONG && !may_be_long {
                 text = TOO_LONG_FOR_CLUSTER.to_owned();
                 if !is_wary {
                     LAST_RUNAWAY.set(Some(Instant::now()));
                 }
+            }
+            if ends_transaction {
+                return Err(WorkHalt::Error(discarded(&text)));
             }
             out.truncate(start);
             Writer::new(work.protocol, out).error(&text);

@@ -10,9 +10,7 @@ use super::sources::ScriptName;
 use super::work::{DeferredCommand, in_database, owned};
 use super::{KeySpan, WorkHalt, WorkReach, WorkResult, script};
 use crate::data::run::exec::{self, KeyReach};
-
-const TOO_LATE: &str = "ERR this transaction has kept other clients waiting for longer than script-time-limit; this \
-    command has not run: send it without MULTI";
+use crate::data::run::whole;
 
 /// Runs work to its end, or changes nothing.
 pub(crate) fn run(mut reach: WorkReach<'_, '_>) -> Result<WorkResult, WorkHalt> {
@@ -26,9 +24,11 @@ pub(crate) fn run(mut reach: WorkReach<'_, '_>) -> Result<WorkResult, WorkHalt> 
         }
         Ok::<_, WorkHalt>(all.result)
     };
-    // A script may halt the work.
-    let is_script = |spec: &Spec, _: &[&[u8]]| spec.atomic_role() == AtomicRole::Script;
-    let needs_undo = work.is_transaction && steps.any(is_script);
+    // A script may halt the work, and so may any step on lent keys, which all share one undo.
+    let is_lent = matches!(reach.span, KeySpan::Lent(_));
+    let may_halt =
+        |spec: &Spec, _: &[&[u8]]| spec.atomic_role() == AtomicRole::Script || is_lent && whole::writes(spec);
+    let needs_undo = work.is_transaction && steps.any(may_halt);
     let mut result = if needs_undo { reach.attempt(false, run)? } else { run(&mut reach)? };
     if let Some(budget) = reach.own.budget().filter(|_| reply.len() > FREE_BYTES) {
         let bytes = result.counted.bytes().max(reply.len());
@@ -60,6 +60,17 @@ impl KeyReach for WorkSteps<'_, '_, '_> {
         reach.own.check_with_room(&keyed.into_bytes(), false).map_err(WorkHalt::Error)
     }
 
+    fn guarded(
+        &mut self,
+        transaction: (Transaction<'_>, usize),
+        steps: impl FnOnce(&mut Self) -> Result<(), WorkHalt>,
+    ) -> Result<(), WorkHalt> {
+        self.reach.own.begin_transaction(transaction);
+        let result = steps(self);
+        self.reach.own.end_transaction(result.is_ok());
+        result
+    }
+
     fn step(
         &mut self,
         spec: &'static Spec,
@@ -71,14 +82,10 @@ impl KeyReach for WorkSteps<'_, '_, '_> {
         let (role, reach, start) = (spec.atomic_role(), &mut *self.reach, out.len());
         // Work that is one command is accounted by its sender.
         let watch = work.is_transaction.then(|| reach.own.runner.accounts.begin(spec, args));
-        let is_plain = role == AtomicRole::Keyed && !spec.scans() && spec.keys(args).nth(1).is_none();
         match role {
             AtomicRole::Deferred => {
                 self.result.deferred.push(DeferredCommand { at: Some(start), spec, args: owned(args) });
                 return Ok(());
-            }
-            _ if work.is_transaction && !is_plain && reach.began.elapsed() > reach.settings.time => {
-                Writer::new(protocol, out).error(TOO_LATE);
             }
             AtomicRole::Keyed => reach.command(spec, args, protocol, out)?,
             AtomicRole::AllShards => {
@@ -101,7 +108,9 @@ impl KeyReach for WorkSteps<'_, '_, '_> {
             Some(watch) => reach.account(spec, args, watch, &out[start..]),
             None => {}
         }
-        Ok(())
+        // A script can give any error as its own.
+        let reply = if role == AtomicRole::Script { &[][..] } else { &out[start..] };
+        reach.own.after_step(spec, reply).map_err(WorkHalt::Error)
     }
 }
 

@@ -30,8 +30,8 @@ pub(crate) const ROUND_BYTES: usize = 32 << 10;
 
 pub(crate) const CORE_LOST: &str =
     "UNKNOWN a core has stopped or failed during this command; a part may have been done: read to find out";
-const TOO_LARGE: &str = "ERR work over several shards may use 65,535 keys, move 48 MiB between nodes, and list a \
-    database of 200,000 keys; nothing was done: work in several calls, or give the keys one hash tag";
+const TOO_LARGE: &str = "ERR work over several shards may use 65,535 keys, move 48 MiB between nodes, get 64 MiB of \
+    replies from a shard, and list a database of 200,000 keys; nothing was done: work in several calls";
 
 /// A transaction, or a single command.
 #[derive(Debug)]

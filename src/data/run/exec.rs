@@ -1,7 +1,7 @@
 //! The one executor of transactions. No other request runs between their commands.
 //!
-//! All that can discard a transaction is checked before its first step. A command that fails afterwards, panics, or
-//! gets no memory for its reply has an error as its reply, and the commands behind it still run.
+//! What can discard a transaction is checked before its first step. A command that fails afterwards or panics has an
+//! error as its reply, and the commands behind it still run. But if it meets a limit, all [is undone](super::whole).
 //!
 //! Not here: which store runs a step. That is the [`KeyReach`]: a [`WorkPart`], or work with scripts
 //! (`data/atomic/steps.rs`).
@@ -21,6 +21,12 @@ pub(crate) trait KeyReach {
 
     /// Checks all that can discard a transaction. False if a watched key has changed.
     fn may_begin(&mut self, transaction: Transaction<'_>) -> Result<bool, Self::Halt>;
+    /// Runs the steps of a transaction of so many bytes that may begin. If they halt, all that they did is undone.
+    fn guarded(
+        &mut self,
+        transaction: (Transaction<'_>, usize),
+        steps: impl FnOnce(&mut Self) -> Result<(), Self::Halt>,
+    ) -> Result<(), Self::Halt>;
     /// Runs and accounts a command.
     fn step(
         &mut self,
@@ -45,7 +51,7 @@ pub(crate) fn run<R: KeyReach>(
         return Ok(());
     }
     Writer::new(protocol, out).array(transaction.steps_left());
-    run_steps(reach, transaction, protocol, out)
+    reach.guarded((transaction, packed.len()), |reach| run_steps(reach, transaction, protocol, out))
 }
 
 /// Runs steps that may begin, and appends their replies.
@@ -83,6 +89,18 @@ impl KeyReach for WorkPart<'_> {
         self.check(transaction, false)
     }
 
+    #[inline]
+    fn guarded(
+        &mut self,
+        transaction: (Transaction<'_>, usize),
+        steps: impl FnOnce(&mut Self) -> Result<(), String>,
+    ) -> Result<(), String> {
+        self.begin_transaction(transaction);
+        let result = steps(self);
+        self.end_transaction(result.is_ok());
+        result
+    }
+
     fn step(
         &mut self,
         spec: &'static Spec,
@@ -90,7 +108,8 @@ impl KeyReach for WorkPart<'_> {
         protocol: Protocol,
         out: &mut Vec<u8>,
     ) -> Result<(), String> {
+        let start = out.len();
         self.accounted_command(spec, args, protocol, out);
-        Ok(())
+        self.after_step(spec, &out[start..])
     }
 }

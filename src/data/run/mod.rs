@@ -9,6 +9,7 @@
 //! | `short` | the same for plain GET, SET and DEL |
 //! | `exec` | how the steps of a transaction run, on one core or on several |
 //! | `part` | what one store does for a transaction or a script |
+//! | `whole` | which transactions can be undone if they meet a limit |
 //! | `account` | what is counted and logged when a command has ended |
 //!
 //! Not here: frames ([`crate::data::serve`]), and what a command does (the engine).
@@ -17,6 +18,7 @@ pub(crate) mod account;
 pub(crate) mod exec;
 mod part;
 mod short;
+pub(crate) mod whole;
 
 use gridkv_cluster::log::ShardHistory;
 use gridkv_engine::Millis;
@@ -42,6 +44,14 @@ use crate::data::replies::ReplySink;
 use crate::data::terms::ReplyTerms;
 use crate::metrics::Watch;
 use short::{guarded, inject_fault};
+
+/// In the place of the losses of [`WatchedState::AbsentAt`]: its index is a time of the store's clock.
+const WITHOUT_LOG: u16 = u16::MAX;
+
+/// The state of an absent key that a client of a node without replicas begins to watch.
+pub(crate) fn watch_absent(store: &mut Store, hash: KeyHash, key: &[u8]) -> WatchedState {
+    WatchedState::AbsentAt { index: store.watch_absent(hash, key).0, losses: WITHOUT_LOG }
+}
 
 /// Where a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,6 +168,9 @@ impl Runner<'_> {
             Request::Version(key) => guarded(answer, |answer| {
                 match (store.version(hash, key, now), role) {
                     (version, StoreRole::Logged(past)) => answer.put_value(Some(&past.state_of(version).to_bytes())),
+                    (None, StoreRole::Own { solo: true, .. }) => {
+                        answer.put_value(Some(&watch_absent(store, hash, key).to_bytes()));
+                    }
                     (version, _) => answer.put_value(version.map(version_bytes).as_ref().map(|bytes| &bytes[..])),
                 }
                 Ok(())

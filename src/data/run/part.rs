@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use gridkv_engine::Millis;
 use gridkv_engine::command::{Flags, PatternKey, PatternReader, PatternValueSink, Spec};
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::hlc::Version;
+use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_engine::uses::UseSample;
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Urgency};
@@ -15,19 +16,35 @@ use gridkv_net::resp::Protocol;
 
 use crate::data::replies::{ReplySink, RespReply};
 use crate::data::room::{self, TransactionRoom};
-use crate::data::run::{Runner, ShardPast, StoreRole};
+use crate::data::run::{Runner, ShardPast, StoreRole, WITHOUT_LOG, whole};
+use crate::data::share::CheckReply;
 use crate::data::terms::ReplyTerms;
 use crate::data::work::{self, TOO_MUCH_WORK};
 
 /// The most bytes of changes and inverses that an attempt holds on one core, if half of the clients' memory is more.
 const MOST_ATTEMPTED: usize = 256 << 20;
+/// The bytes before the reply to each command of a share.
+const SHARED_HEAD: usize = 12;
 const REPLY_WITHOUT_ROOM: &str = "UNKNOWN the command has run, but its reply exceeds what is left of maxmemory-clients";
-const TOO_MUCH_UNDO: &str = "OOM a script may replace and write at most 256 MiB on a core, and half of \
-    maxmemory-clients; nothing was done: work in several calls";
+const TOO_MUCH_UNDO: &str = "OOM a script or a transaction may replace and write at most 256 MiB on a core, and half \
+    of maxmemory-clients; nothing was done: work in several calls";
 
 /// A [`PatternReader`] that is given the store of the part.
 pub(crate) type OwnPatternReader<'a> =
     dyn FnMut(&mut Store, &[PatternKey], &mut PatternValueSink<'_>) -> Result<(), String> + 'a;
+
+/// What becomes of the running transaction if a command meets a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AtLimit {
+    /// That command fails alone: the transaction writes nothing, or cannot be undone any more.
+    GoesOn,
+    /// It is discarded, because it has not written yet.
+    Discarded,
+    /// It is undone by an attempt of its own, which is given up if it grows too large.
+    Guarded,
+    /// It is undone by an attempt of the caller.
+    Undone,
+}
 
 pub(crate) struct WorkPart<'a> {
     pub(crate) runner: Runner<'a>,
@@ -39,6 +56,7 @@ pub(crate) struct WorkPart<'a> {
     attempts: u8,
     /// How many were open when that of the running script began.
     script_attempt: Option<u8>,
+    at_limit: AtLimit,
     /// Its keys so far, if it is a sample for learning.
     sample: Option<UseSample>,
 }
@@ -58,7 +76,7 @@ impl<'a> WorkPart<'a> {
         runner.store.hold_together(true);
         let room = terms.budget.map(|budget| TransactionRoom::new(budget, terms.promised));
         let sample = runner.store.heat().uses.draw_within();
-        WorkPart { runner, terms, room, full, attempts: 0, script_attempt: None, sample }
+        WorkPart { runner, terms, room, full, attempts: 0, script_attempt: None, at_limit: AtLimit::GoesOn, sample }
     }
 
     /// `None` if the work is not limited.
@@ -71,8 +89,8 @@ impl<'a> WorkPart<'a> {
     pub(crate) fn check(&mut self, transaction: Transaction<'_>, takes_memory: bool) -> Result<bool, String> {
         for watched in transaction.watched() {
             let hash = self.touch(watched.key);
-            let version = self.runner.store.version(hash, watched.key, self.runner.now);
-            if !is_unchanged(self.runner.role, watched.key, watched.state, version) {
+            let Runner { store, role, now, .. } = &mut self.runner;
+            if !is_unchanged((store, *role, *now), (hash, watched.key), watched.state) {
                 return Ok(false);
             }
         }
@@ -100,6 +118,42 @@ impl<'a> WorkPart<'a> {
         match need.bytes <= FREE_BYTES || budget.has_room(&Default::default(), need, Urgency::Next) {
             true => Ok(true),
             false => Err(discarded(&budget.refusal(&Default::default(), need))),
+        }
+    }
+
+    /// The steps of a transaction of so many bytes begin.
+    #[inline]
+    pub(crate) fn begin_transaction(&mut self, transaction: (Transaction<'_>, usize)) {
+        let may_refuse = |bytes| self.runner.store.may_refuse(bytes);
+        self.at_limit = match self.runner.role {
+            StoreRole::Scratch | StoreRole::Logged(ShardPast { is_read: true, .. }) => AtLimit::GoesOn,
+            _ if self.attempts > 0 => AtLimit::Undone,
+            _ if whole::needs_guard(transaction, self.room.is_some(), may_refuse) => AtLimit::Guarded,
+            _ if transaction.0.any(|spec, _| whole::writes(spec)) => AtLimit::Discarded,
+            _ => AtLimit::GoesOn,
+        };
+        if self.at_limit == AtLimit::Guarded {
+            self.begin_attempt(false);
+        }
+    }
+
+    /// A command of that transaction has this reply. Fails with the error of its EXEC if all must be undone.
+    #[inline]
+    pub(crate) fn after_step(&mut self, spec: &Spec, reply: &[u8]) -> Result<(), String> {
+        match (self.at_limit, whole::limit_in(reply)) {
+            (AtLimit::GoesOn, _) => {}
+            (_, Some(why)) => return Err(discarded(&why)),
+            (AtLimit::Discarded, _) if whole::writes(spec) => self.at_limit = AtLimit::GoesOn,
+            (AtLimit::Guarded, _) if self.check_undo().is_err() => self.end_transaction(true),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn end_transaction(&mut self, is_kept: bool) {
+        if std::mem::replace(&mut self.at_limit, AtLimit::GoesOn) == AtLimit::Guarded {
+            self.end_attempt(is_kept);
         }
     }
 
@@ -145,7 +199,27 @@ impl<'a> WorkPart<'a> {
         if let Some(sample) = &mut self.sample {
             spec.keys(args).for_each(|at| sample.add(args[at]));
         }
-        self.run_on(None, (spec, args), protocol, out)
+        let (start, aux) = (out.len(), self.run_on(None, (spec, args), protocol, out));
+        match self.at_limit == AtLimit::Guarded && whole::limit_in(&out[start..]).is_some() {
+            true => self.without_guard((spec, args), protocol, (out, start)).unwrap_or(aux),
+            false => aux,
+        }
+    }
+
+    /// A guard keeps the results that later ones have replaced. If only those stand in a command's way, it is given up.
+    #[cold]
+    fn without_guard(
+        &mut self,
+        command: (&'static Spec, &[&[u8]]),
+        protocol: Protocol,
+        (out, start): (&mut Vec<u8>, usize),
+    ) -> Option<i64> {
+        self.runner.store.forget_stored_results().then(|| out.truncate(start))?;
+        let aux = self.run_on(None, command, protocol, out);
+        if whole::limit_in(&out[start..]).is_none() {
+            self.end_transaction(true);
+        }
+        Some(aux)
     }
 
     /// Runs the packed commands of a transaction that is committed. Appends a field for each: the number that it sets
@@ -155,12 +229,46 @@ impl<'a> WorkPart<'a> {
         self.sample = None;
         Transaction::each_command(packed, |spec, args| {
             let start = to.len();
-            to.extend([0; 12]);
+            to.extend([0; SHARED_HEAD]);
             let aux = self.committed_command(spec, args, protocol, to);
             let len = (to.len() - start - 4) as u32;
             to[start..start + 4].copy_from_slice(&len.to_le_bytes());
             to[start + 4..start + 12].copy_from_slice(&aux.to_le_bytes());
         });
+    }
+
+    /// Runs the first commands of a share, and undoes them. Returns the bytes of their replies.
+    ///
+    /// # Errors
+    /// The share would meet a limit, and so its transaction must not commit.
+    pub(crate) fn rehearse(
+        &mut self,
+        all: Transaction<'_>,
+        commands: u64,
+        protocol: Protocol,
+    ) -> Result<u64, CheckReply> {
+        if commands == 0 {
+            return Ok(0);
+        }
+        let (hits, misses) = self.runner.store.take_reads();
+        let (mut left, mut bytes, mut reply, mut limit) = (commands, 0, Vec::new(), None);
+        self.sample = None;
+        self.begin_attempt(false);
+        all.any(|spec, args| {
+            reply.clear();
+            self.command(spec, args, protocol, &mut reply);
+            (left, bytes, limit) = (left - 1, bytes + (SHARED_HEAD + reply.len()) as u64, whole::limit_in(&reply));
+            left == 0 || limit.is_some()
+        });
+        let is_too_large = self.runner.store.recorder().attempted_bytes() > MOST_ATTEMPTED;
+        self.end_attempt(false);
+        self.runner.store.take_reads();
+        self.runner.store.count_reads(hits, misses);
+        match limit {
+            Some(why) => Err(CheckReply::Refused(why)),
+            None if is_too_large && matches!(self.runner.role, StoreRole::Logged(_)) => Err(CheckReply::TooLarge),
+            None => Ok(bytes),
+        }
     }
 
     /// A write runs even if its reply has no room.
@@ -251,12 +359,20 @@ impl Drop for WorkPart<'_> {
     }
 }
 
-/// Whether a watched key, which has this version now, is known not to have changed.
-fn is_unchanged(role: StoreRole<'_>, key: &[u8], watched: WatchedState, version: Option<Version>) -> bool {
+/// Whether a watched key is known not to have changed.
+fn is_unchanged(
+    (store, role, now): (&mut Store, StoreRole<'_>, Millis),
+    (hash, key): (KeyHash, &[u8]),
+    watched: WatchedState,
+) -> bool {
+    let version = store.version(hash, key, now);
     let past = if let StoreRole::Logged(past) = role { Some(past) } else { None };
     match (watched, past) {
         (WatchedState::Present(watched), _) => version == Some(watched),
         (WatchedState::Absent, None) => version.is_none(),
+        (WatchedState::AbsentAt { index, losses: WITHOUT_LOG }, None) => {
+            version.is_none() && store.has_stayed_absent(hash, key, Hlc(index))
+        }
         (WatchedState::AbsentAt { index, losses }, Some(past)) => {
             let is_known = losses == past.losses as u16 && index <= past.history.index();
             version.is_none() && is_known && !past.history.has_changed(key, index)

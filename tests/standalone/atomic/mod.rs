@@ -2,6 +2,8 @@
 
 mod batches;
 mod cores;
+mod limits;
+mod moments;
 mod script_calls;
 mod scripts;
 mod sort;

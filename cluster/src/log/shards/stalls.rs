@@ -32,6 +32,11 @@ impl LogShards {
         }
     }
 
+    /// For how long any core that this one has a link to has been busy, in all.
+    pub fn busy_ms(&self) -> Millis {
+        self.busy_ms
+    }
+
     /// Another node has named its cores that are not well.
     pub fn on_busy(&mut self, now: Millis, notice: &BusyNotice) {
         self.on_unwell_peers(now, notice);
@@ -65,6 +70,7 @@ impl LogShards {
         if !links.iter().any(CoreLink::is_busy) || self.core.planted.has(Bug::BusyTimeCounts) {
             return;
         }
+        self.busy_ms += ms;
         for shard in &mut self.shards {
             let mut holders = self.view.map.placement(shard.id).written();
             if shard.is_waiting(&self.requests)

@@ -25,6 +25,7 @@ use crate::record::MAX_KEY_LEN;
 #[cfg(doc)]
 use crate::store::StoreStats;
 use crate::store::pool::{PoolMember, ResultLimit};
+use crate::store::tiers::has_values_to_move;
 use crate::store::{StoreConfig, StoreError, StoredEntries};
 use victims::Eviction;
 
@@ -41,6 +42,8 @@ const BESIDES_VALUE: usize = 48;
 pub(super) const HEADROOM: u64 = 16;
 /// A write that begins below the limit may end so far above it, however small the headroom is.
 const LEAST_HEADROOM: u64 = 64 << 10;
+/// Work that has begun to free memory may end so many headrooms above the limit.
+const HEADROOMS_TO_FINISH: u64 = 2;
 /// Bytes of overdraft for each byte of a request.
 const OVERDRAFT_FACTOR: usize = 4;
 
@@ -265,7 +268,8 @@ impl MemoryBudget {
     }
 
     /// The length above which no value can be written, however empty the store is.
-    pub(crate) fn longest_value(&self) -> usize {
+    #[doc(hidden)]
+    pub fn longest_value(&self) -> usize {
         self.longest_write.min(self.largest_entry)
     }
 
@@ -314,17 +318,25 @@ impl MemoryBudget {
         self.refuse_unless(bytes <= self.largest_entry)?;
         let gives = entries.facts(hash, key).map_or(0, |replaced| replaced.footprint);
         let takes = most.saturating_sub(gives) as u64;
-        if self.overdraft > takes as usize {
-            self.overdraft -= takes as usize;
-            if self.evicts() {
-                self.owe_room();
-            }
+        if self.overdraw(takes as usize) {
             return Ok(RoomVerdict::Granted);
         }
         if self.evicts() {
             return Ok(RoomVerdict::EvictFor(takes));
         }
         self.admit_growth(entries, takes).map(|()| RoomVerdict::Granted)
+    }
+
+    /// Takes so many bytes from the overdraft, if it has them.
+    fn overdraw(&mut self, takes: usize) -> bool {
+        let is_covered = self.overdraft > takes;
+        if is_covered {
+            self.overdraft -= takes;
+            if self.evicts() {
+                self.owe_room();
+            }
+        }
+        is_covered
     }
 
     /// Admits a write that begins below the limit, and ends within the headroom.
@@ -386,6 +398,9 @@ impl MemoryBudget {
             return Ok(RoomVerdict::Granted);
         }
         let more = (takes - gives) as u64;
+        if !self.fits_headroom(entries, more) && self.overdraw(takes - gives) {
+            return Ok(RoomVerdict::Granted);
+        }
         if self.evicts() {
             return Ok(RoomVerdict::EvictFor(more));
         }
@@ -405,6 +420,30 @@ impl MemoryBudget {
                 request_bytes.saturating_mul(OVERDRAFT_FACTOR).saturating_add((self.bounds.most / HEADROOM) as usize);
         }
         is_within
+    }
+
+    /// Whether the running transaction may be refused a growth of so many bytes.
+    #[inline]
+    pub(super) fn may_refuse(&self, entries: &StoredEntries, bytes: usize) -> bool {
+        let can_move_values = || self.is_tiered && has_values_to_move(entries, self.max_memory);
+        self.limit != 0 && self.overdraft <= bytes && (bytes > self.largest_entry || !can_move_values())
+    }
+
+    /// How many bytes work that has begun to free memory may still take. All cores of a pool count together.
+    pub(super) fn room_to_finish(&self, entries: &StoredEntries) -> u64 {
+        let used = self.memory_bytes(entries) as u64;
+        let (whole, excess) = match self.pool.as_ref().filter(|_| self.bounds.pooled.is_some()) {
+            Some(pool) => pool.limit_and_excess(used, self.max_memory),
+            None => (self.bounds.most, 0),
+        };
+        let allowed = HEADROOMS_TO_FINISH * (whole / HEADROOM).max(LEAST_HEADROOM);
+        let excess = excess.max(used.saturating_sub(self.bounds.most));
+        if self.disk_full { 0 } else { allowed.saturating_sub(excess) }
+    }
+
+    /// Makes that the overdraft of the running script.
+    pub(super) fn grant_to_finish(&mut self, entries: &StoredEntries) {
+        self.overdraft = self.overdraft.max(self.room_to_finish(entries) as usize);
     }
 
     pub(super) fn end_overdraft(&mut self) {

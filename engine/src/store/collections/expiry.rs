@@ -32,6 +32,17 @@ impl Store {
         tables.view(shard, record).filter(|view| view.may_have_deadlines() && view.earliest_deadline() <= now)
     }
 
+    /// The first deadline of a live key and its fields; [`Millis::MAX`] if there is none.
+    #[doc(hidden)]
+    pub fn first_deadline(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Millis {
+        let Some(known) = self.describe(hash, key, now) else { return Millis::MAX };
+        let (shard, tables) = (self.entries.shard_of(hash), self.entries.in_memory());
+        let tables = tables.filter(|_| self.entries.books(shard).fields.earliest != Millis::MAX);
+        let view = tables.and_then(|tables| tables.view(shard, tables.record(hash, key)?));
+        let of_fields = view.filter(CollectionView::may_have_deadlines).map(|view| view.earliest_deadline());
+        of_fields.into_iter().chain(Some(known.meta.expires_at).filter(|at| *at != 0)).min().unwrap_or(Millis::MAX)
+    }
+
     /// Removes what [`Store::has_expired`] finds: the entry, or 256 fields at most. Returns the number of fields.
     ///
     /// # Errors

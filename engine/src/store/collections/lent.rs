@@ -73,6 +73,11 @@ impl LentEntry {
         !matches!(self.value, LentValue::Absent)
     }
 
+    /// When the key ends; 0 means never.
+    pub fn expires_at(&self) -> Millis {
+        self.meta.expires_at
+    }
+
     /// Whether it has a collection, or edits of one.
     pub fn is_collection(&self) -> bool {
         matches!(self.value, LentValue::Whole(_) | LentValue::Edits(..))
@@ -276,7 +281,12 @@ impl Store {
         let (hash, mark) = (self.locate(&key), self.observers.event_mark());
         match value {
             LentValue::String(value) if layout::is_layout(&key) => self.put_layout(&key, value, now),
-            LentValue::Absent => self.delete(hash, &key, now).map(drop),
+            LentValue::Absent => self.delete(hash, &key, now).map(|was_there| {
+                // The work has created it, too.
+                if let Some(absent) = self.absent.as_mut().filter(|_| !was_there) {
+                    absent.on_removal(hash, self.entries.mint(now).hlc);
+                }
+            }),
             LentValue::String(value) => self.set(hash, &key, &value, meta.expires_at, now).map(drop),
             LentValue::Whole(collection) => {
                 self.install(&key, CollectionDraft::with_change(collection, noted), meta.expires_at, now)

@@ -85,6 +85,12 @@ impl Store {
         Ok(())
     }
 
+    /// Counts those results no longer. Returns whether there were any.
+    #[doc(hidden)]
+    pub fn forget_stored_results(&mut self) -> bool {
+        self.collections.stored.take().is_some()
+    }
+
     /// The room for a result that begins empty.
     pub(crate) fn result_room(&mut self) -> ResultRoom {
         ResultRoom { limit: self.budget.result_limit(&self.entries), bytes: 0 }

@@ -1,0 +1,100 @@
+//! A transaction and a flush each happen at one moment.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::multi;
+use crate::support::resp::{Client, Reply, ask};
+use crate::support::{Cluster, Node, RaiseOnDrop};
+
+const KEYS: usize = 8;
+
+fn with_cores(cores: &str) -> Node {
+    Node::start(&["--cores", cores, "--oversubscribe", "--spin", "0", "--together-learning=false"])
+}
+
+fn for_each_key(line: &str) -> Vec<String> {
+    (0..KEYS).map(|n| line.replace('#', &format!("key{n}"))).collect()
+}
+
+#[track_caller]
+fn one_reply(client: &mut Client, line: &str) -> Reply {
+    let replies = multi(client, &for_each_key(line));
+    assert!(replies.elements().iter().all(|reply| *reply == replies.elements()[0]), "{line}: {replies:?}");
+    replies.elements()[0].clone()
+}
+
+fn assert_one_time(client: &mut Client) {
+    let script = "local n = 0 for i = 0, 7 do n = n + redis.call('EXISTS', 'key' .. i) end return n";
+    for round in 0..60 {
+        one_reply(client, "SET # 1 PX 15");
+        if round % 2 == 0 {
+            one_reply(client, "PEXPIRETIME #");
+            while one_reply(client, "SET # 2 XX KEEPTTL") != Reply::Null {}
+        } else {
+            let alive = std::iter::repeat_with(|| client.call(&["EVAL", script, "0"]).integer());
+            assert_eq!(alive.into_iter().find(|alive| *alive != KEYS as i64), Some(0));
+        }
+        let end = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() + 10;
+        one_reply(client, &format!("SET # 1 PXAT {end}"));
+        let watched = format!("key{}", round % KEYS);
+        while ask(client, &format!("WATCH {watched}")) == Reply::ok() && ask(client, "EXISTS key0").integer() == 1 {
+            let replies = multi(client, &for_each_key("SET # 2 XX KEEPTTL"));
+            assert!(replies == Reply::Null || !replies.elements().contains(&Reply::Null), "{watched}: {replies:?}");
+        }
+        ask(client, "UNWATCH");
+    }
+}
+
+#[test]
+fn keys_with_one_deadline_end_together_on_four_cores() {
+    assert_one_time(&mut with_cores("4").connect());
+}
+
+#[test]
+fn keys_with_one_deadline_end_together_on_three_nodes() {
+    assert_one_time(&mut Cluster::of_three_with(&["--together-learning=false"]).nodes[0].connect());
+}
+
+#[test]
+fn no_part_of_a_transaction_outlasts_a_flush() {
+    for (cores, flush, others) in [("4", "FLUSHALL", 0), ("4", "FLUSHDB", 100), ("1", "FLUSHDB", 20_000)] {
+        let (node, is_over) = (with_cores(cores), AtomicBool::new(false));
+        let client = &mut node.connect();
+        let fill = "redis.call('SELECT', 1) for n = 1, ARGV[1] do redis.call('SET', n, 1) end";
+        assert!(!client.call(&["EVAL", fill, "0", &others.to_string()]).is_error());
+        std::thread::scope(|scope| {
+            let _cleanup = RaiseOnDrop(&is_over);
+            for mut writer in [(); 2].map(|()| node.connect()) {
+                let is_over = &is_over;
+                scope.spawn(move || {
+                    while !is_over.load(Ordering::Relaxed) {
+                        one_reply(&mut writer, "INCR #");
+                    }
+                });
+            }
+            for _ in 0..150 {
+                assert_eq!(ask(client, flush), Reply::ok());
+                one_reply(client, "GET #");
+            }
+        });
+        ask(client, "SELECT 1");
+        assert_eq!(ask(client, "DBSIZE"), Reply::Integer(others));
+    }
+}
+
+#[test]
+fn watch_notices_a_key_that_was_created_and_is_gone_again() {
+    let node = with_cores("2");
+    let (client, other) = (&mut node.connect(), &mut node.connect());
+    let script = "EVAL redis.call('SET',KEYS[1],1)redis.call('MSET','a',1,'b',1,'c',1)redis.call('DEL',KEYS[1]) 1 #";
+    for (between, is_noticed) in
+        [("SET # 1;DEL #", true), ("SET # 1;FLUSHALL", true), (script, true), ("SET x 1;DEL x;DEL #;FLUSHALL", false)]
+    {
+        for key in for_each_key("#") {
+            ask(client, &format!("WATCH {key}"));
+            between.replace('#', &key).split(';').for_each(|line| assert!(!ask(other, line).is_error()));
+            assert_eq!(multi(client, &["INCR count"]) == Reply::Null, is_noticed, "{between} of {key}");
+        }
+    }
+}
