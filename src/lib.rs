@@ -162,6 +162,8 @@ pub use gridkv_engine::store::RemovalCause;
 pub use commands::catalog::files::stored_catalog;
 #[doc(hidden)]
 pub use commands::functions::keeping::stored_libraries;
+#[doc(hidden)]
+pub use node::stored::StoredCluster;
 
 // Programs that name what a release showed of these two keep compiling. Their newer items are not promised.
 #[doc(hidden)]

@@ -6,6 +6,7 @@
 //! is left out is counted and named at the end, and so are bytes of the file that were not understood.
 
 mod append_only;
+mod cluster;
 mod libraries;
 mod users;
 
@@ -17,6 +18,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use gridkv::StoredCluster;
+use gridkv::engine::Millis;
 use gridkv::engine::database::Database;
 use gridkv::engine::disk::{DataDirectory, DiskError, INCOMPLETE_FILE, read_entries, read_shards, require_whole};
 use gridkv::engine::hash::{KeyHash, ShardId};
@@ -54,6 +57,7 @@ pub(crate) struct Import {
     keeps_existing: bool,
     skips_functions: bool,
     skips_users: bool,
+    until: Option<SystemTime>,
 }
 
 /// Defines the command line of `import`.
@@ -67,8 +71,16 @@ pub(crate) fn command() -> Command {
         )
         .arg(Arg::new("file").value_name("FILE").required(true).help(
             "A file such as dump.rdb or appendonly.aof, `-` for standard input, an appendonlydir, a backup, a \
-             folder with the parts of a cluster's backup, or the --dir of a stopped node",
+             folder with the parts of a cluster's backup, the --dir of a stopped node, or a folder with those of all \
+             nodes of a cluster",
         ))
+        .arg(
+            Arg::new("until")
+                .long("until")
+                .value_name("TIME")
+                .value_parser(offline::parse_time)
+                .help("Imports a cluster's backup as of this point in time; in UTC, such as '2026-12-24 18:00:00'"),
+        )
         .arg(
             Arg::new("keep-existing")
                 .long("keep-existing")
@@ -100,6 +112,7 @@ pub(crate) fn import(matches: &ArgMatches) -> Import {
         keeps_existing,
         skips_functions,
         skips_users: matches.get_flag("no-users"),
+        until: matches.get_one::<SystemTime>("until").copied(),
     }
 }
 
@@ -109,6 +122,9 @@ pub(crate) fn import(matches: &ArgMatches) -> Import {
 /// The file cannot be read, the node cannot be reached, or it refuses keys or libraries.
 pub(crate) fn run(import: &Import) -> Result<String, Refusal> {
     let (path, began) = (Path::new(&import.file), Instant::now());
+    if let Some(until) = import.until {
+        return run_until(import, offline::millis(until));
+    }
     if path.is_dir() {
         return run_directory(import);
     }
@@ -124,6 +140,25 @@ pub(crate) fn run(import: &Import) -> Result<String, Refusal> {
         Some((manifest, false)) => Err(Refusal::new(format!("{} has only changes of other files' data", import.file))
             .with_hint(format!("import all of them: name {}", manifest.display()))),
     }
+}
+
+/// Imports the backup of a cluster as of a moment.
+fn run_until(import: &Import, until: Millis) -> Result<String, Refusal> {
+    let Some(parts) = BackupParts::find(Path::new(&import.file))?.filter(|parts| parts.0[0].1.parts.len() > 1) else {
+        return Err(Refusal::new(format!(
+            "--until needs the parts of a cluster's backup, and {} has none",
+            import.file
+        ))
+        .with_hint(
+            "for the backup of a single node, run `gridkv-node restore BACKUP NEW --until TIME`, and import NEW",
+        ));
+    };
+    parts.require_all()?;
+    if until >= parts.0[0].1.made {
+        let warning = "warning: the backup is older than that moment, so no change was left out; --until is in UTC\n";
+        return Ok(send_parts(import, &parts, Instant::now())? + warning);
+    }
+    cluster::run(import, &Vec::from_iter(parts.0.into_iter().map(|(folder, _)| folder)), Some(until))
 }
 
 /// Imports one file. The node is not asked for anything before the file turns out to be one of Redis.
@@ -245,12 +280,17 @@ fn run_directory(import: &Import) -> Result<String, Refusal> {
         if let Some(manifest) = append_only::manifest_in(dir)? {
             return send_replayed(import, AppendOnlyFiles::of_manifest(&manifest)?, began);
         }
+        if let directories @ [_, ..] = &cluster::directories_in(dir)[..] {
+            return cluster::run(import, directories, None);
+        }
         return Err(Refusal::new(format!("{} is a directory without data of GridKV", import.file)).with_hint(
             "name a file such as dump.rdb or appendonly.aof, an appendonlydir with its manifest, a backup \
              (DIR/data/backups/NAME), or the --dir of a node",
         ));
     }
-    let store = read_entries(&data).map_err(|error| match error {
+    let has_replicas = cluster::has_replicas(&data);
+    let read = || if has_replicas { StoredCluster::open(&[&data], None)?.read(0) } else { read_entries(&data) };
+    let store = read().map_err(|error| match error {
         DiskError::Locked(_) => Refusal::new(error.to_string()).with_hint("import a backup of that node, or stop it"),
         error => offline::refused(error),
     })?;
@@ -266,6 +306,10 @@ fn run_directory(import: &Import) -> Result<String, Refusal> {
     if let Some((here, all)) = offline::part_of_shards(&data) {
         text +=
             &format!("warning: that node of a cluster had {here} of {all} shards; other nodes have the other keys\n");
+    }
+    if has_replicas {
+        text += "warning: one node of a cluster may lack the last writes, and have only a part of a transaction; to keep \
+            transactions whole, import a folder with the directories of all nodes\n";
     }
     Ok(text)
 }
@@ -607,8 +651,14 @@ mod tests {
             ..NodeAccess::default()
         };
         let words = ["dump.rdb", "--into", "a:1", "--user", "ann", "--password-file", "pass", "--tls", "ca.crt"];
-        let plain =
-            Import { file: "dump.rdb".into(), into, keeps_existing: false, skips_functions: false, skips_users: false };
+        let plain = Import {
+            file: "dump.rdb".into(),
+            into,
+            keeps_existing: false,
+            skips_functions: false,
+            skips_users: false,
+            until: None,
+        };
         assert_eq!(asked(&words).unwrap(), plain);
         assert_eq!(asked(&["-"]).unwrap().file, "-");
         assert!(asked(&[]).is_err());

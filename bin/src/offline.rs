@@ -21,6 +21,9 @@ const DATA: &str = "data";
 /// What [`INCOMPLETE_FILE`] in it means.
 const IS_A_PART: &str = "the data is an incomplete copy of a primary: a node serves none of it until told to\n";
 
+const PART_BY_ITSELF: &str = "warning: this is one part of a cluster's backup, so it may have only a part of a \
+    transaction; `gridkv-node import FOLDER --until TIME` takes all parts at once, and keeps transactions whole\n";
+
 /// An order about a directory.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum DirectoryOrder {
@@ -82,7 +85,7 @@ pub(crate) fn order(name: &str, matches: &ArgMatches) -> Option<DirectoryOrder> 
 }
 
 /// A moment in UTC, or with an offset such as `+01:00`. The seconds may be left out.
-fn parse_time(text: &str) -> Result<SystemTime, String> {
+pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
     let offset = |end: &str| {
         let (hours, minutes) = end.get(1..)?.split_once(':')?;
         let (hours, minutes) = (hours.parse::<u64>().ok()?, minutes.parse::<u64>().ok()?);
@@ -100,11 +103,11 @@ fn parse_time(text: &str) -> Result<SystemTime, String> {
 }
 
 /// A moment in Unix milliseconds.
-fn millis(time: SystemTime) -> Millis {
+pub(crate) fn millis(time: SystemTime) -> Millis {
     time.duration_since(UNIX_EPOCH).map_or(0, |age| age.as_millis() as Millis)
 }
 
-fn written(time: Millis) -> String {
+pub(crate) fn written(time: Millis) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(time)).to_string()
 }
 
@@ -130,9 +133,10 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
             Some(parts) => check_parts(&parts),
             None => check(&data_of(dir)),
         },
-        DirectoryOrder::Restore(backup, ..) if parts::are_gathered_in(backup) => {
+        DirectoryOrder::Restore(backup, _, until) if parts::are_gathered_in(backup) => {
+            let until = until.map(|time| format!(" --until {}", written(millis(time)))).unwrap_or_default();
             Err(Refusal::new(format!("{} has the parts of a cluster's backup", backup.display())).with_hint(format!(
-                "start an empty node or cluster, and send it the data: `gridkv-node import {} --into ADDRESS`",
+                "start an empty node or cluster, and send it the data: `gridkv-node import {}{until} --into ADDRESS`",
                 backup.display()
             )))
         }
@@ -196,6 +200,9 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
             };
             let doubt = until.and_then(|until| doubt_about(&restored, until));
             let mut warning = doubt.map(|doubt| format!("warning: {doubt}; --until is in UTC\n")).unwrap_or_default();
+            if until == Some(restored.made) && parts::has_siblings(backup) {
+                warning += PART_BY_ITSELF;
+            }
             match gridkv::stored_libraries(&[&restored.path]) {
                 Err(error) => warning += &format!("warning: {error}\n"),
                 Ok(_) if until == Some(restored.made) && restored.path.join(FUNCTIONS_FILE).exists() => {

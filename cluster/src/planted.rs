@@ -219,6 +219,20 @@ pub enum Bug {
     RestTrustsClock,
     /// Each further try asks all its shards at once. Few worlds fail by that load, so only named tests plant it.
     RetriesLockAll,
+    /// The reply of a share that recovery has run is dropped.
+    ReplyNotKept,
+    /// The anchor commits without looking at its watched keys.
+    CommitSkipsCheck,
+    /// A lock of a whole shard is granted beside those of its keys.
+    WholeLockIgnoresKeys,
+    /// A locked key is evicted.
+    LockedKeyEvicted,
+    /// Each share runs at the time of its own lock.
+    TimeOfEachLock,
+    /// Keys end by the clock of the coordinator.
+    TimeOfCoordinator,
+    /// Messages are delivered as they arrive.
+    MessagesUnordered,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -319,7 +333,7 @@ impl Bug {
     ];
 
     /// Those of transactions over several shards.
-    pub const OF_TRANSACTIONS: [Bug; 17] = [
+    pub const OF_TRANSACTIONS: [Bug; 24] = [
         Bug::RunsInParts,
         Bug::GrantBeforeCommit,
         Bug::OutcomeBeforeCommit,
@@ -337,6 +351,13 @@ impl Bug {
         Bug::YoungerWaits,
         Bug::OneQueue,
         Bug::NoRecovery,
+        Bug::ReplyNotKept,
+        Bug::CommitSkipsCheck,
+        Bug::WholeLockIgnoresKeys,
+        Bug::LockedKeyEvicted,
+        Bug::TimeOfEachLock,
+        Bug::TimeOfCoordinator,
+        Bug::MessagesUnordered,
     ];
 
     /// Those of keys that move. [`Bug::MoveNotSynced`] shows only on disk.

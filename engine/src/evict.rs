@@ -36,6 +36,17 @@ pub const LEAVING: usize = 8;
 /// An entry that returns soon after its eviction begins with this many reads.
 pub const READS_OF_GHOST: u8 = 2;
 
+/// A horizon is much older than another if its age is so many quarters of that one's, and more by so long.
+const MUCH_OLDER_QUARTERS: u64 = 5;
+const LEAST_DIFFERENCE_MS: Millis = 500;
+
+/// Whether the first of two *horizons* is much older: the times at which the keys that two stores evict were written.
+#[doc(hidden)]
+pub fn is_much_older(first: Millis, second: Millis, now: Millis) -> bool {
+    let [first, second] = [first, second].map(|horizon| now.saturating_sub(horizon));
+    first >= second + LEAST_DIFFERENCE_MS && first / MUCH_OLDER_QUARTERS >= second / 4
+}
+
 /// What happens if a write finds memory full. The policies and their names are those of Redis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EvictionPolicy {

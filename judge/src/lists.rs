@@ -87,6 +87,19 @@ impl fmt::Display for ListViolation {
 /// # Errors
 /// The first violation that is found.
 pub fn check_lists(history: &[ListTransaction], lists: &BTreeMap<u64, Vec<u64>>) -> Result<(), ListViolation> {
+    check_lists_after_loss(history, lists, |_| false)
+}
+
+/// The same, if a loss of data may have taken appends of some transactions, or what they have seen. The appends that
+/// are left of those must still be in one order with all others.
+///
+/// # Errors
+/// As [`check_lists`].
+pub fn check_lists_after_loss(
+    history: &[ListTransaction],
+    lists: &BTreeMap<u64, Vec<u64>>,
+    is_excused: impl Fn(u64) -> bool,
+) -> Result<(), ListViolation> {
     let places: BTreeMap<u64, usize> = history.iter().enumerate().map(|(at, it)| (it.id, at)).collect();
     let (mut edges, mut seen_in) = (Vec::new(), vec![(0, None); history.len()]);
     for (&key, list) in lists {
@@ -102,6 +115,7 @@ pub fn check_lists(history: &[ListTransaction], lists: &BTreeMap<u64, Vec<u64>>)
     }
     for (at, (&ListTransaction { id, ref outcome, .. }, (count, _))) in history.iter().zip(seen_in).enumerate() {
         let of = match outcome {
+            _ if is_excused(id) => continue,
             ListOutcome::Done(_, accesses) => {
                 for &ListAccess { key, len, last, appends } in accesses {
                     let list = lists.get(&key).map_or(&[][..], Vec::as_slice);
@@ -204,6 +218,17 @@ mod tests {
         assert_eq!(check(&unknown, [&[2], &[2]]), Ok(()));
         assert_eq!(cycle(&unknown, [&[1, 2], &[2, 1]]), [1, 2]);
         assert_eq!(check(&unknown, [&[1, 2], &[2]]), Err(ListViolation::HalfApplied { id: 1, lists: 1, of: 2 }));
+    }
+
+    #[test]
+    fn a_loss_excuses_missing_appends_of_its_own_transactions_and_no_wrong_order() {
+        let both = [1, 2].map(|id| done(id, (0, 9), &[(0, id as usize - 1, true), (1, id as usize - 1, true)]));
+        let check = |lists: [&[u64]; 2], excused: &[u64]| {
+            check_lists_after_loss(&both, &(0..).zip(lists.map(<[u64]>::to_vec)).collect(), |id| excused.contains(&id))
+        };
+        assert_eq!(check([&[1, 2], &[1]], &[2]), Ok(()));
+        assert_eq!(check([&[1, 2], &[1]], &[1]), Err(ListViolation::Lost { id: 2, key: 1 }));
+        assert!(matches!(check([&[1, 2], &[2, 1]], &[1, 2]), Err(ListViolation::Cycle(_))));
     }
 
     #[test]

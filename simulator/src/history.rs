@@ -172,6 +172,12 @@ pub enum Rule {
     OneName,
     /// A walk over all shards within one even epoch finds each key once that has existed throughout.
     WholeWalk,
+    /// A committed transaction gets the reply of each shard whose primary has stayed.
+    KeptReply,
+    /// All keys of a transaction end by one time. None that it has locked expires, is evicted or is flushed under it.
+    OneMoment,
+    /// The messages of transactions that share a key are delivered in the order of their commits.
+    MessageOrder,
 }
 
 impl Rule {
@@ -194,7 +200,13 @@ impl Rule {
             | Bug::RetryAfterTimeout
             | Bug::ForgetEarly
             | Bug::ReleaseAnyLock
+            | Bug::CommitSkipsCheck
             | Bug::OneCollect => &[Serializable],
+            Bug::ReplyNotKept => &[KeptReply],
+            Bug::WholeLockIgnoresKeys | Bug::LockedKeyEvicted | Bug::TimeOfEachLock | Bug::TimeOfCoordinator => {
+                &[OneMoment]
+            }
+            Bug::MessagesUnordered => &[MessageOrder],
             Bug::YoungerWaits | Bug::OneQueue | Bug::NoRecovery | Bug::RestTrustsClock => &[Liveness],
             Bug::SourceKeepsKeys
             | Bug::NoFloorWithoutKeys

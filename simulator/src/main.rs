@@ -73,8 +73,8 @@ struct Args {
     /// Under the log: most keys have collections, which are longer than a page. Also with `--disks`.
     #[arg(long, conflicts_with = "week")]
     collections: bool,
-    /// Under the log: transactions over several shards. Also with `--disks`.
-    #[arg(long, conflicts_with_all = ["full", "cache", "rewinds", "busy", "week"])]
+    /// Under the log: transactions over several shards. Also with `--disks` and `--busy`.
+    #[arg(long, conflicts_with_all = ["full", "cache", "rewinds", "week"])]
     transactions: bool,
     /// With `--transactions`: keys move in every seed, not in each third one.
     #[arg(long, requires = "transactions")]

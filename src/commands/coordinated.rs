@@ -15,12 +15,12 @@ use gridkv_net::request::packed::{Transaction, TransactionStep};
 use gridkv_net::resp::Writer;
 use gridkv_net::session::ScriptTry;
 
-use super::{after_panic, audit};
+use super::{after_panic, audit, messages};
 use crate::clients::{Caller, WorkCall};
 use crate::coordinate::{self, PlacedWork, RoundResults, WorkRound, failed};
 use crate::cores::{CoreRc, Counted};
 use crate::data::atomic::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
-use crate::data::atomic::{WorkHalt, WorkResult, in_database};
+use crate::data::atomic::{MessageTurn, WorkHalt, WorkResult, in_database};
 use crate::data::replies::error_reply;
 use crate::executor;
 use crate::users::address::OF_CLUSTER;
@@ -106,14 +106,20 @@ async fn reply_of(core: &CoreRc, caller: &Caller, result: Result<WorkResult, Wor
         core.state.borrow_mut().messages.show_script_lines(&result.shown);
         core.kick();
     }
-    let WorkResult { reply, deferred, mut counted, .. } = match result {
+    let WorkResult { reply, deferred, mut counted, turn, .. } = match result {
         Ok(result) if result.deferred.is_empty() => return result.reply,
         Ok(result) => result,
         Err(halt) => return error_reply(&halt.into_text()),
     };
+    if let MessageTurn::Ticket(ticket) = &turn {
+        Box::pin(messages::publish_in_turn(core, ticket, &deferred)).await;
+    }
     let (mut whole, mut copied) = (Vec::new(), 0);
     for command in deferred {
-        let its = Box::pin(super::answer(core.clone(), caller.clone(), command.spec, command.args)).await;
+        let its = match messages::reply_in_turn(core, caller, &command, &turn) {
+            Some(reply) => reply,
+            None => Box::pin(super::answer(core.clone(), caller.clone(), command.spec, command.args)).await,
+        };
         if let Some(at) = command.at {
             let its = if is_limited { within_budget(core, &mut counted, its) } else { its };
             whole.extend_from_slice(&reply[std::mem::replace(&mut copied, at)..at]);

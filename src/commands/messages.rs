@@ -6,9 +6,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_channel::oneshot;
+use gridkv_cluster::spanning::tickets::MessageTicket;
 use gridkv_engine::command::{Property, Spec};
 use gridkv_engine::events::KeyspaceEvents;
 use gridkv_engine::reply::Reply;
+use gridkv_net::request::CallEnd;
 
 use crate::clients::Caller;
 use crate::commands::{Answered, Refused, SYNTAX, integer, word};
@@ -16,6 +18,7 @@ use crate::config::settings::SettingChange;
 use crate::config::table::SETTINGS;
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
+use crate::data::atomic::{DeferredCommand, MessageTurn};
 use crate::executor;
 use crate::messages::Confirmation;
 use crate::messages::topics::{Subscriber, TopicKind};
@@ -23,6 +26,8 @@ use crate::messages::tracking::{Tracker, TrackingMode};
 
 /// The pause of a publisher that finds no room.
 const PAUSE: Duration = Duration::from_millis(1);
+/// The messages of one ticket leave in parts of about so many bytes.
+const PART_OF_TICKET: usize = 64 << 10;
 
 /// `PUBLISH`, `SPUBLISH` and `PUBSUB`.
 pub(super) async fn answer(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
@@ -43,6 +48,53 @@ pub(crate) async fn publish(core: &CoreRc, kind: TopicKind, channel: &[u8], body
             None => executor::sleep(PAUSE).await,
         }
     }
+}
+
+/// Publishes the messages among the deferred commands of some work, when the turn of its ticket has come.
+pub(super) async fn publish_in_turn(core: &CoreRc, ticket: &MessageTicket, deferred: &[DeferredCommand]) {
+    let bytes_of = |(_, channel, text): &(TopicKind, &[u8], &[u8])| channel.len() + text.len();
+    let fits = |message: &_| core.state.borrow().messages.check_size(bytes_of(message)).is_ok();
+    let (all, mut after) = (deferred.iter().filter_map(DeferredCommand::message).filter(fits), ticket.after.clone());
+    let all = Vec::from_iter(all);
+    let mut rest = &all[..];
+    loop {
+        while !core.state.borrow().messages.has_room() {
+            executor::sleep(PAUSE).await;
+        }
+        let sums = rest.iter().scan(0, |sum, message| Some(std::mem::replace(sum, *sum + bytes_of(message) + 1)));
+        let part;
+        (part, rest) = rest.split_at(sums.take_while(|before| *before < PART_OF_TICKET).count());
+        let released = {
+            // The first part waits for earlier work, and later work for the last.
+            let messages = &mut core.state.borrow_mut().messages;
+            let name = if rest.is_empty() { ticket.name } else { messages.new_name() };
+            messages.publish_in_turn(&MessageTicket { name, after: std::mem::take(&mut after) }, part)
+        };
+        core.kick();
+        if released.await.is_err() || rest.is_empty() {
+            return;
+        }
+    }
+}
+
+/// Accounts a deferred `PUBLISH` whose turn has settled it, and returns its reply. `None` for any other command.
+pub(super) fn reply_in_turn(
+    core: &CoreRc,
+    caller: &Caller,
+    command: &DeferredCommand,
+    turn: &MessageTurn,
+) -> Option<Vec<u8>> {
+    let ((kind, channel, text), state) = (command.message()?, &mut *core.state.borrow_mut());
+    state.messages.check_size(channel.len() + text.len()).ok()?;
+    let receivers = match turn {
+        MessageTurn::Any => return None,
+        MessageTurn::Unheard => 0,
+        MessageTurn::Ticket(_) => state.messages.receivers(kind, channel),
+    };
+    let (mut accounts, args) = (state.accounts(), [&command.args[0][..], channel, text]);
+    let watch = accounts.begin(command.spec, &args);
+    accounts.end(caller.sender(), command.spec, &args, watch, CallEnd::Done);
+    Some(format!(":{receivers}\r\n").into_bytes())
 }
 
 /// Ends when all cores and nodes in reach know what this core has told them so far.

@@ -34,7 +34,8 @@ fn run_round(state: &mut CoreState, works: &[PlacedWork]) -> RoundResults {
         let (budget, answers) = (state.mesh.budget().clone(), placed.answers().clone());
         let (runner, messages) = state.runner_and_messages();
         let part = work.part(Runner { now: time_of(*level, runner.now), ..runner }, &budget);
-        let result = atomic::run(WorkReach::new(work, part, span, messages, answers));
+        let mut result = atomic::run(WorkReach::new(work, part, span, messages, answers));
+        result.iter_mut().for_each(|result| result.take_turn(state.now, &mut state.messages));
         let is_complete = result.as_ref().is_ok_and(|result| result.deferred.is_empty());
         bytes += result.as_ref().map_or(0, |result| result.reply.len());
         let before = std::mem::replace(&mut spent, began.elapsed());

@@ -32,7 +32,7 @@ use crate::clock::unix_ms;
 use crate::data::CoreState;
 use crate::data::locks::{DecidedShare, LocalShare, LocalTerms, LocalTry};
 use crate::data::run::{CallSender, Runner, WorkPart, time_of};
-use crate::data::share::{CheckReply, Preparation, PreparedShare, ShareRequest};
+use crate::data::share::{CheckReply, Preparation, PreparedShare, ShareRequest, note_publisher};
 use crate::data::terms::ReplyTerms;
 use crate::error::PANIC_REPLY;
 
@@ -192,12 +192,12 @@ fn prepare(
             return Err(CheckReply::WatchFailed);
         }
         let all = Transaction::read(packed).expect(sound);
-        let reply_bytes = part.rehearse(all, rehearsed, protocol)?;
+        let reply_bytes = part.rehearse(all, rehearsed, protocol, None)?;
         let Runner { store, now, .. } = &mut part.runner;
         let ends = all.watched().filter_map(|it| store.describe(it.hash, it.key, *now)).map(|it| it.meta.expires_at);
         ends.filter(|end| *end != 0).for_each(|end| _ = owner.valid_until.fetch_min(end, Ordering::Relaxed));
-        PreparedShare { now: *now, first_end: Millis::MAX, room_to_finish: store.room_to_finish(), reply_bytes }
-            .write(reply);
+        let (now, first_end, room_to_finish) = (*now, Millis::MAX, store.room_to_finish());
+        PreparedShare { now, first_end, room_to_finish, reply_bytes, ..PreparedShare::default() }.write(reply);
         CheckReply::Passed { keys: [0; 2], full: part.full.as_ref().map(ToString::to_string) }.write(reply);
         Ok(())
     })
@@ -213,6 +213,10 @@ fn apply(
     let mut reply = Vec::new();
     match share {
         LocalShare::Nothing => {}
+        LocalShare::Publishing(name, hashes, share) => {
+            note_publisher(&mut state.messages, state.now, (name, &hashes), &mut reply);
+            reply.append(&mut apply(state, terms, *share, (locked_at, time))?);
+        }
         LocalShare::Commands(packed, protocol, is_limited) => {
             with_part(state, (terms, packed.len(), is_limited), |part| {
                 // What is left of a full disk is for removals, each of which asks for its room.

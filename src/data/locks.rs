@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use futures_channel::oneshot;
 use gridkv_cluster::spanning::step::Seniority;
+use gridkv_cluster::spanning::tickets::TicketName;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, NumberMap};
 use gridkv_engine::hlc::Hlc;
@@ -129,6 +130,8 @@ pub(crate) enum LocalShare {
     Commands(Vec<u8>, Protocol, bool),
     /// It flushes the databases of a bit set, and then takes these changes over.
     Changes(u16, Vec<LentEntry>),
+    /// As [`ShareRequest::Publishing`](super::share::ShareRequest::Publishing).
+    Publishing(TicketName, Vec<u8>, Box<LocalShare>),
 }
 
 /// The reply of a share or the reason why it has failed, and who tells when the log has it.

@@ -9,24 +9,33 @@
 //!                                 works              fields: atomic work
 //!                                 layout             u8 whether it waits for a lock
 //!                                 sweep, survey      a layout; sets of rules
-//!                                 prepare            u8 protocol │ u8 flags │ u64 rehearsed, time, before │
+//!                                 prepare            u8 protocol │ u8 flags │ u64 rehearsed, time, before, at │
 //!                                                    field: inner keys │ a check
 //!                                 commands at        u8 protocol │ u8 is limited │ u64 time │ packed transaction
+//!                                 publishing         u64 origin, number │ field: hashes of keys │ a share, or nothing
+//!                                 lend small         as lend
+//!                                 distant            see `atomic/distant.rs`
 //! ```
 //!
 //! Whatever is read may come from another node. Not here: running them (`cluster/requests/spanning.rs`), and which of
 //! them a transaction needs (`coordinate/spanning/`).
 
+use gridkv_cluster::spanning::clock::ShardTime;
 use gridkv_cluster::spanning::step::PASSED;
+use gridkv_cluster::spanning::tickets::TicketName;
 use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
+use gridkv_engine::hash::KeyHash;
 use gridkv_net::request::packed::push_field;
 use gridkv_net::resp::Protocol;
 
 use super::choice::take_numbers;
+use crate::messages::CoreMessages;
 
 /// The first byte of each in the log, beside those of `cluster/requests/encoding.rs`.
 pub(crate) const SHARE_FORM: u8 = 13;
+/// Most bytes of replies, and of changes, that a shard tells with a lock.
+pub(crate) const MOST_FORESEEN: usize = 1 << 20;
 /// Most bytes of all shares of a transaction, and of what one shard lends to another node.
 pub(crate) const MOST_SHARED: usize = gridkv_net::request::MOST_SPANNING_BYTES;
 const ALL_DATABASES: u8 = u8::MAX;
@@ -64,6 +73,13 @@ pub(crate) enum ShareRequest<'a> {
     Prepare(Preparation<'a>),
     /// From version 9 on: as `Commands`, at the time of their transaction.
     CommandsAt { time: Millis, packed: &'a [u8], protocol: Protocol, is_limited: bool },
+    /// From version 9 on: a share of work with messages, without [`SHARE_FORM`]; it may be empty. The reply is a field
+    /// with the names that were noted for the keys before, and then that of the share.
+    Publishing { name: TicketName, hashes: &'a [u8], share: &'a [u8] },
+    /// From version 9 on: as `Lend`, but of a large collection another node gets only the name.
+    LendSmall(&'a [u8]),
+    /// From version 9 on: the bytes of [`DistantSteps`](super::atomic::distant::DistantSteps).
+    Distant(&'a [u8]),
 }
 
 /// A check that also finds what could go wrong after the commit, and tells the shard's time.
@@ -81,10 +97,14 @@ pub(crate) struct Preparation<'a> {
     /// key ends between that time and the shard's own, the reply is [`CheckReply::Outdated`].
     pub(crate) time: Millis,
     pub(crate) before: Millis,
+    /// The commands are rehearsed at this time, or at the shard's own if that is earlier.
+    pub(crate) at: Millis,
+    /// Whether the coordinator wants their replies, to know them before the commit.
+    pub(crate) tells: bool,
 }
 
 /// What a shard tells of a [`Preparation`] that has passed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PreparedShare {
     /// Its primary's clock.
     pub(crate) now: Millis,
@@ -94,21 +114,35 @@ pub(crate) struct PreparedShare {
     pub(crate) room_to_finish: u64,
     /// Of the commands that were rehearsed.
     pub(crate) reply_bytes: u64,
+    /// Their replies, as a share gives them; empty unless they are wanted, and at most [`MOST_FORESEEN`] bytes.
+    pub(crate) replies: Vec<u8>,
+    /// If a further run could give other replies: the entries of a [`ShareRequest::Changes`] that fit these.
+    pub(crate) changes: Option<Vec<u8>>,
 }
 
 impl PreparedShare {
+    pub(crate) fn time(&self) -> ShardTime {
+        ShardTime { now: self.now, first_end: self.first_end }
+    }
+
     pub(crate) fn write(&self, to: &mut Vec<u8>) {
         to.push(PASSED);
         to.extend(
             [self.now, self.first_end, self.room_to_finish, self.reply_bytes].map(u64::to_le_bytes).as_flattened(),
         );
+        push_field(to, &self.replies);
+        push_field(to, &self.changes.as_ref().map_or(Vec::new(), |changes| [&[1], &changes[..]].concat()));
     }
 
     /// Takes it from the start of a reply.
     pub(crate) fn take(from: &mut &[u8]) -> Option<PreparedShare> {
         from.split_off_first().filter(|first| **first == PASSED)?;
         let [now, first_end, room_to_finish, reply_bytes] = take_numbers(from)?;
-        Some(PreparedShare { now, first_end, room_to_finish, reply_bytes })
+        let (replies, changes, rest);
+        (replies, rest) = split_field(from)?;
+        (changes, *from) = split_field(rest)?;
+        let (replies, changes) = (replies.to_vec(), changes.get(1..).map(<[u8]>::to_vec));
+        Some(PreparedShare { now, first_end, room_to_finish, reply_bytes, replies, changes })
     }
 }
 
@@ -131,15 +165,35 @@ impl<'a> ShareRequest<'a> {
             ShareRequest::Layout { is_final } => ([7, is_final.into(), 0], &[]),
             ShareRequest::Sweep(layout) => ([8, 0, 0], layout),
             ShareRequest::Survey(question) => ([9, 0, 0], question),
-            ShareRequest::Prepare(Preparation { check, keys, rehearsed, protocol, is_limited, time, before }) => {
-                middle.extend([rehearsed, time, before].map(u64::to_le_bytes).as_flattened());
+            ShareRequest::Prepare(Preparation {
+                check,
+                keys,
+                rehearsed,
+                protocol,
+                is_limited,
+                time,
+                before,
+                at,
+                tells,
+            }) => {
+                middle.extend([rehearsed, time, before, at].map(u64::to_le_bytes).as_flattened());
                 push_field(&mut middle, keys.unwrap_or_default());
-                ([10, protocol.flag(), u8::from(is_limited) + 2 * u8::from(keys.is_some())], check)
+                (
+                    [10, protocol.flag(), u8::from(is_limited) + 2 * u8::from(keys.is_some()) + 4 * u8::from(tells)],
+                    check,
+                )
             }
             ShareRequest::CommandsAt { time, packed, protocol, is_limited } => {
                 middle.extend(time.to_le_bytes());
                 ([11, protocol.flag(), is_limited.into()], packed)
             }
+            ShareRequest::Publishing { name, hashes, share } => {
+                name.write(&mut middle);
+                push_field(&mut middle, hashes);
+                ([12, 0, 0], share)
+            }
+            ShareRequest::LendSmall(wanted) => ([13, 0, 0], wanted),
+            ShareRequest::Distant(steps) => ([14, 0, 0], steps),
         };
         [&[SHARE_FORM][..], &head, &middle, rest].concat()
     }
@@ -165,19 +219,59 @@ impl<'a> ShareRequest<'a> {
             8 => ShareRequest::Sweep(rest),
             9 => ShareRequest::Survey(rest),
             10 => {
-                let [rehearsed, time, before] = take_numbers(&mut rest)?;
-                let (len, rest) = rest.split_first_chunk()?;
-                let (keys, check) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-                let (keys, is_limited) = ((second & 2 != 0).then_some(keys), second & 1 != 0);
-                ShareRequest::Prepare(Preparation { check, keys, rehearsed, protocol, is_limited, time, before })
+                let [rehearsed, time, before, at] = take_numbers(&mut rest)?;
+                let (keys, check) = split_field(rest)?;
+                let (keys, is_limited, tells) = ((second & 2 != 0).then_some(keys), second & 1 != 0, second & 4 != 0);
+                ShareRequest::Prepare(Preparation {
+                    check,
+                    keys,
+                    rehearsed,
+                    protocol,
+                    is_limited,
+                    time,
+                    before,
+                    at,
+                    tells,
+                })
             }
             11 => {
                 let [time] = take_numbers(&mut rest)?;
                 ShareRequest::CommandsAt { time, packed: rest, protocol, is_limited }
             }
+            12 => {
+                let ([origin, number], (hashes, share)) = (take_numbers(&mut rest)?, split_field(rest)?);
+                ShareRequest::Publishing { name: TicketName { origin, number }, hashes, share }
+            }
+            13 => ShareRequest::LendSmall(rest),
+            14 => ShareRequest::Distant(rest),
             _ => return None,
         })
     }
+}
+
+/// Appends the reply to one command of a share, with the number that it sets besides.
+pub(crate) fn push_shared(to: &mut Vec<u8>, aux: i64, reply: &[u8]) {
+    to.extend(((size_of::<i64>() + reply.len()) as u32).to_le_bytes());
+    to.extend(aux.to_le_bytes());
+    to.extend_from_slice(reply);
+}
+
+/// The first field of some bytes, and the rest.
+pub(crate) fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(u32::from_le_bytes(*len) as usize)
+}
+
+/// Notes the keys of a [`ShareRequest::Publishing`], and appends the start of its reply.
+pub(crate) fn note_publisher(
+    messages: &mut CoreMessages,
+    now: Millis,
+    (name, hashes): (TicketName, &[u8]),
+    reply: &mut Vec<u8>,
+) {
+    let (keys, mut names) = (hashes.as_chunks().0.iter().map(|hash| KeyHash(u64::from_le_bytes(*hash))), Vec::new());
+    messages.note_publisher(now, name, keys).into_iter().for_each(|name| name.write(&mut names));
+    push_field(reply, &names);
 }
 
 /// The reply to [`ShareRequest::Check`].
@@ -238,7 +332,7 @@ pub(crate) const READ_TOO_LARGE: u8 = 2;
 
 #[cfg(test)]
 mod tests {
-    use gridkv_engine::hash::{KeyHash, Keyspace};
+    use gridkv_engine::hash::Keyspace;
     use gridkv_engine::store::{GroupSize, LentEntry};
 
     use super::*;
@@ -264,11 +358,24 @@ mod tests {
             Survey(b"rules"),
         ];
         let (check, keys) = (&b"check"[..], Some(&b"keys"[..]));
-        let preparation = Preparation { check, keys, rehearsed: 2, protocol, is_limited: true, time: 3, before: 4 };
+        let preparation = Preparation {
+            check,
+            keys,
+            rehearsed: 2,
+            protocol,
+            is_limited: true,
+            time: 3,
+            before: 4,
+            at: 5,
+            tells: true,
+        };
         let later = [
             Prepare(preparation),
-            Prepare(Preparation { keys: None, is_limited: false, ..preparation }),
+            Prepare(Preparation { keys: None, is_limited: false, tells: false, ..preparation }),
             CommandsAt { time: 5, packed, protocol, is_limited: true },
+            Publishing { name: TicketName { origin: 6, number: 7 }, hashes: b"one hash", share: b"share" },
+            LendSmall(b"keys"),
+            Distant(b"steps"),
         ];
         assert_each_variant!(
             requests.into_iter().chain(later),
@@ -283,11 +390,23 @@ mod tests {
             Sweep(_),
             Survey(_),
             Prepare(_),
-            CommandsAt { .. }
+            CommandsAt { .. },
+            Publishing { .. },
+            LendSmall(_),
+            Distant(_)
         );
         assert_recorded("shares-9.txt", &later, |request, to| to.extend(request.to_bytes()));
-        let (prepared, mut answers) =
-            (PreparedShare { now: 1, first_end: 2, room_to_finish: 3, reply_bytes: 4 }, [Vec::new(), Vec::new()]);
+        let (prepared, mut answers) = (
+            PreparedShare {
+                now: 1,
+                first_end: 2,
+                room_to_finish: 3,
+                reply_bytes: 4,
+                replies: b"replies".into(),
+                changes: Some(b"changes".into()),
+            },
+            [Vec::new(), Vec::new()],
+        );
         prepared.write(&mut answers[0]);
         CheckReply::Outdated.write(&mut answers[1]);
         assert_eq!(PreparedShare::take(&mut &answers[0][..]), Some(prepared));

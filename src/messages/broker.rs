@@ -95,9 +95,9 @@ impl Broker {
         self.neighbours.contains_key(&neighbour)
     }
 
-    /// The parcels that wait for each neighbour.
+    /// The parcels that wait for each neighbour. The first core comes last, so nothing that it passes on overtakes.
     pub(super) fn outgoing(&mut self) -> impl Iterator<Item = (Neighbour, &mut VecDeque<Vec<u8>>)> {
-        self.neighbours.iter_mut().map(|(to, state)| (*to, &mut state.parcels))
+        self.neighbours.iter_mut().rev().map(|(to, state)| (*to, &mut state.parcels))
     }
 
     /// Begins or ends a subscription.
@@ -145,7 +145,7 @@ impl Broker {
                 }
             }
             (Letter::Functions(bytes), _) => self.heard_functions.push(bytes.to_vec()),
-            (Letter::EndStream(_), _) | (_, None) => {}
+            _ => {}
         }
     }
 
@@ -192,7 +192,25 @@ impl Broker {
         !self.rounds.is_empty()
     }
 
-    fn pass_on(&mut self, from: Option<Neighbour>, kind: TopicKind, name: &[u8], letter: Letter<'_>) {
+    pub(super) fn send(&mut self, to: Neighbour, letter: Letter<'_>) {
+        self.neighbours.entry(to).and_modify(|state| state.send(to, letter));
+    }
+
+    /// Gives all nodes a ticket, each with those of its messages that it has subscribers for.
+    pub(super) fn send_ticket(&mut self, ticket: &[u8], letters: &[u8]) {
+        for (&to, state) in self.neighbours.iter_mut().filter(|(to, _)| to.is_node()) {
+            let (mut rest, mut wanted) = (letters, Vec::new());
+            while let Some(letter @ Letter::Publish { kind, name, .. }) = Letter::take(&mut rest) {
+                if self.topics.matching(kind, name).any(|(_, topic)| topic.counts.iter().any(|it| it.0 == to)) {
+                    letter.write(&mut wanted);
+                }
+            }
+            state.send(to, Letter::Ordered { ticket, letters: &wanted });
+        }
+    }
+
+    /// Sends a message to those who have subscribers, and hear of what comes `from` there.
+    pub(super) fn pass_on(&mut self, from: Option<Neighbour>, kind: TopicKind, name: &[u8], letter: Letter<'_>) {
         let counts = self.topics.matching(kind, name).flat_map(|(_, topic)| &topic.counts);
         self.targets.extend(counts.map(|(to, _)| *to).filter(|to| to.hears(from)));
         self.targets.sort_unstable();
@@ -202,7 +220,8 @@ impl Broker {
         }
     }
 
-    fn tell(&mut self, from: Option<Neighbour>, letter: Letter<'_>) {
+    /// Sends a letter to all who hear of what comes `from` there.
+    pub(super) fn tell(&mut self, from: Option<Neighbour>, letter: Letter<'_>) {
         self.neighbours.iter_mut().filter(|(to, _)| to.hears(from)).for_each(|(to, state)| state.send(*to, letter));
     }
 

@@ -5,6 +5,8 @@
 //!   a frame:    22 zeros │ 0xB0 │ letters                  the replication modes have their kind in that byte, too
 //! ```
 
+use gridkv_cluster::spanning::tickets::TicketName;
+
 use super::topics::TopicKind;
 
 /// What stands before the letters on a link.
@@ -41,10 +43,24 @@ pub(super) enum Letter<'a> {
     Functions(&'a [u8]),
     /// The application has dropped this stream.
     EndStream(u64),
+    /// The bytes of a [ticket](gridkv_cluster::spanning::tickets), and its messages. Between nodes from cluster version
+    /// 9 on.
+    Ordered {
+        ticket: &'a [u8],
+        letters: &'a [u8],
+    },
+    /// Deliver my further messages only after those of this name. The same version.
+    Await(TicketName),
+    /// The names that have passed here, at the start of a link. The same version.
+    Passed(&'a [u8]),
+    /// The first core has let these messages go.
+    Released(TicketName),
 }
 
 impl<'a> Letter<'a> {
     pub(super) fn write(self, out: &mut Vec<u8>) {
+        let origin = if let Letter::Await(name) | Letter::Released(name) = self { name.origin } else { 0 };
+        let origin = &origin.to_le_bytes();
         let (tag, kind, number, name, body): (u8, u8, u64, &[u8], &[u8]) = match self {
             Letter::Publish { kind, name, body } => (0, kind as u8, 0, name, body),
             Letter::Want { kind, name, count } => (1, kind as u8, count.into(), name, b""),
@@ -54,6 +70,10 @@ impl<'a> Letter<'a> {
             Letter::Notify { stamp, letters } => (5, 0, stamp, b"", letters),
             Letter::Functions(body) => (7, 0, 0, b"", body),
             Letter::EndStream(id) => (6, 0, id, b"", b""),
+            Letter::Ordered { ticket, letters } => (8, 0, 0, ticket, letters),
+            Letter::Await(name) => (9, 0, name.number, origin, b""),
+            Letter::Passed(runs) => (11, 0, 0, b"", runs),
+            Letter::Released(name) => (10, 0, name.number, origin, b""),
         };
         out.extend_from_slice(&[tag, kind]);
         out.extend_from_slice(&number.to_le_bytes());
@@ -66,6 +86,7 @@ impl<'a> Letter<'a> {
         let [tag, kind] = take_array(bytes)?;
         let kind = *TopicKind::ALL.get(usize::from(kind))?;
         let (number, name, body) = (u64::from_le_bytes(take_array(bytes)?), take_bytes(bytes)?, take_bytes(bytes)?);
+        let named = || Some(TicketName { origin: u64::from_le_bytes(name.try_into().ok()?), number });
         Some(match tag {
             0 => Letter::Publish { kind, name, body },
             1 => Letter::Want { kind, name, count: number.try_into().ok()? },
@@ -75,6 +96,10 @@ impl<'a> Letter<'a> {
             5 => Letter::Notify { stamp: number, letters: body },
             6 => Letter::EndStream(number),
             7 => Letter::Functions(body),
+            8 => Letter::Ordered { ticket: name, letters: body },
+            9 => Letter::Await(named()?),
+            10 => Letter::Released(named()?),
+            11 => Letter::Passed(body),
             _ => return None,
         })
     }
@@ -83,7 +108,7 @@ impl<'a> Letter<'a> {
     pub(super) fn crosses_nodes(self) -> bool {
         match self {
             Letter::Publish { kind, .. } | Letter::Want { kind, .. } => kind.crosses_nodes(),
-            letter => !matches!(letter, Letter::EndStream(_)),
+            letter => !matches!(letter, Letter::EndStream(_) | Letter::Released(_)),
         }
     }
 }
@@ -129,8 +154,16 @@ mod tests {
             EndStream(5),
         ];
         letters.extend(TopicKind::ALL.map(|kind| Publish { kind, name: b"a", body: b"bc" }));
+        let name = TicketName { origin: 6, number: 7 };
+        let later = [Ordered { ticket: b"ticket", letters: b"letters" }, Await(name), Released(name), Passed(b"runs")];
+        assert_recorded("letters-9.txt", &later, |letter, to| letter.write(to));
+        for letter in later {
+            let mut bytes = Vec::new();
+            letter.write(&mut bytes);
+            assert_eq!(Letter::take(&mut &bytes[..]), Some(letter));
+        }
         assert_each_variant!(
-            &letters,
+            letters.iter().chain(&later),
             Publish { .. },
             Want { .. },
             Ask(_),
@@ -139,6 +172,10 @@ mod tests {
             Notify { .. },
             Functions(_),
             EndStream(_),
+            Ordered { .. },
+            Await(_),
+            Released(_),
+            Passed(_),
         );
         assert_recorded("letters-7.txt", &letters, |letter, to| {
             to.extend(FRAME_HEAD);

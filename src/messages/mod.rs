@@ -20,6 +20,7 @@ pub(crate) mod post;
 pub(crate) mod room;
 pub(crate) mod stream;
 mod subscriptions;
+mod tickets;
 pub(crate) mod topics;
 pub(crate) mod tracking;
 
@@ -37,6 +38,7 @@ use letter::Letter;
 use post::{Parcel, PostOffice};
 use room::MessageRoom;
 use stream::StreamSender;
+use tickets::TicketDesk;
 use topics::{Neighbour, Subscriber, TopicKind, Topics};
 use tracking::Trackers;
 
@@ -58,18 +60,21 @@ pub(crate) struct CoreMessages {
     counted: Reservation,
     broker: Broker,
     trackers: Trackers,
+    tickets: TicketDesk,
     streams: BTreeMap<u64, StreamSender>,
     last_stream: u64,
     /// Letters of this turn, and the output that its publishers cause.
     staged: Vec<u8>,
     staged_output: usize,
+    /// The last message that was delivered; kept for its memory until the end of its parcel.
+    encoded: Vec<u8>,
     /// Channels and bodies of messages for the subscribers of this core alone.
     for_this_core: Vec<[Vec<u8>; 2]>,
     /// Letters that wait until the log is safe up to a position.
     gated: VecDeque<(u64, Vec<u8>)>,
     /// Letters of other nodes that have come in this turn.
     arrived: Vec<(Neighbour, Vec<u8>)>,
-    /// Bytes in `gated` and `arrived`.
+    /// Bytes in `gated` and `arrived`, and of the messages that wait for their turn.
     queued_bytes: usize,
     /// Bytes that wait for room on links.
     unsent_bytes: usize,
@@ -96,10 +101,12 @@ impl CoreMessages {
             budget,
             counted: Reservation::default(),
             trackers: Trackers::default(),
+            tickets: TicketDesk::default(),
             streams: BTreeMap::new(),
             last_stream: 0,
             staged: Vec::new(),
             staged_output: 0,
+            encoded: Vec::new(),
             for_this_core: Vec::new(),
             gated: VecDeque::new(),
             arrived: Vec::new(),
@@ -208,6 +215,7 @@ impl CoreMessages {
     /// The link to the first core of a node has come up or gone down.
     pub(crate) fn on_link(&mut self, node: u16, is_up: bool) {
         self.broker.on_link(Neighbour::Node(node), is_up);
+        self.on_link_of_tickets(Neighbour::Node(node), is_up);
         self.is_due = true;
     }
 
@@ -297,9 +305,13 @@ impl CoreMessages {
             (self.queued_bytes, has_worked) = (self.queued_bytes - letters.len(), true);
             self.on_letters(now, None, &letters, sink);
         }
-        let has_rounds = self.attend_rounds(now, sink);
+        let (has_tickets, has_rounds) = (self.attend_tickets(now, sink), self.attend_rounds(now, sink));
         self.hand_over();
-        self.is_waiting = has_rounds || self.queued_bytes + self.unsent_bytes > 0 || self.has_lost_changes;
+        if self.report_released(now) {
+            self.hand_over();
+        }
+        self.is_waiting =
+            has_tickets || has_rounds || self.queued_bytes + self.unsent_bytes > 0 || self.has_lost_changes;
         std::mem::take(&mut self.is_due) || has_worked
     }
 
@@ -313,20 +325,37 @@ impl CoreMessages {
     }
 
     fn on_letters(&mut self, now: Millis, from: Option<Neighbour>, mut letters: &[u8], sink: &mut impl PushSink) {
-        let (is_foreign, mut buffer) = (from.is_some_and(Neighbour::is_node), Vec::new());
-        let is_known = from.is_none_or(|from| self.broker.knows(from));
-        while let Some(letter) = Letter::take(&mut letters) {
-            if is_foreign && !self.accepts(letter, is_known) {
-                continue;
-            }
-            self.broker.on_letter(now, from, letter);
-            match letter {
-                Letter::Publish { kind: TopicKind::Changes, body, .. } => self.on_changes(body, sink),
-                Letter::Publish { kind, name, body } => self.deliver((kind, name, body), &mut buffer, sink),
-                Letter::EndStream(id) => self.leave(Subscriber::Stream(id)),
-                _ => {}
-            }
+        while self.on_letter(now, from, &mut letters, sink) {
+            self.let_go(now, sink);
         }
+        self.encoded = Vec::new();
+    }
+
+    /// Handles the first of some letters. Returns false if there is none.
+    fn on_letter(
+        &mut self,
+        now: Millis,
+        from: Option<Neighbour>,
+        letters: &mut &[u8],
+        sink: &mut impl PushSink,
+    ) -> bool {
+        let Some(letter) = Letter::take(letters) else { return false };
+        let node = from.filter(|from| from.is_node());
+        if node.is_some_and(|node| !self.accepts(letter, self.broker.knows(node)) || self.holds_back(from, letter)) {
+            return true;
+        }
+        self.broker.on_letter(now, from, letter);
+        match letter {
+            Letter::Publish { kind: TopicKind::Changes, body, .. } => self.on_changes(body, sink),
+            Letter::Publish { kind, name, body } => {
+                let mut buffer = std::mem::take(&mut self.encoded);
+                self.deliver((kind, name, body), &mut buffer, sink);
+                self.encoded = buffer;
+            }
+            Letter::EndStream(id) => self.leave(Subscriber::Stream(id)),
+            letter => self.on_ticket(now, from, letter),
+        }
+        true
     }
 
     /// Checks a letter of another node. One to which this node has no link repeats its counts when there is one.
@@ -334,6 +363,7 @@ impl CoreMessages {
         match letter {
             _ if !letter.crosses_nodes() => false,
             Letter::Publish { kind, .. } => self.admits(kind),
+            Letter::Ordered { .. } | Letter::Passed(_) => true,
             Letter::Want { kind, name, count: 1.. } if is_known && self.topics().count(kind, name) == 0 => {
                 // Its node has checked the same table against its own limit, which may be higher.
                 let fits = self.topics().subscription_bytes() + kind.bytes_of(name) <= 2 * self.room().subscriptions;

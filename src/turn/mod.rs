@@ -117,10 +117,21 @@ impl Core {
             work |= connections.resume(&self.parts());
         }
         self.pass_questions_on();
-        work |= self.state.borrow_mut().free_room();
+        work |= self.free_room();
         self.keep();
         work |= self.pass_messages();
         self.hand_over(clock_due, work)
+    }
+
+    /// Evicts a slice, and wakes the siblings if they are to evict for this core. Returns whether there is more to do.
+    #[inline]
+    fn free_room(&self) -> bool {
+        let state = &mut *self.state.borrow_mut();
+        let has_more = state.free_room();
+        if state.store.budget_mut().take_claim() {
+            self.topology.inboxes.iter().for_each(|inbox| _ = inbox.post());
+        }
+        has_more
     }
 
     /// Has tasks answer the questions that connections cannot answer themselves.

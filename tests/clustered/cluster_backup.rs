@@ -1,14 +1,16 @@
 //! One backup of a cluster of real processes under the replicated log: it shows one moment, and is restored into any
 //! number of nodes.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::SystemTime;
 
-use crate::support::resp::{Reply, encode};
-use crate::support::{Cluster, Node, Scratch, refused, until};
+use crate::support::resp::{Reply, encode, text};
+use crate::support::{Cluster, Node, RaiseOnDrop, Scratch, refused, until};
 
 /// Keys of a chain: more than there are shards.
 const LINKS: u64 = 64;
@@ -132,6 +134,59 @@ fn a_backup_and_an_export_beside_transactions_have_none_by_half_and_no_lock() {
     let node = Node::with_cores(1);
     succeeds(&["import", &exported, "--into", &node.resp.to_string()]);
     assert_eq!(node.connect().call(&["KEYS", "*"]).elements().len(), 18);
+}
+
+#[test]
+fn an_import_of_a_moment_or_of_the_directories_of_killed_nodes_has_whole_transactions() {
+    let (mut cluster, is_over) = (on_disk(4, &["--together-learning=false"]), AtomicBool::new(false));
+    let (done, keys) = (AtomicU64::new(0), Vec::from_iter((0..50).map(|n| format!("account:{n}"))));
+    let (script, mut moments) =
+        ("redis.call('DECRBY', KEYS[1], 5) return redis.call('INCRBY', KEYS[2], 5)", Vec::new());
+    let backup = std::thread::scope(|scope| {
+        let _cleanup = RaiseOnDrop(&is_over);
+        for (n, mut client) in (0..12).map(|n| (n, cluster.nodes[n % 4].connect())) {
+            let (keys, is_over, done) = (&keys, &is_over, &done);
+            scope.spawn(move || {
+                for round in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                    let [from, to] = [7 * round + n, 11 * round + 3 * n + 1].map(|at| &keys[at % 50][..]);
+                    let multi = [&["MULTI"][..], &["DECR", from], &["INCR", to], &["EXEC"]];
+                    let lines = if n % 2 == 0 { &multi[..] } else { &[&["EVAL", script, "2", from, to][..]] };
+                    if !lines.iter().all(|words| client.try_call(words).is_some()) {
+                        return;
+                    }
+                    done.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+        for _ in 0..6 {
+            let before = done.load(Ordering::Relaxed);
+            until("transactions run", || (done.load(Ordering::Relaxed) > before + 100).then_some(()));
+            moments.push(humantime::format_rfc3339_millis(SystemTime::now()).to_string());
+        }
+        let backup = gather(&cluster.nodes[0], "b");
+        let before = done.load(Ordering::Relaxed);
+        until("transactions run again", || (done.load(Ordering::Relaxed) > before + 100).then_some(()));
+        cluster.nodes.iter().for_each(|node| node.signal(libc::SIGKILL));
+        backup
+    });
+    cluster.nodes.iter_mut().for_each(|node| _ = node.wait());
+    let (parts, directories, mut states) = (backup.at(""), cluster.folder.at(""), BTreeSet::new());
+    for source in moments[..5].iter().map(|moment| vec![&parts[..], "--until", moment]).chain([vec![&directories[..]]])
+    {
+        let node = Node::with_cores(1);
+        let said = succeeds(&[&["import"], &source[..], &["--into", &node.resp.to_string()]].concat());
+        let all = node.connect().call(&[&["MGET".to_owned()], &keys[..]].concat());
+        let number = |reply: &Reply| if *reply == Reply::Null { 0 } else { text(reply).parse::<i64>().unwrap() };
+        let all = Vec::from_iter(all.elements().iter().map(number));
+        assert!(all.iter().sum::<i64>() == 0 && !said.contains("warning"), "{source:?}: {all:?}, {said}");
+        states.insert(all);
+    }
+    assert!(states.len() > 3, "{states:?}");
+    let (part, new) = (backup.at("0"), backup.at("new"));
+    assert!(succeeds(&["restore", &part, &new, "--until", &moments[0]]).contains("only a part of a transaction"));
+    let into = Node::with_cores(1);
+    assert!(succeeds(&["import", &new, "--into", &into.resp.to_string()]).contains("only a part of a transaction"));
+    assert!(fails(&["import", &new, "--until", &moments[0]]).contains("restore BACKUP NEW"));
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 mod busy;
 mod long_values;
+mod placement;
 mod spanning;
 mod whole;
 

@@ -70,6 +70,11 @@ pub(super) fn are_gathered_in(dir: &Path) -> bool {
     !BackupManifest::is_in(dir) && !folders(dir).is_empty()
 }
 
+/// Whether `dir` is one of several parts.
+pub(super) fn has_siblings(dir: &Path) -> bool {
+    BackupManifest::read(dir).is_ok_and(|manifest| manifest.is_some_and(|manifest| manifest.parts.len() > 1))
+}
+
 fn folders(dir: &Path) -> Vec<PathBuf> {
     if BackupManifest::is_in(dir) {
         return vec![dir.to_owned()];

@@ -156,6 +156,8 @@ pub(super) struct CoreLink {
     pub(super) follows: bool,
     /// This core's use of memory at which the peer is full, if it has a limit.
     pub(super) ceiling: Option<u64>,
+    /// When the keys that the peer evicts were written, by this node's clock.
+    pub(super) horizon: Option<Millis>,
     /// The last [`BatchHead::room`] that was sent.
     pub(super) told_room: i64,
     /// What the peer has last said about its disk.

@@ -8,6 +8,8 @@
 //!
 //! - A primary whose shards have more keys than the others here evicts a little **below** the ceiling. That evens out
 //!   what chance and delay make uneven.
+//! - But a hash tag or a rule may give one primary many new keys. So primaries tell each other the age of the keys that
+//!   they evict. One with much **older** keys evicts further below the ceiling, and the other only at it.
 //! - An excess, as after a lower `maxmemory`, goes in **steps**. In each a primary evicts its share of it. The next
 //!   step waits until the replica has those evictions and has told its room again. That report may still lack the last
 //!   step of other primaries, so steps are small.
@@ -18,14 +20,15 @@
 //! Nothing here is needed for safety, and any message may be lost. Not here: which keys go (the store).
 
 use gridkv_engine::Millis;
-use gridkv_engine::evict::EvictionPolicy;
+use gridkv_engine::evict::{EvictionPolicy, is_much_older};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
 use super::links::{CoreLink, CoreLinks, HEARTBEAT_MS};
 use super::shard::LoggedShard;
 use super::wire::LogSection;
-use crate::ids::NodeNo;
+use crate::ids::{NodeNo, Now};
+use crate::map::LOG_3_VERSION;
 use crate::planted::{Bug, Planted};
 use crate::view::View;
 
@@ -44,7 +47,9 @@ const SAMPLE_MS: Millis = 10;
 /// A primary evicts at most this part below the ceiling, as a divisor: when its shards have a quarter more keys.
 const MARGIN: u64 = 32;
 const FULL_MARGIN_AT: f64 = 1.25;
-/// A room is told at once when it has changed by this part, as a divisor, and by so many bytes.
+/// The same for a primary whose keys are much older than those of another.
+const MARGIN_OF_OLD: u64 = 16;
+/// A room or a horizon is told at once when it has changed by this part, as a divisor, and by so many bytes.
 const NEWS_PART: u64 = 8;
 const NEWS_BYTES: u64 = 4 << 10;
 
@@ -55,6 +60,28 @@ struct KeyShares {
     evictable: f64,
     /// Keys per shard where it is the primary, divided by those of all.
     density: f64,
+    /// How the keys that it evicts compare with those of the other primaries.
+    age: KeyAge,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum KeyAge {
+    #[default]
+    Alike,
+    Older,
+    Newer,
+}
+
+impl KeyAge {
+    /// A primary that has never evicted finds its horizon by doing so.
+    fn of(own: Option<Millis>, links: &CoreLinks, now: Millis) -> KeyAge {
+        let others = || links.iter().filter(|link| link.is_alive && link.follows).filter_map(|link| link.horizon);
+        match own {
+            _ if others().any(|other| is_much_older(own.unwrap_or(0), other, now)) => KeyAge::Older,
+            Some(own) if others().any(|other| is_much_older(other, own, now)) => KeyAge::Newer,
+            _ => KeyAge::Alike,
+        }
+    }
 }
 
 impl KeyShares {
@@ -69,19 +96,28 @@ impl KeyShares {
             }
         }
         let part = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
-        KeyShares { evictable: part(evictable, all.0), density: part(own.0 * all.1, all.0 * own.1) }
+        KeyShares { evictable: part(evictable, all.0), density: part(own.0 * all.1, all.0 * own.1), age: KeyAge::Alike }
+    }
+
+    /// How far it is behind the others with evicting, where 1 means not at all.
+    fn lag(self) -> f64 {
+        if self.age == KeyAge::Older { 1.0 } else { self.density }
     }
 
     /// What a primary with these shares evicts of an excess in one step: less if it is ahead of the others already.
     fn part_of(self, excess: u64) -> u64 {
-        let ahead = self.density.min(1.0);
+        let ahead = self.lag().min(1.0);
         excess.min((excess as f64 * self.evictable * ahead.powi(4)).ceil() as u64)
     }
 
     /// Where a primary with these shares evicts.
     fn level(self, ceiling: u64) -> u64 {
         let surplus = ((self.density - 1.0) / (FULL_MARGIN_AT - 1.0)).clamp(0.0, 1.0);
-        ceiling - ((ceiling / MARGIN) as f64 * surplus) as u64
+        match self.age {
+            KeyAge::Alike => ceiling - ((ceiling / MARGIN) as f64 * surplus) as u64,
+            KeyAge::Older => ceiling - ceiling / MARGIN_OF_OLD,
+            KeyAge::Newer => ceiling,
+        }
     }
 }
 
@@ -99,6 +135,8 @@ pub(super) struct SharedMemory {
     /// Since when there is an excess, and this core is far ahead.
     ahead_since: Option<Millis>,
     sampled_at: Millis,
+    /// The horizon that the other primaries were told, and when.
+    told: (Millis, Millis),
     /// The node whose room sets the ceiling, unless this core's own limit does.
     pub(super) fullest: Option<NodeNo>,
 }
@@ -113,6 +151,7 @@ impl Default for SharedMemory {
             asked_ends: Vec::new(),
             ahead_since: None,
             sampled_at: 0,
+            told: (0, 0),
             fullest: None,
         }
     }
@@ -123,7 +162,7 @@ impl SharedMemory {
     #[inline]
     pub(super) fn limit(
         &mut self,
-        now: Millis,
+        Now { mono: now, wall }: Now,
         store: &mut Store,
         links: &mut CoreLinks,
         (view, shards, planted): (&View, &[LoggedShard], Planted),
@@ -147,9 +186,15 @@ impl SharedMemory {
             return false;
         }
         let used = store.needed_bytes();
-        let is_due = self.stepped_at + STEP_MS <= now && used > ceiling - ceiling / MARGIN;
+        let is_due = self.stepped_at + STEP_MS <= now && used > ceiling - ceiling / MARGIN_OF_OLD;
         if is_due {
             (self.shares, self.stepped_at) = (KeyShares::count(store, view, shards), now);
+        }
+        // All primaries share a large excess by their keys.
+        let (horizon, is_near) = (store.budget().horizon(), used.abs_diff(ceiling) <= ceiling / MARGIN_OF_OLD);
+        self.shares.age = if is_near { KeyAge::of(horizon, links, wall) } else { KeyAge::Alike };
+        if let Some(horizon) = horizon.filter(|_| view.map.version >= LOG_3_VERSION) {
+            self.tell_horizon(links, horizon, Now { mono: now, wall });
         }
         let level = self.shares.level(ceiling);
         if used <= level {
@@ -163,6 +208,14 @@ impl SharedMemory {
         used > level && self.shares.evictable > 0.0
     }
 
+    fn tell_horizon(&mut self, links: &mut CoreLinks, horizon: Millis, now: Now) {
+        let (age, change) = (now.wall.saturating_sub(horizon), horizon.abs_diff(self.told.0));
+        if change > HEARTBEAT_MS.max(age / NEWS_PART) || change > 0 && self.told.1 + HEARTBEAT_MS <= now.mono {
+            self.told = (horizon, now.mono);
+            links.send_to_all(&LogSection::Horizon { age });
+        }
+    }
+
     /// Whether much of the last step is still to be done. Writes keep the store a little above the floor.
     fn is_evicting(&self, store: &Store) -> bool {
         store.budget().owes_room() && store.needed_bytes().saturating_sub(self.floor) > self.floor / MARGIN
@@ -170,7 +223,7 @@ impl SharedMemory {
 
     /// Whether this core leaves the next step to the other primaries.
     fn waits(&mut self, now: Millis) -> bool {
-        self.ahead_since = (self.shares.density < FAR_AHEAD).then_some(self.ahead_since.unwrap_or(now));
+        self.ahead_since = (self.shares.lag() < FAR_AHEAD).then_some(self.ahead_since.unwrap_or(now));
         self.ahead_since.is_some_and(|since| now < since + AHEAD_MS)
     }
 

@@ -195,6 +195,12 @@ impl LogRecovery {
         self.shards.iter().any(Option::is_some)
     }
 
+    /// How far the notes so far take a shard, if they show a whole copy.
+    pub fn position(&self, shard: ShardId) -> Option<LogPosition> {
+        let copy = self.shards.get(usize::from(shard.0.wrapping_sub(self.first)))?.as_ref()?;
+        copy.log.position(copy.applied).filter(|_| copy.claim.is_none() && copy.writer.cluster != 0)
+    }
+
     /// The copies, each with its place among the core's shards.
     pub(super) fn into_copies(self, store: &Store) -> impl Iterator<Item = (usize, ShardCopy)> {
         let (first, is_torn) = (self.first, self.is_torn);

@@ -402,7 +402,7 @@ impl LogShards {
     #[inline]
     fn limit_memory(&mut self, now: Now, store: &mut Store) {
         let lent = (&self.view, &self.shards[..], self.core.planted);
-        self.is_busy |= self.memory.limit(now.mono, store, &mut self.core.links, lent);
+        self.is_busy |= self.memory.limit(now, store, &mut self.core.links, lent);
         self.core.fullest = self.memory.fullest;
     }
 

@@ -109,7 +109,7 @@ pub(super) fn run(
         frees = matches!(step, TxnStep::Release(_)) && drop_lock(cx.store, cx.shard, &txn, cx.now.wall).is_some();
         reply = StepReply::TooLarge.to_bytes();
     }
-    if matches!(step, TxnStep::Release(ShardShare::Run(_))) {
+    if matches!(step, TxnStep::Release(ShardShare::Run(_))) && !cx.core.planted.has(Bug::ReplyNotKept) {
         reply = cx.core.locks.replies.on_release((cx.shard, cx.term), &txn, cx.now.mono, reply);
     }
     if !is_own && reply.len() > cx.core.limits.message_bytes {

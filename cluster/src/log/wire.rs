@@ -22,6 +22,7 @@
 //! | `Part` | these bytes belong to a long `Forward` or `Reply` (version 8) | |
 //! | `Where` | how far must I be for a linearizable read? | `At` |
 //! | `Reads` | these keys were read here | |
+//! | `Horizon` | the keys that I evict were written so long ago (version 9) | |
 //! | `LeftBehind` | my disk has no room for the records of these shards (version 8) | |
 //! | `Await` | tell me when this key has another stamp | `Changed` |
 //!
@@ -342,6 +343,10 @@ pub(super) enum LogSection<'a> {
     Reads {
         hashes: &'a [u8],
     },
+    /// In milliseconds.
+    Horizon {
+        age: u64,
+    },
     /// `round` is that of the message with the `Where`.
     At {
         round: u64,
@@ -461,6 +466,10 @@ impl<'a> LogSection<'a> {
                 put(to, [number, id, offset as u64, total as u64]);
                 bytes
             }
+            LogSection::Horizon { age } => {
+                head(to, 29, 0, 0);
+                return put(to, [age]);
+            }
             LogSection::Where => return head(to, 11, 0, 0),
             LogSection::At { round, index, promises } => {
                 head(to, 12, promises.into(), 0);
@@ -477,7 +486,13 @@ impl<'a> LogSection<'a> {
     /// Whether it is about one shard, in the term that its sender has adopted.
     #[inline(always)]
     pub(super) fn names_term(&self) -> bool {
-        !matches!(self, LogSection::Receipt { .. } | LogSection::Reads { .. } | LogSection::LeftBehind { .. })
+        !matches!(
+            self,
+            LogSection::Receipt { .. }
+                | LogSection::Reads { .. }
+                | LogSection::Horizon { .. }
+                | LogSection::LeftBehind { .. }
+        )
     }
 
     /// Passes over the next section if it is a `Record` or a `Forward`. Returns its shard, and the hash that it names
@@ -594,6 +609,7 @@ impl<'a> LogSection<'a> {
                     (flags & 4 != 0, (flags & 8 != 0).then_some(KeyHash(hash)), payload(message)?);
                 LogSection::Record(StreamedRecord { index, hash, commits: first, promises: second, answers, bytes })
             }
+            29 => take(message).map(|[age]| LogSection::Horizon { age })?,
             26 => LogSection::Pause,
             27 => take(message).map(|[first, end]| LogSection::Receipt { first, end })?,
             28 => {
@@ -733,6 +749,13 @@ mod tests {
         sections
     }
 
+    const HORIZON: LogSection<'static> = LogSection::Horizon { age: 1 };
+
+    #[test]
+    fn version_9_has_its_recorded_bytes() {
+        assert_recorded("log-9.txt", &[HORIZON], |it, to| it.write(ShardId(200), 6, to));
+    }
+
     fn sections_of_streams() -> Vec<LogSection<'static>> {
         let (commits, promises, answers) = (false, false, false);
         let record = StreamedRecord { index: 9, hash: None, commits, promises, answers, bytes: b"thirteen byte" };
@@ -767,7 +790,7 @@ mod tests {
     #[test]
     fn version_7_has_its_recorded_bytes() {
         assert_each_variant!(
-            [sections(), sections_of_streams()].concat(),
+            [sections(), sections_of_streams(), vec![HORIZON]].concat(),
             LogSection::Record(_),
             LogSection::Pause,
             LogSection::Receipt { .. },
@@ -787,6 +810,7 @@ mod tests {
             LogSection::Await { .. },
             LogSection::Changed { .. },
             LogSection::Reads { .. },
+            LogSection::Horizon { .. },
             LogSection::At { .. },
             LogSection::LeftBehind { .. },
             LogSection::Part(_),
@@ -821,7 +845,7 @@ mod tests {
 
     #[test]
     fn every_section_is_read_as_it_was_written_and_refused_when_cut() {
-        for section in [sections(), sections_of_streams()].concat() {
+        for section in [sections(), sections_of_streams(), vec![HORIZON]].concat() {
             let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
             section.write(ShardId(200), 6, &mut written);
             aligned.extend_from_slice(&written);

@@ -19,19 +19,25 @@
 //! | `table` | what a step does at a primary; who must wait; which transactions are overdue |
 //! | `replies` | which replies a primary keeps for a coordinator that is late |
 //! | [`coordinator`] | in which order steps are sent, and when a try is given up; how anyone finishes a transaction |
+//! | [`clock`] | the one time of a transaction |
+//! | [`tickets`] | in which order its messages are delivered |
+//! | [`cut`] | where stored logs end, so that each transaction is whole |
 //! | [`moving`] | the transactions that change the rules of `together`, and move keys |
 //!
 //! No rule of safety reads a clock. `docs/internals/protocols/transactions.md` has the rules, and why they are safe.
 //!
 //! Not here: how steps travel and pass waiting writes (`log/steps.rs`), and what a share is made of (the driver).
 
+pub mod clock;
 pub mod coordinator;
+pub mod cut;
 pub mod moving;
 mod replies;
 pub mod step;
 mod table;
 #[cfg(test)]
 mod tests;
+pub mod tickets;
 
 pub use table::OverdueTxn;
 pub(crate) use table::{LockTables, StepEffect, StepPlace, drop_lock, drop_locks};

@@ -30,8 +30,8 @@ use crate::ids::Now;
 use crate::planted::{Bug, Planted};
 use crate::view::View;
 
-const HOLDER: u8 = b't';
-const OUTCOME: u8 = b'o';
+pub(super) const HOLDER: u8 = b't';
+pub(super) const OUTCOME: u8 = b'o';
 /// How long the claim of a transaction lasts.
 const CLAIM_MS: Millis = 50;
 /// Most claims of each kind in a shard.
@@ -45,7 +45,7 @@ const MOST_PATIENCE_MS: Millis = 130_000;
 
 /// A key; `None` stands for all.
 type ClaimedKey = Option<KeyHash>;
-type TryField = [u8; 17];
+pub(super) type TryField = [u8; 17];
 
 fn field_of(kind: u8, txn: &TxnTry) -> TryField {
     let mut field = [kind; 17];
@@ -197,6 +197,11 @@ impl LockTables {
             TxnStep::Commit { scope, own, shares } => {
                 let unlocked = LockScope { check: scope.check.clone(), ..LockScope::default() };
                 let scope = if place.planted.has(Bug::CommitIgnoresLock) { &unlocked } else { scope };
+                let unchecked = place
+                    .planted
+                    .has(Bug::CommitSkipsCheck)
+                    .then(|| LockScope { check: [][..].into(), ..scope.clone() });
+                let scope = unchecked.as_ref().unwrap_or(scope);
                 table
                     .admit(place, txn, scope, false)
                     .map_or_else(|refusal| refusal, |_| commit(place, txn, own, shares))
@@ -311,7 +316,9 @@ impl LockTable {
         if txn.layout < floor && !wanted.is_empty() && !place.planted.has(Bug::LockIgnoresFloor) {
             return Err(StepReply::Moved.into());
         }
-        if let Some(rival) = self.rival(store.ledger(place.shard), txn, &wanted, (now.mono, is_paused)) {
+        let ledger =
+            store.ledger(place.shard).filter(|_| !(scope.is_whole && place.planted.has(Bug::WholeLockIgnoresKeys)));
+        if let Some(rival) = self.rival(ledger, txn, &wanted, (now.mono, is_paused)) {
             for key in wanted {
                 let known = self.claims.get(&key).filter(|(_, until)| now.mono < *until);
                 if known.map_or(self.claims.len() < MOST_CLAIMS, |(other, _)| own <= *other) {

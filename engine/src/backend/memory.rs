@@ -208,9 +208,7 @@ impl InMemory {
         };
         match next {
             Some(place) => hand.place = place,
-            None => {
-                *hand = TableHand { table: if at + 1 < self.tables.len() { at + 1 } else { 0 }, ..TableHand::default() }
-            }
+            None => *hand = hand.at_next(self.tables.len()),
         }
         next.is_some()
     }
@@ -285,6 +283,17 @@ impl InMemory {
 pub(crate) struct TableHand {
     table: usize,
     place: BucketPlace,
+}
+
+impl TableHand {
+    pub(crate) fn table(self) -> usize {
+        self.table
+    }
+
+    /// The start of the next of so many tables.
+    pub(crate) fn at_next(self, tables: usize) -> TableHand {
+        TableHand { table: if self.table + 1 < tables { self.table + 1 } else { 0 }, ..TableHand::default() }
+    }
 }
 
 /// The index of the table for a hash. The hashes of the first table begin with the bits `first`.

@@ -9,7 +9,7 @@ use super::flags::bits;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Property(u32);
 
-const NAMES: [&str; 25] = [
+const NAMES: [&str; 28] = [
     "unqueued",
     "deferred",
     "all_shards",
@@ -35,6 +35,9 @@ const NAMES: [&str; 25] = [
     "pops",
     "items",
     "coordinated",
+    "first_found",
+    "moves",
+    "varies",
 ];
 
 impl Property {
@@ -88,6 +91,12 @@ impl Property {
     pub const ITEMS: Property = Property::of("items");
     /// It has no keys, and runs as one step on all shards even outside a transaction.
     pub const COORDINATED: Property = Property::of("coordinated");
+    /// It uses only the first of its keys that exists.
+    pub const FIRST_FOUND: Property = Property::of("first_found");
+    /// It moves one element from its first key to its second.
+    pub const MOVES: Property = Property::of("moves");
+    /// It is a write that may give another result on equal data, by chance or by the time.
+    pub const VARIES: Property = Property::of("varies");
 
     pub(super) const fn of(words: &str) -> Property {
         Property(bits(words, &NAMES))

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::check::{FileState, check, cold_values};
 use super::read::{replay, shard_of};
-use super::{DiskError, old_keys, reopen};
+use super::{DataDirectory, DiskError, old_keys, reopen};
 use crate::backend::{Registry, TIERED_BACKEND};
 use crate::hlc::Hlc;
 use crate::store::{Store, StoreConfig};
@@ -43,12 +43,7 @@ pub fn require_whole(dir: &Path) -> Result<(), DiskError> {
 /// As [`read_entries`].
 pub fn read_shards(dir: &Path, is_wanted: impl Fn(u16) -> bool) -> Result<Store, DiskError> {
     let place = Arc::new(reopen(dir)?);
-    let keyspace = place.keyspace();
-    let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), ..StoreConfig::default() };
-    let backend = Registry::default().make(TIERED_BACKEND, &config.backend()).expect("the backend exists");
-    let mut store = Store::new(config, backend);
-    store.entries_mut().keep_cold_in(Box::new(cold_values(&place)?));
-
+    let (keyspace, mut store) = (place.keyspace(), empty_store(&place)?);
     replay(&place, |source, change| {
         let shard = shard_of(keyspace, &change);
         match source.shards.has(shard) && is_wanted(shard) {
@@ -58,5 +53,15 @@ pub fn read_shards(dir: &Path, is_wanted: impl Fn(u16) -> bool) -> Result<Store,
     })?;
     old_keys::migrate_in(&place, &mut store)?;
     store.restored(Hlc::ZERO);
+    Ok(store)
+}
+
+/// A store for all shards of a directory, which reads its cold files.
+pub(super) fn empty_store(place: &Arc<DataDirectory>) -> Result<Store, DiskError> {
+    let keyspace = place.keyspace();
+    let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), ..StoreConfig::default() };
+    let backend = Registry::default().make(TIERED_BACKEND, &config.backend()).expect("the backend exists");
+    let mut store = Store::new(config, backend);
+    store.entries_mut().keep_cold_in(Box::new(cold_values(place)?));
     Ok(store)
 }

@@ -50,6 +50,7 @@ mod joint;
 mod list;
 mod log;
 mod manifest;
+mod moments;
 mod names;
 mod old_keys;
 mod read;
@@ -87,6 +88,8 @@ pub use self::entries::{read_shards, require_whole};
 pub use self::log::{Log, LogStats};
 #[doc(hidden)]
 pub use self::manifest::BackupManifest;
+#[doc(hidden)]
+pub use self::moments::{StoredItem, StoredNode};
 #[doc(hidden)]
 pub use self::old_keys::{KeyReport, OldKey, convert_keys};
 #[doc(hidden)]

@@ -90,18 +90,38 @@ pub(super) fn read(
 /// only what belongs to it. Returns the latest time of a frame.
 pub(super) fn replay(
     place: &DataDirectory,
+    look: impl FnMut(&ChangeSource<'_>, JournalChange<'_>) -> Result<(), DiskError>,
+) -> Result<Hlc, DiskError> {
+    replay_with(place, ReadingHooks { ends: None, notes: &mut |_| Ok(()), turns: &|_| {} }, look)
+}
+
+/// What [`replay_with`] does besides.
+pub(super) struct ReadingHooks<'a> {
+    /// The lengths of the files, in the place of a backup's list.
+    pub(super) ends: Option<&'a [(String, u64)]>,
+    pub(super) notes: &'a mut NoteReader<'a>,
+    /// It is called after each frame that has a time.
+    pub(super) turns: &'a dyn Fn(Hlc),
+}
+
+/// See [`replay`].
+pub(super) fn replay_with(
+    place: &DataDirectory,
+    hooks: ReadingHooks<'_>,
     mut look: impl FnMut(&ChangeSource<'_>, JournalChange<'_>) -> Result<(), DiskError>,
 ) -> Result<Hlc, DiskError> {
     let (names, path) = (place.names()?, place.dir.join(backup::LIST));
     // The last logs of a backup have grown since.
     let list = backup::list_in(&place.dir)?;
     let mut ends = listed_files(&path, &list)?;
+    ends.extend(hooks.ends.into_iter().flatten().map(|(name, end)| (name.as_str(), *end)));
     let chains = if ends.is_empty() { place.unclosed_chains()? } else { Vec::new() };
     let cuts: Vec<_> = place.joint_cuts(&chains)?.iter().map(|(name, end)| (name.to_string(), *end)).collect();
     ends.extend(cuts.iter().map(|(name, end)| (name.as_str(), *end)));
     let all = 0..place.keyspace.shards.get();
-    let mut reading = DiskReading::new(place, &names, all, &|_| Ok(()), ReadingEffect::Looks { ends: &ends });
-    reading.files(&mut |_| Ok(()), &mut look)?;
+    let effect = ReadingEffect::Looks { ends: &ends, turns: hooks.turns };
+    let mut reading = DiskReading::new(place, &names, all, &|_| Ok(()), effect);
+    reading.files(hooks.notes, &mut look)?;
     Ok(reading.hlc)
 }
 
@@ -144,7 +164,7 @@ enum ReadingEffect<'a> {
     /// It cuts off torn ends, and syncs the rest.
     Settles,
     /// Nothing. It reads these files only up to these lengths.
-    Looks { ends: &'a [(&'a str, u64)] },
+    Looks { ends: &'a [(&'a str, u64)], turns: &'a dyn Fn(Hlc) },
 }
 
 struct DiskReading<'a> {
@@ -194,7 +214,7 @@ impl<'a> DiskReading<'a> {
             return Ok(());
         }
         let mut frames = LogFrames::open(self.place, name)?;
-        if let ReadingEffect::Looks { ends } = self.effect
+        if let ReadingEffect::Looks { ends, .. } = self.effect
             && let Some((_, end)) = ends.iter().find(|(file, _)| *file == name.to_string())
         {
             frames.len = frames.len.min(*end).max(frames.position);
@@ -233,6 +253,11 @@ impl<'a> DiskReading<'a> {
                 is_first = false;
                 entries += u64::from(key_of(&change).is_some());
                 look(&source, change)?;
+            }
+            if let ReadingEffect::Looks { turns, .. } = self.effect
+                && frame.hlc != Hlc::ZERO
+            {
+                turns(frame.hlc);
             }
             if frame.len > 0 {
                 self.lengths.insert((name.age(), name.first), end_of_frame);

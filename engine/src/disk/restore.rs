@@ -73,7 +73,7 @@ fn fill(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary
 }
 
 /// When a backup was made, and the files of that moment.
-fn contents(backup: &Path) -> Result<(Millis, ChosenFiles), DiskError> {
+pub(super) fn contents(backup: &Path) -> Result<(Millis, ChosenFiles), DiskError> {
     let path = backup.join(backup::LIST);
     let list = read_checked(&path).map_err(|error| match error {
         DiskError::Missing(_) => DiskError::NoBackup(backup.to_owned()),
@@ -97,7 +97,7 @@ fn contents(backup: &Path) -> Result<(Millis, ChosenFiles), DiskError> {
 
 /// Exchanges each snapshot with changes after `until` for the files that it has replaced. Returns whether there was
 /// one.
-fn go_back(backup: &Path, files: &mut ChosenFiles, until: Millis) -> Result<bool, DiskError> {
+pub(super) fn go_back(backup: &Path, files: &mut ChosenFiles, until: Millis) -> Result<bool, DiskError> {
     let is_snapshot = |name: &Name| name.kind == FileKind::Snapshot;
     let mut unseen: Vec<Name> = files.keys().filter_map(|name| Name::parse(name)).filter(is_snapshot).collect();
     let (mut exchanged, mut since) = (BTreeSet::new(), None);

@@ -158,16 +158,21 @@ impl Store {
         self.budget.fits_headroom(&self.entries, takes)
     }
 
-    /// Evicts a few entries, or moves some if that frees memory. False if there is nothing to evict.
+    /// Evicts a few entries, moves some if that frees memory, or has other cores evict. False if none of that helps.
     fn free_some(&mut self, spared: Option<KeyHash>, search: &mut usize, now: Millis) -> bool {
-        self.entries.free_idle() || self.evict_some(spared, search, now)
+        self.entries.free_idle()
+            || self.budget.claim_room(&self.entries, now)
+            || self.evict_some(spared, search, now)
+            || self.budget.claim_room(&self.entries, now)
     }
 
     /// Evicts the victims of one sample. False if there are none, or if one could not go.
     fn evict_some(&mut self, spared: Option<KeyHash>, search: &mut usize, now: Millis) -> bool {
         let Some(victims) = self.budget.choose_victims(&mut self.entries, &self.tiers, search, now) else {
+            self.budget.after_search(0, now);
             return false;
         };
+        let before = self.budget.used_bytes(&self.entries);
         let (have_expired, mut gone) = (!self.expiry.keeps_expired() && victims.have_expired(now), true);
         for (at, key) in victims.keys().iter().enumerate() {
             if at > 0 && self.budget.has_room_ahead(&self.entries) {
@@ -185,6 +190,7 @@ impl Store {
             };
         }
         self.budget.return_victims(victims);
+        self.budget.after_search(before.saturating_sub(self.budget.used_bytes(&self.entries)), now);
         gone
     }
 

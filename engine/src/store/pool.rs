@@ -7,20 +7,30 @@
 //! | refuses writes | its use, and its part of what is free. So all cores are full together |
 //! | evicts | at least its *fair share*: its trees, and its part of what all trees leave. More only while plenty is free |
 //!
-//! A core can evict only its own keys. The fair share lets it take memory back from one that has borrowed it.
+//! A core can evict only its own keys. The fair share lets it take memory back from one that has borrowed it. If
+//! its keys are much newer than those of the others, it adds a *claim* to its share instead of evicting, and all others
+//! give that up in equal parts. The claim shrinks again while its keys are the older ones.
 //!
 //! The pool also counts the results of commands (`collections/results.rs`).
 
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
+use crate::Millis;
 use crate::backend::InMemory;
+use crate::evict::is_much_older;
 
 /// A core tells a change of its use from this part of an even share on, as a divisor, or from so many bytes.
 const STEP_PART: i64 = 256;
 const LONGEST_STEP: i64 = 1 << 20;
 /// A store that evicts borrows nothing of the last part of the pool, as a divisor.
 const RESERVE: i64 = 16;
+/// Claims wait while the pool is exceeded by this part, as a divisor; and if the others may have nothing to evict.
+const CLAIMED_AHEAD: i64 = 32;
+const CLAIMED_BLINDLY: i64 = 128;
+/// A core tells a change of its horizon from this part of its age on.
+const HORIZON_PART: u64 = 32;
 
 /// What the cores of a node have told of their use.
 #[derive(Debug, Default)]
@@ -29,6 +39,9 @@ pub struct MemoryPool {
     all: AtomicI64,
     trees: AtomicI64,
     results: AtomicI64,
+    claims: AtomicI64,
+    /// The sum of their horizons. That of a core which has never evicted is 0.
+    horizons: AtomicI64,
 }
 
 /// How far results may pass the memory limit, as its divisor.
@@ -44,7 +57,11 @@ pub(super) struct ResultLimit {
 impl ResultLimit {
     /// For a node whose data may take so many bytes.
     fn new(pool: Arc<MemoryPool>, data: i64) -> ResultLimit {
-        ResultLimit { pool, most: data + data / BEYOND_LIMIT }
+        ResultLimit { pool, most: ResultLimit::most(data) }
+    }
+
+    fn most(data: i64) -> i64 {
+        data + data / BEYOND_LIMIT
     }
 
     /// Adds to the bytes of results, unless they and the data would take too much.
@@ -72,15 +89,28 @@ pub(super) struct PoolMember {
     pool: Arc<MemoryPool>,
     cores: i64,
     told: PoolUse,
+    claimed: i64,
+    /// The bytes that its last sample has freed.
+    pub(super) evicted: i64,
+    told_horizon: Millis,
     results: Arc<ResultLimit>,
 }
 
 impl PoolMember {
     /// For a store with this even share of what so many cores have. It takes the place of `before`.
     pub(super) fn new(pool: &Arc<MemoryPool>, cores: usize, even: i64, before: Option<PoolMember>) -> PoolMember {
-        let (cores, told) = (cores as i64, before.map(|mut member| std::mem::take(&mut member.told)));
+        let taken = |mut member: PoolMember| {
+            // The settings of a node are applied again at many occasions.
+            let claimed = if member.results.most == ResultLimit::most(even * member.cores) {
+                take(&mut member.claimed)
+            } else {
+                0
+            };
+            (take(&mut member.told), claimed, take(&mut member.told_horizon))
+        };
+        let (cores, (told, claimed, told_horizon)) = (cores as i64, before.map(taken).unwrap_or_default());
         let results = Arc::new(ResultLimit::new(pool.clone(), even * cores));
-        PoolMember { pool: pool.clone(), cores, told: told.unwrap_or_default(), results }
+        PoolMember { pool: pool.clone(), cores, told, claimed, evicted: 0, told_horizon, results }
     }
 
     pub(super) fn results(&self) -> &Arc<ResultLimit> {
@@ -112,6 +142,48 @@ impl PoolMember {
         (total, used.saturating_add_signed(all).saturating_sub(total))
     }
 
+    pub(super) fn tell_horizon(&mut self, horizon: Millis, now: Millis) {
+        if horizon.abs_diff(self.told_horizon) > now.saturating_sub(horizon) / HORIZON_PART + HORIZON_PART {
+            self.pool.horizons.fetch_add(horizon as i64 - self.told_horizon as i64, Relaxed);
+            self.told_horizon = horizon;
+        }
+    }
+
+    /// The store uses so many bytes, and is about to evict with this horizon; it `is_bare` if it has found nothing.
+    /// Returns whether it has claimed a fair share above `wanted` instead.
+    pub(super) fn claim(
+        &mut self,
+        tables: &InMemory,
+        (used, wanted, even): (i64, i64, i64),
+        (horizon, is_bare, now): (Option<Millis>, bool, Millis),
+    ) -> bool {
+        let Some(horizon) = horizon else { return false };
+        let others = ((self.pool.horizons.load(Relaxed) - self.told_horizon as i64) / (self.cores - 1)) as Millis;
+        let (total, step, is_newer) =
+            (even * self.cores, LONGEST_STEP.min(even / STEP_PART), is_much_older(others, horizon, now));
+        let excess = self.pool.all.load(Relaxed) - self.told.all + used - total;
+        let own = PoolUse { all: used, trees: tables.large.bytes as i64 };
+        let change = match () {
+            () if is_newer && excess < total / CLAIMED_AHEAD || is_bare && excess < total / CLAIMED_BLINDLY => {
+                // Its own part of a claim comes out of its share again.
+                (step + (wanted - self.fair_share(own, total)).max(0)) * self.cores / (self.cores - 1)
+            }
+            // By half of what has gone since the last sample. Any more would call for the next one at once.
+            () if horizon <= others && !is_bare => -self.claimed.min(step).min(take(&mut self.evicted) / 2),
+            () => 0,
+        };
+        if change != 0 {
+            self.claimed += change;
+            self.pool.claims.fetch_add(change, Relaxed);
+        }
+        change > 0
+    }
+
+    fn fair_share(&self, own: PoolUse, total: i64) -> i64 {
+        let trees = self.pool.trees.load(Relaxed) - self.told.trees + own.trees;
+        own.trees + self.claimed + (total - trees - self.pool.claims.load(Relaxed)) / self.cores
+    }
+
     fn tell(&mut self, now: PoolUse) {
         let before = std::mem::replace(&mut self.told, now);
         self.pool.all.fetch_add(now.all - before.all, Relaxed);
@@ -126,14 +198,15 @@ impl PoolMember {
         if !evicts {
             return with(free);
         }
-        let trees = self.pool.trees.load(Relaxed) - self.told.trees + own.trees;
-        with(free - total / RESERVE).max(own.trees + (total - trees) / self.cores)
+        with(free - total / RESERVE).max(self.fair_share(own, total))
     }
 }
 
 impl Drop for PoolMember {
     fn drop(&mut self) {
         self.tell(PoolUse::default());
+        self.pool.claims.fetch_sub(self.claimed, Relaxed);
+        self.pool.horizons.fetch_sub(self.told_horizon as i64, Relaxed);
     }
 }
 

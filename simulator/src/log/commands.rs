@@ -20,6 +20,7 @@ use super::collections;
 use super::history::{CommandRun, LogCommand, LogHistory, LogOp, RunNo, ShardContents, Told};
 use super::layouts::LayoutRequest;
 use super::lists::{LIST_TOKEN, ListCells};
+use super::marks::MarkAction;
 use crate::options::LogOptions;
 use crate::values::{bytes_of, value_of};
 
@@ -205,6 +206,8 @@ impl RequestRunner for CommandRunner<'_> {
             return;
         } else if let Some(ballast) = Ballast::read(request) {
             return each(&ballast.key);
+        } else if MarkAction::read(request).is_some() {
+            return;
         }
         let (_, op) = self.op_of(request);
         let keys = &self.keys[usize::from(op.shard)];
@@ -219,6 +222,9 @@ impl RequestRunner for CommandRunner<'_> {
             return request.run(run, &self.lists.borrow(), reply);
         } else if let Some(ballast) = Ballast::read(run.request) {
             return ballast.run(run.store, run.wall);
+        } else if let Some(action) = MarkAction::read(run.request) {
+            let term = self.map.placement(run.shard).term();
+            return self.lists.borrow_mut().marks.run(run, (action, term), reply);
         }
         let (number, op) = self.op_of(run.request);
         assert_eq!((run.shard.0, run.kind), (op.shard, op.command.kind()), "request {number} has changed on its way");
@@ -278,6 +284,7 @@ impl RequestRunner for CommandRunner<'_> {
         let is_of_client = !request.is_empty()
             && ListCells::actions(request).is_none()
             && LayoutRequest::read(request).is_none()
+            && MarkAction::read(request).is_none()
             && Ballast::read(request).is_none();
         is_of_client && self.op_of(request).1.command == LogCommand::Transaction
     }

@@ -15,6 +15,7 @@ use gridkv_engine::store::Store;
 use gridkv_engine::together::TogetherRules;
 use gridkv_engine::together::layout::{LearnedRule, RuleSet};
 
+use super::marks::ShardMarks;
 use crate::options::ListOptions;
 use crate::random::Random;
 
@@ -43,6 +44,8 @@ pub enum ListAction {
     Append(u32),
     /// Stores a cell that work has made elsewhere.
     Put(CellNo),
+    /// As the check of a lock: it passes if the list has this cell, and tells nothing else.
+    Expect(CellNo),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +87,8 @@ pub struct ListCells {
     pub existing: BTreeSet<usize>,
     /// The rule that requests break, if any.
     pub planted: Planted,
+    /// It has none if keys move.
+    pub marks: ShardMarks,
     cells: Vec<ListCell>,
     /// The requests that have ended since the driver has last looked, by their tokens.
     pub ended: Vec<(u64, Result<Vec<u8>, RequestError>)>,
@@ -114,7 +119,8 @@ impl ListCells {
         let mut keys: Vec<_> = options.shards.iter().flat_map(of_shard).collect();
         let (usual, late) = (keys.len(), (r.within(1, 1000) as usize * 1000..).map(named));
         keys.extend(late.filter(|key| home(key) != plain).take(if has_moves { LATE_LISTS } else { 0 }));
-        ListCells { keyspace, database, keys, usual, prefixes, ..ListCells::default() }
+        let marks = ShardMarks::new(keyspace, if has_moves { &[] } else { &options.shards });
+        ListCells { keyspace, database, keys, usual, prefixes, marks, ..ListCells::default() }
     }
 
     /// The list with this key.
@@ -138,6 +144,7 @@ impl ListCells {
                 ListAction::Read => (0, 0),
                 ListAction::Append(id) => (1, id),
                 ListAction::Put(cell) => (2, cell),
+                ListAction::Expect(cell) => (3, cell),
             };
             [name as u8, kind].into_iter().chain(number.to_le_bytes())
         };
@@ -151,7 +158,8 @@ impl ListCells {
             let number = u32::from_le_bytes(number);
             (
                 usize::from(name),
-                [ListAction::Read, ListAction::Append(number), ListAction::Put(number)][usize::from(kind)],
+                [ListAction::Read, ListAction::Append(number), ListAction::Put(number), ListAction::Expect(number)]
+                    [usize::from(kind)],
             )
         });
         Some((u64::from_le_bytes(*stamp), actions))
@@ -177,11 +185,16 @@ impl ListCells {
         if is_below_floor(stamp, store.layout_floor(shard), self.planted) {
             return reply.extend(MOVED);
         }
+        let start = reply.len();
         for (name, action) in actions {
             let found = self.cell_in(store, &self.names[name].1);
             reply.extend(found.to_le_bytes());
             let cell = match action {
                 ListAction::Read => continue,
+                ListAction::Expect(cell) => {
+                    reply.splice(start.., [u8::from(cell != found)]);
+                    if cell == found { continue } else { return }
+                }
                 ListAction::Append(id) => self.append(found, id),
                 ListAction::Put(cell) => cell,
             };

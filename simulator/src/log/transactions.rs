@@ -17,7 +17,7 @@ use gridkv_cluster::spanning::coordinator::{
     StepError, StepResult, TxnCoordinator, TxnEnd, TxnHost, TxnReads, TxnWork, WantedLocks, WorkVerdict,
     read_without_locks, scope_of,
 };
-use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
+use gridkv_cluster::spanning::step::{LockScope, ShardShare, StepReply, TxnStep, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::together::TogetherRules;
@@ -49,6 +49,8 @@ pub struct TaskPost {
     pub results: Vec<Option<StepResult>>,
     /// It wants a pause of up to so many microseconds; the driver takes this when that is over.
     pub pause: Option<u64>,
+    /// The map with which its last try began, and the shards that have since answered a share with no reply.
+    pub unanswered: (Option<Arc<Map>>, Vec<ShardId>),
 }
 
 /// The [`TxnHost`] of a task.
@@ -92,7 +94,7 @@ impl TxnHost for TaskHost {
         let (map, life) = post.view.as_ref().filter(|(_, life)| *life != NodeNo(0))?;
         let (age, term) =
             (*self.age.get_or_insert((post.wall_us << 12) | (self.task % 4096)), map.placement(anchor).term());
-        post.name.1 += 1;
+        (post.name.1, post.unanswered.0) = (post.name.1 + 1, Some(map.clone()));
         Some(TxnTry {
             coordinator: post.name.0,
             number: post.name.1,
@@ -106,7 +108,12 @@ impl TxnHost for TaskHost {
     }
 
     async fn ask(&mut self, steps: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
-        self.request(None, steps).await
+        let is_share = |step: &[u8]| matches!(TxnStep::read(step), Some((_, TxnStep::Release(ShardShare::Run(_)))));
+        let shares = Vec::from_iter(steps.iter().map(|(shard, step)| is_share(step).then_some(*shard)));
+        let (results, absent) = (self.request(None, steps).await, Ok(StepReply::Absent.to_bytes()));
+        let unanswered = shares.into_iter().zip(&results).filter_map(|(shard, it)| shard.filter(|_| *it == absent));
+        self.post.borrow_mut().unanswered.1.extend(unanswered);
+        results
     }
 
     fn tell(&mut self, steps: Vec<(ShardId, Vec<u8>)>) {
@@ -129,6 +136,8 @@ pub struct ListWish {
     pub lists: Vec<(usize, bool)>,
     /// Whether it is like a script: its values travel, and it appends to one more list, which follows from the first.
     pub strays: bool,
+    /// Whether it reads its lists first, and commits only if they are unchanged, if they are in several shards.
+    pub watches: bool,
     /// Its keys were first named by the layout of so many versions ago, as if it had waited since.
     pub lag: u64,
 }
@@ -211,7 +220,19 @@ impl ListWork {
         if only_reads && !self.wish.strays && read_without_locks(self, planted).await? {
             return Ok(());
         }
+        if self.wish.watches {
+            let unsent = |failure| {
+                if let ListFailure::Step(_) = failure { ListFailure::Step(StepError::NotDone) } else { failure }
+            };
+            self.collect().await.map_err(unsent)?;
+        }
         match TxnCoordinator::new(self.host.clone(), 2 * timeout_ms, planted).run(self).await {
+            // What it has watched counts as what it has found.
+            TxnEnd::Committed(replies) if self.wish.watches && replies.len() == self.by_shard().len() => Ok(()),
+            TxnEnd::Refused(_) => {
+                self.found.clear();
+                Ok(())
+            }
             TxnEnd::Committed(_) if self.wish.strays => Ok(()),
             TxnEnd::Committed(mut replies) => {
                 let replies = self.by_shard().into_keys().map(|shard| replies.remove(&shard).ok_or(StepError::Unknown));
@@ -269,7 +290,9 @@ impl ListWork {
             self.host.cells.borrow().names[name].1.clone()
         };
         let scope = |(shard, places): (ShardId, Vec<usize>)| {
-            (shard, scope_of(places.into_iter().filter(|at| is_wanted(shard, *at)).map(inner), Vec::new()))
+            let expected = places.iter().map(|at| (self.name_of(*at).1, ListAction::Expect(self.found[*at].1)));
+            let check = if self.wish.watches { ListCells::request(UNSTAMPED, expected) } else { Vec::new() };
+            (shard, scope_of(places.into_iter().filter(|at| is_wanted(shard, *at)).map(inner), check))
         };
         self.by_shard().into_iter().map(scope).filter(|(_, scope)| !scope.keys.is_empty()).collect()
     }

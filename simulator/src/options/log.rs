@@ -150,8 +150,8 @@ impl Options {
 
     /// The same world with transactions over several shards, and few other requests. In each third seed keys move.
     pub fn with_transactions(mut self) -> Options {
-        let (r, is_calm) = (&mut Random::new(self.seed, LISTS), self.seed % 8 == 2);
         let Some(log) = &mut self.log else { return self };
+        let (r, is_calm) = (&mut Random::new(self.seed, LISTS), self.seed % 8 == 2 && log.busy.is_none());
         log.shards.truncate(1);
         let free: Vec<u16> = (0..self.shards).filter(|shard| !log.shards.contains(shard)).collect();
         let shards = free.chunks(free.len() / r.within(2, 4) as usize + 1).map(|some| *r.pick(some)).collect();

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::wire::{Ask, Message, Why};
 use gridkv_cluster::log::is_log_message;
-use gridkv_cluster::map::LOG_VERSION;
+use gridkv_cluster::map::{LOG_3_VERSION, LOG_VERSION};
 use gridkv_cluster::outbox::{Class, Send};
 use gridkv_engine::hash::ShardId;
 use gridkv_net::peer::{Hello, LinkId, Links, PeerIdentity, Priority, SendError};
@@ -157,6 +157,7 @@ impl ClusterPart {
     /// Passes the broker's letters to the links. They leave half of a link's queue to replication.
     #[inline]
     pub(crate) fn send_letters(&self, state: &mut CoreState, links: &mut Links) {
+        state.messages.share_tickets(self.shards.view().map.version >= LOG_3_VERSION);
         state.messages.send_frames(|node, frame| {
             let link = self.routes.brokers.get(&NodeNo(node));
             link.is_none_or(|link| !matches!(links.send(*link, Priority::Background, frame), Err(SendError::Full)))

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskShortage, ReadName, RequestError, RequestKind, RequestRun, RequestRunner};
-use gridkv_cluster::map::Map;
+use gridkv_cluster::map::{LOG_3_VERSION, Map};
 use gridkv_cluster::outbox::Failure;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::spanning::moving::is_below_floor;
@@ -184,7 +184,7 @@ impl RequestRunner for LogRunner<'_> {
         encoding::with_start(request, |request| match request {
             Ok(LoggedRequest::Keyed(Request::Command(spec, args, _), _)) => may_take_long(spec, args),
             Ok(LoggedRequest::Keyed(Request::Exec(..), _) | LoggedRequest::Work(_)) => true,
-            Ok(LoggedRequest::Share(ShareRequest::Works(_))) => true,
+            Ok(LoggedRequest::Share(ShareRequest::Works(_) | ShareRequest::Distant(_))) => true,
             _ => false,
         })
     }
@@ -327,7 +327,10 @@ impl LogRunner<'_> {
             }
             // Its sender tries again.
             Err(WorkHalt::Locked) if !may_span => Err(NO_LOG.to_owned()),
-            result => {
+            mut result => {
+                if let (Ok(result), LOG_3_VERSION..) = (&mut result, self.map.version) {
+                    result.take_turn(run.wall, self.messages);
+                }
                 result.iter().for_each(|result| self.messages.show_script_lines(&result.shown));
                 atomic::write_result(result, may_span)
             }

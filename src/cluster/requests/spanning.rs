@@ -10,7 +10,7 @@ use gridkv_cluster::log::{RequestKind, RequestRun};
 use gridkv_cluster::spanning::moving::source_of;
 use gridkv_cluster::spanning::step::PASSED;
 use gridkv_engine::Millis;
-use gridkv_engine::command::{AtomicRole, Flags, Spec};
+use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::LentEntry;
@@ -21,13 +21,15 @@ use gridkv_net::resp::Protocol;
 use super::encoding::MALFORMED;
 use super::runner::{LogRunner, wrong_clock};
 use super::{MAX_MESSAGE, plan};
-use crate::data::atomic::ROUND_BYTES;
+use crate::data::atomic::distant::{self, DistantSteps};
 use crate::data::atomic::lending::{KeyListing, KeysOnLoan, LoanRefusal};
+use crate::data::atomic::{ROUND_BYTES, foresee};
 use crate::data::layout::{ShardSurvey, is_too_large, sweep};
 use crate::data::pace::SLICE;
 use crate::data::run::{CallSender, Runner, ShardPast, StoreRole, WorkPart};
 use crate::data::share::{
-    CheckReply, MOST_SHARED, Preparation, PreparedShare, READ_DONE, READ_REFUSED, READ_TOO_LARGE, ShareRequest,
+    CheckReply, MOST_FORESEEN, MOST_SHARED, Preparation, PreparedShare, READ_DONE, READ_REFUSED, READ_TOO_LARGE,
+    ShareRequest, note_publisher,
 };
 use crate::data::terms::ReplyTerms;
 use crate::data::work;
@@ -105,7 +107,18 @@ impl LogRunner<'_> {
                 take_over(run, entries);
             }
             ShareRequest::Flush(database) if may_write => flush(run, 1 << database.index()),
-            ShareRequest::Lend(wanted) => self.lend(run, wanted, reply),
+            ShareRequest::Publishing { name, hashes, share } if may_write => {
+                note_publisher(self.messages, run.wall, (name, hashes), reply);
+                let share = ShareRequest::read(share).filter(|it| !matches!(it, ShareRequest::Publishing { .. }));
+                share.into_iter().for_each(|share| self.run_share(run, share, reply));
+            }
+            ShareRequest::Lend(wanted) => self.lend(run, wanted, usize::MAX, reply),
+            ShareRequest::LendSmall(wanted) => self.lend(run, wanted, distant::SMALL, reply),
+            ShareRequest::Distant(steps) => {
+                if let Some(steps) = DistantSteps::read(steps).filter(|steps| is_in_shard(run, steps.key)) {
+                    steps.answer((run.store, self.ending.accounts.lend()), self.ending.budget, reply);
+                }
+            }
             ShareRequest::Works(works) if may_write => self.run_works(run, &fields(works).unwrap_or_default(), reply),
             ShareRequest::Layout { .. } => {
                 reply.extend(run.store.layout_after(run.shard, 0).iter().flat_map(GroupLayout::to_bytes))
@@ -182,7 +195,7 @@ impl LogRunner<'_> {
         &mut self,
         run: &mut RequestRun<'_>,
         all: Transaction<'_>,
-        Preparation { keys, rehearsed, protocol, is_limited, time, before, .. }: Preparation<'_>,
+        Preparation { keys, rehearsed, protocol, is_limited, time, before, at, tells, .. }: Preparation<'_>,
     ) -> Result<PreparedShare, CheckReply> {
         let (now, mut first_end) = (run.wall, Millis::MAX);
         if run.store.entries().has_expiring(run.shard) {
@@ -196,19 +209,25 @@ impl LogRunner<'_> {
         if now >= before || first_end <= time {
             return Err(CheckReply::Outdated);
         }
-        let mut reply_bytes = Ok(0);
-        if rehearsed > 0 {
-            // As in the share, no lack of room refuses a write.
-            let limits = run.store.budget_mut().lift_limits();
-            reply_bytes = self.with_part(run, is_limited, |part| part.rehearse(all, rehearsed, protocol));
-            run.store.budget_mut().restore_limits(limits);
+        let mut told =
+            PreparedShare { now, first_end, room_to_finish: run.store.room_to_finish(), ..Default::default() };
+        if rehearsed == 0 {
+            return Ok(told);
         }
-        match reply_bytes? {
-            bytes if bytes > MOST_REPLIED as u64 => Err(CheckReply::TooLarge),
-            reply_bytes => {
-                Ok(PreparedShare { now, first_end, room_to_finish: run.store.room_to_finish(), reply_bytes })
-            }
+        let varies = tells && all.any(|spec, _| spec.has(Property::VARIES));
+        run.wall = now.min(at);
+        // As in the share, no lack of room refuses a write.
+        let (limits, replies) = (run.store.budget_mut().lift_limits(), (tells && !varies).then_some(&mut told.replies));
+        let reply_bytes = self.with_part(run, is_limited, |part| part.rehearse(all, rehearsed, protocol, replies));
+        run.store.budget_mut().restore_limits(limits);
+        told.reply_bytes =
+            Some(reply_bytes?).filter(|bytes| *bytes <= MOST_REPLIED as u64).ok_or(CheckReply::TooLarge)?;
+        if varies && told.reply_bytes <= MOST_FORESEEN as u64 {
+            let place = (&mut *run.store, self.ending.accounts.lend(), run.wall);
+            (told.replies, told.changes) = foresee(place, all, protocol)
+                .map_or_else(Default::default, |(replies, changes)| (replies, Some(changes)));
         }
+        Ok(told)
     }
 
     fn run_commands(
@@ -221,21 +240,27 @@ impl LogRunner<'_> {
         self.with_part(run, is_limited, |part| part.committed_commands(packed, protocol, to));
     }
 
-    /// A coordinator on this node gets the entries as they are, so a collection costs it nothing at any size.
-    fn lend(&mut self, run: &mut RequestRun<'_>, wanted: &[u8], reply: &mut Vec<u8>) {
+    /// A coordinator on this node gets the entries as they are, so a collection costs it nothing at any size. Any other
+    /// gets only the name of one that has more than `longest` bytes.
+    fn lend(&mut self, run: &mut RequestRun<'_>, wanted: &[u8], longest: usize, reply: &mut Vec<u8>) {
         let wanted = fields(wanted).unwrap_or_default();
         let [listings, keys @ ..] = &wanted[..] else { return };
         let listings =
             fields(listings).and_then(|all| all.into_iter().map(KeyListing::read).collect::<Option<Vec<_>>>());
         let Some(listings) = listings.filter(|_| keys.iter().all(|key| is_in_shard(run, key))) else { return };
         let (is_here, mut bytes) = (run.token.is_some(), 0);
+        let stays = |entry: &LentEntry| !is_here && entry.is_collection() && entry.bytes() > longest;
         let allowed = &mut |entry: &LentEntry| {
-            bytes += if is_here { entry.copied_bytes() } else { entry.bytes() };
+            bytes += if is_here || stays(entry) { entry.copied_bytes() } else { entry.bytes() };
             if bytes > MOST_SHARED { Err(LoanRefusal::TooLarge) } else { Ok(()) }
         };
         // The work decides by its own clock what has expired.
         let (place, keys) = ((run.shard.0..run.shard.0 + 1, 0), keys.iter().map(|key| key.to_vec()).collect());
-        self.give(KeysOnLoan::of(run.store, place, ([keys, Vec::new()], &listings), allowed), run.token, reply);
+        let mut loan = KeysOnLoan::of(run.store, place, ([keys, Vec::new()], &listings), allowed);
+        if let Ok(KeysOnLoan { entries, names, .. }) = &mut loan {
+            names.extend(entries.extract_if(.., |entry| stays(entry)).map(LentEntry::without_value));
+        }
+        self.give(loan, run.token, reply);
     }
 
     fn give(&mut self, loan: Result<KeysOnLoan, LoanRefusal>, token: Option<u64>, reply: &mut Vec<u8>) {

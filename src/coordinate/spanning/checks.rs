@@ -29,6 +29,10 @@ pub(super) struct LookAhead<'a> {
     pub(super) rehearsed: u64,
     /// [`Preparation::time`] and [`Preparation::before`], if the keys are not locked.
     pub(super) times: Option<(Millis, Millis)>,
+    /// [`Preparation::at`], once the time is known.
+    pub(super) at: Option<Millis>,
+    /// As [`Preparation::tells`].
+    pub(super) tells: bool,
 }
 
 impl LookAhead<'_> {
@@ -37,7 +41,9 @@ impl LookAhead<'_> {
         let keys = (self.keys.iter().map(|key| key.len()).sum::<usize>() <= MOST_KEY_BYTES).then(|| joined(self.keys));
         let (check, (time, before)) = (&check.to_bytes()[1..], self.times.unwrap_or((0, Millis::MAX)));
         let (keys, rehearsed, protocol, is_limited) = (keys.as_deref(), self.rehearsed, work.protocol, work.is_limited);
-        ShareRequest::Prepare(Preparation { check, keys, rehearsed, protocol, is_limited, time, before }).to_bytes()
+        let (at, tells) = (self.at.unwrap_or(Millis::MAX), self.tells);
+        ShareRequest::Prepare(Preparation { check, keys, rehearsed, protocol, is_limited, time, before, at, tells })
+            .to_bytes()
     }
 }
 
@@ -56,7 +62,7 @@ impl GrantedLock {
         let CheckReply::Passed { keys: [keys, _], full } = CheckReply::read(reply) else {
             return GrantedLock { prepared, keys: 0, full: None };
         };
-        let room_to_finish = prepared.map_or(0, |it| it.room_to_finish);
+        let room_to_finish = prepared.as_ref().map_or(0, |it| it.room_to_finish);
         GrantedLock { prepared, keys, full: full.map(|why| FullPlace { why, room_to_finish }) }
     }
 }

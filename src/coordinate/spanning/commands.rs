@@ -4,9 +4,13 @@
 //! keys are locked and checked, each shard can run its own commands by itself. Those that could meet a limit are
 //! rehearsed with the check, so nothing is refused after the commit.
 //!
+//! In a cluster each locked shard rehearses all its commands, and tells their replies. So the client gets its reply
+//! even if that shard fails after the commit. If a further run could differ, as `SPOP` does, it also tells the changes,
+//! and gets those as its share.
+//!
 //! The anchor's keys are not locked: its commands run with the commit. So a hot key with cold partners keeps its rate,
 //! and the anchor is the shard that most other transactions want. On a node that is alone it is the client's core.
-//! They are locked, too, if the [time](super::clock) of the transaction depends on the anchor's clock.
+//! They are locked, too, if the [time](TxnClock) of the transaction depends on the anchor's clock.
 //!
 //! Works that follow each other in a pipeline run as one transaction, and so share its commits.
 
@@ -14,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Level;
+use gridkv_cluster::spanning::clock::TxnClock;
 use gridkv_cluster::spanning::coordinator::{
     TxnEnd, TxnReads, TxnWork, WantedLocks, WorkVerdict, read_without_locks, scope_of,
 };
@@ -29,8 +34,8 @@ use gridkv_net::request::{CallEnd, Gathering, MOST_SPANNING_KEYS, RemoteAnswer, 
 use gridkv_net::resp::Writer;
 
 use super::checks::{GrantedLock, LookAhead};
-use super::clock::TxnClock;
 use super::lines::uses_of;
+use super::ticket::SpanningTicket;
 use super::{LATE, REPLY_LOST, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
 use crate::cluster::requests::{ShareAnswer, ShareKind, level_of};
 use crate::coordinate::work::PlacedWork;
@@ -38,8 +43,9 @@ use crate::cores::CoreRc;
 use crate::data::atomic::{AtomicWork, DeferredCommand, WorkHalt, WorkResult, in_database};
 use crate::data::run::CallSender;
 use crate::data::run::whole::{may_meet_limit, writes};
-use crate::data::share::{CheckReply, MOST_SHARED, READ_DONE, ShareRequest};
+use crate::data::share::{CheckReply, MOST_SHARED, PreparedShare, READ_DONE, ShareRequest, push_shared};
 use crate::data::work::may_work;
+use crate::messages::topics::TopicKind;
 
 /// Where the reply to a step comes from.
 enum ReplySource<'a> {
@@ -78,6 +84,8 @@ struct ShardCommands<'a> {
     /// How many it has, and how many of the first are rehearsed.
     commands: u64,
     rehearsed: u64,
+    /// Whether any reply depends on its keys: that of `MSET` does not.
+    has_replies: bool,
 }
 
 /// What a lock does with a command.
@@ -101,6 +109,7 @@ impl<'a> ShardCommands<'a> {
         self.sets_expiry |= spec.sets_expiry(args);
         self.is_checked |= care >= CommandCare::Checked;
         self.commands += 1;
+        self.has_replies |= spec.name != "mset" || args.len().is_multiple_of(2);
         if care == CommandCare::Rehearsed {
             self.rehearsed = self.commands;
         }
@@ -110,13 +119,12 @@ impl<'a> ShardCommands<'a> {
         self.keys.iter().copied().chain(self.watched.iter().map(|watched| watched.key))
     }
 
-    /// The check of the watched keys, and of the commands if it `has_commands`.
+    /// The check of the watched keys, and of the commands if they need that or it `has_commands`.
     fn with_check<T>(&self, has_commands: bool, then: impl FnOnce(ShareRequest<'_>) -> T) -> T {
-        let mut check = Packer::new(&self.watched);
-        if has_commands && self.is_checked {
+        let (mut check, &ShardCommands { takes_memory, sets_expiry, .. }) = (Packer::new(&self.watched), self);
+        if has_commands || self.is_checked {
             Transaction::each_command(&self.packed, |spec, args| check.command(spec, args));
         }
-        let (takes_memory, sets_expiry) = (has_commands && self.takes_memory, self.sets_expiry);
         then(ShareRequest::Check { packed: &check.into_bytes(), takes_memory, sets_expiry, counted: None })
     }
 
@@ -140,9 +148,12 @@ pub(super) struct CommandShares<'a> {
     /// Whether the anchor's keys are locked in all tries, and in this one.
     locks_anchor: [bool; 2],
     clock: TxnClock,
+    /// What the locked shards have told in this try.
+    told: BTreeMap<ShardId, PreparedShare>,
     /// The memory for the replies that are foreseen, and why there is none.
     promised: Reservation,
     refusal: Option<String>,
+    ticket: SpanningTicket<'a>,
     /// Of the last collect: the replies, and the checks that repeat what it has seen.
     replies: BTreeMap<ShardId, Vec<u8>>,
     seen: Vec<(ShardId, Vec<u8>)>,
@@ -165,8 +176,10 @@ impl<'a> CommandShares<'a> {
             is_prepared: places.prepare(),
             locks_anchor,
             clock,
+            told: BTreeMap::new(),
             promised,
             refusal,
+            ticket: SpanningTicket::new(places),
             replies,
             seen,
             memory,
@@ -210,6 +223,12 @@ impl<'a> CommandShares<'a> {
                 TransactionStep::Command(spec) => match spec.atomic_role() {
                     AtomicRole::Deferred => {
                         may_go_on = false;
+                        if spec.has(Property::PUBLISHES) {
+                            let kind = TopicKind::of_command(spec.name);
+                            self.ticket.on_message(self.core.state.borrow().messages.receivers(kind, args[1]) > 0);
+                            // Its place among the others follows from its locks.
+                            self.only_reads &= !self.ticket.is_needed();
+                        }
                         ReplySource::Deferred(spec, args[..in_database(spec, &args)?.0.len()].to_vec())
                     }
                     // One part of an `MSET` would fail alone.
@@ -300,6 +319,8 @@ impl<'a> CommandShares<'a> {
             // The step of its commit would have the anchor's commands twice.
             self.locks_anchor[0] = self.is_prepared && !is_alone && bytes > MOST_SHARED / 4;
             self.replies = self.commit().await?;
+            self.ticket.on_replies(&mut self.replies);
+            self.add_foreseen();
         }
         let lost = || Err(WorkHalt::Error(REPLY_LOST.into()));
         let read = |(shard, bytes): (&ShardId, _)| Some((*shard, fields(bytes)?.into_iter()));
@@ -311,13 +332,15 @@ impl<'a> CommandShares<'a> {
             return Err(Err(WorkHalt::TooLarge));
         }
         let results = self.works.iter().zip(self.sources).map(|(placed, sources)| {
-            let mut result = CommandShares::merged(core, &placed.work, sources, &mut replies).ok_or_else(lost)?;
+            let mut result = CommandShares::merged(core, &placed.work, sources, &mut replies)?;
             if placed.work.is_limited && result.reply.len() > FREE_BYTES {
                 budget.count(&mut result.counted, result.reply.len());
             }
-            Ok(result)
+            Some(result)
         });
-        results.collect()
+        let mut results = results.collect::<Option<Vec<_>>>().ok_or_else(lost)?;
+        self.ticket.give_to(results.last_mut());
+        Ok(results)
     }
 
     /// Runs the transaction, and returns the replies of its shares.
@@ -340,21 +363,41 @@ impl<'a> CommandShares<'a> {
         }
     }
 
+    /// Takes what a shard has told for the reply that its share has not given.
+    fn add_foreseen(&mut self) {
+        for (shard, told) in std::mem::take(&mut self.told) {
+            let (commands, mut replies) = (&self.shards[&shard], told.replies);
+            if !commands.has_replies {
+                (0..commands.commands).for_each(|_| push_shared(&mut replies, 0, b"+OK\r\n"));
+            }
+            if told.changes.is_some() || !self.replies.contains_key(&shard) {
+                self.replies.insert(shard, replies);
+            }
+        }
+    }
+
     /// Whether its replies are foreseen, so that none may be refused. Reads on cores have nothing to lose.
     fn is_rehearsed(&self) -> bool {
         self.is_prepared && !(self.only_reads && self.places.is_alone())
     }
 
+    /// What is rehearsed in a shard that `is_locked` before the commit, or not.
+    fn look_ahead(&self, shard: &ShardCommands<'_>, is_locked: bool) -> LookAhead<'static> {
+        let tells = is_locked && shard.has_replies && !self.places.is_alone();
+        let rehearsed = if tells { shard.commands } else { shard.rehearsed };
+        LookAhead { rehearsed: if self.is_rehearsed() { rehearsed } else { 0 }, tells, ..LookAhead::default() }
+    }
+
     /// What a shard's lock takes and checks. `times` are those for an anchor that is not locked.
     fn scope(&self, shard: &ShardCommands<'_>, times: Option<(Millis, Millis)>) -> LockScope<'static> {
         let (keys, is_alone) = (Vec::from_iter(BTreeSet::from_iter(shard.named_keys())), self.places.is_alone());
-        let rehearsed = if self.is_rehearsed() { shard.rehearsed } else { 0 };
-        let ahead = LookAhead { keys: if is_alone { &[] } else { &keys }, rehearsed, times };
+        let ahead =
+            LookAhead { keys: if is_alone { &[] } else { &keys }, times, ..self.look_ahead(shard, times.is_none()) };
         let check = match self.is_prepared {
             true if !is_alone || shard.needs_check() => {
-                shard.with_check(true, |it| ahead.around(it, &self.works[0].work))
+                shard.with_check(ahead.tells, |it| ahead.around(it, &self.works[0].work))
             }
-            false if shard.needs_check() => shard.with_check(true, |check| check.to_bytes()),
+            false if shard.needs_check() => shard.with_check(false, |check| check.to_bytes()),
             _ => Vec::new(),
         };
         scope_of(keys.iter().map(|key| key.to_vec()), check)
@@ -375,13 +418,26 @@ impl<'a> CommandShares<'a> {
         if self.places.is_alone() {
             return Ok(WantedLocks::new());
         }
-        self.clock.on_answers(told);
+        let is_first = !self.clock.is_asking();
+        self.clock.on_answers(told.iter().map(|(shard, it)| (*shard, it.time())));
+        self.told.extend(told);
         if !self.clock.is_calm() && !std::mem::replace(&mut self.locks_anchor[1], true) {
             return Ok([(self.anchor, self.scope(&self.shards[&self.anchor], None))].into());
         }
-        let doubts = self.clock.take_doubts();
-        let ask = |shard| self.shards[&shard].with_check(false, |check| LookAhead::default().around(check, work));
-        Ok(doubts.into_iter().map(|shard| (shard, scope_of([], ask(shard)))).collect())
+        let (mut doubts, at) = (BTreeSet::from_iter(self.clock.take_doubts()), self.clock.latest());
+        // Lifetimes that begin in changes must begin at the time of the transaction, too.
+        let is_early = |(shard, told): &(&ShardId, &PreparedShare)| {
+            is_first && told.changes.is_some() && self.shards[shard].sets_expiry && Some(told.now) < at
+        };
+        doubts.extend(self.told.iter().filter(is_early).map(|(shard, _)| *shard));
+        if !doubts.is_empty() {
+            self.clock.ask_again();
+        }
+        let ask = |shard: &ShardCommands<'_>| {
+            let ahead = LookAhead { at, ..self.look_ahead(shard, true) };
+            scope_of([], shard.with_check(ahead.tells, |check| ahead.around(check, work)))
+        };
+        Ok(doubts.into_iter().map(|shard| (shard, ask(&self.shards[&shard]))).collect())
     }
 
     /// Puts the next replies of the shards together, and accounts the commands. `None` if one is missing.
@@ -441,7 +497,7 @@ impl TxnWork for CommandShares<'_> {
         let setters = || self.shards.iter().filter(|(_, commands)| commands.sets_expiry).map(|(shard, _)| *shard);
         let shares_lifetimes = is_timed && setters().any(|it| it == anchor) && setters().any(|it| it != anchor);
         self.locks_anchor[1] = self.locks_anchor[0] || shares_lifetimes;
-        (self.clock, self.promised) = Default::default();
+        (self.clock, self.told, self.promised) = Default::default();
         let locked = self.shards.iter().filter(|(shard, _)| **shard != anchor || self.locks_anchor[1]);
         (anchor, locked.map(|(shard, commands)| (*shard, self.scope(commands, None))).collect())
     }
@@ -455,20 +511,29 @@ impl TxnWork for CommandShares<'_> {
             }
             _ => {}
         }
+        // All shares must fit into one step.
+        let mut room = MOST_SHARED.saturating_sub(self.shards.values().map(|shard| shard.packed.len()).sum());
+        self.told.retain(|_, told| {
+            let left = room.checked_sub(told.changes.as_ref().map_or(0, Vec::len));
+            left.map(|left| room = left).is_some()
+        });
         let (work, time) = (&self.works[0].work, self.clock.time());
         let (protocol, is_limited) = (work.protocol, work.is_limited && !self.is_rehearsed());
         let is_unlocked = |shard: &ShardId| *shard == self.anchor && !self.locks_anchor[1];
         let share = |(shard, commands): (&ShardId, &ShardCommands<'_>)| {
             let packed = &commands.packed;
-            let request = match time.filter(|_| !(is_unlocked(shard) && commands.sets_expiry)) {
-                Some(time) => ShareRequest::CommandsAt { time, packed, protocol, is_limited },
-                None => ShareRequest::Commands { packed, protocol, is_limited },
+            let changes = self.told.get(shard).and_then(|told| told.changes.as_deref());
+            let request = match (changes, time.filter(|_| !(is_unlocked(shard) && commands.sets_expiry))) {
+                (Some(entries), _) => ShareRequest::Changes { flushed: 0, entries },
+                (_, Some(time)) => ShareRequest::CommandsAt { time, packed, protocol, is_limited },
+                (_, None) => ShareRequest::Commands { packed, protocol, is_limited },
             };
             (*shard, ShardShare::Run(request.to_bytes().into()))
         };
-        let shares = self.shards.iter().filter(|(_, commands)| !commands.keys.is_empty()).map(share).collect();
-        let (anchor, times) = (self.shards.get(&self.anchor), time.map(|time| (time, self.clock.first_end())));
-        let scope = anchor.filter(|_| is_unlocked(&self.anchor)).map(|commands| self.scope(commands, times));
+        let mut shares = self.shards.iter().filter(|(_, commands)| !commands.keys.is_empty()).map(share).collect();
+        self.ticket.add_to(&mut shares, self.shards.values().flat_map(ShardCommands::named_keys));
+        let (anchor, times) = (self.shards.get(&self.anchor), (time.unwrap_or(0), self.clock.first_end()));
+        let scope = anchor.filter(|_| is_unlocked(&self.anchor)).map(|commands| self.scope(commands, Some(times)));
         WorkVerdict::Ready { scope: scope.unwrap_or_default(), shares }
     }
 }

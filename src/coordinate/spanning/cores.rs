@@ -245,19 +245,8 @@ impl<'a> CoreTransaction<'a> {
         }
         let (mut writers, mut by_core) = (0, BTreeMap::new());
         for (to, share) in shares.iter().map(|(place, share)| (self.core_of(*place), share)) {
-            let request = if let ShardShare::Run(bytes) = share { ShareRequest::read(&bytes[1..]) } else { None };
-            match request {
-                Some(ShareRequest::Commands { packed, protocol, is_limited }) => {
-                    let writes = |all: Transaction<'_>| all.any(|spec, _| spec.flags.contains(Flags::WRITE));
-                    writers += usize::from(Transaction::read(packed).is_ok_and(writes));
-                    by_core.insert(to, LocalShare::Commands(packed.to_vec(), protocol, is_limited));
-                }
-                Some(ShareRequest::Changes { flushed, .. }) => {
-                    let changes = self.state.borrow_mut().changes.remove(&to).unwrap_or_default();
-                    writers += 1;
-                    by_core.insert(to, LocalShare::Changes(flushed, changes));
-                }
-                _ => {}
+            if let ShardShare::Run(bytes) = share {
+                by_core.insert(to, self.local_share(to, &bytes[1..], &mut writers));
             }
         }
         let told = loop {
@@ -284,6 +273,25 @@ impl<'a> CoreTransaction<'a> {
             Ok(self.reply_of(anchor))
         } else {
             Err(StepError::Unknown)
+        }
+    }
+
+    /// What a core gets for the bytes of its share. Counts it if it writes.
+    fn local_share(&self, to: usize, bytes: &[u8], writers: &mut usize) -> LocalShare {
+        match ShareRequest::read(bytes) {
+            Some(ShareRequest::Commands { packed, protocol, is_limited }) => {
+                let writes = |all: Transaction<'_>| all.any(|spec, _| spec.flags.contains(Flags::WRITE));
+                *writers += usize::from(Transaction::read(packed).is_ok_and(writes));
+                LocalShare::Commands(packed.to_vec(), protocol, is_limited)
+            }
+            Some(ShareRequest::Changes { flushed, .. }) => {
+                *writers += 1;
+                LocalShare::Changes(flushed, self.state.borrow_mut().changes.remove(&to).unwrap_or_default())
+            }
+            Some(ShareRequest::Publishing { name, hashes, share }) => {
+                LocalShare::Publishing(name, hashes.to_vec(), Box::new(self.local_share(to, share, writers)))
+            }
+            _ => LocalShare::Nothing,
         }
     }
 

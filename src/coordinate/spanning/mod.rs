@@ -10,13 +10,13 @@
 //! | a change of the rules of `together` | the keys that move | `layout` |
 //!
 //! `host` carries steps and reads to the logs of shards, and `cores` to the cores themselves. `lines` lets this core's
-//! transactions take turns at a key. `checks` says what is asked with a lock, and `clock` finds the transaction's time.
-//! `guesses` names the keys that a script will probably use next.
+//! transactions take turns at a key. `checks` says what is asked with a lock.
+//! `loans` fetches keys, and `guesses` names those that a script will probably use next. `ticket` gets the turn of
+//! messages.
 //!
 //! Not here: the protocol ([`gridkv_cluster::spanning`]), and what a shard does (`cluster/requests/spanning.rs`).
 
 mod checks;
-mod clock;
 mod commands;
 mod cores;
 mod flush;
@@ -24,6 +24,8 @@ mod guesses;
 mod host;
 pub(crate) mod layout;
 mod lines;
+mod loans;
+mod ticket;
 mod values;
 
 use std::collections::BTreeSet;

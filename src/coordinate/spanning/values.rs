@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A copy on this node lends a collection as a frozen view, and gets back only the edits. So the size of a key costs
-//! nothing if this node has a copy of its shard. Otherwise the value travels.
+//! nothing if this node has a copy of its shard. Otherwise a small value travels, and a large collection is
+//! [distant](crate::data::atomic::distant).
 //!
 //! Each run has all keys of the last one, unchanged, and the same random numbers. So each gets further. Work that lists
 //! or flushes a database locks all keys.
@@ -17,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::quorum::Level;
+use gridkv_cluster::spanning::clock::TxnClock;
 use gridkv_cluster::spanning::coordinator::{TxnEnd, TxnWork, WantedLocks, WorkVerdict, scope_of};
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
 use gridkv_engine::Millis;
@@ -27,21 +28,21 @@ use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::LentEntry;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::request::MOST_SPANNING_KEYS;
-use gridkv_net::request::packed::{Packer, Transaction, Watched, joined};
+use gridkv_net::request::packed::{Packer, Transaction, Watched};
 
 use super::checks::{FullPlace, GrantedLock, LookAhead};
-use super::clock::TxnClock;
 use super::guesses::{elements_of, next_names};
-use super::{LATE, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
+use super::ticket::SpanningTicket;
+use super::{LATE, TxnPlaces, WorkResults, loans, note_use, refusal, without_commit};
 use crate::clock::{random_seed, unix_us};
-use crate::cluster::requests::{ShareAnswer, ShareKind};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
+use crate::data::atomic::distant::StepTerms;
 use crate::data::atomic::lending::{KeyListing, KeysOnLoan, ListingExtent};
 use crate::data::atomic::{LentKeys, WorkHalt, in_database, is_blind};
 use crate::data::locks::LockPlace;
 use crate::data::run::time_of;
-use crate::data::share::{MOST_SHARED, READ_DONE, READ_REFUSED, ShareRequest};
+use crate::data::share::{MOST_SHARED, ShareRequest};
 
 /// From this run of a try on the time stands still, since names of keys may follow from it.
 const FIXED_FROM: u32 = 2;
@@ -49,6 +50,8 @@ const FIXED_FROM: u32 = 2;
 const MOST_FETCHED: usize = 16 << 20;
 /// Most runs of one try.
 const MOST_RUNS: u32 = 4096;
+/// When they have taken this part of a script's time, as a divisor, distant keys are fetched.
+const SLOW_RUNS: u32 = 8;
 /// Most keys of the databases of a cluster whose names work needs, or that it flushes.
 const MOST_NAMES: u64 = 200_000;
 /// Up to so many, a step of a scan gets all names.
@@ -78,7 +81,11 @@ pub(super) async fn run(places: TxnPlaces<'_>, round: &[PlacedWork]) -> WorkResu
     let mut work = LentWork::new(places, round);
     let hashes = work.keys.iter().map(|key| work.keyspace.locate(key)).collect();
     match places.transact(&round[0], (hashes, Vec::new()), &mut work).await {
-        (TxnEnd::Committed(_) | TxnEnd::Over, _) => {
+        (end @ (TxnEnd::Committed(_) | TxnEnd::Over), _) => {
+            if let TxnEnd::Committed(mut replies) = end {
+                work.ticket.on_replies(&mut replies);
+                work.ticket.give_to(work.results.last_mut().and_then(|result| result.as_mut().ok()));
+            }
             for (placed, _) in round.iter().zip(&work.results).filter(|(_, result)| result.is_ok()) {
                 // Which script of a round has used them is not known.
                 let undeclared =
@@ -124,6 +131,7 @@ struct LentWork<'a> {
     names: u64,
     /// How many runs of this try have had their next keys guessed; `None` if that has done harm.
     guesses: Option<u32>,
+    ticket: SpanningTicket<'a>,
     memory: Reservation,
     results: WorkResults,
 }
@@ -169,6 +177,7 @@ impl<'a> LentWork<'a> {
             now,
             names,
             guesses: Some(0),
+            ticket: SpanningTicket::new(places),
             memory,
             results,
         }
@@ -214,39 +223,60 @@ impl<'a> LentWork<'a> {
 
     /// Fetches what was asked for.
     async fn lend(&mut self) -> Result<(), WorkHalt> {
-        let (asked, listings) = (self.asked_by_shard().into_iter(), &self.asked.1);
+        let (asked, listings) = (self.asked_by_shard(), &self.asked.1);
         let loans = match self.places {
             TxnPlaces::Cores(cores) => {
                 let needs_value = |key: &Vec<u8>| self.runs > 0 || !self.bare.contains(key);
                 let split = |keys: Vec<&[u8]>| keys.into_iter().map(<[u8]>::to_vec).partition(needs_value).into();
-                let keys = asked.map(|(place, keys)| (place, split(keys)));
+                let keys = asked.into_iter().map(|(place, keys)| (place, split(keys)));
                 cores
                     .lend(keys.collect(), listings)
                     .await
                     .map_err(|why| WorkHalt::Error(refusal(&self.round[0], &why)))?
             }
             TxnPlaces::Shards(core) => {
-                let listings = joined(listings.iter().map(KeyListing::to_bytes));
-                let request = |keys| ShareRequest::Lend(&joined([&listings[..]].into_iter().chain(keys))).to_bytes();
-                // Such a read shows at least the writes of its core, and so the lock.
-                let host = ShardHost::of(core, &self.round[0]).at(Level::One);
-                let replies =
-                    host.request(ShareKind::Read, asked.map(|(shard, it)| (shard, request(it))).collect()).await;
-                let read = |reply: Result<_, String>| self.loan_in(reply.map_err(WorkHalt::Error)?);
-                replies.into_iter().map(read).collect::<Result<_, _>>()?
+                let is_new = |keys: &[&[u8]]| !keys.iter().any(|key| self.lent.distant.has(key));
+                let may_stay = |keys: &[&[u8]]| self.is_prepared && self.listings.is_empty() && is_new(keys);
+                loans::of_shards((core, &self.round[0]), (asked, listings), may_stay).await?
             }
         };
         // The scratch store has a second copy.
         self.take_memory(2 * loans.iter().map(KeysOnLoan::copied_bytes).sum::<usize>())?;
         self.lent.add(loans, &self.asked.1);
+        if !self.places.is_alone() {
+            self.lent.find_distant(self.asked.0.iter());
+        }
         Ok(())
     }
 
-    fn loan_in(&self, ShareAnswer { bytes, lent, .. }: ShareAnswer) -> Result<KeysOnLoan, WorkHalt> {
-        match &bytes[..] {
-            [READ_DONE, rest @ ..] => lent.or_else(|| KeysOnLoan::read(rest, self.keyspace)).ok_or(WorkHalt::TooLarge),
-            [READ_REFUSED, text @ ..] => Err(WorkHalt::Error(String::from_utf8_lossy(text).into_owned())),
-            _ => Err(WorkHalt::TooLarge),
+    /// Runs the works until they end, or miss keys or listings. Returns as [`LentWork::run_once`].
+    async fn run_on_lent(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
+        let (placed, limit) = (&self.round[0], self.core.state.borrow().settings.script_time());
+        loop {
+            let (results, changed, took) = self.run_once().await?;
+            (self.runs, self.spent) = (self.runs + 1, self.spent + took);
+            if !self.lent.is_doomed() {
+                return Ok((results, changed, took));
+            } else if self.runs > FIXED_FROM && self.spent >= limit {
+                return Err(WorkHalt::Error(refusal(placed, TOO_MANY_RUNS)));
+            } else if !self.places.is_alone() && self.runs >= MOST_RUNS {
+                return Err(WorkHalt::TooLarge);
+            }
+            // A listing would not show what a step has done.
+            if !self.lent.unlisted.is_empty() {
+                self.lent.missing.extend(self.lent.distant.names().cloned());
+            }
+            let (now, is_limited) = (time_of(placed.level, self.now), placed.work.is_limited);
+            let terms = StepTerms { now, seed: self.lent.seed(), is_limited };
+            let mut questions = self.lent.distant.questions(terms, self.spent > limit / SLOW_RUNS);
+            questions.retain(|(key, _)| !self.lent.missing.contains(key));
+            if !questions.is_empty() {
+                let needed = loans::exchange((self.core, placed), &mut self.lent.distant, questions).await?;
+                self.lent.missing.extend(needed);
+            }
+            if !self.lent.missing.is_empty() || !self.lent.unlisted.is_empty() {
+                return Ok((results, changed, took));
+            }
         }
     }
 
@@ -255,9 +285,12 @@ impl<'a> LentWork<'a> {
         let now_us = unix_us();
         let now = self.clock.time().unwrap_or(now_us / 1000);
         // A key that is locked later may be gone, so one with the same deadline must end, too.
-        if self.runs <= FIXED_FROM || self.lent.has_deadline_in(self.now + 1..=now) {
-            (self.now, self.lent.now_us, self.lent.is_time_fixed) =
-                (now, now_us.max(now * 1000), self.runs >= FIXED_FROM);
+        let is_early = self.runs <= FIXED_FROM && !self.lent.distant.has_answers();
+        if is_early || self.lent.has_deadline_in(self.now + 1..=now) {
+            // The steps on distant keys must be the same in each run.
+            let is_fixed = self.runs >= FIXED_FROM || !self.lent.distant.is_empty();
+            (self.now, self.lent.now_us, self.lent.is_time_fixed) = (now, now_us.max(now * 1000), is_fixed);
+            self.lent.distant.forget_answers();
         }
         self.lent.keeps_lists = self.runs > 0 && self.guesses.is_some() && !self.places.is_alone();
         let now = time_of(self.round[0].level, self.now);
@@ -297,7 +330,7 @@ impl<'a> LentWork<'a> {
             let GrantedLock { prepared, keys, full } = GrantedLock::read(&reply, self.is_prepared);
             names += keys;
             self.full.extend(full.map(|full| (shard, full)));
-            self.clock.on_answers(prepared.filter(|_| !is_alone).map(|told| (shard, told)));
+            self.clock.on_answers(prepared.filter(|_| !is_alone).map(|told| (shard, told.time())));
         }
         if counts_names {
             self.names = names;
@@ -344,17 +377,13 @@ impl<'a> LentWork<'a> {
             }
         }
         self.lend().await?;
-        let (results, changed, took) = self.run_once().await?;
+        let (results, changed, took) = self.run_on_lent().await?;
         let limit = self.core.state.borrow().settings.script_time();
-        (self.runs, self.spent) = (self.runs + 1, self.spent + took);
         if self.lent.is_doomed() {
-            if self.runs > FIXED_FROM && self.spent >= limit {
-                return Err(WorkHalt::Error(refusal(&self.round[0], TOO_MANY_RUNS)));
-            }
             self.asked = (std::mem::take(&mut self.lent.missing), std::mem::take(&mut self.lent.unlisted));
             self.guess(&results);
             let keys = self.lent.keys() + self.asked.0.len();
-            if !self.places.is_alone() && (self.runs >= MOST_RUNS || keys > MOST_SPANNING_KEYS) {
+            if !self.places.is_alone() && keys > MOST_SPANNING_KEYS {
                 return Err(WorkHalt::TooLarge);
             }
             self.listings.extend(self.asked.1.iter().cloned());
@@ -365,7 +394,12 @@ impl<'a> LentWork<'a> {
         if self.results[0].is_err() || took >= limit && changed.is_empty() {
             return Ok(WorkVerdict::Over);
         }
-        self.shares(changed).await.map(|shares| WorkVerdict::Ready { scope: LockScope::default(), shares })
+        let mut shares = self.shares(changed).await?;
+        let is_heard = self.results.iter().flatten().find_map(|it| it.is_heard(&self.core.state.borrow().messages));
+        self.ticket.forget_messages();
+        is_heard.into_iter().for_each(|is_heard| self.ticket.on_message(is_heard));
+        self.ticket.add_to(&mut shares, self.lent.names().chain(&self.lent.bare).map(Vec::as_slice));
+        Ok(WorkVerdict::Ready { scope: LockScope::default(), shares })
     }
 
     async fn shares(

@@ -6,7 +6,6 @@
 //!
 //! Not here: locking and fetching the keys, and what becomes of the changes (`coordinate/spanning/`).
 
-use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut, RangeInclusive};
@@ -14,15 +13,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use gridkv_engine::Millis;
-use gridkv_engine::backend::Registry;
 use gridkv_engine::command::{PatternKey, PatternValueSink, Spec};
 use gridkv_engine::database::Database;
-use gridkv_engine::store::{KeyLoan, LentEntry, Store, StoreConfig};
+use gridkv_engine::hlc::Version;
+use gridkv_engine::store::{KeyLoan, LentEntry, Store};
 use gridkv_net::request::packed::Transaction;
 use gridkv_net::resp::Protocol;
 
+use super::distant::DistantKeys;
 use super::lending::{KeyListing, KeysOnLoan, ListingExtent};
 use super::questions::NodeAnswer;
+use super::scratch::{keep_scratch, scratch_for};
 use super::{AtomicWork, KeySpan, WorkHalt, WorkReach, WorkResult};
 use crate::data::CoreState;
 use crate::data::locks::LockPlace;
@@ -37,30 +38,6 @@ const MOST_LISTINGS: usize = 32;
 /// Most replies that a run keeps, and most bytes of each.
 const MOST_LISTS: usize = 4;
 const LONGEST_LIST: usize = 2 << 20;
-
-thread_local! {
-    /// Empty between two works. It is lost in a panic.
-    static SCRATCH: Cell<Option<Box<Store>>> = const { Cell::new(None) };
-}
-
-fn scratch_for(own: &mut Store) -> Box<Store> {
-    let (keyspace, max_value) = (own.keyspace(), own.config().max_value);
-    let fits = |it: &Store| it.keyspace() == keyspace && it.config().max_value == max_value;
-    let mut scratch = SCRATCH.take().filter(|it| fits(it)).unwrap_or_else(|| {
-        let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), max_value, ..StoreConfig::default() };
-        let backend = Registry::default().make("memory", &config.backend()).expect("it is built in");
-        Box::new(Store::new(config, backend))
-    });
-    scratch.work_for(own);
-    scratch
-}
-
-/// Keeps an empty scratch store for the next use. Returns its hits and misses.
-fn keep_scratch(mut scratch: Box<Store>) -> (u64, u64) {
-    let reads = scratch.take_reads();
-    SCRATCH.set(Some(scratch).filter(|scratch| !scratch.is_preparing()));
-    reads
-}
 
 /// Whether a command does the same whatever the values of its keys are, and leaves none of them half replaced.
 pub(crate) fn is_blind(spec: &Spec, args: &[&[u8]]) -> bool {
@@ -79,6 +56,10 @@ pub(crate) struct LentKeys {
     named: BTreeMap<Vec<u8>, LentEntry>,
     /// Those of them that are locked, for [blind](is_blind) commands.
     pub(crate) bare: BTreeSet<Vec<u8>>,
+    /// Those that are locked, and stay with their owners.
+    pub(crate) distant: DistantKeys,
+    /// How many works a run takes at most, once the changes of those depend on that.
+    most_works: Option<usize>,
     /// Each with the sum of its numbers.
     listed: Vec<(KeyListing, u64)>,
     /// Inner keys that the last run has missed, and listings.
@@ -152,22 +133,42 @@ impl LentKeys {
         }
     }
 
+    /// These keys were asked for with their values. Those that have come without are distant.
+    pub(crate) fn find_distant<'k>(&mut self, asked: impl Iterator<Item = &'k Vec<u8>>) {
+        for key in asked {
+            match self.entries.contains_key(key) {
+                true => self.distant.remove(key),
+                false => self.distant.insert(key.clone()),
+            }
+        }
+    }
+
+    /// The version of a distant key when it was lent.
+    pub(super) fn version_of_distant(&self, key: &[u8]) -> Option<Version> {
+        self.named.get(key).filter(|_| self.distant.has(key)).map(LentEntry::version)
+    }
+
+    pub(crate) fn seed(&self) -> u64 {
+        self.seed
+    }
+
     pub(crate) fn keys(&self) -> usize {
         self.entries.len()
     }
 
-    /// The inner keys that it has with their values.
+    /// The inner keys that it has with their values, and the distant ones.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Vec<u8>> {
-        self.entries.keys()
+        self.entries.keys().chain(self.distant.names())
     }
 
-    /// Whether it has an inner key with its value.
+    /// Whether an inner key is among those.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
-        self.entries.contains_key(key)
+        self.entries.contains_key(key) || self.distant.has(key)
     }
 
     pub(crate) fn has_deadline_in(&self, times: RangeInclusive<Millis>) -> bool {
-        self.entries.values().any(|entry| times.contains(&entry.expires_at()))
+        let distant = self.distant.names().filter_map(|key| self.named.get(key));
+        self.entries.values().chain(distant).any(|entry| times.contains(&entry.expires_at()))
     }
 
     /// A script has got this reply.
@@ -184,7 +185,7 @@ impl LentKeys {
     }
 
     pub(crate) fn is_doomed(&self) -> bool {
-        !self.missing.is_empty() || !self.unlisted.is_empty()
+        !self.missing.is_empty() || !self.unlisted.is_empty() || self.distant.has_questions
     }
 
     /// Puts the keys into a scratch store, for a run at this time.
@@ -205,6 +206,8 @@ impl LentKeys {
         lender: &mut KeyLender<'_>,
     ) -> (Vec<Result<WorkResult, WorkHalt>>, Vec<LentEntry>) {
         (self.missing, self.unlisted, self.flushed, self.may_finish, self.lists) = Default::default();
+        self.distant.begin_run();
+        let works = works.take(self.most_works.unwrap_or(usize::MAX));
         let (budget, began, mut results) = (state.mesh.budget().clone(), Instant::now(), Vec::new());
         let CoreState { store: own, locks, cold, metrics, logs, settings, messages, now: wall, .. } = state;
         let lend = &mut |key: &[u8]| lender(LockPlace { store: own, locks, cold, now: *wall }, key);
@@ -221,11 +224,13 @@ impl LentKeys {
             let result = super::run(WorkReach::new(work, part, KeySpan::Lent(run), messages, answers));
             let is_complete = result.as_ref().is_ok_and(|result| result.deferred.is_empty());
             results.push(result);
-            if !is_complete || began.elapsed() > SLICE {
+            if !is_complete || run.distant.has_undone || began.elapsed() > SLICE {
                 break;
             }
         }
-        let changed = store.end_loan(loan, now);
+        let mut changed = store.end_loan(loan, now);
+        self.distant.end_run(&mut changed);
+        self.most_works = self.distant.has_questions.then_some(results.len()).or(self.most_works);
         let (hits, misses) = keep_scratch(store);
         if !self.is_doomed() {
             own.count_reads(hits, misses);
@@ -280,6 +285,11 @@ impl LentRun<'_> {
                 None => _ = self.missing.insert(key.to_vec()),
             }
         }
+        self.count_use(key)
+    }
+
+    /// The work uses a key that it has, or has missed.
+    pub(super) fn count_use(&mut self, key: &[u8]) -> Result<(), WorkHalt> {
         self.doomed_uses += usize::from(self.is_doomed());
         if self.doomed_uses > DOOMED_USES { Err(WorkHalt::Beyond(key.to_vec())) } else { Ok(()) }
     }

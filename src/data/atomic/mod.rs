@@ -15,7 +15,9 @@
 //! | `direct` | how a script runs without a task, on the core of its keys |
 //! | `reach` | whether work may use a key |
 //! | `lent` | which keys work has in a scratch store, and which it has missed |
+//! | `scratch` | that store itself |
 //! | `lending` | what their owners give for that |
+//! | `distant`, `distant_commands` | how commands run on a large collection that stays with its owner |
 //! | `all_keys` | commands like `KEYS` and `FLUSHDB` on such keys |
 //! | `swap` | `SWAPDB` on them |
 //! | `script`, `calls` | a core's interpreter and its budgets; what a script may call |
@@ -29,11 +31,14 @@ mod all_keys;
 #[cfg(feature = "lua")]
 mod calls;
 pub(crate) mod direct;
+pub(crate) mod distant;
+mod distant_commands;
 pub(crate) mod lending;
 mod lent;
 pub(crate) mod libraries;
 pub(crate) mod questions;
 mod reach;
+mod scratch;
 #[cfg_attr(not(feature = "lua"), path = "no_script.rs")]
 pub(crate) mod script;
 pub(crate) mod sources;
@@ -44,7 +49,9 @@ mod work;
 pub(crate) use crate::data::run::WorkPart;
 pub(crate) use lent::{LentKeys, is_blind};
 pub(crate) use reach::{KeySpan, WorkReach};
+pub(crate) use scratch::foresee;
 pub(crate) use steps::run;
 pub(crate) use work::{
-    AtomicWork, CORE_LOST, DeferredCommand, ROUND_BYTES, WorkHalt, WorkResult, in_database, read_result, write_result,
+    AtomicWork, CORE_LOST, DeferredCommand, MessageTurn, ROUND_BYTES, WorkHalt, WorkResult, in_database, read_result,
+    write_result,
 };

@@ -1,16 +1,18 @@
 //! The keys that atomic work may use.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::command::Spec;
-use gridkv_engine::hash::ShardId;
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 use gridkv_engine::together::{self, TogetherRules};
 use gridkv_net::request::CallEnd;
 use gridkv_net::resp::Protocol;
 
+use super::distant_commands::spares_value;
 use super::lent::LentRun;
 use super::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
 use super::{AtomicWork, WorkHalt, WorkPart};
@@ -75,6 +77,8 @@ pub(crate) struct WorkReach<'a, 'h> {
     pub(super) script_time: Duration,
     /// The first key in the shard, for the error about one beyond.
     first_key: Option<Vec<u8>>,
+    /// The keys that it has used, if its messages may need a ticket from this place.
+    pub(super) used: Option<BTreeSet<KeyHash>>,
     /// The commands that have ended in this try.
     ended: usize,
     /// The error of the last command that has failed.
@@ -91,7 +95,9 @@ impl<'a, 'h> WorkReach<'a, 'h> {
     ) -> WorkReach<'a, 'h> {
         let (settings, began) = (own.runner.accounts.settings.for_work(own.runner.store), Instant::now());
         let (used_answers, script_time, first_key, ended, last_error) = Default::default();
+        let has_tickets = !work.is_direct && !matches!(span, KeySpan::Lent(_)) && messages.has_channels();
         WorkReach {
+            used: has_tickets.then(BTreeSet::new),
             work,
             own,
             span,
@@ -180,7 +186,11 @@ impl<'a, 'h> WorkReach<'a, 'h> {
     /// Halts the work unless it may use an inner key.
     pub(super) fn admit_key(&mut self, key: &[u8]) -> Result<(), WorkHalt> {
         let store = &mut *self.own.runner.store;
-        match (&mut self.span, store.locate(key)) {
+        let hash = store.locate(key);
+        if let Some(used) = &mut self.used {
+            used.insert(hash);
+        }
+        match (&mut self.span, hash) {
             (KeySpan::Lent(lent), _) => lent.on_use(store, key),
             (KeySpan::Core, hash) if store.pins().holder_of(hash, key).is_some() => Err(WorkHalt::Locked),
             (KeySpan::Core, _) if store.together().is_outdated(key) => Err(WorkHalt::Error(MOVED.into())),
@@ -213,7 +223,9 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         }
         let is_blind =
             matches!(&self.span, KeySpan::Lent(lent) if !lent.bare.is_empty()) && super::is_blind(spec, args);
-        spec.keys(args).try_for_each(|at| match &self.span {
+        let spares = matches!(&self.span, KeySpan::Lent(lent) if !lent.distant.is_empty()) && spares_value(spec, args);
+        spec.keys(args).try_for_each(|at| match &mut self.span {
+            KeySpan::Lent(lent) if spares && lent.distant.has(args[at]) => lent.count_use(args[at]),
             KeySpan::Lent(lent) if is_blind && lent.bare.contains(args[at]) => Ok(()),
             _ => self.admit_key(args[at]),
         })
@@ -228,8 +240,12 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         out: &mut Vec<u8>,
     ) -> Result<(), WorkHalt> {
         self.admit_keys(spec, args)?;
-        if matches!(self.span, KeySpan::Lent(_)) && spec.key_pattern(args).is_some() {
-            return self.sort_on_lent(spec, args, protocol, out);
+        if let KeySpan::Lent(lent) = &self.span {
+            if spec.key_pattern(args).is_some() {
+                return self.sort_on_lent(spec, args, protocol, out);
+            } else if spec.keys(args).any(|at| lent.distant.has(args[at])) && spares_value(spec, args) {
+                return self.on_distant(spec, args, protocol, out);
+            }
         }
         self.own.command(spec, args, protocol, out);
         Ok(())
@@ -241,12 +257,14 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         is_script: bool,
         work: impl FnOnce(&mut Self) -> Result<T, E>,
     ) -> Result<T, E> {
-        let flushed = if let KeySpan::Lent(lent) = &self.span { lent.flushed } else { 0 };
+        let (flushed, steps) =
+            if let KeySpan::Lent(lent) = &self.span { (lent.flushed, lent.distant.mark()) } else { (0, 0) };
         self.own.begin_attempt(is_script);
         let result = work(self);
         self.own.end_attempt(result.is_ok());
         if let (KeySpan::Lent(lent), Err(_)) = (&mut self.span, &result) {
             lent.flushed = flushed;
+            lent.distant.undo(steps);
         }
         result
     }

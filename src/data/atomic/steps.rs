@@ -34,7 +34,7 @@ pub(crate) fn run(mut reach: WorkReach<'_, '_>) -> Result<WorkResult, WorkHalt> 
         let bytes = result.counted.bytes().max(reply.len());
         budget.count(&mut result.counted, bytes);
     }
-    result.reply = reply;
+    (result.reply, result.used) = (reply, reach.used.take().unwrap_or_default());
     Ok(result)
 }
 

@@ -4,14 +4,19 @@
 //!   work     fields: flags │ packed transaction │ the user's name │ rules │ texts of scripts …
 //!   result   0 reply   │   1 fields: reply, then place and arguments of each deferred command   │   2 (send the texts)
 //!            in a round of works also   3 (it needs further shards)   │   4 (a key is locked)
+//!            from version 9 on also     5 as 1, with a first field: the ticket of its messages; empty if unheard
 //! ```
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
+use gridkv_cluster::spanning::tickets::MessageTicket;
+use gridkv_engine::Millis;
 use gridkv_engine::command::rights::Rights;
-use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Spec};
+use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Property, Spec};
 use gridkv_engine::database::Database;
+use gridkv_engine::hash::KeyHash;
 use gridkv_net::budget::{ClientBudget, Reservation};
 use gridkv_net::request::SessionUser;
 use gridkv_net::request::packed::{MalformedTransaction, Transaction, fields, joined};
@@ -21,7 +26,9 @@ use super::questions::NodeQuestion;
 use super::sources::{KnownScripts, ScriptSource};
 use crate::data::run::{CallSender, Runner, WorkPart};
 use crate::data::terms::ReplyTerms;
+use crate::messages::CoreMessages;
 use crate::messages::monitor::ScriptLines;
+use crate::messages::topics::TopicKind;
 use crate::users::address::{ClientLabel, OF_CLUSTER};
 use crate::users::whole_rules;
 
@@ -40,7 +47,6 @@ pub(crate) struct AtomicWork {
     pub(crate) packed: Vec<u8>,
     pub(crate) is_transaction: bool,
     /// Whether it is a script that no task waits for. It has neither `packed`, `sources` nor its own `client`.
-    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     pub(crate) is_direct: bool,
     pub(crate) protocol: Protocol,
     /// Whether it is a client's, whose memory and work are limited.
@@ -66,6 +72,25 @@ pub(crate) struct DeferredCommand {
     pub(crate) args: Vec<Vec<u8>>,
 }
 
+impl DeferredCommand {
+    /// The kind, the channel and the text of its message, if it publishes one.
+    pub(crate) fn message(&self) -> Option<(TopicKind, &[u8], &[u8])> {
+        let [_, channel, text] = &self.args[..] else { return None };
+        self.spec.has(Property::PUBLISHES).then(|| (TopicKind::of_command(self.spec.name), &channel[..], &text[..]))
+    }
+}
+
+/// When the messages of some work are published.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum MessageTurn {
+    /// At once: it has no key, or the cluster knows no tickets.
+    #[default]
+    Any,
+    /// Never: they had no subscriber at the commit. A later one would get them behind newer ones.
+    Unheard,
+    Ticket(MessageTicket),
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct WorkResult {
     pub(crate) reply: Vec<u8>,
@@ -75,6 +100,30 @@ pub(crate) struct WorkResult {
     pub(crate) shown: ScriptLines,
     /// The last `FLUSHALL` or `FLUSHDB`, for the log.
     pub(crate) flush: Option<&'static Spec>,
+    /// The keys that it has used in one place, if anybody has subscribed to a channel.
+    pub(crate) used: BTreeSet<KeyHash>,
+    pub(crate) turn: MessageTurn,
+}
+
+impl WorkResult {
+    /// Whether any of its messages has a subscriber; `None` if it has no message.
+    pub(crate) fn is_heard(&self, messages: &CoreMessages) -> Option<bool> {
+        let all = self.deferred.iter().filter_map(DeferredCommand::message);
+        all.map(|(kind, channel, _)| messages.receivers(kind, channel) > 0).max()
+    }
+
+    /// Gives its messages their turn, on the core where it has just run.
+    pub(crate) fn take_turn(&mut self, now: Millis, messages: &mut CoreMessages) {
+        let used = std::mem::take(&mut self.used);
+        self.turn = match self.is_heard(messages) {
+            Some(false) => MessageTurn::Unheard,
+            Some(true) if !used.is_empty() => {
+                let name = messages.new_name();
+                MessageTurn::Ticket(MessageTicket { name, after: messages.note_publisher(now, name, used.into_iter()) })
+            }
+            _ => MessageTurn::Any,
+        };
+    }
 }
 
 /// Why work has no result. Nothing of it was done, unless the text says so.
@@ -190,10 +239,15 @@ impl WorkHalt {
 pub(crate) fn write_result(result: Result<WorkResult, WorkHalt>, may_span: bool) -> Result<Vec<u8>, String> {
     match result {
         Ok(WorkResult { reply, deferred, .. }) if deferred.is_empty() => Ok([&[0][..], &reply].concat()),
-        Ok(WorkResult { reply, deferred, .. }) => {
+        Ok(WorkResult { reply, deferred, turn, .. }) => {
             let place = |it: &DeferredCommand| it.at.map_or(Vec::new(), |at| (at as u32).to_le_bytes().to_vec());
             let commands = deferred.iter().flat_map(|it| [place(it), joined(&it.args)]);
-            Ok([vec![1], joined([reply].into_iter().chain(commands))].concat())
+            let (kind, ticket) = match turn {
+                MessageTurn::Any => (1, None),
+                MessageTurn::Unheard => (5, Some(Vec::new())),
+                MessageTurn::Ticket(ticket) => (5, Some(ticket.to_bytes())),
+            };
+            Ok([vec![kind], joined(ticket.into_iter().chain([reply]).chain(commands))].concat())
         }
         Err(WorkHalt::NoSource) => Ok(vec![2]),
         Err(WorkHalt::Beyond(_) | WorkHalt::AllShards(_)) if may_span => Ok(vec![3]),
@@ -205,7 +259,11 @@ pub(crate) fn write_result(result: Result<WorkResult, WorkHalt>, may_span: bool)
 pub(crate) fn read_result(bytes: &[u8]) -> Result<WorkResult, WorkHalt> {
     let result = match bytes {
         [0, reply @ ..] => Some(WorkResult { reply: reply.to_vec(), ..WorkResult::default() }),
-        [1, rest @ ..] => with_deferred(rest),
+        [1, rest @ ..] => fields(rest).and_then(|fields| with_deferred(&fields)),
+        [5, rest @ ..] => fields(rest).and_then(|fields| {
+            let turn = MessageTicket::read(fields.first()?).map_or(MessageTurn::Unheard, MessageTurn::Ticket);
+            Some(WorkResult { turn, ..with_deferred(&fields[1..])? })
+        }),
         [2] => return Err(WorkHalt::NoSource),
         [3] => return Err(WorkHalt::Beyond(Vec::new())),
         [4] => return Err(WorkHalt::Locked),
@@ -214,8 +272,8 @@ pub(crate) fn read_result(bytes: &[u8]) -> Result<WorkResult, WorkHalt> {
     result.ok_or_else(|| WorkHalt::Error("UNKNOWN the reply of another node cannot be read: read to find out".into()))
 }
 
-fn with_deferred(bytes: &[u8]) -> Option<WorkResult> {
-    let [reply, ref commands @ ..] = fields(bytes)?[..] else { return None };
+fn with_deferred(all: &[&[u8]]) -> Option<WorkResult> {
+    let [reply, ref commands @ ..] = all[..] else { return None };
     let mut deferred = Vec::new();
     for [place, args] in commands.as_chunks().0 {
         let args = fields(args).filter(|args| !args.is_empty())?;
@@ -298,5 +356,13 @@ mod tests {
         assert_recorded("work-7.txt", &samples, |bytes, to| to.extend(bytes));
         let halts = [WorkHalt::Beyond(Vec::new()), WorkHalt::Locked].map(|halt| write_result(Err(halt), true).unwrap());
         assert_recorded("work-8.txt", &halts, |bytes, to| to.extend(bytes));
+        let ticket = MessageTicket::read(&[7; 32]).unwrap();
+        let turns = [MessageTurn::Unheard, MessageTurn::Ticket(ticket)].map(|turn| {
+            let result = read_result(&result_with(4, &[b"publish", b"news", b"text"])).unwrap();
+            let bytes = write_result(Ok(WorkResult { turn: turn.clone(), ..result }), true).unwrap();
+            assert_eq!(read_result(&bytes).unwrap().turn, turn);
+            bytes
+        });
+        assert_recorded("work-9.txt", &turns, |bytes, to| to.extend(bytes));
     }
 }

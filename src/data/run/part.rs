@@ -17,12 +17,14 @@ use gridkv_net::resp::Protocol;
 use crate::data::replies::{ReplySink, RespReply};
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Runner, ShardPast, StoreRole, WITHOUT_LOG, whole};
-use crate::data::share::CheckReply;
+use crate::data::share::{CheckReply, MOST_FORESEEN, push_shared};
 use crate::data::terms::ReplyTerms;
 use crate::data::work::{self, TOO_MUCH_WORK};
 
 /// The most bytes of changes and inverses that an attempt holds on one core, if half of the clients' memory is more.
 const MOST_ATTEMPTED: usize = 256 << 20;
+/// A guard keeps at most so many bytes of results that its own transaction has replaced.
+const MOST_REWRITTEN: usize = 8 << 20;
 /// The bytes before the reply to each command of a share.
 const SHARED_HEAD: usize = 12;
 const REPLY_WITHOUT_ROOM: &str = "UNKNOWN the command has run, but its reply exceeds what is left of maxmemory-clients";
@@ -144,7 +146,11 @@ impl<'a> WorkPart<'a> {
             (AtLimit::GoesOn, _) => {}
             (_, Some(why)) => return Err(discarded(&why)),
             (AtLimit::Discarded, _) if whole::writes(spec) => self.at_limit = AtLimit::GoesOn,
-            (AtLimit::Guarded, _) if self.check_undo().is_err() => self.end_transaction(true),
+            (AtLimit::Guarded, _)
+                if self.check_undo().is_err() || self.runner.store.rewritten_bytes() > MOST_REWRITTEN =>
+            {
+                self.end_transaction(true);
+            }
             _ => {}
         }
         Ok(())
@@ -237,7 +243,8 @@ impl<'a> WorkPart<'a> {
         });
     }
 
-    /// Runs the first commands of a share, and undoes them. Returns the bytes of their replies.
+    /// Runs the first commands of a share, and undoes them. Returns the bytes of their replies. `told` gets those
+    /// as [`WorkPart::committed_commands`] gives them, unless they are too long.
     ///
     /// # Errors
     /// The share would meet a limit, and so its transaction must not commit.
@@ -246,6 +253,7 @@ impl<'a> WorkPart<'a> {
         all: Transaction<'_>,
         commands: u64,
         protocol: Protocol,
+        mut told: Option<&mut Vec<u8>>,
     ) -> Result<u64, CheckReply> {
         if commands == 0 {
             return Ok(0);
@@ -256,8 +264,10 @@ impl<'a> WorkPart<'a> {
         self.begin_attempt(false);
         all.any(|spec, args| {
             reply.clear();
-            self.command(spec, args, protocol, &mut reply);
+            let aux = self.command(spec, args, protocol, &mut reply);
             (left, bytes, limit) = (left - 1, bytes + (SHARED_HEAD + reply.len()) as u64, whole::limit_in(&reply));
+            told.take_if(|_| bytes > MOST_FORESEEN as u64).into_iter().for_each(Vec::clear);
+            told.iter_mut().for_each(|told| push_shared(told, aux, &reply));
             left == 0 || limit.is_some()
         });
         let is_too_large = self.runner.store.recorder().attempted_bytes() > MOST_ATTEMPTED;

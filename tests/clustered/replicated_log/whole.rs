@@ -34,6 +34,56 @@ fn pops_beside_long_scripts_wait_and_return_their_jobs() {
 }
 
 #[test]
+fn a_committed_transaction_has_its_true_reply_whichever_node_stands_still() {
+    let cluster = log_cluster(3, &["--together-learning=false", "--cluster-timeout", "300ms"]);
+    let (is_over, done) = (AtomicBool::new(false), AtomicU64::new(0));
+    let round = |client: &mut Client, name: &str| {
+        let lines = ["SADD #:set a b c d", "RPUSH #:list job"].map(|line| line.replace('#', name));
+        let is_filled = lines.iter().all(|line| !ask(client, line).is_error());
+        let lines = ["SPOP #:set", "LPOP #:list", "XADD #:log * a 1", "PEXPIRE #:log 900000", "INCR #:taken"];
+        let reply = multi(client, lines.map(|line| line.replace('#', name)));
+        assert!(!matches!(&reply, Reply::Error(text) if text.contains("is committed")), "{reply:?}");
+        (is_filled && !reply.is_error()).then(|| (name.to_owned(), reply))
+    };
+    let answered: Vec<_> = std::thread::scope(|scope| {
+        let cleanup = RaiseOnDrop(&is_over);
+        let work = |worker: usize| {
+            let (mut client, rounds) =
+                (cluster.nodes[0].connect(), (0..).take_while(|_| !is_over.load(Ordering::Relaxed)));
+            let answered = rounds.filter_map(|n| round(&mut client, &format!("{worker}:{n}")));
+            Vec::from_iter(answered.inspect(|_| _ = done.fetch_add(1, Ordering::Relaxed)))
+        };
+        let workers = Vec::from_iter((0..24).map(|worker| scope.spawn(move || work(worker))));
+        let progress = || {
+            let before = done.load(Ordering::Relaxed);
+            until("workers go on", || (done.load(Ordering::Relaxed) > before + 200).then_some(()));
+        };
+        for frozen in &cluster.nodes[1..] {
+            until_primary(&cluster, 1);
+            progress();
+            frozen.signal(libc::SIGSTOP);
+            progress();
+            frozen.signal(libc::SIGCONT);
+            cluster.until_whole();
+        }
+        drop(cleanup);
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
+    });
+    let client = &mut cluster.nodes[0].connect();
+    for (name, reply) in answered {
+        let [member, job, id, ..] = reply.elements() else { panic!("{reply:?}") };
+        let lines = [
+            format!("SMISMEMBER {name}:set {}", text(member)),
+            format!("SCARD {name}:set"),
+            format!("XDEL {name}:log {}", text(id)),
+        ];
+        let found = lines.map(|line| until("it is served", || Some(ask(client, &line)).filter(|it| !it.is_error())));
+        assert_eq!((text(job), found[0].elements()[0].integer(), found[1].integer()), ("job".into(), 0, 3));
+        assert_eq!(found[2], Reply::Integer(1), "{name}");
+    }
+}
+
+#[test]
 fn a_pop_whose_reply_fits_into_no_message_is_refused_before_it_commits() {
     let cluster = log_cluster(3, &["--maxmemory-clients", "2gb", "--cluster-timeout", "20s"]);
     let (client, element) = (&mut cluster.nodes[0].connect(), "e".repeat(MIB));

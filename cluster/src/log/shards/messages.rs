@@ -166,6 +166,7 @@ impl LogShards {
                 message.taken.end += 1;
             }
             LogSection::Reads { .. }
+            | LogSection::Horizon { .. }
             | LogSection::LeftBehind { .. }
             | LogSection::Await { .. }
             | LogSection::Changed { .. } => {
@@ -218,6 +219,7 @@ impl LogShards {
         let (links, view, shard) = (&mut self.core.links, &self.view, &self.shards[at]);
         match *section {
             LogSection::Reads { hashes } => memory::on_reads(store, hashes),
+            LogSection::Horizon { age } => links[source.link].horizon = Some(now.wall.saturating_sub(age)),
             LogSection::LeftBehind { shards } => links[source.link].disk.on_left_behind(shards),
             LogSection::Await { hash, .. } | LogSection::Changed { hash, .. } if view.shard(hash) != shard.id => {
                 return Err(LogWireError);

@@ -14,6 +14,7 @@
 //! Not here: room on disk (`disk.rs`), the removals (`store/eviction.rs`), and how memory is allocated (the arena).
 
 mod disk;
+mod horizon;
 mod shares;
 mod victims;
 
@@ -97,6 +98,8 @@ pub struct MemoryBudget {
     lent_results: Option<Arc<ResultLimit>>,
     /// Leaderless replicas rely on equal limits, so the pool does not change theirs.
     has_equal_replicas: bool,
+    /// See [`MemoryBudget::take_claim`].
+    has_claimed: bool,
     max_value: usize,
     /// Longest value of a local write; `max_value` at most.
     longest_write: usize,
@@ -133,6 +136,7 @@ impl MemoryBudget {
             pool: None,
             lent_results: None,
             has_equal_replicas: config.keep_tombstones,
+            has_claimed: false,
             max_value: config.max_value,
             longest_write: config.max_value,
             largest_entry: largest_entry(config.max_memory),

@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use super::HEADROOM;
+use crate::Millis;
 use crate::evict::EvictionPolicy;
 use crate::store::pool::{PoolMember, ResultLimit};
 use crate::store::tiers::has_values_to_move;
@@ -45,6 +47,42 @@ impl MemoryBudget {
         if std::mem::replace(&mut self.bounds.pooled, pooled) != pooled {
             self.derive_limits();
         }
+    }
+
+    /// In the place of an eviction, takes room from the other cores if their keys are much older, or it has none to
+    /// evict. Returns whether its limit has risen.
+    pub(in crate::store) fn claim_room(&mut self, entries: &StoredEntries, now: Millis) -> bool {
+        let (used, even, is_primary) =
+            (self.memory_bytes(entries) as i64, self.even_share(), self.bounds.shared.is_some());
+        let (Some(member), Some(limit), Some(tables), false) =
+            (&mut self.pool, self.bounds.pooled, entries.in_memory(), self.is_tiered)
+        else {
+            return false;
+        };
+        // A primary evicts somewhat below its limit, or for that of a replica.
+        let wanted = used + if is_primary { 2 * used / HEADROOM as i64 } else { 0 };
+        let horizon = (self.eviction.horizon.at, self.eviction.horizon.is_bare, now);
+        if is_primary && wanted < limit as i64 || !member.claim(tables, (used, wanted, even), horizon) {
+            return false;
+        }
+        (self.has_claimed, self.eviction.horizon.is_bare) = (true, false);
+        self.draw_on_pool(entries, 0);
+        !is_primary
+    }
+
+    /// Tells the other cores the horizon, after a search that has freed so many bytes.
+    pub(in crate::store) fn after_search(&mut self, freed: usize, now: Millis) {
+        if let Some((member, horizon)) = self.pool.as_mut().zip(self.eviction.horizon.at) {
+            member.evicted = freed as i64;
+            member.tell_horizon(horizon, now);
+        }
+    }
+
+    /// Whether it has taken room from the other cores since the last call. They should have a turn soon.
+    #[inline]
+    #[doc(hidden)]
+    pub fn take_claim(&mut self) -> bool {
+        self.has_claimed && std::mem::take(&mut self.has_claimed)
     }
 
     /// [`MemoryBudget::max_memory`], or what the pool makes of it now.

@@ -1,7 +1,8 @@
 //! Which entries are evicted, and whether eviction has anything to do.
 //!
 //! A hand moves around the buckets of all tables, and the sample is taken from the buckets at the hand. So each entry
-//! is examined as often as any other, however uneven the shards are.
+//! is examined as often as any other, however uneven the shards are. But the hand passes over a shard that is
+//! [crowded](super::horizon) with new keys.
 //!
 //! Shards that have copies on other nodes are left alone, except by the primary of a replicated log: a copy that
 //! dropped an entry would differ from the others. Tombstones are never evicted. Entries that were read from disk may be
@@ -9,6 +10,7 @@
 //!
 //! Not here: which entries of a sample go ([`crate::evict`]), and their removal (`store/eviction.rs`).
 
+use super::horizon::EvictionHorizon;
 use crate::Millis;
 use crate::backend::{TableHand, can_leave};
 use crate::evict::{EvictableEntry, EvictionPolicy, GhostPrints, LEAVING, READS_OF_GHOST, SAMPLE};
@@ -55,6 +57,7 @@ pub(super) struct Eviction {
     wanted: u64,
     chance: u64,
     hand: TableHand,
+    pub(super) horizon: EvictionHorizon,
     ghosts: GhostPrints,
     /// From the last search, kept to reuse their memory.
     sample: Vec<EvictableEntry>,
@@ -139,6 +142,12 @@ impl MemoryBudget {
 
     fn policy_in_force(&self) -> EvictionPolicy {
         if self.is_tiered { EvictionPolicy::AllkeysLfu } else { self.policy }
+    }
+
+    /// When the keys that it evicts were written, if it has looked for any.
+    #[doc(hidden)]
+    pub fn horizon(&self) -> Option<Millis> {
+        self.eviction.horizon.at.filter(|_| self.evicts() && !self.is_tiered)
     }
 
     /// Whether it may evict from any shard.
@@ -296,7 +305,7 @@ impl MemoryBudget {
             (true, true) => (EvictionPolicy::AllkeysLfu, Leaving::CleanValues),
         };
         let (tables, shards) = entries.tables_and_books()?;
-        let Eviction { is_shared, hand, sample, leaving, keys, .. } = &mut self.eviction;
+        let Eviction { is_shared, hand, horizon, sample, leaving, keys, .. } = &mut self.eviction;
         let is_sharded = tables.is_sharded();
         let is_open =
             |table: usize| !is_sharded || (!is_shared[table] && (!policy.is_volatile() || shards[table].expiring > 0));
@@ -305,7 +314,13 @@ impl MemoryBudget {
         };
         // One table for all shards would yield samples of shared ones for ever.
         if (policy.is_volatile() || !is_sharded) && shards.iter().zip(&*is_shared).all(has_none) {
+            horizon.on_nothing(now);
             return None;
+        }
+        let keys_of = |table: usize| if policy.is_volatile() { shards[table].expiring } else { shards[table].live };
+        let has_crowds = is_sharded && policy.counts_reads() && !self.is_tiered;
+        if has_crowds {
+            horizon.begin_sample(hand, (0..shards.len()).filter(|table| !is_shared[*table]).map(keys_of));
         }
         sample.clear();
         let (mut from, mut steps, before) = (*hand, 0, *search);
@@ -323,7 +338,28 @@ impl MemoryBudget {
             steps += 1;
         }
         let aging = policy.choose(sample, now, random, leaving);
-        let (Some(first), Some(last)) = (leaving.first(), leaving.iter().max()) else { return None };
+        let Some(oldest) = leaving.first().map(|first| sample[*first]) else {
+            if *search > 0 {
+                horizon.on_nothing(now);
+            }
+            return None;
+        };
+        // An expired key tells nothing of the others.
+        if !(1..=now).contains(&oldest.expires_at) {
+            let crowd =
+                has_crowds.then(|| [from, *hand].map(|at| keys_of(at.table()) * u64::from(is_open(at.table()))));
+            match crowd.and_then(|[first, last]| horizon.spares_after(first.max(last))) {
+                Some(since) => leaving.retain(|at| sample[*at].written.hlc.millis() <= since),
+                None => horizon.on_victim(now, oldest.written.hlc.millis(), aging > 0),
+            }
+        }
+        let (Some(first), Some(last)) = (leaving.first(), leaving.iter().max()) else {
+            if from.table() == hand.table() {
+                horizon.on_leaving(*hand);
+                *hand = hand.at_next(shards.len());
+            }
+            return Some(Victims { keys: std::mem::take(keys), count: 0, first_expires_at: 0 });
+        };
         let mut at = 0;
         for _ in 0..steps {
             if aging == 0 && at > *last {

@@ -68,6 +68,16 @@ impl LentEntry {
         [LentEntry::new(self.key, LentValue::Absent, Meta::default()), arrival]
     }
 
+    /// The same key with an empty string, as [`Store::lend`] gives it if the value is not needed.
+    pub fn without_value(self) -> LentEntry {
+        LentEntry { value: LentValue::String(Vec::new()), ..self }
+    }
+
+    /// The write that has made it.
+    pub fn version(&self) -> Version {
+        self.meta.version
+    }
+
     /// Whether the key exists.
     pub fn is_present(&self) -> bool {
         !matches!(self.value, LentValue::Absent)

@@ -8,6 +8,7 @@
 //!
 //! Not here: whether a finished result may be stored (`store/limit.rs`).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Growth, NO_ROOM_FOR_RESULT, refusal};
@@ -63,6 +64,9 @@ pub(in crate::store) struct StoredResults {
     used_before: usize,
     /// For what they have replaced.
     room: ResultRoom,
+    /// Their keys, and the bytes of those that were not the first under their key.
+    keys: BTreeSet<KeyHash>,
+    rewritten: usize,
 }
 
 impl Store {
@@ -78,11 +82,19 @@ impl Store {
             self.entries.free_dropped_trees();
         }
         let room = self.result_room();
-        let stored = self.collections.stored.get_or_insert(StoredResults { bytes: 0, used_before: used, room });
+        let first = || StoredResults { bytes: 0, used_before: used, room, keys: BTreeSet::new(), rewritten: 0 };
+        let stored = self.collections.stored.get_or_insert_with(first);
         let replaced = stored.bytes.saturating_sub(used.saturating_sub(stored.used_before));
         stored.room.hold(replaced * (usize::from(has_undo) + usize::from(is_logged)))?;
         stored.bytes += bytes;
+        stored.rewritten += if stored.keys.insert(hash) { 0 } else { bytes };
         Ok(())
+    }
+
+    /// The bytes of the results that the running transaction has stored in the place of its own earlier ones.
+    #[doc(hidden)]
+    pub fn rewritten_bytes(&self) -> usize {
+        self.collections.stored.as_ref().map_or(0, |stored| stored.rewritten)
     }
 
     /// Counts those results no longer. Returns whether there were any.

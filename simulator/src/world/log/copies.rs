@@ -169,6 +169,7 @@ impl World {
             if placement.losses > commits.losses {
                 *commits = Commits { losses: placement.losses, since: placement.term(), ..Commits::default() };
                 self.log.losses.entry(shard).or_insert(self.time);
+                self.log.lists.last_losses.insert(shard, self.time);
             }
         }
         self.options.log.as_ref().is_some_and(|log| log.is_reckless || log.disks.is_some())

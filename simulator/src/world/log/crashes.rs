@@ -184,7 +184,10 @@ impl World {
             return false;
         }
         self.trace.note(self.time, node, None, || format!("has a bad disk: {damage:?}"));
-        let state = &mut self.nodes[node];
+        let (state, may_be_ahead) = (&mut self.nodes[node], old.as_ref().is_some_and(|old| old.may_be_ahead));
+        if may_be_ahead && !matches!(damage, DiskDamage::FlippedBit | DiskDamage::Empty) {
+            self.log.flaws.add(node, 0..self.options.shards, CopyHarm::Old);
+        }
         match (damage, old) {
             (DiskDamage::FlippedBit, _) => {
                 let core = self.random.below(state.files.len() as u64) as usize;
@@ -194,14 +197,8 @@ impl World {
             (DiskDamage::OldDirectory, Some(old)) if has_voters => {
                 (state.files, state.disk.map, state.disk.voter) = (old.files, Some(old.map), old.voter);
                 self.votes.forget(state.id);
-                self.log.flaws.add(node, 0..self.options.shards, CopyHarm::Old);
             }
-            (_, Some(old)) => {
-                state.files = old.files;
-                if old.may_be_ahead {
-                    self.log.flaws.add(node, 0..self.options.shards, CopyHarm::Old);
-                }
-            }
+            (_, Some(old)) => state.files = old.files,
         }
         self.note_bad_disk(node);
         true

@@ -7,7 +7,7 @@
 //! | a kill under an interval, or a crash before a life was noted | if a majority, or after the patience | none |
 //! | a power cut under an interval | the same | the same condition: those of the interval and 0.5 s |
 //! | a bad disk | the same | the same condition: all |
-//! | an old directory, or old data that may show what a later power cut has undone | at once | as for a bad disk |
+//! | old data that may show what a later power cut has undone | at once, one time | as for a bad disk |
 //!
 //! A filling copy is part of such a majority. So is one in a full sync, if a power cut or a bad disk has left no
 //! sound copy.
@@ -83,7 +83,19 @@ impl CopyFlaws {
 
     /// Whether a loss of any shard may take back the answer to a request of this time.
     pub(super) fn may_take_back(&self, time: Range<u64>) -> bool {
-        self.allowed.values().flatten().any(|loss| loss.from <= time.end && time.start <= loss.at)
+        self.may_take_back_in(|_| true, time)
+    }
+
+    /// The same for the shards that are meant.
+    pub(super) fn may_take_back_in(&self, is_meant: impl Fn(u16) -> bool, time: Range<u64>) -> bool {
+        let mut losses = self.allowed.iter().filter(|(shard, _)| is_meant(**shard)).flat_map(|(_, losses)| losses);
+        losses.any(|loss| loss.from <= time.end && time.start <= loss.at)
+    }
+
+    /// An old copy shows the others once what they never had. Afterwards it is merely bad.
+    fn use_up_old(&mut self, shard: u16) {
+        let harms = self.harms.iter_mut().filter(|((_, of), _)| *of == shard).flat_map(|(_, harms)| harms);
+        harms.filter(|(harm, _)| *harm == CopyHarm::Old).for_each(|(harm, _)| *harm = CopyHarm::Bad);
     }
 
     fn since(&self, node: usize, shard: u16, from: u64) -> Vec<CopyHarm> {
@@ -136,6 +148,7 @@ impl World {
                 self.violation.get_or_insert(Violation { rule: Rule::Durability, what, at: self.time, key });
                 self.over = true;
             }
+            self.log.flaws.use_up_old(shard);
             let lost_from = |harm: CopyHarm| match harm {
                 CopyHarm::Cut(at) => Some(at.saturating_sub((disks.interval_ms.unwrap_or(0) + SYNC_SLACK_MS) * MS)),
                 CopyHarm::Bad | CopyHarm::Old => Some(0),

@@ -19,6 +19,7 @@
 //! | `rewinds.rs` | on disk: directories that go back to any moment, and what must hold then |
 //! | `rest.rs` | the checks after healing |
 //! | `tasks.rs` | transactions over several shards |
+//! | `marks.rs` | their keys that expire, are evicted and are flushed |
 //! | `status.rs` | whether the status of each node is true |
 //!
 //! The mode is that of each core, not of the world: a core without a map has no log yet.
@@ -30,6 +31,7 @@ mod crashes;
 mod disks;
 mod full;
 mod losses;
+mod marks;
 mod moves;
 mod operator;
 mod quiet;

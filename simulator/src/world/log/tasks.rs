@@ -14,7 +14,7 @@ use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{self, StepError};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{Keyspace, ShardId};
-use gridkv_judge::lists::{ListAccess, ListOutcome, ListTransaction, check_lists};
+use gridkv_judge::lists::{ListAccess, ListOutcome, ListTransaction, check_lists_after_loss};
 
 use super::{CoreOutput, LogEvent};
 use crate::history::{Rule, Violation};
@@ -26,6 +26,8 @@ use crate::world::{MS, What, World};
 
 /// A calm world has its nodes and its placements by then.
 const CALM_FROM: u64 = 8000 * MS;
+/// For how long after a counted loss the former primary may serve.
+const FORMER_PRIMARY: u64 = 500 * MS;
 
 /// Something happens to a transaction.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +38,8 @@ pub(in crate::world) enum TaskEvent {
     Round,
     /// A node begins an edit of the rules, or the like.
     Errand,
+    /// A node begins a transaction on the marks, or evicts them.
+    Mark,
     /// A task goes on, perhaps after its pause.
     Poll { task: u64, has_paused: bool },
 }
@@ -66,6 +70,10 @@ pub(super) struct ListWorld {
     pub(super) cells: Rc<RefCell<ListCells>>,
     pub(super) layouts: Rc<RefCell<KnownLayouts>>,
     pub(super) errands: ErrandTasks,
+    /// The tasks on marks, some of which have ended.
+    pub(super) mark_tasks: Vec<u64>,
+    /// By shard: when the map has last counted a loss.
+    pub(super) last_losses: BTreeMap<u16, u64>,
     tasks: BTreeMap<u64, Task>,
     begun: u64,
     /// By token: the task that waits for a request, and the place of its result.
@@ -73,6 +81,7 @@ pub(super) struct ListWorld {
     /// The number of the last try of all coordinators.
     tries: u64,
     history: Vec<ListTransaction>,
+    wishes: Vec<ListWish>,
 }
 
 impl std::fmt::Debug for ListWorld {
@@ -101,7 +110,7 @@ impl World {
         self.options.log.as_ref()?.lists.as_ref()
     }
 
-    fn is_calm(&self) -> bool {
+    pub(super) fn is_calm(&self) -> bool {
         self.list_options().is_some_and(|options| options.is_calm) && self.time > CALM_FROM
     }
 
@@ -111,6 +120,8 @@ impl World {
         self.log.lists.cells.borrow_mut().planted = self.planted;
         if self.has_moves() {
             [TaskEvent::Round, TaskEvent::Errand].into_iter().for_each(|what| self.push(MS, event(what)));
+        } else if self.list_options().is_some_and(|options| options.clients > 0) {
+            self.push(MS, event(TaskEvent::Mark));
         }
     }
 
@@ -119,6 +130,7 @@ impl World {
             TaskEvent::Begin => self.begin_transaction(),
             TaskEvent::Round => self.attend_movers(),
             TaskEvent::Errand => self.draw_errand(),
+            TaskEvent::Mark => self.draw_mark_event(),
             TaskEvent::Poll { task, has_paused } => {
                 let Some(&Task { node, ref post, .. }) = self.log.lists.tasks.get(&task) else { return };
                 let post = post.clone();
@@ -161,7 +173,8 @@ impl World {
             call: self.time,
             outcome: ListOutcome::Unknown(appends),
         });
-        let wish = ListWish { id, lists, strays, lag };
+        let wish = ListWish { id, lists, strays, watches: !strays && !only_reads && id.is_multiple_of(3), lag };
+        self.log.lists.wishes.push(wish.clone());
         self.trace.note(self.time, node, None, || format!("begins {wish:?}"));
         let (timeout, planted) = (self.options.timeout_ms, self.planted);
         self.spawn(node, core, Some(place), |host| ListWork::run_to_end(host, wish, timeout, planted));
@@ -240,6 +253,7 @@ impl World {
             lists.tries = post.name.1;
             (std::mem::take(&mut post.requests), post.pause)
         };
+        self.judge_replies(number, &post);
         let mut cores = Vec::new();
         for (shard, form, bytes, place) in requests {
             let (core, token) = (
@@ -266,6 +280,15 @@ impl World {
             self.push(after, event(TaskEvent::Poll { task: number, has_paused: true }));
         }
         cores.into_iter().for_each(|core| self.drain(node, core));
+    }
+
+    /// A client must get the reply of its share from a primary that has served since the try began.
+    fn judge_replies(&mut self, task: u64, post: &RefCell<TaskPost>) {
+        let (map, shards) = (post.borrow().unanswered.0.clone(), std::mem::take(&mut post.borrow_mut().unanswered.1));
+        let (Some(map), Some(place)) = (map, self.log.lists.tasks[&task].place) else { return };
+        if let Some(shard) = shards.iter().find(|it| map.placement(**it).term() == self.newest.placement(**it).term()) {
+            self.violate(Rule::KeptReply, format!("transaction {} has lost the reply of shard {}", place + 1, shard.0));
+        }
     }
 
     fn end_task(&mut self, number: u64, found: ListsFound) {
@@ -310,22 +333,41 @@ impl World {
             .or_else(|| self.move_unrest())
     }
 
-    /// Judges the lists of a world at rest. After a counted loss a transaction may be half applied.
+    /// Whether a counted loss may have taken a part of the transaction with this place in the history, or what it saw.
+    fn is_excused(&self, place: usize) -> bool {
+        let (lists, cells) = (&self.log.lists, self.log.lists.cells.borrow());
+        let (wish, transaction) = (&lists.wishes[place], &lists.history[place]);
+        // A script is answered although a shard has yet to get its share.
+        let end = match transaction.outcome {
+            ListOutcome::Done(end, _) if !wish.strays => end,
+            _ => u64::MAX,
+        };
+        let shard_of = |(list, _): &(usize, bool)| cells.keyspace.shard(cells.keyspace.locate(&cells.keys[*list])).0;
+        let is_used = |shard: u16| self.has_moves() || wish.strays || wish.lists.iter().any(|it| shard_of(it) == shard);
+        // A move takes all earlier appends along. A former primary may serve until it hears of the loss.
+        let (began, end) =
+            (transaction.call.saturating_sub(FORMER_PRIMARY), if self.has_moves() { u64::MAX } else { end });
+        match self.options.disks() {
+            Some(_) => self.log.flaws.may_take_back_in(is_used, began..end),
+            None => lists.last_losses.iter().any(|(shard, at)| is_used(*shard) && began <= *at),
+        }
+    }
+
+    /// Judges the lists of a world at rest. After a counted loss, a transaction that it may concern may be half
+    /// applied. All others must be whole, and all appends in one order.
     pub(super) fn judge_lists(&mut self) -> Option<Violation> {
         self.stats.moves = self.log.lists.layouts.borrow().counts;
-        let shards = self.list_options().filter(|_| self.log.rests)?.shards.clone();
+        self.list_options().filter(|_| self.log.rests)?;
         let entries = self.list_entries()?;
-        let has_lost = match self.has_moves() {
-            true => self.may_have_lost(),
-            false => shards.iter().any(|shard| self.log.losses.contains_key(shard)),
-        };
-        let misplaced = if self.has_moves() { self.judge_moves(&entries) } else { None };
-        if misplaced.is_some() || has_lost {
+        let misplaced = if self.has_moves() { self.judge_moves(&entries) } else { self.judge_marks() };
+        // A loss in a move may leave a list under two names.
+        if misplaced.is_some() || entries.iter().any(|names| names.len() > 1) {
             return misplaced;
         }
         let cells = self.log.lists.cells.borrow();
         let lists = (0..).zip(entries).filter_map(|(list, of)| Some((list, cells.list_of(of.first()?.1)))).collect();
-        let what = check_lists(&self.log.lists.history, &lists).err()?.to_string();
+        let is_excused = |id: u64| self.is_excused(id as usize - 1);
+        let what = check_lists_after_loss(&self.log.lists.history, &lists, is_excused).err()?.to_string();
         Some(Violation { rule: Rule::Serializable, what, at: self.time, key: None })
     }
 }

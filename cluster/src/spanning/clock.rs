@@ -12,17 +12,18 @@ use std::collections::BTreeMap;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
-use crate::data::share::PreparedShare;
-
+/// What a primary tells with a lock.
 #[derive(Clone, Copy, Debug)]
-struct ShardTime {
-    now: Millis,
-    first_end: Millis,
+pub struct ShardTime {
+    /// Its clock.
+    pub now: Millis,
+    /// The first deadline of the keys.
+    pub first_end: Millis,
 }
 
 /// See the file's head.
 #[derive(Debug, Default)]
-pub(super) struct TxnClock {
+pub struct TxnClock {
     latest: Option<Millis>,
     shards: BTreeMap<ShardId, ShardTime>,
     /// The next answers come from shards that were asked again.
@@ -31,8 +32,8 @@ pub(super) struct TxnClock {
 
 impl TxnClock {
     /// Takes the answers to one round of steps.
-    pub(super) fn on_answers(&mut self, answers: impl IntoIterator<Item = (ShardId, PreparedShare)>) {
-        for (shard, PreparedShare { now, first_end, .. }) in answers {
+    pub fn on_answers(&mut self, answers: impl IntoIterator<Item = (ShardId, ShardTime)>) {
+        for (shard, ShardTime { now, first_end }) in answers {
             let known = self.shards.entry(shard).or_insert(ShardTime { now, first_end });
             *known = ShardTime { now, first_end: known.first_end.min(first_end) };
             self.latest = self.latest.max((!self.is_asking).then_some(now));
@@ -40,14 +41,24 @@ impl TxnClock {
     }
 
     /// The shards that must be asked again before the time is known. Call it once after each round.
-    pub(super) fn take_doubts(&mut self) -> Vec<ShardId> {
+    pub fn take_doubts(&mut self) -> Vec<ShardId> {
         let doubts = Vec::from_iter(self.behind().map(|(shard, _)| shard).filter(|_| !self.is_asking));
         self.is_asking = !doubts.is_empty();
         doubts
     }
 
+    /// Some shards are asked again for another reason, so their clocks will not move the time.
+    pub fn ask_again(&mut self) {
+        self.is_asking = true;
+    }
+
+    /// The time, unless a shard in doubt stays behind it.
+    pub fn latest(&self) -> Option<Millis> {
+        self.latest
+    }
+
     /// Whether the next answers come from shards that were asked again.
-    pub(super) fn is_asking(&self) -> bool {
+    pub fn is_asking(&self) -> bool {
         self.is_asking
     }
 
@@ -58,17 +69,17 @@ impl TxnClock {
     }
 
     /// `None` if no shard has told its clock.
-    pub(super) fn time(&self) -> Option<Millis> {
+    pub fn time(&self) -> Option<Millis> {
         self.behind().map(|(_, now)| now).chain(self.latest).min()
     }
 
     /// The first deadline of all locked keys.
-    pub(super) fn first_end(&self) -> Millis {
+    pub fn first_end(&self) -> Millis {
         self.shards.values().map(|it| it.first_end).min().unwrap_or(Millis::MAX)
     }
 
     /// Whether no locked key ends by the latest clock.
-    pub(super) fn is_calm(&self) -> bool {
+    pub fn is_calm(&self) -> bool {
         self.latest.is_none_or(|latest| latest < self.first_end())
     }
 }
@@ -77,8 +88,8 @@ impl TxnClock {
 mod tests {
     use super::*;
 
-    fn told(shard: u16, now: Millis, first_end: Millis) -> (ShardId, PreparedShare) {
-        (ShardId(shard), PreparedShare { now, first_end, ..PreparedShare::default() })
+    fn told(shard: u16, now: Millis, first_end: Millis) -> (ShardId, ShardTime) {
+        (ShardId(shard), ShardTime { now, first_end })
     }
 
     #[test]

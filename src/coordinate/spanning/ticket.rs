@@ -1,0 +1,99 @@
+//! The [ticket](gridkv_cluster::spanning::tickets) of a transaction over several places that publishes messages.
+//!
+//! Each place notes the name while it still has the locks, and tells the names before it with the reply of its share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gridkv_cluster::spanning::step::ShardShare;
+use gridkv_cluster::spanning::tickets::{MessageTicket, TicketName};
+use gridkv_engine::hash::ShardId;
+
+use super::TxnPlaces;
+use crate::data::atomic::{MessageTurn, WorkResult};
+use crate::data::share::{ShareRequest, split_field};
+
+/// See the file's head.
+pub(super) struct SpanningTicket<'a> {
+    places: TxnPlaces<'a>,
+    /// Whether any message has a subscriber; `None` without messages, or if the places know no tickets.
+    is_heard: Option<bool>,
+    /// One for all tries.
+    name: Option<TicketName>,
+    /// The places that were given it in the last try, and the names that they have told.
+    asked: BTreeSet<ShardId>,
+    after: BTreeSet<TicketName>,
+}
+
+impl<'a> SpanningTicket<'a> {
+    pub(super) fn new(places: TxnPlaces<'a>) -> SpanningTicket<'a> {
+        SpanningTicket { places, is_heard: None, name: None, asked: BTreeSet::new(), after: BTreeSet::new() }
+    }
+
+    /// The work publishes a message.
+    pub(super) fn on_message(&mut self, is_heard: bool) {
+        self.is_heard = self.is_heard.max(self.places.prepare().then_some(is_heard));
+    }
+
+    /// Another run of the work may publish others.
+    pub(super) fn forget_messages(&mut self) {
+        self.is_heard = None;
+    }
+
+    pub(super) fn is_needed(&self) -> bool {
+        self.is_heard == Some(true)
+    }
+
+    /// Has the shares of a try note its keys, if that is needed.
+    pub(super) fn add_to<'k>(
+        &mut self,
+        shares: &mut BTreeMap<ShardId, ShardShare<'static>>,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) {
+        self.asked.clear();
+        if !self.is_needed() {
+            return;
+        }
+        let (core, mut hashes) = (self.places.core(), BTreeMap::<ShardId, Vec<u8>>::new());
+        let name = *self.name.get_or_insert_with(|| core.state.borrow_mut().messages.new_name());
+        for hash in keys.map(|key| core.topology.owners.keyspace().locate(key)) {
+            hashes.entry(self.places.of(hash)).or_default().extend(hash.0.to_le_bytes());
+        }
+        for (place, hashes) in hashes {
+            let whole = shares.entry(place).or_default();
+            let share = if let ShardShare::Run(bytes) = whole { &bytes[1..] } else { &[] };
+            *whole = ShardShare::Run(ShareRequest::Publishing { name, hashes: &hashes, share }.to_bytes().into());
+            self.asked.insert(place);
+        }
+    }
+
+    /// Takes the names out of the replies of a commit.
+    pub(super) fn on_replies(&mut self, replies: &mut BTreeMap<ShardId, Vec<u8>>) {
+        for (_, reply) in replies.iter_mut().filter(|(place, _)| self.asked.contains(place)) {
+            let Some((names, rest)) = split_field(reply) else { continue };
+            self.after.extend(TicketName::read_all(names));
+            reply.drain(..reply.len() - rest.len());
+        }
+    }
+
+    /// Gives the result of the work with the messages their turn.
+    pub(super) fn give_to(&mut self, result: Option<&mut WorkResult>) {
+        let Some((result, is_heard)) = result.zip(self.is_heard) else { return };
+        result.turn = match self.name.take_if(|_| is_heard) {
+            Some(name) => MessageTurn::Ticket(MessageTicket { name, after: self.after.iter().copied().collect() }),
+            None => MessageTurn::Unheard,
+        };
+    }
+}
+
+/// Later work may wait for a name whose messages are lost.
+impl Drop for SpanningTicket<'_> {
+    fn drop(&mut self) {
+        let core = self.places.core();
+        if let Some((name, mut state)) = self.name.zip(core.state.try_borrow_mut().ok()) {
+            let ticket = MessageTicket { name, after: self.after.iter().copied().collect() };
+            drop(state.messages.publish_in_turn(&ticket, &[]));
+            drop(state);
+            core.kick();
+        }
+    }
+}

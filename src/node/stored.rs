@@ -1,0 +1,170 @@
+//! The keys in the files of a cluster's nodes, with whole transactions; for `gridkv-node import`.
+//!
+//! A first pass over all files finds the newest copy of each shard, and [where it ends](gridkv_cluster::spanning::cut).
+//! A second reads the chosen shards of one node at a time, and runs the shares that are still open.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use gridkv_cluster::ids::LogPosition;
+use gridkv_cluster::log::LogRecovery;
+use gridkv_cluster::spanning::cut::{LedgerTrail, OpenShare, settle};
+use gridkv_engine::Millis;
+use gridkv_engine::command::CommandContext;
+use gridkv_engine::database::Database;
+use gridkv_engine::disk::{DiskError, StoredItem, StoredNode, read_shards_file};
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::store::{LentEntry, Store, StoreError};
+use gridkv_net::request::packed::Transaction;
+use gridkv_net::resp::Writer;
+
+use crate::clock::random_seed;
+use crate::data::share::ShareRequest;
+
+/// What the files of one node have of a shard.
+#[derive(Clone, Debug, Default)]
+struct StoredCopy {
+    trail: LedgerTrail,
+    /// At the moment; `None` if the copy was not whole, or under no log.
+    position: Option<LogPosition>,
+    changes: u64,
+}
+
+/// See the file's head.
+#[derive(Debug)]
+pub struct StoredCluster {
+    nodes: Vec<StoredNode>,
+    /// For each shard the node with its best copy, and its last turn there.
+    chosen: Vec<(usize, Option<u64>)>,
+    shares: Vec<OpenShare>,
+    /// How many shards have no whole copy in these files; `None` if they are not those of a replicated log.
+    pub incomplete: Option<usize>,
+}
+
+/// The line of its file `shards` that names the cluster of a directory.
+fn cluster_of(dir: &Path) -> Result<Option<String>, DiskError> {
+    Ok(read_shards_file(dir)?
+        .and_then(|text| text.lines().find(|line| line.starts_with("cluster = ")).map(str::to_owned)))
+}
+
+fn copies_in(node: &StoredNode, moment: Millis) -> Result<Vec<StoredCopy>, DiskError> {
+    let shards = node.keyspace().shards.get();
+    let (mut copies, mut logs) = (vec![StoredCopy::default(); shards.into()], LogRecovery::new(0..shards, 0, false, 0));
+    let mut touched = BTreeSet::new();
+    node.replay(|item| {
+        match item {
+            StoredItem::Change(shard, change) => {
+                copies[shard.index()].trail.on_change(&change);
+                touched.insert(shard);
+            }
+            StoredItem::Note(note) => {
+                logs.on_note(note)?;
+                touched.insert(note.shard);
+            }
+            StoredItem::EndOfTurn(turn, time) => {
+                for shard in std::mem::take(&mut touched) {
+                    let copy = &mut copies[shard.index()];
+                    if copy.trail.on_turn(turn, time, moment) {
+                        (copy.position, copy.changes) = (logs.position(shard), copy.changes + 1);
+                    }
+                }
+            }
+        }
+        Ok(())
+    })?;
+    Ok(copies)
+}
+
+impl StoredCluster {
+    /// Looks through some data directories, or through the parts of a backup as of a moment. There is at least one.
+    ///
+    /// # Errors
+    /// [`DiskError`]: one is in use or damaged, its history does not reach the moment, or they do not belong together.
+    pub fn open(dirs: &[&Path], until: Option<Millis>) -> Result<StoredCluster, DiskError> {
+        let (mut nodes, mut best) = (Vec::<StoredNode>::new(), Vec::<(usize, StoredCopy)>::new());
+        for dir in dirs {
+            let links = || std::env::temp_dir().join(format!("gridkv-import-{:016x}", random_seed()));
+            let node = until.map_or_else(|| StoredNode::open(dir), |moment| StoredNode::since(dir, moment, links()))?;
+            let has_other_shards = nodes.first().is_some_and(|first| first.keyspace().shards != node.keyspace().shards);
+            if has_other_shards || cluster_of(dir)? != cluster_of(dirs[0])? {
+                let why = format!("it is not of the same cluster as {}", dirs[0].display());
+                return Err(DiskError::Layout { path: dir.to_path_buf(), why });
+            }
+            let copies = copies_in(&node, until.unwrap_or(Millis::MAX))?;
+            best.resize_with(copies.len(), Default::default);
+            for (known, copy) in best.iter_mut().zip(copies) {
+                if (copy.position, copy.changes) > (known.1.position, known.1.changes) {
+                    *known = (nodes.len(), copy);
+                }
+            }
+            nodes.push(node);
+        }
+        let lacking = best.iter().filter(|(_, copy)| copy.position.is_none()).count();
+        let incomplete = Some(lacking).filter(|_| lacking < best.len());
+        let (owners, mut trails): (Vec<_>, Vec<_>) = best.into_iter().map(|(node, copy)| (node, copy.trail)).unzip();
+        let shares = settle(&mut trails);
+        let chosen = owners.into_iter().zip(trails).map(|(node, trail)| (node, trail.last_turn)).collect();
+        Ok(StoredCluster { nodes, chosen, shares, incomplete })
+    }
+
+    /// Whether a shard is taken from the directory with this index.
+    pub fn is_from(&self, node: usize, shard: u16) -> bool {
+        self.chosen[usize::from(shard)].0 == node
+    }
+
+    /// A store with those shards. Its others mean nothing.
+    ///
+    /// # Errors
+    /// [`DiskError`]: a file is damaged.
+    pub fn read(&self, node: usize) -> Result<Store, DiskError> {
+        let last_turn = |shard| self.chosen[usize::from(shard)].1.filter(|_| self.is_from(node, shard));
+        let mut store = self.nodes[node].read(last_turn)?;
+        for share in self.shares.iter().filter(|share| self.is_from(node, share.shard.0)) {
+            let request = match &share.request {
+                Some(bytes) => bytes.get(1..).and_then(ShareRequest::read),
+                None => Some(ShareRequest::Changes { flushed: u16::MAX, entries: &[] }),
+            };
+            if let Some(Err(error)) = request.map(|request| run(&mut store, share.shard, request, share.locked_at)) {
+                let why = format!("a transaction in shard {} cannot be finished: {error}", share.shard.0);
+                return Err(DiskError::Layout { path: self.nodes[node].dir().to_owned(), why });
+            }
+        }
+        Ok(store)
+    }
+}
+
+/// Does what a primary would.
+fn run(store: &mut Store, shard: ShardId, request: ShareRequest<'_>, now: Millis) -> Result<(), StoreError> {
+    match request {
+        ShareRequest::Publishing { share, .. } => {
+            ShareRequest::read(share).map_or(Ok(()), |share| run(store, shard, share, now))
+        }
+        ShareRequest::CommandsAt { time, packed, protocol, is_limited } => {
+            run(store, shard, ShareRequest::Commands { packed, protocol, is_limited }, time)
+        }
+        ShareRequest::Commands { packed, protocol, .. } => {
+            let mut result = Ok(());
+            Transaction::each_command(packed, |spec, args| {
+                for at in spec.keys(args) {
+                    result = result.clone().and_then(|()| store.bring(store.locate(args[at]), args[at]).map(drop));
+                }
+                let mut reply = Vec::new();
+                let out = &mut Writer::new(protocol, &mut reply);
+                spec.run.into_iter().for_each(|run| run(&mut CommandContext { store, args, now, out, aux: 0 }));
+            });
+            result
+        }
+        ShareRequest::Flush(database) => {
+            run(store, shard, ShareRequest::Changes { flushed: 1 << database.index(), entries: &[] }, now)
+        }
+        ShareRequest::Changes { flushed, entries } => {
+            let is_chosen = |key: &[u8]| flushed >> Database::of(key).0.index() & 1 == 1;
+            if flushed != 0 {
+                store.delete_in(shard, &is_chosen, KeyHash::MIN, (usize::MAX, usize::MAX), now)?;
+            }
+            let mut entries = LentEntry::read_all(entries, store.keyspace(), false).into_iter().flatten();
+            entries.try_for_each(|entry| store.take_over(entry, now))
+        }
+        _ => Ok(()),
+    }
+}
