@@ -17,6 +17,10 @@ use crate::work::STEP_BYTES;
 pub const TOO_MANY_STEPS: &str = "ERR this command, with those before it in its transaction, would work on more than 8 \
      million elements while other clients wait; it has changed nothing: send it without MULTI, or ask for less";
 
+/// The error of an `LCS` whose table would be too large.
+#[doc(hidden)]
+pub const LCS_TOO_LONG: &str = "ERR String too long for LCS: the lengths' product is limited to 16777216";
+
 /// Writes the next part of a reply, a hundred elements or so. Returns whether there is more.
 pub(crate) type ReplyParts = Box<dyn FnMut(&mut dyn Reply) -> bool + Send>;
 

@@ -261,14 +261,7 @@ impl Directory {
     }
 
     fn read_map(&self) -> Option<Map> {
-        let path = self.path.join(MAP);
-        let map = match read_bounded(&path, MAP_HEADER + MAX_VALUE) {
-            Ok(bytes) => decode_map(&bytes),
-            Err(error) if error.kind() == ErrorKind::NotFound => return None,
-            Err(error) => Err(error.to_string()),
-        };
-        let warn = |why: &String| tracing::warn!(path = %path.display(), why, "the saved map is ignored");
-        map.inspect_err(warn).ok()
+        map_in(&self.path)
     }
 
     fn write_map(&mut self, map: &[u8]) -> io::Result<()> {
@@ -479,6 +472,18 @@ fn parse_identity(text: &str) -> Option<StoredIdentity> {
 /// highest: it must still be able to start there.
 fn version_of_vote(voter: &AcceptorState) -> u16 {
     voter.accepted.as_ref().map_or(LEADERLESS_VERSION, |(_, value)| Map::version_of(value).min(HIGHEST_VERSION))
+}
+
+/// The map that a node has saved in its directory.
+pub(crate) fn map_in(dir: &Path) -> Option<Map> {
+    let path = dir.join(MAP);
+    let map = match read_bounded(&path, MAP_HEADER + MAX_VALUE) {
+        Ok(bytes) => decode_map(&bytes),
+        Err(error) if error.kind() == ErrorKind::NotFound => return None,
+        Err(error) => Err(error.to_string()),
+    };
+    let warn = |why: &String| tracing::warn!(path = %path.display(), why, "the saved map is ignored");
+    map.inspect_err(warn).ok()
 }
 
 fn decode_map(bytes: &[u8]) -> Result<Map, String> {

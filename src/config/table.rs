@@ -294,7 +294,7 @@ pub static SETTINGS: &[Setting] = &[
         name: "refuse_parts",
         group: DATA,
         at: Running("refuse-parts", |c| YesNo(&mut c.limits.refuse_parts)),
-        help: "Refuse a transaction, an MSET or a flush that cannot be atomic, instead of running it in parts",
+        help: "Refuse a request that is too large to be atomic, instead of running it in parts",
         more: "See [TRANSACTIONS](TRANSACTIONS.md#transactions-in-parts).",
     },
     Setting {

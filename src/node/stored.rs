@@ -4,11 +4,12 @@
 //! A second reads the chosen shards of one node at a time, and runs the shares that are still open.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use gridkv_cluster::ids::LogPosition;
 use gridkv_cluster::log::LogRecovery;
-use gridkv_cluster::spanning::cut::{LedgerTrail, OpenShare, settle};
+use gridkv_cluster::spanning::cut::{LedgerTrail, OpenShare, WINDOW_MS, settle};
 use gridkv_engine::Millis;
 use gridkv_engine::command::CommandContext;
 use gridkv_engine::database::Database;
@@ -19,6 +20,7 @@ use gridkv_net::request::packed::Transaction;
 use gridkv_net::resp::Writer;
 
 use crate::clock::random_seed;
+use crate::cluster::directory::map_in;
 use crate::data::share::ShareRequest;
 
 /// What the files of one node have of a shard.
@@ -41,10 +43,10 @@ pub struct StoredCluster {
     pub incomplete: Option<usize>,
 }
 
-/// The line of its file `shards` that names the cluster of a directory.
-fn cluster_of(dir: &Path) -> Result<Option<String>, DiskError> {
+/// The rest of a line in the file `shards` of a directory.
+fn field_of(dir: &Path, start: &str) -> Result<Option<String>, DiskError> {
     Ok(read_shards_file(dir)?
-        .and_then(|text| text.lines().find(|line| line.starts_with("cluster = ")).map(str::to_owned)))
+        .and_then(|text| text.lines().find_map(|line| line.strip_prefix(start).map(str::to_owned))))
 }
 
 fn copies_in(node: &StoredNode, moment: Millis) -> Result<Vec<StoredCopy>, DiskError> {
@@ -84,9 +86,14 @@ impl StoredCluster {
         let (mut nodes, mut best) = (Vec::<StoredNode>::new(), Vec::<(usize, StoredCopy)>::new());
         for dir in dirs {
             let links = || std::env::temp_dir().join(format!("gridkv-import-{:016x}", random_seed()));
-            let node = until.map_or_else(|| StoredNode::open(dir), |moment| StoredNode::since(dir, moment, links()))?;
+            // A snapshot no longer shows which transactions have ended shortly before it.
+            let since = |moment: Millis| {
+                let earlier = StoredNode::since(dir, moment.saturating_sub(WINDOW_MS), links());
+                earlier.or_else(|_| StoredNode::since(dir, moment, links()))
+            };
+            let node = until.map_or_else(|| StoredNode::open(dir), since)?;
             let has_other_shards = nodes.first().is_some_and(|first| first.keyspace().shards != node.keyspace().shards);
-            if has_other_shards || cluster_of(dir)? != cluster_of(dirs[0])? {
+            if has_other_shards || field_of(dir, "cluster = ")? != field_of(dirs[0], "cluster = ")? {
                 let why = format!("it is not of the same cluster as {}", dirs[0].display());
                 return Err(DiskError::Layout { path: dir.to_path_buf(), why });
             }
@@ -105,6 +112,16 @@ impl StoredCluster {
         let shares = settle(&mut trails);
         let chosen = owners.into_iter().zip(trails).map(|(node, trail)| (node, trail.last_turn)).collect();
         Ok(StoredCluster { nodes, chosen, shares, incomplete })
+    }
+
+    /// The addresses of the nodes that have copies by the newest map, and no directory here. `None` without a map.
+    pub fn absent_nodes(&self) -> Option<Vec<SocketAddr>> {
+        let dirs = || self.nodes.iter().map(StoredNode::dir);
+        let map = dirs().flat_map(|dir| dir.ancestors().take(2).find_map(map_in)).max_by_key(|map| map.epoch)?;
+        let here = BTreeSet::from_iter(dirs().filter_map(|dir| field_of(dir, "node = ").ok().flatten()));
+        let holders = map.holders().into_iter().filter_map(|no| map.member(no));
+        let absent = holders.filter(|it| !here.contains(&it.about.id.to_string())).map(|it| it.about.peer);
+        Some(BTreeSet::from_iter(absent).into_iter().collect())
     }
 
     /// Whether a shard is taken from the directory with this index.

@@ -187,6 +187,10 @@ fn an_import_of_a_moment_or_of_the_directories_of_killed_nodes_has_whole_transac
     let into = Node::with_cores(1);
     assert!(succeeds(&["import", &new, "--into", &into.resp.to_string()]).contains("only a part of a transaction"));
     assert!(fails(&["import", &new, "--until", &moments[0]]).contains("restore BACKUP NEW"));
+    let folders = fs::read_dir(&directories).unwrap().map(|entry| entry.unwrap().path());
+    fs::remove_dir_all(folders.into_iter().find(|folder| folder.join("map").exists()).unwrap()).unwrap();
+    let said = succeeds(&["import", &directories, "--into", &into.resp.to_string()]);
+    assert!(said.contains("has no directory of 127.") && !said.contains(", 127."), "{said}");
 }
 
 #[test]

@@ -90,8 +90,10 @@ fn takes_long_requests(client: &mut Client, tag: usize) {
         assert!(text(&ask(client, &read)) == long, "{read}");
     }
     let other = long.to_uppercase();
-    assert!(text(&call(client, &format!("GETSET v{tag} $"), &other)) == long);
-    assert!(text(&call(client, &format!("SET v{tag} $ GET"), &long)) == other);
+    for (line, new, old) in [("GETSET v{} $", &other, &long), ("SET v{} $ GET", &long, &other)] {
+        let found = text(&call(client, &line.replace("{}", &tag.to_string()), new));
+        assert!(found == *old, "{line}: {found:.200}");
+    }
 }
 
 #[test]

@@ -36,6 +36,22 @@ fn refused(error: DiskError) -> Refusal {
     }
 }
 
+/// Empty if the directories of all nodes are there.
+fn warning_of_absent(cluster: &StoredCluster, import: &Import) -> String {
+    let why = match cluster.absent_nodes().as_deref() {
+        Some([]) => return String::new(),
+        Some(absent) => {
+            format!("no directory of {}", Vec::from_iter(absent.iter().map(ToString::to_string)).join(", "))
+        }
+        None => "no file `map`, which tells whether a node is missing".into(),
+    };
+    format!(
+        "warning: {} has {why}, so keys may be missing or have old values; copy the whole --dir of each node directly \
+         into that folder, and import it again\n",
+        import.file
+    )
+}
+
 /// Sends the newest copy of each shard, as of a moment if there is one.
 pub(super) fn run(import: &Import, dirs: &[PathBuf], until: Option<Millis>) -> Result<String, Refusal> {
     let (dirs, began) = (Vec::from_iter(dirs.iter().map(PathBuf::as_path)), Instant::now());
@@ -63,6 +79,9 @@ pub(super) fn run(import: &Import, dirs: &[PathBuf], until: Option<Millis>) -> R
         text += &format!(
             "warning: {shards} shards have no whole copy here, so keys and parts of transactions are missing\n"
         );
+    }
+    if until.is_none() {
+        text += &warning_of_absent(&cluster, import);
     }
     if until.is_some() && counts.strings + counts.collections == 0 {
         text += "warning: there was no key at that moment; --until is in UTC\n";

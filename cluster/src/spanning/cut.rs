@@ -27,7 +27,7 @@ use super::step::{ShardShare, TxnTry, take_u64};
 use super::table::{HOLDER, OUTCOME, TryField};
 
 /// How far the clocks of two nodes may differ. A node is quarantined long before.
-const WINDOW_MS: Millis = 10_000;
+pub const WINDOW_MS: Millis = 10_000;
 
 #[derive(Clone, Debug)]
 enum LedgerEdit {

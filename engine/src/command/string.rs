@@ -452,9 +452,7 @@ pub(super) fn lcs(ctx: &mut CommandContext<'_>) {
             return Err(CommandFailure::Text("ERR If you want both the length and indexes, please just use IDX."));
         }
         if left_len.saturating_mul(right_len) > MAX_LCS_CELLS {
-            return Err(CommandFailure::Text(
-                "ERR String too long for LCS: the lengths' product is limited to 16777216",
-            ));
+            return Err(CommandFailure::Text(crate::reply::LCS_TOO_LONG));
         }
         let mut copy = |key: &[u8]| {
             let entry = ctx.store.peek(ctx.store.locate(key), key, ctx.now).filter(|_| left_len * right_len > 0);

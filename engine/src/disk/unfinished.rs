@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::backup::make_empty;
-use super::{DiskError, sync_directory, write_whole};
+use super::{DiskError, sync_directory};
 
 const UNFINISHED_FILE: &str = "unfinished";
 const WHY: &str = "`restore` or `salvage` has not finished making it; remove it, and run that command again";
@@ -21,7 +21,10 @@ impl<'a> UnfinishedDirectory<'a> {
     /// [`DiskError`]: it is not empty, or cannot be written.
     pub(super) fn begin(dir: &'a Path) -> Result<UnfinishedDirectory<'a>, DiskError> {
         make_empty(dir)?;
-        write_whole(&dir.join(UNFINISHED_FILE), WHY).map(|()| UnfinishedDirectory(dir))
+        // Its name is all that counts, so it gets no other one first.
+        let mark = dir.join(UNFINISHED_FILE);
+        fs::write(&mark, WHY).and_then(|()| sync_directory(dir)).map_err(DiskError::io("writing", &mark))?;
+        Ok(UnfinishedDirectory(dir))
     }
 
     /// Lets nodes start in it.

@@ -29,6 +29,9 @@ pub(super) struct WatchedAbsences {
     halves: [NumberMap<KeyHash, AbsentKey>; 2],
     /// Of the newer half.
     bytes: usize,
+    /// What the open attempts have replaced in `removed`, and where each of them begins in that.
+    replaced: Vec<(KeyHash, Hlc)>,
+    attempts: Vec<usize>,
 }
 
 impl WatchedAbsences {
@@ -38,7 +41,28 @@ impl WatchedAbsences {
 
     #[inline(never)]
     pub(super) fn on_removal(&mut self, hash: KeyHash, version: Hlc) {
-        self.get(hash).into_iter().for_each(|known| known.removed = known.removed.max(version));
+        let Some(known) = self.get(hash) else { return };
+        let before = known.removed;
+        known.removed = before.max(version);
+        if !self.attempts.is_empty() {
+            self.replaced.push((hash, before));
+        }
+    }
+
+    pub(super) fn begin_attempt(&mut self) {
+        self.attempts.push(self.replaced.len());
+    }
+
+    /// Call it after the undo, whose own removals do not count either.
+    pub(super) fn end_attempt(&mut self, is_kept: bool) {
+        let Some(first) = self.attempts.pop() else { return };
+        if !is_kept {
+            for (hash, before) in self.replaced.split_off(first).into_iter().rev() {
+                self.get(hash).into_iter().for_each(|known| known.removed = before);
+            }
+        } else if self.attempts.is_empty() {
+            self.replaced = Vec::new();
+        }
     }
 }
 
@@ -99,6 +123,21 @@ mod tests {
                 _ => {}
             }
             assert!(!store.has_stayed_absent(hash, b"k", watched), "{end}");
+        }
+    }
+
+    #[test]
+    fn what_an_undone_attempt_has_created_and_deleted_does_not_count() {
+        for (deletes, is_kept) in [(false, false), (true, false), (true, true)] {
+            let mut store = plain();
+            let hash = store.locate(b"k");
+            let watched = store.watch_absent(hash, b"k");
+            (0..2).for_each(|_| store.begin_attempt(1));
+            store.attempt_on(hash);
+            store.put("k", "v", 0, 1);
+            assert!(!deletes || store.del("k", 1));
+            [true, is_kept].into_iter().for_each(|is_kept| store.end_attempt(is_kept).unwrap());
+            assert_eq!(store.has_stayed_absent(hash, b"k", watched), !is_kept);
         }
     }
 

@@ -92,7 +92,7 @@ impl Store {
             }
             for (hash, key, live) in found.drain(..) {
                 // No key expires under a lock, which is then that of the flush.
-                if live || self.pins.holder(hash).is_some() {
+                if live || self.pins.holder_of(hash, &key).is_some() {
                     self.bury(shard, hash, &key, now)?;
                 } else {
                     self.expire(shard, hash, &key, now)?;
@@ -140,7 +140,7 @@ impl Store {
             }
             deleted += key.len() + value_len;
             keys += u64::from(live);
-            if live || self.is_locked(hash) {
+            if live || self.is_locked(hash, &key) {
                 self.bury(shard, hash, &key, now)?;
             } else {
                 self.expire(shard, hash, &key, now)?;

@@ -63,7 +63,9 @@ impl Store {
             if self.memory_bytes() < least {
                 break;
             }
-            if self.budget.has_owed_room(&self.entries) || !self.free_some(None, &mut search, now) {
+            if self.budget.has_owed_room(&self.entries)
+                || !self.free_some((None, self.budget.owed_room()), &mut search, now)
+            {
                 if search == 0 && round > 0 {
                     // The tables are sparse, not empty: the next slice goes on.
                     return true;
@@ -84,7 +86,7 @@ impl Store {
         let (before, mut search) = (self.budget.used_bytes(&self.entries), SEARCH_OF_WRITE);
         // One sample less than a write may take: the last one is taken below.
         for _ in 1..if self.budget.is_eviction_held() { 0 } else { VICTIMS_OF_WRITE / LEAVING } {
-            if self.budget.has_room(&self.entries, takes) || !self.free_some(written, &mut search, now) {
+            if self.budget.has_room(&self.entries, takes) || !self.free_some((written, takes), &mut search, now) {
                 break;
             }
         }
@@ -115,7 +117,7 @@ impl Store {
         while !self.budget.fits_headroom(&self.entries, takes)
             && before.saturating_sub(self.budget.used_bytes(&self.entries)) as u64 <= takes
         {
-            if samples == 0 || !self.free_some(None, &mut search, now) {
+            if samples == 0 || !self.free_some((None, takes), &mut search, now) {
                 return false;
             }
             samples -= 1;
@@ -158,12 +160,13 @@ impl Store {
         self.budget.fits_headroom(&self.entries, takes)
     }
 
-    /// Evicts a few entries, moves some if that frees memory, or has other cores evict. False if none of that helps.
-    fn free_some(&mut self, spared: Option<KeyHash>, search: &mut usize, now: Millis) -> bool {
+    /// Evicts a few entries, moves some if that frees memory, or has other cores evict for a write that `takes` so many
+    /// bytes. False if none of that helps.
+    fn free_some(&mut self, (spared, takes): (Option<KeyHash>, u64), search: &mut usize, now: Millis) -> bool {
         self.entries.free_idle()
-            || self.budget.claim_room(&self.entries, now)
+            || self.budget.claim_room(&self.entries, takes, now)
             || self.evict_some(spared, search, now)
-            || self.budget.claim_room(&self.entries, now)
+            || self.budget.claim_room(&self.entries, takes, now)
     }
 
     /// Evicts the victims of one sample. False if there are none, or if one could not go.
@@ -180,7 +183,7 @@ impl Store {
             }
             let hash = self.locate(key);
             let shard = self.entries.shard_of(hash);
-            if spared == Some(hash) || self.budget.spares(shard) || self.is_locked(hash) {
+            if spared == Some(hash) || self.budget.spares(shard) || self.is_locked(hash, key) {
                 continue;
             }
             gone &= match have_expired && self.recorder.role(shard) != ShardRole::Closed {

@@ -100,7 +100,7 @@ impl Store {
     /// Removes an expired entry. Where tombstones are kept, it becomes one under its own version, as on all other
     /// replicas.
     pub(super) fn expire(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], now: Millis) -> Result<(), StoreError> {
-        if self.is_locked(hash) {
+        if self.is_locked(hash, key) {
             return Err(StoreError::locked());
         } else if !self.config.keep_tombstones {
             self.bury_as(RemovalCause::Expired, shard, hash, key, now)?;

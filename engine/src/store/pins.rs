@@ -51,7 +51,24 @@ impl Store {
 
     /// Whether a transaction has locked a key, in either way.
     #[inline]
-    pub fn is_locked(&mut self, hash: KeyHash) -> bool {
-        self.pins.holder(hash).is_some() || self.lock_of(hash).is_some()
+    pub fn is_locked(&mut self, hash: KeyHash, key: &[u8]) -> bool {
+        self.pins.holder_of(hash, key).is_some() || self.lock_of(hash).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::testing::*;
+
+    #[test]
+    fn a_lock_of_one_database_lets_the_keys_of_others_expire() {
+        let mut store = plain();
+        store.put("k", "v", 5, 1);
+        let hash = store.locate(b"k");
+        store.pins_mut().whole = Some(1);
+        assert!(store.remove_expired(hash, b"k", 9).is_err());
+        store.pins_mut().only = Database::new(1);
+        assert_eq!((store.remove_expired(hash, b"k", 9), store.len()), (Ok(0), 0));
     }
 }

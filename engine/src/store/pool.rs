@@ -29,6 +29,8 @@ const RESERVE: i64 = 16;
 /// Claims wait while the pool is exceeded by this part, as a divisor; and if the others may have nothing to evict.
 const CLAIMED_AHEAD: i64 = 32;
 const CLAIMED_BLINDLY: i64 = 128;
+/// The same for a core that wants no more than its even share.
+const CLAIMED_BACK: i64 = 16;
 /// A core tells a change of its horizon from this part of its age on.
 const HORIZON_PART: u64 = 32;
 
@@ -163,8 +165,10 @@ impl PoolMember {
             (even * self.cores, LONGEST_STEP.min(even / STEP_PART), is_much_older(others, horizon, now));
         let excess = self.pool.all.load(Relaxed) - self.told.all + used - total;
         let own = PoolUse { all: used, trees: tables.large.bytes as i64 };
+        let (ahead, blindly) =
+            if wanted <= even { (CLAIMED_BACK, CLAIMED_BACK) } else { (CLAIMED_AHEAD, CLAIMED_BLINDLY) };
         let change = match () {
-            () if is_newer && excess < total / CLAIMED_AHEAD || is_bare && excess < total / CLAIMED_BLINDLY => {
+            () if used < total && (is_newer && excess < total / ahead || is_bare && excess < total / blindly) => {
                 // Its own part of a claim comes out of its share again.
                 (step + (wanted - self.fair_share(own, total)).max(0)) * self.cores / (self.cores - 1)
             }
@@ -254,6 +258,25 @@ mod tests {
         cores[0].delete(cores[0].locate(b"list"), b"list", 1).unwrap();
         cores[0].attend_pool();
         assert!((0..5000).all(|number| set(&mut cores[1], number)));
+    }
+
+    #[test]
+    fn a_core_whose_share_was_claimed_gets_it_back_for_a_large_value() {
+        let mut cores = cores(EvictionPolicy::AllkeysLru);
+        for number in 0..30_000 {
+            let (key, now) = (number.to_string(), 1000 + number);
+            cores[0].set(cores[0].locate(key.as_bytes()), key.as_bytes(), &[0; 1000], 0, now).unwrap();
+            for core in &mut cores {
+                core.attend_pool();
+                while core.evict(now, 512) {}
+            }
+        }
+        assert!(cores[0].memory_bytes() > 7 * MIB);
+        let hash = cores[1].locate(b"large");
+        assert!(cores[1].set(hash, b"large", &vec![0; MIB / 2], 0, 31_000).is_ok());
+        (0..2).for_each(|_| turn(&mut cores));
+        assert!(cores[1].exists(hash, b"large", 31_000));
+        assert!(cores.iter().map(Store::memory_bytes).sum::<usize>() < 8 * MIB + MIB / 2);
     }
 
     #[test]

@@ -83,6 +83,7 @@ impl Store {
         self.settle(now);
         self.recorder.begin_attempt();
         self.observers.begin_attempt();
+        self.absent.iter_mut().for_each(|absent| absent.begin_attempt());
     }
 
     /// Lets all attempts cover this key.
@@ -103,6 +104,7 @@ impl Store {
             result = result.and(self.roll_back_to(shard, changes, redo));
         }
         self.observers.end_attempt(is_kept);
+        self.absent.iter_mut().for_each(|absent| absent.end_attempt(is_kept));
         self.recorder.close_attempt(&mut self.entries, attempt);
         result
     }

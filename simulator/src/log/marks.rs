@@ -23,7 +23,7 @@ use gridkv_engine::hash::{Keyspace, ShardId};
 use crate::random::Random;
 
 /// No other request begins so.
-const MARK: [u8; 8] = [252; 8];
+const MARK: [u8; 8] = [250; 8];
 /// The deadline of a mark that no clock reaches.
 pub const FAR: Millis = 1 << 46;
 

@@ -12,10 +12,9 @@ use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::StoreError;
-use gridkv_net::request::NOT_IN_PARTS;
 use gridkv_net::request::packed::Packer;
 
-use super::{CoreTransaction, ShardHost, TxnPlaces, UNKNOWN, transact};
+use super::{CoreTransaction, LATE, ShardHost, TxnPlaces, UNKNOWN, transact};
 use crate::clock::random_seed;
 use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, spawn_counted};
@@ -29,6 +28,11 @@ const MOST_KEYS: u64 = 4096;
 const MOST_AT_ONCE: u64 = 16_384;
 const SLICE: usize = 500;
 
+const TOO_MIXED: &str = "ERR this flush cannot run as one step, and refuse-parts is set; nothing was done: a shard of \
+    more than 4096 keys has other databases, too; delete the keys with SCAN and DEL";
+const NO_ROOM: &str = "ERR this flush cannot run as one step, and refuse-parts is set; nothing was done: the disks of a \
+    shard are full; send CONFIG SET refuse-parts no first";
+
 struct ShardFlushes {
     database: Option<Database>,
     shards: u16,
@@ -38,10 +42,13 @@ struct ShardFlushes {
 pub(crate) async fn flush(core: &CoreRc, database: Option<Database>, level: Level) -> Option<Result<(), &'static str>> {
     let owners = Some(&core.topology.owners).filter(|owners| owners.spans() && !owners.together.is_loose())?;
     let mut flushes = ShardFlushes { database, shards: owners.keyspace().shards.get() };
+    let refuses_parts = core.state.borrow().settings.config.limits.refuse_parts;
     match transact(core, ShardHost::new(core, level, TxnTry::ANY_LAYOUT), Default::default(), &mut flushes).await.0 {
         TxnEnd::Committed(_) => Some(Ok(())),
         TxnEnd::Unknown | TxnEnd::Incomplete(_) => Some(Err(UNKNOWN)),
-        _ if core.state.borrow().settings.config.limits.refuse_parts => Some(Err(NOT_IN_PARTS)),
+        TxnEnd::Over if refuses_parts => Some(Err(TOO_MIXED)),
+        TxnEnd::NoRoom(_) if refuses_parts => Some(Err(NO_ROOM)),
+        _ if refuses_parts => Some(Err(LATE)),
         _ => {
             core.state.borrow_mut().note_parts(&"a flush");
             None
@@ -83,7 +90,10 @@ pub(crate) async fn flush_cores(core: &CoreRc, database: Option<Database>) -> Op
     let mut work = CoreFlushes { places: TxnPlaces::Cores(&cores), database };
     match (TxnCoordinator::new(&cores, 1, Planted::default()).run(&mut work).await, cores.take_error()) {
         (TxnEnd::Committed(_), _) => Some(Ok(())),
-        (TxnEnd::Over, _) => None,
+        (TxnEnd::Over, _) => {
+            core.state.borrow_mut().note_parts(&"a flush");
+            None
+        }
         (_, why) => Some(Err(why.unwrap_or_else(|| CORE_LOST.into()))),
     }
 }
@@ -129,7 +139,7 @@ impl TxnWork for CoreFlushes<'_> {
     }
 }
 
-/// Deletes the keys of a database on a core that is locked whole. Requests for other databases go on meanwhile.
+/// Deletes the keys of a database on a core that is locked whole. Requests for keys of other databases go on meanwhile.
 async fn in_slices(core: &CoreRc, database: Database) -> Result<(), StoreError> {
     core.state.borrow_mut().store.pins_mut().only = Some(database);
     let (until, mut next) = (core.state.borrow().store.entries().last_hlc(), Some(KeyHash::MIN));

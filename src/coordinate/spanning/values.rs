@@ -333,7 +333,7 @@ impl<'a> LentWork<'a> {
             self.clock.on_answers(prepared.filter(|_| !is_alone).map(|told| (shard, told.time())));
         }
         if counts_names {
-            self.names = names;
+            self.names = self.names.max(names);
         }
         self.clock.take_doubts()
     }

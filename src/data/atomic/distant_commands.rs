@@ -8,6 +8,7 @@
 //! | it needs no value, such as `DEL` | nothing: the empty string in the scratch store will do |
 //! | any other, such as `RENAME` or `SINTER` | a reason to fetch the value |
 
+use gridkv_engine::command::blocking::BlockingCommand;
 use gridkv_engine::command::{self, Flags, Property, Spec};
 use gridkv_engine::reply::Reply;
 use gridkv_net::resp::{Protocol, Writer};
@@ -33,12 +34,14 @@ fn for_key<'a>(spec: &Spec, args: &[&'a [u8]], key: &'a [u8]) -> Vec<&'a [u8]> {
     alone
 }
 
-/// The commands that ask for the length of a move's target, take its element, and put it there. `None` for wrong ends.
-fn parts_of_move(spec: &Spec, args: &[&[u8]]) -> Option<[&'static str; 3]> {
+/// The commands that ask for the length of a move's target, take its element, and put it there. `None` for wrong
+/// arguments.
+fn parts_of_move(spec: &'static Spec, args: &[&[u8]]) -> Option<[&'static str; 3]> {
     let by_end = |word: &[u8], [left, right]: [&'static str; 2]| {
         word.eq_ignore_ascii_case(b"left").then_some(left).or(word.eq_ignore_ascii_case(b"right").then_some(right))
     };
     match args {
+        _ if spec.flags.contains(Flags::BLOCKING) && BlockingCommand::parse(spec, args, 0).is_err() => None,
         _ if spec.group == "set" => Some(["scard", "srem", "sadd"]),
         [_, _, _, from, to, ..] => Some(["llen", by_end(from, ["lpop", "rpop"])?, by_end(to, ["lpush", "rpush"])?]),
         _ => Some(["llen", "rpop", "lpush"]),

@@ -10,8 +10,8 @@ use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_engine::uses::UseSample;
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Urgency};
-use gridkv_net::request::CallEnd;
 use gridkv_net::request::packed::{Transaction, WatchedState, discarded};
+use gridkv_net::request::{CallEnd, NOT_IN_PARTS};
 use gridkv_net::resp::Protocol;
 
 use crate::data::replies::{ReplySink, RespReply};
@@ -38,12 +38,14 @@ pub(crate) type OwnPatternReader<'a> =
 /// What becomes of the running transaction if a command meets a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AtLimit {
-    /// That command fails alone: the transaction writes nothing, or cannot be undone any more.
+    /// That command fails alone: the transaction writes nothing.
     GoesOn,
     /// It is discarded, because it has not written yet.
     Discarded,
     /// It is undone by an attempt of its own, which is given up if it grows too large.
     Guarded,
+    /// That attempt was given up. It stops, because later commands may rely on this one.
+    Stops,
     /// It is undone by an attempt of the caller.
     Undone,
 }
@@ -59,6 +61,8 @@ pub(crate) struct WorkPart<'a> {
     /// How many were open when that of the running script began.
     script_attempt: Option<u8>,
     at_limit: AtLimit,
+    /// The open attempt is a rehearsal, which ends by itself before it holds too much.
+    is_rehearsal: bool,
     /// Its keys so far, if it is a sample for learning.
     sample: Option<UseSample>,
 }
@@ -78,7 +82,8 @@ impl<'a> WorkPart<'a> {
         runner.store.hold_together(true);
         let room = terms.budget.map(|budget| TransactionRoom::new(budget, terms.promised));
         let sample = runner.store.heat().uses.draw_within();
-        WorkPart { runner, terms, room, full, attempts: 0, script_attempt: None, at_limit: AtLimit::GoesOn, sample }
+        let (at_limit, is_rehearsal) = (AtLimit::GoesOn, false);
+        WorkPart { runner, terms, room, full, attempts: 0, script_attempt: None, at_limit, is_rehearsal, sample }
     }
 
     /// `None` if the work is not limited.
@@ -144,16 +149,27 @@ impl<'a> WorkPart<'a> {
     pub(crate) fn after_step(&mut self, spec: &Spec, reply: &[u8]) -> Result<(), String> {
         match (self.at_limit, whole::limit_in(reply)) {
             (AtLimit::GoesOn, _) => {}
+            (AtLimit::Stops, Some(why)) => return Err(stopped(spec, &why)),
             (_, Some(why)) => return Err(discarded(&why)),
             (AtLimit::Discarded, _) if whole::writes(spec) => self.at_limit = AtLimit::GoesOn,
             (AtLimit::Guarded, _)
                 if self.check_undo().is_err() || self.runner.store.rewritten_bytes() > MOST_REWRITTEN =>
             {
-                self.end_transaction(true);
+                return self.give_up_guard().then_some(()).ok_or_else(|| discarded(NOT_IN_PARTS));
             }
             _ => {}
         }
         Ok(())
+    }
+
+    /// Keeps what the transaction has done so far. False if the settings forbid that.
+    fn give_up_guard(&mut self) -> bool {
+        let may = !self.budget().is_some_and(|budget| budget.refuses_parts());
+        if may {
+            self.end_transaction(true);
+            self.at_limit = AtLimit::Stops;
+        }
+        may
     }
 
     #[inline]
@@ -220,10 +236,11 @@ impl<'a> WorkPart<'a> {
         protocol: Protocol,
         (out, start): (&mut Vec<u8>, usize),
     ) -> Option<i64> {
-        self.runner.store.forget_stored_results().then(|| out.truncate(start))?;
+        let is_refused = self.budget().is_some_and(|budget| budget.refuses_parts());
+        (!is_refused && self.runner.store.forget_stored_results()).then(|| out.truncate(start))?;
         let aux = self.run_on(None, command, protocol, out);
         if whole::limit_in(&out[start..]).is_none() {
-            self.end_transaction(true);
+            self.give_up_guard();
         }
         Some(aux)
     }
@@ -260,7 +277,7 @@ impl<'a> WorkPart<'a> {
         }
         let (hits, misses) = self.runner.store.take_reads();
         let (mut left, mut bytes, mut reply, mut limit) = (commands, 0, Vec::new(), None);
-        self.sample = None;
+        (self.sample, self.is_rehearsal) = (None, true);
         self.begin_attempt(false);
         all.any(|spec, args| {
             reply.clear();
@@ -268,10 +285,11 @@ impl<'a> WorkPart<'a> {
             (left, bytes, limit) = (left - 1, bytes + (SHARED_HEAD + reply.len()) as u64, whole::limit_in(&reply));
             told.take_if(|_| bytes > MOST_FORESEEN as u64).into_iter().for_each(Vec::clear);
             told.iter_mut().for_each(|told| push_shared(told, aux, &reply));
-            left == 0 || limit.is_some()
+            left == 0 || limit.is_some() || self.check_undo().is_err()
         });
-        let is_too_large = self.runner.store.recorder().attempted_bytes() > MOST_ATTEMPTED;
+        let is_too_large = self.check_undo().is_err();
         self.end_attempt(false);
+        self.is_rehearsal = false;
         self.runner.store.take_reads();
         self.runner.store.count_reads(hits, misses);
         match limit {
@@ -337,7 +355,8 @@ impl<'a> WorkPart<'a> {
 
     /// Whether the open attempts may hold more.
     pub(crate) fn check_undo(&self) -> Result<(), String> {
-        let most = self.budget().map_or(MOST_ATTEMPTED, |budget| MOST_ATTEMPTED.min(budget.limit() / 2));
+        let budget = self.budget().filter(|_| !self.is_rehearsal);
+        let most = budget.map_or(MOST_ATTEMPTED, |budget| MOST_ATTEMPTED.min(budget.limit() / 2));
         if self.runner.store.recorder().attempted_bytes() > most { Err(TOO_MUCH_UNDO.into()) } else { Ok(()) }
     }
 
@@ -367,6 +386,14 @@ impl Drop for WorkPart<'_> {
             self.runner.store.heat().uses.add_joint(sample);
         }
     }
+}
+
+/// The error of a transaction that [stops](AtLimit::Stops) at this command.
+#[cold]
+fn stopped(spec: &Spec, why: &str) -> String {
+    let hint = "send fewer or smaller writes at once, or set refuse-parts; see docs/TRANSACTIONS.md";
+    tracing::warn!(command = spec.name, why, hint, "a transaction that is too large to undo has stopped halfway");
+    format!("UNKNOWN the transaction is too large to undo, and has run up to a '{}' that has failed: {why}", spec.name)
 }
 
 /// Whether a watched key is known not to have changed.

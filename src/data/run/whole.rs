@@ -7,7 +7,7 @@
 //! Not here: the limits themselves (`room`, `terms`, and the store's budget), and those of scripts (`atomic/script`).
 
 use gridkv_engine::command::{Flags, Property, Route, Spec};
-use gridkv_engine::reply::TOO_MANY_STEPS;
+use gridkv_engine::reply::{LCS_TOO_LONG, TOO_MANY_STEPS};
 use gridkv_net::request::packed::Transaction;
 
 use crate::data::work::may_work;
@@ -19,7 +19,7 @@ const MOST_GROWTH: usize = 64;
 #[inline]
 pub(crate) fn limit_in(reply: &[u8]) -> Option<String> {
     let text = reply.strip_prefix(b"-")?.trim_ascii_end();
-    let is_limit = text.starts_with(b"OOM ") || text.starts_with(b"MISCONF ") || text == TOO_MANY_STEPS.as_bytes();
+    let is_limit = ["OOM ", "MISCONF ", TOO_MANY_STEPS, LCS_TOO_LONG].iter().any(|it| text.starts_with(it.as_bytes()));
     is_limit.then(|| String::from_utf8_lossy(text).into_owned())
 }
 

@@ -80,6 +80,42 @@ fn no_list_is_deleted_whose_elements_have_found_no_room_in_the_reply() {
 }
 
 #[test]
+fn a_transaction_that_is_too_large_to_undo_runs_whole_or_stops_at_a_limit_or_is_refused() {
+    everywhere(&["--maxmemory-clients", "16mb"], |client, prefix| {
+        let each = |line: &str| Vec::from_iter((0..12).map(|n| line.replace('?', &n.to_string()))).join(";");
+        let fill = |client: &mut Client| {
+            for line in each("SETRANGE #big? 999999 x").split(';').chain(["SETRANGE #a 5000 x"]) {
+                assert!(!ask(client, &line.replace('#', prefix)).is_error());
+            }
+        };
+        let count =
+            |client: &mut Client| ask(client, &format!("EXISTS {prefix}big0 {prefix}big11 {prefix}a")).integer();
+        let deletes = each("SET #big? small");
+        fill(client);
+        assert_eq!(multi_of(client, prefix, &format!("{deletes};STRLEN #a;GET #a")).elements().len(), 14);
+        let (deletes, mut left) = (each("GETDEL #none;DEL #big?"), Vec::new());
+        for refuses in ["no", "yes"] {
+            fill(client);
+            assert_eq!(ask(client, &format!("CONFIG SET refuse-parts {refuses}")), Reply::ok());
+            let Reply::Error(why) = multi_of(client, prefix, &format!("{deletes};LCS #a #a;DEL #a")) else { panic!() };
+            left.push((why.split(' ').next().unwrap().to_owned(), count(client)));
+        }
+        assert!([("UNKNOWN".to_owned(), 1), ("EXECABORT".to_owned(), 3)].contains(&left[0]), "{prefix}: {left:?}");
+        assert_eq!(left[1], ("EXECABORT".to_owned(), 3), "{prefix}");
+        assert_eq!(ask(client, "CONFIG SET refuse-parts no"), Reply::ok());
+    });
+}
+
+#[test]
+fn a_full_cache_evicts_for_a_transaction_that_writes_far_more_than_its_request() {
+    everywhere(&["--maxmemory", "16mb", "--maxmemory-policy", "allkeys-lru"], |client, prefix| {
+        (0..250).for_each(|n| _ = ask(client, &format!("SETRANGE old{n} 99999 x")));
+        let writes = Vec::from_iter((0..25).map(|n| format!("SETRANGE #new{n} 99999 x"))).join(";");
+        assert_eq!(multi_of(client, prefix, &writes).elements(), vec![Reply::Integer(100_000); 25]);
+    });
+}
+
+#[test]
 fn a_worker_drains_a_queue_that_has_filled_the_memory_and_no_script_gets_far_beyond_it() {
     everywhere(&["--maxmemory", "4mb"], |client, prefix| {
         let [queue, reserved] = ["queue", "reserved"].map(|name| format!("{prefix}{name}"));

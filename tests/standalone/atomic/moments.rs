@@ -84,12 +84,27 @@ fn no_part_of_a_transaction_outlasts_a_flush() {
 }
 
 #[test]
+fn no_run_that_is_undone_counts_as_a_change_of_a_watched_key() {
+    let node = with_cores("4");
+    let client = &mut node.connect();
+    for key in for_each_key("#") {
+        ask(client, &format!("WATCH {key}"));
+        let replies = multi(client, &[&format!("SET {key} 1")[..], "EVAL redis.call('MGET','a','b','c','d') 0"]);
+        assert_eq!(replies.elements()[0], Reply::ok());
+    }
+}
+
+#[test]
 fn watch_notices_a_key_that_was_created_and_is_gone_again() {
-    let node = with_cores("2");
+    assert_notices_passing_keys(&with_cores("2"));
+    assert_notices_passing_keys(&Cluster::of_three_with(&["--together-learning=false"]).nodes[0]);
+}
+
+fn assert_notices_passing_keys(node: &Node) {
     let (client, other) = (&mut node.connect(), &mut node.connect());
     let script = "EVAL redis.call('SET',KEYS[1],1)redis.call('MSET','a',1,'b',1,'c',1)redis.call('DEL',KEYS[1]) 1 #";
     for (between, is_noticed) in
-        [("SET # 1;DEL #", true), ("SET # 1;FLUSHALL", true), (script, true), ("SET x 1;DEL x;DEL #;FLUSHALL", false)]
+        [("SET # 1;DEL #", true), ("SET # 1;FLUSHALL", true), (script, true), ("SET x 1;DEL x;DEL #", false)]
     {
         for key in for_each_key("#") {
             ask(client, &format!("WATCH {key}"));

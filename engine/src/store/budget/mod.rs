@@ -45,6 +45,8 @@ pub(super) const HEADROOM: u64 = 16;
 const LEAST_HEADROOM: u64 = 64 << 10;
 /// Work that has begun to free memory may end so many headrooms above the limit.
 const HEADROOMS_TO_FINISH: u64 = 2;
+/// The same for any transaction in a cache, which evicts afterwards.
+const HEADROOMS_OF_CACHE: u64 = 4;
 /// Bytes of overdraft for each byte of a request.
 const OVERDRAFT_FACTOR: usize = 4;
 
@@ -59,6 +61,8 @@ struct MemoryBounds {
     shared: Option<(u64, u64)>,
     /// `max_memory`, or the lower limit of a replica.
     most: u64,
+    /// What the headroom is a part of: the same, but the claims of other cores do not lower it.
+    usual: u64,
     /// The use at which eviction stops.
     evicts_to: u64,
 }
@@ -205,6 +209,8 @@ impl MemoryBudget {
             Some((most, _)) if self.policy == EvictionPolicy::NoEviction => (lower(limit, most), lower(max, most), 0),
             Some((most, evicts_to)) => (lower(limit, most.min(evicts_to)), lower(max, most), lower(0, evicts_to)),
         };
+        let even = if self.is_tiered || self.policy == EvictionPolicy::NoEviction { max } else { self.max_memory };
+        self.bounds.usual = lower(max.max(even), self.bounds.shared.map_or(u64::MAX, |(most, _)| most));
     }
 
     /// The memory limit, or a replica's if that is lower; 0 = none.
@@ -421,7 +427,10 @@ impl MemoryBudget {
         let is_within = !self.is_over(entries, self.limit_and_headroom());
         if is_within {
             self.overdraft =
-                request_bytes.saturating_mul(OVERDRAFT_FACTOR).saturating_add((self.bounds.most / HEADROOM) as usize);
+                request_bytes.saturating_mul(OVERDRAFT_FACTOR).saturating_add((self.bounds.usual / HEADROOM) as usize);
+            if self.evicts() {
+                self.overdraft = self.overdraft.max(self.room_beyond_limit(entries, HEADROOMS_OF_CACHE) as usize);
+            }
         }
         is_within
     }
@@ -433,14 +442,19 @@ impl MemoryBudget {
         self.limit != 0 && self.overdraft <= bytes && (bytes > self.largest_entry || !can_move_values())
     }
 
-    /// How many bytes work that has begun to free memory may still take. All cores of a pool count together.
+    /// How many bytes work that has begun to free memory may still take.
     pub(super) fn room_to_finish(&self, entries: &StoredEntries) -> u64 {
+        self.room_beyond_limit(entries, HEADROOMS_TO_FINISH)
+    }
+
+    /// What is left of so many headrooms. All cores of a pool count together.
+    fn room_beyond_limit(&self, entries: &StoredEntries, headrooms: u64) -> u64 {
         let used = self.memory_bytes(entries) as u64;
         let (whole, excess) = match self.pool.as_ref().filter(|_| self.bounds.pooled.is_some()) {
             Some(pool) => pool.limit_and_excess(used, self.max_memory),
             None => (self.bounds.most, 0),
         };
-        let allowed = HEADROOMS_TO_FINISH * (whole / HEADROOM).max(LEAST_HEADROOM);
+        let allowed = headrooms * (whole / HEADROOM).max(LEAST_HEADROOM);
         let excess = excess.max(used.saturating_sub(self.bounds.most));
         if self.disk_full { 0 } else { allowed.saturating_sub(excess) }
     }
@@ -469,7 +483,6 @@ impl MemoryBudget {
     }
 
     fn limit_and_headroom(&self) -> u64 {
-        let max = self.bounds.most;
-        max.saturating_add(max / HEADROOM)
+        self.bounds.most.saturating_add(self.bounds.usual / HEADROOM)
     }
 }

@@ -51,7 +51,7 @@ impl MemoryBudget {
 
     /// In the place of an eviction, takes room from the other cores if their keys are much older, or it has none to
     /// evict. Returns whether its limit has risen.
-    pub(in crate::store) fn claim_room(&mut self, entries: &StoredEntries, now: Millis) -> bool {
+    pub(in crate::store) fn claim_room(&mut self, entries: &StoredEntries, takes: u64, now: Millis) -> bool {
         let (used, even, is_primary) =
             (self.memory_bytes(entries) as i64, self.even_share(), self.bounds.shared.is_some());
         let (Some(member), Some(limit), Some(tables), false) =
@@ -60,7 +60,9 @@ impl MemoryBudget {
             return false;
         };
         // A primary evicts somewhat below its limit, or for that of a replica.
-        let wanted = used + if is_primary { 2 * used / HEADROOM as i64 } else { 0 };
+        let ahead = if is_primary { 2 * used / HEADROOM as i64 } else { 0 };
+        // Nothing is evicted for a write that is too large in any case.
+        let wanted = used + ahead + if takes <= self.max_memory { takes as i64 } else { 0 };
         let horizon = (self.eviction.horizon.at, self.eviction.horizon.is_bare, now);
         if is_primary && wanted < limit as i64 || !member.claim(tables, (used, wanted, even), horizon) {
             return false;

@@ -241,9 +241,14 @@ impl MemoryBudget {
 
     /// Has them make room for a refused write too, unless it needs most of the store.
     pub(in crate::store) fn owe_room_for(&mut self, takes: u64) {
-        if takes <= self.bounds.most / 2 {
+        if takes <= self.bounds.usual / 2 {
             self.eviction.wanted = self.eviction.wanted.max(takes);
         }
+    }
+
+    /// The bytes of that write, or 0.
+    pub(in crate::store) fn owed_room(&self) -> u64 {
+        self.eviction.wanted
     }
 
     /// Whether the room that is owed is there.

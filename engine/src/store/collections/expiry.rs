@@ -48,7 +48,7 @@ impl Store {
     /// # Errors
     /// As [`Store::delete`].
     pub fn remove_expired(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<usize, StoreError> {
-        if self.is_locked(hash) {
+        if self.is_locked(hash, key) {
             return Err(StoreError::locked());
         }
         let Some(view) = self.with_expired_fields(hash, key, now) else {

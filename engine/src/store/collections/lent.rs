@@ -15,11 +15,11 @@ use crate::Millis;
 use crate::backend::EditSite;
 use crate::collection::{Collection, CollectionChange, CollectionDraft, CollectionKind, change_head};
 use crate::events::KeyEvent;
-use crate::hash::ShardId;
+use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
 use crate::journal::Changes;
 use crate::record::Meta;
-use crate::store::{Store, StoreError, key_of};
+use crate::store::{RemovalCause, Store, StoreError, key_of};
 use crate::together::layout::{self, GroupLayout};
 
 #[derive(Clone, Debug)]
@@ -291,12 +291,10 @@ impl Store {
         let (hash, mark) = (self.locate(&key), self.observers.event_mark());
         match value {
             LentValue::String(value) if layout::is_layout(&key) => self.put_layout(&key, value, now),
-            LentValue::Absent => self.delete(hash, &key, now).map(|was_there| {
-                // The work has created it, too.
-                if let Some(absent) = self.absent.as_mut().filter(|_| !was_there) {
-                    absent.on_removal(hash, self.entries.mint(now).hlc);
-                }
-            }),
+            LentValue::Absent => match self.delete(hash, &key, now)? {
+                true => Ok(()),
+                false => self.note_passing(hash, &key, now),
+            },
             LentValue::String(value) => self.set(hash, &key, &value, meta.expires_at, now).map(drop),
             LentValue::Whole(collection) => {
                 self.install(&key, CollectionDraft::with_change(collection, noted), meta.expires_at, now)
@@ -313,6 +311,17 @@ impl Store {
         // The scratch store knows what the command has done.
         self.observers.remove_events_since(mark);
         events.into_iter().for_each(|event| self.add_event(event));
+        Ok(())
+    }
+
+    /// Work has created a key and removed it again. Who watches it must notice, also by the records of a log.
+    fn note_passing(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<(), StoreError> {
+        if let Some(absent) = &mut self.absent {
+            absent.on_removal(hash, self.entries.mint(now).hlc);
+        }
+        if self.entries.facts(hash, key).is_none() {
+            self.remove_recorded(RemovalCause::Deleted, self.entries.shard_of(hash), hash, key)?;
+        }
         Ok(())
     }
 }

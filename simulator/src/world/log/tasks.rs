@@ -284,7 +284,8 @@ impl World {
 
     /// A client must get the reply of its share from a primary that has served since the try began.
     fn judge_replies(&mut self, task: u64, post: &RefCell<TaskPost>) {
-        let (map, shards) = (post.borrow().unanswered.0.clone(), std::mem::take(&mut post.borrow_mut().unanswered.1));
+        let shards = std::mem::take(&mut post.borrow_mut().unanswered.1);
+        let map = post.borrow().unanswered.0.clone();
         let (Some(map), Some(place)) = (map, self.log.lists.tasks[&task].place) else { return };
         if let Some(shard) = shards.iter().find(|it| map.placement(**it).term() == self.newest.placement(**it).term()) {
             self.violate(Rule::KeptReply, format!("transaction {} has lost the reply of shard {}", place + 1, shard.0));
