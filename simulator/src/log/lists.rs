@@ -3,7 +3,7 @@
 //! A store has only the number of a list's last *cell*. The cells are kept here and never change, so a request is short
 //! at any length, and each value names all appends that it has come from.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use gridkv_cluster::log::{RequestError, RequestRun};
@@ -87,6 +87,10 @@ pub struct ListCells {
     pub existing: BTreeSet<usize>,
     /// The rule that requests break, if any.
     pub planted: Planted,
+    /// By list: the name under which it was last used, and its cell afterwards.
+    last_uses: BTreeMap<usize, (Vec<u8>, CellNo)>,
+    /// The lists that have had other contents under another name. Only a loss may cause that for good.
+    pub split: BTreeSet<usize>,
     /// It has none if keys move.
     pub marks: ShardMarks,
     cells: Vec<ListCell>,
@@ -188,6 +192,8 @@ impl ListCells {
         let start = reply.len();
         for (name, action) in actions {
             let found = self.cell_in(store, &self.names[name].1);
+            let name = self.names[name].1.clone();
+            self.note_use(&name, found, found);
             reply.extend(found.to_le_bytes());
             let cell = match action {
                 ListAction::Read => continue,
@@ -198,9 +204,16 @@ impl ListCells {
                 ListAction::Append(id) => self.append(found, id),
                 ListAction::Put(cell) => cell,
             };
-            let name = &self.names[name].1;
-            store.set(store.locate(name), name, &cell.to_le_bytes(), 0, wall).expect("such a world has no limits");
+            self.note_use(&name, found, cell);
+            store.set(store.locate(&name), &name, &cell.to_le_bytes(), 0, wall).expect("such a world has no limits");
         }
+    }
+
+    /// Somebody has found a cell under this inner key, and leaves one.
+    pub fn note_use(&mut self, name: &[u8], found: CellNo, left: CellNo) {
+        let list = self.list_named(Database::of(name).1).expect("it is the name of a list");
+        let last = self.last_uses.insert(list, (name.to_vec(), left));
+        self.split.extend(last.filter(|(other, cell)| other != name && *cell != found).map(|_| list));
     }
 
     /// Makes the cell behind another.

@@ -172,6 +172,11 @@ impl Options {
         if self.seed.is_multiple_of(3) { self.with_moves() } else { self }
     }
 
+    /// Whether transactions write records much faster than its window lets a new copy fetch them.
+    pub fn has_long_backlog(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.lists.is_some() && log.limits.window_bytes < NARROW_WINDOW)
+    }
+
     /// The same world with transactions, whose rules of `together` change without pause.
     pub fn with_moves(mut self) -> Options {
         let lists = self.log.as_mut().and_then(|log| log.lists.as_mut());

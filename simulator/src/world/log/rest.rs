@@ -12,9 +12,11 @@ impl World {
     /// Waits for rest, asks every node about every shard, and waits for rest again.
     pub(in crate::world) fn look_at_logs(&mut self) {
         let waited = self.time - self.options.seconds * 1000 * MS;
+        // A narrow window passes some dozen records a second, and there may be thousands.
+        let patience = if self.options.has_long_backlog() { 3 * PATIENCE } else { PATIENCE };
         match (self.unrest().or_else(|| self.log_unrest()).or_else(|| self.status_unrest()), self.log.first_probe) {
-            (Some(why), _) if waited > PATIENCE => {
-                return self.violate(Rule::Liveness, format!("{} s after healing, {why}", PATIENCE / 1_000_000));
+            (Some(why), _) if waited > patience => {
+                return self.violate(Rule::Liveness, format!("{} s after healing, {why}", patience / 1_000_000));
             }
             (Some(_), _) => self.accept_losses(),
             (None, None) => {

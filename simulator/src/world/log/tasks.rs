@@ -361,13 +361,23 @@ impl World {
         self.list_options().filter(|_| self.log.rests)?;
         let entries = self.list_entries()?;
         let misplaced = if self.has_moves() { self.judge_moves(&entries) } else { self.judge_marks() };
-        // A loss in a move may leave a list under two names.
-        if misplaced.is_some() || entries.iter().any(|names| names.len() > 1) {
+        if misplaced.is_some() {
             return misplaced;
         }
-        let cells = self.log.lists.cells.borrow();
-        let lists = (0..).zip(entries).filter_map(|(list, of)| Some((list, cells.list_of(of.first()?.1)))).collect();
-        let is_excused = |id: u64| self.is_excused(id as usize - 1);
+        for (name, cell) in entries.iter().flatten() {
+            self.log.lists.cells.borrow_mut().note_use(name, *cell, *cell);
+        }
+        // A move is a transaction, too. If a loss takes a part of it, a list lives on under two names.
+        let (cells, has_lost) = (self.log.lists.cells.borrow(), self.may_have_lost());
+        let is_split = |list: usize| has_lost && (cells.split.contains(&list) || entries[list].len() > 1);
+        let (whole, split): (Vec<_>, Vec<_>) = (0..entries.len()).partition(|list| !is_split(*list));
+        let list_of = |list: usize| Some((list as u64, cells.list_of(entries[list].first()?.1)));
+        let lists = whole.into_iter().filter_map(list_of).collect();
+        let may_use = |wish: &ListWish, list| wish.strays || wish.lists.iter().any(|(used, _)| used == list);
+        let is_excused = |id: u64| {
+            let place = id as usize - 1;
+            self.is_excused(place) || split.iter().any(|list| may_use(&self.log.lists.wishes[place], list))
+        };
         let what = check_lists_after_loss(&self.log.lists.history, &lists, is_excused).err()?.to_string();
         Some(Violation { rule: Rule::Serializable, what, at: self.time, key: None })
     }
