@@ -172,7 +172,8 @@ fn hops_served(client: &mut Client) -> u64 {
 /// Every third script reaches for a key of its own choice, which the script behind it declares.
 #[test]
 fn scripts_travel_in_lanes_and_one_that_comes_back_is_not_overtaken() {
-    let node = Node::with_cores(2);
+    // The number of hops follows from where the keys are.
+    let node = Node::start(&["--cores", "2", "--oversubscribe", "--hash-seed", "3"]);
     let client = &mut node.connect();
     let code = "local n = redis.call('INCR', KEYS[1]) return ARGV[1] and redis.call('INCR', ARGV[1]) or n";
     let (mut lines, mut expected, mut counts) = (Vec::new(), Vec::new(), [0; ACCOUNTS]);
