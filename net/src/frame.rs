@@ -365,7 +365,8 @@ impl Batch {
     /// Reserves room for a reply that is made ahead of its client. Returns whether there is any.
     #[inline]
     pub fn make_room(&mut self, budget: &Arc<ClientBudget>, bytes: usize) -> bool {
-        let missing = (self.bytes.len() + bytes).saturating_sub(self.reserved.bytes() + UNCOUNTED);
+        let apart: usize = self.rests.iter().filter(|rest| rest.is_encoded()).map(LongReply::held_bytes).sum();
+        let missing = (self.bytes.len() + apart + bytes).saturating_sub(self.reserved.bytes() + UNCOUNTED);
         missing == 0 || budget.grant(&mut self.reserved, MemoryNeed::of(missing.max(RESERVED_AT_ONCE)), Urgency::Ahead)
     }
 
@@ -798,6 +799,15 @@ impl<'a> Iterator for Frames<'a> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn the_room_for_one_long_reply_serves_no_second_one() {
+        let (budget, mut batch, len) = (Arc::new(ClientBudget::default()), Batch::default(), 1 << 20);
+        budget.set_limit(5 * len, 0);
+        assert!(batch.make_room(&budget, len));
+        batch.rests().push(LongReply::encoded(vec![0; len], 0..len, b""));
+        assert!(!batch.make_room(&budget, len));
+    }
 
     #[test]
     fn frames_come_out_as_they_went_in() {

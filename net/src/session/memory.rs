@@ -76,6 +76,13 @@ impl Session {
         self.replies.promise(bytes);
     }
 
+    /// The reply for this slot has come, and somebody else counts its bytes until it is sent.
+    pub fn redeem(&mut self, slot: u32, bytes: usize) {
+        if self.first_open() == Some(slot) {
+            self.replies.redeem(bytes);
+        }
+    }
+
     /// Begins no further request until all outstanding ones are answered; see [`crate::returns`].
     pub fn drain(&mut self) {
         if self.is_waiting() {

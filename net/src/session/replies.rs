@@ -102,6 +102,11 @@ impl ReplyQueue {
         self.promised += if self.open > 0 { bytes } else { 0 };
     }
 
+    /// Holds so many of those bytes no longer.
+    pub(super) fn redeem(&mut self, bytes: usize) {
+        self.promised = self.promised.saturating_sub(bytes);
+    }
+
     /// Writes a reply that is already known.
     #[inline]
     pub(super) fn write<T>(&mut self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {

@@ -63,11 +63,15 @@ impl Connections {
     /// Takes the answer of a key's owner, of which `head` is written.
     pub(crate) fn answer_in_part(&mut self, conn: u64, slot: u32, head: &[u8], rest: LongReply) {
         let id = ConnId::from_bits(conn);
-        if let Some(ClientConnection { kind: ConnectionKind::Resp(session), .. }) = live(&mut self.table.conns, id) {
+        let Some(conn) = live(&mut self.table.conns, id) else { return };
+        if let ConnectionKind::Resp(session) = &mut conn.kind {
             session.drain();
             let mut reply = UnfinishedReply { head: head.to_vec(), ..UnfinishedReply::new(id, slot, rest) };
             if reply.rest.is_encoded() {
                 self.table.budget.count(&mut reply.reserved, reply.rest.held_bytes());
+                // Counted twice, a few such replies would leave no room for small requests.
+                session.redeem(slot, reply.reserved.bytes());
+                settle(&mut self.table.held, conn);
             }
             self.table.unfinished.push_back(reply);
         }
