@@ -43,7 +43,7 @@ fn reads_a_frozen_list(node: &Node, key: &str) {
 
 /// Another client is served again and again meanwhile, and the commands behind it see its result.
 fn combines_in_slices(node: &Node, tag: &str) {
-    let (mut writer, mut other, count) = (node.connect(), node.connect(), 30_000);
+    let (mut writer, mut other, count) = (node.connect(), node.connect(), 90_000);
     fill(&mut writer, "SADD", &format!("{tag}set"), (count, 8));
     for line in ["ZUNIONSTORE #all 2 #set #set", "ZINTERCARD 2 #all #set"] {
         until(line, || {
