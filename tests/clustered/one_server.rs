@@ -443,7 +443,7 @@ fn a_node_that_is_cut_off_refuses_changes_and_all_end_equal_after_partitions_and
     for (lonely, other) in [(0, 1), (1, 2)] {
         cluster.run(other, "ACL SETUSER ann on >sesame +@all");
         let mut ann = as_user(&cluster.nodes[lonely], "ann");
-        network.cut_off(lonely, cluster.nodes[lonely].pid());
+        network.cut_off(lonely);
         let mut refused = ["ACL SETUSER lonely on", "CONFIG SET slowlog-log-slower-than 3"].map(|line| {
             let mut client = cluster.nodes[lonely].connect();
             submit(&cluster, lonely, &mut client, line);
