@@ -151,9 +151,12 @@ impl ReplyLane {
 
     /// Closes the open batch and holds it until `position` is on disk.
     fn hold(&mut self, position: u64, pool: &mut Vec<Batch>) {
-        let open = std::mem::replace(&mut self.lane.open, pool.pop().unwrap_or_default());
+        let mut open = std::mem::replace(&mut self.lane.open, pool.pop().unwrap_or_default());
+        // The rest of a long reply stays with its batch, which has reserved its memory.
+        let is_whole = open.rests().is_empty();
+        let fits = |batch: &Batch| is_whole && batch.bytes().len() + open.bytes().len() <= JOINED_BYTES;
         match self.held.back_mut() {
-            Some((last, batch)) if *last == position && batch.bytes().len() + open.bytes().len() <= JOINED_BYTES => {
+            Some((last, batch)) if *last == position && fits(batch) => {
                 let before = batch.bytes().len();
                 join(batch, &open);
                 self.held_bytes += batch.bytes().len() - before;
@@ -168,7 +171,7 @@ impl ReplyLane {
     }
 }
 
-/// Appends the frames of one batch of replies to another.
+/// Appends the frames of one batch of replies, which has no rests, to another.
 fn join(batch: &mut Batch, replies: &Batch) {
     const OURS: &str = "batches inside a node are whole";
     for frame in replies.frames() {
@@ -564,6 +567,8 @@ impl Mesh {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frame::HAS_REST;
+    use gridkv_engine::reply::LongReply;
     use rustix::event::{EventfdFlags, eventfd};
 
     fn signals(n: usize) -> Vec<Arc<Signal>> {
@@ -843,6 +848,25 @@ mod tests {
         let (expected, answers) = (said(&[&first, &second]), first.len() + second.len());
         join(&mut first, &second);
         assert_eq!((said(&[&first]), first.len()), (expected, answers));
+    }
+
+    #[test]
+    fn a_long_reply_that_waits_for_the_disk_behind_others_keeps_its_rest() {
+        let mut cores = mesh(2);
+        for is_long in [false, true, false, true] {
+            let replies = cores[1].replies(ZERO);
+            replies.push_reply(&FrameHead::default(), ReplyStatus::Encoded, if is_long { HAS_REST } else { 0 }, b"");
+            replies.rests().extend(is_long.then(|| LongReply::encoded(vec![0; 9], 0..9, b"")));
+            assert_eq!(cores[1].hand_over(1, 0, WakeWhen::Now).0, 0);
+        }
+        cores[1].hand_over(1, 1, WakeWhen::Now);
+        let (mut announced, mut rests) = (0, 0);
+        while let Some((_, mut batch)) = cores[0].next_replies() {
+            announced += batch.frames().filter(|frame| frame.as_ref().unwrap().has_rest()).count();
+            rests += batch.rests().len();
+            assert_eq!(rests, announced);
+        }
+        assert_eq!(announced, 2);
     }
 
     /// As above, but both logs reach the disk only from time to time.

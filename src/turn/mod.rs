@@ -191,7 +191,7 @@ impl Core {
         let mut connections = self.connections.borrow_mut();
         let mut frames = replies.frames().map(|frame| frame.expect("batches inside a node are whole")).peekable();
         while let Some(frame) = frames.next() {
-            let rest = frame.has_rest().then(|| rests.next()).flatten();
+            let rest = frame.has_rest().then(|| rests.next().expect("the rests of replies stay with their frames"));
             if is_attempt(&frame.head) {
                 self.state.borrow_mut().on_attempt_reply(&frame, rest);
             } else if frame.head.conn == LOCAL {
