@@ -62,7 +62,7 @@ impl Digest {
     }
 
     /// Replaces the version of an entry.
-    #[inline]
+    #[inline(always)]
     pub fn replace(&mut self, hash: KeyHash, old: Version, new: Version, shard_bits: u32) {
         let leaf = &mut self.leaves[leaf(hash, shard_bits)];
         *leaf = leaf.wrapping_sub(word(hash, old)).wrapping_add(word(hash, new));

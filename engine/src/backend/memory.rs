@@ -214,7 +214,7 @@ impl InMemory {
     }
 
     /// See [`RecordTable::overwrite`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn overwrite(&mut self, hash: KeyHash, key: &[u8], value: &[u8], version: Version) -> Option<Version> {
         let counts = self.counts_uses;
         let old = self.table(hash).overwrite(hash, key, value, version, counts)?;
