@@ -46,11 +46,13 @@ impl<'a> NetChanges<'a> {
                 Change::Edit { database, key, replaces, version, edits, expires_at } => {
                     let name = (*database, &key[..]);
                     if !net.is_wiped(key) && !seen.contains(&name) {
-                        net.edits.entry(name).or_default().push(MirroredChange {
+                        let later = net.edits.entry(name).or_default();
+                        later.push(MirroredChange {
                             kind: edits.kind(),
                             replaces: *replaces,
                             version: Hlc(*version),
-                            expires_at: expiry_ms(*expires_at),
+                            // The source has kept the key until its last edit, though an earlier expiry may be over.
+                            expires_at: later.first().map_or(expiry_ms(*expires_at), |last| last.expires_at),
                             edits: &edits.bytes,
                         });
                         seen.extend(replaces.then_some(name));

@@ -47,3 +47,19 @@ fn a_mirror_stays_equal_over_repeated_batches_resets_and_a_lost_node() {
         }
     }
 }
+
+#[test]
+fn a_batch_that_prolongs_a_large_collection_may_be_applied_again_after_its_first_expiry() {
+    let [source, mirror] = [(); 2].map(|()| builder("1").start().unwrap());
+    let [mut from, mut to] = [&source, &mirror].map(|node| Client::connect(node.resp_addr().unwrap()));
+    let fields = String::from_iter((0..300).map(|field| format!(" {field} v")));
+    let mut cursor = ChangeCursor::start();
+    read(&mut from, &format!("HSET h{fields}"));
+    follow_twice(&source, &mirror, &mut cursor, || {});
+    for line in ["MULTI", "PEXPIRE h 200", "HSET h new v", "PERSIST h", "SET clock v PX 200", "EXEC"] {
+        read(&mut from, line);
+    }
+    until("the first expiry is over", || (read(&mut from, "EXISTS clock").integer() == 0).then_some(()));
+    follow_twice(&source, &mirror, &mut cursor, || {});
+    assert_eq!(["HLEN h", "TTL h"].map(|line| read(&mut to, line).integer()), [301, -1]);
+}
