@@ -147,8 +147,10 @@ impl<'a> WorkPart<'a> {
     /// A command of that transaction has this reply. Fails with the error of its EXEC if all must be undone.
     #[inline]
     pub(crate) fn after_step(&mut self, spec: &Spec, reply: &[u8]) -> Result<(), String> {
+        if self.at_limit == AtLimit::GoesOn {
+            return Ok(());
+        }
         match (self.at_limit, whole::limit_in(reply)) {
-            (AtLimit::GoesOn, _) => {}
             (AtLimit::Stops, Some(why)) => return Err(stopped(spec, &why)),
             (_, Some(why)) => return Err(discarded(&why)),
             (AtLimit::Discarded, _) if whole::writes(spec) => self.at_limit = AtLimit::GoesOn,
@@ -162,9 +164,13 @@ impl<'a> WorkPart<'a> {
         Ok(())
     }
 
+    fn may_run_in_parts(&self) -> bool {
+        !self.budget().is_some_and(|budget| budget.refuses_parts())
+    }
+
     /// Keeps what the transaction has done so far. False if the settings forbid that.
     fn give_up_guard(&mut self) -> bool {
-        let may = !self.budget().is_some_and(|budget| budget.refuses_parts());
+        let may = self.may_run_in_parts();
         if may {
             self.end_transaction(true);
             self.at_limit = AtLimit::Stops;
@@ -236,8 +242,7 @@ impl<'a> WorkPart<'a> {
         protocol: Protocol,
         (out, start): (&mut Vec<u8>, usize),
     ) -> Option<i64> {
-        let is_refused = self.budget().is_some_and(|budget| budget.refuses_parts());
-        (!is_refused && self.runner.store.forget_stored_results()).then(|| out.truncate(start))?;
+        (self.may_run_in_parts() && self.runner.store.forget_stored_results()).then(|| out.truncate(start))?;
         let aux = self.run_on(None, command, protocol, out);
         if whole::limit_in(&out[start..]).is_none() {
             self.give_up_guard();
