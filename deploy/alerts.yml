@@ -46,6 +46,30 @@ groups:
           summary: "the node {{ $labels.replica }} is {{ $value | humanizeDuration }} behind its primaries"
           description: "Writes go on without it, but would wait for it after the next failure. Check its CPU and its network."
 
+      - alert: GridkvZoneCritical
+        expr: max by (job) (gridkv_cluster_critical_zones) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the loss of one zone would stop the cluster"
+          description: "`gridkv-node admin status` says what to do. A cluster needs running nodes in three zones."
+
+      - alert: GridkvLinkBroken
+        expr: gridkv_cluster_peer_link_broken == 1
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach {{ $labels.peer }}, although others can"
+          description: "Other nodes have taken over their primaries. Check the network between the two peer ports."
+
+      - alert: GridkvNodeSlow
+        expr: max by (job, peer) (gridkv_cluster_peer_slow) == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the node {{ $labels.peer }} is much slower than the others"
+          description: "They have taken over its primaries. Check its CPU, its disk and its network."
+
       - alert: GridkvReplicaMismatch
         expr: increase(gridkv_cluster_log_mismatches_total[15m]) > 0
         labels: {severity: page}

@@ -319,3 +319,39 @@ tests:
               summary: "copies on a have not caught up since its restart"
               description: "They wait for their primaries or for other replicas. `gridkv-node admin status` says what to do."
       - {eval_time: 25m, alertname: GridkvCatchUpSlow, exp_alerts: []}
+
+  # Made-up numbers: two zones, one broken link and one slow node, all mended after twenty minutes.
+  - interval: 1m
+    input_series:
+      - series: 'gridkv_cluster_critical_zones{job="gridkv", instance="a"}'
+        values: '1x20 0x9'
+      - series: 'gridkv_cluster_peer_link_broken{job="gridkv", instance="a", peer="b"}'
+        values: '0x4 1x15 0x9'
+      - series: 'gridkv_cluster_peer_slow{job="gridkv", instance="a", peer="c"}'
+        values: '0x4 1x15 0x9'
+    alert_rule_test:
+      - {eval_time: 10m, alertname: GridkvZoneCritical, exp_alerts: []}
+      - eval_time: 18m
+        alertname: GridkvZoneCritical
+        exp_alerts:
+          - exp_labels: {job: gridkv, severity: ticket}
+            exp_annotations:
+              summary: "the loss of one zone would stop the cluster"
+              description: "`gridkv-node admin status` says what to do. A cluster needs running nodes in three zones."
+      - {eval_time: 3m, alertname: GridkvLinkBroken, exp_alerts: []}
+      - eval_time: 7m
+        alertname: GridkvLinkBroken
+        exp_alerts:
+          - exp_labels: {job: gridkv, instance: a, peer: b, severity: ticket}
+            exp_annotations:
+              summary: "a cannot reach b, although others can"
+              description: "Other nodes have taken over their primaries. Check the network between the two peer ports."
+      - {eval_time: 7m, alertname: GridkvNodeSlow, exp_alerts: []}
+      - eval_time: 12m
+        alertname: GridkvNodeSlow
+        exp_alerts:
+          - exp_labels: {job: gridkv, peer: c, severity: ticket}
+            exp_annotations:
+              summary: "the node c is much slower than the others"
+              description: "They have taken over its primaries. Check its CPU, its disk and its network."
+      - {eval_time: 25m, alertname: GridkvNodeSlow, exp_alerts: []}

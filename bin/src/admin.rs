@@ -611,6 +611,10 @@ fn status(value: &Value) -> String {
     ];
     let to_do = value["to_do"].as_str().map(|_| ("to do", at("/to_do")));
     let rows = rows[..1].iter().cloned().chain(to_do).chain(rows[1..].iter().cloned());
+    let is_critical = value["critical_zones"].as_array().is_some_and(|zones| !zones.is_empty());
+    let critical = || ("critical zones", format!("{}: the loss of one would stop the cluster", at("/critical_zones")));
+    let rows = rows.chain(is_critical.then(critical));
+    let rows = rows.chain(value["too_few_shards"].as_str().map(|_| ("sizing", at("/too_few_shards"))));
     let rows = rows.chain(disk_here(&value["here"]).map(|text| ("disk here", text)));
     let rows = rows.chain(value.get("users").map(|users| ("users", sharing::users(users))));
     table(&rows.map(|(name, value)| vec![name.to_owned(), value]).collect::<Vec<_>>())

@@ -614,6 +614,7 @@ mod tests {
             ("replication", "log"),
             ("cluster_timeout", "2s"),
             ("replace_after", "90s"),
+            ("slow_after", "200ms"),
             ("shutdown_timeout", "10m"),
             ("requirepass_file", password.path()),
             ("max_connections", "17"),

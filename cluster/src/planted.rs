@@ -159,6 +159,16 @@ pub enum Bug {
     BusyTimeCounts,
     /// A core is excused for ever.
     StuckCoreStaysBusy,
+    /// A round trip counts although one of its ends has done long work.
+    BusyNodeIsSlow,
+    /// The ends of a broken link keep their primaries.
+    BrokenLinkIgnored,
+    /// A link is called broken although nobody hears its other end.
+    LinkBreaksUnvouched,
+    /// A node is slow by its own delay, whatever that of the others.
+    DistantNodesAreSlow,
+    /// A node gets primaries as soon as it has recovered.
+    NoProbation,
     /// Long work that a stuck primary has got goes to its successor, too.
     StuckWorkRunsAgain,
     /// A core rests on although the heartbeat of its primary's node is missing.
@@ -322,7 +332,8 @@ impl Bug {
         [Bug::CacheForAllLevels, Bug::CacheMissesChanges, Bug::CacheMissesOwnWrite, Bug::CacheFillOvertaken];
 
     /// Those about busy cores.
-    pub const OF_BUSY: [Bug; 7] = [
+    pub const OF_BUSY: [Bug; 8] = [
+        Bug::BusyNodeIsSlow,
         Bug::BusyCoreIsSilent,
         Bug::BusyNodeIsDown,
         Bug::BusyTimeCounts,
@@ -331,6 +342,10 @@ impl Bug {
         Bug::RestsWithoutHeartbeat,
         Bug::RestsBesideHeldUpCore,
     ];
+
+    /// Those about broken links and slow nodes.
+    pub const OF_NETWORK: [Bug; 4] =
+        [Bug::BrokenLinkIgnored, Bug::LinkBreaksUnvouched, Bug::DistantNodesAreSlow, Bug::NoProbation];
 
     /// Those of transactions over several shards.
     pub const OF_TRANSACTIONS: [Bug; 24] = [

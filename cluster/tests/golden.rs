@@ -11,8 +11,8 @@ mod samples;
 #[path = "golden/version_8.rs"]
 mod version_8;
 
-use gridkv_cluster::control::message::{Body, Envelope, ShardDoubt, SwitchReport};
-use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault, StuckLock};
+use gridkv_cluster::control::message::{Body, Envelope, NodePace, ShardDoubt, SwitchReport};
+use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault, ProbedLink, Sighting, StuckLock};
 use gridkv_cluster::ids::{LogPosition, NodeId, NodeNo};
 use gridkv_cluster::map::{ClusterFollowing, LOG_VERSION, Map, NodeStorage, Stage, Standing, SwitchStage};
 use gridkv_cluster::register::RegisterMessage;
@@ -72,6 +72,21 @@ fn a_survey_has_its_recorded_bytes() {
     assert_recorded("survey-8.txt", &survey_messages(), |body, to| to.extend(samples::envelope(body.clone()).encode()));
 }
 
+/// The messages of probes, which are new in version 9.
+fn probe_messages() -> [Body; 2] {
+    use ProbedLink::*;
+    let links = [Answers, Silent, Broken];
+    assert_each_variant!(links, Answers, Silent, Broken);
+    let sightings = (4..).zip(links).map(|(no, link)| Sighting { node: NodeNo(no), link, delay_ms: no.checked_sub(5) });
+    let pace = NodePace { long_works: 7, delay_ms: 8 };
+    [Body::Probe { sent: 3, sightings: sightings.collect() }, Body::Echo { sent: 3, pace }]
+}
+
+#[test]
+fn a_probe_has_its_recorded_bytes() {
+    assert_recorded("probes-9.txt", &probe_messages(), |body, to| to.extend(samples::envelope(body.clone()).encode()));
+}
+
 #[test]
 fn version_6_has_the_bytes_that_the_release_wrote() {
     let written = samples::version_6();
@@ -99,7 +114,12 @@ fn version_7_has_its_recorded_bytes() {
 #[test]
 fn each_variant_of_a_message_or_a_map_has_a_sample() {
     assert_each_variant!(
-        samples::messages().into_iter().chain(newer_messages()).map(|(_, body)| body).chain(survey_messages()),
+        samples::messages()
+            .into_iter()
+            .chain(newer_messages())
+            .map(|(_, body)| body)
+            .chain(survey_messages())
+            .chain(probe_messages()),
         Body::Register { message: RegisterMessage::Prepare { .. }, .. },
         Body::Register { message: RegisterMessage::Promise { .. }, .. },
         Body::Register { message: RegisterMessage::Accept { .. }, .. },
@@ -125,6 +145,8 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
         Body::Call(_),
         Body::HealthAsked { .. },
         Body::HealthTold { .. },
+        Body::Probe { .. },
+        Body::Echo { .. },
     );
     let Map { members, placements, .. } = samples::map();
     use {NodeStorage::*, Stage::*, Standing::*};

@@ -206,6 +206,14 @@ mod tests {
     }
 
     #[test]
+    fn a_few_seeds_on_a_real_network() {
+        for seed in 1..=12 {
+            let run = run(&Options::of_log(seed, 10).on_a_network(), Planted::default());
+            assert!(run.violation.is_none(), "seed {seed}: {:?}", run.violation);
+        }
+    }
+
+    #[test]
     fn a_few_seeds_with_busy_cores() {
         for seed in 1..=3 {
             let run = run(&Options::of_log(seed, 10).with_busy_cores(), Planted::default());

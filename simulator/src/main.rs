@@ -82,6 +82,9 @@ struct Args {
     /// Under the log: cores are busy for seconds, or stuck. Also with `--disks` and `--collections`.
     #[arg(long, conflicts_with = "week")]
     busy: bool,
+    /// Under the log: zones, distances, and a lasting loss of a zone, broken link or slow node.
+    #[arg(long, conflicts_with_all = ["week", "disks", "busy", "full", "cache", "transactions"])]
+    network: bool,
     /// With `--replication log --disks`: the directories of any nodes go back to any earlier moment.
     #[arg(long, requires = "disks")]
     rewinds: bool,
@@ -136,7 +139,7 @@ impl Args {
 
     /// Whether enough must happen in a run.
     fn is_full(&self) -> bool {
-        !self.week && !self.full && self.seconds() >= self.usual_seconds()
+        !self.week && !self.full && !self.network && self.seconds() >= self.usual_seconds()
     }
 
     fn bugs(&self) -> Vec<Bug> {
@@ -148,6 +151,7 @@ impl Args {
                 Bug::OF_TRANSACTIONS.into_iter().filter(|_| !self.moves).chain(moves).collect()
             }
             Mode::Log if self.busy => Bug::OF_BUSY.to_vec(),
+            Mode::Log if self.network => Bug::OF_NETWORK.to_vec(),
             Mode::Log if self.rewinds => Bug::OF_REWINDS.to_vec(),
             Mode::Log if self.full && self.disks => Bug::OF_FULL_DISKS.to_vec(),
             Mode::Log if self.full => Bug::OF_FULL_MEMORY.to_vec(),
@@ -169,10 +173,12 @@ fn main() -> ExitCode {
         eprintln!("--disks needs --replication leaderless or log");
         return ExitCode::from(2);
     }
-    if (args.busy || args.cache || args.collections || args.full || args.rewinds || args.transactions)
+    if (args.busy || args.cache || args.collections || args.full || args.network || args.rewinds || args.transactions)
         && args.replication != Mode::Log
     {
-        eprintln!("--busy, --cache, --collections, --full, --rewinds and --transactions need --replication log");
+        eprintln!(
+            "--busy, --cache, --collections, --full, --network, --rewinds and --transactions need --replication log"
+        );
         return ExitCode::from(2);
     }
     // Panics are caught and reported; their message would only disturb the output.
@@ -271,6 +277,7 @@ fn draw(seed: u64, args: &Args) -> Options {
 fn draw_world(seed: u64, args: &Args) -> Options {
     let options = draw_world_of_strings(seed, args);
     let options = if args.busy { options.with_busy_cores() } else { options };
+    let options = if args.network { options.on_a_network() } else { options };
     let options = if args.rewinds { options.with_rewinds() } else { options };
     let options = if args.collections { options.with_collections() } else { options };
     let options = if args.full { options.with_full_nodes() } else { options };

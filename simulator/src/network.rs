@@ -32,6 +32,8 @@ pub struct Network {
     loss: u64,
     duplicates: u64,
     delay_us: u64,
+    /// What the distance adds to each message, also after the healing.
+    latency_us: u64,
     reorder: bool,
     /// For each directed link, the number of faults that cut it.
     cut: BTreeMap<(usize, usize), u32>,
@@ -53,6 +55,7 @@ impl Network {
             loss: options.loss,
             duplicates: options.duplicates,
             delay_us: options.delay_us,
+            latency_us: options.network().map_or(0, |network| network.round_trip_ms * 500),
             reorder: options.reorder,
             cut: BTreeMap::new(),
             clogged: BTreeMap::new(),
@@ -117,7 +120,7 @@ impl Network {
     }
 
     fn arrival(&mut self, now: u64, from: usize, to: usize) -> u64 {
-        let mut at = now + 50 + self.random.exponential(self.delay_us);
+        let mut at = now + 50 + self.latency_us + self.random.exponential(self.delay_us);
         if let Some(&until) = self.clogged.get(&(from, to)) {
             at = at.max(until);
         }

@@ -8,6 +8,7 @@ mod busy;
 mod disks;
 mod full;
 mod log;
+mod network;
 
 use gridkv_engine::Millis;
 
@@ -15,6 +16,7 @@ pub use self::busy::BusyCompany;
 pub use self::disks::{DirectoryPart, DiskDamage, DiskOptions};
 pub use self::full::FullOptions;
 pub use self::log::{ListOptions, LogOptions, MOST_KEYS};
+pub use self::network::{NetworkOptions, NetworkTrouble, Slowness};
 use crate::random::Random;
 use gridkv_cluster::map::Stage;
 use gridkv_cluster::quorum::Quorums;

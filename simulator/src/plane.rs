@@ -178,6 +178,8 @@ impl Plane {
             () if options.is_on_disk => NodeStorage::EmptyDisk,
             () => NodeStorage::Memory,
         };
+        let zone =
+            options.network().and_then(|network| network.zones.get(index)).map(usize::to_string).unwrap_or_default();
         let gossip = &options.gossip;
         let mut membership = membership::MembershipSettings::default();
         (membership.probe_period, membership.probe_rtt) = (gossip.probe_ms, gossip.probe_ms * 2 / 5);
@@ -186,11 +188,12 @@ impl Plane {
         let settings = ControlSettings {
             start,
             shards: options.shards,
-            about: Candidate { storage, ..candidate(disk.id, disk.boot, index, options.cores_of(index)) },
+            about: Candidate { storage, zone, ..candidate(disk.id, disk.boot, index, options.cores_of(index)) },
             membership,
             planner: planner::PlannerSettings {
                 replace_after_ms: options.replace_after_ms,
                 moves_at_once: options.moves_at_once,
+                ..planner::PlannerSettings::default()
             },
         };
         let mut control = Control::new(settings, disk.remembered(planted), seed);

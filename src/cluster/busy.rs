@@ -6,11 +6,13 @@
 //! Not here: the thread, and how it sees that a core is late (`turn/watch.rs`).
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
 use gridkv_cluster::busy::{BusyNotice, CoreStall};
+use gridkv_cluster::control::message::NodePace;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::Map;
 use gridkv_engine::Millis;
@@ -18,6 +20,8 @@ use gridkv_net::gossip::{Gossip, GossipSender};
 
 /// The bit of a core's note that says [`CoreStall::Stuck`].
 const STUCK: u64 = 1 << 63;
+/// A core's delay counts for so long.
+const DELAY_HOLDS_MS: Millis = 1000;
 
 /// See the file's head.
 #[derive(Debug)]
@@ -27,6 +31,10 @@ pub(crate) struct BusyBoard {
     /// By core: whether a peer leaves it without an answer.
     held_up: Box<[AtomicBool]>,
     is_first_core_busy: AtomicBool,
+    /// By core: its last delay in the low 16 bits, and above them the milliseconds from `epoch` to then.
+    delays: Box<[AtomicU64]>,
+    epoch: Instant,
+    long_works: AtomicU32,
     /// Only the thread locks it.
     sender: ArcSwapOption<Mutex<GossipSender>>,
     audience: ArcSwapOption<(BusyNotice, Vec<SocketAddr>)>,
@@ -36,7 +44,28 @@ impl BusyBoard {
     pub(crate) fn new(cores: usize) -> BusyBoard {
         let (is_first_core_busy, sender, audience) = Default::default();
         let (notes, held_up) = (0..cores).map(|_| Default::default()).unzip::<_, _, Vec<_>, Vec<_>>();
-        BusyBoard { notes: notes.into(), held_up: held_up.into(), is_first_core_busy, sender, audience }
+        let (delays, long_works) = ((0..cores).map(|_| AtomicU64::new(0)).collect(), AtomicU32::new(0));
+        let (notes, held_up, epoch) = (notes.into(), held_up.into(), Instant::now());
+        BusyBoard { notes, held_up, is_first_core_busy, delays, epoch, long_works, sender, audience }
+    }
+
+    /// The output of a core has just waited so long for its disk, or the core for a CPU.
+    pub(crate) fn note_delay(&self, core: usize, ms: Millis) {
+        let now = self.epoch.elapsed().as_millis() as Millis;
+        self.delays[core].store(now << 16 | ms.min(u16::MAX.into()), Ordering::Relaxed);
+    }
+
+    /// Echoes are late, or the output of a core is, because of long work.
+    pub(crate) fn note_long_work(&self) {
+        self.long_works.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// What the node adds to its echoes.
+    pub(crate) fn pace(&self) -> NodePace {
+        let now = self.epoch.elapsed().as_millis() as Millis;
+        let delays = self.delays.iter().map(|delay| delay.load(Ordering::Relaxed));
+        let delay_ms = delays.filter(|delay| (delay >> 16) + DELAY_HOLDS_MS > now).map(|delay| delay as u16).max();
+        NodePace { long_works: self.long_works.load(Ordering::Relaxed), delay_ms: delay_ms.unwrap_or(0) }
     }
 
     /// Has heartbeats leave from this socket, with its present secret.

@@ -43,6 +43,7 @@ use crate::cluster::history::{MapHistory, MapLine};
 use crate::cluster::holdings::Holdings;
 use crate::cluster::inquiry_calls::{InquiryMail, OpenInquiry};
 use crate::cluster::mode::{ModeChoice, SwitchWatch};
+use crate::cluster::network_news::NetworkNews;
 use crate::cluster::node_state::{HeldCatalog, NamedMaster};
 use crate::cluster::part::{is_alone, may_be_locked};
 use crate::cluster::seeds::Seeds;
@@ -199,6 +200,7 @@ pub(crate) struct ControlDriver {
     seeds: Seeds,
     door: JoinDoor,
     history: MapHistory,
+    network: NetworkNews,
     switch: SwitchWatch,
     started: Instant,
     gossip: Gossip,
@@ -278,6 +280,7 @@ impl ControlDriver {
             seeds: opening.seeds,
             door: JoinDoor::default(),
             history: MapHistory::default(),
+            network: NetworkNews::default(),
             switch: SwitchWatch::default(),
             started: Instant::now(),
             gossip,
@@ -343,6 +346,7 @@ impl ControlDriver {
     pub(crate) fn on_message(&mut self, highest: u16, bytes: &[u8]) {
         self.touched = true;
         let now = self.now();
+        self.control.set_pace(self.busy.pace());
         self.control.on_peer_message(now, highest, bytes, &mut self.out);
     }
 
@@ -618,6 +622,7 @@ impl ControlDriver {
         let is_new_map = out.adopt.is_some();
         if let Some((map, me)) = &out.adopt {
             self.busy.on_map(map, *me);
+            self.network.on_map(map);
             let log = map.catalog.as_ref().map(|log| (log.base, log.head()));
             orders.has_new_catalog |= std::mem::replace(&mut self.catalog.seen, log) != log;
             if *me != NodeNo(0) {
@@ -633,7 +638,10 @@ impl ControlDriver {
         }
         let again = !self.own.is_empty();
         self.spread(flushes, orders);
-        if is_new_map || out.alive.is_some() || out.quarantined.is_some() {
+        if let Some(map) = self.control.map().filter(|_| out.has_network_news) {
+            self.network.on_findings(map, self.control.network());
+        }
+        if is_new_map || out.has_network_news || out.alive.is_some() || out.quarantined.is_some() {
             self.tell_trouble(lifecycle);
         }
         let alive = out.alive.map(|(alive, isolated)| ControlNews::Alive { alive, isolated });
@@ -730,7 +738,8 @@ impl ControlDriver {
 
     /// Updates whether `/readyz` should send clients elsewhere.
     fn tell_trouble(&self, lifecycle: &Lifecycle) {
-        let is_useless = self.view().is_some_and(|view| view.quarantined || serves_nothing(&view));
+        let is_useless = |view: NodeView| view.quarantined || serves_nothing(&view) || view.facts().is_out_of_touch();
+        let is_useless = self.view().is_some_and(is_useless);
         lifecycle.set_in_trouble(self.stopping.is_some() || self.shutdown.is_ordered() || is_useless);
     }
 
@@ -854,6 +863,7 @@ impl ControlDriver {
             clock_offset_ms: control.clock().1,
             disk_failed: self.disk.failed(),
             memory_full: false,
+            network: control.network().clone(),
             cores: Vec::new(),
         })
     }
@@ -995,6 +1005,7 @@ pub(crate) fn settings(
         membership: membership::MembershipSettings::default(),
         planner: planner::PlannerSettings {
             replace_after_ms: config.replace_after.as_millis() as Millis,
+            slow_after_ms: config.slow_after.as_millis() as Millis,
             ..planner::PlannerSettings::default()
         },
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use gridkv_cluster::health::{ClusterFacts, HealthSurvey, HealthVerdict, ShardCounts, ShardReach};
+use gridkv_cluster::health::{ClusterFacts, HealthSurvey, HealthVerdict, NetworkFindings, ShardCounts, ShardReach};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::leaderless::shards::ShardStats;
 use gridkv_cluster::map::{Map, Placement};
@@ -33,6 +33,8 @@ pub(crate) struct NodeView {
     pub(crate) disk_failed: bool,
     /// Whether this node has refused writes for lack of memory within the last minute.
     pub(crate) memory_full: bool,
+    /// What the probes of the members show.
+    pub(crate) network: Arc<NetworkFindings>,
     /// The cluster's secret, if it has one.
     pub(crate) secret: Option<SecretView>,
     /// Metrics of each core's state machines.
@@ -53,6 +55,7 @@ impl NodeView {
             clock_offset_ms: 0,
             disk_failed: false,
             memory_full: false,
+            network: Arc::default(),
             secret: None,
             cores: Vec::new(),
         }
@@ -64,7 +67,8 @@ impl NodeView {
 
     /// What a verdict on the cluster needs of it.
     pub(crate) fn facts(&self) -> ClusterFacts<'_> {
-        ClusterFacts { me: self.me, reach: self.reach(), is_isolated: self.isolated, is_quarantined: self.quarantined }
+        let (is_isolated, is_quarantined) = (self.isolated, self.quarantined);
+        ClusterFacts { me: self.me, reach: self.reach(), is_isolated, is_quarantined, network: &self.network }
     }
 
     /// The verdict if no member had anything to report.

@@ -170,6 +170,7 @@ pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &Healt
     let mut status = status(view, verdict);
     status["troubles"] = troubles::as_json(view, verdict);
     status["stuck_locks"] = troubles::stuck_locks(verdict);
+    super::network::add_to_status(view, &mut status);
     status["users"] = orders::status(core).await;
     lag::add_to_status(core, view, &mut status).await;
     let full = view::full_members(core).await;
@@ -484,6 +485,9 @@ pub(super) fn members(view: &NodeView) -> Value {
             "voter": map.voters.contains(&member.seat) || map.next_voters.contains(&member.seat),
             "shards": count(&|placement| placement.names(no)),
             "filling": count(&|placement| placement.is_filling(no)),
+            "round_trip_ms": view.network.round_trips.get(&no),
+            "slow": view.network.slow.contains_key(&no),
+            "link_broken": view.network.is_broken(view.me, no),
             "orders": count(&|placement| placement.orderer() == Some(no)),
         })
     };

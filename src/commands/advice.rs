@@ -11,6 +11,7 @@ use crate::cluster::NodeView;
 use crate::cluster::view::{is_blocked, serving, shard_counts, spare_votes};
 use crate::commands::cost::fewer_copies;
 use crate::commands::following::live_follower;
+use crate::commands::network::zone_advice;
 use crate::commands::troubles::{self, list};
 
 /// The line `to do`, as far as the view and the verdict tell it.
@@ -26,7 +27,8 @@ pub(super) fn next_steps(view: &NodeView, verdict: &HealthVerdict) -> Option<Str
 /// The next step by the view alone; none if there is nothing to do but to wait.
 fn advice(view: &NodeView) -> Option<String> {
     let map = &view.map;
-    let is_away = |member: &&Member| !view.alive.contains(&member.no);
+    // Others reach a member behind a broken link, so it runs.
+    let is_away = |member: &&Member| !view.alive.contains(&member.no) && !view.network.is_broken(view.me, member.no);
     let away: Vec<&Member> = map.remembering().filter(is_away).collect();
     let how = if map.is_on_disk() { " with its former --dir" } else { "" };
     let start = || format!("start {} again{how}", list(away.iter().map(|member| member.about.peer)));
@@ -108,7 +110,7 @@ fn advice(view: &NodeView) -> Option<String> {
             let nodes = if missing == 1 { "node" } else { "nodes" };
             format!("for {} copies start {missing} more {nodes} with `--seed {peer}`", map.quorums.n)
         }
-        () => return None,
+        () => return zone_advice(view),
     })
 }
 

@@ -51,6 +51,7 @@ pub(crate) async fn render(core: &CoreRc, node: &NodeMetrics) -> String {
         if let Some((view, gossiped)) = seen {
             write(&mut page, &view, &health::verdict(core, &view).await, &gossiped, &cores);
             lag::write_metrics(&mut page, &view, &logs);
+            super::network::write_metrics(&mut page, &view);
             transports::gather(core).await.iter().for_each(|used| used.write_metrics(&mut page));
         }
     }

@@ -43,6 +43,7 @@
 //! | `cluster` | `CLUSTER`, for clients of Redis Cluster |
 //! | `admin` | `CLUSTER GRIDKV`: commands for the operator of a cluster |
 //! | `saving`, `cluster_backup`, `backup_part` | snapshots; backups of a node, and of a cluster |
+//! | `network` | round trips, critical zones and too few shards, in the status and the metrics |
 //! | `lag` | how far replicas are behind, in the status and the metrics |
 //! | `switch` | `CLUSTER GRIDKV REPLICATION`: the switch to the replicated log |
 //! | `shutdown` | `CLUSTER GRIDKV SHUTDOWN`: stops the whole cluster |
@@ -81,6 +82,7 @@ pub(crate) mod keys;
 pub(crate) mod lag;
 pub(crate) mod memory;
 pub(crate) mod messages;
+mod network;
 pub(crate) mod pages;
 mod process_metrics;
 pub(crate) mod readiness;

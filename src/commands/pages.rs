@@ -5,6 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures_lite::FutureExt;
+use futures_lite::future::{yield_now, zip};
 use gridkv_net::ring::ConnId;
 
 use crate::clients::http::{self, Content, HttpRequest, Page};
@@ -22,7 +23,7 @@ pub(crate) fn answer(core: &CoreRc, question: Question) {
     let Question { conn, slot, about } = question;
     match about {
         About::Command { caller, spec, args } => {
-            answer_later(core, conn, slot, commands::answer(core.clone(), caller, spec, args));
+            answer_in_turn(core, conn, slot, commands::answer(core.clone(), caller, spec, args));
         }
         About::Batch(caller, calls) => batch::answer(core, conn, caller, calls),
         About::RefusedLogin(text) => answer_later(core, conn, slot, refused_login(text)),
@@ -31,15 +32,36 @@ pub(crate) fn answer(core: &CoreRc, question: Question) {
     }
 }
 
-/// Runs a task that makes the answer to `slot` of `conn`. If it panics, the answer is an error.
 fn answer_later(core: &CoreRc, conn: ConnId, slot: u32, work: impl Future<Output = Vec<u8>> + 'static) {
+    executor::spawn_later(answering(core, conn, slot, work));
+}
+
+/// As [`answer_later`], but only a few such tasks begin between two turns of the core. Otherwise thousands of them
+/// would run before the links get the next one.
+fn answer_in_turn(core: &CoreRc, conn: ConnId, slot: u32, work: impl Future<Output = Vec<u8>> + 'static) {
+    let (task, core) = (answering(core, conn, slot, work), core.clone());
+    executor::spawn_later(async move {
+        let permit = core.starts.take().await;
+        let hold = async move {
+            yield_now().await;
+            drop(permit);
+        };
+        zip(task, hold).await;
+    });
+}
+
+/// Makes the answer to `slot` of `conn`. If that panics, the answer is an error.
+fn answering<F>(core: &CoreRc, conn: ConnId, slot: u32, work: F) -> impl Future<Output = ()> + use<F>
+where
+    F: Future<Output = Vec<u8>>,
+{
     let (core, work) = (core.clone(), Box::pin(work));
     let counted = Counted::new(&core);
-    executor::spawn_later(async move {
+    async move {
         let _counted = counted;
         let bytes = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| commands::after_panic(&core));
         give(&core, conn, slot, bytes);
-    });
+    }
 }
 
 pub(super) fn give(core: &CoreRc, conn: ConnId, slot: u32, answer: Vec<u8>) {

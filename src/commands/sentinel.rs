@@ -9,13 +9,14 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::map::{Member, Standing};
+use gridkv_cluster::map::{LOG_2_VERSION, Member, Standing};
 use gridkv_engine::command::Spec;
 use gridkv_engine::reply::Reply;
 
 use super::cluster::node_id;
 use super::inquiries::{self, Inquiry, on_first_core, with_control};
 use super::{Answered, Refused, view};
+use crate::cluster::NodeView;
 use crate::cores::gather::{STOPPING, each_core};
 use crate::cores::{CoreRc, spawn_counted};
 use crate::executor;
@@ -162,7 +163,9 @@ async fn first_ready(core: &CoreRc, last: Option<SocketAddr>) -> Option<SocketAd
     let others = inquiries::others(core);
     for member in view.map.present().filter(|it| it.standing == Standing::Up && it.about.client.port() != 0) {
         let is_ready = match () {
-            () if member.no == view.me => core.topology.lifecycle.is_ready(),
+            () if member.no == view.me => {
+                core.topology.lifecycle.is_ready() && has_majority(core, &view, last == Some(member.about.client)).await
+            }
             () if !others.contains(member) || !inquiries::runs(core, member.no) => false,
             () => match inquiries::ask::<bool>(core, vec![member.clone()], &Inquiry::Ready, LOOK).await.pop() {
                 Some((_, is_ready)) => is_ready,
@@ -175,6 +178,20 @@ async fn first_ready(core: &CoreRc, last: Option<SocketAddr>) -> Option<SocketAd
         }
     }
     None
+}
+
+/// Whether most voters run. A node that is cut off finds all others silent, and itself first. So before it takes the
+/// clients of another one, the voters must answer it now.
+async fn has_majority(core: &CoreRc, view: &NodeView, is_named: bool) -> bool {
+    let (others, runs) = (inquiries::others(core), |no| no == view.me || inquiries::runs(core, no));
+    // Members with an older program cannot be asked.
+    if is_named || view.map.version < LOG_2_VERSION {
+        return view.map.is_majority(runs);
+    }
+    let votes = |it: &Member| view.map.voters.iter().chain(&view.map.next_voters).any(|seat| *seat == it.seat);
+    let voters = others.into_iter().filter(|member| votes(member) && runs(member.no)).collect();
+    let answers = inquiries::ask::<bool>(core, voters, &Inquiry::Ready, LOOK).await;
+    view.map.is_majority(|no| no == view.me || answers.iter().any(|(member, _)| member.no == no))
 }
 
 /// Whether a client of this node waits for a switch. A pattern counts only at a node that was asked as a Sentinel.

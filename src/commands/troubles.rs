@@ -20,19 +20,22 @@ pub(super) fn cures(view: &NodeView, verdict: &HealthVerdict) -> Vec<String> {
     use {MemberTrouble::*, NodeFault::*};
     // The view has the advice for this node's own faults of these kinds.
     let is_told = |trouble, no| no == view.me && matches!(trouble, Fault(CannotVote | WrongClock | CutOff));
-    // A full node falls behind, and catches up by itself when it has room.
-    let is_effect = |trouble, no| {
-        matches!(trouble, Behind { .. }) && verdict.troubles.iter().any(|(cause, at)| *at == no && cause.is_full())
-    };
+    // A full node falls behind, and catches up by itself when it has room. So does a hindered one.
+    let is_full = |no| verdict.troubles.iter().any(|(cause, at)| *at == no && cause.is_full());
+    let is_hindered = |no| view.network.slow.contains_key(&no) || view.network.has_broken_link(no);
+    let is_effect = |trouble, no| matches!(trouble, Behind { .. }) && (is_full(no) || is_hindered(no));
     let mut told = verdict.troubles.clone();
     told.retain(|&(trouble, no)| trouble != Fault(Stopping) && !is_told(trouble, no) && !is_effect(trouble, no));
     let mut steps = Vec::new();
+    let links = Vec::from_iter(told.extract_if(.., |(trouble, _)| matches!(trouble, BrokenLink { .. })));
+    steps.extend(links.iter().take(NAMED).map(|&(trouble, no)| cure(view, trouble, &[no])));
     for same in told.chunk_by(|a, b| name(a.0) == name(b.0)) {
         let nodes: Vec<NodeNo> = same.iter().map(|(_, no)| *no).collect();
-        let slowest = same.iter().max_by_key(|(trouble, _)| if let Behind { ms, .. } = trouble { *ms } else { 0 });
+        let slowest =
+            same.iter().max_by_key(|(trouble, _)| if let Behind { ms, .. } | Slow { ms } = trouble { *ms } else { 0 });
         steps.extend(slowest.map(|(trouble, _)| cure(view, *trouble, &nodes)));
     }
-    if verdict.shards.stalled > 0 {
+    if verdict.shards.stalled > 0 && !view.network.has_broken_link(view.me) {
         let wait = if view.map.is_on_disk() { "; after a crash they wait --replace-after for absent ones" } else { "" };
         steps.push(format!("{} shards serve nothing until enough replicas follow{wait}", verdict.shards.stalled));
     }
@@ -52,6 +55,8 @@ fn cure(view: &NodeView, trouble: MemberTrouble, nodes: &[NodeNo]) -> String {
     use {MemberTrouble::*, NodeFault::*};
     let (at, is_here) = (addresses(view, nodes), nodes == [view.me]);
     match trouble {
+        BrokenLink { to } => format!("check the network between {at} and {}, which is broken", addresses(view, &[to])),
+        Slow { ms } => format!("check the CPU, the disk and the network of {at}, which is slow: it answers in {ms} ms"),
         Silent => format!("check {at}, which gives no answer: it is frozen, cut off, or busy with a long command"),
         MemoryFull if is_here => format!("this node's memory is full, and it refuses writes: {MEMORY_CURE}"),
         MemoryFull if view.map.has_log() && view.map.quorums.n > 1 => {
@@ -78,6 +83,8 @@ pub(super) fn describe(view: &NodeView, (trouble, no): (MemberTrouble, NodeNo)) 
     use {MemberTrouble::*, NodeFault::*};
     let at = addresses(view, &[no]);
     match trouble {
+        BrokenLink { to } => format!("the link between {at} and {} is broken", addresses(view, &[to])),
+        Slow { ms } => format!("{at} is slow, and answers in {ms} ms"),
         Silent => format!("{at} gives no answer"),
         MemoryFull => format!("the memory of {at} is full"),
         Fault(DiskFull) => format!("the disk of {at} is nearly full"),
@@ -96,6 +103,8 @@ pub(super) fn describe(view: &NodeView, (trouble, no): (MemberTrouble, NodeNo)) 
 fn name(trouble: MemberTrouble) -> &'static str {
     use {MemberTrouble::*, NodeFault::*};
     match trouble {
+        BrokenLink { .. } => "broken link",
+        Slow { .. } => "slow",
         Silent => "silent",
         MemoryFull => "memory full",
         Fault(DiskFull) => "disk full",
@@ -111,7 +120,13 @@ fn name(trouble: MemberTrouble) -> &'static str {
 
 /// The list `troubles` of `admin status`.
 pub(super) fn as_json(view: &NodeView, verdict: &HealthVerdict) -> Value {
-    let of = |trouble, no: NodeNo| json!({ "no": no.0, "peer": addresses(view, &[no]), "trouble": name(trouble) });
+    let of = |trouble, no: NodeNo| {
+        let mut entry = json!({ "no": no.0, "peer": addresses(view, &[no]), "trouble": name(trouble) });
+        if let MemberTrouble::BrokenLink { to } = trouble {
+            entry["to"] = addresses(view, &[to]).into();
+        }
+        entry
+    };
     verdict.troubles.iter().map(|&(trouble, no)| of(trouble, no)).collect()
 }
 

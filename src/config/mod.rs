@@ -313,6 +313,9 @@ pub struct ClusterConfig {
     pub timeout: Duration,
     /// How long a node may be away before its copies are recreated elsewhere. Default: 30 s.
     pub replace_after: Duration,
+    /// A node gives up its primaries if it lastingly answers so much later than the others, and three times as late.
+    /// With 0 none does. Default: 50 ms.
+    pub slow_after: Duration,
     /// How long a stopping node goes on while other nodes need its copies. After that it stops, and the cluster
     /// loses this data. With 0 it does not wait. Default: 60 s.
     pub shutdown_timeout: Duration,
@@ -336,6 +339,7 @@ impl Default for ClusterConfig {
             dir: None,
             timeout: Duration::from_secs(1),
             replace_after: Duration::from_secs(30),
+            slow_after: Duration::from_millis(50),
             shutdown_timeout: Duration::from_secs(60),
         }
     }

@@ -433,6 +433,13 @@ pub static SETTINGS: &[Setting] = &[
                so give all nodes the same.",
     },
     Setting {
+        name: "slow_after",
+        group: CLUSTER,
+        at: Process(|p| Time(&mut p.cluster.slow_after)),
+        help: "How much later than the others a node may lastingly answer before it gives up its primaries",
+        more: "It must also take three times as long as they do. `0` turns this off. Give all nodes the same.",
+    },
+    Setting {
         name: "shutdown_timeout",
         group: CLUSTER,
         at: Process(|p| Time(&mut p.cluster.shutdown_timeout)),

@@ -73,6 +73,7 @@ pub(crate) struct Core {
     /// Tasks that may want to run at any time: application code, answers that are made, background work.
     pub(crate) tasks: Cell<usize>,
     pub(crate) rounds: TaskPermits,
+    pub(crate) starts: TaskPermits,
     pub(crate) stopping: Cell<bool>,
     pub(crate) spin: Duration,
 }

@@ -7,6 +7,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// Rounds of scans and deletions that a core has under way. Each has a bounded size, so this bounds their memory and
 /// their work in one turn, however many clients ask.
 pub(crate) const ROUNDS: usize = 8;
+/// Commands about the node, such as `INFO`, that begin between two turns of a core.
+pub(crate) const STARTS: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct TaskPermits(Semaphore);

@@ -425,7 +425,9 @@ impl CoreLog {
             let log = self.log.borrow();
             let (dir, is_short) = (log.place().dir(), log.is_short_of_room());
             let waited_at = std::mem::replace(&mut self.waited_at, (!gate.is_open()).then(|| gate.safe()));
-            self.is_hanging = waited_at == Some(gate.safe());
+            if std::mem::replace(&mut self.is_hanging, waited_at == Some(gate.safe())) != self.is_hanging {
+                node.on_disk_hanging(self.is_hanging);
+            }
             if self.is_hanging && self.hangs.due(unix_ms()).is_some() {
                 match is_short {
                     true => tracing::error!(?dir, "the disk is full in the middle of a write: replies wait for room"),

@@ -7,8 +7,8 @@ use gridkv_net::signal::Signal;
 
 use crate::follow::CopyMark;
 
-/// Each fact is set once and never reset, except `opening`, `in_trouble`, `keys_unusable` and `copy`. A count only
-/// grows.
+/// Each fact is set once and never reset, except `opening`, `in_trouble`, `keys_unusable`, `hanging_disks` and
+/// `copy`. `answered` only grows.
 pub(crate) struct Lifecycle {
     /// One per core; a core checks this struct after its signal was posted.
     signals: Box<[Arc<Signal>]>,
@@ -19,6 +19,8 @@ pub(crate) struct Lifecycle {
     opening: AtomicBool,
     in_trouble: AtomicBool,
     keys_unusable: AtomicBool,
+    /// How many cores wait for a disk that takes no writes.
+    hanging_disks: AtomicUsize,
     /// How many cores have answered their clients for the last time.
     answered: AtomicUsize,
     /// Why the node cannot go on, if that is why it stops.
@@ -40,6 +42,7 @@ impl Lifecycle {
             opening: AtomicBool::new(false),
             in_trouble,
             keys_unusable: AtomicBool::new(false),
+            hanging_disks: AtomicUsize::new(0),
             answered,
             failure: OnceLock::new(),
             copy: Arc::default(),
@@ -106,7 +109,16 @@ impl Lifecycle {
         self.ready.load(Ordering::Relaxed)
             && !self.opening.load(Ordering::Relaxed)
             && !self.in_trouble.load(Ordering::Relaxed)
+            && self.hanging_disks.load(Ordering::Relaxed) == 0
             && !self.copy.is_incomplete()
+    }
+
+    /// The disk of a core has begun to hang, or has ended that.
+    pub(crate) fn on_disk_hanging(&self, is_hanging: bool) {
+        match is_hanging {
+            true => self.hanging_disks.fetch_add(1, Ordering::Relaxed),
+            false => self.hanging_disks.fetch_sub(1, Ordering::Relaxed),
+        };
     }
 
     /// Sets whether the ports are being opened. The node is not ready until every connection reaches a core.

@@ -33,7 +33,7 @@ use crate::config::settings::{Facts, Settings};
 use crate::config::{Config, Fsync, SCRATCH_BACKEND};
 use crate::cores::Core;
 use crate::cores::inbox::CoreMessage;
-use crate::cores::permits::{ROUNDS, TaskPermits};
+use crate::cores::permits::{ROUNDS, STARTS, TaskPermits};
 use crate::cores::topology::Topology;
 use crate::data::CoreState;
 use crate::data::atomic::direct::ScriptRunner;
@@ -262,6 +262,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         asleep: Cell::new(false),
         tasks: Cell::new(0),
         rounds: TaskPermits::new(ROUNDS),
+        starts: TaskPermits::new(STARTS),
         stopping: Cell::new(false),
         spin: start.config.spin,
     });

@@ -25,6 +25,7 @@ mod detours;
 mod grouping;
 mod inbox;
 mod messages;
+mod pace;
 pub(crate) mod peers;
 mod slices;
 pub(crate) mod snapshots;

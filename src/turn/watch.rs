@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::yield_now;
 use gridkv_cluster::busy::{CoreSigns, LATE_MS, LONGEST_WORK_MS, NOTICE_MS, StallWatch};
 
+use super::pace::{CpuShare, GateWait};
 use crate::cluster::busy::BusyBoard;
 use crate::cores::Core;
 use crate::data::gate::Gate;
@@ -38,6 +39,8 @@ const MOST_DOUBLINGS: u32 = 8;
 const NEVER: u64 = u64::MAX;
 /// Bytes that a disk writes in a millisecond, at least. One that is slower hangs.
 const WRITTEN_PER_MS: u64 = 10_000;
+/// How often the CPU time of a core is read while it is on time.
+const CPU_LOOK_MS: u64 = 1000;
 
 /// When an executor will run tasks again, and how another thread can wake it.
 #[derive(Debug)]
@@ -50,7 +53,7 @@ pub(crate) struct Pulse {
     waker: Mutex<Option<Waker>>,
     /// How long one step of its work may take, in milliseconds.
     longest_ms: AtomicU64,
-    /// Its thread's [`PROGRESS`], and the file in which the kernel counts that thread's wait for a CPU.
+    /// Its thread's [`PROGRESS`], and the file in which the kernel counts that thread's time with and without a CPU.
     thread: OnceLock<(Arc<AtomicU64>, Option<File>)>,
 }
 
@@ -92,9 +95,15 @@ impl Pulse {
     /// What can be seen of an executor whose beat was `due` then.
     fn signs(&self, due: u64) -> Option<CoreSigns> {
         let (progress, statistics) = self.thread.get()?;
-        let queued_ms = statistics.as_ref().and_then(queued_ms).unwrap_or(0);
+        let queued_ms = statistics.as_ref().and_then(cpu_times).map_or(0, |(_, queued_ms)| queued_ms);
         let [progress, longest_ms] = [progress, &self.longest_ms].map(|number| number.load(Ordering::Relaxed));
         Some(CoreSigns { due, progress, queued_ms, longest_ms })
+    }
+
+    /// Whether its thread has worked since the last look. Where the system does not tell, it has.
+    fn has_worked(&self, share: &mut CpuShare) -> bool {
+        let times = self.thread.get().and_then(|(_, statistics)| cpu_times(statistics.as_ref()?));
+        times.is_none_or(|(ran_ms, _)| share.look(self.now(), ran_ms))
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Waker>> {
@@ -108,11 +117,12 @@ impl Pulse {
     }
 }
 
-/// The second number of a thread's `schedstat`, in milliseconds.
-fn queued_ms(statistics: &File) -> Option<u64> {
+/// For how many milliseconds a thread has run and has waited for a CPU, by its `schedstat`.
+fn cpu_times(statistics: &File) -> Option<(u64, u64)> {
     let mut text = [0; 80];
     let len = statistics.read_at(&mut text, 0).ok()?;
-    Some(str::from_utf8(&text[..len]).ok()?.split(' ').nth(1)?.parse::<u64>().ok()? / 1_000_000)
+    let mut numbers = str::from_utf8(&text[..len]).ok()?.split(' ').map(|ns| Some(ns.parse::<u64>().ok()? / 1_000_000));
+    numbers.next()?.zip(numbers.next()?)
 }
 
 /// Sees whether the output of a core waits for a long write, for no longer than its bytes explain.
@@ -144,6 +154,7 @@ impl Drop for PulseEnd {
 pub(super) struct CorePulse {
     pulse: Arc<Pulse>,
     write: LongWrite,
+    wait: GateWait,
 }
 
 impl CorePulse {
@@ -151,7 +162,7 @@ impl CorePulse {
         if core.clustered {
             pulse.thread.get_or_init(|| (PROGRESS.with(Arc::clone), File::open("/proc/thread-self/schedstat").ok()));
         }
-        CorePulse { pulse, write: LongWrite::default() }
+        CorePulse { pulse, write: LongWrite::default(), wait: GateWait::default() }
     }
 
     /// Says when the core will run again.
@@ -163,7 +174,12 @@ impl CorePulse {
             if self.write.is_under_way(self.pulse.at(now), &state.gate) {
                 // No answer passes the gate, so the core is late from now on. The write counts as progress.
                 self.pulse.due.fetch_min(self.pulse.at(now), Ordering::Relaxed);
+                core.topology.busy.note_long_work();
+                self.wait = GateWait::default();
                 return note_progress();
+            }
+            if let Some(ms) = state.gate.may_shut().then(|| self.wait.look(self.pulse.at(now), &state.gate)).flatten() {
+                core.topology.busy.note_delay(core.id.index(), ms);
             }
         }
         self.pulse.beat(until);
@@ -172,16 +188,30 @@ impl CorePulse {
 
 /// Sends the heartbeat if it `is_due`, or if a core is late. Returns the milliseconds after which a core may be late;
 /// `None` if one is.
-fn announce(pulses: &[Arc<Pulse>], stalls: &mut [StallWatch], board: &BusyBoard, is_due: bool) -> Option<u64> {
+fn announce(
+    pulses: &[Arc<Pulse>],
+    stalls: &mut [(StallWatch, CpuShare)],
+    board: &BusyBoard,
+    is_due: bool,
+) -> Option<u64> {
     let (mut late, mut wait) = (Vec::new(), NOTICE_MS);
-    for (core, (pulse, stall)) in (0..).zip(pulses.iter().zip(stalls)) {
+    for (core, (pulse, (stall, share))) in (0..).zip(pulses.iter().zip(stalls)) {
         let (now, due) = (pulse.now(), pulse.due.load(Ordering::Relaxed));
         let late_at = due.saturating_add(LATE_MS);
         if now < late_at {
             wait = wait.min(late_at - now);
+            if share.looked_at + CPU_LOOK_MS <= now && board.has_audience() {
+                pulse.has_worked(share);
+            }
         } else if let Some(signs) = board.has_audience().then(|| pulse.signs(due)).flatten() {
             let (stall, ms) = stall.look(now, signs);
             late.push((core, stall, ms));
+            // The first core answers the probes, so their round trips show its delay.
+            match (core, pulse.has_worked(share)) {
+                (0, true) => board.note_long_work(),
+                (1.., false) => board.note_delay(core.into(), now - due),
+                _ => {}
+            }
         }
     }
     if late.is_empty() && !is_due {
@@ -195,7 +225,7 @@ fn announce(pulses: &[Arc<Pulse>], stalls: &mut [StallWatch], board: &BusyBoard,
 pub(crate) fn watch(pulses: &[Arc<Pulse>], board: &BusyBoard, ended: &flume::Receiver<()>) {
     // Per core: the missed beat, the number of wake-ups for it, and the time of the next one.
     let mut missed = vec![(NEVER, 0, 0); pulses.len()];
-    let (mut stalls, mut announce_at) = (vec![StallWatch::default(); pulses.len()], Instant::now());
+    let (mut stalls, mut announce_at) = (vec![Default::default(); pulses.len()], Instant::now());
     let mut heartbeat_at = announce_at;
     loop {
         let now = Instant::now();
@@ -258,7 +288,7 @@ mod tests {
     fn the_wait_for_a_cpu_is_the_second_number_of_the_statistics() {
         let path = std::env::temp_dir().join(format!("gridkv-schedstat-{}", std::process::id()));
         std::fs::write(&path, "9000000000 1234567890 42\n").unwrap();
-        assert_eq!(queued_ms(&File::open(&path).unwrap()), Some(1234));
+        assert_eq!(cpu_times(&File::open(&path).unwrap()), Some((9000, 1234)));
         std::fs::remove_file(path).unwrap();
     }
 

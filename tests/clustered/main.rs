@@ -5,6 +5,7 @@ mod cluster_backup;
 mod cluster_versions;
 mod counts;
 mod founding;
+mod half_alive;
 mod mixed_transactions;
 mod network;
 mod one_server;

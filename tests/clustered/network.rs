@@ -1,4 +1,4 @@
-//! A network between nodes of one core, in which a test can cut one node off while that node runs and serves clients.
+//! A network between nodes of one core, in which a test can cut links while the nodes run and serve clients.
 //!
 //! Each node advertises an address of the network, which forwards TCP and UDP to the node's own. A cut drops datagrams
 //! and holds back the bytes of connections, as a dead switch does. It needs no privileges: the greeting tells which
@@ -14,8 +14,8 @@ use gridkv_net::peer::{HELLO_LEN, Hello, frame_len};
 
 use crate::support::free_peer_address;
 
-/// The place of the node that is cut off.
-type Cut = Arc<Mutex<Option<usize>>>;
+/// The links that are cut: the places of their ends.
+type Cut = Arc<Mutex<Vec<[usize; 2]>>>;
 
 /// The first frame of a connection, aligned so that it can be read in place.
 #[repr(align(8))]
@@ -56,11 +56,15 @@ impl Network {
     }
 
     pub(crate) fn cut_off(&self, at: usize) {
-        *self.cut.lock().unwrap() = Some(at);
+        (0..self.advertised.len()).for_each(|other| self.cut(at, other));
+    }
+
+    pub(crate) fn cut(&self, one: usize, other: usize) {
+        self.cut.lock().unwrap().extend([[one, other], [other, one]]);
     }
 
     pub(crate) fn heal(&self) {
-        *self.cut.lock().unwrap() = None;
+        self.cut.lock().unwrap().clear();
     }
 }
 
@@ -93,5 +97,5 @@ fn forward(mut from: impl Read, mut into: TcpStream, ends: [usize; 2], cut: &Cut
 }
 
 fn is_cut(cut: &Cut, ends: [usize; 2]) -> bool {
-    cut.lock().unwrap().is_some_and(|at| ends.contains(&at))
+    cut.lock().unwrap().contains(&ends)
 }

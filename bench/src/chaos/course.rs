@@ -21,6 +21,7 @@ use super::findings::Findings;
 use super::histories::KeyHistories;
 use super::hot_keys::HotKeyReaders;
 use super::observations::{Observations, OperationCounts};
+use super::pressure::half_alive::zone_of;
 use super::probes::{MOST_PROBES, ProbedShard, ShardProbes};
 use super::regrouping::{RuleChanger, RuleChanges};
 use super::saturation::{self, Saturation};
@@ -536,6 +537,10 @@ impl Course<'_, '_> {
             )));
         }
         hit.truncate(planned.hit);
+        if planned.fault == ChaosFault::ZoneLoss {
+            let zone = |at| zone_of(at, self.scene.nodes.count());
+            hit = live.iter().copied().filter(|&at| zone(at) == zone(hit[0])).collect();
+        }
         if planned.fault == ChaosFault::Drain {
             self.drained.extend(&hit);
         }

@@ -15,6 +15,7 @@ use rand::seq::SliceRandom;
 
 use super::clients::ChaosClients;
 use super::fills::{SecondKill, kill_in_fill};
+use super::pressure::half_alive::{self, Slowness};
 use super::scene::Scene;
 use super::{WHOLE, copies, disks, pressure};
 use crate::figures::failure::RunFailure;
@@ -66,6 +67,16 @@ pub(super) enum ChaosFault {
     Squeeze,
     /// After all other faults: an old directory returns with a node that was down (needs --fsync and --nodes 3)
     OldMajority,
+    /// Put the nodes into three zones; kill all nodes of one, and start them again
+    ZoneLoss,
+    /// Cut the link between two nodes, every second time in one direction only (needs root)
+    BrokenLink,
+    /// Pause a process for 300 ms in every 330
+    SlowCpu,
+    /// Delay all packets to a node by 300 ms (needs root)
+    SlowNetwork,
+    /// Freeze the disk of a node for 300 ms in every 330, and at last for seconds (needs --fsync and root)
+    SlowDisk,
 }
 
 /// The effect of a fault on the cluster.
@@ -104,6 +115,8 @@ impl ChaosFault {
             ChaosFault::Load => Damage::Strain,
             ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::Busy => Damage::Pressure,
             ChaosFault::Squeeze | ChaosFault::OldMajority | ChaosFault::Blackout => Damage::Pressure,
+            ChaosFault::ZoneLoss | ChaosFault::BrokenLink => Damage::Pressure,
+            ChaosFault::SlowCpu | ChaosFault::SlowNetwork | ChaosFault::SlowDisk => Damage::Pressure,
         }
     }
 
@@ -113,7 +126,7 @@ impl ChaosFault {
         let why = match self {
             ChaosFault::Blackout if fsync != Some("always") => "needs --fsync always",
             ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind if !is_on_disk => "needs --fsync",
-            ChaosFault::FullDisk | ChaosFault::OldMajority if !is_on_disk => "needs --fsync",
+            ChaosFault::FullDisk | ChaosFault::OldMajority | ChaosFault::SlowDisk if !is_on_disk => "needs --fsync",
             ChaosFault::KillInFill | ChaosFault::Redeploy if is_on_disk => "needs nodes in memory: leave out --fsync",
             _ => return Ok(()),
         };
@@ -128,7 +141,10 @@ impl ChaosFault {
     /// Whether the processes of the nodes that it affects may end.
     pub(super) fn ends_processes(self) -> bool {
         matches!(self.damage(), Damage::Death | Damage::Handover)
-            || matches!(self, ChaosFault::FullMemory | ChaosFault::Squeeze | ChaosFault::Blackout)
+            || matches!(
+                self,
+                ChaosFault::FullMemory | ChaosFault::Squeeze | ChaosFault::Blackout | ChaosFault::ZoneLoss
+            )
     }
 
     /// Whether it gives a node an earlier directory.
@@ -136,10 +152,16 @@ impl ChaosFault {
         matches!(self, ChaosFault::Rewind | ChaosFault::OldMajority)
     }
 
+    /// Whether it is one of [`pressure::half_alive`].
+    pub(super) fn needs_workaround(self) -> bool {
+        use ChaosFault::*;
+        matches!(self, ZoneLoss | BrokenLink | SlowCpu | SlowNetwork | SlowDisk)
+    }
+
     /// Whether `--for` sets its length.
     pub(super) fn has_free_length(self) -> bool {
         use ChaosFault::*;
-        matches!(self, Pause | Partition | Load | FullDisk | FullMemory | Squeeze)
+        matches!(self, Pause | Partition | Load | FullDisk | FullMemory | Squeeze) || self.needs_workaround()
     }
 
     /// Whether the other nodes must notice the fault before it ends.
@@ -166,6 +188,8 @@ impl ChaosFault {
             ChaosFault::Partition | ChaosFault::Load | ChaosFault::Squeeze => [30_000, 30_000],
             ChaosFault::FullDisk | ChaosFault::FullMemory => [4000, 10_000],
             ChaosFault::Busy => [2000, 3000],
+            ChaosFault::ZoneLoss | ChaosFault::BrokenLink => [3000, 15_000],
+            ChaosFault::SlowCpu | ChaosFault::SlowNetwork | ChaosFault::SlowDisk => [3000, 8000],
             ChaosFault::OldMajority | ChaosFault::Blackout => [0, 0],
             ChaosFault::Kill | ChaosFault::KillInFill | ChaosFault::Restart | ChaosFault::Redeploy => [0, 0],
             ChaosFault::Join | ChaosFault::Drain => [0, 0],
@@ -215,6 +239,8 @@ impl ChaosFault {
             ChaosFault::Drain => hit.iter().try_for_each(|&node| begin_drain(scene.nodes, node)),
             ChaosFault::Load | ChaosFault::Squeeze | ChaosFault::Busy | ChaosFault::Blackout => Ok(()),
             ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::OldMajority => Ok(()),
+            ChaosFault::ZoneLoss | ChaosFault::BrokenLink => Ok(()),
+            ChaosFault::SlowCpu | ChaosFault::SlowNetwork | ChaosFault::SlowDisk => Ok(()),
         }
     }
 
@@ -247,6 +273,8 @@ impl ChaosFault {
             }
             ChaosFault::Load | ChaosFault::Squeeze | ChaosFault::Busy | ChaosFault::Blackout => {}
             ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::OldMajority => {}
+            ChaosFault::ZoneLoss | ChaosFault::BrokenLink => {}
+            ChaosFault::SlowCpu | ChaosFault::SlowNetwork | ChaosFault::SlowDisk => {}
         }
         Ok(None)
     }
@@ -292,6 +320,14 @@ impl ChaosFault {
                 hit.iter().try_for_each(|&node| scene.nodes.wait_until_it_answers(node))
             }
             ChaosFault::OldMajority => pressure::old_majority::run(scene, nth),
+            ChaosFault::ZoneLoss => half_alive::lose_zone(scene, hit, lasts),
+            ChaosFault::BrokenLink => {
+                half_alive::break_link(scene, hit[0], nth, lasts);
+                Ok(())
+            }
+            ChaosFault::SlowCpu => half_alive::slow_down(scene, hit[0], Slowness::Cpu, lasts),
+            ChaosFault::SlowNetwork => half_alive::slow_down(scene, hit[0], Slowness::Network, lasts),
+            ChaosFault::SlowDisk => half_alive::slow_down(scene, hit[0], Slowness::Disk, lasts),
             _ => Ok(()),
         }
     }

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | [`fault`], [`scene`] | which faults there are: the place for new ones; what they can use |
 //! | [`disks`] | what happens to the directory of a killed node |
-//! | [`pressure`], [`findings`] | full disks and memory, busy cores, a stale majority; what they find meanwhile |
+//! | [`pressure`], [`findings`] | full disks and memory, busy cores, broken links, slow nodes; what they find meanwhile |
 //! | [`schedule`] | in which order, to how many nodes, and how long |
 //! | [`deprecated`] | which schedule a deprecated command line means |
 //! | [`course`] | which nodes are affected; what is asked and watched meanwhile |
@@ -63,6 +63,7 @@ use self::entries::LastingEntries;
 use self::fault::{ChaosFault, Damage};
 use self::outages::Outages;
 use self::pressure::full_disk::OwnDisks;
+use self::pressure::half_alive::zone_of;
 use self::promises::{AskedLoad, Quantiles};
 use self::scene::Scene;
 use self::verdict::Verdict;
@@ -130,7 +131,7 @@ pub(crate) struct ChaosArgs {
     /// Shuffle the faults; the last one stays the last
     #[arg(long)]
     shuffle: bool,
-    /// Length of each pause, partition, load, full disk or memory, and squeeze [default: random, or 30 s]
+    /// Length of each fault that lasts, such as a pause, a full disk or a broken link [default: random, or 30 s]
     #[arg(long = "for", value_parser = units::duration, value_name = "TIME")]
     lasts: Option<Duration>,
     /// How long a killed node stays dead. A quick restart spares the others the wait for gossip
@@ -163,10 +164,11 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     planned.iter().try_for_each(|planned| planned.fault.check_storage(args.fsync.as_deref()))?;
     let count = args.nodes + schedule::joins(&faults);
     let impairment = Impairment { round_trip: args.round_trip, loss: args.loss };
-    let is_split = planned.iter().any(|planned| planned.fault == ChaosFault::Partition);
+    let has = |fault| planned.iter().any(|planned| planned.fault == fault);
+    let is_relayed = impairment != Impairment::default() || has(ChaosFault::BrokenLink) || has(ChaosFault::SlowNetwork);
     // The nodes are dropped before their network.
-    let network = match is_split || impairment != Impairment::default() {
-        true => Some(SplitNetwork::new(count, impairment)?),
+    let network = match has(ChaosFault::Partition) || is_relayed {
+        true => Some(SplitNetwork::new(count, is_relayed.then_some(impairment))?),
         false => None,
     };
     let places = network.as_ref().map_or_else(|| loopback(count, 1), SplitNetwork::places)?;
@@ -190,8 +192,15 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     if planned.iter().any(|planned| planned.fault.damage() == Damage::Pressure) {
         nodes.serve_http();
     }
-    let has_full_disks = planned.iter().any(|planned| planned.fault == ChaosFault::FullDisk);
-    let _disks = has_full_disks.then(|| OwnDisks::mount(&nodes)).transpose()?;
+    if has(ChaosFault::ZoneLoss) {
+        nodes.set_zones((0..count).map(|at| format!("zone-{}", zone_of(at, count))).collect());
+    }
+    let _disks = match (has(ChaosFault::FullDisk), has(ChaosFault::SlowDisk)) {
+        (true, true) => return Err(RunFailure::Usage("full-disk and slow-disk need a run each".into())),
+        (true, false) => Some(OwnDisks::mount(&nodes)?),
+        (false, true) => Some(pressure::freezing::mount(&nodes)?),
+        (false, false) => None,
+    };
     let keeps_directories = planned.iter().any(|planned| planned.fault.goes_back());
     // They may lose writes, which no other fault may.
     let (last, planned): (Vec<_>, Vec<_>) = planned.into_iter().partition(|it| it.fault == ChaosFault::OldMajority);

@@ -10,7 +10,7 @@ use crate::servers::nodes::NodeProcesses;
 /// Everything that a fault can use.
 pub(super) struct Scene<'a> {
     pub(super) nodes: &'a mut NodeProcesses,
-    /// Only if the schedule has a partition.
+    /// Only if the schedule or the flags need one.
     pub(super) network: Option<&'a SplitNetwork>,
     pub(super) random: SmallRng,
     pub(super) directories: EarlierDirectories,

@@ -157,7 +157,8 @@ impl TransportsArgs {
     fn latency(&self, report: &mut TransportsReport) -> Result<(), RunFailure> {
         let contenders = [UNTUNED, TCP, QUIC];
         let impairment = Impairment { round_trip: self.round_trip, loss: self.loss };
-        let network = SplitNetwork::new(NODES * contenders.len(), impairment)?;
+        let network =
+            SplitNetwork::new(NODES * contenders.len(), Some(impairment).filter(|it| *it != Impairment::default()))?;
         let clusters = self.clusters(&network, &contenders)?;
         let rounds = self.in_rounds(&contenders, &clusters, |at| {
             one_at_a_time(&clusters[at], self.rounds.warmup)?;
@@ -198,7 +199,7 @@ impl TransportsArgs {
 
     fn cpu(&self, report: &mut TransportsReport) -> Result<(), RunFailure> {
         let contenders = [TCP, QUIC];
-        let network = SplitNetwork::new(NODES * contenders.len(), Impairment::default())?;
+        let network = SplitNetwork::new(NODES * contenders.len(), None)?;
         let clusters = self.clusters(&network, &contenders)?;
         for value_bytes in VALUES {
             let measure = |at: usize| self.under_load(contenders[at].name, &clusters[at], value_bytes);

@@ -415,6 +415,14 @@ fn answers(addr: SocketAddr, protocol: ServerProtocol) -> bool {
     ask().unwrap_or(false)
 }
 
+/// Runs a program of the system to its end. What it says counts only if it fails.
+pub(crate) fn run_quietly(program: &str, args: &[&std::ffi::OsStr]) -> Result<(), RunFailure> {
+    let output = Command::new(find(program)?).args(args).output();
+    let output = output.map_err(RunFailure::io(format!("running {program}")))?;
+    let what = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    if output.status.success() { Ok(()) } else { Err(RunFailure::Program { program: program.into(), what }) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,6 +18,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
+use std::time::Duration;
 
 use crate::figures::failure::RunFailure;
 use crate::servers::child::find;
@@ -36,15 +37,15 @@ pub(crate) struct SplitNetwork {
 }
 
 impl SplitNetwork {
-    /// Makes a network for that many nodes.
-    pub(crate) fn new(nodes: usize, impairment: Impairment) -> Result<SplitNetwork, RunFailure> {
+    /// Makes a network for that many nodes; with a relay if there is an impairment, even an empty one.
+    pub(crate) fn new(nodes: usize, impairment: Option<Impairment>) -> Result<SplitNetwork, RunFailure> {
         if !rustix::process::geteuid().is_root() {
             return Err(RunFailure::Usage("only root can create network namespaces; run this with sudo".into()));
         }
         find("ip")?;
         // From here on, dropping this value removes what was made, even if a later step fails.
         let mut network = SplitNetwork { pid: std::process::id(), nodes, relay: None };
-        if impairment != Impairment::default() {
+        if let Some(impairment) = impairment {
             let end = |node| (network.device(&format!("p{node}")), network.address(19, 10 + node));
             let relay = PacketRelay::start(&(0..nodes).map(end).collect::<Vec<_>>(), impairment);
             network.relay = Some(relay.map_err(RunFailure::io("making devices with /dev/net/tun"))?);
@@ -106,6 +107,16 @@ impl SplitNetwork {
     /// Undoes a split.
     pub(crate) fn heal(&self, side: &[usize]) -> Result<(), RunFailure> {
         self.set_apart(side, false)
+    }
+
+    /// Sets whether the packets from one node to another vanish. It needs a relay.
+    pub(crate) fn set_cut(&self, [from, to]: [usize; 2], is_cut: bool) {
+        self.relay.as_ref().expect("the network has a relay").set_cut(from, to, is_cut);
+    }
+
+    /// Sets by how much the packets to a node are later than others. It needs a relay.
+    pub(crate) fn set_delay(&self, to: usize, delay: Duration) {
+        self.relay.as_ref().expect("the network has a relay").set_delay(to, delay);
     }
 
     /// How many packets between nodes were lost on purpose, of how many.

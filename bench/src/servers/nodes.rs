@@ -153,6 +153,8 @@ pub(crate) struct NodeProcesses {
     serves_http: bool,
     /// The numbers of cores that the nodes get in turn, on any CPUs. If empty, each gets the CPUs of its place.
     core_counts: Vec<usize>,
+    /// By node; empty for none.
+    zones: Vec<String>,
     is_standalone: bool,
     program: PathBuf,
     folder: PathBuf,
@@ -182,6 +184,7 @@ impl NodeProcesses {
             mode: None,
             serves_http: false,
             core_counts: Vec::new(),
+            zones: Vec::new(),
             is_standalone: false,
             program,
             folder,
@@ -219,6 +222,11 @@ impl NodeProcesses {
     /// Gives the nodes these numbers of cores in turn, also more than there are CPUs.
     pub(crate) fn set_cores(&mut self, counts: &[usize]) {
         self.core_counts = counts.to_vec();
+    }
+
+    /// Gives each node its zone.
+    pub(crate) fn set_zones(&mut self, zones: Vec<String>) {
+        self.zones = zones;
     }
 
     /// Has all nodes that are started from now on take part in no cluster.
@@ -314,6 +322,7 @@ impl NodeProcesses {
             line.extend(["--dir".to_owned(), dir.display().to_string()]);
         }
         line.extend(self.flags.iter().chain(&self.args.flags).chain(&self.own_flags[at]).cloned());
+        line.extend(self.zones.get(at).map(|zone| format!("--zone={zone}")));
         for &seed in seeds {
             line.extend(["--seed".to_owned(), self.places[seed].peer.to_string()]);
         }
@@ -672,6 +681,7 @@ mod tests {
             keep: false,
             serves_http: false,
             core_counts: Vec::new(),
+            zones: Vec::new(),
             is_standalone: false,
         }
     }

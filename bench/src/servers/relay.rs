@@ -51,7 +51,8 @@ impl Wire {
     fn send(&mut self, now: Instant, to: usize, packet: &[u8]) -> bool {
         let arrives = !self.random.random_bool(self.impairment.loss) && self.packets.len() < MOST_PACKETS;
         if arrives {
-            self.packets.push_back((now + self.impairment.round_trip / 2, to, packet.to_vec()));
+            let at = now + self.impairment.round_trip / 2;
+            self.packets.insert(self.packets.partition_point(|(other, ..)| *other <= at), (at, to, packet.to_vec()));
         }
         arrives
     }
@@ -70,6 +71,9 @@ impl Wire {
 struct RelayState {
     /// For each node: whether it is on the far side of a split.
     is_apart: Vec<AtomicBool>,
+    /// For each node: the nodes whose packets do not reach it, as bits; and the microseconds by which all are late.
+    deaf_to: Vec<AtomicU64>,
+    delays: Vec<AtomicU64>,
     sent: AtomicU64,
     lost: AtomicU64,
     is_over: AtomicBool,
@@ -92,7 +96,8 @@ impl PacketRelay {
         };
         let devices = nodes.iter().map(open).collect::<io::Result<Vec<_>>>()?;
         let is_apart = nodes.iter().map(|_| AtomicBool::new(false)).collect();
-        let state = Arc::new(RelayState { is_apart, ..RelayState::default() });
+        let [deaf_to, delays] = [(); 2].map(|()| nodes.iter().map(|_| AtomicU64::new(0)).collect());
+        let state = Arc::new(RelayState { is_apart, deaf_to, delays, ..RelayState::default() });
         let shared = state.clone();
         let thread = std::thread::Builder::new().spawn(move || carry(&devices, Wire::new(impairment), &shared))?;
         Ok(PacketRelay { state, thread: Some(thread) })
@@ -100,6 +105,17 @@ impl PacketRelay {
 
     pub(super) fn set_apart(&self, node: usize, is_apart: bool) {
         self.state.is_apart[node].store(is_apart, Relaxed);
+    }
+
+    pub(super) fn set_cut(&self, from: usize, to: usize, is_cut: bool) {
+        match is_cut {
+            true => self.state.deaf_to[to].fetch_or(1 << from, Relaxed),
+            false => self.state.deaf_to[to].fetch_and(!(1 << from), Relaxed),
+        };
+    }
+
+    pub(super) fn set_delay(&self, to: usize, delay: Duration) {
+        self.state.delays[to].store(delay.as_micros() as u64, Relaxed);
     }
 
     /// How many packets were lost, of how many. Those across a split do not count.
@@ -126,6 +142,7 @@ fn carry(devices: &[(Tun, Ipv4Addr)], mut wire: Wire, state: &RelayState) {
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), -20);
     let mut watched: Vec<_> = devices.iter().map(|(device, _)| PollFd::new(device, PollFlags::IN)).collect();
     let is_apart = |node: usize| state.is_apart[node].load(Relaxed);
+    let is_cut = |from: usize, to: usize| state.deaf_to[to].load(Relaxed) & 1 << from != 0;
     let mut buffer = [0; 2048];
     while !state.is_over.load(Relaxed) {
         let rest = wire.next_arrival().map_or(IDLE, |at| at.saturating_duration_since(Instant::now()).min(IDLE));
@@ -136,7 +153,8 @@ fn carry(devices: &[(Tun, Ipv4Addr)], mut wire: Wire, state: &RelayState) {
             for _ in 0..BURST {
                 let Ok(len) = devices[from].0.recv(&mut buffer) else { break };
                 let to = devices.iter().position(|(_, address)| Some(*address) == destination(&buffer[..len]));
-                if let Some(to) = to.filter(|to| is_apart(*to) == is_apart(from)) {
+                if let Some(to) = to.filter(|to| is_apart(*to) == is_apart(from) && !is_cut(from, *to)) {
+                    let now = now + Duration::from_micros(state.delays[to].load(Relaxed));
                     state.sent.fetch_add(1, Relaxed);
                     state.lost.fetch_add(u64::from(!wire.send(now, to, &buffer[..len])), Relaxed);
                 }

@@ -106,6 +106,8 @@ pub struct ControlOutput {
     pub busy: Vec<BusyNotice>,
     /// For all cores: members whose heartbeat is missing. They are repeated, and may be lost.
     pub unheard: Vec<NodeNo>,
+    /// Whether [`Control::network`] has changed, apart from its figures.
+    pub has_network_news: bool,
     /// Events.
     pub events: Vec<ClusterEvent>,
     /// Failovers that this node has had chosen: a life, and how many of its shards have other primaries now.

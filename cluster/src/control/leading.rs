@@ -1,12 +1,14 @@
 //! Who leads, and what the leader does: it collects the members' reports, and asks the planner for the next change.
 //!
-//! The lowest live voter leads. This convention saves work, but correctness does not depend on it: two leaders only
-//! make each other's proposals stale. Voters ask the nodes that shards move to for a sign of life (`joiners`). A silent
-//! one does not lead, and the planner takes it for down.
+//! The lowest live voter leads; one with a broken link only if all have one, for it misses reports. This convention
+//! saves work, but correctness does not depend on it: two leaders only make each other's proposals stale. Voters ask
+//! the nodes that shards move to for a sign of life (`joiners`). A silent one does not lead, and the planner takes it
+//! for down.
 //!
 //! Not here: which change comes next ([`crate::planner`]), and how it is proposed (`proposals`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
@@ -18,6 +20,7 @@ use super::life::OwnLife;
 use super::message::Body;
 use super::proposals::{MapOutcome, ProposalWaiter};
 use super::status::MemberStatus;
+use crate::health::{Hindrance, NetworkFindings};
 use crate::ids::{NodeNo, Now};
 use crate::map::{Map, MapChange};
 use crate::planner::{Planner, PlannerSettings, PlannerView};
@@ -53,6 +56,8 @@ pub(super) struct Leading {
     /// When each member has last sent [`Body::Syncing`].
     syncing: BTreeMap<NodeNo, Millis>,
     joiners: JoinerWatch,
+    /// As of their last change, apart from their figures.
+    network: Arc<NetworkFindings>,
     /// When to plan next; `Millis::MAX` for never.
     plan_at: Millis,
     /// Whether this node was the leader at the last check.
@@ -73,6 +78,7 @@ impl Leading {
             statuses: BTreeMap::new(),
             syncing: BTreeMap::new(),
             joiners: JoinerWatch::default(),
+            network: Arc::default(),
             plan_at: Millis::MAX,
             led: false,
             must_read: false,
@@ -94,7 +100,10 @@ impl Leading {
     pub(super) fn leader(&self, life: &OwnLife, alive: &BTreeSet<NodeNo>) -> Option<NodeNo> {
         let map = life.map()?;
         let seats: BTreeSet<NodeNo> = map.voters.iter().copied().collect();
-        seats.into_iter().filter_map(|seat| map.seated(seat)).map(|m| m.no).find(|no| self.answers(alive, *no))
+        let voters = seats.into_iter().filter_map(|seat| map.seated(seat)).map(|m| m.no);
+        // A probation does not count: nodes that have run for different times would disagree about it for minutes.
+        let lacks_links = |no: &NodeNo| self.network.hindered.get(no).filter(|why| **why >= Hindrance::BrokenLink);
+        voters.filter(|no| self.answers(alive, *no)).min_by_key(lacks_links)
     }
 
     /// Whether a life is reachable, and has not fallen silent while shards moved to it.
@@ -118,6 +127,11 @@ impl Leading {
 
     pub(super) fn plan_soon(&mut self, now: Now) {
         self.plan_at = self.plan_at.min(now.mono + PLAN_SOON_MS);
+    }
+
+    pub(super) fn on_network(&mut self, now: Now, network: &Arc<NetworkFindings>) {
+        self.network = network.clone();
+        self.plan_soon(now);
     }
 
     /// A member has sent a message.
@@ -322,6 +336,7 @@ impl Leading {
                 .filter(|(_, at)| **at + SAID_SYNCING_MS > now.mono)
                 .map(|(&no, _)| no)
                 .collect(),
+            hindered: self.network.hindered.clone(),
             isolated: contact.is_isolated(life),
             voters_silent: self.voters_at > now.mono,
         }

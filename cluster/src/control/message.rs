@@ -18,7 +18,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::founding::FoundingHello;
-use crate::health::HealthReport;
+use crate::health::{HealthReport, Sighting};
 use crate::ids::{LogPosition, NodeId, NodeNo};
 use crate::map::Candidate;
 use crate::register::RegisterMessage;
@@ -116,6 +116,19 @@ pub enum Body {
     HealthAsked { round: u64 },
     /// The answer to that round. Version 8.
     HealthTold { round: u64, report: Box<HealthReport> },
+    /// Asks for an echo of `sent`, and tells what the sender's probes show of each member. Version 9.
+    Probe { sent: u64, sightings: Vec<Sighting> },
+    /// The answer to a probe. Version 9.
+    Echo { sent: u64, pace: NodePace },
+}
+
+/// What the round trip of a probe does not show about the node that answers it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct NodePace {
+    /// A count that rises while its first core is late because it works. Such a node is busy, and not slow.
+    pub long_works: u32,
+    /// For how long the output of its slowest core waits for the disk, or for a CPU.
+    pub delay_ms: u16,
 }
 
 /// How far a member is in a stage of the switch to the replicated log.

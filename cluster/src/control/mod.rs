@@ -29,6 +29,7 @@
 //! | `survey` | whom this node asks for their health, and whom it answers |
 //! | `busy` | whose heartbeat is missing, or names a core |
 //! | `contact` | who is alive, and whether this node is cut off |
+//! | `probes` | how long each member is waited for; whether the link to it is broken |
 //! | `clock_rounds`, [`clocks`] | when clocks are compared; which one is wrong |
 //! | `status`, `leading`, `joiners` | what a member reports; who leads and plans; who is silent in a move |
 //! | `failover` | which voter hears of a silent primary, and which replica takes over |
@@ -53,6 +54,7 @@ mod leading;
 mod life;
 mod maps;
 pub mod message;
+mod probes;
 mod proposals;
 mod settings;
 mod status;
@@ -74,7 +76,7 @@ use gridkv_engine::hash::ShardId;
 
 use crate::busy::BusyNotice;
 use crate::founding::DoubtfulSeeds;
-use crate::health::{HealthReport, NodeFault};
+use crate::health::{HealthReport, Hindrance, NetworkFindings, NodeFault, Sighting};
 use crate::ids::{NodeId, NodeNo, Now};
 use crate::map::{Candidate, CatalogLog, HIGHEST_VERSION, Map, MapChange, MapProposal};
 use crate::membership::{MemberView, Membership, MembershipOutput};
@@ -95,7 +97,8 @@ pub use leading::STILL_MS;
 use leading::{Leading, PlannedProposal};
 use life::{OwnLife, SILENT_MS};
 use maps::MapSender;
-use message::{Body, Envelope, Sender, SwitchReport};
+use message::{Body, Envelope, NodePace, Sender, SwitchReport};
+use probes::MemberProbes;
 pub use proposals::OUTCOME_UNKNOWN;
 use proposals::{MapOutcome, ProposalWaiter, Proposals, ProposerWork};
 pub use settings::{ControlSettings, NewCluster, Remembered, Start, boot_after};
@@ -121,6 +124,7 @@ pub struct Control {
     forks: MapForks,
     contact: Contact,
     busy: BusyMembers,
+    probes: MemberProbes,
     clock_rounds: ClockRounds,
     status: StatusReporter,
     leading: Leading,
@@ -167,6 +171,7 @@ impl Control {
             forks: MapForks::default(),
             contact: Contact::new(settings.membership),
             busy: BusyMembers::default(),
+            probes: MemberProbes::new(settings.planner.slow_after_ms),
             clock_rounds: ClockRounds::default(),
             status: StatusReporter::new(),
             leading: Leading::new(settings.planner),
@@ -197,6 +202,7 @@ impl Control {
     /// Breaks one rule on purpose, for tests with the feature `planted`.
     pub fn plant(&mut self, planted: Planted) {
         self.busy.planted = planted;
+        self.probes.plant(planted);
         self.leading.plant(planted);
         self.proposals.plant(planted);
         self.abstention.plant(planted);
@@ -260,6 +266,11 @@ impl Control {
     #[doc(hidden)]
     pub fn hears(&self, now: Now, member: NodeNo) -> bool {
         self.busy.hears(now.mono, member).unwrap_or_else(|| self.alive().contains(&member))
+    }
+
+    /// What the probes of all members show. It is empty before cluster version 9.
+    pub fn network(&self) -> &Arc<NetworkFindings> {
+        self.probes.findings()
     }
 
     /// The node that plans, as far as this node can see.
@@ -337,6 +348,7 @@ impl Control {
         let sender = notice.life;
         if let Some(id) = self.busy.on_notice(now.mono, &self.life, notice, out) {
             self.leading.on_heard(now, sender);
+            self.probes.on_busy(sender);
             self.contact.gossip(|membership, _| membership.on_busy(now, id));
         }
     }
@@ -449,6 +461,8 @@ impl Control {
             Body::Call(bytes) => calls::on_call(&self.life, &sender, bytes, out),
             Body::HealthAsked { round } => self.survey_answers.on_asked(&self.life, &sender, round, out),
             Body::HealthTold { round, report } => self.surveys.on_report(&self.life, &sender, round, &report, out),
+            Body::Probe { sent, sightings } => self.on_probe(now, (&sender, sent, sightings), out),
+            Body::Echo { sent, pace } => self.probes.on_echo(now, &self.life, &sender, sent, pace),
         }
         self.maps.on_heard(now, &self.life, &sender, out);
     }
@@ -525,6 +539,20 @@ impl Control {
         self.contact.gossip(|membership, _| membership.on_own_stall(ms));
     }
 
+    /// Gossip must not take a member for dead that answers others. On a long link its own detour comes too late.
+    fn on_probe(&mut self, now: Now, probe: (&Sender, u64, Vec<Sighting>), out: &mut ControlOutput) {
+        for no in self.probes.on_probe(now, &self.life, probe, out) {
+            if let Some(id) = self.life.map().and_then(|map| map.member(no)).map(|member| member.about.id) {
+                self.contact.gossip(|membership, _| membership.on_busy(now, id));
+            }
+        }
+    }
+
+    /// Call this before a message is handled, if the pace of this node may have changed.
+    pub fn set_pace(&mut self, pace: NodePace) {
+        self.probes.own_pace = pace;
+    }
+
     /// Call this when a core has no room for further entries. Returns whether that is news.
     pub fn on_full(&mut self, now: Now) -> bool {
         self.status.on_full(now)
@@ -571,6 +599,7 @@ impl Control {
             self.surveys.next_deadline(),
             self.forks.next_deadline(),
             self.busy.next_deadline(),
+            self.probes.next_deadline(),
         ];
         parts.into_iter().flatten().filter(|&at| at != Millis::MAX).min()
     }
@@ -602,7 +631,14 @@ impl Control {
         if self.clock_rounds.on_deadline(now, &self.life, self.contact.alive(), out) {
             self.status.report_soon(now);
         }
-        let is_unfit = quarantined || self.departure.leaving().is_some();
+        if self.probes.on_deadline(now, &self.life, self.contact.alive(), out) {
+            out.has_network_news = true;
+            self.leading.on_network(now, self.probes.findings());
+            // Another member may lead now.
+            self.status.report_soon(now);
+        }
+        let is_hindered = self.network().hindered.get(&self.me()) > Some(&Hindrance::Probation);
+        let is_unfit = quarantined || is_hindered || self.departure.leaving().is_some();
         self.doubts.on_deadline(now, &self.life, self.contact.alive(), is_unfit, out);
         self.fail_over(now, out);
         self.surveys.on_deadline(now, &self.life, out);
@@ -821,6 +857,7 @@ impl Control {
         self.status.on_map(&map);
         self.surveys.on_map(&map);
         self.busy.on_map(now.mono, &self.life);
+        self.probes.on_map(now, &self.life);
         self.switching.on_map(now, &map, self.life.me());
         self.gossip(now, out, |membership, swim| membership.on_map(now, map.present().map(|m| m.about.id), swim));
         if self.membership().is_some() {

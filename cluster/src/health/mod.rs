@@ -14,18 +14,24 @@
 //! | file | decides |
 //! |---|---|
 //! | `report` | what a node says about itself, and about the replicas of its primaries |
+//! | `network` | which links are broken, and which members are slow |
+//! | `layout` | which zones the cluster cannot lose; whether it has shards for all its cores |
 //! | `reach` | which shards have their quorums among some nodes |
 //! | `verdict` | the state of each shard and of the cluster, and what is wrong with which member |
 //!
-//! A verdict changes nothing in the cluster. Not here: the messages of a survey (`control/survey.rs`), and the words
-//! for an operator (the facade).
+//! A verdict changes nothing in the cluster; the findings of `network` move primaries. Not here: the messages of a
+//! survey (`control/survey.rs`), and the words for an operator (the facade).
 
+mod layout;
+mod network;
 mod reach;
 mod report;
 #[cfg(test)]
 mod tests;
 mod verdict;
 
+pub(crate) use network::NetworkJudge;
+pub use network::{Hindrance, NetworkFindings, ProbedLink, Sighting};
 pub use reach::ShardReach;
 pub use report::{BEHIND_MS, CopyBehind, HealthReport, HealthSurvey, NodeFault, STALLED_MS, STUCK_LOCK_MS, StuckLock};
 pub use verdict::{ClusterFacts, ClusterState, HealthVerdict, MemberTrouble, ShardCondition, ShardCounts};

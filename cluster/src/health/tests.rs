@@ -27,7 +27,10 @@ fn judged(reports: &[(u16, HealthReport)], silent: &[u16]) -> HealthVerdict {
         silent: silent.iter().copied().map(NodeNo).collect(),
     };
     let reach = ShardReach { map: &map, alive: &alive };
-    HealthVerdict::of(ClusterFacts { me: ME, reach, is_isolated: false, is_quarantined: false }, &survey)
+    HealthVerdict::of(
+        ClusterFacts { me: ME, reach, is_isolated: false, is_quarantined: false, network: &NetworkFindings::default() },
+        &survey,
+    )
 }
 
 fn with(fault: NodeFault) -> HealthReport {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gridkv_engine::Millis;
 
+use super::network::NetworkFindings;
 use super::reach::ShardReach;
 use super::report::{HealthSurvey, NodeFault, StuckLock};
 use crate::ids::NodeNo;
@@ -23,6 +24,24 @@ pub struct ClusterFacts<'a> {
     pub is_isolated: bool,
     /// Whether its clock is wrong.
     pub is_quarantined: bool,
+    /// What the probes of the members show.
+    pub network: &'a NetworkFindings,
+}
+
+impl ClusterFacts<'_> {
+    /// The shards whose primaries run, and are out of this node's reach.
+    fn shards_behind_broken_links(self) -> impl Iterator<Item = u16> {
+        let placements = (0..).zip(&self.reach.map.placements).filter(move |_| !self.network.broken.is_empty());
+        placements.filter(move |(_, it)| self.network.is_broken(self.me, it.primary)).map(|(shard, _)| shard)
+    }
+
+    /// Whether the probes show that clients should go to another node. If every member has a broken link, none is
+    /// better than this one.
+    pub fn is_out_of_touch(self) -> bool {
+        self.network.lacks_voters
+            || self.shards_behind_broken_links().next().is_some()
+                && self.reach.alive.iter().any(|&node| !self.network.has_broken_link(node))
+    }
 }
 
 /// The worst that holds for a cluster, as one node sees it.
@@ -85,12 +104,22 @@ impl ShardCondition {
 /// What is wrong with a member that gossip calls alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberTrouble {
+    /// It and another member cannot reach each other, though both run.
+    BrokenLink {
+        /// The other member.
+        to: NodeNo,
+    },
     /// It has not answered: it is frozen, cut off from this node, or busy with one long command.
     Silent,
     /// Writes are refused for its memory.
     MemoryFull,
     /// What it says itself.
     Fault(NodeFault),
+    /// It answers much later than the others.
+    Slow {
+        /// After how long.
+        ms: Millis,
+    },
     /// Copies on it lack writes.
     Behind {
         /// How many.
@@ -111,9 +140,10 @@ impl MemberTrouble {
         matches!(self, MemberTrouble::Fault(NodeFault::Stopping | NodeFault::CannotStart))
     }
 
-    /// Whether no node should be restarted meanwhile. Full memory loses nothing, and a restart may be its cure.
+    /// Whether no node should be restarted meanwhile. Full memory and slowness lose nothing, and a restart may be their
+    /// cure.
     pub fn forbids_restart(self) -> bool {
-        self != MemberTrouble::MemoryFull
+        !matches!(self, MemberTrouble::MemoryFull | MemberTrouble::Slow { .. })
     }
 }
 
@@ -155,6 +185,8 @@ pub struct HealthVerdict {
     pub troubles: Vec<(MemberTrouble, NodeNo)>,
     /// Whether some shard has just got a new primary.
     pub is_settling: bool,
+    /// Whether the state would be well but for slow members.
+    pub is_only_slow: bool,
     /// The locks that keep keys from all clients, the oldest first.
     pub stuck_locks: Vec<StuckLock>,
 }
@@ -168,9 +200,10 @@ impl HealthVerdict {
             alive.iter().copied().filter(|no| *no == facts.me || !survey.silent.contains(no)).collect();
         let reach = ShardReach { map, alive: &answering };
         let behind = copies_behind(reach, survey);
-        let stalled: BTreeSet<u16> = survey.reports.values().flat_map(|report| &report.stalled).copied().collect();
+        let mut stalled: BTreeSet<u16> = survey.reports.values().flat_map(|report| &report.stalled).copied().collect();
+        stalled.extend(facts.shards_behind_broken_links());
         let (conditions, shards) = judge_shards(reach, &behind, &stalled);
-        let troubles = troubles(facts.reach, survey, &behind);
+        let troubles = troubles(facts, survey, &behind);
         let has = |test: fn(MemberTrouble) -> bool| troubles.iter().any(|(trouble, _)| test(*trouble));
         let copies = usize::from(map.quorums.n).min(map.present().count());
         let mut stuck_locks = Vec::from_iter(survey.reports.values().flat_map(|report| &report.stuck_locks).copied());
@@ -185,12 +218,17 @@ impl HealthVerdict {
             () if map.placements.iter().any(|placement| reach.serving(placement) < copies) => ClusterState::Degraded,
             // A replica that is full falls behind. The cause says more than the effect.
             () if has(MemberTrouble::is_full) => ClusterState::Full,
-            () if has(|trouble| !trouble.is_harmless()) || !stuck_locks.is_empty() => ClusterState::Degraded,
+            () if has(|trouble| !trouble.is_harmless() && trouble.forbids_restart()) || !stuck_locks.is_empty() => {
+                ClusterState::Degraded
+            }
             () if copies < usize::from(map.quorums.n) => ClusterState::TooFewNodes,
             () => ClusterState::Ok,
         };
+        let is_only_slow = matches!(state, ClusterState::Ok | ClusterState::TooFewNodes)
+            && has(|trouble| matches!(trouble, MemberTrouble::Slow { .. }));
+        let state = if is_only_slow { ClusterState::Degraded } else { state };
         let is_settling = survey.reports.values().any(|report| report.is_settling);
-        HealthVerdict { state, conditions, shards, troubles, is_settling, stuck_locks }
+        HealthVerdict { state, conditions, shards, troubles, is_settling, is_only_slow, stuck_locks }
     }
 
     /// Whether clients should go to another node than `me`. A full cluster keeps its clients, however little it serves:
@@ -204,7 +242,7 @@ impl HealthVerdict {
     /// Whether all copies are there and current, so that any one member can be spared for a restart.
     pub fn allows_restart(&self) -> bool {
         // A member that is away may have no copy, and yet a vote.
-        matches!(self.state, ClusterState::Ok | ClusterState::TooFewNodes | ClusterState::Full)
+        (matches!(self.state, ClusterState::Ok | ClusterState::TooFewNodes | ClusterState::Full) || self.is_only_slow)
             && self.shards.normal == self.shards.total
             && !self.troubles.iter().any(|(trouble, _)| trouble.forbids_restart())
             && !self.is_settling
@@ -262,11 +300,16 @@ fn judge_shards(
 }
 
 fn troubles(
-    reach: ShardReach<'_>,
+    ClusterFacts { me, reach, network, .. }: ClusterFacts<'_>,
     survey: &HealthSurvey,
     behind: &BTreeMap<(u16, NodeNo), Millis>,
 ) -> Vec<(MemberTrouble, NodeNo)> {
-    let mut found: BTreeSet<_> = survey.silent.iter().map(|&node| (MemberTrouble::Silent, node)).collect();
+    let silent = survey.silent.iter().filter(|&&node| !network.is_broken(me, node));
+    let mut found: BTreeSet<_> = silent.map(|&node| (MemberTrouble::Silent, node)).collect();
+    // Of a link of its own, only this node is in reach.
+    let links = network.broken.iter().map(|&(one, other)| if other == me { (other, one) } else { (one, other) });
+    found.extend(links.map(|(node, to)| (MemberTrouble::BrokenLink { to }, node)));
+    found.extend(network.slow.iter().map(|(&node, &ms)| (MemberTrouble::Slow { ms }, node)));
     for (&from, report) in &survey.reports {
         found.extend(report.faults.iter().map(|&fault| (MemberTrouble::Fault(fault), from)));
         found.extend(report.full_memory.iter().map(|&node| (MemberTrouble::MemoryFull, node)));

@@ -14,6 +14,7 @@ use gridkv_engine::buffer::reserve_long;
 use gridkv_engine::hash::{ShardCount, ShardId};
 
 use super::api::DiskRoom;
+use super::distance::LinkDistance;
 use super::parts::{LinkPayloads, ReplyHead};
 use super::stream::{IncomingStream, OutgoingStream, SentRecord};
 use super::wire::{BatchHead, Forward, LogSection, StreamPlace, StreamedRecord};
@@ -25,7 +26,8 @@ use crate::view::View;
 
 /// A primary sends something so often.
 pub(super) const HEARTBEAT_MS: Millis = 100;
-/// A replica doubts a primary that is silent for so long, or whose link is closed for so long: time for one dial.
+/// A replica doubts a primary that is silent for so long and a round trip, or whose link is closed for so long: time
+/// for one dial.
 const SILENT_MS: Millis = 500;
 const CLOSED_MS: Millis = 60;
 /// A core asks a peer for an echo that is silent for so long, and is held up from the second time on.
@@ -133,6 +135,7 @@ pub(super) struct CoreLink {
     echoed_bytes: u64,
     /// Bytes of replies that wait to be sent.
     pub(super) reserved: usize,
+    pub(super) distance: LinkDistance,
     /// The highest round and bytes that have come.
     heard: (u64, u64),
     /// The highest round that it has echoed.
@@ -217,6 +220,7 @@ impl CoreLink {
     /// Its node has said that it is busy. That holds until three further notices are missing.
     pub(super) fn on_busy(&mut self, ends_silence: bool) {
         self.busy_ms = 4 * NOTICE_MS;
+        self.distance.on_stall();
         if ends_silence {
             self.silent_ms = 0;
         }
@@ -248,7 +252,7 @@ impl CoreLink {
 
     /// Whether it has had the time to give one.
     pub(super) fn holds_up(&self) -> bool {
-        self.silent_ms >= HELD_UP_MS && self.is_alive
+        self.silent_ms >= HELD_UP_MS + self.distance.ms() && self.is_alive
     }
 
     /// The peer may have been silent for so long. That is news only if this core has not listened all the time.
@@ -260,7 +264,8 @@ impl CoreLink {
 
     /// Whether the peer should not be a primary any more.
     pub(super) fn is_doubted(&self, now: Millis) -> bool {
-        self.follows && (self.silent_ms >= SILENT_MS || self.closed_at.is_some_and(|at| at + CLOSED_MS <= now))
+        let is_closed = self.closed_at.is_some_and(|at| at + CLOSED_MS + 2 * self.distance.ms() <= now);
+        self.follows && (self.silent_ms >= SILENT_MS + self.distance.ms() || is_closed)
     }
 
     #[inline]
@@ -416,7 +421,14 @@ impl CoreLinks {
 
     /// Takes the head of a batch. Returns whether reads are confirmed, and whether the window has opened.
     #[inline]
-    pub(super) fn on_head(&mut self, link: LinkIndex, head: &BatchHead, map_epoch: u64, used: u64) -> (bool, bool) {
+    pub(super) fn on_head(
+        &mut self,
+        now: Millis,
+        link: LinkIndex,
+        head: &BatchHead,
+        map_epoch: u64,
+        used: u64,
+    ) -> (bool, bool) {
         let (window, latest) = (self.window, self.round - 1);
         let link = &mut self[link];
         if head.round >= link.heard.0 {
@@ -432,6 +444,7 @@ impl CoreLinks {
         link.echoed_bytes = link.echoed_bytes.max(head.echo_bytes.min(link.sent_bytes));
         let (before, round) = (link.confirmed_round, head.echo_round.min(latest));
         link.echoed_round = link.echoed_round.max(round);
+        link.distance.on_echo(now, round);
         link.echoed_term = link.echoed_term.max(head.term);
         if head.term <= map_epoch {
             link.confirmed_round = before.max(round);
@@ -471,6 +484,17 @@ impl CoreLinks {
         let has_room = self[link].unechoed() + bytes < self.window;
         self[link].is_stalled |= !has_room;
         has_room
+    }
+
+    /// The size of a page or a piece for this link, if the usual one has so many bytes. A long link needs more under
+    /// way. Each takes half of what is left of the window, so many shards share it, and a single one fills it.
+    pub(super) fn stretched(&self, link: LinkIndex, bytes: usize) -> usize {
+        (self.window.saturating_sub(self[link].unechoed()) / 2).clamp(bytes, bytes * self[link].distance.stretch())
+    }
+
+    /// The longest round trip to a peer.
+    pub(super) fn farthest_ms(&self) -> Millis {
+        self.links.iter().filter(|link| link.gone_at.is_none()).map(|link| link.distance.ms()).max().unwrap_or(0)
     }
 
     /// Adds a section to the link's next batch.
@@ -629,7 +653,8 @@ impl CoreLinks {
             if !link.has_batch() {
                 continue;
             }
-            let (first, wants_echo) = (std::mem::replace(&mut link.first_item, link.outgoing.next()), link.wants_echo);
+            let wants_echo = link.distance.on_batch(now, round) | link.wants_echo;
+            let first = std::mem::replace(&mut link.first_item, link.outgoing.next());
             link.sections.send(Class::Answer, first, out, |len, first, is_continued| {
                 link.sent_bytes += len as u64;
                 let place =

@@ -33,6 +33,7 @@
 //! | `progress` | nothing: how far the full syncs are |
 //! | `tombstones` | when those of a cluster that was leaderless are removed |
 //! | `links`, `wire` | one batch per peer core and turn, its window and its silence; its bytes |
+//! | `distance` | how far away a peer core is |
 //! | `stream` | which records of all shards a receipt confirms; whether a link has had a gap |
 //! | `api`, `feed`, `context` | nothing: what the driver and the change feed see, and what the hubs lend to the machines |
 //!
@@ -51,6 +52,7 @@ mod comparison;
 mod context;
 mod copy;
 mod disk_room;
+mod distance;
 mod early;
 mod feed;
 mod followers;

@@ -14,7 +14,7 @@ use super::copy::ShardCopy;
 use super::disk_room::{FOR_NOTES, FOR_REMOVALS};
 use super::links::LinkIndex;
 use super::record::LogRecord;
-use super::sync::{SyncPage, is_too_full_to_fill};
+use super::sync::{MOST_MORE_SYNCS, SyncPage, is_too_full_to_fill};
 use super::wire::{Ack, Append, LogSection, StreamedRecord, unpack_origins};
 use crate::ids::LogPosition;
 use crate::planted::Bug;
@@ -251,7 +251,8 @@ impl LogReplica {
     fn sync(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, primary: Option<LinkIndex>) {
         let Some(sync) = &mut copy.sync else { return };
         sync.follow_room(cx);
-        let has_place = sync.is_running() || cx.core.usage.syncs < cx.core.limits.syncs_at_once;
+        let more = primary.map_or(1, |link| cx.core.links[link].distance.stretch().min(MOST_MORE_SYNCS));
+        let has_place = sync.is_running() || cx.core.usage.syncs < more * cx.core.limits.syncs_at_once;
         let overtakes = cx.core.planted.has(Bug::PageOvertakes);
         let is_done = match sync.page_commit().filter(|&commit| self.is_at(commit) || overtakes) {
             Some(commit) => {

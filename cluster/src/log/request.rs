@@ -46,6 +46,9 @@ const SENT_PER_MS: usize = 32_000;
 /// The same for parts, each window of which takes a round trip. That may then last 0.4 s.
 const PARTED_PER_MS: usize = 4_000;
 
+/// A failover and the request's next attempt take so many round trips, which a timeout is not meant for.
+pub(super) const TRIPS_TO_FAIL_OVER: Millis = 10;
+
 /// A request whose work may go in slices gets so many timeouts more, and so do the requests behind such a write.
 const TIMEOUTS_TO_PREPARE: Millis = 20;
 
@@ -398,7 +401,8 @@ impl OwnRequest {
         }
     }
 
-    /// Puts the deadline off, once, by the time that long records and messages take. Returns whether it is ahead now.
+    /// Puts the deadline off, once, by the time that long records, messages and links take. Returns whether it is ahead
+    /// now.
     #[cold]
     fn extend(&mut self, cx: &ShardContext<'_>, route: &RequestRoute<'_>) -> bool {
         if !std::mem::replace(&mut self.is_extended, true) {
@@ -406,7 +410,7 @@ impl OwnRequest {
             let coming = if is_receiving { cx.core.limits.message_bytes } else { 0 };
             // A request travels to the primary, and its record to the other replicas.
             let bytes = 3 * self.bytes.len().max(route.copy.log.pending_bytes()) + coming;
-            self.deadline += (bytes / SENT_PER_MS) as Millis;
+            self.deadline += (bytes / SENT_PER_MS) as Millis + TRIPS_TO_FAIL_OVER * cx.core.links.farthest_ms();
         }
         cx.now.mono < self.deadline
     }

@@ -24,9 +24,11 @@ use gridkv_engine::hlc::Version;
 use gridkv_engine::journal::{Changes, JournalChange};
 use gridkv_engine::store::{CommittedPage, HashRange, PageObstacle, Store, StoreError};
 
+use super::api::LogLimits;
 use super::cold;
 use super::context::{LONGEST_WAIT_MS, RETRY_MS, ShardContext};
 use super::disk_room::{FOR_NOTES, FOR_REMOVALS};
+use super::distance::TRIPS_FOR_PAGE;
 use super::links::LinkIndex;
 use super::transfer::{IncomingTransfer, OutgoingTransfer, TransferState};
 use super::wire::{LogSection, pack_version};
@@ -35,6 +37,8 @@ use crate::planted::{Bug, Planted};
 
 /// A new copy is filled up to this part above the limit, as a divisor.
 const FILL_HEADROOM: u64 = 16;
+/// Most times that a core has more syncs running because its primaries are far away.
+pub(super) const MOST_MORE_SYNCS: usize = 8;
 /// About what the log on disk takes for the removal of a key.
 const REMOVAL_BYTES: usize = 128;
 
@@ -224,7 +228,7 @@ impl FullSync {
         let (number, disputes, only_kept) = (cx.core.links.round(), self.disputes, self.has_gap());
         let from = self.cursor;
         cx.send(primary, &LogSection::PageWanted { number, disputes, only_kept, from, until, versions: &packed });
-        let expires_at = cx.now.mono + self.wait_ms;
+        let expires_at = cx.now.mono + self.wait_ms + TRIPS_FOR_PAGE * cx.core.links[primary].distance.ms();
         self.question = Some(PageQuestion { number, until, versions, expires_at, page: None });
     }
 
@@ -326,7 +330,9 @@ impl WantedPage {
             self.versions.binary_search(&(hash, version)).map(|at| kept[at / 8] |= 1 << (at % 8)).is_ok()
                 || self.only_kept
         };
-        let size = (cx.core.limits.page_bytes, cx.core.limits.page_entries, ticket);
+        let LogLimits { page_bytes, page_entries, .. } = cx.core.limits;
+        let bytes = cx.core.links.stretched(to, page_bytes);
+        let size = (bytes, page_entries * bytes.div_ceil(page_bytes), ticket);
         let mut missing = 0;
         match cx.store.committed_page(cx.shard, self.range, size, &mut has) {
             Ok(CommittedPage { changes, next, pending, .. }) => {

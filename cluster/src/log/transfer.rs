@@ -22,6 +22,7 @@ use gridkv_engine::journal::Changes;
 use gridkv_engine::store::{PendingCollections, Store, StoreError, key_of};
 
 use super::context::{LONGEST_WAIT_MS, RETRY_MS, ShardContext};
+use super::distance::TRIPS_FOR_PAGE;
 use super::links::LinkIndex;
 use super::wire::LogSection;
 use crate::planted::Bug;
@@ -103,7 +104,7 @@ impl OutgoingTransfer {
         if let Some(stream) = &mut self.0
             && let Some((offset, len)) = stream.wanted.take_if(|_| cx.core.links.has_room(to))
         {
-            stream.send(cx, to, offset, len);
+            stream.send(cx, to, offset, len.max(cx.core.links.stretched(to, piece_bytes(cx))));
         }
     }
 }
@@ -181,7 +182,8 @@ impl IncomingTransfer {
             let len = piece_bytes(cx) + self.deferred_bytes.saturating_sub(self.received as usize);
             cx.send(primary, &LogSection::PieceWanted { page: self.page, offset: self.received, len });
             self.wait_ms = LONGEST_WAIT_MS.min(2 * self.wait_ms);
-            self.asked_until = Some(cx.now.mono + self.wait_ms);
+            let trips_ms = TRIPS_FOR_PAGE * cx.core.links[primary].distance.ms();
+            self.asked_until = Some(cx.now.mono + self.wait_ms + trips_ms);
         }
     }
 

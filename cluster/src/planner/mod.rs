@@ -34,12 +34,15 @@
 //! replica.
 
 pub mod assign;
+mod cores;
 mod primaries;
 pub mod rendezvous;
+mod shares;
 mod spread;
 mod stopping;
 #[cfg(test)]
 mod tests;
+mod voters;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -51,6 +54,8 @@ pub(crate) use self::primaries::PrimaryCounts;
 use self::primaries::{Primaries, can_promote};
 use self::spread::spread_orderers;
 use self::stopping::{Departures, Farewells, drained, is_completing, is_there, needs, spared};
+use self::voters::voters;
+use crate::health::Hindrance;
 use crate::ids::NodeNo;
 use crate::map::{Map, MapChange, Member, Placement, Replica, ShardStep, Stage, Standing, Transition};
 
@@ -66,8 +71,6 @@ const SOON: Millis = 6;
 /// A node counts as cut off when most voters have not answered it for this long, whatever gossip says. Where one answer
 /// is enough for a read, no node with a copy is given up sooner.
 pub const LEASE_MS: Millis = 10_000;
-/// How long a voter may be away before another node gets its vote.
-const VOTER_AWAY_MS: Millis = 10_000;
 
 /// Time between two changes while moves go on as planned. Each change costs every node a new map and syncs of its disk.
 const BETWEEN_STEPS_MS: Millis = 500;
@@ -79,11 +82,13 @@ pub struct PlannerSettings {
     pub replace_after_ms: Millis,
     /// Most shards that move at once while their copies are there.
     pub moves_at_once: usize,
+    /// A node is slow if it is waited for so much longer than the others, and three times as long. With 0 none is.
+    pub slow_after_ms: Millis,
 }
 
 impl Default for PlannerSettings {
     fn default() -> PlannerSettings {
-        PlannerSettings { replace_after_ms: 30_000, moves_at_once: 64 }
+        PlannerSettings { replace_after_ms: 30_000, moves_at_once: 64, slow_after_ms: 50 }
     }
 }
 
@@ -110,6 +115,8 @@ pub struct PlannerView {
     pub full: BTreeSet<NodeNo>,
     /// Lives with a copy that is complete in the map, but has fallen so far behind its log that it is in a full sync.
     pub syncing: BTreeSet<NodeNo>,
+    /// Lives that are slow or have broken links, or were so lately.
+    pub hindered: BTreeMap<NodeNo, Hindrance>,
     /// New voters did not answer lately, so the voters stay as they are for a while.
     pub voters_silent: bool,
     /// This node cannot reach a majority, so its view of the others is useless.
@@ -532,100 +539,6 @@ fn is_unread(map: &Map, view: &PlannerView, set: &[Replica], epoch: u64) -> bool
 /// Whether a life no longer answers with any epoch before `epoch`.
 fn is_silent(map: &Map, view: &PlannerView, no: NodeNo, epoch: u64) -> bool {
     view.has_adopted(no, epoch) || is_dead(map, no)
-}
-
-/// Chooses the voters for the map: 1, 3 or 5 seats, depending on the number of nodes. Current voters are preferred
-/// if they are alive and stay. Of the others, one in each zone comes first. Nodes that hold no complete copy are
-/// not chosen, and one that joined a moment ago only as the third beside two that stay: it may soon be gone again. If
-/// there is none, a stopping node votes as the third until it is `spared`.
-fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeNo]) -> Option<MapChange> {
-    if !map.next_voters.is_empty() {
-        return Some(MapChange::VotersDone);
-    }
-    let life = |seat: &NodeNo| map.last_seated(*seat);
-    let takes_part = |m: &&Member| matches!(m.standing, Standing::Up | Standing::Away);
-    let holders = map.holders();
-    let staying = map.present().filter(|m| view.stays(m.no) && holders.contains(&m.no)).count();
-    // A voter that will return keeps its vote, unless its absence would block changes; or would do so after one more
-    // failure, which three other voters could bear.
-    let keeps_vote = |life: NodeNo| {
-        let spare = map.spare_votes(&map.voters, |no| no != life && view.alive.contains(&no));
-        decides_without(map, view, life) && (staying < 3 || spare != Some(0))
-    };
-    let goes = |m: &Member| view.leaving.get(&m.no).is_some_and(|&returns| !returns || !keeps_vote(m.no));
-    // A voter that is down is waited for, unless other nodes have taken all its places.
-    let is_replaced = |m: &Member| m.standing == Standing::Up && !map.placements.iter().any(|p| p.names(m.no));
-    // On disk it returns with its vote. Without a node to take that, fewer voters would only depend on fewer disks.
-    let is_awaited = map.repairs_disks() && map.remembering().count() <= map.voters.len();
-    let is_missed = |m: &Member| {
-        view.down_since.get(&m.no).is_some_and(|&since| since + VOTER_AWAY_MS <= now && !is_awaited || is_replaced(m))
-    };
-    let stays = |m: &&Member| takes_part(m) && !goes(m) && !is_missed(m);
-    let mut kept: Vec<&Member> = map.voters.iter().filter_map(life).filter(stays).collect();
-    kept.sort_by_key(|m| (!view.alive.contains(&m.no), m.seat));
-    // If all current voters are new too, the cluster has just been founded. Three voters that may leave are then
-    // better than one.
-    let all_fresh = map.voters.iter().filter_map(life).all(|m| view.fresh.contains(&m.no));
-    let may_vote = |m: &&Member| {
-        m.standing == Standing::Up && view.stays(m.no) && holders.contains(&m.no) && !map.voters.contains(&m.seat)
-    };
-    let (mut others, fresh): (Vec<&Member>, Vec<&Member>) =
-        map.present().filter(may_vote).partition(|m| all_fresh || !view.fresh.contains(&m.no));
-    others.sort_by_key(|m| m.seat);
-    if kept.len() + others.len() == 2 {
-        // Otherwise one node would vote alone. The two decide without the newcomer if it disappears.
-        others.extend(fresh.first());
-    }
-    if kept.is_empty() && others.is_empty() {
-        // All nodes are stopping. One with copies ends later than one without.
-        let waits = |m: &&Member| view.alive.contains(&m.no) && holders.contains(&m.no);
-        kept = map.present().filter(waits).collect();
-        kept.sort_by_key(|m| (!map.voters.contains(&m.seat), m.seat));
-        kept.truncate(1);
-    }
-    if kept.len() + others.len() == 2 && kept.iter().all(|m| view.stays(m.no)) {
-        // A stopping node may run for a minute, and one of the two may fail meanwhile. They decide without it.
-        let runs =
-            |m: &&Member| goes(m) && view.alive.contains(&m.no) && holders.contains(&m.no) && !spared.contains(&m.no);
-        kept.extend(map.present().filter(runs).min_by_key(|m| (!map.voters.contains(&m.seat), m.seat)));
-    }
-    let there = kept.iter().filter(|m| view.alive.contains(&m.no)).count() + others.len();
-    let seats_for = |nodes: usize| match nodes {
-        0..=2 => 1,
-        3 | 4 => 3,
-        _ => 5,
-    };
-    // A voter that is away for a moment keeps its seat, and does not cause more seats.
-    let mut want = seats_for(kept.len() + others.len()).min(seats_for(there).max(map.voters.len()));
-    if map.placements.iter().any(|placement| placement.joining.is_some()) {
-        // More than three voters can wait. If new ones do not answer, no move can be turned back for seconds.
-        want = want.min(map.voters.len().max(3));
-    }
-    if there == 0 {
-        return None;
-    }
-    kept.truncate(want);
-    while kept.len() < want && !others.is_empty() {
-        let is_new_zone = |m: &&Member| kept.iter().all(|k| k.about.zone != m.about.zone);
-        let at = others.iter().position(is_new_zone).unwrap_or(0);
-        kept.push(others.remove(at));
-    }
-    // The reachable nodes must be able to decide, whoever kept a seat.
-    let is_there = |m: &&Member| view.alive.contains(&m.no);
-    if !others.is_empty() && !kept.iter().any(&is_there) {
-        kept.push(others.remove(0));
-    }
-    let deciding = kept.iter().copied().filter(is_there).count();
-    while want > 1 && deciding <= want / 2 {
-        want -= 2;
-    }
-    kept.sort_by_key(|m| !view.alive.contains(&m.no));
-    kept.truncate(want);
-    let mut seats: Vec<NodeNo> = kept.iter().map(|m| m.seat).collect();
-    seats.sort();
-    let mut present = map.voters.clone();
-    present.sort();
-    (seats != present).then_some(MapChange::Voters(seats))
 }
 
 /// Whether a filled replica may count. Its former life may still run, given up without knowing it. Together with

@@ -16,6 +16,7 @@ use gridkv_engine::hash::ShardId;
 use super::spread::spread_primaries;
 use super::stopping::is_there;
 use super::{PlannerView, is_lost};
+use crate::health::Hindrance;
 use crate::ids::NodeNo;
 use crate::map::{Map, Placement, ShardStep, Standing, Transition};
 
@@ -32,6 +33,8 @@ const FETCHED_MS: Millis = 1000;
 enum Fitness {
     Good,
     Draining,
+    /// It is slow, or some members cannot reach it.
+    Hindered(Hindrance),
     /// Its disk is full, or hangs.
     BadDisk,
     WrongClock,
@@ -46,6 +49,7 @@ fn has_bad_disk(map: &Map, view: &PlannerView, no: NodeNo) -> bool {
 }
 
 fn fitness(map: &Map, view: &PlannerView, placement: &Placement, no: NodeNo) -> Fitness {
+    let hindrance = view.hindered.get(&no).copied().filter(|why| *why > Hindrance::Probation);
     match () {
         () if !is_there(map, view, no) => Fitness::Unreachable,
         () if placement.leaving == Some(no) => Fitness::LeavingSet,
@@ -54,8 +58,10 @@ fn fitness(map: &Map, view: &PlannerView, placement: &Placement, no: NodeNo) -> 
         }
         () if view.quarantined.contains(&no) => Fitness::WrongClock,
         () if has_bad_disk(map, view, no) => Fitness::BadDisk,
-        () if map.member(no).is_some_and(|m| m.standing == Standing::Draining) => Fitness::Draining,
-        () => Fitness::Good,
+        () if hindrance.is_none() && map.member(no).is_some_and(|m| m.standing == Standing::Draining) => {
+            Fitness::Draining
+        }
+        () => hindrance.map_or(Fitness::Good, Fitness::Hindered),
     }
 }
 
@@ -212,10 +218,13 @@ impl Primaries {
         // For a primary that must go, a shunned node is better than none, unless it has just failed with this shard.
         let may_try = |shunning: &Shunning| match present {
             Fitness::Unreachable => true,
-            Fitness::LeavingSet | Fitness::Stopping(_) | Fitness::BadDisk => !shunning.shards.contains(&shard),
-            _ => false,
+            Fitness::Good | Fitness::Draining | Fitness::WrongClock | Fitness::Hindered(Hindrance::Slow) => false,
+            _ => !shunning.shards.contains(&shard),
         };
-        let is_doubtful = |no| self.shunning(now, no).is_some() || view.syncing.contains(&no);
+        let is_doubtful = |no| {
+            let is_on_probation = view.hindered.get(&no) == Some(&Hindrance::Probation);
+            self.shunning(now, no).is_some() || view.syncing.contains(&no) || is_on_probation
+        };
         complete(map, view, placement)
             .filter(|&no| fitness(no) < present && self.shunning(now, no).is_none_or(may_try))
             .min_by_key(|&no| (placement.leaving == Some(no), is_doubtful(no), fitness(no), load(no)))
@@ -238,7 +247,7 @@ impl Primaries {
         let filling: BTreeSet<NodeNo> =
             map.placements.iter().flat_map(|p| &p.replicas).filter(|r| r.filling).map(|r| r.node).collect();
         let is_behind = |no| filling.contains(&no) || view.syncing.contains(&no) || has_bad_disk(map, view, no);
-        let takes = |no| self.shunning(now, no).is_none() && !is_behind(no);
+        let takes = |no| self.shunning(now, no).is_none() && !is_behind(no) && !view.hindered.contains_key(&no);
         spread_primaries(map, view, &self.busy, takes, |placement| can_promote(map, view, placement), steps);
     }
 }

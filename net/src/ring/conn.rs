@@ -99,6 +99,20 @@ pub(super) enum Recv {
     Cancelling,
 }
 
+/// What the ring knows of the end of a client's connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum HangUpWatch {
+    /// It has not asked yet.
+    #[default]
+    Idle,
+    /// The kernel will tell.
+    Armed,
+    /// The peer has closed, or the watch was cancelled.
+    Over,
+    /// The connection is reset.
+    Reset,
+}
+
 /// A place of the table; a free one by default.
 #[derive(Default)]
 pub(super) struct RingConnection {
@@ -106,6 +120,10 @@ pub(super) struct RingConnection {
     pub(super) phase: ConnectionPhase,
     pub(super) class: ConnectionClass,
     pub(super) recv: Recv,
+    pub(super) hang_up: HangUpWatch,
+    /// Whether its next receive ends after one buffer, and whether it waits for its turn to get one.
+    pub(super) reads_once: bool,
+    pub(super) awaits_turn: bool,
     /// Whether the owner wants data.
     pub(super) reading: bool,
     /// Whether the peer will send no more.
@@ -134,12 +152,17 @@ pub(super) struct RingConnection {
 impl RingConnection {
     /// Whether the kernel has an operation that uses this place.
     pub(super) fn busy(&self) -> bool {
-        self.recv != Recv::Idle || self.sending || self.target.is_some()
+        self.recv != Recv::Idle || self.sending || self.target.is_some() || self.hang_up == HangUpWatch::Armed
     }
 
     /// Whether to start a receive.
     pub(super) fn wants_recv(&self) -> bool {
-        self.phase == ConnectionPhase::Open && self.recv == Recv::Idle && self.reading && !self.eof && !self.detaching
+        self.phase == ConnectionPhase::Open
+            && self.recv == Recv::Idle
+            && self.reading
+            && !self.eof
+            && !self.detaching
+            && !self.awaits_turn
     }
 
     /// Whether the ring has a buffer of the owner. A handshake sends, too, but nothing of the owner's.

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use gridkv_engine::disk::FileRead;
 use socket2::SockAddr;
 
-use super::conn::{ConnId, Places};
+use super::conn::{ConnId, ConnectionClass, Places};
 use super::error::RingError;
 use super::listen::{Listener, WatchedDescriptor};
 use super::poll::Poller;
@@ -44,6 +44,8 @@ pub(super) enum KernelOperation {
     Send(ConnId),
     /// Connects to the connection's target.
     Connect(ConnId),
+    /// Waits until the connection is reset, or perhaps closed. The result has the events of `poll`.
+    HangUp(ConnId),
     /// Accepts until it is cancelled, or fails; on a Unix socket it may end after each client.
     Accept(u32),
     /// Waits for [`ACCEPT_REST`].
@@ -67,14 +69,34 @@ impl<'a> Operands<'a> {
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     #[inline]
     pub(super) fn reads_once(self, conn: ConnId) -> bool {
-        self.is_sparing && self.places.get(conn).is_some_and(|place| place.class == super::ConnectionClass::Client)
+        let place = self.places.get(conn);
+        place.is_some_and(|place| place.reads_once || self.is_sparing && place.class == ConnectionClass::Client)
+    }
+
+    /// Whether an operation belongs to a link or to a watched descriptor, and so goes before those of clients.
+    pub(super) fn is_urgent(self, operation: KernelOperation) -> bool {
+        match operation {
+            KernelOperation::Watch(_) => true,
+            KernelOperation::Accept(index) | KernelOperation::Rest(index) => {
+                self.listeners[index as usize].class == ConnectionClass::Peer
+            }
+            KernelOperation::Recv(conn)
+            | KernelOperation::Send(conn)
+            | KernelOperation::Connect(conn)
+            | KernelOperation::HangUp(conn) => {
+                self.places.get(conn).is_some_and(|it| it.class == ConnectionClass::Peer)
+            }
+        }
     }
 
     /// The descriptor of an operation that is under way or begins.
     #[inline]
     pub(super) fn fd(self, operation: KernelOperation) -> BorrowedFd<'a> {
         let fd = match operation {
-            KernelOperation::Recv(conn) | KernelOperation::Send(conn) | KernelOperation::Connect(conn) => {
+            KernelOperation::Recv(conn)
+            | KernelOperation::Send(conn)
+            | KernelOperation::Connect(conn)
+            | KernelOperation::HangUp(conn) => {
                 self.places.get(conn).and_then(|place| place.fd.as_ref()).map(AsFd::as_fd)
             }
             KernelOperation::Accept(index) | KernelOperation::Rest(index) => {
@@ -112,6 +134,10 @@ pub(super) enum Completion<'a> {
         result: i32,
     },
     Connect {
+        conn: ConnId,
+        result: i32,
+    },
+    HangUp {
         conn: ConnId,
         result: i32,
     },
@@ -244,7 +270,7 @@ impl Kernel {
     /// Whether there is something to submit or to reap, as far as memory tells.
     #[inline]
     pub(super) fn has_news(&self) -> bool {
-        by_driver!(self, uring => uring.queues.has_news(), poller => poller.has_news())
+        by_driver!(self, uring => uring.lanes.len() > 0 || uring.queues.has_news(), poller => poller.has_news())
     }
 
     /// Whether an enter is due.
@@ -271,7 +297,18 @@ impl Kernel {
     /// Most completions to reap in this turn; 0 if there is none.
     #[inline]
     pub(super) fn reapable(&mut self) -> usize {
-        by_driver!(self, uring => uring.queues.reapable(), poller => poller.reapable())
+        by_driver!(self, uring => uring.lanes.len() + uring.queues.reapable(), poller => poller.reapable())
+    }
+
+    /// Lets urgent completions overtake the others, until all that wait have been taken.
+    #[cold]
+    pub(super) fn hurry(&mut self, operands: Operands<'_>) {
+        by_driver!(self, uring => uring.sort(operands), poller => poller.sort(operands));
+    }
+
+    /// Whether completions of clients have been overtaken, and still wait.
+    pub(super) fn are_clients_behind(&self) -> bool {
+        by_driver!(self, uring => uring.lanes.has_ordinary(), poller => poller.lanes.has_ordinary())
     }
 
     /// Takes one completion. Inlined, so that it never goes through memory.
@@ -284,7 +321,7 @@ impl Kernel {
         match (self, buffers) {
             (Kernel::Poll(poller), ReceiveBuffers::Own(buffer)) => poller.reap(buffer, operands),
             #[cfg(target_os = "linux")]
-            (Kernel::Uring(uring), ReceiveBuffers::Lent(buffers)) => uring.reap(buffers),
+            (Kernel::Uring(uring), ReceiveBuffers::Lent(buffers)) => uring.reap(buffers, operands),
             #[cfg(target_os = "linux")]
             _ => unreachable!("a driver has the buffers that were made with it"),
         }

@@ -33,6 +33,8 @@
 //! - **Encryption** does not show ([`Ring::guard`], [`RingPort::connect_tls`]): the events and operations of a
 //!   connection with TLS are those of a plain one. [`RingEvent::Connected`] comes after the handshake, data too. An
 //!   accepted connection is reported before it, so the owner's limits for silent connections count for handshakes.
+//! - **A reset** of a client's connection always ends it, also while its reads are paused.
+//! - **Under overload** links and watched descriptors go first, and clients take turns (`lanes`, `fairness`).
 //! - Ids of closed connections are harmless: every method ignores them.
 //!
 //! # Invariants
@@ -51,7 +53,9 @@ mod conn;
 mod driver;
 mod encrypted;
 mod error;
+mod fairness;
 mod kernel;
+mod lanes;
 mod listen;
 mod local;
 mod overflow;
@@ -83,7 +87,7 @@ pub(crate) use socket::listen_error;
 pub use socket::{PortClaim, probe_peer_port, probe_port};
 pub use tls::{Encryption, Tls};
 
-use conn::{ConnectionClass, ConnectionPhase, MAX_PLACES, Places, Recv, RingConnection};
+use conn::{ConnectionClass, ConnectionPhase, HangUpWatch, MAX_PLACES, Places, Recv, RingConnection};
 use kernel::{Completion, Kernel, KernelOperation, Operands, ReceiveBuffers, ReceivedBytes};
 use listen::{Listener, WatchedDescriptor};
 use tls::TlsFault;
@@ -291,6 +295,10 @@ struct RingState {
     /// Steps of handshakes in this turn, and the connections whose next step must wait for another one.
     greetings: usize,
     greeting: VecDeque<ConnId>,
+    /// Clients that wait for a receive buffer, how many of them get one at a time, and its size.
+    waiting: VecDeque<ConnId>,
+    turns_at_once: usize,
+    buffer_len: u32,
     /// See [`Ring::read_sparingly`].
     is_sparing: bool,
     max_connections: u32,
@@ -334,6 +342,9 @@ impl Ring {
             inner: RingState {
                 kernel,
                 places: Places::default(),
+                waiting: VecDeque::new(),
+                turns_at_once: usize::from(config.buffers).div_ceil(2),
+                buffer_len: config.buffer_len,
                 is_sparing: false,
                 listeners: Vec::new(),
                 watches: Vec::new(),
@@ -497,6 +508,7 @@ impl Ring {
                 Completion::Recv { conn, result, bytes, more } => inner.on_recv(conn, result, bytes, more, on),
                 Completion::Send { conn, result } => inner.on_send(conn, result, on),
                 Completion::Connect { conn, result } => inner.on_connect(conn, result, on),
+                Completion::HangUp { conn, result } => inner.on_hang_up(conn, result),
                 Completion::Accept { index, socket, more } => inner.on_accept(index, socket, more, on),
                 Completion::Rest { index } => inner.on_rested(index),
                 Completion::Watch { index, result, more } => inner.on_poll(index, result, more, on),
@@ -505,6 +517,13 @@ impl Ring {
                 }
                 Completion::Nothing => {}
             }
+        }
+        if inner.counters.received >= enough {
+            let (kernel, operands) = inner.driver();
+            kernel.hurry(operands);
+        }
+        if !inner.waiting.is_empty() {
+            inner.give_turns();
         }
         while let Some(conn) = inner.closed.pop_front() {
             let place = inner.places.get_mut(conn).expect("a closed connection keeps its place until it is reported");
@@ -674,6 +693,9 @@ impl RingPort<'_> {
             _ => return,
         }
         self.pause_reads(conn);
+        if self.inner.places.get(conn).is_some_and(|place| place.hang_up == HangUpWatch::Armed) {
+            self.inner.cancel(KernelOperation::HangUp(conn));
+        }
         self.inner.settle(conn);
     }
 
@@ -781,16 +803,6 @@ impl RingPort<'_> {
         }
     }
 
-    /// Begins the receive anew. A receive of io_uring misses a reset that comes while it still has data to deliver, and
-    /// then waits for ever; a new one reports it.
-    #[doc(hidden)]
-    pub fn renew_reads(&mut self, conn: ConnId) {
-        if self.inner.places.get_mut(conn).is_some_and(|place| place.reading) {
-            self.pause_reads(conn);
-            self.resume_reads(conn);
-        }
-    }
-
     /// Starts receiving again.
     pub fn resume_reads(&mut self, conn: ConnId) {
         let Some(place) = self.inner.places.get_mut(conn) else { return };
@@ -837,7 +849,7 @@ impl RingState {
         if ended {
             place.recv = Recv::Idle;
         }
-        let open = place.phase == ConnectionPhase::Open;
+        let (open, is_rationed) = (place.phase == ConnectionPhase::Open, place.reads_once);
         match (result, &mut lease) {
             (1.., Some(lease)) => {
                 self.counters.received += result as u64;
@@ -870,6 +882,9 @@ impl RingState {
         }
         drop(lease);
         if ended {
+            if result == -libc::ENOBUFS || is_rationed && result > 0 {
+                self.on_rationed(conn, result < 0 || result as u32 == self.buffer_len);
+            }
             self.settle(conn);
         }
     }
@@ -933,7 +948,7 @@ impl RingState {
     /// Whether the next turn has something to do that the kernel does not know of.
     #[inline]
     fn has_rest(&self) -> bool {
-        !self.closed.is_empty() || !self.greeting.is_empty()
+        !self.closed.is_empty() || !self.greeting.is_empty() || !self.waiting.is_empty()
     }
 
     fn limit_of(&self, class: ConnectionClass) -> u32 {
@@ -956,7 +971,15 @@ impl RingState {
         }
         if place.wants_recv() {
             place.recv = Recv::Armed;
+            if place.hang_up == HangUpWatch::Idle {
+                self.watch_hang_up(conn);
+            }
             self.start(KernelOperation::Recv(conn));
+        } else if place.hang_up == HangUpWatch::Reset && !place.reading && place.recv == Recv::Idle {
+            // No receive will find the error.
+            place.hang_up = HangUpWatch::Over;
+            self.retire(conn, libc::ECONNRESET);
+            self.settle(conn);
         } else if place.detaching
             && place.phase == ConnectionPhase::Open
             && !place.busy()
@@ -983,7 +1006,8 @@ impl RingState {
         place.errno = errno;
         place.finishing = false;
         let (receiving, sending, connecting) = (place.recv != Recv::Idle, place.sending, place.target.is_some());
-        if place.busy() {
+        let is_watched = place.hang_up == HangUpWatch::Armed;
+        if receiving || sending || connecting {
             // Ends operations that a cancellation could miss because they are being retried. This fails harmlessly
             // if the peer is already gone.
             let _ =
@@ -994,6 +1018,9 @@ impl RingState {
         }
         if sending {
             self.cancel(KernelOperation::Send(conn));
+        }
+        if is_watched {
+            self.cancel(KernelOperation::HangUp(conn));
         }
         if connecting {
             self.cancel(KernelOperation::Connect(conn));

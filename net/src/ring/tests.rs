@@ -953,3 +953,47 @@ fn rings_that_share_a_unix_socket_take_its_clients_in_turns() {
         assert!(opened.iter().all(|count| *count >= 10), "{io}: {opened:?}");
     }
 }
+
+#[test]
+fn a_reset_behind_unread_data_ends_the_connection_whether_or_not_it_is_read() {
+    for (io, is_paused) in [Io::Auto, Io::Poll].into_iter().flat_map(|io| [(io, false), (io, true)]) {
+        let (ring, _, addr) = listening(small(), io);
+        let (mut world, mut stream) = (World { echo: false, ..World::over(ring) }, client(addr));
+        let conn = world.accepted();
+        if is_paused {
+            world.ring.port().pause_reads(conn);
+        }
+        world.turn();
+        // The ring's thread makes no system call meanwhile, so it finds the data and the reset together.
+        let resets = std::thread::spawn(move || {
+            SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
+            stream.write_all(&[1; 10_000]).unwrap();
+        });
+        while !resets.is_finished() {
+            std::hint::spin_loop();
+        }
+        world.until(|world| world.closed.len() == 1);
+        assert_eq!(world.closed[0].1.as_ref().map(io::Error::kind), Some(ErrorKind::ConnectionReset));
+    }
+}
+
+#[test]
+fn a_link_overtakes_a_crowd_of_clients_and_each_of_these_gets_its_turn() {
+    const CLIENTS: usize = 200;
+    const EACH: usize = 32 << 10;
+    for io in [Io::Auto, Io::Poll] {
+        let (mut ring, _, addr) = listening(RingConfig::default(), io);
+        let (_, for_peers) = ring.port().listen_for_peers("127.0.0.1:0".parse().unwrap(), 8, None).unwrap();
+        let (mut world, mut link) = (World { echo: false, ..World::over(ring) }, client(for_peers));
+        let peer = world.accepted();
+        let mut crowd = Vec::from_iter((0..CLIENTS).map(|_| client(addr)));
+        world.until(|world| world.peers.len() == CLIENTS + 1);
+        world.turn();
+        crowd.iter_mut().for_each(|stream| stream.write_all(&[1; EACH]).unwrap());
+        link.write_all(b"!").unwrap();
+        world.until(|world| world.peers[&peer].received == 1);
+        let before = world.ring.counters().received;
+        assert!(before <= 4 * MAX_RECEIVED, "{io:?}: the link has waited for {before} bytes");
+        world.until(|world| world.peers.values().filter(|it| it.received == EACH).count() == CLIENTS);
+    }
+}

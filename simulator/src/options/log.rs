@@ -8,7 +8,9 @@ use gridkv_cluster::map::Stage;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::Millis;
 
-use super::{BusyCompany, Control, DiskOptions, Fault, FullOptions, Gossip, Kind, Options, node, partition};
+use super::{
+    BusyCompany, Control, DiskOptions, Fault, FullOptions, Gossip, Kind, NetworkOptions, Options, node, partition,
+};
 use crate::random::Random;
 
 /// Most keys of a shard.
@@ -74,6 +76,8 @@ pub struct LogOptions {
     pub calm_ms: Millis,
     /// Set if cores are busy for seconds.
     pub busy: Option<BusyCompany>,
+    /// Set if the nodes have zones and distances.
+    pub network: Option<NetworkOptions>,
     /// The share of reads.
     pub reads: u64,
     /// The share of requests that give a key an expiry.
@@ -262,6 +266,7 @@ impl LogOptions {
             goes_solo: r.chance(700),
             closes_links: r.chance(700),
             busy: None,
+            network: None,
             reads: *r.pick(&[200, 450, 700, 900]),
             expiries: *r.pick(&[0, 30, 200]),
             clears: *r.pick(&[0, 0, 3, 30]),

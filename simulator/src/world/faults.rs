@@ -163,7 +163,8 @@ impl World {
             *self.stats.faults.entry(kind.name()).or_default() += u64::from(happened);
             return;
         }
-        if self.options.log.as_ref().and_then(|log| log.full).is_some_and(|full| full.is_calm) {
+        let has_one_trouble = self.options.network().is_some_and(|network| network.trouble.is_some());
+        if has_one_trouble || self.options.log.as_ref().and_then(|log| log.full).is_some_and(|full| full.is_calm) {
             *self.stats.faults.entry(kind.name()).or_default() += u64::from(happened);
             return;
         }

@@ -266,8 +266,11 @@ impl World {
             .collect();
         let candidates: Vec<_> = nodes.iter().map(|node| node.candidate(options.cores)).collect();
         let map = first_map(&candidates, options.shards, options.seed, options.quorums);
-        let settings =
-            PlannerSettings { replace_after_ms: options.replace_after_ms, moves_at_once: options.moves_at_once };
+        let settings = PlannerSettings {
+            replace_after_ms: options.replace_after_ms,
+            moves_at_once: options.moves_at_once,
+            ..PlannerSettings::default()
+        };
         let mut world = World {
             options: options.clone(),
             planted,
@@ -330,6 +333,7 @@ impl World {
         self.push(self.options.seconds * 1000 * MS, What::Heal);
         self.meddle();
         self.begin_long_work();
+        self.plan_trouble();
         self.ask_status();
         if self.options.switches {
             self.order_switch();
@@ -567,7 +571,7 @@ impl World {
         };
         for at in self.network.arrivals(self.time, from, index, once).into_iter().flatten() {
             let what = What::Deliver { to: index, boot, life: to, from: no, shard, bytes: bytes.clone() };
-            self.push(at - self.time, what);
+            self.push(at - self.time + self.disk_delay(from), what);
         }
     }
 

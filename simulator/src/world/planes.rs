@@ -187,8 +187,9 @@ impl World {
             return;
         }
         let time = self.time;
-        let now = self.nodes[node].now(time);
+        let (now, pace) = (self.nodes[node].now(time), self.pace_of(node));
         let Some(plane) = &mut self.nodes[node].plane else { return };
+        plane.control.set_pace(pace);
         match note {
             Note::Datagram(from, bytes) => {
                 self.trace.hash(&[6, time, node as u64, xxh3_64(&bytes)]);
@@ -312,6 +313,9 @@ impl World {
             if let Some((quarantined, behind)) = out.quarantined {
                 self.post(node, core, Note::Quarantined(core, quarantined, behind));
             }
+        }
+        if let Some(plane) = self.nodes[node].plane.as_ref().filter(|_| out.has_network_news) {
+            self.trace.note(self.time, node, None, || format!("{:?}", plane.control.network()));
         }
         for event in out.events {
             if self.trace.only().is_none()

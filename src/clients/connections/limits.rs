@@ -119,12 +119,6 @@ impl Connections {
                     conn.trim();
                     settle(&mut table.held, conn);
                 }
-                // No reply would show that a client has gone which has sent a part of a request.
-                let is_silent = is_due && now >= conn.client.last_active + IDLE_BUFFERS_MS;
-                if is_silent && conn.session().is_some_and(Session::awaits_input) {
-                    ring.port().renew_reads(conn.id);
-                    some = true;
-                }
                 if is_hog(conn) {
                     list_full(&mut table.full, conn);
                 }

@@ -13,8 +13,18 @@ use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 
 /// The fields of `admin status` that need no login.
-const PUBLIC: [&str; 8] =
-    ["state", "to_do", "possible_loss", "replication", "replicas", "members", "failures_tolerated", "lag"];
+const PUBLIC: [&str; 10] = [
+    "state",
+    "to_do",
+    "possible_loss",
+    "too_few_shards",
+    "critical_zones",
+    "replication",
+    "replicas",
+    "members",
+    "failures_tolerated",
+    "lag",
+];
 /// Under load some record is always on its way. A copy counts as behind from this lag on.
 const BEHIND_MS: u64 = 500;
 

@@ -15,7 +15,7 @@ use super::full::{self, FullNodes, FullResource};
 use super::{REPLY, check_recovery, errors, pipeline, prepare};
 use crate::chaos::scene::Scene;
 use crate::figures::failure::RunFailure;
-use crate::servers::child::find;
+use crate::servers::child::run_quietly;
 use crate::servers::nodes::NodeProcesses;
 
 /// A tmpfs takes memory only for what it holds.
@@ -37,15 +37,23 @@ pub(in crate::chaos) struct OwnDisks(Vec<PathBuf>);
 impl OwnDisks {
     /// Mounts one at the directory of each node, before any starts.
     pub(in crate::chaos) fn mount(nodes: &NodeProcesses) -> Result<OwnDisks, RunFailure> {
+        OwnDisks::mount_with(nodes, |dir| mount(dir, &format!("{ROOMY},mode=700")))
+    }
+
+    /// The same for any kind of file system.
+    pub(super) fn mount_with(
+        nodes: &NodeProcesses,
+        mount: impl Fn(&Path) -> Result<(), RunFailure>,
+    ) -> Result<OwnDisks, RunFailure> {
         if !rustix::process::geteuid().is_root() {
             return Err(RunFailure::Usage(
-                "full-disk mounts file systems, which only root can; run this with sudo".into(),
+                "this fault mounts file systems, which only root can; run this with sudo".into(),
             ));
         }
         let mut disks = OwnDisks(Vec::new());
         for dir in (0..nodes.count()).map(|at| nodes.directory(at)) {
             fs::create_dir_all(&dir).map_err(RunFailure::io(format!("making {}", dir.display())))?;
-            mount(&dir, &format!("{ROOMY},mode=700"))?;
+            mount(&dir)?;
             disks.0.push(dir);
         }
         Ok(disks)
@@ -62,10 +70,10 @@ impl Drop for OwnDisks {
 }
 
 fn mount(dir: &Path, options: &str) -> Result<(), RunFailure> {
-    let output = Command::new(find("mount")?).args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(dir).output();
-    let output = output.map_err(RunFailure::io("running mount"))?;
-    let what = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    if output.status.success() { Ok(()) } else { Err(RunFailure::Program { program: "mount".into(), what }) }
+    run_quietly(
+        "mount",
+        &["-t".as_ref(), "tmpfs".as_ref(), "-o".as_ref(), options.as_ref(), "tmpfs".as_ref(), dir.as_ref()],
+    )
 }
 
 /// Shrinks the disk of a node to what it holds and a little more. With `takes_all`, another file takes that too.

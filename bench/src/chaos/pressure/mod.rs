@@ -1,10 +1,11 @@
-//! Faults that take no node away, but press on it. Each has a course of its own, and checks its promises meanwhile.
+//! Faults that last, and press on the nodes. Each has a course of its own, and checks its promises meanwhile.
 //!
 //! | file | |
 //! |---|---|
 //! | [`full_disk`], [`full_memory`] | how some nodes become full, and get room again |
 //! | [`full`] | what must hold while they are |
 //! | [`busy`] | a script or a transaction that holds a core for seconds |
+//! | [`half_alive`], [`freezing`] | a lost zone, a broken link, a slow node; disks that can stand still |
 //! | [`squeeze`] | all kinds of pressure at once, for minutes |
 //! | [`old_majority`] | a majority that has missed writes, one node of it by an old directory |
 //! | [`ballast`], [`feed`] | collections that take memory; a reader of the change feed |
@@ -14,9 +15,11 @@
 mod ballast;
 pub(super) mod busy;
 mod feed;
+pub(super) mod freezing;
 mod full;
 pub(super) mod full_disk;
 pub(super) mod full_memory;
+pub(super) mod half_alive;
 pub(super) mod old_majority;
 pub(super) mod squeeze;
 

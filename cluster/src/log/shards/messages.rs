@@ -52,7 +52,7 @@ impl LogShards {
         let Some(link) = link.filter(|_| head.to == self.view.me) else { return Ok(()) };
         let (confirms, opens) = match head.place {
             StreamPlace::Aside => (false, false),
-            _ => self.core.links.on_head(link, &head, self.view.map.epoch, store.needed_bytes()),
+            _ => self.core.links.on_head(now.mono, link, &head, self.view.map.epoch, store.needed_bytes()),
         };
         if opens {
             self.mark_all();

@@ -170,7 +170,8 @@ mod tests {
     #[test]
     fn idle_cores_send_nothing_unless_older_programs_may_expect_heartbeats() {
         assert_eq!(count(&mut idle_world(LOG_2_VERSION), 3000), (0, 3 * 6));
-        assert_eq!(count(&mut idle_world(LOG_2_VERSION - 1), 3000), (6 * 30, 3 * 30));
+        // One heartbeat in a second asks for an echo, which measures the distance.
+        assert_eq!(count(&mut idle_world(LOG_2_VERSION - 1), 3000), (6 * (30 + 3), 3 * 30));
     }
 
     #[test]

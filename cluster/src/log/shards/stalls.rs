@@ -8,6 +8,7 @@ use gridkv_engine::Millis;
 use super::LogShards;
 use crate::busy::{BusyNotice, CoreStall};
 use crate::log::links::CoreLink;
+use crate::log::request::TRIPS_TO_FAIL_OVER;
 use crate::log::request_table::RequestTable;
 use crate::log::shard::LoggedShard;
 use crate::planted::{Bug, Planted};
@@ -22,6 +23,7 @@ fn on_stuck_primary(requests: &mut RequestTable, shard: &LoggedShard, planted: P
 impl LogShards {
     /// This core has been late for so much longer. Call it before the next turn.
     pub fn on_own_stall(&mut self, stall: CoreStall, ms: Millis) {
+        self.core.links.iter_mut().for_each(|link| link.distance.on_stall());
         for shard in &mut self.shards {
             if !self.core.planted.has(Bug::BusyTimeCounts) {
                 shard.postpone(&mut self.requests, ms);
@@ -35,6 +37,11 @@ impl LogShards {
     /// For how long any core that this one has a link to has been busy, in all.
     pub fn busy_ms(&self) -> Millis {
         self.busy_ms
+    }
+
+    /// By how much the deadlines of requests are put off, because peers are far away.
+    pub fn allowance_ms(&self) -> Millis {
+        TRIPS_TO_FAIL_OVER * self.core.links.farthest_ms()
     }
 
     /// Another node has named its cores that are not well.

@@ -489,3 +489,35 @@ fn the_only_copy_goes_on_with_the_joining_node_if_its_holder_dies_in_the_last_st
         assert_eq!((placement.primary, placement.losses), (NodeNo(2), losses));
     }
 }
+
+/// A cluster at rest, whose nodes have joined one after the other in these zones.
+fn grown(shards: u16, zones: &str, cores: u16) -> LogWorld {
+    let about = |n, zone: char| Candidate { zone: zone.into(), cores, ..candidate(n, 1) };
+    let mut nodes = (1..).zip(zones.chars()).map(|(n, zone)| about(n, zone));
+    let map = Map::create(7, 0, shards, Q, nodes.next().unwrap()).with_log();
+    let mut world = LogWorld { map, ..LogWorld::new(shards, Q, 1) };
+    world.shards.fill_with(ShardLogs::default);
+    world.view = PlannerView::default();
+    for node in nodes {
+        world.apply(&MapChange::Admit(node));
+        world.rest();
+    }
+    world
+}
+
+#[test]
+fn no_zone_of_three_has_most_voters_in_whatever_order_the_nodes_come() {
+    for (zones, voters) in [("aaabbbccc", 5), ("aaaaabc", 3), ("abaaac", 3), ("aabbc", 5), ("aabc", 3)] {
+        let map = grown(32, zones, 1).map;
+        let critical = crate::health::ShardReach { map: &map, alive: &all(&map) }.critical_zones().join(",");
+        assert_eq!((critical.as_str(), map.voters.len()), ("", voters), "{zones}: {:?}", map.voters);
+    }
+}
+
+#[test]
+fn nearly_every_shard_has_a_core_of_its_own_if_there_are_enough() {
+    let (map, shards) = (grown(256, "abcabcabc", 32).map, gridkv_engine::hash::ShardCount::DEFAULT);
+    let cores = (0..).zip(&map.placements).map(|(shard, it)| (it.primary, shards.core_of(ShardId(shard), 32)));
+    let used = BTreeSet::from_iter(cores).len();
+    assert!(used >= 245, "{used} of 288 cores have a primary");
+}

@@ -34,6 +34,7 @@ use super::RingConfig;
 use super::conn::ConnId;
 use super::error::RingError;
 use super::kernel::{ACCEPT_REST, Completion, KernelOperation, Operands, ReceivedBytes};
+use super::lanes::Lanes;
 use crate::system;
 
 /// Least time between two looks at the sockets. A turn that only serves siblings takes little more than a look.
@@ -50,9 +51,10 @@ const FILES: usize = 3;
 
 fn token(operation: KernelOperation) -> Token {
     let (kind, index) = match operation {
-        KernelOperation::Recv(conn) | KernelOperation::Send(conn) | KernelOperation::Connect(conn) => {
-            (CONNECTION, conn.index())
-        }
+        KernelOperation::Recv(conn)
+        | KernelOperation::Send(conn)
+        | KernelOperation::Connect(conn)
+        | KernelOperation::HangUp(conn) => (CONNECTION, conn.index()),
         KernelOperation::Accept(index) | KernelOperation::Rest(index) => (LISTENER, index as usize),
         KernelOperation::Watch(index) => (WATCH, index as usize),
     };
@@ -60,7 +62,7 @@ fn token(operation: KernelOperation) -> Token {
 }
 
 /// What `reap` does next.
-enum PollStep {
+pub(super) enum PollStep {
     Read(ConnId),
     Accept(u32),
     /// Reports that an alarm has rung.
@@ -82,6 +84,8 @@ struct DescriptorState {
     readable: bool,
     /// The peer has closed, or the connection broke.
     ending: bool,
+    /// A [`KernelOperation::HangUp`] is under way.
+    awaits_reset: bool,
     /// A step that reads or accepts is in the queue.
     queued: bool,
     /// The send or connect that waits until the socket is writable.
@@ -107,6 +111,8 @@ pub(super) struct Poller {
     /// Sends for the next enter.
     sends: Vec<ConnId>,
     steps: VecDeque<PollStep>,
+    /// Steps that come before those.
+    pub(super) lanes: Lanes<PollStep>,
     /// Listeners that pause, and until when; the earliest first.
     resting: VecDeque<(u32, Instant)>,
     files: FileReaders,
@@ -124,6 +130,7 @@ impl Poller {
             known: Default::default(),
             sends: Vec::new(),
             steps: VecDeque::new(),
+            lanes: Lanes::default(),
             resting: VecDeque::new(),
             files,
             next_look: Instant::now(),
@@ -138,6 +145,9 @@ impl Poller {
             KernelOperation::Rest(index) => return self.resting.push_back((index, Instant::now() + ACCEPT_REST)),
             KernelOperation::Connect(conn) => self.connect(conn, operands),
             KernelOperation::Recv(_) | KernelOperation::Accept(_) => self.want(operation, operands),
+            KernelOperation::HangUp(_) => {
+                self.prepare(operation, operands).map(|()| self.readiness(operation).awaits_reset = true)
+            }
             // Asking again repeats the edge, if data is left.
             KernelOperation::Watch(_) => {
                 self.ask(operation, operands, Interest::READABLE).map(|()| self.readiness(operation).wanted = true)
@@ -156,10 +166,11 @@ impl Poller {
             KernelOperation::Recv(_) | KernelOperation::Accept(_) | KernelOperation::Watch(_) => {
                 std::mem::take(&mut known.wanted)
             }
+            KernelOperation::HangUp(_) => std::mem::take(&mut known.awaits_reset),
             _ => known.blocked.take_if(|blocked| *blocked == operation).is_some(),
         };
         match operation {
-            KernelOperation::Recv(_) | KernelOperation::Connect(_) => {}
+            KernelOperation::Recv(_) | KernelOperation::Connect(_) | KernelOperation::HangUp(_) => {}
             KernelOperation::Send(conn) => self.sends.retain(|other| *other != conn),
             KernelOperation::Accept(_) | KernelOperation::Watch(_) => self.forget(operation, operands),
             KernelOperation::Rest(index) => {
@@ -199,7 +210,7 @@ impl Poller {
     /// Most completions to reap in this turn; 0 if there is none.
     #[inline]
     pub(super) fn reapable(&self) -> usize {
-        match self.steps.len() + self.files.finished() {
+        match self.steps.len() + self.lanes.len() + self.files.finished() {
             0 => 0,
             known => known + FOLLOWING_STEPS,
         }
@@ -249,13 +260,32 @@ impl Poller {
         }
     }
 
+    /// Moves all steps into the lanes.
+    pub(super) fn sort(&mut self, operands: Operands<'_>) {
+        for step in self.steps.drain(..) {
+            let operation = match step {
+                PollStep::Read(conn) => KernelOperation::Recv(conn),
+                PollStep::Accept(index) => KernelOperation::Accept(index),
+                PollStep::Alarm(index) => KernelOperation::Watch(index),
+                PollStep::End(operation, _) => operation,
+            };
+            self.lanes.push(step, operands.is_urgent(operation));
+        }
+    }
+
+    #[cold]
+    fn next_sorted(&mut self, operands: Operands<'_>) -> Option<PollStep> {
+        self.sort(operands);
+        self.lanes.pop()
+    }
+
     /// Takes one completion. Received bytes are in `buffer`.
     #[inline]
     pub(super) fn reap<'a>(&mut self, buffer: &'a mut [u8], operands: Operands<'_>) -> Option<Completion<'a>> {
         if let Some((read, tag, result)) = self.files.take() {
             return Some(Completion::Read { tag, read: Box::new(read), result });
         }
-        Some(match self.steps.pop_front()? {
+        Some(match if self.lanes.len() == 0 { self.steps.pop_front() } else { self.next_sorted(operands) }? {
             PollStep::Read(conn) => self.receive(conn, buffer, operands),
             PollStep::Accept(index) => self.accept(index, operands),
             PollStep::Alarm(index) => Completion::Watch { index, result: libc::POLLIN.into(), more: true },
@@ -263,6 +293,7 @@ impl Poller {
                 KernelOperation::Recv(conn) => Completion::Recv { conn, result, bytes: None, more: false },
                 KernelOperation::Send(conn) => Completion::Send { conn, result },
                 KernelOperation::Connect(conn) => Completion::Connect { conn, result },
+                KernelOperation::HangUp(conn) => Completion::HangUp { conn, result },
                 KernelOperation::Accept(index) => Completion::Accept { index, socket: Err(-result), more: false },
                 KernelOperation::Rest(index) => Completion::Rest { index },
                 KernelOperation::Watch(index) => Completion::Watch { index, result, more: false },
@@ -283,7 +314,10 @@ impl Poller {
         if all.len() <= index {
             all.resize(index + 1, DescriptorState::default());
         }
-        if let KernelOperation::Recv(conn) | KernelOperation::Send(conn) | KernelOperation::Connect(conn) = operation
+        if let KernelOperation::Recv(conn)
+        | KernelOperation::Send(conn)
+        | KernelOperation::Connect(conn)
+        | KernelOperation::HangUp(conn) = operation
             && all[index].conn != Some(conn)
         {
             all[index] = DescriptorState { conn: Some(conn), ..DescriptorState::default() };
@@ -376,10 +410,14 @@ impl Poller {
         let index = index as u32;
         match known.conn {
             Some(conn) => {
+                let is_reset = event.is_error() && std::mem::take(&mut known.awaits_reset);
                 if let Some(blocked) = known.blocked.filter(|_| event.is_writable() || event.is_write_closed()) {
                     self.unblock(blocked, operands);
                 }
                 self.queue_if_due(KernelOperation::Recv(conn));
+                if is_reset {
+                    self.end(KernelOperation::HangUp(conn), libc::POLLERR.into());
+                }
             }
             None if kind == LISTENER => self.queue_if_due(KernelOperation::Accept(index)),
             None if !known.wanted => {}

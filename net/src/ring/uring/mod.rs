@@ -31,6 +31,7 @@ use super::RingConfig;
 use super::conn::ConnId;
 use super::error::RingError;
 use super::kernel::{ACCEPT_REST, Completion, KernelOperation, Operands, ReceivedBytes};
+use super::lanes::Lanes;
 
 /// Most bytes of a file in one operation; the rest follows.
 const MAX_READ: usize = 1 << 30;
@@ -45,6 +46,7 @@ const ACCEPT: u8 = 4;
 const RESTING: u8 = 5;
 const WATCH: u8 = 6;
 const READ: u8 = 7;
+const HANG_UP: u8 = 8;
 
 #[inline]
 fn user_data(operation: KernelOperation) -> u64 {
@@ -52,6 +54,7 @@ fn user_data(operation: KernelOperation) -> u64 {
         KernelOperation::Recv(conn) => (RECV, conn.to_bits()),
         KernelOperation::Send(conn) => (SEND, conn.to_bits()),
         KernelOperation::Connect(conn) => (CONNECT, conn.to_bits()),
+        KernelOperation::HangUp(conn) => (HANG_UP, conn.to_bits()),
         KernelOperation::Accept(index) => (ACCEPT, index.into()),
         KernelOperation::Rest(index) => (RESTING, index.into()),
         KernelOperation::Watch(index) => (WATCH, index.into()),
@@ -62,6 +65,8 @@ fn user_data(operation: KernelOperation) -> u64 {
 /// An io_uring, and the reads from files that it has.
 pub(super) struct Uring {
     pub(super) queues: UringQueues,
+    /// Completions that have left the kernel's queue.
+    pub(super) lanes: Lanes<cqueue::Entry>,
     /// Reads with their tags, from the submission to the last completion.
     reads: Slab<(FileRead, u64)>,
 }
@@ -82,7 +87,7 @@ impl Uring {
             unsafe { buffers.free() };
             return Err(error);
         }
-        Ok((Uring { queues, reads: Slab::new() }, buffers))
+        Ok((Uring { queues, lanes: Lanes::default(), reads: Slab::new() }, buffers))
     }
 
     /// Queues an operation.
@@ -113,6 +118,7 @@ impl Uring {
                 opcode::Accept::new(fd, std::ptr::null_mut(), std::ptr::null_mut()).flags(libc::SOCK_CLOEXEC).build()
             }
             KernelOperation::Accept(_) => opcode::AcceptMulti::new(fd).flags(libc::SOCK_CLOEXEC).build(),
+            KernelOperation::HangUp(_) => opcode::PollAdd::new(fd, (libc::POLLERR | libc::POLLHUP) as u32).build(),
             KernelOperation::Rest(_) => opcode::Timeout::new(&REST).build(),
             // An alarm's poll goes on: it completes with each write.
             KernelOperation::Watch(index) => {
@@ -154,10 +160,29 @@ impl Uring {
         !self.reads.is_empty()
     }
 
+    /// Moves all completions into the lanes.
+    pub(super) fn sort(&mut self, operands: Operands<'_>) {
+        while let Some(entry) = self.queues.reap() {
+            let bits = entry.user_data() >> 8;
+            let is_urgent = match entry.user_data() as u8 {
+                RECV | SEND | CONNECT | HANG_UP => operands.is_urgent(KernelOperation::Recv(ConnId::from_bits(bits))),
+                ACCEPT | RESTING => operands.is_urgent(KernelOperation::Accept(bits as u32)),
+                kind => kind == WATCH,
+            };
+            self.lanes.push(entry, is_urgent);
+        }
+    }
+
+    #[cold]
+    fn reap_sorted(&mut self, operands: Operands<'_>) -> Option<cqueue::Entry> {
+        self.sort(operands);
+        self.lanes.pop()
+    }
+
     /// Takes one completion.
     #[inline(always)]
-    pub(super) fn reap<'a>(&mut self, buffers: &'a mut Buffers) -> Option<Completion<'a>> {
-        let entry = self.queues.reap()?;
+    pub(super) fn reap<'a>(&mut self, buffers: &'a mut Buffers, operands: Operands<'_>) -> Option<Completion<'a>> {
+        let entry = if self.lanes.len() == 0 { self.queues.reap() } else { self.reap_sorted(operands) }?;
         let (result, flags, bits) = (entry.result(), entry.flags(), entry.user_data() >> 8);
         let (conn, index, more) = (ConnId::from_bits(bits), bits as u32, cqueue::more(flags));
         Some(match entry.user_data() as u8 {
@@ -167,6 +192,7 @@ impl Uring {
             }
             SEND => Completion::Send { conn, result },
             CONNECT => Completion::Connect { conn, result },
+            HANG_UP => Completion::HangUp { conn, result },
             ACCEPT => {
                 // SAFETY: the kernel has just made this descriptor for us; nobody else knows it.
                 let socket = if result >= 0 { Ok(unsafe { OwnedFd::from_raw_fd(result) }) } else { Err(-result) };

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use gridkv_cluster::busy::{BusyNotice, CoreSigns, CoreStall, LATE_MS, LONGEST_WORK_MS, NOTICE_MS, StallWatch};
+use gridkv_cluster::control::message::NodePace;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::LogShards;
 use gridkv_engine::hash::ShardId;
@@ -62,6 +63,8 @@ struct LongWork {
 #[derive(Debug, Default)]
 pub(super) struct BusyWorld {
     work: BTreeMap<usize, LongWork>,
+    /// By node: how often its thread has seen it at work.
+    long_works: BTreeMap<usize, u32>,
     /// By node: from when until when it has had a notice.
     noticed: BTreeMap<usize, Vec<(u64, u64)>>,
     /// While nothing may go wrong: the term of each shard, and the first request that is judged.
@@ -173,11 +176,18 @@ impl World {
         state.cores.iter_mut().filter_map(|core| core.shards.log_mut()).for_each(|log| log.on_own_stall(stall, ms));
         state.plane.iter_mut().filter(|_| stall == CoreStall::Busy).for_each(|plane| plane.control.on_own_stall(ms));
         let boot = state.boot;
+        *self.log.busy.long_works.entry(node).or_default() += 1;
         self.send_heartbeat(node, Some(stall));
         if stall == CoreStall::Stuck {
             self.trace.note(self.time, node, None, || "is stuck".into());
         }
         self.push_busy(NOTICE_MS * MS, BusyEvent::Look { node, boot, began });
+    }
+
+    /// What the thread of a node tells its control plane.
+    pub(in crate::world) fn pace_of(&self, node: usize) -> NodePace {
+        let long_works = self.log.busy.long_works.get(&node).copied().unwrap_or(0);
+        NodePace { long_works, delay_ms: (self.disk_delay(node) / MS) as u16 }
     }
 
     /// Sends the heartbeat of a node whose cores are all on time, or all late.

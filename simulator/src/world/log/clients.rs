@@ -259,7 +259,7 @@ impl World {
         self.trace.hash(&[4, self.time, number as u64, how as u64]);
         let text = || error.map_or(format!("end {number}: {told:?}"), |error| format!("end {number}: {error:?}"));
         self.trace.note(self.time, node, Some(op.shard), text);
-        let allowed = (self.options.timeout_ms + 250) * MS + self.excused_since(node, op.call);
+        let allowed = (self.options.timeout_ms + self.log.allowance_ms + 250) * MS + self.excused_since(node, op.call);
         if self.time - op.call > allowed && self.nodes[node].stood_until <= op.call {
             return self.violate(Rule::Liveness, format!("past its deadline: {op}"));
         }
@@ -267,6 +267,7 @@ impl World {
             return;
         }
         self.judge_progress(&op);
+        self.judge_troubled_request(&op);
         let reads = op.command.kind() == RequestKind::Read;
         let attempt = Attempt { node, shard: op.shard, class: usize::from(!reads), call: op.call };
         let served = (how == 0).then_some((true, !reads));

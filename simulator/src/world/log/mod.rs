@@ -20,6 +20,7 @@
 //! | `rest.rs` | the checks after healing |
 //! | `tasks.rs` | transactions over several shards |
 //! | `marks.rs` | their keys that expire, are evicted and are flushed |
+//! | `troubles.rs` | lost zones, broken links and slow nodes, and progress meanwhile |
 //! | `status.rs` | whether the status of each node is true |
 //!
 //! The mode is that of each core, not of the world: a core without a map has no log yet.
@@ -41,6 +42,7 @@ mod status;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod troubles;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -75,6 +77,8 @@ pub(super) enum LogEvent {
     Quiet(quiet::QuietEvent),
     /// Something happens to a transaction over several shards.
     Task(tasks::TaskEvent),
+    /// Something happens to the trouble of a real network.
+    Trouble(troubles::TroubleEvent),
     /// A core has collected enough inputs.
     Turn { node: usize, boot: u64, core: usize },
     /// A core notices that the links to a life are closed.
@@ -110,6 +114,10 @@ pub(super) struct LogWorld {
     /// Those that have failed in the burst of all, and are begun once more, each alone. `None` during the burst.
     second_probes: Option<Vec<LogOp>>,
     rests: bool,
+    /// Whether the trouble of a real network is there.
+    is_troubled: bool,
+    /// The most by which any core has put deadlines off for its distance from others.
+    allowance_ms: u64,
     /// The fault that waits for the answer to a write.
     awaits_answer: Option<usize>,
     status: status::StatusWatch,
@@ -158,6 +166,7 @@ impl World {
         match event {
             LogEvent::Busy(event) => self.on_busy_event(event),
             LogEvent::Quiet(event) => self.on_quiet_event(event),
+            LogEvent::Trouble(event) => self.on_trouble_event(event),
             LogEvent::Task(event) => self.on_task_event(event),
             LogEvent::Turn { node, boot, core } => {
                 if self.is_life(node, boot) && self.awake(node, again) {
@@ -274,6 +283,7 @@ impl World {
         };
         let result = input(log, now, store, &mut runner, out);
         let (ended, has_work) = (runner.ended, log.has_work());
+        self.log.allowance_ms = self.log.allowance_ms.max(log.allowance_ms());
         self.note_runs(core, first_run);
         self.note_remains(node, core, remains);
         // A copy that has only got an append has yet to note it, and nobody can see it before that turn.

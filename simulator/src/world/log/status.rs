@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use gridkv_cluster::health::{
-    BEHIND_MS, ClusterFacts, ClusterState, HealthReport, HealthSurvey, HealthVerdict, STALLED_MS, ShardReach,
+    BEHIND_MS, ClusterFacts, ClusterState, HealthReport, HealthSurvey, HealthVerdict, NetworkFindings, STALLED_MS,
+    ShardReach,
 };
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{CopyState, LogShards};
@@ -57,6 +58,7 @@ struct StatusQuestion {
     alive: BTreeSet<NodeNo>,
     is_isolated: bool,
     is_quarantined: bool,
+    network: Arc<NetworkFindings>,
     asked_at: u64,
     flaws: BTreeSet<WorldFlaw>,
 }
@@ -117,8 +119,8 @@ impl World {
         let (is_isolated, is_quarantined) = (control.is_isolated() || control.was_cut_off(), control.clock().0);
         let (me, boot, asked_at, flaws) = (control.me(), state.boot, self.time, self.flaws(node, &map));
         let Some(plane) = &mut self.nodes[node].plane else { return };
-        let round = plane.control.survey(&alive);
-        let question = StatusQuestion { me, map, alive, is_isolated, is_quarantined, asked_at, flaws };
+        let (round, network) = (plane.control.survey(&alive), plane.control.network().clone());
+        let question = StatusQuestion { me, map, alive, is_isolated, is_quarantined, network, asked_at, flaws };
         self.log.status.open.insert((node, boot, round), question);
         self.turn(node);
     }
@@ -152,7 +154,11 @@ impl World {
         let Some(question) = self.log.status.open.remove(&(node, self.nodes[node].boot, round)) else { return };
         let StatusQuestion { me, is_isolated, is_quarantined, .. } = question;
         let reach = ShardReach { map: &question.map, alive: &question.alive };
-        let verdict = HealthVerdict::of(ClusterFacts { me, reach, is_isolated, is_quarantined }, survey);
+        let verdict = HealthVerdict::of(
+            ClusterFacts { me, reach, is_isolated, is_quarantined, network: &question.network },
+            survey,
+        );
+        self.judge_blame(node, question.asked_at, &verdict);
         let is_ok = matches!(verdict.state, ClusterState::Ok | ClusterState::TooFewNodes);
         let told = || format!("n{node} has the state `{}` with {:?}", verdict.state.name(), verdict.troubles);
         let is_hidden = |flaw: &&WorldFlaw| match **flaw {

@@ -19,6 +19,7 @@ export interface Verdict {
   state: string;
   to_do: string | null;
   possible_loss?: string | null;
+  too_few_shards?: string | null;
 }
 
 /** A part of `admin status --json`. */
@@ -26,6 +27,7 @@ export interface Status extends Verdict {
   replication: string;
   replicas: number;
   failures_tolerated: number;
+  critical_zones: string[];
   members: { present: number; alive: number };
   lag: { replicas: { no: number; seconds: number; syncing: number }[] } | null;
 }
@@ -53,6 +55,9 @@ export interface Member {
   shards: number;
   filling: number;
   orders: number;
+  round_trip_ms: number | null;
+  slow: boolean;
+  link_broken: boolean;
 }
 
 export interface Layout {

@@ -32,7 +32,8 @@ export function showCluster(cluster, status) {
 function showNodes(members, status) {
   const zones = [...new Set(members.map((member) => member.zone))].filter(Boolean).map((zone) => {
     const there = members.filter((member) => member.zone === zone);
-    return `${zone}: ${there.filter((member) => member.alive).length} of ${there.length} up`;
+    const warning = status.critical_zones.includes(zone) ? ", and its loss would stop the cluster" : "";
+    return `${zone}: ${there.filter((member) => member.alive).length} of ${there.length} up${warning}`;
   });
   fill(byId("zones"), dotted(...zones));
   /** @param {Member} member */
@@ -51,6 +52,7 @@ function showNodes(members, status) {
     ["Cores", "number wide", (member) => whole(member.cores)],
     ["Primaries", "number wide", (member) => whole(member.orders)],
     ["Copies", "number wide", (member) => whole(member.shards)],
+    ["Round trip", "number wide", ({ round_trip_ms: ms }) => (ms === null ? "–" : `${ms ? whole(ms) : "< 1"} ms`)],
     ["Lag", "number", lag],
   ]);
   fill(byId("nodes"), nodes);
@@ -62,9 +64,11 @@ function name(member) {
 }
 
 /** @param {Member} member */
-function standing({ standing, alive, filling }) {
+function standing({ standing, alive, filling, slow, link_broken }) {
   if (standing === "lost" || standing === "away") return element("span", "mark unreachable", standing);
+  if (link_broken) return element("span", "mark unreachable", "link broken");
   if (!alive) return element("span", "mark unreachable", "unreachable");
+  if (slow) return element("span", "mark behind", "slow");
   if (standing === "draining") return element("span", "mark leaving", standing);
   return filling ? element("span", "mark filling", "syncing") : element("span", "mark ok", "up");
 }

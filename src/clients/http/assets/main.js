@@ -33,7 +33,7 @@ let isPaused = false;
  * @param {Verdict} verdict
  * @param {string} [instead] Replaces the usual meaning of the state.
  */
-function showVerdict({ state, to_do, possible_loss }, instead) {
+function showVerdict({ state, to_do, possible_loss, too_few_shards }, instead) {
   const [tone, meaning] = STATES[state] ?? ["degraded", ""];
   const title = state === "ok" ? "OK" : state[0].toUpperCase() + state.slice(1);
   document.title = dotted(title, `GridKV ${location.host}`);
@@ -42,6 +42,7 @@ function showVerdict({ state, to_do, possible_loss }, instead) {
   fill(byId("meaning"), instead ?? meaning, state === "ok" && !to_do ? " Nothing to do." : "");
   fill(byId("next"), ...(to_do ? [element("strong", "", "Next step: "), ...sentence(to_do)] : []));
   fill(byId("loss"), possible_loss ?? "");
+  fill(byId("sizing"), ...(too_few_shards ? sentence(too_few_shards) : []));
 }
 
 /** @param {Overview} overview */

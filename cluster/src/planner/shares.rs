@@ -1,0 +1,83 @@
+//! How many shards each node orders, and how many it should.
+
+use std::collections::BTreeMap;
+
+use super::{PlannerView, assign};
+use crate::ids::NodeNo;
+use crate::map::{Map, Member, Placement, Replica, Standing, Transition};
+
+/// How many shards a node orders.
+#[derive(Clone, Copy)]
+pub(super) struct Orders {
+    pub(super) has: i64,
+    /// The fair number, in 1/1024.
+    pub(super) fair: i64,
+}
+
+impl Orders {
+    pub(super) fn has_too_many(&self) -> bool {
+        self.has << 10 > self.fair * 11 / 10 + 1023
+    }
+
+    pub(super) fn has_too_few(&self) -> bool {
+        (self.has + 1) << 10 <= self.fair * 9 / 10
+    }
+}
+
+/// The nodes that take part.
+pub(super) struct OrderTable(pub(super) BTreeMap<NodeNo, Orders>);
+
+impl OrderTable {
+    pub(super) fn of(map: &Map, view: &PlannerView, takes: impl Fn(NodeNo) -> bool) -> OrderTable {
+        let shares = assign::shares(map);
+        let is_open = |m: &Member| m.standing == Standing::Up && view.can_order(m.no) && takes(m.no);
+        let open = || map.members.iter().zip(&shares).filter(|(m, share)| is_open(m) && share.ceil > 0);
+        let total: usize = open().map(|(_, share)| share.ceil).sum();
+        let fair = |ceil: usize| ((map.placements.len() * ceil) << 10).div_ceil(total) as i64;
+        let mut table =
+            OrderTable(open().map(|(m, share)| (m.no, Orders { has: 0, fair: fair(share.ceil) })).collect());
+        map.placements.iter().filter_map(Placement::orderer).for_each(|no| table.add(no, 1));
+        table
+    }
+
+    pub(super) fn add(&mut self, no: NodeNo, shards: i64) {
+        self.0.entry(no).and_modify(|orders| orders.has += shards);
+    }
+
+    /// The shards of a node that takes part, in relation to its share.
+    pub(super) fn load(&self, no: NodeNo) -> i64 {
+        (self.0[&no].has << 30) / self.0[&no].fair
+    }
+
+    /// Most shards that one of a node's cores should order, if the node takes part.
+    pub(super) fn most_on_core(&self, no: NodeNo, cores: u16) -> Option<i64> {
+        let (fair, cores) = (self.0.get(&no)?.fair, i64::from(cores));
+        Some(if cores == 1 { i64::MAX } else { ((fair / cores + 1023) >> 10).max((fair * 11 / 10 / cores) >> 10) })
+    }
+
+    /// Whether both nodes stay near their shares if one gives the other a shard.
+    pub(super) fn may_pass(&self, from: NodeNo, to: NodeNo) -> bool {
+        let after = |no, change| Orders { has: self.0[&no].has + change, ..self.0[&no] };
+        from == to || !after(from, -1).has_too_few() && !after(to, 1).has_too_many()
+    }
+
+    /// Gives a shard to its least loaded replica, if that evens the load and is `wanted` between giver and taker.
+    pub(super) fn pass(
+        &mut self,
+        placement: &Placement,
+        wanted: impl Fn(&Orders, &Orders) -> bool,
+    ) -> Option<Transition> {
+        let orders = &self.0;
+        let from = placement.orderer().filter(|first| orders.contains_key(first))?;
+        let can = |r: &&Replica| !r.filling && r.node != from && orders.contains_key(&r.node);
+        let others = placement.replicas.iter().filter(can).map(|r| r.node);
+        let to = others.min_by_key(|&no| self.load(no))?;
+        let (giver, taker) = (&orders[&from], &orders[&to]);
+        let is_better = (2 * taker.has + 1) * giver.fair < (2 * giver.has - 1) * taker.fair;
+        (is_better && wanted(giver, taker)).then(|| {
+            self.add(from, -1);
+            self.add(to, 1);
+            Transition::First { node: to }
+        })
+    }
+}
