@@ -77,8 +77,13 @@ fn probe_messages() -> [Body; 2] {
     use ProbedLink::*;
     let links = [Answers, Silent, Broken];
     assert_each_variant!(links, Answers, Silent, Broken);
-    let sightings = (4..).zip(links).map(|(no, link)| Sighting { node: NodeNo(no), link, delay_ms: no.checked_sub(5) });
-    let pace = NodePace { long_works: 7, delay_ms: 8 };
+    let sightings = (4..).zip(links).map(|(no, link)| Sighting {
+        node: NodeNo(no),
+        link,
+        delay_ms: no.checked_sub(5),
+        writes: no == 6,
+    });
+    let pace = NodePace { long_works: 7, delay_ms: 8, is_of_disk: true };
     [Body::Probe { sent: 3, sightings: sightings.collect() }, Body::Echo { sent: 3, pace }]
 }
 

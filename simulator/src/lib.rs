@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_few_seeds_with_keys_that_move() {
-        for options in [Options::of_log(4, 6), Options::of_log_on_disk(2, 6)] {
+        for options in [Options::of_log(3, 6), Options::of_log_on_disk(2, 6)] {
             let run = run(&options.with_transactions().with_moves(), Planted::default());
             assert_eq!(run.violation, None);
             assert!(run.stats.transactions[0] > 0 && run.stats.moves.iter().all(|count| *count > 0), "{:?}", run.stats);

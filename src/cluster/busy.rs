@@ -31,7 +31,7 @@ pub(crate) struct BusyBoard {
     /// By core: whether a peer leaves it without an answer.
     held_up: Box<[AtomicBool]>,
     is_first_core_busy: AtomicBool,
-    /// By core: its last delay in the low 16 bits, and above them the milliseconds from `epoch` to then.
+    /// By core: the milliseconds from `epoch` to its last delay, that delay in 16 bits, and a bit for the disk.
     delays: Box<[AtomicU64]>,
     epoch: Instant,
     long_works: AtomicU32,
@@ -50,9 +50,9 @@ impl BusyBoard {
     }
 
     /// The output of a core has just waited so long for its disk, or the core for a CPU.
-    pub(crate) fn note_delay(&self, core: usize, ms: Millis) {
+    pub(crate) fn note_delay(&self, core: usize, ms: Millis, is_disk: bool) {
         let now = self.epoch.elapsed().as_millis() as Millis;
-        self.delays[core].store(now << 16 | ms.min(u16::MAX.into()), Ordering::Relaxed);
+        self.delays[core].store(now << 17 | ms.min(u16::MAX.into()) << 1 | u64::from(is_disk), Ordering::Relaxed);
     }
 
     /// Echoes are late, or the output of a core is, because of long work.
@@ -64,8 +64,9 @@ impl BusyBoard {
     pub(crate) fn pace(&self) -> NodePace {
         let now = self.epoch.elapsed().as_millis() as Millis;
         let delays = self.delays.iter().map(|delay| delay.load(Ordering::Relaxed));
-        let delay_ms = delays.filter(|delay| (delay >> 16) + DELAY_HOLDS_MS > now).map(|delay| delay as u16).max();
-        NodePace { long_works: self.long_works.load(Ordering::Relaxed), delay_ms: delay_ms.unwrap_or(0) }
+        let fresh = delays.filter(|delay| (delay >> 17) + DELAY_HOLDS_MS > now);
+        let (delay_ms, is_of_disk) = fresh.map(|delay| ((delay >> 1) as u16, delay & 1 == 1)).max().unwrap_or_default();
+        NodePace { long_works: self.long_works.load(Ordering::Relaxed), delay_ms, is_of_disk }
     }
 
     /// Has heartbeats leave from this socket, with its present secret.

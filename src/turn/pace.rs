@@ -10,18 +10,30 @@ use crate::data::gate::Gate;
 /// A late core that has had at least this part of the time, as a divisor, is late because of its work.
 const WORKING_SHARE: Millis = 6;
 
+/// What a thread has done between two looks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CpuUse {
+    Worked,
+    /// It has had little CPU time, and has waited so long for more.
+    Queued(Millis),
+}
+
 /// Compares the CPU time of a thread with the time that passes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CpuShare {
     pub(super) looked_at: Millis,
     ran_ms: Millis,
+    queued_ms: Millis,
 }
 
 impl CpuShare {
-    /// Whether the thread has worked since the last look. `ran_ms` is all of its CPU time.
-    pub(super) fn look(&mut self, now: Millis, ran_ms: Millis) -> bool {
-        let before = std::mem::replace(self, CpuShare { looked_at: now, ran_ms });
-        WORKING_SHARE * ran_ms.saturating_sub(before.ran_ms) >= now - before.looked_at
+    /// Takes all the time for which the thread has run, and has waited for a CPU.
+    pub(super) fn look(&mut self, now: Millis, (ran_ms, queued_ms): (Millis, Millis)) -> CpuUse {
+        let before = std::mem::replace(self, CpuShare { looked_at: now, ran_ms, queued_ms });
+        match WORKING_SHARE * ran_ms.saturating_sub(before.ran_ms) >= now - before.looked_at {
+            true => CpuUse::Worked,
+            false => CpuUse::Queued(queued_ms.saturating_sub(before.queued_ms)),
+        }
     }
 }
 
@@ -35,8 +47,9 @@ pub(super) struct GateWait {
 
 impl GateWait {
     /// The length of the last wait, or of the present one if that is longer. `None` if nothing has waited since the
-    /// last look.
-    pub(super) fn look(&mut self, now: Millis, gate: &Gate) -> Option<Millis> {
+    /// last look. Time by which the core is `late` for this look does not count.
+    pub(super) fn look(&mut self, now: Millis, late: Millis, gate: &Gate) -> Option<Millis> {
+        self.timed.iter_mut().for_each(|(_, since)| *since = now.min(*since + late));
         let waited = self.timed.map(|(_, since)| now - since);
         if self.timed.is_none_or(|(position, _)| gate.passes(position)) {
             self.last_ms = waited.unwrap_or(self.last_ms);
@@ -53,20 +66,23 @@ mod tests {
     #[test]
     fn a_thread_with_a_tenth_of_the_time_waits_for_a_cpu() {
         let mut share = CpuShare::default();
-        let looks = [(100, 95), (200, 105), (300, 130)].map(|(now, ran_ms)| share.look(now, ran_ms));
-        assert_eq!(looks, [true, false, true]);
+        let looks = [(100, (95, 0)), (200, (105, 90)), (300, (130, 160))].map(|(now, times)| share.look(now, times));
+        assert_eq!(looks, [CpuUse::Worked, CpuUse::Queued(90), CpuUse::Worked]);
     }
 
     #[test]
     fn a_gate_that_never_opens_wholly_shows_the_wait_of_one_write() {
         let (mut wait, mut gate) = (GateWait::default(), Gate::default());
-        assert_eq!(wait.look(0, &gate), None);
+        assert_eq!(wait.look(0, 0, &gate), None);
         let mut at = |now, noted, safe| {
             gate.note(noted);
             gate.release(safe);
-            wait.look(now, &gate)
+            wait.look(now, 0, &gate)
         };
         assert_eq!([at(10, 1, 0), at(60, 2, 0), at(210, 3, 1)], [None, Some(50), Some(200)]);
         assert_eq!([at(215, 4, 2), at(220, 4, 4), at(230, 4, 4)], [Some(200), Some(10), None]);
+        assert_eq!(at(240, 5, 4), None);
+        gate.release(5);
+        assert_eq!(wait.look(445, 200, &gate), Some(5), "a long script is no wait for the disk");
     }
 }

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::yield_now;
 use gridkv_cluster::busy::{CoreSigns, LATE_MS, LONGEST_WORK_MS, NOTICE_MS, StallWatch};
 
-use super::pace::{CpuShare, GateWait};
+use super::pace::{CpuShare, CpuUse, GateWait};
 use crate::cluster::busy::BusyBoard;
 use crate::cores::Core;
 use crate::data::gate::Gate;
@@ -100,10 +100,10 @@ impl Pulse {
         Some(CoreSigns { due, progress, queued_ms, longest_ms })
     }
 
-    /// Whether its thread has worked since the last look. Where the system does not tell, it has.
-    fn has_worked(&self, share: &mut CpuShare) -> bool {
+    /// What its thread has done since the last look. Where the system does not tell, it has worked.
+    fn cpu_use(&self, share: &mut CpuShare) -> CpuUse {
         let times = self.thread.get().and_then(|(_, statistics)| cpu_times(statistics.as_ref()?));
-        times.is_none_or(|(ran_ms, _)| share.look(self.now(), ran_ms))
+        times.map_or(CpuUse::Worked, |times| share.look(self.now(), times))
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Waker>> {
@@ -178,8 +178,12 @@ impl CorePulse {
                 self.wait = GateWait::default();
                 return note_progress();
             }
-            if let Some(ms) = state.gate.may_shut().then(|| self.wait.look(self.pulse.at(now), &state.gate)).flatten() {
-                core.topology.busy.note_delay(core.id.index(), ms);
+            if state.gate.may_shut() {
+                let now = self.pulse.at(now);
+                let late = now.saturating_sub(self.pulse.due.load(Ordering::Relaxed));
+                if let Some(ms) = self.wait.look(now, late, &state.gate) {
+                    core.topology.busy.note_delay(core.id.index(), ms, true);
+                }
             }
         }
         self.pulse.beat(until);
@@ -201,15 +205,15 @@ fn announce(
         if now < late_at {
             wait = wait.min(late_at - now);
             if share.looked_at + CPU_LOOK_MS <= now && board.has_audience() {
-                pulse.has_worked(share);
+                pulse.cpu_use(share);
             }
         } else if let Some(signs) = board.has_audience().then(|| pulse.signs(due)).flatten() {
             let (stall, ms) = stall.look(now, signs);
             late.push((core, stall, ms));
             // The first core answers the probes, so their round trips show its delay.
-            match (core, pulse.has_worked(share)) {
-                (0, true) => board.note_long_work(),
-                (1.., false) => board.note_delay(core.into(), now - due),
+            match (core, pulse.cpu_use(share)) {
+                (0, CpuUse::Worked) => board.note_long_work(),
+                (1.., CpuUse::Queued(ms)) if 2 * ms >= now - due => board.note_delay(core.into(), now - due, false),
                 _ => {}
             }
         }

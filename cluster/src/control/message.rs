@@ -129,6 +129,8 @@ pub struct NodePace {
     pub long_works: u32,
     /// For how long the output of its slowest core waits for the disk, or for a CPU.
     pub delay_ms: u16,
+    /// Whether that is a wait for the disk, however short.
+    pub is_of_disk: bool,
 }
 
 /// How far a member is in a stage of the switch to the replicated log.

@@ -49,6 +49,7 @@ struct Sample {
     at: Millis,
     round_trip_ms: u16,
     delay_ms: u16,
+    is_of_disk: bool,
 }
 
 /// What this node knows of one member.
@@ -81,7 +82,8 @@ impl ProbedMember {
             () if self.has_echoed => ProbedLink::Answers,
             () => ProbedLink::Silent,
         };
-        Sighting { node, link, delay_ms: self.median(FEWEST_SAMPLES, |sample| sample.delay_ms) }
+        let writes = self.samples.iter().any(|sample| sample.is_of_disk);
+        Sighting { node, link, delay_ms: self.median(FEWEST_SAMPLES, |sample| sample.delay_ms), writes }
     }
 
     /// A third member has got its echo. Returns whether that shows the link to be broken.
@@ -172,7 +174,7 @@ impl MemberProbes {
             let round_trip_ms = u16::try_from(now.mono - sent).unwrap_or(u16::MAX);
             let delay_ms = round_trip_ms.saturating_add(pace.delay_ms);
             member.samples.drain(..member.samples.len().saturating_sub(SAMPLES - 1));
-            member.samples.push_back(Sample { at: now.mono, round_trip_ms, delay_ms });
+            member.samples.push_back(Sample { at: now.mono, round_trip_ms, delay_ms, is_of_disk: pace.is_of_disk });
         }
     }
 

@@ -8,7 +8,8 @@
 //! primaries.
 //!
 //! A member is **slow** if even its nearest peer waits much longer for it than the cluster's usual member is waited
-//! for. So members that are all equally slow are not, and neither is a distant region of several.
+//! for. So members that are all equally slow are not, and neither is a distant region of several. An idle disk shows
+//! nothing, so a member that writes is compared with the others that do.
 //!
 //! Not here: the probes, and when one end calls its link broken (`control/probes.rs`).
 
@@ -51,6 +52,8 @@ pub struct Sighting {
     pub link: ProbedLink,
     /// How long it is usually waited for: the round trip, and what its disk and its other cores add.
     pub delay_ms: Option<u16>,
+    /// Whether it has lately waited for its disk, however briefly.
+    pub writes: bool,
 }
 
 /// Why a member should have no primaries; the least first.
@@ -131,7 +134,8 @@ impl NetworkJudge {
         }
         // A single witness may be the slow one itself.
         nearest.retain(|_, (_, witnesses)| *witnesses >= 2.min(alive.len() - 1));
-        let slow = self.find_slow(now, nearest.into_iter().map(|(node, (ms, _))| (node, ms)).collect());
+        let writers = seen().filter(|(_, it)| it.writes).map(|(_, it)| it.node).collect();
+        let slow = self.find_slow(now, nearest.into_iter().map(|(node, (ms, _))| (node, ms)).collect(), &writers);
         let mut hindered: BTreeMap<_, _> = slow.keys().map(|&node| (node, Hindrance::Slow)).collect();
         if !self.planted.has(Bug::BrokenLinkIgnored) {
             hindered.extend(blame(&broken, alive.len()));
@@ -140,13 +144,18 @@ impl NetworkJudge {
         NetworkFindings { broken, slow, hindered, ..NetworkFindings::default() }
     }
 
-    fn find_slow(&mut self, now: Millis, delays: BTreeMap<NodeNo, Millis>) -> BTreeMap<NodeNo, Millis> {
-        let mut sorted = Vec::from_iter(delays.values().copied());
-        sorted.sort_unstable();
-        let usual = sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or(0);
-        let usual = if self.planted.has(Bug::DistantNodesAreSlow) { 0 } else { usual };
-        let margin = self.slow_ms.max((SLOW_FACTOR - 1) * usual);
+    fn find_slow(
+        &mut self,
+        now: Millis,
+        delays: BTreeMap<NodeNo, Millis>,
+        writers: &BTreeSet<NodeNo>,
+    ) -> BTreeMap<NodeNo, Millis> {
+        let of_all = usual_delay(delays.values()).unwrap_or(Millis::from(u16::MAX));
+        let of_writers = usual_delay(writers.iter().filter_map(|node| delays.get(node))).unwrap_or(of_all);
         let since = |(&node, &ms): (&NodeNo, &Millis)| {
+            let usual = if writers.contains(&node) { of_writers.max(of_all) } else { of_all };
+            let usual = if self.planted.has(Bug::DistantNodesAreSlow) { 0 } else { usual };
+            let margin = self.slow_ms.max((SLOW_FACTOR - 1) * usual);
             // It must recover well, or it would change sides with each sample.
             let bar = usual + if self.slow.contains_key(&node) { margin / 2 } else { margin };
             (self.slow_ms > 0 && ms > bar).then(|| (node, self.above_since.get(&node).copied().unwrap_or(now)))
@@ -180,6 +189,13 @@ impl NetworkJudge {
     }
 }
 
+/// The lower median of several delays.
+fn usual_delay<'a>(delays: impl Iterator<Item = &'a Millis>) -> Option<Millis> {
+    let mut sorted = Vec::from_iter(delays.copied());
+    sorted.sort_unstable();
+    (sorted.len() > 1).then(|| sorted[(sorted.len() - 1) / 2])
+}
+
 /// Both ends of a link give way, unless one of them has lost most of its links: the others could not all do so.
 fn blame(broken: &BTreeSet<(NodeNo, NodeNo)>, members: usize) -> BTreeMap<NodeNo, Hindrance> {
     let mut counts: BTreeMap<NodeNo, usize> = BTreeMap::new();
@@ -196,11 +212,12 @@ fn blame(broken: &BTreeSet<(NodeNo, NodeNo)>, members: usize) -> BTreeMap<NodeNo
 mod tests {
     use super::*;
 
-    /// The findings of a cluster of so many, in which `see` tells the delay of a link, or that it is broken.
+    /// The findings of a cluster of so many, in which `see` tells the delay of a link, or that it is broken. Of seven,
+    /// the first three write.
     fn judged(judge: &mut NetworkJudge, now: Millis, size: u16, see: fn(u16, u16) -> Option<u16>) -> NetworkFindings {
         let sighting = |by, of| {
             let link = if see(by, of).is_some() { ProbedLink::Answers } else { ProbedLink::Broken };
-            Sighting { node: NodeNo(of), link, delay_ms: see(by, of) }
+            Sighting { node: NodeNo(of), link, delay_ms: see(by, of), writes: size == 7 && of <= 3 }
         };
         let rows = Vec::from_iter((1..=size).map(|by| Vec::from_iter((1..=size).map(|of| sighting(by, of)))));
         let all = Vec::from_iter((1..).map(NodeNo).zip(rows.iter().map(Vec::as_slice)));
@@ -220,6 +237,8 @@ mod tests {
         assert_eq!(hindered(3, |by, of| Some(if by == 3 || of == 3 { 40 } else { 1 })), []);
         assert_eq!(hindered(3, |by, of| Some(if by == 3 || of == 3 { 300 } else { 150 })), []);
         assert_eq!(hindered(5, |by, of| Some(if (by > 3) == (of > 3) { 1 } else { 150 })), [], "two regions");
+        assert_eq!(hindered(7, |_, of| Some(if of <= 3 { 60 } else { 1 })), [], "only three of seven write");
+        assert_eq!(hindered(7, |_, of| Some(if of == 3 { 60 } else { 1 })), [(3, Hindrance::Slow)]);
     }
 
     #[test]

@@ -494,7 +494,11 @@ impl CoreLinks {
 
     /// The longest round trip to a peer.
     pub(super) fn farthest_ms(&self) -> Millis {
-        self.links.iter().filter(|link| link.gone_at.is_none()).map(|link| link.distance.ms()).max().unwrap_or(0)
+        self.farthest().map_or(0, LinkDistance::ms)
+    }
+
+    pub(super) fn farthest(&self) -> Option<&LinkDistance> {
+        self.links.iter().filter(|link| link.gone_at.is_none()).map(|link| &link.distance).max_by_key(|it| it.ms())
     }
 
     /// Adds a section to the link's next batch.

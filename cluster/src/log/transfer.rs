@@ -8,6 +8,9 @@
 //!           └─ records are applied meanwhile; their changes at that hash are deferred ─┘
 //! ```
 //!
+//! On a long link the primary sends pieces ahead of the questions, up to a window. A question that is repeated makes it
+//! go back.
+//!
 //! Pieces and slices grow with the deferred changes, so writes of the key do not keep the transfer from its end.
 //! The cursor stays at the hash until then. Either side may give up at any time, and the page is asked for again.
 //!
@@ -29,6 +32,8 @@ use crate::planted::Bug;
 
 /// The longest piece, in usual ones.
 const MOST_GROWTH: usize = 16;
+/// On a long link, twice so many pieces are under way. They share what that link needs more.
+const PIECES_AHEAD: usize = 4;
 /// A primary keeps a frozen collection for so long after the last question.
 const KEPT_MS: Millis = 2 * LONGEST_WAIT_MS;
 /// No record in the stream is longer: one command logs at most half of it.
@@ -49,8 +54,11 @@ struct FrozenStream {
     /// The stream from `start` on, as far as it is made.
     bytes: Vec<u8>,
     start: u64,
-    /// The offset and the length of the piece that is to be sent.
-    wanted: Option<(u64, usize)>,
+    /// The offset and the length of the last question, and whether it is still to be answered.
+    wanted: (u64, usize),
+    is_owed: bool,
+    /// The offset of the next piece.
+    sent: u64,
     expires_at: Millis,
 }
 
@@ -60,8 +68,8 @@ pub(super) struct OutgoingTransfer(Option<Box<FrozenStream>>);
 
 impl OutgoingTransfer {
     pub(super) fn begin(&mut self, now: Millis, page: PageName, pending: PendingCollections) {
-        let expires_at = now + KEPT_MS;
-        self.0 = Some(Box::new(FrozenStream { page, pending, bytes: Vec::new(), start: 0, wanted: None, expires_at }));
+        let (expires_at, (bytes, start, wanted, is_owed, sent)) = (now + KEPT_MS, Default::default());
+        self.0 = Some(Box::new(FrozenStream { page, pending, bytes, start, wanted, is_owed, sent, expires_at }));
     }
 
     /// Whether a question for a page with this number is late or doubled.
@@ -94,33 +102,58 @@ impl OutgoingTransfer {
         let Some(stream) = self.0.as_mut().filter(|stream| has(stream)) else {
             return cx.send(from, &LogSection::Piece { page, offset, is_last: false, bytes: &[] });
         };
-        stream.wanted = stream.wanted.max(Some((offset, len.clamp(1, MOST_GROWTH * piece_bytes(cx)))));
         stream.expires_at = cx.now.mono + KEPT_MS;
+        if offset < stream.wanted.0 {
+            return;
+        }
+        if offset == stream.wanted.0 || offset >= stream.sent {
+            (stream.sent, stream.is_owed) = (offset, true);
+        }
+        stream.wanted = (offset, len.clamp(1, MOST_GROWTH * piece_bytes(cx)));
+        let confirmed = (offset - stream.start) as usize;
+        if 2 * confirmed >= stream.bytes.len() {
+            (stream.start, stream.bytes) = (offset, stream.bytes.split_off(confirmed));
+        }
     }
 
-    /// Sends the piece that is wanted, if the window allows.
+    /// Sends the pieces that are wanted, as far as the window allows.
     #[inline]
     pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, to: LinkIndex) {
-        if let Some(stream) = &mut self.0
-            && let Some((offset, len)) = stream.wanted.take_if(|_| cx.core.links.has_room(to))
-        {
-            stream.send(cx, to, offset, len.max(cx.core.links.stretched(to, piece_bytes(cx))));
+        if let Some(stream) = &mut self.0 {
+            stream.send(cx, to);
         }
     }
 }
 
 impl FrozenStream {
+    fn end(&self) -> u64 {
+        self.start + self.bytes.len() as u64
+    }
+
+    fn is_all_sent(&self) -> bool {
+        self.pending.is_empty() && self.sent == self.end()
+    }
+
     #[cold]
-    fn send(&mut self, cx: &mut ShardContext<'_>, to: LinkIndex, offset: u64, len: usize) {
-        if offset == self.start + self.bytes.len() as u64 {
-            (self.start, self.bytes) = (offset, Vec::new());
-            self.pending.next_page(cx.store, len, &mut |page| page.write(&mut self.bytes));
+    fn send(&mut self, cx: &mut ShardContext<'_>, to: LinkIndex) {
+        let ((offset, asked), stretch) = (self.wanted, cx.core.links[to].distance.stretch());
+        let len = asked.max(piece_bytes(cx) * stretch.div_ceil(PIECES_AHEAD));
+        // No piece leaves before the first question, which has a length.
+        let ahead = if stretch > 1 && asked > 0 { 2 * PIECES_AHEAD * len } else { 0 };
+        let until = offset + ahead.min(cx.core.limits.window_bytes) as u64;
+        while (self.is_owed || self.sent < until && !self.is_all_sent()) && cx.core.links.has_room(to) {
+            if self.sent == self.end() {
+                self.pending.next_page(cx.store, len, &mut |page| page.write(&mut self.bytes));
+            }
+            // A record is a little longer than was asked for. Only one with a long element is cut.
+            let (offset, at) = (self.sent, (self.sent - self.start) as usize);
+            let bytes = &self.bytes[at..self.bytes.len().min(at + 2 * len)];
+            (self.sent, self.is_owed) = (offset + bytes.len() as u64, false);
+            cx.send(to, &LogSection::Piece { page: self.page, offset, is_last: self.is_all_sent(), bytes });
+            if bytes.is_empty() {
+                return;
+            }
         }
-        // A record is a little longer than was asked for. Only one with a long element is cut.
-        let rest = &self.bytes[(offset - self.start) as usize..];
-        let bytes = &rest[..rest.len().min(2 * len)];
-        let is_last = self.pending.is_empty() && bytes.len() == rest.len();
-        cx.send(to, &LogSection::Piece { page: self.page, offset, is_last, bytes });
     }
 }
 

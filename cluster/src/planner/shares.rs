@@ -15,16 +15,18 @@ pub(super) struct Orders {
 }
 
 impl Orders {
-    pub(super) fn has_too_many(&self) -> bool {
-        self.has << 10 > self.fair * 11 / 10 + 1023
+    /// By how many shards it is more than a tenth above its share; negative if it is that far below.
+    pub(super) fn excess(&self) -> i64 {
+        self.has - self.has.clamp((self.fair * 9 / 10) >> 10, (self.fair * 11 / 10 + 1023) >> 10)
     }
 
     pub(super) fn has_too_few(&self) -> bool {
-        (self.has + 1) << 10 <= self.fair * 9 / 10
+        self.excess() < 0
     }
 }
 
 /// The nodes that take part.
+#[derive(Clone)]
 pub(super) struct OrderTable(pub(super) BTreeMap<NodeNo, Orders>);
 
 impl OrderTable {
@@ -44,6 +46,11 @@ impl OrderTable {
         self.0.entry(no).and_modify(|orders| orders.has += shards);
     }
 
+    /// How many shards the nodes have too many or too few.
+    pub(super) fn misplaced(&self) -> i64 {
+        self.0.values().map(|orders| orders.excess().abs()).sum()
+    }
+
     /// The shards of a node that takes part, in relation to its share.
     pub(super) fn load(&self, no: NodeNo) -> i64 {
         (self.0[&no].has << 30) / self.0[&no].fair
@@ -58,7 +65,7 @@ impl OrderTable {
     /// Whether both nodes stay near their shares if one gives the other a shard.
     pub(super) fn may_pass(&self, from: NodeNo, to: NodeNo) -> bool {
         let after = |no, change| Orders { has: self.0[&no].has + change, ..self.0[&no] };
-        from == to || !after(from, -1).has_too_few() && !after(to, 1).has_too_many()
+        from == to || !after(from, -1).has_too_few() && after(to, 1).excess() <= 0
     }
 
     /// Gives a shard to its least loaded replica, if that evens the load and is `wanted` between giver and taker.

@@ -20,7 +20,7 @@ use crate::map::{Map, Placement, Transition};
 /// conditional commands are refused until that is noticed.
 pub(super) fn spread_orderers(map: &Map, view: &PlannerView, steps: &mut BTreeMap<u16, Transition>) {
     let mut table = OrderTable::of(map, view, |no| !view.fresh.contains(&no));
-    let is_wanted = |giver: &Orders, taker: &Orders| giver.has_too_many() || taker.has_too_few();
+    let is_wanted = |giver: &Orders, taker: &Orders| giver.excess() > 0 || taker.has_too_few();
     let passed = (0..).zip(&map.placements).filter_map(|(shard, p)| Some((shard, table.pass(p, is_wanted)?)));
     steps.extend(passed.take((map.placements.len() / 32).clamp(8, MAX_STEPS)));
 }
@@ -49,18 +49,35 @@ pub(super) fn spread_primaries(
     table.0.values_mut().for_each(|orders| orders.fair = (orders.fair * has / shards as i64).max(1));
     let may_move = |shard: u16| !busy.contains(&ShardId(shard)) && may_change(map.placement(ShardId(shard)));
     let mut primaries = Vec::from_iter(map.placements.iter().map(|placement| placement.primary));
-    if table.0.values().any(|orders| orders.has_too_many() || orders.has_too_few()) {
-        // A core owns a range of shards. Strides of the golden ratio give all cores of a node some of its primaries.
-        let stride = (shards * 618 / 1000) | 1;
-        // A node that has no more than its share gives only to one that has too few: else it would have to take again.
-        let is_wanted = |giver: &Orders, taker: &Orders| giver.has << 10 > giver.fair || taker.has_too_few();
-        for shard in (0..shards).map(|at| at * stride % shards).filter(|&shard| may_move(shard as u16)) {
-            if let Some(Transition::First { node }) = table.pass(&map.placements[shard], is_wanted) {
-                primaries[shard] = node;
-            }
+    if table.misplaced() > 0 {
+        let (mut evened, mut chosen) = (table.clone(), primaries.clone());
+        even_out(map, &mut evened, &may_move, &mut chosen);
+        // Steps that help no node would undo those for the cores, again and again.
+        if evened.misplaced() < table.misplaced() {
+            (table, primaries) = (evened, chosen);
         }
     }
     spread_over_cores(map, &mut table, &may_move, &mut primaries);
     let changed = (0..).zip(primaries).filter(|&(shard, node)| map.placement(ShardId(shard)).primary != node);
     steps.extend(changed.map(|(shard, node)| (shard, Transition::First { node })).take(MAX_STEPS));
+}
+
+/// Passes primaries to less loaded nodes, for as long as that evens the load.
+fn even_out(map: &Map, table: &mut OrderTable, may_move: &dyn Fn(u16) -> bool, primaries: &mut [NodeNo]) {
+    // A core owns a range of shards. Strides of the golden ratio give all cores of a node some of its primaries.
+    let (shards, stride) = (primaries.len(), (primaries.len() * 618 / 1000) | 1);
+    let mut open = Vec::from_iter((0..shards).map(|at| at * stride % shards).filter(|&shard| may_move(shard as u16)));
+    // A node that has no more than its share gives only to one that has too few: else it would have to take again.
+    let is_wanted = |giver: &Orders, taker: &Orders| giver.has << 10 > giver.fair || taker.has_too_few();
+    loop {
+        let before = open.len();
+        open.retain(|&shard| {
+            let Some(Transition::First { node }) = table.pass(&map.placements[shard], is_wanted) else { return true };
+            primaries[shard] = node;
+            false
+        });
+        if open.len() == before {
+            return;
+        }
+    }
 }

@@ -81,14 +81,14 @@ pub(super) fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeN
     if there == 0 {
         return None;
     }
-    if kept.iter().all(|m| view.stays(m.no)) && kept.len() == map.voters.len() {
-        // While all voters are well, any of them may give its seat to a node in another zone.
-        others.splice(0..0, kept.drain(..));
-    }
     let all = [&kept[..], &others].concat();
     if want > 3 && map.quorums.n <= 3 && has_deciding_zone(&all, want) && !has_deciding_zone(&all, 3) {
         // Fewer seats survive the loss of a zone, and as many failures as the copies do.
         want = 3;
+    }
+    if kept.iter().all(|m| view.stays(m.no)) && (kept.len() == map.voters.len() || kept.len() > want) {
+        // While all voters are well, any of them may give its seat to a node in another zone.
+        others.splice(0..0, kept.drain(..));
     }
     kept.truncate(want);
     fill_seats(&mut kept, &mut others, want);

@@ -5,9 +5,9 @@
 //!
 //! Not here: the order of completions (`lanes`).
 
-use super::RingState;
 use super::conn::{ConnId, ConnectionClass, ConnectionPhase, HangUpWatch, Recv};
 use super::kernel::KernelOperation;
+use super::{MAX_RECEIVED, RingState};
 
 impl RingState {
     /// A receive has ended for lack of a buffer, or has got the one that it may have.
@@ -22,10 +22,11 @@ impl RingState {
         }
     }
 
-    /// Lets the clients receive that have waited the longest, once those before them have given their buffers back.
+    /// Lets the clients receive that have waited the longest: only a few while those before them hold their buffers.
     #[cold]
     pub(super) fn give_turns(&mut self) {
-        let count = if self.kernel.are_clients_behind() { 0 } else { self.turns_at_once };
+        let few = (MAX_RECEIVED / 4).div_ceil(self.buffer_len.into()) as usize;
+        let count = if self.kernel.are_clients_behind() { few.min(self.turns_at_once) } else { self.turns_at_once };
         for _ in 0..count.min(self.waiting.len()) {
             let Some(conn) = self.waiting.pop_front() else { break };
             self.places.get_mut(conn).into_iter().for_each(|place| place.awaits_turn = false);

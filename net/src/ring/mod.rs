@@ -33,7 +33,8 @@
 //! - **Encryption** does not show ([`Ring::guard`], [`RingPort::connect_tls`]): the events and operations of a
 //!   connection with TLS are those of a plain one. [`RingEvent::Connected`] comes after the handshake, data too. An
 //!   accepted connection is reported before it, so the owner's limits for silent connections count for handshakes.
-//! - **A reset** of a client's connection always ends it, also while its reads are paused.
+//! - **A reset** of a client's connection ends it. While its reads are paused, that holds unless the client has closed
+//!   its side before.
 //! - **Under overload** links and watched descriptors go first, and clients take turns (`lanes`, `fairness`).
 //! - Ids of closed connections are harmless: every method ignores them.
 //!

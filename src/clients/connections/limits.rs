@@ -24,6 +24,8 @@ use gridkv_net::ring::{ConnId, RingPort};
 use gridkv_net::session::{Session, SessionLimits};
 
 use super::{ClientConnection, ConnectionKind, ConnectionTable, Connections, KEEP_BUFFER, live};
+use crate::clients::CoreParts;
+use crate::cluster::ClusterPart;
 use crate::config::{self, PATIENCE_MS};
 use crate::data::CoreState;
 
@@ -33,6 +35,8 @@ const PAUSE_ABOVE: usize = 256 << 10;
 /// smallest allowance of a client.
 const TIGHT_OUTPUT: usize = 16 << 10;
 const TIGHT_PENDING: usize = 64;
+/// Outstanding replies while the core has enough requests under way.
+const SATURATED_PENDING: usize = 16;
 /// As [`PATIENCE_MS`], while a client waits for the memory of others.
 const SHORT_PATIENCE_MS: Millis = 1000;
 /// A client that holds more than its share of a tight budget stalls unless it moves this much within its time.
@@ -47,7 +51,9 @@ pub(super) struct ClientLimits {
     pub(super) set: config::RequestLimits,
     pub(super) usual: SessionLimits,
     /// As `usual`, but with little output per connection: while the budget is tight.
-    pub(super) tight: SessionLimits,
+    tight: SessionLimits,
+    /// As `usual`, but with few requests at a time: deep pipelines wait, and others pass them.
+    saturated: SessionLimits,
 }
 
 impl ClientLimits {
@@ -67,7 +73,18 @@ impl ClientLimits {
         };
         let output_high_water = usual.output_high_water.min(TIGHT_OUTPUT);
         let tight = SessionLimits { output_high_water, max_pending: usual.max_pending.min(TIGHT_PENDING), ..usual };
-        ClientLimits { set: limits.clone(), usual, tight }
+        let saturated = SessionLimits { max_pending: usual.max_pending.min(SATURATED_PENDING), ..usual };
+        ClientLimits { set: limits.clone(), usual, tight, saturated }
+    }
+
+    /// Those that hold at present.
+    #[inline]
+    pub(super) fn present(&self, is_tight: bool, core: &CoreParts<'_>) -> &SessionLimits {
+        match () {
+            () if is_tight => &self.tight,
+            () if core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_saturated) => &self.saturated,
+            () => &self.usual,
+        }
     }
 }
 
@@ -100,8 +117,8 @@ impl Connections {
         self.table.held as u64
     }
 
-    /// Closes clients that hold too much and stall. Returns whether a turn has work: it closed any, looks for a reset,
-    /// or a request waits for memory that another core may have freed. This core has served its clients for
+    /// Closes clients that hold too much and stall. Returns whether a turn has work: it closed any, or
+    /// a request waits for memory that another core may have freed. This core has served its clients for
     /// `served_ms` since the last call.
     pub(crate) fn close_greedy(&mut self, now: Millis, served_ms: Millis) -> bool {
         let Connections { ring, table, .. } = self;

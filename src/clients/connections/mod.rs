@@ -743,7 +743,7 @@ impl ConnectionTable {
     #[inline]
     fn on_data(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId, bytes: &[u8]) {
         self.collect_messages(core, port);
-        let limits = if self.budget.is_tight() { &self.limits.tight } else { &self.limits.usual };
+        let limits = self.limits.present(self.budget.is_tight(), core);
         let Some(conn) = live(&mut self.conns, id) else { return };
         let state = &mut *core.state.borrow_mut();
         state.metrics.bytes_in += bytes.len() as u64;
@@ -798,7 +798,6 @@ impl ConnectionTable {
     /// Lets a stalled session continue if it can.
     #[inline]
     fn try_again(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId) {
-        let limits = if self.budget.is_tight() { &self.limits.tight } else { &self.limits.usual };
         let Some(conn) = live(&mut self.conns, id) else { return };
         if !conn.stalled && conn.returned.is_empty() || conn.listed {
             return;
@@ -822,6 +821,7 @@ impl ConnectionTable {
         if session.is_paused() {
             conn.client.last_active = now;
         }
+        let limits = self.limits.present(self.budget.is_tight(), core);
         let shared = (&mut self.questions, &mut self.unfinished, &*self.clients, limits);
         let resumed = conn.with_session(core, state, shared, &mut self.times, |session, backplane, out| {
             session.resume(backplane, out);

@@ -60,6 +60,9 @@ use crate::data::room::ReplyRoom;
 use crate::data::run::CoreAccounts;
 use crate::data::serve;
 
+/// So many requests under way keep a core and its short links busy. Their memory still fits a CPU's cache.
+const ENOUGH_REQUESTS: usize = 1024;
+
 /// A batch of a foreign thread of which some requests have begun.
 struct BegunBatch {
     batch: Batch,
@@ -390,6 +393,13 @@ impl ClusterPart {
     /// Whether a session of this core may send one more request.
     pub(crate) fn has_room(&self) -> bool {
         self.requests.has_room() && !self.is_disk_behind && self.paused.has_room()
+    }
+
+    /// Whether more requests under way would only wait longer, and cost more each.
+    #[inline]
+    pub(crate) fn is_saturated(&self) -> bool {
+        let under_way = self.requests.under_way();
+        under_way > ENOUGH_REQUESTS && self.log().is_some_and(|log| under_way > ENOUGH_REQUESTS * log.stretch())
     }
 
     /// How many requests a task of this core may begin at once.

@@ -7,6 +7,7 @@ use gridkv_engine::Millis;
 
 use super::LogShards;
 use crate::busy::{BusyNotice, CoreStall};
+use crate::log::distance::LinkDistance;
 use crate::log::links::CoreLink;
 use crate::log::request::TRIPS_TO_FAIL_OVER;
 use crate::log::request_table::RequestTable;
@@ -42,6 +43,11 @@ impl LogShards {
     /// By how much the deadlines of requests are put off, because peers are far away.
     pub fn allowance_ms(&self) -> Millis {
         TRIPS_TO_FAIL_OVER * self.core.links.farthest_ms()
+    }
+
+    /// How many times as much must be under way as on short links.
+    pub fn stretch(&self) -> usize {
+        self.core.links.farthest().map_or(1, LinkDistance::stretch)
     }
 
     /// Another node has named its cores that are not well.

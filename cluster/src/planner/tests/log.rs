@@ -521,3 +521,11 @@ fn nearly_every_shard_has_a_core_of_its_own_if_there_are_enough() {
     let used = BTreeSet::from_iter(cores).len();
     assert!(used >= 245, "{used} of 288 cores have a primary");
 }
+
+#[test]
+fn the_spread_over_nodes_and_that_over_cores_do_not_undo_each_other() {
+    for (shards, zones, cores) in [(32, "abcabcabcab", 3), (64, "aaaaaaaaaaaaaaa", 5), (64, "abbbbcccccccc", 7)] {
+        // It panics if the planner does not come to rest.
+        assert!(!grown(shards, zones, cores).turn(|_| false));
+    }
+}

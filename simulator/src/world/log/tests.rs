@@ -141,11 +141,11 @@ fn a_full_sync_ahead_of_the_new_primary_begins_again() {
     assert_eq!(crate::run(&Options::of_log_on_disk(70, 15), Planted::default()).violation, None);
 }
 
-/// A shard that has lost all whole copies keeps the keys that are left. In this seed one of two copies has a bad disk,
-/// and the directory of the other goes back into the middle of its full sync.
+/// A shard that has lost all whole copies keeps the keys that are left. This seed leaves one that is in
+/// the middle of its full sync.
 #[test]
 fn a_shard_goes_on_with_half_of_a_full_sync_if_nothing_else_is_left() {
-    let options = Options::of_log_on_disk(911, 15).with_rewinds().aged();
+    let options = Options::of_log_on_disk(717, 15).with_rewinds().aged();
     let mut world = World::new(&options, Planted::default(), Trace::new());
     assert_eq!(world.run(), None);
     world.log.history.remains.clear();
