@@ -611,13 +611,23 @@ fn status(value: &Value) -> String {
     ];
     let to_do = value["to_do"].as_str().map(|_| ("to do", at("/to_do")));
     let rows = rows[..1].iter().cloned().chain(to_do).chain(rows[1..].iter().cloned());
-    let is_critical = value["critical_zones"].as_array().is_some_and(|zones| !zones.is_empty());
-    let critical = || ("critical zones", format!("{}: the loss of one would stop the cluster", at("/critical_zones")));
-    let rows = rows.chain(is_critical.then(critical));
+    let rows = rows.chain(zones(value).map(|text| ("zones", text)));
     let rows = rows.chain(value["too_few_shards"].as_str().map(|_| ("sizing", at("/too_few_shards"))));
     let rows = rows.chain(disk_here(&value["here"]).map(|text| ("disk here", text)));
     let rows = rows.chain(value.get("users").map(|users| ("users", sharing::users(users))));
     table(&rows.map(|(name, value)| vec![name.to_owned(), value]).collect::<Vec<_>>())
+}
+
+/// The nodes of each zone, and the zones that the cluster cannot lose; nothing if no node has a zone.
+fn zones(status: &Value) -> Option<String> {
+    let zones = status["zones"].as_object().filter(|zones| zones.keys().any(|zone| !zone.is_empty()))?;
+    let name = |zone: &str| if zone.is_empty() { "no zone".to_owned() } else { plain(&zone.into()) };
+    let counts = Vec::from_iter(zones.iter().map(|(zone, count)| format!("{count} in {}", name(zone)))).join(", ");
+    let critical = Vec::from_iter(status["critical_zones"].as_array()?.iter().filter_map(Value::as_str).map(name));
+    Some(match critical.is_empty() {
+        true => counts,
+        false => format!("{counts}; the loss of the nodes in {} would stop the cluster", critical.join(" or ")),
+    })
 }
 
 /// Shows the progress of a repair in one line that is overwritten, if a person watches.
@@ -678,6 +688,8 @@ fn members(value: &Value) -> String {
         let standing = plain(&member["standing"]);
         let state = match (yes("alive"), standing.as_str()) {
             (_, "lost") => "lost".to_owned(),
+            (true, _) if yes("link_broken") => format!("{standing}, link broken"),
+            (true, _) if yes("slow") => format!("{standing}, slow"),
             (true, _) => standing,
             (false, "up" | "away") => "away".to_owned(),
             (false, _) => format!("{standing}, away"),

@@ -332,8 +332,7 @@ impl Bug {
         [Bug::CacheForAllLevels, Bug::CacheMissesChanges, Bug::CacheMissesOwnWrite, Bug::CacheFillOvertaken];
 
     /// Those about busy cores.
-    pub const OF_BUSY: [Bug; 8] = [
-        Bug::BusyNodeIsSlow,
+    pub const OF_BUSY: [Bug; 7] = [
         Bug::BusyCoreIsSilent,
         Bug::BusyNodeIsDown,
         Bug::BusyTimeCounts,
@@ -344,8 +343,13 @@ impl Bug {
     ];
 
     /// Those about broken links and slow nodes.
-    pub const OF_NETWORK: [Bug; 4] =
-        [Bug::BrokenLinkIgnored, Bug::LinkBreaksUnvouched, Bug::DistantNodesAreSlow, Bug::NoProbation];
+    pub const OF_NETWORK: [Bug; 5] = [
+        Bug::BrokenLinkIgnored,
+        Bug::LinkBreaksUnvouched,
+        Bug::DistantNodesAreSlow,
+        Bug::BusyNodeIsSlow,
+        Bug::NoProbation,
+    ];
 
     /// Those of transactions over several shards.
     pub const OF_TRANSACTIONS: [Bug; 24] = [

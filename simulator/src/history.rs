@@ -218,7 +218,6 @@ impl Rule {
             Bug::WalkIgnoresEpoch => &[WholeWalk],
             Bug::BusyCoreIsSilent
             | Bug::BusyNodeIsDown
-            | Bug::BusyNodeIsSlow
             | Bug::BrokenLinkIgnored
             | Bug::NoProbation
             | Bug::BusyTimeCounts
@@ -235,7 +234,7 @@ impl Rule {
             | Bug::SameLife => &[Durability, Monotonic, Counters],
             Bug::SyncClears => &[Durability, Monotonic, Counters, Resurrection],
             Bug::StatusAsksNobody | Bug::StatusMissesPromotions => &[TrueStatus],
-            Bug::LinkBreaksUnvouched | Bug::DistantNodesAreSlow => &[TrueStatus, Served],
+            Bug::LinkBreaksUnvouched | Bug::DistantNodesAreSlow | Bug::BusyNodeIsSlow => &[TrueStatus, Served],
             Bug::NoBlockingRepair => &[Monotonic],
             Bug::ExpiredDropped | Bug::PurgeWithoutFence | Bug::NoTombstones => &[Durability, Monotonic, Resurrection],
             Bug::AgainWithNewVersion => &[OneVersion],

@@ -472,6 +472,9 @@ impl ControlDriver {
             stopping.tell_at = now + TELL;
             orders.news.push(ControlNews::Stopping((shards > 0).then(|| stopping.until - now)));
             if shards == 0 {
+                if !self.control.network().broken.is_empty() {
+                    tracing::warn!("this node waits before it stops: a link is broken, so others may need its copies");
+                }
                 return;
             }
             let seconds_left = (stopping.until - now).as_secs();

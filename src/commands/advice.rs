@@ -11,11 +11,14 @@ use crate::cluster::NodeView;
 use crate::cluster::view::{is_blocked, serving, shard_counts, spare_votes};
 use crate::commands::cost::fewer_copies;
 use crate::commands::following::live_follower;
-use crate::commands::network::zone_advice;
+use crate::commands::network::{doubtful_zones, lost_zone, zone_advice};
 use crate::commands::troubles::{self, list};
 
 /// The line `to do`, as far as the view and the verdict tell it.
 pub(super) fn next_steps(view: &NodeView, verdict: &HealthVerdict) -> Option<String> {
+    // Others reach a member behind a broken link, so it runs, and its copies are not lost.
+    let runs = |no: &NodeNo| view.alive.contains(no) || view.network.is_broken(view.me, *no);
+    let view = &NodeView { alive: view.map.members.iter().map(|it| it.no).filter(runs).collect(), ..view.clone() };
     let by_view = view.verdict_by_map().state;
     let mut steps = troubles::cures(view, verdict);
     // Advice for a cluster that looks well, such as to add nodes, can wait.
@@ -27,8 +30,7 @@ pub(super) fn next_steps(view: &NodeView, verdict: &HealthVerdict) -> Option<Str
 /// The next step by the view alone; none if there is nothing to do but to wait.
 fn advice(view: &NodeView) -> Option<String> {
     let map = &view.map;
-    // Others reach a member behind a broken link, so it runs.
-    let is_away = |member: &&Member| !view.alive.contains(&member.no) && !view.network.is_broken(view.me, member.no);
+    let is_away = |member: &&Member| !view.alive.contains(&member.no);
     let away: Vec<&Member> = map.remembering().filter(is_away).collect();
     let how = if map.is_on_disk() { " with its former --dir" } else { "" };
     let start = || format!("start {} again{how}", list(away.iter().map(|member| member.about.peer)));
@@ -72,6 +74,7 @@ fn advice(view: &NodeView) -> Option<String> {
                 ),
             }
         }
+        () if lost_zone(view).is_some() => format!("{}; {}", start(), lost_zone(view)?),
         () if !away.is_empty() && map.repairs_disks() && away.iter().all(|member| map.can_refill(member.no)) => {
             let start = format!("{} (if that is lost, give it a --seed: it then gets a full sync)", start());
             match map.present().filter(|member| !is_away(member)).count() >= usize::from(map.quorums.n) {
@@ -110,7 +113,7 @@ fn advice(view: &NodeView) -> Option<String> {
             let nodes = if missing == 1 { "node" } else { "nodes" };
             format!("for {} copies start {missing} more {nodes} with `--seed {peer}`", map.quorums.n)
         }
-        () => return zone_advice(view),
+        () => return doubtful_zones(view).or_else(|| zone_advice(view)),
     })
 }
 

@@ -161,7 +161,11 @@ async fn named(core: &CoreRc) -> Option<SocketAddr> {
 async fn first_ready(core: &CoreRc, last: Option<SocketAddr>) -> Option<SocketAddr> {
     let view = view::seen(core)?;
     let others = inquiries::others(core);
-    for member in view.map.present().filter(|it| it.standing == Standing::Up && it.about.client.port() != 0) {
+    let mut members =
+        Vec::from_iter(view.map.present().filter(|it| it.standing == Standing::Up && it.about.client.port() != 0));
+    // The ends of a broken link could not agree on either of them.
+    members.sort_by_key(|member| view.network.has_broken_link(member.no));
+    for member in members {
         let is_ready = match () {
             () if member.no == view.me => {
                 core.topology.lifecycle.is_ready() && has_majority(core, &view, last == Some(member.about.client)).await

@@ -436,8 +436,8 @@ pub static SETTINGS: &[Setting] = &[
         name: "slow_after",
         group: CLUSTER,
         at: Process(|p| Time(&mut p.cluster.slow_after)),
-        help: "How much later than the others a node may lastingly answer before it gives up its primaries",
-        more: "It must also take three times as long as they do. `0` turns this off. Give all nodes the same.",
+        help: "A node that keeps answering so much later than the others gives up its primaries; `0` for never",
+        more: "It must also take three times as long as they do. Give all nodes the same.",
     },
     Setting {
         name: "shutdown_timeout",

@@ -64,6 +64,11 @@ fn both_ends_of_a_broken_link_serve_all_keys_and_every_status_names_it() {
         let to_do = status["to_do"].as_str().unwrap_or_default();
         troubles(status, "broken link").len() == 1 && network.advertised[..2].iter().all(|end| to_do.contains(end))
     });
+    let third = Reply::bulk(cluster.nodes[2].resp.port().to_string());
+    until("all Sentinels name the third node", || {
+        let named = cluster.each(|client| ask(client, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"));
+        named.iter().all(|it| *it != Reply::Null && it.elements().get(1) == Some(&third)).then_some(())
+    });
     network.heal();
     until_all_have_primaries(&cluster);
     count_up(&cluster.nodes[1], 4);

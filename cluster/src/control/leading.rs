@@ -1,6 +1,6 @@
 //! Who leads, and what the leader does: it collects the members' reports, and asks the planner for the next change.
 //!
-//! The lowest live voter leads; one with a broken link only if all have one, for it misses reports. This convention
+//! The lowest live voter leads; one that is slow or has a broken link only if all are hindered. This convention
 //! saves work, but correctness does not depend on it: two leaders only make each other's proposals stale. Voters ask
 //! the nodes that shards move to for a sign of life (`joiners`). A silent one does not lead, and the planner takes it
 //! for down.
@@ -102,8 +102,8 @@ impl Leading {
         let seats: BTreeSet<NodeNo> = map.voters.iter().copied().collect();
         let voters = seats.into_iter().filter_map(|seat| map.seated(seat)).map(|m| m.no);
         // A probation does not count: nodes that have run for different times would disagree about it for minutes.
-        let lacks_links = |no: &NodeNo| self.network.hindered.get(no).filter(|why| **why >= Hindrance::BrokenLink);
-        voters.filter(|no| self.answers(alive, *no)).min_by_key(lacks_links)
+        let hindrance = |no: &NodeNo| self.network.hindered.get(no).filter(|why| **why > Hindrance::Probation);
+        voters.filter(|no| self.answers(alive, *no)).min_by_key(hindrance)
     }
 
     /// Whether a life is reachable, and has not fallen silent while shards moved to it.

@@ -33,13 +33,14 @@ const FETCHED_MS: Millis = 1000;
 enum Fitness {
     Good,
     Draining,
-    /// It is slow, or some members cannot reach it.
-    Hindered(Hindrance),
+    Slow,
     /// Its disk is full, or hangs.
     BadDisk,
     WrongClock,
     /// If writes are answered early, the lowest number is best: that node stays longest when all stop.
     Stopping(NodeNo),
+    /// Some members cannot reach it.
+    Apart(Hindrance),
     LeavingSet,
     Unreachable,
 }
@@ -49,19 +50,19 @@ fn has_bad_disk(map: &Map, view: &PlannerView, no: NodeNo) -> bool {
 }
 
 fn fitness(map: &Map, view: &PlannerView, placement: &Placement, no: NodeNo) -> Fitness {
-    let hindrance = view.hindered.get(&no).copied().filter(|why| *why > Hindrance::Probation);
+    let hindrance = view.hindered.get(&no).copied().unwrap_or(Hindrance::Probation);
     match () {
         () if !is_there(map, view, no) => Fitness::Unreachable,
         () if placement.leaving == Some(no) => Fitness::LeavingSet,
+        () if hindrance >= Hindrance::BrokenLink => Fitness::Apart(hindrance),
         () if view.leaving.contains_key(&no) => {
             Fitness::Stopping(if map.answers_early(placement.replicas.len()) { no } else { NodeNo(0) })
         }
         () if view.quarantined.contains(&no) => Fitness::WrongClock,
         () if has_bad_disk(map, view, no) => Fitness::BadDisk,
-        () if hindrance.is_none() && map.member(no).is_some_and(|m| m.standing == Standing::Draining) => {
-            Fitness::Draining
-        }
-        () => hindrance.map_or(Fitness::Good, Fitness::Hindered),
+        () if hindrance == Hindrance::Slow => Fitness::Slow,
+        () if map.member(no).is_some_and(|m| m.standing == Standing::Draining) => Fitness::Draining,
+        () => Fitness::Good,
     }
 }
 
@@ -218,7 +219,7 @@ impl Primaries {
         // For a primary that must go, a shunned node is better than none, unless it has just failed with this shard.
         let may_try = |shunning: &Shunning| match present {
             Fitness::Unreachable => true,
-            Fitness::Good | Fitness::Draining | Fitness::WrongClock | Fitness::Hindered(Hindrance::Slow) => false,
+            Fitness::Good | Fitness::Draining | Fitness::WrongClock | Fitness::Slow => false,
             _ => !shunning.shards.contains(&shard),
         };
         let is_doubtful = |no| {

@@ -24,6 +24,7 @@ use gridkv_engine::Millis;
 
 use super::rendezvous::{Salt, score};
 use super::{MAX_STEPS, PlannerView, is_lost, regrows};
+use crate::health::Hindrance;
 use crate::ids::NodeNo;
 use crate::map::{Map, Member, Placement, Replica, Stage, Standing, Transition};
 
@@ -102,12 +103,22 @@ pub(super) fn spared(
     let orders = |no| (0..).zip(&map.placements).any(|(shard, p)| p.orderer() == Some(no) && has_successor(shard, p));
     let can_go = |no: NodeNo| {
         map.member(no).is_some_and(|m| !m.is_over())
-            && !map.placements.iter().any(|placement| needs(map, view, placement, no))
+            && !map
+                .placements
+                .iter()
+                .any(|placement| needs(map, view, placement, no) || bridges(map, view, placement, no))
             && map.moving_with(no, |other| view.alive.contains(&other)) == 0
             && !orders(no)
             && !waits(no)
     };
     view.leaving.keys().copied().filter(|&no| can_go(no)).collect()
+}
+
+/// Whether a shard's other copies would make a quorum only across a broken link.
+fn bridges(map: &Map, view: &PlannerView, placement: &Placement, life: NodeNo) -> bool {
+    let others = || placement.replicas.iter().filter(|r| r.node != life && !r.filling && is_there(map, view, r.node));
+    let apart = others().filter(|r| view.hindered.get(&r.node) >= Some(&Hindrance::BrokenLink)).count();
+    apart > 1 && placement.is_readable(life) && others().count() - (apart - 1) < map.to_serve(placement.replicas.len())
 }
 
 /// Whether a life is reachable, and has not ended.

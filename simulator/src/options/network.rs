@@ -43,6 +43,8 @@ pub enum Slowness {
     Network,
     /// What its logs send waits for its disk.
     Disk,
+    /// As `Cpu`, but because it works. It must not count as slow.
+    Work,
 }
 
 /// See the file's head.
@@ -169,7 +171,9 @@ fn trouble(r: &mut Random, nodes: usize, round_trip_ms: Millis) -> NetworkTroubl
         0 => NetworkTrouble::Nothing,
         1..=3 => NetworkTrouble::Links(vec![(node, other), (other, node)]),
         4..=6 => NetworkTrouble::Links(vec![(node, other)]),
-        7 if round_trip_ms <= 5 => NetworkTrouble::Slow(node, Slowness::Cpu, 300),
+        7 if round_trip_ms <= 5 => {
+            NetworkTrouble::Slow(node, *r.pick(&[Slowness::Cpu, Slowness::Cpu, Slowness::Work]), 300)
+        }
         8 if round_trip_ms <= 60 => NetworkTrouble::Slow(node, Slowness::Disk, ms),
         _ if round_trip_ms <= 60 => NetworkTrouble::Slow(node, Slowness::Network, ms),
         _ => NetworkTrouble::Nothing,

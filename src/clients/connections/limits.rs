@@ -37,6 +37,8 @@ const TIGHT_OUTPUT: usize = 16 << 10;
 const TIGHT_PENDING: usize = 64;
 /// Outstanding replies while the core has enough requests under way.
 const SATURATED_PENDING: usize = 16;
+/// Clients are read sparingly for so long after that.
+const SATURATED_MS: Millis = 1000;
 /// As [`PATIENCE_MS`], while a client waits for the memory of others.
 const SHORT_PATIENCE_MS: Millis = 1000;
 /// A client that holds more than its share of a tight budget stalls unless it moves this much within its time.
@@ -82,10 +84,15 @@ impl ClientLimits {
     pub(super) fn present(&self, is_tight: bool, core: &CoreParts<'_>) -> &SessionLimits {
         match () {
             () if is_tight => &self.tight,
-            () if core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_saturated) => &self.saturated,
+            () if is_saturated(core) => &self.saturated,
             () => &self.usual,
         }
     }
+}
+
+#[inline]
+fn is_saturated(core: &CoreParts<'_>) -> bool {
+    core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_saturated)
 }
 
 impl Default for ClientLimits {
@@ -261,14 +268,20 @@ impl ConnectionTable {
         self.budget.refuse_parts(config.limits.refuse_parts);
     }
 
-    /// Whether the budget could become tight by what the ring receives after sockets were paused.
+    /// Whether the budget could become tight by what the ring receives after sockets were paused, or the core has
+    /// lately been saturated. Requests that must wait then do so in the kernel, and leave the CPU's cache to the
+    /// others.
     #[inline]
-    pub(super) fn must_spare(&mut self) -> bool {
+    pub(super) fn must_spare(&mut self, core: &CoreParts<'_>) -> bool {
+        if is_saturated(core) {
+            self.saturated_at = Some(core.state.borrow().now);
+        }
+        self.saturated_at.take_if(|at| at.abs_diff(core.state.borrow().now) > SATURATED_MS);
         // Beginning to spare takes a step for each connection, so it does not end at the same point.
         let least_ease = if self.is_sparing { 2 * RECEIVED_AHEAD } else { RECEIVED_AHEAD };
         // A few requests fill a small budget at once, and an eighth of it is all that is kept for arrived input.
         self.is_sparing = self.budget.ease() < least_ease || self.budget.limit() / 8 < RECEIVED_AHEAD;
-        self.is_sparing
+        self.is_sparing || self.saturated_at.is_some()
     }
 
     /// What each client may hold of a tight budget without being in the way of others.
@@ -289,6 +302,7 @@ impl ConnectionTable {
         let is_tight = self.budget.is_tight();
         let (limits, most_waiting) =
             if is_tight { (&self.limits.tight, TIGHT_OUTPUT) } else { (&self.limits.usual, PAUSE_ABOVE) };
+        let most_waiting = if self.saturated_at.is_some() { TIGHT_OUTPUT } else { most_waiting };
         let (allowance, high_water) = (self.allowance(is_tight), limits.output_high_water);
         let most_input = limits.query_buffer / 2;
         let Some(conn) = live(&mut self.conns, id) else { return };

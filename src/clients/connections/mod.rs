@@ -243,6 +243,7 @@ struct ConnectionTable {
     max_memory: Option<u64>,
     /// When to look again for buffers that idle clients do not need.
     look_at_buffers: Millis,
+    saturated_at: Option<Millis>,
     /// Connections at their limit.
     full: Vec<ConnId>,
     /// Connections to close when their clients have sent the rest of a refused request, or their first bytes.
@@ -339,7 +340,7 @@ impl Connections {
                 mark(&mut table.marked, conn);
             }
         }
-        ring.read_sparingly(table.must_spare());
+        ring.read_sparingly(table.must_spare(core));
         let handled = ring.turn(&mut |port, event| match links {
             Some(links) if links.owns(&event) || matches!(event, RingEvent::Readable { .. }) => {
                 of_peers(links, port, event)

@@ -529,3 +529,16 @@ fn the_spread_over_nodes_and_that_over_cores_do_not_undo_each_other() {
         assert!(!grown(shards, zones, cores).turn(|_| false));
     }
 }
+
+#[test]
+fn a_node_that_alone_reaches_both_ends_of_a_broken_link_stays_and_keeps_its_primaries() {
+    let world = &mut LogWorld::new(32, Q, 3);
+    world.view.hindered = [1, 2].map(|no| (NodeNo(no), Hindrance::BrokenLink)).into();
+    world.rest();
+    world.view.leaving.insert(NodeNo(3), true);
+    world.rest();
+    assert_eq!((world.primaries(3), world.map.member(NodeNo(3)).unwrap().standing), (32, Standing::Up));
+    world.view.hindered.clear();
+    world.hurry(|map| map.member(NodeNo(3)).unwrap().standing == Standing::Away);
+    assert_eq!((world.primaries(3), world.map.member(NodeNo(3)).unwrap().standing), (0, Standing::Away));
+}

@@ -64,7 +64,7 @@ struct LongWork {
 pub(super) struct BusyWorld {
     work: BTreeMap<usize, LongWork>,
     /// By node: how often its thread has seen it at work.
-    long_works: BTreeMap<usize, u32>,
+    pub(super) long_works: BTreeMap<usize, u32>,
     /// By node: from when until when it has had a notice.
     noticed: BTreeMap<usize, Vec<(u64, u64)>>,
     /// While nothing may go wrong: the term of each shard, and the first request that is judged.

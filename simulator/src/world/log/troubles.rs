@@ -65,7 +65,8 @@ impl World {
                 }
                 self.set_trouble(&trouble, is_on);
             }
-            (TroubleEvent::Stutter, NetworkTrouble::Slow(node, _, ms)) if self.log.is_troubled => {
+            (TroubleEvent::Stutter, NetworkTrouble::Slow(node, slowness, ms)) if self.log.is_troubled => {
+                *self.log.busy.long_works.entry(node).or_default() += u32::from(slowness == Slowness::Work);
                 let state = &mut self.nodes[node];
                 (state.paused_until, state.stood_until) = (self.time + ms * MS, self.time + ms * MS);
                 self.push_trouble(ms * MS + RUNS, TroubleEvent::Stutter);
@@ -106,9 +107,9 @@ impl World {
                 self.network.slow(node, ms * MS, if is_on { u64::MAX } else { 0 });
                 "slow network"
             }
-            NetworkTrouble::Slow(_, Slowness::Cpu, _) => {
+            NetworkTrouble::Slow(_, slowness @ (Slowness::Cpu | Slowness::Work), _) => {
                 self.push_trouble(1, TroubleEvent::Stutter);
-                "slow CPU"
+                if slowness == Slowness::Cpu { "slow CPU" } else { "repeated long work" }
             }
             NetworkTrouble::Slow(_, Slowness::Disk, _) => "slow disk",
         };
@@ -139,7 +140,7 @@ impl World {
     fn culprits(&self) -> BTreeSet<NodeNo> {
         let nodes = match self.trouble() {
             Some((_, NetworkTrouble::Links(links))) => vec![links[0].0, links[0].1],
-            Some((_, NetworkTrouble::Slow(node, ..))) => vec![*node],
+            Some((_, NetworkTrouble::Slow(node, slowness, _))) if *slowness != Slowness::Work => vec![*node],
             _ => Vec::new(),
         };
         nodes.into_iter().map(|node| self.nodes[node].no).collect()
