@@ -83,7 +83,7 @@ fn probe_messages() -> [Body; 2] {
         delay_ms: no.checked_sub(5),
         writes: no == 6,
     });
-    let pace = NodePace { long_works: 7, delay_ms: 8, is_of_disk: true };
+    let pace = NodePace { long_works: 7, delay_ms: 8, is_of_disk: true, cpu_percent: 9, has_backlog: true };
     [Body::Probe { sent: 3, sightings: sightings.collect() }, Body::Echo { sent: 3, pace }]
 }
 

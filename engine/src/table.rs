@@ -516,7 +516,7 @@ impl RecordTable {
 
     /// Overwrites a value with one of the same length, if the record has no expiry and lies in its home bucket.
     /// Returns the old version. Counts a use if `counts` is set. Otherwise changes nothing and returns `None`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn overwrite(
         &mut self,
         hash: KeyHash,

@@ -6,7 +6,7 @@
 //! Not here: the thread, and how it sees that a core is late (`turn/watch.rs`).
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
@@ -35,6 +35,9 @@ pub(crate) struct BusyBoard {
     delays: Box<[AtomicU64]>,
     epoch: Instant,
     long_works: AtomicU32,
+    /// Of the first core: its share of a CPU, and until when it counts as having a backlog.
+    cpu_percent: AtomicU8,
+    backlog_until: AtomicU64,
     /// Only the thread locks it.
     sender: ArcSwapOption<Mutex<GossipSender>>,
     audience: ArcSwapOption<(BusyNotice, Vec<SocketAddr>)>,
@@ -42,11 +45,22 @@ pub(crate) struct BusyBoard {
 
 impl BusyBoard {
     pub(crate) fn new(cores: usize) -> BusyBoard {
-        let (is_first_core_busy, sender, audience) = Default::default();
+        let (is_first_core_busy, cpu_percent, backlog_until, sender, audience) = Default::default();
         let (notes, held_up) = (0..cores).map(|_| Default::default()).unzip::<_, _, Vec<_>, Vec<_>>();
         let (delays, long_works) = ((0..cores).map(|_| AtomicU64::new(0)).collect(), AtomicU32::new(0));
         let (notes, held_up, epoch) = (notes.into(), held_up.into(), Instant::now());
-        BusyBoard { notes, held_up, is_first_core_busy, delays, epoch, long_works, sender, audience }
+        BusyBoard {
+            notes,
+            held_up,
+            is_first_core_busy,
+            delays,
+            epoch,
+            long_works,
+            cpu_percent,
+            backlog_until,
+            sender,
+            audience,
+        }
     }
 
     /// The output of a core has just waited so long for its disk, or the core for a CPU.
@@ -60,13 +74,26 @@ impl BusyBoard {
         self.long_works.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// See [`NodePace::cpu_percent`].
+    pub(crate) fn note_cpu(&self, percent: u8) {
+        self.cpu_percent.store(percent, Ordering::Relaxed);
+    }
+
+    /// The first core has got more than one turn could take.
+    pub(crate) fn note_backlog(&self) {
+        self.backlog_until.store(self.epoch.elapsed().as_millis() as Millis + DELAY_HOLDS_MS, Ordering::Relaxed);
+    }
+
     /// What the node adds to its echoes.
     pub(crate) fn pace(&self) -> NodePace {
         let now = self.epoch.elapsed().as_millis() as Millis;
         let delays = self.delays.iter().map(|delay| delay.load(Ordering::Relaxed));
         let fresh = delays.filter(|delay| (delay >> 17) + DELAY_HOLDS_MS > now);
         let (delay_ms, is_of_disk) = fresh.map(|delay| ((delay >> 1) as u16, delay & 1 == 1)).max().unwrap_or_default();
-        NodePace { long_works: self.long_works.load(Ordering::Relaxed), delay_ms, is_of_disk }
+        let (long_works, cpu_percent) =
+            (self.long_works.load(Ordering::Relaxed), self.cpu_percent.load(Ordering::Relaxed));
+        let has_backlog = now < self.backlog_until.load(Ordering::Relaxed);
+        NodePace { long_works, delay_ms, is_of_disk, cpu_percent, has_backlog }
     }
 
     /// Has heartbeats leave from this socket, with its present secret.

@@ -9,6 +9,8 @@ use crate::data::gate::Gate;
 
 /// A late core that has had at least this part of the time, as a divisor, is late because of its work.
 const WORKING_SHARE: Millis = 6;
+/// A thread that runs or wants to for so much of the time has none to spare.
+const FULL_PERCENT: u8 = 70;
 
 /// What a thread has done between two looks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,15 @@ pub(super) struct CpuShare {
 }
 
 impl CpuShare {
+    /// The percentage of the time for which the thread has run since the last look; 0 if it has had time to spare. The
+    /// times are those of `look`.
+    pub(super) fn percent(&mut self, now: Millis, (ran_ms, queued_ms): (Millis, Millis)) -> u8 {
+        let before = std::mem::replace(self, CpuShare { looked_at: now, ran_ms, queued_ms });
+        let percent = |ms: Millis| (100 * ms / (now - before.looked_at).max(1)).min(100) as u8;
+        let (ran_ms, queued_ms) = (ran_ms.saturating_sub(before.ran_ms), queued_ms.saturating_sub(before.queued_ms));
+        if percent(ran_ms + queued_ms) >= FULL_PERCENT { percent(ran_ms) } else { 0 }
+    }
+
     /// Takes all the time for which the thread has run, and has waited for a CPU.
     pub(super) fn look(&mut self, now: Millis, (ran_ms, queued_ms): (Millis, Millis)) -> CpuUse {
         let before = std::mem::replace(self, CpuShare { looked_at: now, ran_ms, queued_ms });
@@ -68,6 +79,7 @@ mod tests {
         let mut share = CpuShare::default();
         let looks = [(100, (95, 0)), (200, (105, 90)), (300, (130, 160))].map(|(now, times)| share.look(now, times));
         assert_eq!(looks, [CpuUse::Worked, CpuUse::Queued(90), CpuUse::Worked]);
+        assert_eq!([(1300, (330, 900)), (2300, (630, 950))].map(|(now, times)| share.percent(now, times)), [20, 0]);
     }
 
     #[test]

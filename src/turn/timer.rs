@@ -28,12 +28,19 @@ pub(crate) struct CoreTimer {
     pulse: CorePulse,
     background: BackgroundWork,
     due: Instant,
+    /// The count of the ring at the last deadline.
+    full_turns: u64,
 }
 
 impl CoreTimer {
     /// Call it before the core's first request.
     pub(crate) fn start(core: &CoreRc, pulse: Arc<Pulse>) -> CoreTimer {
-        CoreTimer { pulse: CorePulse::new(core, pulse), background: BackgroundWork::new(core), due: Instant::now() }
+        CoreTimer {
+            pulse: CorePulse::new(core, pulse),
+            background: BackgroundWork::new(core),
+            due: Instant::now(),
+            full_turns: 0,
+        }
     }
 
     /// Whether to call [`CoreTimer::on_deadline`].
@@ -46,6 +53,12 @@ impl CoreTimer {
     pub(super) fn on_deadline(&mut self, core: &CoreRc, now: Instant) {
         self.due = now + BUSY;
         self.pulse.beat(core, now, self.due);
+        if core.clustered && core.id.0 == 0 {
+            let turns = core.connections.borrow_mut().as_mut().map_or(0, |it| it.ring().counters().full_turns);
+            if std::mem::replace(&mut self.full_turns, turns) != turns {
+                core.topology.busy.note_backlog();
+            }
+        }
         core.state.borrow_mut().attend_heat();
         if self.background.next_deadline(core) <= now {
             self.background.on_deadline(core, now);

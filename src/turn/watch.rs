@@ -102,8 +102,11 @@ impl Pulse {
 
     /// What its thread has done since the last look. Where the system does not tell, it has worked.
     fn cpu_use(&self, share: &mut CpuShare) -> CpuUse {
-        let times = self.thread.get().and_then(|(_, statistics)| cpu_times(statistics.as_ref()?));
-        times.map_or(CpuUse::Worked, |times| share.look(self.now(), times))
+        self.cpu_times().map_or(CpuUse::Worked, |times| share.look(self.now(), times))
+    }
+
+    fn cpu_times(&self) -> Option<(u64, u64)> {
+        cpu_times(self.thread.get()?.1.as_ref()?)
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Waker>> {
@@ -230,8 +233,12 @@ pub(crate) fn watch(pulses: &[Arc<Pulse>], board: &BusyBoard, ended: &flume::Rec
     // Per core: the missed beat, the number of wake-ups for it, and the time of the next one.
     let mut missed = vec![(NEVER, 0, 0); pulses.len()];
     let (mut stalls, mut announce_at) = (vec![Default::default(); pulses.len()], Instant::now());
-    let mut heartbeat_at = announce_at;
+    let (mut heartbeat_at, mut of_first) = (announce_at, CpuShare::default());
     loop {
+        let first = pulses.first().filter(|it| of_first.looked_at + CPU_LOOK_MS <= it.now() && board.has_audience());
+        if let Some((now, times)) = first.and_then(|pulse| Some((pulse.now(), pulse.cpu_times()?))) {
+            board.note_cpu(of_first.percent(now, times));
+        }
         let now = Instant::now();
         // A look that comes a little early saves a wake-up.
         let soon = now + Duration::from_millis(GRACE_MS);

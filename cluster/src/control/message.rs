@@ -131,6 +131,10 @@ pub struct NodePace {
     pub delay_ms: u16,
     /// Whether that is a wait for the disk, however short.
     pub is_of_disk: bool,
+    /// The share of a CPU that its first core has lately used; 0 if it has had time to spare.
+    pub cpu_percent: u8,
+    /// Whether that core has lately got more than one turn could take.
+    pub has_backlog: bool,
 }
 
 /// How far a member is in a stage of the switch to the replicated log.

@@ -63,6 +63,8 @@ struct ProbedMember {
     is_broken: bool,
     /// The oldest first.
     samples: VecDeque<Sample>,
+    /// Its last round trip without a queue of load.
+    unloaded_ms: u16,
     /// When the last echo came that could be a sample, and the counts of long work of both ends then.
     timed: Option<(Millis, [u32; 2])>,
     /// What it has last said, and when.
@@ -172,7 +174,11 @@ impl MemberProbes {
         let has_worked = member.timed.replace((now.mono, works)).is_some_and(|(_, before)| before != works);
         if !has_worked || self.judge.planted.has(Bug::BusyNodeIsSlow) {
             let round_trip_ms = u16::try_from(now.mono - sent).unwrap_or(u16::MAX);
-            let delay_ms = round_trip_ms.saturating_add(pace.delay_ms);
+            // Of equally fast nodes under full load, the one that no quorum waits for gathers a queue.
+            let is_loaded =
+                pace.has_backlog && (1..=pace.cpu_percent.saturating_mul(2)).contains(&self.own_pace.cpu_percent);
+            member.unloaded_ms = if is_loaded { member.unloaded_ms.min(round_trip_ms) } else { round_trip_ms };
+            let delay_ms = member.unloaded_ms.saturating_add(pace.delay_ms);
             member.samples.drain(..member.samples.len().saturating_sub(SAMPLES - 1));
             member.samples.push_back(Sample { at: now.mono, round_trip_ms, delay_ms, is_of_disk: pace.is_of_disk });
         }

@@ -275,6 +275,8 @@ pub struct RingCounters {
     pub accept_errors: u64,
     /// Receives that ended because no buffer was free.
     pub no_buffers: u64,
+    /// Turns that have left received data to the next one.
+    pub full_turns: u64,
     /// Bytes received.
     pub received: u64,
     /// Bytes sent.
@@ -520,6 +522,7 @@ impl Ring {
             }
         }
         if inner.counters.received >= enough {
+            inner.counters.full_turns += 1;
             let (kernel, operands) = inner.driver();
             kernel.hurry(operands);
         }

@@ -187,7 +187,12 @@ impl World {
     /// What the thread of a node tells its control plane.
     pub(in crate::world) fn pace_of(&self, node: usize) -> NodePace {
         let long_works = self.log.busy.long_works.get(&node).copied().unwrap_or(0);
-        NodePace { long_works, delay_ms: (self.disk_delay(node) / MS) as u16, is_of_disk: self.disk_delay(node) > 0 }
+        NodePace {
+            long_works,
+            delay_ms: (self.disk_delay(node) / MS) as u16,
+            is_of_disk: self.disk_delay(node) > 0,
+            ..NodePace::default()
+        }
     }
 
     /// Sends the heartbeat of a node whose cores are all on time, or all late.
