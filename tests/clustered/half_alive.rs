@@ -146,3 +146,24 @@ fn a_crowd_that_arrives_at_once_with_info_gets_no_error() {
     }
     assert!(!cluster.nodes[0].output().contains("cut off"), "{}", cluster.nodes[0].output());
 }
+
+#[test]
+fn deep_pipelines_leave_room_for_other_clients_when_a_node_has_enough_under_way() {
+    let cluster = Cluster::of_three();
+    let under_way = || cluster.nodes[0].status()["here"]["under_way"].as_u64().unwrap();
+    let pipeline =
+        |client: usize| Vec::from_iter((0..500).map(|key| encode(&["SET", &format!("{client}:{key}"), "v"])));
+    let mut crowd = Vec::from_iter((0..30).map(|_| cluster.nodes[0].connect()));
+    // A connection earns its depth with its first replies.
+    for (at, client) in crowd.iter_mut().enumerate() {
+        client.send_raw(&pipeline(at).concat());
+        (0..500).for_each(|_| assert_eq!(client.receive(), Reply::ok()));
+    }
+    cluster.nodes[1..].iter().for_each(|node| node.signal(libc::SIGSTOP));
+    crowd.iter_mut().enumerate().for_each(|(at, client)| client.send_raw(&pipeline(at).concat()));
+    until("the node has enough under way", || (under_way() > 1024).then_some(()));
+    let held = under_way();
+    cluster.nodes[1..].iter().for_each(|node| node.signal(libc::SIGCONT));
+    assert!(held < 8192 / 2, "{held} requests are under way");
+    crowd.iter_mut().for_each(|client| (0..500).for_each(|_| assert_eq!(client.receive(), Reply::ok())));
+}
