@@ -6,7 +6,7 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,7 @@ use rustix::event::{EventfdFlags, eventfd};
 #[test]
 #[ignore = "needs io_uring"]
 fn a_sleeping_core_is_woken_by_each_request() {
+    static IS_ASLEEP: AtomicBool = AtomicBool::new(false);
     let (tell, told) = channel::<SocketAddr>();
     let core = LocalExecutorBuilder::new(Placement::Unbound)
         .io_memory(64 << 10)
@@ -48,7 +49,9 @@ fn a_sleeping_core_is_woken_by_each_request() {
                 ring.set_wakeups(true);
                 if open && !ring.has_work() {
                     slept += 1;
+                    IS_ASLEEP.store(true, Ordering::SeqCst);
                     sleeper.sleep().await;
+                    IS_ASLEEP.store(false, Ordering::SeqCst);
                 }
                 ring.set_wakeups(false);
             }
@@ -58,6 +61,10 @@ fn a_sleeping_core_is_woken_by_each_request() {
     let mut client = TcpStream::connect(told.recv().unwrap()).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     for round in 0..500u16 {
+        // On one CPU, each request could otherwise be there before the core looks for work.
+        while !IS_ASLEEP.load(Ordering::SeqCst) {
+            std::thread::yield_now();
+        }
         client.write_all(&round.to_le_bytes()).unwrap();
         let mut back = [0; 2];
         client.read_exact(&mut back).expect("the core woke up");
@@ -66,7 +73,7 @@ fn a_sleeping_core_is_woken_by_each_request() {
     drop(client);
     let (served, slept) = core.join().unwrap();
     assert_eq!(served, 1000);
-    assert!(slept > 0);
+    assert!(slept >= 500);
 }
 
 /// A core waits for its siblings in two ways: briefly inside the ring, then in its executor.

@@ -506,6 +506,10 @@ impl WorkerState {
             };
             match reply {
                 ServerReply::Error(text) => {
+                    // That report may also come after the first request has left.
+                    if text.starts_with(b"ERR max number of clients") {
+                        refused = Some(String::from_utf8_lossy(text).into_owned());
+                    }
                     ended += 1;
                     if noting {
                         report.error(text);

@@ -337,17 +337,22 @@ mod tests {
 
     #[test]
     fn a_server_that_takes_no_more_clients_is_quoted() {
+        // The error may come before the first request, or as the reply to it.
+        [0, 1].into_iter().for_each(is_refused_after_bytes);
+    }
+
+    fn is_refused_after_bytes(bytes: usize) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let args = args(&format!("--addr {} --connections 1", listener.local_addr().unwrap()));
         let server = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
+            std::io::Read::read_exact(&mut stream, &mut vec![0; bytes]).unwrap();
             std::io::Write::write_all(&mut stream, b"-ERR max number of clients reached\r\n").unwrap();
             // Wait until the client disconnects: a reset must not overtake the reply.
             let _ = std::io::Read::read_to_end(&mut stream, &mut Vec::new());
         });
         let (mix, distribution) = args.workload().unwrap();
         let failure = args.measure(&mix, distribution).err().unwrap().to_string();
-        // The error may come before the first request, or as the reply to it.
         assert!(failure.contains("refused: ERR"), "{failure}");
         server.join().unwrap();
     }

@@ -62,10 +62,10 @@ impl OrderTable {
         Some(if cores == 1 { i64::MAX } else { ((fair / cores + 1023) >> 10).max((fair * 11 / 10 / cores) >> 10) })
     }
 
-    /// Whether both nodes stay near their shares if one gives the other a shard.
+    /// Whether both nodes stay within one shard of their shares if one gives the other a shard.
     pub(super) fn may_pass(&self, from: NodeNo, to: NodeNo) -> bool {
-        let after = |no, change| Orders { has: self.0[&no].has + change, ..self.0[&no] };
-        from == to || !after(from, -1).has_too_few() && after(to, 1).excess() <= 0
+        let (giver, taker) = (self.0[&from], self.0[&to]);
+        from == to || giver.has << 10 > giver.fair && taker.has << 10 < taker.fair
     }
 
     /// Gives a shard to its least loaded replica, if that evens the load and is `wanted` between giver and taker.

@@ -523,6 +523,12 @@ fn nearly_every_shard_has_a_core_of_its_own_if_there_are_enough() {
 }
 
 #[test]
+fn the_spread_over_cores_leaves_the_nodes_even() {
+    let world = grown(32, "aaa", 8);
+    assert!((1..=3).all(|n| (10..=11).contains(&world.primaries(n))), "{:?}", [1, 2, 3].map(|n| world.primaries(n)));
+}
+
+#[test]
 fn the_spread_over_nodes_and_that_over_cores_do_not_undo_each_other() {
     for (shards, zones, cores) in [(32, "abcabcabcab", 3), (64, "aaaaaaaaaaaaaaa", 5), (64, "abbbbcccccccc", 7)] {
         // It panics if the planner does not come to rest.
