@@ -360,6 +360,8 @@ fn a_change_names_a_running_node_that_has_not_confirmed_it_and_none_begins_a_cat
     };
     until("it gets no maps any more", || (0..2).all(is_missed).then_some(()));
     assert!(!cluster.nodes[0].connect().call(&library("f", 100_000)).is_error());
+    // The last 64 messages for a member wait some seconds for its link. The map with that change must not be one.
+    (0..64).for_each(|n| cluster.run(0, &format!("CONFIG SET slowlog-log-slower-than {}", 20_000 + n)));
     assert!(std::process::Command::new("mkfifo").arg(cluster.folder.join("2/catalog")).status().unwrap().success());
     cluster.nodes[2].signal(libc::SIGCONT);
     until_well(&cluster);

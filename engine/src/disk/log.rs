@@ -149,6 +149,7 @@ impl Log {
         }
         let restored = read::read(place, store, cold.as_deref(), room, notes)?;
         let name = Name { start: place.start, number: 0, kind: FileKind::Log, first: owned.start, end: owned.end };
+        let _turn = place.turn_to_start();
         let _loan = place.lend_for_start(cores);
         let file = OpenLog::create(place, name)?;
         let stats = LogStats { since_snapshot: restored.log_bytes, ..LogStats::default() };

@@ -65,6 +65,8 @@ pub(super) struct DiskReserve {
     is_wanted: AtomicBool,
     /// The number of [`ReserveLoan`]s. Locked while the file changes.
     loans: Mutex<usize>,
+    /// Locked while a core begins its log on a full disk.
+    starts: Mutex<()>,
 }
 
 impl DataDirectory {
@@ -103,6 +105,13 @@ impl DataDirectory {
             };
             self.reserve.bytes.store(resize_reserve(&self.dir, possible.min(RESERVE_BYTES)), Ordering::Relaxed);
         }
+    }
+
+    /// On a full disk, cores begin their logs one after the other. Otherwise the space behind the log of one could take
+    /// what was just freed for the file of another.
+    pub(super) fn turn_to_start(&self) -> Option<MutexGuard<'_, ()>> {
+        let is_full = free_bytes(&self.dir) < RESERVE_BYTES;
+        is_full.then(|| self.reserve.starts.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// On a full disk, frees one core's part of half the reserve, for its new log.
