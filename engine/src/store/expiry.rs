@@ -124,7 +124,7 @@ impl Store {
         if self.expiry.keeps_expired || self.expiry.is_paused || !self.budget.allows_upkeep() {
             return swept;
         }
-        let mut expired: Vec<(KeyHash, Vec<u8>)> = Vec::new();
+        let mut expired: Vec<(KeyHash, Vec<u8>, Millis)> = Vec::new();
         while swept.looked < budget {
             let (at, from, mut earliest) = self.expiry.sweep_at;
             if at >= self.config.owned.len() {
@@ -159,16 +159,16 @@ impl Store {
                     return;
                 }
                 if entry.expires_at <= now {
-                    expired.push((hash, entry.key.to_vec()));
+                    expired.push((hash, entry.key.to_vec(), entry.expires_at));
                 } else {
                     earliest = earliest.min(entry.expires_at);
                 }
             });
-            for (hash, key) in expired.drain(..) {
+            for (hash, key, expires_at) in expired.drain(..) {
                 if self.expire(shard, hash, &key, now).is_ok() {
                     swept.expired += 1;
                 } else {
-                    earliest = earliest.min(now);
+                    earliest = earliest.min(expires_at);
                 }
             }
             match next {

@@ -96,6 +96,7 @@ mod tests {
                 store.set_max_memory(1);
                 store.evict(9, 64);
             }
+            store.invariants();
             store.len()
         };
         assert_eq!(tidy(&mut store), 2);
