@@ -386,6 +386,16 @@ impl Dispatch for CoreBackplane<'_> {
         }
     }
 
+    fn send_beyond(&mut self, to: CoreId, hash: KeyHash, slot: u32, request: Request<'_>) {
+        if self.state.way_to(to) != Way::Lane {
+            return self.send(to, hash, slot, 0, request);
+        }
+        self.note_request(hash, &request);
+        let (conn, level) = (self.conn.to_bits(), self.level);
+        let head = FrameHead { conn, hash: hash.0, slot, level, ..FrameHead::default() };
+        self.state.mesh.request_beyond(to, head, request);
+    }
+
     #[inline(always)]
     fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]) {
         if !matches!(self.state.way_to(to), Way::Lane) {

@@ -111,6 +111,8 @@ pub trait Dispatch {
     fn has_room(&self, to: CoreId) -> bool;
     /// Sends a request to a core that has room.
     fn send(&mut self, to: CoreId, hash: KeyHash, slot: u32, index: u32, request: Request<'_>);
+    /// The same for a command that was held, even if the core has no room.
+    fn send_beyond(&mut self, to: CoreId, hash: KeyHash, slot: u32, request: Request<'_>);
     /// Sends a GET. Those of a pipeline may share one frame, and one question for room.
     fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]);
     /// Starts the task of a command about the node, or of coordinated work. The one argument of an EXEC is its packed

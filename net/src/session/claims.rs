@@ -14,6 +14,8 @@
 //! Under the replicated log all writes are ordered: a core's writes enter the log of their shard in turn. Under
 //! leaderless replication only a SET without options is: the core gives those ascending versions.
 //!
+//! A command that waits may be [held](super::held). Then all later ones for its key wait, too.
+//!
 //! A pipeline of only reads, or only ordered writes, never waits. So it is only counted, and keys are looked up from
 //! the first command on that could have to wait.
 
@@ -30,19 +32,25 @@ pub(super) enum Touch {
     Read,
     OrderedWrite,
     Write,
+    /// It has not started.
+    Held,
 }
 
 /// Number of pending requests for a key, by kind of use.
 #[derive(Clone, Copy, Debug, Default)]
-struct Users([u32; 3]);
+struct Users([u32; 4]);
 
 impl Users {
     fn forbid(self, touch: Touch) -> bool {
-        let Users([reads, ordered, writes]) = self;
+        self.0[Touch::Held as usize] > 0 || self.could_be_overtaken_by(touch)
+    }
+
+    fn could_be_overtaken_by(self, touch: Touch) -> bool {
+        let Users([reads, ordered, writes, _]) = self;
         match touch {
             Touch::Read => ordered + writes > 0,
             Touch::OrderedWrite => reads + writes > 0,
-            Touch::Write => reads + ordered + writes > 0,
+            Touch::Write | Touch::Held => reads + ordered + writes > 0,
         }
     }
 }
@@ -61,7 +69,7 @@ impl Claim {
 
 /// A single key needs no allocation.
 #[derive(Debug)]
-enum Keys {
+pub(super) enum Keys {
     One(KeyHash),
     Many(Vec<KeyHash>),
     All,
@@ -73,7 +81,7 @@ impl Keys {
         if let Keys::Many(keys) = self { size_of_val(&keys[..]) } else { 0 }
     }
 
-    fn as_slice(&self) -> &[KeyHash] {
+    pub(super) fn as_slice(&self) -> &[KeyHash] {
         match self {
             Keys::One(key) => std::slice::from_ref(key),
             Keys::Many(keys) => keys,
@@ -176,18 +184,38 @@ impl Claims {
         self.by_slot.push_back(Some(claim));
     }
 
-    /// Removes the request of that slot after its reply.
+    /// Whether the request of that slot is held.
+    pub(super) fn is_held(&self, slot: u32) -> bool {
+        let claim = self.by_slot.get(slot.wrapping_sub(self.first_slot) as usize);
+        matches!(claim, Some(Some(Claim { touch: Touch::Held, .. })))
+    }
+
+    /// Gives the first held request of a key its real use. Returns false if it must go on waiting.
+    pub(super) fn start(&mut self, slot: u32, key: KeyHash, touch: Touch) -> bool {
+        let users = self.users.get_mut(&key.0).expect("a request is held after a look at the table");
+        if self.users_of_all.could_be_overtaken_by(touch) || users.could_be_overtaken_by(touch) {
+            return false;
+        }
+        for users in [users, &mut self.users_of_any] {
+            users.0[Touch::Held as usize] -= 1;
+            users.0[touch as usize] += 1;
+        }
+        self.by_slot[slot.wrapping_sub(self.first_slot) as usize] = Some(Claim { keys: Keys::One(key), touch });
+        true
+    }
+
+    /// Removes the request of that slot after its reply, and returns its keys.
     #[inline]
-    pub(super) fn release(&mut self, slot: u32) {
+    pub(super) fn release(&mut self, slot: u32) -> Option<Keys> {
         let at = slot.wrapping_sub(self.first_slot) as usize;
-        let Some(Claim { keys, touch }) = self.by_slot.get_mut(at).and_then(Option::take) else { return };
+        let Claim { keys, touch } = self.by_slot.get_mut(at)?.take()?;
         self.users_of_any.0[touch as usize] -= 1;
         self.users_of_all.0[touch as usize] -= u32::from(matches!(keys, Keys::All));
         self.listed_bytes -= keys.listed_bytes();
         for key in keys.as_slice().iter().filter(|_| self.is_indexed) {
             if let Some(users) = self.users.get_mut(&key.0) {
                 users.0[touch as usize] -= 1;
-                if users.0 == [0; 3] {
+                if users.0 == [0; 4] {
                     self.users.remove(&key.0);
                 }
             }
@@ -197,6 +225,7 @@ impl Claims {
             self.first_slot = self.first_slot.wrapping_add(1);
         }
         self.is_indexed &= !self.by_slot.is_empty();
+        Some(keys)
     }
 }
 
@@ -262,7 +291,7 @@ mod tests {
         assert_eq!([3, 4, 6].map(|key| claims.forbid(KeyHash(key), Touch::OrderedWrite)), [true, false, true]);
         claims.hold(7, [KeyHash(4)], Touch::OrderedWrite);
         assert!(claims.forbid(KeyHash(4), Touch::Read));
-        [6, 3, 7].into_iter().for_each(|slot| claims.release(slot));
+        [6, 3, 7].into_iter().for_each(|slot| _ = claims.release(slot));
         assert!(claims.is_empty() && claims.users.is_empty() && !claims.is_indexed);
     }
 }

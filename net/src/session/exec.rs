@@ -280,6 +280,7 @@ impl Session {
         let mut touches = multi.queue.iter().map(|step| touch_of(step.spec, back));
         let touch = touches.find(|touch| *touch != Touch::Read).unwrap_or(Touch::Read);
         if self.claims.forbid_any(keys.iter().copied(), touch)
+            || multi.queue.iter().any(|step| self.held.may_concern(step.spec))
             || !own && !back.has_room(owner)
             || is_task && self.is_waiting() && self.batch.is_none()
         {

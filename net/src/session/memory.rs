@@ -49,7 +49,7 @@ impl Session {
     pub fn held_bytes(&self) -> usize {
         let queued = self.multi.as_ref().map_or(0, |multi| multi.bytes) + self.running_bytes + self.watched_bytes;
         let tables = self.spans.capacity() * size_of::<ArgumentSpan>() + self.claims.held_bytes();
-        self.input.room() + queued + tables + self.replies.held_bytes()
+        self.input.room() + queued + tables + self.replies.held_bytes() + self.held.held_bytes()
     }
 
     /// Frees buffers that hold nothing.
@@ -59,6 +59,7 @@ impl Session {
         }
         self.replies.trim();
         self.claims.trim();
+        self.held.trim();
     }
 
     /// The slot of the oldest outstanding reply.

@@ -13,7 +13,7 @@
 //! - Commands of one connection reach each core in the order in which they were sent. If that is not enough (a
 //!   command for the whole node, WATCH), reading pauses until everything before has been answered. If requests may
 //!   overtake each other ([`CoreFacts::sharing`]), a command waits for earlier ones that touch its keys
-//!   (`claims`). In an ordered pipeline it waits for all earlier ones (`order`).
+//!   (`claims`), and the others go on (`held`). In an ordered pipeline it waits for all earlier ones (`order`).
 //! - All buffers are limited. If too much output is unread, too many replies are outstanding, or a sibling's lane is
 //!   full, [`Session::feed`] keeps the rest of the input and [`Session::is_stalled`] returns true. Then call
 //!   [`Session::resume`] when something has changed, and stop reading the socket when enough input is kept.
@@ -35,6 +35,7 @@ mod batch;
 mod claims;
 mod commands;
 mod exec;
+mod held;
 mod input;
 mod layout;
 mod listening;
@@ -86,6 +87,7 @@ pub use scripts::{ScriptHome, ScriptTry};
 pub use stateless::{answer_stateless, is_stateless};
 
 use claims::{Claims, Touch};
+use held::HeldCommands;
 use input::InputBuffer;
 use replies::{Loudness, ReplyQueue};
 use scripts::ScriptRun;
@@ -258,6 +260,7 @@ pub struct Session {
     layout_version: u64,
     /// Keys of pending requests that may be overtaken.
     claims: Claims,
+    held: HeldCommands,
     /// In an ordered pipeline: the shard to which all pending requests write, if so.
     written_shard: Option<ShardId>,
     /// Most outstanding replies at the moment. It grows with small replies, and shrinks with large ones. 0 while
@@ -319,6 +322,7 @@ impl Session {
             replies: ReplyQueue::default(),
             layout_version: 0,
             claims: Claims::default(),
+            held: HeldCommands::default(),
             written_shard: None,
             window: FIRST_WINDOW,
             scans: 0,
@@ -524,10 +528,14 @@ impl Session {
             _ => self.replies.answer(slot, index, answer, out, |call, end| back.end_parts(call, end)),
         };
         if whole {
+            if self.held.is_empty() {
+                self.claims.release(slot);
+            } else {
+                self.start_held(slot, back, out);
+            }
             if self.window == 0 && self.replies.open() == 0 {
                 self.window = 1;
             }
-            self.claims.release(slot);
             if self.barrier == Some(slot) {
                 (self.barrier, self.batch, self.run) = (None, None, None);
                 if let Some(before) = self.before_exec.take()
@@ -791,7 +799,9 @@ impl Session {
             self.asked = Some(CommandId::GET);
             self.refuse(&rules_of(back).key_too_long(key), back, out);
         } else if self.claims.forbid(hash, Touch::Read) {
-            return CommandOutcome::Later;
+            if self.hold(hash, (Request::Get(key), Touch::Read), back) == CommandOutcome::Later {
+                return CommandOutcome::Later;
+            }
         } else if back.runs(owner) && !back.waits(hash, &Request::Get(key)) {
             let is_ahead = self.is_ahead(out);
             let verdict = self.replies.write(out, |out| back.get(hash, key, protocol, out, is_ahead));
@@ -834,7 +844,9 @@ impl Session {
             self.asked = Some(CommandId::SET);
             self.refuse(&rules_of(back).key_too_long(key), back, out);
         } else if self.claims.forbid(hash, Touch::OrderedWrite) {
-            return CommandOutcome::Later;
+            if self.hold(hash, (Request::Set(key, value, 0), Touch::OrderedWrite), back) == CommandOutcome::Later {
+                return CommandOutcome::Later;
+            }
         } else if back.runs(owner) && !back.waits(hash, &Request::Set(key, value, 0)) {
             self.replies.write(out, |out| back.set(hash, key, value, out));
         } else if back.has_room(owner) {

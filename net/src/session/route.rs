@@ -50,6 +50,12 @@ impl Session {
             Ok(_) if self.batch.is_some() && spec.route != Route::Session => CommandOutcome::Later,
             Ok(plan) if self.is_ordered(back) && self.awaits_earlier(spec, &plan, back) => CommandOutcome::Later,
             Ok(RequestPlan::Owner(hash)) => self.one(call, hash, back, out),
+            // The client must not get a message that it has published before it has subscribed.
+            Ok(RequestPlan::Session)
+                if spec.has(Property::LISTENS) && self.is_waiting() && !self.listening.is_any() =>
+            {
+                CommandOutcome::Later
+            }
             Ok(RequestPlan::Session) => self.own(spec, args, back, out),
             Ok(RequestPlan::Split(merge)) => {
                 let is_too_large = may_wait && back.placement().is_all_atomic(back.sharing());
@@ -67,6 +73,7 @@ impl Session {
             Ok(RequestPlan::Node) if spec.has(Property::PUBLISHES) && !self.is_waiting() => {
                 self.run_own(spec, args, back, out)
             }
+            Ok(RequestPlan::Node) if spec.has(Property::PUBLISHES) && self.plain => self.hold_message(spec, args, back),
             Ok(RequestPlan::Every(_) | RequestPlan::Node) => self.in_task(call, back, out),
             // It begins when all earlier replies are in, and nothing behind it runs before its own.
             Ok(RequestPlan::Wait) if self.is_waiting() => CommandOutcome::Later,
@@ -113,10 +120,13 @@ impl Session {
     ) -> CommandOutcome {
         let (owner, keyspace) = (back.placement().owner_of(hash), back.placement().keyspace());
         let (protocol, touch) = (self.client.protocol, touch_of(spec, back));
-        if self.claims.forbid_any(hashes_of(spec, args, keyspace), touch) {
-            return CommandOutcome::Later;
-        }
         let request = Request::Command(spec, args, Some(protocol));
+        if self.held.may_concern(spec) {
+            return CommandOutcome::Later;
+        } else if self.claims.forbid_any(hashes_of(spec, args, keyspace), touch) {
+            let is_plain = spec.keys(args).nth(1).is_none() && !spec.scans() && !spec.has_patterns();
+            return if is_plain { self.hold(hash, (request, touch), back) } else { CommandOutcome::Later };
+        }
         let is_call = back.runs(owner) && !back.waits(hash, &request);
         if !is_call && (!back.has_room(owner) || !self.may_send(spec)) {
             return CommandOutcome::Later;

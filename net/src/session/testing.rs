@@ -175,7 +175,19 @@ impl Cores {
 
     /// Serves a request of a core. Returns whether there was one.
     pub fn serve(&mut self, core: usize, session: &mut Session, out: &mut Vec<u8>) -> bool {
-        let Some((hash, slot, index, sent)) = self.next(core) else { return false };
+        self.next(core).map(|request| self.answer(core, request, session, out)).is_some()
+    }
+
+    /// Serves the requests that are in flight now, as in one round trip.
+    pub fn serve_round(&mut self, session: &mut Session, out: &mut Vec<u8>) {
+        let lanes = Vec::from_iter(self.lanes.iter_mut().map(std::mem::take));
+        for (core, lane) in lanes.into_iter().enumerate() {
+            lane.into_iter().for_each(|request| self.answer(core, request, session, out));
+        }
+    }
+
+    fn answer(&mut self, core: usize, request: (KeyHash, u32, u32, Sent), session: &mut Session, out: &mut Vec<u8>) {
+        let (hash, slot, index, sent) = request;
         let mut bytes = Vec::new();
         let (mut status, mut aux) = (ReplyStatus::Encoded, 0);
         match sent {
@@ -214,7 +226,6 @@ impl Cores {
             }
         }
         session.answer(slot, index, &RemoteAnswer { status, aux, bytes: &bytes }, self, out);
-        true
     }
 
     /// Serves all requests, choosing cores by `order`, and resumes the session until it is done, or until `out`
@@ -345,6 +356,12 @@ impl Dispatch for Cores {
         let beyond = matches!(sent, Sent::Version(_)) || matches!(sent, Sent::Get(_)) && is_near;
         assert!(beyond || self.has_room(to), "the session asks whether there is room");
         self.lanes[to.index()].push_back((hash, slot, index, sent));
+    }
+    fn send_beyond(&mut self, to: CoreId, hash: KeyHash, slot: u32, request: Request<'_>) {
+        let room = self.room;
+        self.room = room.max(self.lanes[to.index()].len() + 1);
+        self.send(to, hash, slot, 0, request);
+        self.room = room;
     }
     fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]) {
         self.send(to, hash, slot, 0, Request::Get(key));

@@ -395,6 +395,58 @@ fn writes_of_one_key_are_under_way_together_only_where_they_keep_their_order() {
     }
 }
 
+/// The replies of a log that answers all its requests at once, and how often it has to.
+fn in_rounds(script: &str, room: usize) -> (String, usize) {
+    let (mut cores, mut session, mut out) = (Cores::new(1), Session::new(1, false), Vec::new());
+    (cores.sharing, cores.overtaking, cores.room, session.window) = (Logged, Some(1), room, 64);
+    session.feed(&encode(script), &mut cores, &mut out);
+    let mut rounds = 0;
+    while session.is_waiting() {
+        assert!(cores.in_flight() > 0, "nothing will answer");
+        cores.serve_round(&mut session, &mut out);
+        session.resume(&mut cores, &mut out);
+        rounds += 1;
+    }
+    (String::from_utf8(out).unwrap().replace("\r\n", " "), rounds)
+}
+
+#[test]
+fn a_command_that_waits_for_its_key_holds_up_no_other() {
+    for (lines, replies, rounds) in [
+        ("INCR k#\nTTL k#\n", ":1 :-1 ", 2),
+        ("GET k#\nSET k# 1\n", "$-1 +OK ", 2),
+        ("SET k# 1\nGET k#\nINCR k#\nINCR k#\n", "+OK $1 1 :2 :3 ", 3),
+        ("SET k# 1\nPUBLISH news k#\n", "+OK :0 ", 1),
+    ] {
+        let script = String::from_iter((0..16).map(|n| lines.replace('#', &n.to_string())));
+        assert_eq!(in_rounds(&script, 64), (replies.repeat(16), rounds), "{lines}");
+        assert_eq!(in_rounds(&script, 1).0, replies.repeat(16), "{lines}, without room");
+    }
+}
+
+#[test]
+fn what_may_depend_on_a_held_command_without_naming_its_key_waits() {
+    let sort = "RPUSH {a}ids 1\nGET {a}1\nSET {a}1 x\nSORT {a}ids GET {a}*";
+    assert_eq!(in_rounds(sort, 64).0, ":1 $-1 +OK *1 $1 x ");
+    let (mut cores, mut session, mut out) = (Cores::new(1), Session::new(1, false), Vec::new());
+    (cores.sharing, cores.overtaking) = (Logged, Some(1));
+    session.feed(&encode("SET k 1\nPUBLISH news k\nSUBSCRIBE news"), &mut cores, &mut out);
+    assert!(session.is_stalled() && session.open_replies() == 2);
+}
+
+/// The write that it waits behind may have come back, and is not in the log yet.
+#[test]
+fn a_session_that_drains_starts_only_its_oldest_held_command() {
+    let (mut cores, mut session, mut out) = (Cores::new(1), Session::new(1, false), Vec::new());
+    (cores.sharing, cores.overtaking) = (Logged, Some(1));
+    session.feed(&encode("GET k\nINCR k\nINCR k"), &mut cores, &mut out);
+    session.drain();
+    while cores.serve(0, &mut session, &mut out) {
+        assert!(cores.in_flight() <= 1);
+    }
+    assert_eq!((&out[..], session.window), (&b"$-1\r\n:1\r\n:2\r\n"[..], 1));
+}
+
 fn word() -> impl Strategy<Value = String> {
     prop_oneof![Just("a".to_owned()), Just("b".to_owned()), Just("{a}c".to_owned()), "[d-h]", "[0-9]{1,2}"]
 }
@@ -411,7 +463,38 @@ fn line() -> impl Strategy<Value = String> {
     })
 }
 
+/// Few keys, and nothing that waits for all replies: so most of these are held.
+fn crowded_line() -> impl Strategy<Value = String> {
+    let line = prop::sample::select(vec![
+        "GET #",
+        "GET #",
+        "SET # 1",
+        "INCR #",
+        "APPEND # 0",
+        "STRLEN #",
+        "DEL #",
+        "MGET # b",
+        "MSET # 2 c 3",
+        "PUBLISH news #",
+        "MULTI\nINCR #\nEXEC",
+    ]);
+    (line, "[a-e]").prop_map(|(line, key)| line.replace('#', &key))
+}
+
 proptest! {
+    #[test]
+    fn held_commands_keep_the_order_of_their_keys(
+        lines in prop::collection::vec(crowded_line(), 1..80),
+        pieces in 1usize..4,
+        seed in any::<u64>(),
+        (cores, room) in (1usize..4, 1usize..10),
+    ) {
+        let bytes = encode(&lines.join("\n"));
+        let (mut one, mut cores) = (Cores::new(1), Cores::new(cores));
+        (cores.sharing, cores.overtaking, cores.room) = (Logged, Some(seed), room);
+        prop_assert_eq!(talk(&mut one, &bytes, 1, 0), talk(&mut cores, &bytes, pieces, seed));
+    }
+
     /// With one core, or with several that answer in any order, the client gets the same replies.
     #[test]
     fn the_number_of_cores_is_invisible(

@@ -1,0 +1,198 @@
+//! Commands that wait for earlier ones of their pipeline, while later ones go on.
+//!
+//! ```text
+//!   INCR a, TTL a, INCR b, TTL b    first round trip: INCR a, INCR b    second: TTL a, TTL b
+//! ```
+//!
+//! A short command for one key that may not start yet (`claims`) gets its reply slot, and joins the line of its key.
+//! So does each later one for that key. A message waits until all earlier replies are in. Any other command that must
+//! wait stalls the session.
+//!
+//! Only answers start held commands, so no stall of the session can keep them. The oldest outstanding command never
+//! stays held, even if its core has no room. So while any is held, an answer will come.
+
+use std::collections::VecDeque;
+
+use gridkv_engine::command::Spec;
+use gridkv_engine::hash::{KeyHash, NumberMap};
+use gridkv_engine::reply::Reply;
+
+use super::claims::Touch;
+use super::{Backplane, CommandOutcome, Session, SessionNote};
+use crate::frame::{Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
+use crate::request::{CallEnd, RemoteAnswer, Request, ShardSharing};
+use crate::resp::{Protocol, Writer};
+
+/// Most bytes of a command that is held.
+const LONGEST: usize = 1 << 10;
+/// Most commands in the line of a key. They may start one by one, after a pause or a change of rights has begun.
+const LONGEST_LINE: usize = 4;
+
+#[derive(Debug)]
+struct HeldCommand {
+    kind: FrameKind,
+    /// With its slot, its key's hash and its level.
+    head: FrameHead,
+    payload: Vec<u8>,
+    touch: Touch,
+}
+
+impl HeldCommand {
+    fn bytes(&self) -> usize {
+        LONGEST_LINE * size_of::<HeldCommand>() + self.payload.len()
+    }
+
+    fn with<T>(&self, then: impl FnOnce(Request<'_>) -> T) -> T {
+        let frame = Frame { kind: self.kind, head: self.head, payload: &self.payload, payload_at: HEAD_LEN };
+        then(Request::read(&frame, &mut Vec::new()).expect("this session has written it"))
+    }
+}
+
+/// The held commands of a connection. Each has a reply slot, so the limit of those is theirs, too.
+#[derive(Debug, Default)]
+pub(super) struct HeldCommands {
+    /// By the hash of their key. None is empty.
+    lines: NumberMap<u64, VecDeque<HeldCommand>>,
+    messages: VecDeque<HeldCommand>,
+    /// Of all commands.
+    bytes: usize,
+}
+
+impl HeldCommands {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// Whether a command may use the key of a held one without naming it.
+    #[inline]
+    pub(super) fn may_concern(&self, spec: &Spec) -> bool {
+        !self.is_empty() && spec.has_patterns()
+    }
+
+    /// Bytes of its commands and tables, about.
+    #[inline]
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes
+            + self.lines.capacity() * size_of::<(u64, VecDeque<HeldCommand>)>()
+            + self.messages.capacity() * size_of::<HeldCommand>()
+    }
+
+    /// Frees empty tables.
+    pub(super) fn trim(&mut self) {
+        if self.is_empty() {
+            *self = HeldCommands::default();
+        }
+    }
+}
+
+impl Session {
+    /// Holds a request for one key that must wait for earlier ones, if it can be held.
+    #[inline(never)]
+    pub(super) fn hold(
+        &mut self,
+        hash: KeyHash,
+        (request, touch): (Request<'_>, Touch),
+        back: &impl Backplane,
+    ) -> CommandOutcome {
+        if self.held.lines.get(&hash.0).is_some_and(|line| line.len() >= LONGEST_LINE) {
+            return CommandOutcome::Later;
+        }
+        let Some(command) = self.keep_command(hash, (request, touch), back) else { return CommandOutcome::Later };
+        self.claims.hold(command.head.slot, [hash], Touch::Held);
+        self.held.lines.entry(hash.0).or_default().push_back(command);
+        CommandOutcome::Done
+    }
+
+    /// The same for a PUBLISH or SPUBLISH behind outstanding replies.
+    #[inline(never)]
+    pub(super) fn hold_message(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        back: &impl Backplane,
+    ) -> CommandOutcome {
+        let request = Request::Command(spec, args, Some(self.client.protocol));
+        let Some(command) = self.keep_command(KeyHash::MIN, (request, Touch::Write), back) else {
+            return CommandOutcome::Later;
+        };
+        self.held.messages.push_back(command);
+        CommandOutcome::Done
+    }
+
+    /// Copies a command and opens its slot, unless it must stall the session.
+    fn keep_command(
+        &mut self,
+        hash: KeyHash,
+        (request, touch): (Request<'_>, Touch),
+        back: &impl Backplane,
+    ) -> Option<HeldCommand> {
+        let (kind, head) = request.head(FrameHead { hash: hash.0, level: self.client.level, ..FrameHead::default() });
+        if head.len as usize > LONGEST || back.sharing() != ShardSharing::Logged || back.is_short_of_memory() {
+            return None;
+        }
+        let mut payload = Vec::with_capacity(head.len as usize);
+        request.write_payload(&mut payload);
+        let command = HeldCommand { kind, head: FrameHead { slot: self.open_slot(), ..head }, payload, touch };
+        self.held.bytes += command.bytes();
+        Some(command)
+    }
+
+    /// Starts what has waited for the answer in this slot.
+    #[inline(never)]
+    pub(super) fn start_held(&mut self, answered: u32, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        if let Some(keys) = self.claims.release(answered) {
+            keys.as_slice().iter().for_each(|key| self.start_line(*key, back));
+        }
+        while self.held.messages.front().is_some_and(|first| Some(first.head.slot) == self.first_open()) {
+            let message = self.held.messages.pop_front().expect("it is seen above");
+            self.held.bytes -= message.bytes();
+            message.with(|request| self.publish_held(message.head.slot, request, back, out));
+        }
+        // Lines have lacked room, or have waited for a request with too many keys to list.
+        if self.first_open().is_some_and(|first| self.claims.is_held(first)) {
+            Vec::from_iter(self.held.lines.keys().copied())
+                .into_iter()
+                .for_each(|key| self.start_line(KeyHash(key), back));
+        }
+        back.set_level(self.client.level);
+    }
+
+    /// Starts the first commands for a key, as far as they depend on none that is under way.
+    fn start_line(&mut self, key: KeyHash, back: &mut impl Backplane) {
+        let Some(line) = self.held.lines.get_mut(&key.0) else { return };
+        let owner = back.placement().owner_of(key);
+        while let Some(&HeldCommand { head, touch, .. }) = line.front() {
+            let keeps_order = touch != Touch::OrderedWrite || back.sharing() == ShardSharing::Logged;
+            let touch = if keeps_order { touch } else { Touch::Write };
+            // While the session drains, a write could overtake one that has come back.
+            let has_room = self.window > 0 && back.has_room(owner) || self.replies.first_open() == Some(head.slot);
+            if !has_room || !self.claims.start(head.slot, key, touch) {
+                return;
+            }
+            let command = line.pop_front().expect("it is seen above");
+            self.held.bytes -= command.bytes();
+            back.set_level(head.level);
+            command.with(|request| back.send_beyond(owner, key, head.slot, request));
+        }
+        self.held.lines.remove(&key.0);
+    }
+
+    fn publish_held(&mut self, slot: u32, request: Request<'_>, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        let Request::Command(spec, args, _) = request else { unreachable!("a message is a command") };
+        let mut reply = Vec::new();
+        back.begin(spec, args);
+        match back.publish(spec, args) {
+            // The task waits for room.
+            Ok(None) => return back.start_task(slot, &self.client, spec, args),
+            Ok(Some(receivers)) => Writer::new(Protocol::Resp2, &mut reply).integer(receivers as i64),
+            Err(text) => {
+                back.note(SessionNote::Error(text.as_bytes()));
+                Writer::new(Protocol::Resp2, &mut reply).error(&text);
+            }
+        }
+        back.end(spec, args, CallEnd::of_reply(&reply));
+        let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes: &reply };
+        self.replies.answer(slot, 0, &answer, out, |_, _| {});
+    }
+}
