@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
 use futures_lite::future::Boxed;
+use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 
 use crate::cluster::Level;
@@ -33,7 +34,7 @@ use crate::data::CoreState;
 use crate::data::choice::KeyChoice;
 use crate::data::scan::{self, KeyPage, PageLimits, UNREADABLE};
 use crate::executor;
-use plan::ScanPlan;
+use plan::{ScanPlan, ShardSize};
 
 /// Shards that are asked for their numbers of keys at the same time.
 const COUNTED_AT_ONCE: usize = 256;
@@ -53,6 +54,7 @@ pub(crate) struct ShardScan<'a> {
     /// In order.
     shards: Vec<ShardId>,
     choice: Vec<u8>,
+    database: Option<Database>,
     level: Level,
 }
 
@@ -60,7 +62,7 @@ impl<'a> ShardScan<'a> {
     /// A scan of all shards.
     pub(crate) fn new(core: &'a CoreRc, choice: &KeyChoice, level: Level) -> ShardScan<'a> {
         let shards = (0..core.topology.owners.keyspace().shards.get()).map(ShardId).collect();
-        ShardScan { core, shards, choice: choice.to_bytes(), level }
+        ShardScan { core, shards, choice: choice.to_bytes(), database: choice.database, level }
     }
 
     /// The part of this scan that is in one shard.
@@ -78,6 +80,7 @@ impl<'a> ShardScan<'a> {
         mut take: impl FnMut(KeyPage) -> bool,
     ) -> Result<Option<KeyHash>, String> {
         let mut plan = ScanPlan::new(self.core.topology.owners.keyspace(), &self.shards, from, count);
+        plan.expect(&self.sizes_here());
         while let Some((shards, question)) = plan.round(&self.choice) {
             for page in self.ask(shards, &question).await? {
                 let goes_on = plan.on_page(&page).ok_or(UNREADABLE)?;
@@ -89,6 +92,18 @@ impl<'a> ShardScan<'a> {
             }
         }
         Ok(plan.position())
+    }
+
+    /// The sizes of this core's copies in the replicated log.
+    fn sizes_here(&self) -> Vec<(ShardId, ShardSize)> {
+        let Some(log) = self.core.replicated_log().filter(|_| self.shards.len() > 1) else { return Vec::new() };
+        let (view, store) = (log.view(), &self.core.state.borrow().store);
+        let is_here = |shard: &ShardId| view.map.placement(*shard).replicas.iter().any(|it| it.node == view.me);
+        let size_of = |shard: ShardId| {
+            let [keys, entries] = [self.database, None].map(|database| store.count_in(shard, database) as usize);
+            (shard, ShardSize { keys, entries })
+        };
+        store.owned().map(ShardId).filter(is_here).map(size_of).collect()
     }
 
     /// How many keys the database has in each shard.
