@@ -203,6 +203,10 @@ pub enum Bug {
     ReleaseAnyLock,
     /// A read of several shards is not validated.
     OneCollect,
+    /// The shard that such a read collects alone may answer with an old state.
+    LoneCollectIsOld,
+    /// The other shards are not checked after that.
+    LoneCollectEnds,
     /// A younger transaction waits with its locks.
     YoungerWaits,
     /// Steps stand behind plain writes that wait for a lock.
@@ -352,7 +356,7 @@ impl Bug {
     ];
 
     /// Those of transactions over several shards.
-    pub const OF_TRANSACTIONS: [Bug; 24] = [
+    pub const OF_TRANSACTIONS: [Bug; 26] = [
         Bug::RunsInParts,
         Bug::GrantBeforeCommit,
         Bug::OutcomeBeforeCommit,
@@ -367,6 +371,8 @@ impl Bug {
         Bug::ForgetEarly,
         Bug::ReleaseAnyLock,
         Bug::OneCollect,
+        Bug::LoneCollectIsOld,
+        Bug::LoneCollectEnds,
         Bug::YoungerWaits,
         Bug::OneQueue,
         Bug::NoRecovery,

@@ -201,6 +201,8 @@ impl Rule {
             | Bug::ForgetEarly
             | Bug::ReleaseAnyLock
             | Bug::CommitSkipsCheck
+            | Bug::LoneCollectIsOld
+            | Bug::LoneCollectEnds
             | Bug::OneCollect => &[Serializable],
             Bug::ReplyNotKept => &[KeptReply],
             Bug::WholeLockIgnoresKeys | Bug::LockedKeyEvicted | Bug::TimeOfEachLock | Bug::TimeOfCoordinator => {

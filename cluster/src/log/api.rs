@@ -104,6 +104,11 @@ pub trait ShardHistory {
     /// The index of the last record that the store shows.
     fn index(&self) -> u64;
 
+    /// That of the last one of those which no failover takes back.
+    fn committed_index(&self) -> u64 {
+        self.index()
+    }
+
     /// Whether a later record than `index` has changed the key. Also true if those records are not kept any more.
     fn has_changed(&self, key: &[u8], index: u64) -> bool;
 
@@ -144,6 +149,13 @@ pub struct ReadName {
     pub(super) origin: NodeNo,
     pub(super) id: u64,
     pub(super) is_linearizable: bool,
+}
+
+impl ReadName {
+    /// Whether its reply shows the present. Otherwise it may be old, and this copy's clock hides what has expired.
+    pub fn is_linearizable(self) -> bool {
+        self.is_linearizable
+    }
 }
 
 /// The driver's commands.

@@ -200,6 +200,10 @@ impl ShardHistory for ShardCopy {
         self.applied
     }
 
+    fn committed_index(&self) -> u64 {
+        self.applied.min(self.log.commit())
+    }
+
     fn has_changed(&self, key: &[u8], index: u64) -> bool {
         let changes = |index| Changes::new(self.log.record(index).changes).flatten();
         // A key that is created and cleared shows in the record that creates it.

@@ -35,8 +35,6 @@ const LONGEST_PAUSE_US: u64 = 16_000;
 /// A try with locks in at most so many shards always asks for all at once. A further round trip would cost more than
 /// their records: it would hold the contended key for longer.
 const FEW_SHARDS: usize = 4;
-/// Most tries of a read without locks.
-const COLLECTS: usize = 2;
 
 /// Why a step has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -399,35 +397,6 @@ pub async fn finish(host: &mut impl TxnHost, OverdueTxn { txn, shard }: OverdueT
         let share = shares.pop().map(|(_, share)| share).unwrap_or_default();
         host.ask(vec![(shard, TxnStep::Release(share).to_bytes(&txn))]).await;
     }
-}
-
-/// Reads of several shards that take no lock.
-pub trait TxnReads {
-    /// Why they end without a result.
-    type Error;
-
-    /// Reads all shards, each linearizably, and notes the states of the keys.
-    fn collect(&mut self) -> impl Future<Output = Result<(), Self::Error>>;
-
-    /// Whether a second such read of each shard finds that none of its keys has changed.
-    fn validate(&mut self) -> impl Future<Output = Result<bool, Self::Error>>;
-}
-
-/// Whether the last collect shows one moment. If not, the reads must run as a transaction.
-///
-/// Each value was there from its first read to its second, and so all were between the two rounds. A transaction that
-/// was half applied then has a lock in the other half, for which the second read has waited.
-///
-/// # Errors
-/// That of the reads.
-pub async fn read_without_locks<R: TxnReads>(reads: &mut R, planted: Planted) -> Result<bool, R::Error> {
-    for _ in 0..COLLECTS {
-        reads.collect().await?;
-        if planted.has(Bug::OneCollect) || reads.validate().await? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// The scope of these inner keys.

@@ -19,6 +19,7 @@
 //! | `table` | what a step does at a primary; who must wait; which transactions are overdue |
 //! | `replies` | which replies a primary keeps for a coordinator that is late |
 //! | [`coordinator`] | in which order steps are sent, and when a try is given up; how anyone finishes a transaction |
+//! | [`reading`] | when reads need no lock |
 //! | [`clock`] | the one time of a transaction |
 //! | [`tickets`] | in which order its messages are delivered |
 //! | [`cut`] | where stored logs end, so that each transaction is whole |
@@ -32,6 +33,7 @@ pub mod clock;
 pub mod coordinator;
 pub mod cut;
 pub mod moving;
+pub mod reading;
 mod replies;
 pub mod step;
 mod table;

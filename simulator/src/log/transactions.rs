@@ -14,9 +14,9 @@ use gridkv_cluster::map::Map;
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{
-    StepError, StepResult, TxnCoordinator, TxnEnd, TxnHost, TxnReads, TxnWork, WantedLocks, WorkVerdict,
-    read_without_locks, scope_of,
+    StepError, StepResult, TxnCoordinator, TxnEnd, TxnHost, TxnWork, WantedLocks, WorkVerdict, scope_of,
 };
+use gridkv_cluster::spanning::reading::{ReadAge, TxnReads, read_without_locks};
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, StepReply, TxnStep, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
@@ -224,7 +224,7 @@ impl ListWork {
             let unsent = |failure| {
                 if let ListFailure::Step(_) = failure { ListFailure::Step(StepError::NotDone) } else { failure }
             };
-            self.collect().await.map_err(unsent)?;
+            self.collect(&self.shards(), ReadAge::Present).await.map_err(unsent)?;
         }
         match TxnCoordinator::new(self.host.clone(), 2 * timeout_ms, planted).run(self).await {
             // What it has watched counts as what it has found.
@@ -236,7 +236,7 @@ impl ListWork {
             TxnEnd::Committed(_) if self.wish.strays => Ok(()),
             TxnEnd::Committed(mut replies) => {
                 let replies = self.by_shard().into_keys().map(|shard| replies.remove(&shard).ok_or(StepError::Unknown));
-                self.take(replies.collect())
+                self.take(&self.shards(), replies.collect())
             }
             TxnEnd::Moved => Err(ListFailure::Moved),
             TxnEnd::Unknown | TxnEnd::Incomplete(_) => Err(ListFailure::Step(StepError::Unknown)),
@@ -270,9 +270,9 @@ impl ListWork {
             .collect()
     }
 
-    /// Notes the replies to those.
-    fn take(&mut self, replies: Vec<StepResult>) -> Result<(), ListFailure> {
-        for (places, reply) in self.by_shard().into_values().zip(replies) {
+    /// Notes the replies to those of these shards.
+    fn take(&mut self, shards: &[ShardId], replies: Vec<StepResult>) -> Result<(), ListFailure> {
+        for ((_, places), reply) in self.by_shard().into_iter().filter(|(it, _)| shards.contains(it)).zip(replies) {
             let reply = Some(reply.map_err(ListFailure::Step)?).filter(|it| it != MOVED).ok_or(ListFailure::Moved)?;
             places.into_iter().zip(ListCells::found(&reply)).for_each(|(at, cell)| self.found[at].1 = cell);
         }
@@ -281,7 +281,7 @@ impl ListWork {
 
     async fn run_plain(&mut self, form: (RequestKind, Level), stamp: u64, writes: bool) -> Result<(), ListFailure> {
         let replies = self.host.request(Some(form), self.requests(stamp, writes)).await;
-        self.take(replies)
+        self.take(&self.shards(), replies)
     }
 
     fn locks(&self, is_wanted: impl Fn(ShardId, usize) -> bool) -> WantedLocks {
@@ -349,12 +349,24 @@ impl TxnWork for ListWork {
 impl TxnReads for ListWork {
     type Error = ListFailure;
 
-    async fn collect(&mut self) -> Result<(), ListFailure> {
-        self.run_plain((RequestKind::Read, Level::All), self.host.layout, false).await
+    fn shards(&self) -> Vec<ShardId> {
+        self.by_shard().into_keys().collect()
     }
 
-    async fn validate(&mut self) -> Result<bool, ListFailure> {
-        let before = self.found.clone();
-        self.collect().await.map(|()| self.found == before)
+    async fn collect(&mut self, shards: &[ShardId], age: ReadAge) -> Result<(), ListFailure> {
+        let mut requests = self.requests(self.host.layout, false);
+        requests.retain(|(shard, _)| shards.contains(shard));
+        let level = if age == ReadAge::Present { Level::All } else { Level::One };
+        let replies = self.host.request(Some((RequestKind::Read, level)), requests).await;
+        self.take(shards, replies)
+    }
+
+    async fn changed(&mut self, shards: &[ShardId]) -> Result<Vec<ShardId>, ListFailure> {
+        let collected = self.found.clone();
+        self.collect(shards, ReadAge::Present).await?;
+        let present = std::mem::replace(&mut self.found, collected);
+        let mut by_shard = self.by_shard();
+        by_shard.retain(|_, places| places.iter().any(|at| present[*at] != self.found[*at]));
+        Ok(by_shard.into_keys().collect())
     }
 }

@@ -15,7 +15,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::LentEntry;
 use gridkv_engine::together::layout::{self, GroupLayout, LAYOUT_SHARD};
-use gridkv_net::request::packed::{Transaction, fields, push_field};
+use gridkv_net::request::packed::{Transaction, WatchedState, fields, push_field};
 use gridkv_net::resp::Protocol;
 
 use super::encoding::MALFORMED;
@@ -94,10 +94,8 @@ impl LogRunner<'_> {
                 self.run_commands(run, packed, (protocol, is_limited), reply);
             }
             ShareRequest::Collect { packed, protocol, is_limited } if checked(run, packed, false).is_some() => {
-                let (past, mut states) = (self.past_of(run), Vec::new());
-                Self::each_key_of_share(request, &mut |key| {
-                    states.extend(past.state_of(run.store.version(run.store.locate(key), key, run.wall)).to_bytes());
-                });
+                let mut states = Vec::new();
+                Self::each_key_of_share(request, &mut |key| states.extend(self.collected_state(run, key).to_bytes()));
                 reply.push(READ_DONE);
                 push_field(reply, &states);
                 self.run_commands(run, packed, (protocol, is_limited), reply);
@@ -140,6 +138,23 @@ impl LogRunner<'_> {
             _ => {}
         }
         self.ending.since = self.started.elapsed();
+    }
+
+    /// The state that a later check compares a collected key with.
+    fn collected_state(&self, run: &mut RequestRun<'_>, key: &[u8]) -> WatchedState {
+        let (hash, may_be_old) = (run.store.locate(key), self.read.is_some_and(|name| !name.is_linearizable()));
+        let version = run.store.version(hash, key, run.wall);
+        match self.past_of(run).state_of(version) {
+            // Such a read does not wait for a primary's tail, whose indexes a failover may give to other records.
+            WatchedState::AbsentAt { losses, .. } if may_be_old => {
+                WatchedState::AbsentAt { index: run.history.committed_index(), losses }
+            }
+            // By the primary's clock its fields may still live. No check in a log passes this state.
+            WatchedState::Present(_) if may_be_old && run.store.has_expired(hash, key, run.wall) => {
+                WatchedState::Absent
+            }
+            state => state,
+        }
     }
 
     fn past_of<'a>(&self, run: &RequestRun<'a>) -> ShardPast<'a> {

@@ -19,9 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::clock::TxnClock;
-use gridkv_cluster::spanning::coordinator::{
-    TxnEnd, TxnReads, TxnWork, WantedLocks, WorkVerdict, read_without_locks, scope_of,
-};
+use gridkv_cluster::spanning::coordinator::{TxnEnd, TxnWork, WantedLocks, WorkVerdict, scope_of};
+use gridkv_cluster::spanning::reading::{ReadAge, TxnReads, read_without_locks};
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::command::{AtomicRole, Flags, Property, Route, Spec};
@@ -154,10 +153,10 @@ pub(super) struct CommandShares<'a> {
     promised: Reservation,
     refusal: Option<String>,
     ticket: SpanningTicket<'a>,
-    /// Of the last collect: the replies, and the checks that repeat what it has seen.
+    /// Of each shard's last collect: the replies, the check that repeats what it has seen, and the replies' memory.
     replies: BTreeMap<ShardId, Vec<u8>>,
-    seen: Vec<(ShardId, Vec<u8>)>,
-    memory: Vec<Reservation>,
+    seen: BTreeMap<ShardId, Vec<u8>>,
+    memory: BTreeMap<ShardId, Reservation>,
 }
 
 impl<'a> CommandShares<'a> {
@@ -541,46 +540,54 @@ impl TxnWork for CommandShares<'_> {
 impl TxnReads for CommandShares<'_> {
     type Error = WorkHalt;
 
-    async fn collect(&mut self) -> Result<(), WorkHalt> {
+    fn shards(&self) -> Vec<ShardId> {
+        self.shards.keys().copied().collect()
+    }
+
+    async fn collect(&mut self, shards: &[ShardId], age: ReadAge) -> Result<(), WorkHalt> {
         let (protocol, is_limited) = (self.works[0].work.protocol, self.works[0].work.is_limited);
         let request = |packed| ShareRequest::Collect { packed, protocol, is_limited }.to_bytes();
-        let requests = self.shards.iter().map(|(shard, commands)| (*shard, request(&commands.packed))).collect();
-        (self.replies, self.seen, self.memory) = Default::default();
-        let replies = ShardHost::of(self.core, &self.works[0]).request(ShareKind::Read, requests).await;
+        let requests = shards.iter().map(|shard| (*shard, request(&self.shards[shard].packed))).collect();
+        shards.iter().for_each(|shard| drop((self.replies.remove(shard), self.memory.remove(shard))));
+        let host = ShardHost::of(self.core, &self.works[0]);
+        let host = if age == ReadAge::MayBeOld { host.at(Level::One) } else { host };
         let keyspace = self.core.topology.owners.keyspace();
-        for ((shard, commands), reply) in self.shards.iter().zip(replies) {
+        for (shard, reply) in shards.iter().zip(host.request(ShareKind::Read, requests).await) {
             let ShareAnswer { bytes: reply, memory, .. } = reply.map_err(WorkHalt::Error)?;
-            self.memory.extend(memory.filter(|memory| memory.bytes() > 0));
+            self.memory.extend(memory.filter(|memory| memory.bytes() > 0).map(|memory| (*shard, memory)));
             let Some((&[READ_DONE, len @ ..], rest)) = reply.split_first_chunk::<5>() else {
                 return Err(WorkHalt::TooLarge);
             };
             let (states, replies) =
                 rest.split_at_checked(u32::from_le_bytes(len) as usize).ok_or(WorkHalt::TooLarge)?;
-            let watched = commands.keys.iter().zip(states.chunks(11)).map(|(key, state)| Watched {
+            let watched = self.shards[shard].keys.iter().zip(states.chunks(11)).map(|(key, state)| Watched {
                 key: *key,
                 hash: keyspace.locate(key),
                 state: WatchedState::from_bytes(state),
             });
             let packed = &Packer::new(&watched.collect::<Vec<_>>()).into_bytes();
-            self.seen.push((
-                *shard,
-                ShareRequest::Check { packed, takes_memory: false, sets_expiry: false, counted: None }.to_bytes(),
-            ));
+            let check = ShareRequest::Check { packed, takes_memory: false, sets_expiry: false, counted: None };
+            self.seen.insert(*shard, check.to_bytes());
             self.replies.insert(*shard, replies.to_vec());
         }
         Ok(())
     }
 
-    async fn validate(&mut self) -> Result<bool, WorkHalt> {
-        let level = level_of(self.works[0].level);
+    async fn changed(&mut self, shards: &[ShardId]) -> Result<Vec<ShardId>, WorkHalt> {
+        let (level, mut changed) = (level_of(self.works[0].level), Vec::new());
         // A client that accepts old values has not asked for one moment.
-        if level == Level::One || self.shards.len() == 1 {
-            return Ok(true);
+        if level == Level::One {
+            return Ok(changed);
         }
-        let replies = ShardHost::new(self.core, level, self.works[0].layout)
-            .request(ShareKind::Read, std::mem::take(&mut self.seen))
-            .await;
-        let is_unchanged = |bytes: &[u8]| matches!(CheckReply::read(bytes), CheckReply::Passed { .. });
-        replies.into_iter().try_fold(true, |all, reply| Ok(is_unchanged(&reply.map_err(WorkHalt::Error)?.bytes) && all))
+        let (host, checks) = (
+            ShardHost::new(self.core, level, self.works[0].layout),
+            shards.iter().map(|shard| (*shard, self.seen[shard].clone())).collect(),
+        );
+        for (shard, reply) in shards.iter().zip(host.request(ShareKind::Read, checks).await) {
+            if !matches!(CheckReply::read(&reply.map_err(WorkHalt::Error)?.bytes), CheckReply::Passed { .. }) {
+                changed.push(*shard);
+            }
+        }
+        Ok(changed)
     }
 }

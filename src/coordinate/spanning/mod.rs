@@ -4,7 +4,7 @@
 //! | the work | what travels | file |
 //! |---|---|---|
 //! | each command stays in one shard, or splits like `MSET` | commands: each shard runs its own | `commands` |
-//! | the same, and all only read | the same, twice, without locks | `commands` |
+//! | the same, and all only read | the same, and then a check, without locks | `commands` |
 //! | a script, `RENAME`, `LMOVE`, `…STORE`, `SORT`, `KEYS` | values come here, and changes go back | `values` |
 //! | `FLUSHALL`, `FLUSHDB` | nothing | `flush` |
 //! | a change of the rules of `together` | the keys that move | `layout` |
