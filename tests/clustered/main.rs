@@ -14,6 +14,7 @@ mod replicated_commands;
 mod replicated_disks;
 mod replicated_log;
 mod rolling_upgrade;
+mod round_trips;
 mod scans;
 mod shutdown;
 mod status;

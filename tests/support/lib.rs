@@ -6,6 +6,7 @@
 //! - [`Node`] owns one `gridkv-node` process, which ends when the value is dropped. If the test fails, the node's
 //!   output is printed.
 //! - [`Cluster`] starts several nodes. Each is a [`Member`], whose address and directory outlive its process.
+//! - [`Relay`] carries the traffic between nodes, and counts the round trips that a client waits for.
 //! - [`resp`] is a small RESP client of our own, which can also send invalid bytes.
 //! - [`Scratch`] is a folder for the files of one test, and [`free_address`] gives it a port.
 //! - [`until`] waits for a condition; no test waits for a fixed time.
@@ -20,6 +21,7 @@ mod ports;
 pub mod primary;
 mod program;
 pub mod redis;
+mod relay;
 pub mod resp;
 mod scratch;
 mod waiting;
@@ -30,5 +32,6 @@ pub use node::Node;
 pub use operator::AdminOutput;
 pub use ports::{free_address, free_address_on_own_host, free_peer_address, free_port_pair};
 pub use program::{Refusal, cpus, new_secret, node_binary, node_command, refused, root};
+pub use relay::Relay;
 pub use scratch::Scratch;
 pub use waiting::{PATIENCE, RaiseOnDrop, until};

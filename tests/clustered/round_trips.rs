@@ -1,0 +1,124 @@
+//! How many round trips between nodes a client of a cluster waits for. Loopback hides them from every benchmark.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::support::resp::{Client, Reply, ask, text};
+use crate::support::{Cluster, PATIENCE, RaiseOnDrop, Relay, until};
+
+fn three_nodes() -> (Relay, Cluster) {
+    let (relay, cluster) = Relay::start(Cluster::plan(3, &["--shards", "256", "--together-learning=false"]));
+    cluster.until_all("each node has primaries", |status| status["lag"]["primary_of"].as_u64() >= Some(80));
+    (relay, cluster)
+}
+
+/// The commands of these lines, so many times, with `#` replaced by 0, 1, 2 and so on.
+fn repeated(times: usize, lines: &str) -> Vec<Vec<Vec<u8>>> {
+    let words = |line: &str| line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
+    (0..times).flat_map(|n| Vec::from_iter(lines.replace('#', &n.to_string()).lines().map(words))).collect()
+}
+
+fn send(client: &mut Client, commands: &[Vec<Vec<u8>>]) -> Vec<Reply> {
+    let replies = client.pipeline(commands);
+    assert!(!replies.iter().any(Reply::is_error), "{replies:?}");
+    replies
+}
+
+/// A count is never too low, so one that is low enough settles it.
+fn at_most(most: f64, what: &str, (relay, cluster): &(Relay, Cluster), mut work: impl FnMut() + Send) {
+    let (began, mut least) = (std::time::Instant::now(), f64::MAX);
+    while least > most && began.elapsed() < PATIENCE {
+        least = least.min(relay.round_trips(cluster, &mut work));
+    }
+    assert!((1.0..=most).contains(&least), "{what} takes {least} round trips, not {most}");
+}
+
+fn check(rows: &[(usize, &str, f64)]) {
+    let nodes = three_nodes();
+    let client = &mut nodes.1.nodes[0].connect();
+    for (times, lines, most) in rows {
+        let commands = repeated(*times, lines);
+        at_most(*most, &format!("{times} times {lines:?}"), &nodes, || drop(send(client, &commands)));
+    }
+}
+
+#[test]
+fn a_pipeline_waits_only_for_its_own_keys() {
+    check(&[
+        (16, "SET k# 1", 1.0),
+        (16, "GET k#", 1.0),
+        (16, "INCR k#\nTTL k#", 2.0),
+        (16, "GET k#\nEXPIRE k# 600", 2.0),
+        (16, "SET k# 1\nPUBLISH news k#", 1.0),
+        (16, "MULTI\nINCR k#\nEXEC", 1.0),
+        (16, "MULTI\nINCR a#\nINCR b#\nEXEC", 3.0),
+    ]);
+}
+
+#[test]
+fn a_read_of_several_shards_takes_one_round_trip_and_a_write_three() {
+    check(&[
+        (1, "MSET a 1 b 2 c 3 d 4 e 5 f 6", 3.0),
+        (1, "MGET a b c d e f absent", 1.0),
+        (1, "EXISTS a b c d e f absent", 1.0),
+        (1, "MULTI\nGET a\nSTRLEN b\nTTL c\nHLEN absent\nEXEC", 1.0),
+        (1, "DEL a b c d e f", 3.0),
+    ]);
+}
+
+#[test]
+fn a_scan_takes_one_round_trip_for_each_call() {
+    let nodes = three_nodes();
+    let client = &mut nodes.1.nodes[0].connect();
+    at_most(2.0, "KEYS in an empty database", &nodes, || assert_eq!(ask(client, "KEYS a*").elements(), []));
+    send(client, &repeated(500, "SET k# 1"));
+    at_most(60.0, "a SCAN of 500 keys by 10", &nodes, || {
+        let (mut cursor, mut keys) = ("0".to_owned(), 0);
+        while keys == 0 || cursor != "0" {
+            let reply = ask(client, &format!("SCAN {cursor} COUNT 10"));
+            (cursor, keys) = (text(&reply.elements()[0]), keys + reply.elements()[1].elements().len());
+        }
+        assert_eq!(keys, 500);
+    });
+}
+
+#[test]
+fn a_message_follows_the_earlier_writes_of_its_pipeline_and_each_key_keeps_its_order() {
+    let cluster = Cluster::with_cores([2, 1, 1], &[]);
+    let [mut writer, mut listener, mut reader] = [0, 1, 2].map(|at| cluster.nodes[at].connect());
+    ask(&mut listener, "SUBSCRIBE news");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let replies = send(&mut writer, &repeated(1000, "GET k#\nSET k# 1\nGET k#\nINCR k#\nPUBLISH news k#"));
+            let each = [Reply::Null, Reply::ok(), Reply::bulk("1"), Reply::Integer(2), Reply::Integer(1)];
+            assert!(replies.chunks(5).all(|replies| replies == each), "{replies:?}");
+        });
+        for key in (0..1000).map(|n| format!("k{n}")) {
+            assert_eq!(text(&listener.receive().elements()[2]), key);
+            assert_eq!(reader.call(&["GET", &key]), Reply::bulk("2"), "{key}");
+        }
+    });
+}
+
+#[test]
+fn readers_take_no_locks_because_of_one_busy_writer() {
+    let (cluster, is_over) = (Cluster::of_three_with(&["--together-learning=false"]), AtomicBool::new(false));
+    let client = &mut cluster.nodes[0].connect();
+    std::thread::scope(|scope| {
+        let _over = RaiseOnDrop(&is_over);
+        scope.spawn(|| {
+            let (writer, commands) = (&mut cluster.nodes[1].connect(), repeated(20, "INCR hot"));
+            while !is_over.load(Relaxed) {
+                send(writer, &commands);
+            }
+        });
+        let mut seen = Vec::new();
+        until("the reader has seen many values", || {
+            seen.extend((0..50).map(|_| ask(client, "MGET a hot b c").elements()[1].clone()));
+            seen.dedup();
+            (seen.len() > 300).then_some(())
+        });
+    });
+    let stats = text(&ask(client, "INFO stats"));
+    assert!(stats.contains("spanning_transactions:0\r"), "{stats}");
+}
