@@ -1,9 +1,10 @@
 //! How many round trips between nodes a client of a cluster waits for. Loopback hides them from every benchmark.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::support::resp::{Client, Reply, ask, text};
+use crate::support::resp::{Client, Reply, ask, encode, text};
 use crate::support::{Cluster, PATIENCE, RaiseOnDrop, Relay, until};
 
 fn three_nodes() -> (Relay, Cluster) {
@@ -121,4 +122,63 @@ fn readers_take_no_locks_because_of_one_busy_writer() {
     });
     let stats = text(&ask(client, "INFO stats"));
     assert!(stats.contains("spanning_transactions:0\r"), "{stats}");
+}
+
+/// All send at once, each over its own connection.
+fn at_once(clients: &mut [Client], request: impl Fn(usize) -> Vec<Vec<Vec<u8>>>) -> Vec<Reply> {
+    for (nth, client) in clients.iter_mut().enumerate() {
+        client.send_raw(&request(nth).iter().flat_map(|command| encode(command)).collect::<Vec<u8>>());
+    }
+    let last = |(nth, client): (usize, &mut Client)| request(nth).iter().map(|_| client.receive()).last();
+    clients.iter_mut().enumerate().filter_map(last).collect()
+}
+
+fn script(text: &str, keys: &[&str]) -> Vec<Vec<Vec<u8>>> {
+    let count = keys.len().to_string();
+    vec![["EVAL", text, &count].iter().chain(keys).map(|word| word.as_bytes().to_vec()).collect()]
+}
+
+/// One after the other they would take three round trips each.
+#[test]
+fn clients_that_wait_for_the_same_key_share_a_transaction() {
+    let nodes = three_nodes();
+    let clients = &mut Vec::from_iter((0..16).map(|_| nodes.1.nodes[0].connect()));
+    send(&mut clients[0], &repeated(2000, "RPUSH jobs #"));
+    let counting = "redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[1])";
+    let requests: [(&str, &(dyn Fn(usize) -> _ + Sync)); 3] = [
+        ("MULTI", &|_| repeated(1, "MULTI\nINCR a\nINCR b\nINCR c\nEXEC")),
+        ("a script", &|nth| script(counting, &["hot", &format!("own{nth}"), "a", "b"])),
+        ("BLPOP", &|_| repeated(1, "BLPOP urgent jobs 0")),
+    ];
+    for (what, request) in requests {
+        at_most(10.0, what, &nodes, || {
+            let replies = at_once(clients, request);
+            let different = BTreeSet::from_iter(replies.iter().filter(|it| !it.is_error()).map(|it| format!("{it:?}")));
+            assert_eq!(different.len(), 16, "{replies:?}");
+        });
+    }
+}
+
+#[test]
+fn a_client_that_shares_a_transaction_gets_what_it_would_get_alone() {
+    let (relay, cluster) = three_nodes();
+    let clients = &mut Vec::from_iter((0..12).map(|_| cluster.nodes[0].connect()));
+    assert_eq!(ask(&mut clients[4], "SELECT 3"), Reply::ok());
+    assert!(!ask(&mut clients[5], "HELLO 3").is_error());
+    let request = |nth: usize| {
+        let before = match nth {
+            2 => "redis.call('INCR', 'undeclared') ",
+            3 => "redis.call('SET', KEYS[2], 'kept') redis.call('LPUSH', KEYS[2], 1) ",
+            7 => "redis.call('PUBLISH', 'news', 'x') ",
+            9 => "redis.call('TIME') redis.call('DBSIZE') ",
+            _ => "",
+        };
+        script(&format!("{before}return redis.call('INCR', KEYS[1])"), &["hot", &format!("own{nth}"), "a", "b"])
+    };
+    let mut replies = Vec::new();
+    relay.round_trips(&cluster, || replies = at_once(clients, request));
+    assert_eq!(replies.remove(4), Reply::Integer(1), "another database");
+    assert!(text(&replies.remove(3)).contains("WRONGTYPE"), "{replies:?}");
+    assert_eq!(BTreeSet::from_iter(replies.iter().map(Reply::integer)), BTreeSet::from_iter(1..=10));
+    assert_eq!(ask(&mut clients[0], "MGET hot own3 undeclared").elements(), ["10", "kept", "1"].map(Reply::bulk));
 }

@@ -237,6 +237,25 @@ fn the_keys_of_a_queue_are_learned_and_those_of_a_cache_are_not() {
     }
 }
 
+/// The scripts of a pipeline share a transaction, but not their keys.
+#[test]
+fn queues_whose_scripts_are_mixed_in_pipelines_are_each_learned() {
+    const JOB: &str = "local id = redis.call('INCR', KEYS[1]) redis.call('SET', ARGV[1] .. id, 1) \
+        redis.call('LPUSH', KEYS[2], id) return redis.call('DEL', ARGV[1] .. redis.call('RPOP', KEYS[2]))";
+    let node = two_cores(&["--peer-listen", "none"]);
+    let client = &mut node.connect();
+    let job = |n: usize| {
+        let [id, wait, stem] = ["id", "wait", ""].map(|name| format!("jobs:q{}:{name}", n * 5 % 8));
+        Vec::from(["EVAL", JOB, "2", &id, &wait, &stem].map(|word| word.as_bytes().to_vec()))
+    };
+    let jobs = Vec::from_iter((0..320).map(job));
+    until("each queue has a rule", || {
+        assert!(client.pipeline(&jobs).iter().all(|reply| *reply == Reply::Integer(1)));
+        let rules = rules(client);
+        (0..8).all(|n| rules.iter().any(|rule| rule.starts_with(&format!("jobs:q{n}:")))).then_some(())
+    });
+}
+
 #[test]
 fn wrong_orders_change_nothing() {
     let node = two_cores(&[]);

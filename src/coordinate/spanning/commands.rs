@@ -33,9 +33,9 @@ use gridkv_net::request::{CallEnd, Gathering, MOST_SPANNING_KEYS, RemoteAnswer, 
 use gridkv_net::resp::Writer;
 
 use super::checks::{GrantedLock, LookAhead};
-use super::lines::uses_of;
+use super::lines::{TurnInLines, uses_of};
 use super::ticket::SpanningTicket;
-use super::{LATE, REPLY_LOST, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
+use super::{LATE, LineKeys, REPLY_LOST, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
 use crate::cluster::requests::{ShareAnswer, ShareKind, level_of};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
@@ -136,7 +136,9 @@ impl<'a> ShardCommands<'a> {
 pub(super) struct CommandShares<'a> {
     core: &'a CoreRc,
     places: TxnPlaces<'a>,
-    works: &'a [PlacedWork],
+    works: &'a [&'a PlacedWork],
+    /// Whether a further work could follow them.
+    is_open: bool,
     /// For each work, one for each of its steps.
     sources: Vec<Vec<ReplySource<'a>>>,
     shards: BTreeMap<ShardId, ShardCommands<'a>>,
@@ -161,13 +163,14 @@ pub(super) struct CommandShares<'a> {
 
 impl<'a> CommandShares<'a> {
     /// As many works as can run together. `None` if the first needs the values of several shards.
-    pub(super) fn of(places: TxnPlaces<'a>, works: &'a [PlacedWork]) -> Option<CommandShares<'a>> {
+    pub(super) fn of(places: TxnPlaces<'a>, works: &'a [&'a PlacedWork]) -> Option<CommandShares<'a>> {
         let core = places.core();
         let (sources, shards, locks_anchor, clock, promised, refusal, replies, seen, memory) = Default::default();
         let mut all = CommandShares {
             core,
             places,
             works,
+            is_open: true,
             sources,
             shards,
             anchor: ShardId(0),
@@ -183,12 +186,11 @@ impl<'a> CommandShares<'a> {
             seen,
             memory,
         };
-        let mut is_open = true;
         for (nth, placed) in works.iter().enumerate() {
             let only_read = std::mem::replace(&mut all.only_reads, true);
             // Reads need no locks, so they do not join writes.
-            match all.add_work(placed).filter(|_| nth == 0 || is_open && only_read == all.only_reads) {
-                Some(may_go_on) => is_open = may_go_on,
+            match all.add_work(placed).filter(|_| nth == 0 || all.is_open && only_read == all.only_reads) {
+                Some(may_go_on) => all.is_open = may_go_on,
                 None => return works.get(..nth).filter(|_| nth > 0).and_then(|works| CommandShares::of(places, works)),
             }
         }
@@ -280,10 +282,20 @@ impl<'a> CommandShares<'a> {
         Some(ReplySource::Shards(spec, args.to_vec(), shards, Some(split.gathering(merge))))
     }
 
+    pub(super) fn may_be_followed(&self, works: usize) -> bool {
+        self.is_open && !self.only_reads && self.works.len() == works
+    }
+
+    pub(super) fn line_keys(&self) -> LineKeys {
+        let (keyspace, locked) = (self.core.topology.owners.keyspace(), self.shards.iter());
+        let locked = locked.filter(|(shard, _)| **shard != self.anchor).flat_map(|(_, shard)| shard.named_keys());
+        (locked.map(|key| keyspace.locate(key)).collect(), self.shards.keys().copied().collect())
+    }
+
     /// Returns the results of the first works, at least one.
-    pub(super) async fn run(self) -> WorkResults {
+    pub(super) async fn run(self, turn: Option<TurnInLines>) -> WorkResults {
         let (places, works) = (self.places, self.works);
-        match self.run_all().await {
+        match self.run_all(turn).await {
             Ok(results) => {
                 works.iter().for_each(|placed| note_use(places.core(), placed, &mut std::iter::empty()));
                 results.into_iter().map(Ok).collect()
@@ -294,15 +306,15 @@ impl<'a> CommandShares<'a> {
             }
             // Nothing was done, and that may not be the fault of the first work.
             Err(_) if works.len() > 1 => {
-                Box::pin(CommandShares::of(places, &works[..1]).expect("it is among the others").run()).await
+                Box::pin(CommandShares::of(places, &works[..1]).expect("it is among the others").run(None)).await
             }
             Err(result) => vec![result],
         }
     }
 
     /// Fails with the result of the first work, if there is no reply for each.
-    async fn run_all(mut self) -> Result<Vec<WorkResult>, Result<WorkResult, WorkHalt>> {
-        let (core, placed) = (self.core, &self.works[0]);
+    async fn run_all(mut self, turn: Option<TurnInLines>) -> Result<Vec<WorkResult>, Result<WorkResult, WorkHalt>> {
+        let (core, placed) = (self.core, self.works[0]);
         let bytes: usize = self.works.iter().map(|placed| placed.work.packed.len()).sum();
         let keys: usize = self.shards.values().map(|shard| shard.keys.len() + shard.watched.len()).sum();
         let is_alone = self.places.is_alone();
@@ -317,7 +329,7 @@ impl<'a> CommandShares<'a> {
         if is_alone || !self.only_reads || !read_without_locks(&mut self, Planted::default()).await.map_err(Err)? {
             // The step of its commit would have the anchor's commands twice.
             self.locks_anchor[0] = self.is_prepared && !is_alone && bytes > MOST_SHARED / 4;
-            self.replies = self.commit().await?;
+            self.replies = self.commit(turn).await?;
             self.ticket.on_replies(&mut self.replies);
             self.add_foreseen();
         }
@@ -343,13 +355,14 @@ impl<'a> CommandShares<'a> {
     }
 
     /// Runs the transaction, and returns the replies of its shares.
-    async fn commit(&mut self) -> Result<BTreeMap<ShardId, Vec<u8>>, Result<WorkResult, WorkHalt>> {
-        let (placed, keyspace) = (&self.works[0], self.core.topology.owners.keyspace());
+    async fn commit(
+        &mut self,
+        mut taken: Option<TurnInLines>,
+    ) -> Result<BTreeMap<ShardId, Vec<u8>>, Result<WorkResult, WorkHalt>> {
+        let placed = self.works[0];
         loop {
-            let locked = self.shards.iter().filter(|(shard, _)| **shard != self.anchor);
-            let locked = locked.flat_map(|(_, shard)| shard.named_keys()).map(|key| keyspace.locate(key)).collect();
-            let shards = self.shards.keys().copied().collect();
-            match (self.places.transact(placed, (locked, shards), self).await, self.refusal.take()) {
+            let turn = self.places.turn(taken.take(), || self.line_keys()).await;
+            match (self.places.transact(placed, turn, self).await, self.refusal.take()) {
                 ((TxnEnd::Committed(replies), _), _) => return Ok(replies),
                 ((TxnEnd::Over, _), Some(why)) => return Err(Err(WorkHalt::Error(refusal(placed, &why)))),
                 ((TxnEnd::Refused(reply), _), _)
@@ -549,7 +562,7 @@ impl TxnReads for CommandShares<'_> {
         let request = |packed| ShareRequest::Collect { packed, protocol, is_limited }.to_bytes();
         let requests = shards.iter().map(|shard| (*shard, request(&self.shards[shard].packed))).collect();
         shards.iter().for_each(|shard| drop((self.replies.remove(shard), self.memory.remove(shard))));
-        let host = ShardHost::of(self.core, &self.works[0]);
+        let host = ShardHost::of(self.core, self.works[0]);
         let host = if age == ReadAge::MayBeOld { host.at(Level::One) } else { host };
         let keyspace = self.core.topology.owners.keyspace();
         for (shard, reply) in shards.iter().zip(host.request(ShareKind::Read, requests).await) {

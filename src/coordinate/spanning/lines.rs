@@ -7,10 +7,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::task::{Poll, Waker};
+use std::time::Instant;
 
 use gridkv_cluster::spanning::OverdueTxn;
 use gridkv_engine::hash::{KeyHash, NumberMap, ShardId};
 
+use super::sharing::OpenRound;
 use crate::clock::{random_seed, unix_us};
 
 thread_local! {
@@ -55,6 +57,21 @@ struct Turn {
     /// `None` once it is over; until then, who waits for that.
     waiting: RefCell<Option<Vec<Waker>>>,
     is_in_vain: Cell<bool>,
+    open: RefCell<Option<OpenRound>>,
+}
+
+/// Offers a guest to the last transaction in the line of each key, until one takes it.
+pub(super) fn find_host<T>(keys: &[KeyHash], mut offer: impl FnMut(&mut OpenRound) -> Option<T>) -> Option<T> {
+    OF_CORE.with_borrow(|core| keys.iter().find_map(|key| offer(core.last.get(key)?.open.borrow_mut().as_mut()?)))
+}
+
+/// A place whose turn has come.
+pub(super) struct TurnInLines {
+    pub(super) place: PlaceInLines,
+    /// When it began to wait.
+    pub(super) began: Instant,
+    /// Whether one ahead of it has waited in vain.
+    pub(super) is_stuck: bool,
 }
 
 /// A transaction's place in the lines of its keys, until it is dropped.
@@ -66,10 +83,10 @@ pub(super) struct PlaceInLines {
 
 impl PlaceInLines {
     /// Waits until all earlier transactions with one of these keys have ended. It joins all lines at once, so no two
-    /// wait for each other. Also returns whether one of them has waited in vain.
-    pub(super) async fn take(keys: Vec<KeyHash>, shards: Vec<ShardId>) -> (PlaceInLines, bool) {
-        let turn = Rc::new(Turn { waiting: RefCell::new(Some(Vec::new())), is_in_vain: Cell::new(false) });
-        let (place, mut is_stuck) = (PlaceInLines { turn, keys, shards }, false);
+    /// wait for each other. Meanwhile it may be `open` for guests.
+    pub(super) async fn take(keys: Vec<KeyHash>, shards: Vec<ShardId>, open: Option<OpenRound>) -> TurnInLines {
+        let turn = Rc::new(Turn { waiting: Some(Vec::new()).into(), is_in_vain: false.into(), open: open.into() });
+        let (place, began, mut is_stuck) = (PlaceInLines { turn, keys, shards }, Instant::now(), false);
         let mut ahead: Vec<Rc<Turn>> = OF_CORE.with_borrow_mut(|core| {
             place.shards.iter().for_each(|shard| *core.uses.entry(*shard).or_default() += 1);
             place.keys.iter().filter_map(|key| core.last.insert(*key, place.turn.clone())).collect()
@@ -86,7 +103,12 @@ impl PlaceInLines {
             Poll::Ready(())
         })
         .await;
-        (place, is_stuck)
+        TurnInLines { place, began, is_stuck }
+    }
+
+    /// Takes no further guests.
+    pub(super) fn close(&self) -> Option<OpenRound> {
+        self.turn.open.take()
     }
 
     /// Tells those behind it that this transaction has not got its keys.
@@ -139,11 +161,11 @@ mod tests {
 
     use super::*;
 
-    type Waiting = Pin<Box<dyn Future<Output = (PlaceInLines, bool)>>>;
+    type Waiting = Pin<Box<dyn Future<Output = TurnInLines>>>;
 
     fn look(waiting: &mut Waiting) -> Option<(PlaceInLines, bool)> {
-        if let Poll::Ready(place) = waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Some(place)
+        if let Poll::Ready(turn) = waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Some((turn.place, turn.is_stuck))
         } else {
             None
         }
@@ -152,7 +174,7 @@ mod tests {
     #[test]
     fn a_transaction_waits_for_all_earlier_ones_with_its_keys_and_for_no_other() {
         let join = |keys: &[u64]| -> Waiting {
-            Box::pin(PlaceInLines::take(keys.iter().copied().map(KeyHash).collect(), vec![ShardId(1)]))
+            Box::pin(PlaceInLines::take(keys.iter().copied().map(KeyHash).collect(), vec![ShardId(1)], None))
         };
         let [mut first, mut second, mut both, mut other] = [join(&[1]), join(&[2]), join(&[2, 1, 1]), join(&[3])];
         let (first, second) = (look(&mut first).unwrap(), look(&mut second).unwrap());

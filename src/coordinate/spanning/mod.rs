@@ -10,7 +10,7 @@
 //! | a change of the rules of `together` | the keys that move | `layout` |
 //!
 //! `host` carries steps and reads to the logs of shards, and `cores` to the cores themselves. `lines` lets this core's
-//! transactions take turns at a key. `checks` says what is asked with a lock.
+//! transactions take turns at a key, and `sharing` lets them share one. `checks` says what is asked with a lock.
 //! `loans` fetches keys, and `guesses` names those that a script will probably use next. `ticket` gets the turn of
 //! messages.
 //!
@@ -25,6 +25,7 @@ mod host;
 pub(crate) mod layout;
 mod lines;
 mod loans;
+mod sharing;
 mod ticket;
 mod values;
 
@@ -49,9 +50,11 @@ use crate::data::CoreState;
 use crate::data::atomic::{CORE_LOST, WorkHalt, WorkResult, in_database};
 use crate::data::moved::MOVED;
 use crate::data::share::CheckReply;
+use commands::CommandShares;
 use cores::CoreTransaction;
 use gridkv_engine::reply::Reply;
-use lines::PlaceInLines;
+use lines::{PlaceInLines, TurnInLines};
+use values::LentWork;
 
 /// A transaction may wait and try again for so many times as long as a plain request may take.
 const TIMEOUTS: u64 = 2;
@@ -67,6 +70,9 @@ const LATE: &str = "TRYAGAIN other transactions have kept the keys of this one l
     shards is changing its primary; nothing was done";
 
 type WorkResults = Vec<Result<WorkResult, WorkHalt>>;
+
+/// The keys in whose lines a transaction waits, and the shards that it uses.
+type LineKeys = (Vec<KeyHash>, Vec<ShardId>);
 
 /// Who takes part in a transaction.
 #[derive(Clone, Copy)]
@@ -103,17 +109,21 @@ impl<'a> TxnPlaces<'a> {
         (0..keyspace.shards.get()).map(|shard| self.of(keyspace.first_hash(ShardId(shard)))).collect()
     }
 
+    /// Waits for the turn of a transaction, unless it has that.
+    async fn turn(self, taken: Option<TurnInLines>, keys: impl FnOnce() -> LineKeys) -> TurnInLines {
+        if let Some(turn) = taken {
+            return turn;
+        }
+        let (keys, shards) = keys();
+        PlaceInLines::take(keys, if self.is_alone() { Vec::new() } else { shards }, None).await
+    }
+
     /// As [`transact`].
-    async fn transact(
-        self,
-        placed: &PlacedWork,
-        (locked, shards): (Vec<KeyHash>, Vec<ShardId>),
-        work: &mut impl TxnWork,
-    ) -> (TxnEnd, String) {
+    async fn transact(self, placed: &PlacedWork, turn: TurnInLines, work: &mut impl TxnWork) -> (TxnEnd, String) {
         match self {
-            TxnPlaces::Shards(core) => transact(core, ShardHost::of(core, placed), (locked, shards), work).await,
+            TxnPlaces::Shards(core) => transact_in_turn(core, ShardHost::of(core, placed), turn, work).await,
             TxnPlaces::Cores(cores) => {
-                let _place = PlaceInLines::take(locked, Vec::new()).await;
+                let _turn = turn;
                 match (TxnCoordinator::new(cores, 1, Planted::default()).run(work).await, cores.take_error()) {
                     (TxnEnd::Unknown, Some(why)) => (TxnEnd::Unknown, format!("{PART_FAILED}{why}")),
                     (TxnEnd::Unknown, None) => (TxnEnd::Unknown, CORE_LOST.into()),
@@ -124,14 +134,51 @@ impl<'a> TxnPlaces<'a> {
     }
 }
 
+/// Works that run as one transaction, by what travels.
+#[expect(clippy::large_enum_variant, reason = "one lives in the future of each transaction")]
+enum SpanningWork<'a> {
+    Commands(CommandShares<'a>),
+    Values(LentWork<'a>),
+}
+
+impl<'a> SpanningWork<'a> {
+    fn of(places: TxnPlaces<'a>, works: &'a [&'a PlacedWork]) -> SpanningWork<'a> {
+        CommandShares::of(places, works)
+            .map_or_else(|| SpanningWork::Values(LentWork::new(places, works)), SpanningWork::Commands)
+    }
+
+    /// Whether it takes locks, and may run so many works and further ones behind them.
+    fn may_be_followed(&self, works: usize) -> bool {
+        match self {
+            SpanningWork::Commands(shares) => shares.may_be_followed(works),
+            SpanningWork::Values(work) => work.may_be_followed(),
+        }
+    }
+
+    fn line_keys(&self) -> LineKeys {
+        match self {
+            SpanningWork::Commands(shares) => shares.line_keys(),
+            SpanningWork::Values(work) => work.line_keys(),
+        }
+    }
+
+    /// Returns the results of the first works, at least one.
+    async fn run(self, turn: Option<TurnInLines>) -> WorkResults {
+        match self {
+            SpanningWork::Commands(shares) => shares.run(turn).await,
+            SpanningWork::Values(work) => work.run_all(turn).await,
+        }
+    }
+}
+
 /// Runs the first works of a round, at least one, as one transaction. The node `is_alone`, or its cluster spans.
 pub(super) async fn run(core: &CoreRc, round: &WorkRound, is_alone: bool) -> RoundResults {
     let began = Instant::now();
-    let cores = is_alone.then(|| CoreTransaction::new(core, &round[0]));
-    let places = cores.as_ref().map_or(TxnPlaces::Shards(core), TxnPlaces::Cores);
-    let results = match commands::CommandShares::of(places, round) {
-        Some(shares) => shares.run().await,
-        None => values::run(places, round).await,
+    let results = if is_alone {
+        let (cores, works) = (CoreTransaction::new(core, &round[0]), Vec::from_iter(round.iter()));
+        SpanningWork::of(TxnPlaces::Cores(&cores), &works).run(None).await
+    } else {
+        sharing::run(core, round).await
     };
     let took = began.elapsed() / results.len() as u32;
     results.into_iter().map(|result| (result, took)).collect()
@@ -161,11 +208,19 @@ fn note_use(core: &CoreRc, placed: &PlacedWork, undeclared: &mut dyn Iterator<It
 async fn transact(
     core: &CoreRc,
     host: ShardHost<'_>,
-    (locked, shards): (Vec<KeyHash>, Vec<ShardId>),
+    (locked, shards): LineKeys,
     work: &mut impl TxnWork,
 ) -> (TxnEnd, String) {
-    let (began, timeout) = (Instant::now(), core.replicated_log().map_or(0, |log| log.limits().timeout_ms));
-    let (place, is_stuck) = PlaceInLines::take(locked, shards).await;
+    transact_in_turn(core, host, PlaceInLines::take(locked, shards, None).await, work).await
+}
+
+async fn transact_in_turn(
+    core: &CoreRc,
+    host: ShardHost<'_>,
+    TurnInLines { place, began, is_stuck }: TurnInLines,
+    work: &mut impl TxnWork,
+) -> (TxnEnd, String) {
+    let timeout = core.replicated_log().map_or(0, |log| log.limits().timeout_ms);
     // The time in a line that moves does not count, so nobody starves. Behind a stuck lock each waits only once.
     let left = (TIMEOUTS * timeout).saturating_sub(if is_stuck { began.elapsed().as_millis() as u64 } else { 0 });
     let mut coordinator = TxnCoordinator::new(host, left, Planted::default());

@@ -32,8 +32,9 @@ use gridkv_net::request::packed::{Packer, Transaction, Watched};
 
 use super::checks::{FullPlace, GrantedLock, LookAhead};
 use super::guesses::{elements_of, next_names};
+use super::lines::TurnInLines;
 use super::ticket::SpanningTicket;
-use super::{LATE, TxnPlaces, WorkResults, loans, note_use, refusal, without_commit};
+use super::{LATE, LineKeys, TxnPlaces, WorkResults, loans, note_use, refusal, without_commit};
 use crate::clock::{random_seed, unix_us};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
@@ -61,53 +62,16 @@ const FIRST_GUESSES: usize = 32;
 const MORE_GUESSES: usize = 8;
 const MOST_EXAMPLES: usize = 4;
 
-/// Most undeclared keys in a sample for learning.
-const MOST_SAMPLED: usize = 16;
-
 const TOO_MANY_RUNS: &str = "ERR this script runs again for each key that it has not declared, and those runs have \
     used up script-time-limit; nothing was done: pass its keys in KEYS, or keep them in one shard with a hash tag";
 const WRONG_CLOCK: &str = "CLOCK the clock of this node is too far from those of the others, so it runs no work over \
     several shards; nothing was done: use another node, and correct its clock (NTP)";
 
-/// Runs the first works of a round, at least one.
-pub(super) async fn run(places: TxnPlaces<'_>, round: &[PlacedWork]) -> WorkResults {
-    match places {
-        TxnPlaces::Shards(core) if core.replicated_log().is_some_and(|log| log.view().quarantined) => {
-            return vec![Err(WorkHalt::Error(refusal(&round[0], WRONG_CLOCK)))];
-        }
-        TxnPlaces::Shards(_) => {}
-        TxnPlaces::Cores(cores) => cores.will_read(),
-    }
-    let mut work = LentWork::new(places, round);
-    let hashes = work.keys.iter().map(|key| work.keyspace.locate(key)).collect();
-    match places.transact(&round[0], (hashes, Vec::new()), &mut work).await {
-        (end @ (TxnEnd::Committed(_) | TxnEnd::Over), _) => {
-            if let TxnEnd::Committed(mut replies) = end {
-                work.ticket.on_replies(&mut replies);
-                work.ticket.give_to(work.results.last_mut().and_then(|result| result.as_mut().ok()));
-            }
-            for (placed, _) in round.iter().zip(&work.results).filter(|(_, result)| result.is_ok()) {
-                // Which script of a round has used them is not known.
-                let undeclared =
-                    work.lent.names().filter(|key| !placed.work.sources.is_empty() && !work.keys.contains(*key));
-                note_use(places.core(), placed, &mut undeclared.take(MOST_SAMPLED));
-            }
-            work.results
-        }
-        // Each has waited as long as it may.
-        (TxnEnd::Late, _) => round.iter().map(|_| Err(WorkHalt::Error(LATE.into()))).collect(),
-        end @ (TxnEnd::Unknown | TxnEnd::Incomplete(_), _) => {
-            let text = without_commit(&round[0], end).map_or_else(WorkHalt::into_text, |_| String::new());
-            work.results.iter().map(|_| Err(WorkHalt::Error(text.clone()))).collect()
-        }
-        end => vec![without_commit(&round[0], end)],
-    }
-}
-
-struct LentWork<'a> {
+/// Works that run on lent keys.
+pub(super) struct LentWork<'a> {
     core: &'a CoreRc,
     places: TxnPlaces<'a>,
-    round: &'a [PlacedWork],
+    round: &'a [&'a PlacedWork],
     keyspace: Keyspace,
     /// The inner keys that it is known to use, and the listings.
     keys: BTreeSet<Vec<u8>>,
@@ -137,7 +101,7 @@ struct LentWork<'a> {
 }
 
 impl<'a> LentWork<'a> {
-    fn new(places: TxnPlaces<'a>, round: &'a [PlacedWork]) -> LentWork<'a> {
+    pub(super) fn new(places: TxnPlaces<'a>, round: &'a [&'a PlacedWork]) -> LentWork<'a> {
         let core = places.core();
         let (owners, mut keys, mut bare) = (&core.topology.owners, BTreeSet::new(), BTreeSet::new());
         let rules = core.state.borrow().store.together().clone();
@@ -180,6 +144,57 @@ impl<'a> LentWork<'a> {
             ticket: SpanningTicket::new(places),
             memory,
             results,
+        }
+    }
+
+    /// Only the first work of a transaction may watch keys, and all fail with it.
+    pub(super) fn may_be_followed(&self) -> bool {
+        Transaction::read(&self.round[0].work.packed).is_ok_and(|steps| steps.watched().next().is_none())
+    }
+
+    pub(super) fn line_keys(&self) -> LineKeys {
+        (self.keys.iter().map(|key| self.keyspace.locate(key)).collect(), Vec::new())
+    }
+
+    /// Returns the results of the first works, at least one.
+    pub(super) async fn run_all(mut self, turn: Option<TurnInLines>) -> WorkResults {
+        let (places, round) = (self.places, self.round);
+        match places {
+            TxnPlaces::Shards(core) if core.replicated_log().is_some_and(|log| log.view().quarantined) => {
+                return vec![Err(WorkHalt::Error(refusal(round[0], WRONG_CLOCK)))];
+            }
+            TxnPlaces::Shards(_) => {}
+            TxnPlaces::Cores(cores) => cores.will_read(),
+        }
+        let turn = places.turn(turn, || self.line_keys()).await;
+        match places.transact(round[0], turn, &mut self).await {
+            (end @ (TxnEnd::Committed(_) | TxnEnd::Over), _) => {
+                if let TxnEnd::Committed(mut replies) = end {
+                    self.ticket.on_replies(&mut replies);
+                    self.ticket.give_to(self.results.last_mut().and_then(|result| result.as_mut().ok()));
+                }
+                for (nth, placed) in round.iter().enumerate().take(self.results.iter().flatten().count()) {
+                    let is_script = !placed.work.sources.is_empty();
+                    note_use(
+                        places.core(),
+                        placed,
+                        &mut self.lent.used_by(nth, self.keyspace).take_while(|_| is_script),
+                    );
+                }
+                self.results
+            }
+            // Each has waited as long as it may.
+            (TxnEnd::Late, _) => round.iter().map(|_| Err(WorkHalt::Error(LATE.into()))).collect(),
+            end @ (TxnEnd::Unknown | TxnEnd::Incomplete(_), _) => {
+                let text = without_commit(round[0], end).map_or_else(WorkHalt::into_text, |_| String::new());
+                self.results.iter().map(|_| Err(WorkHalt::Error(text.clone()))).collect()
+            }
+            // The shard that cannot take part may be one that only a later work needs.
+            (TxnEnd::Unreachable | TxnEnd::NoRoom(_) | TxnEnd::TooLarge, _) if self.round.len() > 1 => {
+                drop(self);
+                Box::pin(LentWork::new(places, &round[..1]).run_all(None)).await
+            }
+            end => vec![without_commit(round[0], end)],
         }
     }
 
@@ -232,12 +247,12 @@ impl<'a> LentWork<'a> {
                 cores
                     .lend(keys.collect(), listings)
                     .await
-                    .map_err(|why| WorkHalt::Error(refusal(&self.round[0], &why)))?
+                    .map_err(|why| WorkHalt::Error(refusal(self.round[0], &why)))?
             }
             TxnPlaces::Shards(core) => {
                 let is_new = |keys: &[&[u8]]| !keys.iter().any(|key| self.lent.distant.has(key));
                 let may_stay = |keys: &[&[u8]]| self.is_prepared && self.listings.is_empty() && is_new(keys);
-                loans::of_shards((core, &self.round[0]), (asked, listings), may_stay).await?
+                loans::of_shards((core, self.round[0]), (asked, listings), may_stay).await?
             }
         };
         // The scratch store has a second copy.
@@ -251,7 +266,7 @@ impl<'a> LentWork<'a> {
 
     /// Runs the works until they end, or miss keys or listings. Returns as [`LentWork::run_once`].
     async fn run_on_lent(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
-        let (placed, limit) = (&self.round[0], self.core.state.borrow().settings.script_time());
+        let (placed, limit) = (self.round[0], self.core.state.borrow().settings.script_time());
         loop {
             let (results, changed, took) = self.run_once().await?;
             (self.runs, self.spent) = (self.runs + 1, self.spent + took);
@@ -318,7 +333,7 @@ impl<'a> LentWork<'a> {
             || budget.grant(&mut self.memory, need, Urgency::Next)
         {
             true => Ok(()),
-            false => Err(WorkHalt::Error(refusal(&self.round[0], &budget.refusal(&self.memory, need)))),
+            false => Err(WorkHalt::Error(refusal(self.round[0], &budget.refusal(&self.memory, need)))),
         }
     }
 
@@ -406,7 +421,7 @@ impl<'a> LentWork<'a> {
         &mut self,
         mut changed: Vec<LentEntry>,
     ) -> Result<BTreeMap<ShardId, ShardShare<'static>>, WorkHalt> {
-        let (placed, flushed) = (&self.round[0], self.lent.flushed);
+        let (placed, flushed) = (self.round[0], self.lent.flushed);
         // Which work of a round has made a key grow is not known.
         let may_finish = self.lent.may_finish && self.results.len() == 1;
         // Its shards delete key by key, each in one record.

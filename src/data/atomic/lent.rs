@@ -15,6 +15,7 @@ use std::time::Instant;
 use gridkv_engine::Millis;
 use gridkv_engine::command::{PatternKey, PatternValueSink, Spec};
 use gridkv_engine::database::Database;
+use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::store::{KeyLoan, LentEntry, Store};
 use gridkv_net::request::packed::Transaction;
@@ -38,6 +39,8 @@ const MOST_LISTINGS: usize = 32;
 /// Most replies that a run keeps, and most bytes of each.
 const MOST_LISTS: usize = 4;
 const LONGEST_LIST: usize = 2 << 20;
+/// Most keys of one work that are noted for learning.
+const MOST_NOTED: usize = 24;
 
 /// Whether a command does the same whatever the values of its keys are, and leaves none of them half replaced.
 pub(crate) fn is_blind(spec: &Spec, args: &[&[u8]]) -> bool {
@@ -82,6 +85,8 @@ pub(crate) struct LentKeys {
     /// Whether a run keeps some replies with several elements that its scripts have got; and those.
     pub(crate) keeps_lists: bool,
     pub(crate) lists: Vec<Vec<u8>>,
+    /// The first keys that the works of the last run have used, each with the number of its work.
+    used: Vec<(usize, KeyHash)>,
 }
 
 /// A scratch store with lent keys, before their run.
@@ -161,6 +166,12 @@ impl LentKeys {
         self.entries.keys().chain(self.distant.names())
     }
 
+    /// Some of those that one work of the last run has used.
+    pub(crate) fn used_by(&self, work: usize, keyspace: Keyspace) -> impl Iterator<Item = &Vec<u8>> {
+        let its = &self.used[self.used.partition_point(|it| it.0 < work)..self.used.partition_point(|it| it.0 <= work)];
+        self.names().filter(move |key| its.contains(&(work, keyspace.locate(key)))).take(its.len())
+    }
+
     /// Whether an inner key is among those.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
         self.entries.contains_key(key) || self.distant.has(key)
@@ -206,19 +217,30 @@ impl LentKeys {
         lender: &mut KeyLender<'_>,
     ) -> (Vec<Result<WorkResult, WorkHalt>>, Vec<LentEntry>) {
         (self.missing, self.unlisted, self.flushed, self.may_finish, self.lists) = Default::default();
+        self.used.clear();
         self.distant.begin_run();
         let works = works.take(self.most_works.unwrap_or(usize::MAX));
         let (budget, began, mut results) = (state.mesh.budget().clone(), Instant::now(), Vec::new());
         let CoreState { store: own, locks, cold, metrics, logs, settings, messages, now: wall, .. } = state;
         let lend = &mut |key: &[u8]| lender(LockPlace { store: own, locks, cold, now: *wall }, key);
-        let (doomed_uses, scripts, has_scanned, has_drawn) = Default::default();
+        let (work, doomed_uses, scripts, has_scanned, has_drawn) = Default::default();
         let counts = store.counts().map(|count| count.keys);
-        let run =
-            &mut LentRun { keys: self, loan: &mut loan, lend, counts, doomed_uses, scripts, has_scanned, has_drawn };
+        let run = &mut LentRun {
+            keys: self,
+            loan: &mut loan,
+            lend,
+            counts,
+            work,
+            doomed_uses,
+            scripts,
+            has_scanned,
+            has_drawn,
+        };
         for (work, answers) in works {
             if !results.is_empty() && !is_prepared(&mut store, work, now) {
                 break;
             }
+            run.work = results.len();
             let (sender, accounts) = (CallSender::APPLICATION, CoreAccounts { metrics, logs, settings });
             let part = work.part(Runner { store: &mut store, role: StoreRole::Lent, now, sender, accounts }, &budget);
             let result = super::run(WorkReach::new(work, part, KeySpan::Lent(run), messages, answers));
@@ -246,6 +268,8 @@ pub(crate) struct LentRun<'a> {
     lend: &'a mut dyn FnMut(&[u8]) -> Option<LentEntry>,
     /// For each database, how many of its owners' keys the scratch store has got.
     counts: [u64; Database::COUNT],
+    /// The number of the work that runs.
+    work: usize,
     doomed_uses: usize,
     scripts: u64,
     pub(super) has_scanned: bool,
@@ -273,7 +297,11 @@ impl LentRun<'_> {
 
     /// The work uses an inner key.
     pub(super) fn on_use(&mut self, scratch: &mut Store, key: &[u8]) -> Result<(), WorkHalt> {
-        let database = Database::of(key).0;
+        let (database, noted) = (Database::of(key).0, (self.work, scratch.locate(key)));
+        let its = &self.used[self.used.partition_point(|it| it.0 < noted.0)..];
+        if its.len() < MOST_NOTED && !its.contains(&noted) {
+            self.used.push(noted);
+        }
         if !self.entries.contains_key(key) && !self.has_flushed(database) && !self.missing.contains(key) {
             // The names that a doomed run finds may be nonsense. A bare key may have been changed.
             match (!self.is_doomed() && !self.bare.contains(key)).then(|| (self.lend)(key)).flatten() {
