@@ -5,8 +5,10 @@
 //! ```
 //!
 //! The first that has to wait is the *host*. Later ones are its *guests* until its turn comes. Then their works run in
-//! the order of their arrival, each as one step, like those of a pipeline. A guest that the transaction has not run,
-//! for whatever reason, gets a turn of its own. So nobody starves, and nobody gets the refusal of another one's work.
+//! the order of their arrival, each as one step, like those of a pipeline.
+//!
+//! A transaction may end after some of its works, and one that is refused runs only the first. The other guests then
+//! wait again, in groups no larger than what has run. So nobody starves, and nobody gets the refusal of another's work.
 //!
 //! Not here: the lines themselves (`lines`), and where a transaction of several works ends (`commands`, `values`).
 
@@ -48,8 +50,15 @@ impl RoundTerms {
     }
 }
 
-/// A guest's works, and where the results of the first ones go.
-type RoundGuest = (WorkRound, oneshot::Sender<WorkResults>);
+type RoundGuest = (WorkRound, oneshot::Sender<GuestNews>);
+
+/// What a guest hears from its host.
+enum GuestNews {
+    /// Its first works have run, at least one.
+    Ran(WorkResults),
+    /// None has. It is the host of these from now on.
+    Hosts(Vec<RoundGuest>),
+}
 
 /// A host that still takes guests.
 pub(super) struct OpenRound {
@@ -59,7 +68,7 @@ pub(super) struct OpenRound {
 }
 
 impl OpenRound {
-    fn admit(&mut self, terms: RoundTerms, round: &WorkRound) -> Option<oneshot::Receiver<WorkResults>> {
+    fn admit(&mut self, terms: RoundTerms, round: &WorkRound) -> Option<oneshot::Receiver<GuestNews>> {
         if terms != self.terms || self.works + round.len() > MOST_WORKS {
             return None;
         }
@@ -77,25 +86,38 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
     let terms = RoundTerms::of(round, matches!(work, SpanningWork::Values(_)));
     let Some(terms) = terms.filter(|_| work.may_be_followed(own.len())) else { return work.run(None).await };
     let (keys, shards) = work.line_keys();
-    if let Some(told) = lines::find_host(&keys, |host| host.admit(terms, round)) {
-        return match told.await {
-            Ok(results) if results.is_empty() => work.run(None).await,
-            Ok(results) => results,
-            Err(_) => own.iter().map(|_| Err(WorkHalt::Error(CORE_LOST.into()))).collect(),
-        };
-    }
-    let open = OpenRound { terms, works: own.len(), guests: Vec::new() };
-    let turn = PlaceInLines::take(keys, shards, Some(open)).await;
-    let guests = turn.place.close().map_or_else(Vec::new, |open| open.guests);
+    let (turn, guests) = match lines::find_host(&keys, |host| host.admit(terms, round)) {
+        Some(told) => match told.await {
+            Ok(GuestNews::Ran(results)) => return results,
+            Ok(GuestNews::Hosts(guests)) => (PlaceInLines::take(keys, shards, None).await, guests),
+            Err(_) => return own.iter().map(|_| Err(WorkHalt::Error(CORE_LOST.into()))).collect(),
+        },
+        None => {
+            let open = OpenRound { terms, works: own.len(), guests: Vec::new() };
+            let turn = PlaceInLines::take(keys, shards, Some(open)).await;
+            let guests = turn.place.close().map_or_else(Vec::new, |open| open.guests);
+            (turn, guests)
+        }
+    };
     if guests.is_empty() {
         return work.run(Some(turn)).await;
     }
     let all = Vec::from_iter(round.iter().chain(guests.iter().flat_map(|(round, _)| round.iter())));
-    let mut results = Box::pin(SpanningWork::of(places, &all).run(Some(turn))).await.into_iter();
-    let of_host = results.by_ref().take(own.len()).collect();
-    for (round, tell) in guests {
-        // Its task ends only with the core.
-        let _ = tell.send(results.by_ref().take(round.len()).collect());
+    let mut results = Box::pin(SpanningWork::of(places, &all).run(Some(turn))).await;
+    let of_guests = results.split_off(own.len().min(results.len()));
+    tell_guests(guests, of_guests);
+    results
+}
+
+/// Hands out the results of the guests' first works. Their tasks end only with the core.
+fn tell_guests(guests: Vec<RoundGuest>, results: WorkResults) {
+    let (mut guests, mut results, mut served) = (guests.into_iter(), results.into_iter(), 0);
+    while let Some((round, tell)) = guests.next() {
+        let _ = tell.send(if results.as_slice().is_empty() {
+            GuestNews::Hosts(guests.by_ref().take(served).collect())
+        } else {
+            served += 1;
+            GuestNews::Ran(results.by_ref().take(round.len()).collect())
+        });
     }
-    of_host
 }
