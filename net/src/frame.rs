@@ -224,6 +224,8 @@ pub struct Batch {
     groups: bool,
     /// What it holds for clients, beyond [`UNCOUNTED`].
     reserved: Reservation,
+    /// Bytes of its replies that their connections have reserved.
+    promised: usize,
     /// The rests of the replies whose number is [`HAS_REST`], in their order.
     rests: Vec<LongReply>,
 }
@@ -331,6 +333,7 @@ impl Batch {
     /// Removes the frames. Keeps the memory, unless it is larger than `keep` bytes.
     pub fn clear(&mut self, keep: usize) {
         (self.count, self.open, self.groups, self.reserved) = (0, None, false, Reservation::default());
+        self.promised = 0;
         self.rests.clear();
         if self.bytes.capacity() > keep {
             self.bytes = AlignedVec::new();
@@ -362,20 +365,26 @@ impl Batch {
         self.reserved.bytes()
     }
 
+    /// The connection of the next reply has reserved so many bytes for it, so the batch does not count them.
+    pub fn add_promised(&mut self, bytes: usize) {
+        self.promised += bytes;
+    }
+
     /// Reserves room for a reply that is made ahead of its client. Returns whether there is any.
     #[inline]
     pub fn make_room(&mut self, budget: &Arc<ClientBudget>, bytes: usize) -> bool {
         let apart: usize = self.rests.iter().filter(|rest| rest.is_encoded()).map(LongReply::held_bytes).sum();
-        let missing = (self.bytes.len() + apart + bytes).saturating_sub(self.reserved.bytes() + UNCOUNTED);
+        let missing =
+            (self.bytes.len() + apart + bytes).saturating_sub(self.reserved.bytes() + self.promised + UNCOUNTED);
         missing == 0 || budget.grant(&mut self.reserved, MemoryNeed::of(missing.max(RESERVED_AT_ONCE)), Urgency::Ahead)
     }
 
     /// Counts its frames as memory for clients, if they are many. Returns whether the count has grown.
     #[inline]
     pub fn count_in(&mut self, budget: &Arc<ClientBudget>) -> bool {
-        let has_grown = self.bytes.len() > self.reserved.bytes() + RESERVED_AT_ONCE;
+        let has_grown = self.bytes.len() > self.reserved.bytes() + self.promised + RESERVED_AT_ONCE;
         if has_grown {
-            budget.count(&mut self.reserved, self.bytes.len());
+            budget.count(&mut self.reserved, self.bytes.len() - self.promised);
         }
         has_grown
     }
@@ -550,6 +559,7 @@ impl Batch {
         self.count += other.count;
         self.groups |= other.groups;
         self.reserved.add_copy_of(&other.reserved);
+        self.promised += other.promised;
         self.open = None;
     }
 

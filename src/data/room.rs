@@ -143,7 +143,8 @@ impl Reply for ReplyLength {
     fn verbatim(&mut self, _: &str) {}
 }
 
-/// Adds a need to `holder` for a request that cannot wait any more. `reserved` bytes of it are granted already.
+/// Adds a need to `holder` for a request that cannot wait any more. `reserved` bytes of it are granted already, and
+/// `promised` of those stay with another holder.
 ///
 /// # Errors
 /// The error for the client.
@@ -151,7 +152,7 @@ pub(crate) fn insist(
     budget: &Arc<ClientBudget>,
     holder: &mut Reservation,
     need: MemoryNeed,
-    reserved: usize,
+    (reserved, promised): (usize, usize),
 ) -> Result<(), String> {
     // Of its own: the holder may have the replies of other clients, too.
     let (mut more, missing) = (Reservation::default(), need.with(need.bytes.saturating_sub(reserved)));
@@ -159,7 +160,7 @@ pub(crate) fn insist(
         return Err(budget.refusal(&more, need));
     }
     if need.bytes > FREE_BYTES {
-        budget.count(holder, holder.bytes() + need.bytes);
+        budget.count(holder, holder.bytes() + need.bytes - promised);
     }
     Ok(())
 }

@@ -77,14 +77,21 @@ impl Serving<'_> {
         kept: Option<&mut Batch>,
         replies: &mut Batch,
     ) -> bool {
-        let reserved = if self.have_waited() { Some(waited) } else { returns::reserved_for(&frame.head) };
-        let is_behind = !self.have_waited() && self.follows_returned(&frame.head);
+        let have_waited = self.have_waited();
+        let reserved = if have_waited { Some(waited) } else { returns::reserved_for(&frame.head) };
+        let is_behind = !have_waited && self.follows_returned(&frame.head);
         let (Some(room), Some(from)) = (&mut self.room, self.from) else { return true };
         if let Some(reserved) = reserved {
+            // The connection counts its part until it has the reply. Counted twice, such replies would take the room of
+            // input that has arrived.
+            let promised = if have_waited || kept.is_some() { 0 } else { reserved.min(need.bytes) };
             let holder = kept.unwrap_or(replies).reservation();
-            let Err(text) = room::insist(room.budget, holder, need, reserved) else { return true };
-            self.refuse(frame, &text, replies);
-            return false;
+            if let Err(text) = room::insist(room.budget, holder, need, (reserved, promised)) {
+                self.refuse(frame, &text, replies);
+                return false;
+            }
+            replies.add_promised(promised);
+            return true;
         }
         let has_room = match kept {
             _ if is_behind => false,
@@ -480,6 +487,32 @@ mod tests {
             }
         }
         answers
+    }
+
+    #[test]
+    fn the_reply_to_a_request_that_comes_again_counts_only_for_its_connection() {
+        const LEN: usize = 100_000;
+        let (mut store, mut metrics, mut buffer) = (store(), CoreMetrics::default(), Vec::new());
+        let head = FrameHead { conn: 7, hash: store.locate(b"long").0, ..FrameHead::default() };
+        store.set(KeyHash(head.hash), b"long", &[b'v'; LEN], 0, NOW).unwrap();
+        let (mut requests, mut replies, mut again) = (Batch::new(), Batch::new(), Batch::new());
+        Request::Get(b"long").write(head, &mut requests);
+        let (first, need) = (requests.frames().next().unwrap().unwrap(), MemoryNeed::of_value(LEN + 16));
+        replies.push_reply(&head, ReplyStatus::Nil, 0, &returns::payload(0, &first, need));
+        let returned = returns::ReturnedRequest::read(&replies.frames().next().unwrap().unwrap()).unwrap();
+        again.push(returned.again(need.bytes).head, FrameKind::Get, &[b"long"]);
+
+        let (logs, settings) = (&mut CallLogs::new(0, 1), &settings());
+        let accounts = CoreAccounts { metrics: &mut metrics, logs, settings };
+        let (role, sender) = (StoreRole::Scratch, CallSender::APPLICATION);
+        let runner = Runner { store: &mut store, role, now: NOW, sender, accounts };
+        let (budget, returning, cold) = (&Default::default(), &mut Default::default(), &mut ColdRequests::default());
+        let room = Some(room::ReplyRoom { budget, returning, here: CoreId(0) });
+        let serving =
+            &mut Serving { runner, buffer: &mut buffer, from: Some(CoreId(1)), cold: Some(cold), room, pace: None };
+        batch(serving, &again, Mark::default(), usize::MAX, &mut replies);
+        replies.count_in(budget);
+        assert!(replies.bytes().len() > LEN && budget.used() < LEN / 2, "{}", budget.used());
     }
 
     proptest! {

@@ -77,7 +77,7 @@ impl RequestMemory {
         match promised.map(|promised| promised.saturating_sub(self.for_values)) {
             Some(promised) => {
                 let more = missing.with(missing.bytes.saturating_sub(promised));
-                room::insist(budget, &mut self.reserved, more, 0).map_err(|text| {
+                room::insist(budget, &mut self.reserved, more, (0, 0)).map_err(|text| {
                     MissingRoom::Refuse(if kind == FrameKind::Exec { discarded(&text) } else { text })
                 })?;
             }
