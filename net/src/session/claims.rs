@@ -190,10 +190,11 @@ impl Claims {
         matches!(claim, Some(Some(Claim { touch: Touch::Held, .. })))
     }
 
-    /// Gives the first held request of a key its real use. Returns false if it must go on waiting.
+    /// Gives the first held request of a key its real use. Returns false if it must go on waiting. The oldest
+    /// request never must: a claim of all keys is then a later one, whose reply may wait for its own.
     pub(super) fn start(&mut self, slot: u32, key: KeyHash, touch: Touch) -> bool {
         let users = self.users.get_mut(&key.0).expect("a request is held after a look at the table");
-        if self.users_of_all.could_be_overtaken_by(touch) || users.could_be_overtaken_by(touch) {
+        if slot != self.first_slot && [self.users_of_all, *users].iter().any(|it| it.could_be_overtaken_by(touch)) {
             return false;
         }
         for users in [users, &mut self.users_of_any] {
@@ -277,6 +278,18 @@ mod tests {
         assert!(claims.forbid(last, Touch::Write) && !claims.forbid(last, Touch::Read) && claims.held_bytes() < 1000);
         claims.release(7);
         assert!(!claims.forbid(last, Touch::Write));
+    }
+
+    #[test]
+    fn the_oldest_held_request_starts_although_a_later_one_claims_all_keys() {
+        let (mut claims, key) = (Claims::default(), KeyHash(0));
+        claims.hold(7, [key], Touch::Read);
+        assert!(claims.forbid(key, Touch::OrderedWrite));
+        claims.hold(8, [key], Touch::Held);
+        claims.hold(9, (1..100_000).map(KeyHash), Touch::Read);
+        assert!(!claims.start(8, key, Touch::OrderedWrite));
+        claims.release(7);
+        assert!(claims.start(8, key, Touch::OrderedWrite));
     }
 
     #[test]

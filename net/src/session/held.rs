@@ -25,7 +25,7 @@ use crate::resp::{Protocol, Writer};
 
 /// Most bytes of a command that is held.
 const LONGEST: usize = 1 << 10;
-/// Most commands in the line of a key. They may start one by one, after a pause or a change of rights has begun.
+/// Most commands in the line of a key. They are admitted already, so no pause or change of rights stops them.
 const LONGEST_LINE: usize = 4;
 
 #[derive(Debug)]

@@ -9,13 +9,16 @@
 //!
 //! A transaction may end after some of its works, and one that is refused runs only the first. The other guests then
 //! wait again, in groups no larger than what has run. So nobody starves, and nobody gets the refusal of another's work.
+//! If the host has waited for locks in vain, each guest goes on alone for the rest of its own time.
 //!
 //! Not here: the lines themselves (`lines`), and where a transaction of several works ends (`commands`, `values`).
 
+use std::time::Instant;
+
 use futures_channel::oneshot;
 
-use super::lines::{self, PlaceInLines};
-use super::{SpanningWork, TxnPlaces, WorkResults};
+use super::lines::{self, PlaceInLines, TurnInLines};
+use super::{LATE, SpanningWork, TxnPlaces, WorkResults};
 use crate::coordinate::round::WorkRound;
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
@@ -58,6 +61,8 @@ enum GuestNews {
     Ran(WorkResults),
     /// None has. It is the host of these from now on.
     Hosts(Vec<RoundGuest>),
+    /// None has, and the host's time is over.
+    Late,
 }
 
 /// A host that still takes guests.
@@ -85,11 +90,14 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
     let work = SpanningWork::of(places, &own);
     let terms = RoundTerms::of(round, matches!(work, SpanningWork::Values(_)));
     let Some(terms) = terms.filter(|_| work.may_be_followed(own.len())) else { return work.run(None).await };
-    let (keys, shards) = work.line_keys();
+    let ((keys, shards), began) = (work.line_keys(), Instant::now());
     let (turn, guests) = match lines::find_host(&keys, |host| host.admit(terms, round)) {
         Some(told) => match told.await {
             Ok(GuestNews::Ran(results)) => return results,
             Ok(GuestNews::Hosts(guests)) => (PlaceInLines::take(keys, shards, None).await, guests),
+            Ok(GuestNews::Late) => {
+                (TurnInLines { began, is_stuck: true, ..PlaceInLines::take(keys, shards, None).await }, Vec::new())
+            }
             Err(_) => return own.iter().map(|_| Err(WorkHalt::Error(CORE_LOST.into()))).collect(),
         },
         None => {
@@ -105,7 +113,10 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
     let all = Vec::from_iter(round.iter().chain(guests.iter().flat_map(|(round, _)| round.iter())));
     let mut results = Box::pin(SpanningWork::of(places, &all).run(Some(turn))).await;
     let of_guests = results.split_off(own.len().min(results.len()));
-    tell_guests(guests, of_guests);
+    match &results[0] {
+        Err(WorkHalt::Error(text)) if text == LATE => guests.into_iter().for_each(|it| _ = it.1.send(GuestNews::Late)),
+        _ => tell_guests(guests, of_guests),
+    }
     results
 }
 

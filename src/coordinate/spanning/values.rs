@@ -442,7 +442,9 @@ impl<'a> LentWork<'a> {
         for (shard, changes) in by_shard {
             let growth: usize = changes.iter().filter(|entry| entry.grows).map(LentEntry::bytes).sum();
             let lacks_room = |full: &&FullPlace| growth as u64 > if may_finish { full.room_to_finish } else { 0 };
-            if let Some(full) = self.full.get(&shard).filter(|_| flushed == 0).filter(lacks_room) {
+            // A flush makes room, but only for its own work.
+            let is_excused = flushed != 0 && self.results.len() == 1;
+            if let Some(full) = self.full.get(&shard).filter(|_| !is_excused).filter(lacks_room) {
                 return Err(WorkHalt::Error(refusal(placed, &full.why)));
             }
             let mut entries = Vec::new();
