@@ -12,7 +12,7 @@ use std::time::Instant;
 use gridkv_cluster::spanning::OverdueTxn;
 use gridkv_engine::hash::{KeyHash, NumberMap, ShardId};
 
-use super::sharing::OpenRound;
+use super::guests::OpenRound;
 use crate::clock::{random_seed, unix_us};
 
 thread_local! {

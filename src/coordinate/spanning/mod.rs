@@ -10,9 +10,9 @@
 //! | a change of the rules of `together` | the keys that move | `layout` |
 //!
 //! `host` carries steps and reads to the logs of shards, and `cores` to the cores themselves. `lines` lets this core's
-//! transactions take turns at a key, and `sharing` lets them share one. `checks` says what is asked with a lock.
-//! `loans` fetches keys, and `guesses` names those that a script will probably use next. `ticket` gets the turn of
-//! messages.
+//! transactions take turns at a key, and `sharing` lets them share one with `guests`. `checks` says what is asked with
+//! a lock. `loans` fetches keys, and `guesses` names those that a script will probably use next. `ticket` gets the turn
+//! of messages.
 //!
 //! Not here: the protocol ([`gridkv_cluster::spanning`]), and what a shard does (`cluster/requests/spanning.rs`).
 
@@ -21,6 +21,7 @@ mod commands;
 mod cores;
 mod flush;
 mod guesses;
+mod guests;
 mod host;
 pub(crate) mod layout;
 mod lines;

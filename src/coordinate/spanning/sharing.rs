@@ -11,78 +11,17 @@
 //! wait again, in groups no larger than what has run. So nobody starves, and nobody gets the refusal of another's work.
 //! If the host has waited for locks in vain, each guest goes on alone for the rest of its own time.
 //!
-//! Not here: the lines themselves (`lines`), and where a transaction of several works ends (`commands`, `values`).
+//! Not here: the lines (`lines`), who may join (`guests`), and after which work a transaction ends (`commands`,
+//! `values`).
 
 use std::time::Instant;
 
-use futures_channel::oneshot;
-
+use super::guests::{GuestNews, OpenRound, RoundTerms, tell_guests};
 use super::lines::{self, PlaceInLines, TurnInLines};
 use super::{LATE, SpanningWork, TxnPlaces, WorkResults};
 use crate::coordinate::round::WorkRound;
-use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
 use crate::data::atomic::{CORE_LOST, WorkHalt};
-
-/// Most works of a host and its guests, and most bytes of each.
-const MOST_WORKS: usize = 64;
-const LONGEST_WORK: usize = 4 << 10;
-
-/// What all works of one transaction have in common.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct RoundTerms {
-    level: u32,
-    layout: u64,
-    protocol: u8,
-    is_read_only: bool,
-    needs_values: bool,
-}
-
-impl RoundTerms {
-    /// `None` if these works must not share. The future of an application may be dropped, and its guests with it.
-    fn of(round: &[PlacedWork], needs_values: bool) -> Option<RoundTerms> {
-        let PlacedWork { work, level, layout, .. } = &round[0];
-        let (protocol, is_read_only) = (work.protocol.flag(), work.is_read_only);
-        (work.is_limited && round.iter().all(|placed| placed.work.packed.len() <= LONGEST_WORK)).then_some(RoundTerms {
-            level: *level,
-            layout: *layout,
-            protocol,
-            is_read_only,
-            needs_values,
-        })
-    }
-}
-
-type RoundGuest = (WorkRound, oneshot::Sender<GuestNews>);
-
-/// What a guest hears from its host.
-enum GuestNews {
-    /// Its first works have run, at least one.
-    Ran(WorkResults),
-    /// None has. It is the host of these from now on.
-    Hosts(Vec<RoundGuest>),
-    /// None has, and the host's time is over.
-    Late,
-}
-
-/// A host that still takes guests.
-pub(super) struct OpenRound {
-    terms: RoundTerms,
-    works: usize,
-    guests: Vec<RoundGuest>,
-}
-
-impl OpenRound {
-    fn admit(&mut self, terms: RoundTerms, round: &WorkRound) -> Option<oneshot::Receiver<GuestNews>> {
-        if terms != self.terms || self.works + round.len() > MOST_WORKS {
-            return None;
-        }
-        let (tell, told) = oneshot::channel();
-        self.works += round.len();
-        self.guests.push((round.clone(), tell));
-        Some(told)
-    }
-}
 
 /// Runs the first works of a round in a cluster, at least one.
 pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
@@ -101,7 +40,7 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
             Err(_) => return own.iter().map(|_| Err(WorkHalt::Error(CORE_LOST.into()))).collect(),
         },
         None => {
-            let open = OpenRound { terms, works: own.len(), guests: Vec::new() };
+            let open = OpenRound::new(terms, own.len());
             let turn = PlaceInLines::take(keys, shards, Some(open)).await;
             let guests = turn.place.close().map_or_else(Vec::new, |open| open.guests);
             (turn, guests)
@@ -118,17 +57,4 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
         _ => tell_guests(guests, of_guests),
     }
     results
-}
-
-/// Hands out the results of the guests' first works. Their tasks end only with the core.
-fn tell_guests(guests: Vec<RoundGuest>, results: WorkResults) {
-    let (mut guests, mut results, mut served) = (guests.into_iter(), results.into_iter(), 0);
-    while let Some((round, tell)) = guests.next() {
-        let _ = tell.send(if results.as_slice().is_empty() {
-            GuestNews::Hosts(guests.by_ref().take(served).collect())
-        } else {
-            served += 1;
-            GuestNews::Ran(results.by_ref().take(round.len()).collect())
-        });
-    }
 }
