@@ -4,7 +4,8 @@
 //!
 //! | they | because otherwise |
 //! |---|---|
-//! | have all keys of 20 transactions a second, and of three in four that use them | nothing is gained |
+//! | have all keys of 20 transactions a second, or of some that wait for half of the time | little is gained |
+//! | have all keys of three in four that use them | those still span shards |
 //! | have a few keys that half of those transactions use | the transactions run side by side as they are |
 //! | each have a quarter of their uses in such transactions | a cache would be confined to one core |
 //!
@@ -32,6 +33,9 @@ const LEAST_RATE: f64 = 20.0;
 const LEAST_RATE_OF_STEM: f64 = 2.0;
 /// Fewer samples may be chance.
 const LEAST_SAMPLES: usize = 16;
+/// Seconds of waiting in each second that are worth a move at any rate, and the samples that must show it.
+const LEAST_WAITING: f64 = 0.5;
+const LEAST_WAITING_SAMPLES: usize = 4;
 const HOT_KEYS: usize = 4;
 const DEEPEST_STEM: usize = 4;
 /// A stem with more kinds of keys below it stays whole.
@@ -76,6 +80,8 @@ struct JointUse<'a> {
     grouped: Vec<&'a [u8]>,
     /// Its part of the rate in each window.
     rates: [f64; 2],
+    /// Seconds that it has taken.
+    waited: f64,
 }
 
 /// The stems of a key, from the shortest on.
@@ -206,7 +212,8 @@ fn joint_uses<'a>(windows: [&'a UseWindow; 2], rules: &RuleSet) -> Vec<JointUse<
             if keys.clone().all(|(of, key)| of == database && may_learn(key) && !named.has(of, key)) {
                 let (grouped, keys): (_, Vec<_>) = keys.map(|(_, key)| key).partition(|key| rules.has(database, key));
                 let rates = [0, 1].map(|at| if at == nth { rate_of(sample, window) } else { 0.0 });
-                uses.extend((!keys.is_empty()).then_some(JointUse { database, keys, grouped, rates }));
+                let waited = f64::from(sample.waited_ms) / 1000.0;
+                uses.extend((!keys.is_empty()).then_some(JointUse { database, keys, grouped, rates, waited }));
             }
         }
     }
@@ -239,7 +246,9 @@ fn lessons_at<'a>(
         let covered: Vec<&JointUse<'_>> = numbers.iter().map(|nth| &uses[*nth]).collect();
         let (rates, adds_to_group) = (sum(covered.iter().copied()), covered.iter().all(|it| !it.grouped.is_empty()));
         let (least, samples) = if adds_to_group { (LEAST_RATE_OF_STEM, 4) } else { (LEAST_RATE, LEAST_SAMPLES) };
-        if rates[0].min(rates[1]) < least || covered.len() < samples {
+        let waiting = |window: usize| covered.iter().map(|it| it.rates[window] * it.waited).sum::<f64>();
+        let hurts = waiting(0).min(waiting(1)) >= LEAST_WAITING && covered.len() >= LEAST_WAITING_SAMPLES;
+        if !hurts && (rates[0].min(rates[1]) < least || covered.len() < samples) {
             continue;
         }
         let is_of_family =

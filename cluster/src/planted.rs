@@ -207,6 +207,10 @@ pub enum Bug {
     LoneCollectIsOld,
     /// The other shards are not checked after that.
     LoneCollectEnds,
+    /// A read that names no key waits for no lock.
+    WalkIgnoresLocks,
+    /// A read that may be old does not wait for the shares that its core still owes.
+    ReadPassesOwedShare,
     /// A younger transaction waits with its locks.
     YoungerWaits,
     /// Steps stand behind plain writes that wait for a lock.
@@ -356,7 +360,7 @@ impl Bug {
     ];
 
     /// Those of transactions over several shards.
-    pub const OF_TRANSACTIONS: [Bug; 26] = [
+    pub const OF_TRANSACTIONS: [Bug; 28] = [
         Bug::RunsInParts,
         Bug::GrantBeforeCommit,
         Bug::OutcomeBeforeCommit,
@@ -373,6 +377,8 @@ impl Bug {
         Bug::OneCollect,
         Bug::LoneCollectIsOld,
         Bug::LoneCollectEnds,
+        Bug::WalkIgnoresLocks,
+        Bug::ReadPassesOwedShare,
         Bug::YoungerWaits,
         Bug::OneQueue,
         Bug::NoRecovery,

@@ -21,6 +21,8 @@ pub struct UseSample {
     pub keys: Vec<Vec<u8>>,
     /// For how many it stands.
     pub weight: u32,
+    /// How long it has taken, if it has run over several shards or cores.
+    pub waited_ms: u32,
 }
 
 /// See the file's head.
@@ -42,7 +44,7 @@ fn cut(key: &[u8]) -> Vec<u8> {
 impl UseSamples {
     pub(crate) fn add_plain(&mut self, key: &[u8], weight: u32) {
         if self.is_on && self.plain.len() < MOST_SAMPLES {
-            self.plain.push(UseSample { keys: vec![cut(key)], weight });
+            self.plain.push(UseSample { keys: vec![cut(key)], weight, waited_ms: 0 });
         }
     }
 
@@ -51,8 +53,11 @@ impl UseSamples {
     pub fn draw(&mut self) -> Option<UseSample> {
         self.seen = self.seen.wrapping_add(1);
         let weight = if self.seen <= ALL_TAKEN { 1 } else { ONE_IN };
-        (self.seen.is_multiple_of(weight) && self.joint.len() < MOST_SAMPLES)
-            .then(|| UseSample { keys: Vec::new(), weight })
+        (self.seen.is_multiple_of(weight) && self.joint.len() < MOST_SAMPLES).then(|| UseSample {
+            keys: Vec::new(),
+            weight,
+            waited_ms: 0,
+        })
     }
 
     /// The same for work within one shard or core.

@@ -203,8 +203,10 @@ impl Rule {
             | Bug::CommitSkipsCheck
             | Bug::LoneCollectIsOld
             | Bug::LoneCollectEnds
+            | Bug::WalkIgnoresLocks
             | Bug::OneCollect => &[Serializable],
             Bug::ReplyNotKept => &[KeptReply],
+            Bug::ReadPassesOwedShare => &[OwnWrites],
             Bug::WholeLockIgnoresKeys | Bug::LockedKeyEvicted | Bug::TimeOfEachLock | Bug::TimeOfCoordinator => {
                 &[OneMoment]
             }

@@ -31,20 +31,14 @@ const SHORT_REPLY: usize = 64;
 /// Runs the first work of a batch, and maybe further ones. Returns their replies and times.
 pub(super) async fn first_of(core: &CoreRc, caller: &Caller, calls: &[WorkCall]) -> Vec<(Vec<u8>, Duration)> {
     let most = if core.topology.flushes.is_shared() && !core.topology.owners.spans() { 1 } else { calls.len() };
-    let mut round = Vec::<PlacedWork>::with_capacity(most);
-    for call in &calls[..most] {
-        let placed = PlacedWork::of(core, caller, call.spec, &call.args()).after(call.tried.get());
-        if round.first().is_some_and(|first| !first.shares_round_with(&placed, core)) {
-            break;
-        }
+    let mut is_refused = false;
+    let works = calls[..most].iter().map_while(|call| {
+        let placed = (!is_refused).then(|| PlacedWork::of(core, caller, call.spec, &call.args()))?;
         // An unknown script must be answered before a later `EVAL` makes it known.
-        let is_refused = call.spec.atomic_role() == AtomicRole::Script && placed.work.sources.is_empty();
-        round.push(placed);
-        if is_refused {
-            break;
-        }
-    }
-    let (round, mut replies) = (WorkRound::from(round), Vec::with_capacity(most));
+        is_refused = call.spec.atomic_role() == AtomicRole::Script && placed.work.sources.is_empty();
+        Some(placed.after(call.tried.get()))
+    });
+    let (round, mut replies) = (coordinate::first_round(core, works), Vec::with_capacity(most));
     for ((result, took), placed) in with_answers(core, caller, &round).await.into_iter().zip(&*round) {
         replies.push((finish(core, caller, placed, result).await, took));
     }

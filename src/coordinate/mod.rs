@@ -35,7 +35,7 @@ use gridkv_engine::together::layout::LAYOUT_SHARD;
 
 pub(crate) use detour::Detour;
 pub(crate) use round::{RoundResults, WorkRound, failed};
-pub(crate) use spanning::{finish_overdue, flush, flush_cores, layout};
+pub(crate) use spanning::{finish_overdue, first_round, flush, flush_cores, layout};
 pub(crate) use work::{PlacedWork, source_of};
 
 use crate::cluster::requests::NO_LOG;
@@ -64,6 +64,8 @@ enum WorkRetry {
     MissingKeys(KeySet),
     /// The keys are served elsewhere, or not at present.
     Moved,
+    /// Works that were joined must run one by one.
+    Apart,
 }
 
 /// Runs the first works of a round, at least one.
@@ -89,6 +91,7 @@ pub(crate) async fn run(core: &CoreRc, round: &WorkRound) -> RoundResults {
                 (renamed, more) = (Some(WorkRound::from([round[0].renamed(core)])), None);
             }
             Err(WorkRetry::MissingKeys(keys)) => more = Some(keys),
+            Err(WorkRetry::Apart) => renamed = Some(WorkRound::from([round[0].renamed(core)])),
             Err(WorkRetry::Moved) => executor::sleep(TRIES.1).await,
         }
     }

@@ -26,12 +26,16 @@ impl Coordination for OnPrimary<'_> {
     async fn run(&self, keys: &KeySet, round: &WorkRound) -> Result<RoundResults, WorkRetry> {
         let (core, placed, began) = (self.0, &round[0], Instant::now());
         let (keyspace, spans) = (core.topology.owners.keyspace(), core.topology.owners.spans());
-        match keys.shard(keyspace) {
+        // A read needs no record, and no room on the disks.
+        match keys.shard(keyspace).filter(|_| !placed.is_joined && !placed.is_read) {
             Some(shard) if spans => return in_one_shard(core, shard, keys, round).await,
             None if spans && !keys.is_empty() => {
                 let results = spanning::run(core, round, false).await;
-                let has_moved = matches!(&results[0].0, Err(WorkHalt::Error(text)) if text == NO_LOG);
-                return if has_moved { Err(WorkRetry::Moved) } else { Ok(results) };
+                return match results.first() {
+                    None => Err(WorkRetry::Apart),
+                    Some((Err(WorkHalt::Error(text)), _)) if text == NO_LOG => Err(WorkRetry::Moved),
+                    Some(_) => Ok(results),
+                };
             }
             _ => {}
         }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use gridkv_engine::command::{AtomicRole, CommandId, Spec, script_keys};
 use gridkv_engine::database::Database;
@@ -19,6 +20,7 @@ use crate::data::atomic::questions::NodeAnswer;
 use crate::data::atomic::sources::{ScriptSource, UNKNOWN_SCRIPT};
 use crate::data::atomic::{AtomicWork, in_database, script};
 use crate::data::replies::error_reply;
+use crate::data::run::whole::writes;
 use crate::metrics::Watch;
 
 /// The keys that work is known to use.
@@ -42,9 +44,13 @@ impl KeySet {
         KeySet { is_open: true, ..self.clone() }
     }
 
+    pub(super) fn hashes(&self) -> impl Iterator<Item = KeyHash> {
+        self.first.iter().chain(&self.others).copied()
+    }
+
     /// The owners of its keys; each may come several times.
     fn cores<'a>(&'a self, owners: &'a KeyPlacement) -> impl Iterator<Item = CoreId> + 'a {
-        self.first.iter().chain(&self.others).map(|key| owners.owner_of(*key))
+        self.hashes().map(|key| owners.owner_of(key))
     }
 
     /// The one shard that has all keys, if there is one.
@@ -75,6 +81,11 @@ pub(crate) struct PlacedWork {
     pub(super) layout: u64,
     /// Whether it has got a key under an older name.
     is_outdated: bool,
+    /// Whether it shares its round only to save round trips, with work for other shards.
+    pub(super) is_joined: bool,
+    /// Whether it is one command of a pipeline that only reads.
+    pub(super) is_read: bool,
+    pub(super) since: Instant,
     /// What its scripts have asked in earlier tries.
     answers: Mutex<Vec<Arc<NodeAnswer>>>,
 }
@@ -84,7 +95,10 @@ impl PlacedWork {
     pub(crate) fn of(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&[u8]]) -> PlacedWork {
         match spec.id {
             CommandId::EXEC => PlacedWork::transaction(core, caller, args[1]),
-            _ => PlacedWork::command(core, caller, spec, args),
+            _ => {
+                let is_read = spec.atomic_role() == AtomicRole::Keyed && !writes(spec);
+                PlacedWork { is_read, ..PlacedWork::command(core, caller, spec, args) }
+            }
         }
     }
 
@@ -153,7 +167,17 @@ impl PlacedWork {
     fn without_keys(core: &CoreRc, work: AtomicWork, level: u32) -> PlacedWork {
         let (layout, (keys, is_outdated, answers)) =
             (core.state.borrow().store.together().version(), Default::default());
-        PlacedWork { work, level, keys, layout, is_outdated, answers }
+        PlacedWork {
+            work,
+            level,
+            keys,
+            layout,
+            is_outdated,
+            is_joined: false,
+            is_read: false,
+            since: Instant::now(),
+            answers,
+        }
     }
 
     /// The same work, with the names that this core gives its keys now.
@@ -163,7 +187,7 @@ impl PlacedWork {
         let accounted = accounted.load(Ordering::Relaxed).into();
         let work = AtomicWork { packed: Vec::new(), user, sources, known, client, accounted, ..self.work };
         let mut placed = PlacedWork::without_keys(core, work, self.level);
-        placed.answers = self.answers().clone().into();
+        (placed.answers, placed.is_read, placed.since) = (self.answers().clone().into(), self.is_read, self.since);
         let (rules, sound) = (core.state.borrow().store.together().clone(), "this node has packed it");
         let (mut steps, mut args) = (Transaction::read(&self.work.packed).expect(sound), Vec::new());
         let owned = |it: Watched<&[u8]>| Watched { key: it.key.to_vec(), hash: it.hash, state: it.state };
@@ -236,7 +260,7 @@ impl PlacedWork {
 
     /// Whether it can run in one round with other work, because both need the same core or shard, or both need
     /// several.
-    pub(crate) fn shares_round_with(&self, other: &PlacedWork, core: &CoreRc) -> bool {
+    pub(super) fn shares_round_with(&self, other: &PlacedWork, core: &CoreRc) -> bool {
         if !core.topology.flushes.is_shared() {
             // Plain commands cost a transaction over several cores less than a hop of their own.
             let joins_any = self.work.sources.is_empty() && other.work.sources.is_empty() && !other.keys.is_empty();

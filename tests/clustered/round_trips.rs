@@ -52,19 +52,108 @@ fn a_pipeline_waits_only_for_its_own_keys() {
         (16, "GET k#\nEXPIRE k# 600", 2.0),
         (16, "SET k# 1\nPUBLISH news k#", 1.0),
         (16, "MULTI\nINCR k#\nEXEC", 1.0),
-        (16, "MULTI\nINCR a#\nINCR b#\nEXEC", 3.0),
+        (16, "MULTI\nINCR a#\nINCR b#\nEXEC", 2.0),
+        (16, "EVAL return(redis.call('INCR',KEYS[1])) 1 k#", 2.0),
+        (12, "SET k# 1\nDEL a# b#", 3.0),
+        (8, "EVAL return(redis.call('INCR',KEYS[1])) 1 k#\nGET a#\nINCR b#", 3.0),
     ]);
 }
 
 #[test]
-fn a_read_of_several_shards_takes_one_round_trip_and_a_write_three() {
+fn a_read_of_several_shards_takes_one_round_trip_and_a_write_two() {
     check(&[
-        (1, "MSET a 1 b 2 c 3 d 4 e 5 f 6", 3.0),
+        (1, "MSET a 1 b 2 c 3 d 4 e 5 f 6", 2.0),
         (1, "MGET a b c d e f absent", 1.0),
         (1, "EXISTS a b c d e f absent", 1.0),
         (1, "MULTI\nGET a\nSTRLEN b\nTTL c\nHLEN absent\nEXEC", 1.0),
-        (1, "DEL a b c d e f", 3.0),
+        (1, "DEL a b c d e f", 2.0),
+        (1, "MULTI\nINCR a\nEXPIRE a 600\nSPOP b\nINCR c\nEXEC", 2.0),
     ]);
+}
+
+#[test]
+fn a_script_locks_the_keys_that_it_finds_in_one_further_round_trip() {
+    let nodes = three_nodes();
+    let client = &mut nodes.1.nodes[0].connect();
+    ask(client, "MSET a b b c c d");
+    let chain = "local key = KEYS[1] for _ = 1, 3 do key = redis.call('GET', key) end return redis.call('INCR', key)";
+    at_most(2.0, "declared keys", &nodes, || drop(send(client, &script(chain, &["a", "b", "c", "d"]))));
+    at_most(4.0, "a chain of three", &nodes, || drop(send(client, &script(chain, &["a"]))));
+}
+
+#[test]
+fn a_pop_goes_straight_to_the_key_that_has_something() {
+    let nodes = three_nodes();
+    let client = &mut nodes.1.nodes[0].connect();
+    send(client, &repeated(5000, "RPUSH c #"));
+    at_most(2.0, "the last key", &nodes, || assert_eq!(text(&ask(client, "BLPOP a b c 0").elements()[0]), "c"));
+    at_most(1.0, "the first key", &nodes, || assert_eq!(text(&ask(client, "BLPOP c a b 0").elements()[0]), "c"));
+    // This node's copy does not show it yet.
+    for n in 0..50 {
+        ask(&mut nodes.1.nodes[1 + n % 2].connect(), "RPUSH b first");
+        assert_eq!(text(&ask(client, "BLPOP a b c 0").elements()[1]), "first");
+    }
+}
+
+/// The relay holds the shares back until the client has sent its next request.
+#[test]
+fn every_request_behind_a_transaction_sees_it_although_its_shares_are_on_their_way() {
+    let (relay, cluster) = three_nodes();
+    let [mut own, mut other] = [0, 1].map(|at| cluster.nodes[at].connect());
+    let mut cursor = text(&ask(&mut other, "CHANGES $").elements()[0]);
+    let mut after_mset = |check: &mut (dyn FnMut(&mut Client, &mut Client) + Send)| {
+        for _ in 0..4 {
+            relay.round_trips(&cluster, || {
+                let words = Vec::from_iter((0..20).map(|n| format!("k{n} 1")));
+                assert_eq!(ask(&mut own, &format!("MSET {}", words.join(" "))), Reply::ok());
+                check(&mut own, &mut other);
+            });
+            ask(&mut own, "DELPREFIX k");
+        }
+    };
+    after_mset(&mut |_, other| {
+        let reply = ask(other, &format!("CHANGES {cursor}"));
+        let sets = reply.elements()[2].elements().iter().filter(|change| text(&change.elements()[0]) == "set");
+        assert_eq!((text(&reply.elements()[1]), sets.count()), ("current".to_owned(), 20));
+        cursor = text(&reply.elements()[0]);
+    });
+    after_mset(&mut |_, other| assert_eq!(ask(other, "DBSIZE"), Reply::Integer(20)));
+    after_mset(&mut |_, other| assert_eq!(ask(other, "DELPREFIX k"), Reply::Integer(20)));
+    for read in ["GET k#", "EXISTS k# absent#", "DBSIZE"] {
+        after_mset(&mut |own, _| {
+            ask(own, "CLIENT CONSISTENCY one");
+            let expected = [Reply::bulk("1"), Reply::Integer(if read == "DBSIZE" { 20 } else { 1 })];
+            let replies = send(own, &repeated(20, read));
+            assert!(replies.iter().all(|reply| expected.contains(reply)), "{read}: {replies:?}");
+            ask(own, "CLIENT CONSISTENCY default");
+        });
+    }
+}
+
+#[test]
+fn a_pipeline_that_runs_as_one_transaction_gets_the_replies_of_one_that_does_not() {
+    let cluster = Cluster::with_cores([2, 1, 1], &["--together-learning=false"]);
+    let client = &mut cluster.nodes[0].connect();
+    ask(client, "CONFIG SET script-time-limit 200ms");
+    let troubles = [
+        "return(redis.call('INCR','k7'))",
+        "redis.call('SET',KEYS[1],'kept');redis.call('LPUSH',KEYS[1],1)",
+        "return(redis.call('PUBLISH','news',redis.call('INCR',KEYS[1])))",
+        "return(redis.call('DBSIZE'))",
+        "return(redis.call('APPEND','long','x'))",
+        "redis.call('INCR',KEYS[1]);repeat\tuntil(false)",
+    ];
+    for trouble in troubles {
+        let each = "EVAL return(redis.call('INCR',KEYS[1])) 1 k#\nGET k7\nINCRBY k5 10\nDEL k1 k9";
+        let mut commands = repeated(8, each);
+        commands.insert(13, repeated(1, &format!("EVAL {trouble} 1 k2")).remove(0));
+        commands.extend(repeated(10, "GET k#"));
+        let [together, apart] = [commands.len(), 1].map(|at_once| {
+            send(client, &repeated(1, "FLUSHALL\nSETRANGE long 1000000 x"));
+            Vec::from_iter(commands.chunks(at_once).flat_map(|commands| client.pipeline(commands)))
+        });
+        assert_eq!(together, apart, "{trouble}");
+    }
 }
 
 #[test]
@@ -138,7 +227,7 @@ fn script(text: &str, keys: &[&str]) -> Vec<Vec<Vec<u8>>> {
     vec![["EVAL", text, &count].iter().chain(keys).map(|word| word.as_bytes().to_vec()).collect()]
 }
 
-/// One after the other they would take three round trips each.
+/// One after the other they would take two round trips each.
 #[test]
 fn clients_that_wait_for_the_same_key_share_a_transaction() {
     let nodes = three_nodes();
@@ -151,7 +240,7 @@ fn clients_that_wait_for_the_same_key_share_a_transaction() {
         ("BLPOP", &|_| repeated(1, "BLPOP urgent jobs 0")),
     ];
     for (what, request) in requests {
-        at_most(10.0, what, &nodes, || {
+        at_most(6.0, what, &nodes, || {
             let replies = at_once(clients, request);
             let different = BTreeSet::from_iter(replies.iter().filter(|it| !it.is_error()).map(|it| format!("{it:?}")));
             assert_eq!(different.len(), 16, "{replies:?}");

@@ -240,17 +240,21 @@ fn the_keys_of_a_queue_are_learned_and_those_of_a_cache_are_not() {
 /// The scripts of a pipeline share a transaction, but not their keys.
 #[test]
 fn queues_whose_scripts_are_mixed_in_pipelines_are_each_learned() {
-    const JOB: &str = "local id = redis.call('INCR', KEYS[1]) redis.call('SET', ARGV[1] .. id, 1) \
-        redis.call('LPUSH', KEYS[2], id) return redis.call('DEL', ARGV[1] .. redis.call('RPOP', KEYS[2]))";
+    const JOB: &str = "local id = redis.call('INCR', KEYS[1]) redis.call('HSET', ARGV[1] .. id, 'to', 7) \
+        redis.call('LPUSH', KEYS[2], id) redis.call('LMOVE', KEYS[2], KEYS[3], 'RIGHT', 'LEFT') \
+        redis.call('INCR', KEYS[4]) return redis.call('DEL', ARGV[1] .. redis.call('RPOP', KEYS[3]))";
     let node = two_cores(&["--peer-listen", "none"]);
-    let client = &mut node.connect();
-    let job = |n: usize| {
-        let [id, wait, stem] = ["id", "wait", ""].map(|name| format!("jobs:q{}:{name}", n * 5 % 8));
-        Vec::from(["EVAL", JOB, "2", &id, &wait, &stem].map(|word| word.as_bytes().to_vec()))
+    let (client, mut chance) = (&mut node.connect(), 1_u64);
+    let mut job = |_| {
+        chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        let [a, b, c, d, stem] = ["id", "wait", "active", "done", ""].map(|it| format!("jobs:q{}:{it}", chance >> 61));
+        Vec::from(["EVAL", JOB, "4", &a, &b, &c, &d, &stem].map(|word| word.as_bytes().to_vec()))
     };
-    let jobs = Vec::from_iter((0..320).map(job));
     until("each queue has a rule", || {
-        assert!(client.pipeline(&jobs).iter().all(|reply| *reply == Reply::Integer(1)));
+        for _ in 0..20 {
+            let jobs = Vec::from_iter((0..16).map(&mut job));
+            assert!(client.pipeline(&jobs).iter().all(|reply| *reply == Reply::Integer(1)));
+        }
         let rules = rules(client);
         (0..8).all(|n| rules.iter().any(|rule| rule.starts_with(&format!("jobs:q{n}:")))).then_some(())
     });

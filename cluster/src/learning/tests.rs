@@ -40,12 +40,12 @@ impl Rig {
 
     fn joint(&mut self, keys: &[&str], weight: u32) {
         let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
-        self.samples.plain.extend(keys.iter().map(|key| UseSample { keys: vec![key.clone()], weight }));
-        self.samples.add_joint(UseSample { keys, weight });
+        self.samples.plain.extend(keys.iter().map(|key| UseSample { keys: vec![key.clone()], weight, waited_ms: 0 }));
+        self.samples.add_joint(UseSample { keys, weight, waited_ms: 0 });
     }
 
     fn plain(&mut self, key: &str, weight: u32) {
-        self.samples.plain.push(UseSample { keys: vec![key.into()], weight });
+        self.samples.plain.push(UseSample { keys: vec![key.into()], weight, waited_ms: 0 });
     }
 
     fn run(&mut self, seconds: u64, mut load: impl FnMut(&mut Rig)) {
@@ -96,6 +96,18 @@ impl Rig {
             let key = format!("{prefix}{}", self.popular());
             self.plain(&key, 5000);
         }
+    }
+}
+
+#[test]
+fn few_transactions_are_learned_if_they_wait_for_long() {
+    for (waited_ms, rules) in [(1, ""), (200, "jobs urgent")] {
+        let mut rig = Rig::new();
+        rig.run(2, |rig| {
+            (0..4).for_each(|_| rig.joint(&["urgent", "jobs"], 1));
+            rig.samples.joint.iter_mut().for_each(|sample| sample.waited_ms = waited_ms);
+        });
+        assert_eq!(rig.rules(), rules);
     }
 }
 

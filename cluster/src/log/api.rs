@@ -163,6 +163,11 @@ pub trait RequestRunner {
     /// Calls `each` with every key that the request may look at.
     fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8]));
 
+    /// Whether a request may look at keys that it does not name, and must see every transaction that is answered.
+    fn sees_all_keys(&mut self, _store: &mut Store, _shard: ShardId, _request: &[u8], _wall: Millis) -> bool {
+        false
+    }
+
     /// Runs a request, and appends its reply. A reply of up to [`KEPT_REPLY`] bytes is stored in a write's record.
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>);
 

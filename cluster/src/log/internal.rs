@@ -34,6 +34,10 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
         }
     }
 
+    fn sees_all_keys(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {
+        RefreshQuestion::read(request).is_none() && self.runner.sees_all_keys(store, shard, request, wall)
+    }
+
     #[inline]
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>) {
         match RefreshQuestion::read(run.request) {

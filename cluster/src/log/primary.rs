@@ -400,6 +400,7 @@ impl Primary {
         let keeps_expired = room > DiskRoom::Removals;
         if link.is_some_and(|link| !cx.core.links.has_room_for_reply(link))
             || steps::awaits_lock(cx, runner, request)
+            || request.demand == Demand::Commit && steps::walk_waits(cx, runner, (origin, request.id), request.bytes)
             || passes && !keeps_expired && meets_expired(cx, runner, request.bytes)
             || !keeps_expired && !remove_expired(cx, runner, request.bytes)
             || !is_at_hand(cx, runner, request.bytes)

@@ -31,7 +31,7 @@ use super::incoming::can_read_alone;
 use super::links::LinkIndex;
 use super::origins::is_step;
 use super::primary::{Primary, ServedRequest};
-use super::steps::meets_lock;
+use super::steps::{may_miss_share, meets_lock, walk_waits};
 use super::waiters::ask_for_echo;
 use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::ids::LogPosition;
@@ -130,6 +130,8 @@ pub(super) struct RequestPass {
     has_run: bool,
     /// An earlier write is late, and may be waiting for its computation.
     is_preparing: bool,
+    /// The share of a transaction that this core has begun before the present request has not ended.
+    pub(super) owes_share: bool,
 }
 
 /// Whether a read at this level may show an old state, in a shard with so many slots.
@@ -320,8 +322,10 @@ impl OwnRequest {
                     && (planted.has(Bug::ReplicaExpires) || !meets_expired(cx, runner, &self.bytes))
                     && !meets_lock(cx, runner, &self.bytes)
                 {
-                    pass.has_run = true;
-                    self.read_here(cx, route.copy, runner);
+                    if !walk_waits(cx, runner, (cx.view.me, self.id), &self.bytes) {
+                        pass.has_run = true;
+                        self.read_here(cx, route.copy, runner);
+                    }
                     if !is_overdue || self.progress != Cleared(index) {
                         return;
                     }
@@ -491,7 +495,11 @@ impl OwnRequest {
         }
         let ((demand, need), is_read) = (self.demand(cx), self.kind == RequestKind::Read);
         let may_be_old = is_read && demand != Demand::Commit;
-        if may_be_old && can_read_alone(cx.view, cx.shard, route.copy, seen) && !meets_tail(cx, runner, &self.bytes) {
+        let is_alone = may_be_old && can_read_alone(cx.view, cx.shard, route.copy, seen);
+        if pass.owes_share && (self.is_barrier() || may_be_old && may_miss_share(cx, runner, &self.bytes, is_alone)) {
+            return;
+        }
+        if is_alone && !meets_tail(cx, runner, &self.bytes) {
             return self.read_here(cx, route.copy, runner);
         }
         if route.reachable < need && (is_read || self.attempts == 0) {

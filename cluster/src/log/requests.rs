@@ -12,7 +12,7 @@ use super::api::{RequestError, RequestKind, RequestRunner};
 use super::context::ShardContext;
 use super::copy::ShardCopy;
 use super::early::EarlyWrites;
-use super::origins::is_step;
+use super::origins::{OF_STEP, is_step};
 use super::request::{OwnRequest, RequestPass, RequestProgress, RequestRoute};
 use super::request_table::{LISTS, RequestTable};
 use super::wire::ReplyKind;
@@ -28,6 +28,8 @@ pub(super) struct OwnRequests {
     barriers: [(u64, u8); 2],
     /// The oldest request of each list at the last tick.
     oldest: [u64; LISTS],
+    /// The id of the last step with a share.
+    pub(super) last_share: u64,
     pub(super) early: EarlyWrites,
     /// The last write that was answered. Reads that may be old are not older.
     pub(super) seen: LogPosition,
@@ -43,6 +45,13 @@ impl OwnRequests {
         let last_write = table.last_write(shard);
         let covers = |&(id, held): &(u64, u8)| id > last_write && held >= copies;
         last_write > 0 && !self.barriers[usize::from(syncs)..].iter().any(covers)
+    }
+
+    /// Whether a step with a share has not ended, of those that have begun before the request with this id.
+    #[inline]
+    pub(super) fn owes_share(&self, table: &RequestTable, shard: ShardId, before: u64) -> bool {
+        let [.., step] = table.oldest(shard);
+        step > 0 && step <= self.last_share && step & !OF_STEP < before
     }
 
     /// It may be one of those that have confirmed the last barriers.
@@ -168,6 +177,7 @@ impl OwnRequests {
         runner: &mut impl RequestRunner,
         pass: &mut RequestPass,
     ) {
+        pass.owes_share = self.owes_share(table, cx.shard, id);
         let Some(request) = table.get_mut(id) else { return };
         if request.is_barrier() && request.progress == RequestProgress::New {
             request.is_early |= self.early.has_older_than(cx.term);
@@ -212,6 +222,9 @@ impl OwnRequests {
                 runner.finish_long(request.token, &request.bytes, std::mem::take(&mut request.reply));
             }
             _ => runner.finish(request.token, &request.bytes, result.map(|()| &request.reply[..])),
+        }
+        if self.has_held && is_step(id) {
+            cx.core.unfinished.push(cx.shard);
         }
         let [bytes, reply] = table.remove(id);
         cx.core.recycle(bytes);

@@ -516,7 +516,8 @@ impl LogShards {
     }
 
     fn hot_entry(&self, now: Now, hash: KeyHash, key: &[u8]) -> Option<&HotEntry> {
-        let entry = self.core.hot.get(now.mono, self.view.shard(hash), hash, key)?;
+        let shard = self.view.shard(hash);
+        let entry = self.core.hot.get(now.mono, shard, hash, key).filter(|_| !self.owes_share(shard))?;
         (entry.expires_at == 0 || now.wall < entry.expires_at).then_some(entry)
     }
 
@@ -525,7 +526,8 @@ impl LogShards {
     pub fn stamp(&self, now: Now, store: &mut Store, hash: KeyHash, key: &[u8]) -> Option<KeyStamp> {
         let shard = &self.shards[self.place(self.view.shard(hash))?];
         if can_read_alone(&self.view, shard.id, &shard.copy, shard.requests.seen) {
-            return store.stamp(hash, key);
+            let may_change = self.owes_share(shard.id) && store.lock_of(hash).is_some();
+            return store.stamp(hash, key).filter(|_| !may_change);
         }
         let expires_at = self.hot_entry(now, hash, key)?.expires_at;
         let mut stamp = store.stamp(hash, key)?;

@@ -4,6 +4,10 @@
 //! A plain write or a linearizable read of a locked key waits at the primary, and a replica forwards such a read. The
 //! later writes of the same origin wait behind a write. Reads pass it, and so do steps.
 //!
+//! A transaction may be answered before its shares have run. So a read that names no key waits for
+//! [the locks that it finds](crate::spanning::walks), and such a write for all. Reads that may be old and barriers wait
+//! only for the shares that their own core has begun.
+//!
 //! Not here: what a step does to the ledger (`spanning/table.rs`), and its record (`primary`).
 
 use gridkv_engine::Millis;
@@ -13,10 +17,11 @@ use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRun, RequestRunner, S
 use super::context::{ShardContext, USUAL_REPLY};
 use super::copy::ShardCopy;
 use super::wire::{Demand, Forward};
+use crate::ids::NodeNo;
 use crate::map::LOG_2_VERSION;
 use crate::planted::Bug;
 use crate::spanning::step::{ShardShare, StepReply, TxnStep, TxnTry};
-use crate::spanning::{StepEffect, StepPlace, drop_lock, drop_locks};
+use crate::spanning::{LockTables, StepEffect, StepPlace, drop_lock, drop_locks};
 
 /// Whether a linearizable read names a locked key.
 #[inline]
@@ -36,6 +41,36 @@ fn is_locked(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request
     is_locked
 }
 
+/// Whether the linearizable read of an origin with this id names no key, and must wait for a lock.
+#[inline]
+pub(super) fn walk_waits(
+    cx: &mut ShardContext<'_>,
+    runner: &mut impl RequestRunner,
+    (origin, id): (NodeNo, u64),
+    request: &[u8],
+) -> bool {
+    cx.store.entries().has_ledger(cx.shard)
+        && !cx.core.planted.has(Bug::WalkIgnoresLocks)
+        && runner.sees_all_keys(cx.store, cx.shard, request, cx.now.wall)
+        && cx.core.locks.walks.must_wait(cx.store, (cx.shard, cx.term, origin, id), cx.now.mono)
+}
+
+/// Whether a read that may be old could miss a share of its core. `shows_locks` if this copy has that core's locks.
+#[cold]
+pub(super) fn may_miss_share(
+    cx: &mut ShardContext<'_>,
+    runner: &mut impl RequestRunner,
+    request: &[u8],
+    shows_locks: bool,
+) -> bool {
+    let mut may_miss = runner.sees_all_keys(cx.store, cx.shard, request, cx.now.wall);
+    match shows_locks {
+        true => may_miss |= is_locked(cx, runner, request),
+        false => runner.keys(request, &mut |_| may_miss = true),
+    }
+    may_miss && !cx.core.planted.has(Bug::ReadPassesOwedShare)
+}
+
 /// Whether a plain request must wait at its primary. If so, it claims its keys.
 #[inline]
 pub(super) fn awaits_lock(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &Forward<'_>) -> bool {
@@ -44,13 +79,20 @@ pub(super) fn awaits_lock(cx: &mut ShardContext<'_>, runner: &mut impl RequestRu
 
 #[inline(never)]
 fn claims_keys(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &Forward<'_>) -> bool {
+    // With full disks no transaction can end before a deletion.
+    let has_room = cx.shortage(0).is_none_or(|shortage| shortage.room <= DiskRoom::Removals);
     let waits = match request.kind {
+        RequestKind::Conditional if runner.sees_all_keys(cx.store, cx.shard, request.bytes, cx.now.wall) => {
+            let waits = has_room && LockTables::has_locks(cx.store, cx.shard);
+            waits.then(|| cx.core.locks.on_waiting(cx.shard, cx.term, None));
+            return waits;
+        }
         RequestKind::Read => request.demand == Demand::Commit && meets_lock(cx, runner, request.bytes),
         RequestKind::Blind | RequestKind::Conditional => {
             !cx.core.planted.has(Bug::WriteIgnoresLock) && is_locked(cx, runner, request.bytes)
         }
-        // It would take the ledger along. With full disks no transaction can end before it, though.
-        RequestKind::Clear if cx.shortage(0).is_none_or(|shortage| shortage.room <= DiskRoom::Removals) => {
+        // It would take the ledger along.
+        RequestKind::Clear if has_room => {
             cx.core.locks.on_waiting(cx.shard, cx.term, None);
             return true;
         }

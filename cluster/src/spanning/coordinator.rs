@@ -9,6 +9,9 @@
 //! **No deadlock** (wait-die): a try that meets a junior rival keeps its locks and asks again. Any other lets go of
 //! all, and the next try has the same seniority. So each transaction is the most senior one in the end.
 //!
+//! Work that knows all its replies ends with the commit, and leaves the releases to its driver as [`OwedShares`]. Until
+//! a shard has its share, the lock keeps every reader from the old values.
+//!
 //! Each lock and each release is a record in its shard's log. So a try over many shards first asks only the shard in
 //! which the last try has met its rival. The other shards then get no records while that rival stays.
 //!
@@ -58,6 +61,11 @@ pub trait TxnHost {
         0
     }
 
+    /// Whether further work waits that could be a part of this transaction.
+    fn has_company(&self) -> bool {
+        false
+    }
+
     /// Names a further try, in the anchor's present term. `None` while the node is no member.
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry>;
 
@@ -99,12 +107,37 @@ pub trait TxnWork {
 
     /// Goes on with further locks, each with the reply of its check.
     fn run(&mut self, txn: &TxnTry, granted: Vec<(ShardId, Vec<u8>)>) -> impl Future<Output = WorkVerdict>;
+
+    /// Whether work that is ready needs no reply but the anchor's. It must have locked no shard whole.
+    fn is_foreseen(&self) -> bool {
+        false
+    }
+}
+
+/// The releases of a transaction that has ended with its commit.
+#[derive(Debug)]
+pub struct OwedShares {
+    /// They must begin before the client gets its reply: its later requests rely on that.
+    pub releases: Vec<(ShardId, Vec<u8>)>,
+    txn: TxnTry,
+}
+
+impl OwedShares {
+    /// Takes the results of all releases. Returns whether each shard has its share; otherwise recovery brings it.
+    pub fn settle(&self, host: &mut impl TxnHost, results: &[StepResult]) -> bool {
+        let have_all = results.iter().all(|it| matches!(read(it), Ok(StepReply::Done(_) | StepReply::Absent)));
+        if have_all {
+            host.tell(vec![(self.txn.anchor, TxnStep::Forget.to_bytes(&self.txn))]);
+        }
+        have_all
+    }
 }
 
 /// How a transaction has ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TxnEnd {
     /// With the replies of its shares. One is missing if its shard has not answered, or has changed its primary.
+    /// Work that [is foreseen](TxnWork::is_foreseen) gets only the anchor's.
     Committed(BTreeMap<ShardId, Vec<u8>>),
     /// It is committed, but the share of this shard was too large to run.
     Incomplete(ShardId),
@@ -124,6 +157,8 @@ pub enum TxnEnd {
     Moved,
     /// Nothing was done: its time is over.
     Late,
+    /// Nothing was done: it has met a rival, and should begin again with its [company](TxnHost::has_company).
+    Company,
 }
 
 /// What a transaction has taken.
@@ -152,6 +187,10 @@ pub struct TxnCoordinator<H> {
     pub host: H,
     /// What it has taken so far.
     pub effort: TxnEffort,
+    /// What is left to do after [`TxnEnd::Committed`].
+    pub owed: Option<OwedShares>,
+    /// The shard in which a try has last had to give way to a rival.
+    pub busy: Option<ShardId>,
     planted: Planted,
     /// No try begins or waits after this time. The time of the work itself puts it off.
     deadline: Millis,
@@ -164,19 +203,28 @@ impl<H: TxnHost> TxnCoordinator<H> {
     /// For a transaction that may wait and try again for so long.
     pub fn new(host: H, timeout_ms: Millis, planted: Planted) -> TxnCoordinator<H> {
         let (deadline, effort) = (host.now() + timeout_ms, TxnEffort::default());
-        TxnCoordinator { host, effort, planted, deadline, patience_ms: PATIENCE_MS, locked: BTreeSet::new() }
+        TxnCoordinator {
+            host,
+            effort,
+            owed: None,
+            busy: None,
+            planted,
+            deadline,
+            patience_ms: PATIENCE_MS,
+            locked: BTreeSet::new(),
+        }
     }
 
     /// Runs work to its end.
     pub async fn run(&mut self, work: &mut impl TxnWork) -> TxnEnd {
-        let (mut busy, mut pause) = (None, FIRST_PAUSE_US);
+        let mut pause = FIRST_PAUSE_US;
         loop {
-            let (anchor, wanted) = work.plan(busy);
+            let (anchor, wanted) = work.plan(self.busy);
             let Some(txn) = self.host.new_try(anchor, self.patience_ms.try_into().unwrap_or(u32::MAX)) else {
                 return TxnEnd::Unreachable;
             };
             let began = self.host.now();
-            let end = self.attempt(&txn, wanted, busy, work).await;
+            let end = self.attempt(&txn, wanted, work).await;
             let release = TxnStep::Release(ShardShare::Nothing).to_bytes(&txn);
             self.host.tell(std::mem::take(&mut self.locked).into_iter().map(|it| (it, release.clone())).collect());
             match end {
@@ -184,10 +232,13 @@ impl<H: TxnHost> TxnCoordinator<H> {
                 Err(_) if self.is_late() => return TxnEnd::Late,
                 // Its locks may be slow to get. With the same patience each further try would be fenced, too.
                 Err(TryEnd::Fenced) => self.allow_for(self.host.now() - began),
-                Err(TryEnd::Again(rival)) => busy = rival.or(busy),
+                Err(TryEnd::Again(rival)) => self.busy = rival.or(self.busy),
             }
             (self.effort.retries, pause) = (self.effort.retries + 1, LONGEST_PAUSE_US.min(2 * pause));
             self.host.pause(pause).await;
+            if self.busy.is_some() && self.host.has_company() {
+                return TxnEnd::Company;
+            }
         }
     }
 
@@ -205,13 +256,12 @@ impl<H: TxnHost> TxnCoordinator<H> {
         &mut self,
         txn: &TxnTry,
         mut wanted: WantedLocks,
-        busy: Option<ShardId>,
         work: &mut impl TxnWork,
     ) -> Result<TxnEnd, TryEnd> {
         let mut worked_ms = 0;
         let (scope, mut shares) = loop {
             let is_wide = wanted.len() > FEW_SHARDS && !self.planted.has(Bug::RetriesLockAll);
-            let contended = busy.filter(|_| is_wide).and_then(|shard| wanted.remove_entry(&shard));
+            let contended = self.busy.filter(|_| is_wide).and_then(|shard| wanted.remove_entry(&shard));
             let mut granted = Vec::new();
             if let Some(contended) = contended {
                 self.lock(txn, [contended].into(), &mut granted).await?;
@@ -245,6 +295,11 @@ impl<H: TxnHost> TxnCoordinator<H> {
         // The keys that were only read are free from now on.
         let release = TxnStep::Release(ShardShare::Nothing).to_bytes(txn);
         self.host.tell(std::mem::take(&mut self.locked).into_iter().map(|it| (it, release.clone())).collect());
+        if work.is_foreseen() && !shares.is_empty() {
+            let releases = shares.into_iter().map(|(shard, it)| (shard, TxnStep::Release(it).to_bytes(txn))).collect();
+            self.owed = Some(OwedShares { releases, txn: *txn });
+            return Ok(TxnEnd::Committed([(txn.anchor, reply)].into()));
+        }
         let mut end = release_all(&mut self.host, txn, shares.into_iter().collect(), self.planted).await;
         if let TxnEnd::Committed(replies) = &mut end {
             replies.insert(txn.anchor, reply);
@@ -339,7 +394,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
         }
         self.effort.waits += 1;
         self.host.pause(std::mem::replace(pause, LONGEST_WAIT_US.min(2 * *pause))).await;
-        Ok(())
+        if self.host.has_company() { Err(TryEnd::Over(TxnEnd::Company)) } else { Ok(()) }
     }
 }
 

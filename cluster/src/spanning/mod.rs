@@ -4,6 +4,7 @@
 //!   coordinator            participants                 anchor
 //!       ├── Lock ─────────▶ notes the lock
 //!       ├── Commit ───────────────────────────────────▶ runs its own share, and notes those of the others
+//!       ├─▶ the client's reply, if the work has foreseen it
 //!       ├── Release ──────▶ runs its share, drops the lock
 //!       └── Forget ───────────────────────────────────▶ drops its note
 //! ```
@@ -20,6 +21,7 @@
 //! | `replies` | which replies a primary keeps for a coordinator that is late |
 //! | [`coordinator`] | in which order steps are sent, and when a try is given up; how anyone finishes a transaction |
 //! | [`reading`] | when reads need no lock |
+//! | [`walks`] | for which locks a read waits that names no key |
 //! | [`clock`] | the one time of a transaction |
 //! | [`tickets`] | in which order its messages are delivered |
 //! | [`cut`] | where stored logs end, so that each transaction is whole |
@@ -40,6 +42,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 pub mod tickets;
+pub mod walks;
 
 pub use table::OverdueTxn;
-pub(crate) use table::{LockTables, StepEffect, StepPlace, drop_lock, drop_locks};
+pub(crate) use table::{LockTables, StepEffect, StepPlace, drop_lock, drop_locks, locked_by};

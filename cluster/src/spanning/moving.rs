@@ -9,12 +9,16 @@
 //! A step raises the floor of its shard even if it finds no key: a request for an absent key must not create it under
 //! its old name. A rest waits for the last locks of all steps. So no key is on its way in an even epoch.
 //!
+//! A step takes three round trips, and most shards have no key to move. So it may lock the next few shards, too, and
+//! goes on to each as long as it has found no key.
+//!
 //! Nodes adopt a copy as soon as they see it. So the anchor of a change writes none: its record could still be undone.
 //! The host must name each try by [`TxnTry::CHANGES_LAYOUT`], so that disks have each step before the next one begins.
 //!
 //! Not here: what a request does about a floor (the driver), and when rules change ([`crate::learning`]).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
@@ -31,6 +35,8 @@ use crate::planted::{Bug, Planted};
 pub const LONGEST_REST: Millis = 61_000;
 /// No mover pauses for longer after a failure.
 const LONGEST_PAUSE: Millis = 5000;
+/// Most shards of one step.
+const WIDEST_STEP: u16 = 8;
 
 /// What a change of the layout needs of its node. Errors are texts for an operator.
 pub trait LayoutHost {
@@ -71,8 +77,8 @@ pub type LayoutEdit<'a> = dyn FnMut(&mut GroupLayout) -> Result<(), String> + 'a
 pub enum LayoutChange<'a> {
     /// It may run several times.
     Edit(&'a mut LayoutEdit<'a>),
-    /// With the time in unix milliseconds. It does nothing if no move is due then.
-    Step(Millis),
+    /// With the time in unix milliseconds, and the most shards that it passes. It does nothing if no move is due then.
+    Step(Millis, u16),
     /// With an edit.
     Rest(&'a mut LayoutEdit<'a>),
 }
@@ -87,8 +93,8 @@ pub struct LayoutWork<'a, H> {
     pub written: Option<GroupLayout>,
     /// Why it has ended without a commit.
     pub failure: Option<String>,
-    /// The shard that a step has locked, and the keys that it has found there.
-    source: ShardId,
+    /// The shards that a step has locked, and the keys that it has found in the last one that it has reached.
+    sources: Range<u16>,
     anchor: ShardId,
     moving: Option<(GroupLayout, MovingKeys)>,
 }
@@ -96,6 +102,12 @@ pub struct LayoutWork<'a, H> {
 /// The shard where the next step of a layout's move begins.
 pub fn source_of(layout: &GroupLayout) -> ShardId {
     layout.keyspace.shard(layout.moves.last().map_or(KeyHash::MIN, |step| step.position))
+}
+
+/// The most shards for the step after one that was allowed so many, and has changed a layout like this.
+pub fn next_width(width: u16, before: &GroupLayout, after: &GroupLayout) -> u16 {
+    let passed = source_of(after).0.saturating_sub(source_of(before).0);
+    WIDEST_STEP.min(if passed >= width && after.moved_keys == before.moved_keys { 2 * width } else { passed.max(1) })
 }
 
 /// Whether no key may move at this time. A rest that ends too late was asked for by a wrong clock, and does not count.
@@ -125,8 +137,8 @@ pub fn is_whole_walk(epoch: u64, present: &GroupLayout, planted: Planted) -> boo
 impl<'a, H: LayoutHost> LayoutWork<'a, H> {
     /// The work of a change.
     pub fn new(host: H, change: LayoutChange<'a>, planted: Planted) -> LayoutWork<'a, H> {
-        let (source, anchor) = (LAYOUT_SHARD, LAYOUT_SHARD);
-        LayoutWork { host, change, planted, written: None, failure: None, source, anchor, moving: None }
+        let (sources, anchor) = (0..0, LAYOUT_SHARD);
+        LayoutWork { host, change, planted, written: None, failure: None, sources, anchor, moving: None }
     }
 
     fn place_of(&self, shard: ShardId) -> ShardId {
@@ -149,9 +161,11 @@ impl<'a, H: LayoutHost> LayoutWork<'a, H> {
         let copies: Vec<ShardId> = match &mut self.change {
             LayoutChange::Edit(edit) => edit(&mut layout).map(|()| vec![LAYOUT_SHARD])?,
             LayoutChange::Rest(edit) => edit(&mut layout).map(|()| layout.rest()).map(|()| all.collect())?,
-            LayoutChange::Step(now) if layout.moves.is_empty() || is_resting(&layout, *now, self.planted) => Vec::new(),
-            LayoutChange::Step(_) if source_of(&layout) != self.source => return Ok(WorkVerdict::Again),
-            LayoutChange::Step(_) => return self.lock_targets(layout).await,
+            LayoutChange::Step(now, _) if layout.moves.is_empty() || is_resting(&layout, *now, self.planted) => {
+                Vec::new()
+            }
+            LayoutChange::Step(..) if source_of(&layout).0 != self.sources.start => return Ok(WorkVerdict::Again),
+            LayoutChange::Step(..) => return self.lock_targets(layout).await,
         };
         if copies.len() <= 1 && layout == before {
             return Ok(WorkVerdict::Over);
@@ -161,8 +175,15 @@ impl<'a, H: LayoutHost> LayoutWork<'a, H> {
         self.commit(layout, changes).await
     }
 
-    async fn lock_targets(&mut self, layout: GroupLayout) -> Result<WorkVerdict, String> {
-        let (moving, mut wanted) = (self.host.lend_moving(&layout).await?, WantedLocks::new());
+    async fn lock_targets(&mut self, mut layout: GroupLayout) -> Result<WorkVerdict, String> {
+        let (mut moving, mut wanted) = (self.host.lend_moving(&layout).await?, WantedLocks::new());
+        while moving.entries.is_empty()
+            && let Some(next) = moving.next
+            && (source_of(&layout).0 + 1..self.sources.end).contains(&layout.keyspace.shard(next).0)
+        {
+            layout.advance(0, Some(next));
+            moving = self.host.lend_moving(&layout).await?;
+        }
         for target in moving.entries.iter().filter_map(|entry| layout.target_of(&entry.key)) {
             if target.len() > MAX_KEY_LEN {
                 let (database, key) = Database::of(&target);
@@ -192,8 +213,10 @@ impl<'a, H: LayoutHost> LayoutWork<'a, H> {
         layout.advance(entries.len(), next);
         let has_floor = !(entries.is_empty() && self.planted.has(Bug::NoFloorWithoutKeys));
         // The copy comes first, so that a reader of the change feed never sees the removals.
-        let mut changes = vec![LentEntry::of_layout(self.source, &layout, has_floor)];
-        changes.extend((self.source != LAYOUT_SHARD).then(|| LentEntry::of_layout(LAYOUT_SHARD, &layout, false)));
+        let passed = (self.sources.start..=source_of(&before).0).map(ShardId);
+        let mut changes = Vec::from_iter(passed.map(|shard| LentEntry::of_layout(shard, &layout, has_floor)));
+        changes
+            .extend((self.sources.start != LAYOUT_SHARD.0).then(|| LentEntry::of_layout(LAYOUT_SHARD, &layout, false)));
         for (target, entry) in entries.into_iter().filter_map(|entry| Some((before.target_of(&entry.key)?, entry))) {
             let [removal, arrival] = entry.renamed(target);
             changes.extend(Some(removal).filter(|_| !self.planted.has(Bug::SourceKeepsKeys)));
@@ -217,7 +240,10 @@ impl<'a, H: LayoutHost> LayoutWork<'a, H> {
 
 impl<H: LayoutHost> TxnWork for LayoutWork<'_, H> {
     fn plan(&mut self, _: Option<ShardId>) -> (ShardId, WantedLocks) {
-        (self.written, self.moving, self.source) = (None, None, source_of(&self.host.known()));
+        let (first, shards) = (source_of(&self.host.known()).0, self.host.keyspace().shards.get());
+        let width = if let LayoutChange::Step(_, width) = self.change { width } else { 0 };
+        (self.written, self.moving, self.sources) = (None, None, first..shards.min(first + width));
+        let sources = Vec::from_iter(self.sources.clone().map(ShardId));
         let mut wanted = WantedLocks::new();
         wanted.entry(self.place_of(LAYOUT_SHARD)).or_default().keys.push(layout::key_of(LAYOUT_SHARD).into());
         let other_than = |shard: ShardId| ShardId(if shard.0 == 1 { 2 } else { 1 });
@@ -228,8 +254,8 @@ impl<H: LayoutHost> TxnWork for LayoutWork<'_, H> {
             LayoutChange::Rest(_) => {
                 (other_than(ShardId(self.host.known().version as u16 % 2)), self.all_shards().collect())
             }
-            LayoutChange::Step(_) if self.planted.has(Bug::AnchorWritesLayout) => (LAYOUT_SHARD, vec![self.source]),
-            LayoutChange::Step(_) => (other_than(self.source), vec![self.source]),
+            LayoutChange::Step(..) if self.planted.has(Bug::AnchorWritesLayout) => (LAYOUT_SHARD, sources),
+            LayoutChange::Step(..) => (ShardId(if self.sources.contains(&1) { self.sources.end } else { 1 }), sources),
         };
         whole.into_iter().for_each(|shard| wanted.entry(self.place_of(shard)).or_default().is_whole = true);
         (self.place_of(self.anchor), wanted)

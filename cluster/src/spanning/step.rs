@@ -192,6 +192,14 @@ impl<'a> TxnStep<'a> {
         request.starts_with(&MARK)
     }
 
+    /// The try of a `Release` that runs a share.
+    pub(crate) fn try_of_share(request: &[u8]) -> Option<TxnTry> {
+        match request.get(MARK.len()).filter(|kind| **kind == 3).and_then(|_| TxnStep::read(request))? {
+            (txn, TxnStep::Release(ShardShare::Run(_))) => Some(txn),
+            _ => None,
+        }
+    }
+
     /// The keys that a step names.
     pub(crate) fn keys(request: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
         let keys = match TxnStep::read(request) {

@@ -25,6 +25,7 @@ use gridkv_engine::store::Store;
 
 use super::replies::KeptReplies;
 use super::step::{LockScope, PASSED, Seniority, ShardShare, StepReply, TxnStep, TxnTry, take_u64};
+use super::walks::WaitingWalks;
 use crate::health::{STUCK_LOCK_MS, StuckLock};
 use crate::ids::Now;
 use crate::planted::{Bug, Planted};
@@ -135,6 +136,7 @@ pub(crate) struct LockTables {
     has_awaited: bool,
     pub(crate) overdue: Vec<OverdueTxn>,
     pub(crate) replies: KeptReplies,
+    pub(crate) walks: WaitingWalks,
     /// Until then no transaction gets its first lock in a shard.
     pub(crate) paused_until: Millis,
 }
@@ -159,7 +161,7 @@ impl LockTables {
 
     /// Whether plain requests wait in a shard.
     pub(crate) fn is_awaited(&self, shard: ShardId) -> bool {
-        self.tables.get(&shard).is_some_and(|table| !table.awaited.is_empty())
+        self.tables.get(&shard).is_some_and(|table| !table.awaited.is_empty()) || self.walks.has(shard)
     }
 
     /// Whether a shard has had a step or a tick in this term.
@@ -222,6 +224,7 @@ impl LockTables {
         let Some(ledger) = store.ledger(shard) else {
             return self.on_quiet(shard, now);
         };
+        self.walks.expire(shard, now);
         let (table, mut due) = (self.of(shard, term), Vec::new());
         let before = std::mem::take(&mut table.seen);
         for (kind, txn) in
@@ -247,6 +250,7 @@ impl LockTables {
     #[inline]
     pub(crate) fn on_quiet(&mut self, shard: ShardId, now: Millis) {
         self.replies.expire(now);
+        self.walks.expire(shard, now);
         if let Some(table) = self.tables.get_mut(&shard) {
             table.seen.clear();
             table.awaited.clear();
@@ -392,6 +396,13 @@ fn lock(place: &mut StepPlace<'_>, txn: &TxnTry, scope: &LockScope<'_>) -> bool 
         }
         ledger.put(Element::pair(&field, &held));
     })
+}
+
+/// The keys that a try has locked, if the store shows that.
+pub(crate) fn locked_by(store: &mut Store, shard: ShardId, txn: &TxnTry) -> Option<Vec<KeyHash>> {
+    let mut held = store.ledger(shard)?.get(&field_of(HOLDER, txn))?.value;
+    TxnTry::take(&mut held).and_then(|_| take_u64(&mut held))?;
+    Some(std::iter::from_fn(|| take_u64(&mut held)).map(KeyHash).collect())
 }
 
 /// Drops the locks of a try. Returns the time of the first, if it had any.

@@ -9,7 +9,7 @@ use super::flags::bits;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Property(u32);
 
-const NAMES: [&str; 28] = [
+const NAMES: [&str; 29] = [
     "unqueued",
     "deferred",
     "all_shards",
@@ -38,6 +38,7 @@ const NAMES: [&str; 28] = [
     "first_found",
     "moves",
     "varies",
+    "timed",
 ];
 
 impl Property {
@@ -97,6 +98,8 @@ impl Property {
     pub const MOVES: Property = Property::of("moves");
     /// It is a write that may give another result on equal data, by chance or by the time.
     pub const VARIES: Property = Property::of("varies");
+    /// Its reply shows a deadline or an age, or depends on whether a given time has passed.
+    pub const TIMED: Property = Property::of("timed");
 
     pub(super) const fn of(words: &str) -> Property {
         Property(bits(words, &NAMES))
@@ -121,6 +124,14 @@ impl Spec {
             }
             _ => self.has(Property::EXPIRES),
         }
+    }
+
+    /// Whether its reply may depend on the very time at which it runs, even if no key expires meanwhile.
+    pub fn depends_on_time(&self, args: &[&[u8]]) -> bool {
+        let compares = |arg: &&[u8]| {
+            ["gt", "lt", "exat", "pxat", "absttl"].iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes()))
+        };
+        self.has(Property::TIMED) || self.sets_expiry(args) && args.iter().any(compares)
     }
 
     /// Whether its writes with these arguments do not depend on the present values.

@@ -1,16 +1,41 @@
 //! Coordinated work that follows each other in a pipeline is passed on as a batch, so that it shares hops and commits.
 //!
 //! Such work may use any key, so other commands wait for it. Further work need not: the backplane runs it in order.
+//!
+//! In a cluster each such wait costs round trips. So there a few plain commands between two works join the batch, too.
 
 use gridkv_engine::command::{self, AtomicRole, CommandId, Route, Spec};
 
 use super::{Backplane, CommandOutcome, Session};
 use crate::request::ShardSharing;
-use crate::resp::{ArgumentSpan, ParsedInput};
+use crate::resp::{ArgumentSpan, DecodeLimits, Decoder, ParsedInput};
 
 /// Most works in a batch, and most bytes of requests behind its first one.
 const MOST_WORKS: usize = 32;
 const MOST_BYTES: usize = 16 << 10;
+/// Most plain commands between two works. More share a round trip of their own, and need no locks.
+const MOST_BETWEEN: usize = 4;
+
+/// Whether a command is a short one for one key.
+fn is_plain(spec: &Spec) -> bool {
+    spec.route == Route::Key && spec.first_key == 1 && spec.atomic_role() == AtomicRole::Keyed && !spec.scans()
+}
+
+/// Whether a script, or a command with several keys, follows behind few plain commands.
+fn has_work_soon(mut input: &[u8], limits: &DecodeLimits) -> bool {
+    let (mut decoder, mut spans) = (Decoder::new(), Vec::new());
+    for _ in 0..MOST_BETWEEN {
+        let Ok(ParsedInput::Command { consumed }) = decoder.parse(input, limits, &mut spans) else { return false };
+        let Some(spec) = command::lookup(spans[0].of(input)) else { return false };
+        if !is_plain(spec) {
+            let has_several = spans.len() > 1 + spec.step as usize && !spec.awaits_keys();
+            return spec.atomic_role() == AtomicRole::Script
+                || has_several && matches!(spec.route, Route::Shard | Route::Split(_));
+        }
+        input = &input[consumed..];
+    }
+    false
+}
 
 impl Session {
     /// If the last command has begun a batch, adds the work at the start of `input`. Returns its bytes.
@@ -30,11 +55,21 @@ impl Session {
         let (input, mut at) = (&input[..input.len().min(MOST_BYTES)], 0);
         while self.replies.open() < self.window.min(back.limits().max_pending).min(MOST_WORKS)
             && let Ok(ParsedInput::Command { consumed }) = self.decoder.parse(&input[at..], &back.limits().wire, spans)
-            && command::lookup(spans[0].of(&input[at..])).is_some_and(|spec| self.may_join_batch(spec, takes_all))
-            && self.dispatch(spans, &input[at..], back, out) == CommandOutcome::Done
+            && let Some(spec) = command::lookup(spans[0].of(&input[at..]))
         {
+            self.is_between_works = self.multi.is_none()
+                && is_plain(spec)
+                && self.client.level == 0
+                && back.sharing() == ShardSharing::Logged
+                && back.placement().is_all_atomic(back.sharing())
+                && has_work_soon(&input[at + consumed..], &back.limits().wire);
+            let may_join = self.is_between_works || self.may_join_batch(spec, takes_all);
+            if !may_join || self.dispatch(spans, &input[at..], back, out) != CommandOutcome::Done {
+                break;
+            }
             at += consumed;
         }
+        self.is_between_works = false;
         self.decoder.reset();
         at
     }

@@ -291,6 +291,8 @@ pub struct Session {
     barrier: Option<u32>,
     /// The same slot, if further work may join what it waits for.
     batch: Option<u32>,
+    /// Set while a plain command is dispatched that joins it.
+    is_between_works: bool,
     /// Set while that work is in a lane.
     run: Option<ScriptRun>,
     stalled: bool,
@@ -341,6 +343,7 @@ impl Session {
             running_bytes: 0,
             barrier: None,
             batch: None,
+            is_between_works: false,
             run: None,
             stalled: false,
             is_paused: false,

@@ -46,6 +46,11 @@ impl Session {
                 self.batch = self.barrier;
                 outcome
             }
+            Ok(RequestPlan::Owner(_)) if self.is_between_works => {
+                let outcome = self.in_task(call, back, out);
+                self.batch = self.barrier;
+                outcome
+            }
             // Nothing else joins a batch.
             Ok(_) if self.batch.is_some() && spec.route != Route::Session => CommandOutcome::Later,
             Ok(plan) if self.is_ordered(back) && self.awaits_earlier(spec, &plan, back) => CommandOutcome::Later,

@@ -10,7 +10,7 @@ use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskRoom, DiskShortage, KEPT_REPLY, RequestError, RequestKind, RequestRun, RequestRunner};
 use gridkv_cluster::map::Map;
 use gridkv_engine::Millis;
-use gridkv_engine::hash::{KeyHash, Keyspace};
+use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_engine::together::layout::{self, LAYOUT_SHARD};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -19,7 +19,7 @@ use super::ballast::{BALLAST_TOKEN, Ballast};
 use super::collections;
 use super::history::{CommandRun, LogCommand, LogHistory, LogOp, RunNo, ShardContents, Told};
 use super::layouts::LayoutRequest;
-use super::lists::{LIST_TOKEN, ListCells};
+use super::lists::{LIST_TOKEN, ListAction, ListCells};
 use super::marks::MarkAction;
 use crate::options::LogOptions;
 use crate::values::{bytes_of, value_of};
@@ -198,7 +198,8 @@ pub fn is_removal(command: LogCommand) -> bool {
 impl RequestRunner for CommandRunner<'_> {
     fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
         if let Some((_, actions)) = ListCells::actions(request) {
-            return actions.for_each(|(name, _)| each(&self.lists.borrow().names[name].1));
+            let named = actions.filter(|(_, action)| !matches!(action, ListAction::Walk));
+            return named.for_each(|(name, _)| each(&self.lists.borrow().names[name].1));
         } else if let Some(request) = LayoutRequest::read(request) {
             if request == LayoutRequest::FinalCopy {
                 each(&layout::key_of(LAYOUT_SHARD));
@@ -213,6 +214,11 @@ impl RequestRunner for CommandRunner<'_> {
         let keys = &self.keys[usize::from(op.shard)];
         let named = op.named_keys();
         keys.0.iter().enumerate().filter(|(key, _)| named >> key & 1 == 1).for_each(|(_, (_, name))| each(name));
+    }
+
+    fn sees_all_keys(&mut self, _: &mut Store, _: ShardId, request: &[u8], _: Millis) -> bool {
+        ListCells::actions(request).is_some_and(|(_, mut all)| all.any(|(_, it)| matches!(it, ListAction::Walk)))
+            || LayoutRequest::read(request) == Some(LayoutRequest::Walk)
     }
 
     fn run(&mut self, mut run: RequestRun<'_>, reply: &mut Vec<u8>) {

@@ -46,6 +46,10 @@ pub enum ListAction {
     Put(CellNo),
     /// As the check of a lock: it passes if the list has this cell, and tells nothing else.
     Expect(CellNo),
+    /// As the first action of such a check: it passes, and the further ones tell their cells.
+    Pass,
+    /// Nothing, and the request does not name the list: it finds it as a scan does.
+    Walk,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -91,6 +95,8 @@ pub struct ListCells {
     last_uses: BTreeMap<usize, (Vec<u8>, CellNo)>,
     /// The lists that have had other contents under another name. Only a loss may cause that for good.
     pub split: BTreeSet<usize>,
+    /// The first read that may be old and has missed a transaction of its node, which was answered before.
+    pub missed: Option<String>,
     /// It has none if keys move.
     pub marks: ShardMarks,
     cells: Vec<ListCell>,
@@ -149,6 +155,8 @@ impl ListCells {
                 ListAction::Append(id) => (1, id),
                 ListAction::Put(cell) => (2, cell),
                 ListAction::Expect(cell) => (3, cell),
+                ListAction::Pass => (4, 0),
+                ListAction::Walk => (5, 0),
             };
             [name as u8, kind].into_iter().chain(number.to_le_bytes())
         };
@@ -160,11 +168,8 @@ impl ListCells {
         let (stamp, actions) = request.strip_prefix(&MARK)?.split_first_chunk()?;
         let actions = actions.as_chunks::<6>().0.iter().map(|&[name, kind, number @ ..]| {
             let number = u32::from_le_bytes(number);
-            (
-                usize::from(name),
-                [ListAction::Read, ListAction::Append(number), ListAction::Put(number), ListAction::Expect(number)]
-                    [usize::from(kind)],
-            )
+            use ListAction::*;
+            (usize::from(name), [Read, Append(number), Put(number), Expect(number), Pass, Walk][usize::from(kind)])
         });
         Some((u64::from_le_bytes(*stamp), actions))
     }
@@ -194,9 +199,9 @@ impl ListCells {
             let found = self.cell_in(store, &self.names[name].1);
             let name = self.names[name].1.clone();
             self.note_use(&name, found, found);
-            reply.extend(found.to_le_bytes());
+            reply.extend(if matches!(action, ListAction::Pass) { [0; 4] } else { found.to_le_bytes() });
             let cell = match action {
-                ListAction::Read => continue,
+                ListAction::Read | ListAction::Pass | ListAction::Walk => continue,
                 ListAction::Expect(cell) => {
                     reply.splice(start.., [u8::from(cell != found)]);
                     if cell == found { continue } else { return }

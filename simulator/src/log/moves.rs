@@ -10,7 +10,7 @@ use gridkv_cluster::spanning::coordinator::{
     StepError, TxnCoordinator, TxnEnd, TxnHost, TxnWork, WantedLocks, WorkVerdict, scope_of,
 };
 use gridkv_cluster::spanning::moving::{
-    LayoutChange, LayoutHost, LayoutWork, is_resting, is_whole_walk, pause_after_failure, source_of,
+    LayoutChange, LayoutHost, LayoutWork, is_resting, is_whole_walk, next_width, pause_after_failure, source_of,
 };
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
 use gridkv_engine::Millis;
@@ -82,7 +82,7 @@ impl ErrandRunner {
     }
 
     async fn change(&self, change: LayoutChange<'_>) -> Result<(), StepError> {
-        let is_step = matches!(change, LayoutChange::Step(_));
+        let is_step = matches!(change, LayoutChange::Step(..));
         let mut work = LayoutWork::new(self.host.clone(), change, self.planted);
         match (self.transact(TxnTry::CHANGES_LAYOUT, &mut work).await, work.written) {
             (TxnEnd::Committed(_), Some(layout)) => {
@@ -115,6 +115,7 @@ impl ErrandRunner {
         let is_primary = || {
             self.host.post.borrow().view.as_ref().is_some_and(|(map, me)| map.placement(LAYOUT_SHARD).primary == *me)
         };
+        let mut width = 1;
         loop {
             let layout = self.host.known();
             if !is_primary() || !is_move_due(&layout, self.wall(), self.planted) {
@@ -122,7 +123,8 @@ impl ErrandRunner {
             } else if layout.moves.is_empty() || is_resting(&layout, self.wall(), self.planted) {
                 return self.change_or_pause(LayoutChange::Rest(&mut |_| Ok(()))).await;
             }
-            self.change_or_pause(LayoutChange::Step(self.wall())).await?;
+            self.change_or_pause(LayoutChange::Step(self.wall(), width)).await?;
+            width = next_width(width, &layout, &self.host.known());
         }
     }
 

@@ -14,7 +14,7 @@ use gridkv_cluster::map::Map;
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{
-    StepError, StepResult, TxnCoordinator, TxnEnd, TxnHost, TxnWork, WantedLocks, WorkVerdict, scope_of,
+    OwedShares, StepError, StepResult, TxnCoordinator, TxnEnd, TxnHost, TxnWork, WantedLocks, WorkVerdict, scope_of,
 };
 use gridkv_cluster::spanning::reading::{ReadAge, TxnReads, read_without_locks};
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, StepReply, TxnStep, TxnTry};
@@ -49,6 +49,8 @@ pub struct TaskPost {
     pub results: Vec<Option<StepResult>>,
     /// It wants a pause of up to so many microseconds; the driver takes this when that is over.
     pub pause: Option<u64>,
+    /// Its client's reply, if that leaves before the task ends.
+    pub answer: Option<ListsFound>,
     /// The map with which its last try began, and the shards that have since answered a share with no reply.
     pub unanswered: (Option<Arc<Map>>, Vec<ShardId>),
 }
@@ -74,8 +76,12 @@ pub struct TaskHost {
 
 impl TaskHost {
     pub(super) async fn request(&self, form: RequestForm, requests: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
+        self.request_each(requests.into_iter().map(|(shard, bytes)| (shard, form, bytes)).collect()).await
+    }
+
+    async fn request_each(&self, requests: Vec<(ShardId, RequestForm, Vec<u8>)>) -> Vec<StepResult> {
         self.post.borrow_mut().results = vec![None; requests.len()];
-        let placed = requests.into_iter().enumerate().map(|(at, (shard, bytes))| (shard, form, bytes, Some(at)));
+        let placed = requests.into_iter().enumerate().map(|(at, (shard, form, bytes))| (shard, form, bytes, Some(at)));
         self.post.borrow_mut().requests.extend(placed);
         std::future::poll_fn(|_| {
             self.post.borrow().results.iter().cloned().collect::<Option<_>>().map_or(Poll::Pending, Poll::Ready)
@@ -138,6 +144,8 @@ pub struct ListWish {
     pub strays: bool,
     /// Whether it reads its lists first, and commits only if they are unchanged, if they are in several shards.
     pub watches: bool,
+    /// Whether it is answered at its commit; or, if it only reads in one shard, whether it does so like a scan.
+    pub is_quick: bool,
     /// Its keys were first named by the layout of so many versions ago, as if it had waited since.
     pub lag: u64,
 }
@@ -163,6 +171,8 @@ pub struct ListWork {
     /// The lists of the present try, and what it has read of them.
     found: Vec<(usize, CellNo, bool)>,
     anchor: ShardId,
+    /// The cells that the locks of the present try have told.
+    told: BTreeMap<ShardId, Vec<u8>>,
 }
 
 impl ListWork {
@@ -171,7 +181,7 @@ impl ListWork {
         let (call, known) = (host.post.borrow().mono_us, host.layouts.borrow().of(host.node));
         let older = host.layouts.borrow().by_version.get(&known.version().saturating_sub(wish.lag)).cloned();
         let rules = if wish.lag == 0 { known } else { older.unwrap_or(TogetherRules::NONE) };
-        let mut work = ListWork { host, wish, rules, found: Vec::new(), anchor: ShardId(0) };
+        let mut work = ListWork { host, wish, rules, found: Vec::new(), anchor: ShardId(0), told: BTreeMap::new() };
         for _ in 0..MOST_NAMES {
             work.host.layout = work.rules.version();
             match work.run_as_named(timeout_ms, planted).await {
@@ -226,7 +236,17 @@ impl ListWork {
             };
             self.collect(&self.shards(), ReadAge::Present).await.map_err(unsent)?;
         }
-        match TxnCoordinator::new(self.host.clone(), 2 * timeout_ms, planted).run(self).await {
+        let mut coordinator = TxnCoordinator::new(self.host.clone(), 2 * timeout_ms, planted);
+        let end = coordinator.run(self).await;
+        if let (Some(owed), TxnEnd::Committed(replies)) = (coordinator.owed, &end) {
+            if !self.wish.strays && !self.wish.watches {
+                self.told.extend(replies.clone());
+                let replies = self.shards().iter().map(|shard| Ok(self.told[shard].clone())).collect();
+                self.take(&self.shards(), replies)?;
+            }
+            return self.answer_and_release(owed).await;
+        }
+        match end {
             // What it has watched counts as what it has found.
             TxnEnd::Committed(replies) if self.wish.watches && replies.len() == self.by_shard().len() => Ok(()),
             TxnEnd::Refused(_) => {
@@ -242,6 +262,28 @@ impl ListWork {
             TxnEnd::Unknown | TxnEnd::Incomplete(_) => Err(ListFailure::Step(StepError::Unknown)),
             _ => Err(ListFailure::Step(StepError::NotDone)),
         }
+    }
+
+    /// Answers the client, whose next requests are reads that may be old. They must show its appends.
+    async fn answer_and_release(&mut self, mut owed: OwedShares) -> Result<(), ListFailure> {
+        self.host.post.borrow_mut().answer = Some(Ok(self.found.clone()));
+        let (steps, before) = (owed.releases.len(), self.found.clone());
+        let reads = self.requests(self.host.layout, false).into_iter();
+        let reads = reads.map(|(shard, bytes)| (shard, Some((RequestKind::Read, Level::One)), bytes));
+        let releases = owed.releases.drain(..).map(|(shard, step)| (shard, None, step));
+        let mut results = self.host.request_each(releases.chain(reads).collect()).await;
+        let read = self.take(&self.shards(), results.split_off(steps));
+        if !owed.settle(&mut self.host, &results) {
+            return Err(ListFailure::Step(StepError::Unknown));
+        }
+        let (cells, found) = (&mut *self.host.cells.borrow_mut(), std::mem::replace(&mut self.found, before));
+        let lacks = |it: &&(usize, CellNo, bool)| it.2 && !cells.list_of(it.1).contains(&self.wish.id.into());
+        if let Some((list, ..)) = found.iter().filter(|_| read.is_ok()).find(lacks) {
+            cells
+                .missed
+                .get_or_insert(format!("the node of transaction {} has read list {list} without it", self.wish.id));
+        }
+        Ok(())
     }
 
     /// The shard of a place in `found`, and the number of its name.
@@ -260,9 +302,10 @@ impl ListWork {
 
     /// A request for each shard, which appends only if it `writes`.
     fn requests(&self, stamp: u64, writes: bool) -> Vec<(ShardId, Vec<u8>)> {
+        let walks = self.wish.is_quick && self.by_shard().len() == 1 && self.found.iter().all(|found| !found.2);
         let action = |at: usize| {
-            let appends = self.found[at].2 && writes;
-            (self.name_of(at).1, if appends { ListAction::Append(self.wish.id) } else { ListAction::Read })
+            let read = if walks { ListAction::Walk } else { ListAction::Read };
+            (self.name_of(at).1, if self.found[at].2 && writes { ListAction::Append(self.wish.id) } else { read })
         };
         self.by_shard()
             .into_iter()
@@ -291,7 +334,15 @@ impl ListWork {
         };
         let scope = |(shard, places): (ShardId, Vec<usize>)| {
             let expected = places.iter().map(|at| (self.name_of(*at).1, ListAction::Expect(self.found[*at].1)));
-            let check = if self.wish.watches { ListCells::request(UNSTAMPED, expected) } else { Vec::new() };
+            let read = places.iter().map(|at| (self.name_of(*at).1, ListAction::Read));
+            let check = match self.wish {
+                ListWish { watches: true, .. } => ListCells::request(UNSTAMPED, expected),
+                ListWish { is_quick: true, strays: false, .. } => ListCells::request(
+                    UNSTAMPED,
+                    [(self.name_of(places[0]).1, ListAction::Pass)].into_iter().chain(read),
+                ),
+                _ => Vec::new(),
+            };
             (shard, scope_of(places.into_iter().filter(|at| is_wanted(shard, *at)).map(inner), check))
         };
         self.by_shard().into_iter().map(scope).filter(|(_, scope)| !scope.keys.is_empty()).collect()
@@ -335,14 +386,19 @@ impl TxnWork for ListWork {
         (self.anchor, self.locks(|shard, _| self.wish.strays || shard != self.anchor))
     }
 
-    async fn run(&mut self, _: &TxnTry, _: Vec<(ShardId, Vec<u8>)>) -> WorkVerdict {
+    async fn run(&mut self, _: &TxnTry, granted: Vec<(ShardId, Vec<u8>)>) -> WorkVerdict {
         if self.wish.strays {
             return self.run_on_values().await;
         }
+        self.told = granted.into_iter().filter_map(|(shard, reply)| Some((shard, reply.get(4..)?.to_vec()))).collect();
         let scope = self.locks(|shard, _| shard == self.anchor).remove(&self.anchor).unwrap_or_default();
         let shares =
             self.requests(UNSTAMPED, true).into_iter().map(|(shard, bytes)| (shard, ShardShare::Run(bytes.into())));
         WorkVerdict::Ready { scope, shares: shares.collect() }
+    }
+
+    fn is_foreseen(&self) -> bool {
+        self.wish.is_quick
     }
 }
 

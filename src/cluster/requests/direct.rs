@@ -459,7 +459,7 @@ impl DirectRequests {
         let (hash, is_read) = (lent.store.keyspace().first_hash(shard), kind == ShareKind::Read);
         self.load.add(Origin::Here, 1, bytes.len());
         if kind == ShareKind::Step {
-            return log.begin_step(lent.now, token, (hash, level), bytes);
+            return log.begin_step(lent.now, lent.store, token, (hash, level), bytes);
         }
         let kind = if is_read { RequestKind::Read } else { RequestKind::Conditional };
         log.begin(lent.now, LogRequest { token, hash, kind, level, bytes: &[LayoutStamp::of(layout).bytes(), bytes] });

@@ -15,6 +15,7 @@ use gridkv_cluster::map::{LOG_3_VERSION, Map};
 use gridkv_cluster::outbox::Failure;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::spanning::moving::is_below_floor;
+use gridkv_cluster::spanning::walks::has_old_lock;
 use gridkv_engine::Millis;
 use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
@@ -77,6 +78,14 @@ impl RequestRunner for LogRunner<'_> {
             Ok(LoggedRequest::Share(request)) => Self::each_key_of_share(request, each),
             _ => {}
         });
+    }
+
+    fn sees_all_keys(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {
+        encoding::with_start(request, |request| match request {
+            // It tells its reader to come back instead.
+            Ok(LoggedRequest::Feed(_)) => !has_old_lock(store, shard, wall),
+            request => matches!(request, Ok(LoggedRequest::Scan(_) | LoggedRequest::Order(_))),
+        })
     }
 
     #[inline]

@@ -144,6 +144,8 @@ pub(super) struct CommandShares<'a> {
     shards: BTreeMap<ShardId, ShardCommands<'a>>,
     anchor: ShardId,
     only_reads: bool,
+    /// Whether a reply [depends on the time](Spec::depends_on_time), which the locks do not know yet.
+    is_timed: bool,
     /// Whether the places know preparations.
     is_prepared: bool,
     /// Whether the anchor's keys are locked in all tries, and in this one.
@@ -175,6 +177,7 @@ impl<'a> CommandShares<'a> {
             shards,
             anchor: ShardId(0),
             only_reads: true,
+            is_timed: false,
             is_prepared: places.prepare(),
             locks_anchor,
             clock,
@@ -195,8 +198,10 @@ impl<'a> CommandShares<'a> {
             }
         }
         all.shards.values_mut().for_each(|shard| shard.packed = std::mem::take(&mut shard.packer).into_bytes());
-        let worth =
-            |(shard, commands): (&ShardId, &ShardCommands<'_>)| (uses_of(*shard), commands.packed.len(), *shard);
+        let worth = |(shard, commands): (&ShardId, &ShardCommands<'_>)| match all.is_shared() {
+            true => (0, commands.commands as usize, *shard),
+            false => (uses_of(*shard), commands.packed.len(), *shard),
+        };
         all.anchor = match places {
             TxnPlaces::Shards(_) => all.shards.iter().map(worth).max()?.2,
             TxnPlaces::Cores(cores) => {
@@ -256,6 +261,7 @@ impl<'a> CommandShares<'a> {
         let (shard_of, keys) = (|key| places.of(keyspace.locate(key)), || spec.keys(args).map(|at| args[at]));
         let first = shard_of(keys().next().filter(|_| spec.key_pattern(args).is_none())?);
         self.only_reads &= !writes(spec);
+        self.is_timed |= spec.depends_on_time(args);
         // The reply of a pop is never refused, but must fit into a message.
         let is_risky = may_meet_limit(spec, args) || shows_data && writes(spec) && !places.is_alone();
         let care = match () {
@@ -282,6 +288,17 @@ impl<'a> CommandShares<'a> {
         Some(ReplySource::Shards(spec, args.to_vec(), shards, Some(split.gathering(merge))))
     }
 
+    /// Whether its works are those of several clients. Their commands then show which shard is the busiest. If several
+    /// are, all nodes must choose the same anchor, or each would lock the keys that the other commits on.
+    fn is_shared(&self) -> bool {
+        self.works.iter().any(|placed| placed.work.client.id != self.works[0].work.client.id)
+    }
+
+    /// How many works it has taken.
+    pub(super) fn works(&self) -> usize {
+        self.works.len()
+    }
+
     pub(super) fn may_be_followed(&self, works: usize) -> bool {
         self.is_open && !self.only_reads && self.works.len() == works
     }
@@ -292,18 +309,26 @@ impl<'a> CommandShares<'a> {
         (locked.map(|key| keyspace.locate(key)).collect(), self.shards.keys().copied().collect())
     }
 
-    /// Returns the results of the first works, at least one.
+    /// As [`SpanningWork::run`](super::SpanningWork::run).
     pub(super) async fn run(self, turn: Option<TurnInLines>) -> WorkResults {
         let (places, works) = (self.places, self.works);
-        match self.run_all(turn).await {
+        let place = turn.as_ref().map(|turn| turn.place.clone());
+        let ran = self.run_all(turn).await;
+        // It may have been refused before its transaction.
+        place.filter(|_| !ran.as_ref().is_ok_and(Vec::is_empty)).inspect(|place| place.leave(false));
+        match ran {
             Ok(results) => {
-                works.iter().for_each(|placed| note_use(places.core(), placed, &mut std::iter::empty()));
+                works
+                    .iter()
+                    .take(results.len())
+                    .for_each(|placed| note_use(places.core(), placed, &mut std::iter::empty()));
                 results.into_iter().map(Ok).collect()
             }
             // Any of them may have run, or each has waited as long as it may.
-            Err(Err(WorkHalt::Error(text))) if text.starts_with("UNKNOWN") || text == LATE => {
+            Err(Err(WorkHalt::Error(text))) if text.starts_with("UNKNOWN") || text == LATE && !works[0].is_joined => {
                 works.iter().map(|_| Err(WorkHalt::Error(text.clone()))).collect()
             }
+            Err(_) if works[0].is_joined => Vec::new(),
             // Nothing was done, and that may not be the fault of the first work.
             Err(_) if works.len() > 1 => {
                 Box::pin(CommandShares::of(places, &works[..1]).expect("it is among the others").run(None)).await
@@ -329,7 +354,8 @@ impl<'a> CommandShares<'a> {
         if is_alone || !self.only_reads || !read_without_locks(&mut self, Planted::default()).await.map_err(Err)? {
             // The step of its commit would have the anchor's commands twice.
             self.locks_anchor[0] = self.is_prepared && !is_alone && bytes > MOST_SHARED / 4;
-            self.replies = self.commit(turn).await?;
+            let Some(replies) = self.commit(turn).await? else { return Ok(Vec::new()) };
+            self.replies = replies;
             self.ticket.on_replies(&mut self.replies);
             self.add_foreseen();
         }
@@ -354,16 +380,17 @@ impl<'a> CommandShares<'a> {
         Ok(results)
     }
 
-    /// Runs the transaction, and returns the replies of its shares.
+    /// Runs the transaction, and returns the replies of its shares; `None` if it begins again with further guests.
     async fn commit(
         &mut self,
         mut taken: Option<TurnInLines>,
-    ) -> Result<BTreeMap<ShardId, Vec<u8>>, Result<WorkResult, WorkHalt>> {
+    ) -> Result<Option<BTreeMap<ShardId, Vec<u8>>>, Result<WorkResult, WorkHalt>> {
         let placed = self.works[0];
         loop {
             let turn = self.places.turn(taken.take(), || self.line_keys()).await;
             match (self.places.transact(placed, turn, self).await, self.refusal.take()) {
-                ((TxnEnd::Committed(replies), _), _) => return Ok(replies),
+                ((TxnEnd::Committed(replies), _), _) => return Ok(Some(replies)),
+                ((TxnEnd::Company, _), _) => return Ok(None),
                 ((TxnEnd::Over, _), Some(why)) => return Err(Err(WorkHalt::Error(refusal(placed, &why)))),
                 ((TxnEnd::Refused(reply), _), _)
                     if CheckReply::read(&reply) == CheckReply::Outdated && !self.locks_anchor[0] =>
@@ -503,7 +530,7 @@ impl<'a> CommandShares<'a> {
 
 impl TxnWork for CommandShares<'_> {
     fn plan(&mut self, busy: Option<ShardId>) -> (ShardId, WantedLocks) {
-        self.anchor = busy.filter(|_| !self.places.is_alone()).unwrap_or(self.anchor);
+        self.anchor = busy.filter(|_| !self.places.is_alone() && !self.is_shared()).unwrap_or(self.anchor);
         let (anchor, is_timed) = (self.anchor, self.is_prepared && !self.places.is_alone());
         // Equal lifetimes must give equal deadlines, and none may begin before its primary's clock.
         let setters = || self.shards.iter().filter(|(_, commands)| commands.sets_expiry).map(|(shard, _)| *shard);
@@ -547,6 +574,14 @@ impl TxnWork for CommandShares<'_> {
         let (anchor, times) = (self.shards.get(&self.anchor), (time.unwrap_or(0), self.clock.first_end()));
         let scope = anchor.filter(|_| is_unlocked(&self.anchor)).map(|commands| self.scope(commands, Some(times)));
         WorkVerdict::Ready { scope: scope.unwrap_or_default(), shares }
+    }
+
+    fn is_foreseen(&self) -> bool {
+        let is_told = |(shard, commands): (&ShardId, &ShardCommands<'_>)| {
+            *shard == self.anchor
+                || self.told.get(shard).is_some_and(|it| !commands.has_replies || !it.replies.is_empty())
+        };
+        !self.places.is_alone() && !self.is_timed && !self.ticket.is_needed() && self.shards.iter().all(is_told)
     }
 }
 

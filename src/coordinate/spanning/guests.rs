@@ -43,7 +43,9 @@ pub(super) type RoundGuest = (WorkRound, oneshot::Sender<GuestNews>);
 pub(super) enum GuestNews {
     /// Its first works have run, at least one.
     Ran(WorkResults),
-    /// None has. It is the host of these from now on.
+    /// None has. It is the host of this round from now on.
+    Opens(OpenRound),
+    /// The same, but it takes no further guests.
     Hosts(Vec<RoundGuest>),
     /// None has, and the host's time is over.
     Late,
@@ -60,6 +62,16 @@ impl OpenRound {
     /// For a host with so many works.
     pub(super) fn new(terms: RoundTerms, works: usize) -> OpenRound {
         OpenRound { terms, works, guests: Vec::new() }
+    }
+
+    /// The host has ended before it has taken these guests. The first of them takes its place, unless it `is_late`.
+    pub(super) fn pass_on(mut self, is_late: bool) {
+        if is_late {
+            self.guests.into_iter().for_each(|(_, tell)| _ = tell.send(GuestNews::Late));
+        } else if !self.guests.is_empty() {
+            self.works = self.guests.iter().map(|(round, _)| round.len()).sum();
+            let _ = self.guests.remove(0).1.send(GuestNews::Opens(self));
+        }
     }
 
     pub(super) fn admit(&mut self, terms: RoundTerms, round: &WorkRound) -> Option<oneshot::Receiver<GuestNews>> {

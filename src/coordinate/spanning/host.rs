@@ -5,22 +5,24 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::LOG_3_VERSION;
 use gridkv_cluster::quorum::Level;
-use gridkv_cluster::spanning::coordinator::{StepError, StepResult, TxnHost};
+use gridkv_cluster::spanning::coordinator::{OwedShares, StepError, StepResult, TxnHost};
 use gridkv_cluster::spanning::step::{TxnStep, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_net::budget::{NO_ROOM, Reservation};
 
-use super::lines;
+use super::lines::{self, OwedBytes, PlaceInLines};
 use crate::clock::random_seed;
 use crate::cluster::requests::{NO_LOG, ShareAnswer, ShareKind, ShareReply, ShareTerms, level_of};
 use crate::coordinate::work::PlacedWork;
+use crate::cores::gather::begin_on_core;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::atomic::CORE_LOST;
@@ -55,7 +57,9 @@ pub(in crate::coordinate) struct ShardHost<'a> {
     /// How much longer than usual its steps and pauses have taken.
     delay: Duration,
     /// That of the first try.
-    age: Option<u64>,
+    pub(super) age: Option<u64>,
+    /// The place at which guests wait for it.
+    pub(super) place: Option<Rc<PlaceInLines>>,
     /// Steps without a reply that have not left yet.
     told: ShardRequests,
     /// The error for a client about the last step that has not run.
@@ -64,9 +68,9 @@ pub(in crate::coordinate) struct ShardHost<'a> {
 
 impl<'a> ShardHost<'a> {
     pub(in crate::coordinate) fn new(core: &'a CoreRc, level: Level, layout: u64) -> ShardHost<'a> {
-        let (memory, delay, age, told, last_error) = Default::default();
+        let (memory, delay, age, place, told, last_error) = Default::default();
         let (began, busy_before) = (Instant::now(), busy_ms(core));
-        ShardHost { core, level, layout, memory, began, busy_before, delay, age, told, last_error }
+        ShardHost { core, level, layout, memory, began, busy_before, delay, age, place, told, last_error }
     }
 
     /// For the work of a client: a reply is lost if the clients' memory has no room for it.
@@ -115,6 +119,42 @@ impl<'a> ShardHost<'a> {
             fill(places, told.await.unwrap_or_default());
         }
         replies
+    }
+
+    /// Begins the releases of a transaction that has ended with its commit. The future waits for their ends only if the
+    /// client must: its level asks for all copies, its cache needs the invalidations, or this core owes too much.
+    pub(super) async fn release(&mut self, mut owed: OwedShares) -> impl Future<Output = ()> + use<> {
+        let bytes = OwedBytes::take(owed.releases.iter().map(|(_, step)| step.len()).sum());
+        let may_answer = matches!(self.level, Level::One | Level::Quorum)
+            && !self.core.state.borrow().messages.has_trackers()
+            && bytes.is_some();
+        let terms = ShareTerms { kind: ShareKind::Step, level: self.level, is_limited: false, layout: self.layout };
+        let start = move |steps: ShardRequests| {
+            move |core: &CoreRc| {
+                let (count, replies) = (steps.len(), begin(core, terms, steps));
+                spawn_counted(core, async move |_| Some(replies.await).filter(|replies| replies.len() == count))
+            }
+        };
+        let by_owner = self.by_owner(std::mem::take(&mut owed.releases)).into_iter();
+        let begun = Vec::from_iter(by_owner.map(|(owner, (_, steps))| begin_on_core(self.core, owner, start(steps))));
+        let mut ends = Vec::with_capacity(begun.len());
+        for begun in begun {
+            ends.push(begun.await.ok());
+        }
+        let settled = spawn_counted(self.core, async move |core| {
+            let (_bytes, mut results) = (bytes, Vec::new());
+            for end in ends {
+                let Some(end) = end else { return };
+                let Ok(Some(replies)) = end.await else { return };
+                results.extend(replies.into_iter().map(|it| it.map(|it| it.bytes).map_err(|_| StepError::Unknown)));
+            }
+            owed.settle(&mut ShardHost::new(core, Level::One, 0), &results);
+        });
+        async move {
+            if !may_answer {
+                let _ = settled.await;
+            }
+        }
     }
 
     /// Sends the steps that were only told. Call it at the end.
@@ -197,6 +237,10 @@ impl TxnHost for ShardHost<'_> {
         let of_peers = Duration::from_millis(busy_ms(self.core).saturating_sub(self.busy_before));
         let most = self.core.state.borrow().settings.script_time().saturating_mul(EXCUSED_SCRIPTS);
         (self.delay + of_peers).min(most).as_millis() as Millis
+    }
+
+    fn has_company(&self) -> bool {
+        self.place.as_ref().is_some_and(|place| place.has_guests())
     }
 
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {

@@ -26,7 +26,7 @@ use crate::data::layout::{ShardSurvey, is_too_large, sweep, swept};
 use crate::data::share::{CheckReply, READ_DONE, READ_REFUSED, READ_TOO_LARGE, ShareRequest};
 
 /// Shards that are surveyed at a time. Their cores do nothing else meanwhile.
-const SURVEYED_AT_ONCE: usize = 4;
+const SURVEYED_AT_ONCE: usize = 8;
 
 const UNREADABLE: &str = "TRYAGAIN the reply of another node cannot be read; nothing was done";
 const TOO_LARGE: &str = "a key has more than 48 MiB: make it smaller, or take the change of the rules back";
@@ -127,11 +127,11 @@ pub(crate) async fn rest(
     if is_needed(&known(core)) { change(core, LayoutChange::Rest(edit)).await } else { Ok(known(core)) }
 }
 
-/// Moves the next keys, if any are due.
-pub(crate) async fn step(core: &CoreRc) -> Result<GroupLayout, LayoutFailure> {
+/// Moves the next keys, if any are due. In a cluster it may pass so many shards.
+pub(crate) async fn step(core: &CoreRc, width: u16) -> Result<GroupLayout, LayoutFailure> {
     may_change(core).map_err(|why| LayoutFailure::Obstacle(why.into()))?;
     let _permit = core.topology.layout_changes.take().await;
-    change(core, LayoutChange::Step(unix_ms())).await
+    change(core, LayoutChange::Step(unix_ms(), if core.topology.flushes.is_shared() { width } else { 1 })).await
 }
 
 async fn change(core: &CoreRc, change: LayoutChange<'_>) -> Result<GroupLayout, LayoutFailure> {

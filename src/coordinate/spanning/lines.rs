@@ -12,8 +12,13 @@ use std::time::Instant;
 use gridkv_cluster::spanning::OverdueTxn;
 use gridkv_engine::hash::{KeyHash, NumberMap, ShardId};
 
-use super::guests::OpenRound;
+use super::guests::{OpenRound, RoundGuest};
+use super::joining::{AvoidedHashes, CROWD};
 use crate::clock::{random_seed, unix_us};
+
+/// Most bytes of the shares that a core owes for answered transactions, and what each transaction counts besides.
+const MOST_OWED: usize = 4 << 20;
+const PER_OWED: usize = 1 << 10;
 
 thread_local! {
     static OF_CORE: RefCell<CoreTransactions> = RefCell::default();
@@ -24,8 +29,10 @@ struct CoreTransactions {
     /// Random, and the number of the last try.
     name: Option<(u64, u64)>,
     last_age: u64,
-    /// The last transaction in the line of each key.
-    last: NumberMap<KeyHash, Rc<Turn>>,
+    /// The last transaction in the line of each key, and how many have wanted the key since the line was empty.
+    last: NumberMap<KeyHash, (Rc<Turn>, u32)>,
+    avoided: AvoidedHashes,
+    owed: usize,
     /// How many open transactions use each shard.
     uses: BTreeMap<ShardId, u32>,
     finishing: BTreeSet<FinishedName>,
@@ -62,36 +69,70 @@ struct Turn {
 
 /// Offers a guest to the last transaction in the line of each key, until one takes it.
 pub(super) fn find_host<T>(keys: &[KeyHash], mut offer: impl FnMut(&mut OpenRound) -> Option<T>) -> Option<T> {
-    OF_CORE.with_borrow(|core| keys.iter().find_map(|key| offer(core.last.get(key)?.open.borrow_mut().as_mut()?)))
+    OF_CORE.with_borrow_mut(|CoreTransactions { last, avoided, .. }| {
+        keys.iter().find_map(|key| {
+            let (turn, wanted) = last.get_mut(key)?;
+            *wanted = wanted.saturating_add(1);
+            if *wanted >= CROWD {
+                avoided.add(key.0, Instant::now());
+            }
+            offer(turn.open.borrow_mut().as_mut()?)
+        })
+    })
+}
+
+/// Keeps work with these keys or scripts from being [joined](super::joining) for a while.
+pub(super) fn avoid(hashes: impl Iterator<Item = u64>) {
+    let now = Instant::now();
+    OF_CORE.with_borrow_mut(|core| hashes.for_each(|hash| core.avoided.add(hash, now)));
+}
+
+pub(super) fn avoids_any(mut hashes: impl Iterator<Item = u64>, now: Instant) -> bool {
+    OF_CORE.with_borrow(|core| hashes.any(|hash| core.avoided.has(hash, now)))
 }
 
 /// A place whose turn has come.
+#[derive(Clone)]
 pub(super) struct TurnInLines {
-    pub(super) place: PlaceInLines,
+    pub(super) place: Rc<PlaceInLines>,
     /// When it began to wait.
     pub(super) began: Instant,
     /// Whether one ahead of it has waited in vain.
     pub(super) is_stuck: bool,
 }
 
-/// A transaction's place in the lines of its keys, until it is dropped.
+/// What a transaction keeps when it begins again with further guests.
+#[derive(Clone, Copy, Default)]
+pub(super) struct EarlierTries {
+    pub(super) age: Option<u64>,
+    pub(super) busy: Option<ShardId>,
+    /// The time that counts against its limit.
+    pub(super) took_ms: u64,
+}
+
+/// A transaction's place in the lines of its keys, until it is left or dropped.
 pub(super) struct PlaceInLines {
     turn: Rc<Turn>,
     keys: Vec<KeyHash>,
     shards: Vec<ShardId>,
+    pub(super) earlier: Cell<EarlierTries>,
 }
 
 impl PlaceInLines {
     /// Waits until all earlier transactions with one of these keys have ended. It joins all lines at once, so no two
-    /// wait for each other. Meanwhile it may be `open` for guests.
+    /// wait for each other. It may be `open` for guests until it leaves.
     pub(super) async fn take(keys: Vec<KeyHash>, shards: Vec<ShardId>, open: Option<OpenRound>) -> TurnInLines {
         let turn = Rc::new(Turn { waiting: Some(Vec::new()).into(), is_in_vain: false.into(), open: open.into() });
-        let (place, began, mut is_stuck) = (PlaceInLines { turn, keys, shards }, Instant::now(), false);
+        let place = Rc::new(PlaceInLines { turn, keys, shards, earlier: Cell::default() });
+        let (began, mut is_stuck) = (Instant::now(), false);
         let mut ahead: Vec<Rc<Turn>> = OF_CORE.with_borrow_mut(|core| {
             place.shards.iter().for_each(|shard| *core.uses.entry(*shard).or_default() += 1);
-            place.keys.iter().filter_map(|key| core.last.insert(*key, place.turn.clone())).collect()
+            let join = |key: &KeyHash| {
+                let (last, _) = core.last.entry(*key).or_insert_with(|| (place.turn.clone(), 1));
+                (!Rc::ptr_eq(last, &place.turn)).then(|| std::mem::replace(last, place.turn.clone()))
+            };
+            place.keys.iter().filter_map(join).collect()
         });
-        ahead.retain(|turn| !Rc::ptr_eq(turn, &place.turn));
         std::future::poll_fn(|context| {
             while let Some(turn) = ahead.pop() {
                 if turn.waiting.borrow_mut().as_mut().map(|wakers| wakers.push(context.waker().clone())).is_some() {
@@ -106,30 +147,61 @@ impl PlaceInLines {
         TurnInLines { place, began, is_stuck }
     }
 
-    /// Takes no further guests.
-    pub(super) fn close(&self) -> Option<OpenRound> {
-        self.turn.open.take()
+    /// Whether guests have come since [`PlaceInLines::take_guests`].
+    pub(super) fn has_guests(&self) -> bool {
+        self.turn.open.borrow().as_ref().is_some_and(|open| !open.guests.is_empty())
     }
 
-    /// Tells those behind it that this transaction has not got its keys.
-    pub(super) fn give_up(self) {
-        self.turn.is_in_vain.set(true);
+    pub(super) fn take_guests(&self) -> Vec<RoundGuest> {
+        self.turn.open.borrow_mut().as_mut().map(|open| std::mem::take(&mut open.guests)).unwrap_or_default()
     }
-}
 
-impl Drop for PlaceInLines {
-    fn drop(&mut self) {
+    /// Whether it has not left.
+    pub(super) fn is_kept(&self) -> bool {
+        self.turn.waiting.borrow().is_some()
+    }
+
+    /// Lets those behind it go on, and tells them whether it has waited for its keys in vain.
+    pub(super) fn leave(&self, is_in_vain: bool) {
+        let Some(waiting) = self.turn.waiting.take() else { return };
+        self.turn.is_in_vain.set(is_in_vain);
         // The thread may be ending.
         let _ = OF_CORE.try_with(|core| {
             let core = &mut *core.borrow_mut();
             for key in &self.keys {
-                if core.last.get(key).is_some_and(|last| Rc::ptr_eq(last, &self.turn)) {
+                if core.last.get(key).is_some_and(|(last, _)| Rc::ptr_eq(last, &self.turn)) {
                     core.last.remove(key);
                 }
             }
             self.shards.iter().for_each(|shard| *core.uses.entry(*shard).or_insert(1) -= 1);
         });
-        self.turn.waiting.take().into_iter().flatten().for_each(Waker::wake);
+        waiting.into_iter().for_each(Waker::wake);
+        self.turn.open.take().into_iter().for_each(|open| open.pass_on(is_in_vain));
+    }
+}
+
+impl Drop for PlaceInLines {
+    fn drop(&mut self) {
+        self.leave(false);
+    }
+}
+
+/// This core owes shares of so many bytes, until this is dropped.
+pub(super) struct OwedBytes(usize);
+
+impl OwedBytes {
+    /// `None` if it owes too many.
+    pub(super) fn take(bytes: usize) -> Option<OwedBytes> {
+        OF_CORE.with_borrow_mut(|core| {
+            core.owed = Some(core.owed + bytes + PER_OWED).filter(|owed| *owed <= MOST_OWED)?;
+            Some(OwedBytes(bytes + PER_OWED))
+        })
+    }
+}
+
+impl Drop for OwedBytes {
+    fn drop(&mut self) {
+        let _ = OF_CORE.try_with(|core| core.borrow_mut().owed -= self.0);
     }
 }
 
@@ -163,7 +235,7 @@ mod tests {
 
     type Waiting = Pin<Box<dyn Future<Output = TurnInLines>>>;
 
-    fn look(waiting: &mut Waiting) -> Option<(PlaceInLines, bool)> {
+    fn look(waiting: &mut Waiting) -> Option<(Rc<PlaceInLines>, bool)> {
         if let Poll::Ready(turn) = waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Some((turn.place, turn.is_stuck))
         } else {
@@ -181,7 +253,7 @@ mod tests {
         assert!(look(&mut both).is_none() && look(&mut other).is_some_and(|(_, is_stuck)| !is_stuck));
         drop(second);
         assert_eq!((look(&mut both).is_some(), uses_of(ShardId(1))), (false, 2));
-        first.0.give_up();
+        first.0.leave(true);
         assert!(look(&mut both).is_some_and(|(_, is_stuck)| is_stuck));
         assert!(uses_of(ShardId(1)) == 0 && OF_CORE.with_borrow(|core| core.last.is_empty()));
     }

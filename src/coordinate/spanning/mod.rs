@@ -10,8 +10,8 @@
 //! | a change of the rules of `together` | the keys that move | `layout` |
 //!
 //! `host` carries steps and reads to the logs of shards, and `cores` to the cores themselves. `lines` lets this core's
-//! transactions take turns at a key, and `sharing` lets them share one with `guests`. `checks` says what is asked with
-//! a lock. `loans` fetches keys, and `guesses` names those that a script will probably use next. `ticket` gets the turn
+//! transactions take turns at a key, and `sharing` lets them share one with `guests`. `joining` makes one of a pipeline.
+//! `checks` says what is asked with a lock. `loans` fetches keys, and `guesses` names those that a script will probably use next. `ticket` gets the turn
 //! of messages.
 //!
 //! Not here: the protocol ([`gridkv_cluster::spanning`]), and what a shard does (`cluster/requests/spanning.rs`).
@@ -23,6 +23,7 @@ mod flush;
 mod guesses;
 mod guests;
 mod host;
+mod joining;
 pub(crate) mod layout;
 mod lines;
 mod loans;
@@ -35,7 +36,7 @@ use std::time::Instant;
 
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Level;
-use gridkv_cluster::spanning::coordinator::{self, TxnCoordinator, TxnEnd, TxnWork};
+use gridkv_cluster::spanning::coordinator::{self, TxnCoordinator, TxnEnd, TxnHost, TxnWork};
 use gridkv_engine::command::{AtomicRole, Route, script_keys};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_net::request::packed::{Transaction, discarded};
@@ -54,7 +55,7 @@ use crate::data::share::CheckReply;
 use commands::CommandShares;
 use cores::CoreTransaction;
 use gridkv_engine::reply::Reply;
-use lines::{PlaceInLines, TurnInLines};
+use lines::{EarlierTries, PlaceInLines, TurnInLines};
 use values::LentWork;
 
 /// A transaction may wait and try again for so many times as long as a plain request may take.
@@ -144,7 +145,10 @@ enum SpanningWork<'a> {
 
 impl<'a> SpanningWork<'a> {
     fn of(places: TxnPlaces<'a>, works: &'a [&'a PlacedWork]) -> SpanningWork<'a> {
+        // Commands end a round at a reply that may be long, and between reads and writes. Values do not.
+        let least = if works[0].is_joined { works.len().min(joining::LEAST_TURNS) } else { 1 };
         CommandShares::of(places, works)
+            .filter(|shares| shares.works() >= least)
             .map_or_else(|| SpanningWork::Values(LentWork::new(places, works)), SpanningWork::Commands)
     }
 
@@ -163,7 +167,8 @@ impl<'a> SpanningWork<'a> {
         }
     }
 
-    /// Returns the results of the first works, at least one.
+    /// Returns the results of the first works. It has none if they are joined and must run one by one, or if their turn
+    /// goes on with further guests.
     async fn run(self, turn: Option<TurnInLines>) -> WorkResults {
         match self {
             SpanningWork::Commands(shares) => shares.run(turn).await,
@@ -172,7 +177,39 @@ impl<'a> SpanningWork<'a> {
     }
 }
 
-/// Runs the first works of a round, at least one, as one transaction. The node `is_alone`, or its cluster spans.
+/// Makes a round of the first works of a pipeline: those that need the same place, or those that are worth joining.
+pub(crate) fn first_round(core: &CoreRc, mut works: impl Iterator<Item = PlacedWork>) -> WorkRound {
+    let mut round = Vec::from_iter(works.next());
+    let next = works.find_map(|placed| match round[0].shares_round_with(&placed, core) {
+        true => {
+            round.push(placed);
+            None
+        }
+        false => Some(placed),
+    });
+    let (now, keyspace, alike) = (Instant::now(), core.topology.owners.keyspace(), round.len());
+    let may_join = |placed: &PlacedWork| !placed.keys.is_empty() && !lines::avoids_any(joining::hashes_of(placed), now);
+    if next.is_some()
+        && core.topology.flushes.is_shared()
+        && core.topology.owners.spans()
+        && !core.topology.owners.together.is_loose()
+        && host::prepares(core)
+        && core.replicated_log().is_some_and(|log| !log.view().quarantined)
+        && round.iter().all(may_join)
+    {
+        round.extend(next.into_iter().chain(works).take_while(may_join));
+        let places = Vec::from_iter(round.iter().map(|placed| placed.keys.shard(keyspace)));
+        let turns = places.chunk_by(|a, b| a == b).map(|alike| if alike[0].is_some() { 1 } else { 2 });
+        match turns.sum::<usize>() >= joining::LEAST_TURNS {
+            true => round.iter_mut().for_each(|placed| placed.is_joined = true),
+            false => round.truncate(alike),
+        }
+    }
+    round.into()
+}
+
+/// Runs the first works of a round as one transaction. The node `is_alone`, or its cluster spans. There is no result
+/// only if joined works must run one by one.
 pub(super) async fn run(core: &CoreRc, round: &WorkRound, is_alone: bool) -> RoundResults {
     let began = Instant::now();
     let results = if is_alone {
@@ -181,7 +218,10 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound, is_alone: bool) -> Rou
     } else {
         sharing::run(core, round).await
     };
-    let took = began.elapsed() / results.len() as u32;
+    if results.is_empty() {
+        lines::avoid(round.iter().flat_map(|placed| placed.keys.hashes()).map(|hash| hash.0));
+    }
+    let took = began.elapsed() / results.len().max(1) as u32;
     results.into_iter().map(|result| (result, took)).collect()
 }
 
@@ -201,6 +241,7 @@ fn note_use(core: &CoreRc, placed: &PlacedWork, undeclared: &mut dyn Iterator<It
         _ => spec.keys(args).for_each(|at| sample.add(args[at])),
     });
     undeclared.for_each(|key| sample.add(key));
+    sample.waited_ms = placed.since.elapsed().as_millis().try_into().unwrap_or(u32::MAX);
     store.heat().uses.add_joint(sample);
 }
 
@@ -217,25 +258,41 @@ async fn transact(
 
 async fn transact_in_turn(
     core: &CoreRc,
-    host: ShardHost<'_>,
+    mut host: ShardHost<'_>,
     TurnInLines { place, began, is_stuck }: TurnInLines,
     work: &mut impl TxnWork,
 ) -> (TxnEnd, String) {
     let timeout = core.replicated_log().map_or(0, |log| log.limits().timeout_ms);
     // The time in a line that moves does not count, so nobody starves. Behind a stuck lock each waits only once.
-    let left = (TIMEOUTS * timeout).saturating_sub(if is_stuck { began.elapsed().as_millis() as u64 } else { 0 });
+    let EarlierTries { age, busy, took_ms } = place.earlier.get();
+    let waited = if is_stuck { began.elapsed().as_millis() as u64 } else { took_ms };
+    let left = (TIMEOUTS * timeout).saturating_sub(waited);
+    (host.age, host.place) = (age, Some(place.clone()));
     let mut coordinator = TxnCoordinator::new(host, left, Planted::default());
-    let end = if is_stuck && left == 0 { TxnEnd::Late } else { coordinator.run(work).await };
-    match end {
-        TxnEnd::Late | TxnEnd::Unreachable | TxnEnd::Unknown => place.give_up(),
-        _ => drop(place),
+    coordinator.busy = busy;
+    let end = if waited > 0 && left == 0 { TxnEnd::Late } else { coordinator.run(work).await };
+    let host = &mut coordinator.host;
+    // The next transaction's locks follow these steps.
+    host.send_told().await;
+    let released = match coordinator.owed.take() {
+        Some(owed) => Some(host.release(owed).await),
+        None => None,
+    };
+    if end == TxnEnd::Company {
+        let took_ms = took_ms + host.now().saturating_sub(host.excused_ms());
+        place.earlier.set(EarlierTries { age: host.age, busy: coordinator.busy, took_ms });
+    } else {
+        place.leave(matches!(end, TxnEnd::Late | TxnEnd::Unreachable | TxnEnd::Unknown));
     }
-    coordinator.host.send_told().await;
+    if let Some(released) = released {
+        released.await;
+    }
     let counts = &mut core.state.borrow_mut().metrics;
-    counts.spanning_transactions += 1;
+    let is_over = u64::from(end != TxnEnd::Company);
+    counts.spanning_transactions += is_over;
     counts.spanning_retries += coordinator.effort.retries;
     counts.spanning_waits += coordinator.effort.waits;
-    counts.spanning_microseconds += began.elapsed().as_micros() as u64;
+    counts.spanning_microseconds += is_over * began.elapsed().as_micros() as u64;
     (end, coordinator.host.last_error)
 }
 
@@ -261,7 +318,7 @@ fn without_commit(placed: &PlacedWork, (end, last_error): (TxnEnd, String)) -> R
             ),
         ),
         TxnEnd::Unreachable if !last_error.is_empty() => last_error,
-        TxnEnd::Unreachable | TxnEnd::Late | TxnEnd::Over => LATE.into(),
+        TxnEnd::Unreachable | TxnEnd::Late | TxnEnd::Over | TxnEnd::Company => LATE.into(),
     }))
 }
 

@@ -1,11 +1,12 @@
 //! Clients of one core that wait for the same key share a transaction.
 //!
 //! ```text
-//!   line of the key:   running ◀── host + guest + guest          one lock, one commit and one release for all
+//!   line of the key:   host + guest + guest ◀── guest + guest          one lock and one commit for each group
 //! ```
 //!
-//! The first that has to wait is the *host*. Later ones are its *guests* until its turn comes. Then their works run in
-//! the order of their arrival, each as one step, like those of a pipeline.
+//! The first that wants a key is the *host*. Later ones are its *guests*. When its turn comes, their works run in the
+//! order of their arrival, each as one step, like those of a pipeline. Those that arrive afterwards are the next group.
+//! But if the transaction meets a rival, it has to wait anyway, and begins again with them.
 //!
 //! A transaction may end after some of its works, and one that is refused runs only the first. The other guests then
 //! wait again, in groups no larger than what has run. So nobody starves, and nobody gets the refusal of another's work.
@@ -23,37 +24,46 @@ use crate::coordinate::round::WorkRound;
 use crate::cores::CoreRc;
 use crate::data::atomic::{CORE_LOST, WorkHalt};
 
-/// Runs the first works of a round in a cluster, at least one.
+/// Runs the first works of a round in a cluster: at least one, unless they are [joined](super::joining).
 pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
     let (places, own) = (TxnPlaces::Shards(core), Vec::from_iter(round.iter()));
     let work = SpanningWork::of(places, &own);
     let terms = RoundTerms::of(round, matches!(work, SpanningWork::Values(_)));
     let Some(terms) = terms.filter(|_| work.may_be_followed(own.len())) else { return work.run(None).await };
     let ((keys, shards), began) = (work.line_keys(), Instant::now());
-    let (turn, guests) = match lines::find_host(&keys, |host| host.admit(terms, round)) {
-        Some(told) => match told.await {
-            Ok(GuestNews::Ran(results)) => return results,
-            Ok(GuestNews::Hosts(guests)) => (PlaceInLines::take(keys, shards, None).await, guests),
-            Ok(GuestNews::Late) => {
-                (TurnInLines { began, is_stuck: true, ..PlaceInLines::take(keys, shards, None).await }, Vec::new())
+    let news = match lines::find_host(&keys, |host| host.admit(terms, round)) {
+        Some(told) => told.await,
+        None => Ok(GuestNews::Opens(OpenRound::new(terms, own.len()))),
+    };
+    let (turn, mut guests) = match news {
+        Ok(GuestNews::Ran(results)) => return results,
+        Ok(GuestNews::Opens(open)) => (PlaceInLines::take(keys, shards, Some(open)).await, Vec::new()),
+        Ok(GuestNews::Hosts(guests)) => (PlaceInLines::take(keys, shards, None).await, guests),
+        Ok(GuestNews::Late) => {
+            (TurnInLines { began, is_stuck: true, ..PlaceInLines::take(keys, shards, None).await }, Vec::new())
+        }
+        Err(_) => return own.iter().map(|_| Err(WorkHalt::Error(CORE_LOST.into()))).collect(),
+    };
+    let mut alone = Some(work);
+    let mut results = loop {
+        guests.append(&mut turn.place.take_guests());
+        let results = match alone.take().filter(|_| guests.is_empty()) {
+            Some(work) => work.run(Some(turn.clone())).await,
+            None => {
+                let all = Vec::from_iter(round.iter().chain(guests.iter().flat_map(|(round, _)| round.iter())));
+                Box::pin(SpanningWork::of(places, &all).run(Some(turn.clone()))).await
             }
-            Err(_) => return own.iter().map(|_| Err(WorkHalt::Error(CORE_LOST.into()))).collect(),
-        },
-        None => {
-            let open = OpenRound::new(terms, own.len());
-            let turn = PlaceInLines::take(keys, shards, Some(open)).await;
-            let guests = turn.place.close().map_or_else(Vec::new, |open| open.guests);
-            (turn, guests)
+        };
+        // Only a transaction that waits for further guests keeps its place.
+        if !results.is_empty() || !turn.place.is_kept() {
+            break results;
         }
     };
-    if guests.is_empty() {
-        return work.run(Some(turn)).await;
-    }
-    let all = Vec::from_iter(round.iter().chain(guests.iter().flat_map(|(round, _)| round.iter())));
-    let mut results = Box::pin(SpanningWork::of(places, &all).run(Some(turn))).await;
     let of_guests = results.split_off(own.len().min(results.len()));
-    match &results[0] {
-        Err(WorkHalt::Error(text)) if text == LATE => guests.into_iter().for_each(|it| _ = it.1.send(GuestNews::Late)),
+    match results.first() {
+        Some(Err(WorkHalt::Error(text))) if text == LATE => {
+            guests.into_iter().for_each(|it| _ = it.1.send(GuestNews::Late));
+        }
         _ => tell_guests(guests, of_guests),
     }
     results

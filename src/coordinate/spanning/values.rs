@@ -13,6 +13,9 @@
 //! Each run has all keys of the last one, unchanged, and the same random numbers. So each gets further. Work that lists
 //! or flushes a database locks all keys.
 //!
+//! Each further lock costs a round trip. So before it asks for keys that a script has missed, the node *scouts*: it runs
+//! the script on its own copies of those, without locks, to find the keys that follow from them.
+//!
 //! A long command, such as a large `SUNIONSTORE`, is computed in slices before its run.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,9 +35,9 @@ use gridkv_net::request::packed::{Packer, Transaction, Watched};
 
 use super::checks::{FullPlace, GrantedLock, LookAhead};
 use super::guesses::{elements_of, next_names};
-use super::lines::TurnInLines;
+use super::lines::{self, TurnInLines};
 use super::ticket::SpanningTicket;
-use super::{LATE, LineKeys, TxnPlaces, WorkResults, loans, note_use, refusal, without_commit};
+use super::{LATE, LineKeys, TxnPlaces, WorkResults, joining, loans, note_use, refusal, without_commit};
 use crate::clock::{random_seed, unix_us};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
@@ -61,6 +64,10 @@ const FEW_NAMES: u64 = 2048;
 const FIRST_GUESSES: usize = 32;
 const MORE_GUESSES: usize = 8;
 const MOST_EXAMPLES: usize = 4;
+/// Most runs that scout, most keys that they read, and the longest run that is repeated for that.
+const MOST_SCOUTS: usize = 4;
+const MOST_SCOUTED: usize = 32;
+const SHORT_RUN: Duration = Duration::from_millis(20);
 
 const TOO_MANY_RUNS: &str = "ERR this script runs again for each key that it has not declared, and those runs have \
     used up script-time-limit; nothing was done: pass its keys in KEYS, or keep them in one shard with a hash tag";
@@ -156,7 +163,7 @@ impl<'a> LentWork<'a> {
         (self.keys.iter().map(|key| self.keyspace.locate(key)).collect(), Vec::new())
     }
 
-    /// Returns the results of the first works, at least one.
+    /// As [`SpanningWork::run`](super::SpanningWork::run).
     pub(super) async fn run_all(mut self, turn: Option<TurnInLines>) -> WorkResults {
         let (places, round) = (self.places, self.round);
         match places {
@@ -181,14 +188,19 @@ impl<'a> LentWork<'a> {
                         &mut self.lent.used_by(nth, self.keyspace).take_while(|_| is_script),
                     );
                 }
+                // The locks of the others were in vain, and would be again.
+                if round[0].is_joined && (1..round.len().min(joining::LEAST_TURNS)).contains(&self.results.len()) {
+                    lines::avoid(joining::scripts_of(round[self.results.len() - 1]));
+                }
                 self.results
             }
-            // Each has waited as long as it may.
-            (TxnEnd::Late, _) => round.iter().map(|_| Err(WorkHalt::Error(LATE.into()))).collect(),
             end @ (TxnEnd::Unknown | TxnEnd::Incomplete(_), _) => {
                 let text = without_commit(round[0], end).map_or_else(WorkHalt::into_text, |_| String::new());
                 self.results.iter().map(|_| Err(WorkHalt::Error(text.clone()))).collect()
             }
+            (end, _) if end == TxnEnd::Company || round[0].is_joined => Vec::new(),
+            // Each has waited as long as it may.
+            (TxnEnd::Late, _) => round.iter().map(|_| Err(WorkHalt::Error(LATE.into()))).collect(),
             // The shard that cannot take part may be one that only a later work needs.
             (TxnEnd::Unreachable | TxnEnd::NoRoom(_) | TxnEnd::TooLarge, _) if self.round.len() > 1 => {
                 drop(self);
@@ -256,12 +268,42 @@ impl<'a> LentWork<'a> {
             }
         };
         // The scratch store has a second copy.
-        self.take_memory(2 * loans.iter().map(KeysOnLoan::copied_bytes).sum::<usize>())?;
+        let copied = loans.iter().map(KeysOnLoan::copied_bytes).sum::<usize>();
+        self.take_memory(2 * copied)?;
         self.lent.add(loans, &self.asked.1);
         if !self.places.is_alone() {
             self.lent.find_distant(self.asked.0.iter());
         }
-        Ok(())
+        // Such values are cheaper at their primaries.
+        let is_dear = copied > joining::MOST_LENT || !self.lent.distant.is_empty();
+        if is_dear && self.round[0].is_joined { Err(WorkHalt::TooLarge) } else { Ok(()) }
+    }
+
+    /// Adds the keys to those that were asked for that the work will probably miss once it has them.
+    async fn scout(&mut self) {
+        let (core, mut next, mut read) = (self.core, self.asked.0.clone(), BTreeSet::new());
+        let is_here = |shard: &ShardId| {
+            core.replicated_log().is_some_and(|log| log.view().map.placement(*shard).is_readable(log.view().me))
+        };
+        self.lent.is_scouting = true;
+        for _ in 0..MOST_SCOUTS {
+            let mut by_shard = BTreeMap::<_, Vec<_>>::new();
+            next.iter().for_each(|key| by_shard.entry(self.shard_of(key)).or_default().push(&key[..]));
+            if next.is_empty() || read.len() + next.len() > MOST_SCOUTED || !by_shard.keys().all(is_here) {
+                break;
+            }
+            let loans = loans::of_shards((core, self.round[0]), (by_shard, &[]), |_| false).await.ok();
+            let is_short = |all: &Vec<_>| all.iter().map(KeysOnLoan::copied_bytes).sum::<usize>() <= FREE_BYTES;
+            let Some(loans) = loans.filter(is_short) else { break };
+            self.lent.add(loans, &[]);
+            read.append(&mut next);
+            if self.run_once().await.is_ok_and(|(.., took)| took < SHORT_RUN) {
+                next = std::mem::take(&mut self.lent.missing);
+            }
+        }
+        self.lent.end_scouting(&read);
+        self.asked.0.append(&mut read);
+        self.asked.0.extend(next.into_iter().take(MOST_SCOUTED));
     }
 
     /// Runs the works until they end, or miss keys or listings. Returns as [`LentWork::run_once`].
@@ -397,6 +439,11 @@ impl<'a> LentWork<'a> {
         if self.lent.is_doomed() {
             self.asked = (std::mem::take(&mut self.lent.missing), std::mem::take(&mut self.lent.unlisted));
             self.guess(&results);
+            let is_script = self.round.iter().any(|placed| !placed.work.sources.is_empty());
+            let is_plain = self.asked.1.is_empty() && self.listings.is_empty() && self.lent.distant.is_empty();
+            if is_script && is_plain && self.runs == 1 && took < SHORT_RUN && !self.places.is_alone() {
+                Box::pin(self.scout()).await;
+            }
             let keys = self.lent.keys() + self.asked.0.len();
             if !self.places.is_alone() && keys > MOST_SPANNING_KEYS {
                 return Err(WorkHalt::TooLarge);
@@ -462,7 +509,7 @@ impl<'a> LentWork<'a> {
 }
 
 impl TxnWork for LentWork<'_> {
-    fn plan(&mut self, _: Option<ShardId>) -> (ShardId, WantedLocks) {
+    fn plan(&mut self, busy: Option<ShardId>) -> (ShardId, WantedLocks) {
         // Undeclared keys are found again: by now the declared ones may name others.
         self.asked = (self.keys.clone(), std::mem::take(&mut self.listings));
         self.asked.1.retain(|listing| !matches!(listing.extent, ListingExtent::Sample(_)));
@@ -472,7 +519,9 @@ impl TxnWork for LentWork<'_> {
         (self.spent, self.full, self.clock, self.names, self.memory, self.results) = Default::default();
         self.guesses = self.guesses.and(Some(0));
         let any = || self.places.of(KeyHash(random_seed()));
-        (self.keys.first().map_or_else(any, |key| self.shard_of(key)), self.locks())
+        let (first, locks) = (self.keys.first().map_or_else(any, |key| self.shard_of(key)), self.locks());
+        // The anchor's keys are free a round trip before all others.
+        (busy.filter(|shard| !self.places.is_alone() && locks.contains_key(shard)).unwrap_or(first), locks)
     }
 
     async fn run(&mut self, _: &TxnTry, granted: Vec<(ShardId, Vec<u8>)>) -> WorkVerdict {
@@ -482,6 +531,10 @@ impl TxnWork for LentWork<'_> {
             Err(_) if self.guesses > Some(0) => {
                 self.guesses = None;
                 WorkVerdict::Again
+            }
+            Err(_) if self.round[0].is_joined => {
+                self.results.clear();
+                WorkVerdict::Over
             }
             // It may not be the fault of the first work.
             Err(_) if self.round.len() > 1 => {
@@ -493,5 +546,10 @@ impl TxnWork for LentWork<'_> {
                 WorkVerdict::Over
             }
         }
+    }
+
+    fn is_foreseen(&self) -> bool {
+        let is_plain = self.listings.is_empty() && self.lent.flushed == 0 && !self.ticket.is_needed();
+        is_plain && self.is_prepared && !self.places.is_alone()
     }
 }

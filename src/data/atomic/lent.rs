@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut, RangeInclusive};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::{PatternKey, PatternValueSink, Spec};
@@ -39,6 +39,8 @@ const MOST_LISTINGS: usize = 32;
 /// Most replies that a run keeps, and most bytes of each.
 const MOST_LISTS: usize = 4;
 const LONGEST_LIST: usize = 2 << 20;
+/// The time of a run in a cluster, after which no further work begins. Each further round costs two round trips.
+const ROUND_SLICE: Duration = Duration::from_millis(5);
 /// Most keys of one work that are noted for learning.
 const MOST_NOTED: usize = 24;
 
@@ -85,6 +87,8 @@ pub(crate) struct LentKeys {
     /// Whether a run keeps some replies with several elements that its scripts have got; and those.
     pub(crate) keeps_lists: bool,
     pub(crate) lists: Vec<Vec<u8>>,
+    /// Whether some of its keys are not locked, so that no run counts.
+    pub(crate) is_scouting: bool,
     /// The first keys that the works of the last run have used, each with the number of its work.
     used: Vec<(usize, KeyHash)>,
 }
@@ -196,7 +200,13 @@ impl LentKeys {
     }
 
     pub(crate) fn is_doomed(&self) -> bool {
-        !self.missing.is_empty() || !self.unlisted.is_empty() || self.distant.has_questions
+        !self.missing.is_empty() || !self.unlisted.is_empty() || self.distant.has_questions || self.is_scouting
+    }
+
+    /// Drops the keys that were not locked, and what runs on those have missed.
+    pub(crate) fn end_scouting(&mut self, unlocked: &BTreeSet<Vec<u8>>) {
+        self.entries.retain(|key, _| !unlocked.contains(key));
+        (self.missing, self.unlisted, self.is_scouting) = Default::default();
     }
 
     /// Puts the keys into a scratch store, for a run at this time.
@@ -246,7 +256,10 @@ impl LentKeys {
             let result = super::run(WorkReach::new(work, part, KeySpan::Lent(run), messages, answers));
             let is_complete = result.as_ref().is_ok_and(|result| result.deferred.is_empty());
             results.push(result);
-            if !is_complete || run.distant.has_undone || began.elapsed() > SLICE {
+            if !is_complete
+                || run.distant.has_undone
+                || began.elapsed() > if run.is_alone { SLICE } else { ROUND_SLICE }
+            {
                 break;
             }
         }

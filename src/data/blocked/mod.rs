@@ -61,6 +61,8 @@ pub(crate) struct FirstPass {
     pub(crate) found: Vec<AttemptReply>,
     /// After a survey: the only keys that are worth an attempt, ascending.
     pub(crate) candidates: Option<Vec<usize>>,
+    /// Whether it has had a survey that is a hint.
+    pub(crate) is_hinted: bool,
 }
 
 /// Work for a core. A call causes few of these at a time, so the calls bound them.

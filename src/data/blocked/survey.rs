@@ -3,6 +3,9 @@
 //! One attempt after the other would take a round trip for each shard, whatever the timeout is. So the keys are asked
 //! side by side, in [`LANES`]. Streams get their first attempts that way. A pop must take from the first key that has
 //! something, so it only asks which keys exist, and then tries those in their order.
+//!
+//! With few keys, a survey of this node's own copies is a *hint*. It costs no round trip, and only chooses the key up to
+//! which a first transaction looks.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -21,21 +24,25 @@ pub(crate) fn is_worth(hashes: &[KeyHash], keyspace: Keyspace) -> bool {
     hashes.chunk_by(|a, b| keyspace.shard(*a) == keyspace.shard(*b)).nth(FEW_ATTEMPTS).is_some()
 }
 
-/// The lanes that have not ended, and the replies that say something, by the numbers of their keys.
-pub(crate) struct KeySurvey(Mutex<(usize, BTreeMap<usize, AttemptReply>)>);
+/// See the file's head.
+pub(crate) struct KeySurvey {
+    pub(crate) is_hint: bool,
+    /// The lanes that have not ended, and the replies that say something, by the numbers of their keys.
+    state: Mutex<(usize, BTreeMap<usize, AttemptReply>)>,
+}
 
 impl KeySurvey {
-    pub(crate) fn of(keys: usize) -> KeySurvey {
-        KeySurvey(Mutex::new((keys.min(LANES), BTreeMap::new())))
+    pub(crate) fn of(keys: usize, is_hint: bool) -> KeySurvey {
+        KeySurvey { is_hint, state: Mutex::new((keys.min(LANES), BTreeMap::new())) }
     }
 
     pub(crate) fn note(&self, key: usize, reply: AttemptReply) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).1.insert(key, reply);
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).1.insert(key, reply);
     }
 
     /// Ends a lane. The last one gets the replies.
     pub(crate) fn end_lane(&self) -> Option<BTreeMap<usize, AttemptReply>> {
-        let (lanes, replies) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (lanes, replies) = &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner);
         *lanes -= 1;
         (*lanes == 0).then(|| std::mem::take(replies))
     }

@@ -17,6 +17,7 @@
 
 use gridkv_cluster::log::ShardRecords;
 use gridkv_cluster::outbox::Failure;
+use gridkv_cluster::spanning::walks::has_old_lock;
 use gridkv_engine::Millis;
 use gridkv_engine::collection::CollectionChange;
 use gridkv_engine::hash::{KeyHash, ShardId};
@@ -78,7 +79,13 @@ impl FeedStep {
             Ok(ShardProgress::Through) => self.page(store, &mut mark),
             progress => progress,
         };
-        self.finish(mark, progress)
+        // The transaction of that lock may be answered, and this read has not waited for its share.
+        match progress {
+            Ok(ShardProgress::Through) if has_old_lock(store, self.shard, self.now) => {
+                self.finish(mark, Ok(ShardProgress::Awaiting(0)))
+            }
+            progress => self.finish(mark, progress),
+        }
     }
 
     fn finish(&mut self, mark: ShardMark, progress: Result<ShardProgress, PageObstacle>) -> Result<Vec<u8>, String> {

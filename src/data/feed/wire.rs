@@ -57,7 +57,7 @@ pub(crate) enum ShardProgress {
     Through,
     /// There is more, and its first change needs so many bytes, if that is known.
     More(usize),
-    /// Values are being read from disk, for so much room.
+    /// Values are being read from disk, for so much room. Or a transaction has yet to end.
     Awaiting(usize),
     /// The records behind the reader's mark are gone, or that mark is not of this shard's history.
     Lost,

@@ -33,9 +33,12 @@ impl BlockedStep<'_> {
     pub(super) fn attempt(&mut self, call: &Arc<BlockedCall>, words: &[impl AsRef<[u8]>], purpose: AttemptPurpose) {
         let args: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
         let number = self.state.blocked.attempts.vacant_key();
-        // A pop relies on its survey, so an old copy must not answer that.
-        let is_strict = matches!(purpose, AttemptPurpose::Survey(..)) && !call.command.reads_streams();
-        let level = if is_strict { cluster::requests::level_word(Level::All) } else { call.terms.level };
+        let level = match &purpose {
+            AttemptPurpose::Survey(survey, _) if survey.is_hint => cluster::requests::level_word(Level::One),
+            // A pop relies on any other survey, so an old copy must not answer that.
+            AttemptPurpose::Survey(..) if !call.command.reads_streams() => cluster::requests::level_word(Level::All),
+            _ => call.terms.level,
+        };
         match self.begin(call, &args, (number, level)).unwrap_or_else(|text| Some(AttemptReply::error(&text))) {
             Some(reply) => self.on_reply(call.clone(), purpose, reply),
             None => _ = self.state.blocked.attempts.insert((call.clone(), purpose)),

@@ -37,7 +37,7 @@ impl BlockedStep<'_> {
         if let Some(keys) = &pass.candidates {
             first = keys.get(keys.partition_point(|key| *key < first)).map_or(call.hashes.len(), |key| *key);
         } else if first == 0 && !self.state.solo && survey::is_worth(&call.hashes, owners.keyspace()) {
-            return self.begin_survey(&call);
+            return self.begin_survey(&call, false);
         }
         let Some(&hash) = call.hashes.get(first).filter(|_| !call.is_called_off()) else {
             return match AttemptReply::joined(pass.found, self.state.mesh.budget()) {
@@ -47,6 +47,9 @@ impl BlockedStep<'_> {
         };
         if owners.owner_of(hash) != self.core.id {
             return self.send(owners.owner_of(hash), BlockedWork::Visit(call, pass));
+        }
+        if first == 0 && !pass.is_hinted && pass.candidates.is_none() && self.needs_hint(&call) {
+            return self.begin_survey(&call, true);
         }
         let is_near = |other: &&KeyHash| match self.state.solo {
             true => owners.owner_of(**other) == self.core.id,
@@ -71,6 +74,14 @@ impl BlockedStep<'_> {
                 AttemptPurpose::Probe(pass),
             );
         }
+    }
+
+    /// Whether this node's copy lacks the first key of a pop that has further ones in other shards.
+    fn needs_hint(&mut self, call: &BlockedCall) -> bool {
+        let (hash, now) = (call.hashes[0], self.state.now);
+        self.is_behind_other_shards(call, call.hashes.len() - 1)
+            && self.core.replicated_log().is_some_and(|log| log.view().placement_of(hash).is_readable(log.view().me))
+            && !self.state.store.exists(hash, &call.command.keys()[0], now)
     }
 
     pub(super) fn join(&mut self, call: &Arc<BlockedCall>, key: usize) {

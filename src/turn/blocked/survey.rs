@@ -10,8 +10,8 @@ use crate::data::blocked::survey::{KeySurvey, LANES};
 use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass};
 
 impl BlockedStep<'_> {
-    pub(super) fn begin_survey(&mut self, call: &Arc<BlockedCall>) {
-        let survey = Arc::new(KeySurvey::of(call.hashes.len()));
+    pub(super) fn begin_survey(&mut self, call: &Arc<BlockedCall>, is_hint: bool) {
+        let survey = Arc::new(KeySurvey::of(call.hashes.len(), is_hint));
         (0..call.hashes.len().min(LANES)).for_each(|key| self.go_to(call.clone(), survey.clone(), key));
     }
 
@@ -20,7 +20,7 @@ impl BlockedStep<'_> {
         if let Some(&hash) = call.hashes.get(key).filter(|_| !call.is_called_off()) {
             self.send(self.core.topology.owners.owner_of(hash), BlockedWork::Survey(call, survey, key));
         } else if let Some(replies) = survey.end_lane() {
-            self.end_survey(call, replies);
+            if survey.is_hint { self.follow_hint(call, &replies) } else { self.end_survey(call, replies) }
         }
     }
 
@@ -50,6 +50,16 @@ impl BlockedStep<'_> {
             survey.note(key, reply);
         }
         self.go_to(call, survey, key + LANES);
+    }
+
+    fn follow_hint(&mut self, call: Arc<BlockedCall>, replies: &BTreeMap<usize, AttemptReply>) {
+        let pass = FirstPass { is_hinted: true, ..FirstPass::default() };
+        match replies.first_key_value().filter(|(_, reply)| reply.error_text().is_none() && !call.is_called_off()) {
+            Some((&key, _)) if self.is_behind_other_shards(&call, key) => {
+                self.attempt_up_to(&call, key + 1, AttemptPurpose::First(FirstPass { next_key: key + 1, ..pass }));
+            }
+            _ => self.state.blocked.push(BlockedWork::Visit(call, pass)),
+        }
     }
 
     fn end_survey(&mut self, call: Arc<BlockedCall>, replies: BTreeMap<usize, AttemptReply>) {

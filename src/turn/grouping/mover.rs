@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use gridkv_cluster::learning;
-use gridkv_cluster::spanning::moving::{LayoutEdit, pause_after_failure, source_of};
+use gridkv_cluster::spanning::moving::{LayoutEdit, next_width, pause_after_failure, source_of};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::together::layout::{GroupLayout, LAYOUT_SHARD};
@@ -72,7 +72,7 @@ impl MoverTask {
 }
 
 async fn move_keys(core: &CoreRc) -> Result<(), LayoutFailure> {
-    let (mut layout, mut tries) = (layout::known(core), 0);
+    let (mut layout, mut tries, mut width) = (layout::known(core), 0, 1);
     while !core.stopping() && is_primary(core, LAYOUT_SHARD) && layout.is_changing() {
         if layout.moves.is_empty() || layout::rests(&layout) {
             let was_last = layout.moves.is_empty();
@@ -87,8 +87,8 @@ async fn move_keys(core: &CoreRc) -> Result<(), LayoutFailure> {
                 each_core(core, |core| core.follow_layout()).await;
             }
         }
-        let (began, shard) = (Instant::now(), source_of(&layout));
-        (layout, tries) = match pause_if_failed(core, began, layout::step(core).await).await {
+        let (began, before) = (Instant::now(), layout.clone());
+        (layout, tries) = match pause_if_failed(core, began, layout::step(core, width).await).await {
             Err(LayoutFailure::Obstacle(_)) if tries < TRIES.0 && layout.obstacle.is_empty() => {
                 executor::sleep(TRIES.1).await;
                 (layout::known(core), tries + 1)
@@ -96,7 +96,8 @@ async fn move_keys(core: &CoreRc) -> Result<(), LayoutFailure> {
             Err(LayoutFailure::Obstacle(why)) => return stop_at(core, &why).await,
             stepped => (stepped?, 0),
         };
-        match source_of(&layout) == shard {
+        width = next_width(width, &before, &layout);
+        match source_of(&layout) == source_of(&before) {
             // A large shard is locked for half of the time at most.
             true => executor::sleep(began.elapsed().min(Duration::from_secs(1))).await,
             false => futures_lite::future::yield_now().await,

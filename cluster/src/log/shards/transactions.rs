@@ -11,14 +11,41 @@ use crate::ids::Now;
 use crate::log::api::{LogRequest, RequestKind};
 use crate::log::origins::OF_STEP;
 use crate::quorum::Level;
-use crate::spanning::{LockTables, OverdueTxn};
+use crate::spanning::step::TxnStep;
+use crate::spanning::{LockTables, OverdueTxn, locked_by};
 
 impl LogShards {
     /// Begins a [step](crate::spanning::step::TxnStep) in the shard of a hash. It ends like any write, after its commit
     /// at least. The steps that one core begins on a shard run in that order, each at most once.
-    pub fn begin_step(&mut self, now: Now, token: u64, (hash, level): (KeyHash, Level), step: &[u8]) {
+    ///
+    /// From now on no read of this core and no cache shows the keys of a share as they were before it.
+    pub fn begin_step(
+        &mut self,
+        now: Now,
+        store: &mut Store,
+        token: u64,
+        (hash, level): (KeyHash, Level),
+        step: &[u8],
+    ) {
         let request = LogRequest { token, hash, kind: RequestKind::Conditional, level, bytes: &[step] };
         self.begin_in(OF_STEP, now, request, |_| {});
+        let Some(txn) = TxnStep::try_of_share(step) else { return };
+        let (shard, at) = (self.view.shard(hash), self.place_of(hash));
+        self.shards[at].requests.last_share = self.requests.last_id | OF_STEP;
+        self.core.hot.forget(store, shard, None);
+        if store.observers().has_stamps() && self.view.map.placement(shard).names(self.view.me) {
+            let shows_locks = self.shards[at].copy.shows(self.shards[at].requests.seen);
+            match locked_by(store, shard, &txn).filter(|_| shows_locks) {
+                Some(hashes) => hashes.into_iter().for_each(|hash| store.observers_mut().outdate(Some(hash))),
+                None => store.observers_mut().outdate(None),
+            }
+        }
+    }
+
+    /// Whether this core has begun a share in a shard that has not ended.
+    #[inline]
+    pub(super) fn owes_share(&self, shard: ShardId) -> bool {
+        self.place(shard).is_some_and(|at| self.shards[at].requests.owes_share(&self.requests, shard, u64::MAX))
     }
 
     /// Whether [`LogShards::take_overdue`] has any.

@@ -34,6 +34,8 @@ const FORMER_PRIMARY: u64 = 500 * MS;
 pub(in crate::world) enum TaskEvent {
     /// A client begins its next one.
     Begin,
+    /// The same in a pipeline: on this node, with the lists of the transaction at this place in the history.
+    Follow { node: usize, place: usize },
     /// The nodes look for a move that is due.
     Round,
     /// A node begins an edit of the rules, or the like.
@@ -62,6 +64,8 @@ struct Task {
     future: Pin<Box<dyn Future<Output = ListsFound>>>,
     /// The place of its transaction in the history; `None` if it is no client's.
     place: Option<usize>,
+    /// The same, once its client is answered.
+    answered: Option<usize>,
 }
 
 /// What a world knows about its transactions.
@@ -82,6 +86,8 @@ pub(super) struct ListWorld {
     tries: u64,
     history: Vec<ListTransaction>,
     wishes: Vec<ListWish>,
+    /// For those that were answered at their commits: when all their shards had their shares.
+    settled: BTreeMap<usize, u64>,
 }
 
 impl std::fmt::Debug for ListWorld {
@@ -127,7 +133,8 @@ impl World {
 
     pub(super) fn on_task_event(&mut self, what: TaskEvent) {
         match what {
-            TaskEvent::Begin => self.begin_transaction(),
+            TaskEvent::Begin => self.begin_transaction(None),
+            TaskEvent::Follow { node, place } => self.begin_transaction(Some((node, place))),
             TaskEvent::Round => self.attend_movers(),
             TaskEvent::Errand => self.draw_errand(),
             TaskEvent::Mark => self.draw_mark_event(),
@@ -146,7 +153,7 @@ impl World {
         self.running_nodes().into_iter().filter(|node| self.nodes[*node].paused_until <= self.time).collect()
     }
 
-    fn begin_transaction(&mut self) {
+    fn begin_transaction(&mut self, follows: Option<(usize, usize)>) {
         let (awake, has_moves) = (self.awake_nodes(), self.has_moves());
         if self.healed || self.log.quiet.has_begun {
             return;
@@ -155,14 +162,18 @@ impl World {
         }
         let (r, all) = (&mut self.chooser, self.log.lists.cells.borrow().usual as u64);
         let (node, count, only_reads) = (*r.pick(&awake), *r.pick(&[1, 1, 2, 2, 3]), r.chance(350));
-        let mut lists: Vec<(usize, bool)> = Vec::new();
+        let follows = follows.filter(|(node, _)| awake.contains(node));
+        let (node, mut lists) = (follows.map_or(node, |(node, _)| node), Vec::<(usize, bool)>::new());
+        let earlier = follows.iter().flat_map(|(_, place)| self.log.lists.wishes[*place].lists.iter().rev());
+        lists.extend(earlier.take(count).map(|(list, _)| (*list, !only_reads)));
         while lists.len() < count {
             let (list, appends) = (r.below(all) as usize, !only_reads && (lists.is_empty() || r.chance(700)));
             lists.extend(lists.iter().all(|known| known.0 != list).then_some((list, appends)));
         }
         if has_moves && r.chance(80) {
             let late = self.log.lists.cells.borrow().keys.len() as u64 - all;
-            lists[0].0 = (all + (late * self.time / (self.options.seconds * 1000 * MS)).min(late - 1)) as usize;
+            let list = (all + (late * self.time / (self.options.seconds * 1000 * MS)).min(late - 1)) as usize;
+            lists[0].0 = if lists.iter().any(|known| known.0 == list) { lists[0].0 } else { list };
         }
         let lag = if has_moves && r.chance(200) { r.within(1, 80) } else { 0 };
         let (place, strays) = (self.log.lists.history.len(), !only_reads && r.chance(250));
@@ -173,7 +184,8 @@ impl World {
             call: self.time,
             outcome: ListOutcome::Unknown(appends),
         });
-        let wish = ListWish { id, lists, strays, watches: !strays && !only_reads && id.is_multiple_of(3), lag };
+        let (watches, is_quick) = (!strays && !only_reads && id.is_multiple_of(3), !id.is_multiple_of(4));
+        let wish = ListWish { id, lists, strays, watches, is_quick, lag };
         self.log.lists.wishes.push(wish.clone());
         self.trace.note(self.time, node, None, || format!("begins {wish:?}"));
         let (timeout, planted) = (self.options.timeout_ms, self.planted);
@@ -193,7 +205,7 @@ impl World {
         let (task, boot) = (lists.begun, self.nodes[node].boot);
         let (cells, layouts) = (lists.cells.clone(), lists.layouts.clone());
         let future = Box::pin(make(TaskHost { post: post.clone(), task, age: None, layout: 0, node, cells, layouts }));
-        lists.tasks.insert(task, Task { node, boot, core, post, future, place });
+        lists.tasks.insert(task, Task { node, boot, core, post, future, place, answered: None });
         self.push(1, event(TaskEvent::Poll { task, has_paused: false }));
         task
     }
@@ -264,7 +276,7 @@ impl World {
             let state = &mut self.nodes[node].cores[core];
             let hash = state.store.keyspace().first_hash(shard);
             match (state.shards.log_mut(), form) {
-                (Some(log), None) => log.begin_step(now, token, (hash, Level::One), &bytes),
+                (Some(log), None) => log.begin_step(now, &mut state.store, token, (hash, Level::One), &bytes),
                 (Some(log), Some((kind, level))) => {
                     log.begin(now, LogRequest { token, hash, kind, level, bytes: &[&bytes] })
                 }
@@ -273,6 +285,13 @@ impl World {
             cores.push(core);
         }
         self.cut_power_after_step();
+        let answer = post.borrow_mut().answer.take();
+        if let Some((found, task)) = answer.zip(self.log.lists.tasks.get_mut(&number)) {
+            task.answered = task.place.take();
+            let place = task.answered.expect("only a client is answered, and once");
+            self.log.lists.settled.insert(place, u64::MAX);
+            self.answer_client(node, place, found);
+        }
         if let Poll::Ready(found) = polled {
             self.end_task(number, found);
         } else if let Some(micros) = pause {
@@ -293,7 +312,16 @@ impl World {
     }
 
     fn end_task(&mut self, number: u64, found: ListsFound) {
-        let Some(Task { node, place: Some(place), .. }) = self.log.lists.tasks.remove(&number) else { return };
+        match self.log.lists.tasks.remove(&number) {
+            Some(Task { node, place: Some(place), .. }) => self.answer_client(node, place, found),
+            Some(Task { answered: Some(place), .. }) if found.is_ok() => {
+                _ = self.log.lists.settled.insert(place, self.time)
+            }
+            _ => {}
+        }
+    }
+
+    fn answer_client(&mut self, node: usize, place: usize, found: ListsFound) {
         self.trace.hash(&[9, self.time, place as u64]);
         self.trace.note(self.time, node, None, || format!("transaction {} ends: {found:?}", place + 1));
         if self.is_calm() && found.is_err() && self.log.lists.history[place].call > CALM_FROM {
@@ -314,7 +342,10 @@ impl World {
             [found.as_ref().map_or_else(|error| 1 + usize::from(*error == StepError::Unknown), |_| 0)] += 1;
         let mean = self.list_options().map_or(0, |options| options.think_ms) * MS;
         let think = 1 + self.chooser.exponential(mean) + u64::from(found.is_err()) * 30 * MS;
-        self.push(think, event(TaskEvent::Begin));
+        match found.is_ok() && self.chooser.chance(250) {
+            true => self.push(1, event(TaskEvent::Follow { node, place })),
+            false => self.push(think, event(TaskEvent::Begin)),
+        }
     }
 
     /// The tasks of a process end with it.
@@ -340,7 +371,7 @@ impl World {
         let (wish, transaction) = (&lists.wishes[place], &lists.history[place]);
         // A script is answered although a shard has yet to get its share.
         let end = match transaction.outcome {
-            ListOutcome::Done(end, _) if !wish.strays => end,
+            ListOutcome::Done(end, _) if !wish.strays => lists.settled.get(&place).copied().unwrap_or(end),
             _ => u64::MAX,
         };
         let shard_of = |(list, _): &(usize, bool)| cells.keyspace.shard(cells.keyspace.locate(&cells.keys[*list])).0;
@@ -363,6 +394,9 @@ impl World {
         let misplaced = if self.has_moves() { self.judge_moves(&entries) } else { self.judge_marks() };
         if misplaced.is_some() {
             return misplaced;
+        }
+        if let Some(what) = self.log.lists.cells.borrow().missed.clone().filter(|_| !self.may_have_lost()) {
+            return Some(Violation { rule: Rule::OwnWrites, what, at: self.time, key: None });
         }
         for (name, cell) in entries.iter().flatten() {
             self.log.lists.cells.borrow_mut().note_use(name, *cell, *cell);

@@ -1,0 +1,69 @@
+//! Reads that name no key, such as a step of a scan, and the locks that they wait for.
+//!
+//! A transaction may be answered before a shard has its share. But that shard then has its lock. So such a read waits
+//! for the locks that it finds at first, and for no later one. It claims nothing, so it holds up no transaction.
+//!
+//! Not here: reads of named keys, and writes (`log/steps.rs`).
+
+use std::collections::BTreeMap;
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
+use gridkv_engine::store::Store;
+
+use super::coordinator::PATIENCE_MS;
+use super::step::{TxnTry, take_u64};
+use super::table::{HOLDER, TryField};
+use crate::ids::NodeNo;
+
+/// Most reads of a core whose locks are noted. A further one waits until its shard has none.
+const MOST_WALKS: usize = 4096;
+/// A read that is older looks anew.
+const KEPT_MS: Millis = 10_000;
+
+/// A shard with its term, and the origin and the id of a read.
+pub(crate) type WalkName = (ShardId, u64, NodeNo, u64);
+
+/// The reads that wait on one core, each with its end and the locks that are left of those it has found.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WaitingWalks(BTreeMap<WalkName, (Millis, Vec<TryField>)>);
+
+impl WaitingWalks {
+    /// Whether a read must wait. The store shows all that was committed before the read began.
+    pub(crate) fn must_wait(&mut self, store: &mut Store, name: WalkName, now: Millis) -> bool {
+        let known = self.0.remove(&name);
+        let Some(ledger) = store.ledger(name.0) else { return false };
+        let (until, mut locks) = known.unwrap_or_else(|| {
+            let names = ledger.iter().filter_map(|field| TryField::try_from(field.name).ok());
+            (now + KEPT_MS, names.filter(|name| name[0] == HOLDER).collect())
+        });
+        locks.retain(|lock| ledger.get(lock).is_some());
+        let waits = !locks.is_empty();
+        if waits && self.0.len() < MOST_WALKS {
+            self.0.insert(name, (until, locks));
+        }
+        waits
+    }
+
+    /// Whether any may wait in a shard.
+    pub(crate) fn has(&self, shard: ShardId) -> bool {
+        self.0.range((shard, 0, NodeNo(0), 0)..).next().is_some_and(|(name, _)| name.0 == shard)
+    }
+
+    /// Drops the notes of a shard's reads that have ended in another way.
+    #[inline]
+    pub(crate) fn expire(&mut self, shard: ShardId, now: Millis) {
+        if self.has(shard) {
+            self.0.retain(|name, (until, _)| name.0 != shard || now < *until);
+        }
+    }
+}
+
+/// Whether a shard has a lock that may stay for long, by this wall clock. A read that can tell its client that it is
+/// incomplete should do so, and not wait.
+pub fn has_old_lock(store: &mut Store, shard: ShardId, wall: Millis) -> bool {
+    let is_old = |mut holder: &[u8]| {
+        TxnTry::take(&mut holder).and_then(|_| take_u64(&mut holder)).is_some_and(|at| at.abs_diff(wall) >= PATIENCE_MS)
+    };
+    store.ledger(shard).is_some_and(|all| all.iter().any(|it| it.name.first() == Some(&HOLDER) && is_old(it.value)))
+}
