@@ -15,6 +15,7 @@
 //! | `storage` | backends that keep data on disk, compared with redis-server and RocksDB |
 //! | `hitrate` | the hit rate of a full node, compared with other caches |
 //! | `cluster` | quorum operations of a cluster on this machine, through its facade and through RESP |
+//! | `requests` | round trips, bytes, packets and CPU time of what applications send to a cluster |
 //! | `counts` | messages, batches, wake-ups and allocations per request; what idle nodes cost |
 //! | `refill` | how fast an idle cluster fills a node, compared with plain TCP |
 //! | `secure` | what TLS, secured links and users' rights cost |
@@ -40,7 +41,7 @@ use clap::{Parser, Subcommand};
 
 use crate::figures::interrupt;
 use crate::measure::{
-    cluster, compare, counts, echo, growth, hostile, idle, long_commands, refill, resp, secure, storage, transports,
+    cluster, compare, counts, echo, growth, hostile, idle, long_commands, refill, requests, resp, secure, storage, transports,
 };
 #[cfg(feature = "embedded")]
 use crate::measure::{embed, hitrate, memory, scale};
@@ -65,6 +66,7 @@ enum Command {
     Growth(growth::GrowthArgs),
     Stalls(long_commands::StallsArgs),
     Cluster(cluster::ClusterArgs),
+    Requests(requests::RequestsArgs),
     Counts(counts::CountsArgs),
     Refill(refill::RefillArgs),
     Storage(storage::StorageArgs),
@@ -97,6 +99,7 @@ fn main() -> ExitCode {
         Command::Growth(args) => growth::run(args),
         Command::Stalls(args) => long_commands::run(args),
         Command::Cluster(args) => cluster::run(args),
+        Command::Requests(args) => requests::run(args),
         Command::Counts(args) => counts::run(args),
         Command::Refill(args) => refill::run(args),
         Command::Storage(args) => storage::run(args),

@@ -16,6 +16,7 @@ pub(crate) mod long_commands;
 #[cfg(feature = "embedded")]
 pub(crate) mod memory;
 pub(crate) mod refill;
+pub(crate) mod requests;
 pub(crate) mod resp;
 mod rounds;
 #[cfg(feature = "embedded")]

@@ -12,3 +12,4 @@ pub(crate) mod relay;
 pub(crate) mod replies;
 pub(crate) mod scratch;
 pub(crate) mod transport;
+pub(crate) mod valkey;

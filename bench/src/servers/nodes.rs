@@ -199,6 +199,11 @@ impl NodeProcesses {
         self.flags.extend([flag.to_owned(), value.to_string()]);
     }
 
+    /// The same for a flag of one word.
+    pub(crate) fn set_flag(&mut self, flag: &str) {
+        self.flags.push(flag.to_owned());
+    }
+
     /// Sets the flag that one node gets at its next starts.
     pub(crate) fn set_own(&mut self, at: usize, flag: Option<String>) {
         self.own_flags[at] = flag;

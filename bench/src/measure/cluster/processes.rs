@@ -11,13 +11,10 @@ use crate::load::fleet::{LoadFleet, LoadRun, LoadTarget};
 use crate::load::report::LoadReport;
 use crate::load::worker::RunLimit;
 use crate::load::workload::{OperationKind, OperationMix};
-use crate::servers::child::{ChildServer, ServerRecipe};
-use crate::servers::link::{ServerAnswer, ServerLink};
 use crate::servers::mode::ClusterMode;
 use crate::servers::nodes::{NodePlace, NodeProcesses};
-use crate::servers::pin;
 use crate::servers::replies::ServerProtocol;
-use crate::servers::scratch::ScratchFolder;
+use crate::servers::valkey::ValkeyServers;
 
 /// Connects the clients, and writes all keys and counters. Each batch waits for so many `replicas`.
 fn loaded(args: &ClusterArgs, addrs: Vec<SocketAddr>, replicas: u8) -> Result<LoadFleet, RunFailure> {
@@ -106,45 +103,20 @@ impl MeasuredCluster for NodeCluster {
 /// A primary, its replicas, and the connections to the primary. The fleet is dropped first.
 pub(super) struct ValkeyCluster {
     fleet: LoadFleet,
-    servers: Vec<ChildServer>,
-    _files: ScratchFolder,
+    servers: ValkeyServers,
 }
 
 impl ValkeyCluster {
-    /// Starts as many servers as GridKV has copies. The kernel places them: the primary has most of the work.
+    /// Starts as many servers as GridKV has copies.
     pub(super) fn start(args: &ClusterArgs, quorums: QuorumSizes) -> Result<ValkeyCluster, RunFailure> {
-        let (files, cpus) = (ScratchFolder::named(&std::env::temp_dir(), "valkey")?, pin::allowed()?);
-        let mut servers: Vec<ChildServer> = Vec::new();
-        for at in 0..quorums.replicas {
-            let dir = files.folder(&at.to_string())?.display().to_string();
-            let mut flags = vec!["--dir".into(), dir, "--repl-diskless-sync-delay".into(), "0".into()];
-            if let Some(fsync) = &args.fsync {
-                let fsync = if fsync == "always" { "always" } else { "everysec" };
-                flags.extend(["--appendonly", "yes", "--appendfsync", fsync].map(String::from));
-            }
-            if let Some(primary) = servers.first().map(|primary| primary.addr) {
-                flags.extend(["--replicaof".into(), primary.ip().to_string(), primary.port().to_string()]);
-            }
-            servers.push(ChildServer::start(&ServerRecipe::other("valkey", 1)?.with_flags(flags), &cpus)?);
-        }
-        servers[0].wait_until(|addr| is_followed(addr, quorums.replicas - 1))?;
-        let fleet = loaded(args, vec![servers[0].addr], quorums.write_quorum - 1)?;
-        Ok(ValkeyCluster { fleet, servers, _files: files })
+        let servers = ValkeyServers::start(quorums.replicas, args.fsync.as_deref())?;
+        Ok(ValkeyCluster { fleet: loaded(args, vec![servers.primary()], quorums.write_quorum - 1)?, servers })
     }
-}
-
-/// Whether so many replicas confirm a write.
-fn is_followed(primary: SocketAddr, replicas: u8) -> bool {
-    let confirmed = ServerLink::connect(primary, Duration::from_secs(1)).and_then(|mut link| {
-        link.call(&[b"SET", b"followed", b"yes"])?;
-        link.call(&[b"WAIT", replicas.to_string().as_bytes(), b"100"])
-    });
-    confirmed.is_ok_and(|count| count == ServerAnswer::Number(replicas.into()))
 }
 
 impl MeasuredCluster for ValkeyCluster {
     fn cpu_time(&self) -> Result<Option<Duration>, RunFailure> {
-        self.servers.iter().map(ChildServer::cpu_time).sum::<Result<_, _>>().map(Some)
+        self.servers.cpu_time().map(Some)
     }
 
     fn run(
