@@ -41,7 +41,8 @@ use clap::{Parser, Subcommand};
 
 use crate::figures::interrupt;
 use crate::measure::{
-    cluster, compare, counts, echo, growth, hostile, idle, long_commands, refill, requests, resp, secure, storage, transports,
+    cluster, compare, counts, echo, growth, hostile, idle, long_commands, refill, requests, resp, secure, storage,
+    transports,
 };
 #[cfg(feature = "embedded")]
 use crate::measure::{embed, hitrate, memory, scale};

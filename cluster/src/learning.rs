@@ -11,12 +11,16 @@
 //!
 //! A rule is as narrow as the samples allow, so that it takes nothing along that no sample has shown.
 //!
+//! The first rules of a database share its group. Later ones get a group of their own if they have a common prefix, and
+//! no sample uses them with any others. It joins that of the database when transactions come to use both.
+//!
 //! A rule ends when less than a sixteenth of its uses have been joint ones for ten minutes. That time doubles whenever
 //! the rule is learned again within two days, so a job that runs now and then moves its keys only a few times.
 //!
 //! Not here: taking the samples ([`gridkv_engine::uses`]), and moving the keys ([`crate::spanning::moving`]). The
 //! figures behind the thresholds: `docs/internals/decisions/0046-learning.md`.
 
+mod groups;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +37,7 @@ const LEAST_RATE: f64 = 20.0;
 const LEAST_RATE_OF_STEM: f64 = 2.0;
 /// Fewer samples may be chance.
 const LEAST_SAMPLES: usize = 16;
+const LEAST_SAMPLES_OF_STEM: usize = 4;
 /// Seconds of waiting in each second that are worth a move at any rate, and the samples that must show it.
 const LEAST_WAITING: f64 = 0.5;
 const LEAST_WAITING_SAMPLES: usize = 4;
@@ -70,6 +75,10 @@ pub struct Lesson {
     pub per_second: u64,
     /// The key that most of those use.
     pub hot_key: Vec<u8>,
+    /// The prefixes of those among the rules that could be groups of their own.
+    pub apart: Vec<LearnedRule>,
+    /// Whether the rules are known, and must give up their own groups.
+    pub joins: bool,
 }
 
 /// A sampled transaction that rules could keep in one shard.
@@ -128,7 +137,10 @@ impl Learner {
             }
         }
         let before = std::mem::replace(&mut self.last, window);
-        self.lessons(now, [&before, &self.last], layout)
+        let mut lessons = self.lessons(now, [&before, &self.last], layout);
+        lessons.extend(groups::entangled([&before, &self.last], layout.rules()));
+        lessons.retain(|it| !it.joins || it.rules.iter().all(|rule| !self.too_large.contains_key(rule)));
+        lessons
     }
 
     fn lessons(&self, now: Millis, windows: [&UseWindow; 2], layout: &GroupLayout) -> Vec<Lesson> {
@@ -187,14 +199,14 @@ impl Learner {
         fits
     }
 
-    /// The rules of these databases that are of no use any more. Only the primary of a group sees its joint uses.
+    /// Those of these rules that are of no use any more. Only the primary of a group sees its joint uses.
     pub fn unused(
         &mut self,
         now: Millis,
         layout: &GroupLayout,
-        is_served: impl Fn(Database) -> bool,
+        is_served: impl Fn(&LearnedRule) -> bool,
     ) -> Vec<LearnedRule> {
-        self.used_at.iter_mut().filter(|(rule, _)| !is_served(rule.database)).for_each(|(_, used_at)| *used_at = now);
+        self.used_at.iter_mut().filter(|(rule, _)| !is_served(rule)).for_each(|(_, used_at)| *used_at = now);
         let patience = |rule: &LearnedRule| {
             let times = layout.notes.iter().find(|note| note.rule == *rule).map_or(1, |note| note.times);
             DAY.min(PATIENCE << times.clamp(1, 16) >> 1)
@@ -205,7 +217,7 @@ impl Learner {
 }
 
 fn joint_uses<'a>(windows: [&'a UseWindow; 2], rules: &RuleSet) -> Vec<JointUse<'a>> {
-    let (named, mut uses) = (RuleSet { named: rules.named.clone(), learned: Vec::new() }, Vec::new());
+    let (named, mut uses) = (RuleSet::of_named(rules.named.clone()), Vec::new());
     for (nth, window) in windows.into_iter().enumerate() {
         for sample in &window.joint {
             let (database, keys) = (Database::of(&sample.keys[0]).0, sample.keys.iter().map(|key| Database::of(key)));
@@ -245,7 +257,8 @@ fn lessons_at<'a>(
     for (stems, numbers) in families {
         let covered: Vec<&JointUse<'_>> = numbers.iter().map(|nth| &uses[*nth]).collect();
         let (rates, adds_to_group) = (sum(covered.iter().copied()), covered.iter().all(|it| !it.grouped.is_empty()));
-        let (least, samples) = if adds_to_group { (LEAST_RATE_OF_STEM, 4) } else { (LEAST_RATE, LEAST_SAMPLES) };
+        let (least, samples) =
+            if adds_to_group { (LEAST_RATE_OF_STEM, LEAST_SAMPLES_OF_STEM) } else { (LEAST_RATE, LEAST_SAMPLES) };
         let waiting = |window: usize| covered.iter().map(|it| it.rates[window] * it.waited).sum::<f64>();
         let hurts = waiting(0).min(waiting(1)) >= LEAST_WAITING && covered.len() >= LEAST_WAITING_SAMPLES;
         if !hurts && (rates[0].min(rates[1]) < least || covered.len() < samples) {
@@ -266,11 +279,9 @@ fn lessons_at<'a>(
                 }
                 narrowed(stem, &keys).into_iter().map(move |stem| LearnedRule { database, stem })
             };
-            lessons.push(Lesson {
-                rules: stems.iter().flat_map(narrow).collect(),
-                per_second: rates[1] as u64,
-                hot_key,
-            });
+            let rules = Vec::from_iter(stems.iter().flat_map(narrow));
+            let apart = groups::independent(&rules, &covered);
+            lessons.push(Lesson { rules, per_second: rates[1] as u64, hot_key, apart, joins: false });
             taken.extend(numbers);
         }
     }
@@ -345,6 +356,7 @@ pub fn learn(layout: &mut GroupLayout, lesson: &Lesson, now: Millis) -> Result<(
     if rules.learned.len() > MOST_LEARNED {
         return Ok(());
     }
+    groups::place(&mut rules, &layout.rules().learned, lesson);
     layout.change_to(rules)?;
     for rule in &new {
         let note = note_of(layout, rule);

@@ -211,6 +211,12 @@ pub enum Bug {
     WalkIgnoresLocks,
     /// A read that may be old does not wait for the shares that its core still owes.
     ReadPassesOwedShare,
+    /// A linearizable read of a copy does not wait for its echo.
+    CopyReadBeforeEcho,
+    /// It does not look for a lock.
+    CopyReadIgnoresLock,
+    /// One of several keys does not look whether they have changed before the echo.
+    CopyReadMissesChanges,
     /// A younger transaction waits with its locks.
     YoungerWaits,
     /// Steps stand behind plain writes that wait for a lock.
@@ -360,7 +366,7 @@ impl Bug {
     ];
 
     /// Those of transactions over several shards.
-    pub const OF_TRANSACTIONS: [Bug; 28] = [
+    pub const OF_TRANSACTIONS: [Bug; 31] = [
         Bug::RunsInParts,
         Bug::GrantBeforeCommit,
         Bug::OutcomeBeforeCommit,
@@ -379,6 +385,9 @@ impl Bug {
         Bug::LoneCollectEnds,
         Bug::WalkIgnoresLocks,
         Bug::ReadPassesOwedShare,
+        Bug::CopyReadBeforeEcho,
+        Bug::CopyReadIgnoresLock,
+        Bug::CopyReadMissesChanges,
         Bug::YoungerWaits,
         Bug::OneQueue,
         Bug::NoRecovery,

@@ -457,6 +457,8 @@ pub struct Journal {
     pub(crate) has_collections: Rc<Cell<bool>>,
     /// The same for a copy of the layout.
     pub(crate) has_layout: Rc<Cell<bool>>,
+    /// The same for one in which learned keys have groups of their own.
+    pub(crate) has_own_groups: Rc<Cell<bool>>,
 }
 
 /// Receives collected records in the middle of a turn.
@@ -480,6 +482,7 @@ impl Journal {
         *self = Journal {
             has_collections: self.has_collections.clone(),
             has_layout: self.has_layout.clone(),
+            has_own_groups: self.has_own_groups.clone(),
             ..Journal::default()
         };
     }

@@ -204,6 +204,9 @@ impl Rule {
             | Bug::LoneCollectIsOld
             | Bug::LoneCollectEnds
             | Bug::WalkIgnoresLocks
+            | Bug::CopyReadBeforeEcho
+            | Bug::CopyReadIgnoresLock
+            | Bug::CopyReadMissesChanges
             | Bug::OneCollect => &[Serializable],
             Bug::ReplyNotKept => &[KeptReply],
             Bug::ReadPassesOwedShare => &[OwnWrites],

@@ -35,7 +35,7 @@ use crate::clients::memory::ConnectionMemory;
 use crate::clients::writes::ConnectionWrites;
 use crate::clients::{About, Caller, Clients, CoreParts, Question, WorkCall, listening};
 use crate::cluster::requests::{level_of, writer_of};
-use crate::cluster::{self, ClusterPart};
+use crate::cluster::{self, ClusterPart, Level};
 use crate::data::CoreState;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::pace::{TurnPace, may_take_long};
@@ -224,6 +224,16 @@ impl OwnData for CoreBackplane<'_> {
     #[inline]
     fn waits(&mut self, hash: KeyHash, request: &Request<'_>) -> bool {
         self.state.waits(hash, request)
+    }
+
+    #[inline]
+    fn reads_copies(&self) -> bool {
+        !self.state.solo && level_of(self.level) == Level::One
+    }
+
+    #[inline]
+    fn shows<'k>(&mut self, keys: impl Iterator<Item = (KeyHash, &'k [u8])>) -> bool {
+        self.core.cluster_part.borrow_mut().as_mut().is_some_and(|part| part.shows(self.state, keys))
     }
 
     #[inline]
@@ -468,6 +478,10 @@ impl ReplyMemory for CoreBackplane<'_> {
             _ if *solo || self.memory.is_beyond() => MemoryNeed::default(),
             _ => cluster::requests::need_of_copies(request),
         }
+    }
+
+    fn need_of_read(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed {
+        room::of_command(&mut self.state.store, self.state.now, spec, args)
     }
 
     fn need_of_task(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed {

@@ -3,6 +3,10 @@
 //! A core dials each core of each member that owns one of its shards. A node that has left keeps its links a little
 //! longer, for the answers that its last clients wait for.
 //!
+//! So two cores have two links. The messages of the replicated log take only the one that the node with the lower
+//! number has dialled, while that is up: each then carries the acknowledgement of TCP for the last one, and saves its
+//! packet.
+//!
 //! Not here: greeting and dialling again ([`Links`]), and what is sent (`part`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,16 +33,18 @@ pub(crate) struct Routes {
     links: BTreeMap<(NodeNo, u16), LinkId>,
     /// Nodes to which a link has failed, until one is up again.
     broken: BTreeSet<NodeNo>,
-    /// The links that other nodes have dialled, while they are up.
-    accepted: BTreeMap<LinkId, NodeNo>,
+    /// The links that other nodes have dialled, while they are up; each with the boot that its welcome has named.
+    accepted: BTreeMap<LinkId, (NodeNo, u64)>,
+    /// By node and core: those of them that the messages of the log take.
+    shared: BTreeMap<(NodeNo, u16), LinkId>,
     /// On the first core: the links that carry letters about published messages.
     pub(crate) brokers: BTreeMap<NodeNo, LinkId>,
 }
 
 impl Routes {
     pub(crate) fn new(shards: ShardCount) -> Routes {
-        let (cores, departed, links, broken, accepted, brokers) = Default::default();
-        Routes { shards, cores, departed, links, broken, accepted, brokers }
+        let (cores, departed, links, broken, accepted, shared, brokers) = Default::default();
+        Routes { shards, cores, departed, links, broken, accepted, shared, brokers }
     }
 
     /// Dials the members of a new map, for a core that owns these shards.
@@ -69,6 +75,7 @@ impl Routes {
         let dialled: Vec<LinkId> = links.views().filter(|view| view.dialled.is_some()).map(|view| view.link).collect();
         dialled.into_iter().for_each(|link| links.hang_up(link));
         self.links.clear();
+        self.shared.clear();
         self.broken.clear();
     }
 
@@ -82,6 +89,7 @@ impl Routes {
         while let Some((&gone, _)) = self.departed.iter().find(|(_, until)| **until <= now) {
             self.departed.remove(&gone);
             self.broken.remove(&gone);
+            self.shared.retain(|(node, _), _| *node != gone);
             for core in 0..self.cores.remove(&gone).unwrap_or(0) {
                 let link = self.links.remove(&(gone, core));
                 if let Some(link) = link.filter(|link| self.links.values().all(|kept| kept != link)) {
@@ -92,13 +100,29 @@ impl Routes {
     }
 
     /// A node has dialled this core.
-    pub(crate) fn on_accepted(&mut self, link: LinkId, from: NodeNo) {
-        self.accepted.insert(link, from);
+    pub(crate) fn on_accepted(&mut self, link: LinkId, from: NodeNo, own_boot: u64) {
+        self.accepted.insert(link, (from, own_boot));
+    }
+
+    /// A message of the log has come from the core of a node that owns a shard. Later ones for that core take the same
+    /// link, if the node has dialled it and knows that it leads to this life.
+    #[inline]
+    pub(crate) fn share(&mut self, link: LinkId, (from, shard): (NodeNo, ShardId), own_boot: u64) {
+        let is_fit = shard.0 < self.shards.get() && self.accepted.get(&link) == Some(&(from, own_boot));
+        if let Some(&cores) = self.cores.get(&from).filter(|_| is_fit) {
+            self.shared.insert((from, self.shards.core_of(shard, cores)), link);
+        }
+    }
+
+    /// That link, if there is one.
+    #[inline]
+    pub(crate) fn shared_link(&self, to: NodeNo, shard: ShardId) -> Option<LinkId> {
+        self.shared.get(&(to, self.shards.core_of(shard, *self.cores.get(&to)?))).copied()
     }
 
     /// The nodes that have a link to this core.
     pub(crate) fn callers(&self) -> impl Iterator<Item = NodeNo> {
-        self.accepted.values().copied().filter(|node| self.knows(*node))
+        self.accepted.values().map(|(node, _)| *node).filter(|node| self.knows(*node))
     }
 
     /// A shard of each core of a node to which this core has a link.
@@ -113,6 +137,7 @@ impl Routes {
     /// may have changed.
     pub(crate) fn on_link(&mut self, link: LinkId, up: bool) -> bool {
         let mut changed = !up && self.accepted.remove(&link).is_some();
+        self.shared.retain(|_, shared| *shared != link);
         for (&(no, _), _) in self.links.iter().filter(|(_, known)| **known == link) {
             changed |= if up { self.broken.remove(&no) } else { self.broken.insert(no) };
         }

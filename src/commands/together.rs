@@ -5,6 +5,7 @@
 //!   {"moving": {"done": 0.25, "keys": 1200, "obstacle": null},          null when all keys are in their places
 //!    "learning": true, "rules": [                                        only for LIST
 //!      {"rule": "bull:mail:", "origin": "learned", "database": 0, "keys": 4100, "bytes": 930000,
+//!       "group": "bull:mail:",                                           null for the group of the database
 //!       "group_bytes": 930000, "learned_at": 1767225600000, "transactions_per_second": 800,
 //!       "hot_key": "bull:mail:wait"}, …]}
 //! ```
@@ -72,14 +73,14 @@ fn parse(text: &str) -> Result<TogetherRules, String> {
 
 fn add(layout: &mut GroupLayout, words: &[String], _: Millis) -> Result<(), String> {
     parse(&words.join(" "))?.has_rules().then_some(()).ok_or("name a rule, such as bull: or db:1")?;
-    let RuleSet { named, mut learned } = layout.rules().clone();
-    let named = RuleSet { named: parse(&[named.placement(), &words.join(" ")].join(" "))?, learned: Vec::new() };
+    let RuleSet { named, mut learned, apart } = layout.rules().clone();
+    let named = RuleSet::of_named(parse(&[named.placement(), &words.join(" ")].join(" "))?);
     learned.retain(|rule| !named.has(rule.database, &rule.stem));
-    Ok(layout.change_to(RuleSet { learned, ..named })?)
+    Ok(layout.change_to(RuleSet { learned, apart, ..named })?)
 }
 
 fn remove(layout: &mut GroupLayout, words: &[String], now: Millis) -> Result<(), String> {
-    let RuleSet { named, learned } = layout.rules().clone();
+    let RuleSet { named, learned, .. } = layout.rules().clone();
     let (mut kept, mut ended) = (Vec::from_iter(named.placement().split_whitespace()), Vec::new());
     for word in words {
         let is_meant = |rule: &&LearnedRule| escaped(&rule.stem) == *word;
@@ -90,7 +91,7 @@ fn remove(layout: &mut GroupLayout, words: &[String], now: Millis) -> Result<(),
         }
     }
     learning::forget(layout, &ended, now + BARRED_BY_OPERATOR)?;
-    Ok(layout.change_to(RuleSet { named: parse(&kept.join(" "))?, learned: layout.rules().learned.clone() })?)
+    Ok(layout.change_to(RuleSet { named: parse(&kept.join(" "))?, ..layout.rules().clone() })?)
 }
 
 fn progress(layout: &GroupLayout) -> Value {
@@ -106,8 +107,8 @@ fn progress(layout: &GroupLayout) -> Value {
 /// The estimated size of each rule, the named ones first. None in a cluster of an earlier version, which cannot be
 /// asked.
 pub(super) async fn sizes(core: &CoreRc, layout: &GroupLayout) -> Result<Vec<GroupSize>, String> {
-    let RuleSet { named, learned } = layout.rules();
-    let of_word = |word: &str| RuleSet { named: word.parse().unwrap_or_default(), learned: Vec::new() };
+    let RuleSet { named, learned, .. } = layout.rules();
+    let of_word = |word: &str| RuleSet::of_named(word.parse().unwrap_or_default());
     let of_learned = learned.iter().map(|rule| RuleSet { learned: vec![rule.clone()], ..RuleSet::default() });
     let sets = Vec::from_iter(named.placement().split_whitespace().map(of_word).chain(of_learned));
     if sets.is_empty() || !core.topology.owners.spans() && core.topology.flushes.is_shared() {
@@ -118,7 +119,7 @@ pub(super) async fn sizes(core: &CoreRc, layout: &GroupLayout) -> Result<Vec<Gro
 
 /// The rules, with those sizes. `shows_keys` adds the hot key of each learned one.
 pub(super) fn rows(core: &CoreRc, layout: &GroupLayout, sizes: &[GroupSize], shows_keys: bool) -> Value {
-    let RuleSet { named, learned } = layout.rules();
+    let RuleSet { named, learned, .. } = layout.rules();
     let (words, size) = (Vec::from_iter(named.placement().split_whitespace()), |nth: usize| sizes.get(nth));
     let row = |nth: usize, rule: &str, origin: &str| {
         let (keys, bytes) = size(nth).map(|it| (it.keys, it.bytes)).unzip();
@@ -132,8 +133,11 @@ pub(super) fn rows(core: &CoreRc, layout: &GroupLayout, sizes: &[GroupSize], sho
     for (nth, rule @ LearnedRule { database, stem }) in numbered() {
         let (mut row, note) =
             (row(nth, &escaped(stem), "learned"), layout.notes.iter().find(|note| note.rule == *rule));
-        let group = numbered().filter(|(_, other)| other.database == *database).map(|(nth, _)| Some(size(nth)?.bytes));
+        let group = numbered()
+            .filter(|(_, other)| layout.rules().are_together(rule, other))
+            .map(|(nth, _)| Some(size(nth)?.bytes));
         row["database"] = json!(database.index());
+        row["group"] = json!(layout.rules().apart_of(*database, stem).map(|prefix| escaped(&prefix.stem)));
         row["group_bytes"] = json!(group.sum::<Option<u64>>());
         row["learned_at"] = json!(note.map(|note| note.learned_at));
         row["transactions_per_second"] = json!(note.map(|note| note.per_second));
@@ -152,8 +156,10 @@ mod tests {
     #[test]
     fn orders_change_named_and_learned_rules_or_nothing() {
         let learned = ["q:a:", "other"].map(|stem| LearnedRule { database: Database::FIRST, stem: stem.into() }).into();
-        let layout =
-            &mut GroupLayout { settled: RuleSet { named: "db:1".parse().unwrap(), learned }, ..GroupLayout::default() };
+        let layout = &mut GroupLayout {
+            settled: RuleSet { learned, ..RuleSet::of_named("db:1".parse().unwrap()) },
+            ..GroupLayout::default()
+        };
         let words = |text: &str| Vec::from_iter(text.split(' ').map(str::to_owned));
         for wrong in ["loose", "q", "", "a: b"] {
             assert!(add(layout, &words(wrong), 0).is_err() && remove(layout, &words(wrong), 0).is_err(), "{wrong}");
@@ -162,7 +168,7 @@ mod tests {
         add(layout, &words("q: db:1"), 0).unwrap();
         assert_eq!((layout.rules().named.placement(), layout.rules().learned.len()), ("db:1 q:", 1));
         remove(layout, &words("other db:1"), 5).unwrap();
-        assert_eq!(*layout.rules(), RuleSet { named: "q:".parse().unwrap(), learned: Vec::new() });
+        assert_eq!(*layout.rules(), RuleSet::of_named("q:".parse().unwrap()));
         assert_eq!(layout.notes[0].barred_until, 5 + BARRED_BY_OPERATOR);
         assert_eq!(progress(layout), json!({ "done": 0.0, "keys": 0, "obstacle": null }));
     }

@@ -14,6 +14,7 @@
 //! | `round` | how one core runs several works in a row |
 //! | `alone` | the [`Coordination`] of a node that is alone, within one core |
 //! | `primary` | that of a cluster, within one shard |
+//! | `copies` | when a core of a cluster answers reads from its own copies |
 //! | `spanning` | that of both, over several cores or shards; changes of the layout of keys |
 //! | `detour` | how a plain request follows a key that has moved |
 //! | `walks` | how a walk over all shards misses no key that moves |
@@ -22,6 +23,7 @@
 //! (`commands/coordinated.rs`).
 
 mod alone;
+mod copies;
 mod detour;
 mod primary;
 mod round;

@@ -10,7 +10,7 @@ use gridkv_net::request::packed::{fields, joined};
 
 use super::round::{RoundResults, WorkRound, failed, on_one_core};
 use super::work::{KeySet, PlacedWork};
-use super::{Coordination, WorkRetry, spanning};
+use super::{Coordination, WorkRetry, copies, spanning};
 use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, NO_LOG, ShardOrder, ShareKind, error_in, level_of};
 use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
@@ -30,6 +30,9 @@ impl Coordination for OnPrimary<'_> {
         match keys.shard(keyspace).filter(|_| !placed.is_joined && !placed.is_read) {
             Some(shard) if spans => return in_one_shard(core, shard, keys, round).await,
             None if spans && !keys.is_empty() => {
+                if let Some(results) = copies::read(core, round).await {
+                    return Ok(results);
+                }
                 let results = spanning::run(core, round, false).await;
                 return match results.first() {
                     None => Err(WorkRetry::Apart),

@@ -10,7 +10,7 @@ use crate::clock::unix_ms;
 use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
 use crate::data::CoreState;
-use crate::data::atomic::{self, CORE_LOST, KeySpan, ROUND_BYTES, WorkHalt, WorkReach, WorkResult};
+use crate::data::atomic::{self, CORE_LOST, KeySpan, ROUND_BYTES, ROUND_SLICE, WorkHalt, WorkReach, WorkResult};
 use crate::data::pace::SLICE;
 use crate::data::run::{Runner, time_of};
 
@@ -24,13 +24,14 @@ pub(crate) fn failed(works: usize, text: &str) -> RoundResults {
     (0..works).map(|_| (Err(WorkHalt::Error(text.into())), Duration::ZERO)).collect()
 }
 
-/// Runs works until one halts or defers commands, or they have used their time or bytes.
-fn run_round(state: &mut CoreState, works: &[PlacedWork]) -> RoundResults {
+/// Runs works until one halts or defers commands, or they have used their time or bytes. If it `reads_copies`, they
+/// all run at the time for which those were judged.
+pub(super) fn run_round(state: &mut CoreState, works: &[PlacedWork], reads_copies: bool) -> RoundResults {
     let (began, mut spent, mut bytes, mut results) =
         (Instant::now(), Duration::ZERO, 0, Vec::with_capacity(works.len()));
     for placed @ PlacedWork { work, level, .. } in works {
-        state.now = unix_ms();
-        let span = if state.solo { KeySpan::Core } else { KeySpan::Nothing };
+        state.now = if reads_copies { state.now } else { unix_ms() };
+        let span = if state.solo || reads_copies { KeySpan::Core } else { KeySpan::Nothing };
         let (budget, answers) = (state.mesh.budget().clone(), placed.answers().clone());
         let (runner, messages) = state.runner_and_messages();
         let part = work.part(Runner { now: time_of(*level, runner.now), ..runner }, &budget);
@@ -40,7 +41,7 @@ fn run_round(state: &mut CoreState, works: &[PlacedWork]) -> RoundResults {
         bytes += result.as_ref().map_or(0, |result| result.reply.len());
         let before = std::mem::replace(&mut spent, began.elapsed());
         results.push((result, spent - before));
-        if !is_complete || spent > SLICE || bytes > ROUND_BYTES {
+        if !is_complete || spent > if reads_copies { ROUND_SLICE } else { SLICE } || bytes > ROUND_BYTES {
             break;
         }
     }
@@ -52,7 +53,7 @@ pub(super) async fn on_one_core(core: &CoreRc, home: CoreId, round: &WorkRound, 
     let round = round.clone();
     let run = move |core: &CoreRc| {
         core.follow_layout();
-        let results = run_round(&mut core.state.borrow_mut(), &round[..most]);
+        let results = run_round(&mut core.state.borrow_mut(), &round[..most], false);
         core.kick();
         (results, core.logged())
     };

@@ -74,16 +74,14 @@ impl Peers for PeerEvents<'_> {
     }
 
     fn on_frame(&mut self, links: &mut Links, link: LinkId, body: &[u8]) {
-        if let Some(part) = &mut *self.core.cluster_part.borrow_mut()
-            && let Some(from) = links.peer(link).and_then(|peer| part.life_of(&peer))
-        {
-            part.on_message(&mut self.core.state.borrow_mut(), links, from, body);
+        if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
+            part.on_frame(&mut self.core.state.borrow_mut(), links, link, body);
         }
     }
 
     fn on_partial(&mut self, peer: &PeerIdentity) {
         if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
-            part.on_partial_message(NodeNo(peer.number));
+            part.on_partial_message(peer);
         }
     }
 

@@ -72,6 +72,41 @@ fn a_read_of_several_shards_takes_one_round_trip_and_a_write_two() {
 }
 
 #[test]
+fn a_read_of_keys_at_rest_begins_no_request_and_shows_the_last_write_of_any_node() {
+    let (_relay, cluster) = three_nodes();
+    let [mut reader, mut writer] = [0, 1].map(|at| cluster.nodes[at].connect());
+    let begun = || cluster.nodes[0].metric("gridkv_cluster_operations_total");
+    send(&mut writer, &repeated(8, "HSET h# f v"));
+    let reads = [("default", "GET k#\nMGET k# other#\nMULTI\nHGET h# f\nTTL k#\nEXEC"), ("one", "GET k#\nHGETALL h#")];
+    for (level, reads) in reads {
+        let mut round = 0;
+        until("a round has begun no request", || {
+            round += 1;
+            send(&mut writer, &repeated(8, &format!("SET k# {round}")));
+            ask(&mut reader, "CLIENT CONSISTENCY default");
+            assert_eq!(send(&mut reader, &repeated(8, "GET k#")), vec![Reply::bulk(round.to_string()); 8]);
+            ask(&mut reader, &format!("CLIENT CONSISTENCY {level}"));
+            let before = begun();
+            assert_eq!(send(&mut reader, &repeated(8, reads))[0], Reply::bulk(round.to_string()));
+            (begun() == before).then_some(())
+        });
+    }
+}
+
+#[test]
+fn both_directions_between_two_cores_take_one_connection() {
+    let (relay, cluster) = three_nodes();
+    let writes = repeated(50, &format!("SET k# {}", "v".repeat(10_000)));
+    until("three connections have all records", || {
+        relay.take_bytes();
+        cluster.nodes.iter().for_each(|node| drop(send(&mut node.connect(), &writes)));
+        let is_busy = |bytes: &usize| *bytes > 50_000;
+        let busy = Vec::from_iter(relay.take_bytes().into_iter().filter(|ways| ways.iter().any(is_busy)));
+        (busy.len() == 3 && busy.iter().flatten().all(is_busy)).then_some(())
+    });
+}
+
+#[test]
 fn a_script_locks_the_keys_that_it_finds_in_one_further_round_trip() {
     let nodes = three_nodes();
     let client = &mut nodes.1.nodes[0].connect();
@@ -119,6 +154,13 @@ fn every_request_behind_a_transaction_sees_it_although_its_shares_are_on_their_w
     });
     after_mset(&mut |_, other| assert_eq!(ask(other, "DBSIZE"), Reply::Integer(20)));
     after_mset(&mut |_, other| assert_eq!(ask(other, "DELPREFIX k"), Reply::Integer(20)));
+    // Two copies have the lock and the outcome already. The third has the share only if `WAIT` has followed it.
+    after_mset(&mut |own, other| {
+        assert_eq!(ask(own, "WAIT 2 0"), Reply::Integer(2));
+        ask(other, "CLIENT CONSISTENCY one");
+        assert_eq!(send(other, &repeated(20, "GET k#")), vec![Reply::bulk("1"); 20]);
+        ask(other, "CLIENT CONSISTENCY default");
+    });
     for read in ["GET k#", "EXISTS k# absent#", "DBSIZE"] {
         after_mset(&mut |own, _| {
             ask(own, "CLIENT CONSISTENCY one");

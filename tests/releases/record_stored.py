@@ -31,6 +31,7 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime, timezone
+from itertools import product
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote_from_bytes
@@ -555,6 +556,29 @@ def record_learned(release: Release, work: Path) -> None:
     release.keep("learned", about, {"dir": directory}, keys=keys)
 
 
+def record_own_groups(release: Release, work: Path) -> None:
+    """Rules that the node has learned from two queues, of which one has a group of its own."""
+    directory, flags = work / "own-groups", ["--backend", "file", "--shards", "32"]
+    keys: Keys = {}
+    with release.node(directory, flags, keys, cores=2) as node:
+
+        def run_jobs() -> bool:
+            for queue, n in product((b"mail", b"shop"), range(12)):
+                node.call("MULTI")
+                for key in (b"%s:last" % queue, b"%s:job:%d" % (queue, n)):
+                    node.set(key, b"job %d" % n)
+                node.call("EXEC")
+            return any(rule["group"] for rule in node.together("LIST")["rules"])
+
+        until("the node has learned both", run_jobs)
+    flags.append("--together-learning=false")
+    with release.node(directory, flags, keys) as node:
+        about = {"kind": "node", "flags": flags, "rules": node.settled_rules()}
+        node.snapshot()
+        node.verify(release.databases)
+    release.keep("own-groups", about, {"dir": directory}, keys=keys)
+
+
 def kill_within_move(_: Release, nodes: list[Node]) -> dict[str, Any]:
     """Adds a rule, and kills the nodes when only some of its keys have moved."""
     first, directories = nodes[0], [node.directory for node in nodes]
@@ -834,6 +858,7 @@ def main() -> None:
             record_cluster(release, work, "cluster-leaderless", ["--shards", "32", "--replication", "leaderless"], 2)
         if release.has_learning:
             record_learned(release, work)
+            record_own_groups(release, work)
             until_caught(record_moving, release, work)
             until_caught(record_cluster, release, work, "cluster-moving", on_disk, 2, kill_within_move)
             until_caught(record_cluster, release, work, "cluster-transactions", on_disk, 2, kill_within_transactions)

@@ -239,11 +239,13 @@ fn the_keys_of_a_queue_are_learned_and_those_of_a_cache_are_not() {
 
 /// The scripts of a pipeline share a transaction, but not their keys.
 #[test]
-fn queues_whose_scripts_are_mixed_in_pipelines_are_each_learned() {
+fn queues_whose_scripts_are_mixed_in_pipelines_each_get_a_group() {
     const JOB: &str = "local id = redis.call('INCR', KEYS[1]) redis.call('HSET', ARGV[1] .. id, 'to', 7) \
         redis.call('LPUSH', KEYS[2], id) redis.call('LMOVE', KEYS[2], KEYS[3], 'RIGHT', 'LEFT') \
         redis.call('INCR', KEYS[4]) return redis.call('DEL', ARGV[1] .. redis.call('RPOP', KEYS[3]))";
-    let node = two_cores(&["--peer-listen", "none"]);
+    let dir = Scratch::new("queues");
+    let start = || two_cores(&["--peer-listen", "none", "--backend", "file", "--dir", &dir.at("node")]);
+    let node = start();
     let (client, mut chance) = (&mut node.connect(), 1_u64);
     let mut job = |_| {
         chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -258,6 +260,17 @@ fn queues_whose_scripts_are_mixed_in_pipelines_are_each_learned() {
         let rules = rules(client);
         (0..8).all(|n| rules.iter().any(|rule| rule.starts_with(&format!("jobs:q{n}:")))).then_some(())
     });
+    until("all keys have moved", || together(client, "PROGRESS")["moving"].is_null().then_some(()));
+    let state = |client: &mut Client| {
+        pipeline(client, (0..8).flat_map(|n| ["CLUSTER KEYSLOT", "GET"].map(|it| format!("{it} jobs:q{n}:id"))))
+    };
+    let before = state(client);
+    assert_eq!(BTreeSet::from_iter(before.iter().step_by(2).map(Reply::integer)).len(), 8, "{before:?}");
+    drop(node);
+    // Earlier releases would look for the keys in the group of the database.
+    let layout = std::fs::read_to_string(dir.join("node/data/layout")).unwrap();
+    assert!(layout.lines().any(|line| line.strip_prefix("format = ").is_some_and(|it| it.parse::<u8>().unwrap() > 32)));
+    assert_eq!(state(&mut start().connect()), before);
 }
 
 #[test]

@@ -289,6 +289,8 @@ fn no_recording_is_gone() {
     for name in later.split(' ') {
         Recording::named(&format!("a99fcc0a/{name}"));
     }
+    let layout = fs::read_to_string(Recording::named("0.1.1/own-groups").path.join("dir/data/layout")).unwrap();
+    assert!(layout.lines().any(|line| line == "format = 57"), "{layout}");
     // No node writes the odd formats from 17 to 23.
     for format in (1..=16).chain([18, 20, 22, 24]).chain(25..=32) {
         let release = if format <= 16 { "1152e539" } else { "a99fcc0a" };

@@ -4,6 +4,7 @@
 //! on. Two steps are a round trip. No time is measured, so a busy machine counts the same. Heartbeats can add a step,
 //! but no step can be missed.
 
+use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -27,6 +28,9 @@ struct RelayedStream {
     from: TcpStream,
     to: TcpStream,
     held: Vec<u8>,
+    /// The bytes that it has passed on, and an address that names its connection.
+    passed: usize,
+    pair: SocketAddr,
 }
 
 #[derive(Default)]
@@ -47,10 +51,11 @@ impl RelayedTraffic {
             }
             while let Ok((near, _)) = door.listener.accept() {
                 let Ok(far) = TcpStream::connect(door.behind) else { continue };
+                let Ok(pair) = far.local_addr() else { continue };
                 for (from, to) in [(&near, &far), (&far, &near)] {
                     from.set_nonblocking(true).and_then(|()| from.set_nodelay(true)).expect("a new socket");
                     let [from, to] = [from, to].map(|it| it.try_clone().expect("a free descriptor"));
-                    self.streams.push(RelayedStream { from, to, held: Vec::new() });
+                    self.streams.push(RelayedStream { from, to, held: Vec::new(), passed: 0, pair });
                 }
             }
         }
@@ -85,7 +90,7 @@ impl RelayedTraffic {
     fn pass_on(&mut self) -> bool {
         let mut any = false;
         for stream in self.streams.iter_mut().filter(|stream| !stream.held.is_empty()) {
-            stream.held.drain(..stream.to.write(&stream.held).unwrap_or(0));
+            stream.passed += stream.held.drain(..stream.to.write(&stream.held).unwrap_or(0)).len();
             any = true;
         }
         any
@@ -112,6 +117,15 @@ impl Relay {
         let cluster = plan.start();
         cluster.until_whole();
         (Relay(traffic), cluster)
+    }
+
+    /// For each connection, the bytes in its two directions since the last call.
+    pub fn take_bytes(&self) -> Vec<Vec<usize>> {
+        let mut by_connection = BTreeMap::<_, Vec<_>>::new();
+        for stream in &mut self.0.lock().expect("the relay works").streams {
+            by_connection.entry(stream.pair).or_default().push(std::mem::take(&mut stream.passed));
+        }
+        by_connection.into_values().collect()
     }
 
     /// How many round trips between the nodes some work of a client waits for.

@@ -199,6 +199,29 @@ fn many_queues_are_learned_one_by_one() {
 }
 
 #[test]
+fn queues_have_groups_of_their_own_until_transactions_use_them_together() {
+    for queues in [2, 3, 8] {
+        let mut rig = Rig::new();
+        let load = |rig: &mut Rig| (0..queues).for_each(|queue| rig.bullmq(&format!("bull:q{queue}"), 10));
+        let groups = |rig: &Rig| {
+            let names = (0..queues).map(|queue| format!("bull:q{queue}:wait"));
+            BTreeSet::from_iter(names.map(|key| rig.layout.rules().apart_of(Database::FIRST, key.as_bytes()))).len()
+        };
+        rig.run(30, load);
+        assert_eq!((groups(&rig), rig.changes), (queues, 1), "{}", rig.rules());
+        rig.run(30, |rig| {
+            load(rig);
+            (0..4).for_each(|_| rig.joint(&["bull:q0:wait", "bull:q1:wait"], 1));
+        });
+        let rules = rig.layout.rules();
+        assert!(rules.are_together(&rules.learned[0], &rules.learned[1]) && rig.changes == 2, "{rules:?}");
+        assert!(groups(&rig) >= queues - 2, "{rules:?}");
+        rig.run(HOUR / 2, |_| {});
+        assert_eq!(*rig.layout.rules(), RuleSet::default());
+    }
+}
+
+#[test]
 fn a_rule_ends_ten_minutes_after_its_use_and_a_recurring_job_soon_keeps_it() {
     let mut rig = Rig::new();
     rig.run(10, |rig| rig.bullmq("bull:q", 10));

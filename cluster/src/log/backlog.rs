@@ -10,6 +10,9 @@
 //! The changes of a *long* record stay in the buffer in which they were made or have arrived. So neither to add it, nor
 //! to add or trim others, copies them.
 //!
+//! Other records lie in two buffers, an older and a newer one. The usual trim drops the older one, and so moves no
+//! byte.
+//!
 //! Invariants: `base <= commit <= last`; terms never sink; `origins` covers exactly the committed records.
 //!
 //! Not here: what is committed (`followers`), and what the store shows (`copy`).
@@ -58,12 +61,15 @@ pub(super) struct RecordLog {
     ends: Vec<u32>,
     /// The term of the last record.
     last_term: u64,
-    /// The records after `base`, without the changes of long ones.
+    /// The records after `base`, without the changes of long ones: the first are in `older`, and the others here.
     bytes: Vec<u8>,
+    older: Vec<u8>,
     /// Sorted by index.
     long: Vec<LongChanges>,
     pub(super) origins: OriginTable,
     // The usual request needs none of the following.
+    /// The last record in `older`, unless that is empty.
+    last_older: u64,
     /// The first position of each term after that of `base`.
     terms: Vec<LogPosition>,
     /// The [landmarks](super::landmarks) up to `base`.
@@ -146,7 +152,7 @@ impl RecordLog {
         if self.long.is_empty() { &[] } else { &self.long[..self.long.partition_point(|long| long.index <= index)] }
     }
 
-    /// Where the record with that index ends in `bytes`.
+    /// Where the record with that index ends in `older` and `bytes`, as if they were one.
     #[inline]
     fn end_of(&self, index: u64) -> usize {
         self.bytes_until(index) - self.long_until(index).last().map_or(0, |long| long.sum)
@@ -180,7 +186,7 @@ impl RecordLog {
     /// Bytes of all records.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
-        self.bytes.len() + self.long.last().map_or(0, |long| long.sum)
+        self.older.len() + self.bytes.len() + self.long.last().map_or(0, |long| long.sum)
     }
 
     /// A record after `base`, up to `last`.
@@ -190,20 +196,34 @@ impl RecordLog {
         LogRecord { changes: self.long_changes(index).unwrap_or(record.changes), ..record }
     }
 
-    /// The bytes of the records after one index, up to another, without the changes of long ones.
+    /// The bytes of the records after one index, up to another, without the changes of long ones. They must lie in
+    /// one buffer, as a single record does.
     #[inline]
     pub(super) fn records(&self, after: u64, until: u64) -> &[u8] {
-        &self.bytes[self.end_of(after)..self.end_of(until)]
+        let (start, end) = (self.end_of(after), self.end_of(until));
+        match start.checked_sub(self.older.len()) {
+            Some(start) => &self.bytes[start..end - self.older.len()],
+            None => &self.older[start..end],
+        }
+    }
+
+    /// The last record up to an index that lies in one buffer with the record after `after`.
+    #[inline]
+    fn last_adjacent(&self, after: u64, until: u64) -> u64 {
+        if !self.older.is_empty() && after < self.last_older { until.min(self.last_older) } else { until }
     }
 
     /// All their bytes, in pieces.
     #[inline]
     pub(super) fn pieces<'a>(&'a self, mut after: u64, until: u64, mut each: impl FnMut(&'a [u8])) {
-        for long in &self.long_until(until)[self.long_until(after).len()..] {
-            each(self.records(std::mem::replace(&mut after, long.index), long.index));
-            each(&long.buffer[long.start..]);
+        while after < until {
+            let end = self.last_adjacent(after, until);
+            for long in &self.long_until(end)[self.long_until(after).len()..] {
+                each(self.records(std::mem::replace(&mut after, long.index), long.index));
+                each(&long.buffer[long.start..]);
+            }
+            each(self.records(std::mem::replace(&mut after, end), end));
         }
-        each(self.records(after, until));
     }
 
     /// The bytes of a record before its changes.
@@ -267,7 +287,10 @@ impl RecordLog {
     /// Drops the records after an index that is not below `commit`.
     pub(super) fn cut(&mut self, index: u64) {
         assert!(index >= self.commit, "a committed record stays");
-        self.bytes.truncate(self.end_of(index));
+        let end = self.end_of(index);
+        self.bytes.truncate(end.saturating_sub(self.older.len()));
+        self.older.truncate(end);
+        self.last_older = self.last_older.min(index);
         self.long.truncate(self.long_until(index).len());
         self.ends.truncate((index - self.base.index) as usize);
         self.terms.retain(|first| first.index <= index);
@@ -282,13 +305,16 @@ impl RecordLog {
         }
     }
 
-    /// Drops committed records up to `index`, but no more than it takes to halve the bytes.
+    /// Drops committed records up to `index`, but little more than it takes to halve the bytes.
     pub(super) fn trim(&mut self, index: u64) {
         let half = self.ends.partition_point(|&end| (end as usize) < self.bytes() / 2) as u64 + 1;
-        let base = self.position(index.min(self.commit).min(self.base.index + half)).unwrap_or(self.base);
+        let is_older_half = (3 * self.bytes() / 8..=5 * self.bytes() / 8).contains(&self.bytes_until(self.last_older));
+        let most = if !self.older.is_empty() && is_older_half { self.last_older } else { self.base.index + half };
+        let base = self.position(index.min(self.commit).min(most)).unwrap_or(self.base);
         let bytes = self.bytes_until(base.index);
         let (short, long) = (self.end_of(base.index), self.long_until(base.index).len());
-        self.bytes.drain(..short);
+        self.bytes.drain(..short.saturating_sub(self.older.len()));
+        self.older.drain(..short.min(self.older.len()));
         self.long.drain(..long);
         self.long.iter_mut().for_each(|long| long.sum -= bytes - short);
         self.committed_bytes -= bytes;
@@ -297,8 +323,14 @@ impl RecordLog {
         self.trimmed_terms.extend(self.terms.extract_if(.., |first| first.index <= base.index));
         self.trimmed_terms.drain(..self.trimmed_terms.len().saturating_sub(TRIMMED_TERMS));
         self.base = base;
-        if self.bytes.capacity() > 4 * self.bytes.len() {
-            self.bytes.shrink_to(2 * self.bytes.len());
+        if self.older.is_empty() {
+            std::mem::swap(&mut self.older, &mut self.bytes);
+            self.last_older = self.last().index;
+        }
+        let kept = self.older.len() + self.bytes.len();
+        if self.older.capacity() + self.bytes.capacity() > 5 * kept {
+            self.older.shrink_to_fit();
+            self.bytes.shrink_to(kept);
             self.ends.shrink_to(2 * self.ends.len());
         }
     }
@@ -321,6 +353,7 @@ impl RecordLog {
         }
         let next_long = self.long.get(self.long_until(from.after).len()).map_or(u64::MAX, |long| long.index);
         let until = (from.after + ends.partition_point(|&end| end as usize - start <= most) as u64).min(next_long - 1);
+        let until = self.last_adjacent(from.after, until);
         (self.records(from.after, until), LogCursor { after: until, offset: 0 })
     }
 
@@ -450,6 +483,21 @@ mod tests {
         assert!(addresses.len() > 50 && addresses.iter().all(|at| *at == addresses[0]) && log.bytes.len() < 100);
     }
 
+    #[test]
+    fn a_log_that_is_halved_whenever_it_is_full_soon_moves_no_record() {
+        let (mut log, mut moves) = (log_of(&[]), Vec::new());
+        for _ in 0..400 {
+            let last = log.push(&LogRecord::own(RecordKind::Upkeep, 0, &[], &[1; 1000]));
+            log.commit_until(last);
+            if log.bytes() > 40_000 {
+                let address = log.record(last).changes.as_ptr();
+                log.trim(u64::MAX);
+                moves.push(log.record(last).changes.as_ptr() != address);
+            }
+        }
+        assert!(moves.len() > 10 && !moves[2..].contains(&true), "{moves:?}");
+    }
+
     proptest! {
         #[test]
         fn slices_of_any_size_replace_a_conflicting_tail_even_if_each_comes_twice(
@@ -477,6 +525,35 @@ mod tests {
                 log.invariants();
             }
             prop_assert_eq!((log.bytes(), log.long.len()), (0, 0));
+        }
+
+        /// A length adds a record, and `None` trims. The last records are never committed, and are cut at times.
+        #[test]
+        fn a_log_that_is_trimmed_and_cut_as_it_grows_has_the_records_of_one_that_is_not(
+            steps in prop::collection::vec(prop::option::weighted(0.8, 0usize..70), 1..80),
+        ) {
+            let (mut log, mut whole) = (log_of(&[]), log_of(&[]));
+            for (nth, step) in steps.into_iter().enumerate() {
+                let (changes, commit) = (vec![nth as u8; step.unwrap_or(0)], log.commit());
+                for log in [&mut log, &mut whole] {
+                    match step {
+                        Some(0..4) => log.cut(commit),
+                        Some(61..) => _ = log.push_long(&LogRecord::own(RecordKind::Upkeep, 0, &[], &[]), changes.clone(), 0),
+                        _ => _ = log.push(&LogRecord::own(RecordKind::Upkeep, 0, &[], &changes)),
+                    }
+                    log.commit_until(log.last().index.saturating_sub(2));
+                }
+                step.is_none().then(|| log.trim(u64::MAX));
+                log.invariants();
+                let (mut from, mut sliced) = (LogCursor { after: log.base(), offset: 0 }, Vec::new());
+                while from.after < log.last().index {
+                    let bytes;
+                    (bytes, from) = log.slice(from, 200);
+                    sliced.extend_from_slice(bytes);
+                }
+                prop_assert_eq!(&sliced[..], &all_bytes(&whole)[whole.bytes_until(log.base())..]);
+                prop_assert_eq!(sliced, all_bytes(&log));
+            }
         }
 
         #[test]

@@ -416,8 +416,17 @@ impl Followers {
 
     /// The highest round that a quorum has echoed without a later term.
     #[inline]
-    pub(super) fn confirmed_round(&self, cx: &ShardContext<'_>) -> u64 {
-        self.reached(|follower| cx.core.links[follower.link].confirmed_round)
+    pub(super) fn confirmed_round(&self, links: &CoreLinks) -> u64 {
+        self.reached(|follower| links[follower.link].confirmed_round)
+    }
+
+    /// Has the next batches ask all that count for an echo.
+    #[inline]
+    pub(super) fn ask_for_echo(&self, links: &mut CoreLinks) {
+        for follower in self.all.iter().filter(|follower| follower.counts()) {
+            let link = &mut links[follower.link];
+            link.wants_echo |= link.is_alive;
+        }
     }
 
     /// Begins to load what the usual request needs of each.

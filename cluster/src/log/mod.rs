@@ -95,5 +95,5 @@ pub use api::*;
 pub use feed::ShardRecords;
 pub use hot::{CacheableRead, MOST_AGE_MS};
 pub use recovery::LogRecovery;
-pub use shards::{LogShards, REST_MS};
-pub use wire::{LogWireError, is_log_message};
+pub use shards::{CopyRead, CopyVerdict, LogShards, REST_MS, ReadTicket};
+pub use wire::{LogWireError, is_log_message, shard_of_message};

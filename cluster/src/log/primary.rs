@@ -25,7 +25,7 @@ use super::origins::{OriginTable, is_of_namesake, is_step};
 use super::record::{LogRecord, RecordKind};
 use super::steps::StepRecord;
 use super::stream::SentRecord;
-use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply, ask_for_echo};
+use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply};
 use super::wire::{Demand, Forward, LogSection, LogStanding, ReplyKind};
 use super::{steps, stuck};
 use crate::ids::NodeNo;
@@ -208,7 +208,7 @@ impl Primary {
         let (now, mut is_due) = (cx.now.mono, cx.store.recorder().role(cx.shard) == ShardRole::Closed);
         if self.waiters.needs_echo() && self.echo_at <= now {
             self.echo_at = now + RETRY_MS / 2;
-            ask_for_echo(cx, &self.followers);
+            self.followers.ask_for_echo(&mut cx.core.links);
         }
         if !self.waiters.is_empty() {
             self.waiters.expire(cx, now);

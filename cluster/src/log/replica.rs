@@ -12,12 +12,12 @@ use super::backlog::{LogCursor, RecordLog};
 use super::context::ShardContext;
 use super::copy::ShardCopy;
 use super::disk_room::{FOR_NOTES, FOR_REMOVALS};
-use super::links::LinkIndex;
+use super::links::{CoreLink, LinkIndex};
 use super::record::LogRecord;
 use super::sync::{MOST_MORE_SYNCS, SyncPage, is_too_full_to_fill};
 use super::wire::{Ack, Append, LogSection, StreamedRecord, unpack_origins};
 use crate::ids::LogPosition;
-use crate::planted::Bug;
+use crate::planted::{Bug, Planted};
 
 /// Beside large collections a longer record goes to the machine, which spreads such work over turns.
 const SHORT_EDITS: usize = 1 << 10;
@@ -63,9 +63,9 @@ impl LogReplica {
 
     /// The index that a read must wait for after an echo, if that is all that it needs.
     #[inline]
-    pub(super) fn promised_index(&self, cx: &ShardContext<'_>, primary: LinkIndex) -> Option<u64> {
+    pub(super) fn promised_index(&self, primary: &CoreLink, planted: Planted) -> Option<u64> {
         let gaps = self.promise?;
-        (gaps == cx.core.links[primary].incoming.gaps || cx.core.planted.has(Bug::GapIgnored)).then_some(self.verified)
+        (gaps == primary.incoming.gaps || planted.has(Bug::GapIgnored)).then_some(self.verified)
     }
 
     /// The primary's log ends at that index, and it gives this promise.

@@ -32,7 +32,6 @@ use super::links::LinkIndex;
 use super::origins::is_step;
 use super::primary::{Primary, ServedRequest};
 use super::steps::{may_miss_share, meets_lock, walk_waits};
-use super::waiters::ask_for_echo;
 use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::ids::LogPosition;
 use crate::map::majority;
@@ -342,7 +341,7 @@ impl OwnRequest {
             Sent if is_write && pass.repeats_writes => self.progress = New,
             Sent | Asked | AwaitsEcho | Cleared(_) if cx.now.mono >= self.retry_at => {
                 if let Some(primary) = route.primary.as_ref().filter(|_| self.progress == AwaitsEcho) {
-                    ask_for_echo(cx, &primary.followers);
+                    primary.followers.ask_for_echo(&mut cx.core.links);
                     return self.retry_at = cx.now.mono + RETRY_MS / 2;
                 }
                 // A peer that has not echoed the round is only slow, or the echo will show the loss.
@@ -371,7 +370,7 @@ impl OwnRequest {
     #[inline]
     fn look_for_echo(&mut self, cx: &mut ShardContext<'_>, route: &RequestRoute<'_>) {
         let echoed = match (&route.primary, route.link) {
-            (Some(primary), _) => primary.followers.confirmed_round(cx),
+            (Some(primary), _) => primary.followers.confirmed_round(&cx.core.links),
             (None, _) if cx.core.planted.has(Bug::ReadBeforeEcho) => u64::MAX,
             (None, link) => link.map_or(0, |link| cx.core.links[link].incoming.echoed_round),
         };
@@ -397,7 +396,7 @@ impl OwnRequest {
         (self.at, self.holds_at) = (LogPosition { term: cx.term, index }, NonZeroU64::new(index.max(1)));
         self.on_left(cx, if needs_echo { RequestProgress::AwaitsEcho } else { RequestProgress::Running });
         if let Some(primary) = route.primary.as_ref().filter(|_| needs_echo) {
-            ask_for_echo(cx, &primary.followers);
+            primary.followers.ask_for_echo(&mut cx.core.links);
             self.look_for_echo(cx, route);
         }
         if self.is_committed(route.copy.log.commit()) {

@@ -19,7 +19,7 @@ use super::api::{CopyState, RequestRunner};
 use super::context::{LogUsage, ShardContext, prefetch_start};
 use super::copy::ShardCopy;
 use super::incoming::IncomingRequests;
-use super::links::LinkIndex;
+use super::links::{CoreLinks, LinkIndex};
 use super::origins::OriginTable;
 use super::primary::{Primary, record_upkeep};
 use super::promotion::Promotion;
@@ -32,7 +32,7 @@ use super::wire::{LogSection, unpack_versions};
 use crate::ids::{LogPosition, NodeNo};
 use crate::map::{Stage, majority};
 use crate::outbox::{DoubtReason, PrimaryDoubt};
-use crate::planted::Bug;
+use crate::planted::{Bug, Planted};
 use crate::view::View;
 
 #[derive(Clone, Debug)]
@@ -73,7 +73,7 @@ pub(super) struct LoggedShard {
     /// The link to the primary, if that is another node.
     link: Option<LinkIndex>,
     /// Complete replicas in reach.
-    reachable: usize,
+    pub(super) reachable: usize,
     pub(super) id: ShardId,
     primary: NodeNo,
     /// The slots of its placement.
@@ -166,6 +166,14 @@ impl LoggedShard {
 
     pub(super) fn link_to_primary(&self) -> Option<LinkIndex> {
         self.link
+    }
+
+    /// The link to the primary, if its echo says that this replica shows all that the primary had.
+    #[inline]
+    pub(super) fn promising_link(&self, links: &CoreLinks, planted: Planted) -> Option<LinkIndex> {
+        let LogRole::Replica(replica) = &self.role else { return None };
+        let is_shown = |index: u64| replica.is_following() && index <= self.copy.applied;
+        self.link.filter(|&link| replica.promised_index(&links[link], planted).is_some_and(is_shown))
     }
 
     /// Whether the store will show each change of the shard, soon after its commit.
@@ -426,9 +434,11 @@ impl LoggedShard {
         let (copy, link, reachable) = (&mut self.copy, self.link, self.reachable);
         let (primary, follows, promised) = match &mut self.role {
             LogRole::Primary(primary) => (Some(primary), false, None),
-            LogRole::Replica(replica) => {
-                (None, replica.is_following(), link.and_then(|link| replica.promised_index(cx, link)))
-            }
+            LogRole::Replica(replica) => (
+                None,
+                replica.is_following(),
+                link.and_then(|link| replica.promised_index(&cx.core.links[link], cx.core.planted)),
+            ),
             LogRole::Outside | LogRole::Promoting(_) => (None, false, None),
         };
         (RequestRoute { copy, primary, link, follows, promised, reachable }, &mut self.requests)

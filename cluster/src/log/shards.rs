@@ -10,6 +10,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::{KeyStamp, ShardRole, Store};
 
+pub use self::copy_reads::{CopyRead, CopyVerdict, ReadTicket};
 use self::rest::CoreRest;
 pub use self::rest::REST_MS;
 use super::api::{
@@ -65,6 +66,8 @@ pub struct LogShards {
     attended: VecDeque<(u64, KeyHash)>,
     /// The shards that were due have used up the last turn, so the next one begins with those requests.
     attends_first: bool,
+    /// See [`LogShards::copy_news`].
+    copy_news: u64,
     /// A buffer for the records of a receipt.
     confirmed: Vec<SentRecord>,
     /// The ids of this life's requests follow the first one.
@@ -98,6 +101,7 @@ macro_rules! lend {
     }};
 }
 
+mod copy_reads;
 mod loading;
 mod messages;
 mod rest;
@@ -141,6 +145,7 @@ impl LogShards {
             confirming: Vec::new(),
             attended: VecDeque::new(),
             attends_first: false,
+            copy_news: 0,
             confirmed: Vec::new(),
             first_id: 0,
             usage_seen: LogUsage::default(),
@@ -299,6 +304,7 @@ impl LogShards {
         let writer = self.core.disk.as_mut().filter(|_| self.view.me != me && me != NodeNo(0));
         let is_new_life = writer.map(|writer| (writer.cluster, writer.life) = (map.cluster, me)).is_some();
         (self.view.map, self.view.me, self.is_busy) = (map, me, true);
+        self.copy_news += 1;
         store.set_node(me.0);
         store.keep_tombstones(false);
         // A copy that threads have read may get no further records.
@@ -329,6 +335,7 @@ impl LogShards {
     /// The reachable lives have changed.
     pub fn on_alive(&mut self, now: Now, store: &mut Store, alive: BTreeSet<NodeNo>, out: &mut Outbox) {
         (self.view.alive, self.is_busy) = (alive, true);
+        self.copy_news += 1;
         self.core.links.on_alive(now.mono, &self.view);
         for at in 0..self.shards.len() {
             let (shard, cx) = lend!(self, at, now, store, out);
@@ -356,6 +363,7 @@ impl LogShards {
             return;
         }
         let walked = self.begin_tick(now.mono);
+        self.copy_news += 1;
         self.limit_memory(now, store);
         self.watch_disks(now, store);
         if !self.is_resting() || self.memory.has_news(store, &self.core.links) {

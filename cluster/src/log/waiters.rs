@@ -127,7 +127,7 @@ impl WaitingReplies {
     pub(super) fn add_read(&mut self, cx: &mut ShardContext<'_>, confirms: Option<&Followers>, reply: WaitingReply) {
         reply.reserve(cx, true);
         let confirms = confirms.filter(|_| !cx.core.planted.has(Bug::UnconfirmedRead));
-        confirms.inspect(|followers| ask_for_echo(cx, followers));
+        confirms.inspect(|followers| followers.ask_for_echo(&mut cx.core.links));
         self.committing.push_back((confirms.map_or(0, |_| cx.core.links.round()), reply));
     }
 
@@ -135,7 +135,7 @@ impl WaitingReplies {
     #[cold]
     pub(super) fn add_passing_read(&mut self, cx: &mut ShardContext<'_>, followers: &Followers, reply: WaitingReply) {
         reply.reserve(cx, true);
-        ask_for_echo(cx, followers);
+        followers.ask_for_echo(&mut cx.core.links);
         self.passing.push((cx.core.links.round(), reply));
     }
 
@@ -150,7 +150,7 @@ impl WaitingReplies {
     ) {
         let mut confirmed = None;
         while let Some((round, reply)) = self.committing.front() {
-            let echoed = || followers.confirmed_round(cx);
+            let echoed = || followers.confirmed_round(&cx.core.links);
             let is_hasty = *round > 0 && cx.core.planted.has(Bug::UncommittedRead);
             if reply.index > commit && !is_hasty || *round > 0 && *round > *confirmed.get_or_insert_with(echoed) {
                 break;
@@ -160,7 +160,7 @@ impl WaitingReplies {
             reply.deliver(cx, own);
         }
         if !self.passing.is_empty() {
-            let echoed = followers.confirmed_round(cx);
+            let echoed = followers.confirmed_round(&cx.core.links);
             for (_, reply) in self.passing.extract_if(.., |(round, _)| *round <= echoed) {
                 reply.reserve(cx, false);
                 reply.deliver(cx, own);
@@ -203,14 +203,6 @@ impl WaitingReplies {
         self.committing.retain(|(_, reply)| stays(reply));
         self.passing.retain(|(_, reply)| stays(reply));
         self.others.retain(|(_, reply)| stays(reply));
-    }
-}
-
-#[inline]
-pub(super) fn ask_for_echo(cx: &mut ShardContext<'_>, followers: &Followers) {
-    for follower in followers.all.iter().filter(|follower| follower.counts()) {
-        let link = &mut cx.core.links[follower.link];
-        link.wants_echo |= link.is_alive;
     }
 }
 

@@ -51,6 +51,12 @@ pub fn is_log_message(bytes: &[u8]) -> bool {
     bytes.get(KIND_AT) == Some(&KIND)
 }
 
+/// A shard that both the core of its sender and that of its receiver own, if it is such a message.
+#[inline]
+pub fn shard_of_message(mut bytes: &[u8]) -> Option<ShardId> {
+    BatchHead::read(&mut bytes).ok().map(|head| head.shard)
+}
+
 /// A message that breaks the format. Earlier sections of it may have been used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a message of the replicated log is malformed: a newer or a broken sender")]

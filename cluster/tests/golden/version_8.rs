@@ -26,7 +26,7 @@ fn maps_with_and_without_a_catalog_have_their_recorded_bytes() {
 #[test]
 fn a_copy_of_the_layout_has_its_recorded_bytes() {
     let rule = LearnedRule { database: Database::new(3).unwrap(), stem: b"jobs:".into() };
-    let settled = RuleSet { named: "db:2 app:*:".parse().unwrap(), learned: Vec::new() };
+    let settled = RuleSet::of_named("db:2 app:*:".parse().unwrap());
     let rules = RuleSet { learned: vec![rule.clone()], ..settled.clone() };
     let layout = GroupLayout {
         version: 400,

@@ -345,6 +345,15 @@ impl Spec {
         self.id.0 >= table::FIRST_OF_TYPES || self.name == "dump" || self.name == "lcs"
     }
 
+    /// Whether it only reads the values of the keys that it names, and never waits.
+    #[inline]
+    pub fn is_plain_read(&self) -> bool {
+        self.flags.contains(Flags::READONLY)
+            && self.atomic_role() == AtomicRole::Keyed
+            && !(self.flags.contains(Flags::BLOCKING) || self.has_patterns())
+            && !(self.has(Property::INSPECTS) || self.has(Property::MAY_WRITE))
+    }
+
     /// Whether its work with these arguments may go in slices, and so take seconds.
     pub fn may_be_sliced(&self, args: &[&[u8]]) -> bool {
         match self.flags.contains(Flags::WRITE) {

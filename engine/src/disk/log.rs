@@ -71,6 +71,7 @@ pub struct Log {
     has_collections: Option<Rc<Cell<bool>>>,
     /// The same for a changed layout of keys.
     has_layout: Option<Rc<Cell<bool>>>,
+    has_own_groups: Option<Rc<Cell<bool>>>,
 }
 
 /// The file that is appended to.
@@ -165,6 +166,7 @@ impl Log {
             cold,
             stats,
             has_collections: store.entries_mut().journal().map(|journal| journal.has_collections.clone()),
+            has_own_groups: store.entries_mut().journal().map(|journal| journal.has_own_groups.clone()),
             has_layout: store.entries_mut().journal().map(|journal| journal.has_layout.clone()),
         };
         log.look_for_room();
@@ -209,6 +211,9 @@ impl Log {
         }
         if self.has_layout.take_if(|has| has.get()).is_some() {
             self.writers.allow(FormatFeature::ChangedRules);
+        }
+        if self.has_own_groups.take_if(|has| has.get()).is_some() {
+            self.writers.allow(FormatFeature::OwnGroups);
         }
         self.latest = self.latest.max(hlc);
         let (position, grown) = (self.file.position, (FRAME_HEAD + records.len()) as u64);

@@ -15,11 +15,13 @@
 
 use crate::Millis;
 use crate::collection::{push_varint, take_varint};
-use crate::database::{Database, KeyGroup, KeyMark, is_marked};
+use crate::database::{Database, KeyGroup, KeyMark, MAX_PARTS, is_marked};
 use crate::hash::{KeyHash, Keyspace, LAYOUT_NAME, ShardCount, ShardId, hash_tag};
 use crate::together::TogetherRules;
 
+/// The second form is that of a layout with [`RuleSet::apart`]. Those follow behind the bytes of the first.
 const FORM: u8 = 1;
+const FORM_WITH_GROUPS: u8 = 2;
 /// Most learned rules: a key may be compared with each.
 pub const MOST_LEARNED: usize = 64;
 /// Most changes of the rules that are not finished.
@@ -44,11 +46,16 @@ pub fn is_layout(key: &[u8]) -> bool {
 /// The floor and the version in the value of a copy.
 pub fn numbers_in(value: &[u8]) -> Option<(u64, u64)> {
     let (floor, mut rest) = value.split_first_chunk()?;
-    rest.split_off_first().filter(|form| **form == FORM)?;
+    rest.split_off_first().filter(|form| [FORM, FORM_WITH_GROUPS].contains(form))?;
     Some((u64::from_le_bytes(*floor), take_varint(&mut rest)?))
 }
 
-/// Keys that learning has put into the group of their database.
+/// Whether the value of a copy has the second form.
+pub(crate) fn has_own_groups(value: &[u8]) -> bool {
+    value.get(8) == Some(&FORM_WITH_GROUPS)
+}
+
+/// Keys that learning has put into a group: that of their database, or [one of their own](RuleSet::apart).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LearnedRule {
     /// Their database.
@@ -65,6 +72,17 @@ impl LearnedRule {
             && key.first() == self.stem.first()
             && key.starts_with(&self.stem)
             && (key.len() == self.stem.len() || self.stem.ends_with(b":"))
+    }
+
+    /// Whether both name some key.
+    pub fn overlaps(&self, other: &LearnedRule) -> bool {
+        self.matches(other.database, &other.stem) || other.matches(self.database, &self.stem)
+    }
+
+    /// The number of its parts, if it is a prefix that can name a group.
+    pub fn parts(&self) -> Option<u8> {
+        let colons = self.stem.iter().filter(|byte| **byte == b':').count();
+        u8::try_from(colons).ok().filter(|parts| *parts <= MAX_PARTS && self.stem.ends_with(b":"))
     }
 }
 
@@ -92,13 +110,33 @@ pub struct RuleSet {
     pub named: TogetherRules,
     /// A hash tag wins over these.
     pub learned: Vec<LearnedRule>,
+    /// Prefixes. The learned keys with one of them are a group of their own.
+    pub apart: Vec<LearnedRule>,
 }
 
 impl RuleSet {
     #[inline]
     fn group_of(&self, database: Database, key: &[u8]) -> Option<KeyGroup> {
         let is_learned = || self.learned.iter().any(|rule| rule.matches(database, key)) && may_learn(key);
-        self.named.group_of(database, key).or_else(|| is_learned().then_some(KeyGroup::Database))
+        let group =
+            || self.apart_of(database, key).and_then(LearnedRule::parts).map_or(KeyGroup::Database, KeyGroup::Prefix);
+        self.named.group_of(database, key).or_else(|| is_learned().then(group))
+    }
+
+    /// The prefix of the own group that a learned key or stem is in.
+    #[inline]
+    pub fn apart_of(&self, database: Database, key: &[u8]) -> Option<&LearnedRule> {
+        self.apart.iter().find(|prefix| prefix.matches(database, key))
+    }
+
+    /// Whether two learned rules are in one group.
+    pub fn are_together(&self, a: &LearnedRule, b: &LearnedRule) -> bool {
+        a.database == b.database && self.apart_of(a.database, &a.stem) == self.apart_of(b.database, &b.stem)
+    }
+
+    /// Those of the setting and of the operator alone.
+    pub fn of_named(named: TogetherRules) -> RuleSet {
+        RuleSet { named, ..RuleSet::default() }
     }
 
     /// Whether a rule names a key.
@@ -111,7 +149,7 @@ impl RuleSet {
         inner_in(self.group_of(database, key), database, key)
     }
 
-    /// Appends its bytes.
+    /// Appends its bytes, without [`RuleSet::apart`].
     pub fn write(&self, to: &mut Vec<u8>) {
         push_bytes(to, self.named.placement().as_bytes());
         push_varint(to, self.learned.len() as u64);
@@ -121,7 +159,7 @@ impl RuleSet {
     /// Takes them from the front. They may come from another node.
     pub fn take(from: &mut &[u8]) -> Option<RuleSet> {
         let named = str::from_utf8(take_bytes(from)?).ok()?.parse().ok()?;
-        Some(RuleSet { named, learned: take_all(from, take_rule)? })
+        Some(RuleSet { learned: take_all(from, take_rule)?, ..RuleSet::of_named(named) })
     }
 }
 
@@ -173,7 +211,7 @@ impl GroupLayout {
     /// That of a node whose rules have never changed.
     pub fn of_setting(rules: &TogetherRules, keyspace: Keyspace) -> GroupLayout {
         let named = rules.placement().parse().expect("it was written from rules");
-        GroupLayout { keyspace, settled: RuleSet { named, learned: Vec::new() }, ..GroupLayout::default() }
+        GroupLayout { keyspace, settled: RuleSet::of_named(named), ..GroupLayout::default() }
     }
 
     pub(crate) fn group_of(&self, database: Database, key: &[u8]) -> Option<KeyGroup> {
@@ -210,7 +248,8 @@ impl GroupLayout {
     ///
     /// # Errors
     /// The text for the operator.
-    pub fn change_to(&mut self, rules: RuleSet) -> Result<(), &'static str> {
+    pub fn change_to(&mut self, mut rules: RuleSet) -> Result<(), &'static str> {
+        rules.apart.retain(|prefix| rules.learned.iter().any(|rule| rule.overlaps(prefix)));
         if rules == *self.rules() {
             return Ok(());
         }
@@ -262,22 +301,35 @@ impl GroupLayout {
             [learned_at, times, per_second, barred_until].into_iter().for_each(|it| push_varint(&mut bytes, *it));
             push_bytes(&mut bytes, hot_key);
         }
+        let sets = || [&self.settled].into_iter().chain(self.moves.iter().map(|step| &step.rules));
+        if sets().any(|set| !set.apart.is_empty()) {
+            bytes[0] = FORM_WITH_GROUPS;
+            for set in sets() {
+                push_varint(&mut bytes, set.apart.len() as u64);
+                set.apart.iter().for_each(|prefix| push_rule(&mut bytes, prefix));
+            }
+        }
         bytes
     }
 
     /// `None` if the bytes are malformed.
     pub fn read(bytes: &[u8]) -> Option<GroupLayout> {
-        let from = &mut bytes.strip_prefix(&[FORM])?;
+        let (form, from) = &mut bytes.split_first().filter(|(form, _)| [FORM, FORM_WITH_GROUPS].contains(form))?;
         let [version, epoch, seed, shards, by_slots, moved_keys, rests_until] = take_numbers(from)?;
         let keyspace = Keyspace { seed, shards: ShardCount::new(shards.try_into().ok()?)?, by_slots: by_slots != 0 };
-        let (obstacle, settled) = (String::from_utf8(take_bytes(from)?.to_vec()).ok()?, RuleSet::take(from)?);
+        let (obstacle, mut settled) = (String::from_utf8(take_bytes(from)?.to_vec()).ok()?, RuleSet::take(from)?);
         let step =
             |from: &mut &[u8]| Some(RuleMove { rules: RuleSet::take(from)?, position: KeyHash(take_varint(from)?) });
         let note = |from: &mut &[u8]| {
             let (rule, [learned_at, times, per_second, barred_until]) = (take_rule(from)?, take_numbers(from)?);
             Some(RuleNote { rule, learned_at, times, per_second, hot_key: take_bytes(from)?.to_vec(), barred_until })
         };
-        let (moves, notes) = (take_all(from, step)?, take_all(from, note)?);
+        let (mut moves, notes) = (take_all(from, step)?, take_all(from, note)?);
+        if **form == FORM_WITH_GROUPS {
+            for set in [&mut settled].into_iter().chain(moves.iter_mut().map(|step| &mut step.rules)) {
+                set.apart = take_all(from, |from| take_rule(from).filter(|prefix| prefix.parts().is_some()))?;
+            }
+        }
         Some(GroupLayout { version, epoch, keyspace, settled, moves, moved_keys, rests_until, obstacle, notes })
     }
 }
@@ -318,7 +370,7 @@ mod tests {
     fn rules(named: &str, learned: &[&str]) -> RuleSet {
         let learned =
             learned.iter().map(|stem| LearnedRule { database: Database::FIRST, stem: stem.as_bytes().into() });
-        RuleSet { named: named.parse().unwrap(), learned: learned.collect() }
+        RuleSet { learned: learned.collect(), ..RuleSet::of_named(named.parse().unwrap()) }
     }
 
     fn name(layout: &GroupLayout, key: &str) -> Vec<u8> {
@@ -393,5 +445,19 @@ mod tests {
         assert_eq!(layout.to_bytes(), stored);
         assert_eq!(numbers_in(&[&8u64.to_le_bytes(), &stored[..]].concat()), Some((8, 300)));
         (0..stored.len()).for_each(|len| assert_eq!(GroupLayout::read(&stored[..len]), None));
+    }
+
+    /// Directories store these bytes, too.
+    #[test]
+    fn learned_keys_with_a_prefix_of_their_own_are_a_group_in_the_second_form() {
+        let mut layout = GroupLayout::of_setting(&TogetherRules::NONE, KEYSPACE);
+        let apart = rules("", &["q:b:", "unused:"]).learned;
+        layout.change_to(RuleSet { apart, ..rules("", &["q:a:", "q:b:x"]) }).unwrap();
+        layout.advance(0, None);
+        let stored = b"\x02\0\x01\x07\x80\x02\x01\0\0\0\0\x02\0\x04q:a:\0\x05q:b:x\0\0\x01\0\x04q:b:";
+        assert_eq!((layout.to_bytes(), GroupLayout::read(stored).as_ref()), (stored.to_vec(), Some(&layout)));
+        (0..stored.len()).for_each(|len| assert_eq!(GroupLayout::read(&stored[..len]), None));
+        let groups = ["q:a:x", "q:b:x", "q:b:y"].map(|key| KeyGroup::of(&name(&layout, key)));
+        assert_eq!(groups, [Some(KeyGroup::Database), Some(KeyGroup::Prefix(2)), None]);
     }
 }

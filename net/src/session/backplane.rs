@@ -66,6 +66,10 @@ pub trait OwnData {
     /// Whether a request has to wait, because a value is on disk. Then it is sent instead, like one to another core.
     /// Requests for the same key keep their order.
     fn waits(&mut self, hash: KeyHash, request: &Request<'_>) -> bool;
+    /// Whether this client's reads may be such calls all the same, because it accepts old values.
+    fn reads_copies(&self) -> bool;
+    /// If so, whether this core has copies of all these keys that may answer now.
+    fn shows<'k>(&mut self, keys: impl Iterator<Item = (KeyHash, &'k [u8])>) -> bool;
     /// Prefetch hint: a key of that hash will be used soon. The hash may belong to another core.
     fn prefetch_place(&self, hash: KeyHash);
     /// The second half of the hint, a while later.
@@ -156,6 +160,8 @@ pub trait DirectScripts {
 pub trait ReplyMemory {
     /// The memory that a request to that core will take, as far as this core knows.
     fn need_of(&mut self, to: CoreId, hash: KeyHash, request: &Request<'_>) -> MemoryNeed;
+    /// The same for a read of keys that this core [shows](OwnData::shows).
+    fn need_of_read(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed;
     /// The memory that the task of a command will take.
     fn need_of_task(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed;
     /// Reserves memory for a reply, until the session's call ends. `is_ahead`: the client has earlier replies to read.

@@ -34,6 +34,7 @@ mod backplane;
 mod batch;
 mod claims;
 mod commands;
+mod copies;
 mod exec;
 mod held;
 mod input;
@@ -805,7 +806,7 @@ impl Session {
             if self.hold(hash, (Request::Get(key), Touch::Read), back) == CommandOutcome::Later {
                 return CommandOutcome::Later;
             }
-        } else if back.runs(owner) && !back.waits(hash, &Request::Get(key)) {
+        } else if back.runs(owner) && !back.waits(hash, &Request::Get(key)) || self.may_read_copy((hash, key), back) {
             let is_ahead = self.is_ahead(out);
             let verdict = self.replies.write(out, |out| back.get(hash, key, protocol, out, is_ahead));
             if !matches!(verdict, MemoryVerdict::Granted) {

@@ -47,7 +47,11 @@ impl Session {
         let is_here = |hot: &Ahead| back.placement().owner_of(hot.hash) == back.here();
         let done = if back.placement().cores() > 1 && !ahead.iter().all(is_here) {
             self.read_spread(ahead, are_reads, key_of, back, out)
-        } else if are_reads && back.runs(back.here()) && self.replies.open() == 0 {
+        } else if are_reads
+            && self.replies.open() == 0
+            && (back.runs(back.here())
+                || back.reads_copies() && back.shows(ahead.iter().map(|it| (it.hash, key_of(it)))))
+        {
             back.get_many(ahead, |hot| (hot.hash, key_of(hot)), protocol, out, drop)
         } else {
             prefetch(ahead.iter(), back);

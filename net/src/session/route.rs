@@ -30,7 +30,14 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        match back.placement().plan(back.sharing(), spec, args, may_wait) {
+        let plan = back.placement().plan(back.sharing(), spec, args, may_wait);
+        if back.reads_copies()
+            && matches!(plan, Ok(RequestPlan::Owner(_) | RequestPlan::Coordinated | RequestPlan::Split(_)))
+            && let Some(outcome) = self.read_copies(call, back, out)
+        {
+            return outcome;
+        }
+        match plan {
             Ok(RequestPlan::Coordinated) => {
                 // In a transaction that runs in parts, a further transaction for each command would only cost time.
                 if let (false, Route::Split(merge)) = (may_wait, spec.route_of(args)) {

@@ -115,6 +115,7 @@ impl ListCells {
             let rules = RuleSet {
                 named: prefixes.join(" ").parse().expect("these are rules"),
                 learned: vec![LearnedRule { database, stem: b"c:".into() }],
+                apart: Vec::new(),
             };
             let mut groups = [&prefixes[0][..], &prefixes[1], "c:"].into_iter();
             if !has_moves {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::log::RequestKind;
+use gridkv_cluster::log::{CopyRead, RequestKind};
 use gridkv_cluster::map::Map;
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_cluster::quorum::Level;
@@ -49,10 +49,25 @@ pub struct TaskPost {
     pub results: Vec<Option<StepResult>>,
     /// It wants a pause of up to so many microseconds; the driver takes this when that is over.
     pub pause: Option<u64>,
+    /// It wants to read lists from its node's own copies; the driver takes this when it has the verdict.
+    pub copy_wish: Option<CopyWish>,
+    /// The cells of those lists, if the copies were fit.
+    pub copied: Option<Vec<CellNo>>,
     /// Its client's reply, if that leaves before the task ends.
     pub answer: Option<ListsFound>,
     /// The map with which its last try began, and the shards that have since answered a share with no reply.
     pub unanswered: (Option<Arc<Map>>, Vec<ShardId>),
+}
+
+/// A read that needs no request.
+#[derive(Debug)]
+pub struct CopyWish {
+    /// Inner keys.
+    pub keys: Vec<Vec<u8>>,
+    /// The version of the layout that has named them.
+    pub layout: u64,
+    /// Set once it has begun.
+    pub read: Option<CopyRead>,
 }
 
 /// The [`TxnHost`] of a task.
@@ -146,6 +161,8 @@ pub struct ListWish {
     pub watches: bool,
     /// Whether it is answered at its commit; or, if it only reads in one shard, whether it does so like a scan.
     pub is_quick: bool,
+    /// Whether it first asks the copies on its node, if it only reads.
+    pub asks_copies: bool,
     /// Its keys were first named by the layout of so many versions ago, as if it had waited since.
     pub lag: u64,
 }
@@ -220,6 +237,9 @@ impl ListWork {
     async fn run_as_named(&mut self, timeout_ms: Millis, planted: Planted) -> Result<(), ListFailure> {
         self.found = self.wish.lists.iter().map(|&(list, appends)| (list, 0, appends)).collect();
         let only_reads = self.wish.lists.iter().all(|(_, appends)| !appends);
+        if only_reads && self.wish.asks_copies && self.read_copies().await {
+            return Ok(());
+        }
         if !self.wish.strays && (self.by_shard().len() == 1 || planted.has(Bug::RunsInParts)) {
             let form =
                 if only_reads { (RequestKind::Read, Level::All) } else { (RequestKind::Conditional, Level::Quorum) };
@@ -262,6 +282,18 @@ impl ListWork {
             TxnEnd::Unknown | TxnEnd::Incomplete(_) => Err(ListFailure::Step(StepError::Unknown)),
             _ => Err(ListFailure::Step(StepError::NotDone)),
         }
+    }
+
+    /// Returns false if the copies on its node were not fit.
+    async fn read_copies(&mut self) -> bool {
+        let names = Vec::from_iter((0..self.found.len()).map(|at| self.name_of(at).1));
+        let keys = names.into_iter().map(|name| self.host.cells.borrow().names[name].1.clone()).collect();
+        let post = &self.host.post;
+        post.borrow_mut().copy_wish = Some(CopyWish { keys, layout: self.host.layout, read: None });
+        std::future::poll_fn(|_| if post.borrow().copy_wish.is_some() { Poll::Pending } else { Poll::Ready(()) }).await;
+        let Some(cells) = post.borrow_mut().copied.take() else { return false };
+        self.found.iter_mut().zip(cells).for_each(|(found, cell)| found.1 = cell);
+        true
     }
 
     /// Answers the client, whose next requests are reads that may be old. They must show its appends.

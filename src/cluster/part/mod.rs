@@ -5,6 +5,7 @@
 //! and its exchange with the control plane is in `news`.
 
 mod copies;
+mod copy_reads;
 mod deadlines;
 mod disk;
 mod limits;
@@ -247,10 +248,17 @@ impl ClusterPart {
         (&mut self.requests, lent)
     }
 
+    /// The time of the requests that begin now.
     #[inline]
-    fn lend_to_begin<'a>(&'a mut self, state: &'a mut CoreState) -> (&'a mut Requests, RequestContext<'a>) {
+    fn time_to_begin(&mut self, state: &mut CoreState) -> (Now, Duration) {
         let time = self.begin_time.unwrap_or_else(|| self.time(state));
         self.begin_time = self.is_logged().then_some(time);
+        time
+    }
+
+    #[inline]
+    fn lend_to_begin<'a>(&'a mut self, state: &'a mut CoreState) -> (&'a mut Requests, RequestContext<'a>) {
+        let time = self.time_to_begin(state);
         self.lend_at(state, time)
     }
 
@@ -495,7 +503,11 @@ impl ClusterPart {
     fn turn_log(&mut self, state: &mut CoreState) -> bool {
         self.begin_time = None;
         let has_work = self.log_has_work(&state.store);
-        if has_work {
+        if self.log().is_some_and(|log| self.requests.direct.has_copy_news(log)) {
+            let (requests, mut lent) = self.lend(state);
+            requests.direct.read_copies(&mut lent);
+        }
+        if has_work && self.log_has_work(&state.store) {
             let started = self.started;
             let (requests, mut lent) = self.lend(state);
             requests.direct.turn(&mut lent, started);
@@ -511,7 +523,9 @@ impl ClusterPart {
     fn log_has_work(&self, store: &Store) -> bool {
         let has_changes =
             || store.recorder().has_changes() || store.observers().has_awaited_changes(KeyListener::Peers);
-        self.log().is_some_and(|log| log.has_work() || has_changes() || self.requests.direct.has_long_reads())
+        let direct = &self.requests.direct;
+        self.log()
+            .is_some_and(|log| log.has_work() || has_changes() || direct.has_long_reads() || direct.has_copy_news(log))
     }
 
     /// Whether a turn would find requests or replies that have come since the last one.

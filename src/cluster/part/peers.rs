@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::wire::{Ask, Message, Why};
-use gridkv_cluster::log::is_log_message;
-use gridkv_cluster::map::{LOG_3_VERSION, LOG_VERSION};
+use gridkv_cluster::log::{is_log_message, shard_of_message};
+use gridkv_cluster::map::{LOG_3_VERSION, LOG_VERSION, Member};
 use gridkv_cluster::outbox::{Class, Send};
 use gridkv_engine::hash::ShardId;
 use gridkv_net::peer::{Hello, LinkId, Links, PeerIdentity, Priority, SendError};
@@ -38,8 +38,20 @@ impl ClusterPart {
         }
     }
 
-    /// Handles a message of a peer.
-    pub(crate) fn on_message(&mut self, state: &mut CoreState, links: &Links, from: NodeNo, bytes: &[u8]) {
+    /// Handles a message that has come on a link.
+    #[inline]
+    pub(crate) fn on_frame(&mut self, state: &mut CoreState, links: &Links, link: LinkId, bytes: &[u8]) {
+        let Some((from, peer)) = links.peer(link).and_then(|peer| Some((self.life_of(&peer)?, peer))) else { return };
+        if from < self.shards.view().me
+            && peer.highest >= LOG_3_VERSION
+            && let Some(shard) = shard_of_message(bytes)
+        {
+            self.routes.share(link, (from, shard), self.identity.boot);
+        }
+        self.on_message(state, links, from, bytes);
+    }
+
+    fn on_message(&mut self, state: &mut CoreState, links: &Links, from: NodeNo, bytes: &[u8]) {
         if let Some(letters) = bytes.strip_prefix(FRAME_HEAD) {
             return state.messages.on_frame(from.0, letters);
         }
@@ -69,15 +81,19 @@ impl ClusterPart {
 
     /// The life that has greeted on a link, unless it is no member, or its number is another life's in the map.
     #[inline]
-    pub(crate) fn life_of(&self, peer: &PeerIdentity) -> Option<NodeNo> {
+    fn life_of(&self, peer: &PeerIdentity) -> Option<NodeNo> {
         let (no, map) = (NodeNo(peer.number), &self.shards.view().map);
-        (no != NodeNo(0) && !map.is_namesake(no, NodeId(peer.node), peer.boot)).then_some(no)
+        // A node may welcome a link before it has its number.
+        let is_peer = |member: &&Member| (member.about.id.0, member.about.boot) == (peer.node, peer.boot);
+        let known = map.member(no).filter(is_peer).or_else(|| map.members.iter().rev().find(is_peer));
+        let is_plausible = || no != NodeNo(0) && !map.is_namesake(no, NodeId(peer.node), peer.boot);
+        known.map(|member| member.no).or_else(|| is_plausible().then_some(no))
     }
 
     /// A part of a long message has come from a node. Its heartbeats wait behind the rest.
-    pub(crate) fn on_partial_message(&mut self, from: NodeNo) {
+    pub(crate) fn on_partial_message(&mut self, peer: &PeerIdentity) {
         let owned = self.shards.view().owned.clone();
-        if let Some(log) = self.shards.log_mut() {
+        if let Some((from, log)) = self.life_of(peer).zip(self.shards.log_mut()) {
             self.routes.shards_at(from, owned).for_each(|shard| log.on_link_activity(from, shard));
         }
     }
@@ -123,7 +139,7 @@ impl ClusterPart {
 
     /// A node has dialled this core.
     pub(crate) fn on_accepted(&mut self, state: &mut CoreState, link: LinkId, from: NodeNo) {
-        self.routes.on_accepted(link, from);
+        self.routes.on_accepted(link, from, self.identity.boot);
         self.tell_alive(state);
     }
 
@@ -198,7 +214,9 @@ impl ClusterPart {
             Class::Request => Priority::Request,
             Class::Background | Class::Bulk => Priority::Background,
         };
-        match link.map(|link| links.send(link, priority, bytes)) {
+        let shared = self.routes.shared_link(send.to, send.shard).filter(|_| is_log_message(bytes));
+        let sent = shared.map(|link| links.send(link, priority, bytes)).filter(|sent| *sent != Err(SendError::Down));
+        match sent.or_else(|| link.map(|link| links.send(link, priority, bytes))) {
             Some(Ok(())) => return,
             Some(Err(SendError::TooLong)) => tracing::error!(
                 to = send.to.0,

@@ -36,6 +36,7 @@ use gridkv_net::resp::Protocol;
 use gridkv_net::returns;
 use slab::Slab;
 
+use super::copy_reads::{CopyGet, CopyReads};
 use super::encoding::{self, LayoutStamp, RequestPrefix};
 use super::held::{self, HeldRequest, HeldRequests, LineErrand, RequestTicket};
 use super::long_reads::LongReads;
@@ -241,6 +242,7 @@ pub(crate) struct DirectRequests {
     shares: Slab<(ShardId, ShareAnswer, oneshot::Sender<ShareReply>)>,
     pub(super) load: RequestLoad,
     held: HeldRequests,
+    copy_reads: CopyReads,
     /// That of the last request.
     serial: u64,
     /// A buffer for replies of the hot-key cache.
@@ -266,18 +268,10 @@ impl DirectRequests {
         let entrance = match request {
             Request::Get(key) => {
                 lent.store.heat().note(hash, key, KeyUse::Read);
-                if lent.shards.log().is_some_and(|log| log.has_hot_key_cache())
-                    && self.answer_cached(lent, head, key, origin)
-                {
-                    return Ok(());
+                if !self.copy_reads.begin((lent, &mut self.load), (head, origin), key) {
+                    self.begin_get(lent, (head, origin), key);
                 }
-                let is_client = origin.client_core(&head, lent.room.here).is_some();
-                // A short value gets its memory when it is read, which saves a look at the table.
-                let is_measured = lent.store.entries().has_large_values()
-                    || lent.store.entries().is_tiered()
-                    || returns::reserved_for(&head).is_some();
-                let len = if is_client && is_measured { room::length(lent.store, lent.now.wall, hash, key) } else { 0 };
-                plain(RequestKind::Read, level, MemoryNeed::of_value(len))
+                return Ok(());
             }
             Request::Set(key, value, _) => {
                 lent.store.heat().note(hash, key, KeyUse::Write);
@@ -314,6 +308,45 @@ impl DirectRequests {
             end_at_once(lent, (head, request, origin), error(&text));
         }
         Ok(())
+    }
+
+    /// Begins a `GET` that no copy here answers by itself.
+    fn begin_get(&mut self, lent: &mut RequestContext<'_>, (head, origin): (FrameHead, Origin), key: &[u8]) {
+        if lent.shards.log().is_some_and(|log| log.has_hot_key_cache()) && self.answer_cached(lent, head, key, origin) {
+            return;
+        }
+        let is_client = origin.client_core(&head, lent.room.here).is_some();
+        // A short value gets its memory when it is read, which saves a look at the table.
+        let is_measured = lent.store.entries().has_large_values()
+            || lent.store.entries().is_tiered()
+            || returns::reserved_for(&head).is_some();
+        let (hash, request) = (KeyHash(head.hash), (head, Request::Get(key), origin));
+        let len = if is_client && is_measured { room::length(lent.store, lent.now.wall, hash, key) } else { 0 };
+        let (kind, level, need) = (RequestKind::Read, level_of(head.level), MemoryNeed::of_value(len));
+        if let Err(text) = self.enter(lent, request, LogEntrance { kind, level, need, split: None }) {
+            end_at_once(lent, request, error(&text));
+        }
+    }
+
+    /// Whether [`DirectRequests::read_copies`] has something to do.
+    #[inline]
+    pub(crate) fn has_copy_news(&self, log: &LogShards) -> bool {
+        self.copy_reads.has_news(log)
+    }
+
+    /// Goes on with the reads that await their echoes.
+    pub(crate) fn read_copies(&mut self, lent: &mut RequestContext<'_>) {
+        let since = lent.since;
+        for (CopyGet { head, origin, begun, .. }, key) in self.copy_reads.go_on(lent, &mut self.load) {
+            lent.since = begun;
+            self.begin_get(lent, (head, origin), &key);
+        }
+        lent.since = since;
+    }
+
+    /// Ends when such a read of a task should be judged again.
+    pub(crate) fn await_copy_news(&mut self, news: u64) -> oneshot::Receiver<()> {
+        self.copy_reads.await_news(news)
     }
 
     /// Ends a `GET` with a reply of the hot-key cache, if that has one.

@@ -12,6 +12,7 @@
 //! | `scratch` | the course of a request under leaderless replication |
 //! | `polls` | that of an order to a whole shard, such as a scan |
 //! | `direct` | its beginning and its end under the replicated log |
+//! | `copy_reads` | a `GET` that this core's own copy answers instead |
 //! | `held` | its order while keys move to other shards |
 //! | `runner` | how the node that the log chooses checks and runs it |
 //! | `spanning` | the same for a shard's part in a transaction over several shards |
@@ -25,6 +26,7 @@
 //!
 //! The mode is chosen for each request. So it may change whenever none is under way.
 
+mod copy_reads;
 mod direct;
 mod encoding;
 mod held;
@@ -56,6 +58,7 @@ use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::resp::Writer;
 use gridkv_net::returns;
 
+pub(crate) use copy_reads::has_plain_values;
 pub(crate) use direct::{OrderReply, ShardOrder, ShareAnswer, ShareKind, ShareReply, ShareTerms};
 pub(crate) use held::{HeldRequest, LineErrand};
 pub(crate) use memory::need_of_copies;

@@ -200,7 +200,7 @@ impl<'a> CommandShares<'a> {
         all.shards.values_mut().for_each(|shard| shard.packed = std::mem::take(&mut shard.packer).into_bytes());
         let worth = |(shard, commands): (&ShardId, &ShardCommands<'_>)| match all.is_shared() {
             true => (0, commands.commands as usize, *shard),
-            false => (uses_of(*shard), commands.packed.len(), *shard),
+            false => (uses_of(*shard), commands.packed.len() / FREE_BYTES, *shard),
         };
         all.anchor = match places {
             TxnPlaces::Shards(_) => all.shards.iter().map(worth).max()?.2,

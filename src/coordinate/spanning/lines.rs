@@ -4,7 +4,7 @@
 //! their arrival, and a primary sees at most one rival from each core. The lines only save work: the locks decide.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Instant;
@@ -19,6 +19,8 @@ use crate::clock::{random_seed, unix_us};
 /// Most bytes of the shares that a core owes for answered transactions, and what each transaction counts besides.
 const MOST_OWED: usize = 4 << 20;
 const PER_OWED: usize = 1 << 10;
+/// So many uses of shards still count when their transactions have ended: clients often begin and end all at once.
+const RECENT_USES: usize = 16;
 
 thread_local! {
     static OF_CORE: RefCell<CoreTransactions> = RefCell::default();
@@ -33,8 +35,9 @@ struct CoreTransactions {
     last: NumberMap<KeyHash, (Rc<Turn>, u32)>,
     avoided: AvoidedHashes,
     owed: usize,
-    /// How many open transactions use each shard.
+    /// How many open and recent transactions use each shard, and the shards of the recent ones.
     uses: BTreeMap<ShardId, u32>,
+    recent: VecDeque<ShardId>,
     finishing: BTreeSet<FinishedName>,
 }
 
@@ -55,7 +58,7 @@ pub(super) fn next_age() -> u64 {
     })
 }
 
-/// How many open transactions of this core use a shard.
+/// How many open and recent transactions of this core use a shard.
 pub(super) fn uses_of(shard: ShardId) -> u32 {
     OF_CORE.with_borrow(|core| core.uses.get(&shard).copied().unwrap_or(0))
 }
@@ -173,7 +176,9 @@ impl PlaceInLines {
                     core.last.remove(key);
                 }
             }
-            self.shards.iter().for_each(|shard| *core.uses.entry(*shard).or_insert(1) -= 1);
+            core.recent.extend(&self.shards);
+            let ended = core.recent.drain(..core.recent.len().saturating_sub(RECENT_USES));
+            ended.for_each(|shard| *core.uses.entry(shard).or_insert(1) -= 1);
         });
         waiting.into_iter().for_each(Waker::wake);
         self.turn.open.take().into_iter().for_each(|open| open.pass_on(is_in_vain));
@@ -252,9 +257,9 @@ mod tests {
         let (first, second) = (look(&mut first).unwrap(), look(&mut second).unwrap());
         assert!(look(&mut both).is_none() && look(&mut other).is_some_and(|(_, is_stuck)| !is_stuck));
         drop(second);
-        assert_eq!((look(&mut both).is_some(), uses_of(ShardId(1))), (false, 2));
+        assert_eq!((look(&mut both).is_some(), uses_of(ShardId(1))), (false, 4));
         first.0.leave(true);
         assert!(look(&mut both).is_some_and(|(_, is_stuck)| is_stuck));
-        assert!(uses_of(ShardId(1)) == 0 && OF_CORE.with_borrow(|core| core.last.is_empty()));
+        assert!(OF_CORE.with_borrow(|core| core.last.is_empty()));
     }
 }

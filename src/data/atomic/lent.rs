@@ -40,7 +40,7 @@ const MOST_LISTINGS: usize = 32;
 const MOST_LISTS: usize = 4;
 const LONGEST_LIST: usize = 2 << 20;
 /// The time of a run in a cluster, after which no further work begins. Each further round costs two round trips.
-const ROUND_SLICE: Duration = Duration::from_millis(5);
+pub(crate) const ROUND_SLICE: Duration = Duration::from_millis(5);
 /// Most keys of one work that are noted for learning.
 const MOST_NOTED: usize = 24;
 

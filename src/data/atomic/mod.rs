@@ -47,7 +47,7 @@ mod swap;
 mod work;
 
 pub(crate) use crate::data::run::WorkPart;
-pub(crate) use lent::{LentKeys, is_blind};
+pub(crate) use lent::{LentKeys, ROUND_SLICE, is_blind};
 pub(crate) use reach::{KeySpan, WorkReach};
 pub(crate) use scratch::foresee;
 pub(crate) use steps::run;

@@ -72,7 +72,10 @@ impl<'a> WorkPart<'a> {
     #[inline]
     pub(crate) fn new(runner: Runner<'a>, terms: ReplyTerms<'a>, work_bytes: usize) -> WorkPart<'a> {
         // This may evict entries, also watched ones, so it comes first.
-        let may_evict = !matches!(runner.role, StoreRole::Logged(past) if past.is_read);
+        let may_evict = !matches!(
+            runner.role,
+            StoreRole::Logged(ShardPast { is_read: true, .. }) | StoreRole::Own { solo: false, .. }
+        );
         let full = runner.store.budget().is_disk_full().then_some(StoreError::DiskFull);
         let full = full.or_else(|| (may_evict && runner.store.is_full(runner.now)).then_some(StoreError::OutOfMemory));
         if full.is_none() && may_evict {

@@ -5,9 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use gridkv_cluster::learning::{self, BARRED_FOR, Learner, Lesson, NEARLY_FULL, UseWindow, crowds_its_node};
-use gridkv_cluster::map::Placement;
+use gridkv_cluster::map::{LOG_3_VERSION, Placement};
 use gridkv_engine::Millis;
-use gridkv_engine::database::Database;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::together::layout::{GroupLayout, LearnedRule, RuleSet};
 use gridkv_engine::uses::UseSample;
@@ -56,13 +55,19 @@ fn set_of<'a>(rules: impl IntoIterator<Item = &'a LearnedRule>) -> RuleSet {
     RuleSet { learned: rules.into_iter().cloned().collect(), ..RuleSet::default() }
 }
 
-fn group_in(layout: &GroupLayout, database: Database) -> RuleSet {
-    set_of(layout.rules().learned.iter().filter(|rule| rule.database == database))
+/// The learned rules that are in one group with a rule.
+fn group_of(layout: &GroupLayout, rule: &LearnedRule) -> RuleSet {
+    set_of(layout.rules().learned.iter().filter(|other| layout.rules().are_together(rule, other)))
 }
 
-fn shard_of_group(layout: &GroupLayout, database: Database) -> ShardId {
-    let any = LearnedRule { database, stem: b":".to_vec() };
-    layout.keyspace.shard(layout.keyspace.locate(&set_of([&any]).inner(database, b":")))
+fn shard_of_group(layout: &GroupLayout, rule: &LearnedRule) -> ShardId {
+    let rules = RuleSet { apart: layout.rules().apart.clone(), ..set_of([rule]) };
+    layout.keyspace.shard(layout.keyspace.locate(&rules.inner(rule.database, &rule.stem)))
+}
+
+/// Whether every program that may get the layout knows groups of their own.
+fn knows_own_groups(core: &CoreRc) -> bool {
+    !core.clustered || core.replicated_log().is_some_and(|log| log.view().map.version >= LOG_3_VERSION)
 }
 
 fn shown(rules: &[LearnedRule]) -> String {
@@ -101,7 +106,7 @@ impl NodeLearner {
 
     async fn decide(&mut self, core: &CoreRc, window: UseWindow, layout: &GroupLayout) -> Result<(), String> {
         let (now, lessons) = (unix_ms(), self.learner.on_window(unix_ms(), window, layout));
-        let unused = self.learner.unused(now, layout, |database| is_primary(core, shard_of_group(layout, database)));
+        let unused = self.learner.unused(now, layout, |rule| is_primary(core, shard_of_group(layout, rule)));
         let (used, limit) = memory_of(&core.state.borrow().store, &core.state.borrow().settings);
         if limit > 0
             && used as f64 >= NEARLY_FULL * limit as f64
@@ -117,8 +122,9 @@ impl NodeLearner {
         if now < self.waits_until || layout.moves.len() > 1 || !layout.obstacle.is_empty() {
             return Ok(());
         }
-        for lesson in &lessons {
-            self.learn(core, lesson, limit).await?;
+        for mut lesson in lessons {
+            lesson.apart.retain(|_| knows_own_groups(core));
+            self.learn(core, &lesson, limit).await?;
         }
         if !unused.is_empty() && now >= self.ends_none_until && self.survey(core, &[], &unused).await?.is_some() {
             self.ends_none_until = now + AFTER_END;
@@ -149,10 +155,14 @@ impl NodeLearner {
 
     async fn learn(&mut self, core: &CoreRc, lesson: &Lesson, limit: u64) -> Result<(), String> {
         let (mut trial, database) = (layout::known(core), lesson.rules[0].database);
-        let (before, group) = (trial.rules().clone(), group_in(&trial, database));
+        let before = trial.rules().clone();
         if learning::learn(&mut trial, lesson, 0).is_err() || *trial.rules() == before {
             return Ok(());
         }
+        let is_joined = |known: &&LearnedRule| {
+            !lesson.rules.contains(known) && lesson.rules.iter().any(|rule| trial.rules().are_together(rule, known))
+        };
+        let group = set_of(before.learned.iter().filter(is_joined));
         let sets = Vec::from_iter(lesson.rules.iter().map(|rule| set_of([rule])).chain([group]));
         let Some(surveys) = self.survey(core, &sets, &lesson.rules).await? else { return Ok(()) };
         let mut sizes = ShardSurvey::sum(&surveys);
@@ -169,7 +179,13 @@ impl NodeLearner {
             Ok(())
         };
         layout::edit(core, edit).await.map_err(|why| why.to_string())?;
-        if is_new {
+        if is_new && lesson.joins {
+            tracing::info!(
+                rules,
+                database = database.index(),
+                "learned rules of together give up their own group: transactions use their keys with other learned ones"
+            );
+        } else if is_new {
             tracing::info!(
                 rules,
                 database = database.index(),
@@ -188,10 +204,11 @@ async fn make_room(core: &CoreRc, layout: &GroupLayout, memory: (u64, u64)) -> R
     let Some((map, me)) = core.replicated_log().map(|log| (log.view().map.clone(), log.view().me)) else {
         return Ok(false);
     };
-    let group_of = |database| (map.placement(shard_of_group(layout, database)), group_in(layout, database));
+    let firsts = layout.rules().learned.iter().filter(|rule| group_of(layout, rule).learned[0] == **rule);
     let has_others = |placement: &Placement| map.placements.iter().any(|other| !placement.names(other.primary));
-    let (groups, mut has_ended) = (Database::all().map(group_of), false);
-    for (placement, group) in groups.filter(|(it, group)| it.names(me) && !group.learned.is_empty() && has_others(it)) {
+    let (groups, mut has_ended) =
+        (firsts.map(|rule| (map.placement(shard_of_group(layout, rule)), group_of(layout, rule))), false);
+    for (placement, group) in groups.filter(|(it, _)| it.names(me) && has_others(it)) {
         let surveys = layout::survey(core, std::slice::from_ref(&group), true).await?;
         let others = map.placements.iter().zip(&surveys).filter(|(other, _)| !placement.names(other.primary));
         let used = |(used, limit): (u64, u64)| if limit == 0 { 0.0 } else { used as f64 / limit as f64 };

@@ -113,7 +113,8 @@ impl RequestsArgs {
 
     /// Connects the clients, and writes the keys that they will read.
     fn connect(&self, addrs: &[SocketAddr], is_rival: bool) -> Result<Vec<LoadClient>, RunFailure> {
-        let connect = |nth: usize| LoadClient::connect(addrs[nth % addrs.len()], nth as u64, self.keys as u64, is_rival);
+        let connect =
+            |nth: usize| LoadClient::connect(addrs[nth % addrs.len()], nth as u64, self.keys as u64, is_rival);
         let mut clients = (0..self.clients).map(connect).collect::<Result<Vec<_>, _>>()?;
         for fill in &FILLS[..if self.loads().any(|load| load.name == "GET of 16 kB") { 2 } else { 1 }] {
             clients[0].last = 0;
@@ -159,7 +160,8 @@ impl RequestsArgs {
     fn measure_cpu(&self, cases: &mut [RequestCase]) -> Result<(), RunFailure> {
         let mut nodes = self.planned_nodes("direct")?;
         let mut clients = vec![self.found(&mut nodes)?];
-        let tell = |_: &RunFailure| eprintln!("gridkv-bench: skipped: valkey-server is not in PATH; install it to compare");
+        let tell =
+            |_: &RunFailure| eprintln!("gridkv-bench: skipped: valkey-server is not in PATH; install it to compare");
         let rival = find("valkey-server").inspect_err(tell).ok().map(|_| ValkeyServers::start(3, None)).transpose()?;
         clients.extend(rival.as_ref().map(|rival| self.connect(&[rival.primary()], true)).transpose()?);
         let cpu_time = |server: usize| match rival.as_ref().filter(|_| server == 1) {

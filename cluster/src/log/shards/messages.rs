@@ -265,6 +265,7 @@ impl LogShards {
 
     /// A link has echoed a further round. With `confirms`, that counts for the reads of this core's primaries.
     fn on_echo(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, link: LinkIndex, confirms: bool) {
+        self.copy_news += 1;
         let (of_primary, of_follower) =
             (self.core.links[link].incoming.echoed_round, self.core.links[link].confirmed_round);
         let echoed = self.core.echoes.extract_if(.., |echo| match echo.link {

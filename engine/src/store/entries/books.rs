@@ -19,6 +19,7 @@ use crate::record::{Entry, Meta};
 #[cfg(doc)]
 use crate::store::Store;
 use crate::store::{KeyCount, StoredEntries};
+use crate::together::layout;
 
 /// The books of one shard. Only the code of this folder gets them to change.
 #[derive(Debug)]
@@ -205,7 +206,13 @@ impl StoredEntries {
     /// A shard's copy of the layout has changed.
     pub(super) fn on_layout(&mut self, shard: ShardId) {
         (self.books_mut(shard).layout_floor, self.has_had_layout) = (None, true);
-        self.journal().into_iter().for_each(|journal| journal.has_layout.set(true));
+        let key = layout::key_of(shard);
+        let has_own_groups =
+            self.raw(self.keyspace.locate(&key), &key).is_some_and(|it| layout::has_own_groups(it.value));
+        if let Some(journal) = self.journal() {
+            journal.has_layout.set(true);
+            journal.has_own_groups.update(|has| has | has_own_groups);
+        }
         if !self.layout_news.contains(&shard) {
             self.layout_news.push(shard);
         }

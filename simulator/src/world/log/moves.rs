@@ -114,7 +114,9 @@ impl World {
         learned.extend(r.chance(200).then(|| LearnedRule { database, stem: r.pick(&cells.keys).clone() }));
         // The keys of plain requests are in the first one.
         named.extend((database != Database::FIRST && r.chance(100)).then(|| format!("db:{}", database.index())));
-        RuleSet { named: named.join(" ").parse().expect("these are rules"), learned }
+        // Such a group is where that of the named rule would be.
+        let apart = learned.iter().filter(|rule| rule.parts().is_some()).skip(1).cloned().collect();
+        RuleSet { named: named.join(" ").parse().expect("these are rules"), learned, apart }
     }
 
     fn primary_of(&self, shard: ShardId) -> Option<usize> {

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use gridkv_cluster::log::{LogRequest, RequestError};
+use gridkv_cluster::log::{CopyRead, CopyVerdict, LogRequest, RequestError};
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{self, StepError};
 use gridkv_engine::Millis;
@@ -22,7 +22,7 @@ use crate::log::layouts::KnownLayouts;
 use crate::log::lists::{LIST_TOKEN, ListCells};
 use crate::log::transactions::{ListWish, ListWork, ListsFound, TaskHost, TaskPost};
 use crate::options::{ListOptions, LogOptions};
-use crate::world::{MS, What, World};
+use crate::world::{Core, MS, What, World};
 
 /// A calm world has its nodes and its placements by then.
 const CALM_FROM: u64 = 8000 * MS;
@@ -185,7 +185,7 @@ impl World {
             outcome: ListOutcome::Unknown(appends),
         });
         let (watches, is_quick) = (!strays && !only_reads && id.is_multiple_of(3), !id.is_multiple_of(4));
-        let wish = ListWish { id, lists, strays, watches, is_quick, lag };
+        let wish = ListWish { id, lists, strays, watches, is_quick, asks_copies: !id.is_multiple_of(3), lag };
         self.log.lists.wishes.push(wish.clone());
         self.trace.note(self.time, node, None, || format!("begins {wish:?}"));
         let (timeout, planted) = (self.options.timeout_ms, self.planted);
@@ -250,7 +250,41 @@ impl World {
         }
     }
 
+    /// Judges the read that a task wants of its node's copies. Returns false if it awaits its echo.
+    fn judge_copies(&mut self, task: u64) -> bool {
+        let Some(Task { node, post, .. }) = self.log.lists.tasks.get(&task) else { return true };
+        let (node, post) = (*node, post.clone());
+        let Some(mut wish) = post.borrow_mut().copy_wish.take() else { return true };
+        let (state, keyspace) = (&mut self.nodes[node], self.log.lists.cells.borrow().keyspace);
+        let (now, first) = (state.now(self.time), keyspace.shard(keyspace.locate(&wish.keys[0])));
+        let core = state.core_of(first.0).expect("it runs");
+        let Core { shards, store, .. } = &mut state.cores[core];
+        let Some(log) = shards.log_mut() else { return true };
+        let read = wish.read.get_or_insert_with(|| CopyRead::new(log.read_ticket(now, Level::All)));
+        let keys = wish.keys.iter().map(|key| (keyspace.locate(key), &key[..]));
+        match log.judge_copies((now, store), read, wish.layout, keys) {
+            CopyVerdict::Ready => {
+                let cells = self.log.lists.cells.borrow();
+                post.borrow_mut().copied = Some(wish.keys.iter().map(|key| cells.cell_in(store, key)).collect());
+            }
+            CopyVerdict::Unfit => {}
+            CopyVerdict::AwaitsEcho => {
+                post.borrow_mut().copy_wish = Some(wish);
+                // Records may come between the echo and the next look.
+                let longest = *self.chooser.pick(&[MS, MS, 40 * MS]);
+                let after = self.chooser.within(1, longest);
+                self.push(after, event(TaskEvent::Poll { task, has_paused: false }));
+                self.drain(node, core);
+                return false;
+            }
+        }
+        true
+    }
+
     fn poll_task(&mut self, number: u64) {
+        if !self.judge_copies(number) {
+            return;
+        }
         let lists = &mut self.log.lists;
         let Some(Task { node, boot, core, post, future, .. }) = lists.tasks.get_mut(&number) else { return };
         let (node, post, state) = (*node, post.clone(), &self.nodes[*node]);
@@ -294,6 +328,8 @@ impl World {
         }
         if let Poll::Ready(found) = polled {
             self.end_task(number, found);
+        } else if post.borrow().copy_wish.is_some() {
+            self.push(1, event(TaskEvent::Poll { task: number, has_paused: false }));
         } else if let Some(micros) = pause {
             let after = self.chooser.within(micros / 2, micros);
             self.push(after, event(TaskEvent::Poll { task: number, has_paused: true }));

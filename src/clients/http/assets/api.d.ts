@@ -106,6 +106,7 @@ export interface TogetherRule {
   keys: number | null;
   bytes: number | null;
   database?: number;
+  group?: string | null;
   group_bytes?: number | null;
   transactions_per_second?: number | null;
   hot_key?: string | null;

@@ -1,0 +1,44 @@
+//! Reads of a client that accepts old values, in a cluster. They run on this core's copies as on a node that is alone.
+//!
+//! Not here: whether a copy may answer ([`OwnData::shows`](super::OwnData::shows)).
+
+use gridkv_engine::command::Spec;
+use gridkv_engine::hash::KeyHash;
+
+use super::{Backplane, CommandOutcome, Session};
+
+/// A command with more arguments goes the way of any other.
+const MOST_ARGUMENTS: usize = 1024;
+
+impl Session {
+    /// Whether a GET may run here.
+    #[inline]
+    pub(super) fn may_read_copy(&self, key: (KeyHash, &[u8]), back: &mut impl Backplane) -> bool {
+        back.reads_copies() && back.shows([key].into_iter())
+    }
+
+    /// Runs a command here, if it is such a read.
+    #[inline(never)]
+    pub(super) fn read_copies(
+        &mut self,
+        (spec, args): (&'static Spec, &[&[u8]]),
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> Option<CommandOutcome> {
+        let (keyspace, protocol) = (back.placement().keyspace(), self.client.protocol);
+        let keys = || spec.keys(args).map(|at| (keyspace.locate(args[at]), args[at]));
+        let is_meant = !self.is_waiting() && args.len() <= MOST_ARGUMENTS && spec.is_plain_read();
+        // Of several shards, only work that is coordinated computes in slices.
+        let is_short = || !spec.scans() || keys().nth(1).is_none();
+        (is_meant && is_short() && back.shows(keys())).then_some(())?;
+        let need = back.need_of_read(spec, args);
+        if let Some(step) = self.lacks(need, back, out) {
+            return Some(step);
+        }
+        if self.reply(out, |out| back.run(spec, args, protocol, out)) {
+            back.finish_later(self.open_slot());
+            self.drain();
+        }
+        Some(CommandOutcome::Done)
+    }
+}

@@ -1,0 +1,52 @@
+//! What sessions and tasks ask before they read this core's copies by themselves.
+//!
+//! Not here: the `GET`s that wait for their echoes (`requests/copy_reads.rs`).
+
+use futures_channel::oneshot;
+use gridkv_cluster::log::{CopyRead, CopyVerdict, LogShards};
+use gridkv_engine::hash::KeyHash;
+
+use super::ClusterPart;
+use crate::cluster::Level;
+use crate::cluster::requests::has_plain_values;
+use crate::data::CoreState;
+
+impl ClusterPart {
+    /// Whether the store may answer a read of all these keys at level `one`. The core has named them just now.
+    #[inline]
+    pub(crate) fn shows<'k>(
+        &mut self,
+        state: &mut CoreState,
+        mut keys: impl Iterator<Item = (KeyHash, &'k [u8])>,
+    ) -> bool {
+        if self.paused.holds() || !has_plain_values(&state.store) {
+            return false;
+        }
+        let ((now, _), layout) = (self.time_to_begin(state), state.store.together().version());
+        self.shards.log_mut().filter(|log| !log.view().isolated).is_some_and(|log| {
+            let ticket = log.read_ticket(now, Level::One);
+            keys.all(|key| log.judge_copy((now, &mut state.store), &ticket, layout, key) == CopyVerdict::Ready)
+        })
+    }
+
+    /// As [`LogShards::judge_copies`]. The first call begins the `read`.
+    pub(crate) fn judge_copies<'k>(
+        &mut self,
+        state: &mut CoreState,
+        read: &mut Option<CopyRead>,
+        (level, layout): (Level, u64),
+        keys: impl Iterator<Item = (KeyHash, &'k [u8])>,
+    ) -> CopyVerdict {
+        let (now, _) = self.time(state);
+        state.now = now.wall;
+        let is_plain = !self.paused.holds() && has_plain_values(&state.store);
+        let Some(log) = self.shards.log_mut().filter(|_| is_plain) else { return CopyVerdict::Unfit };
+        let read = read.get_or_insert_with(|| CopyRead::new(log.read_ticket(now, level)));
+        log.judge_copies((now, &mut state.store), read, layout, keys)
+    }
+
+    /// Ends when a read that awaits its echo should be judged again.
+    pub(crate) fn await_copy_news(&mut self) -> oneshot::Receiver<()> {
+        self.requests.direct.await_copy_news(self.log().map_or(0, LogShards::copy_news))
+    }
+}
