@@ -5,7 +5,8 @@
 //! there each large block is a mapping of its own, and gone when it is freed.
 //!
 //! mimalloc also asks for huge pages. Their untouched and returned parts take about 10 MiB a core, so a process in a
-//! small group, or with a small `maxmemory`, gets none.
+//! small group, or with a small `maxmemory`, gets none. The latter also returns free pages at once: those that
+//! mimalloc keeps for later would take up to 20 MiB a core.
 //!
 //! It moves no block. It only lists its pages with holes, and the cores move their collections out of those.
 
@@ -32,6 +33,8 @@ const MAPPING_ALIGN: usize = 4096;
 const LEAST_FOR_HUGE_PAGES: u64 = 1 << 30;
 /// The smallest `maxmemory` whose margin of 15 % has room for the huge pages of two cores.
 const LEAST_LIMIT_FOR_HUGE_PAGES: u64 = 128 << 20;
+/// For how long mimalloc keeps free pages. The binding has no name for this option.
+const PURGE_DELAY: libmimalloc_sys::mi_option_t = libmimalloc_sys::mi_option_eager_commit_delay + 1;
 
 /// mimalloc, except for large blocks.
 pub(crate) struct NodeAllocator {
@@ -73,6 +76,8 @@ pub(crate) fn start() {
 pub(crate) fn fit_to(max_memory: u64) {
     if (1..LEAST_LIMIT_FOR_HUGE_PAGES).contains(&max_memory) {
         crate::system::forbid_huge_pages();
+        // SAFETY: it takes no pointer, and no core runs yet that could read the option meanwhile.
+        unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, 0) }
     }
 }
 

@@ -75,8 +75,8 @@ pub struct Lesson {
     pub per_second: u64,
     /// The key that most of those use.
     pub hot_key: Vec<u8>,
-    /// The prefixes of those among the rules that could be groups of their own.
-    pub apart: Vec<LearnedRule>,
+    /// The prefix of the rules, if they could be a group of their own.
+    pub apart: Option<LearnedRule>,
     /// Whether the rules are known, and must give up their own groups.
     pub joins: bool,
 }
@@ -280,8 +280,9 @@ fn lessons_at<'a>(
                 narrowed(stem, &keys).into_iter().map(move |stem| LearnedRule { database, stem })
             };
             let rules = Vec::from_iter(stems.iter().flat_map(narrow));
-            let apart = groups::independent(&rules, &covered);
-            lessons.push(Lesson { rules, per_second: rates[1] as u64, hot_key, apart, joins: false });
+            let mut whole = Lesson { rules, per_second: rates[1].ceil() as u64, hot_key, apart: None, joins: false };
+            lessons.extend(groups::split_off_independent(&mut whole, &covered));
+            lessons.extend(Some(whole).filter(|rest| !rest.rules.is_empty()));
             taken.extend(numbers);
         }
     }

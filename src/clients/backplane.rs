@@ -26,7 +26,7 @@ use gridkv_net::request::{
 use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::ring::ConnId;
 use gridkv_net::session::{
-    CallAccounts, Client, CoreFacts, Dispatch, Listeners, Listening, MemoryVerdict, NodeLogins, OwnData,
+    CallAccounts, Client, CoreFacts, Dispatch, Listeners, Listening, MemoryVerdict, NodeLogins, OwnCopies, OwnData,
     PausedCommands, ReplyMemory, SessionLimits, SessionNote,
 };
 
@@ -227,16 +227,6 @@ impl OwnData for CoreBackplane<'_> {
     }
 
     #[inline]
-    fn reads_copies(&self) -> bool {
-        !self.state.solo && level_of(self.level) == Level::One
-    }
-
-    #[inline]
-    fn shows<'k>(&mut self, keys: impl Iterator<Item = (KeyHash, &'k [u8])>) -> bool {
-        self.core.cluster_part.borrow_mut().as_mut().is_some_and(|part| part.shows(self.state, keys))
-    }
-
-    #[inline]
     fn prefetch_place(&self, hash: KeyHash) {
         self.state.store.entries().prefetch_place(hash);
     }
@@ -361,6 +351,22 @@ impl OwnData for CoreBackplane<'_> {
     }
 }
 
+impl OwnCopies for CoreBackplane<'_> {
+    #[inline]
+    fn reads_copies(&self) -> bool {
+        !self.state.solo && level_of(self.level) == Level::One
+    }
+
+    #[inline]
+    fn shows<'k>(&mut self, keys: impl Iterator<Item = (KeyHash, &'k [u8])>) -> bool {
+        self.core.cluster_part.borrow_mut().as_mut().is_some_and(|part| part.shows(self.state, keys))
+    }
+
+    fn need_of_read(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed {
+        room::of_command(&mut self.state.store, self.state.now, spec, args)
+    }
+}
+
 impl Dispatch for CoreBackplane<'_> {
     fn set_level(&mut self, level: u32) {
         self.level = level;
@@ -478,10 +484,6 @@ impl ReplyMemory for CoreBackplane<'_> {
             _ if *solo || self.memory.is_beyond() => MemoryNeed::default(),
             _ => cluster::requests::need_of_copies(request),
         }
-    }
-
-    fn need_of_read(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed {
-        room::of_command(&mut self.state.store, self.state.now, spec, args)
     }
 
     fn need_of_task(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed {

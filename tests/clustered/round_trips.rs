@@ -173,6 +173,24 @@ fn every_request_behind_a_transaction_sees_it_although_its_shares_are_on_their_w
 }
 
 #[test]
+fn the_counts_of_nodes_with_single_copies_show_a_transaction_that_is_answered() {
+    let (relay, cluster) = Relay::start(Cluster::plan(3, &["--replicas", "1", "--together-learning=false"]));
+    cluster.until_all("each node has primaries", |status| status["lag"]["primary_of"].as_u64() >= Some(8));
+    let mut clients = [0, 1, 2].map(|at| cluster.nodes[at].connect());
+    until("the shards are at rest", || {
+        relay.round_trips(&cluster, || {
+            let before: i64 = clients.iter_mut().map(|client| ask(client, "DBSIZE").integer()).sum();
+            let words = Vec::from_iter((0..20).map(|n| format!("k{} 1", before + n)));
+            assert_eq!(ask(&mut clients[0], &format!("MSET {}", words.join(" "))), Reply::ok());
+            let after: i64 = clients.iter_mut().map(|client| ask(client, "DBSIZE").integer()).sum();
+            // A shard that moves is on two nodes for a moment.
+            assert!(after >= before + 20 || before % 20 != 0, "{before}, then {after}");
+        });
+        (ask(&mut clients[0], "DBSIZE").integer() > 30).then_some(())
+    });
+}
+
+#[test]
 fn a_pipeline_that_runs_as_one_transaction_gets_the_replies_of_one_that_does_not() {
     let cluster = Cluster::with_cores([2, 1, 1], &["--together-learning=false"]);
     let client = &mut cluster.nodes[0].connect();
@@ -196,6 +214,34 @@ fn a_pipeline_that_runs_as_one_transaction_gets_the_replies_of_one_that_does_not
         });
         assert_eq!(together, apart, "{trouble}");
     }
+}
+
+#[test]
+fn scripts_that_share_a_transaction_have_their_own_chance_time_and_refusals() {
+    let cluster = Cluster::of_three_with(&["--together-learning=false"]);
+    let client = &mut cluster.nodes[0].connect();
+    let distinct = |replies: &[Reply]| BTreeSet::from_iter(replies.iter().map(|it| format!("{it:?}"))).len();
+    let drawn = send(client, &repeated(12, "EVAL return(math.random(100)) 1 k#"));
+    assert!(distinct(&drawn) > 4, "{drawn:?}");
+    // Its runs stop the time.
+    let chain = "local key = KEYS[1] for _ = 1, 12 do key = redis.call('GET', key) end return key";
+    let name = |n: u32| format!("{:x}", n.wrapping_mul(2_654_435_761));
+    (0..12).for_each(|n| assert_eq!(ask(client, &format!("SET {} {}", name(n), name(n + 1))), Reply::ok()));
+    for _ in 0..5 {
+        let mut commands = repeated(4, "EVAL return(redis.call('TIME')) 1 k#");
+        commands.extend(script(chain, &[&name(0)]));
+        let replies = send(client, &commands);
+        assert_eq!(distinct(&replies), 5, "{replies:?}");
+    }
+    let counts = repeated(8, "EVAL return(redis.call('INCR',KEYS[1])) 1 n#");
+    send(client, &counts);
+    send(client, &repeated(200, &format!("SET fill# {}", "x".repeat(20_000))));
+    ask(client, "CONFIG SET maxmemory 1mb");
+    until("each is refused alone", || {
+        counts.iter().all(|it| client.pipeline(std::slice::from_ref(it))[0].is_error()).then_some(())
+    });
+    let replies = client.pipeline(&counts);
+    assert!(replies.iter().all(|reply| reply.is_error() && text(reply).contains("OOM")), "{replies:?}");
 }
 
 #[test]

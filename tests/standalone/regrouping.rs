@@ -262,10 +262,12 @@ fn queues_whose_scripts_are_mixed_in_pipelines_each_get_a_group() {
     });
     until("all keys have moved", || together(client, "PROGRESS")["moving"].is_null().then_some(()));
     let state = |client: &mut Client| {
-        pipeline(client, (0..8).flat_map(|n| ["CLUSTER KEYSLOT", "GET"].map(|it| format!("{it} jobs:q{n}:id"))))
+        let listed = together(client, "LIST");
+        let groups = BTreeSet::from_iter(listed["rules"].as_array().unwrap().iter().map(|it| it["group"].to_string()));
+        (groups, pipeline(client, (0..8).map(|n| format!("GET jobs:q{n}:id"))))
     };
     let before = state(client);
-    assert_eq!(BTreeSet::from_iter(before.iter().step_by(2).map(Reply::integer)).len(), 8, "{before:?}");
+    assert!(before.0.len() == 8 && !before.1.contains(&Reply::Null), "{before:?}");
     drop(node);
     // Earlier releases would look for the keys in the group of the database.
     let layout = std::fs::read_to_string(dir.join("node/data/layout")).unwrap();

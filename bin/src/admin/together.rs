@@ -109,6 +109,7 @@ fn list(value: &Value) -> String {
             (rate, Value::Null) => format!("{rate} transactions a second over several shards"),
             (rate, key) => format!("{rate} transactions a second over several shards, most with \"{}\"", plain(key)),
         };
+        let why = if rule["group"].is_null() { why } else { format!("{why}; in the group {}", plain(&rule["group"])) };
         let cells = ["rule", "origin", "database", "keys"].map(|name| plain(&rule[name]));
         rows.push(cells.into_iter().chain([size(&rule["bytes"]), size(&rule["group_bytes"]), why]).collect());
     }

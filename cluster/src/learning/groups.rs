@@ -5,10 +5,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use gridkv_engine::database::Database;
 use gridkv_engine::together::layout::{LearnedRule, RuleSet};
 
-use super::{JointUse, LEAST_RATE_OF_STEM, LEAST_SAMPLES_OF_STEM, Lesson, UseWindow, rate_of, stems};
+use super::{JointUse, LEAST_RATE_OF_STEM, LEAST_SAMPLES_OF_STEM, Lesson, UseWindow, rate_of, stems, sum};
+
+/// Makes a lesson of each set of the rules that could be a group of its own. The others stay.
+pub(super) fn split_off_independent(whole: &mut Lesson, uses: &[&JointUse<'_>]) -> Vec<Lesson> {
+    let describe = |lesson: &mut Lesson| {
+        let is_named = |database, key: &[u8]| lesson.rules.iter().any(|rule| rule.matches(database, key));
+        let own =
+            Vec::from_iter(uses.iter().copied().filter(|it| it.keys.iter().any(|key| is_named(it.database, key))));
+        (lesson.per_second, lesson.hot_key) = (sum(own.iter().copied())[1].ceil() as u64, most_used(&own));
+    };
+    let mut lessons = Vec::new();
+    for prefix in independent(&whole.rules, uses) {
+        let rules = whole.rules.extract_if(.., |rule| rule.overlaps(&prefix)).collect();
+        lessons.push(Lesson { rules, apart: Some(prefix), ..whole.clone() });
+    }
+    if lessons.len() + usize::from(!whole.rules.is_empty()) > 1 {
+        lessons.iter_mut().chain([whole]).for_each(describe);
+    }
+    lessons
+}
+
+fn most_used(uses: &[&JointUse<'_>]) -> Vec<u8> {
+    let mut counts = BTreeMap::<&[u8], usize>::new();
+    uses.iter().flat_map(|it| it.keys.iter().chain(&it.grouped)).for_each(|key| *counts.entry(key).or_default() += 1);
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(key, _)| key.to_vec()).unwrap_or_default()
+}
 
 /// The prefixes of the sets of these rules that no transaction uses with other rules.
-pub(super) fn independent(rules: &[LearnedRule], uses: &[&JointUse<'_>]) -> Vec<LearnedRule> {
+fn independent(rules: &[LearnedRule], uses: &[&JointUse<'_>]) -> Vec<LearnedRule> {
     // Each rule has the lowest number of its set. A number more stands for all older rules.
     let mut sets = Vec::from_iter(0..=rules.len());
     for it in uses {
@@ -34,7 +59,7 @@ pub(super) fn place(rules: &mut RuleSet, known: &[LearnedRule], lesson: &Lesson)
     if lesson.joins {
         return rules.apart.retain(|prefix| !lesson.rules.iter().any(|rule| rule.overlaps(prefix)));
     }
-    for prefix in lesson.apart.iter().filter(|prefix| !known.iter().any(|rule| rule.overlaps(prefix))) {
+    if let Some(prefix) = lesson.apart.as_ref().filter(|prefix| !known.iter().any(|rule| rule.overlaps(prefix))) {
         let takes_database = |rule: &LearnedRule| {
             rule.database == prefix.database
                 && !rule.overlaps(prefix)
@@ -66,7 +91,7 @@ pub(super) fn entangled(windows: [&UseWindow; 2], rules: &RuleSet) -> Vec<Lesson
     });
     let lesson = |(prefix, (rates, _)): (&LearnedRule, ([f64; 2], usize))| {
         let rules = rules.learned.iter().filter(|rule| rule.overlaps(prefix)).cloned().collect();
-        Lesson { rules, per_second: rates[1] as u64, hot_key: Vec::new(), apart: Vec::new(), joins: true }
+        Lesson { rules, per_second: rates[1] as u64, hot_key: Vec::new(), apart: None, joins: true }
     };
     uses.into_iter().map(lesson).filter(|lesson| !lesson.rules.is_empty()).collect()
 }

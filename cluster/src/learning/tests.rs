@@ -209,6 +209,8 @@ fn queues_have_groups_of_their_own_until_transactions_use_them_together() {
         };
         rig.run(30, load);
         assert_eq!((groups(&rig), rig.changes), (queues, 1), "{}", rig.rules());
+        let is_own = |note: &RuleNote| note.hot_key.starts_with(&note.rule.stem) && note.per_second == 30;
+        assert!(rig.layout.notes.iter().all(is_own), "{:?}", rig.layout.notes);
         rig.run(30, |rig| {
             load(rig);
             (0..4).for_each(|_| rig.joint(&["bull:q0:wait", "bull:q1:wait"], 1));

@@ -533,12 +533,13 @@ mod tests {
             steps in prop::collection::vec(prop::option::weighted(0.8, 0usize..70), 1..80),
         ) {
             let (mut log, mut whole) = (log_of(&[]), log_of(&[]));
+            let bare = LogRecord::own(RecordKind::Upkeep, 0, &[], &[]);
             for (nth, step) in steps.into_iter().enumerate() {
                 let (changes, commit) = (vec![nth as u8; step.unwrap_or(0)], log.commit());
                 for log in [&mut log, &mut whole] {
                     match step {
                         Some(0..4) => log.cut(commit),
-                        Some(61..) => _ = log.push_long(&LogRecord::own(RecordKind::Upkeep, 0, &[], &[]), changes.clone(), 0),
+                        Some(61..) => _ = log.push_long(&bare, changes.clone(), 0),
                         _ => _ = log.push(&LogRecord::own(RecordKind::Upkeep, 0, &[], &changes)),
                     }
                     log.commit_until(log.last().index.saturating_sub(2));

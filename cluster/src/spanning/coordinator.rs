@@ -25,12 +25,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
+pub use super::step::PATIENCE_MS;
 use super::step::{LockScope, ShardShare, StepReply, TxnStep, TxnTry};
 use super::table::OverdueTxn;
 use crate::planted::{Bug, Planted};
 
-/// For how long primaries wait for a coordinator whose work is short. A failover of a frozen node takes less.
-pub const PATIENCE_MS: Millis = 800;
 /// The first and the longest pause of a try that waits, and the longest before the next try, in microseconds.
 const FIRST_PAUSE_US: u64 = 250;
 const LONGEST_WAIT_US: u64 = 2000;

@@ -23,8 +23,8 @@ use gridkv_engine::hlc::Version;
 use gridkv_engine::journal::JournalChange;
 use gridkv_engine::ledger::is_ledger;
 
-use super::step::{ShardShare, TxnTry, take_u64};
-use super::table::{HOLDER, OUTCOME, TryField};
+use super::step::{HOLDER, ShardShare, TryField, TxnTry, take_u64};
+use super::table::OUTCOME;
 
 /// How far the clocks of two nodes may differ. A node is quarantined long before.
 pub const WINDOW_MS: Millis = 10_000;

@@ -15,12 +15,21 @@
 
 use std::borrow::Cow;
 
+use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
 use crate::ids::NodeNo;
 
 /// No request of a driver begins so.
 const MARK: [u8; 8] = [254; 8];
+
+/// For how long primaries wait for a coordinator whose work is short. A failover of a frozen node takes less.
+pub const PATIENCE_MS: Millis = 800;
+
+/// The name of a try's field in a ledger: a kind, and the name of the try.
+pub(super) type TryField = [u8; 17];
+/// The kind of the field that lists its locks.
+pub(super) const HOLDER: u8 = b't';
 
 /// One try of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

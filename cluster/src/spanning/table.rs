@@ -24,14 +24,13 @@ use gridkv_engine::ledger::{SHARD_LOCK, key_lock};
 use gridkv_engine::store::Store;
 
 use super::replies::KeptReplies;
-use super::step::{LockScope, PASSED, Seniority, ShardShare, StepReply, TxnStep, TxnTry, take_u64};
+use super::step::{HOLDER, LockScope, PASSED, Seniority, ShardShare, StepReply, TryField, TxnStep, TxnTry, take_u64};
 use super::walks::WaitingWalks;
 use crate::health::{STUCK_LOCK_MS, StuckLock};
 use crate::ids::Now;
 use crate::planted::{Bug, Planted};
 use crate::view::View;
 
-pub(super) const HOLDER: u8 = b't';
 pub(super) const OUTCOME: u8 = b'o';
 /// How long the claim of a transaction lasts.
 const CLAIM_MS: Millis = 50;
@@ -46,7 +45,6 @@ const MOST_PATIENCE_MS: Millis = 130_000;
 
 /// A key; `None` stands for all.
 type ClaimedKey = Option<KeyHash>;
-pub(super) type TryField = [u8; 17];
 
 fn field_of(kind: u8, txn: &TxnTry) -> TryField {
     let mut field = [kind; 17];

@@ -11,9 +11,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::Store;
 
-use super::coordinator::PATIENCE_MS;
-use super::step::{TxnTry, take_u64};
-use super::table::{HOLDER, TryField};
+use super::step::{HOLDER, PATIENCE_MS, TryField, TxnTry, take_u64};
 use crate::ids::NodeNo;
 
 /// Most reads of a core whose locks are noted. A further one waits until its shard has none.

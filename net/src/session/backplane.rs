@@ -27,12 +27,13 @@ use crate::resp::Protocol;
 
 /// All that a session needs from its core.
 pub trait Backplane:
-    CoreFacts + OwnData + Dispatch + DirectScripts + ReplyMemory + Listeners + NodeLogins + CallAccounts
+    CoreFacts + OwnData + OwnCopies + Dispatch + DirectScripts + ReplyMemory + Listeners + NodeLogins + CallAccounts
 {
 }
 
-impl<T: CoreFacts + OwnData + Dispatch + DirectScripts + ReplyMemory + Listeners + NodeLogins + CallAccounts> Backplane
-    for T
+impl<
+    T: CoreFacts + OwnData + OwnCopies + Dispatch + DirectScripts + ReplyMemory + Listeners + NodeLogins + CallAccounts,
+> Backplane for T
 {
 }
 
@@ -66,10 +67,6 @@ pub trait OwnData {
     /// Whether a request has to wait, because a value is on disk. Then it is sent instead, like one to another core.
     /// Requests for the same key keep their order.
     fn waits(&mut self, hash: KeyHash, request: &Request<'_>) -> bool;
-    /// Whether this client's reads may be such calls all the same, because it accepts old values.
-    fn reads_copies(&self) -> bool;
-    /// If so, whether this core has copies of all these keys that may answer now.
-    fn shows<'k>(&mut self, keys: impl Iterator<Item = (KeyHash, &'k [u8])>) -> bool;
     /// Prefetch hint: a key of that hash will be used soon. The hash may belong to another core.
     fn prefetch_place(&self, hash: KeyHash);
     /// The second half of the hint, a while later.
@@ -105,6 +102,16 @@ pub trait OwnData {
     fn exec(&mut self, transaction: &[u8], protocol: Protocol, out: &mut Vec<u8>);
     /// The state of a key that a client begins to watch.
     fn watch(&mut self, hash: KeyHash, key: &[u8]) -> WatchedState;
+}
+
+/// Reads that run as [such calls](OwnData) although other nodes hold copies.
+pub trait OwnCopies {
+    /// Whether this client's reads may, because it accepts old values.
+    fn reads_copies(&self) -> bool;
+    /// If so, whether this core has copies of all these keys that may answer now.
+    fn shows<'k>(&mut self, keys: impl Iterator<Item = (KeyHash, &'k [u8])>) -> bool;
+    /// The memory that the reply to such a read will take.
+    fn need_of_read(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed;
 }
 
 /// Requests that run elsewhere or later, and are accounted there. Pass each reply to [`Session::answer`].
@@ -160,8 +167,6 @@ pub trait DirectScripts {
 pub trait ReplyMemory {
     /// The memory that a request to that core will take, as far as this core knows.
     fn need_of(&mut self, to: CoreId, hash: KeyHash, request: &Request<'_>) -> MemoryNeed;
-    /// The same for a read of keys that this core [shows](OwnData::shows).
-    fn need_of_read(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed;
     /// The memory that the task of a command will take.
     fn need_of_task(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed;
     /// Reserves memory for a reply, until the session's call ends. `is_ahead`: the client has earlier replies to read.

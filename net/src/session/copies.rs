@@ -1,6 +1,6 @@
 //! Reads of a client that accepts old values, in a cluster. They run on this core's copies as on a node that is alone.
 //!
-//! Not here: whether a copy may answer ([`OwnData::shows`](super::OwnData::shows)).
+//! Not here: whether a copy may answer ([`OwnCopies::shows`](super::OwnCopies::shows)).
 
 use gridkv_engine::command::Spec;
 use gridkv_engine::hash::KeyHash;

@@ -78,8 +78,8 @@ use crate::resp::{
 };
 
 pub use backplane::{
-    Backplane, CallAccounts, CoreFacts, DirectScripts, Dispatch, Listeners, NodeLogins, OwnData, ReplyMemory,
-    SessionNote,
+    Backplane, CallAccounts, CoreFacts, DirectScripts, Dispatch, Listeners, NodeLogins, OwnCopies, OwnData,
+    ReplyMemory, SessionNote,
 };
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;

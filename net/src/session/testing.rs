@@ -291,12 +291,6 @@ impl OwnData for Cores {
     fn waits(&mut self, _: KeyHash, _: &Request<'_>) -> bool {
         false
     }
-    fn reads_copies(&self) -> bool {
-        false
-    }
-    fn shows<'k>(&mut self, _: impl Iterator<Item = (KeyHash, &'k [u8])>) -> bool {
-        false
-    }
     fn prefetch_place(&self, _: KeyHash) {}
     fn prefetch_entry(&self, _: KeyHash) {}
     fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>, _: bool) -> MemoryVerdict {
@@ -339,6 +333,18 @@ impl OwnData for Cores {
     }
     fn watch(&mut self, hash: KeyHash, key: &[u8]) -> WatchedState {
         self.stores[0].version(hash, key, NOW).into()
+    }
+}
+
+impl OwnCopies for Cores {
+    fn reads_copies(&self) -> bool {
+        false
+    }
+    fn shows<'k>(&mut self, _: impl Iterator<Item = (KeyHash, &'k [u8])>) -> bool {
+        false
+    }
+    fn need_of_read(&mut self, _: &'static Spec, _: &[&[u8]]) -> MemoryNeed {
+        MemoryNeed::default()
     }
 }
 
@@ -430,9 +436,6 @@ impl ReplyMemory for Cores {
     }
     fn name_request(&mut self, _: Option<RequestName>) {}
     fn need_of(&mut self, _: CoreId, _: KeyHash, _: &Request<'_>) -> MemoryNeed {
-        MemoryNeed::default()
-    }
-    fn need_of_read(&mut self, _: &'static Spec, _: &[&[u8]]) -> MemoryNeed {
         MemoryNeed::default()
     }
     fn need_of_task(&mut self, _: &'static Spec, _: &[&[u8]]) -> MemoryNeed {

@@ -122,11 +122,13 @@ impl<'a> ShardHost<'a> {
     }
 
     /// Begins the releases of a transaction that has ended with its commit. The future waits for their ends only if the
-    /// client must: its level asks for all copies, its cache needs the invalidations, or this core owes too much.
+    /// client must: its level asks for all copies, its cache needs the invalidations, scans read copies without
+    /// a look at their locks, or this core owes too much.
     pub(super) async fn release(&mut self, mut owed: OwedShares) -> impl Future<Output = ()> + use<> {
         let bytes = OwedBytes::take(owed.releases.iter().map(|(_, step)| step.len()).sum());
         let may_answer = matches!(self.level, Level::One | Level::Quorum)
             && !self.core.state.borrow().messages.has_trackers()
+            && self.core.state.borrow().settings.scans_cluster()
             && bytes.is_some();
         let terms = ShareTerms { kind: ShareKind::Step, level: self.level, is_limited: false, layout: self.layout };
         let start = move |steps: ShardRequests| {

@@ -10,9 +10,9 @@
 //! | a change of the rules of `together` | the keys that move | `layout` |
 //!
 //! `host` carries steps and reads to the logs of shards, and `cores` to the cores themselves. `lines` lets this core's
-//! transactions take turns at a key, and `sharing` lets them share one with `guests`. `joining` makes one of a pipeline.
-//! `checks` says what is asked with a lock. `loans` fetches keys, and `guesses` names those that a script will probably use next. `ticket` gets the turn
-//! of messages.
+//! transactions take turns at a key, and `sharing` lets them share one with `guests`. `joining` makes one of a
+//! pipeline. `checks` says what is asked with a lock. `loans` fetches keys, and `guesses` names those that a script
+//! will probably use next. `ticket` gets the turn of messages.
 //!
 //! Not here: the protocol ([`gridkv_cluster::spanning`]), and what a shard does (`cluster/requests/spanning.rs`).
 

@@ -13,8 +13,8 @@
 //! Each run has all keys of the last one, unchanged, and the same random numbers. So each gets further. Work that lists
 //! or flushes a database locks all keys.
 //!
-//! Each further lock costs a round trip. So before it asks for keys that a script has missed, the node *scouts*: it runs
-//! the script on its own copies of those, without locks, to find the keys that follow from them.
+//! Each further lock costs a round trip. So before it asks for keys that a script has missed, the node *scouts*: it
+//! runs the script on its own copies of those, without locks, to find the keys that follow from them.
 //!
 //! A long command, such as a large `SUNIONSTORE`, is computed in slices before its run.
 
@@ -420,6 +420,10 @@ impl<'a> LentWork<'a> {
 
     async fn go_on(&mut self, granted: Vec<(ShardId, Vec<u8>)>) -> Result<WorkVerdict, WorkHalt> {
         let doubts = self.on_locks(granted);
+        // Alone, a script is refused its first write in a full shard, even one that takes no room.
+        if self.round[0].is_joined && !self.full.is_empty() {
+            return Err(WorkHalt::TooLarge);
+        }
         if !doubts.is_empty() {
             return Ok(WorkVerdict::More(self.locks_of(doubts.into_iter().map(|it| (it, Vec::new())).collect(), &[])));
         }

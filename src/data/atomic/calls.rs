@@ -211,9 +211,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
                 Err(text) => out.error(text),
             },
             "time" => match &self.reach.span {
-                KeySpan::Lent(lent) if lent.is_time_fixed => clock::write_micros(lent.now_us, out),
-                // The clock of this node may be behind those by which the keys end.
-                KeySpan::Lent(lent) => clock::write_micros(lent.now_us.max(clock::unix_us()), out),
+                KeySpan::Lent(lent) => clock::write_micros(lent.time_us(), out),
                 _ => clock::write_time(out),
             },
             "cluster|keyslot" => {

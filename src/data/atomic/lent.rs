@@ -364,7 +364,16 @@ impl LentRun<'_> {
     /// The seed for the next script of the run.
     pub(super) fn next_seed(&mut self) -> u64 {
         self.scripts += 1;
-        self.seed.wrapping_add(self.scripts)
+        // Seeds that follow each other would give almost the same first numbers.
+        xxhash_rust::xxh3::xxh3_64_with_seed(&self.scripts.to_le_bytes(), self.seed)
+    }
+
+    /// What `TIME` says in the present script. No two scripts of a run get the same: they may name entries by it.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
+    pub(super) fn time_us(&self) -> u64 {
+        let own = self.now_us + self.scripts;
+        // The clock of this node may be behind those by which the keys end.
+        if self.is_time_fixed { own } else { own.max(crate::clock::unix_us()) }
     }
 
     /// A [`gridkv_engine::command::PatternReader`] that knows the values of the lent keys.

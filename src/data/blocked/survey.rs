@@ -4,8 +4,8 @@
 //! side by side, in [`LANES`]. Streams get their first attempts that way. A pop must take from the first key that has
 //! something, so it only asks which keys exist, and then tries those in their order.
 //!
-//! With few keys, a survey of this node's own copies is a *hint*. It costs no round trip, and only chooses the key up to
-//! which a first transaction looks.
+//! With few keys, a survey of this node's own copies is a *hint*. It costs no round trip, and only chooses the key up
+//! to which a first transaction looks.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

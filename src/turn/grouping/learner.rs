@@ -123,7 +123,7 @@ impl NodeLearner {
             return Ok(());
         }
         for mut lesson in lessons {
-            lesson.apart.retain(|_| knows_own_groups(core));
+            lesson.apart.take_if(|_| !knows_own_groups(core));
             self.learn(core, &lesson, limit).await?;
         }
         if !unused.is_empty() && now >= self.ends_none_until && self.survey(core, &[], &unused).await?.is_some() {

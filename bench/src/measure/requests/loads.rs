@@ -60,7 +60,7 @@ pub(super) const LOADS: [RequestLoad; 19] = [
     writing("MSET of 10", "MSET text:# VALUE *10"),
     writing("transfer", "MULTI;DECR count:#;INCR count:#;EXEC"),
     writing("script on 4 keys", "EVAL DECLARED 4 count:# count:# count:# count:#"),
-    writing("the same, 3 undeclared", "EVAL UNDECLARED 1 count:# count:# count:# count:#"),
+    writing("script, 3 undeclared", "EVAL UNDECLARED 1 count:# count:# count:# count:#"),
     hot("MULTI on 2 hot keys", "MULTI;INCR hot;INCR hotter;EXEC"),
     hot("script on a hot key", "EVAL DECLARED 2 hot count:#"),
     hot("push, BLPOP of 3", "RPUSH jobs VALUE;BLPOP first second jobs 5"),
@@ -117,39 +117,45 @@ impl LoadClient {
         commands.split(';').count()
     }
 
-    fn exchange(&mut self, replies: usize) -> Result<(), RunFailure> {
+    /// Returns how many replies have asked for another try.
+    fn exchange(&mut self, name: &str, replies: usize) -> Result<usize, RunFailure> {
         let addr = self.addr;
         let lost = |error: std::io::Error| RunFailure::HungUp { addr, reason: error.to_string() };
         self.link.send(&self.bytes).map_err(lost)?;
         self.bytes.clear();
+        let mut undone = 0;
         for _ in 0..replies {
-            if let ReplyOutline::Error(reply) = self.link.receive(|_| {}).map_err(lost)? {
-                return Err(RunFailure::Refused { addr, reply });
+            match self.link.receive(|_| {}).map_err(lost)? {
+                ReplyOutline::Error(reply) if reply.starts_with("TRYAGAIN") => undone += 1,
+                ReplyOutline::Error(reply) => {
+                    return Err(RunFailure::Refused { addr, reply: format!("{name}: {reply}") });
+                }
+                _ => {}
             }
         }
-        Ok(())
+        Ok(undone)
     }
 
     /// Chooses the consistency level of a load.
     pub(super) fn prepare(&mut self, load: &RequestLoad) -> Result<(), RunFailure> {
         let command = if load.is_weak { "CLIENT CONSISTENCY one" } else { "CLIENT CONSISTENCY default" };
         let replies = if self.is_of_rival { 0 } else { self.add(command) };
-        self.exchange(replies)
+        self.exchange(command, replies).map(drop)
     }
 
-    /// Sends so many requests at once, and waits for their replies.
-    pub(super) fn send(&mut self, load: &RequestLoad, pipeline: usize) -> Result<(), RunFailure> {
+    /// Sends so many requests at once, and waits for their replies. Returns how many were done.
+    pub(super) fn send(&mut self, load: &RequestLoad, pipeline: usize) -> Result<usize, RunFailure> {
         let mut replies = 0;
         for _ in 0..pipeline {
             replies += self.add(load.commands);
             self.last += 1;
         }
         replies += if self.is_of_rival && load.writes { self.add("WAIT 1 0") } else { 0 };
-        self.exchange(replies)
+        Ok(pipeline.saturating_sub(self.exchange(load.name, replies)?))
     }
 }
 
-/// Has all clients send a load for some time, each on a thread. Returns how many requests they have sent.
+/// Has all clients send a load for some time, each on a thread. Returns how many requests were done.
 pub(super) fn crowd(
     clients: &mut [LoadClient],
     load: &RequestLoad,
@@ -159,9 +165,8 @@ pub(super) fn crowd(
     let until = Instant::now() + time;
     let work = |client: &mut LoadClient| {
         let mut sent = 0;
-        while sent == 0 || Instant::now() < until {
-            client.send(load, pipeline)?;
-            sent += pipeline as u64;
+        while Instant::now() < if sent == 0 { until + PATIENCE } else { until } {
+            sent += client.send(load, pipeline)? as u64;
         }
         Ok(sent)
     };

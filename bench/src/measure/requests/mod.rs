@@ -42,7 +42,7 @@ pub(crate) struct RequestsArgs {
     /// Number of nodes
     #[arg(long, default_value = "3", value_parser = clap::value_parser!(u8).range(3..=9), value_name = "COUNT")]
     nodes: u8,
-    /// Only the requests whose names begin with one of these
+    /// Only the requests whose names begin with one of these, with slashes between them; a wrong name lists all
     #[arg(long, value_delimiter = '/', value_name = "NAME/NAME")]
     only: Vec<String>,
     /// Requests that a client sends at once
@@ -118,13 +118,15 @@ impl RequestsArgs {
         let mut clients = (0..self.clients).map(connect).collect::<Result<Vec<_>, _>>()?;
         for fill in &FILLS[..if self.loads().any(|load| load.name == "GET of 16 kB") { 2 } else { 1 }] {
             clients[0].last = 0;
-            (0..self.keys.div_ceil(100)).try_for_each(|_| clients[0].send(fill, 100))?;
+            (0..self.keys.div_ceil(100)).try_for_each(|_| clients[0].send(fill, 100).map(drop))?;
         }
         Ok(clients)
     }
 
     fn loads(&self) -> impl Iterator<Item = RequestLoad> {
-        LOADS.into_iter().filter(|load| self.only.is_empty() || self.only.iter().any(|it| load.name.starts_with(it)))
+        LOADS.into_iter().filter(|load| {
+            self.only.is_empty() || self.only.iter().any(|it| load.name.to_lowercase().starts_with(&it.to_lowercase()))
+        })
     }
 
     fn count_trips(&self, cases: &mut [RequestCase]) -> Result<(), RunFailure> {
@@ -134,6 +136,16 @@ impl RequestsArgs {
         doors.iter().enumerate().for_each(|(at, door)| nodes.set_own(at, Some(format!("--advertise={door}"))));
         nodes.set("--spin", "0us");
         let clients = &mut self.found(&mut nodes)?;
+        self.count_through(&relay, clients, cases).inspect_err(|_| nodes.keep_logs())
+    }
+
+    fn count_through(
+        &self,
+        relay: &SteppedRelay,
+        clients: &mut [LoadClient],
+        cases: &mut [RequestCase],
+    ) -> Result<(), RunFailure> {
+        eprintln!("gridkv-bench: counting round trips");
         // A connection's first pipeline has few requests under way at once.
         clients[0].send(&LOADS[0], 100)?;
         relay.set_step(self.step);
@@ -159,7 +171,18 @@ impl RequestsArgs {
 
     fn measure_cpu(&self, cases: &mut [RequestCase]) -> Result<(), RunFailure> {
         let mut nodes = self.planned_nodes("direct")?;
-        let mut clients = vec![self.found(&mut nodes)?];
+        let clients = self.found(&mut nodes)?;
+        self.measure_on(&nodes, vec![clients], cases).inspect_err(|_| nodes.keep_logs())
+    }
+
+    /// `clients` has those of the nodes, and gets those of Valkey.
+    fn measure_on(
+        &self,
+        nodes: &NodeProcesses,
+        mut clients: Vec<Vec<LoadClient>>,
+        cases: &mut [RequestCase],
+    ) -> Result<(), RunFailure> {
+        eprintln!("gridkv-bench: measuring CPU time");
         let tell =
             |_: &RunFailure| eprintln!("gridkv-bench: skipped: valkey-server is not in PATH; install it to compare");
         let rival = find("valkey-server").inspect_err(tell).ok().map(|_| ValkeyServers::start(3, None)).transpose()?;
@@ -216,7 +239,8 @@ pub(crate) fn run(args: RequestsArgs) -> Result<(), RunFailure> {
 }
 
 fn text(rows: &[RequestRow]) -> String {
-    let names = ["request", "at once", "round trips", "crowd", "bytes", "packets", "Valkey's", "CPU", ": Valkey"];
+    let names =
+        ["request", "at once", "round trips", "crowd", "bytes", "packets", "Valkey's packets", "CPU", "CPU : Valkey"];
     let mut table = TextTable::new(names);
     let shown = |figure: Option<f64>, decimals: usize| figure.map(|it| format!("{it:.decimals$}")).unwrap_or_default();
     for row in rows {
@@ -233,8 +257,9 @@ fn text(rows: &[RequestRow]) -> String {
         ]);
     }
     format!(
-        "{table}round trips: between nodes, for the whole pipeline of one client. crowd: requests of all clients per \
-         round trip.\nThe rest is per request. bytes: between nodes. packets: all TCP packets of this machine, those of \
-         the clients too.\nCPU: of all servers. Each pipeline of writes to Valkey ends with WAIT 1."
+        "{table}round trips: between nodes, for the whole pipeline of one client.\n\
+         crowd, for hot keys: requests of all clients per round trip. The rest is per request.\n\
+         bytes: between nodes. packets: all TCP packets of this machine, those of the clients too.\n\
+         CPU: of all servers. Each pipeline of writes to Valkey ends with WAIT 1."
     )
 }
