@@ -245,6 +245,10 @@ impl ListWork {
                 if only_reads { (RequestKind::Read, Level::All) } else { (RequestKind::Conditional, Level::Quorum) };
             let is_whole = self.by_shard().len() == 1;
             let ran = self.run_plain(form, self.host.layout, true).await;
+            // A scan promises each key what was answered before it, but no moment for several keys.
+            if self.walks() {
+                self.found.truncate(1);
+            }
             return ran.map_err(|it| if is_whole { it } else { ListFailure::Step(StepError::Unknown) });
         }
         if only_reads && !self.wish.strays && read_without_locks(self, planted).await? {
@@ -332,9 +336,14 @@ impl ListWork {
         by_shard
     }
 
+    /// Whether it reads like a scan.
+    fn walks(&self) -> bool {
+        self.wish.is_quick && self.by_shard().len() == 1 && self.found.iter().all(|found| !found.2)
+    }
+
     /// A request for each shard, which appends only if it `writes`.
     fn requests(&self, stamp: u64, writes: bool) -> Vec<(ShardId, Vec<u8>)> {
-        let walks = self.wish.is_quick && self.by_shard().len() == 1 && self.found.iter().all(|found| !found.2);
+        let walks = self.walks();
         let action = |at: usize| {
             let read = if walks { ListAction::Walk } else { ListAction::Read };
             (self.name_of(at).1, if self.found[at].2 && writes { ListAction::Append(self.wish.id) } else { read })
