@@ -198,9 +198,16 @@ impl Promotion {
             && cx.now.mono < self.began + cx.core.limits.patience_ms / IN_REACH_PART
             && !planted.has(Bug::ShortCounts)
             && !planted.has(Bug::OldDirectoryCounts);
+        // If the best is void, the node with the data may be starting from its disk, and not yet count as alive.
+        let may_lose_all = best.1.last == LogPosition::default()
+            && cx.core.disk.is_some()
+            && cx.placement().losses > 0
+            && !self.has_waited
+            && cx.now.mono < self.began + cx.core.limits.patience_ms;
         let waits = answers().any(|answer| answer.1.claim.is_some_and(|claim| claim > best.1.last))
             || may_answer(self.former.0) && cx.now.mono < self.former.1 && !planted.has(Bug::PromotionAsksNobody)
-            || (has_void || has_returned) && replicas.iter().any(|r| may_answer(r.node));
+            || (has_void || has_returned) && replicas.iter().any(|r| may_answer(r.node))
+            || may_lose_all && !self.have_all_answered(cx);
         (!waits).then_some(*best)
     }
 }

@@ -227,6 +227,14 @@ fn a_move_ends_although_its_rest_has_timed_out_on_a_slow_link() {
     assert_eq!(crate::run(&options, Planted::default()).violation, None);
 }
 
+/// One of two nodes has lost its disk, the map has counted a loss, and both restart. In this seed the empty copy is
+/// named primary just before it sees that the other node is up.
+#[test]
+fn after_a_counted_loss_an_empty_copy_waits_for_the_node_that_starts_with_the_data() {
+    let options = Options::of_log_on_disk(11356, 15).with_transactions();
+    assert_eq!(crate::run(&options, Planted::default()).violation, None);
+}
+
 /// The power fails just after a list has moved. The files of its former core have all that was written, and
 /// those of the other cores have only what was synced. Returns the rule that this breaks.
 fn cut_power_in_a_move(planted: Planted) -> Option<Rule> {
