@@ -547,13 +547,18 @@ def record_learned(release: Release, work: Path) -> None:
 
         write_strings(node, b"a")
         until("the node has learned a rule", run_jobs)
+    keep_learned(release, "learned", directory, flags, keys)
+
+
+def keep_learned(release: Release, name: str, directory: Path, flags: list[str], keys: Keys) -> None:
+    """Keeps a directory with the rules that its node has learned."""
     # A node that learns would drop the rule, because nothing uses it any more.
     flags.append("--together-learning=false")
     with release.node(directory, flags, keys) as node:
         about = {"kind": "node", "flags": flags, "rules": node.settled_rules()}
         node.snapshot()
         node.verify(release.databases)
-    release.keep("learned", about, {"dir": directory}, keys=keys)
+    release.keep(name, about, {"dir": directory}, keys=keys)
 
 
 def record_own_groups(release: Release, work: Path) -> None:
@@ -571,12 +576,7 @@ def record_own_groups(release: Release, work: Path) -> None:
             return any(rule["group"] for rule in node.together("LIST")["rules"])
 
         until("the node has learned both", run_jobs)
-    flags.append("--together-learning=false")
-    with release.node(directory, flags, keys) as node:
-        about = {"kind": "node", "flags": flags, "rules": node.settled_rules()}
-        node.snapshot()
-        node.verify(release.databases)
-    release.keep("own-groups", about, {"dir": directory}, keys=keys)
+    keep_learned(release, "own-groups", directory, flags, keys)
 
 
 def kill_within_move(_: Release, nodes: list[Node]) -> dict[str, Any]:
