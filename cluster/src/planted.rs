@@ -211,6 +211,8 @@ pub enum Bug {
     WalkIgnoresLocks,
     /// A read that may be old does not wait for the shares that its core still owes.
     ReadPassesOwedShare,
+    /// Such a share fails like any request, so nothing waits for it any more.
+    OwedShareGivesUp,
     /// A linearizable read of a copy does not wait for its echo.
     CopyReadBeforeEcho,
     /// It does not look for a lock.
@@ -243,6 +245,8 @@ pub enum Bug {
     RestTrustsClock,
     /// Each further try asks all its shards at once. Few worlds fail by that load, so only named tests plant it.
     RetriesLockAll,
+    /// After a counted loss an empty copy waits only for the nodes that count as alive. Only a named test plants it.
+    EmptyCopyWinsAlone,
     /// The reply of a share that recovery has run is dropped.
     ReplyNotKept,
     /// The anchor commits without looking at its watched keys.
@@ -366,7 +370,7 @@ impl Bug {
     ];
 
     /// Those of transactions over several shards.
-    pub const OF_TRANSACTIONS: [Bug; 31] = [
+    pub const OF_TRANSACTIONS: [Bug; 32] = [
         Bug::RunsInParts,
         Bug::GrantBeforeCommit,
         Bug::OutcomeBeforeCommit,
@@ -385,6 +389,7 @@ impl Bug {
         Bug::LoneCollectEnds,
         Bug::WalkIgnoresLocks,
         Bug::ReadPassesOwedShare,
+        Bug::OwedShareGivesUp,
         Bug::CopyReadBeforeEcho,
         Bug::CopyReadIgnoresLock,
         Bug::CopyReadMissesChanges,

@@ -209,7 +209,7 @@ impl Rule {
             | Bug::CopyReadMissesChanges
             | Bug::OneCollect => &[Serializable],
             Bug::ReplyNotKept => &[KeptReply],
-            Bug::ReadPassesOwedShare => &[OwnWrites],
+            Bug::ReadPassesOwedShare | Bug::OwedShareGivesUp => &[OwnWrites],
             Bug::WholeLockIgnoresKeys | Bug::LockedKeyEvicted | Bug::TimeOfEachLock | Bug::TimeOfCoordinator => {
                 &[OneMoment]
             }
@@ -250,7 +250,7 @@ impl Rule {
             Bug::ForksUnnoticed => &[Committed, EqualCopies, Liveness],
             Bug::NamesakesShareIds => &[Invariants, Liveness],
             Bug::LostCommitsUncounted => &[Committed],
-            Bug::UndoneWritesUnnoticed => &[Durability],
+            Bug::UndoneWritesUnnoticed | Bug::EmptyCopyWinsAlone => &[Durability],
             Bug::NumbersRunOut | Bug::RetriesLockAll => &[Liveness],
             Bug::FillNeverExpires => &[Expiry, Convergence],
             Bug::PageTooLate => &[Durability, Convergence],

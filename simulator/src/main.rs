@@ -24,6 +24,8 @@ const OF_CONTROL: [Bug; 3] = [Bug::JointUnion, Bug::VoterForgets, Bug::NumbersRu
 
 /// `--planted` looks for this bug only if `--bug` names it. A test of the control plane shows it.
 const TOO_RARE: Bug = Bug::OldVoterVotes;
+/// Tests plant these in one seed each. With `--bug` a run over many seeds finds another one for such a test.
+const OF_NAMED_TESTS: [Bug; 2] = [Bug::RetriesLockAll, Bug::EmptyCopyWinsAlone];
 
 /// How the copies of a shard are kept equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -163,7 +165,8 @@ impl Args {
     }
 
     fn planted(&self) -> Planted {
-        self.bug.as_deref().map_or(Planted::default(), |name| Planted::with(bug(name, &self.bugs())))
+        let known = [&self.bugs()[..], &OF_NAMED_TESTS].concat();
+        self.bug.as_deref().map_or(Planted::default(), |name| Planted::with(bug(name, &known)))
     }
 }
 

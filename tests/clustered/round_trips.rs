@@ -77,14 +77,19 @@ fn a_read_of_keys_at_rest_begins_no_request_and_shows_the_last_write_of_any_node
     let [mut reader, mut writer] = [0, 1].map(|at| cluster.nodes[at].connect());
     let begun = || cluster.nodes[0].metric("gridkv_cluster_operations_total");
     send(&mut writer, &repeated(8, "HSET h# f v"));
-    let reads = [("default", "GET k#\nMGET k# other#\nMULTI\nHGET h# f\nTTL k#\nEXEC"), ("one", "GET k#\nHGETALL h#")];
+    let reads = [
+        ("default", "GET k#\nMGET k# other#\nMULTI\nHGET h# f\nTTL k#\nEXEC"),
+        ("default", "GETRANGE k# 0 -1\nHGET h# f\nHGETALL h#\nTTL k#\nEXISTS k#\nZRANGE absent 0 9"),
+        ("one", "GET k#\nHGETALL h#"),
+    ];
     for (level, reads) in reads {
         let mut round = 0;
         until("a round has begun no request", || {
             round += 1;
             send(&mut writer, &repeated(8, &format!("SET k# {round}")));
             ask(&mut reader, "CLIENT CONSISTENCY default");
-            assert_eq!(send(&mut reader, &repeated(8, "GET k#")), vec![Reply::bulk(round.to_string()); 8]);
+            let first = repeated(8, reads.lines().next().unwrap());
+            assert_eq!(send(&mut reader, &first), vec![Reply::bulk(round.to_string()); 8]);
             ask(&mut reader, &format!("CLIENT CONSISTENCY {level}"));
             let before = begun();
             assert_eq!(send(&mut reader, &repeated(8, reads))[0], Reply::bulk(round.to_string()));
@@ -177,17 +182,15 @@ fn the_counts_of_nodes_with_single_copies_show_a_transaction_that_is_answered() 
     let (relay, cluster) = Relay::start(Cluster::plan(3, &["--replicas", "1", "--together-learning=false"]));
     cluster.until_all("each node has primaries", |status| status["lag"]["primary_of"].as_u64() >= Some(8));
     let mut clients = [0, 1, 2].map(|at| cluster.nodes[at].connect());
-    until("the shards are at rest", || {
+    for written in [0, 20, 40] {
         relay.round_trips(&cluster, || {
-            let before: i64 = clients.iter_mut().map(|client| ask(client, "DBSIZE").integer()).sum();
-            let words = Vec::from_iter((0..20).map(|n| format!("k{} 1", before + n)));
+            let words = Vec::from_iter((0..20).map(|n| format!("k{} 1", written + n)));
             assert_eq!(ask(&mut clients[0], &format!("MSET {}", words.join(" "))), Reply::ok());
-            let after: i64 = clients.iter_mut().map(|client| ask(client, "DBSIZE").integer()).sum();
+            let counted: i64 = clients.iter_mut().map(|client| ask(client, "DBSIZE").integer()).sum();
             // A shard that moves is on two nodes for a moment.
-            assert!(after >= before + 20 || before % 20 != 0, "{before}, then {after}");
+            assert!(counted >= written + 20, "{counted} keys after {written}");
         });
-        (ask(&mut clients[0], "DBSIZE").integer() > 30).then_some(())
-    });
+    }
 }
 
 #[test]

@@ -203,6 +203,7 @@ impl Promotion {
             && cx.core.disk.is_some()
             && cx.placement().losses > 0
             && !self.has_waited
+            && !planted.has(Bug::EmptyCopyWinsAlone)
             && cx.now.mono < self.began + cx.core.limits.patience_ms;
         let waits = answers().any(|answer| answer.1.claim.is_some_and(|claim| claim > best.1.last))
             || may_answer(self.former.0) && cx.now.mono < self.former.1 && !planted.has(Bug::PromotionAsksNobody)

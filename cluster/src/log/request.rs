@@ -83,6 +83,8 @@ pub(super) struct OwnRequest {
     forwards: bool,
     /// A write that may be answered before its commit, or a barrier that asks for the fates of such writes.
     pub(super) is_early: bool,
+    /// The share of a transaction whose client has its reply. It waits for its shard without a deadline.
+    pub(super) is_owed: bool,
     /// The position that its reply has named.
     pub(super) at: LogPosition,
     pub(super) deadline: Millis,
@@ -163,6 +165,7 @@ impl OwnRequest {
             is_listed: false,
             forwards: false,
             is_early: false,
+            is_owed: false,
             at: LogPosition::default(),
             deadline,
             is_extended: false,
@@ -331,6 +334,11 @@ impl OwnRequest {
                 }
                 (self.progress, self.forwards) = (New, true);
             }
+            _ if is_overdue && self.is_owed => {
+                // Reads wait for it, and they need no more than its commit.
+                (self.level, self.deadline) = (Level::One, cx.now.mono + cx.core.limits.timeout_ms);
+                (self.progress, pass.repeats_writes) = (New, true);
+            }
             _ if is_overdue => {
                 let shard = cx.shard.0;
                 let failure =
@@ -363,7 +371,21 @@ impl OwnRequest {
                 pass.has_run |= self.holds_at.is_some() || matches!(self.progress, Running | Ended(_));
             }
             pass.holds_writes |= is_write && self.progress == New;
+        } else if self.progress == New && is_step(self.id) {
+            // An owed step before it may stay for long, and this one's transaction has locks elsewhere.
+            self.fail_without_quorum(cx, route, self.demand(cx).1);
         }
+    }
+
+    /// Ends a request that needs more replicas than are in reach, unless it may have run or must. Returns whether so.
+    #[inline]
+    fn fail_without_quorum(&mut self, cx: &ShardContext<'_>, route: &RequestRoute<'_>, need: usize) -> bool {
+        let fails = route.reachable < need && (self.kind == RequestKind::Read || self.attempts == 0) && !self.is_owed;
+        if fails {
+            let failure = Failure::NoQuorum { shard: cx.shard.0, have: route.reachable, need };
+            self.progress = RequestProgress::Ended(Err(RequestError::Failed(failure)));
+        }
+        fails
     }
 
     /// Goes on if the echo of its round has come. Otherwise it has the hub call again after an echo.
@@ -489,7 +511,8 @@ impl OwnRequest {
         pass: &mut RequestPass,
         seen: LogPosition,
     ) {
-        if self.stuck_in.is_some_and(|term| term.get() != cx.term) && runner.may_take_long(&self.bytes) {
+        if self.stuck_in.is_some_and(|term| term.get() != cx.term) && !self.is_owed && runner.may_take_long(&self.bytes)
+        {
             return self.progress = RequestProgress::Ended(Err(self.error(Failure::TimedOut { shard: cx.shard.0 })));
         }
         let ((demand, need), is_read) = (self.demand(cx), self.kind == RequestKind::Read);
@@ -501,9 +524,8 @@ impl OwnRequest {
         if is_alone && !meets_tail(cx, runner, &self.bytes) {
             return self.read_here(cx, route.copy, runner);
         }
-        if route.reachable < need && (is_read || self.attempts == 0) {
-            let failure = Failure::NoQuorum { shard: cx.shard.0, have: route.reachable, need };
-            return self.progress = RequestProgress::Ended(Err(RequestError::Failed(failure)));
+        if self.fail_without_quorum(cx, route, need) {
+            return;
         }
         if cx.core.disks.is_any_short && self.attempts == 0 {
             // A barrier is a record, too. The last room is for `FLUSHALL`.

@@ -104,6 +104,8 @@ macro_rules! lend {
 mod copy_reads;
 mod loading;
 mod messages;
+#[cfg(test)]
+mod read_tests;
 mod rest;
 mod stalls;
 #[cfg(test)]

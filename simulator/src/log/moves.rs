@@ -20,7 +20,7 @@ use gridkv_engine::together::TogetherRules;
 use gridkv_engine::together::layout::{GroupLayout, LAYOUT_SHARD, RuleSet};
 
 use super::layouts::{EMPTY_SHARD, LayoutRequest, swept};
-use super::transactions::TaskHost;
+use super::transactions::{RequestForm, TaskHost};
 
 /// For how long a walk has the keys stay where they are.
 const WALK_PAUSE: Millis = 40;
@@ -140,7 +140,7 @@ impl ErrandRunner {
         let existing = self.host.cells.borrow().existing.clone();
         for shards in parts {
             let requests = shards.into_iter().map(|shard| (shard, LayoutRequest::Walk.to_bytes())).collect();
-            for reply in self.host.request(Some((RequestKind::Read, Level::All)), requests).await {
+            for reply in self.host.request(RequestForm::Plain(RequestKind::Read, Level::All), requests).await {
                 found.extend(reply?.into_iter().map(usize::from));
             }
             self.host.clone().pause(1000 * WALK_PAUSE / 4).await;
@@ -161,7 +161,9 @@ impl ErrandRunner {
 
 impl TaskHost {
     async fn read_at(&self, shard: ShardId, level: Level, request: LayoutRequest<'_>) -> Result<Vec<u8>, StepError> {
-        self.request(Some((RequestKind::Read, level)), vec![(shard, request.to_bytes())]).await.swap_remove(0)
+        self.request(RequestForm::Plain(RequestKind::Read, level), vec![(shard, request.to_bytes())])
+            .await
+            .swap_remove(0)
     }
 
     /// Makes a shard's copy known to the node.

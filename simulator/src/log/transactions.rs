@@ -29,8 +29,16 @@ use super::lists::{AnsweredAppend, CellNo, ListAction, ListCells, MOVED, UNSTAMP
 /// Most times that a transaction names its keys.
 const MOST_NAMES: usize = 30;
 
-/// How a request enters the log: as a step, or as a plain request.
-pub type RequestForm = Option<(RequestKind, Level)>;
+/// How a request enters the log.
+#[derive(Clone, Copy, Debug)]
+pub enum RequestForm {
+    /// As a step of a transaction.
+    Step,
+    /// As a release whose client has its reply.
+    OwedStep,
+    #[expect(missing_docs)]
+    Plain(RequestKind, Level),
+}
 
 /// What passes between a task and its driver.
 #[derive(Debug, Default)]
@@ -68,6 +76,8 @@ pub struct CopyWish {
     pub layout: u64,
     /// Set once it has begun.
     pub read: Option<CopyRead>,
+    /// Whether it has been put off once after its echo.
+    pub has_lagged: bool,
 }
 
 /// The [`TxnHost`] of a task.
@@ -90,6 +100,10 @@ pub struct TaskHost {
 }
 
 impl TaskHost {
+    fn life(&self) -> Option<NodeNo> {
+        self.post.borrow().view.as_ref().map(|(_, life)| *life)
+    }
+
     pub(super) async fn request(&self, form: RequestForm, requests: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
         self.request_each(requests.into_iter().map(|(shard, bytes)| (shard, form, bytes)).collect()).await
     }
@@ -131,14 +145,17 @@ impl TxnHost for TaskHost {
     async fn ask(&mut self, steps: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
         let is_share = |step: &[u8]| matches!(TxnStep::read(step), Some((_, TxnStep::Release(ShardShare::Run(_)))));
         let shares = Vec::from_iter(steps.iter().map(|(shard, step)| is_share(step).then_some(*shard)));
-        let (results, absent) = (self.request(None, steps).await, Ok(StepReply::Absent.to_bytes()));
+        let (results, absent) = (self.request(RequestForm::Step, steps).await, Ok(StepReply::Absent.to_bytes()));
         let unanswered = shares.into_iter().zip(&results).filter_map(|(shard, it)| shard.filter(|_| *it == absent));
         self.post.borrow_mut().unanswered.1.extend(unanswered);
         results
     }
 
     fn tell(&mut self, steps: Vec<(ShardId, Vec<u8>)>) {
-        self.post.borrow_mut().requests.extend(steps.into_iter().map(|(shard, bytes)| (shard, None, bytes, None)));
+        self.post
+            .borrow_mut()
+            .requests
+            .extend(steps.into_iter().map(|(shard, bytes)| (shard, RequestForm::Step, bytes, None)));
     }
 
     async fn pause(&mut self, micros: u64) {
@@ -293,7 +310,7 @@ impl ListWork {
         let names = Vec::from_iter((0..self.found.len()).map(|at| self.name_of(at).1));
         let keys = names.into_iter().map(|name| self.host.cells.borrow().names[name].1.clone()).collect();
         let post = &self.host.post;
-        post.borrow_mut().copy_wish = Some(CopyWish { keys, layout: self.host.layout, read: None });
+        post.borrow_mut().copy_wish = Some(CopyWish { keys, layout: self.host.layout, read: None, has_lagged: false });
         std::future::poll_fn(|_| if post.borrow().copy_wish.is_some() { Poll::Pending } else { Poll::Ready(()) }).await;
         let Some(cells) = post.borrow_mut().copied.take() else { return false };
         self.found.iter_mut().zip(cells).for_each(|(found, cell)| found.1 = cell);
@@ -303,14 +320,15 @@ impl ListWork {
     /// Answers the client, whose next requests are reads that may be old. They must show its appends.
     async fn answer_and_release(&mut self, mut owed: OwedShares) -> Result<(), ListFailure> {
         self.host.post.borrow_mut().answer = Some(Ok(self.found.clone()));
-        let (steps, before) = (owed.releases.len(), self.found.clone());
+        let (steps, before, life) = (owed.releases.len(), self.found.clone(), self.host.life());
         let reads = self.requests(self.host.layout, false).into_iter();
-        let reads = reads.map(|(shard, bytes)| (shard, Some((RequestKind::Read, Level::One)), bytes));
-        let releases = owed.releases.drain(..).map(|(shard, step)| (shard, None, step));
+        let reads = reads.map(|(shard, bytes)| (shard, RequestForm::Plain(RequestKind::Read, Level::One), bytes));
+        let releases = owed.releases.drain(..).map(|(shard, step)| (shard, RequestForm::OwedStep, step));
         let mut results = self.host.request_each(releases.chain(reads).collect()).await;
-        let read = self.take(&self.shards(), results.split_off(steps));
-        if !owed.settle(&mut self.host, &results) {
-            return Err(ListFailure::Step(StepError::Unknown));
+        let mut read = self.take(&self.shards(), results.split_off(steps));
+        let is_settled = owed.settle(&mut self.host, &results);
+        if read.is_err() && !is_settled && self.host.life() == life {
+            read = self.run_plain((RequestKind::Read, Level::One), self.host.layout, false).await;
         }
         let (cells, found) = (&mut *self.host.cells.borrow_mut(), std::mem::replace(&mut self.found, before));
         let lacks = |it: &&(usize, CellNo, bool)| it.2 && !cells.list_of(it.1).contains(&self.wish.id.into());
@@ -319,7 +337,7 @@ impl ListWork {
                 .missed
                 .get_or_insert(format!("the node of transaction {} has read list {list} without it", self.wish.id));
         }
-        Ok(())
+        if is_settled { Ok(()) } else { Err(ListFailure::Step(StepError::Unknown)) }
     }
 
     /// The shard of a place in `found`, and the number of its name.
@@ -364,7 +382,7 @@ impl ListWork {
     }
 
     async fn run_plain(&mut self, form: (RequestKind, Level), stamp: u64, writes: bool) -> Result<(), ListFailure> {
-        let replies = self.host.request(Some(form), self.requests(stamp, writes)).await;
+        let replies = self.host.request(RequestForm::Plain(form.0, form.1), self.requests(stamp, writes)).await;
         self.take(&self.shards(), replies)
     }
 
@@ -454,7 +472,7 @@ impl TxnReads for ListWork {
         let mut requests = self.requests(self.host.layout, false);
         requests.retain(|(shard, _)| shards.contains(shard));
         let level = if age == ReadAge::Present { Level::All } else { Level::One };
-        let replies = self.host.request(Some((RequestKind::Read, level)), requests).await;
+        let replies = self.host.request(RequestForm::Plain(RequestKind::Read, level), requests).await;
         self.take(shards, replies)
     }
 

@@ -37,6 +37,8 @@ pub struct ListOptions {
     pub stalls: u64,
     /// Whether the world has no faults, so that no transaction may fail.
     pub is_calm: bool,
+    /// Whether a read of several copies runs long after its echo, while the link from one of their primaries lags.
+    pub has_lagging_reads: bool,
     /// The mean time between edits of the rules, walks and flushes; 0 if keys never move.
     pub errand_ms: Millis,
 }
@@ -162,7 +164,9 @@ impl Options {
         let (clients, think_ms) = (r.within(3, 6) as usize, *r.pick(&[5, 20, 50]));
         let stalls = if is_calm { 0 } else { *r.pick(&[0, 4, 20]) };
         let lists = r.within(2, 3) as usize;
-        log.lists = Some(ListOptions { shards, lists, clients, think_ms, stalls, is_calm, errand_ms: 0 });
+        let has_lagging_reads = matches!(self.seed % 8, 5 | 6) && log.busy.is_none();
+        log.lists =
+            Some(ListOptions { shards, lists, clients, think_ms, stalls, is_calm, has_lagging_reads, errand_ms: 0 });
         let LogLimits { message_bytes, record_bytes, .. } = LogLimits::default();
         (log.limits.message_bytes, log.limits.record_bytes, log.goes_solo) = (message_bytes, record_bytes, false);
         self.clients = 1;

@@ -369,9 +369,11 @@ impl World {
 
     /// Checks that all maps of one epoch are equal.
     fn compare(&mut self, map: &Arc<Map>) {
-        let known = self.maps.entry(map.epoch).or_insert_with(|| map.clone());
+        let known = &self.maps.entry(map.epoch).or_insert_with(|| map.clone()).clone();
         if !Arc::ptr_eq(known, map) && **known != **map && !self.has_rewound() {
-            self.violate(Rule::OneMap, format!("two maps of epoch {}", map.epoch));
+            let voters = [known, map].map(|map| (&map.voters, &map.next_voters));
+            let what = format!("two maps of epoch {}, with the voters {voters:?}", map.epoch);
+            self.violate(Rule::OneMap, what);
         }
     }
 

@@ -1,6 +1,6 @@
 //! What sessions and tasks ask before they read this core's copies by themselves.
 //!
-//! Not here: the `GET`s that wait for their echoes (`requests/copy_reads.rs`).
+//! Not here: the reads of one key that wait for their echoes (`requests/copy_reads.rs`).
 
 use futures_channel::oneshot;
 use gridkv_cluster::log::{CopyRead, CopyVerdict, LogShards};

@@ -353,7 +353,7 @@ impl ClusterPart {
         reply: oneshot::Sender<ShareReply>,
     ) {
         if self.is_logged()
-            && (!state.solo || terms.kind == ShareKind::Step)
+            && (!state.solo || matches!(terms.kind, ShareKind::Step | ShareKind::OwedStep))
             && self.shards.view().owned.contains(&shard.0)
         {
             let (requests, mut lent) = self.lend(state);

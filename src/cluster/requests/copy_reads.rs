@@ -1,6 +1,6 @@
-//! `GET`s that this core's own copies answer, without a request of the log: at once, or after their echo.
+//! Reads of one key that this core's own copies answer, without a request of the log: at once, or after their echo.
 //!
-//! A `GET` whose copy turns out to be unfit, or whose value is long or gets no memory, then begins as a request.
+//! A read whose copy turns out to be unfit, or whose reply is long or gets no memory, then begins as a request.
 //!
 //! Not here: when a copy may answer ([`LogShards::judge_copy`]), and reads of several keys (`coordinate/copies.rs`).
 
@@ -10,39 +10,59 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use gridkv_cluster::log::{CopyVerdict, LogShards, ReadTicket};
+use gridkv_engine::buffer::LONG;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::Store;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
-use gridkv_net::frame::{FrameHead, FrameKind, OF_PRIMARY, ReplyStatus};
+use gridkv_net::frame::{Frame, FrameHead, FrameKind, HEAD_LEN, OF_PRIMARY, ReplyStatus};
 use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::returns;
 
 use super::held::layout_of;
 use super::memory::SHORT_NEED;
 use super::replies::AskedRequest;
-use super::{Origin, RequestContext, RequestLoad, level_of};
+use super::{Origin, RequestContext, RequestLoad, encoding, level_of};
+use crate::data::blocked::is_attempt;
+use crate::data::replies::AppendedReply;
+use crate::data::room::of_command;
+use crate::data::run::{Runner, StoreRole};
+use crate::data::terms::{PIECE, ReplyTerms};
 
-/// The capacity for keys that is kept while no read waits.
-const KEPT_KEYS: usize = 64 << 10;
-/// So many bytes of values are answered in one turn, and one more value. They are sent while the CPU's cache has them.
+/// Most bytes of a command. A longer one may need work ahead of its run.
+const LONGEST_COMMAND: u32 = 1 << 10;
+/// The capacity of each buffer that is kept while no read waits.
+const KEPT_BYTES: usize = 64 << 10;
+/// So many bytes of replies are made in one turn, and one more reply. They are sent while the CPU's cache has them.
 const BYTES_PER_TURN: usize = 128 << 10;
 
-/// A `GET`, without its key.
+/// A read, without its payload.
 #[derive(Clone, Copy)]
-pub(super) struct CopyGet {
+pub(super) struct KeyRead {
+    kind: FrameKind,
     pub(super) head: FrameHead,
+    /// Where the key begins and ends in the payload.
+    key: (u32, u32),
     pub(super) origin: Origin,
     /// As [`RequestContext::since`].
     pub(super) begun: Duration,
     ticket: ReadTicket,
 }
 
+impl KeyRead {
+    pub(super) fn with_request<T>(&self, payload: &[u8], then: impl FnOnce(Request<'_>) -> T) -> T {
+        let frame = Frame { kind: self.kind, head: self.head, payload, payload_at: HEAD_LEN };
+        encoding::with_request_of(&frame, |request| then(request.expect("this core has written it")))
+    }
+}
+
 /// Those of one core that await their echoes.
 #[derive(Default)]
 pub(super) struct CopyReads {
-    /// Each with the place of its key.
-    waiting: Vec<(CopyGet, Range<usize>)>,
-    keys: Vec<u8>,
+    /// Each with the place of its payload.
+    waiting: Vec<(KeyRead, Range<usize>)>,
+    payloads: Vec<u8>,
+    /// A buffer for the reply of a command.
+    reply: Vec<u8>,
     /// Tasks that await an echo.
     tasks: Vec<oneshot::Sender<()>>,
     /// [`LogShards::copy_news`] when all of them were last judged.
@@ -55,40 +75,89 @@ pub(crate) fn has_plain_values(store: &Store) -> bool {
     !store.entries().is_tiered() && !store.has_long_strings()
 }
 
+/// Where the key is in the payload of a request, if that is a short read of one key.
 #[inline]
-fn judge(lent: &mut RequestContext<'_>, get: &CopyGet, key: &[u8]) -> CopyVerdict {
-    let layout = layout_of(lent.store, &Request::Get(key)).filter(|_| has_plain_values(lent.store));
-    let (Some(log), Some(layout)) = (lent.shards.log_mut(), layout) else { return CopyVerdict::Unfit };
-    log.judge_copy((lent.now, lent.store), &get.ticket, layout, (KeyHash(get.head.hash), key))
+fn place_of_key(request: Request<'_>, head: &FrameHead) -> Option<(u32, u32)> {
+    match request {
+        Request::Get(_) => Some((0, head.len)),
+        Request::Command(spec, args @ [name, key, ..], _) if spec.is_plain_read() && !spec.scans() => {
+            let is_usual = head.len <= LONGEST_COMMAND && !is_attempt(head) && spec.accepts(args.len());
+            // Each argument has its length before it.
+            let start = (2 * size_of::<u32>() + name.len()) as u32;
+            (is_usual && spec.keys(args).eq([1])).then(|| (start, start + key.len() as u32))
+        }
+        _ => None,
+    }
 }
 
-/// Reads, accounts and answers. Returns the length of the value; `None`, and does none of that, if a request has to.
 #[inline]
-fn answer(lent: &mut RequestContext<'_>, CopyGet { head, origin, begun, .. }: &CopyGet, key: &[u8]) -> Option<usize> {
-    let RequestContext { now, since, store, accounts, replies, room, .. } = lent;
-    let (hits, misses) = store.take_reads();
+fn judge(lent: &mut RequestContext<'_>, read: &KeyRead, payload: &[u8]) -> CopyVerdict {
+    let key = &payload[read.key.0 as usize..read.key.1 as usize];
+    let layout = layout_of(lent.store, &Request::Get(key)).filter(|_| has_plain_values(lent.store));
+    let (Some(log), Some(layout)) = (lent.shards.log_mut(), layout) else { return CopyVerdict::Unfit };
+    log.judge_copy((lent.now, lent.store), &read.ticket, layout, (KeyHash(read.head.hash), key))
+}
+
+/// Runs a command into `reply`. Returns the status and the number of its answer, unless that has to come in parts.
+#[inline(never)]
+fn run_command(
+    lent: &mut RequestContext<'_>,
+    read: &KeyRead,
+    payload: &[u8],
+    reply: &mut Vec<u8>,
+) -> Option<(ReplyStatus, i64)> {
+    let RequestContext { now, store, accounts, room, .. } = lent;
+    let budget = read.origin.client_core(&read.head, room.here).map(|_| room.budget);
+    let (role, sender) = (StoreRole::Scratch, read.origin.sender(&read.head, room.here));
+    read.with_request(payload, |request| {
+        let Request::Command(spec, args, protocol) = request else { return None };
+        // A request gets the memory for a long string before it copies that.
+        (of_command(store, now.wall, spec, args).bytes <= PIECE).then(|| reply.clear())?;
+        let (mut terms, mut answer) =
+            (ReplyTerms::new(budget, protocol.is_some()), AppendedReply::new(protocol, reply));
+        Runner { store, role, now: now.wall, sender, accounts: accounts.lend() }.call(
+            spec,
+            args,
+            &mut terms,
+            &mut answer,
+        );
+        terms.rest.is_none().then(|| spec.note_keys(args, store))?;
+        Some((answer.status, answer.aux))
+    })
+}
+
+/// Reads, accounts and answers. Returns the length of the reply; `None`, and does none of that, if a request has to.
+#[inline]
+fn answer(lent: &mut RequestContext<'_>, read: &KeyRead, payload: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
+    let (&KeyRead { kind, ref head, origin, begun, .. }, (hits, misses)) = (read, lent.store.take_reads());
     let answered = catch_unwind(AssertUnwindSafe(|| {
-        #[cfg(feature = "fault-injection")]
-        crate::fault::maybe_panic(&[key]);
-        let value = store.value(KeyHash(head.hash), key, now.wall).ok()?;
-        let (bytes, mut reserved) = (value.unwrap_or_default(), Reservation::default());
+        let ((status, aux), bytes) = if kind == FrameKind::Get {
+            #[cfg(feature = "fault-injection")]
+            crate::fault::maybe_panic(&[payload]);
+            let value = lent.store.value(KeyHash(head.hash), payload, lent.now.wall).ok()?;
+            ((if value.is_some() { ReplyStatus::Value } else { ReplyStatus::Nil }, 0), value.unwrap_or_default())
+        } else {
+            (run_command(lent, read, payload, reply).filter(|_| reply.len() < LONG)?, &reply[..])
+        };
+        let (here, mut reserved) = (lent.room.here, Reservation::default());
         if bytes.len() > SHORT_NEED
-            && origin.client_core(head, room.here).is_some()
-            && !room.budget.grant(&mut reserved, MemoryNeed::of_value(bytes.len()), Urgency::Ahead)
+            && origin.client_core(head, here).is_some()
+            && !lent.room.budget.grant(&mut reserved, MemoryNeed::of_value(bytes.len()), Urgency::Ahead)
         {
             return None;
         }
-        let status = if value.is_some() { ReplyStatus::Value } else { ReplyStatus::Nil };
-        let (asked, took) =
-            (AskedRequest { origin: *origin, kind: FrameKind::Get, head, payload: key }, since.saturating_sub(*begun));
-        replies.end((accounts, room.here), asked, took, RemoteAnswer { status, aux: 0, bytes }, reserved);
+        let (asked, took) = (AskedRequest { origin, kind, head, payload }, lent.since.saturating_sub(begun));
+        lent.replies.end((&mut lent.accounts, here), asked, took, RemoteAnswer { status, aux, bytes }, reserved);
         Some(bytes.len())
     }))
     .unwrap_or(None);
     if answered.is_none() {
-        store.take_reads();
+        lent.store.take_reads();
     }
-    store.count_reads(hits, misses);
+    lent.store.count_reads(hits, misses);
+    if reply.capacity() > KEPT_BYTES {
+        *reply = Vec::new();
+    }
     answered
 }
 
@@ -98,31 +167,34 @@ impl CopyReads {
         self.waiting.is_empty() && self.tasks.is_empty()
     }
 
-    /// Answers a `GET`, or keeps it. Returns false if it has to begin as a request.
+    /// Answers a request, or keeps it. Returns false if it has to enter the log.
     #[inline]
     pub(super) fn begin(
         &mut self,
         (lent, load): (&mut RequestContext<'_>, &mut RequestLoad),
-        (head, origin): (FrameHead, Origin),
-        key: &[u8],
+        (head, request, origin): (FrameHead, Request<'_>, Origin),
     ) -> bool {
+        let ((kind, head), start) = (request.head(head), self.payloads.len());
         let is_usual = head.level != OF_PRIMARY && returns::reserved_for(&head).is_none();
-        let Some(log) = lent.shards.log().filter(|_| is_usual) else { return false };
-        let get = CopyGet { head, origin, begun: lent.since, ticket: log.read_ticket(lent.now, level_of(head.level)) };
+        let (Some(log), Some(key), true) = (lent.shards.log(), place_of_key(request, &head), is_usual) else {
+            return false;
+        };
+        let ticket = log.read_ticket(lent.now, level_of(head.level));
         if self.is_empty() {
             self.news = log.copy_news();
         }
-        match judge(lent, &get, key) {
-            CopyVerdict::Ready => answer(lent, &get, key).is_some(),
-            CopyVerdict::AwaitsEcho => {
-                lent.store.entries().prefetch_place(KeyHash(head.hash));
-                self.waiting.push((get, self.keys.len()..self.keys.len() + key.len()));
-                self.keys.extend_from_slice(key);
-                load.add(origin, 1, key.len());
-                true
-            }
-            CopyVerdict::Unfit => false,
+        request.write_payload(&mut self.payloads);
+        let (read, payload) = (KeyRead { kind, head, key, origin, begun: lent.since, ticket }, &self.payloads[start..]);
+        let verdict = judge(lent, &read, payload);
+        if verdict == CopyVerdict::AwaitsEcho {
+            lent.store.entries().prefetch_place(KeyHash(head.hash));
+            self.waiting.push((read, start..self.payloads.len()));
+            load.add(origin, 1, payload.len());
+            return true;
         }
+        let is_answered = verdict == CopyVerdict::Ready && answer(lent, &read, payload, &mut self.reply).is_some();
+        self.payloads.truncate(start);
+        is_answered
     }
 
     /// Ends when [`LogShards::copy_news`] has changed from this.
@@ -142,30 +214,34 @@ impl CopyReads {
     }
 
     /// Answers those whose echoes have come. Returns those that have to begin as requests.
-    pub(super) fn go_on(&mut self, lent: &mut RequestContext<'_>, load: &mut RequestLoad) -> Vec<(CopyGet, Vec<u8>)> {
+    pub(super) fn go_on(&mut self, lent: &mut RequestContext<'_>, load: &mut RequestLoad) -> Vec<(KeyRead, Vec<u8>)> {
         self.news = lent.shards.log().map_or(0, LogShards::copy_news);
         self.tasks.drain(..).for_each(|task| _ = task.send(()));
-        self.waiting.iter().for_each(|(get, _)| lent.store.entries().prefetch_entry(KeyHash(get.head.hash)));
-        let (keys, mut unfit, mut kept, mut bytes) = (&mut self.keys, Vec::new(), 0, 0);
-        self.waiting.retain_mut(|(get, place)| {
-            let key = &keys[place.clone()];
-            let verdict = if bytes > BYTES_PER_TURN { CopyVerdict::AwaitsEcho } else { judge(lent, get, key) };
+        self.waiting.iter().for_each(|(read, _)| lent.store.entries().prefetch_entry(KeyHash(read.head.hash)));
+        let (payloads, mut unfit, mut kept, mut bytes) = (&mut self.payloads, Vec::new(), 0, 0);
+        self.waiting.retain_mut(|(read, place)| {
+            let payload = &payloads[place.clone()];
+            let verdict = if bytes > BYTES_PER_TURN { CopyVerdict::AwaitsEcho } else { judge(lent, read, payload) };
             if verdict == CopyVerdict::AwaitsEcho {
-                keys.copy_within(place.clone(), kept);
+                payloads.copy_within(place.clone(), kept);
                 *place = kept..kept + place.len();
                 kept = place.end;
                 return true;
             }
-            load.remove(get.origin, 1, key.len());
-            match (verdict == CopyVerdict::Ready).then(|| answer(lent, get, key)).flatten() {
+            load.remove(read.origin, 1, payload.len());
+            match (verdict == CopyVerdict::Ready).then(|| answer(lent, read, payload, &mut self.reply)).flatten() {
                 Some(len) => bytes += len,
-                None => unfit.push((*get, key.to_vec())),
+                None => {
+                    // A command may have written a piece in vain.
+                    bytes += if verdict == CopyVerdict::Ready && read.kind == FrameKind::Command { PIECE } else { 0 };
+                    unfit.push((*read, payload.to_vec()));
+                }
             }
             false
         });
         self.news = self.news.wrapping_sub((bytes > BYTES_PER_TURN).into());
-        keys.truncate(kept);
-        keys.shrink_to(KEPT_KEYS.max(2 * kept));
+        payloads.truncate(kept);
+        payloads.shrink_to(KEPT_BYTES.max(2 * kept));
         unfit
     }
 }

@@ -36,7 +36,7 @@ use gridkv_net::resp::Protocol;
 use gridkv_net::returns;
 use slab::Slab;
 
-use super::copy_reads::{CopyGet, CopyReads};
+use super::copy_reads::CopyReads;
 use super::encoding::{self, LayoutStamp, RequestPrefix};
 use super::held::{self, HeldRequest, HeldRequests, LineErrand, RequestTicket};
 use super::long_reads::LongReads;
@@ -68,6 +68,8 @@ const MOST_MERGED: usize = 256 << 20;
 const OF_ORDER: u64 = 1 << 62;
 /// That of an order has this one, too, if it is a part of a transaction over several shards.
 const OF_SHARE: u64 = 1 << 61;
+/// That of a [`ShareKind::OwedStep`] has both, and this one.
+const OF_OWED: u64 = 1 << 60;
 const UNREADABLE: &str = "UNKNOWN the reply of another node cannot be read; a write may have been done or not";
 
 /// A request to a whole shard.
@@ -97,6 +99,9 @@ pub(crate) type OrderReply = Result<Vec<u8>, String>;
 pub(crate) enum ShareKind {
     /// A [`gridkv_cluster::spanning::step::TxnStep`].
     Step,
+    /// A release whose client has its reply. It lasts as long as its shard is down, so it takes no room of other
+    /// requests: its coordinator bounds it.
+    OwedStep,
     /// A [`crate::data::share::ShareRequest`] that only reads.
     Read,
     /// One that writes, like any plain request.
@@ -263,16 +268,28 @@ impl DirectRequests {
         request: Request<'_>,
         origin: Origin,
     ) -> Result<(), Origin> {
+        let is_read = match request {
+            Request::Command(spec, ..) if spec.first_key == 0 => return Err(origin),
+            Request::Command(spec, ..) => spec.is_plain_read(),
+            Request::Get(key) => {
+                lent.store.heat().note(KeyHash(head.hash), key, KeyUse::Read);
+                true
+            }
+            _ => false,
+        };
+        if !(is_read && self.copy_reads.begin((lent, &mut self.load), (head, request, origin))) {
+            self.begin_in_log(lent, head, request, origin);
+        }
+        Ok(())
+    }
+
+    /// Begins a request that no copy here answers by itself.
+    #[inline]
+    fn begin_in_log(&mut self, lent: &mut RequestContext<'_>, head: FrameHead, request: Request<'_>, origin: Origin) {
         let (hash, level, nothing) = (KeyHash(head.hash), level_of(head.level), MemoryNeed::default());
         let plain = |kind, level, need| Ok(LogEntrance { kind, level, need, split: None });
         let entrance = match request {
-            Request::Get(key) => {
-                lent.store.heat().note(hash, key, KeyUse::Read);
-                if !self.copy_reads.begin((lent, &mut self.load), (head, origin), key) {
-                    self.begin_get(lent, (head, origin), key);
-                }
-                return Ok(());
-            }
+            Request::Get(key) => return self.begin_get(lent, (head, origin), key),
             Request::Set(key, value, _) => {
                 lent.store.heat().note(hash, key, KeyUse::Write);
                 match value.len() <= MAX_REPLICATED_VALUE {
@@ -288,7 +305,6 @@ impl DirectRequests {
             Request::Version(_) => plain(RequestKind::Read, Level::All, nothing),
             Request::Exec(packed, _) => novelties::check(lent.shards.view().map.version, request)
                 .and_then(|()| enter_transaction(lent, &head, packed)),
-            Request::Command(spec, ..) if spec.first_key == 0 => return Err(origin),
             Request::Command(spec, args, _) => {
                 if spec.name == "object|freq"
                     && let Some(bytes) = &own_uses(lent, request)
@@ -298,7 +314,7 @@ impl DirectRequests {
                         (head, request, origin),
                         RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes },
                     );
-                    return Ok(());
+                    return;
                 }
                 novelties::check(lent.shards.view().map.version, request)
                     .and_then(|()| enter_command(lent, &head, spec, args))
@@ -307,10 +323,8 @@ impl DirectRequests {
         if let Err(text) = entrance.and_then(|entrance| self.enter(lent, (head, request, origin), entrance)) {
             end_at_once(lent, (head, request, origin), error(&text));
         }
-        Ok(())
     }
 
-    /// Begins a `GET` that no copy here answers by itself.
     fn begin_get(&mut self, lent: &mut RequestContext<'_>, (head, origin): (FrameHead, Origin), key: &[u8]) {
         if lent.shards.log().is_some_and(|log| log.has_hot_key_cache()) && self.answer_cached(lent, head, key, origin) {
             return;
@@ -337,9 +351,9 @@ impl DirectRequests {
     /// Goes on with the reads that await their echoes.
     pub(crate) fn read_copies(&mut self, lent: &mut RequestContext<'_>) {
         let since = lent.since;
-        for (CopyGet { head, origin, begun, .. }, key) in self.copy_reads.go_on(lent, &mut self.load) {
-            lent.since = begun;
-            self.begin_get(lent, (head, origin), &key);
+        for (read, payload) in self.copy_reads.go_on(lent, &mut self.load) {
+            lent.since = read.begun;
+            read.with_request(&payload, |request| self.begin_in_log(lent, read.head, request, read.origin));
         }
         lent.since = since;
     }
@@ -490,6 +504,9 @@ impl DirectRequests {
         let answer = ShareAnswer { memory: is_limited.then(Reservation::default), ..ShareAnswer::default() };
         let token = OF_ORDER | OF_SHARE | self.shares.insert((shard, answer, reply)) as u64;
         let (hash, is_read) = (lent.store.keyspace().first_hash(shard), kind == ShareKind::Read);
+        if kind == ShareKind::OwedStep {
+            return log.begin_owed_step(lent.now, lent.store, token | OF_OWED, (hash, level), bytes);
+        }
         self.load.add(Origin::Here, 1, bytes.len());
         if kind == ShareKind::Step {
             return log.begin_step(lent.now, lent.store, token, (hash, level), bytes);
@@ -733,7 +750,7 @@ impl DirectRequests {
         if token & OF_ORDER != 0 {
             return match token & OF_SHARE {
                 0 => self.finish_order(ending.accounts.settings, number, result),
-                _ => self.finish_share(ending, number, bytes.len(), result),
+                _ => self.finish_share(ending, token, bytes.len(), result),
             };
         }
         let (request, part, text) = (&mut self.requests[number], (token >> 32) as usize, &mut String::new());
@@ -853,12 +870,14 @@ impl DirectRequests {
     fn finish_share(
         &mut self,
         ending: &RequestEnding<'_>,
-        number: usize,
+        token: u64,
         bytes: usize,
         result: Result<&[u8], RequestError>,
     ) {
-        let (shard, mut answer, to) = self.shares.remove(number);
-        self.load.remove(Origin::Here, 1, bytes);
+        let (shard, mut answer, to) = self.shares.remove(token as u32 as usize);
+        if token & OF_OWED == 0 {
+            self.load.remove(Origin::Here, 1, bytes);
+        }
         let reply = result.map_err(|why| error_text(why, shard, ending.accounts.settings)).and_then(|bytes| {
             encoding::moved_floor(bytes).map_or(Ok(()), |_| Err(MOVED))?;
             let need = MemoryNeed::of_value(bytes.len());

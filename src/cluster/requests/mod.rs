@@ -12,7 +12,7 @@
 //! | `scratch` | the course of a request under leaderless replication |
 //! | `polls` | that of an order to a whole shard, such as a scan |
 //! | `direct` | its beginning and its end under the replicated log |
-//! | `copy_reads` | a `GET` that this core's own copy answers instead |
+//! | `copy_reads` | a read of one key that this core's own copy answers instead |
 //! | `held` | its order while keys move to other shards |
 //! | `runner` | how the node that the log chooses checks and runs it |
 //! | `spanning` | the same for a shard's part in a transaction over several shards |

@@ -130,7 +130,8 @@ impl<'a> ShardHost<'a> {
             && !self.core.state.borrow().messages.has_trackers()
             && self.core.state.borrow().settings.scans_cluster()
             && bytes.is_some();
-        let terms = ShareTerms { kind: ShareKind::Step, level: self.level, is_limited: false, layout: self.layout };
+        let kind = if may_answer { ShareKind::OwedStep } else { ShareKind::Step };
+        let terms = ShareTerms { kind, level: self.level, is_limited: false, layout: self.layout };
         let start = move |steps: ShardRequests| {
             move |core: &CoreRc| {
                 let (count, replies) = (steps.len(), begin(core, terms, steps));

@@ -80,7 +80,7 @@ pub(crate) enum StoreRole<'a> {
     Own { flushes: &'a Flushes, solo: bool },
     /// The same, for a request that the replicated log has ordered.
     Logged(&'a ShardPast<'a>),
-    /// Copies of the entries that the request needs.
+    /// Copies of the entries that the request needs; or the core's own, for a read that leaves no rest behind.
     Scratch,
     /// The same for work over several shards or cores, whose changes go back to them.
     Lent,

@@ -10,6 +10,7 @@ use super::LogShards;
 use crate::ids::Now;
 use crate::log::api::{LogRequest, RequestKind};
 use crate::log::origins::OF_STEP;
+use crate::planted::Bug;
 use crate::quorum::Level;
 use crate::spanning::step::TxnStep;
 use crate::spanning::{LockTables, OverdueTxn, locked_by};
@@ -40,6 +41,14 @@ impl LogShards {
                 None => store.observers_mut().outdate(None),
             }
         }
+    }
+
+    /// The same for a release whose client is answered without it. That client's reads wait for the share, so it stays
+    /// under way until it has run or this life ends. The driver must bound how many there are.
+    pub fn begin_owed_step(&mut self, now: Now, store: &mut Store, token: u64, to: (KeyHash, Level), step: &[u8]) {
+        self.begin_step(now, store, token, to, step);
+        let begun = self.requests.get_mut(self.requests.last_id | OF_STEP).expect("a request ends only in a turn");
+        begun.is_owed = !self.core.planted.has(Bug::OwedShareGivesUp);
     }
 
     /// Whether this core has begun a share in a shard that has not ended.

@@ -178,8 +178,10 @@ impl World {
     /// Kills a process, and spoils its directory.
     pub(in crate::world) fn damage_disk(&mut self, node: usize, damage: DiskDamage, down_ms: u64) -> bool {
         let old = self.log.old_directories.get(&self.nodes[node].id).cloned();
-        // With fewer than three voters, one that forgets its votes is the majority.
-        let has_voters = self.newest.voters.len() >= 3 && self.newest.next_voters.is_empty();
+        // With fewer than three voters, one that forgets its votes is the majority. It goes by its old map until it
+        // hears of a newer one. The fork that may follow is a matter of `rewinds.rs`.
+        let was_only_voter = old.as_ref().is_some_and(|old| old.map.voters.len() == 1);
+        let has_voters = self.newest.voters.len() >= 3 && self.newest.next_voters.is_empty() && !was_only_voter;
         if self.healed || !self.can_spare_a_disk() || !self.kill(node, down_ms) {
             return false;
         }

@@ -114,6 +114,7 @@ pub(super) struct LogWorld {
     /// Those that have failed in the burst of all, and are begun once more, each alone. `None` during the burst.
     second_probes: Option<Vec<LogOp>>,
     rests: bool,
+    backlog: rest::BacklogProgress,
     /// Whether the trouble of a real network is there.
     is_troubled: bool,
     /// The most by which any core has put deadlines off for its distance from others.

@@ -1,5 +1,8 @@
 //! The end of a world with the log: the cluster comes to rest, serves every level, and its history is judged.
 
+use std::collections::BTreeMap;
+
+use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::hash::ShardId;
 
@@ -8,12 +11,29 @@ use crate::log::history::{LogCommand, LogOp, Told};
 use crate::log::serial::ShardFate;
 use crate::world::{LAST, MS, PATIENCE, What, World};
 
+/// So long after the healing, nodes that were down show their logs again.
+const ALL_BACK: u64 = 15_000 * MS;
+
+/// How far the copies have got since the healing. A narrow window passes some dozen records a second, and there may be
+/// thousands, so such a world has time while they advance. Each record counts once for each life, so that time ends.
+#[derive(Debug, Default)]
+pub(super) struct BacklogProgress {
+    /// By shard: the last index of its longest log until [`ALL_BACK`]. Later records do not count.
+    ends: BTreeMap<u16, u64>,
+    /// By shard and life: the highest index so far.
+    reached: BTreeMap<(u16, NodeNo), u64>,
+    /// From the healing to the last advance.
+    advanced_after: u64,
+}
+
 impl World {
     /// Waits for rest, asks every node about every shard, and waits for rest again.
     pub(in crate::world) fn look_at_logs(&mut self) {
         let waited = self.time - self.options.seconds * 1000 * MS;
-        // A narrow window passes some dozen records a second, and there may be thousands.
-        let patience = if self.options.has_long_backlog() { 3 * PATIENCE } else { PATIENCE };
+        if self.options.has_long_backlog() {
+            self.note_backlog_progress(waited);
+        }
+        let patience = self.log.backlog.advanced_after + PATIENCE;
         match (self.unrest().or_else(|| self.log_unrest()).or_else(|| self.status_unrest()), self.log.first_probe) {
             (Some(why), _) if waited > patience => {
                 return self.violate(Rule::Liveness, format!("{} s after healing, {why}", patience / 1_000_000));
@@ -40,6 +60,22 @@ impl World {
             }
         }
         self.push(250 * MS, What::Settled);
+    }
+
+    fn note_backlog_progress(&mut self, waited: u64) {
+        let BacklogProgress { ends, reached, advanced_after } = &mut self.log.backlog;
+        for log in self.nodes.iter().flat_map(|node| &node.cores).filter_map(|core| core.shards.log()) {
+            for shard in log.view().owned.clone() {
+                let (last, end) = (log.copy(ShardId(shard)).last.index, ends.entry(shard).or_default());
+                if waited < ALL_BACK {
+                    *end = last.max(*end);
+                }
+                let reached = reached.entry((shard, log.view().me)).or_default();
+                if last.min(*end) > *reached {
+                    (*reached, *advanced_after) = (last.min(*end), waited);
+                }
+            }
+        }
     }
 
     fn probe(&mut self) {

@@ -20,7 +20,7 @@ use super::{CoreOutput, LogEvent};
 use crate::history::{Rule, Violation};
 use crate::log::layouts::KnownLayouts;
 use crate::log::lists::{LIST_TOKEN, ListCells};
-use crate::log::transactions::{ListWish, ListWork, ListsFound, TaskHost, TaskPost};
+use crate::log::transactions::{ListWish, ListWork, ListsFound, RequestForm, TaskHost, TaskPost};
 use crate::options::{ListOptions, LogOptions};
 use crate::world::{Core, MS, What, World};
 
@@ -28,6 +28,8 @@ use crate::world::{Core, MS, What, World};
 const CALM_FROM: u64 = 8000 * MS;
 /// For how long after a counted loss the former primary may serve.
 const FORMER_PRIMARY: u64 = 500 * MS;
+/// The most by which a read of copies is put off after its echo.
+const LONGEST_LAG: u64 = 150 * MS;
 
 /// Something happens to a transaction.
 #[derive(Clone, Copy, Debug)]
@@ -250,11 +252,12 @@ impl World {
         }
     }
 
-    /// Judges the read that a task wants of its node's copies. Returns false if it awaits its echo.
+    /// Judges the read that a task wants of its node's copies. Returns false if it has to wait.
     fn judge_copies(&mut self, task: u64) -> bool {
         let Some(Task { node, post, .. }) = self.log.lists.tasks.get(&task) else { return true };
         let (node, post) = (*node, post.clone());
         let Some(mut wish) = post.borrow_mut().copy_wish.take() else { return true };
+        let may_lag = self.list_options().is_some_and(|it| it.has_lagging_reads) && !self.healed && !wish.has_lagged;
         let (state, keyspace) = (&mut self.nodes[node], self.log.lists.cells.borrow().keyspace);
         let (now, first) = (state.now(self.time), keyspace.shard(keyspace.locate(&wish.keys[0])));
         let core = state.core_of(first.0).expect("it runs");
@@ -263,6 +266,17 @@ impl World {
         let read = wish.read.get_or_insert_with(|| CopyRead::new(log.read_ticket(now, Level::All)));
         let keys = wish.keys.iter().map(|key| (keyspace.locate(key), &key[..]));
         match log.judge_copies((now, store), read, wish.layout, keys) {
+            // The task is late, and meanwhile its node gets the records of all primaries but one.
+            CopyVerdict::Ready if may_lag && wish.keys.len() > 1 => {
+                let (primary, lag) = (log.view().map.placement(first).primary, self.chooser.within(MS, LONGEST_LAG));
+                if let Some(&(from, _)) = self.lives.get(&primary) {
+                    self.network.clog(from, node, self.time + lag + 1);
+                }
+                wish.has_lagged = true;
+                post.borrow_mut().copy_wish = Some(wish);
+                self.push(lag, event(TaskEvent::Poll { task, has_paused: false }));
+                return false;
+            }
             CopyVerdict::Ready => {
                 let cells = self.log.lists.cells.borrow();
                 post.borrow_mut().copied = Some(wish.keys.iter().map(|key| cells.cell_in(store, key)).collect());
@@ -310,8 +324,13 @@ impl World {
             let state = &mut self.nodes[node].cores[core];
             let hash = state.store.keyspace().first_hash(shard);
             match (state.shards.log_mut(), form) {
-                (Some(log), None) => log.begin_step(now, &mut state.store, token, (hash, Level::One), &bytes),
-                (Some(log), Some((kind, level))) => {
+                (Some(log), RequestForm::Step) => {
+                    log.begin_step(now, &mut state.store, token, (hash, Level::One), &bytes)
+                }
+                (Some(log), RequestForm::OwedStep) => {
+                    log.begin_owed_step(now, &mut state.store, token, (hash, Level::One), &bytes)
+                }
+                (Some(log), RequestForm::Plain(kind, level)) => {
                     log.begin(now, LogRequest { token, hash, kind, level, bytes: &[&bytes] })
                 }
                 (None, _) => self.end_list_request(token, Err(RequestError::Unknown)),

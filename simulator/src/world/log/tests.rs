@@ -232,6 +232,8 @@ fn a_move_ends_although_its_rest_has_timed_out_on_a_slow_link() {
 #[test]
 fn after_a_counted_loss_an_empty_copy_waits_for_the_node_that_starts_with_the_data() {
     let options = Options::of_log_on_disk(11356, 15).with_transactions();
+    #[cfg(feature = "planted")]
+    assert!(crate::run(&options, Planted::with(Bug::EmptyCopyWinsAlone)).violation.is_some());
     assert_eq!(crate::run(&options, Planted::default()).violation, None);
 }
 
