@@ -10,6 +10,7 @@ import argparse
 import contextlib
 import random
 import selectors
+import shutil
 import socket
 import statistics
 import subprocess
@@ -221,6 +222,9 @@ def main() -> None:
         parser.error(f"{' '.join(other)}: {'leave out' if options.cluster else 'add'} --cluster")
     print(" " * 33, *(f"{title:>12} {'ratio':>22}" for title in ("per second", "CPU µs each", "median µs")))
     for name in options.only or known:
+        if name == "sidekiq" and not shutil.which("sidekiq"):
+            print(f"{name:18} skipped: install the package ruby-sidekiq")
+            continue
         compare(name, options.node, options.valkey, options.rounds, options.cluster)
 
 

@@ -15,6 +15,8 @@ use crate::{Cluster, free_address};
 
 /// The pause between two looks at the sockets or at the threads.
 const LOOK: Duration = Duration::from_micros(300);
+/// What earlier work has left under way ends within so many steps. On a busy machine heartbeats never end.
+const LEFT_STEPS: usize = 32;
 
 /// The address that a node advertises.
 struct NodeDoor {
@@ -133,7 +135,10 @@ impl Relay {
         let mut traffic = self.0.lock().expect("the relay works");
         // What earlier work has left under way does not count.
         traffic.gather_all(cluster, None);
-        while traffic.pass_on() {
+        for _ in 0..LEFT_STEPS {
+            if !traffic.pass_on() {
+                break;
+            }
             traffic.gather_all(cluster, None);
         }
         std::thread::scope(|scope| {

@@ -101,6 +101,8 @@ impl RequestsArgs {
     fn planned_nodes(&self, name: &'static str) -> Result<NodeProcesses, RunFailure> {
         let mut nodes = NodeProcesses::new(&self.each.part(name), loopback(self.nodes.into(), 1)?)?;
         nodes.set("--slowlog-threshold", "off");
+        // The relay holds messages back on purpose.
+        nodes.set("--cluster-timeout", "20s");
         nodes.set_flag("--together-learning=false");
         Ok(nodes)
     }
