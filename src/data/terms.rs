@@ -29,6 +29,8 @@ pub(crate) struct ReplyTerms<'a> {
     takes_rest: bool,
     /// For a transaction: the bytes that were granted for its reply before it began.
     pub(crate) promised: usize,
+    /// For a read that was returned and comes again: the bytes that its connection holds for this reply.
+    pub(crate) reserved: usize,
     /// Of all replies under these terms.
     written: usize,
     steps: usize,
@@ -106,12 +108,12 @@ impl ReplyOnTerms<'_, '_> {
         if self.terms.written - self.start > PIECE {
             self.spend(0);
         }
-        let ReplyTerms { budget: Some(budget), written, granted, .. } = self.terms else { return true };
+        let ReplyTerms { budget: Some(budget), written, granted, reserved, .. } = self.terms else { return true };
         let missing = *written - granted.bytes();
         let need = if bytes > *written / 2 { MemoryNeed::of_value(missing) } else { MemoryNeed::of(missing) };
         if !self.may_fail {
             budget.count(granted, *written);
-        } else if self.refusal.is_none() && !budget.grant(granted, need, Urgency::Next) {
+        } else if self.refusal.is_none() && *written > *reserved && !budget.grant(granted, need, Urgency::Next) {
             self.refusal = Some(budget.refusal(granted, need));
         }
         self.refusal.is_none()

@@ -680,6 +680,11 @@ impl DirectRequests {
         !matches!(held, Err(MissingRoom::Return))
     }
 
+    /// The bytes that its connection holds for the reply to a pending request.
+    pub(super) fn reserved_for(&self, token: u64) -> usize {
+        returns::reserved_for(&self.requests[token as u32 as usize].head).unwrap_or(0)
+    }
+
     /// Whether a pending request of a client can take its reply in parts.
     pub(super) fn takes_rest(&self, token: u64) -> bool {
         !is_attempt(&self.requests[token as u32 as usize].head)

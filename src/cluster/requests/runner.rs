@@ -271,6 +271,7 @@ impl LogRunner<'_> {
         let own_read = run.token.filter(|&token| is_client && past.is_read && self.requests.takes_rest(token));
         let takes_rest = own_read.is_some() || self.read.is_some() && protocol.is_some();
         let mut terms = ReplyTerms::new(is_client.then_some(self.ending.budget), takes_rest).with_promise(need.bytes);
+        terms.reserved = own_read.map_or(0, |token| self.requests.reserved_for(token));
         runner.run_for_sender(hash, request, &mut terms, &mut answer);
         let (AppendedReply { status, aux, .. }, reads) = (answer, run.store.take_reads());
         run.store.count_reads(hits, misses);

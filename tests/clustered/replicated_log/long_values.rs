@@ -31,3 +31,16 @@ fn long_values_and_the_short_requests_around_them_keep_their_order_through_each_
         }
     }
 }
+
+/// Such a read is returned to its connection, which reserves the memory. That must not stand in the read's own way.
+#[test]
+fn a_lone_client_gets_an_element_that_needs_all_the_memory_for_clients() {
+    let (cluster, value) = (log_cluster(3, &[]), "x".repeat(3_000_000));
+    assert_eq!(cluster.nodes[0].connect().call(&["HSET", "h", "f", &value]), Reply::Integer(1));
+    for node in &cluster.nodes {
+        let mut client = node.connect();
+        assert_eq!(client.call(&["CONFIG", "SET", "maxmemory-clients", "2mb"]), Reply::ok());
+        let reply = client.call(&["HGET", "h", "f"]);
+        assert!(reply == Reply::bulk(&value), "{:.200}", text(&reply));
+    }
+}
