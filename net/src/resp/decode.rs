@@ -222,7 +222,7 @@ impl Decoder {
     /// Finds a complete GET or SET at the beginning of `input`, in the form that nearly all clients use. The
     /// result is that of [`Decoder::parse`], for less work. `None` says nothing about the input: call
     /// [`Decoder::parse`] then.
-    #[inline]
+    #[inline(always)]
     pub fn short(&self, input: &[u8], limits: &DecodeLimits) -> Option<Short> {
         const GET: u64 = u64::from_le_bytes(*b"*2\r\n$3\r\n");
         const SET: u64 = u64::from_le_bytes(*b"*3\r\n$3\r\n");

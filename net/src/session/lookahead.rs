@@ -2,10 +2,13 @@
 //!
 //! It is only a hint. So it skims, takes each first argument for a key, and stops at anything unusual.
 
+use std::ops::Range;
+
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 
-use super::Backplane;
+use super::reads::uses_store_soon;
+use super::{Backplane, Session};
 
 const COMMANDS: usize = 16;
 
@@ -35,9 +38,20 @@ fn take_command<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(key)
 }
 
+impl Session {
+    /// Prefetches from a command of the input on, if others follow it. None is skimmed twice, however often it stalls.
+    #[inline(always)]
+    pub(super) fn look_ahead(&mut self, input: &[u8], command: Range<usize>, back: &impl Backplane) {
+        let start = self.handled + command.start as u64;
+        if command.end < input.len() && start >= self.skimmed && self.plain && uses_store_soon(back) {
+            self.skimmed = start + prefetch_keys(&input[command.start..], self.client.database, back) as u64;
+        }
+    }
+}
+
 /// Returns the number of bytes that it has skimmed.
 #[inline(never)]
-pub(super) fn prefetch_keys(input: &[u8], database: Database, back: &impl Backplane) -> usize {
+fn prefetch_keys(input: &[u8], database: Database, back: &impl Backplane) -> usize {
     let (mut rest, mut hashes, mut count, mut last) = (input, [KeyHash::MIN; COMMANDS], 0, &[][..]);
     for at in 0..COMMANDS {
         let Some(key) = take_command(&mut rest) else { break };

@@ -250,6 +250,8 @@ pub struct Session {
     input_at: usize,
     /// Bytes of the commands that have been handled.
     handled: u64,
+    /// The same count, up to the end of the commands whose keys have been prefetched.
+    skimmed: u64,
     /// Since when the next command waits for the memory that it will fill.
     prepares_since: Option<Millis>,
     /// The length that the input must reach, if it ends in an unfinished command and nothing else waits; otherwise 0.
@@ -319,6 +321,7 @@ impl Session {
             input: InputBuffer::default(),
             input_at: 0,
             handled: 0,
+            skimmed: 0,
             prepares_since: None,
             awaited: 0,
             skipped: None,
@@ -562,7 +565,7 @@ impl Session {
         }
         let mut spans = std::mem::take(&mut self.spans);
         let mut ahead = std::mem::take(&mut self.ahead);
-        let (mut at, mut fetched_to) = (0, 0);
+        let mut at = 0;
         (self.stalled, self.is_paused, self.awaited) = (false, false, 0);
         // Commands of other clients are checked one by one while the node follows a primary, or is paused.
         let is_open = (back.access() == ClientAccess::Full && back.paused().is_none() || self.client.is_primary)
@@ -597,6 +600,13 @@ impl Session {
                     }
                     continue;
                 }
+            } else if is_open
+                && self.plain
+                && self.is_ordered(back)
+                && let Some(next) = self.run_short_in_order(&mut ahead, (input, at), back, out)
+            {
+                at = next;
+                if self.stalled { break } else { continue }
             }
             let wire = if self.authenticated { back.limits().wire } else { WireLimits::STRANGER };
             let parsed = self.decoder.parse(&input[at..], &wire, &mut spans);
@@ -623,9 +633,7 @@ impl Session {
             }
             let step = match parsed {
                 Ok(ParsedInput::Command { consumed }) => {
-                    if at >= fetched_to && at + consumed < input.len() && self.plain && reads::uses_store_soon(back) {
-                        fetched_to = at + lookahead::prefetch_keys(&input[at..], self.client.database, back);
-                    }
+                    self.look_ahead(input, at..at + consumed, back);
                     let step = match consumed < LONG && spans.len() < LONG_TABLE {
                         true => self.dispatch(&spans, &input[at..], back, out),
                         false => self.dispatch_long(&mut spans, (at, &input[at..at + consumed]), back, out),

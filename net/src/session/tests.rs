@@ -70,7 +70,9 @@ fn an_ordered_pipeline_overlaps_only_writes_to_one_shard_of_a_log() {
     let lines = |line: &str| Vec::from_iter((0..8).map(|n| line.replace('#', &n.to_string()))).join("\n");
     for (sharing, line, overlap) in [
         (Alone, "SET k# v", false),
+        (Alone, "SET k# v\nGET k0", false),
         (Logged, "SET k# v", false),
+        (Logged, "SET {t}k# v\nGET {t}k0", false),
         (Logged, "EXISTS {t}k#", false),
         (Logged, "MSET a# v b# v", false),
         (Unordered, "SET {t}k# v", false),
