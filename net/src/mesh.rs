@@ -80,9 +80,14 @@ struct Lane {
 }
 
 impl Lane {
-    #[inline]
+    /// Most lanes are empty in most turns, so that case costs no call.
+    #[inline(always)]
     fn flush(&mut self, pool: &mut Vec<Batch>) -> bool {
-        if self.open.is_empty() || self.ring.is_full() {
+        !self.open.is_empty() && self.push_open(pool)
+    }
+
+    fn push_open(&mut self, pool: &mut Vec<Batch>) -> bool {
+        if self.ring.is_full() {
             return false;
         }
         let batch = std::mem::replace(&mut self.open, pool.pop().unwrap_or_default());
@@ -456,18 +461,25 @@ impl Mesh {
         self.peers[from.index()].as_ref().is_some_and(|peer| peer.replies.is_gated(safe))
     }
 
-    /// The next batch of replies from any sibling. Return it with [`Mesh::recycle`].
+    /// The next batch of replies from `from`. Return it with [`Mesh::recycle`].
     #[inline]
+    pub fn next_replies_of(&mut self, from: CoreId) -> Option<Batch> {
+        let peer = self.peers[from.index()].as_mut()?;
+        let batch = peer.incoming_replies.pop().ok()?;
+        batch.prefetch(batch.bytes().len());
+        peer.learn(&batch);
+        Some(batch)
+    }
+
+    /// The same from any sibling. Each call begins with the first one.
     pub fn next_replies(&mut self) -> Option<(CoreId, Batch)> {
-        for from in self.watched() {
-            let Some(peer) = &mut self.peers[from.index()] else { continue };
-            if let Ok(batch) = peer.incoming_replies.pop() {
-                batch.prefetch(batch.bytes().len());
-                peer.learn(&batch);
-                return Some((from, batch));
-            }
-        }
-        None
+        self.watched().find_map(|from| Some((from, self.next_replies_of(from)?)))
+    }
+
+    /// Whether a batch of requests from `from` lies in its lane.
+    #[inline]
+    pub fn has_requests(&self, from: CoreId) -> bool {
+        self.peers[from.index()].as_ref().is_some_and(|peer| !peer.incoming_requests.is_empty())
     }
 
     /// The next batch of requests from `from`, unless there is no room for the replies.

@@ -209,7 +209,8 @@ pub(crate) fn batch(
     while let Some(first) = frames.next() {
         let first = first.expect(whole);
         if first.kind == FrameKind::Group {
-            if first.at() > fetched_to || first.at() == mark.at {
+            let has_neighbours = (first.head.a as usize) < requests.len();
+            if has_neighbours && (first.at() > fetched_to || first.at() == mark.at) {
                 fetched_to = prefetch_groups(serving.runner.store, requests, first.at());
             }
             if let Some(keys) = group(serving, &first, keys_done, stop_at, replies) {
@@ -256,6 +257,8 @@ pub(crate) fn batch(
 const AHEAD: usize = 32;
 /// Most keys of a group that is prefetched with its neighbours.
 const SHORT_GROUP: usize = 16;
+/// Most keys of a group that gets a small window.
+const FEW_KEYS: usize = 4;
 
 /// Prefetches the entries of the short groups from `from` on, a window of them at most: each connection has a group of
 /// its own, with too few keys to hide their cache misses. Returns the offset of the last such group.
@@ -289,7 +292,10 @@ fn group(
     let mut keys = frame.keys(done).map(|key| key.expect("groups are made inside a node"));
     let is_limited = room::is_limited(&frame.head);
     let may_wait = serving.cold.as_ref().is_some_and(|cold| cold.may_hold(serving.runner.store));
-    let mut window = [GroupKey { hash: 0, index: 0, bytes: b"" }; READ_WINDOW];
+    // With many cores most groups have one key, and to clear a whole window takes longer than to read it.
+    let none = GroupKey { hash: 0, index: 0, bytes: b"" };
+    let window: &mut [_] =
+        if frame.head.a as usize <= FEW_KEYS { &mut [none; FEW_KEYS] } else { &mut [none; READ_WINDOW] };
     loop {
         let mut known = 0;
         for (place, key) in window.iter_mut().zip(&mut keys) {

@@ -207,15 +207,18 @@ impl Core {
     }
 
     fn take_replies(self: &Rc<Self>) -> bool {
-        let mut any = false;
-        loop {
-            let Some((from, mut batch)) = self.state.borrow_mut().mesh.next_replies() else { return any };
-            any = true;
-            self.give(&mut batch);
-            let state = &mut *self.state.borrow_mut();
-            state.metrics.record_replies(from, batch.len());
-            state.mesh.recycle(batch);
+        let (mut any, watched) = (false, self.state.borrow().mesh.watched());
+        let next_of = |from| self.state.borrow_mut().mesh.next_replies_of(from);
+        for from in watched {
+            while let Some(mut batch) = next_of(from) {
+                any = true;
+                self.give(&mut batch);
+                let state = &mut *self.state.borrow_mut();
+                state.metrics.record_replies(from, batch.len());
+                state.mesh.recycle(batch);
+            }
         }
+        any
     }
 
     /// Between two turns: serves siblings and sends them waiting batches. With many tasks, the next turn may come
@@ -310,7 +313,8 @@ impl Core {
         for from in state.mesh.watched() {
             let mut pace = TurnPace::default();
             for _ in 0..BATCHES_PER_TURN {
-                if state.mesh.waiting_replies(from) >= REPLIES_PER_TURN || state.waits_for_disk() {
+                let has_any = state.mesh.has_requests(from) || state.unfinished[from.index()].is_some();
+                if !has_any || state.mesh.waiting_replies(from) >= REPLIES_PER_TURN || state.waits_for_disk() {
                     break;
                 }
                 let (requests, mark) = match state.unfinished[from.index()].take() {
