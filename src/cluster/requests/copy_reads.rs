@@ -37,7 +37,7 @@ const BYTES_PER_TURN: usize = 128 << 10;
 
 /// A read, without its payload.
 #[derive(Clone, Copy)]
-pub(super) struct KeyRead {
+pub(super) struct OneKeyRead {
     kind: FrameKind,
     pub(super) head: FrameHead,
     /// Where the key begins and ends in the payload.
@@ -48,7 +48,7 @@ pub(super) struct KeyRead {
     ticket: ReadTicket,
 }
 
-impl KeyRead {
+impl OneKeyRead {
     pub(super) fn with_request<T>(&self, payload: &[u8], then: impl FnOnce(Request<'_>) -> T) -> T {
         let frame = Frame { kind: self.kind, head: self.head, payload, payload_at: HEAD_LEN };
         encoding::with_request_of(&frame, |request| then(request.expect("this core has written it")))
@@ -59,7 +59,7 @@ impl KeyRead {
 #[derive(Default)]
 pub(super) struct CopyReads {
     /// Each with the place of its payload.
-    waiting: Vec<(KeyRead, Range<usize>)>,
+    waiting: Vec<(OneKeyRead, Range<usize>)>,
     payloads: Vec<u8>,
     /// A buffer for the reply of a command.
     reply: Vec<u8>,
@@ -91,7 +91,7 @@ fn place_of_key(request: Request<'_>, head: &FrameHead) -> Option<(u32, u32)> {
 }
 
 #[inline]
-fn judge(lent: &mut RequestContext<'_>, read: &KeyRead, payload: &[u8]) -> CopyVerdict {
+fn judge(lent: &mut RequestContext<'_>, read: &OneKeyRead, payload: &[u8]) -> CopyVerdict {
     let key = &payload[read.key.0 as usize..read.key.1 as usize];
     let layout = layout_of(lent.store, &Request::Get(key)).filter(|_| has_plain_values(lent.store));
     let (Some(log), Some(layout)) = (lent.shards.log_mut(), layout) else { return CopyVerdict::Unfit };
@@ -102,7 +102,7 @@ fn judge(lent: &mut RequestContext<'_>, read: &KeyRead, payload: &[u8]) -> CopyV
 #[inline(never)]
 fn run_command(
     lent: &mut RequestContext<'_>,
-    read: &KeyRead,
+    read: &OneKeyRead,
     payload: &[u8],
     reply: &mut Vec<u8>,
 ) -> Option<(ReplyStatus, i64)> {
@@ -128,8 +128,8 @@ fn run_command(
 
 /// Reads, accounts and answers. Returns the length of the reply; `None`, and does none of that, if a request has to.
 #[inline]
-fn answer(lent: &mut RequestContext<'_>, read: &KeyRead, payload: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
-    let (&KeyRead { kind, ref head, origin, begun, .. }, (hits, misses)) = (read, lent.store.take_reads());
+fn answer(lent: &mut RequestContext<'_>, read: &OneKeyRead, payload: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
+    let (&OneKeyRead { kind, ref head, origin, begun, .. }, (hits, misses)) = (read, lent.store.take_reads());
     let answered = catch_unwind(AssertUnwindSafe(|| {
         let ((status, aux), bytes) = if kind == FrameKind::Get {
             #[cfg(feature = "fault-injection")]
@@ -184,7 +184,8 @@ impl CopyReads {
             self.news = log.copy_news();
         }
         request.write_payload(&mut self.payloads);
-        let (read, payload) = (KeyRead { kind, head, key, origin, begun: lent.since, ticket }, &self.payloads[start..]);
+        let (read, payload) =
+            (OneKeyRead { kind, head, key, origin, begun: lent.since, ticket }, &self.payloads[start..]);
         let verdict = judge(lent, &read, payload);
         if verdict == CopyVerdict::AwaitsEcho {
             lent.store.entries().prefetch_place(KeyHash(head.hash));
@@ -214,7 +215,11 @@ impl CopyReads {
     }
 
     /// Answers those whose echoes have come. Returns those that have to begin as requests.
-    pub(super) fn go_on(&mut self, lent: &mut RequestContext<'_>, load: &mut RequestLoad) -> Vec<(KeyRead, Vec<u8>)> {
+    pub(super) fn go_on(
+        &mut self,
+        lent: &mut RequestContext<'_>,
+        load: &mut RequestLoad,
+    ) -> Vec<(OneKeyRead, Vec<u8>)> {
         self.news = lent.shards.log().map_or(0, LogShards::copy_news);
         self.tasks.drain(..).for_each(|task| _ = task.send(()));
         self.waiting.iter().for_each(|(read, _)| lent.store.entries().prefetch_entry(KeyHash(read.head.hash)));
