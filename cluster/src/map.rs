@@ -608,8 +608,7 @@ impl Map {
         let Some(no) = self.take_number() else { return Ok(()) };
         self.returns.replaced.retain(|id| *id != candidate.id);
         // Two nodes cannot listen on one address, so the member that is listed there has ended.
-        let gone = self.present().find(|m| m.about.id != candidate.id && m.about.peer == candidate.peer).map(|m| m.no);
-        match gone {
+        match self.displaced_by(candidate) {
             // A new node has come in its place.
             Some(no) if former.is_none() && self.note_replaced(no) => self.lose(no),
             // It may return with its data at another address.

@@ -94,7 +94,7 @@ impl Admission {
         if let Some(why) = self.closed.filter(|_| map.last_life_of(candidate.id).is_none()) {
             return JoinAnswer::Reply(Body::Refused { boot: candidate.boot, why: why.to_owned() });
         }
-        JoinAnswer::Propose(MapProposal::Admit { candidate, highest })
+        JoinAnswer::Propose(MapProposal::AdmitAsked { displaces: map.displaced_by(&candidate), candidate, highest })
     }
 }
 
@@ -110,6 +110,8 @@ pub(super) fn after_proposal(
     let has_come = |map: &Map| map.last_life_of(id).is_some_and(|last| last.about.boot >= boot);
     match outcome {
         ProposalOutcome::Unavailable | ProposalOutcome::Unknown => JoinAnswer::Wait,
+        // If it has the address after all, it asks again.
+        ProposalOutcome::Refused(MapRefusal::Stale) => JoinAnswer::Wait,
         // The node is already in the map, or its former life is.
         ProposalOutcome::Refused(MapRefusal::Duplicate { boot: known_boot, .. }) => {
             match life.map().and_then(|map| map.last_life_of(id)).is_some_and(|m| m.about.peer == peer) {
@@ -157,5 +159,39 @@ pub(super) fn asks_to_join(life: &OwnLife, sender: &Sender, body: &Body) -> bool
         // It has no cluster yet, even if it names one.
         Body::Hello(_) => life.is_member() && sender.shards != life.shards(),
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::map::HIGHEST_VERSION;
+    use crate::map::testing::{candidate, three};
+
+    /// An admission waits behind other changes. Meanwhile its node ends, and another one joins at the same address.
+    #[test]
+    fn a_late_admission_does_not_end_the_node_that_has_its_address_by_then() {
+        let mut life = OwnLife::new(candidate(1, 1), 32, 7, None, 0);
+        let mut proposal_at = |map: &Map, candidate: &Candidate| {
+            life.on_map(Arc::new(map.clone()));
+            let (now, ticket, alive) = (Now { mono: 1, wall: 1 }, Some(Ticket { boot: 1, at: 1 }), BTreeSet::new());
+            match Admission::default().on_join(now, &life, &alive, candidate.clone(), HIGHEST_VERSION, ticket) {
+                JoinAnswer::Propose(proposal) => proposal,
+                other => panic!("{other:?}"),
+            }
+        };
+        let (before, first) = (three(), candidate(4, 1));
+        let second = Candidate { peer: first.peer, ..candidate(5, 1) };
+        let late = proposal_at(&before, &first);
+        let map = before.after(&proposal_at(&before, &second)).unwrap();
+        assert_eq!(map.after(&late).err(), Some(MapRefusal::Stale));
+
+        // A node that can still ask is the one that listens there.
+        let map = map.after(&proposal_at(&map, &first)).unwrap();
+        assert!(map.life_of(first.id).is_some() && map.displaced_by(&first).is_none());
+        let answer = after_proposal(&life, first.peer, first.id, 1, &ProposalOutcome::Refused(MapRefusal::Stale));
+        assert!(matches!(answer, JoinAnswer::Wait), "{answer:?}");
     }
 }

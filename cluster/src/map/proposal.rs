@@ -58,6 +58,17 @@ pub enum MapProposal {
         /// The step.
         step: CatalogStep,
     },
+    /// As [`MapProposal::Admit`], for a node that may have ended since it asked. Stale if another node has got its
+    /// address meanwhile, whose life it would end.
+    #[doc(hidden)]
+    AdmitAsked {
+        /// The node.
+        candidate: Candidate,
+        /// The highest version that its program speaks.
+        highest: u16,
+        /// The life that it would have displaced when it asked.
+        displaces: Option<NodeNo>,
+    },
 }
 
 impl From<MapChange> for MapProposal {
@@ -67,6 +78,11 @@ impl From<MapChange> for MapProposal {
 }
 
 impl Map {
+    /// The life of another node that this map has at a candidate's address.
+    pub(crate) fn displaced_by(&self, candidate: &Candidate) -> Option<NodeNo> {
+        self.present().find(|m| m.about.id != candidate.id && m.about.peer == candidate.peer).map(|m| m.no)
+    }
+
     /// Returns the map after a proposal.
     ///
     /// # Errors
@@ -78,7 +94,14 @@ impl Map {
             MapProposal::Abandon(other) => self.abandoning(other),
             MapProposal::Catalog { head, step } => self.with_catalog_step(*head, step),
             MapProposal::Change(change) => self.apply(change),
-            MapProposal::Admit { candidate, highest } => self.admitting(candidate, *highest),
+            MapProposal::AdmitAsked { candidate, displaces, .. }
+                if self.displaced_by(candidate).is_some_and(|life| Some(life) != *displaces) =>
+            {
+                Err(MapRefusal::Stale)
+            }
+            MapProposal::Admit { candidate, highest } | MapProposal::AdmitAsked { candidate, highest, .. } => {
+                self.admitting(candidate, *highest)
+            }
             MapProposal::Upgrade { confirmed } => self.upgraded(confirmed),
             MapProposal::Replicas(_) | MapProposal::Following(_) if !self.has_log() => Err(invalid(
                 "this needs the replicated log: run `gridkv-node admin upgrade`, then `admin replication log`",
