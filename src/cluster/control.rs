@@ -361,7 +361,7 @@ impl ControlDriver {
             LinkEvent::TurnedAway { from, reason: Reason::Untrusted(why) } => self.door.on_untrusted(now, *from, why),
             LinkEvent::Up { link, dialled: true, .. } => {
                 let Some(at) = address(*link) else { return };
-                self.door.on_up(at);
+                self.door.on_up(now, at);
                 self.touched |= self.catalog.own_users.is_some() && self.is_member(at) && self.relinked.insert(at);
             }
             _ => {}
@@ -390,7 +390,7 @@ impl ControlDriver {
             return;
         };
         let asked = self.control.asked();
-        self.control.set_doubtful(self.door.doubtful(&asked));
+        self.control.set_doubtful(self.door.doubtful(now.mono, &asked));
         let waits_for = self.control.waits_for(now);
         match self.door.verdict(now.mono, &asked, waits_for.as_deref()) {
             Some(why) => {

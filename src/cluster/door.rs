@@ -4,7 +4,7 @@
 //! it asks has refused it for good, the new node stops with the reason. Otherwise it logs every few seconds what
 //! it waits for. Only links that this node has dialled count, so no message from outside can stop it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use gridkv_cluster::founding::DoubtfulSeeds;
@@ -21,6 +21,8 @@ const LOOK_MS: Millis = 10_000;
 const AGAIN_MS: Millis = 60_000;
 /// How long a node that has refused this one may be silent before it counts as gone.
 const SILENT_MS: Millis = 10_000;
+/// For so long after its link has come up, a seed may still answer that it knows a cluster.
+const ANSWER_MS: Millis = 1000;
 /// When a node that still waits ends with the reason. Soon after, it would end without one.
 const LAST_MS: Millis = 58_000;
 /// Most addresses remembered.
@@ -52,8 +54,8 @@ enum SeedListener {
 #[derive(Debug, Default)]
 pub(crate) struct JoinDoor {
     answers: BTreeMap<SocketAddr, JoinRefusal>,
-    /// Addresses whose links have come up, and have not failed since.
-    linked: BTreeSet<SocketAddr>,
+    /// Addresses whose links have come up, and have not failed since, with that time.
+    linked: BTreeMap<SocketAddr, Millis>,
     /// Nodes that were refused here: when that was logged, and why.
     turned_away: BTreeMap<SocketAddr, (Millis, String)>,
     /// By reason, of which the ring has a few fixed ones.
@@ -95,10 +97,10 @@ impl JoinDoor {
     }
 
     /// A link that this node dialled is up.
-    pub(crate) fn on_up(&mut self, at: SocketAddr) {
+    pub(crate) fn on_up(&mut self, now: Millis, at: SocketAddr) {
         self.answers.remove(&at);
         if self.linked.len() < MOST {
-            self.linked.insert(at);
+            self.linked.entry(at).or_insert(now);
         }
     }
 
@@ -139,10 +141,11 @@ impl JoinDoor {
         asked.iter().find_map(|at| Some((*at, refusal(at)?.why.as_str())))
     }
 
-    /// The addresses among these that may have a member of a cluster, although no link to them is up.
-    pub(crate) fn doubtful(&self, asked: &[SocketAddr]) -> DoubtfulSeeds {
-        let is_silent = |at: &SocketAddr| {
-            !self.linked.contains(at) && self.answers.get(at).is_none_or(|last| last.listener == SeedListener::Silent)
+    /// The addresses among these that may have a member of a cluster, which has had no chance to say so.
+    pub(crate) fn doubtful(&self, now: Millis, asked: &[SocketAddr]) -> DoubtfulSeeds {
+        let is_silent = |at: &SocketAddr| match self.linked.get(at) {
+            Some(since) => now < since + ANSWER_MS,
+            None => self.answers.get(at).is_none_or(|last| last.listener == SeedListener::Silent),
         };
         let refusing = self.refusing_node(asked).map(|(at, _)| at);
         DoubtfulSeeds { refusing, silent: asked.iter().copied().find(is_silent) }
@@ -210,8 +213,16 @@ mod tests {
         assert_eq!(door.verdict(0, &[one], None).as_deref(), Some(why));
         assert_eq!(door.verdict(LAST_MS, &[two, one], None).as_deref(), Some(why), "the other one has not started");
         assert_eq!(door.verdict(LAST_MS, &[two], Some("other replicas")).as_deref(), Some("other replicas"));
-        door.on_up(one);
+        door.on_up(0, one);
         assert_eq!(door.verdict(0, &[one], None), None);
+    }
+
+    /// A member that has stood still takes the link first, and sends its invitation a moment later.
+    #[test]
+    fn a_seed_stays_doubtful_until_it_has_had_time_to_answer_on_its_link() {
+        let (at, mut door) = ("10.0.0.1:7380".parse().unwrap(), JoinDoor::default());
+        door.on_up(2500, at);
+        assert_eq!([2500, 3499, 3500].map(|now| door.doubtful(now, &[at]).silent), [Some(at), Some(at), None]);
     }
 
     /// The old nodes stood still for four seconds, and the new ones forgot that they had been refused.
@@ -221,7 +232,7 @@ mod tests {
         let (refusing, silent) =
             (DoubtfulSeeds { refusing: Some(at), silent: None }, DoubtfulSeeds { refusing: None, silent: Some(at) });
         let mut door = JoinDoor::default();
-        assert_eq!(door.doubtful(&[at]), silent, "it has not answered yet");
+        assert_eq!(door.doubtful(0, &[at]), silent, "it has not answered yet");
         for (now, reason, doubtful) in [
             (0, Reason::Untrusted("another secret".into()), refusing),
             (9_999, Reason::TooSlow, refusing),
@@ -230,7 +241,7 @@ mod tests {
             (11_001, Reason::Broken("connection refused".into()), DoubtfulSeeds::default()),
         ] {
             door.on_failed(now, at, &reason);
-            assert_eq!(door.doubtful(&[at]), doubtful, "at {now}");
+            assert_eq!(door.doubtful(now, &[at]), doubtful, "at {now}");
         }
     }
 }
