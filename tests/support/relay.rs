@@ -1,20 +1,23 @@
 //! Carries the traffic between the nodes of a cluster, and counts the round trips that a client waits for.
 //!
 //! While it counts, bytes cross only in steps: when the nodes and the client sleep, all that they have sent is passed
-//! on. Two steps are a round trip. No time is measured, so a busy machine counts the same. Heartbeats can add a step,
-//! but no step can be missed.
+//! on. Two steps are a round trip. Heartbeats and a busy machine can add steps, but no step can be missed. So a test
+//! that counts runs alone (`.config/nextest.toml`).
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::{Cluster, free_address};
 
 /// The pause between two looks at the sockets or at the threads.
 const LOOK: Duration = Duration::from_micros(300);
+/// A thread that waits for a CPU counts as running. Bytes cross after this time all the same, or the nodes would take
+/// their links for broken.
+const LONGEST_STEP: Duration = Duration::from_millis(200);
 /// What earlier work has left under way ends within so many steps. On a busy machine heartbeats never end.
 const LEFT_STEPS: usize = 32;
 
@@ -81,8 +84,8 @@ impl RelayedTraffic {
         let is_running =
             |thread: &PathBuf| std::fs::read_to_string(thread.join("stat")).is_ok_and(|stat| stat.contains(") R "));
         // One thread may wake another that has just been looked at.
-        let mut calm_looks = 0;
-        while calm_looks < 2 {
+        let (mut calm_looks, began) = (0, Instant::now());
+        while calm_looks < 2 && began.elapsed() < LONGEST_STEP {
             std::thread::sleep(LOOK);
             calm_looks = if threads.iter().any(is_running) | self.gather() { 0 } else { calm_looks + 1 };
         }
