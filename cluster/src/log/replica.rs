@@ -251,8 +251,13 @@ impl LogReplica {
     fn sync(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, primary: Option<LinkIndex>) {
         let Some(sync) = &mut copy.sync else { return };
         sync.follow_room(cx);
+        let is_filling = cx.placement().is_filling(cx.view.me);
         let more = primary.map_or(1, |link| cx.core.links[link].distance.stretch().min(MOST_MORE_SYNCS));
         let has_place = sync.is_running() || cx.core.usage.syncs < more * cx.core.limits.syncs_at_once;
+        // On a long link many large pages are under way, which were asked for while there was room.
+        if sync.page_commit().is_some() && more > 1 && is_filling && is_too_full_to_fill(cx.store, cx.core.planted) {
+            sync.abandon_page(cx);
+        }
         let overtakes = cx.core.planted.has(Bug::PageOvertakes);
         let is_done = match sync.page_commit().filter(|&commit| self.is_at(commit) || overtakes) {
             Some(commit) => {
@@ -287,9 +292,7 @@ impl LogReplica {
         let primary = primary.filter(|&primary| has_place && self.is_following() && cx.core.links[primary].is_alive);
         if let (Some(sync), Some(primary)) = (&mut copy.sync, primary) {
             // A copy that is only behind goes on: its sync also removes entries.
-            match cx.placement().is_filling(cx.view.me)
-                && (is_too_full_to_fill(cx.store, cx.core.planted) || cx.store.budget().is_disk_full())
-            {
+            match is_filling && (is_too_full_to_fill(cx.store, cx.core.planted) || cx.store.budget().is_disk_full()) {
                 true => cx.core.stats.times_full += 1,
                 false if cx.store.is_disk_behind() => {}
                 false => sync.ask(cx, primary),

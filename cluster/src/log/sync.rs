@@ -353,3 +353,38 @@ impl WantedPage {
         missing == 0
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use gridkv_engine::evict::EvictionPolicy;
+
+    use crate::ids::NodeNo;
+    use crate::log::testing::TrioWorld;
+    use crate::map::{Map, Replica};
+
+    /// Over a long link all shards are asked for at once, and each fits into one page.
+    #[test]
+    fn a_far_node_is_not_filled_far_beyond_its_limit() {
+        const LIMIT: u64 = 1 << 20;
+        let mut world = TrioWorld::new([0, 0, LIMIT], EvictionPolicy::NoEviction);
+        let mut map = Map::clone(&world.nodes[0].0.view().map);
+        let mut place = |world: &mut TrioWorld, nodes: u16| {
+            map.epoch += 1;
+            for placement in map.placements.iter_mut().filter(|it| it.primary != NodeNo(3)) {
+                placement.replicas = (1..=nodes).map(|no| Replica { node: NodeNo(no), filling: no == 3 }).collect();
+            }
+            world.adopt(map.clone());
+        };
+        place(&mut world, 2);
+        world.delays = [10; 3];
+        for _ in 0..50 {
+            world.run(1, 80);
+            world.run(200, 0);
+        }
+        assert!(world.nodes[2].0.stretch() > 8 && world.nodes[2].1.needed_bytes() < LIMIT);
+        place(&mut world, 3);
+        world.run(2000, 0);
+        let used = world.nodes[2].1.needed_bytes();
+        assert!(used < LIMIT + LIMIT / 4 && world.nodes[2].0.stats().times_full > 0, "{used} bytes");
+    }
+}

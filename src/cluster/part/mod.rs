@@ -46,8 +46,8 @@ use crate::cluster::backlog::Backlog;
 use crate::cluster::control;
 use crate::cluster::paused::{PausedRequest, PausedRequests, STILL_PAUSED};
 use crate::cluster::requests::{
-    AskedRequest, EndedRequests, HeldRequest, LineErrand, OrderReply, Origin, RequestContext, RequestReplies, Requests,
-    ShardOrder, ShareKind, ShareReply, ShareTerms,
+    AskedRequest, EndedRequests, HeldRequest, LineErrand, MAX_REQUESTS, OrderReply, Origin, RequestContext,
+    RequestReplies, Requests, ShardOrder, ShareKind, ShareReply, ShareTerms,
 };
 use crate::cluster::routes::Routes;
 use crate::cluster::sharing::WaitingMap;
@@ -63,6 +63,12 @@ use crate::data::serve;
 
 /// So many requests under way keep a core and its short links busy. Their memory still fits a CPU's cache.
 const ENOUGH_REQUESTS: usize = 1024;
+
+/// The same for links that need so many times as much. Busy cores make a link look long, too. So a quarter of the room
+/// always stays for the clients without a deep pipeline.
+fn enough_requests(stretch: usize) -> usize {
+    (ENOUGH_REQUESTS * stretch).min(MAX_REQUESTS / 4 * 3)
+}
 
 /// A batch of a foreign thread of which some requests have begun.
 struct BegunBatch {
@@ -407,7 +413,7 @@ impl ClusterPart {
     #[inline]
     pub(crate) fn is_saturated(&self) -> bool {
         let under_way = self.requests.under_way();
-        under_way > ENOUGH_REQUESTS && self.log().is_some_and(|log| under_way > ENOUGH_REQUESTS * log.stretch())
+        under_way > ENOUGH_REQUESTS && self.log().is_some_and(|log| under_way > enough_requests(log.stretch()))
     }
 
     /// How many requests a task of this core may begin at once.

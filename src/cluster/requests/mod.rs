@@ -75,7 +75,7 @@ use direct::DirectRequests;
 use scratch::ScratchRequests;
 
 /// Most pending requests of one core, each part of a split command counted; beyond it sessions wait.
-const MAX_REQUESTS: usize = 8192;
+pub(crate) const MAX_REQUESTS: usize = 8192;
 /// Most bytes of pending requests: half of the coordinator's limit, so that it has room for all of them.
 const MAX_BYTES: usize = 128 << 20;
 /// Most pending requests of foreign threads, so that a large batch leaves room for sessions. Also the most that
