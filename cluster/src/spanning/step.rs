@@ -202,7 +202,7 @@ impl<'a> TxnStep<'a> {
     }
 
     /// The try of a `Release` that runs a share.
-    pub(crate) fn try_of_share(request: &[u8]) -> Option<TxnTry> {
+    pub fn try_of_share(request: &[u8]) -> Option<TxnTry> {
         match request.get(MARK.len()).filter(|kind| **kind == 3).and_then(|_| TxnStep::read(request))? {
             (txn, TxnStep::Release(ShardShare::Run(_))) => Some(txn),
             _ => None,

@@ -88,18 +88,18 @@ impl<'a> ShardHost<'a> {
     /// Runs requests of one kind in their shards. Returns the replies in the same order.
     pub(in crate::coordinate) async fn request(&self, kind: ShareKind, requests: ShardRequests) -> Vec<ShareReply> {
         let mut replies: Vec<ShareReply> = requests.iter().map(|_| Err(CORE_LOST.to_owned())).collect();
-        let (mut begun, mut own) = (Vec::new(), None);
+        let (mut begun, mut own, has_client) = (Vec::new(), None, self.place.is_some());
         // The memory for the replies of prepared shares is taken before the commit.
         let is_limited = self.memory.is_some() && !(kind == ShareKind::Step && prepares(self.core));
         let terms = ShareTerms { kind, level: self.level, is_limited, layout: self.layout };
         for (owner, (places, requests)) in self.by_owner(requests) {
             if owner == self.core.id.index() {
-                own = Some((places, begin(self.core, terms, requests)));
+                own = Some((places, begin(self.core, terms, requests, has_client)));
                 continue;
             }
             let ((tell, told), from) = (oneshot::channel(), self.core.id.index());
             let answer = move |core: &CoreRc| {
-                let replies = begin(core, terms, requests);
+                let replies = begin(core, terms, requests, has_client);
                 // An executor notices a message in its inbox sooner than a wake-up from another thread.
                 drop(spawn_counted(core, async move |core| {
                     let replies = replies.await;
@@ -134,7 +134,7 @@ impl<'a> ShardHost<'a> {
         let terms = ShareTerms { kind, level: self.level, is_limited: false, layout: self.layout };
         let start = move |steps: ShardRequests| {
             move |core: &CoreRc| {
-                let (count, replies) = (steps.len(), begin(core, terms, steps));
+                let (count, replies) = (steps.len(), begin(core, terms, steps, true));
                 spawn_counted(core, async move |_| Some(replies.await).filter(|replies| replies.len() == count))
             }
         };
@@ -165,7 +165,7 @@ impl<'a> ShardHost<'a> {
         let told = std::mem::take(&mut self.told);
         for (owner, (_, steps)) in self.by_owner(told) {
             let terms = ShareTerms { kind: ShareKind::Step, level: Level::One, is_limited: false, layout: 0 };
-            let start = move |core: &CoreRc| drop(begin(core, terms, steps));
+            let start = move |core: &CoreRc| drop(begin(core, terms, steps, false));
             match owner == self.core.id.index() {
                 true => start(self.core),
                 false => _ = self.core.topology.inboxes[owner].send(CoreMessage::Run(Box::new(start))).await,
@@ -186,22 +186,38 @@ impl<'a> ShardHost<'a> {
     }
 }
 
-/// Begins requests for shards of this core. They go on if the future is dropped.
-fn begin(core: &CoreRc, terms: ShareTerms, requests: ShardRequests) -> impl Future<Output = Vec<ShareReply>> + use<> {
-    let (mut part, mut begun) = (core.cluster_part.borrow_mut(), Vec::with_capacity(requests.len()));
-    for (shard, request) in requests {
-        let (tell, told) = oneshot::channel();
-        if let Some(part) = &mut *part {
-            part.begin_share(&mut core.state.borrow_mut(), shard, terms, &request, tell);
-        }
-        begun.push(told);
+/// Begins a request for a shard of this core.
+fn begin_one(core: &CoreRc, terms: ShareTerms, (shard, request): &(ShardId, Vec<u8>)) -> oneshot::Receiver<ShareReply> {
+    let (tell, told) = oneshot::channel();
+    if let Some(part) = &mut *core.cluster_part.borrow_mut() {
+        part.begin_share(&mut core.state.borrow_mut(), *shard, terms, request, tell);
     }
     core.kick();
+    told
+}
+
+/// Begins several. They go on if the future is dropped.
+///
+/// If a client has waited in vain for the release of a committed share, that release stays under way, so that the
+/// client's later reads wait for it. These are few: a shard that takes no release gives no further lock either.
+fn begin(
+    core: &CoreRc,
+    terms: ShareTerms,
+    requests: ShardRequests,
+    has_client: bool,
+) -> impl Future<Output = Vec<ShareReply>> + use<> {
+    let is_awaited = |step: &[u8]| has_client && terms.kind == ShareKind::Step && TxnStep::try_of_share(step).is_some();
+    let begun =
+        Vec::from_iter(requests.into_iter().map(|it| (begin_one(core, terms, &it), is_awaited(&it.1).then_some(it))));
     let core = core.clone();
     async move {
         let mut replies = Vec::with_capacity(begun.len());
-        for told in begun {
-            replies.push(told.await.unwrap_or_else(|_| Err(NO_LOG.to_owned())));
+        for (told, release) in begun {
+            let reply = told.await.unwrap_or_else(|_| Err(NO_LOG.to_owned()));
+            if let Some(release) = release.filter(|_| reply.is_err()) {
+                drop(begin_one(&core, ShareTerms { kind: ShareKind::OwedStep, level: Level::One, ..terms }, &release));
+            }
+            replies.push(reply);
         }
         // A commit may count this core's own copy, which its disk must have before anything follows from it.
         let is_safe = terms.kind == ShareKind::Read || core.logged().await;
