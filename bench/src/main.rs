@@ -10,6 +10,7 @@
 //! | `stalls` | for how long each long command holds up the nodes of a cluster |
 //! | `embed` | the engine inside this process, compared with concurrent maps |
 //! | `embed callers` | the same from an application's tokio tasks and threads |
+//! | `embed target` | the workloads for which GridKV in Go has published rates |
 //! | `scale` | work, hops and waiting for each number of cores, and a projection for more |
 //! | `memory` | what an entry costs beyond its key and value |
 //! | `storage` | backends that keep data on disk, compared with redis-server and RocksDB |

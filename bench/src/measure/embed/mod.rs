@@ -82,6 +82,7 @@ pub(crate) struct EmbedArgs {
 #[derive(Debug, clap::Subcommand)]
 enum EmbedPart {
     Callers(callers::CallerArgs),
+    Target(callers::published::TargetArgs),
 }
 
 /// A case to measure.
@@ -148,8 +149,10 @@ struct Latency {
 
 /// Measures and prints.
 pub(crate) fn run(args: EmbedArgs) -> Result<(), RunFailure> {
-    if let Some(EmbedPart::Callers(args)) = &args.part {
-        return callers::run(args);
+    match &args.part {
+        Some(EmbedPart::Callers(args)) => return callers::run(args),
+        Some(EmbedPart::Target(args)) => return callers::published::run(args),
+        None => {}
     }
     let chosen = choose(&args.cases)?;
     let setup = StageSetup { cores: args.cores, keys: args.keys, value_size: args.value_size, seconds: args.seconds };

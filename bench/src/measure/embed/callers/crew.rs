@@ -51,6 +51,8 @@ pub(super) struct CallerSpan {
 /// The result of one run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CallerOutcome {
+    #[cfg(test)]
+    pub(super) requests: u64,
     pub(super) per_second: f64,
     /// CPU time of the whole process per request: of callers, runtime and node.
     pub(super) cpu_ns: f64,
@@ -91,14 +93,27 @@ impl CallerCrew {
         load: &CallerLoad,
         span: CallerSpan,
     ) -> Result<CallerOutcome, RunFailure> {
+        let taken_before = load.draws.taken();
+        let has_enough = || load.draws.taken() - taken_before >= span.requests;
+        self.run_loops(load.caller, span.time, has_enough, |_, stop| call(store.clone(), load.clone(), stop))
+    }
+
+    /// The same for any loops. Each gets its number and the flag that ends it, and returns the count of its requests.
+    pub(super) fn run_loops<F: Future<Output = Result<u64, RunFailure>> + Send + 'static>(
+        &self,
+        caller: CallerKind,
+        time: Duration,
+        has_enough: impl Fn() -> bool,
+        new_loop: impl Fn(usize, Arc<AtomicBool>) -> F,
+    ) -> Result<CallerOutcome, RunFailure> {
         let stop = Arc::new(AtomicBool::new(false));
         let (report, reports) = mpsc::channel();
-        let (CallerKind::Tasks(loops) | CallerKind::Threads(loops)) = load.caller;
-        let (began, cpu_before, taken_before) = (Instant::now(), process_cpu(), load.draws.taken());
+        let (CallerKind::Tasks(loops) | CallerKind::Threads(loops)) = caller;
+        let (began, cpu_before) = (Instant::now(), process_cpu());
         for index in 0..loops {
-            let (calls, report) = (call(store.clone(), load.clone(), stop.clone()), report.clone());
+            let (calls, report) = (new_loop(index, stop.clone()), report.clone());
             let calls = async move { drop(report.send(calls.await)) };
-            match load.caller {
+            match caller {
                 CallerKind::Tasks(_) => drop(self.runtime.spawn(calls)),
                 CallerKind::Threads(_) => {
                     self.threads[index].send(Box::new(move || finish(calls))).expect("a loop does not panic")
@@ -106,18 +121,24 @@ impl CallerCrew {
             }
         }
         drop(report);
-        while began.elapsed() < span.time && load.draws.taken() - taken_before < span.requests {
+        while began.elapsed() < time && !has_enough() {
             if interrupt::requested() {
                 break;
             }
-            thread::sleep(span.time.saturating_sub(began.elapsed()).min(LOOK));
+            thread::sleep(time.saturating_sub(began.elapsed()).min(LOOK));
         }
         stop.store(true, Ordering::Relaxed);
         let done: Vec<Result<u64, RunFailure>> = reports.into_iter().collect();
         let (elapsed, cpu) = (began.elapsed(), process_cpu() - cpu_before);
         assert_eq!(done.len(), loops, "a loop does not panic");
-        let done = done.into_iter().sum::<Result<u64, _>>()? as f64;
-        Ok(CallerOutcome { per_second: done / elapsed.as_secs_f64(), cpu_ns: cpu.as_nanos() as f64 / done })
+        let requests = done.into_iter().sum::<Result<u64, _>>()?;
+        let done = requests as f64;
+        Ok(CallerOutcome {
+            #[cfg(test)]
+            requests,
+            per_second: done / elapsed.as_secs_f64(),
+            cpu_ns: cpu.as_nanos() as f64 / done,
+        })
     }
 }
 

@@ -18,6 +18,7 @@
 mod cluster;
 mod crew;
 mod draws;
+pub(super) mod published;
 mod stores;
 
 use std::sync::Arc;
