@@ -13,6 +13,7 @@
 //! | [`frame`] | how a request or reply between cores is laid out, read in place |
 //! | [`gossip`] | datagrams between nodes: one socket, bounded, never fatal |
 //! | [`line`](mod@line) | how the text of others is kept on its line |
+//! | [`loan`] | how a value goes to another thread and comes back, without a lock |
 //! | [`mesh`] | lanes between cores, their bounds and their back-pressure |
 //! | [`peer`] | links between cores of different nodes: who may connect, frames, when a silent peer is given up |
 //! | [`request`] | whether a command may run and where; what one core asks of another |
@@ -34,6 +35,7 @@ pub mod feed;
 pub mod frame;
 pub mod gossip;
 pub mod line;
+pub mod loan;
 #[doc(hidden)]
 pub mod long_frame;
 pub mod mesh;

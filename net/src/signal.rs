@@ -21,19 +21,13 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 pub struct Signal {
     asleep: AtomicBool,
     inbox: AtomicBool,
-    unhurried: AtomicBool,
     eventfd: OwnedFd,
 }
 
 impl Signal {
     /// A signal that writes to `eventfd`, which the core reads.
     pub fn new(eventfd: OwnedFd) -> Signal {
-        Signal {
-            asleep: AtomicBool::new(false),
-            inbox: AtomicBool::new(false),
-            unhurried: AtomicBool::new(false),
-            eventfd,
-        }
+        Signal { asleep: AtomicBool::new(false), inbox: AtomicBool::new(false), eventfd }
     }
 
     /// Announces that the core will sleep. It must check for work between this call and sleeping.
@@ -71,28 +65,6 @@ impl Signal {
     pub fn post_and_tell(&self) -> bool {
         self.inbox.store(true, Ordering::Release);
         self.wake()
-    }
-
-    /// As [`Signal::post_and_tell`], for a message that may wait a moment if the core is awake.
-    pub fn post_unhurried(&self) -> bool {
-        self.unhurried.store(true, Ordering::Release);
-        let has_woken = self.wake();
-        if has_woken {
-            self.inbox.store(true, Ordering::Release);
-        }
-        has_woken
-    }
-
-    /// Whether such messages may be waiting. The core must not sleep then.
-    #[inline]
-    pub fn has_unhurried(&self) -> bool {
-        self.unhurried.load(Ordering::Relaxed)
-    }
-
-    /// Reads and clears that flag. Drain the queue after this call.
-    #[inline]
-    pub fn take_unhurried(&self) -> bool {
-        self.has_unhurried() && self.unhurried.swap(false, Ordering::Acquire)
     }
 
     /// Whether messages of foreign threads may be waiting. Does not clear the flag.

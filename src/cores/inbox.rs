@@ -1,6 +1,6 @@
 //! The inbox of a core: its messages, and how to send one.
 //!
-//! Not here: requests of siblings, which use lanes ([`gridkv_net::mesh`]).
+//! Not here: the lanes of siblings ([`gridkv_net::mesh`]) and of the application's threads ([`super::lanes`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
@@ -14,8 +14,8 @@ use crate::Error;
 use crate::clients::ClientAddresses;
 use crate::cluster::control::{ControlInput, ControlNews};
 use crate::cores::CoreRc;
+use crate::cores::lanes::{CallLanes, DetouredCall, LaneWork};
 use crate::data::blocked::BlockedWork;
-use crate::data::exchange::ReplyTo;
 use crate::data::locks::DecidedShare;
 
 /// Messages that fit into a core's inbox before foreign threads must wait.
@@ -25,11 +25,9 @@ const OFFERS_BELOW: usize = 256;
 
 /// A message from a foreign thread or another core.
 pub(crate) enum CoreMessage {
-    /// An exchange with requests.
-    Requests(ReplyTo),
     /// Keys that a thread has found in its read cache, as groups; the `index` of a key is its number of hits.
     CacheHits(Box<Batch>),
-    /// Code to run on the core between two turns: of an application, or a question about the whole node.
+    /// Code to run on the core between two turns, such as a question about the whole node.
     Run(Box<dyn FnOnce(&CoreRc) + Send>),
     /// Start to listen for clients at these addresses. The answer says whether that worked.
     Listen(Box<Listen>),
@@ -41,8 +39,8 @@ pub(crate) enum CoreMessage {
     Control(Box<ControlInput>),
 }
 
-// An inbox moves whole messages, so the rare kinds must not make it larger than a request.
-const _: () = assert!(size_of::<CoreMessage>() == size_of::<ReplyTo>());
+// An inbox moves whole messages, so the rare kinds must not make it large.
+const _: () = assert!(size_of::<CoreMessage>() <= 48);
 
 /// Where a core must listen, and the sender for the result.
 pub(crate) struct Listen {
@@ -62,8 +60,8 @@ pub(crate) struct CoreInbox {
     shares: (flume::Sender<DecidedShare>, flume::Receiver<DecidedShare>),
     has_shares: AtomicBool,
     is_closed: AtomicBool,
-    answers_at_once: AtomicBool,
     gives_stamps: AtomicBool,
+    pub(crate) lanes: CallLanes,
     pub(crate) signal: Arc<Signal>,
 }
 
@@ -71,7 +69,8 @@ impl CoreInbox {
     /// An inbox, and the end for its core.
     pub(crate) fn new(signal: Arc<Signal>) -> (CoreInbox, flume::Receiver<CoreMessage>) {
         let (sender, receiver) = flume::bounded(INBOX_MESSAGES);
-        let [is_closed, answers_at_once, gives_stamps, has_blocked, has_shares] = [false; 5].map(AtomicBool::new);
+        let [is_closed, gives_stamps, has_blocked, has_shares] = [false; 4].map(AtomicBool::new);
+        let lanes = CallLanes::new(std::thread::available_parallelism().map_or(1, usize::from));
         let (remains, blocked, shares) = (receiver.clone(), flume::unbounded(), flume::unbounded());
         (
             CoreInbox {
@@ -82,7 +81,7 @@ impl CoreInbox {
                 shares,
                 has_shares,
                 is_closed,
-                answers_at_once,
+                lanes,
                 gives_stamps,
                 signal,
             },
@@ -96,13 +95,19 @@ impl CoreInbox {
         Ok(self.post())
     }
 
-    /// As [`CoreInbox::try_send`], but a core that is awake leaves the message for some microseconds, or until the next
-    /// [`CoreInbox::post`].
-    pub(crate) fn try_send_unhurried(&self, message: CoreMessage) -> Result<bool, flume::TrySendError<CoreMessage>> {
-        self.enqueue(message)?;
-        let has_woken = self.signal.post_unhurried();
+    /// The same for work of an application's thread, which takes that thread's lane. A core that is gone drops it.
+    #[inline]
+    pub(crate) fn try_call(&self, work: LaneWork) -> Result<bool, Box<DetouredCall>> {
+        self.lanes.push(work)?;
+        let has_woken = self.signal.wake();
         self.drop_remains_if_closed();
         Ok(has_woken)
+    }
+
+    /// Sends what [`CoreInbox::try_call`] has returned.
+    pub(crate) async fn call_later(&self, call: Box<DetouredCall>) {
+        self.lanes.wait_for_room(call).await;
+        self.post();
     }
 
     fn enqueue(&self, message: CoreMessage) -> Result<(), flume::TrySendError<CoreMessage>> {
@@ -180,12 +185,13 @@ impl CoreInbox {
     /// `close` each have a fence between their write and their read.
     fn drop_remains_if_closed(&self) {
         if self.is_closed() {
+            self.lanes.clear();
             self.remains.try_iter().for_each(drop);
             self.shares.1.try_iter().for_each(drop);
         }
     }
 
-    fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed)
     }
 
@@ -193,25 +199,17 @@ impl CoreInbox {
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
-        self.set_hints(false, false);
+        self.set_gives_stamps(false);
         self.drop_remains_if_closed();
     }
 
-    /// Whether no single request waits for a disk or another node. Like [`CoreInbox::gives_stamps`] it is a hint for
-    /// senders, which may be out of date.
-    #[inline]
-    pub(crate) fn answers_at_once(&self) -> bool {
-        self.answers_at_once.load(Ordering::Relaxed)
-    }
-
-    /// Whether threads may cache what the core answers.
+    /// Whether threads may cache what the core answers. It is a hint for senders, which may be out of date.
     #[inline]
     pub(crate) fn gives_stamps(&self) -> bool {
         self.gives_stamps.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_hints(&self, answers_at_once: bool, gives_stamps: bool) {
-        self.answers_at_once.store(answers_at_once, Ordering::Relaxed);
+    pub(crate) fn set_gives_stamps(&self, gives_stamps: bool) {
         self.gives_stamps.store(gives_stamps, Ordering::Relaxed);
     }
 }
@@ -219,12 +217,23 @@ impl CoreInbox {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::data::calls::tests::get;
     use rustix::event::{EventfdFlags, eventfd};
 
     /// An inbox without a core.
     pub(crate) fn inbox() -> CoreInbox {
         let fd = eventfd(0, EventfdFlags::CLOEXEC).expect("an eventfd can be made");
         CoreInbox::new(Arc::new(Signal::new(fd))).0
+    }
+
+    #[test]
+    fn the_end_of_a_core_fails_the_calls_in_its_lanes_and_later_ones() {
+        let (inbox, [(early, first), (late, second)]) = (inbox(), [b"a", b"b"].map(|key| get(key)));
+        assert!(inbox.try_call(LaneWork::Group(first)).is_ok() && !early.is_over());
+        inbox.close();
+        assert!(early.is_over());
+        drop(inbox.try_call(LaneWork::Group(second)));
+        assert!(late.is_over());
     }
 
     #[test]

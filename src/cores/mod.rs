@@ -8,6 +8,7 @@
 pub(crate) mod gather;
 pub(crate) mod in_place;
 pub(crate) mod inbox;
+pub(crate) mod lanes;
 mod layout;
 pub(crate) mod permits;
 mod threads;
@@ -19,7 +20,7 @@ use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_channel::oneshot;
 use futures_lite::FutureExt;
@@ -36,6 +37,7 @@ use crate::cluster::control::ControlDriver;
 use crate::cluster::requests::{NO_LOG, OrderReply, ShardOrder};
 use crate::cluster::{ClusterPart, Level};
 use crate::cores::inbox::CoreMessage;
+use crate::cores::lanes::TakenCalls;
 use crate::cores::permits::TaskPermits;
 use crate::cores::topology::Topology;
 use crate::data::CoreState;
@@ -66,8 +68,8 @@ pub(crate) struct Core {
     pub(crate) visits: Cell<u64>,
     pub(crate) inbox: flume::Receiver<CoreMessage>,
     pub(crate) signal: Arc<Signal>,
-    /// Since when the core knows of an unhurried message.
-    pub(crate) lingers: Cell<Option<Instant>>,
+    /// A turn takes them out while it serves them, so that a panic leaves no caller waiting.
+    pub(crate) calls: Cell<Option<Box<TakenCalls>>>,
     pub(crate) sleeper: CoreSleep,
     pub(crate) asleep: Cell<bool>,
     /// Tasks that may want to run at any time: application code, answers that are made, background work.
@@ -171,7 +173,7 @@ impl Core {
         metrics.max_memory = state.store.budget().max_memory();
         metrics.memory_overhead_bytes = state.store.budget().taken_bytes();
         metrics.table_bytes = state.store.entries().table_bytes() as u64;
-        metrics.inbox_depth = self.inbox.len() as u64;
+        metrics.inbox_depth = (self.inbox.len() + self.topology.inboxes[self.id.index()].lanes.waiting()) as u64;
         metrics.lane_depth = state.mesh.in_flight();
         metrics.disk = state.kept.as_ref().map(CoreLog::stats).unwrap_or_default();
         metrics.output_bytes = self.connections.borrow().as_ref().map_or(0, |connections| connections.held_bytes());

@@ -27,7 +27,7 @@ impl Core {
         if let Some((cache, levels)) = cache {
             cache.lease(self.id).set_levels(levels, || store.observers_mut().outdate(None));
         }
-        self.topology.inboxes[self.id.index()].set_hints(*solo && !store.entries().is_tiered(), gives_stamps);
+        self.topology.inboxes[self.id.index()].set_gives_stamps(gives_stamps);
     }
 
     /// Tells the threads that this core runs, and whether its node is cut off.

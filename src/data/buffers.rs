@@ -28,13 +28,19 @@ pub(crate) fn take() -> Batch {
     KEPT.try_with(|kept| kept.borrow_mut().pop()).ok().flatten().unwrap_or_default()
 }
 
+/// Empties a buffer for reuse, and frees its memory if that is large.
+#[inline]
+pub(crate) fn empty(buffer: &mut Batch) {
+    buffer.clear(MOST_BYTES);
+}
+
 /// Keeps a buffer for reuse if this thread has room for it.
 pub(crate) fn keep(mut buffer: Batch) {
     // Fails while the thread ends; then the buffer is freed.
     let _ = KEPT.try_with(|kept| {
         let mut kept = kept.borrow_mut();
         if kept.len() < MOST_BUFFERS {
-            buffer.clear(MOST_BYTES);
+            empty(&mut buffer);
             kept.push(buffer);
         }
     });

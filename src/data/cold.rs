@@ -45,8 +45,8 @@ use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
 
+use crate::data::calls::ReplyTo;
 use crate::data::copies;
-use crate::data::exchange::ReplyTo;
 use crate::data::run::time_of;
 
 /// From this many waiting requests on, or bytes of them and their values, connections and siblings must wait with

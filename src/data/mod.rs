@@ -3,11 +3,11 @@
 pub(crate) mod atomic;
 pub(crate) mod blocked;
 pub(crate) mod buffers;
+pub(crate) mod calls;
 pub(crate) mod choice;
 pub(crate) mod cold;
 pub(crate) mod copies;
 mod due;
-pub(crate) mod exchange;
 pub(crate) mod feed;
 pub(crate) mod flush;
 pub(crate) mod gate;
@@ -36,8 +36,8 @@ pub(crate) mod work;
 
 use std::sync::Arc;
 
+use calls::ReplyTo;
 use cold::{ColdRequests, ReplyWay};
-use exchange::ReplyTo;
 use flush::Flushes;
 use futures_channel::oneshot;
 use gate::{Gate, GatedQueue};

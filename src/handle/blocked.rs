@@ -10,7 +10,7 @@ use gridkv_net::budget::Reservation;
 use gridkv_net::resp::Protocol;
 
 use crate::cores::CoreRc;
-use crate::cores::inbox::{CoreInbox, CoreMessage};
+use crate::cores::inbox::CoreInbox;
 use crate::data::blocked::BlockedWork;
 use crate::data::blocked::call::{BlockedCall, CallTerms, Interruption};
 use crate::data::blocked::callers::CallRecipient;
@@ -45,7 +45,7 @@ impl GridKv {
         let mut awaited = AwaitedReply { call: call.clone(), home: &self.topology().inboxes[home.index()], reply };
         let begin =
             move |core: &CoreRc| core.state.borrow_mut().blocked.begin(call, CallRecipient::Application(sender));
-        self.tell(home.index(), CoreMessage::Run(Box::new(begin))).await?;
+        self.tell(home.index(), begin).await?;
         (&mut awaited.reply).await.map(|reply| reply.bytes).map_err(|_| Error::Closed)
     }
 }

@@ -23,6 +23,7 @@ use gridkv_net::resp::Protocol;
 
 use crate::clients::Caller;
 use crate::cluster::requests::level_word;
+use crate::cores::CoreRc;
 use crate::cores::inbox::CoreMessage;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::pace::SLICE;
@@ -134,8 +135,8 @@ async fn with_rest(bytes: Vec<u8>, rest: LongReply) -> Result<Vec<u8>, Error> {
 }
 
 /// Has a core account what has ended on a thread of the application.
-fn accounting(account: impl FnOnce(CoreAccounts<'_>) + Send + 'static) -> CoreMessage {
-    CoreMessage::Run(Box::new(|core| account(core.state.borrow_mut().accounts())))
+fn accounting(account: impl FnOnce(CoreAccounts<'_>) + Send + 'static) -> impl FnOnce(&CoreRc) + Send {
+    |core: &CoreRc| account(core.state.borrow_mut().accounts())
 }
 
 /// A command under construction; made by [`GridKv::command`]. It runs when it is awaited, or by [`CommandCall::wait`].
@@ -195,8 +196,8 @@ impl GridKv {
     /// Returns the error of a command that does not run. A core accounts it, unless its inbox is full.
     fn refuse(&self, command: Option<CommandId>, text: String) -> Error {
         let error = Error::Reply(text.clone());
-        let _ = self.topology().inboxes[0]
-            .try_send(accounting(move |mut accounts| accounts.refuse(command, text.as_bytes())));
+        let account = accounting(move |mut accounts| accounts.refuse(command, text.as_bytes()));
+        let _ = self.topology().inboxes[0].try_send(CoreMessage::Run(Box::new(account)));
         error
     }
 

@@ -48,7 +48,6 @@ use gridkv_net::resp::Protocol;
 use crate::cluster::requests::level_word;
 use crate::cluster::{ClusterEvent, ClusterView, Level};
 use crate::commands::{self, readiness};
-use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
 use crate::cores::{CoreRc, spawn_guarded};
 use crate::data::replies::OwnedReply;
@@ -601,7 +600,7 @@ impl GridKv {
             let handle = CoreHandle::new(core.clone());
             spawn_guarded(core, async move { work(handle).await }, done);
         };
-        self.tell(core, CoreMessage::Run(Box::new(run))).await.map(|()| result)
+        self.tell(core, run).await.map(|()| result)
     }
 
     /// Runs a function on a core between two turns and returns its result.

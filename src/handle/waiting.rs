@@ -6,8 +6,10 @@
 //! | the caller parks at once if | because |
 //! |---|---|
 //! | the core was asleep | waking it takes longer than the spin |
-//! | other calls of its thread are waiting | the thread has other tasks to run |
 //! | the last spins were in vain | the core is busy, waits for a disk or a peer, or needs this very CPU |
+//!
+//! If the thread's last call still waits, the thread has other tasks. Then a caller yields to them before it looks.
+//! Its reply is usually there by then, and the task has stayed in the queue of its own thread.
 //!
 //! A call that is answered without parking never returns to its runtime. So a thread counts such calls, and its task
 //! yields when it has run for [`SLICE`]. A runtime may need dozens of yields before it looks at its timers and sockets
@@ -19,14 +21,15 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::data::calls::CallPlace;
+
 /// The longest spin of a caller.
 pub(super) const SPIN: Duration = Duration::from_micros(10);
-/// From this many waiting calls on, the requests of a thread share messages. Fewer would not repay the opener's yield.
-const CROWD: usize = 20;
-/// For so many calls a thread remembers that others were waiting.
-const REMEMBERED_FOR: u16 = 256;
 /// Most calls that park at once after a spin in vain.
 const MOST_SKIPPED: u16 = 255;
+/// A thread knows the places of so many calls that have yielded, and prefetches them so many calls ahead.
+const YIELDED_CALLS: u16 = 256;
+const AHEAD: u16 = 2;
 /// How long a task runs on calls that never park.
 const SLICE: Duration = Duration::from_micros(50);
 /// Most hits between two looks at the clock. A spin counts as so many hits.
@@ -39,15 +42,22 @@ const SPINS_PER_LOOK: usize = 32;
 pub(super) enum CallerWait {
     Spin,
     Park,
-    /// It parks, and travels with the other calls of its thread.
-    InCrowd,
+    /// It lets the other tasks of its thread run, and then looks again.
+    Yield,
 }
+
+/// Tells the calls of a thread apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct CallNumber(u16);
 
 /// What the last calls of a thread have shown. Pure.
 #[derive(Clone, Copy, Debug)]
 struct CallerHabit {
-    /// Further calls for which the thread counts as crowded.
-    crowded: u16,
+    last: CallNumber,
+    /// Whether the last call has had its reply.
+    is_answered: bool,
+    /// Further calls for which it remembers that a core was asleep.
+    sleepy: u8,
     /// Calls that will park at once.
     skipped: u16,
     /// So many will after the next spin in vain.
@@ -55,24 +65,22 @@ struct CallerHabit {
 }
 
 impl CallerHabit {
-    const NEW: CallerHabit = CallerHabit { crowded: 0, skipped: 0, penalty: 0 };
+    const NEW: CallerHabit = CallerHabit { last: CallNumber(0), is_answered: true, sleepy: 0, skipped: 0, penalty: 0 };
 
-    /// A call begins while so many others wait.
-    fn on_call(&mut self, waiting: usize) -> CallerWait {
-        if waiting >= CROWD {
-            self.crowded = REMEMBERED_FOR;
-        } else if waiting > 0 {
-            self.skipped = REMEMBERED_FOR;
-        }
-        if self.crowded > 0 {
-            self.crowded -= 1;
-            CallerWait::InCrowd
-        } else if self.skipped > 0 {
-            self.skipped -= 1;
-            CallerWait::Park
-        } else {
-            CallerWait::Spin
-        }
+    fn on_call(&mut self) -> (CallNumber, CallerWait) {
+        self.last.0 = self.last.0.wrapping_add(1);
+        let wait = match std::mem::take(&mut self.is_answered) {
+            _ if self.skipped > 0 => CallerWait::Park,
+            true => CallerWait::Spin,
+            false => CallerWait::Yield,
+        };
+        self.skipped = self.skipped.saturating_sub(1);
+        self.sleepy = self.sleepy.saturating_sub(1);
+        (self.last, wait)
+    }
+
+    fn on_reply(&mut self, call: CallNumber) {
+        self.is_answered |= call == self.last;
     }
 
     fn on_spin(&mut self, was_answered: bool) {
@@ -120,6 +128,8 @@ impl TaskSlices {
 }
 
 thread_local! {
+    /// The last calls that have yielded, by their numbers.
+    static YIELDED: [Cell<CallPlace>; YIELDED_CALLS as usize] = const { [const { Cell::new(CallPlace::NOWHERE) }; _] };
     static HABIT: Cell<CallerHabit> = const { Cell::new(CallerHabit::NEW) };
     /// Hits until the next look at the clock.
     static HITS_LEFT: Cell<usize> = const { Cell::new(HITS_PER_LOOK) };
@@ -133,27 +143,68 @@ fn with_habit<T>(work: impl FnOnce(&mut CallerHabit) -> T) -> T {
     done
 }
 
-/// A call begins while so many others of this thread wait.
-pub(super) fn choose(waiting: usize, may_spin: bool) -> CallerWait {
-    match with_habit(|habit| habit.on_call(waiting)) {
-        // A core that spins may wait for itself.
-        CallerWait::Spin if !may_spin || crate::cores::on_core() => CallerWait::Park,
-        wait => wait,
+/// A call of this thread begins.
+#[inline]
+pub(super) fn on_call(may_spin: bool) -> (CallNumber, CallerWait) {
+    let (number, wait) = with_habit(CallerHabit::on_call);
+    // A core that spins may wait for itself.
+    (number, if may_spin && !crate::cores::on_core() { wait } else { CallerWait::Park })
+}
+
+#[inline]
+pub(super) fn on_reply(call: CallNumber) {
+    with_habit(|habit| habit.on_reply(call));
+}
+
+/// The last call has woken its core. Returns how it waits.
+pub(super) fn on_wake_up() -> CallerWait {
+    with_habit(|habit| habit.sleepy = u8::MAX);
+    CallerWait::Park
+}
+
+/// A call lets the other tasks of its thread run.
+#[inline]
+pub(super) fn on_yield(call: CallNumber, place: CallPlace) {
+    YIELDED.with(|places| places[usize::from(call.0) % places.len()].set(place));
+    on_park();
+}
+
+/// As [`spin`], for a caller that has yielded. Other calls may have shown meanwhile that it would be in vain.
+#[inline]
+pub(super) fn look_again(call: CallNumber, most: Duration, is_over: impl Fn() -> bool) {
+    let habit = HABIT.get();
+    // Tasks look in the order of their calls. The core may still need the lines of the latest ones.
+    if (2 * AHEAD..YIELDED_CALLS).contains(&habit.last.0.wrapping_sub(call.0)) {
+        YIELDED.with(|places| places[usize::from(call.0.wrapping_add(AHEAD) % YIELDED_CALLS)].get().prefetch());
+    }
+    if habit.skipped == 0 {
+        let mut was_answered = is_over() || spins_until(most, &is_over);
+        // A core that has not slept lately has other callers, and may wait for this very CPU. If all tasks parked,
+        // their wake-ups would take the CPU from it again and again.
+        if !was_answered && habit.sleepy == 0 {
+            std::thread::yield_now();
+            was_answered = is_over();
+        }
+        with_habit(|habit| habit.on_spin(was_answered));
     }
 }
 
 /// Spins until `is_over`, for `most` at most.
 pub(super) fn spin(most: Duration, is_over: impl Fn() -> bool) {
+    let was_answered = spins_until(most, is_over);
+    with_habit(|habit| habit.on_spin(was_answered));
+}
+
+fn spins_until(most: Duration, is_over: impl Fn() -> bool) -> bool {
     let mut began = None;
-    let was_answered = loop {
+    loop {
         if (0..SPINS_PER_LOOK).any(|_| is_over() || (std::hint::spin_loop(), false).1) {
-            break true;
+            return true;
         }
         if began.get_or_insert_with(Instant::now).elapsed() >= most {
-            break false;
+            return false;
         }
-    };
-    with_habit(|habit| habit.on_spin(was_answered));
+    }
 }
 
 /// The running task returns to its runtime.
@@ -198,9 +249,15 @@ fn is_slice_over() -> bool {
 mod tests {
     use super::*;
 
+    fn lone(habit: &mut CallerHabit) -> CallerWait {
+        let (call, wait) = habit.on_call();
+        habit.on_reply(call);
+        wait
+    }
+
     /// The spins of so many calls of a lone caller.
     fn spins(habit: &mut CallerHabit, calls: usize, are_answered: bool) -> usize {
-        (0..calls).filter(|_| habit.on_call(0) == CallerWait::Spin && (habit.on_spin(are_answered), true).1).count()
+        (0..calls).filter(|_| lone(habit) == CallerWait::Spin && (habit.on_spin(are_answered), true).1).count()
     }
 
     /// Of 6400 hits with this time between them, those at which the task yields.
@@ -230,11 +287,13 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_does_not_spin_until_its_other_callers_have_long_gone() {
+    fn callers_yield_to_each_other_until_one_is_alone() {
         let mut habit = CallerHabit::NEW;
-        for (waiting, wait) in [(1, CallerWait::Park), (CROWD, CallerWait::InCrowd)] {
-            assert_eq!([0, waiting, 0].map(|waiting| habit.on_call(waiting)), [CallerWait::Spin, wait, wait]);
-            assert_eq!(spins(&mut habit, usize::from(REMEMBERED_FOR) + 8, true), 10);
-        }
+        let [(first, alone), (second, in_company)] = [(); 2].map(|()| habit.on_call());
+        assert_eq!([alone, in_company], [CallerWait::Spin, CallerWait::Yield]);
+        habit.on_reply(first);
+        assert_eq!(lone(&mut habit), CallerWait::Yield);
+        habit.on_reply(second);
+        assert_eq!(lone(&mut habit), CallerWait::Spin);
     }
 }

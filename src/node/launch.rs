@@ -257,7 +257,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         topology: start.topology,
         inbox: start.inbox,
         signal: start.signal,
-        lingers: Cell::new(None),
+        calls: Cell::new(None),
         sleeper: CoreSleep::new(woken_by),
         asleep: Cell::new(false),
         tasks: Cell::new(0),

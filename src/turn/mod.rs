@@ -19,6 +19,7 @@
 
 mod background;
 mod blocked;
+mod calls;
 mod control;
 mod defragment;
 mod detours;
@@ -347,8 +348,7 @@ impl Core {
 
     /// Whether a turn would find work.
     fn has_work(&self) -> bool {
-        self.signal.has_post()
-            || self.signal.has_unhurried()
+        self.is_inbox_due()
             || self.state.borrow().has_work()
             || self.clustered && self.cluster_part.borrow().as_ref().is_some_and(|it| it.has_work(&self.state.borrow()))
             || self

@@ -499,6 +499,43 @@ fn futures_that_are_dropped_early_leave_nothing_behind() {
     assert_eq!(db.blocking().get("k").unwrap().unwrap(), "v");
 }
 
+/// Keeps the first core busy until the sender is dropped.
+fn hold_core(db: &GridKv) -> flume::Sender<()> {
+    let ((release, released), (hold, held)) = (flume::bounded::<()>(0), flume::bounded::<()>(0));
+    let work = db.on_core(0, move |_| async move {
+        drop(hold);
+        let _ = released.recv();
+    });
+    assert!(future::block_on(future::poll_once(work)).is_none() && held.recv().is_err());
+    release
+}
+
+/// They are more than a lane and its detour hold together.
+#[test]
+fn the_calls_of_a_thread_keep_their_order_however_many_wait() {
+    let db = node("1");
+    let release = hold_core(&db);
+    let mut calls = Vec::from_iter((0..6000).map(|_| Box::pin(db.incr("n", 1))));
+    calls.iter_mut().for_each(|call| assert!(future::block_on(future::poll_once(call)).is_none()));
+    drop(release);
+    // The last first: none needs another to be polled.
+    assert!(calls.into_iter().rev().map(|call| future::block_on(call).unwrap()).eq((1..=6000).rev()));
+}
+
+/// As if a task met its timeouts, and moved between threads.
+#[test]
+fn a_write_that_was_given_up_does_not_replace_a_later_one_of_another_thread() {
+    let db = node("1");
+    let give_up = |key, value| assert!(future::block_on(future::poll_once(db.set(key, value))).is_none());
+    let release = hold_core(&db);
+    assert!(future::block_on(future::poll_once(db.stats())).is_none());
+    give_up("a", "old");
+    std::thread::scope(|scope| _ = scope.spawn(|| [give_up("a", "new"), give_up("b", "old")]));
+    give_up("b", "new");
+    drop(release);
+    assert_eq!(["a", "b"].map(|key| db.blocking().get(key).unwrap().unwrap()), ["new"; 2]);
+}
+
 fn threads_named_gridkv() -> usize {
     std::fs::read_dir("/proc/self/task")
         .unwrap()

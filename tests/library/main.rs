@@ -10,6 +10,7 @@ mod following;
 mod handles;
 mod hot_keys;
 mod kept;
+mod loan_model;
 mod messages;
 mod read_cache;
 mod read_cache_model;

@@ -55,7 +55,7 @@ use crate::cluster::standstill::StandstillWatch;
 use crate::cluster::unlogged::Unlogged;
 use crate::config::Config;
 use crate::data::CoreState;
-use crate::data::exchange::ReplyTo;
+use crate::data::calls::ReplyTo;
 use crate::data::keep::CoreLog;
 use crate::data::room::ReplyRoom;
 use crate::data::run::CoreAccounts;

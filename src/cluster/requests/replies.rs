@@ -15,7 +15,7 @@ use slab::Slab;
 
 use super::{Origin, encoding};
 use crate::data::blocked::is_attempt;
-use crate::data::exchange::ReplyTo;
+use crate::data::calls::ReplyTo;
 use crate::data::run::{CoreAccounts, account};
 use crate::data::{CoreState, buffers};
 use crate::metrics::slowlog;

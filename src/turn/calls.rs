@@ -1,0 +1,109 @@
+//! Serves the calls of an application's threads.
+//!
+//! The calls of all lanes are served in windows, so that their cache misses overlap. A call that has to wait, for a
+//! disk, a lock or another node, holds up no other.
+//!
+//! Not here: when they are due ([`super::inbox`]), and what a request does ([`crate::data::serve`]).
+
+use std::rc::Rc;
+
+use gridkv_engine::hash::KeyHash;
+use gridkv_engine::store::KeyStamp;
+use gridkv_net::frame::{Batch, FrameKind, Mark};
+
+use crate::cores::Core;
+use crate::cores::lanes::{LaneCall, LaneWork, TakenCalls};
+use crate::data::calls::ReplyTo;
+use crate::data::cold::{self, ReplyWay};
+use crate::data::{CoreState, serve};
+
+const CALLS_PER_TURN: usize = 256;
+/// Calls that are prefetched before the first is served, and whose replies leave together.
+const WINDOW: usize = 16;
+/// Limits for preallocating the replies to a group: frames, and the expected bytes of each.
+const MOST_ROOM: usize = 1024;
+const EXPECTED_REPLY: usize = 64;
+
+/// A stamp of a key, if it has this value: its write may have failed. A store with values on disk gives none,
+/// because it might have to read there.
+fn stamp_if_stored(state: &mut CoreState, hash: KeyHash, key: &[u8], value: &[u8]) -> Option<KeyStamp> {
+    let stamp = state.store.stamp(hash, key).filter(|_| !state.store.entries().is_tiered())?;
+    (state.store.peek_string(hash, key, state.now).ok()??.value == value).then_some(stamp)
+}
+
+/// First all parcels and buckets, then all entries.
+#[inline]
+fn prefetch(state: &CoreState, window: &[LaneCall]) {
+    let singles = window.iter().filter_map(|call| match call.work {
+        LaneWork::Single(_, hash, place) => Some((hash, place)),
+        _ => None,
+    });
+    for (hash, place) in singles.clone() {
+        place.prefetch();
+        state.store.entries().prefetch_place(hash);
+    }
+    singles.for_each(|(hash, _)| state.store.entries().prefetch_entry(hash));
+}
+
+impl Core {
+    /// Serves calls that are due, as many as a turn takes.
+    pub(super) fn serve_calls(self: &Rc<Self>, TakenCalls { arrived, due, answered, spare }: &mut TakenCalls) {
+        let mut calls = arrived.drain(..CALLS_PER_TURN.min(*due));
+        *due -= calls.len();
+        while let Some(window) = calls.as_slice().chunks(WINDOW).next() {
+            prefetch(&self.state.borrow(), window);
+            for call in calls.by_ref().take(WINDOW) {
+                // Only single requests are short enough to let the replies before them wait.
+                if !matches!(call.work, LaneWork::Single(..)) {
+                    answered.drain(..).for_each(ReplyTo::send_loaded);
+                }
+                match call.work {
+                    LaneWork::Single(call, ..) | LaneWork::Group(call) => answered.extend(self.serve_call(call, spare)),
+                    LaneWork::Run(run) => self.visit(run),
+                }
+            }
+            answered.drain(..).for_each(ReplyTo::send_loaded);
+        }
+    }
+
+    /// Returns the call with its replies, unless it has to wait. `spare` is empty before and after.
+    fn serve_call(&self, mut call: ReplyTo, spare: &mut Batch) -> Option<ReplyTo> {
+        let state = &mut *self.state.borrow_mut();
+        state.metrics.record_foreign(call.requests().len());
+        if !state.solo {
+            let (mut part, mut now) = (self.cluster_part.borrow_mut(), None);
+            let part = part.as_mut().expect("a core that is not solo has a part in a cluster");
+            call.stamp_read(|hash, key| {
+                part.log()?.stamp(*now.get_or_insert_with(|| part.now()), &mut state.store, hash, key)
+            });
+            part.begin_group(state, call.take_frames(), call);
+            return None;
+        }
+        call.stamp_read(|hash, key| state.store.stamp(hash, key));
+        let requests = call.requests();
+        if state.cold.may_hold(&state.store) && state.cold.must_any_wait(&mut state.store, requests)
+            || !cold::is_prepared(&mut state.store, state.now, requests)
+        {
+            state.cold.keep_all(&mut state.store, call.take_frames(), ReplyWay::Thread(call));
+            return None;
+        }
+        match requests.frames().next() {
+            Some(Ok(frame)) if requests.len() == 1 && matches!(frame.kind, FrameKind::Get | FrameKind::Set) => {
+                serve::one(&mut state.serving(None), &frame, &mut Vec::new(), spare);
+            }
+            _ => {
+                requests.prefetch(requests.bytes().len());
+                spare.reserve(requests.len().min(MOST_ROOM), EXPECTED_REPLY);
+                spare.prefetch(requests.len() * EXPECTED_REPLY * 3);
+                serve::batch(&mut state.serving(None), requests, Mark::default(), usize::MAX, spare);
+            }
+        }
+        call.stamp_written(|hash, key, value| stamp_if_stored(state, hash, key, value));
+        call.load(spare);
+        if state.gate.may_shut() {
+            state.foreign.push((call.take_frames(), call));
+            return None;
+        }
+        Some(call)
+    }
+}
