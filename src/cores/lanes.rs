@@ -8,7 +8,7 @@
 //!
 //! A core has two lanes for each CPU, which get their memory with their first call. Further threads share them, so the
 //! memory does not grow with the threads. A lane has a lock at each end, for such threads and for the end of the core.
-//! No lock is between the two ends.
+//! Only a first call and a detour take a lock that the core needs, too.
 //!
 //! The calls of a thread keep their order. And a call that its caller has dropped runs before the calls that begin
 //! later, in any lane. So a write that has met a timeout does not replace the next write of its task, which may have
@@ -95,6 +95,8 @@ pub(crate) struct TakenCalls {
     pub(crate) arrived: Vec<LaneCall>,
     /// So many of the first may run.
     pub(crate) due: usize,
+    /// So many messages of the inbox run behind these.
+    pub(crate) messages: usize,
     pub(crate) answered: Vec<ReplyTo>,
     /// An empty buffer for replies.
     pub(crate) spare: Batch,

@@ -173,7 +173,10 @@ impl Core {
         metrics.max_memory = state.store.budget().max_memory();
         metrics.memory_overhead_bytes = state.store.budget().taken_bytes();
         metrics.table_bytes = state.store.entries().table_bytes() as u64;
-        metrics.inbox_depth = (self.inbox.len() + self.topology.inboxes[self.id.index()].lanes.waiting()) as u64;
+        let (taken, lanes) = (self.calls.take(), &self.topology.inboxes[self.id.index()].lanes);
+        let calls = lanes.waiting() + taken.as_ref().map_or(0, |taken| taken.arrived.len());
+        self.calls.set(taken);
+        metrics.inbox_depth = (self.inbox.len() + calls) as u64;
         metrics.lane_depth = state.mesh.in_flight();
         metrics.disk = state.kept.as_ref().map(CoreLog::stats).unwrap_or_default();
         metrics.output_bytes = self.connections.borrow().as_ref().map_or(0, |connections| connections.held_bytes());

@@ -47,13 +47,13 @@ fn prefetch(state: &CoreState, window: &[LaneCall]) {
 
 impl Core {
     /// Serves calls that are due, as many as a turn takes.
-    pub(super) fn serve_calls(self: &Rc<Self>, TakenCalls { arrived, due, answered, spare }: &mut TakenCalls) {
+    pub(super) fn serve_calls(self: &Rc<Self>, TakenCalls { arrived, due, answered, spare, .. }: &mut TakenCalls) {
         let mut calls = arrived.drain(..CALLS_PER_TURN.min(*due));
         *due -= calls.len();
         while let Some(window) = calls.as_slice().chunks(WINDOW).next() {
             prefetch(&self.state.borrow(), window);
             for call in calls.by_ref().take(WINDOW) {
-                // Only single requests are short enough to let the replies before them wait.
+                // No reply waits for a group, or for code of the application.
                 if !matches!(call.work, LaneWork::Single(..)) {
                     answered.drain(..).for_each(ReplyTo::send_loaded);
                 }

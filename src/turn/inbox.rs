@@ -8,9 +8,21 @@ use super::{control, peers};
 use crate::clock::unix_ms;
 use crate::cores::Core;
 use crate::cores::inbox::{CoreMessage, Listen};
+use crate::cores::lanes::TakenCalls;
 
 /// Most messages served per turn.
 const INBOX_PER_TURN: usize = 256;
+/// Most looks in a row while messages keep coming.
+const LOOKS: usize = 3;
+
+/// Fails the calls that a core has taken when its loop ends, also by a panic. A task may keep the core itself.
+pub(super) struct CallsGuard<'a>(pub(super) &'a Core);
+
+impl Drop for CallsGuard<'_> {
+    fn drop(&mut self) {
+        self.0.calls.take();
+    }
+}
 
 impl Core {
     #[inline]
@@ -18,14 +30,27 @@ impl Core {
         self.signal.has_post() || self.topology.inboxes[self.id.index()].lanes.waiting() > 0
     }
 
-    /// Serves the calls and messages that are there now. Later ones have their own signal.
-    pub(super) fn serve_inbox(self: &Rc<Self>, has_read_clock: bool) {
-        // Shares and messages that were sent before a call must run before it, so they are looked for after it.
-        let mut calls = self.calls.take().unwrap_or_default();
-        if calls.due == 0 {
+    /// Takes the calls, and counts the messages that will run behind them. The count comes first, so that no message
+    /// overtakes a call: the lock of a transaction must not pass a write that its caller has dropped.
+    fn look(&self, calls: &mut TakenCalls) {
+        for _ in 0..LOOKS {
+            if self.signal.take_post() {
+                calls.messages = self.inbox.len();
+            }
             calls.due = self.topology.inboxes[self.id.index()].lanes.take(&mut calls.arrived);
+            // A task that one of these calls starts should see the messages before it, such as reports of hits.
+            if !self.signal.has_post() {
+                break;
+            }
         }
-        let waiting = if self.signal.take_post() { self.inbox.len() } else { 0 };
+    }
+
+    /// Serves the calls and messages of one look, as many as a turn takes.
+    pub(super) fn serve_inbox(self: &Rc<Self>, has_read_clock: bool) {
+        let mut calls = self.calls.take().unwrap_or_default();
+        if calls.due == 0 && calls.messages == 0 {
+            self.look(&mut calls);
+        }
         self.stopping.set(self.topology.lifecycle.is_stopping());
         if !has_read_clock {
             // A thread asks because its cached value has expired: an old time would bring that value back.
@@ -37,7 +62,14 @@ impl Core {
         for work in self.topology.inboxes[self.id.index()].take_blocked() {
             self.state.borrow_mut().blocked.push(work);
         }
-        for _ in 0..waiting.min(INBOX_PER_TURN) {
+        self.serve_calls(&mut calls);
+        let messages = if calls.due == 0 { calls.messages.min(INBOX_PER_TURN) } else { 0 };
+        calls.messages -= messages;
+        if calls.messages > 0 || !calls.arrived.is_empty() {
+            self.signal.post();
+        }
+        self.calls.set(Some(calls));
+        for _ in 0..messages {
             let Ok(message) = self.inbox.try_recv() else { break };
             match message {
                 CoreMessage::CacheHits(hits) => self.on_cache_hits(&hits),
@@ -48,11 +80,6 @@ impl Core {
                 CoreMessage::Control(input) => control::on_input(self, *input),
             }
         }
-        self.serve_calls(&mut calls);
-        if waiting > INBOX_PER_TURN || !calls.arrived.is_empty() {
-            self.signal.post();
-        }
-        self.calls.set(Some(calls));
     }
 
     /// Runs code of another thread.

@@ -360,6 +360,7 @@ impl Core {
 
     /// Runs turns until the core is told to stop.
     pub(crate) async fn run(self: Rc<Self>, mut timer: CoreTimer) {
+        let _calls = inbox::CallsGuard(&self);
         let (mut idle_turns, mut worked, mut has_timed_out) = (0u32, false, false);
         let mut idle_since = Instant::now();
         let (mut last_look, mut last_work) = (idle_since, idle_since);

@@ -536,6 +536,19 @@ fn a_write_that_was_given_up_does_not_replace_a_later_one_of_another_thread() {
     assert_eq!(["a", "b"].map(|key| db.blocking().get(key).unwrap().unwrap()), ["new"; 2]);
 }
 
+/// The calls are more than a few turns take.
+#[test]
+fn the_end_of_a_node_overtakes_no_earlier_call() {
+    let db = node("1");
+    let release = hold_core(&db);
+    let (mut calls, mut close) = (Vec::from_iter((0..2000).map(|_| Box::pin(db.incr("n", 1)))), Box::pin(db.close()));
+    calls.iter_mut().for_each(|call| assert!(future::block_on(future::poll_once(call)).is_none()));
+    assert!(future::block_on(future::poll_once(&mut close)).is_none());
+    drop(release);
+    future::block_on(close).unwrap();
+    assert_eq!(calls.into_iter().map(future::block_on).filter(Result::is_ok).count(), 2000);
+}
+
 fn threads_named_gridkv() -> usize {
     std::fs::read_dir("/proc/self/task")
         .unwrap()
