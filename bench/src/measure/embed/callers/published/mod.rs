@@ -6,9 +6,11 @@
 
 mod loads;
 
+use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 
 use super::CalledStoreFigures;
@@ -89,7 +91,19 @@ pub(crate) fn run(args: &TargetArgs) -> Result<(), RunFailure> {
     if counts.iter().any(|&cpus| cpus > allowed.len()) {
         return Err(RunFailure::Usage(format!("--cpus must be from 1 to {}, the CPUs of this process", allowed.len())));
     }
-    args.write(&all)?;
+    if args.seconds.is_zero() {
+        return Err(RunFailure::Usage("--seconds must be above 0".into()));
+    }
+    if let Some(path) = &args.out {
+        File::options()
+            .create(true)
+            .append(true)
+            .open(path)
+            .map_err(RunFailure::io(format!("writing {}", path.display())))?;
+    }
+    // glommio keeps descriptors of each core that has ended, and a large machine starts thousands.
+    let most = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
     println!("Medians of {} rounds of {} s.\n{LEGEND}", args.rounds, args.seconds.as_secs_f64());
     for cpus in counts.into_iter().take_while(|_| !interrupt::requested()) {
         let rows = pin::while_on(&allowed[..cpus], || args.measure(cpus, &CASES, ProgressDisplay::new(false)))??;
@@ -127,14 +141,15 @@ impl TargetArgs {
     }
 
     fn write(&self, rows: &[TargetRow]) -> Result<(), RunFailure> {
-        let Some(path) = &self.out else { return Ok(()) };
+        let Some(path) = self.out.as_ref().filter(|_| !rows.is_empty()) else { return Ok(()) };
         let cpus = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let model = cpus.lines().find_map(|line| Some(line.strip_prefix("model name")?.split_once(':')?.1.trim()));
         let system = rustix::system::uname();
         let document = serde_json::json!({
             "command": "embed target", "version": env!("BUILD_VERSION"), "legend": LEGEND, "processor": model,
             "architecture": system.machine().to_string_lossy(), "kernel": system.release().to_string_lossy(),
-            "rounds": self.rounds, "seconds": self.seconds.as_secs_f64(), "rows": rows,
+            "rounds": self.rounds, "seconds": self.seconds.as_secs_f64(), "interrupted": interrupt::requested(),
+            "rows": rows,
         });
         std::fs::write(path, format!("{document:#}\n")).map_err(RunFailure::io(format!("writing {}", path.display())))
     }
