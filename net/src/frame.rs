@@ -334,7 +334,9 @@ impl Batch {
     pub fn clear(&mut self, keep: usize) {
         (self.count, self.open, self.groups, self.reserved) = (0, None, false, Reservation::default());
         self.promised = 0;
-        self.rests.clear();
+        if !self.rests.is_empty() {
+            self.rests.clear();
+        }
         if self.bytes.capacity() > keep {
             self.bytes = AlignedVec::new();
         } else {
@@ -493,6 +495,13 @@ impl Batch {
         let len = value.map_or(NOTHING, |value| value.len() as u32);
         self.put_part(index, len, bytes);
         self.grown(at, AUX_AT, 1);
+    }
+
+    /// Appends the error for one key of the group of `to`.
+    #[cold]
+    pub fn push_error_of_key(&mut self, to: &FrameHead, index: u32, text: &str) {
+        let to = FrameHead { flag: if to.slot == NO_SLOT { OWN_SLOTS } else { 0 }, ..*to };
+        self.push_reply(&to.of_key(index), ReplyStatus::Error, 0, text.as_bytes());
     }
 
     /// Returns the offset of the last frame if it is for the same slot and not too long. Otherwise begins a new

@@ -21,6 +21,7 @@
 //! | [`returns`] | how a request waits whose reply has no room on another core |
 //! | [`ring`] | the sockets of one core: accept, receive, send, close, on io_uring or epoll |
 //! | [`seal`] | datagrams that only nodes of the same cluster can read, each of them once |
+//! | [`sequence`] | the one order of all steps that span several cores |
 //! | [`session`] | a client's connection: commands in, replies in order, transactions |
 //! | [`signal`] | when a sleeping core is woken |
 //! | [`sleeper`] | how a core waits, and what ends the wait |
@@ -48,6 +49,7 @@ pub mod resp;
 pub mod returns;
 pub mod ring;
 pub mod seal;
+pub mod sequence;
 pub mod session;
 pub mod signal;
 pub mod sleeper;

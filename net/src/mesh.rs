@@ -442,6 +442,11 @@ impl Mesh {
         Ok(&mut peer.requests.open)
     }
 
+    /// So many requests have gone to a sibling in another way, and their replies will come through the mesh.
+    pub fn expect_replies(&mut self, from: CoreId, requests: usize) {
+        self.peer(from).in_flight += requests as u32;
+    }
+
     /// The open batch of replies to `to`.
     #[inline]
     pub fn replies(&mut self, to: CoreId) -> &mut Batch {
@@ -461,19 +466,17 @@ impl Mesh {
         self.peers[from.index()].as_ref().is_some_and(|peer| peer.replies.is_gated(safe))
     }
 
-    /// The next batch of replies from `from`. Return it with [`Mesh::recycle`].
+    /// Takes the batches of replies of all siblings. Return them with [`Mesh::recycle`].
     #[inline]
-    pub fn next_replies_of(&mut self, from: CoreId) -> Option<Batch> {
-        let peer = self.peers[from.index()].as_mut()?;
-        let batch = peer.incoming_replies.pop().ok()?;
-        batch.prefetch(batch.bytes().len());
-        peer.learn(&batch);
-        Some(batch)
-    }
-
-    /// The same from any sibling. Each call begins with the first one.
-    pub fn next_replies(&mut self) -> Option<(CoreId, Batch)> {
-        self.watched().find_map(|from| Some((from, self.next_replies_of(from)?)))
+    pub fn take_replies(&mut self, mut each: impl FnMut(CoreId, Batch)) {
+        for from in self.watched() {
+            let Some(peer) = &mut self.peers[from.index()] else { continue };
+            while let Ok(batch) = peer.incoming_replies.pop() {
+                batch.prefetch(batch.bytes().len());
+                peer.learn(&batch);
+                each(from, batch);
+            }
+        }
     }
 
     /// Whether a batch of requests from `from` lies in its lane.
@@ -521,6 +524,9 @@ impl Mesh {
         let (mut batches, mut wakes) = (0, 0);
         for to in self.watched() {
             let Some(peer) = &mut self.peers[to.index()] else { continue };
+            if peer.requests.open.is_empty() & (peer.replies.waiting() == 0) & !peer.is_unwoken & !peer.is_backed_up {
+                continue;
+            }
             peer.requests.open.count_in(&self.budget);
             peer.replies.lane.open.count_in(&self.budget);
             peer.is_backed_up =
@@ -661,7 +667,7 @@ mod tests {
             for _ in 0..ROUNDS {
                 client.request(CoreId(5), FrameHead::default(), Request::Get(b"k")).unwrap();
                 client.flush();
-                while client.next_replies().is_none() {
+                while arrived(&mut client).is_empty() {
                     pause();
                 }
             }
@@ -720,10 +726,7 @@ mod tests {
     /// Slots of the replies that have arrived at `mesh`, in order.
     fn arrived(mesh: &mut Mesh) -> Vec<u32> {
         let mut slots = Vec::new();
-        while let Some((_, batch)) = mesh.next_replies() {
-            slots.extend(batch.frames().map(|frame| frame.unwrap().head.slot));
-            mesh.recycle(batch);
-        }
+        mesh.take_replies(|_, batch| slots.extend(batch.frames().map(|frame| frame.unwrap().head.slot)));
         slots
     }
 
@@ -873,11 +876,11 @@ mod tests {
         }
         cores[1].hand_over(1, 1, WakeWhen::Now);
         let (mut announced, mut rests) = (0, 0);
-        while let Some((_, mut batch)) = cores[0].next_replies() {
+        cores[0].take_replies(|_, mut batch| {
             announced += batch.frames().filter(|frame| frame.as_ref().unwrap().has_rest()).count();
             rests += batch.rests().len();
             assert_eq!(rests, announced);
-        }
+        });
         assert_eq!(announced, 2);
     }
 

@@ -14,7 +14,10 @@
 //! ```
 
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::thread::{self, Thread};
+use std::time::Duration;
 
 /// The wake-up of one core. Shared by all threads that may give it work.
 #[derive(Debug)]
@@ -22,18 +25,34 @@ pub struct Signal {
     asleep: AtomicBool,
     inbox: AtomicBool,
     eventfd: OwnedFd,
+    /// Whether the core waits in [`Signal::park`] instead of reading the eventfd, and its thread.
+    is_parked: AtomicBool,
+    thread: OnceLock<Thread>,
 }
 
 impl Signal {
     /// A signal that writes to `eventfd`, which the core reads.
     pub fn new(eventfd: OwnedFd) -> Signal {
-        Signal { asleep: AtomicBool::new(false), inbox: AtomicBool::new(false), eventfd }
+        let (asleep, inbox, is_parked, thread) = Default::default();
+        Signal { asleep, inbox, eventfd, is_parked, thread }
     }
 
     /// Announces that the core will sleep. It must check for work between this call and sleeping.
     pub fn announce_sleep(&self) {
         self.asleep.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
+    }
+
+    /// Lets the thread of a core that has announced its sleep wait for this signal alone, for `time` at most. Returns
+    /// whether it was woken; otherwise the announcement holds.
+    pub fn park(&self, time: Duration) -> bool {
+        self.thread.get_or_init(thread::current);
+        self.is_parked.store(true, Ordering::SeqCst);
+        if self.asleep.load(Ordering::SeqCst) {
+            thread::park_timeout(time);
+        }
+        self.is_parked.store(false, Ordering::SeqCst);
+        !self.asleep.load(Ordering::SeqCst)
     }
 
     /// Withdraws the announcement: the core is awake, or has found work.
@@ -47,6 +66,10 @@ impl Signal {
         fence(Ordering::SeqCst);
         if !self.asleep.load(Ordering::Relaxed) || !self.asleep.swap(false, Ordering::SeqCst) {
             return false;
+        }
+        if self.is_parked.load(Ordering::SeqCst) {
+            self.thread.get().into_iter().for_each(Thread::unpark);
+            return true;
         }
         // A full counter (EAGAIN) means that a wake-up is already pending. No other error is possible on our own
         // eventfd.
@@ -109,6 +132,23 @@ mod tests {
         assert!(signal.wake());
         assert!(!signal.wake(), "the first waker took the announcement");
         assert!(pending(&fd));
+    }
+
+    #[test]
+    fn a_parked_core_is_woken_whether_the_call_comes_before_or_after_it_has_parked() {
+        let ((signal, fd), long) = (signal(), Duration::from_secs(3600));
+        signal.announce_sleep();
+        assert!(!signal.park(Duration::ZERO) && signal.wake() && pending(&fd) && signal.park(long));
+        signal.announce_sleep();
+        thread::scope(|threads| {
+            threads.spawn(|| {
+                while !signal.is_parked.load(Ordering::SeqCst) {
+                    thread::yield_now();
+                }
+                assert!(signal.wake());
+            });
+            while !signal.park(long) {}
+        });
     }
 
     /// Two threads run the protocol against each other. A lost wake-up would leave the sleeper waiting for ever.

@@ -2,25 +2,30 @@
 
     scripts/count-instructions target/release/gridkv-node
     scripts/count-instructions OLD NEW --only get,eval --pipeline 16 -- --cores 2
+    scripts/count-instructions NEW --only get,mget --pipeline 16 --connections 50 --turns -- --cores 20 --oversubscribe
 
 Unlike time, the count hardly depends on what else the machine does. Each case runs twice, with few requests and with
 many; the difference leaves out the start and the end. Flags after `--` go to the node.
 """
 
 import argparse
+import itertools
 import socket
 import subprocess
 import sys
 import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 SCRIPT = "return redis.call('INCR', KEYS[1])"
 KEYS = 1000
-# The commands of one request; `@` is its key. Each reply to them is one line, but for these further ones.
+# The commands of one request; `@` is a key. Each reply to them is one line, but for these further ones.
 CASES: dict[str, tuple[list[list[str]], int]] = {
     "get": ([["GET", "@"]], 1),
     "set": ([["SET", "@", "12345678"]], 0),
+    "mget": ([["MGET", *"@" * 10]], 20),
+    "mset": ([["MSET", *["@", "12345678"] * 10]], 0),
     "incr": ([["INCR", "@"]], 0),
     "multi": ([["MULTI"], ["INCR", "@"], ["INCR", "@"], ["EXEC"]], 2),
     "eval": ([["EVAL", SCRIPT, "1", "@"]], 0),
@@ -30,19 +35,25 @@ CASES: dict[str, tuple[list[list[str]], int]] = {
 def encode(case: str, number: int) -> bytes:
     text = ""
     for command in CASES[case][0]:
-        words = [f"key:{number % KEYS:04}" if word == "@" else word for word in command]
+        keys = itertools.count(number * command.count("@"))
+        words = [f"key:{next(keys) % KEYS:04}" if word == "@" else word for word in command]
         text += f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
     return text.encode()
 
 
-def send(server: socket.socket, case: str, requests: int, pipeline: int) -> None:
+def send(servers: list[socket.socket], case: str, requests: int, pipeline: int) -> None:
     commands, more_lines = CASES[case]
-    with server.makefile("rb") as replies:
-        for first in range(0, requests, pipeline):
-            server.sendall(b"".join(encode(case, first + nth) for nth in range(pipeline)))
-            for _ in range(pipeline * (len(commands) + more_lines)):
-                if (line := replies.readline())[:1] in (b"", b"-"):
-                    sys.exit(f"error: the node has answered {case} with {line!r}")
+    with ExitStack() as stack:
+        readers = [stack.enter_context(server.makefile("rb")) for server in servers]
+        for first in range(0, requests, pipeline * len(servers)):
+            starts = range(first, requests, pipeline)[: len(servers)]
+            batches = [b"".join(encode(case, start + nth) for nth in range(pipeline)) for start in starts]
+            for server, batch in zip(servers, batches, strict=False):
+                server.sendall(batch)
+            for replies in readers[: len(batches)]:
+                for _ in range(pipeline * (len(commands) + more_lines)):
+                    if (line := replies.readline())[:1] in (b"", b"-"):
+                        sys.exit(f"error: the node has answered {case} with {line!r}")
 
 
 def connect(node: subprocess.Popen[bytes], path: Path, log: Path) -> socket.socket:
@@ -56,19 +67,23 @@ def connect(node: subprocess.Popen[bytes], path: Path, log: Path) -> socket.sock
     return server
 
 
-def count(program: list[str], case: str, requests: int, pipeline: int) -> int:
+def count(program: list[str], case: str, requests: int, pipeline: int, given: argparse.Namespace) -> int:
     """All instructions of a node that starts, gets these requests, and stops."""
     with tempfile.TemporaryDirectory() as folder:
         counts, log, path = (Path(folder, name) for name in ("counts", "log", "socket"))
-        valgrind = ["valgrind", "--tool=cachegrind", "--cache-sim=no", "--fair-sched=yes"]
+        tool, choice = (
+            ("callgrind", "--toggle-collect=*Core>::turn") if given.turns else ("cachegrind", "--cache-sim=no")
+        )
+        valgrind = ["valgrind", f"--tool={tool}", choice, "--fair-sched=yes"]
         ports = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none", "--unixsocket", str(path)]
         # Few versions of valgrind run io_uring, and a core that spins would count its waiting.
-        command = [*valgrind, f"--cachegrind-out-file={counts}", *program, *ports, "--io", "poll", "--spin", "0us"]
+        command = [*valgrind, f"--{tool}-out-file={counts}", *program, *ports, "--io", "poll", "--spin", "0us"]
         with log.open("wb") as output, subprocess.Popen(command, stdout=output, stderr=output) as node:
             try:
-                with connect(node, path, log) as server:
-                    send(server, "set", KEYS, 100)
-                    send(server, case, requests, pipeline)
+                with ExitStack() as stack:
+                    servers = [stack.enter_context(connect(node, path, log)) for _ in range(given.connections)]
+                    send(servers, "set", KEYS, 100)
+                    send(servers, case, requests, pipeline)
             finally:
                 node.terminate()
         return int(counts.read_text().rpartition("summary:")[2].split()[0])
@@ -82,18 +97,23 @@ def main() -> None:
     parser.add_argument("--only", default=",".join(CASES), help="default: %(default)s")
     parser.add_argument("--pipeline", type=int, nargs="+", default=[1, 16], help="default: 1 16")
     parser.add_argument("--batches", type=int, default=4000, help="of the longer run; default: %(default)s")
+    parser.add_argument("--connections", type=int, default=1, help="default: %(default)s")
+    parser.add_argument("--turns", action="store_true", help="count only the turns of the cores, without their timers")
     split = sys.argv.index("--") if "--" in sys.argv else len(sys.argv)
     given, flags = parser.parse_args(sys.argv[1:split]), sys.argv[split + 1 :] or ["--cores", "1"]
     cases = given.only.split(",")
-    if not set(cases) <= set(CASES) or min(given.pipeline) < 1 or given.batches < 10:
-        parser.error(f"the cases are {', '.join(CASES)}; a pipeline has at least 1 request, and a run 10 batches")
+    if not set(cases) <= set(CASES) or min(*given.pipeline, given.connections) < 1 or given.batches < 10:
+        parser.error(f"the cases are {', '.join(CASES)}; a run needs 1 connection, 1 request, and 10 batches")
 
     print("case   pipeline  instructions per request, for each program")
     for case in cases:
         for pipeline in given.pipeline:
             few, many = given.batches // 10 * pipeline, given.batches * pipeline
             each = [
-                (count([program, *flags], case, many, pipeline) - count([program, *flags], case, few, pipeline))
+                (
+                    count([program, *flags], case, many, pipeline, given)
+                    - count([program, *flags], case, few, pipeline, given)
+                )
                 / (many - few)
                 for program in given.programs
             ]

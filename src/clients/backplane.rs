@@ -16,7 +16,7 @@ use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::{EventMark, PREPARATION_MS, RequestName};
 use gridkv_engine::together::TogetherRules;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
-use gridkv_net::frame::{FrameHead, GroupKey};
+use gridkv_net::frame::{Batch, FrameHead, GroupKey};
 use gridkv_net::long_frame;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::WatchedState;
@@ -30,6 +30,7 @@ use gridkv_net::session::{
     PausedCommands, ReplyMemory, SessionLimits, SessionNote,
 };
 
+use crate::clients::balance::KeyAffinity;
 use crate::clients::connections::{ConnectedClient, KEEP_BUFFER, UnfinishedReply};
 use crate::clients::memory::ConnectionMemory;
 use crate::clients::writes::ConnectionWrites;
@@ -65,6 +66,7 @@ pub(crate) struct CoreBackplane<'a> {
     pub(crate) clients: &'a Clients,
     pub(crate) memory: &'a mut ConnectionMemory,
     pub(crate) pace: &'a mut TurnPace,
+    pub(crate) affinity: &'a mut KeyAffinity,
     /// Whether earlier replies are on their way to the client.
     pub(crate) is_sending: bool,
     /// Bytes of the last grant for a reply.
@@ -247,6 +249,7 @@ impl OwnData for CoreBackplane<'_> {
     ) -> MemoryVerdict {
         let (free, now, mut verdict) = (free_in(out), self.state.now, MemoryVerdict::Granted);
         let mut is_long = false;
+        self.affinity.note_own(1);
         self.state.short().get_if(hash, key, &mut RespReply::new(protocol, out), |len| {
             is_free(len, free) || {
                 verdict = self.memory.reserve(MemoryNeed::of_value(len), is_ahead || self.is_sending, now);
@@ -297,12 +300,14 @@ impl OwnData for CoreBackplane<'_> {
         if lacks_room {
             self.state.short().take_back_get();
         }
+        self.affinity.note_own(read);
         read - usize::from(lacks_room)
     }
 
     #[inline]
     fn set(&mut self, hash: KeyHash, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
         let reply = &mut RespReply::new(Protocol::Resp2, out);
+        self.affinity.note_own(1);
         self.state.short().set(hash, key, value, 0, reply);
     }
 
@@ -314,6 +319,7 @@ impl OwnData for CoreBackplane<'_> {
             &mut terms,
             &mut RespReply::new(protocol, out),
         );
+        self.affinity.note_own(1);
         self.rest = terms.rest;
         self.rest.is_some()
     }
@@ -330,11 +336,13 @@ impl OwnData for CoreBackplane<'_> {
             .runner()
             .of(CallSender::Known(&self.client.label), self.level)
             .call(call.spec, args, terms, reply);
+        self.affinity.note_own(1);
         call.took = watch.map(|watch| watch.elapsed()).unwrap_or_default();
         aux
     }
 
     fn exec(&mut self, packed: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
+        self.affinity.note_own(1);
         let reply = &mut RespReply::new(protocol, out);
         let terms = &mut ReplyTerms::new(self.memory.limit(), false).with_promise(std::mem::take(&mut self.granted));
         self.state.runner().of(CallSender::Known(&self.client.label), self.level).run(
@@ -346,12 +354,39 @@ impl OwnData for CoreBackplane<'_> {
     }
 
     fn watch(&mut self, hash: KeyHash, key: &[u8]) -> WatchedState {
+        self.affinity.note_own(1);
         let CoreState { store, now, .. } = &mut *self.state;
         store.version(hash, key, *now).map_or_else(|| watch_absent(store, hash, key), WatchedState::Present)
     }
 }
 
 impl OwnCopies for CoreBackplane<'_> {
+    #[inline(always)]
+    fn has_hot_copies(&self) -> bool {
+        self.state.hot.has_any()
+    }
+
+    #[inline]
+    fn has_hot_copy(&self, hash: KeyHash) -> bool {
+        self.state.hot.place_of(hash).is_some()
+    }
+
+    #[inline]
+    fn get_hot(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>) -> bool {
+        let CoreState { hot, store, metrics, .. } = &mut *self.state;
+        let Some(value) = hot.read(hash, key) else { return false };
+        let len = value.map_or(0, <[u8]>::len);
+        if !is_free(len, free_in(out)) && !self.memory.take(MemoryNeed::of_value(len), Urgency::Ahead) {
+            return false;
+        }
+        RespReply::new(protocol, out).put_value(value);
+        store.count_reads(value.is_some().into(), value.is_none().into());
+        metrics.record_gets(1);
+        metrics.hot_copy_hits += 1;
+        self.affinity.note_anywhere();
+        true
+    }
+
     #[inline]
     fn reads_copies(&self) -> bool {
         !self.state.solo && level_of(self.level) == Level::One
@@ -383,6 +418,7 @@ impl Dispatch for CoreBackplane<'_> {
 
     #[inline]
     fn send(&mut self, to: CoreId, hash: KeyHash, slot: u32, index: u32, request: Request<'_>) {
+        self.affinity.note(to, self.core.id);
         self.note_request(hash, &request);
         let head = FrameHead {
             conn: self.conn.to_bits(),
@@ -420,7 +456,26 @@ impl Dispatch for CoreBackplane<'_> {
         let (conn, level) = (self.conn.to_bits(), self.level);
         let head = FrameHead { conn, hash: hash.0, slot, level, ..FrameHead::default() };
         let head = head.in_group();
+        self.affinity.note(to, self.core.id);
         self.state.mesh.keys(to, &head, [GroupKey { hash: hash.0, index: head.index, bytes: key }].into_iter());
+    }
+
+    fn has_room_in_sequence(&self) -> bool {
+        self.state.sequence.drafts.has_room(self.state.mesh.budget())
+    }
+
+    fn join_sequence(&mut self, writes: bool, follows: bool) -> FrameHead {
+        let drafts = &mut self.state.sequence.drafts;
+        if !follows {
+            drafts.begin_run(writes, self.core.id, self.core.owners.cores());
+        }
+        FrameHead { conn: self.conn.to_bits(), aux: drafts.run().into(), level: self.level, ..FrameHead::default() }
+    }
+
+    #[inline]
+    fn sequenced_part(&mut self, to: CoreId) -> &mut Batch {
+        self.affinity.note(to, self.core.id);
+        self.state.sequence.drafts.part(to)
     }
 
     fn start_task(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
@@ -453,6 +508,9 @@ impl Dispatch for CoreBackplane<'_> {
 
     fn block(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
         self.note_command(spec, args);
+        if let Some(hash) = spec.keys(args).next().map(|at| self.state.store.locate(args[at])) {
+            self.affinity.note(self.core.owners.owner_of(hash), self.core.id);
+        }
         self.state.block(self.conn, slot, client, spec, args);
     }
 

@@ -4,6 +4,7 @@
 //! whole node becomes a [`Question`], which the turn has answered.
 
 pub(crate) mod backplane;
+mod balance;
 pub(crate) mod connections;
 pub(crate) mod http;
 mod listening;
@@ -232,8 +233,13 @@ pub(crate) struct Clients {
     pub(crate) pages: AtomicU64,
     /// Bytes of the names that clients have given to themselves and their libraries.
     pub(crate) names: AtomicU64,
-    /// The last client id, as in `CLIENT ID`.
-    pub(crate) next_id: AtomicU64,
+    /// The clients that have connected so far.
+    last_number: AtomicU64,
+    /// For each core.
+    burdens: Box<[balance::CoreBurden]>,
+    /// Connections on their way to another core, and tasks that keep further ones from leaving.
+    moves: AtomicU64,
+    pauses: AtomicU64,
     /// Whether the log has warned of a password that could be read on its way.
     met_plain_login: AtomicBool,
     /// The same for a certificate that names no user.
@@ -243,6 +249,17 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
+    pub(crate) fn new(cores: usize) -> Clients {
+        Clients { burdens: (0..cores).map(|_| Default::default()).collect(), ..Clients::default() }
+    }
+
+    /// The id for a new client: `the node's life less one: 16 │ a count: 37`. Lua and JavaScript have 53 bits.
+    fn next_id(&self, core: &CoreParts<'_>) -> u64 {
+        const COUNTS: u64 = 1 << 37;
+        let life = core.cluster_part.borrow().as_ref().map_or(0, |part| part.me().0.saturating_sub(1));
+        u64::from(life) * COUNTS + self.last_number.fetch_add(1, Ordering::Relaxed) % (COUNTS - 1) + 1
+    }
+
     /// Warns once a minute that a request was refused for lack of memory.
     #[cold]
     fn note_no_room(&self, client: &impl std::fmt::Display, error: &[u8], now: Millis) {

@@ -26,6 +26,11 @@ pub(crate) struct Revocation {
 }
 
 impl Revocation {
+    /// Adds a connection that may have missed the check of another core.
+    pub(crate) fn check_later(&mut self, id: ConnId, since: Millis) {
+        self.unchecked.push((id, since));
+    }
+
     /// Goes on with the check of the `open` connections. Returns those that must go.
     pub(crate) fn revoked(
         &mut self,

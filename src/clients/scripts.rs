@@ -14,7 +14,8 @@ impl DirectScripts for CoreBackplane<'_> {
         if self.core.flushes.is_shared() || !self.state.solo || self.state.messages.is_monitored() {
             return None;
         }
-        self.state.home_of_script(self.core.owners, (spec, args, client.database))
+        let home = self.state.home_of_script(self.core.owners, (spec, args, client.database));
+        home.inspect(|home| self.affinity.note(home.core, self.core.id))
     }
 
     fn run_script(

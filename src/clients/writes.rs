@@ -19,7 +19,7 @@ const WORDS: usize = 4;
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionWrites {
     /// The connection's number among those of all cores.
-    pub(crate) writer: u64,
+    writer: AtomicU64,
     /// The epoch of the map at its first write.
     since_epoch: AtomicU64,
     shards: [AtomicU64; WORDS],
@@ -42,11 +42,21 @@ fn bit_of(level: Level) -> u16 {
 
 impl ConnectionWrites {
     pub(crate) fn new(writer: u64) -> ConnectionWrites {
-        ConnectionWrites { writer, ..ConnectionWrites::default() }
+        ConnectionWrites { writer: writer.into(), ..ConnectionWrites::default() }
     }
 
     pub(crate) fn named_by(self, layout: u64) -> ConnectionWrites {
         ConnectionWrites { layout: layout.into(), ..self }
+    }
+
+    pub(crate) fn writer(&self) -> u64 {
+        self.writer.load(Relaxed)
+    }
+
+    /// The connection has come to another core, which has this layout.
+    pub(crate) fn on_moved(&self, writer: u64, layout: u64) {
+        self.writer.store(writer, Relaxed);
+        self.layout.fetch_min(layout, Relaxed);
     }
 
     /// A write may have followed its key to any shard, if the node knows a newer layout. Later writes are named by that

@@ -17,7 +17,7 @@ use crate::clients::{Caller, ClientView};
 use crate::commands::inquiries::{Filter, Inquiry, ask_others, silent};
 use crate::commands::{Answered, Refused, SYNTAX, catalog, view, word};
 use crate::cores::CoreRc;
-use crate::cores::gather::{each_core, on_core};
+use crate::cores::gather::{each_core, on_core, pause_moves};
 use crate::users::NodeUsers;
 use crate::users::address::ClientAddress;
 
@@ -181,6 +181,7 @@ pub(crate) async fn list(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
 
 /// The lines of the selected connections of this node, each after `complete` has seen it.
 pub(super) async fn lines(core: &CoreRc, filter: &Filter, complete: impl Fn(&mut ClientView)) -> String {
+    let _paused = pause_moves(core).await;
     let now = core.state.borrow().now;
     let mut views: Vec<ClientView> = each_core(core, views).await.into_iter().flatten().collect();
     views.retain(|view| filter.means(view, now));
@@ -218,7 +219,7 @@ pub(crate) async fn kill(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
         _ => Filter::of_kill(&args[2..], caller.client.id, &core.state.borrow().users)?,
     };
     let (mut killed, mut unheard) = (0, Vec::new());
-    // An id means something only on its node.
+    // An id is looked for only on this node.
     if filter.user.is_some() && filter.ids.is_none() {
         let answers = ask_others::<i64>(core, Inquiry::KillClients(Filter { not: None, ..filter.clone() })).await;
         killed = answers.iter().map(|(_, count)| count).sum();
@@ -245,6 +246,7 @@ pub(crate) async fn kill(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
 
 /// Closes the selected connections of this node, and returns their number.
 pub(super) async fn kill_here(core: &CoreRc, filter: &Filter) -> i64 {
+    let _paused = pause_moves(core).await;
     let now = core.state.borrow().now;
     // Close the caller's own connection last, so that the others are closed in any case.
     let own_core = core.id.index();

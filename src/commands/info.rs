@@ -432,6 +432,8 @@ fn stats(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetr
     to.line("total_error_replies", total.errors().map(|(_, count)| count).sum::<u64>());
     to.line("total_writes", total.store.writes);
     to.line("panics", total.panics);
+    to.line("connections_moved", total.connections_moved);
+    to.line("hot_copy_hits", total.hot_copy_hits);
     to.line("holds", total.holds);
     to.line("split_transactions", total.split_transactions);
     to.line("spanning_transactions", total.spanning_transactions);

@@ -17,7 +17,7 @@ use crate::commands::{Answered, Refused, SYNTAX, integer, word};
 use crate::config::settings::SettingChange;
 use crate::config::table::SETTINGS;
 use crate::cores::CoreRc;
-use crate::cores::gather::each_core;
+use crate::cores::gather::{each_core, pause_moves};
 use crate::data::atomic::{DeferredCommand, MessageTurn};
 use crate::executor;
 use crate::messages::Confirmation;
@@ -170,6 +170,7 @@ async fn open_redirect(core: &CoreRc, id: u64) -> Answered {
     if id == 0 {
         return Ok(());
     }
+    let _paused = pause_moves(core).await;
     let opened = each_core(core, move |core| {
         let (conn, _) = core.connections.borrow_mut().as_mut()?.session_of(id)?;
         core.state.borrow_mut().messages.join(Subscriber::Connection(conn), TopicKind::Redirect, &id.to_le_bytes());

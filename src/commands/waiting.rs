@@ -128,7 +128,7 @@ fn fewest_acknowledged(core: &CoreRc, caller: &Caller) -> Option<usize> {
 async fn check_writes(core: &CoreRc, caller: &Caller, copies: usize) -> Answered {
     let (Some(writes), Some(fewest)) = (&caller.writes, fewest_acknowledged(core, caller)) else { return Ok(()) };
     let Some(map) = core.replicated_log().map(|log| log.view().map.clone()) else { return Ok(()) };
-    let (writer, since, counts) = (writes.writer, writes.since_epoch(), copy_counts(core));
+    let (writer, since, counts) = (writes.writer(), writes.since_epoch(), copy_counts(core));
     let mut placements = (0..).map(ShardId).zip(&map.placements);
     if counts.loss_epoch > since
         && placements.any(|(shard, placement)| placement.loss_epoch > since && writes.has_shard(shard))
@@ -232,7 +232,7 @@ async fn pass_own_barriers(core: &CoreRc, (syncs, writes): AwaitedWrites<'_>, co
     }
     let owned = core.state.borrow().store.owned().map(ShardId);
     let shards = owned.filter(|shard| writes.is_none_or(|writes| writes.has_shard(*shard)));
-    let is_open = |log: &LogShards, shard| writes.is_some_and(|writes| log.has_open_write(shard, writes.writer));
+    let is_open = |log: &LogShards, shard| writes.is_some_and(|writes| log.has_open_write(shard, writes.writer()));
     let written: Vec<ShardId> = match core.replicated_log() {
         Some(log) => shards.filter(|&shard| log.needs_barrier(shard, syncs, copies) || is_open(&log, shard)).collect(),
         None => return false,

@@ -379,6 +379,11 @@ pub struct RequestLimits {
     pub ordered_pipelines: bool,
     /// Whether a request that cannot run as one step is refused, instead of running in parts. Default: no.
     pub refuse_parts: bool,
+    /// Whether each core of a single node runs its part of `MSET`, `MGET`, `DEL` and their like by itself, so that they
+    /// are not atomic. Default: no.
+    pub split_commands: bool,
+    /// Whether a connection stays on the core that has accepted it. Default: no.
+    pub pin_connections: bool,
 }
 
 /// The former name of [`RequestLimits`].
@@ -401,6 +406,8 @@ impl Default for RequestLimits {
             timeout: Duration::ZERO,
             ordered_pipelines: false,
             refuse_parts: false,
+            split_commands: false,
+            pin_connections: false,
         }
     }
 }

@@ -298,6 +298,20 @@ pub static SETTINGS: &[Setting] = &[
         more: "See [TRANSACTIONS](TRANSACTIONS.md#transactions-in-parts).",
     },
     Setting {
+        name: "split_commands",
+        group: DATA,
+        at: Running("split-commands", |c| YesNo(&mut c.limits.split_commands)),
+        help: "On a single node, let each core run its part of MSET, MGET or DEL by itself, which is not atomic",
+        more: "See [TRANSACTIONS](TRANSACTIONS.md#on-one-node).",
+    },
+    Setting {
+        name: "pin_connections",
+        group: DATA,
+        at: Running("pin-connections", |c| YesNo(&mut c.limits.pin_connections)),
+        help: "Keep each connection on the core that has accepted it, instead of moving it to a better one",
+        more: "See [CONNECT](CONNECT.md#connections-and-cores).",
+    },
+    Setting {
         name: "sentinel_name",
         group: DATA,
         at: Running("sentinel-name", |c| Text(&mut c.sentinel_name)),

@@ -5,8 +5,9 @@
 
 use std::time::Instant;
 
+use gridkv_engine::command::Route;
 use gridkv_engine::hash::{KeyHash, ShardId};
-use gridkv_net::request::packed::{fields, joined};
+use gridkv_net::request::packed::{Transaction, fields, joined};
 
 use super::round::{RoundResults, WorkRound, failed, on_one_core};
 use super::work::{KeySet, PlacedWork};
@@ -21,6 +22,9 @@ const LEADERLESS: &str = "ERR a leaderless cluster runs no script that uses keys
     `gridkv-node admin replication log`";
 
 pub(super) struct OnPrimary<'a>(pub(super) &'a CoreRc);
+
+/// For a command like `MSET` that was planned as one step, and would have to run in parts now.
+const NOW_SHARED: &str = "TRYAGAIN the cluster has changed while this command waited; nothing was done";
 
 impl Coordination for OnPrimary<'_> {
     async fn run(&self, keys: &KeySet, round: &WorkRound) -> Result<RoundResults, WorkRetry> {
@@ -51,7 +55,13 @@ impl Coordination for OnPrimary<'_> {
             }
             return Err(WorkRetry::MissingKeys(keys));
         };
-        if core.state.borrow().settings.is_leaderless {
+        let splits = |all: Transaction<'_>| all.any(|spec, args| matches!(spec.route_of(args), Route::Split(_)));
+        if !placed.work.is_transaction
+            && keys.shard(keyspace).is_none()
+            && Transaction::read(&placed.work.packed).is_ok_and(splits)
+        {
+            return Ok(failed(1, NOW_SHARED));
+        } else if core.state.borrow().settings.is_leaderless {
             return Ok(failed(1, LEADERLESS));
         }
         let result = match at_primary(core, hash, placed, placed.work.to_bytes(false)).await {

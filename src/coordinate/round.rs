@@ -52,6 +52,7 @@ pub(super) fn run_round(state: &mut CoreState, works: &[PlacedWork], reads_copie
 pub(super) async fn on_one_core(core: &CoreRc, home: CoreId, round: &WorkRound, most: usize) -> RoundResults {
     let round = round.clone();
     let run = move |core: &CoreRc| {
+        core.catch_up();
         core.follow_layout();
         let results = run_round(&mut core.state.borrow_mut(), &round[..most], false);
         core.kick();

@@ -9,15 +9,21 @@
 use std::any::Any;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use gridkv_net::mesh::CoreId;
 
+use crate::clients::connections::MovesPaused;
+use crate::cores::in_place::BETWEEN_LOOKS;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::{Core, CoreRc};
+use crate::executor;
 
 /// The error for a client if a core no longer answers.
 pub(crate) const STOPPING: &str = "ERR this node is stopping";
+
+const LONGEST_MOVE: Duration = Duration::from_secs(5);
 
 type AnyAnswer = Box<dyn Any + Send>;
 type AnyQuestion = Box<dyn FnOnce(&CoreRc) -> AnyAnswer + Send>;
@@ -60,6 +66,15 @@ async fn ask_each(core: &CoreRc, copy: Box<dyn Fn() -> AnyQuestion>) -> Vec<AnyA
     }
     answers.extend(own);
     answers
+}
+
+/// Keeps all connections on their cores until the result is dropped. A core that stands still is not waited for long.
+pub(crate) async fn pause_moves(core: &CoreRc) -> Option<MovesPaused> {
+    let (paused, began) = (core.connections.borrow().as_ref()?.pause_moves(), Instant::now());
+    while !paused.is_still() && began.elapsed() < LONGEST_MOVE && !core.stopping() {
+        executor::sleep(BETWEEN_LOOKS).await;
+    }
+    Some(paused)
 }
 
 /// Waits until the logs of all cores have all changes so far. `false`: the node stops, and some may be missing.

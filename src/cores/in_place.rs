@@ -5,6 +5,8 @@
 //! end, and a write makes a transaction that has read its keys begin again. The task then gives way at its next
 //! `await`, so that it cannot hinder the transaction for ever.
 //!
+//! A sequenced write of the key runs first if it has all its votes. Otherwise it is refused, and takes locks.
+//!
 //! Not here: locks and shares ([`super::transactions`]).
 
 use std::future::poll_fn;
@@ -17,6 +19,7 @@ use std::time::{Duration, Instant};
 use gridkv_cluster::spanning::step::TxnTry;
 
 use super::Core;
+use super::sequence::NewParts;
 use crate::data::locks::{LocalTerms, PutOff, TryFate};
 use crate::executor;
 
@@ -30,8 +33,15 @@ impl Core {
     #[cold]
     #[inline(never)]
     pub(crate) fn before_use_in_place(&self, key: &[u8], writes: bool) {
+        let keyspace = self.state.borrow().store.keyspace();
+        let (hash, mut is_behind) = (keyspace.locate(key), self.bell.is_behind());
+        for part in &self.state.borrow().sequence.held {
+            is_behind |= !part.veto(keyspace, |written| written == hash);
+        }
+        if is_behind {
+            self.follow_sequence(NewParts::Refused);
+        }
         let state = self.state.borrow();
-        let hash = state.store.locate(key);
         let Some(owner) = state.store.pins().holder_of(hash, key).map(|holder| state.locks.holder(holder).clone())
         else {
             return;
@@ -42,12 +52,12 @@ impl Core {
         let mut fate = owner.fate();
         if *fate == TryFate::Decided {
             drop(fate);
-            return self.take_shares();
+            return self.take_shares(NewParts::Refused);
         }
         if is_bystander {
             return;
         }
-        if writes && owner.terms.has_read.load(Ordering::Relaxed) {
+        if writes && owner.has_read() {
             *fate = TryFate::Ended;
             owner.terms.is_hindered.store(true, Ordering::Relaxed);
         }

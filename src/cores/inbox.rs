@@ -12,9 +12,10 @@ use gridkv_net::signal::Signal;
 
 use crate::Error;
 use crate::clients::ClientAddresses;
+use crate::clients::connections::MovedConnection;
 use crate::cluster::control::{ControlInput, ControlNews};
 use crate::cores::CoreRc;
-use crate::cores::lanes::{CallLanes, DetouredCall, LaneWork};
+use crate::cores::lanes::{CallLanes, LaneWork, OverflowCall};
 use crate::data::blocked::BlockedWork;
 use crate::data::locks::DecidedShare;
 
@@ -33,6 +34,8 @@ pub(crate) enum CoreMessage {
     Listen(Box<Listen>),
     /// A link that another node has opened to this core. All links arrive at core 0 first.
     TakeLink(Box<HandOver>),
+    /// A client's connection that has left another core.
+    TakeClient(Box<MovedConnection>),
     /// News from the control plane, for every core.
     News(ControlNews),
     /// Input for the control plane, for core 0.
@@ -97,7 +100,7 @@ impl CoreInbox {
 
     /// The same for work of an application's thread, which takes that thread's lane. A core that is gone drops it.
     #[inline]
-    pub(crate) fn try_call(&self, work: LaneWork) -> Result<bool, Box<DetouredCall>> {
+    pub(crate) fn try_call(&self, work: LaneWork) -> Result<bool, Box<OverflowCall>> {
         self.lanes.push(work)?;
         let has_woken = self.signal.wake();
         self.drop_remains_if_closed();
@@ -105,7 +108,7 @@ impl CoreInbox {
     }
 
     /// Sends what [`CoreInbox::try_call`] has returned.
-    pub(crate) async fn call_later(&self, call: Box<DetouredCall>) {
+    pub(crate) async fn call_later(&self, call: Box<OverflowCall>) {
         self.lanes.wait_for_room(call).await;
         self.post();
     }
@@ -160,10 +163,15 @@ impl CoreInbox {
         self.has_shares.store(true, Ordering::SeqCst);
     }
 
+    #[inline]
+    pub(crate) fn has_shares(&self) -> bool {
+        self.has_shares.load(Ordering::SeqCst)
+    }
+
     /// Takes those shares, for the core.
     #[inline]
     pub(crate) fn take_shares(&self) -> impl Iterator<Item = DecidedShare> {
-        let has_any = self.has_shares.load(Ordering::SeqCst) && self.has_shares.swap(false, Ordering::SeqCst);
+        let has_any = self.has_shares() && self.has_shares.swap(false, Ordering::SeqCst);
         has_any.then(|| self.shares.1.try_iter()).into_iter().flatten()
     }
 

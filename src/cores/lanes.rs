@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!   thread 0 ── [call][call] ──▶
-//!   thread 1 ── [call] ────────▶  core: takes all lanes at once, and then the detour
-//!   thread 2 ── a detour, from the moment when its lane is full until the core has caught up
+//!   thread 1 ── [call] ────────▶  core: takes all lanes at once, and then the overflow
+//!   thread 2 ── the overflow, from the moment when its lane is full until the core has caught up
 //! ```
 //!
 //! A core has two lanes for each CPU, which get their memory with their first call. Further threads share them, so the
 //! memory does not grow with the threads. A lane has a lock at each end, for such threads and for the end of the core.
-//! Only a first call and a detour take a lock that the core needs, too.
+//! Only a first call and the overflow take a lock that the core needs, too.
 //!
 //! The calls of a thread keep their order. And a call that its caller has dropped runs before the calls that begin
 //! later, in any lane. So a write that has met a timeout does not replace the next write of its task, which may have
@@ -28,9 +28,9 @@ use crate::cores::CoreRc;
 use crate::data::calls::{CallPlace, ReplyTo};
 
 const MOST_LANES: usize = 64;
-/// Calls that fit into a lane, and into the detour of all lanes. Further callers wait.
+/// Calls that fit into a lane, and into the overflow of all lanes. Further callers wait.
 const LANE_CALLS: usize = 512;
-const DETOUR_CALLS: usize = 4096;
+const OVERFLOW_CALLS: usize = 4096;
 
 #[inline]
 fn hold<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -102,8 +102,8 @@ pub(crate) struct TakenCalls {
     pub(crate) spare: Batch,
 }
 
-/// A call for the detour. While it exists, the later calls of its lane follow it.
-pub(crate) struct DetouredCall {
+/// A call for the overflow. While it exists, the later calls of its lane follow it.
+pub(crate) struct OverflowCall {
     call: LaneCall,
     _counted: Arc<()>,
 }
@@ -113,7 +113,7 @@ pub(crate) struct DetouredCall {
 #[repr(align(128))]
 struct LaneEnd<T>(Mutex<T>);
 
-/// The ends of a lane's ring, each with the count of its detoured calls.
+/// The ends of a lane's ring, each with the count of its overflowed calls.
 type LaneEntry = (Producer<LaneCall>, Arc<()>);
 type LaneExit = (Consumer<LaneCall>, Weak<()>);
 
@@ -123,53 +123,68 @@ pub(crate) struct CallLanes {
     producers: Box<[LaneEnd<Option<LaneEntry>>]>,
     consumers: LaneEnd<Vec<LaneExit>>,
     is_used: AtomicBool,
-    detour: (flume::Sender<Box<DetouredCall>>, flume::Receiver<Box<DetouredCall>>),
+    overflow: (flume::Sender<Box<OverflowCall>>, flume::Receiver<Box<OverflowCall>>),
     /// Calls that their callers have dropped unanswered.
     dropped: AtomicU64,
+    /// Threads that have given their CPU up for the core.
+    giving_way: AtomicU64,
 }
 
 impl CallLanes {
     pub(crate) fn new(cpus: usize) -> CallLanes {
         let producers = (0..MOST_LANES.min((2 * cpus).next_power_of_two())).map(|_| LaneEnd::default()).collect();
-        let (consumers, is_used, dropped) = Default::default();
-        CallLanes { producers, consumers, is_used, detour: flume::bounded(DETOUR_CALLS), dropped }
+        let (consumers, is_used, dropped, giving_way) = Default::default();
+        CallLanes { producers, consumers, is_used, overflow: flume::bounded(OVERFLOW_CALLS), dropped, giving_way }
     }
 
     /// Appends work of this thread, or returns it for [`CallLanes::wait_for_room`].
     #[inline]
-    pub(crate) fn push(&self, work: LaneWork) -> Result<(), Box<DetouredCall>> {
+    pub(crate) fn push(&self, work: LaneWork) -> Result<(), Box<OverflowCall>> {
         self.push_to(LaneNumber::of_this_thread() & (self.producers.len() - 1), work)
     }
 
     #[inline]
-    fn push_to(&self, lane: usize, work: LaneWork) -> Result<(), Box<DetouredCall>> {
+    fn push_to(&self, lane: usize, work: LaneWork) -> Result<(), Box<OverflowCall>> {
         let mut end = hold(&self.producers[lane].0);
-        let (ring, detoured) = end.get_or_insert_with(|| self.open());
+        let (ring, overflowed) = end.get_or_insert_with(|| self.open());
         let mut call = LaneCall { work, dropped: self.dropped.load(Ordering::SeqCst) };
-        if Arc::strong_count(detoured) == 1 {
+        if Arc::strong_count(overflowed) == 1 {
             let Err(PushError::Full(refused)) = ring.push(call) else { return Ok(()) };
             call = refused;
         }
-        let call = Box::new(DetouredCall { call, _counted: detoured.clone() });
-        self.detour.0.try_send(call).map_err(flume::TrySendError::into_inner)
+        let call = Box::new(OverflowCall { call, _counted: overflowed.clone() });
+        self.overflow.0.try_send(call).map_err(flume::TrySendError::into_inner)
     }
 
     #[cold]
     fn open(&self) -> LaneEntry {
-        let ((producer, consumer), detoured) = (RingBuffer::new(LANE_CALLS), Arc::new(()));
-        hold(&self.consumers.0).push((consumer, Arc::downgrade(&detoured)));
+        let ((producer, consumer), overflowed) = (RingBuffer::new(LANE_CALLS), Arc::new(()));
+        hold(&self.consumers.0).push((consumer, Arc::downgrade(&overflowed)));
         self.is_used.store(true, Ordering::SeqCst);
-        (producer, detoured)
+        (producer, overflowed)
     }
 
     /// Poll it at once: that gives the call its place.
-    pub(crate) async fn wait_for_room(&self, call: Box<DetouredCall>) {
-        let _ = self.detour.0.send_async(call).await;
+    pub(crate) async fn wait_for_room(&self, call: Box<OverflowCall>) {
+        let _ = self.overflow.0.send_async(call).await;
     }
 
     /// A caller has dropped a call that may still be in its lane.
     pub(crate) fn on_dropped(&self) {
         self.dropped.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Lets the core run, if it waits for the CPU of this thread.
+    pub(crate) fn give_cpu(&self) {
+        self.giving_way.fetch_add(1, Ordering::Relaxed);
+        std::thread::yield_now();
+        self.giving_way.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Lets such a thread go on. Returns whether there was one. The core calls this when it has run out of work.
+    #[inline]
+    pub(crate) fn return_cpu(&self) -> bool {
+        (self.giving_way.load(Ordering::Relaxed) > 0).then(std::thread::yield_now).is_some()
     }
 
     /// The calls that the core has not taken.
@@ -179,12 +194,12 @@ impl CallLanes {
             return 0;
         }
         let consumers = hold(&self.consumers.0);
-        self.detoured(&consumers) + consumers.iter().map(|(ring, _)| ring.slots()).sum::<usize>()
+        self.overflowed(&consumers) + consumers.iter().map(|(ring, _)| ring.slots()).sum::<usize>()
     }
 
     #[inline]
-    fn detoured(&self, consumers: &[LaneExit]) -> usize {
-        if consumers.iter().any(|(_, detoured)| detoured.strong_count() > 1) { self.detour.1.len() } else { 0 }
+    fn overflowed(&self, consumers: &[LaneExit]) -> usize {
+        if consumers.iter().any(|(_, overflowed)| overflowed.strong_count() > 1) { self.overflow.1.len() } else { 0 }
     }
 
     /// Appends all calls to `arrived`, and returns how many of the first may run. The others have begun after a call
@@ -194,12 +209,12 @@ impl CallLanes {
         let dropped = self.dropped.load(Ordering::SeqCst);
         let mut consumers = hold(&self.consumers.0);
         // First, so that the lanes have all that was sent before these.
-        let detoured = self.detoured(&consumers);
+        let overflowed = self.overflowed(&consumers);
         for (ring, _) in consumers.iter_mut().filter(|(ring, _)| !ring.is_empty()) {
             arrived.extend(ring.read_chunk(ring.slots()).expect("only this end takes calls out"));
         }
         drop(consumers);
-        arrived.extend(self.detour.1.try_iter().take(detoured).map(|detoured| detoured.call));
+        arrived.extend(self.overflow.1.try_iter().take(overflowed).map(|overflowed| overflowed.call));
         if arrived.iter().all(|call| call.dropped == dropped) {
             return arrived.len();
         }
@@ -211,7 +226,7 @@ impl CallLanes {
     #[cold]
     pub(crate) fn clear(&self) {
         self.take(&mut Vec::new());
-        self.detour.1.try_iter().for_each(drop);
+        self.overflow.1.try_iter().for_each(drop);
     }
 }
 
@@ -235,13 +250,13 @@ mod tests {
     }
 
     #[test]
-    fn a_full_lane_takes_the_detour_whose_dropped_calls_go_before_those_of_other_lanes() {
-        let (lanes, most) = (CallLanes::new(1), LANE_CALLS + DETOUR_CALLS);
+    fn a_full_lane_takes_the_overflow_whose_dropped_calls_go_before_those_of_other_lanes() {
+        let (lanes, most) = (CallLanes::new(1), LANE_CALLS + OVERFLOW_CALLS);
         assert_eq!((0..).take_while(|&name| push(&lanes, 0, name)).count(), most);
         lanes.on_dropped();
         assert!(push(&lanes, 1, most as u64) && lanes.waiting() == most + 1);
         assert_eq!(taken(&lanes, &mut Vec::new()), Vec::from_iter(0..=most as u64));
-        assert!(push(&lanes, 0, 0) && lanes.detour.1.is_empty());
+        assert!(push(&lanes, 0, 0) && lanes.overflow.1.is_empty());
     }
 
     #[test]

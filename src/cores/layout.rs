@@ -7,6 +7,7 @@ use gridkv_engine::store::Store;
 use gridkv_engine::together::layout::GroupLayout;
 
 use super::Core;
+use super::sequence::NewParts;
 use crate::data::CoreState;
 
 impl Core {
@@ -26,7 +27,7 @@ impl Core {
     fn adopt_layout(&self) {
         let rules = self.topology.owners.rules().clone();
         // The log must have its part of a step before any write that relies on that step.
-        self.take_shares();
+        self.take_shares(NewParts::Refused);
         let state = &mut *self.state.borrow_mut();
         state.adopt_rules(rules);
         self.adopt_copies(state);

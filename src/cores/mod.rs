@@ -11,6 +11,7 @@ pub(crate) mod inbox;
 pub(crate) mod lanes;
 mod layout;
 pub(crate) mod permits;
+pub(crate) mod sequence;
 mod threads;
 pub(crate) mod topology;
 pub(crate) mod transactions;
@@ -26,9 +27,11 @@ use futures_channel::oneshot;
 use futures_lite::FutureExt;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::LogShards;
+use gridkv_engine::changes::ChangeTable;
 use gridkv_engine::hash::ShardId;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::KeysByOwner;
+use gridkv_net::sequence::SequenceBell;
 use gridkv_net::signal::Signal;
 
 use crate::clients::CoreParts;
@@ -68,6 +71,11 @@ pub(crate) struct Core {
     pub(crate) visits: Cell<u64>,
     pub(crate) inbox: flume::Receiver<CoreMessage>,
     pub(crate) signal: Arc<Signal>,
+    pub(crate) bell: Arc<SequenceBell>,
+    /// Its change counters, if threads or siblings may keep copies of its keys.
+    pub(crate) changes: Option<ChangeTable>,
+    /// Whether its log takes no further joint change.
+    pub(crate) is_log_closed: Cell<bool>,
     /// A turn takes them out while it serves them, so that a panic leaves no caller waiting.
     pub(crate) calls: Cell<Option<Box<TakenCalls>>>,
     pub(crate) sleeper: CoreSleep,

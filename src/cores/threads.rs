@@ -3,11 +3,12 @@
 
 use gridkv_engine::command;
 use gridkv_engine::hash::KeyHash;
-use gridkv_net::frame::Batch;
+use gridkv_net::frame::{Batch, Frame, FrameKind};
 
 use crate::cluster::part::ClusterPart;
 use crate::cores::Core;
 use crate::data::CoreState;
+use crate::data::fresh_values::{FreshValue, FreshValues};
 use crate::data::lease::CachedLevels;
 
 impl Core {
@@ -23,11 +24,11 @@ impl Core {
             None => None,
         };
         let cache = self.topology.read_cache.as_ref().zip(levels);
-        let gives_stamps = store.track_changes(cache.map(|(cache, _)| cache.table(self.id)));
+        let is_tracked = store.track_changes(self.changes.as_ref().filter(|_| *solo || cache.is_some()));
         if let Some((cache, levels)) = cache {
             cache.lease(self.id).set_levels(levels, || store.observers_mut().outdate(None));
         }
-        self.topology.inboxes[self.id.index()].set_gives_stamps(gives_stamps);
+        self.topology.inboxes[self.id.index()].set_gives_stamps(is_tracked && cache.is_some());
     }
 
     /// Tells the threads that this core runs, and whether its node is cut off.
@@ -36,6 +37,27 @@ impl Core {
         if let (Some(cache), Some(log)) = (&self.topology.read_cache, part.log()) {
             cache.lease(self.id).renew(log.view().isolated);
         }
+    }
+
+    /// The table in which this core leaves new values for the threads, once one of them has wanted any.
+    #[inline]
+    pub(crate) fn fresh_values(&self) -> Option<&FreshValues> {
+        self.topology.read_cache.as_ref()?.fresh_values(self.id)
+    }
+
+    /// Leaves the value of a key there if it is wanted. A request for the key has just run.
+    #[inline]
+    pub(crate) fn refresh(&self, state: &mut CoreState, frame: &Frame<'_>) -> Option<()> {
+        let (hash, is_written) = (KeyHash(frame.head.hash), frame.kind == FrameKind::Set);
+        let table = self.fresh_values().filter(|table| table.is_wanted(hash, is_written))?;
+        let key = if is_written { frame.key_value().ok()?.0 } else { frame.payload };
+        let stamp = state.store.stamp(hash, key).filter(|_| !state.store.entries().is_tiered())?;
+        let value = state.store.peek_string(hash, key, state.now).ok()?.map(|entry| entry.value);
+        match FreshValue::new(stamp, key, value)? {
+            fresh if state.gate.may_shut() => state.fresh.push((hash, fresh)),
+            fresh => table.put(hash, fresh),
+        }
+        Some(())
     }
 
     /// Counts hits that a thread has reported, for eviction and hot keys.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use gridkv_engine::hash::Keyspace;
 use gridkv_net::request::KeyPlacement;
+use gridkv_net::sequence::SequenceBell;
 
 use crate::clients::http::shared::WebShared;
 use crate::cluster::busy::BusyBoard;
@@ -14,6 +15,7 @@ use crate::cores::permits::TaskPermits;
 use crate::cores::transactions::JointTurns;
 use crate::data::atomic::sources::KnownScripts;
 use crate::data::flush::Flushes;
+use crate::data::hot_copies::HotCopyBoard;
 use crate::data::lifecycle::Lifecycle;
 use crate::data::read_cache::ReadCache;
 use crate::executor;
@@ -53,6 +55,9 @@ pub(crate) struct Topology {
     pub(crate) scripts: Arc<KnownScripts>,
     /// `None` if the application's threads keep nothing.
     pub(crate) read_cache: Option<Arc<ReadCache>>,
+    pub(crate) hot_copies: HotCopyBoard,
+    /// For each core.
+    pub(crate) bells: Box<[Arc<SequenceBell>]>,
     pub(crate) web: Box<WebShared>,
     pub(crate) post_office: Arc<PostOffice>,
     pub(crate) busy: Arc<BusyBoard>,
@@ -68,6 +73,8 @@ impl Topology {
             web: Box::new(WebShared::new(inboxes.len())),
             post_office: Arc::new(post_office),
             busy: Arc::new(BusyBoard::new(inboxes.len())),
+            hot_copies: HotCopyBoard::new(inboxes.len()),
+            bells: Box::default(),
             inboxes,
             flushes: Arc::new(Flushes::new(clustered)),
             following_orders: TaskPermits::new(1),

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! No core waits for another. On disk a change of several cores is a [joint](gridkv_engine::disk) one: all logs get
-//! its number. They get those numbers in one order, because such decisions take turns at a mutex.
+//! its number. They get those numbers in one order, which is that of the node's [sequence](super::sequence).
 //!
 //! Not here: who gets a lock ([`crate::data::locks`]), the course of a transaction (`coordinate/spanning/`), and code
 //! that cannot wait for a lock ([`super::in_place`]).
@@ -20,13 +20,16 @@ use std::time::Instant;
 use futures_channel::oneshot;
 use gridkv_cluster::spanning::step::{LockScope, StepReply};
 use gridkv_engine::Millis;
+use gridkv_engine::command::{Flags, Route};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::budget::ClientBudget;
 use gridkv_net::request::packed::Transaction;
+use gridkv_net::sequence::ALL_RUNS;
 
 use super::gather::each_core;
+use super::sequence::NewParts;
 use super::{Core, CoreRc};
 use crate::clock::unix_ms;
 use crate::data::CoreState;
@@ -74,7 +77,7 @@ impl Core {
         scope: &LockScope<'_>,
     ) -> (Vec<u8>, Option<oneshot::Receiver<()>>) {
         // Their locks would only be in the way.
-        self.take_shares();
+        self.take_shares(NewParts::Welcome);
         self.follow_layout();
         let state = &mut *self.state.borrow_mut();
         let rules = state.store.together();
@@ -100,15 +103,12 @@ impl Core {
         (if is_locked { StepReply::Done(&reply) } else { StepReply::Fenced }.to_bytes(), None)
     }
 
-    /// Runs the shares that have been decided for this core.
-    #[inline]
-    pub(crate) fn take_shares(&self) {
-        self.topology.inboxes[self.id.index()].take_shares().for_each(|share| self.run_share(share));
-    }
-
     #[inline(never)]
-    fn run_share(&self, DecidedShare { owner, share, time, joint, done }: DecidedShare) {
-        let state = &mut *self.state.borrow_mut();
+    pub(super) fn run_share(
+        &self,
+        state: &mut CoreState,
+        DecidedShare { owner, share, time, joint, done }: DecidedShare,
+    ) {
         let locked_at = state.lock_place().release(&owner);
         if !matches!(share, LocalShare::Nothing) {
             state.now = unix_ms();
@@ -136,7 +136,6 @@ impl Core {
         if state.store.pins().is_empty() {
             std::mem::take(&mut state.locks.unlocked_work).into_iter().for_each(|work| work(state));
         }
-        self.kick();
     }
 
     /// Runs `work`, which removes keys without naming them, as soon as no key of this core is locked.
@@ -156,7 +155,9 @@ impl Core {
     /// Call it before the log ends, so that it has a part of each joint change.
     pub(crate) fn close_joint_changes(&self) {
         self.topology.joint_turns.take().is_closed = true;
-        self.take_shares();
+        self.is_log_closed.set(true);
+        self.state.borrow().sequence.held.iter().for_each(|part| _ = part.batch.ballot.veto(ALL_RUNS));
+        self.follow_sequence(NewParts::Refused);
     }
 }
 
@@ -187,6 +188,16 @@ fn prepare(
     let Some(ShareRequest::Check { packed, takes_memory, .. }) = ShareRequest::read(check) else {
         unreachable!("{sound}")
     };
+    if owner.terms.is_command && takes_memory {
+        let mut room = Ok(());
+        Transaction::each_command(packed, |spec, args| {
+            if room.is_ok() && matches!(spec.route, Route::Split(_)) && spec.flags.contains(Flags::DENYOOM) {
+                let pairs = spec.keys(args).filter_map(|at| Some((args[at], args.get(at + 1)?.len())));
+                room = state.store.foresee_part(pairs, &owner.growth, state.now);
+            }
+        });
+        room.map_err(|error| CheckReply::Refused(error.to_string()))?;
+    }
     with_part(state, (&owner.terms, packed.len(), is_limited), |part| {
         if !part.check_with_room(packed, takes_memory).map_err(CheckReply::Refused)? {
             return Err(CheckReply::WatchFailed);

@@ -40,7 +40,7 @@ use gridkv_engine::hash::{KeyHash, Keyspace, NumberMap};
 use gridkv_engine::store::{RequestName, Store, StoreError};
 #[cfg(test)]
 use gridkv_net::frame::FrameHead;
-use gridkv_net::frame::{Batch, FrameKind};
+use gridkv_net::frame::{Batch, Frame, FrameKind};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
@@ -66,6 +66,8 @@ pub(crate) enum ReplyWay {
     Core(CoreId),
     /// To a foreign thread.
     Thread(ReplyTo),
+    /// Nowhere: they are a copy of a [sequenced part](crate::data::sequenced), whose core then votes.
+    Vote,
 }
 
 /// Requests that run together: a single one, or all of a foreign thread's batch.
@@ -357,7 +359,9 @@ impl ColdRequests {
 
     /// Lets the requests behind one that has run take their turn.
     pub(crate) fn done(&mut self, store: &mut Store, id: u64, request: &WaitingRequest) {
-        store.release(id);
+        if !matches!(request.way, ReplyWay::Vote) {
+            store.release(id);
+        }
         store.name_request(None);
         for key in &request.keys {
             let Some(queue) = self.queues.get_mut(key) else { continue };
@@ -437,18 +441,28 @@ fn ask_for_values(
 fn each_key_of_batch(keyspace: Keyspace, requests: &Batch, look: &mut impl FnMut(KeyHash, &[u8], ValueNeed)) -> bool {
     let (mut writes, mut args) = (false, Vec::new());
     for frame in requests.frames() {
-        let frame = frame.expect("batches inside a node are whole");
-        if frame.kind == FrameKind::Group {
-            for key in frame.keys(0) {
-                let key = key.expect("groups are made inside a node");
-                look(KeyHash(key.hash), key.bytes, ValueNeed::Always);
-            }
-        } else if let Ok(request) = Request::read_start(&frame, &mut args) {
-            writes |= takes_room(&request);
-            each_key(keyspace, KeyHash(frame.head.hash), &request, look);
-        }
+        writes |= each_key_of_frame(keyspace, &frame.expect("batches inside a node are whole"), &mut args, look);
     }
     writes
+}
+
+/// The same for the requests of one frame.
+pub(super) fn each_key_of_frame<'f>(
+    keyspace: Keyspace,
+    frame: &Frame<'f>,
+    args: &mut Vec<&'f [u8]>,
+    look: &mut impl FnMut(KeyHash, &[u8], ValueNeed),
+) -> bool {
+    if frame.kind == FrameKind::Group {
+        for key in frame.keys(0) {
+            let key = key.expect("groups are made inside a node");
+            look(KeyHash(key.hash), key.bytes, ValueNeed::Always);
+        }
+    } else if let Ok(request) = Request::read_start(frame, args) {
+        each_key(keyspace, KeyHash(frame.head.hash), &request, look);
+        return takes_room(&request);
+    }
+    false
 }
 
 /// Whether a request may need more memory.
@@ -487,7 +501,7 @@ fn each_key(
 
 /// Whether a request needs the value of a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ValueNeed {
+pub(super) enum ValueNeed {
     Never,
     /// A new expiry is an edit of a collection.
     IfCollection,

@@ -9,7 +9,7 @@
 //!
 //! Not here: the requests that wait ([`crate::data::cold`]), and how steps reach a core (`cores/transactions.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -22,9 +22,11 @@ use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{LentEntry, Store};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::resp::Protocol;
+use gridkv_net::sequence::SequenceBallot;
 
 use super::CoreState;
 use super::cold::ColdRequests;
+use super::sequenced::HeldPart;
 use crate::users::address::ClientLabel;
 
 /// Most claims of a core.
@@ -47,6 +49,8 @@ pub(crate) struct LocalTerms {
     pub(crate) client: Arc<ClientLabel>,
     pub(crate) level: u32,
     pub(crate) is_limited: bool,
+    /// Whether it is a single command, which may not exceed the memory limit as a transaction may.
+    pub(crate) is_command: bool,
     /// Whether it relies on what its keys had when they were locked.
     pub(crate) has_read: AtomicBool,
     /// Whether code that uses keys in place has ended a try, or delayed its decision.
@@ -57,7 +61,8 @@ pub(crate) struct LocalTerms {
 
 impl LocalTerms {
     pub(crate) fn new(home: CoreId, client: Arc<ClientLabel>, level: u32, is_limited: bool, layout: u64) -> LocalTerms {
-        LocalTerms { home, client, level, is_limited, has_read: false.into(), is_hindered: false.into(), layout }
+        let (is_command, has_read, is_hindered) = Default::default();
+        LocalTerms { home, client, level, is_limited, is_command, has_read, is_hindered, layout }
     }
 }
 
@@ -71,6 +76,10 @@ pub(crate) struct LocalTry {
     put_off: AtomicUsize,
     /// The first deadline of its watched keys. It commits only before that.
     pub(crate) valid_until: AtomicU64,
+    /// The bytes that its `MSET` adds on the cores that have checked their parts.
+    pub(crate) growth: AtomicUsize,
+    /// Its place in the node's sequence. The decision is its only vote.
+    pub(crate) ballot: SequenceBallot,
 }
 
 /// A try is not decided while one of these exists.
@@ -102,7 +111,13 @@ impl Drop for PutOff {
 impl LocalTry {
     pub(crate) fn new(terms: Arc<LocalTerms>, seniority: Seniority) -> Arc<LocalTry> {
         let (fate, valid_until) = (Mutex::new(TryFate::Open), Millis::MAX.into());
-        Arc::new(LocalTry { terms, seniority, fate, put_off: 0.into(), valid_until })
+        let ((put_off, growth), ballot) = (Default::default(), SequenceBallot::new(1));
+        Arc::new(LocalTry { terms, seniority, fate, put_off, valid_until, growth, ballot })
+    }
+
+    /// See [`LocalTerms::has_read`].
+    pub(crate) fn has_read(&self) -> bool {
+        self.terms.has_read.load(Ordering::Relaxed)
     }
 
     pub(crate) fn fate(&self) -> MutexGuard<'_, TryFate> {
@@ -141,11 +156,17 @@ pub(crate) type ShareDone = (Result<Vec<u8>, String>, Option<oneshot::Receiver<(
 pub(crate) struct DecidedShare {
     pub(crate) owner: Arc<LocalTry>,
     pub(crate) share: LocalShare,
-    /// The time of the decision, at which all commands run.
+    /// The time of the decision, at which all commands run; 0 if the try has ended without one.
     pub(crate) time: Millis,
     /// The time of the joint change of which it is a part.
     pub(crate) joint: Option<Hlc>,
     pub(crate) done: Option<oneshot::Sender<ShareDone>>,
+}
+
+impl DecidedShare {
+    pub(crate) fn is_release(&self) -> bool {
+        self.time == 0
+    }
 }
 
 struct LockHolder {
@@ -168,6 +189,8 @@ pub(crate) struct CoreLockTable {
     claims: BTreeMap<Option<KeyHash>, (Seniority, Weak<LocalTerms>)>,
     hints: Vec<(Seniority, LockHint)>,
     pub(crate) unlocked_work: Vec<UnlockedWork>,
+    /// The shares that have come, and wait for their place in the sequence.
+    pub(crate) shares: Vec<DecidedShare>,
 }
 
 /// The parts of a core that locking needs.
@@ -175,12 +198,14 @@ pub(crate) struct LockPlace<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) locks: &'a mut CoreLockTable,
     pub(crate) cold: &'a ColdRequests,
+    pub(crate) sequenced: &'a [HeldPart],
     pub(crate) now: Millis,
 }
 
 impl CoreState {
     pub(crate) fn lock_place(&mut self) -> LockPlace<'_> {
-        LockPlace { store: &mut self.store, locks: &mut self.locks, cold: &self.cold, now: self.now }
+        let CoreState { store, locks, cold, sequence, now, .. } = self;
+        LockPlace { store, locks, cold, sequenced: &sequence.held, now: *now }
     }
 }
 
@@ -201,6 +226,11 @@ impl LockPlace<'_> {
             let seniors = claimed.map(|(claimant, _)| *claimant).filter(|claimant| *claimant < owner.seniority);
             let is_awaited = !unlocked_work.is_empty() || wanted().any(|key| self.cold.awaits_lock(key));
             rival = rival.into_iter().chain(seniors).chain(is_awaited.then(Seniority::default)).min();
+        }
+        if rival.is_none() && !self.sequenced.is_empty() && (is_whole || owner.has_read()) {
+            let keys = BTreeSet::from_iter(keys);
+            let gives_way = |part: &HeldPart| part.veto(self.store.keyspace(), |key| is_whole || keys.contains(&key));
+            rival = (!self.sequenced.iter().all(gives_way)).then(Seniority::default);
         }
         if rival.is_none() {
             claims.retain(|_, (claimant, _)| *claimant != owner.seniority);
@@ -299,7 +329,7 @@ mod tests {
         let config = StoreConfig::default();
         let backend = Registry::default().make("memory", &config.backend()).unwrap();
         let (store, locks) = (&mut Store::new(config, backend), &mut CoreLockTable::default());
-        test(&mut LockPlace { store, locks, cold: &ColdRequests::default(), now: 7 });
+        test(&mut LockPlace { store, locks, cold: &ColdRequests::default(), sequenced: &[], now: 7 });
     }
 
     #[test]

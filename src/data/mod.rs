@@ -10,7 +10,10 @@ pub(crate) mod copies;
 mod due;
 pub(crate) mod feed;
 pub(crate) mod flush;
+pub(crate) mod fresh_values;
 pub(crate) mod gate;
+pub(crate) mod gathered;
+pub(crate) mod hot_copies;
 pub(crate) mod keep;
 pub(crate) mod layout;
 pub(crate) mod lease;
@@ -25,6 +28,7 @@ pub(crate) mod room;
 pub(crate) mod run;
 pub(crate) mod scan;
 pub(crate) mod scan_cursor;
+pub(crate) mod sequenced;
 pub(crate) mod serve;
 pub(crate) mod share;
 mod space;
@@ -92,6 +96,7 @@ pub(crate) struct CoreState {
     /// Requests that wait for values on disk.
     pub(crate) cold: ColdRequests,
     pub(crate) locks: locks::CoreLockTable,
+    pub(crate) sequence: sequenced::CoreSequence,
     pub(crate) feed: feed::FeedReaders,
     pub(crate) shelf: atomic::questions::AnswerShelf,
     pub(crate) scripts: atomic::direct::ScriptRunner,
@@ -101,9 +106,15 @@ pub(crate) struct CoreState {
     pub(crate) cached_reads: CachedReads,
     /// Reused for RESP replies to siblings.
     pub(crate) buffer: Vec<u8>,
-    /// Per sibling: a batch that was served only in part because its replies grew large or it took long, and where to
-    /// continue.
-    pub(crate) unfinished: Vec<Option<(Batch, Mark)>>,
+    /// Batches of siblings that are being served. The first ones are `unfinished`: in an earlier turn their replies
+    /// grew large, or they took long.
+    pub(crate) taken: Vec<gathered::TakenBatch>,
+    pub(crate) unfinished: usize,
+    /// An empty list for their replies.
+    pub(crate) replies: Vec<Batch>,
+    pub(crate) hot: hot_copies::HotCopies,
+    /// Values for the caches of threads that the log does not have yet.
+    pub(crate) fresh: GatedQueue<(KeyHash, fresh_values::FreshValue)>,
     /// Wall clock in unix milliseconds, read once per turn.
     pub(crate) now: Millis,
     /// This core's copy of the settings that may change.
@@ -346,18 +357,18 @@ impl CoreState {
 
     pub(crate) fn has_work(&self) -> bool {
         let safe = self.gate.safe();
-        let goes_on = |from: CoreId| self.unfinished[from.index()].is_some() && !self.mesh.is_gated(from, safe);
         self.mesh.has_work(safe)
+            || self.sequence.has_work()
             || self.cold.has_work()
             || self.blocked.has_work(&self.store)
             || self.messages.has_work()
             || self.store.has_events()
             || self.store.is_preparing()
-            || self.mesh.watched().any(goes_on)
+            || self.taken.iter().any(|batch| !self.mesh.is_gated(batch.from, safe))
     }
 
     /// Has the next turns pass over the siblings with which nothing is under way.
     pub(crate) fn forget_idle_siblings(&mut self) {
-        self.mesh.forget_idle(|from| self.unfinished[from.index()].is_some());
+        self.mesh.forget_idle(|from| self.taken.iter().any(|batch| batch.from == from));
     }
 }

@@ -8,12 +8,15 @@
 //! Not here: the cached values, which only their thread sees ([`crate::handle`]).
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use gridkv_engine::changes::ChangeTable;
+use gridkv_engine::changes::{ChangeStamp, ChangeTable};
+use gridkv_engine::store::KeyStamp;
 use gridkv_net::mesh::CoreId;
 
+use super::fresh_values::{FreshValues, SLOT_BYTES};
 use super::lease::CacheLease;
+use crate::clock::unix_ms;
 
 /// The budget unless the application sets one, and the largest part of `max_memory` that it may then be.
 const DEFAULT_BYTES: u64 = 64 << 20;
@@ -23,12 +26,21 @@ const BYTES_PER_COUNTER: usize = 1024;
 /// The part of the budget that is kept for small shares, and the part that one of them is.
 const RESERVED_PART: usize = 8;
 const SMALL_PART: usize = 256;
+/// The part of the budget for [`FreshValues`], and its bound.
+const FRESH_PART: usize = 8;
+const MOST_FRESH: usize = 32 << 20;
 /// Bounds of the counters of one core.
 const COUNTERS: (usize, usize) = (1024, 1 << 20);
 
 /// The budget of a node whose application sets none.
 pub(crate) fn default_bytes(max_memory: u64) -> u64 {
     if max_memory == 0 { DEFAULT_BYTES } else { DEFAULT_BYTES.min(max_memory / PART_OF_MAX_MEMORY) }
+}
+
+/// Whether what was read with this stamp is still true.
+#[inline(always)]
+pub(crate) fn holds(stamp: KeyStamp, current: ChangeStamp) -> bool {
+    current == stamp.change && (stamp.expires_at == 0 || unix_ms() < stamp.expires_at)
 }
 
 /// Reads of one core's keys by application threads.
@@ -105,6 +117,7 @@ pub(crate) struct ReadCache {
     used: AtomicUsize,
     tables: Box<[ChangeTable]>,
     leases: Box<[Arc<CacheLease>]>,
+    fresh: OnceLock<Box<[FreshValues]>>,
     /// Locked when a thread comes or goes, and for statistics.
     tallies: Mutex<ReadTallies>,
 }
@@ -118,7 +131,14 @@ impl ReadCache {
         let used: usize = tables.iter().map(|table| table.bytes()).sum();
         let tallies = Mutex::new(ReadTallies { threads: Vec::new(), ended: vec![CachedReads::default(); cores] });
         let leases = (0..cores).map(|_| Arc::new(CacheLease::new())).collect();
-        (used <= limit / 4).then(|| ReadCache { limit, used: AtomicUsize::new(used), tables, leases, tallies })
+        (used <= limit / 4).then(|| ReadCache {
+            limit,
+            used: AtomicUsize::new(used),
+            tables,
+            leases,
+            fresh: OnceLock::new(),
+            tallies,
+        })
     }
 
     pub(crate) fn limit(&self) -> usize {
@@ -132,6 +152,22 @@ impl ReadCache {
     #[inline(always)]
     pub(crate) fn table(&self, core: CoreId) -> &ChangeTable {
         &self.tables[core.index()]
+    }
+
+    #[inline]
+    pub(crate) fn fresh_values(&self, core: CoreId) -> Option<&FreshValues> {
+        Some(&self.fresh.get()?[core.index()])
+    }
+
+    /// The same for a thread. The tables are made when the first of several threads finds an entry outdated.
+    pub(crate) fn want_fresh_values(&self, core: CoreId) -> Option<&FreshValues> {
+        if self.fresh.get().is_none() && self.tallies().threads.len() > 1 {
+            self.fresh.get_or_init(|| {
+                let slots = self.grant(0, MOST_FRESH.min(self.limit / FRESH_PART)) / SLOT_BYTES / self.tables.len();
+                self.tables.iter().map(|_| FreshValues::new(slots)).collect()
+            });
+        }
+        self.fresh_values(core)
     }
 
     pub(crate) fn lease(&self, core: CoreId) -> &Arc<CacheLease> {

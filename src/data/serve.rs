@@ -337,10 +337,7 @@ fn group(
                                 return false;
                             }
                             Ok(value) => replies.push_value(&frame.head, key.index, value),
-                            Err(text) => {
-                                let head = frame.head.of_key(key.index);
-                                replies.push_reply(&head, ReplyStatus::Error, 0, text.as_bytes());
-                            }
+                            Err(text) => replies.push_error_of_key(&frame.head, key.index, text),
                         }
                         replies.bytes().len() < stop_at
                     },
@@ -424,7 +421,7 @@ fn one_of<'f>(
 }
 
 /// Runs a request that has its memory. The sender of a part, or of an attempt of a blocking command, accounts it.
-fn answer(
+pub(super) fn answer(
     runner: &mut Runner<'_>,
     (head, request): (&FrameHead, Request<'_>),
     mut terms: ReplyTerms<'_>,

@@ -358,4 +358,14 @@ impl Builder {
         }
         Ok(GridKv::new(Arc::new(crate::node::start(self.config, self.read_cache)?)))
     }
+
+    /// Not for applications: starts only the first core, and returns the ends of the mesh for a benchmark that plays
+    /// the others. The node must be alone, and in memory.
+    #[doc(hidden)]
+    pub fn start_first_core(mut self) -> Result<(GridKv, Vec<gridkv_net::mesh::Mesh>), Error> {
+        let mut siblings = Vec::new();
+        self.config.limits.pin_connections = true;
+        let running = crate::node::start_once(self.config, Some(0), Some(&mut siblings))?;
+        Ok((GridKv::new(Arc::new(running)), siblings))
+    }
 }

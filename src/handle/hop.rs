@@ -110,7 +110,7 @@ impl Future for Hop<'_> {
                 return waiting::yield_task(cx);
             }
             HopStep::Begin(CallerWait::Spin) | HopStep::Spin => waiting::spin(*spin, || sent.is_answered()),
-            HopStep::LookAgain => waiting::look_again(*number, *spin, || sent.is_answered()),
+            HopStep::LookAgain => waiting::look_again(*number, &sent.inbox.lanes, *spin, || sent.is_answered()),
             HopStep::Begin(CallerWait::Park) | HopStep::Parked => {}
         }
         *step = HopStep::Parked;

@@ -487,7 +487,12 @@ impl GridKv {
         self.report_hits();
         let mut cores = Vec::with_capacity(self.cores());
         for core in 0..self.cores() {
-            cores.push(self.call(core, CoreHandle::metrics).await?);
+            // The reports of hits that have come with this call are counted first.
+            let metrics = async |core: CoreHandle| {
+                core.yield_now().await;
+                core.metrics()
+            };
+            cores.push(self.on_core(core, metrics).await?);
         }
         Ok(Stats { cores, uptime: self.running.started.elapsed() })
     }

@@ -100,7 +100,9 @@ impl CoreHandle {
         work: impl FnOnce(&mut CoreState, KeyHash, &[u8]) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let mut state = self.core.state.borrow_mut();
-        if state.store.pins().is_empty() && state.store.together().mark(Database::FIRST, key).is_none() {
+        if state.store.pins().is_empty() & !state.sequence.is_active()
+            && state.store.together().mark(Database::FIRST, key).is_none()
+        {
             let hash = state.store.locate(key);
             if state.store.entries().owns(hash) {
                 return work(&mut state, hash, key);
@@ -173,7 +175,7 @@ impl CoreHandle {
             !store.pins().is_empty()
                 || keys.iter().any(|key| store.together().mark(Database::FIRST, key.as_ref()).is_some())
         };
-        if needs_care(&self.core.state.borrow().store) {
+        if needs_care(&self.core.state.borrow().store) || self.core.state.borrow().sequence.is_active() {
             return keys.iter().enumerate().try_for_each(|(at, key)| {
                 let found = self.read(key, |value| look(at, Some(value)))?;
                 found.unwrap_or_else(|| look(at, None));
@@ -354,6 +356,7 @@ impl CoreHandle {
     /// to continue from, which is the same if a lane is full or too many operations on other nodes are pending.
     #[inline(never)]
     fn begin_gets<K: AsRef<[u8]>>(&self, keys: &[K], next: usize, slot: u32) -> usize {
+        self.core.catch_up();
         let state = &mut *self.core.state.borrow_mut();
         let room = match &*self.core.cluster_part.borrow() {
             Some(part) if !state.solo => part.room_for_task().min(KEYS_AT_ONCE),
@@ -435,6 +438,12 @@ impl CoreHandle {
     /// A copy of this core's metrics.
     pub(crate) fn metrics(&self) -> CoreMetrics {
         self.core.metrics()
+    }
+
+    /// The time of its turns that had work, for benchmarks.
+    #[doc(hidden)]
+    pub fn busy_time(&self) -> Duration {
+        self.core.state.borrow().metrics.busy_time
     }
 
     /// The core's time in unix milliseconds, at most about 10 ms old. Expiries are compared with it.
@@ -529,6 +538,7 @@ impl CoreHandle {
             return BegunRequest::Ended(Err(error));
         }
         self.core.kick();
+        self.core.catch_up();
         let (hash, owner) = self.locate(key);
         let mut borrowed = self.core.state.borrow_mut();
         let state = &mut *borrowed;

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::cores::lanes::CallLanes;
 use crate::data::calls::CallPlace;
 
 /// The longest spin of a caller.
@@ -171,7 +172,7 @@ pub(super) fn on_yield(call: CallNumber, place: CallPlace) {
 
 /// As [`spin`], for a caller that has yielded. Other calls may have shown meanwhile that it would be in vain.
 #[inline]
-pub(super) fn look_again(call: CallNumber, most: Duration, is_over: impl Fn() -> bool) {
+pub(super) fn look_again(call: CallNumber, lanes: &CallLanes, most: Duration, is_over: impl Fn() -> bool) {
     let habit = HABIT.get();
     // Tasks look in the order of their calls. The core may still need the lines of the latest ones.
     if (2 * AHEAD..YIELDED_CALLS).contains(&habit.last.0.wrapping_sub(call.0)) {
@@ -182,7 +183,7 @@ pub(super) fn look_again(call: CallNumber, most: Duration, is_over: impl Fn() ->
         // A core that has not slept lately has other callers, and may wait for this very CPU. If all tasks parked,
         // their wake-ups would take the CPU from it again and again.
         if !was_answered && habit.sleepy == 0 {
-            std::thread::yield_now();
+            lanes.give_cpu();
             was_answered = is_over();
         }
         with_habit(|habit| habit.on_spin(was_answered));

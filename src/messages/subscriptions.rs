@@ -95,6 +95,16 @@ impl CoreMessages {
         TopicKind::OF_CHANNELS.iter().flat_map(|kind| self.topics().subscribers(*kind)).collect::<BTreeSet<_>>().len()
     }
 
+    /// Whether a message that was published on this core has not left it.
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.staged.is_empty() || !self.gated.is_empty()
+    }
+
+    /// Whether anything would be delivered to a connection.
+    pub(crate) fn knows_connection(&self, conn: u64) -> bool {
+        TopicKind::ALL.into_iter().any(|kind| self.topics().of(Subscriber::Connection(conn), kind).len() > 0)
+    }
+
     pub(crate) fn listening(&self, conn: u64) -> Listening {
         Listening {
             is_subscribed: self.subscriptions(conn) != [0; 3],

@@ -132,6 +132,8 @@ pub struct CoreMetrics {
     pub wakes: u64,
     /// Turns that had work.
     pub busy_turns: u64,
+    /// Their time.
+    pub(crate) busy_time: Duration,
     /// Turns without work.
     pub idle_turns: u64,
     /// The longest time from one turn to the next while the core was awake: so long clients may have waited.
@@ -166,6 +168,10 @@ pub struct CoreMetrics {
     pub connections: u64,
     /// Connections accepted.
     pub connections_total: u64,
+    /// Connections that this core has taken over from a sibling.
+    pub connections_moved: u64,
+    /// GETs that it has answered from a copy of a sibling's hot key.
+    pub hot_copy_hits: u64,
     /// Connections refused because the limit of clients or of HTTP was reached.
     pub connections_refused: u64,
     /// Bytes received from clients.
@@ -606,7 +612,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 57] = [
+static NUMBERS: [Number<CoreMetrics>; 59] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -620,7 +626,9 @@ static NUMBERS: [Number<CoreMetrics>; 57] = [
     number!(Counter "expired_keys_total" "Entries that expired.", store.expired),
     number!(Counter "evicted_keys_total" "Entries evicted to make room.", store.evicted),
     number!(Counter "panics_total" "Requests that panicked and were answered with an error.", panics),
-    number!(Counter "holds_total" "Commands, transactions and scripts that ran over several cores.", holds),
+    number!(Counter "connections_moved_total" "Connections that moved to another core.", connections_moved),
+    number!(Counter "hot_copy_hits_total" "GETs answered from a copy of another core's hot key.", hot_copy_hits),
+    number!(Counter "holds_total" "Commands, transactions and scripts that locked keys of several cores.", holds),
     number!(Counter "split_transactions_total" "Transactions that ran in parts, and so were not atomic.", split_transactions),
     number!(Counter "spanning_transactions_total" "Transactions over several shards of a cluster.", spanning_transactions),
     number!(Counter "spanning_retries_total" "Further tries of transactions over several shards.", spanning_retries),

@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use gridkv_cluster::log::LogRecovery;
 use gridkv_engine::backend::Backend;
+use gridkv_engine::changes::ChangeTable;
 use gridkv_engine::disk::{DataDirectory, Restored};
 use gridkv_engine::journal::ShardNote;
 use gridkv_engine::store::{Store, StoreConfig};
@@ -19,6 +20,7 @@ use gridkv_net::mesh::{CoreId, Mesh};
 use gridkv_net::peer::{Links, PeerIdentity};
 use gridkv_net::ring::Ring;
 use gridkv_net::seal::Seal;
+use gridkv_net::sequence::SequenceLanes;
 use gridkv_net::signal::Signal;
 
 use crate::Error;
@@ -35,14 +37,15 @@ use crate::cores::Core;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::permits::{ROUNDS, STARTS, TaskPermits};
 use crate::cores::topology::Topology;
-use crate::data::CoreState;
 use crate::data::atomic::direct::ScriptRunner;
 use crate::data::cold::ColdRequests;
 use crate::data::gate::{Gate, GatedQueue};
 use crate::data::keep::CoreLog;
 use crate::data::read_cache::CachedReads;
 use crate::data::run::account::CallLogs;
+use crate::data::sequenced::CoreSequence;
 use crate::data::waiters::Waiters;
+use crate::data::{CoreState, hot_copies};
 use crate::error::StartError;
 use crate::executor::{CoreSleep, WokenBy};
 use crate::follow::Following;
@@ -62,6 +65,7 @@ pub(crate) struct CoreStart {
     pub(crate) signal: Arc<Signal>,
     pub(crate) alarm: OwnedFd,
     pub(crate) mesh: Mesh,
+    pub(crate) sequence: SequenceLanes,
     pub(crate) store: StoreConfig,
     pub(crate) config: Arc<Config>,
     pub(crate) addresses: ClientAddresses,
@@ -212,8 +216,13 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         }
     }
     let clustered = cluster_part.is_some();
+    let changes = start.topology.read_cache.as_ref().map(|cache| cache.table(start.id).clone());
+    let changes = changes.or_else(|| (start.topology.cores() > 1).then(|| ChangeTable::new(hot_copies::COUNTERS)));
     let core = Rc::new(Core {
+        changes,
         id: start.id,
+        bell: start.sequence.bell.clone(),
+        is_log_closed: Cell::new(false),
         state: RefCell::new(CoreState {
             store,
             messages: CoreMessages::new(start.id.0, start.topology.post_office.clone(), start.mesh.budget().clone()),
@@ -228,11 +237,16 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
             blocked: Default::default(),
             cold: ColdRequests::default(),
             locks: Default::default(),
+            sequence: CoreSequence::new(start.sequence),
             feed: Default::default(),
             metrics: CoreMetrics::new(),
             cached_reads: CachedReads::default(),
             buffer: Vec::new(),
-            unfinished: (0..start.topology.cores()).map(|_| None).collect(),
+            taken: Vec::new(),
+            unfinished: 0,
+            replies: Vec::new(),
+            hot: Default::default(),
+            fresh: GatedQueue::default(),
             now: unix_ms(),
             settings: Settings::new(&start.config, start.facts),
             logs: CallLogs::new(start.id.index(), start.topology.cores()),

@@ -25,6 +25,7 @@ use gridkv_engine::hash::Keyspace;
 use gridkv_engine::store::StoreConfig;
 use gridkv_net::mesh::{CoreId, Mesh};
 use gridkv_net::ring::{Io, LocalSocket, PortClaim};
+use gridkv_net::sequence::SequenceLanes;
 use gridkv_net::signal::Signal;
 use gridkv_net::system::{AlarmEnds, alarm};
 
@@ -129,13 +130,18 @@ impl Drop for RunningNode {
 /// # Errors
 /// [`Error::Start`]: what is missing and how to get it. Nothing keeps running.
 pub(crate) fn start(config: Config, read_cache: Option<u64>) -> Result<RunningNode, Error> {
-    match start_once(config.clone(), read_cache) {
-        Err(error) if files::set_damage_aside(&config, &error) => start_once(config, read_cache),
+    match start_once(config.clone(), read_cache, None) {
+        Err(error) if files::set_damage_aside(&config, &error) => start_once(config, read_cache, None),
         started => started,
     }
 }
 
-fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode, Error> {
+/// With `absent`, only the first core runs, and that list gets the mesh of the others.
+pub(crate) fn start_once(
+    mut config: Config,
+    read_cache: Option<u64>,
+    mut absent: Option<&mut Vec<Mesh>>,
+) -> Result<RunningNode, Error> {
     config.validate()?;
     // Apply the limits of a cluster even before other nodes join: longer values would be a problem then.
     config.complete();
@@ -206,13 +212,16 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
     let signals: Vec<_> = inboxes.iter().map(|inbox| inbox.signal.clone()).collect();
     let mut topology = Topology::new(keyspace, inboxes.into_boxed_slice(), member.is_some());
     topology.owners.together = together;
+    topology.owners.set_splits(config.limits.split_commands);
+    let sequences = SequenceLanes::build(&signals);
     let read_cache = read_cache.unwrap_or_else(|| read_cache::default_bytes(config.max_memory));
     topology.read_cache = ReadCache::new(read_cache, cpus.len()).map(Arc::new);
+    topology.bells = sequences.iter().map(|lanes| lanes.bell.clone()).collect();
     let topology = Arc::new(topology);
     let config = Arc::new(config);
     let keys = NodeKeys::open(&config, resp)?;
     let mut seal = keys.seal()?;
-    let clients = Arc::new(Clients::default());
+    let clients = Arc::new(Clients::new(cpus.len()));
     let facts = Arc::new(Facts::new(&config, resp, cpus.len()).with_io(io));
     facts.secret.store(keys.secret().map(Arc::new));
     let (ready, verdicts) = flume::bounded(cpus.len());
@@ -236,8 +245,15 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
 
     stage.enter(if place.is_some() { "this node is reading its data from disk" } else { "this node is starting" });
     let mut pulses = Vec::with_capacity(cpus.len());
-    let ends = Mesh::build(&signals).into_iter().zip(receivers).zip(alarms).zip(threads);
-    for (core, (((mesh, inbox), alarm), thread)) in ends.enumerate() {
+    let ends = Mesh::build(&signals).into_iter().zip(sequences).zip(receivers).zip(alarms).zip(threads);
+    for (core, ((((mesh, sequence), inbox), alarm), thread)) in ends.enumerate() {
+        if let Some(absent) = absent.as_mut().filter(|_| core > 0) {
+            absent.push(mesh);
+            topology.inboxes[core].close();
+            topology.lifecycle.note_answered();
+            let _ = ready.send(Ok(()));
+            continue;
+        }
         let owned = shards_of(core, cpus.len(), shards);
         let start = CoreStart {
             id: mesh.here(),
@@ -246,6 +262,7 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
             signal: signals[core].clone(),
             alarm,
             mesh,
+            sequence,
             store: StoreConfig {
                 keyspace,
                 owned: owned.start as u16..owned.end as u16,

@@ -90,6 +90,7 @@ impl Core {
         match requests.frames().next() {
             Some(Ok(frame)) if requests.len() == 1 && matches!(frame.kind, FrameKind::Get | FrameKind::Set) => {
                 serve::one(&mut state.serving(None), &frame, &mut Vec::new(), spare);
+                self.refresh(state, &frame);
             }
             _ => {
                 requests.prefetch(requests.bytes().len());

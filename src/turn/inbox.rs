@@ -9,6 +9,7 @@ use crate::clock::unix_ms;
 use crate::cores::Core;
 use crate::cores::inbox::{CoreMessage, Listen};
 use crate::cores::lanes::TakenCalls;
+use crate::cores::sequence::NewParts;
 
 /// Most messages served per turn.
 const INBOX_PER_TURN: usize = 256;
@@ -58,10 +59,10 @@ impl Core {
         }
         // A task that was spawned with glommio directly has left them.
         self.met.borrow_mut().clear();
-        self.take_shares();
         for work in self.topology.inboxes[self.id.index()].take_blocked() {
             self.state.borrow_mut().blocked.push(work);
         }
+        self.take_shares(NewParts::Welcome);
         self.serve_calls(&mut calls);
         let messages = if calls.due == 0 { calls.messages.min(INBOX_PER_TURN) } else { 0 };
         calls.messages -= messages;
@@ -76,6 +77,10 @@ impl Core {
                 CoreMessage::Run(run) => self.visit(run),
                 CoreMessage::Listen(listen) => self.listen(*listen),
                 CoreMessage::TakeLink(handed) => peers::take_link(self, *handed),
+                CoreMessage::TakeClient(moved) => {
+                    let mut connections = self.connections.borrow_mut();
+                    connections.as_mut().expect("all cores have sockets, or none").take_moved(&self.parts(), *moved);
+                }
                 CoreMessage::News(news) => peers::on_news(self, news),
                 CoreMessage::Control(input) => control::on_input(self, *input),
             }

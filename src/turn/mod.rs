@@ -28,6 +28,7 @@ mod inbox;
 mod messages;
 mod pace;
 pub(crate) mod peers;
+mod siblings;
 mod slices;
 pub(crate) mod snapshots;
 mod spin;
@@ -39,24 +40,22 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use gridkv_net::frame::{Batch, Mark};
-use gridkv_net::mesh::{REPLIES_PER_TURN, WakeWhen};
+use gridkv_net::mesh::WakeWhen;
 
 use crate::clients::connections::Connections;
 use crate::clock::unix_ms;
 use crate::cluster::requests::Origin;
 use crate::commands::{self, pages};
 use crate::cores::Core;
-use crate::data::blocked::is_attempt;
+use crate::cores::inbox::CoreMessage;
 use crate::data::cold::ReplyWay;
-use crate::data::pace::{LONG_WORK_SLICE, TurnPace};
+use crate::data::pace::LONG_WORK_SLICE;
 use crate::data::serve::Serving;
-use crate::data::{LOCAL, buffers, serve};
+use crate::data::{buffers, serve};
 use crate::executor;
 use crate::turn::spin::SpinHabit;
 use crate::turn::timer::CoreTimer;
 
-/// Most batches of one sibling served per turn.
-const BATCHES_PER_TURN: usize = 8;
 /// After scripts of this length their replies leave at once. Otherwise the connections of two cores fall into step, and
 /// the cores work in turn instead of side by side.
 const LONG_SERVICE: Duration = Duration::from_micros(20);
@@ -83,17 +82,15 @@ impl Core {
         }
         self.follow_layout();
         if let Some(connections) = &mut *self.connections.borrow_mut() {
-            work |= connections.turn(&self.parts(), |links, port, event| peers::on_event(self, links, port, event));
+            work |= connections.turn(
+                &self.parts(),
+                || _ = self.catch_up(),
+                |links, port, event| peers::on_event(self, links, port, event),
+            );
             work |= peers::turn_transport(self, connections);
         }
-        work |= self.take_replies();
-        if self.serve_siblings() {
-            work = true;
-            if std::mem::take(&mut self.state.borrow_mut().scripts.served_for) > LONG_SERVICE {
-                self.keep();
-                self.pass_messages();
-                self.answer_siblings();
-            }
+        if self.topology.cores() > 1 {
+            work |= self.turn_siblings();
         }
         if self.is_inbox_due() {
             self.serve_inbox(clock_due);
@@ -118,11 +115,34 @@ impl Core {
         if let Some(connections) = &mut *self.connections.borrow_mut() {
             work |= connections.resume(&self.parts());
         }
+        if !self.state.borrow().sequence.drafts.is_empty() {
+            self.send_sequenced();
+            work |= self.catch_up();
+        }
         self.pass_questions_on();
         work |= self.free_room();
         self.keep();
         work |= self.pass_messages();
         self.hand_over(clock_due, work)
+    }
+
+    /// The steps of a turn that a single core lacks.
+    #[inline(never)]
+    fn turn_siblings(self: &Rc<Self>) -> bool {
+        while let Some((to, moved)) = self.connections.borrow_mut().as_mut().and_then(Connections::next_departure) {
+            self.topology.post(to.index(), CoreMessage::TakeClient(moved));
+        }
+        let mut work = self.take_replies() | self.serve_siblings();
+        if work && std::mem::take(&mut self.state.borrow_mut().scripts.served_for) > LONG_SERVICE {
+            self.keep();
+            self.pass_messages();
+            self.answer_siblings();
+        }
+        if !self.state.borrow().sequence.own_replies.is_empty() {
+            self.take_own_replies();
+            work = true;
+        }
+        work
     }
 
     /// Evicts a slice, and wakes the siblings if they are to evict for this core. Returns whether there is more to do.
@@ -159,6 +179,10 @@ impl Core {
         }
         let state = &mut *self.state.borrow_mut();
         let gate = state.gate;
+        if let Some(table) = self.fresh_values() {
+            state.fresh.seal(gate.position());
+            std::iter::from_fn(|| state.fresh.pop(&gate)).for_each(|(hash, fresh)| table.put(hash, fresh));
+        }
         state.foreign.seal(gate.position());
         while let Some((replies, to)) = state.foreign.pop(&gate) {
             work = true;
@@ -184,57 +208,6 @@ impl Core {
         if let Some(connections) = &mut *self.connections.borrow_mut() {
             connections.submit();
         }
-    }
-
-    /// Passes replies to their receivers on this core: connections and tasks of the application.
-    #[inline]
-    fn give(&self, replies: &mut Batch) {
-        let mut rests = std::mem::take(replies.rests()).into_iter();
-        let mut connections = self.connections.borrow_mut();
-        let mut frames = replies.frames().map(|frame| frame.expect("batches inside a node are whole")).peekable();
-        while let Some(frame) = frames.next() {
-            let rest = frame.has_rest().then(|| rests.next().expect("the rests of replies stay with their frames"));
-            if is_attempt(&frame.head) {
-                self.state.borrow_mut().on_attempt_reply(&frame, rest);
-            } else if frame.head.conn == LOCAL {
-                self.state.borrow_mut().waiters.answer(&frame);
-            } else if let Some(connections) = &mut *connections {
-                match rest {
-                    None => connections.answer(&self.parts(), frame, &mut frames),
-                    Some(rest) => connections.answer_in_part(frame.head.conn, frame.head.slot, frame.payload, rest),
-                }
-            }
-        }
-    }
-
-    fn take_replies(self: &Rc<Self>) -> bool {
-        let (mut any, watched) = (false, self.state.borrow().mesh.watched());
-        let next_of = |from| self.state.borrow_mut().mesh.next_replies_of(from);
-        for from in watched {
-            while let Some(mut batch) = next_of(from) {
-                any = true;
-                self.give(&mut batch);
-                let state = &mut *self.state.borrow_mut();
-                state.metrics.record_replies(from, batch.len());
-                state.mesh.recycle(batch);
-            }
-        }
-        any
-    }
-
-    /// Between two turns: serves siblings and sends them waiting batches. With many tasks, the next turn may come
-    /// late, and two busy cores would keep waiting for each other.
-    pub(crate) fn attend_siblings(&self) {
-        self.serve_siblings();
-        self.keep();
-        self.answer_siblings();
-    }
-
-    /// Hands the waiting batches over before the end of a turn. The log must have all changes.
-    fn answer_siblings(&self) {
-        let state = &mut *self.state.borrow_mut();
-        let (batches, wakes) = state.mesh.hand_over(state.gate.position(), state.gate.safe(), WakeWhen::Now);
-        state.metrics.record_turn(true, batches, wakes);
     }
 
     /// Computes long writes for a slice, and tells the requests that wait for them.
@@ -264,6 +237,11 @@ impl Core {
                 let state = &mut *self.state.borrow_mut();
                 let Some((id, request)) = state.cold.next(&mut state.store, state.now) else { return any };
                 any = true;
+                if matches!(request.way, ReplyWay::Vote) {
+                    state.cold.done(&mut state.store, id, &request);
+                    state.on_values_brought(id);
+                    continue;
+                }
                 if !state.solo
                     && let Some(part) = &mut *self.cluster_part.borrow_mut()
                 {
@@ -275,6 +253,7 @@ impl Core {
                             part.begin_all(state, request.requests, Mark::default(), origin);
                         }
                         ReplyWay::Thread(to) => part.begin_group(state, request.requests, to),
+                        ReplyWay::Vote => {}
                     }
                     continue;
                 }
@@ -284,7 +263,7 @@ impl Core {
                 }
                 let from = match request.way {
                     ReplyWay::Core(from) => Some(from),
-                    ReplyWay::Thread(_) => None,
+                    ReplyWay::Thread(_) | ReplyWay::Vote => None,
                 };
                 let mut replies = buffers::take();
                 // They have waited, so they run now in any case.
@@ -304,46 +283,9 @@ impl Core {
             ReplyWay::Core(from) if from == self.id => self.give(&mut replies),
             ReplyWay::Core(from) => self.state.borrow_mut().mesh.replies(from).append_replies(&mut replies),
             ReplyWay::Thread(to) => return self.state.borrow_mut().foreign.push((replies, to)),
+            ReplyWay::Vote => {}
         }
         buffers::keep(replies);
-    }
-
-    fn serve_siblings(&self) -> bool {
-        let mut any = false;
-        let state = &mut *self.state.borrow_mut();
-        for from in state.mesh.watched() {
-            let mut pace = TurnPace::default();
-            for _ in 0..BATCHES_PER_TURN {
-                let has_any = state.mesh.has_requests(from) || state.unfinished[from.index()].is_some();
-                if !has_any || state.mesh.waiting_replies(from) >= REPLIES_PER_TURN || state.waits_for_disk() {
-                    break;
-                }
-                let (requests, mark) = match state.unfinished[from.index()].take() {
-                    Some(unfinished) => unfinished,
-                    None => match state.mesh.next_requests(from) {
-                        Some(requests) => {
-                            state.metrics.record_served(requests.len());
-                            (requests, Mark::default())
-                        }
-                        None => break,
-                    },
-                };
-                any = true;
-                if !state.solo {
-                    let mut part = self.cluster_part.borrow_mut();
-                    let part = part.as_mut().expect("a core that is not solo has a part in a cluster");
-                    // The batch may have been started when this core did not share its shards yet.
-                    part.begin_all(state, requests, mark, Origin::Sibling(from));
-                    continue;
-                }
-                if let Some(mark) = state.serve_sibling(from, &requests, mark, &mut pace) {
-                    state.unfinished[from.index()] = Some((requests, mark));
-                    break;
-                }
-                state.mesh.recycle(requests);
-            }
-        }
-        any
     }
 
     /// Whether a turn would find work.
@@ -362,7 +304,8 @@ impl Core {
     pub(crate) async fn run(self: Rc<Self>, mut timer: CoreTimer) {
         let _calls = inbox::CallsGuard(&self);
         let (mut idle_turns, mut worked, mut has_timed_out) = (0u32, false, false);
-        let mut idle_since = Instant::now();
+        // How long an idle turn takes: those between two readings of the clock do not count as busy time.
+        let (mut idle_since, mut idle_turn) = (Instant::now(), Duration::ZERO);
         let (mut last_look, mut last_work) = (idle_since, idle_since);
         let is_embedded = !self.state.borrow().settings.config.is_whole_process;
         let habit = if is_embedded { SpinHabit::beside_callers } else { SpinHabit::new };
@@ -382,8 +325,11 @@ impl Core {
                 if let Some(kind) = pause.take() {
                     habits[kind].on_pause(last_look.duration_since(last_work));
                 }
+                let unseen = idle_turns.saturating_sub(1) % IDLE_TURNS_PER_LOOK;
                 (idle_turns, worked, has_timed_out) = (0, true, false);
-                self.note_turn(&mut last_look);
+                let took = self.note_turn(&mut last_look);
+                let took = if unseen == 0 { took } else { took.saturating_sub(idle_turn * unseen) };
+                self.state.borrow_mut().metrics.busy_time += took;
                 last_work = last_look;
                 // After a long pause the executor would make system calls for its timers, though none is due.
                 let is_quiet = || executor::is_alone() || executor::quiet_until().is_some_and(|at| last_look < at);
@@ -392,7 +338,8 @@ impl Core {
                 }
             } else {
                 if idle_turns.is_multiple_of(IDLE_TURNS_PER_LOOK) {
-                    self.note_turn(&mut last_look);
+                    let took = self.note_turn(&mut last_look);
+                    idle_turn = if idle_turns > 0 { took / IDLE_TURNS_PER_LOOK } else { idle_turn };
                 }
                 if idle_turns == 0 {
                     idle_since = last_look;
@@ -409,6 +356,11 @@ impl Core {
                     has_timed_out = until <= last_look;
                     timer.on_wake(&self, last_look, has_timed_out);
                     continue;
+                }
+                if is_embedded && idle_turns == 0 && self.topology.inboxes[self.id.index()].lanes.return_cpu() {
+                    // That time was neither work nor a spin.
+                    last_look = Instant::now();
+                    (idle_since, last_work) = (last_look, last_look);
                 }
                 idle_turns += 1;
                 if !idle_turns.is_multiple_of(IDLE_TURNS_PER_YIELD) {
@@ -451,36 +403,40 @@ impl Core {
         }
     }
 
-    /// Waits in the ring of the sockets until the `deadline`, as long as no other task of this core wants to run.
+    /// Waits with one system call until the `deadline`, as long as no other task of this core wants to run.
     /// Returns whether a turn is due.
     fn nap(&self, timer: &mut CoreTimer, now: Instant, deadline: Instant) -> bool {
         if self.tasks.get() > 0 {
             return false;
         }
-        if !self.has_work()
-            && let Some(connections) = &mut *self.connections.borrow_mut()
-        {
+        if !self.has_work() {
+            let connections = &mut *self.connections.borrow_mut();
             self.state.borrow_mut().metrics.sleeps += 1;
             let until = match executor::quiet_until() {
-                _ if connections.has_early_replies() => now + NAP,
+                _ if connections.as_ref().is_some_and(Connections::has_early_replies) => now + NAP,
                 _ if executor::is_alone() => deadline,
                 Some(until) => until.clamp(now + NAP, now + SHARED_NAP),
                 None => now + NAP,
             };
             let until = until.min(deadline);
             timer.on_nap(self, now, until);
-            // If it fails, the next turn reports it.
-            let _ = connections.ring().wait(Some(until.saturating_duration_since(now)));
+            match (connections, until.saturating_duration_since(now)) {
+                // If it fails, the next turn reports it.
+                (Some(connections), time) => _ = connections.ring().wait(Some(time)),
+                (None, time) if self.signal.park(time) => return true,
+                (None, _) => {}
+            }
         }
         self.has_work() || deadline <= Instant::now()
     }
 
-    /// Records the time since the last look at the clock.
+    /// Records and returns the time since the last look at the clock.
     #[inline]
-    fn note_turn(&self, last_look: &mut Instant) {
+    fn note_turn(&self, last_look: &mut Instant) -> Duration {
         let now = Instant::now();
-        self.state.borrow_mut().metrics.record_turn_time(now.duration_since(*last_look));
-        *last_look = now;
+        let took = now.duration_since(std::mem::replace(last_look, now));
+        self.state.borrow_mut().metrics.record_turn_time(took);
+        took
     }
 
     /// Sleeps until there is work, or until the time that it returns. The way to the executor's sleep and back takes a

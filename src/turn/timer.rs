@@ -23,6 +23,9 @@ const BUSY: Duration = Duration::from_millis(5);
 /// The longest sleep in the executor, which may miss a wake-up.
 const IDLE: Duration = Duration::from_millis(100);
 
+/// The shortest time over which the load of a core is taken.
+const LOAD_WINDOW: Duration = Duration::from_millis(50);
+
 /// See the file's head.
 pub(crate) struct CoreTimer {
     pulse: CorePulse,
@@ -30,6 +33,8 @@ pub(crate) struct CoreTimer {
     due: Instant,
     /// The count of the ring at the last deadline.
     full_turns: u64,
+    /// When the core has last shown its load, and its busy time until then.
+    shown: (Instant, Duration),
 }
 
 impl CoreTimer {
@@ -40,6 +45,7 @@ impl CoreTimer {
             background: BackgroundWork::new(core),
             due: Instant::now(),
             full_turns: 0,
+            shown: (Instant::now(), Duration::ZERO),
         }
     }
 
@@ -60,9 +66,25 @@ impl CoreTimer {
             }
         }
         core.state.borrow_mut().attend_heat();
+        if core.topology.cores() > 1 {
+            self.attend_siblings(core, now);
+        }
         if self.background.next_deadline(core) <= now {
             self.background.on_deadline(core, now);
         }
+    }
+
+    /// Gives the siblings what they need to serve clients: the load of this core, and copies of its hot keys.
+    fn attend_siblings(&mut self, core: &Core, now: Instant) {
+        let (Some(connections), Some(changes)) = (&*core.connections.borrow(), &core.changes) else { return };
+        core.keep();
+        let state = &mut *core.state.borrow_mut();
+        if now >= self.shown.0 + LOAD_WINDOW {
+            let (then, before) = std::mem::replace(&mut self.shown, (now, state.metrics.busy_time));
+            let part = state.metrics.busy_time.saturating_sub(before).div_duration_f32(now - then);
+            connections.show_load(core.id, (100.0 * part.min(1.0)) as u8);
+        }
+        state.attend_hot_copies(&core.topology.hot_copies, changes);
     }
 
     /// The earliest deadline of all parts of a core.

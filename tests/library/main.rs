@@ -28,6 +28,7 @@ use gridkv_tests as support;
 
 mod atomic {
     mod embedded;
+    mod history;
 }
 
 mod blocking {

@@ -3,6 +3,7 @@
 
 mod atomic;
 mod blocking;
+mod connections;
 mod damaged_disk;
 mod disk_remedies;
 mod drivers;

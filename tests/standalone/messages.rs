@@ -185,7 +185,7 @@ fn an_invalidation_follows_its_read_and_nothing_stays_of_a_closed_client() {
 
 #[test]
 fn one_subscription_hears_the_cluster_while_nodes_join_and_die() {
-    let cluster = Cluster::plan(3, &["--cores", "2", "--cluster-timeout", "20s"]);
+    let cluster = Cluster::plan(3, &["--cores", "2", "--cluster-timeout", "20s", "--pin-connections"]);
     let start = |n: usize| {
         let mut node = cluster.begin(n);
         node.until_ready();

@@ -105,13 +105,6 @@ impl NodeArgs {
         NodeArgs { part: Some(name), ..self.clone() }
     }
 
-    /// The same settings with a further flag.
-    #[cfg(feature = "embedded")]
-    pub(crate) fn with_flag(mut self, flag: &str) -> NodeArgs {
-        self.flags.push(flag.to_owned());
-        self
-    }
-
     /// Shards of the cluster.
     pub(crate) fn shards(&self) -> u32 {
         self.shards

@@ -274,14 +274,16 @@ pub(super) fn msetex(ctx: &mut CommandContext<'_>) {
         pairs.iter().try_for_each(|[key, value]| ctx.store.budget_mut().check_write(key, value.len()))?;
         for [key, _] in pairs {
             let hash = ctx.store.locate(key);
-            let value = ctx.store.peek(hash, key, ctx.now).map(|entry| entry.value);
-            if !options.condition.holds(value) {
+            // Its conditions compare no value, so none is read from disk.
+            if !options.condition.holds(ctx.store.exists(hash, key, ctx.now).then_some(&[])) {
                 ctx.out.integer(0);
                 return Ok(());
             }
         }
         put_all(ctx, pairs, |ctx, key| match options.lifetime {
-            Lifetime::Keep => ctx.store.peek(ctx.store.locate(key), key, ctx.now).map_or(0, |entry| entry.expires_at),
+            Lifetime::Keep => {
+                ctx.store.describe(ctx.store.locate(key), key, ctx.now).map_or(0, |it| it.meta.expires_at)
+            }
             _ => deadline.unwrap_or(0),
         })?;
         ctx.out.integer(1);

@@ -3,11 +3,10 @@
 //! Not here: the limit and its headroom (`budget/`), and how much is evicted for a write (`eviction.rs`).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-#[cfg(doc)]
-use super::MemoryBudget;
 use super::budget::{RECLAIMED_AT_ONCE, RoomVerdict};
-use super::{MemoryPool, Store, StoreError};
+use super::{MemoryBudget, MemoryPool, Store, StoreError};
 use crate::Millis;
 use crate::hash::KeyHash;
 use crate::record::Entry;
@@ -60,6 +59,44 @@ impl Store {
             RoomVerdict::EvictFor(takes) if self.evict_for_all(takes, writes.count(), now) => Ok(()),
             verdict => self.follow(verdict, None, now),
         }
+    }
+
+    /// The same for this store's part of such a command. The stores of all parts add their growth to the `sum`.
+    #[doc(hidden)]
+    pub fn foresee_part<'a>(
+        &mut self,
+        values: impl Iterator<Item = (&'a [u8], usize)> + Clone,
+        sum: &AtomicUsize,
+        now: Millis,
+    ) -> Result<(), StoreError> {
+        self.foresee_all(values.clone(), now)?;
+        let (keyspace, writes) = (self.keyspace(), values.map(|(key, len)| (key, key.len() + len)));
+        let own = MemoryBudget::growth_by(&mut self.entries, writes, keyspace);
+        self.budget.admit_in_pool(&mut self.entries, sum.fetch_add(own, Ordering::Relaxed) + own)
+    }
+
+    /// Whether keys and values of these lengths may later be written [without limits](Store::without_limits), besides
+    /// the bytes that are `promised` to others. If so, it adds theirs. It may evict, and counts no refusal.
+    #[doc(hidden)]
+    pub fn promise_room(
+        &mut self,
+        lengths: impl Iterator<Item = (usize, usize)>,
+        promised: &mut usize,
+        now: Millis,
+    ) -> bool {
+        let (mut bytes, mut writes) = (*promised, 0);
+        for (key, value) in lengths {
+            let Some(most) = self.budget.most_bytes_of(key, value) else { return false };
+            (bytes, writes) = (bytes + most, writes + 1);
+        }
+        let has_room = self.budget.fits_with_pool(&mut self.entries, bytes)
+            || self.budget.evicts()
+                && (self.evict_for(bytes as u64, None, now)
+                    || !self.entries.is_tiered() && self.evict_for_all(bytes as u64, writes, now));
+        if has_room {
+            *promised = bytes;
+        }
+        has_room
     }
 
     /// Checks whether a value of that length may be written now.

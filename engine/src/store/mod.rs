@@ -703,8 +703,11 @@ impl Store {
             self.observers.name_event(key, ["del", ""]);
             return Ok(true);
         }
-        self.expire(shard, hash, key, now)?;
-        Ok(false)
+        // No key expires under a lock, but a write that may pass the lock must not fail for that.
+        match self.pins.holder_of(hash, key) {
+            Some(_) => self.bury(shard, hash, key, now).map(|_| false),
+            None => self.expire(shard, hash, key, now).map(|()| false),
+        }
     }
 
     /// Renames a live entry, and replaces any entry under the new key. Value and expiry stay. False if there is no

@@ -62,6 +62,15 @@ mod tests {
     use crate::store::testing::*;
 
     #[test]
+    fn a_deletion_that_passes_a_lock_does_not_fail_on_an_expired_key() {
+        let mut store = plain();
+        store.put("k", "v", 5, 1);
+        let hash = store.locate(b"k");
+        store.pins_mut().keys.insert(hash, 1);
+        assert_eq!((store.delete(hash, b"k", 9), store.len()), (Ok(false), 0));
+    }
+
+    #[test]
     fn a_lock_of_one_database_lets_the_keys_of_others_expire() {
         let mut store = plain();
         store.put("k", "v", 5, 1);

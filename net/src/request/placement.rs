@@ -42,6 +42,8 @@ pub struct KeyPlacement {
     seed: AtomicU64,
     /// See [`KeyPlacement::spans`].
     spans: AtomicBool,
+    /// The setting `split_commands`.
+    splits: AtomicBool,
     owners: Box<[CoreId]>,
     cores: usize,
 }
@@ -61,6 +63,7 @@ impl KeyPlacement {
             layout_version: 0.into(),
             seed: AtomicU64::new(seed),
             spans: false.into(),
+            splits: false.into(),
             owners: owners.collect(),
             cores,
         }
@@ -114,6 +117,17 @@ impl KeyPlacement {
     /// Sets that.
     pub fn set_spans(&self, spans: bool) {
         self.spans.store(spans, Ordering::Relaxed);
+    }
+
+    /// Whether a node that is alone lets each core run its part of `MSET` and its like by itself.
+    #[inline]
+    pub fn splits_commands(&self) -> bool {
+        self.splits.load(Ordering::Relaxed) || self.together.is_loose()
+    }
+
+    /// Takes over the setting for that.
+    pub fn set_splits(&self, splits: bool) {
+        self.splits.store(splits, Ordering::Relaxed);
     }
 
     /// The core that owns the shard.

@@ -679,11 +679,19 @@ impl RingPort<'_> {
     /// Receiving starts at once. It counts against [`MAX_PEERS`].
     pub fn adopt(&mut self, socket: impl Into<DetachedSocket>) -> Result<ConnId, RingError> {
         self.inner.room_for(ConnectionClass::Peer)?;
-        let DetachedSocket { fd, tls } = socket.into();
-        let conn = self.inner.places.take(fd, ConnectionPhase::Open, ConnectionClass::Peer);
+        Ok(self.adopt_as(ConnectionClass::Peer, socket.into()))
+    }
+
+    /// The same for a client that another ring has admitted. The owner limits the clients of all its rings.
+    pub fn adopt_client(&mut self, socket: DetachedSocket) -> ConnId {
+        self.adopt_as(ConnectionClass::Client, socket)
+    }
+
+    fn adopt_as(&mut self, class: ConnectionClass, DetachedSocket { fd, tls }: DetachedSocket) -> ConnId {
+        let conn = self.inner.places.take(fd, ConnectionPhase::Open, class);
         self.inner.places.get_mut(conn).expect("just taken").tls = tls;
         self.inner.settle(conn);
-        Ok(conn)
+        conn
     }
 
     /// Requests the connection's socket. [`RingEvent::Detached`] delivers it once no operation is in progress: a
@@ -833,6 +841,8 @@ impl RingPort<'_> {
 
     /// Closes now, and abandons a send in progress. Only [`RingEvent::Closed`] follows.
     pub fn close(&mut self, conn: ConnId) {
+        // Also one that is detached, and not reported yet.
+        self.inner.places.get_mut(conn).into_iter().for_each(|place| place.detached = None);
         self.inner.retire(conn, 0);
     }
 }

@@ -18,6 +18,7 @@ use gridkv_engine::together::TogetherRules;
 use super::Session;
 use super::{Client, Listening, MemoryVerdict, PausedCommands, ScriptHome, ScriptTry, SessionLimits};
 use crate::budget::MemoryNeed;
+use crate::frame::{Batch, FrameHead};
 use crate::mesh::CoreId;
 use crate::request::packed::WatchedState;
 use crate::request::{
@@ -104,9 +105,15 @@ pub trait OwnData {
     fn watch(&mut self, hash: KeyHash, key: &[u8]) -> WatchedState;
 }
 
-/// Reads that run as [such calls](OwnData) although other nodes hold copies.
+/// Reads that run as [such calls](OwnData) on a copy: of a sibling's hot key, or of a shard that other nodes hold, too.
 pub trait OwnCopies {
-    /// Whether this client's reads may, because it accepts old values.
+    /// Whether this core has copies of hot keys.
+    fn has_hot_copies(&self) -> bool;
+    /// Whether it has one with this hash, current or not. That changes only between two calls of a session.
+    fn has_hot_copy(&self, hash: KeyHash) -> bool;
+    /// Answers a GET from that copy. Returns false, and writes nothing, if the owner must be asked.
+    fn get_hot(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>) -> bool;
+    /// Whether this client's reads may run on the copies of shards, because it accepts old values.
     fn reads_copies(&self) -> bool;
     /// If so, whether this core has copies of all these keys that may answer now.
     fn shows<'k>(&mut self, keys: impl Iterator<Item = (KeyHash, &'k [u8])>) -> bool;
@@ -126,6 +133,13 @@ pub trait Dispatch {
     fn send_beyond(&mut self, to: CoreId, hash: KeyHash, slot: u32, request: Request<'_>);
     /// Sends a GET. Those of a pipeline may share one frame, and one question for room.
     fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]);
+    /// Whether a further run would be accepted.
+    fn has_room_in_sequence(&self) -> bool;
+    /// Begins a run of [sequenced](crate::sequence) commands, unless the command `follows` others of one. Returns the
+    /// head of its frames.
+    fn join_sequence(&mut self, writes: bool, follows: bool) -> FrameHead;
+    /// Where that run's frames for a core go. Pass each reply to [`Session::answer_sequenced`].
+    fn sequenced_part(&mut self, to: CoreId) -> &mut Batch;
     /// Starts the task of a command about the node, or of coordinated work. The one argument of an EXEC is its packed
     /// transaction. Scripts that follow each other run and answer in order.
     fn start_task(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]);
@@ -159,7 +173,7 @@ pub trait DirectScripts {
     /// Sends one to its home, which has room. `place` is its slot, and whether it follows others of a run. If it comes
     /// back, its reply has the status `Done`, a [`ScriptTry`] as its number, and the arguments as fields.
     fn send_script(&mut self, place: (u32, bool), client: &Client, home: &ScriptHome, spec: &Spec, args: &[&[u8]]);
-    /// As [`Dispatch::start_task`], for one that has come back.
+    /// As [`Dispatch::start_task`], for one that has come back, or a sequenced command that was refused.
     fn retry_script(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]], tried: ScriptTry);
 }
 

@@ -78,6 +78,7 @@ impl Session {
     fn may_join_batch(&self, spec: &Spec, takes_all: bool) -> bool {
         let (role, is_queued) = (spec.atomic_role(), self.multi.is_some());
         match spec.route {
+            route if self.is_sequenced() => matches!(route, Route::Split(_)),
             _ if role == AtomicRole::Script => true,
             _ if !takes_all || self.run.is_some() => false,
             // The watched keys must be checked after the earlier work.

@@ -49,13 +49,17 @@ impl Session {
     pub fn held_bytes(&self) -> usize {
         let queued = self.multi.as_ref().map_or(0, |multi| multi.bytes) + self.running_bytes + self.watched_bytes;
         let tables = self.spans.capacity() * size_of::<ArgumentSpan>() + self.claims.held_bytes();
-        self.input.room() + queued + tables + self.replies.held_bytes() + self.held.held_bytes()
+        let sequenced = self.sequenced.as_ref().map_or(0, |run| run.held_bytes());
+        self.input.room() + queued + tables + sequenced + self.replies.held_bytes() + self.held.held_bytes()
     }
 
     /// Frees buffers that hold nothing.
     pub fn trim(&mut self) {
         if self.input.is_empty() {
             (self.input, self.spans) = Default::default();
+        }
+        if !self.is_sequenced() {
+            self.sequenced = None;
         }
         self.replies.trim();
         self.claims.trim();

@@ -50,6 +50,7 @@ mod replies;
 mod route;
 mod scripts;
 pub mod sentinel;
+mod sequenced;
 mod stateless;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -92,6 +93,7 @@ use held::HeldCommands;
 use input::InputBuffer;
 use replies::{Loudness, ReplyQueue};
 use scripts::ScriptRun;
+use sequenced::SequencedRun;
 use user::{UserChecks, rules_of};
 
 /// Limits of a connection. Each has its own error, or stops the reading.
@@ -117,7 +119,7 @@ pub struct SessionLimits {
 /// Data about a client.
 #[derive(Clone, Debug, Default)]
 pub struct Client {
-    /// Its number in this process, from 1.
+    /// Its number, which no other client of the cluster has. It is not 0.
     pub id: u64,
     /// The protocol it speaks.
     pub protocol: Protocol,
@@ -298,6 +300,8 @@ pub struct Session {
     is_between_works: bool,
     /// Set while that work is in a lane.
     run: Option<ScriptRun>,
+    /// Its commands over several cores, or the buffers for the next ones.
+    sequenced: Option<Box<SequencedRun>>,
     stalled: bool,
     /// It is stalled by `CLIENT PAUSE`.
     is_paused: bool,
@@ -349,6 +353,7 @@ impl Session {
             batch: None,
             is_between_works: false,
             run: None,
+            sequenced: None,
             stalled: false,
             is_paused: false,
             closing: false,
@@ -410,6 +415,12 @@ impl Session {
     #[inline]
     pub fn open_replies(&self) -> usize {
         self.replies.open()
+    }
+
+    /// Whether another core could go on with it now.
+    pub fn may_move(&self) -> bool {
+        let is_bound = self.client.is_at_core || self.client.is_primary || self.listening.is_any();
+        !(is_bound || self.is_waiting() || self.stalled || self.closing || self.awaits_input())
     }
 
     /// Whether CLIENT REPLY OFF is on.
@@ -748,7 +759,10 @@ impl Session {
     ) -> Option<usize> {
         let inner_keys = std::mem::take(&mut self.inner_keys);
         let key_of = |hot: &Ahead| hot.key.of(if hot.made { &inner_keys } else { &input[hot.start..] });
+        let may_copy = back.has_hot_copies() && !self.is_waiting();
+        let copied = if may_copy { self.read_hot((ahead, input), key_of, back, out) } else { 0 };
         let done = match &ahead[..] {
+            _ if copied > 0 => copied,
             [only] => {
                 // The lines of the record then come together, not one after the other.
                 back.prefetch_entry(only.hash);
@@ -842,7 +856,7 @@ impl Session {
         CommandOutcome::Done
     }
 
-    #[inline]
+    #[inline(always)]
     fn set(
         &mut self,
         hash: KeyHash,

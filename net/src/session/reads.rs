@@ -6,7 +6,8 @@
 
 use gridkv_engine::command::CommandId;
 
-use super::{AHEAD, Ahead, Backplane, Session};
+use super::{AHEAD, Ahead, Backplane, CommandOutcome, SMALL_ANSWER, Session};
+use crate::frame::Frame;
 use crate::request::ShardSharing;
 
 /// Positions among the commands that were read ahead, ascending.
@@ -64,7 +65,53 @@ impl Session {
         done
     }
 
-    /// The same for keys of several cores.
+    /// Takes the values of a group of GETs, if they need nothing but their places. Returns whether it has.
+    #[inline]
+    pub fn answer_values(&mut self, frame: &Frame<'_>, max_pending: usize, out: &mut Vec<u8>) -> bool {
+        let is_usual =
+            frame.payload.len() <= SMALL_ANSWER && self.window > 0 && self.claims.is_empty() && self.held.is_empty();
+        if is_usual {
+            for (slot, value) in frame.values().map_while(Result::ok) {
+                self.replies.answer_value(slot, value.map(|at| &frame.payload[at]), out);
+            }
+            self.window = (self.window + frame.head.aux as usize).min(max_pending);
+        }
+        is_usual
+    }
+
+    /// Begins the first commands of `ahead`, if some are GETs of a sibling's hot key, and returns how many. No earlier
+    /// request is under way, and it stops at the first one for such a key that a copy does not answer.
+    #[inline(never)]
+    pub(super) fn read_hot<'k>(
+        &mut self,
+        (ahead, input): (&[Ahead], &[u8]),
+        key_of: impl Fn(&Ahead) -> &'k [u8],
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> usize {
+        // With a few of them, the others would lose more than these gain.
+        if 4 * ahead.iter().filter(|it| back.has_hot_copy(it.hash)).count() < ahead.len() {
+            return 0;
+        }
+        let protocol = self.client.protocol;
+        let begins = |it: &&Ahead| match it.value {
+            _ if !self.may_go_on(input.len() - it.start, back, out) => false,
+            None if back.has_hot_copy(it.hash) => {
+                let is_read = self.replies.write(out, |out| back.get_hot(it.hash, key_of(it), protocol, out));
+                (self.client.last, self.client.commands) =
+                    (Some(CommandId::GET), self.client.commands + u64::from(is_read));
+                is_read
+            }
+            None => self.get(it.hash, key_of(it), back, out) == CommandOutcome::Done,
+            Some(_) if back.has_hot_copy(it.hash) => false,
+            Some(value) => {
+                self.set(it.hash, key_of(it), value.of(&input[it.start..]), back, out) == CommandOutcome::Done
+            }
+        };
+        ahead.iter().take_while(begins).count()
+    }
+
+    /// As [`Session::read_together`], for keys of several cores.
     #[inline(never)]
     fn read_spread<'k>(
         &mut self,

@@ -15,8 +15,10 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use gridkv_engine::reply::Reply;
+
 use crate::request::{CallEnd, Gathering, PartIndex, PartedCall, RemoteAnswer};
-use crate::resp::Protocol;
+use crate::resp::{Protocol, Writer};
 
 #[derive(Debug)]
 enum ReplySlot {
@@ -135,8 +137,10 @@ impl ReplyQueue {
     /// Queues the replies in a part of that buffer, which may be empty, and opens a slot behind them.
     #[inline]
     pub(super) fn wait_behind(&mut self, ready: Range<usize>, protocol: Protocol) -> u32 {
-        self.parked += ready.len();
-        self.slots.push_back(ReplySlot::Ready(ready));
+        if !ready.is_empty() {
+            self.parked += ready.len();
+            self.slots.push_back(ReplySlot::Ready(ready));
+        }
         self.wait(protocol, Loudness::Heard)
     }
 
@@ -203,6 +207,25 @@ impl ReplyQueue {
         self.open -= 1;
         self.pop_answered(out);
         true
+    }
+
+    /// The same for the slot of a GET.
+    #[inline(always)]
+    pub(super) fn answer_value(&mut self, number: u32, value: Option<&[u8]>, out: &mut Vec<u8>) {
+        let at = number.wrapping_sub(self.first) as usize;
+        let Some(slot @ &mut ReplySlot::One(protocol, _)) = self.slots.get_mut(at) else { return };
+        let start = self.bytes.len();
+        let mut writer = Writer::new(protocol, if at == 0 { out } else { &mut self.bytes });
+        match value {
+            Some(value) => writer.bulk(value),
+            None => writer.null(),
+        }
+        self.open -= 1;
+        if at == 0 {
+            return self.pop_answered(out);
+        }
+        self.parked += self.bytes.len() - start;
+        *slot = ReplySlot::Ready(start..self.bytes.len());
     }
 
     fn answer_any(

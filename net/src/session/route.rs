@@ -38,10 +38,20 @@ impl Session {
             return outcome;
         }
         match plan {
+            Ok(_) if self.batch.is_some() && self.is_sequenced() => match spec.route_of(args) {
+                Route::Split(merge) => self.sequence(call, merge, back).unwrap_or(CommandOutcome::Later),
+                _ => CommandOutcome::Later,
+            },
             Ok(RequestPlan::Coordinated) => {
-                // In a transaction that runs in parts, a further transaction for each command would only cost time.
-                if let (false, Route::Split(merge)) = (may_wait, spec.route_of(args)) {
-                    return self.split(call, merge, back, out);
+                if let Route::Split(merge) = spec.route_of(args) {
+                    // In a transaction that runs in parts, a further transaction for each command would only cost time.
+                    if !may_wait {
+                        return self.split(call, merge, back, out);
+                    } else if back.sharing() == ShardSharing::Alone
+                        && let Some(outcome) = self.sequence(call, merge, back)
+                    {
+                        return outcome;
+                    }
                 }
                 if may_wait
                     && spec.atomic_role() == AtomicRole::Script

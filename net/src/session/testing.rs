@@ -14,6 +14,7 @@ use gridkv_engine::store::{EventMark, Store, StoreConfig};
 
 use super::*;
 use crate::budget::MemoryNeed;
+use crate::frame::{Batch, FrameHead};
 use crate::mesh::CoreId;
 use crate::request::packed::WatchedState;
 use crate::request::packed::{Transaction, TransactionStep, joined, version_bytes};
@@ -337,6 +338,15 @@ impl OwnData for Cores {
 }
 
 impl OwnCopies for Cores {
+    fn has_hot_copies(&self) -> bool {
+        false
+    }
+    fn has_hot_copy(&self, _: KeyHash) -> bool {
+        false
+    }
+    fn get_hot(&mut self, _: KeyHash, _: &[u8], _: Protocol, _: &mut Vec<u8>) -> bool {
+        false
+    }
     fn reads_copies(&self) -> bool {
         false
     }
@@ -377,6 +387,15 @@ impl Dispatch for Cores {
     }
     fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]) {
         self.send(to, hash, slot, 0, Request::Get(key));
+    }
+    fn has_room_in_sequence(&self) -> bool {
+        true
+    }
+    fn join_sequence(&mut self, _: bool, _: bool) -> FrameHead {
+        unreachable!("this node is loose, so it splits such commands")
+    }
+    fn sequenced_part(&mut self, _: CoreId) -> &mut Batch {
+        unreachable!("no run has begun")
     }
     fn start_task(&mut self, slot: u32, _: &Client, _: &'static Spec, _: &[&[u8]]) {
         // Only a further script comes behind another task.

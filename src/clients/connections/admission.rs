@@ -117,7 +117,7 @@ impl Connections {
         table.clients.open.fetch_add(1, Ordering::Relaxed);
         state.metrics.connections += 1;
         state.metrics.connections_total += 1;
-        let number = table.clients.next_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let number = table.clients.next_id(core);
         // It has no address, and CLIENT LIST does not show it.
         let addr = SocketAddr::from(([0, 0, 0, 0], 0)).into();
         let label = ClientLabel { id: number, addr, name: "primary".to_owned() }.into();
@@ -308,7 +308,7 @@ impl ConnectionTable {
             state.metrics.connections_refused += 1;
             ConnectionKind::Surplus
         } else if is_resp {
-            let id = self.clients.next_id.fetch_add(1, Ordering::Relaxed) + 1;
+            let id = self.clients.next_id(core);
             ConnectionKind::Resp(Box::new(Session::new(id, state.users.need_login()).at_core(is_at_core)))
         } else {
             ConnectionKind::Http(Http::default())

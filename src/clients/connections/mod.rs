@@ -23,6 +23,7 @@ mod admission;
 mod blocked;
 mod limits;
 mod long;
+mod moves;
 mod pushes;
 mod returned;
 mod rights;
@@ -37,8 +38,9 @@ use std::time::Instant;
 use gridkv_engine::Millis;
 use gridkv_engine::reply::Reply;
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, Reservation};
-use gridkv_net::frame::{Frame, ReplyStatus};
+use gridkv_net::frame::{Batch, Frame, NO_SLOT, ReplyStatus};
 use gridkv_net::gossip::Gossip;
+use gridkv_net::mesh::CoreId;
 use gridkv_net::peer::Links;
 use gridkv_net::request::RemoteAnswer;
 use gridkv_net::resp::{Protocol, Writer};
@@ -49,6 +51,7 @@ use gridkv_net::session::{Client, Session, SessionLimits};
 use gridkv_net::trust::TlsKeys;
 
 use crate::clients::backplane::CoreBackplane;
+use crate::clients::balance::KeyAffinity;
 use crate::clients::http::{
     self,
     connection::{Http, next_page},
@@ -72,6 +75,8 @@ use admission::ClientListener;
 pub(crate) use admission::{MOST_PAGES, ring_config};
 use limits::{ClientLimits, buffer_bytes, limits_of, settle};
 pub(crate) use long::UnfinishedReply;
+use moves::{ConnectionMove, SpreadCount};
+pub(crate) use moves::{MovedConnection, MovesPaused};
 
 /// Larger send buffers are freed.
 pub(crate) const KEEP_BUFFER: usize = 256 << 10;
@@ -158,6 +163,10 @@ struct ClientConnection {
     open: usize,
     /// In the list of connections whose replies wait for more.
     early: bool,
+    affinity: KeyAffinity,
+    /// Set for a client that is not at its keys.
+    spread: Option<SpreadCount>,
+    leaving: Option<Box<ConnectionMove>>,
 }
 
 /// Requests answered in this turn, grouped by when they were read: for the latency histogram.
@@ -269,6 +278,10 @@ struct ConnectionTable {
     unknown: Seldom,
     failed_tls: Seldom,
     times: RequestTimes,
+    /// Connections that have left, with their new cores.
+    departures: Vec<(CoreId, Box<MovedConnection>)>,
+    /// The last one for which a core was chosen.
+    last_placed: Option<ConnId>,
 }
 
 impl Connections {
@@ -326,10 +339,11 @@ impl Connections {
     }
 
     /// Handles the events of the sockets, and passes those of other nodes to `of_peers`. Returns whether there
-    /// were any.
+    /// were any. `catch_up` is called between the arrival of a client's requests and their run.
     pub(crate) fn turn(
         &mut self,
         core: &CoreParts<'_>,
+        catch_up: impl Fn(),
         mut of_peers: impl FnMut(&mut Links, &mut RingPort<'_>, RingEvent<'_>),
     ) -> bool {
         let Connections { ring, table, links, .. } = self;
@@ -345,7 +359,12 @@ impl Connections {
             Some(links) if links.owns(&event) || matches!(event, RingEvent::Readable { .. }) => {
                 of_peers(links, port, event)
             }
-            _ => table.on_event(core, port, event),
+            _ => {
+                if matches!(event, RingEvent::Data { .. }) {
+                    catch_up();
+                }
+                table.on_event(core, port, event);
+            }
         });
         let handled = handled.unwrap_or_else(|error| {
             tracing::error!(core = core.id.0, %error, "a core's socket ring failed");
@@ -480,7 +499,9 @@ impl Connections {
         let conn = live(&mut self.table.conns, id)?;
         let ConnectionKind::Resp(session) = &conn.kind else { return None };
         let high_water = limits_of(session, &self.table.limits.usual).output_high_water;
-        (!session.is_closing()).then(|| session.waits_for_client(conn.out.len(), high_water.max(session.input_bytes())))
+        // A client that has only closed its sending side still gets what it has asked for.
+        (!session.is_closing() || conn.eof)
+            .then(|| session.waits_for_client(conn.out.len(), high_water.max(session.input_bytes())))
     }
 
     /// Stores the answer to a question, for the next turn.
@@ -490,6 +511,32 @@ impl Connections {
             self.table.budget.count(&mut counted, bytes.len());
         }
         self.table.made.push_back(MadeAnswer { conn, slot, bytes, _counted: counted });
+    }
+
+    /// Passes the first replies of a batch to their sessions, as long as they are usual values for GETs. Returns the
+    /// offset of the rest.
+    #[inline]
+    pub(crate) fn answer_values(&mut self, replies: &Batch) -> usize {
+        let table = &mut self.table;
+        for frame in replies.frames().map(|frame| frame.expect("batches inside a node are whole")) {
+            let conn = live(&mut table.conns, ConnId::from_bits(frame.head.conn));
+            let Some(conn) = conn.filter(|_| frame.head.slot == NO_SLOT && frame.status() == ReplyStatus::Values)
+            else {
+                return frame.at();
+            };
+            let (ConnectionKind::Resp(session), written) = (&mut conn.kind, conn.out.len()) else { return frame.at() };
+            if !session.answer_values(&frame, table.limits.usual.max_pending, &mut conn.out) {
+                return frame.at();
+            }
+            // A short value that waits for an earlier one is counted with that.
+            if conn.out.len() > written || conn.stalled || session.parked_bytes() > FREE_BYTES {
+                let open = session.open_replies();
+                table.times.note(conn, 0, open);
+                settle(&mut table.held, conn);
+                mark(&mut table.marked, conn);
+            }
+        }
+        replies.bytes().len()
     }
 
     /// Passes a sibling's answer to its session.
@@ -511,7 +558,10 @@ impl Connections {
         let shared = (&mut table.questions, &mut table.unfinished, &*table.clients, &table.limits.usual);
         conn.with_session(core, &mut core.state.borrow_mut(), shared, &mut table.times, |session, backplane, out| {
             for frame in std::iter::once(first).chain(std::iter::from_fn(|| more.next_if(is_alike))) {
-                if frame.status() != ReplyStatus::Values {
+                if session.is_sequenced() {
+                    session.answer_sequenced(&frame, backplane, out);
+                    continue;
+                } else if frame.status() != ReplyStatus::Values {
                     if frame.head.hash != 0 {
                         session.note_time(frame.head.slot, frame.took());
                     }
@@ -639,7 +689,8 @@ impl ClientConnection {
         times: &mut RequestTimes,
         work: impl FnOnce(&mut Session, &mut CoreBackplane<'_>, &mut Vec<u8>) -> T,
     ) -> Option<T> {
-        let ClientConnection { kind: ConnectionKind::Resp(session), client, memory, pace, out, .. } = self else {
+        let ClientConnection { kind: ConnectionKind::Resp(session), client, memory, pace, affinity, out, .. } = self
+        else {
             return None;
         };
         let backplane = &mut CoreBackplane {
@@ -656,6 +707,7 @@ impl ClientConnection {
             clients,
             memory,
             pace,
+            affinity,
             is_sending: self.sending > 0,
             granted: 0,
         };
@@ -711,10 +763,13 @@ impl ConnectionTable {
             }
             RingEvent::Accepted { conn, listener, peer, over_limit } => {
                 self.on_accepted(core, port, conn, listener, Some(peer), over_limit);
+                self.place_new(core, port, conn);
             }
             RingEvent::AcceptedLocal { conn, listener, over_limit } => {
                 self.on_accepted(core, port, conn, listener, None, over_limit);
+                self.place_new(core, port, conn);
             }
+            RingEvent::Detached { conn, socket } => self.on_detached(core, conn, socket),
             RingEvent::Certified { conn, certificate } => self.on_certificate(core, port, conn, certificate),
             RingEvent::Eof { conn } => {
                 pushes::forget(core, conn);
@@ -746,6 +801,9 @@ impl ConnectionTable {
         self.collect_messages(core, port);
         let limits = self.limits.present(self.budget.is_tight(), core);
         let Some(conn) = live(&mut self.conns, id) else { return };
+        if let Some(leaving) = &mut conn.leaving {
+            return leaving.received.extend_from_slice(bytes);
+        }
         let state = &mut *core.state.borrow_mut();
         state.metrics.bytes_in += bytes.len() as u64;
         match &mut conn.kind {
@@ -904,7 +962,7 @@ impl ConnectionTable {
             // Also while the kernel is sending, because output of a later turn may have to wait longer.
             conn.gated.seal(gate.position(), conn.out.len());
         }
-        if ring.port().is_sending(id) {
+        if ring.port().is_sending(id) || conn.leaving.is_some() {
             return;
         }
         let may_wait = may_wait && conn.returned.is_empty() && !conn.memory.lacks();
@@ -968,13 +1026,12 @@ impl ConnectionTable {
         };
         if conn.out.is_empty() && (finished || conn.eof && !waiting) {
             ring.port().finish(id);
+        } else if leaves == 0 && conn.affinity.is_known() && !waiting && core.owners.cores() > 1 {
+            self.place_anew(core, &mut ring.port(), id);
         }
     }
 
     fn insert(&mut self, id: ConnId, kind: ConnectionKind, client: ConnectedClient, page: bool) {
-        if self.conns.len() <= id.index() {
-            self.conns.resize_with(id.index() + 1, || None);
-        }
         let is_primary = matches!(&kind, ConnectionKind::Resp(session) if session.client().is_primary);
         let conn = ClientConnection {
             id,
@@ -1010,7 +1067,16 @@ impl ConnectionTable {
             asked: VecDeque::new(),
             open: 0,
             early: false,
+            affinity: KeyAffinity::default(),
+            spread: None,
+            leaving: None,
         };
-        self.conns[id.index()] = Some(conn);
+        self.put(conn);
+    }
+
+    fn put(&mut self, conn: ClientConnection) {
+        let at = conn.id.index();
+        self.conns.resize_with(self.conns.len().max(at + 1), || None);
+        self.conns[at] = Some(conn);
     }
 }

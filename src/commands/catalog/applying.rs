@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::commands::LONGEST_WAIT;
 use crate::config::settings::SettingChange;
 use crate::cores::CoreRc;
-use crate::cores::gather::each_core;
+use crate::cores::gather::{each_core, pause_moves};
 use crate::executor;
 use crate::users::NodeUsers;
 
@@ -18,12 +18,16 @@ pub(in crate::commands) async fn give_settings(core: &CoreRc, changes: Vec<Setti
         let state = &mut *core.state.borrow_mut();
         state.settings.apply(serial, &changes);
         state.follow_settings();
+        if core.id.0 == 0 {
+            core.topology.owners.set_splits(state.settings.config.limits.split_commands);
+        }
     })
     .await;
 }
 
 /// Returns when no core uses older users.
 pub(in crate::commands) async fn give_users(core: &CoreRc, users: Arc<NodeUsers>) {
+    let _paused = pause_moves(core).await;
     each_core(core, move |core| adopt(core, &users)).await;
     outwait_attempts(core).await;
 }

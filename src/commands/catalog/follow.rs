@@ -20,7 +20,7 @@ use crate::cluster::catalog::{CatalogChange, CatalogCopy};
 use crate::cluster::control::ControlDriver;
 use crate::commands::inquiries::{self, Inquiry, PATIENCE, with_control};
 use crate::commands::{function_file, scripts, view};
-use crate::cores::gather::each_core;
+use crate::cores::gather::{each_core, pause_moves};
 use crate::cores::{CoreRc, Counted};
 use crate::data::atomic::libraries::{FunctionCatalog, LibraryRecords};
 use crate::executor;
@@ -203,6 +203,7 @@ async fn apply(core: &CoreRc, before: &CatalogChange, mut change: CatalogChange,
         let has_others = view::seen(core).is_some_and(|view| view.map.present().count() > 1);
         let ended: Vec<String> = change.users.keys().filter(|_| has_others).filter(has_ended).cloned().collect();
         let ended = Arc::new(ended);
+        let _paused = pause_moves(core).await;
         applying::give_users(core, new).await;
         let close = move |core: &CoreRc| {
             if let Some(connections) = core.connections.borrow_mut().as_mut().filter(|_| !ended.is_empty()) {

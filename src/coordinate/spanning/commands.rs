@@ -205,7 +205,9 @@ impl<'a> CommandShares<'a> {
         all.anchor = match places {
             TxnPlaces::Shards(_) => all.shards.iter().map(worth).max()?.2,
             TxnPlaces::Cores(cores) => {
-                all.shards.values().filter(|shard| !shard.watched.is_empty()).for_each(|_| cores.will_read());
+                // A rehearsal relies on the sizes that it has seen.
+                let reads = |it: &&ShardCommands<'_>| !it.watched.is_empty() || it.rehearsed > 0 && all.is_rehearsed();
+                all.shards.values().filter(reads).for_each(|_| cores.will_read());
                 core.topology.owners.first_shard(core.id)
             }
         };
@@ -268,6 +270,7 @@ impl<'a> CommandShares<'a> {
             () if is_risky && self.is_prepared => CommandCare::Rehearsed,
             // A core also asks whether the replies have room.
             () if may_work(spec, args) || shows_data && places.is_alone() => CommandCare::Checked,
+            () if places.is_alone() && !self.works[0].work.is_transaction => CommandCare::Checked,
             () => CommandCare::None,
         };
         if keys().skip(1).all(|key| shard_of(key) == first) {

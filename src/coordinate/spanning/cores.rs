@@ -34,6 +34,7 @@ use crate::cores::CoreRc;
 use crate::cores::gather::{STOPPING, begin_on_core, on_core};
 use crate::cores::in_place::BETWEEN_LOOKS;
 use crate::cores::inbox::CoreMessage;
+use crate::cores::sequence::NewParts;
 use crate::cores::transactions::with_part;
 use crate::data::atomic::lending::{KeyListing, KeysOnLoan, LoanRefusal};
 use crate::data::locks::{DecidedShare, LocalShare, LocalTerms, LocalTry, LockPlace, ShareDone, TryFate};
@@ -79,6 +80,7 @@ impl<'a> CoreTransaction<'a> {
     pub(super) fn new(core: &'a CoreRc, placed: &PlacedWork) -> CoreTransaction<'a> {
         let PlacedWork { level, layout, ref work, .. } = *placed;
         let terms = LocalTerms::new(core.id, work.client.clone(), level, work.is_limited, layout);
+        let terms = LocalTerms { is_command: !work.is_transaction, ..terms };
         CoreTransaction { core, terms: Arc::new(terms), state: RefCell::default() }
     }
 
@@ -169,7 +171,7 @@ impl<'a> CoreTransaction<'a> {
         }
         let (tell, told) = sync_channel(1);
         let ask = move |core: &CoreRc| {
-            core.take_shares();
+            core.take_shares(NewParts::Welcome);
             _ = tell.send(fetch(core.state.borrow_mut().lock_place()));
         };
         self.core.topology.inboxes[to.index()].try_send(CoreMessage::Run(Box::new(ask))).ok()?;
@@ -257,7 +259,7 @@ impl<'a> CoreTransaction<'a> {
                 Err(Undecided::Stopping) => return Err(self.stop()),
             }
         };
-        self.core.take_shares();
+        self.core.take_shares(NewParts::Welcome);
         let mut is_known = true;
         for (from, told) in told {
             let Ok((reply, logged)) = told.await else { return Err(StepError::Unknown) };
@@ -335,6 +337,8 @@ impl<'a> CoreTransaction<'a> {
             });
             told.extend(is_done.map(|is_done| (to, is_done)));
         }
+        owner.ballot.vote(0);
+        self.core.state.borrow().sequence.lanes.sequencer.number(&owner.ballot, || ());
         self.state.borrow_mut().layout.take().into_iter().for_each(|layout| self.core.adopt_for_node(layout));
         drop((fate, order));
         cores.into_iter().filter(|to| *to != self.core.id.index()).for_each(|to| _ = topology.inboxes[to].post());

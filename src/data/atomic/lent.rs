@@ -231,8 +231,9 @@ impl LentKeys {
         self.distant.begin_run();
         let works = works.take(self.most_works.unwrap_or(usize::MAX));
         let (budget, began, mut results) = (state.mesh.budget().clone(), Instant::now(), Vec::new());
-        let CoreState { store: own, locks, cold, metrics, logs, settings, messages, now: wall, .. } = state;
-        let lend = &mut |key: &[u8]| lender(LockPlace { store: own, locks, cold, now: *wall }, key);
+        let CoreState { store: own, locks, cold, sequence, metrics, logs, settings, messages, now: wall, .. } = state;
+        let lend =
+            &mut |key: &[u8]| lender(LockPlace { store: own, locks, cold, sequenced: &sequence.held, now: *wall }, key);
         let (work, doomed_uses, scripts, has_scanned, has_drawn) = Default::default();
         let counts = store.counts().map(|count| count.keys);
         let run = &mut LentRun {

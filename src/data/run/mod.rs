@@ -35,7 +35,7 @@ use gridkv_net::resp::Protocol;
 
 pub(crate) use account::{CallSender, CoreAccounts};
 pub(crate) use part::WorkPart;
-pub(crate) use short::ShortRunner;
+pub(crate) use short::{ShortRunner, inject_fault};
 
 use crate::data::cold;
 use crate::data::flush::{Flushes, NO_FLUSH, empties};
@@ -43,7 +43,7 @@ use crate::data::moved::STILL_MOVING;
 use crate::data::replies::ReplySink;
 use crate::data::terms::ReplyTerms;
 use crate::metrics::Watch;
-use short::{guarded, inject_fault};
+use short::guarded;
 
 /// In the place of the losses of [`WatchedState::AbsentAt`]: its index is a time of the store's clock.
 const WITHOUT_LOG: u16 = u16::MAX;

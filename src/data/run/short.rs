@@ -215,7 +215,7 @@ fn count_error(metrics: &mut CoreMetrics, id: CommandId, text: &[u8]) {
 }
 
 #[inline(always)]
-pub(super) fn inject_fault(_args: &[&[u8]]) {
+pub(crate) fn inject_fault(_args: &[&[u8]]) {
     #[cfg(feature = "fault-injection")]
     crate::fault::maybe_panic(_args);
 }

@@ -29,6 +29,7 @@ use gridkv_net::request::Request;
 
 use crate::clock::unix_ms;
 use crate::cluster::Level;
+use crate::data::read_cache::holds;
 use crate::data::replies::OwnedReply;
 use crate::data::values::Values;
 use crate::data::{LOCAL, buffers};
@@ -36,8 +37,8 @@ use crate::handle::hop::{GroupPart, OwnedKey, batch_for};
 use crate::handle::{check_key, spec_of, waiting};
 use crate::{Error, GridKv};
 use entries::{CachedEntry, KeyKnowledge, KeyRead};
+use thread::ReadNeed;
 pub(super) use thread::{CacheLookup, forget_stopped};
-use thread::{ReadNeed, holds};
 
 /// A longer value is not kept when it is written: the owner would take too long to compare it.
 const LONGEST_WRITTEN: usize = 1024;
@@ -196,18 +197,19 @@ impl GridKv {
                 }
             }
         }
+        let cache = self.topology().read_cache.as_ref();
+        let is_current = |&(core, hash, stamp): &_| cache.is_some_and(|it| holds(stamp, it.table(core).current(hash)));
         if parts.is_empty() {
+            // A later key may have got a fresh value meanwhile.
+            let values = hits.iter().all(is_current).then_some(values);
             waiting::give_way(keys.len()).await;
-            return Ok(Some(values));
+            return Ok(values);
         }
         let (replies, stamps): (Vec<_>, Vec<_>) = self.hop_all(parts).await?.into_iter().unzip();
         replies.into_iter().for_each(|replies| place_all(&mut values, replies));
         for (index, part, watch) in kept.into_iter().filter(|(index, ..)| !values.has_failed(*index)) {
             self.keep(keys[index], stamps[part].get(watch).copied().flatten(), knowledge(values.get(index)));
         }
-        let cache = self.topology().read_cache.as_ref();
-        let is_current =
-            |&(core, hash, stamp)| cache.is_some_and(|cache| holds(stamp, cache.table(core).current(hash)));
         Ok(hits.iter().all(is_current).then_some(values))
     }
 }

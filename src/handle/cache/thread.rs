@@ -8,19 +8,19 @@ use std::cell::RefCell;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use gridkv_engine::changes::{ChangeStamp, ChangeTable};
+use gridkv_engine::changes::ChangeTable;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::KeyStamp;
 use gridkv_net::frame::{Batch, FrameHead};
 use gridkv_net::mesh::CoreId;
+use gridkv_net::sequence::SequenceBell;
 
 use super::entries::{CachedEntries, CachedEntry, KeyKnowledge, KeyRead, MOST_UNREPORTED, weight_of};
-use crate::clock::unix_ms;
 use crate::cluster::Level;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::topology::Topology;
 use crate::data::lease::CacheLease;
-use crate::data::read_cache::{ReadCache, ReadTally};
+use crate::data::read_cache::{ReadCache, ReadTally, holds};
 use crate::node::RunningNode;
 
 /// Longer keys are not cached.
@@ -82,17 +82,12 @@ pub(crate) fn forget_stopped() {
     let _ = OTHERS.try_with(|others| others.try_borrow_mut().map(|mut others| others.retain(ThreadCache::is_running)));
 }
 
-/// Whether what was read with this stamp is still true.
-#[inline(always)]
-pub(super) fn holds(stamp: KeyStamp, current: ChangeStamp) -> bool {
-    current == stamp.change && (stamp.expires_at == 0 || unix_ms() < stamp.expires_at)
-}
-
 /// What a thread has for one core.
 #[derive(Debug)]
 struct CachedCore {
     table: ChangeTable,
     lease: Arc<CacheLease>,
+    bell: Arc<SequenceBell>,
     /// Hits that were not sent yet, as groups of keys; the `index` of a key is its number of hits.
     reports: Batch,
     /// The core's eviction round when the last ones were sent.
@@ -141,9 +136,10 @@ pub(super) struct ThreadCache {
 impl ThreadCache {
     fn new(node: &Arc<RunningNode>, shared: &Arc<ReadCache>) -> ThreadCache {
         let (owners, keyspace) = (&node.topology.owners, node.topology.owners.keyspace());
-        let core = |core| CachedCore {
+        let core = |core: CoreId| CachedCore {
             table: shared.table(core).clone(),
             lease: shared.lease(core).clone(),
+            bell: node.topology.bells[core.index()].clone(),
             reports: Batch::new(),
             round: 0,
         };
@@ -183,24 +179,32 @@ impl ThreadCache {
     ) -> CacheLookup<T> {
         let hash = self.keyspace.locate(key);
         let core = self.owners[self.keyspace.shard(hash).index()];
-        let CachedCore { table, lease, .. } = &self.cores[core.index()];
+        let CachedCore { table, lease, bell, .. } = &self.cores[core.index()];
         if !lease.serves(level) {
             self.follow_node(node, core);
             return CacheLookup::Miss { keep: false };
         }
-        // First, so that its cache miss overlaps those of the entry.
-        let current = table.current(hash);
-        let Some(entry) = self.entries.get(hash, key) else {
-            return CacheLookup::Miss { keep: self.on_miss(node, core, Some((hash, key.len()))) };
-        };
-        if !holds(entry.stamp, current) || need == ReadNeed::Value && entry.known() == KeyKnowledge::Present {
-            entry.on_use();
-            return CacheLookup::Miss { keep: self.on_miss(node, core, None) };
+        if bell.is_behind() {
+            return CacheLookup::Miss { keep: self.on_miss(node, core) && self.admits(hash, key) };
         }
+        // First, so that its cache miss overlaps those of the entry.
+        let (current, round) = (table.current(hash), table.eviction_round() as u8);
+        let tells = |entry: &CachedEntry| need != ReadNeed::Value || entry.known() != KeyKnowledge::Present;
+        let entry = match self.entries.get(hash, key) {
+            Some(entry) if holds(entry.stamp, current) && tells(entry) => entry,
+            outdated => {
+                let is_known = outdated.map(CachedEntry::on_use).is_some();
+                let keep = is_known || self.admits(hash, key);
+                let stamp = if keep { self.refresh(core, hash, key, is_known) } else { None };
+                match stamp.and_then(|stamp| self.entries.get(hash, key).filter(|it| it.stamp == stamp && tells(it))) {
+                    Some(entry) => entry,
+                    None => return CacheLookup::Miss { keep: self.on_miss(node, core) && keep },
+                }
+            }
+        };
         let (tally, exists) = (&self.tally[core.index()], entry.known() != KeyKnowledge::Absent);
         (if exists { &tally.found } else { &tally.absent }).add_one();
         (if need == ReadNeed::Value { &tally.gets } else { &tally.exists }).add_one();
-        let round = table.eviction_round() as u8;
         if let Some(hits) = entry.on_hit(round, self.report_at) {
             let taken = take(entry);
             self.report(core, round, FrameHead { hash: hash.0, index: hits.into(), ..FrameHead::default() }, key);
@@ -209,15 +213,31 @@ impl ThreadCache {
         CacheLookup::Hit(take(entry))
     }
 
-    /// Counts a miss. Returns whether to keep the answer. A key without an entry gives its hash and its length.
+    /// Keeps the value that the owner has left for a key, if that is current. Returns its stamp.
     #[inline(never)]
-    fn on_miss(&mut self, node: &RunningNode, core: CoreId, new: Option<(KeyHash, usize)>) -> bool {
-        if !self.follow_node(node, core) {
-            return false;
+    fn refresh(&mut self, core: CoreId, hash: KeyHash, key: &[u8], is_outdated: bool) -> Option<KeyStamp> {
+        let table = if is_outdated { self.shared.want_fresh_values(core) } else { self.shared.fresh_values(core) };
+        let fresh = table?.get(hash, key)?;
+        let stamp = Some(fresh.stamp).filter(|stamp| holds(*stamp, self.cores[core.index()].table.current(hash)))?;
+        self.keep(core, KeyRead { hash, key, stamp, known: super::knowledge(fresh.value()) });
+        Some(stamp)
+    }
+
+    /// Counts a miss. Returns whether an answer of that core can be kept.
+    #[inline(never)]
+    fn on_miss(&mut self, node: &RunningNode, core: CoreId) -> bool {
+        let gives_stamps = self.follow_node(node, core);
+        if gives_stamps {
+            self.tally[core.index()].missed.add_one();
         }
-        self.tally[core.index()].missed.add_one();
+        gives_stamps
+    }
+
+    /// Notes a read of a key without an entry. Returns whether it should get one.
+    #[inline(never)]
+    fn admits(&mut self, hash: KeyHash, key: &[u8]) -> bool {
         let is_eager = self.granted < self.shared.limit() / EAGER_PART;
-        new.is_none_or(|(hash, len)| len <= LONGEST_KEY && (is_eager || self.entries.was_seen(hash)))
+        key.len() <= LONGEST_KEY && (is_eager || self.entries.was_seen(hash))
     }
 
     /// This thread writes a key. Returns whether to keep the value.

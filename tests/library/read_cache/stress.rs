@@ -181,7 +181,11 @@ pub(crate) fn stress(builder: Builder, doors: &[WriterDoor]) -> Result<(), Strin
         readers.into_iter().map(|reader| reader.join().unwrap()).collect::<Vec<_>>()
     });
     let cache = db.blocking().stats().unwrap().read_cache();
-    assert!(cache.hits > cache.misses / 2 && cache.misses > 100, "the run says little about the cache: {cache:?}");
+    // A fresh value saves the miss after a write.
+    assert!(
+        cache.hits > 100.max(cache.misses / 2) && cache.misses > 0,
+        "the run says little about the cache: {cache:?}"
+    );
     writes.iter().enumerate().try_for_each(|(key, writes)| {
         judge(&writes.lock().unwrap(), reads.iter_mut().flat_map(|reads| std::mem::take(&mut reads[key])).collect())
     })

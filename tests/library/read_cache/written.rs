@@ -80,3 +80,24 @@ fn a_value_that_a_later_request_of_the_same_message_replaces_is_not_kept() {
     node.command("APPEND").args(["alone", "!"]).wait().unwrap();
     assert_eq!(db.get("alone").unwrap().unwrap(), "own!");
 }
+
+#[test]
+fn the_writes_of_one_thread_cost_another_one_no_miss() {
+    let db = start(GridKv::builder());
+    let ((order, orders), (tell, told)) = (std::sync::mpsc::channel::<String>(), std::sync::mpsc::channel());
+    std::thread::scope(|scope| {
+        scope.spawn(|| orders.into_iter().for_each(|value| tell.send(db.set("k", value)).unwrap()));
+        let order = order;
+        let misses_after = |value: String| {
+            order.send(value.clone()).unwrap();
+            told.recv().unwrap().unwrap();
+            assert_eq!(db.get("k").unwrap().unwrap(), value);
+            cache(&db).misses
+        };
+        let misses = Vec::from_iter((0..20).map(|number| misses_after(number.to_string())));
+        assert_eq!((misses[1], misses[19]), (2, 2), "the second miss tells the owner that the key is wanted");
+        assert_eq!(scope.spawn(|| db.get("k")).join().unwrap().unwrap().unwrap(), "19");
+        assert_eq!(cache(&db).misses, 2, "a thread that has no entry finds the value, too");
+        assert_eq!(misses_after("long".repeat(100)), 3);
+    });
+}

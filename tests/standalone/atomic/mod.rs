@@ -6,6 +6,7 @@ mod limits;
 mod moments;
 mod script_calls;
 mod scripts;
+mod sequenced;
 mod sort;
 
 use crate::support;

@@ -7,7 +7,6 @@
 
 use serde::Serialize;
 
-use super::projection::RequestCost;
 use crate::figures::failure::RunFailure;
 use crate::figures::table::TextTable;
 use crate::figures::{interrupt, units};
@@ -22,7 +21,7 @@ const WORKING_SET: u64 = 10_000;
 /// The results of one share of writes on one number of CPUs.
 #[derive(Debug, Serialize)]
 pub(super) struct ScaledCallerRow {
-    pub(super) cpus: usize,
+    cpus: usize,
     keys: u32,
     write_percent: u8,
     per_second: f64,
@@ -32,10 +31,6 @@ pub(super) struct ScaledCallerRow {
 impl ScaledCallerRow {
     fn name(&self) -> String {
         format!("tokio tasks, {} % writes", self.write_percent)
-    }
-
-    pub(super) fn cost(&self) -> RequestCost {
-        RequestCost { load: self.name(), work_us: self.cpu_us, hop_us: 0.0, batches: None }
     }
 }
 
@@ -92,6 +87,6 @@ mod tests {
         let line = ScaledLine::parse_from("scale -q --rounds 1 --seconds 2ms --keys 50 --value-size 1".split(' '));
         let rows = measure(&pin::allowed().unwrap(), &[1], &line.rounds, &line.data).unwrap();
         assert_eq!(rows.iter().map(|row| row.write_percent).collect::<Vec<_>>(), [0, 5, 100]);
-        assert!(rows.iter().all(|row| row.per_second > 0.0 && row.cost().work_us > 0.0));
+        assert!(rows.iter().all(|row| row.per_second > 0.0 && row.cpu_us > 0.0));
     }
 }

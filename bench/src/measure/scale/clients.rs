@@ -17,7 +17,6 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::projection::{BatchCounts, PROJECTED, RequestCost};
 use crate::figures::failure::RunFailure;
 use crate::figures::interrupt;
 use crate::figures::latency::median;
@@ -27,14 +26,9 @@ use crate::figures::units;
 use crate::load::fleet::{LoadFleet, LoadTarget};
 use crate::load::options::DataArgs;
 use crate::load::workload::OperationMix;
-use crate::measure::counts::CountedNodes;
 use crate::measure::rounds::{RoundArgs, RoundMeasured, each_us, in_turn};
 use crate::servers::child::{ChildServer, ServerRecipe};
-use crate::servers::nodes::NodeArgs;
 use crate::servers::replies::ServerProtocol;
-
-/// The requests whose batches are counted.
-const COUNTED_REQUESTS: u64 = 100_000;
 
 /// What the clients ask, and of which program.
 pub(super) struct ClientLoad<'a> {
@@ -63,11 +57,6 @@ impl ClientRow {
     fn name(&self) -> String {
         format!("{} client, pipeline {}", self.client, self.pipeline)
     }
-
-    fn cost(&self, connections: usize, batches: Option<BatchCounts>) -> RequestCost {
-        let (n, load) = (self.cores as f64, format!("{}, {} in flight", self.name(), connections * self.pipeline));
-        RequestCost { load, work_us: self.work_us, hop_us: self.hops_us * n / (n - 1.0), batches }
-    }
 }
 
 /// The first of `count` consecutive ports that were free a moment ago.
@@ -89,28 +78,6 @@ impl ClientLoad<'_> {
         // Without spinning, because that uses CPU time too.
         recipe.args.extend(["--core-ports", &first.to_string(), "--spin", "0us"].map(str::to_owned));
         ChildServer::start(&recipe, cores)
-    }
-
-    /// The costs of the rows on so many cores, with the batches that the same clients cause there and on more cores.
-    pub(super) fn costs(&self, rows: &[ClientRow], cores: usize) -> Result<Vec<RequestCost>, RunFailure> {
-        let (rows, connections) = (rows.iter().filter(|row| row.cores == cores), self.rounds.connections * (cores / 2));
-        if rows.clone().next().is_none() || interrupt::requested() {
-            return Ok(Vec::new());
-        }
-        let folder = std::env::temp_dir().join(format!("gridkv-scale-{}", std::process::id()));
-        let each = NodeArgs::in_folder(self.node.map(Path::to_owned), folder).with_flag("--spin=0us");
-        let count = |cores: usize| {
-            let node = CountedNodes::start(&each, (1, cores), self.data)?;
-            let of = |&pipeline: &usize| Ok(node.count(self.mix, (connections, pipeline), COUNTED_REQUESTS)?.0.batches);
-            self.pipelines.iter().map(of).collect::<Result<Vec<_>, RunFailure>>()
-        };
-        let all = [cores].into_iter().chain(PROJECTED).map(count).collect::<Result<Vec<_>, _>>()?;
-        let batches = |row: &ClientRow| {
-            let at = self.pipelines.iter().position(|&it| it == row.pipeline).filter(|_| row.client == "plain")?;
-            let projected = [all[1][at]?, all[2][at]?, all[3][at]?];
-            Some(BatchCounts { measured: all[0][at]?, projected, are_counted: true })
-        };
-        Ok(rows.map(|row| row.cost(connections, batches(row))).collect())
     }
 
     /// Measures a node on the CPUs `own`. The generator gets the `spare` ones if they are enough.

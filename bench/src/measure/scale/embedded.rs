@@ -14,7 +14,6 @@
 
 use serde::Serialize;
 
-use super::projection::{BatchCounts, RequestCost};
 use crate::figures::chart::ChartSeries;
 use crate::figures::failure::RunFailure;
 use crate::figures::interrupt;
@@ -39,8 +38,6 @@ const LOADS: [ScaledLoad; 5] = [
     ScaledLoad { name: "local SET", run: embed::local_set },
     ScaledLoad { name: "uniform SET, 64 tasks", run: embed::uniform_set },
 ];
-/// The requests that a core has in flight in the uniform loads.
-const IN_FLIGHT: u32 = 64;
 const LOCAL_GET: usize = 0;
 const UNIFORM_GET: usize = 1;
 const MANY_GET: usize = 2;
@@ -85,16 +82,6 @@ impl ScalingCurve {
             points: self.points.iter().map(|&(cores, rate)| (cores as f64, rate)).collect(),
             curve: self.law.iter().flat_map(|law| samples.clone().map(|cores| (cores, law.at(cores)))).collect(),
         }
-    }
-
-    /// What an operation costs on that many cores.
-    pub(super) fn cost(&self, cores: usize) -> Option<RequestCost> {
-        let (work_us, hop_us) = match [LOCAL_GET, LOCAL_SET].iter().any(|local| LOADS[*local].name == self.load) {
-            true => (cores as f64 * 1e6 / self.at(cores)?, 0.0),
-            false => (1e6 / self.at(1)?, self.per_hop(cores)? / 1e3),
-        };
-        let batches = (hop_us != 0.0).then(|| BatchCounts::computed(IN_FLIGHT, cores));
-        Some(RequestCost { load: format!("embedded, {}", self.load), work_us, hop_us, batches })
     }
 }
 

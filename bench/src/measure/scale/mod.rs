@@ -1,8 +1,8 @@
 //! `gridkv-bench scale`: what a request costs on each number of cores, and which rates follow for more.
 //!
 //! A request for a key of another core *hops*; with n cores (n−1)/n of uniform keys do. So two CPUs are enough to tell
-//! the cost of the work from the cost of a hop. With more cores fewer hops share a batch, which can be counted on any
-//! machine; `projection.rs` makes rates of both.
+//! the cost of the work from the cost of a hop. With more cores fewer hops share a batch; `projection.rs` finds what
+//! that costs.
 //!
 //! Not here: how the two costs are measured for an application's own tasks (`callers.rs`), for its code on the cores
 //! (`embedded.rs`), and for Redis clients (`clients.rs`).
@@ -10,6 +10,7 @@
 mod callers;
 mod clients;
 mod embedded;
+mod emulated;
 mod projection;
 
 use std::path::PathBuf;
@@ -29,7 +30,7 @@ pub(crate) struct ScaleArgs {
     #[arg(long, value_parser = count, value_name = "COUNT")]
     max: Option<usize>,
     /// Measure only one way to use a node: from tokio tasks (callers), from these and on its cores (embedded), or
-    /// from Redis clients
+    /// from Redis clients; or only project their GETs to more cores (projection)
     #[arg(long, value_name = "WAY")]
     only: Option<ScaledWay>,
     /// Path of gridkv-node [default: beside this program]
@@ -55,6 +56,7 @@ enum ScaledWay {
     Callers,
     Embedded,
     Clients,
+    Projection,
 }
 
 /// Measures and prints.
@@ -65,14 +67,16 @@ pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
     if !(1..=cpus.len()).contains(&max) {
         return Err(RunFailure::Usage(format!("--max must be from 1 to {}, the CPUs of this process", cpus.len())));
     }
-    if *only == Some(ScaledWay::Clients) && (max == 1 || svg.is_some()) {
-        return Err(RunFailure::Usage("--only clients needs at least 2 cores, and has no chart for --svg".into()));
+    if matches!(only, Some(ScaledWay::Clients | ScaledWay::Projection)) && (max == 1 || svg.is_some()) {
+        return Err(RunFailure::Usage(
+            "--only clients and projection need 2 cores, and have no chart for --svg".into(),
+        ));
     }
     if *only == Some(ScaledWay::Callers) && svg.is_some() {
         return Err(RunFailure::Usage("--only callers has no chart for --svg".into()));
     }
     let (counts, mut callers, mut curves, mut costs) = (counts(max), Vec::new(), Vec::new(), Vec::new());
-    if *only != Some(ScaledWay::Clients) {
+    if matches!(only, None | Some(ScaledWay::Callers | ScaledWay::Embedded)) {
         callers = callers::measure(&cpus, &counts, rounds, data)?;
     }
     if matches!(only, None | Some(ScaledWay::Embedded)) {
@@ -89,14 +93,16 @@ pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
             costs.extend(load.measure(cpus.split_at(cores))?);
         }
     }
-    let ordinary = callers.iter().filter(|row| row.cpus == max).map(|row| row.cost());
-    let embedded = ordinary.chain(curves.iter().filter_map(|curve| curve.cost(max)));
-    let all: Vec<_> = embedded.chain(load.costs(&costs, max)?).collect();
+    let projected = match cpus[..] {
+        [first, second, ..] if matches!(only, None | Some(ScaledWay::Clients | ScaledWay::Projection)) => {
+            projection::measure([first, second], pipelines, rounds, data)?
+        }
+        _ => Vec::new(),
+    };
     if rounds.json {
         let document = serde_json::json!({
             "command": "scale", "keys": data.keys, "rounds": rounds.rounds, "seconds": rounds.seconds.as_secs_f64(),
-            "callers": callers, "curves": curves, "clients": costs, "costs": all,
-            "projected_cores": projection::PROJECTED, "projection": projection::rates(&all, max),
+            "callers": callers, "curves": curves, "clients": costs, "projection": projected,
         });
         println!("{document:#}");
         return Ok(());
@@ -111,7 +117,9 @@ pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
     if !costs.is_empty() {
         println!("{}", clients::text(mix, &costs));
     }
-    print!("{}", projection::text(&all, max));
+    if !projected.is_empty() {
+        print!("{}", projection::text(&projected));
+    }
     Ok(())
 }
 

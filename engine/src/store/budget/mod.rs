@@ -286,7 +286,7 @@ impl MemoryBudget {
     /// Checks whether a local write of that key and value could succeed in an empty store.
     #[inline]
     pub(crate) fn check_write(&mut self, key: &[u8], value_len: usize) -> Result<(), StoreError> {
-        if key.len() > MAX_KEY_LEN || value_len > self.longest_write || key.len() + value_len > self.largest_entry {
+        if self.most_bytes_of(key.len(), value_len).is_none() {
             return self.refuse_write(key, value_len);
         }
         Ok(())
@@ -308,6 +308,21 @@ impl MemoryBudget {
     pub(super) fn fits(&self, entries: &StoredEntries, bytes: usize) -> bool {
         !self.disk_full
             && (self.limit == 0 || (self.memory_bytes(entries) + bytes + BESIDES_VALUE) as u64 <= self.limit)
+    }
+
+    /// The same, with what the pool can give.
+    pub(super) fn fits_with_pool(&mut self, entries: &mut StoredEntries, bytes: usize) -> bool {
+        if !self.fits(entries, bytes) {
+            self.draw_on_pool(entries, bytes + BESIDES_VALUE);
+        }
+        self.fits(entries, bytes)
+    }
+
+    /// The most memory that a key and a value of these lengths take; `None` if even an empty store refuses them.
+    #[inline]
+    pub(super) fn most_bytes_of(&self, key: usize, value: usize) -> Option<usize> {
+        let is_allowed = key <= MAX_KEY_LEN && value <= self.longest_write && key + value <= self.largest_entry;
+        is_allowed.then_some(key + value + BESIDES_VALUE)
     }
 
     /// Decides on a write of so many bytes that does not [fit](MemoryBudget::fits).
@@ -356,6 +371,24 @@ impl MemoryBudget {
         self.admit_within(entries, self.limit.min(end.saturating_sub(takes)).max(1))
     }
 
+    /// The most memory that keys with so many bytes each take beyond what they replace.
+    pub(super) fn growth_by<'a>(
+        entries: &mut StoredEntries,
+        writes: impl Iterator<Item = (&'a [u8], usize)>,
+        keyspace: Keyspace,
+    ) -> usize {
+        let mut gives = |key| entries.facts(keyspace.locate(key), key).map_or(0, |replaced| replaced.footprint);
+        writes.map(|(key, bytes)| (bytes + BESIDES_VALUE).saturating_sub(gives(key))).sum()
+    }
+
+    /// Decides on a write by which the stores of a pool grow together. Each alone would count on all that is free.
+    pub(super) fn admit_in_pool(&mut self, entries: &mut StoredEntries, takes: usize) -> Result<(), StoreError> {
+        if self.evicts() || self.disk_full || self.fits_with_pool(entries, takes) || self.bounds.pooled.is_none() {
+            return Ok(());
+        }
+        self.admit_growth(entries, takes as u64)
+    }
+
     /// Decides on several keys with so many bytes each, as on one write. A tiered store makes room for each later.
     pub(super) fn admit_all<'a>(
         &mut self,
@@ -369,8 +402,7 @@ impl MemoryBudget {
             return Ok(RoomVerdict::Granted);
         }
         self.draw_on_pool(entries, most);
-        let mut gives = |key| entries.facts(keyspace.locate(key), key).map_or(0, |replaced| replaced.footprint);
-        let takes: usize = writes.map(|(key, bytes)| (bytes + BESIDES_VALUE).saturating_sub(gives(key))).sum();
+        let takes = MemoryBudget::growth_by(entries, writes, keyspace);
         if self.overdraft > takes {
             return Ok(RoomVerdict::Granted);
         }

@@ -1,0 +1,117 @@
+//! How a core follows the node's [sequence](gridkv_net::sequence): it runs the shares of transactions and the parts of
+//! sequenced commands by their numbers.
+//!
+//! Invariant: [`Core::catch_up`] comes between the arrival of each request and its run. Otherwise a client could see a
+//! step on one core, and then miss it on another.
+//!
+//! Not here: what a share does ([`super::transactions`]), and what a part does ([`crate::data::sequenced`]).
+
+use std::time::Instant;
+
+use gridkv_net::sequence::ALL_RUNS;
+
+use super::Core;
+use crate::data::locks::DecidedShare;
+use crate::data::sequenced::{CoreSequence, HeldPart};
+
+/// Whether a core may begin further sequenced commands while it catches up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NewParts {
+    Welcome,
+    /// The core may be within a step of the application's code, or its log is about to end.
+    Refused,
+}
+
+enum NumberedStep {
+    Share(DecidedShare),
+    Part(HeldPart),
+}
+
+/// Takes the steps up to the number `last`, in their order. Also returns whether a later one has its number.
+fn take_steps(
+    CoreSequence { lanes, held, .. }: &mut CoreSequence,
+    shares: &mut Vec<DecidedShare>,
+    last: u64,
+) -> (Vec<(u64, NumberedStep)>, bool) {
+    let (mut steps, mut has_later) = (Vec::new(), false);
+    let mut is_due = |number: &u64| {
+        has_later |= *number > last;
+        *number <= last
+    };
+    for at in (0..shares.len()).rev() {
+        // A lock holds other requests back, so a share needs no bell. A release has no place in the order.
+        let number =
+            if shares[at].is_release() { Some(0) } else { lanes.sequencer.number(&shares[at].owner.ballot, || ()) };
+        steps.extend(number.filter(&mut is_due).map(|number| (number, NumberedStep::Share(shares.swap_remove(at)))));
+    }
+    for at in (0..held.len()).rev() {
+        let number = lanes.number(&held[at].batch).filter(&mut is_due);
+        steps.extend(number.map(|number| (number, NumberedStep::Part(held.swap_remove(at)))));
+    }
+    steps.sort_unstable_by_key(|(number, _)| *number);
+    (steps, has_later)
+}
+
+impl Core {
+    /// Runs the parts that have their numbers. Returns whether there may have been any.
+    #[inline(always)]
+    pub(crate) fn catch_up(&self) -> bool {
+        let is_behind = self.bell.is_behind();
+        if is_behind {
+            self.follow_sequence(NewParts::Welcome);
+        }
+        is_behind
+    }
+
+    /// The same, and also runs the shares that have been decided for this core.
+    #[inline]
+    pub(crate) fn take_shares(&self, new: NewParts) {
+        let has_shares = self.topology.inboxes[self.id.index()].has_shares();
+        if has_shares || self.bell.is_behind() || !self.state.borrow().locks.shares.is_empty() {
+            self.follow_sequence(new);
+        }
+    }
+
+    /// A ballot that is complete at the beginning has its number after the first pass, and so runs in the second.
+    #[inline(never)]
+    pub(super) fn follow_sequence(&self, new: NewParts) {
+        let (state, rings) = (&mut *self.state.borrow_mut(), self.bell.rings());
+        for _ in 0..2 {
+            let last = state.sequence.lanes.sequencer.last();
+            state.locks.shares.extend(self.topology.inboxes[self.id.index()].take_shares());
+            state.take_parts(new == NewParts::Welcome && !self.is_log_closed.get());
+            let (steps, has_later) = take_steps(&mut state.sequence, &mut state.locks.shares, last);
+            for (_, step) in steps {
+                match step {
+                    NumberedStep::Share(share) => self.run_share(state, share),
+                    NumberedStep::Part(part) => state.run_sequenced(part, new == NewParts::Welcome),
+                }
+            }
+            if !has_later {
+                break;
+            }
+        }
+        self.bell.answer(rings);
+        state.metrics.record_turn(true, 0, std::mem::take(&mut state.sequence.lanes.wakes));
+        self.kick();
+    }
+
+    /// Sends the commands that the connections have begun in this turn.
+    #[inline(never)]
+    pub(crate) fn send_sequenced(&self) {
+        let refused = || {
+            let is_quiet =
+                self.topology.joint_turns.take().quiet.as_ref().is_some_and(|it| it.contains(&Instant::now()));
+            if is_quiet { ALL_RUNS } else { 0 }
+        };
+        let state = &mut *self.state.borrow_mut();
+        while let Some(batch) = state.send_draft(refused) {
+            // With its own vote in, a single sibling decides at once.
+            let known = state.sequence.held.len();
+            state.take_parts(true);
+            let CoreSequence { lanes, held, .. } = &mut state.sequence;
+            held[known..].iter().for_each(|part| _ = lanes.number(&part.batch));
+            lanes.announce(&batch);
+        }
+    }
+}
