@@ -1,7 +1,7 @@
 //! The newest values of keys that threads have cached, so that a write does not cost each of them a round trip.
 //!
 //! ```text
-//!   thread: has no current entry ─▶ marks a slot as wanted for the key ─▶ stamp there current? ─ yes ─▶ copies the value
+//!   thread: has no current entry ─▶ marks its slot as wanted ─▶ stamp there current? ─ yes ─▶ copies the value
 //!   owner:  has served a thread's get or set ─▶ wanted? ─▶ (its log is safe) ─▶ fills the slot
 //! ```
 //!

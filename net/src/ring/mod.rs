@@ -751,6 +751,7 @@ impl RingPort<'_> {
     }
 
     /// Whether a send is in progress.
+    #[inline]
     pub fn is_sending(&self, conn: ConnId) -> bool {
         self.inner.places.get(conn).is_some_and(RingConnection::has_buffer)
     }

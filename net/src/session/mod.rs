@@ -4,6 +4,7 @@
 //!   bytes ─▶ decoder ─▶ command ─┬─▶ here: run at once, reply appended
 //!                                ├─▶ another core: a frame, and a slot that waits for its answer
 //!                                ├─▶ several cores: one frame each, and a slot that gathers the parts
+//!                                ├─▶ several cores as one step: a part each, in their sequence (`sequenced`)
 //!                                └─▶ the node: a task; reading goes on when it has answered
 //! ```
 //!
@@ -817,7 +818,7 @@ impl Session {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn get(&mut self, hash: KeyHash, key: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
         let owner = back.placement().owner_of(hash);
         let protocol = self.client.protocol;

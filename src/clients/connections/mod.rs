@@ -796,7 +796,7 @@ impl ConnectionTable {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn on_data(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId, bytes: &[u8]) {
         self.collect_messages(core, port);
         let limits = self.limits.present(self.budget.is_tight(), core);
@@ -855,12 +855,16 @@ impl ConnectionTable {
     }
 
     /// Lets a stalled session continue if it can.
-    #[inline]
+    #[inline(always)]
     fn try_again(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId) {
-        let Some(conn) = live(&mut self.conns, id) else { return };
-        if !conn.stalled && conn.returned.is_empty() || conn.listed {
-            return;
+        if live(&mut self.conns, id).is_some_and(|conn| (conn.stalled || !conn.returned.is_empty()) && !conn.listed) {
+            self.resume_stalled(core, port, id);
         }
+    }
+
+    #[inline(never)]
+    fn resume_stalled(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId) {
+        let Some(conn) = live(&mut self.conns, id) else { return };
         let now = core.state.borrow().now;
         let is_ahead = conn.has_output() || conn.open > 0 && conn.returned.is_empty();
         let may_retry = conn.memory.may_retry(is_ahead, now);

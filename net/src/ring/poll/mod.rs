@@ -307,7 +307,7 @@ impl Poller {
     }
 
     /// What is known of an operation's descriptor. That of a former connection at the same place is forgotten.
-    #[inline]
+    #[inline(always)]
     fn readiness(&mut self, operation: KernelOperation) -> &mut DescriptorState {
         let Token(token) = token(operation);
         let (all, index) = (&mut self.known[token & 3], token >> 2);
