@@ -4,6 +4,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use gridkv_engine::reply::Reply;
+use gridkv_net::system::CLOCK_WITH_SUSPEND;
+use rustix::time::clock_gettime;
 
 /// The wall clock in unix milliseconds.
 pub(crate) fn unix_ms() -> u64 {
@@ -13,6 +15,13 @@ pub(crate) fn unix_ms() -> u64 {
 /// The wall clock in unix microseconds.
 pub(crate) fn unix_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64)
+}
+
+/// The clock of read leases, in milliseconds above 0. Unlike `Instant`, it goes on while the machine is suspended.
+#[inline]
+pub(crate) fn lease_ms() -> u64 {
+    let now = clock_gettime(CLOCK_WITH_SUSPEND);
+    1 + now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
 }
 
 /// The reply of `TIME`.

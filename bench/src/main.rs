@@ -89,6 +89,9 @@ enum Command {
     #[cfg(feature = "embedded")]
     #[command(name = memory::CHILD, hide = true)]
     MemoryChild(memory::MemoryChildArgs),
+    #[cfg(feature = "embedded")]
+    #[command(name = servers::door::APPLICATION, hide = true)]
+    Application(chaos::application::ApplicationArgs),
 }
 
 fn main() -> ExitCode {
@@ -120,6 +123,8 @@ fn main() -> ExitCode {
         Command::Hitrate(args) => hitrate::run(args),
         #[cfg(feature = "embedded")]
         Command::MemoryChild(args) => memory::run_child(args),
+        #[cfg(feature = "embedded")]
+        Command::Application(args) => chaos::application::run(&args),
     };
     match outcome {
         Ok(()) if interrupt::requested() => ExitCode::from(130),

@@ -613,6 +613,7 @@ fn status(value: &Value) -> String {
     let rows = rows[..1].iter().cloned().chain(to_do).chain(rows[1..].iter().cloned());
     let rows = rows.chain(zones(value).map(|text| ("zones", text)));
     let rows = rows.chain(value["too_few_shards"].as_str().map(|_| ("sizing", at("/too_few_shards"))));
+    let rows = rows.chain(value["read_leases"].as_str().map(|_| ("read leases", at("/read_leases"))));
     let rows = rows.chain(disk_here(&value["here"]).map(|text| ("disk here", text)));
     let rows = rows.chain(value.get("users").map(|users| ("users", sharing::users(users))));
     table(&rows.map(|(name, value)| vec![name.to_owned(), value]).collect::<Vec<_>>())

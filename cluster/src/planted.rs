@@ -261,6 +261,76 @@ pub enum Bug {
     TimeOfCoordinator,
     /// Messages are delivered as they arrive.
     MessagesUnordered,
+    /// No copy waits for the end of leases before a promotion.
+    PromotionDoesNotWait,
+    /// Only the other replicas do.
+    NewPrimaryDoesNotWait,
+    /// They wait only for the lease of the former primary.
+    WaitsOnlyForPrimary,
+    /// A new process does not respect what its predecessor has promised.
+    RestartForgets,
+    /// A core answers the question for a lease of an earlier map.
+    EchoOfLaterTerm,
+    /// A closed link ends a bond.
+    CloseEndsLease,
+    /// A replica takes a grant although it lacks records.
+    GrantWithoutIndex,
+    /// Leases outlast their map.
+    GrantOutlivesTerm,
+    /// A replica needs no majority beside its grant.
+    GrantAlone,
+    /// A primary commits without the holders of leases.
+    CommitSkipsHolders,
+    /// So does a replica that is a quorum with it.
+    AnswerOnReceipt,
+    /// So does a primary with a lock.
+    LockSkipsHolders,
+    /// So does a primary that hears where a replica stands.
+    StandingSkipsHolders,
+    /// A write below a majority is answered without them.
+    EarlyWriteSkipsHolders,
+    /// A read under a lease does not look at the tail.
+    ReadShowsUnsettled,
+    /// Neither does one after an echo, at a replica.
+    EchoReadShowsUnsettled,
+    /// A read under a lease does not look at locks.
+    LeasedReadIgnoresLock,
+    /// It hides an expired key by its own clock.
+    LeasedReadExpires,
+    /// It looks for a key that has left the shard.
+    LeaseIgnoresFloor,
+    /// It passes an earlier read of its key.
+    LeasedReadOvertakes,
+    /// A read that names no key uses a lease.
+    LeasedWalk,
+    /// So does one at level `all`.
+    LevelAllUsesLease,
+    /// A primary without a lease answers as if it had one.
+    ForwardTrustsLease,
+    /// Others respect a lease no longer than it lasts.
+    NoMargin,
+    /// A lease counts from the answer.
+    LeaseFromArrival,
+    /// The driver reads the lease clock only in a turn.
+    ClockOfTurn,
+    /// That clock leaves out a pause.
+    ClockStops,
+    /// A record outdates the threads' values only when it is applied.
+    RecordKeepsStamp,
+    /// Threads go on reading a locked key.
+    LockKeepsStamp,
+    /// They may cache a key that is not clean.
+    StampOfUnsettled,
+    /// They keep the absence of a key that has left the shard.
+    LayoutKeepsStamps,
+    /// A set changes while leases of the old one run.
+    MoveDoesNotWait,
+    /// A primary forgets a holder that has left the set.
+    HolderLeavesWithSet,
+    /// The promotion after a counted loss does not wait.
+    LossDoesNotWait,
+    /// A core asks for leases before all programs know them.
+    LeasesBeforeUpgrade,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -416,6 +486,39 @@ impl Bug {
         Bug::RequestIgnoresFloor,
         Bug::WalkIgnoresEpoch,
         Bug::RestTrustsClock,
+    ];
+
+    /// Those of read leases that seeds find. The log's own tests plant the others.
+    pub const OF_LEASES: [Bug; 29] = [
+        Bug::PromotionDoesNotWait,
+        Bug::WaitsOnlyForPrimary,
+        Bug::EchoOfLaterTerm,
+        Bug::CloseEndsLease,
+        Bug::GrantWithoutIndex,
+        Bug::GrantOutlivesTerm,
+        Bug::GrantAlone,
+        Bug::CommitSkipsHolders,
+        Bug::AnswerOnReceipt,
+        Bug::LockSkipsHolders,
+        Bug::StandingSkipsHolders,
+        Bug::EarlyWriteSkipsHolders,
+        Bug::ReadShowsUnsettled,
+        Bug::EchoReadShowsUnsettled,
+        Bug::LeasedReadIgnoresLock,
+        Bug::LeasedReadExpires,
+        Bug::LeaseIgnoresFloor,
+        Bug::LeasedWalk,
+        Bug::LevelAllUsesLease,
+        Bug::ForwardTrustsLease,
+        Bug::NoMargin,
+        Bug::LeaseFromArrival,
+        Bug::ClockOfTurn,
+        Bug::ClockStops,
+        Bug::RecordKeepsStamp,
+        Bug::LockKeepsStamp,
+        Bug::StampOfUnsettled,
+        Bug::LayoutKeepsStamps,
+        Bug::OneCollect,
     ];
 
     /// Those of the switch from leaderless replication to the log.

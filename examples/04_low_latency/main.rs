@@ -11,9 +11,14 @@
 //! **Idle**: a read each millisecond, and nothing else, so each finds the server asleep. **Busy**: meanwhile 32 tasks
 //! read the working set and write keys of their own, without a pause. Without redis-server the reference is missing,
 //! and the verdict says so.
+//!
+//! Last comes a **cluster** of three embedded nodes. Its reads are linearizable, so each asks another node, unless the
+//! nodes have **read leases**. These rely on clocks: see `docs/CONSISTENCY.md`.
 
 #[path = "../shared/client.rs"]
 mod client;
+#[path = "../shared/primaries.rs"]
+mod primaries;
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -114,6 +119,24 @@ fn report(name: &str, latencies: &mut Latencies) -> f64 {
     times[0]
 }
 
+/// Times reads of the working set at one node of three.
+async fn measure_cluster(read_leases: bool) -> Outcome<Latencies> {
+    let mut nodes: Vec<GridKv> = Vec::new();
+    for _ in 0..3 {
+        let seed = nodes.first().and_then(GridKv::peer_addr).map(|addr| addr.to_string());
+        let node = GridKv::builder().cores("1")?.peer_listen("127.0.0.1:0".parse()?).seeds(seed);
+        nodes.push(node.read_leases(read_leases).shutdown_timeout(Duration::ZERO).start_async().await?);
+    }
+    let db = &nodes[2];
+    db.ready().await?;
+    primaries::spread(db).await?;
+    for key in working_set().take(WORKING_SET) {
+        nodes[0].set(&key, "value").await?;
+        db.get(key).await?;
+    }
+    measure(true, working_set(), async |key: String| Ok(db.get(key).await?.is_some())).await
+}
+
 #[tokio::main]
 async fn main() -> Outcome<()> {
     let db = GridKv::builder().start_async().await?;
@@ -156,6 +179,9 @@ async fn main() -> Outcome<()> {
             "{again:.1} µs when {state} ({first:.0} µs the first time, {reference:.0} µs from redis-server)"
         ));
     }
+    println!("a cluster of three, one read after the other");
+    report("GridKV from tokio", &mut measure_cluster(false).await?);
+    report("the same with read leases", &mut measure_cluster(true).await?);
     match verdicts.is_empty() {
         true => println!("\nverdict: none, as there is no redis-server to compare with"),
         false => println!("\nverdict: the median read takes {}", verdicts.join(" and ")),

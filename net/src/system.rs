@@ -5,6 +5,7 @@
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 
+use rustix::time::ClockId;
 pub use this::alarm;
 pub(crate) use this::{TakenName, keep_alarm_working, limit_tcp_unsent, set_tcp_min_rto, take_name, tcp_acknowledged};
 
@@ -12,6 +13,13 @@ pub(crate) use this::{TakenName, keep_alarm_working, limit_tcp_unsent, set_tcp_m
 use linux as this;
 #[cfg(not(target_os = "linux"))]
 use portable as this;
+
+/// A monotonic clock that goes on while the machine is suspended.
+#[cfg(target_os = "linux")]
+pub const CLOCK_WITH_SUSPEND: ClockId = ClockId::Boottime;
+/// A monotonic clock that goes on while the machine is suspended, at least on macOS.
+#[cfg(not(target_os = "linux"))]
+pub const CLOCK_WITH_SUSPEND: ClockId = ClockId::Monotonic;
 
 /// The two ends of a wake-up between threads.
 #[derive(Debug)]

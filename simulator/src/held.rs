@@ -32,6 +32,8 @@ pub struct CommitReport {
 /// What a core tells anybody.
 #[derive(Debug)]
 pub enum CoreOutput {
+    /// Values for the caches of threads.
+    Cached(Vec<crate::threads::CachedRead>),
     /// From a life, to a life.
     Message(NodeNo, NodeNo, ShardId, Rc<AlignedVec<16>>),
     /// The end of a request.

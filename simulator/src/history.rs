@@ -295,6 +295,41 @@ impl Rule {
             | Bug::OldDirectoryCounts
             | Bug::AnswersBeforeSync
             | Bug::MoveCommitsOldOnly => &[Linearizable, Durability, Committed],
+            Bug::PromotionDoesNotWait
+            | Bug::NewPrimaryDoesNotWait
+            | Bug::WaitsOnlyForPrimary
+            | Bug::RestartForgets
+            | Bug::EchoOfLaterTerm
+            | Bug::CloseEndsLease
+            | Bug::GrantWithoutIndex
+            | Bug::GrantOutlivesTerm
+            | Bug::GrantAlone
+            | Bug::CommitSkipsHolders
+            | Bug::AnswerOnReceipt
+            | Bug::LockSkipsHolders
+            | Bug::StandingSkipsHolders
+            | Bug::EarlyWriteSkipsHolders
+            | Bug::ReadShowsUnsettled
+            | Bug::EchoReadShowsUnsettled
+            | Bug::LeasedReadIgnoresLock
+            | Bug::LeasedReadExpires
+            | Bug::LeaseIgnoresFloor
+            | Bug::LeasedReadOvertakes
+            | Bug::LeasedWalk
+            | Bug::LevelAllUsesLease
+            | Bug::ForwardTrustsLease
+            | Bug::NoMargin
+            | Bug::LeaseFromArrival
+            | Bug::ClockOfTurn
+            | Bug::ClockStops
+            | Bug::RecordKeepsStamp
+            | Bug::LockKeepsStamp
+            | Bug::StampOfUnsettled
+            | Bug::LayoutKeepsStamps
+            | Bug::MoveDoesNotWait
+            | Bug::HolderLeavesWithSet
+            | Bug::LossDoesNotWait
+            | Bug::LeasesBeforeUpgrade => &[Linearizable, Durability, OwnWrites, Serializable],
         }
     }
 }

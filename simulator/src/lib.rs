@@ -36,6 +36,7 @@ pub mod options;
 pub mod plane;
 pub mod random;
 pub mod small;
+pub mod threads;
 pub mod trace;
 pub mod values;
 pub mod world;
@@ -211,6 +212,17 @@ mod tests {
             let run = run(&Options::of_log(seed, 10).on_a_network(), Planted::default());
             assert!(run.violation.is_none(), "seed {seed}: {:?}", run.violation);
         }
+    }
+
+    #[test]
+    fn a_few_seeds_with_leases() {
+        let mut leased = [0; 2];
+        for options in [Options::of_log(1, 6), Options::of_log_on_disk(5, 6).with_transactions()] {
+            let run = run(&options.with_leases(), Planted::default());
+            assert_eq!(run.violation, None);
+            leased = [0, 1].map(|at| leased[at] + run.stats.leased[at]);
+        }
+        assert!(!leased.contains(&0), "{leased:?}");
     }
 
     #[test]

@@ -48,7 +48,8 @@ struct Args {
     /// Run this seed alone, and tell more.
     #[arg(long)]
     seed: Option<u64>,
-    /// Simulated seconds of faults in each run [default: 60; 15 under the log, but for weeks; 30 with a switch]
+    /// Simulated seconds of faults in each run [default: 60; 15 under the log, but for weeks; 10 with leases; 30 with a
+    /// switch]
     #[arg(long)]
     seconds: Option<u64>,
     /// The replication mode of the clusters.
@@ -93,6 +94,10 @@ struct Args {
     /// Under the log: the memory of some nodes is at its limit; with `--disks` their disks are full.
     #[arg(long, conflicts_with_all = ["week", "busy", "rewinds"])]
     full: bool,
+    /// Under the log: read leases, and clocks with different rates. Half of the seeds have transactions, and a third
+    /// disks. Also with `--busy` and `--collections`.
+    #[arg(long, conflicts_with_all = ["week", "rewinds", "full", "cache", "network"])]
+    leases: bool,
     /// Instances that start together and found a cluster, instead.
     #[arg(long)]
     founding: bool,
@@ -129,6 +134,7 @@ impl Args {
     fn usual_seconds(&self) -> u64 {
         match self.replication {
             Mode::Log if self.full => 20,
+            Mode::Log if self.leases => 10,
             Mode::Log if !self.week => 15,
             Mode::Switch => 30,
             _ => 60,
@@ -148,6 +154,7 @@ impl Args {
         match self.replication {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
+            Mode::Log if self.leases => Bug::OF_LEASES.to_vec(),
             Mode::Log if self.transactions => {
                 let moves = Bug::OF_MOVES.into_iter().filter(|bug| self.disks || *bug != Bug::MoveNotSynced);
                 Bug::OF_TRANSACTIONS.into_iter().filter(|_| !self.moves).chain(moves).collect()
@@ -176,11 +183,19 @@ fn main() -> ExitCode {
         eprintln!("--disks needs --replication leaderless or log");
         return ExitCode::from(2);
     }
-    if (args.busy || args.cache || args.collections || args.full || args.network || args.rewinds || args.transactions)
+    if (args.busy
+        || args.cache
+        || args.collections
+        || args.full
+        || args.leases
+        || args.network
+        || args.rewinds
+        || args.transactions)
         && args.replication != Mode::Log
     {
         eprintln!(
-            "--busy, --cache, --collections, --full, --network, --rewinds and --transactions need --replication log"
+            "--busy, --cache, --collections, --full, --leases, --network, --rewinds and --transactions need \
+             --replication log"
         );
         return ExitCode::from(2);
     }
@@ -284,8 +299,10 @@ fn draw_world(seed: u64, args: &Args) -> Options {
     let options = if args.rewinds { options.with_rewinds() } else { options };
     let options = if args.collections { options.with_collections() } else { options };
     let options = if args.full { options.with_full_nodes() } else { options };
-    let options = if args.transactions { options.with_transactions() } else { options };
+    let options =
+        if args.transactions || args.leases && seed / 8 % 2 == 1 { options.with_transactions() } else { options };
     let options = if args.moves { options.with_moves() } else { options };
+    let options = if args.leases { options.with_leases() } else { options };
     if seed % 4 == 3 { options.aged() } else { options }
 }
 
@@ -293,7 +310,7 @@ fn draw_world_of_strings(seed: u64, args: &Args) -> Options {
     if args.cache {
         return Options::of_log_with_cache(seed, args.seconds());
     }
-    if args.replication == Mode::Log && args.disks {
+    if args.replication == Mode::Log && args.disks || args.leases && seed / 16 % 3 == 2 {
         return Options::of_log_on_disk(seed, args.seconds());
     }
     if args.replication == Mode::Log {
@@ -376,6 +393,7 @@ struct Sum {
     ended: [u64; 3],
     transactions: [u64; 3],
     moves: [u64; 3],
+    leased: [u64; 2],
     losses: [u64; 2],
     faults: BTreeMap<&'static str, u64>,
     failures: BTreeMap<&'static str, u64>,
@@ -430,6 +448,9 @@ fn many(args: &Args, planted: Planted) -> usize {
     if let [keys @ (1..), moves, walks] = sum.moves {
         println!("moves: {moves} ended, {keys} keys moved, {walks} walks checked");
     }
+    if let [on_cores @ (1..), cached] = sum.leased {
+        println!("under leases: {on_cores} reads on cores, {cached} in the caches of threads");
+    }
     println!("failed because: {:?}", sum.failures);
     let (fewest, seed) = sum.fewest.unwrap_or_default();
     println!("faults: {:?}, at least {fewest} in a run (seed {seed})", sum.faults);
@@ -445,7 +466,9 @@ fn many(args: &Args, planted: Planted) -> usize {
     }
     println!("run twice and equal: {}", sum.repeated);
     // A seed of the log is short, and may lose its data early. So only the average counts.
-    let is_idle = sum.faults.values().sum::<u64>() < FAULTS * sum.runs || done < failed + unknown;
+    let is_idle = sum.faults.values().sum::<u64>() < FAULTS * sum.runs
+        || done < failed + unknown
+        || args.leases && sum.leased.contains(&0);
     if args.replication == Mode::Log && args.is_full() && sum.runs >= 50 && is_idle {
         println!("too few faults happened, or too few requests were served");
         sum.failed.push((args.start, "too little happened".into()));
@@ -464,6 +487,7 @@ fn add(sum: &mut Sum, seed: u64, run: &Run, differs: bool, is_full: bool) {
     sum.ended.iter_mut().zip(run.stats.ended).for_each(|(sum, n)| *sum += n);
     sum.transactions.iter_mut().zip(run.stats.transactions).for_each(|(sum, n)| *sum += n);
     sum.moves.iter_mut().zip(run.stats.moves).for_each(|(sum, n)| *sum += n);
+    sum.leased.iter_mut().zip(run.stats.leased).for_each(|(sum, n)| *sum += n);
     sum.losses.iter_mut().zip(run.stats.losses).for_each(|(sum, n)| *sum += n);
     run.stats.failures.iter().for_each(|(name, count)| *sum.failures.entry(name).or_default() += count);
     let mut faults = 0;

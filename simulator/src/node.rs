@@ -14,6 +14,7 @@ use crate::held::DiskDriver;
 use crate::history::EPOCH_MS;
 use crate::options::Options;
 use crate::plane::{Disk, Plane};
+use crate::threads::ThreadCaches;
 pub use crate::values::{bytes_of, value_of};
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::leaderless::context::Pages;
@@ -59,6 +60,8 @@ pub struct LogDriver {
     pub copies: Vec<Option<CopyState>>,
     /// Its part for a log on disk.
     pub disk: DiskDriver,
+    /// Set in a world with leases.
+    pub threads: Option<ThreadCaches>,
 }
 
 /// The origin of an ordered command.

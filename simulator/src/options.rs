@@ -7,6 +7,7 @@
 mod busy;
 mod disks;
 mod full;
+mod leases;
 mod log;
 mod network;
 
@@ -15,6 +16,7 @@ use gridkv_engine::Millis;
 pub use self::busy::BusyCompany;
 pub use self::disks::{DirectoryPart, DiskDamage, DiskOptions};
 pub use self::full::FullOptions;
+pub use self::leases::LeaseOptions;
 pub use self::log::{ListOptions, LogOptions, MOST_KEYS};
 pub use self::network::{NetworkOptions, NetworkTrouble, Slowness};
 use crate::random::Random;

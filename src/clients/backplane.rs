@@ -389,12 +389,17 @@ impl OwnCopies for CoreBackplane<'_> {
 
     #[inline]
     fn reads_copies(&self) -> bool {
-        !self.state.solo && level_of(self.level) == Level::One
+        let may_lease = || self.state.settings.config.read_leases && self.level != gridkv_net::frame::OF_PRIMARY;
+        !self.state.solo && (level_of(self.level) == Level::One || may_lease())
     }
 
     #[inline]
     fn shows<'k>(&mut self, keys: impl Iterator<Item = (KeyHash, &'k [u8])>) -> bool {
-        self.core.cluster_part.borrow_mut().as_mut().is_some_and(|part| part.shows(self.state, keys))
+        self.core
+            .cluster_part
+            .borrow_mut()
+            .as_mut()
+            .is_some_and(|part| part.shows(self.state, level_of(self.level), keys))
     }
 
     fn need_of_read(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed {

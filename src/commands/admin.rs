@@ -171,6 +171,7 @@ pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &Healt
     status["troubles"] = troubles::as_json(view, verdict);
     status["stuck_locks"] = troubles::stuck_locks(verdict);
     super::network::add_to_status(view, &mut status);
+    status["read_leases"] = read_leases(core, &view.map).into();
     status["users"] = orders::status(core).await;
     lag::add_to_status(core, view, &mut status).await;
     let full = view::full_members(core).await;
@@ -183,6 +184,15 @@ pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &Healt
         status["secret"]["accepts_plain"] = (peers == LinkProtection::Either).into();
     }
     status
+}
+
+/// What the setting `read_leases` does on this node, if it is on.
+fn read_leases(core: &CoreRc, map: &Map) -> Option<&'static str> {
+    core.state.borrow().settings.config.read_leases.then_some(match () {
+        () if !map.has_log() => "not in use: they need the replicated log",
+        () if map.version < gridkv_cluster::map::LOG_3_VERSION => "not in use: run `gridkv-node admin upgrade`",
+        () => "on here: reads rely on clocks that never stop, and run within 10 % of real time",
+    })
 }
 
 /// Adds the steps that the view does not tell: about this node's damaged files, and its link to a primary.

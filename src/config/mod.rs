@@ -115,6 +115,9 @@ pub struct Config {
     /// Bytes of each core's cache for hot keys of which this node has no copy. Reads at level `one` use it, and may
     /// then miss the writes through other nodes of the last 500 ms. Default: 0, which turns it off.
     pub hot_key_cache: usize,
+    /// Whether this node's copies answer linearizable reads by themselves, under leases. Such reads rely on clocks
+    /// that run within 10 % of real time and never stop, and writes wait for each copy with a lease. Default: no.
+    pub read_leases: bool,
     /// Whether scans in a cluster cover all its keys, or the copies on this node. Default: [`ScanScope::Auto`].
     pub scan_scope: ScanScope,
     /// Whether `max_memory` limits the whole process as the operating system sees it: other memory then reduces
@@ -470,6 +473,7 @@ impl Default for Config {
             eviction: EvictionPolicy::NoEviction,
             backlog_size: 16 << 20,
             hot_key_cache: 0,
+            read_leases: false,
             scan_scope: ScanScope::Auto,
             is_whole_process: false,
             give_memory_back: || {},

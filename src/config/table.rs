@@ -276,6 +276,13 @@ pub static SETTINGS: &[Setting] = &[
         more: "From `64kb` to `64mb`. See [CONSISTENCY](CONSISTENCY.md#cached-reads).",
     },
     Setting {
+        name: "read_leases",
+        group: DATA,
+        at: Running("read-leases", |c| YesNo(&mut c.read_leases)),
+        help: "In a cluster, answer linearizable reads from this node's copies, which relies on its clock",
+        more: "Writes then wait for each copy that is read. See [CONSISTENCY](CONSISTENCY.md#read-leases).",
+    },
+    Setting {
         name: "scan_scope",
         group: DATA,
         at: Running("scan-scope", |c| Scope(&mut c.scan_scope)),

@@ -11,7 +11,7 @@ use gridkv_net::request::packed::{Transaction, fields, joined};
 
 use super::round::{RoundResults, WorkRound, failed, on_one_core};
 use super::work::{KeySet, PlacedWork};
-use super::{Coordination, WorkRetry, copies, spanning};
+use super::{Coordination, WorkRetry, copies, leased_scripts, spanning};
 use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, NO_LOG, ShardOrder, ShareKind, error_in, level_of};
 use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
@@ -30,6 +30,11 @@ impl Coordination for OnPrimary<'_> {
     async fn run(&self, keys: &KeySet, round: &WorkRound) -> Result<RoundResults, WorkRetry> {
         let (core, placed, began) = (self.0, &round[0], Instant::now());
         let (keyspace, spans) = (core.topology.owners.keyspace(), core.topology.owners.spans());
+        if !placed.work.sources.is_empty()
+            && let Some(results) = leased_scripts::run(core, round).await
+        {
+            return Ok(results);
+        }
         // A read needs no record, and no room on the disks.
         match keys.shard(keyspace).filter(|_| !placed.is_joined && !placed.is_read) {
             Some(shard) if spans => return in_one_shard(core, shard, keys, round).await,

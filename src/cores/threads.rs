@@ -13,9 +13,10 @@ use crate::data::lease::CachedLevels;
 
 impl Core {
     /// Call this when the core begins or ceases to be solo, and after a new map, before it tells anybody. If other
-    /// nodes hold copies, a write may complete without this core. So its stamps then serve only reads that may be old,
-    /// and a leaderless core gives none.
+    /// nodes hold copies, a write may complete without this core. So its stamps then serve only reads that may be old
+    /// or have a read lease, and a leaderless core gives none.
     pub(crate) fn update_for_threads(&self) {
+        self.follow_lease_setting();
         let CoreState { store, solo, .. } = &mut *self.state.borrow_mut();
         let levels = match self.replicated_log() {
             _ if *solo => Some(CachedLevels::All),
@@ -29,6 +30,15 @@ impl Core {
             cache.lease(self.id).set_levels(levels, || store.observers_mut().outdate(None));
         }
         self.topology.inboxes[self.id.index()].set_gives_stamps(is_tracked && cache.is_some());
+    }
+
+    /// Turns this core's read leases on or off, for its own reads and those of the threads.
+    pub(crate) fn follow_lease_setting(&self) {
+        let CoreState { store, settings, .. } = &mut *self.state.borrow_mut();
+        if let Some(log) = self.cluster_part.borrow_mut().as_mut().and_then(ClusterPart::log_mut) {
+            self.topology.read_cache.iter().for_each(|cache| log.share_leases(cache.lease(self.id).ends.clone()));
+            log.set_leases(store, settings.config.read_leases);
+        }
     }
 
     /// Tells the threads that this core runs, and whether its node is cut off.
@@ -60,18 +70,27 @@ impl Core {
         Some(())
     }
 
-    /// Counts hits that a thread has reported, for eviction and hot keys.
+    /// Counts hits that a thread has reported, for eviction, hot keys and read leases.
     pub(crate) fn on_cache_hits(&self, hits: &Batch) {
         let CoreState { store, now, .. } = &mut *self.state.borrow_mut();
+        let mut part = self.cluster_part.borrow_mut();
+        let mut log = part.as_mut().and_then(ClusterPart::log_mut);
         for group in hits.frames().map(|group| group.expect("batches inside a node are whole")) {
             for key in group.keys(0).map_while(Result::ok) {
                 store.note_reads(KeyHash(key.hash), key.bytes, key.index, *now);
+                log.iter_mut().for_each(|log| log.on_cached_reads(KeyHash(key.hash), key.index));
             }
         }
     }
 
     /// Adds the reads in caches since the last call to the metrics. A hit counts as the read that it has replaced.
+    /// The reads of the core itself with a lease and without one are added, too.
     pub(crate) fn count_cached_reads(&self) {
+        if let Some(log) = self.cluster_part.borrow_mut().as_mut().and_then(ClusterPart::log_mut) {
+            let (metrics, counts) = (&mut self.state.borrow_mut().metrics, log.take_lease_counts());
+            metrics.leased_reads += counts.leased;
+            metrics.unleased_reads += counts.unleased;
+        }
         let Some(cache) = &self.topology.read_cache else { return };
         let state = &mut *self.state.borrow_mut();
         let CoreState { store, metrics, cached_reads, .. } = state;
@@ -81,6 +100,7 @@ impl Core {
         store.count_reads(found, absent);
         metrics.read_cache.hits += found + absent;
         metrics.read_cache.misses += now.missed - before.missed;
+        metrics.leased_reads += now.leased - before.leased;
         metrics.gets_in_place += now.gets - before.gets;
         if let Some(exists) = command::lookup(b"EXISTS").filter(|_| now.exists > before.exists) {
             state.accounts().count_cached(exists, now.exists - before.exists);

@@ -3,14 +3,19 @@
 //! A solo core counts every change, so its stamps serve all levels. A core of a cluster counts changes as they reach
 //! it. Its stamps serve only reads that may be old, and only while it renews this lease: a core that stands still
 //! cannot notice that its node was replaced.
+//! They serve linearizable reads of a shard while its copy has a [read lease](LeaseEnds).
 //!
 //! Contract: a thread looks at the lease before it checks a stamp.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Instant;
 
+use gridkv_cluster::log::LeaseEnds;
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::Millis;
+use gridkv_engine::hash::{ShardCount, ShardId};
+
+use crate::clock::lease_ms;
 
 const LEASE_MS: Millis = 500;
 /// The shortest time between two renewals. Each costs every reading thread a miss of the CPU's cache.
@@ -34,11 +39,17 @@ pub(crate) struct CacheLease {
     /// In milliseconds since `started`.
     until: AtomicU64,
     started: Instant,
+    pub(crate) ends: LeaseEnds,
 }
 
 impl CacheLease {
-    pub(super) fn new() -> CacheLease {
-        CacheLease { levels: AtomicU8::new(CachedLevels::All as u8), until: AtomicU64::new(0), started: Instant::now() }
+    pub(super) fn new(shards: ShardCount) -> CacheLease {
+        CacheLease {
+            levels: AtomicU8::new(CachedLevels::All as u8),
+            until: AtomicU64::new(0),
+            started: Instant::now(),
+            ends: LeaseEnds::new(shards),
+        }
     }
 
     #[inline]
@@ -55,6 +66,12 @@ impl CacheLease {
             level => matches!(level, Level::One | Level::Exactly(0 | 1)),
         };
         levels == CachedLevels::All as u8 || may_be_old() && self.now() < self.until.load(Ordering::Acquire)
+    }
+
+    /// Whether it may do so all the same, under a read lease.
+    #[inline]
+    pub(crate) fn serves_leased(&self, level: Level, shard: ShardId) -> bool {
+        level != Level::All && self.ends.serves(shard, lease_ms)
     }
 
     /// If the levels change, `outdate` must first outdate all stamps: they were given for other levels.
@@ -83,7 +100,7 @@ mod tests {
     #[test]
     fn a_core_of_a_cluster_serves_reads_that_may_be_old_while_it_runs_and_is_not_cut_off() {
         let served = |lease: &CacheLease| [Level::One, Level::Quorum, Level::All].map(|level| lease.serves(level));
-        let (mut lease, mut outdated) = (CacheLease::new(), 0);
+        let (mut lease, mut outdated) = (CacheLease::new(ShardCount::DEFAULT), 0);
         // Its clock stands at 0.
         lease.started += Duration::from_secs(3600);
         assert_eq!(served(&lease), [true; 3]);

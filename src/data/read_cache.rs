@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use gridkv_engine::changes::{ChangeStamp, ChangeTable};
+use gridkv_engine::hash::ShardCount;
 use gridkv_engine::store::KeyStamp;
 use gridkv_net::mesh::CoreId;
 
@@ -52,6 +53,8 @@ pub(crate) struct CachedReads {
     /// The same hits, by their call.
     pub(crate) gets: u64,
     pub(crate) exists: u64,
+    /// Those under a read lease.
+    pub(crate) leased: u64,
     /// Reads that went to the core.
     pub(crate) missed: u64,
 }
@@ -64,6 +67,7 @@ pub(crate) struct ReadTally {
     pub(crate) absent: TallyCount,
     pub(crate) gets: TallyCount,
     pub(crate) exists: TallyCount,
+    pub(crate) leased: TallyCount,
     pub(crate) missed: TallyCount,
 }
 
@@ -96,6 +100,7 @@ impl CachedReads {
             absent: self.absent + tally.absent.get(),
             gets: self.gets + tally.gets.get(),
             exists: self.exists + tally.exists.get(),
+            leased: self.leased + tally.leased.get(),
             missed: self.missed + tally.missed.get(),
         }
     }
@@ -124,13 +129,13 @@ pub(crate) struct ReadCache {
 
 impl ReadCache {
     /// `None` if `limit` leaves too little room beside the counters.
-    pub(crate) fn new(limit: u64, cores: usize) -> Option<ReadCache> {
+    pub(crate) fn new(limit: u64, cores: usize, shards: ShardCount) -> Option<ReadCache> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX).min(usize::MAX / 4);
         let counters = (limit / BYTES_PER_COUNTER / cores).clamp(COUNTERS.0, COUNTERS.1);
         let tables: Box<[_]> = (0..cores).map(|_| ChangeTable::new(counters)).collect();
         let used: usize = tables.iter().map(|table| table.bytes()).sum();
         let tallies = Mutex::new(ReadTallies { threads: Vec::new(), ended: vec![CachedReads::default(); cores] });
-        let leases = (0..cores).map(|_| Arc::new(CacheLease::new())).collect();
+        let leases = (0..cores).map(|_| Arc::new(CacheLease::new(shards))).collect();
         (used <= limit / 4).then(|| ReadCache {
             limit,
             used: AtomicUsize::new(used),
@@ -220,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_thread_that_sleeps_leaves_room_and_busy_threads_share_evenly() {
-        let cache = ReadCache::new(64 << 20, 2).unwrap();
+        let cache = ReadCache::new(64 << 20, 2, ShardCount::DEFAULT).unwrap();
         let (counters, room) = (cache.used(), cache.limit() / 8 * 7 - cache.used());
         let sleeper = cache.grant(0, usize::MAX);
         assert_eq!(sleeper, room / 2);
@@ -236,14 +241,17 @@ mod tests {
 
     #[test]
     fn dozens_of_threads_that_sleep_leave_a_small_share_and_never_exceed_the_limit() {
-        let cache = ReadCache::new(64 << 20, 2).unwrap();
+        let cache = ReadCache::new(64 << 20, 2, ShardCount::DEFAULT).unwrap();
         let shares: Vec<usize> = (0..100).map(|_| cache.grant(0, usize::MAX)).collect();
         assert_eq!((shares[35], shares[99], cache.used()), (256 << 10, 0, cache.limit()));
     }
 
     #[test]
     fn a_budget_without_room_for_values_makes_no_cache_and_a_huge_one_bounds_its_counters() {
-        assert!(ReadCache::new(0, 1).is_none() && ReadCache::new((16 << 10) - 1, 1).is_none());
-        assert_eq!(ReadCache::new(u64::MAX, 1).unwrap().used(), COUNTERS.1 * 4);
+        assert!(
+            ReadCache::new(0, 1, ShardCount::DEFAULT).is_none()
+                && ReadCache::new((16 << 10) - 1, 1, ShardCount::DEFAULT).is_none()
+        );
+        assert_eq!(ReadCache::new(u64::MAX, 1, ShardCount::DEFAULT).unwrap().used(), COUNTERS.1 * 4);
     }
 }

@@ -158,6 +158,17 @@ impl Builder {
         self
     }
 
+    /// Whether this node answers linearizable reads of its copies without asking another node, also from the read
+    /// cache; off unless you set it.
+    ///
+    /// Such reads rely on clocks that run within 10 % of real time. After a pause of its virtual machine, a node may
+    /// return old values for 80 ms. Reads at [`Level::All`](crate::Level::All) never use a lease. Writes wait for each
+    /// copy that has one, and once for about 100 ms when its node fails.
+    pub fn read_leases(mut self, on: bool) -> Builder {
+        self.config.read_leases = on;
+        self
+    }
+
     /// Whether [`GridKv::scan`], `SCAN` and their like cover the whole cluster, or the copies on this node.
     pub fn scan_scope(mut self, scope: crate::ScanScope) -> Builder {
         self.config.scan_scope = scope;

@@ -160,6 +160,10 @@ pub struct CoreMetrics {
     pub spanning_retries: u64,
     /// How often one has waited for a lock, and kept its own.
     pub spanning_waits: u64,
+    /// Keys that linearizable reads have found under a [lease](crate::Builder::read_leases), in read caches too.
+    pub leased_reads: u64,
+    /// Keys that they have read without one, while leases were on. Reads at level `all` do not count.
+    pub unleased_reads: u64,
     /// Changes given to readers of the change feed.
     pub feed_changes: u64,
     /// Of these, resets.
@@ -612,7 +616,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 59] = [
+static NUMBERS: [Number<CoreMetrics>; 61] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -633,6 +637,8 @@ static NUMBERS: [Number<CoreMetrics>; 59] = [
     number!(Counter "spanning_transactions_total" "Transactions over several shards of a cluster.", spanning_transactions),
     number!(Counter "spanning_retries_total" "Further tries of transactions over several shards.", spanning_retries),
     number!(Counter "spanning_waits_total" "Waits of transactions over several shards for a lock.", spanning_waits),
+    number!(Counter "leased_reads_total" "Keys that were read under a lease, without a message.", leased_reads),
+    number!(Counter "unleased_reads_total" "Keys that were read without a lease while leases were on.", unleased_reads),
     number!(Counter "feed_changes_total" "Changes given to readers of the change feed.", feed_changes),
     number!(Counter "feed_resets_total" "Resets given to readers of the change feed; a copy follows each.", feed_resets),
     number!(Gauge "connections" "Client connections open.", connections),

@@ -37,6 +37,8 @@ pub(crate) struct CoreTotals {
     latencies: Vec<u64>,
     /// Transactions over several shards, their microseconds, their retries, and their waits.
     spanning: [u64; 4],
+    /// Keys that were read with a lease, and without one.
+    leases: [u64; 2],
 }
 
 impl CoreTotals {
@@ -51,7 +53,8 @@ impl CoreTotals {
         let CoreMetrics { spanning_transactions, spanning_microseconds, spanning_retries, spanning_waits, .. } =
             *metrics;
         let spanning = [spanning_transactions, spanning_microseconds, spanning_retries, spanning_waits];
-        CoreTotals { uptime, commands, errors, clients: metrics.connections, memory_limit, store, latencies, spanning }
+        let (clients, leases) = (metrics.connections, [metrics.leased_reads, metrics.unleased_reads]);
+        CoreTotals { uptime, commands, errors, clients, memory_limit, store, latencies, spanning, leases }
     }
 }
 
@@ -89,6 +92,8 @@ pub(crate) struct TimelinePoint {
     spanning_microseconds: f32,
     spanning_retries: f32,
     spanning_waits: f32,
+    leased_reads: f32,
+    unleased_reads: f32,
 }
 
 impl TimelinePoint {
@@ -107,6 +112,8 @@ impl TimelinePoint {
             point.spanning_microseconds += rate(|core| core.spanning[1]);
             point.spanning_retries += rate(|core| core.spanning[2]);
             point.spanning_waits += rate(|core| core.spanning[3]);
+            point.leased_reads += rate(|core| core.leases[0]);
+            point.unleased_reads += rate(|core| core.leases[1]);
             point.memory += after.store.memory_bytes;
             point.memory_limit += after.memory_limit;
             point.keys += after.store.keys;

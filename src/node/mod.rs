@@ -215,7 +215,7 @@ pub(crate) fn start_once(
     topology.owners.set_splits(config.limits.split_commands);
     let sequences = SequenceLanes::build(&signals);
     let read_cache = read_cache.unwrap_or_else(|| read_cache::default_bytes(config.max_memory));
-    topology.read_cache = ReadCache::new(read_cache, cpus.len()).map(Arc::new);
+    topology.read_cache = ReadCache::new(read_cache, cpus.len(), keyspace.shards).map(Arc::new);
     topology.bells = sequences.iter().map(|lanes| lanes.bell.clone()).collect();
     let topology = Arc::new(topology);
     let config = Arc::new(config);

@@ -71,11 +71,9 @@ impl Core {
         let state = &mut *self.state.borrow_mut();
         state.metrics.record_foreign(call.requests().len());
         if !state.solo {
-            let (mut part, mut now) = (self.cluster_part.borrow_mut(), None);
+            let mut part = self.cluster_part.borrow_mut();
             let part = part.as_mut().expect("a core that is not solo has a part in a cluster");
-            call.stamp_read(|hash, key| {
-                part.log()?.stamp(*now.get_or_insert_with(|| part.now()), &mut state.store, hash, key)
-            });
+            call.stamp_read(|hash, key| part.stamp(state, hash, key));
             part.begin_group(state, call.take_frames(), call);
             return None;
         }

@@ -9,6 +9,7 @@ mod half_alive;
 mod mixed_transactions;
 mod network;
 mod one_server;
+mod read_leases;
 mod replicated_cache;
 mod replicated_commands;
 mod replicated_disks;

@@ -20,6 +20,7 @@ use super::fills::{FillRole, SecondKill};
 use super::findings::Findings;
 use super::histories::KeyHistories;
 use super::hot_keys::HotKeyReaders;
+use super::leases::{LeaseClients, LeaseUse};
 use super::observations::{Observations, OperationCounts};
 use super::pressure::half_alive::zone_of;
 use super::probes::{MOST_PROBES, ProbedShard, ShardProbes};
@@ -230,6 +231,7 @@ pub(super) struct ChaosRecord {
     pub(super) collections: Option<WrittenCollections>,
     pub(super) transactions: Option<TransactionRecord>,
     pub(super) rule_changes: Option<RuleChanges>,
+    pub(super) leases: Option<LeaseUse>,
 }
 
 /// Founds a cluster, puts load on it and causes all planned faults, until a contradiction is found or somebody
@@ -254,6 +256,7 @@ pub(super) fn run(
     let readers = args.hot_key_cache.then(|| HotKeyReaders::start(&nodes.clients(), args.load.clients()));
     let has_collections = mode == ClusterMode::Log && !args.no_collections;
     let writers = has_collections.then(|| CollectionWriters::start(&nodes.clients(), args.load.seed));
+    let lease_clients = args.read_leases.then(|| LeaseClients::start(&nodes.clients(), args.embedded, args.load.seed));
     let rule_changer = args.regroup.then(|| RuleChanger::start(&nodes.clients()));
     let transactions =
         args.transactions.map(|_| TransactionClients::start(&nodes.clients(), 4 * args.load.clients(), args.load.seed));
@@ -272,6 +275,7 @@ pub(super) fn run(
         collections: None,
         transactions: None,
         rule_changes: None,
+        leases: None,
     };
     let mut course = Course { args, mode, mismatches: 0, writers, clients, scene, drained: BTreeSet::new() };
     for (at, fault) in planned.iter().enumerate() {
@@ -311,6 +315,7 @@ pub(super) fn run(
     nodes.wait_until_whole(WHOLE)?;
     record.transactions.iter_mut().try_for_each(|transactions| transactions.read_back(nodes))?;
     (record.last, record.histories) = rested.check(&nodes.live());
+    record.leases = lease_clients.map(|clients| clients.stop(&mut record.histories));
     record.collections.iter_mut().try_for_each(|collections| collections.read_back(nodes))?;
     record.hot_key_hits = readers.map(HotKeyReaders::stop);
     if mode == ClusterMode::Log {

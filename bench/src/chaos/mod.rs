@@ -17,12 +17,15 @@
 //! | [`regrouping`] | rules of `together` that change without pause |
 //! | [`transactions`] | transactions over several shards; whether they are strictly serializable |
 //! | [`hot_keys`] | which keys are kept in the nodes' hot-key caches |
+//! | [`leases`], `application` | which reads keep leases alive; a process that reads through the crate |
 //! | [`probes`], [`outages`] | for how long a shard takes no writes |
 //! | [`saturation`], [`mismatches`] | failovers without a fault; replicas that differ from their primary |
 //! | [`copies`], [`fills`] | what nodes tell about copies |
 //!
 //! The exit code is 1 if a promise was broken; the logs are then kept.
 
+#[cfg(feature = "embedded")]
+pub(crate) mod application;
 mod clients;
 mod collections;
 mod contention;
@@ -38,6 +41,7 @@ mod findings;
 mod habits;
 mod histories;
 mod hot_keys;
+mod leases;
 mod ledger;
 mod mismatches;
 mod observations;
@@ -107,6 +111,12 @@ pub(crate) struct ChaosArgs {
     /// Turn on the nodes' hot-key caches, and keep the busiest keys in them. Needs the log, and more nodes than copies
     #[arg(long)]
     hot_key_cache: bool,
+    /// Turn read leases on, and now and then off, with further clients that mostly read and stay at failing nodes
+    #[arg(long)]
+    read_leases: bool,
+    /// With --read-leases: run each node inside an application, which also reads and writes through the crate
+    #[arg(long, requires = "read_leases", conflicts_with = "fsync")]
+    embedded: bool,
     /// Write only strings. Otherwise a cluster under the log also gets hashes, lists, sets, sorted sets and streams
     #[arg(long)]
     no_collections: bool,
@@ -158,6 +168,9 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     if args.hot_key_cache {
         hot_keys::check_args(&args)?;
     }
+    if args.read_leases && args.replication == Some(ClusterMode::Leaderless) {
+        return Err(RunFailure::Usage("--read-leases needs --replication log".into()));
+    }
     let mut random = seeded(args.load.seed, u64::MAX);
     let mut planned = schedule::plan(&faults, args.nodes, args.replicas, args.lasts, args.shuffle, &mut random)?;
     planned.iter_mut().for_each(|planned| planned.stay_dead(args.dead_for));
@@ -181,6 +194,12 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     args.peer_transport.into_iter().try_for_each(|transport| transport.choose(&mut nodes))?;
     if args.hot_key_cache {
         hot_keys::turn_on(&mut nodes);
+    }
+    if args.read_leases {
+        nodes.set_flag("--read-leases");
+    }
+    if args.embedded {
+        nodes.embed()?;
     }
     if let Some(fsync) = &args.fsync {
         nodes.set("--backend", "file");
@@ -226,6 +245,7 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
             eprintln!("{lost} of {all} packets between nodes were lost");
         }
         record.collections.iter().for_each(|collections| collections.judge(&mut verdict));
+        record.leases.iter().for_each(|leases| leases.judge(&mut verdict));
         record.rule_changes.iter().for_each(|changes| changes.judge(&mut verdict));
         record.transactions.iter().for_each(|transactions| transactions.judge(&mut verdict));
         record.histories.iter().for_each(|histories| histories.judge(&mut verdict));

@@ -1,6 +1,7 @@
 //! The measured servers: starting and ending them, their cores, and single requests to them.
 
 pub(crate) mod child;
+pub(crate) mod door;
 pub(crate) mod link;
 pub(crate) mod mode;
 pub(crate) mod network;

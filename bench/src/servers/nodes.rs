@@ -149,6 +149,7 @@ pub(crate) struct NodeProcesses {
     /// By node; empty for none.
     zones: Vec<String>,
     is_standalone: bool,
+    is_embedded: bool,
     program: PathBuf,
     folder: PathBuf,
     places: Vec<NodePlace>,
@@ -179,6 +180,7 @@ impl NodeProcesses {
             core_counts: Vec::new(),
             zones: Vec::new(),
             is_standalone: false,
+            is_embedded: false,
             program,
             folder,
             places,
@@ -230,6 +232,16 @@ impl NodeProcesses {
     /// Has all nodes that are started from now on take part in no cluster.
     pub(crate) fn stand_alone(&mut self) {
         self.is_standalone = true;
+    }
+
+    /// Has all nodes that are started from now on run inside an application, which this program plays.
+    pub(crate) fn embed(&mut self) -> Result<(), RunFailure> {
+        if !cfg!(feature = "embedded") {
+            return Err(RunFailure::Usage("--embedded needs a gridkv-bench with its default features".into()));
+        }
+        self.program = std::env::current_exe().map_err(RunFailure::io("finding this program"))?;
+        self.is_embedded = true;
+        Ok(())
     }
 
     /// Asks for a replication mode. A program that has no such setting ignores it: see [`NodeProcesses::mode`].
@@ -304,6 +316,7 @@ impl NodeProcesses {
         }
         line.extend(place.before.iter().cloned());
         line.push(self.program.display().to_string());
+        line.extend(self.is_embedded.then(|| super::door::APPLICATION.to_owned()));
         let cores = self.core_counts.iter().cycle().nth(at);
         line.extend(cores.map(|_| "--oversubscribe".to_owned()));
         for (flag, value) in [
@@ -681,6 +694,7 @@ mod tests {
             core_counts: Vec::new(),
             zones: Vec::new(),
             is_standalone: false,
+            is_embedded: false,
         }
     }
 

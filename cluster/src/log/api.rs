@@ -117,6 +117,11 @@ pub trait ShardHistory {
         false
     }
 
+    /// For judges: whether the copy has records that are not both committed and applied.
+    fn has_tail(&self) -> bool {
+        false
+    }
+
     /// The records themselves; `None` on a solo core, which writes none.
     fn records(&self) -> Option<&dyn ShardRecords> {
         None
@@ -268,6 +273,24 @@ pub struct LogLimits {
     pub hot_bytes: usize,
     /// Misses within a second that make a key hot.
     pub hot_misses: u8,
+    /// The length of a read lease. All nodes must have the same, so only simulations choose another.
+    pub lease_ms: Millis,
+    /// For how long a primary grants no lease after a late receipt, or after a write that was answered early.
+    pub lease_pause_ms: Millis,
+    /// When the process has begun, which may have had a predecessor.
+    pub started_at: Millis,
+}
+
+impl LogLimits {
+    /// For how long others respect a lease. That is enough if each clock runs within 10 % of real time.
+    pub(super) fn bond_ms(&self) -> Millis {
+        self.lease_ms + self.lease_ms / 4
+    }
+
+    /// The shortest time between two questions for leases.
+    pub(super) fn renewal_ms(&self) -> Millis {
+        self.lease_ms / 4
+    }
 }
 
 impl Default for LogLimits {
@@ -288,6 +311,9 @@ impl Default for LogLimits {
             patience_ms: 30_000,
             hot_bytes: 0,
             hot_misses: 4,
+            lease_ms: 80,
+            lease_pause_ms: 1000,
+            started_at: 0,
         }
     }
 }
@@ -358,6 +384,16 @@ pub struct ReplicationStats {
     pub hot_misses: u64,
     /// Its bytes.
     pub hot_bytes: u64,
+}
+
+/// Keys of a core's linearizable reads while leases are on, apart from those at level `all`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeaseCounts {
+    /// Those that were read under a lease.
+    pub leased: u64,
+    /// All others.
+    pub unleased: u64,
 }
 
 /// How far another node is behind this core, over the shards whose primary is here.

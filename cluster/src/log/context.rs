@@ -10,6 +10,7 @@ use super::cold_reads::ColdReads;
 use super::disk_room::{DiskWatch, logged};
 use super::early::UndoneWrites;
 use super::hot::HotKeyCache;
+use super::lease::{HeldLeases, LeaseBonds};
 use super::links::{CoreLinks, LinkIndex};
 use super::parts::ReplyHead;
 use super::wire::{LogSection, ReplyKind};
@@ -17,6 +18,7 @@ use crate::ids::{NodeNo, Now};
 use crate::map::Placement;
 use crate::outbox::Outbox;
 use crate::planted::{Bug, Planted};
+use crate::quorum::Level;
 use crate::spanning::LockTables;
 use crate::view::View;
 
@@ -41,6 +43,19 @@ pub(super) fn prefetch_whole<T: ?Sized>(value: &T) {
 #[inline(always)]
 pub(super) fn prefetch_start<T>(value: &T, bytes: usize) {
     prefetch_to_write(std::ptr::from_ref(value).cast(), bytes);
+}
+
+/// Whether a read at this level may show an old state, in a shard with so many slots.
+#[inline]
+pub(super) fn may_be_old(view: &View, copies: usize, level: Level) -> bool {
+    match level {
+        Level::One | Level::Exactly(0 | 1) => true,
+        Level::Quorum => {
+            let (w, r) = view.map.quorums.of(copies);
+            r + w <= copies
+        }
+        _ => false,
+    }
 }
 
 /// A read of this core that waits for the echo of a round.
@@ -111,10 +126,26 @@ pub(super) struct LogCommons {
     pub(super) hot: HotKeyCache,
     pub(super) undone: UndoneWrites,
     pub(super) locks: LockTables,
+    pub(super) leases: HeldLeases,
+    pub(super) bonds: LeaseBonds,
     pub(super) spare: Vec<Vec<u8>>,
 }
 
 impl LogCommons {
+    /// Whether a read at this level is linearizable, and may rest on a lease.
+    #[inline]
+    pub(super) fn may_lease(&self, view: &View, copies: usize, level: Level) -> bool {
+        self.leases.is_on
+            && (level != Level::All || self.planted.has(Bug::LevelAllUsesLease))
+            && !(view.isolated || self.is_solo || may_be_old(view, copies, level))
+    }
+
+    /// Counts a key of such a read.
+    pub(super) fn count_read(&mut self, shard: ShardId, is_leased: bool) {
+        self.leases.count_reads(shard, 1);
+        *(if is_leased { &mut self.leases.counts.leased } else { &mut self.leases.counts.unleased }) += 1;
+    }
+
     /// An empty buffer.
     #[inline]
     pub(super) fn buffer(&mut self) -> Vec<u8> {
@@ -169,6 +200,13 @@ impl<'a> ShardContext<'a> {
     #[inline]
     pub(super) fn send(&mut self, link: LinkIndex, section: &LogSection<'_>) {
         self.core.links.send(link, self.shard, self.term, section);
+    }
+
+    /// Whether a lease of an earlier placement may rest on this core, which must not help to change it meanwhile.
+    #[inline]
+    pub(super) fn is_bound(&self) -> bool {
+        let placement = self.placement();
+        self.core.bonds.has_before(self.now.mono, placement.epoch.max(placement.primary_epoch))
     }
 
     /// Sends the reply to a peer's request, whole or in parts.

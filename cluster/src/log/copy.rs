@@ -82,6 +82,9 @@ impl ShardCopy {
     /// Begins a full sync, or begins it again.
     pub(super) fn begin_sync(&mut self, cx: &mut ShardContext<'_>, differed: bool) {
         let claim = self.sync.as_ref().map_or(self.log.last(), |sync| sync.claim);
+        if self.is_whole() {
+            cx.core.leases.end_all(cx.store);
+        }
         self.sync.iter_mut().for_each(|sync| sync.abandon_page(cx));
         (self.sync, self.rehearsal) = (Some(FullSync::new(cx.store, cx.shard, claim, differed)), None);
         self.note_state(cx.store, cx.core, cx.shard);
@@ -209,6 +212,10 @@ impl ShardHistory for ShardCopy {
         // A key that is created and cleared shows in the record that creates it.
         !(self.log.base()..=self.applied).contains(&index)
             || (index + 1..=self.applied).flat_map(changes).any(|change| key_of(&change) == Some(key))
+    }
+
+    fn has_tail(&self) -> bool {
+        self.committed_index() < self.log.last().index
     }
 
     fn records(&self) -> Option<&dyn ShardRecords> {

@@ -12,6 +12,9 @@
 //! A quorum is a majority of the old set's slots, and in the last stage of a move also of the new set's. A filling
 //! replica and a joining one before that stage get every record, but never count.
 //!
+//! A commit also needs each [holder of a lease](super::lease). A follower that would commit what it gets must then wait
+//! for a `Commit`, unless it is the only holder.
+//!
 //! Not here: replies that wait for a quorum (`waiters`).
 
 use gridkv_engine::Millis;
@@ -21,6 +24,7 @@ use super::backlog::{LogCursor, RecordLog};
 use super::context::{LogCommons, RETRY_MS, ShardContext, prefetch_start};
 use super::copy::ShardCopy;
 use super::landmarks::RecordFate;
+use super::lease::LeaseHolders;
 use super::links::{CoreLinks, LinkIndex};
 use super::record::{LogRecord, RecordKind};
 use super::stream::SentRecord;
@@ -36,6 +40,11 @@ use crate::planted::Bug;
 /// that is overtaken has the rest sent again.
 const PAGES_AT_ONCE: usize = 4;
 const PARTS_OF_WINDOW: usize = 8;
+
+/// A follower is late if it lacks a record that a quorum has had for so long.
+const LATE_MS: Millis = 20;
+/// A holder's round trip is at most so much longer than that to a quorum.
+const FARTHER_MS: Millis = 10;
 
 /// Another replica of the shard.
 #[derive(Clone, Debug)]
@@ -58,6 +67,8 @@ pub(super) struct LogFollower {
     holds: u64,
     pub(super) confirmed: u64,
     pub(super) applied: u64,
+    /// The last record that it was sent while another replica held a lease.
+    awaits_commit: u64,
     // The usual request needs none of the following.
     /// What it had applied when it last said that it differs.
     pub(super) differed_at: u64,
@@ -93,6 +104,7 @@ impl LogFollower {
             holds: 0,
             confirmed: 0,
             applied: 0,
+            awaits_commit: 0,
             differed_at: 0,
             is_overruled: false,
             has_lost_commit: false,
@@ -177,7 +189,8 @@ impl LogFollower {
             return cx
                 .send(self.link, &LogSection::Restart { base, answers: standing.commit, epoch, origins: &origins });
         };
-        log.commit_until(standing.sure.index.min(common.index));
+        let is_hasty = cx.core.planted.has(Bug::StandingSkipsHolders) && self.is_pair && common.term == cx.term;
+        log.commit_until(if is_hasty { common.index } else { standing.sure.index.min(common.index) });
         (self.next, self.is_due) = (Some(LogCursor { after: common.index, offset: 0 }), true);
         (self.is_whole, self.holds) = (standing.claim.is_none(), common.index);
         if self.is_whole {
@@ -233,6 +246,22 @@ impl LogFollower {
         }
     }
 
+    /// It is sent records up to an index. Returns whether they are committed as soon as it has them.
+    #[inline]
+    fn commits(&mut self, holders: &LeaseHolders, index: u64, is_hasty: bool) -> bool {
+        if holders.is_empty() || self.is_pair && (holders.are_among(&[self.node]) || is_hasty) {
+            return self.is_pair;
+        }
+        self.awaits_commit = self.awaits_commit.max(index);
+        false
+    }
+
+    /// Whether it must be told when records are committed.
+    #[inline]
+    fn needs_commit(&self) -> bool {
+        !(self.is_pair && self.is_whole) || self.awaits_commit > 0 && self.told_commit < self.awaits_commit
+    }
+
     /// Whether its next record may go into its link's stream.
     #[inline]
     fn takes_stream(&self, links: &mut CoreLinks) -> bool {
@@ -241,7 +270,13 @@ impl LogFollower {
 
     /// Sends what it lacks, as far as the window allows. Records from `term_start` on may be committed by counting.
     #[inline]
-    fn send(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, term_start: u64, asks: bool) {
+    fn send(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        (copy, holders): (&ShardCopy, &LeaseHolders),
+        term_start: u64,
+        asks: bool,
+    ) {
         let log = &copy.log;
         if !cx.core.links[self.link].is_alive {
             return;
@@ -254,7 +289,7 @@ impl LogFollower {
             }
             return;
         };
-        let needs_commit = !(self.is_pair && self.is_whole);
+        let needs_commit = self.needs_commit();
         let (limits, mut sent) = (&cx.core.limits, 0);
         let most = (PAGES_AT_ONCE * limits.page_bytes).max(limits.window_bytes / PARTS_OF_WINDOW);
         while (next.after < log.last().index || self.is_due || needs_commit && self.told_commit < log.commit())
@@ -266,7 +301,7 @@ impl LogFollower {
             }
             let prev = log.position(next.after).expect("it was not trimmed");
             let (bytes, end) = log.slice(next, cx.core.limits.page_bytes);
-            let (commit, commits) = (log.commit(), self.is_pair && end.after >= term_start);
+            let (commit, commits) = (log.commit(), self.commits(holders, end.after, false) && end.after >= term_start);
             let asks = std::mem::take(&mut self.is_due) || asks;
             // A primary that is back from disk does not know its commit before that of its term.
             let told = if commit < term_start && cx.core.disk.is_some() { 0 } else { commit };
@@ -319,6 +354,9 @@ pub(super) struct Followers {
     pub(super) all: Vec<LogFollower>,
     /// Replicas that a quorum needs of the old set, and of the new one (0: none), besides the primary.
     needs: [usize; 2],
+    holders: LeaseHolders,
+    /// The last index that a quorum had at some tick, and the time of that.
+    had: (u64, Millis),
 }
 
 impl Followers {
@@ -348,6 +386,7 @@ impl Followers {
             self.all.push(follower);
         }
         known.iter_mut().for_each(|gone| gone.end(cx));
+        self.holders.remove(|node, _| planted.has(Bug::HolderLeavesWithSet) && !placement.names(node));
     }
 
     /// Puts the newest records into the streams, and ends the promise to each follower that does not get them all.
@@ -361,7 +400,7 @@ impl Followers {
         term_start: u64,
         answered: NodeNo,
     ) -> (bool, bool) {
-        let LogCommons { links, limits, disks, .. } = cx.core;
+        let LogCommons { links, limits, disks, planted, .. } = cx.core;
         let (last, shard, term, mut has_answered) = (log.last().index, cx.shard, cx.term, false);
         let lowest = term_start.max(log.base()).max(last.saturating_sub(limits.streamed_records));
         let mut index = last;
@@ -377,13 +416,16 @@ impl Followers {
                 continue;
             }
             let hash = cx.store.recorder().only_key_of(shard, index);
+            let may_relay = !self.holders.are_among(&[origin]) && self.all.iter().any(|it| it.node == origin);
             for follower in &mut self.all {
                 if !follower.has_been_sent(index - 1) || !follower.takes_stream(links) {
                     continue;
                 }
-                let (commits, answers) = (follower.is_pair, follower.node == answered && index == last);
-                let record =
-                    StreamedRecord { index, hash, commits, promises: commits && index == last, answers, bytes };
+                let commits = follower.commits(&self.holders, index, planted.has(Bug::AnswerOnReceipt));
+                let (promises, answers) =
+                    (follower.is_pair && index == last, follower.node == answered && index == last);
+                let relays = may_relay && follower.is_pair && self.holders.are_among(&[follower.node, origin]);
+                let record = StreamedRecord { index, hash, commits, promises, answers, relays, bytes };
                 links.stream(
                     follower.link,
                     SentRecord { shard, commits, term, index, origin, id, bytes: len as u32 },
@@ -408,10 +450,20 @@ impl Followers {
         self.needs == [0; 2]
     }
 
-    /// Whether a follower in reach must be told of each commit.
+    /// Tells the commit to those that wait for it because of leases, unless it `needs_acks`. Returns false if a
+    /// follower in reach needs an `Append` for that.
     #[inline]
-    pub(super) fn need_commits(&self, cx: &ShardContext<'_>) -> bool {
-        self.all.iter().any(|it| !(it.is_pair && it.is_whole) && cx.core.links[it.link].is_alive)
+    pub(super) fn tell_commit(&mut self, cx: &mut ShardContext<'_>, commit: u64, needs_acks: bool) -> bool {
+        let mut are_told = true;
+        for follower in self.all.iter_mut().filter(|follower| follower.needs_commit()) {
+            let is_usual = follower.told_commit < follower.awaits_commit && !needs_acks && !cx.core.disks.is_any_short;
+            if !is_usual || !follower.takes_stream(&mut cx.core.links) {
+                are_told &= !cx.core.links[follower.link].is_alive;
+            } else if std::mem::replace(&mut follower.told_commit, commit) < commit {
+                cx.send(follower.link, &LogSection::Commit { index: commit });
+            }
+        }
+        are_told
     }
 
     /// The highest round that a quorum has echoed without a later term.
@@ -471,7 +523,7 @@ impl Followers {
     #[inline]
     pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, term_start: u64, asks: bool) {
         self.stream(cx, &copy.log, term_start, NodeNo(0));
-        self.all.iter_mut().for_each(|follower| follower.send(cx, copy, term_start, asks));
+        self.all.iter_mut().for_each(|follower| follower.send(cx, (copy, &self.holders), term_start, asks));
     }
 
     /// The last index that no replica in reach still needs.
@@ -514,5 +566,42 @@ impl Followers {
             let ms = if follower.counts() { follower.lag_ms(now, last) } else { 0 };
             add(follower.node, ReplicaLag { records, ms, syncing: u64::from(!follower.is_whole) });
         }
+    }
+}
+
+/// Leases.
+impl Followers {
+    /// Makes a follower a holder until that time, unless it might keep writers waiting. Returns whether it has.
+    pub(super) fn grant(&mut self, cx: &ShardContext<'_>, node: NodeNo, until: Millis) -> bool {
+        let quorum_ms = !self.reached(|follower| !cx.core.links[follower.link].distance.ms());
+        let grants = self.get(node).is_some_and(|follower| {
+            let link = &cx.core.links[follower.link];
+            let is_well = link.is_alive && link.grants_from <= cx.now.mono && link.disk.room == DiskRoom::Plenty;
+            let is_near = link.distance.ms() <= quorum_ms.saturating_add(FARTHER_MS).min(cx.core.limits.lease_ms);
+            is_well && is_near && follower.counts() && follower.is_whole && follower.next.is_some()
+        });
+        if grants {
+            self.holders.add(node, until);
+        }
+        grants
+    }
+
+    /// The last index that all holders have.
+    #[inline]
+    pub(super) fn held_by_holders(&self) -> u64 {
+        let confirmed = |node| self.all.iter().find(|it| it.node == node).map_or(0, |it| it.confirmed);
+        self.holders.nodes().map(confirmed).min().unwrap_or(u64::MAX)
+    }
+
+    /// Notes who is late, and forgets the holders whose time is over. Returns whether a commit may have waited for one.
+    pub(super) fn watch_holders(&mut self, cx: &mut ShardContext<'_>, log: &RecordLog) -> bool {
+        let (now, (index, since)) = (cx.now.mono, self.had);
+        if since + LATE_MS <= now {
+            for late in self.all.iter().filter(|it| it.counts() && it.is_whole && it.confirmed < index) {
+                cx.core.links[late.link].grants_from = now + cx.core.limits.lease_pause_ms;
+            }
+            self.had = (self.reached(|follower| follower.confirmed).min(log.last().index), now);
+        }
+        self.holders.remove(|_, until| until <= now) && log.commit() < log.last().index
     }
 }

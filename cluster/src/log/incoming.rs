@@ -87,12 +87,13 @@ impl IncomingRequests {
             cx.core.prefetch(cx.store, request.hash);
             owned.unwrap_or_else(|| cx.core.copy_of(request.bytes))
         });
-        let asks = asks.map(|Forward { id, after, hash, kind, demand, .. }| Forward {
+        let asks = asks.map(|Forward { id, after, hash, kind, demand, may_lease, .. }| Forward {
             id,
             after,
             hash,
             kind,
             demand,
+            may_lease,
             bytes: &[],
         });
         let request = IncomingRequest { from, term, expires_at: cx.now.mono + cx.core.limits.timeout_ms, asks, bytes };

@@ -17,7 +17,7 @@ use super::api::DiskRoom;
 use super::distance::LinkDistance;
 use super::parts::{LinkPayloads, ReplyHead};
 use super::stream::{IncomingStream, OutgoingStream, SentRecord};
-use super::wire::{BatchHead, Forward, LogSection, StreamPlace, StreamedRecord};
+use super::wire::{BatchHead, Forward, LogSection, StreamPlace, StreamedRecord, unpack_shards};
 use crate::busy::NOTICE_MS;
 use crate::ids::NodeNo;
 use crate::map::{LOG_2_VERSION, Member};
@@ -108,7 +108,7 @@ impl DiskReport {
 
     /// Takes the payload of a `LeftBehind`.
     pub(super) fn on_left_behind(&mut self, shards: &[u8]) {
-        self.left_behind = shards.as_chunks().0.iter().map(|shard| u16::from_le_bytes(*shard)).collect();
+        self.left_behind = unpack_shards(shards).map(|shard| shard.0).collect();
     }
 }
 
@@ -157,6 +157,12 @@ pub(super) struct CoreLink {
     /// This core is the primary of a shard that the peer holds, and the other way round.
     pub(super) leads: bool,
     pub(super) follows: bool,
+    /// Both hold one shard, in whichever roles.
+    shares: bool,
+    /// The series of the last question for leases that it has answered, and until when this core may rely on that.
+    pub(super) bound: (u64, Millis),
+    /// Its receipts were late, so it gets no grants until then.
+    pub(super) grants_from: Millis,
     /// This core's use of memory at which the peer is full, if it has a limit.
     pub(super) ceiling: Option<u64>,
     /// When the keys that the peer evicts were written, by this node's clock.
@@ -230,9 +236,14 @@ impl CoreLink {
         self.busy_ms > 0
     }
 
+    /// Its node, and its number there.
+    pub(super) fn peer(&self) -> (NodeNo, u16) {
+        (self.node, self.core.0)
+    }
+
     /// Whether it leads to that core.
     pub(super) fn ends_at(&self, node: NodeNo, core: u16) -> bool {
-        (self.node, self.core.0) == (node, core)
+        self.peer() == (node, core)
     }
 
     /// Whether a long message is arriving.
@@ -396,12 +407,13 @@ impl CoreLinks {
         self.links.append(&mut added);
         self.links.sort_by_key(|link| (link.node, link.core));
 
-        self.links.iter_mut().for_each(|link| (link.leads, link.follows) = (false, false));
+        self.links.iter_mut().for_each(|link| (link.leads, link.follows, link.shares) = (false, false, false));
         for shard in view.owned.clone().map(ShardId) {
             let placement = view.map.placement(shard);
             self.term = self.term.max(placement.primary_epoch);
             for node in placement.written().filter(|_| placement.names(view.me)) {
                 let Some(link) = self.find(node, shard) else { continue };
+                self[link].shares = true;
                 self[link].leads |= placement.primary == view.me;
                 self[link].follows |= placement.primary == node;
             }
@@ -590,13 +602,21 @@ impl CoreLinks {
         self.send(link, ShardId(self[link].shard), 0, &LogSection::Receipt { first: taken.start, end: taken.end });
     }
 
-    /// Adds a section about no shard to the next batch of each peer in reach, unless its window is full.
-    pub(super) fn send_to_all(&mut self, section: &LogSection<'_>) {
-        for link in (0..self.links.len() as u32).map(LinkIndex) {
-            if self[link].is_alive && self[link].unechoed() < self.window {
-                self.send(link, ShardId(self[link].shard), 0, section);
-            }
+    /// Adds a section about no shard to the next batch of a peer in reach, unless its window is full.
+    pub(super) fn offer(&mut self, link: LinkIndex, section: &LogSection<'_>) {
+        if self[link].is_alive && self[link].unechoed() < self.window {
+            self.send(link, ShardId(self[link].shard), 0, section);
         }
+    }
+
+    /// The same for each peer.
+    pub(super) fn send_to_all(&mut self, section: &LogSection<'_>) {
+        (0..self.links.len() as u32).for_each(|link| self.offer(LinkIndex(link), section));
+    }
+
+    /// The links to cores with a copy of a shard that this core holds, too.
+    pub(super) fn sharing(&self) -> impl Iterator<Item = LinkIndex> {
+        (0..self.links.len() as u32).map(LinkIndex).filter(|&link| self[link].shares)
     }
 
     #[inline]

@@ -19,6 +19,7 @@
 //! | `replica`, `sync` | which records a replica takes; how it gets the entries of records that are gone |
 //! | `comparison` | when digests are compared; whether the primary may overrule a replica |
 //! | `early`, `landmarks` | whose writes a failover has undone; whether a log has a record that it has trimmed |
+//! | `lease`, `clean` | for how long a copy answers linearizable reads by itself; of which keys |
 //! | `promotion` | whose log a new primary continues |
 //! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
 //! | `parts` | how a request or a reply travels that is longer than the window of its link |
@@ -37,8 +38,8 @@
 //! | `stream` | which records of all shards a receipt confirms; whether a link has had a gap |
 //! | `api`, `feed`, `context` | nothing: what the driver and the change feed see, and what the hubs lend to the machines |
 //!
-//! [`LogShards::on_message`] and [`LogShards::turn`] run requests and apply records, and only the turn sends. No rule
-//! of safety reads a clock. `docs/internals/protocols/log.md` has the rules, and why they are safe.
+//! [`LogShards::on_message`] and [`LogShards::turn`] run requests and apply records, and only the turn sends. Only
+//! reads under a lease rely on a clock. `docs/internals/protocols/log.md` has the rules, and why they are safe.
 //!
 //! Not here: which replica is the primary. The [map](crate::map) says that.
 
@@ -46,6 +47,7 @@ mod api;
 mod applying;
 mod awaited;
 mod backlog;
+mod clean;
 mod cold;
 mod cold_reads;
 mod comparison;
@@ -61,6 +63,7 @@ mod hot;
 mod incoming;
 mod internal;
 mod landmarks;
+mod lease;
 mod links;
 mod memory;
 mod notes;
@@ -94,6 +97,7 @@ mod worth;
 pub use api::*;
 pub use feed::ShardRecords;
 pub use hot::{CacheableRead, MOST_AGE_MS};
+pub use lease::LeaseEnds;
 pub use recovery::LogRecovery;
 pub use shards::{CopyRead, CopyVerdict, LogShards, REST_MS, ReadTicket};
 pub use wire::{LogWireError, is_log_message, shard_of_message};

@@ -15,6 +15,7 @@ use gridkv_engine::journal::JournalChange;
 use gridkv_engine::store::{RequestName, ShardRole};
 
 use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRunner};
+use super::clean::outdate_caches;
 use super::cold::is_at_hand;
 use super::comparison::DigestComparisons;
 use super::context::{RETRY_MS, ShardContext, USUAL_REPLY, prefetch_start};
@@ -62,6 +63,8 @@ pub(super) struct Primary {
     pub(super) epoch_start: u64,
     comparisons: DigestComparisons,
     echo_at: Millis,
+    /// A write was answered early, which would have to wait for holders. So there are no grants until then.
+    grants_from: Millis,
     /// Long writes that were not prepared when the runner was last asked. Asking takes a pass through their bytes.
     pub(super) unprepared: Vec<(NodeNo, u64)>,
 }
@@ -84,6 +87,7 @@ impl Primary {
             counted_tail: 0,
             comparisons: DigestComparisons::default(),
             echo_at: 0,
+            grants_from: 0,
             unprepared: Vec::new(),
         };
         primary.begin_epoch(cx, copy);
@@ -153,7 +157,12 @@ impl Primary {
     /// Commits what a quorum has, and opens the store if requests may run. `confirmed` is a record of this term.
     #[inline]
     pub(super) fn commit(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, confirmed: Option<&SentRecord>) {
-        let held = self.followers.reached(|follower| follower.confirmed);
+        let (mut held, planted) = (self.followers.reached(|follower| follower.confirmed), cx.core.planted);
+        if !(planted.has(Bug::CommitSkipsHolders)
+            || planted.has(Bug::LockSkipsHolders) && cx.store.entries().has_ledger(cx.shard))
+        {
+            held = held.min(self.followers.held_by_holders());
+        }
         // A record of a former term may be on a quorum and still be replaced (Raft, figure 8).
         if held >= self.term_start {
             if let Some(next) = confirmed.filter(|record| record.index == copy.log.commit() + 1 && record.index <= held)
@@ -220,7 +229,12 @@ impl Primary {
             is_due = true;
         }
         self.followers.all.iter_mut().for_each(|follower| follower.transfer.expire(now, cx.store));
-        self.followers.on_tick(now, &copy.log) | is_due
+        self.followers.on_tick(now, &copy.log) | self.followers.watch_holders(cx, &copy.log) | is_due
+    }
+
+    /// Has commits wait for a replica until that time, if it may have a lease. Returns whether so.
+    pub(super) fn grant(&mut self, cx: &ShardContext<'_>, copy: &ShardCopy, node: NodeNo, until: Millis) -> bool {
+        self.is_serving(copy) && self.grants_from <= cx.now.mono && self.followers.grant(cx, node, until)
     }
 
     fn check(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, (origin, id): (NodeNo, u64)) -> u64 {
@@ -325,6 +339,9 @@ impl Primary {
         }
         let reply = waiting(cx, (origin, request.id), index, answer, bytes);
         if demand != Demand::Commit || !self.followers.get(origin).is_some_and(|follower| follower.commits_alone(cx)) {
+            if matches!(demand, Demand::Copies(need) if usize::from(need) < majority(cx.copies)) {
+                self.grants_from = cx.now.mono + cx.core.limits.lease_pause_ms;
+            }
             self.waiters.add_write(cx, demand, reply);
         } else if self.stream_answer(cx, copy, if reply.bytes.len() <= KEPT_REPLY { origin } else { NodeNo(0) }) {
             cx.core.recycle(reply.bytes);
@@ -420,7 +437,9 @@ impl Primary {
         record_upkeep(cx, copy);
         let Some(bytes) = bytes else { return ServedRequest::Later };
         let index = if is_hasty { 0 } else { copy.applied };
-        let confirms = request.demand == Demand::Commit || cx.view.isolated;
+        let is_leased =
+            request.may_lease && (cx.core.leases.want(cx.shard) || cx.core.planted.has(Bug::ForwardTrustsLease));
+        let confirms = request.demand == Demand::Commit && !is_leased || cx.view.isolated;
         if token.is_some() {
             let needs_echo = confirms && !cx.core.planted.has(Bug::UnconfirmedRead);
             let index = if confirms && cx.core.planted.has(Bug::UncommittedRead) { 0 } else { index };
@@ -576,6 +595,9 @@ fn step(
             (push_changes(cx, copy, record), reply)
         }
     };
+    if cx.core.leases.is_on {
+        outdate_caches(cx, &copy.log.record(recorded.0));
+    }
     // A step may be streamed or answered without a turn of its shard, which does this for all other unusual records.
     copy.note_tail(cx);
     cx.core.wants_sync |= std::mem::take(&mut copy.log.wants_sync);
@@ -606,6 +628,7 @@ fn clear(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, (origin, id): (NodeNo,
     if !cx.core.is_solo {
         cx.store.set_role(cx.shard, ShardRole::Closed);
     }
+    cx.core.leases.hide(cx.shard);
     cx.core.stats.records += 1;
     copy.log.push(&LogRecord { kind: RecordKind::Request, origin, id, note, changes: &changes })
 }

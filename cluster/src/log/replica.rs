@@ -9,6 +9,7 @@ use gridkv_engine::journal::Changes;
 use gridkv_engine::store::key_of;
 
 use super::backlog::{LogCursor, RecordLog};
+use super::clean::outdate_caches;
 use super::context::ShardContext;
 use super::copy::ShardCopy;
 use super::disk_room::{FOR_NOTES, FOR_REMOVALS};
@@ -29,6 +30,8 @@ pub(super) struct LogReplica {
     verified: u64,
     /// Set while it has the primary's [promise](super::stream): how many gaps the stream had when that came.
     pub(super) promise: Option<u64>,
+    /// The highest index of a `Commit`.
+    told_commit: u64,
     owes_ack: bool,
     owes_standing: bool,
     /// Set if its disk is full, so that it has refused the last records: the bytes that it lacked.
@@ -43,6 +46,7 @@ impl LogReplica {
         LogReplica {
             verified: 0,
             promise: None,
+            told_commit: 0,
             owes_ack: false,
             owes_standing: true,
             refused: None,
@@ -97,6 +101,9 @@ impl LogReplica {
             return false;
         }
         self.verified = streamed.index;
+        if cx.core.leases.is_on {
+            outdate_caches(cx, record);
+        }
         if streamed.commits {
             copy.log.commit_next(record.origin, record.id, len);
             copy.apply_usual(cx, record.changes, streamed.hash);
@@ -104,6 +111,24 @@ impl LogReplica {
         }
         copy.note_tail(cx);
         true
+    }
+
+    /// Takes a `Commit`, and applies what it has of those records. Returns whether there were any. In an unusual state
+    /// it leaves them to the primary's next `Append`.
+    pub(super) fn on_commit(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, index: u64) -> bool {
+        self.told_commit = self.told_commit.max(index);
+        let last = LogPosition { term: cx.term, index: self.told_commit.min(self.verified) };
+        let is_usual = last.index > copy.log.commit()
+            && copy.log.has(last)
+            && copy.is_whole()
+            && !self.is_refusing()
+            && !cx.store.budget().is_disk_full();
+        if is_usual {
+            copy.log.commit_until(last.index);
+            self.apply(cx, copy);
+            self.owes_ack |= !copy.is_whole();
+        }
+        is_usual
     }
 
     /// Handles a section of the primary.
@@ -161,7 +186,7 @@ impl LogReplica {
         }
     }
 
-    fn is_at(&self, index: u64) -> bool {
+    pub(super) fn is_at(&self, index: u64) -> bool {
         self.verified >= index
     }
 
@@ -179,6 +204,10 @@ impl LogReplica {
             self.owes_standing = true;
             return;
         };
+        if cx.core.leases.is_on {
+            let new = self.verified.max(copy.applied) + 1..=index;
+            new.for_each(|index| outdate_caches(cx, &copy.log.record(index)));
+        }
         self.verified = self.verified.max(index);
         self.owes_ack |= append.asks || !append.bytes.is_empty();
         let commits = append.commits && (copy.is_whole() || cx.core.planted.has(Bug::SyncingCounts));
@@ -230,7 +259,10 @@ impl LogReplica {
             false => self.apply(cx, copy),
         }
         let Some(primary) = primary else { return };
-        if std::mem::take(&mut self.owes_standing) {
+        // Its first answer in a term counts in the promotion.
+        let waits = || self.verified == 0 && cx.is_bound() && !cx.core.planted.has(Bug::PromotionDoesNotWait);
+        if self.owes_standing && !waits() {
+            self.owes_standing = false;
             cx.send(primary, &LogSection::Standing(copy.standing(cx)));
         }
         if std::mem::take(&mut self.owes_ack) {

@@ -3,7 +3,7 @@
 //! ```text
 //!   New ─┬─ this is the primary: it runs ─┬─ a write ──────────────┬─▶ Running ── the commit ─┐
 //!        │                                └─ a read ─▶ AwaitsEcho ─┘                          │
-//!        ├─ a read that may be old, a copy here ──────────────────────────────────────────────┼─▶ its reply
+//!        ├─ a read that may be old or has a lease, a copy here ───────────────────────────────┼─▶ its reply
 //!        ├─ another read, a copy here ─┬─ with a promise ─▶ AwaitsEcho ─┬─▶ Cleared: it runs ─┤
 //!        │                             └─ Where ──▶ Asked ── At ────────┘                     │
 //!        └─ Forward ──▶ Sent ── its record, or a Reply ───────────────────────────────────────┘
@@ -24,8 +24,9 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::KeyHash;
 
 use super::api::{DiskRoom, LogRequest, RequestError, RequestKind, RequestRunner};
+use super::clean::names_its_keys;
 use super::cold::is_at_hand;
-use super::context::{AwaitedEcho, RETRY_MS, ShardContext};
+use super::context::{AwaitedEcho, RETRY_MS, ShardContext, may_be_old};
 use super::copy::{ShardCopy, meets_expired, meets_tail};
 use super::incoming::can_read_alone;
 use super::links::LinkIndex;
@@ -38,7 +39,6 @@ use crate::map::majority;
 use crate::outbox::Failure;
 use crate::planted::Bug;
 use crate::quorum::Level;
-use crate::view::View;
 
 /// Bytes that a busy link moves in a millisecond, at least.
 const SENT_PER_MS: usize = 32_000;
@@ -81,6 +81,8 @@ pub(super) struct OwnRequest {
     pub(super) is_listed: bool,
     /// A read that this core's copy has not answered.
     forwards: bool,
+    /// The number of its keys, up to 255, if it is a read that may use a lease.
+    leasable_keys: u8,
     /// A write that may be answered before its commit, or a barrier that asks for the fates of such writes.
     pub(super) is_early: bool,
     /// The share of a transaction whose client has its reply. It waits for its shard without a deadline.
@@ -117,6 +119,18 @@ pub(super) struct RequestRoute<'a> {
     pub(super) reachable: usize,
 }
 
+/// The unfinished reads of a shard before the present one. A pipeline must not get a new value of a key and then an old
+/// one, so a read under a lease passes no read of its keys.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum EarlierReads {
+    /// None of them will read a key that is clean now.
+    #[default]
+    Apart,
+    /// A turn must first give them the lease, too.
+    Unseen,
+    MayOverlap,
+}
+
 /// The state of one pass through the requests.
 #[derive(Default)]
 pub(super) struct RequestPass {
@@ -133,19 +147,7 @@ pub(super) struct RequestPass {
     is_preparing: bool,
     /// The share of a transaction that this core has begun before the present request has not ended.
     pub(super) owes_share: bool,
-}
-
-/// Whether a read at this level may show an old state, in a shard with so many slots.
-#[inline]
-pub(super) fn may_be_old(view: &View, copies: usize, level: Level) -> bool {
-    match level {
-        Level::One | Level::Exactly(0 | 1) => true,
-        Level::Quorum => {
-            let (w, r) = view.map.quorums.of(copies);
-            r + w <= copies
-        }
-        _ => false,
-    }
+    pub(super) earlier_reads: EarlierReads,
 }
 
 /// Inputs.
@@ -164,6 +166,7 @@ impl OwnRequest {
             attempts: 0,
             is_listed: false,
             forwards: false,
+            leasable_keys: 0,
             is_early: false,
             is_owed: false,
             at: LogPosition::default(),
@@ -249,6 +252,13 @@ impl OwnRequest {
         matches!(self.progress, RequestProgress::New | RequestProgress::Cleared(_))
     }
 
+    /// Whether it is a read that has yet to run, and may do so on a key that is clean. It has just been advanced.
+    #[inline]
+    pub(super) fn may_read_clean_key(&self) -> bool {
+        let awaits_its_key = self.leasable_keys == 1 && self.progress != RequestProgress::New;
+        self.kind == RequestKind::Read && self.holds_at.is_none() && !awaits_its_key
+    }
+
     /// Whether it has its reply, and this commit is all that it has waited for.
     #[inline]
     pub(super) fn is_committed(&self, commit: u64) -> bool {
@@ -312,6 +322,9 @@ impl OwnRequest {
         let is_overdue = cx.now.mono >= self.deadline
             && !self.extend(cx, route)
             && !self.may_wait_for_computation(cx, route, runner, pass);
+        if self.leasable_keys > 0 && !is_overdue && pass.earlier_reads == EarlierReads::Apart {
+            self.look_for_lease(cx, route.copy, runner);
+        }
         if self.progress == AwaitsEcho {
             self.look_for_echo(cx, route);
         }
@@ -326,7 +339,7 @@ impl OwnRequest {
                 {
                     if !walk_waits(cx, runner, (cx.view.me, self.id), &self.bytes) {
                         pass.has_run = true;
-                        self.read_here(cx, route.copy, runner);
+                        self.read_here(cx, route.copy, runner, true);
                     }
                     if !is_overdue || self.progress != Cleared(index) {
                         return;
@@ -474,13 +487,57 @@ impl OwnRequest {
 
     /// Runs a read on this core's copy, unless it must wait for the disk or for the end of its reply.
     #[inline]
-    fn read_here(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, runner: &mut impl RequestRunner) {
+    fn read_here(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &ShardCopy,
+        runner: &mut impl RequestRunner,
+        is_present: bool,
+    ) {
         if !is_at_hand(cx, runner, &self.bytes) {
             return;
         }
-        let is_cleared = matches!(self.progress, RequestProgress::Cleared(_));
-        if let Some(reply) = copy.read(cx, runner, (cx.view.me, self.id, Some(self.token)), (&self.bytes, is_cleared)) {
+        if let Some(reply) = copy.read(cx, runner, (cx.view.me, self.id, Some(self.token)), (&self.bytes, is_present)) {
             (self.reply, self.progress) = (reply, RequestProgress::Ended(Ok(())));
+        }
+    }
+
+    /// The same under a lease. Returns false if the read has to ask another node.
+    #[inline(never)]
+    fn read_under_lease(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &ShardCopy,
+        runner: &mut impl RequestRunner,
+        earlier: EarlierReads,
+    ) -> bool {
+        let earlier = if cx.core.planted.has(Bug::LeasedReadOvertakes) { EarlierReads::Apart } else { earlier };
+        let is_leased = cx.core.leases.want(cx.shard)
+            && earlier != EarlierReads::MayOverlap
+            && copy.are_clean(cx, runner, &self.bytes);
+        if self.leasable_keys == 0 {
+            runner.keys(&self.bytes, &mut |_| {
+                self.leasable_keys = self.leasable_keys.saturating_add(1);
+                cx.core.count_read(cx.shard, is_leased);
+            });
+        }
+        if is_leased && earlier == EarlierReads::Apart {
+            self.read_here(cx, copy, runner, true);
+        }
+        is_leased
+    }
+
+    /// Begins again if it waits for another node, and need not any more.
+    #[inline(never)]
+    fn look_for_lease(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, runner: &mut impl RequestRunner) {
+        use RequestProgress::{Asked, AwaitsEcho, Cleared, New, Sent};
+        if matches!(self.progress, Sent | Asked | AwaitsEcho | Cleared(_))
+            && self.holds_at.is_none()
+            && cx.core.may_lease(cx.view, cx.copies, self.level)
+            && cx.core.leases.clock < cx.core.leases.end_of(cx.shard)
+            && copy.are_clean(cx, runner, &self.bytes)
+        {
+            self.progress = New;
         }
     }
 
@@ -522,7 +579,12 @@ impl OwnRequest {
             return;
         }
         if is_alone && !meets_tail(cx, runner, &self.bytes) {
-            return self.read_here(cx, route.copy, runner);
+            return self.read_here(cx, route.copy, runner, false);
+        }
+        let may_lease =
+            is_read && cx.core.may_lease(cx.view, cx.copies, self.level) && names_its_keys(cx, runner, &self.bytes);
+        if may_lease && self.read_under_lease(cx, route.copy, runner, pass.earlier_reads) {
+            return;
         }
         if self.fail_without_quorum(cx, route, need) {
             return;
@@ -539,7 +601,7 @@ impl OwnRequest {
         let after = if is_read { seen.index } else { pass.last_write };
         self.is_early |= self.kind == RequestKind::Blind && need < majority(cx.copies);
         let bytes = if self.is_early && self.is_barrier() { &[1] } else { &self.bytes[..] };
-        let request = Forward { id: self.id, after, hash: self.hash, kind: self.kind, demand, bytes };
+        let request = Forward { id: self.id, after, hash: self.hash, kind: self.kind, demand, may_lease, bytes };
         if let Some(primary) = &mut route.primary {
             match primary.serve(cx, route.copy, runner, (cx.view.me, Some(self.token)), &request) {
                 ServedRequest::Later => {}

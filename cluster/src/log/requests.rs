@@ -13,7 +13,7 @@ use super::context::ShardContext;
 use super::copy::ShardCopy;
 use super::early::EarlyWrites;
 use super::origins::{OF_STEP, is_step};
-use super::request::{OwnRequest, RequestPass, RequestProgress, RequestRoute};
+use super::request::{EarlierReads, OwnRequest, RequestPass, RequestProgress, RequestRoute};
 use super::request_table::{LISTS, RequestTable};
 use super::wire::ReplyKind;
 use crate::ids::LogPosition;
@@ -101,6 +101,8 @@ impl OwnRequests {
         if let Some(write) = table.previous(id).filter(|previous| previous.kind != RequestKind::Read) {
             pass.last_write = write.id;
             pass.holds_writes = matches!(write.progress, RequestProgress::New | RequestProgress::Ended(_));
+        } else if cx.core.leases.is_on && table.previous(id).is_some() {
+            pass.earlier_reads = EarlierReads::Unseen;
         }
         self.advance(cx, (table, id), route, runner, &mut pass);
         if pass.has_asked {
@@ -187,6 +189,9 @@ impl OwnRequests {
             RequestProgress::Ended(result) => self.end(cx, (table, id), route.copy, runner, result),
             _ => {
                 self.has_held |= request.is_held();
+                if request.may_read_clean_key() {
+                    pass.earlier_reads = EarlierReads::MayOverlap;
+                }
                 pass.last_write = if request.kind == RequestKind::Read { pass.last_write } else { id };
             }
         }

@@ -172,8 +172,23 @@ impl LoggedShard {
     #[inline]
     pub(super) fn promising_link(&self, links: &CoreLinks, planted: Planted) -> Option<LinkIndex> {
         let LogRole::Replica(replica) = &self.role else { return None };
-        let is_shown = |index: u64| replica.is_following() && index <= self.copy.applied;
+        let is_shown = |index: u64| {
+            replica.is_following() && (index <= self.copy.applied || planted.has(Bug::EchoReadShowsUnsettled))
+        };
         self.link.filter(|&link| replica.promised_index(&links[link], planted).is_some_and(is_shown))
+    }
+
+    /// Whether this replica has all records of that node, its primary, up to a position.
+    pub(super) fn has_from_primary(&self, node: NodeNo, last: LogPosition) -> bool {
+        (node, last.term) == (self.primary, self.term)
+            && self.copy.is_whole()
+            && matches!(&self.role, LogRole::Replica(replica) if replica.is_at(last.index))
+    }
+
+    /// Grants a replica a lease, if this primary may. Returns the record that the replica must have for it.
+    pub(super) fn grant(&mut self, cx: &ShardContext<'_>, node: NodeNo, until: Millis) -> Option<LogPosition> {
+        let LogRole::Primary(primary) = &mut self.role else { return None };
+        (!self.is_changing && primary.grant(cx, &self.copy, node, until)).then(|| self.copy.log.last())
     }
 
     /// Whether the store will show each change of the shard, soon after its commit.
@@ -254,6 +269,9 @@ impl LoggedShard {
         if is_new_term {
             self.term_began = cx.now.mono;
             self.end_role(cx, table);
+            if cx.core.planted.has(Bug::WaitsOnlyForPrimary) {
+                cx.core.bonds.break_with(|node| node != former);
+            }
             if cx.core.planted.has(Bug::CutsTailEarly) {
                 self.copy.log.cut(self.copy.log.commit());
             }
@@ -267,6 +285,10 @@ impl LoggedShard {
             self.copy.note_state(cx.store, cx.core, self.id);
         }
         if is_loss {
+            if (cx.core.leases.is_on || cx.core.bonds.was_asked) && !cx.core.planted.has(Bug::LossDoesNotWait) {
+                // The promotion may meet no core that a lease has bound.
+                cx.core.bonds.add_unknown(cx.now.mono + cx.core.limits.bond_ms());
+            }
             if let Some(sync) = &mut self.copy.sync {
                 // It counts as it is.
                 sync.abandon_page(cx);
@@ -351,6 +373,9 @@ impl LoggedShard {
                 let Some(follower) = primary.followers.get(from) else { return };
                 match section {
                     LogSection::Ack(ack) => follower.on_ack(&ack, self.copy.log.last().index),
+                    // A new copy would count in a promotion, and no lease binds it. It is asked again.
+                    LogSection::Standing(_)
+                        if !follower.counts() && cx.is_bound() && !cx.core.planted.has(Bug::MoveDoesNotWait) => {}
                     LogSection::Standing(standing) => {
                         follower.on_standing(cx, &mut self.copy.log, &standing, source.echo_round);
                         self.copy.on_sure_commit(standing.sure);
@@ -409,7 +434,8 @@ impl LoggedShard {
     pub(super) fn settle(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
         if let LogRole::Promoting(promotion) = &mut self.role {
             self.copy.apply_slice(cx, u64::MAX);
-            if promotion.turn(cx, &mut self.copy) {
+            let is_hasty = [Bug::PromotionDoesNotWait, Bug::NewPrimaryDoesNotWait].map(|bug| cx.core.planted.has(bug));
+            if (!cx.is_bound() || is_hasty.contains(&true)) && promotion.turn(cx, &mut self.copy) {
                 self.role = LogRole::Primary(Primary::new(cx, &mut self.copy, &promotion.answers));
             }
         }
@@ -516,7 +542,8 @@ impl LoggedShard {
     fn is_filled(&self, cx: &ShardContext<'_>) -> bool {
         let (placement, me) = (cx.placement(), cx.view.me);
         if placement.stage == Stage::ReadNew {
-            return self.as_primary().is_some_and(|primary| primary.followers.held_by_new_set() >= primary.epoch_start);
+            return (!cx.is_bound() || cx.core.planted.has(Bug::MoveDoesNotWait))
+                && self.as_primary().is_some_and(|primary| primary.followers.held_by_new_set() >= primary.epoch_start);
         }
         (placement.is_filling(me) || placement.is_merging(me))
             && (self.copy.is_whole() && self.copy.log.epoch == placement.epoch

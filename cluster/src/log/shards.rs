@@ -18,12 +18,13 @@ use super::api::{
 };
 use super::awaited::{OwnAwaits, PeerAwaits};
 use super::cold_reads::ColdReads;
-use super::context::{LogCommons, LogUsage, NoteWriter, ShardContext};
+use super::context::{LogCommons, LogUsage, NoteWriter, ShardContext, may_be_old};
 use super::disk_room::DiskWatch;
 use super::early::UndoneWrites;
 use super::hot::{CacheableRead, HotEntry, HotKeyCache};
 use super::incoming::can_read_alone;
 use super::internal::{BARRIER_TOKEN, CHECK_TOKEN, REFRESH_TOKEN};
+use super::lease::{HeldLeases, LeaseBonds};
 use super::links::CoreLinks;
 use super::memory::SharedMemory;
 use super::notes;
@@ -31,7 +32,7 @@ use super::origins::first_id;
 use super::progress::SyncPace;
 use super::recent::RecentRecords;
 use super::recovery::LogRecovery;
-use super::request::{OwnRequest, may_be_old};
+use super::request::OwnRequest;
 use super::request_table::RequestTable;
 use super::shard::LoggedShard;
 use super::steps;
@@ -44,6 +45,7 @@ use crate::outbox::Outbox;
 use crate::planted::{Bug, Planted};
 use crate::quorum::Level;
 use crate::spanning::LockTables;
+use crate::spanning::moving::is_below_floor;
 use crate::view::View;
 
 /// How often a doubt is repeated.
@@ -102,6 +104,9 @@ macro_rules! lend {
 }
 
 mod copy_reads;
+#[cfg(test)]
+mod lease_tests;
+mod leases;
 mod loading;
 mod messages;
 #[cfg(test)]
@@ -136,6 +141,8 @@ impl LogShards {
             hot: HotKeyCache::default(),
             undone: UndoneWrites::default(),
             locks: LockTables::default(),
+            leases: HeldLeases::new(&view.owned, limits.lease_ms),
+            bonds: LeaseBonds::default(),
             spare: Vec::new(),
         };
         LogShards {
@@ -275,6 +282,9 @@ impl LogShards {
             self.shards[at].requests.on_life_over(&mut self.requests, shard);
         }
         self.attended.push_back((id, request.hash));
+        if request.kind != RequestKind::Read {
+            self.core.leases.count_own_write(shard);
+        }
         self.core.stats.begun += 1;
         self.is_busy = true;
     }
@@ -312,6 +322,8 @@ impl LogShards {
         // A copy that threads have read may get no further records.
         store.observers_mut().outdate(None);
         self.core.links.on_map(now.mono, &self.view);
+        self.end_leases_of_map(store);
+        self.respect_predecessor(now.mono);
         self.attended.extend(self.core.echoes.drain(..).map(|echo| (echo.id, echo.hash)));
         self.limit_memory(now, store);
         for at in 0..self.shards.len() {
@@ -339,6 +351,9 @@ impl LogShards {
         (self.view.alive, self.is_busy) = (alive, true);
         self.copy_news += 1;
         self.core.links.on_alive(now.mono, &self.view);
+        if self.core.planted.has(Bug::CloseEndsLease) {
+            self.core.bonds.break_with(|node| !self.view.is_alive(node));
+        }
         for at in 0..self.shards.len() {
             let (shard, cx) = lend!(self, at, now, store, out);
             shard.on_alive(&cx);
@@ -356,7 +371,7 @@ impl LogShards {
     /// When to call [`LogShards::on_deadline`].
     pub fn next_deadline(&self) -> Option<Millis> {
         let is_needed = self.is_busy || self.core.disks.is_any_short || self.core.links.iter().next().is_some();
-        is_needed.then(|| self.next_tick())
+        is_needed.then(|| self.next_tick().min(self.core.bonds.next_end().unwrap_or(Millis::MAX)))
     }
 
     /// Finds the work that is due. The next turn does it.
@@ -365,6 +380,7 @@ impl LogShards {
             return;
         }
         let walked = self.begin_tick(now.mono);
+        self.expire_bonds(now.mono);
         self.copy_news += 1;
         self.limit_memory(now, store);
         self.watch_disks(now, store);
@@ -533,9 +549,25 @@ impl LogShards {
 
     /// As [`Store::stamp`], if this core answers reads of the key that may be old by itself. The stamp is outdated when
     /// that answer changes, and by this core's writes. It says nothing while the node is cut off.
-    pub fn stamp(&self, now: Now, store: &mut Store, hash: KeyHash, key: &[u8]) -> Option<KeyStamp> {
-        let shard = &self.shards[self.place(self.view.shard(hash))?];
+    ///
+    /// With leases, only a clean key gets one, which `layout` has named. It then serves
+    /// [`LeaseEnds`](super::LeaseEnds), too.
+    pub fn stamp(
+        &mut self,
+        (now, store): (Now, &mut Store),
+        layout: u64,
+        (hash, key): (KeyHash, &[u8]),
+    ) -> Option<KeyStamp> {
+        let (at, planted) = (self.place(self.view.shard(hash))?, self.core.planted);
+        let shard = &self.shards[at];
         if can_read_alone(&self.view, shard.id, &shard.copy, shard.requests.seen) {
+            if self.uses_leases() {
+                let is_clean = shard.copy.is_clean((store, now.wall), (shard.id, hash, key), planted)
+                    && !is_below_floor(layout, store.layout_floor(shard.id), planted);
+                let stamp = (is_clean || planted.has(Bug::StampOfUnsettled)).then(|| store.stamp(hash, key))?;
+                self.show_lease(store, at);
+                return stamp;
+            }
             let may_change = self.owes_share(shard.id) && store.lock_of(hash).is_some();
             return store.stamp(hash, key).filter(|_| !may_change);
         }

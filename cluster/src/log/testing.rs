@@ -140,6 +140,7 @@ impl TrioWorld {
 
     pub(super) fn turn(&mut self, at: usize) {
         let ((log, store), now, out) = (&mut self.nodes[at], self.now, &mut Outbox::new());
+        log.set_lease_clock(now.mono);
         for (.., from, bytes) in self.messages.extract_if(.., |(due, to, ..)| *to == at && *due <= now.mono) {
             log.on_message(now, store, (from, &bytes), &mut self.runner, out).unwrap();
         }

@@ -2,7 +2,7 @@
 //!
 //! | a reply of | waits until |
 //! |---|---|
-//! | a write | its record is committed, or on as many replicas as its level asks |
+//! | a write | its record is committed, or on as many replicas as its level asks and on all holders of leases |
 //! | a read | all that it may have seen is committed; if it is linearizable, also until a quorum has echoed its round |
 //!
 //! The echo proves that no later primary had been promoted when the read ran. The replies of one shard wait for no
@@ -213,7 +213,9 @@ fn is_met(cx: &ShardContext<'_>, followers: &Followers, commit: u64, demand: Dem
         Demand::Commit => index <= commit,
         Demand::Copies(need) => {
             let need = usize::from(need).clamp(1, copies);
-            followers.held_by(need) >= index && (need < majority(copies) || index <= commit)
+            let is_on_holders =
+                followers.held_by_holders() >= index || cx.core.planted.has(Bug::EarlyWriteSkipsHolders);
+            followers.held_by(need) >= index && (need < majority(copies) && is_on_holders || index <= commit)
         }
         Demand::Applied if reply.answer == WaiterAnswer::Check => {
             index <= commit && followers.all.iter().all(|f| f.applied >= index || !f.is_whole || !is_alive(f.link))

@@ -21,6 +21,8 @@
 //! | `Forward` | run this request | `Reply` |
 //! | `Part` | these bytes belong to a long `Forward` or `Reply` (version 8) | |
 //! | `Where` | how far must I be for a linearizable read? | `At` |
+//! | `LeaseWanted` | I have this map, and want leases (version 9) | `Lease` |
+//! | `Commit` | what you have of the records up to this one is committed (version 9) | |
 //! | `Reads` | these keys were read here | |
 //! | `Horizon` | the keys that I evict were written so long ago (version 9) | |
 //! | `LeftBehind` | my disk has no room for the records of these shards (version 8) | |
@@ -28,6 +30,7 @@
 //!
 //! Any message may be lost, doubled or late. Every section names the term that its sender has adopted.
 
+use gridkv_engine::Millis;
 use gridkv_engine::buffer::reserve_long;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::{Hlc, Version};
@@ -193,6 +196,8 @@ pub(super) struct StreamedRecord<'a> {
     pub(super) promises: bool,
     /// It is a request of the receiver, and stands for its `Reply` of the kind [`ReplyKind::AtCommit`].
     pub(super) answers: bool,
+    /// It is committed once the receiver and its origin have it. So the receiver sends that node a `Commit`.
+    pub(super) relays: bool,
     pub(super) bytes: &'a [u8],
 }
 
@@ -238,6 +243,8 @@ pub(super) struct Forward<'a> {
     pub(super) hash: KeyHash,
     pub(super) kind: RequestKind,
     pub(super) demand: Demand,
+    /// It is a read that may rest on the primary's lease (version 9).
+    pub(super) may_lease: bool,
     pub(super) bytes: &'a [u8],
 }
 
@@ -269,6 +276,18 @@ pub(super) struct PayloadPart<'a> {
     pub(super) total: usize,
     /// At the offset `total`: the section that the payload belongs to.
     pub(super) bytes: &'a [u8],
+}
+
+/// A question for [leases](super::lease). Only its sender gives the numbers a meaning; the answer repeats them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LeaseQuestion {
+    pub(super) series: u64,
+    pub(super) asked_at: Millis,
+}
+
+impl LeaseQuestion {
+    /// The sender only tells its map, and wants no answer.
+    pub(super) const NONE: LeaseQuestion = LeaseQuestion { series: 0, asked_at: 0 };
 }
 
 /// One thing that is said about a shard; see the file's head.
@@ -365,6 +384,20 @@ pub(super) enum LogSection<'a> {
         shards: &'a [u8],
     },
     Part(PayloadPart<'a>),
+    /// The shards of which the sender wants grants, in two bytes each.
+    LeaseWanted {
+        epoch: u64,
+        question: LeaseQuestion,
+        shards: &'a [u8],
+    },
+    /// See [`pack_grant`].
+    Lease {
+        question: LeaseQuestion,
+        grants: &'a [u8],
+    },
+    Commit {
+        index: u64,
+    },
 }
 
 const APPLIED: u8 = 15;
@@ -382,8 +415,8 @@ impl<'a> LogSection<'a> {
         let head = |to: &mut Vec<u8>, kind: u8, flags: u8, len: usize| put(to, [first_word(kind, flags, len), term]);
         let bits = |first: bool, second: bool| u8::from(first) | u8::from(second) << 1;
         let payload: &[u8] = match *self {
-            LogSection::Record(StreamedRecord { index, hash, commits, promises, answers, bytes }) => {
-                let flags = bits(commits, promises) | bits(answers, hash.is_some()) << 2;
+            LogSection::Record(StreamedRecord { index, hash, commits, promises, answers, relays, bytes }) => {
+                let flags = bits(commits, promises) | bits(answers, hash.is_some()) << 2 | u8::from(relays) << 4;
                 put(to, [first_word(RECORD, flags, bytes.len()), term, index, hash.map_or(0, |hash| hash.0)]);
                 bytes
             }
@@ -428,13 +461,14 @@ impl<'a> LogSection<'a> {
                 to.extend_from_slice(kept);
                 changes
             }
-            LogSection::Forward(Forward { id, after, hash, kind, demand, bytes }) => {
+            LogSection::Forward(Forward { id, after, hash, kind, demand, may_lease, bytes }) => {
                 let demand = match demand {
                     Demand::Commit => 0,
                     Demand::Copies(copies) => copies,
                     Demand::Applied => APPLIED,
                 };
-                put(to, [first_word(FORWARD, kind as u8 | demand << 4, bytes.len()), term, id, after, hash.0]);
+                let flags = kind as u8 | u8::from(may_lease) << 3 | demand << 4;
+                put(to, [first_word(FORWARD, flags, bytes.len()), term, id, after, hash.0]);
                 bytes
             }
             LogSection::Reply { id, index, kind, bytes } => {
@@ -476,6 +510,17 @@ impl<'a> LogSection<'a> {
                 head(to, 29, 0, 0);
                 return put(to, [age]);
             }
+            LogSection::LeaseWanted { epoch, question, shards } => {
+                head(to, 30, 0, shards.len());
+                put(to, [epoch, question.series, question.asked_at]);
+                shards
+            }
+            LogSection::Lease { question, grants } => {
+                head(to, 31, 0, grants.len());
+                put(to, [question.series, question.asked_at]);
+                grants
+            }
+            LogSection::Commit { index } => return put(to, [first_word(32, 0, 0), term, index]),
             LogSection::Where => return head(to, 11, 0, 0),
             LogSection::At { round, index, promises } => {
                 head(to, 12, promises.into(), 0);
@@ -498,6 +543,8 @@ impl<'a> LogSection<'a> {
                 | LogSection::Reads { .. }
                 | LogSection::Horizon { .. }
                 | LogSection::LeftBehind { .. }
+                | LogSection::LeaseWanted { .. }
+                | LogSection::Lease { .. }
         )
     }
 
@@ -576,14 +623,15 @@ impl<'a> LogSection<'a> {
             FORWARD => {
                 use RequestKind::{Barrier, Blind, Check, Clear, Conditional, Read, Sync};
                 let [id, after, hash] = take(message)?;
-                let kind = [Read, Blind, Conditional, Clear, Check, Barrier, Sync].get(usize::from(flags & 15));
+                let kind = [Read, Blind, Conditional, Clear, Check, Barrier, Sync].get(usize::from(flags & 7));
                 let kind = *kind.filter(|_| id <= MAX_ID).ok_or(LogWireError)?;
                 let demand = match flags >> 4 {
                     0 => Demand::Commit,
                     APPLIED => Demand::Applied,
                     copies => Demand::Copies(copies),
                 };
-                LogSection::Forward(Forward { id, after, hash: KeyHash(hash), kind, demand, bytes: payload(message)? })
+                let (may_lease, bytes) = (flags & 8 != 0, payload(message)?);
+                LogSection::Forward(Forward { id, after, hash: KeyHash(hash), kind, demand, may_lease, bytes })
             }
             10 => {
                 use ReplyKind::{AtCommit, Final, Lost, Skipped, Unknown};
@@ -613,9 +661,20 @@ impl<'a> LogSection<'a> {
                 let index = bounded(index.wrapping_sub(1))? + 1;
                 let (answers, hash, bytes) =
                     (flags & 4 != 0, (flags & 8 != 0).then_some(KeyHash(hash)), payload(message)?);
-                LogSection::Record(StreamedRecord { index, hash, commits: first, promises: second, answers, bytes })
+                let (commits, promises, relays) = (first, second, flags & 16 != 0);
+                LogSection::Record(StreamedRecord { index, hash, commits, promises, answers, relays, bytes })
             }
             29 => take(message).map(|[age]| LogSection::Horizon { age })?,
+            30 => {
+                let [epoch, series, asked_at] = take(message)?;
+                let question = LeaseQuestion { series, asked_at };
+                LogSection::LeaseWanted { epoch, question, shards: payload(message)? }
+            }
+            31 => {
+                let [series, asked_at] = take(message)?;
+                LogSection::Lease { question: LeaseQuestion { series, asked_at }, grants: payload(message)? }
+            }
+            32 => take(message).map(|[index]| LogSection::Commit { index })?,
             26 => LogSection::Pause,
             27 => take(message).map(|[first, end]| LogSection::Receipt { first, end })?,
             28 => {
@@ -645,6 +704,21 @@ pub(super) fn unpack_origins(bytes: &[u8]) -> OriginTable {
     let mut origins = OriginTable { forgotten: pairs.next().unwrap_or_default().0, ..OriginTable::default() };
     pairs.for_each(|(origin, id)| origins.note(origin, id));
     origins
+}
+
+/// The payload of a `LeftBehind` or a `LeaseWanted`.
+pub(super) fn unpack_shards(bytes: &[u8]) -> impl Iterator<Item = ShardId> {
+    bytes.as_chunks().0.iter().map(|shard| ShardId(u16::from_le_bytes(*shard)))
+}
+
+/// Adds a grant to the payload of a `Lease`. It holds if the receiver has the record at `last`.
+pub(super) fn pack_grant(to: &mut Vec<u8>, shard: ShardId, last: LogPosition) {
+    put(to, [shard.0.into(), last.term, last.index]);
+}
+
+pub(super) fn unpack_grants(mut bytes: &[u8]) -> impl Iterator<Item = (ShardId, LogPosition)> {
+    let grant = |[shard, term, index]: [u64; 3]| (ShardId(shard as u16), LogPosition { term, index });
+    std::iter::from_fn(move || take(&mut bytes).ok()).map(grant)
 }
 
 /// Adds an entry to the payload of a `PageWanted`.
@@ -698,7 +772,15 @@ mod tests {
                 versions: bytes,
             },
             LogSection::Page { number: 1, commit: 2, next: Some(hash), has_pieces: false, kept: b"k", changes: bytes },
-            LogSection::Forward(Forward { id: 1, after: 2, hash, kind: RequestKind::Clear, demand, bytes }),
+            LogSection::Forward(Forward {
+                id: 1,
+                after: 2,
+                hash,
+                kind: RequestKind::Clear,
+                demand,
+                may_lease: false,
+                bytes,
+            }),
             LogSection::Reply { id: 1, index: 2, kind: ReplyKind::Skipped, bytes },
             LogSection::Where,
             LogSection::At { round: 1, index: 2, promises: false },
@@ -724,7 +806,8 @@ mod tests {
         assert_each_variant!(replies, Final, AtCommit, Lost, Unknown, Skipped);
         assert_each_variant!(worths, Current, Intact, Torn, Short);
         let [commit, last, sure] = [2, 4, 6].map(|term| LogPosition { term, index: term + 1 });
-        let forward = |(kind, demand)| Forward { id: 1, after: 2, hash: KeyHash(3), kind, demand, bytes: b"" };
+        let forward =
+            |(kind, demand)| Forward { id: 1, after: 2, hash: KeyHash(3), kind, demand, may_lease: false, bytes: b"" };
         let standing = |worth| LogStanding { base: 1, commit, last, claim: None, sure, worth };
         let mut sections = each_kind_of_section().to_vec();
         sections.extend(kinds.into_iter().zip(demands.into_iter().cycle()).map(forward).map(LogSection::Forward));
@@ -755,16 +838,38 @@ mod tests {
         sections
     }
 
-    const HORIZON: LogSection<'static> = LogSection::Horizon { age: 1 };
+    fn sections_of_version_9() -> Vec<LogSection<'static>> {
+        let (question, hash, bytes) = (LeaseQuestion { series: 1, asked_at: 2 }, KeyHash(3), b"bytes");
+        let (kind, demand, commits, promises, answers) = (RequestKind::Read, Demand::Commit, false, false, false);
+        let mut grants = Vec::new();
+        pack_grant(&mut grants, ShardId(3), LogPosition { term: 4, index: 5 });
+        vec![
+            LogSection::Horizon { age: 1 },
+            LogSection::LeaseWanted { epoch: 3, question, shards: &[4, 0] },
+            LogSection::Lease { question, grants: grants.leak() },
+            LogSection::Commit { index: 1 },
+            LogSection::Forward(Forward { id: 1, after: 2, hash, kind, demand, may_lease: true, bytes }),
+            LogSection::Record(StreamedRecord {
+                index: 9,
+                hash: None,
+                commits,
+                promises,
+                answers,
+                relays: true,
+                bytes,
+            }),
+        ]
+    }
 
     #[test]
     fn version_9_has_its_recorded_bytes() {
-        assert_recorded("log-9.txt", &[HORIZON], |it, to| it.write(ShardId(200), 6, to));
+        assert_recorded("log-9.txt", &sections_of_version_9(), |it, to| it.write(ShardId(200), 6, to));
     }
 
     fn sections_of_streams() -> Vec<LogSection<'static>> {
         let (commits, promises, answers) = (false, false, false);
-        let record = StreamedRecord { index: 9, hash: None, commits, promises, answers, bytes: b"thirteen byte" };
+        let record =
+            StreamedRecord { index: 9, hash: None, commits, promises, answers, relays: false, bytes: b"thirteen byte" };
         vec![
             LogSection::Record(StreamedRecord { commits: true, ..record }),
             LogSection::Record(StreamedRecord { promises: true, ..record }),
@@ -796,7 +901,7 @@ mod tests {
     #[test]
     fn version_7_has_its_recorded_bytes() {
         assert_each_variant!(
-            [sections(), sections_of_streams(), vec![HORIZON]].concat(),
+            [sections(), sections_of_streams(), sections_of_version_9()].concat(),
             LogSection::Record(_),
             LogSection::Pause,
             LogSection::Receipt { .. },
@@ -820,6 +925,9 @@ mod tests {
             LogSection::At { .. },
             LogSection::LeftBehind { .. },
             LogSection::Part(_),
+            LogSection::LeaseWanted { .. },
+            LogSection::Lease { .. },
+            LogSection::Commit { .. },
         );
         let (to, shard, [round, echo_round, bytes, echo_bytes, term]) = (NodeNo(1), ShardId(2), [3, 4, 5, 6, 7]);
         let (disk, place) = (DiskRoom::Plenty, StreamPlace::Unnumbered);
@@ -851,7 +959,7 @@ mod tests {
 
     #[test]
     fn every_section_is_read_as_it_was_written_and_refused_when_cut() {
-        for section in [sections(), sections_of_streams(), vec![HORIZON]].concat() {
+        for section in [sections(), sections_of_streams(), sections_of_version_9()].concat() {
             let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
             section.write(ShardId(200), 6, &mut written);
             aligned.extend_from_slice(&written);

@@ -1,4 +1,4 @@
-//! Reads of a client that accepts old values, in a cluster. They run on this core's copies as on a node that is alone.
+//! Reads in a cluster that accept old values or have a lease. They run on this core's copies as on a single node.
 //!
 //! Not here: whether a copy may answer ([`OwnCopies::shows`](super::OwnCopies::shows)).
 
@@ -9,12 +9,14 @@ use super::{Backplane, CommandOutcome, Session};
 
 /// A command with more arguments goes the way of any other.
 const MOST_ARGUMENTS: usize = 1024;
+/// As in the head of a frame.
+const LEVEL_ONE: u32 = 1;
 
 impl Session {
-    /// Whether a GET may run here.
+    /// Whether a GET may run here. Only the core knows whether one under a lease may pass earlier requests.
     #[inline]
     pub(super) fn may_read_copy(&self, key: (KeyHash, &[u8]), back: &mut impl Backplane) -> bool {
-        back.reads_copies() && back.shows([key].into_iter())
+        back.reads_copies() && (self.client.level == LEVEL_ONE || !self.is_waiting()) && back.shows([key].into_iter())
     }
 
     /// Runs a command here, if it is such a read.

@@ -63,7 +63,7 @@ impl ShardKeys {
     }
 
     /// The same, without those of the `named` keys that have expired.
-    fn contents_for(&self, store: &mut Store, named: u16, wall: Millis) -> ShardContents {
+    pub fn contents_for(&self, store: &mut Store, named: u16, wall: Millis) -> ShardContents {
         let mut contents = ShardContents::default();
         for (key, (hash, name)) in self.0.iter().enumerate() {
             let entry = if named >> key & 1 == 1 {
@@ -247,7 +247,11 @@ impl RequestRunner for CommandRunner<'_> {
             term: self.map.placement(run.shard).term(),
             before: keys.contents_for(run.store, named, wall),
             index: (!self.is_solo).then(|| run.history.index()),
-            is_passing: run.history.is_passing(),
+            is_passing: run.history.is_passing()
+                || self.history.has_leases
+                    && run.token.is_some()
+                    && op.may_lease(self.map.quorums)
+                    && run.history.has_tail(),
             ..CommandRun::default()
         };
         let (is_disk_full, is_write) = (run.store.budget().is_disk_full(), run.kind != RequestKind::Read);

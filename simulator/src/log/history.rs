@@ -15,6 +15,9 @@ use crate::options::MOST_KEYS;
 /// The number of a run. Runs count from 1, in the order of true time.
 pub type RunNo = usize;
 
+/// A level whose reads are linearizable with any quorums, and may use a lease.
+pub const LEASED: Level = Level::Exactly(2);
+
 /// What a request does. Most commands are about its first key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogCommand {
@@ -125,6 +128,11 @@ impl LogOp {
         }
     }
 
+    /// Whether it is a linearizable read that may use a lease.
+    pub fn may_lease(&self, quorums: Quorums) -> bool {
+        self.command.kind() == RequestKind::Read && self.level != Level::All && !self.is_weak(quorums)
+    }
+
     /// Whether it needs more copies than the write quorum has.
     pub fn is_strong(&self, quorums: Quorums) -> bool {
         self.level.need(quorums.w.into(), quorums.n.into()) > quorums.w.into()
@@ -231,6 +239,8 @@ pub struct LogHistory {
     pub named_full: Vec<NodeNo>,
     /// Only a world in which directories have gone back has any.
     pub remains: Vec<ShardRemains>,
+    /// Whether reads may use leases.
+    pub has_leases: bool,
 }
 
 impl LogHistory {

@@ -23,6 +23,7 @@ use gridkv_cluster::quorum::{Level, Quorums};
 
 use super::history::{CommandRun, LogCommand, LogHistory, LogOp, RunNo, ShardContents, Told};
 use crate::history::{Rule, Violation};
+use crate::options::MOST_KEYS;
 
 #[cfg(test)]
 mod tests;
@@ -82,7 +83,8 @@ pub fn check(history: &LogHistory, quorums: Quorums, shard: u16, fate: ShardFate
     judge.check_order(&order)?;
     let mut gaps = judge.gaps(&order);
     let clears = judge.place_clears(&mut gaps)?;
-    judge.check_weak_reads(&gaps, &clears)
+    judge.check_weak_reads(&gaps, &clears)?;
+    if history.has_leases { judge.check_reads_of_keys() } else { Ok(()) }
 }
 
 /// The requests of a shard. One without an answer has no end, and a lost reply is that of the only run.
@@ -342,6 +344,37 @@ impl ShardJudge<'_> {
             unused.remove(&clear);
         }
         Ok(done)
+    }
+
+    /// No linearizable read shows an earlier state of a key than one that had ended, even if it passes other keys.
+    fn check_reads_of_keys(&self) -> Result<(), Violation> {
+        let is_judged = |op: &LogOp| op.command.kind() == RequestKind::Read && !op.is_weak(self.quorums);
+        let reads = Vec::from_iter(self.replies().filter(|it| is_judged(&self.history.ops[self.history.run(it.1).op])));
+        for key in 0..MOST_KEYS - 1 {
+            let changes = Vec::from_iter(self.chain.iter().filter(|&&run| self.history.run(run).has_changed(1 << key)));
+            // The number of its changes, and whether it has expired since. An empty shard does not tell.
+            let state = |run: RunNo| {
+                let seen = &self.history.run(run).before;
+                let last = self.history.lineage(seen.last_change).find(|run| self.chain.binary_search(run).is_ok())?;
+                Some((changes.partition_point(|&&change| change <= last), seen.entries[key] == 0))
+            };
+            let named = reads.iter().filter(|(op, _)| op.named_keys() >> key & 1 == 1);
+            let by_call = Vec::from_iter(named.filter_map(|&(op, run)| Some((op, (state(run)?, run)))));
+            let mut by_end = by_call.clone();
+            by_end.sort_by_key(|(op, _)| op.end);
+            let (mut ended, mut floor) = (by_end.into_iter().peekable(), ((0, false), 0));
+            for (op, (state, run)) in by_call {
+                while let Some((_, seen)) = ended.next_if(|(earlier, _)| earlier.end < op.call) {
+                    floor = floor.max(seen);
+                }
+                if state < floor.0 {
+                    let [stale, missed] = [run, floor.1].map(|run| self.history.describe(run));
+                    let what = format!("{stale} shows an earlier state of key {key} than {missed}, which had ended");
+                    return self.broken(Rule::Linearizable, op.end, what);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// A read that may be old shows a state of the chain. It misses no finished write of its origin, and none at level

@@ -23,6 +23,7 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::together::TogetherRules;
 use gridkv_engine::together::layout::LAYOUT_SHARD;
 
+use super::history::LEASED;
 use super::layouts::{KnownLayouts, LayoutRequest};
 use super::lists::{AnsweredAppend, CellNo, ListAction, ListCells, MOVED, UNSTAMPED};
 
@@ -184,6 +185,13 @@ pub struct ListWish {
     pub lag: u64,
 }
 
+impl ListWish {
+    /// That of its linearizable reads. No write rests on a lease.
+    pub fn level(&self) -> Level {
+        if self.id.is_multiple_of(5) || self.lists.iter().any(|list| list.1) { Level::All } else { LEASED }
+    }
+}
+
 /// The lists that it has found, each with whether it has appended; or why it does not know.
 pub type ListsFound = Result<Vec<(usize, CellNo, bool)>, StepError>;
 
@@ -258,8 +266,11 @@ impl ListWork {
             return Ok(());
         }
         if !self.wish.strays && (self.by_shard().len() == 1 || planted.has(Bug::RunsInParts)) {
-            let form =
-                if only_reads { (RequestKind::Read, Level::All) } else { (RequestKind::Conditional, Level::Quorum) };
+            let form = if only_reads {
+                (RequestKind::Read, self.wish.level())
+            } else {
+                (RequestKind::Conditional, Level::Quorum)
+            };
             let is_whole = self.by_shard().len() == 1;
             let ran = self.run_plain(form, self.host.layout, true).await;
             // A scan promises each key what was answered before it, but no moment for several keys.
@@ -471,7 +482,7 @@ impl TxnReads for ListWork {
     async fn collect(&mut self, shards: &[ShardId], age: ReadAge) -> Result<(), ListFailure> {
         let mut requests = self.requests(self.host.layout, false);
         requests.retain(|(shard, _)| shards.contains(shard));
-        let level = if age == ReadAge::Present { Level::All } else { Level::One };
+        let level = if age == ReadAge::Present { self.wish.level() } else { Level::One };
         let replies = self.host.request(RequestForm::Plain(RequestKind::Read, level), requests).await;
         self.take(shards, replies)
     }

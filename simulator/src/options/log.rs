@@ -9,7 +9,8 @@ use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::Millis;
 
 use super::{
-    BusyCompany, Control, DiskOptions, Fault, FullOptions, Gossip, Kind, NetworkOptions, Options, node, partition,
+    BusyCompany, Control, DiskOptions, Fault, FullOptions, Gossip, Kind, LeaseOptions, NetworkOptions, Options, node,
+    partition,
 };
 use crate::random::Random;
 
@@ -96,6 +97,8 @@ pub struct LogOptions {
     pub full: Option<FullOptions>,
     /// Set if the copies are on disk.
     pub disks: Option<DiskOptions>,
+    /// Set if the nodes use read leases.
+    pub leases: Option<LeaseOptions>,
 }
 
 impl Options {
@@ -280,6 +283,7 @@ impl LogOptions {
             lists: None,
             full: None,
             disks: None,
+            leases: None,
         }
     }
 }

@@ -103,6 +103,7 @@ impl World {
                     self.nodes[node].paused_until = self.time + ms * MS;
                     self.nodes[node].stood_until = self.time + ms * MS;
                     self.paused.insert(at, node);
+                    self.on_pause(node, *ms);
                     self.trace.note(self.time, node, None, || format!("pauses for {ms} ms"));
                     self.changed(node);
                     self.push(ms * MS, What::FaultEnd { at });

@@ -182,6 +182,8 @@ pub struct Stats {
     pub transactions: [u64; 3],
     /// Keys that have followed a rule to another name, moves that have ended, and walks that were judged.
     pub moves: [u64; 3],
+    /// Reads right after an answer that a lease has served: on a core, and in the cache of a thread.
+    pub leased: [u64; 2],
     /// Operations that a promise applies to.
     pub checked: u64,
     /// Reasons for failed operations.
@@ -332,6 +334,7 @@ impl World {
         }
         self.push(self.options.seconds * 1000 * MS, What::Heal);
         self.meddle();
+        self.begin_leases();
         self.begin_long_work();
         self.plan_trouble();
         self.ask_status();

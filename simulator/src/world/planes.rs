@@ -152,6 +152,11 @@ impl World {
     pub(super) fn start_plane(&mut self, node: usize) {
         let (map, planted) = (no_map(&self.options), self.planted);
         self.nodes[node].start(&self.options, self.options.cores_of(node), &map, planted);
+        if let Some(log) = self.options.log.as_ref().filter(|log| log.leases.is_some()) {
+            let limits =
+                gridkv_cluster::log::LogLimits { started_at: self.nodes[node].now(self.time).mono, ..log.limits };
+            self.nodes[node].cores.iter_mut().for_each(|core| core.shards.set_log_limits(limits));
+        }
         self.read_files(node);
         let (boot, wall) = (self.nodes[node].boot, self.nodes[node].wall(self.time));
         let seed = self.random.next();

@@ -3,26 +3,40 @@
 //! Not here: the reads of one key that wait for their echoes (`requests/copy_reads.rs`).
 
 use futures_channel::oneshot;
+use gridkv_cluster::ids::Now;
 use gridkv_cluster::log::{CopyRead, CopyVerdict, LogShards};
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::store::KeyStamp;
+use gridkv_net::request::Request;
 
 use super::ClusterPart;
 use crate::cluster::Level;
-use crate::cluster::requests::has_plain_values;
+use crate::cluster::requests::{has_plain_values, layout_of};
 use crate::data::CoreState;
 
 impl ClusterPart {
-    /// Whether the store may answer a read of all these keys at level `one`. The core has named them just now.
+    /// Whether the store may answer a read of all these keys at that level, at once. The core has named them just now.
     #[inline]
     pub(crate) fn shows<'k>(
         &mut self,
         state: &mut CoreState,
+        level: Level,
         mut keys: impl Iterator<Item = (KeyHash, &'k [u8])>,
     ) -> bool {
         if self.paused.holds() || !has_plain_values(&state.store) {
             return false;
         }
         let ((now, _), layout) = (self.time_to_begin(state), state.store.together().version());
+        if level != Level::One {
+            self.read_lease_clock();
+            // The read runs at this time, and must meet no key that has expired by then.
+            state.now = state.now.max(now.wall);
+            let now = Now { wall: state.now, ..now };
+            return self
+                .shards
+                .log_mut()
+                .is_some_and(|log| log.shows_present((now, &mut state.store), (level, layout), keys));
+        }
         self.shards.log_mut().filter(|log| !log.view().isolated).is_some_and(|log| {
             let ticket = log.read_ticket(now, Level::One);
             keys.all(|key| log.judge_copy((now, &mut state.store), &ticket, layout, key) == CopyVerdict::Ready)
@@ -35,14 +49,23 @@ impl ClusterPart {
         state: &mut CoreState,
         read: &mut Option<CopyRead>,
         (level, layout): (Level, u64),
-        keys: impl Iterator<Item = (KeyHash, &'k [u8])>,
+        keys: impl Iterator<Item = (KeyHash, &'k [u8])> + Clone,
     ) -> CopyVerdict {
         let (now, _) = self.time(state);
         state.now = now.wall;
         let is_plain = !self.paused.holds() && has_plain_values(&state.store);
         let Some(log) = self.shards.log_mut().filter(|_| is_plain) else { return CopyVerdict::Unfit };
+        if read.is_none() && log.shows_present((now, &mut state.store), (level, layout), keys.clone()) {
+            return CopyVerdict::Ready;
+        }
         let read = read.get_or_insert_with(|| CopyRead::new(log.read_ticket(now, level)));
         log.judge_copies((now, &mut state.store), read, layout, keys)
+    }
+
+    /// As [`LogShards::stamp`].
+    pub(crate) fn stamp(&mut self, state: &mut CoreState, hash: KeyHash, key: &[u8]) -> Option<KeyStamp> {
+        let ((now, _), layout) = (self.time_to_begin(state), layout_of(&state.store, &Request::Get(key))?);
+        self.shards.log_mut()?.stamp((now, &mut state.store), layout, (hash, key))
     }
 
     /// Ends when a read that awaits its echo should be judged again.

@@ -40,7 +40,7 @@ pub(crate) use self::limits::{backlog_bytes, link_config};
 use self::limits::{leaderless_limits, link_queue, log_limits};
 pub(crate) use self::news::may_be_locked;
 use crate::Error;
-use crate::clock::{unix_ms, unix_us};
+use crate::clock::{lease_ms, unix_ms, unix_us};
 use crate::cluster::Level;
 use crate::cluster::backlog::Backlog;
 use crate::cluster::control;
@@ -223,7 +223,16 @@ impl ClusterPart {
         // millisecond, through two nodes, could then read its first write. The clock is never too far ahead of itself.
         let _ = state.store.entries_mut().observe(version_at(us), now.wall);
         self.shards.set_isolated(self.standstill.look(now.mono) || self.is_isolated);
+        self.read_lease_clock();
         (now, since)
+    }
+
+    /// No earlier time will do for a lease: this thread may have stood still before a request arrived.
+    #[inline]
+    fn read_lease_clock(&mut self) {
+        if let Some(log) = self.shards.log_mut().filter(|log| log.uses_leases()) {
+            log.set_lease_clock(lease_ms());
+        }
     }
 
     /// Borrows the state that a request needs.

@@ -22,6 +22,7 @@ use super::held::layout_of;
 use super::memory::SHORT_NEED;
 use super::replies::AskedRequest;
 use super::{Origin, RequestContext, RequestLoad, encoding, level_of};
+use crate::clock::lease_ms;
 use crate::data::blocked::is_attempt;
 use crate::data::replies::AppendedReply;
 use crate::data::room::of_command;
@@ -91,11 +92,19 @@ fn place_of_key(request: Request<'_>, head: &FrameHead) -> Option<(u32, u32)> {
 }
 
 #[inline]
-fn judge(lent: &mut RequestContext<'_>, read: &OneKeyRead, payload: &[u8]) -> CopyVerdict {
+fn judge(lent: &mut RequestContext<'_>, read: &OneKeyRead, payload: &[u8], is_new: bool) -> CopyVerdict {
     let key = &payload[read.key.0 as usize..read.key.1 as usize];
     let layout = layout_of(lent.store, &Request::Get(key)).filter(|_| has_plain_values(lent.store));
     let (Some(log), Some(layout)) = (lent.shards.log_mut(), layout) else { return CopyVerdict::Unfit };
-    log.judge_copy((lent.now, lent.store), &read.ticket, layout, (KeyHash(read.head.hash), key))
+    let key = (KeyHash(read.head.hash), key);
+    if is_new && log.uses_leases() {
+        // The time of its context may be from before it has arrived.
+        log.set_lease_clock(lease_ms());
+        if let Some(verdict) = log.judge_leased((lent.now, lent.store), (level_of(read.head.level), layout), key) {
+            return verdict;
+        }
+    }
+    log.judge_copy((lent.now, lent.store), &read.ticket, layout, key)
 }
 
 /// Runs a command into `reply`. Returns the status and the number of its answer, unless that has to come in parts.
@@ -186,7 +195,7 @@ impl CopyReads {
         request.write_payload(&mut self.payloads);
         let (read, payload) =
             (OneKeyRead { kind, head, key, origin, begun: lent.since, ticket }, &self.payloads[start..]);
-        let verdict = judge(lent, &read, payload);
+        let verdict = judge(lent, &read, payload, true);
         if verdict == CopyVerdict::AwaitsEcho {
             lent.store.entries().prefetch_place(KeyHash(head.hash));
             self.waiting.push((read, start..self.payloads.len()));
@@ -226,7 +235,8 @@ impl CopyReads {
         let (payloads, mut unfit, mut kept, mut bytes) = (&mut self.payloads, Vec::new(), 0, 0);
         self.waiting.retain_mut(|(read, place)| {
             let payload = &payloads[place.clone()];
-            let verdict = if bytes > BYTES_PER_TURN { CopyVerdict::AwaitsEcho } else { judge(lent, read, payload) };
+            let verdict =
+                if bytes > BYTES_PER_TURN { CopyVerdict::AwaitsEcho } else { judge(lent, read, payload, false) };
             if verdict == CopyVerdict::AwaitsEcho {
                 payloads.copy_within(place.clone(), kept);
                 *place = kept..kept + place.len();

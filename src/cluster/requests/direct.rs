@@ -580,14 +580,10 @@ fn enter_transaction(
     if keys.iter().any(|key| keyspace.shard(keyspace.locate(key)) != keyspace.shard(hash)) {
         return Err(CROSS_SLOT.to_owned());
     }
-    let view = lent.shards.view();
     let (kind, level, used) = match class {
         CommandClass::Read => (RequestKind::Read, level, KeyUse::Read),
-        // An old copy would not show that a watched key has changed.
-        CommandClass::Loose => {
-            let (_, quorum) = view.map.quorums.of(view.placement_of(hash).replicas.len());
-            (RequestKind::Read, level.at_least(quorum), KeyUse::Read)
-        }
+        // An old copy would not show that a watched key has changed, and no check rests on a lease.
+        CommandClass::Loose => (RequestKind::Read, Level::All, KeyUse::Read),
         CommandClass::Blind | CommandClass::Ordered => (RequestKind::Conditional, level, KeyUse::Write),
     };
     lent.store.heat().note_many(keys.len(), |nth| Some((keyspace.locate(keys[nth]), keys[nth], used)));

@@ -92,7 +92,7 @@ pub(super) struct HeldRequests {
 
 /// The version of the core's layout, unless a request names a key that has moved.
 #[inline]
-pub(super) fn layout_of(store: &Store, request: &Request<'_>) -> Option<u64> {
+pub(crate) fn layout_of(store: &Store, request: &Request<'_>) -> Option<u64> {
     let (Some(layout), mut is_outdated) = (store.together().layout(), false) else { return Some(0) };
     each_key(request, &mut |key| is_outdated |= store.together().is_outdated(key));
     (!is_outdated).then_some(layout.version)

@@ -60,7 +60,7 @@ use gridkv_net::returns;
 
 pub(crate) use copy_reads::has_plain_values;
 pub(crate) use direct::{OrderReply, ShardOrder, ShareAnswer, ShareKind, ShareReply, ShareTerms};
-pub(crate) use held::{HeldRequest, LineErrand};
+pub(crate) use held::{HeldRequest, LineErrand, layout_of};
 pub(crate) use memory::need_of_copies;
 pub(crate) use replies::{AskedRequest, EndedRequests, RequestReplies};
 

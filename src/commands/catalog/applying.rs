@@ -15,8 +15,9 @@ use crate::users::NodeUsers;
 pub(in crate::commands) async fn give_settings(core: &CoreRc, changes: Vec<SettingChange>) {
     let serial = core.state.borrow().settings.facts.next_serial();
     each_core(core, move |core| {
+        core.state.borrow_mut().settings.apply(serial, &changes);
+        core.follow_lease_setting();
         let state = &mut *core.state.borrow_mut();
-        state.settings.apply(serial, &changes);
         state.follow_settings();
         if core.id.0 == 0 {
             core.topology.owners.set_splits(state.settings.config.limits.split_commands);

@@ -14,8 +14,8 @@
 //! owner stamps and reads the key after the write, as for a `get`, and gives the stamp only if it finds that value.
 //!
 //! A core that cannot count all changes gives no stamps: its cluster is leaderless, or its backend may change by
-//! itself. Under the replicated log it counts them as they reach it, which serves only reads that may be old
-//! ([`crate::data::lease`]).
+//! itself. Under the replicated log it counts them as they reach it, which serves only reads that may be old or have
+//! a read lease ([`crate::data::lease`]).
 
 mod entries;
 mod thread;
@@ -27,7 +27,7 @@ use gridkv_engine::store::KeyStamp;
 use gridkv_net::frame::{Batch, FrameHead, Frames, ReplyStatus};
 use gridkv_net::request::Request;
 
-use crate::clock::unix_ms;
+use crate::clock::{lease_ms, unix_ms};
 use crate::cluster::Level;
 use crate::data::read_cache::holds;
 use crate::data::replies::OwnedReply;
@@ -198,7 +198,14 @@ impl GridKv {
             }
         }
         let cache = self.topology().read_cache.as_ref();
-        let is_current = |&(core, hash, stamp): &_| cache.is_some_and(|it| holds(stamp, it.table(core).current(hash)));
+        let keyspace = self.topology().owners.keyspace();
+        let is_current = |&(core, hash, stamp): &_| {
+            cache.is_some_and(|cache| {
+                let lease = cache.lease(core);
+                (lease.serves(Level::Quorum) || lease.ends.holds(keyspace.shard(hash), lease_ms))
+                    && holds(stamp, cache.table(core).current(hash))
+            })
+        };
         if parts.is_empty() {
             // A later key may have got a fresh value meanwhile.
             let values = hits.iter().all(is_current).then_some(values);

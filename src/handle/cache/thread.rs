@@ -180,9 +180,9 @@ impl ThreadCache {
         let hash = self.keyspace.locate(key);
         let core = self.owners[self.keyspace.shard(hash).index()];
         let CachedCore { table, lease, bell, .. } = &self.cores[core.index()];
-        if !lease.serves(level) {
-            self.follow_node(node, core);
-            return CacheLookup::Miss { keep: false };
+        let is_leased = !lease.serves(level);
+        if is_leased && !lease.serves_leased(level, self.keyspace.shard(hash)) {
+            return CacheLookup::Miss { keep: self.on_unserved(node, core, level) && self.admits(hash, key) };
         }
         if bell.is_behind() {
             return CacheLookup::Miss { keep: self.on_miss(node, core) && self.admits(hash, key) };
@@ -205,6 +205,9 @@ impl ThreadCache {
         let (tally, exists) = (&self.tally[core.index()], entry.known() != KeyKnowledge::Absent);
         (if exists { &tally.found } else { &tally.absent }).add_one();
         (if need == ReadNeed::Value { &tally.gets } else { &tally.exists }).add_one();
+        if is_leased {
+            tally.leased.add_one();
+        }
         if let Some(hits) = entry.on_hit(round, self.report_at) {
             let taken = take(entry);
             self.report(core, round, FrameHead { hash: hash.0, index: hits.into(), ..FrameHead::default() }, key);
@@ -231,6 +234,13 @@ impl ThreadCache {
             self.tally[core.index()].missed.add_one();
         }
         gives_stamps
+    }
+
+    /// The stamps of a core do not serve a read. Returns whether its answer may serve later ones, under a read lease.
+    #[inline(never)]
+    fn on_unserved(&mut self, node: &RunningNode, core: CoreId, level: Level) -> bool {
+        let may_lease = level != Level::All && self.cores[core.index()].lease.ends.are_used();
+        self.follow_node(node, core) && may_lease && self.on_miss(node, core)
     }
 
     /// Notes a read of a key without an entry. Returns whether it should get one.

@@ -5,6 +5,7 @@
 mod backend;
 mod cluster;
 mod history;
+mod leases;
 mod stress;
 mod types;
 mod written;

@@ -44,10 +44,11 @@ const fn hot(name: &'static str, commands: &'static str) -> RequestLoad {
     RequestLoad { is_hot: true, ..writing(name, commands) }
 }
 
-pub(super) const LOADS: [RequestLoad; 19] = [
+pub(super) const LOADS: [RequestLoad; 20] = [
     reading("GET", "GET text:#"),
     RequestLoad { is_weak: true, ..reading("GET at one", "GET text:#") },
     writing("SET", "SET text:# VALUE"),
+    writing("SET, 4 GETs", "SET text:# VALUE;GET text:#;GET text:#;GET text:#;GET text:#"),
     reading("GET of 16 kB", "GET long:#"),
     writing("SET of 16 kB", "SET long:# LONG"),
     writing("INCR, TTL", "INCR count:#;TTL count:@"),

@@ -80,7 +80,12 @@ impl LoggedShard {
             is_taken = replica.take(cx, &mut self.copy, (streamed, record));
             replica.promise = source.gaps.filter(|_| is_taken && streamed.promises);
         }
-        if !is_taken {
+        if streamed.relays && is_taken && self.copy.is_whole() {
+            let link = record.and_then(|record| cx.core.links.find(record.origin, self.id));
+            if let Some(link) = link.filter(|&link| cx.core.links[link].is_alive && cx.core.links.has_room(link)) {
+                cx.send(link, &LogSection::Commit { index: streamed.index });
+            }
+        } else if !is_taken {
             self.on_section(cx, table, source, term, &LogSection::Append(streamed.as_append(term)));
         }
         self.settle_early_writes(cx);
@@ -91,10 +96,32 @@ impl LoggedShard {
                 self.on_reply(cx, (table, id), (at, ReplyKind::AtCommit), note);
             }
             // Otherwise its reply follows, or has come ahead of a record that found no room in the window.
-            needs_turn =
-                needs_turn || !self.requests.end_if_committed(cx, (table, id), &self.copy, runner) && streamed.answers;
+            needs_turn = needs_turn
+                || !self.requests.end_if_committed(cx, (table, id), &self.copy, runner)
+                    && streamed.answers
+                    && streamed.commits;
+        }
+        if is_taken && !streamed.commits {
+            // Its `Commit` may have come first, from another replica.
+            needs_turn |= self.on_commit(cx, table, LogPosition { term, index: 0 }, runner);
         }
         (needs_turn, is_taken && self.copy.is_whole())
+    }
+
+    /// What this replica has of the records up to a position is committed.
+    pub(in crate::log) fn on_commit(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        table: &mut RequestTable,
+        until: LogPosition,
+        runner: &mut impl RequestRunner,
+    ) -> bool {
+        let LogRole::Replica(replica) = &mut self.role else { return false };
+        if until.term != self.term || !replica.on_commit(cx, &mut self.copy, until.index) {
+            return false;
+        }
+        self.settle_early_writes(cx);
+        !self.requests.on_commit(cx, table, &self.copy, runner) || !self.is_calm() || self.copy.log.wants_sync
     }
 
     /// Notes the reply to a request of this core. [`LoggedShard::attend`] or a turn must follow.
@@ -170,7 +197,7 @@ impl LoggedShard {
     ) -> bool {
         let LogRole::Primary(primary) = &mut self.role else { return false };
         primary.commit(cx, &mut self.copy, confirmed);
-        let mut needs_turn = primary.followers.need_commits(cx);
+        let mut needs_turn = !primary.followers.tell_commit(cx, self.copy.log.commit(), primary.waiters.has_unusual());
         if !primary.waiters.is_empty() {
             needs_turn |= self.release(cx, table);
         }

@@ -9,7 +9,7 @@
 //! copy has all that was committed when the ticket was taken. Several keys must also be unchanged since then: a later
 //! write may be here before an earlier one of another shard.
 //!
-//! Not here: reads that wait for anything else (`request`).
+//! Not here: reads that wait for anything else (`request`), and those under a lease (`leases`).
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::KeyHash;
@@ -18,9 +18,8 @@ use gridkv_engine::store::{Store, key_of};
 
 use super::LogShards;
 use crate::ids::Now;
-use crate::log::context::RETRY_MS;
+use crate::log::context::{RETRY_MS, may_be_old};
 use crate::log::incoming::can_read_alone;
-use crate::log::request::may_be_old;
 use crate::map::majority;
 use crate::planted::Bug;
 use crate::quorum::Level;
@@ -106,7 +105,15 @@ impl LogShards {
                 && !planted.has(Bug::UncommittedRead)
             || store.entries().has_ledger(id) && heeds_lock(self) && store.lock_of(hash).is_some()
             || verdict == CopyVerdict::Ready && store.entries().has_expiring(id) && store.has_expired(hash, key, wall);
-        if is_unfit { CopyVerdict::Unfit } else { verdict }
+        if is_unfit {
+            return CopyVerdict::Unfit;
+        }
+        if self.core.may_lease(&self.view, self.shards[at].copies.into(), ticket.level)
+            && ticket.round == self.core.links.round()
+        {
+            self.core.count_read(id, false);
+        }
+        verdict
     }
 
     /// The same for several keys, which must be the same in each call.

@@ -161,6 +161,13 @@ impl LogShards {
                 self.attended.extend(self.requests.get(id).map(|request| (id, request.hash)));
             }
             LogSection::Receipt { first, end } => self.on_receipt(driver, &source, first..end),
+            LogSection::Commit { index } => self.step(at, driver, |shard, cx, requests, runner| {
+                shard.on_commit(cx, requests, LogPosition { term, index }, runner)
+            }),
+            LogSection::LeaseWanted { epoch, question, shards } => {
+                self.on_lease_wanted(driver, &source, (epoch, question, shards))?;
+            }
+            LogSection::Lease { question, grants } => self.on_lease(driver.store, &source, (question, grants))?,
             LogSection::Pause => {
                 self.shards[at].on_pause();
                 message.taken.end += 1;

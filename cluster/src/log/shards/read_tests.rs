@@ -12,16 +12,16 @@ use crate::quorum::Level;
 use crate::spanning::coordinator::scope_of;
 use crate::spanning::step::{ShardShare, TxnStep, TxnTry};
 
-type Key = [u8; 8];
+pub(super) type Key = [u8; 8];
 
 /// A key whose primary is the node at this place.
-fn key_of(world: &TrioWorld, primary: u16) -> Key {
+pub(super) fn key_of(world: &TrioWorld, primary: u16) -> Key {
     let (log, store) = &world.nodes[0];
     let is_led = |key: &Key| log.view().placement_of(store.locate(key)).primary == NodeNo(primary + 1);
     (0u64..).map(u64::to_le_bytes).find(is_led).unwrap()
 }
 
-fn begin(world: &mut TrioWorld, node: usize, (kind, level): (RequestKind, Level), key: &Key) {
+pub(super) fn begin(world: &mut TrioWorld, node: usize, (kind, level): (RequestKind, Level), key: &Key) {
     let (log, store) = &mut world.nodes[node];
     log.begin(world.now, LogRequest { token: 0, hash: store.locate(key), kind, level, bytes: &[key] });
 }

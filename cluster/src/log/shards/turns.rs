@@ -31,6 +31,7 @@ impl LogShards {
         !self.due.is_empty()
             || !self.attended.is_empty()
             || !self.core.unfinished.is_empty()
+            || self.core.leases.is_due
             || self.core.links.has_output()
     }
 
@@ -68,6 +69,9 @@ impl LogShards {
             self.peer_awaits.on_changes(store, &mut self.core.links, &self.view);
         }
         self.trim(store);
+        if self.core.leases.is_due {
+            self.ask_for_leases(store);
+        }
         let room = self.memory.report(now.mono, store, &mut self.core.links, &self.view);
         self.core.links.flush(now.mono, room, self.core.disks.own.room, out);
         self.look_for_freed_room();

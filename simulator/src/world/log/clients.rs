@@ -7,6 +7,7 @@ use gridkv_cluster::log::{
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::hash::ShardId;
 
+use super::leases::LeaseEvent;
 use super::{CoreOutput, LogEvent};
 use crate::history::Rule;
 use crate::log::commands::{CommandRunner, request_of};
@@ -114,6 +115,7 @@ impl World {
                 let exactly = Level::Exactly(r.within(1, 5) as u8);
                 *r.pick(&[Level::One, Level::One, Level::All, exactly])
             }
+            false if reads && options.leases.is_some() && r.chance(200) => Level::All,
             false => Level::Quorum,
         };
         let count = options.keys as u64;
@@ -272,8 +274,13 @@ impl World {
         let attempt = Attempt { node, shard: op.shard, class: usize::from(!reads), call: op.call };
         let served = (how == 0).then_some((true, !reads));
         self.judge_attempt(attempt, served, (op.shard.into(), false), || op.to_string());
+        if how == 0 {
+            self.push_lease_event(1, LeaseEvent::Answer(number));
+        }
+        // No `WATCH` rests on a lease.
+        let is_sure = !self.log.history.has_leases || op.level == Level::All;
         let client = &mut self.log.clients[op.client];
-        if let (Told::Reply(run), true) = (told, reads && !op.is_weak(self.options.quorums)) {
+        if let (Told::Reply(run), true) = (told, reads && is_sure && !op.is_weak(self.options.quorums)) {
             client.read = Some(run);
         }
         client.waits_for -= 1;

@@ -80,6 +80,11 @@ impl World {
 
     fn leave_core(&mut self, node: usize, core: usize, output: CoreOutput) {
         match output {
+            CoreOutput::Cached(reads) => {
+                if let Some(threads) = self.nodes[node].cores.get_mut(core).and_then(|it| it.driver.threads.as_mut()) {
+                    threads.reads.extend(reads.into_iter().map(|read| (read.hash, read)));
+                }
+            }
             CoreOutput::Message(from, to, shard, bytes) => self.transmit((node, from), to, shard, &bytes),
             CoreOutput::End(op, told, error) => {
                 self.end_request(op, told, error);

@@ -12,6 +12,7 @@
 //! | `crashes.rs` | on disk: kills, power cuts, bad disks, and starts |
 //! | `disks.rs` | on disk: output that waits for the journal; snapshots |
 //! | `full.rs` | full disks and memory, and progress meanwhile |
+//! | `leases.rs`, `probes.rs` | read leases; a client that looks for stale reads |
 //! | `losses.rs` | on disk: which losses may be counted, and which may be real |
 //! | `moves.rs` | rules that change, and keys that follow them |
 //! | `operator.rs` | moves and changes of primaries without a cause; accepted losses |
@@ -31,10 +32,12 @@ mod copies;
 mod crashes;
 mod disks;
 mod full;
+mod leases;
 mod losses;
 mod marks;
 mod moves;
 mod operator;
+mod probes;
 mod quiet;
 mod rest;
 mod rewinds;
@@ -75,6 +78,8 @@ pub(super) enum LogEvent {
     Busy(busy::BusyEvent),
     /// Something happens to cores that rest.
     Quiet(quiet::QuietEvent),
+    /// Something happens to leases.
+    Lease(leases::LeaseEvent),
     /// Something happens to a transaction over several shards.
     Task(tasks::TaskEvent),
     /// Something happens to the trouble of a real network.
@@ -101,6 +106,7 @@ pub(super) struct LogWorld {
     history: LogHistory,
     busy: busy::BusyWorld,
     quiet: quiet::QuietEnd,
+    leases: leases::LeaseWorld,
     lists: tasks::ListWorld,
     /// By shard.
     keys: Vec<ShardKeys>,
@@ -134,6 +140,7 @@ impl LogWorld {
         let shards = ShardCount::new(options.shards.into()).expect("a world has a valid number of shards");
         let keyspace = Keyspace { seed: options.seed, shards, by_slots: true };
         LogWorld {
+            history: LogHistory { has_leases: log.leases.is_some(), ..LogHistory::default() },
             keys: ShardKeys::all(keyspace, log),
             lists: tasks::ListWorld::new(keyspace, log),
             clients: vec![clients::LogClient::default(); options.clients],
@@ -168,6 +175,7 @@ impl World {
             LogEvent::Busy(event) => self.on_busy_event(event),
             LogEvent::Quiet(event) => self.on_quiet_event(event),
             LogEvent::Trouble(event) => self.on_trouble_event(event),
+            LogEvent::Lease(event) => self.on_lease_event(event),
             LogEvent::Task(event) => self.on_task_event(event),
             LogEvent::Turn { node, boot, core } => {
                 if self.is_life(node, boot) && self.awake(node, again) {
@@ -266,6 +274,7 @@ impl World {
         is_turn: bool,
         input: impl FnOnce(&mut LogShards, Now, &mut Store, &mut CommandRunner<'_>, &mut Outbox) -> T,
     ) -> Option<T> {
+        self.tell_lease_clock(node, core, is_turn);
         let (now, remains) = (self.nodes[node].now(self.time), self.possible_remains(node, core));
         let Core { shards, store, out, .. } = &mut self.nodes[node].cores[core];
         let log = shards.log_mut()?;
@@ -292,6 +301,7 @@ impl World {
             self.look_at_copies(node, core);
             self.look_at_returns(node, core);
         }
+        self.look_at_leases(node, core);
         self.look_at_early_writes(node, core, &ended);
         self.judge_refusals();
         ended.into_iter().for_each(|(op, told, error)| self.emit(node, core, CoreOutput::End(op, told, error)));

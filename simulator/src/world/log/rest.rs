@@ -147,6 +147,11 @@ impl World {
     /// The earliest fault in what the clients were told.
     pub(in crate::world) fn judge_log_history(&mut self) -> Option<Violation> {
         self.log.history.ops.iter_mut().for_each(|op| op.end = op.end.min(self.time + 1));
+        if self.stops_clocks() {
+            let (ops, quorums) = (self.log.history.ops.iter_mut(), self.options.quorums);
+            let faulty = ops.take(self.log.first_probe.unwrap_or(usize::MAX));
+            faulty.filter(|op| op.may_lease(quorums)).for_each(|op| op.told = Told::Nothing);
+        }
         let shards = self.options.log.iter().flat_map(|log| &log.shards);
         let violations = shards.filter_map(|&shard| {
             let fate = match self.log.losses.get(&shard).filter(|_| self.options.disks().is_none()) {

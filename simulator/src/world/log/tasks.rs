@@ -16,6 +16,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_judge::lists::{ListAccess, ListOutcome, ListTransaction, check_lists_after_loss};
 
+use super::leases::LeaseEvent;
 use super::{CoreOutput, LogEvent};
 use crate::history::{Rule, Violation};
 use crate::log::layouts::KnownLayouts;
@@ -102,6 +103,30 @@ impl ListWorld {
     pub(super) fn new(keyspace: Keyspace, options: &LogOptions) -> ListWorld {
         let cells = options.lists.as_ref().map(|lists| ListCells::new(keyspace, lists, options.shards[0]));
         ListWorld { cells: Rc::new(RefCell::new(cells.unwrap_or_default())), ..ListWorld::default() }
+    }
+
+    /// What the transaction at a place has told its client.
+    pub(super) fn accesses(&self, place: usize) -> Vec<ListAccess> {
+        if let ListOutcome::Done(_, accesses) = &self.history[place].outcome { accesses.clone() } else { Vec::new() }
+    }
+
+    /// Adds a read that has taken no time.
+    pub(super) fn note_read(&mut self, time: u64, access: ListAccess) {
+        let (id, lists) = (self.history.len() as u32 + 1, vec![(access.key as usize, false)]);
+        self.history.push(ListTransaction {
+            id: id.into(),
+            call: time,
+            outcome: ListOutcome::Done(time, vec![access]),
+        });
+        self.wishes.push(ListWish {
+            id,
+            lists,
+            strays: false,
+            watches: false,
+            is_quick: false,
+            asks_copies: true,
+            lag: 0,
+        });
     }
 
     pub(super) fn is_running(&self, task: u64) -> bool {
@@ -254,20 +279,24 @@ impl World {
 
     /// Judges the read that a task wants of its node's copies. Returns false if it has to wait.
     fn judge_copies(&mut self, task: u64) -> bool {
-        let Some(Task { node, post, .. }) = self.log.lists.tasks.get(&task) else { return true };
+        let Some(Task { node, post, place, .. }) = self.log.lists.tasks.get(&task) else { return true };
         let (node, post) = (*node, post.clone());
         let Some(mut wish) = post.borrow_mut().copy_wish.take() else { return true };
+        let level = place.map_or(Level::All, |place| self.log.lists.wishes[place].level());
+        (0..self.nodes[node].cores.len()).for_each(|core| self.tell_lease_clock(node, core, false));
         let may_lag = self.list_options().is_some_and(|it| it.has_lagging_reads) && !self.healed && !wish.has_lagged;
         let (state, keyspace) = (&mut self.nodes[node], self.log.lists.cells.borrow().keyspace);
         let (now, first) = (state.now(self.time), keyspace.shard(keyspace.locate(&wish.keys[0])));
         let core = state.core_of(first.0).expect("it runs");
         let Core { shards, store, .. } = &mut state.cores[core];
         let Some(log) = shards.log_mut() else { return true };
-        let read = wish.read.get_or_insert_with(|| CopyRead::new(log.read_ticket(now, Level::All)));
+        let read = wish.read.get_or_insert_with(|| CopyRead::new(log.read_ticket(now, level)));
         let keys = wish.keys.iter().map(|key| (keyspace.locate(key), &key[..]));
-        match log.judge_copies((now, store), read, wish.layout, keys) {
+        let is_leased = log.shows_present((now, store), (level, wish.layout), keys.clone());
+        self.stats.leased[0] += u64::from(is_leased);
+        match if is_leased { CopyVerdict::Ready } else { log.judge_copies((now, store), read, wish.layout, keys) } {
             // The task is late, and meanwhile its node gets the records of all primaries but one.
-            CopyVerdict::Ready if may_lag && wish.keys.len() > 1 => {
+            CopyVerdict::Ready if may_lag && !is_leased && wish.keys.len() > 1 => {
                 let (primary, lag) = (log.view().map.placement(first).primary, self.chooser.within(MS, LONGEST_LAG));
                 if let Some(&(from, _)) = self.lives.get(&primary) {
                     self.network.clog(from, node, self.time + lag + 1);
@@ -382,12 +411,15 @@ impl World {
         if self.is_calm() && found.is_err() && self.log.lists.history[place].call > CALM_FROM {
             self.violate(Rule::Liveness, format!("without a fault, transaction {} ends with {found:?}", place + 1));
         }
+        self.push_lease_event(1, LeaseEvent::ListAnswer(place));
+        let may_be_wrong = self.stops_clocks() && self.log.lists.wishes[place].level() != Level::All;
         let (cells, outcome) = (self.log.lists.cells.borrow(), &mut self.log.lists.history[place].outcome);
         let access = |&(list, cell, appends): &(usize, _, bool)| {
             let (len, last) = cells.end_of(cell);
             ListAccess { key: list as u64, len, last, appends }
         };
         match &found {
+            Ok(_) if may_be_wrong => *outcome = ListOutcome::Failed,
             Ok(found) => *outcome = ListOutcome::Done(self.time, found.iter().map(access).collect()),
             Err(StepError::NotDone) => *outcome = ListOutcome::Failed,
             Err(StepError::Unknown) => {}
@@ -397,6 +429,9 @@ impl World {
             [found.as_ref().map_or_else(|error| 1 + usize::from(*error == StepError::Unknown), |_| 0)] += 1;
         let mean = self.list_options().map_or(0, |options| options.think_ms) * MS;
         let think = 1 + self.chooser.exponential(mean) + u64::from(found.is_err()) * 30 * MS;
+        // With leases, another node is more likely to be wrong.
+        let node =
+            if self.options.leases().is_some() { self.chooser.below(self.nodes.len() as u64) as usize } else { node };
         match found.is_ok() && self.chooser.chance(250) {
             true => self.push(1, event(TaskEvent::Follow { node, place })),
             false => self.push(think, event(TaskEvent::Begin)),

@@ -88,6 +88,8 @@ export interface Point {
   spanning_microseconds: number;
   spanning_retries: number;
   spanning_waits: number;
+  leased_reads: number;
+  unleased_reads: number;
 }
 
 /** A list is null if the user has no right to it. Ages are in seconds, `took` in nanoseconds. */

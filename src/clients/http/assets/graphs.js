@@ -93,6 +93,15 @@ const GRAPHS = [
     ],
     isRare: true,
   },
+  {
+    id: "leases",
+    title: "Reads under a lease",
+    lines: [["first", ({ leased_reads: own, unleased_reads: far }) => (own + far ? (100 * own) / (own + far) : null)]],
+    format: (value) => `${short(value)} %`,
+    note: (point) => [dotted(`${short(point.leased_reads)} keys/s with`, `${short(point.unleased_reads)} without`)],
+    top: () => 100,
+    isRare: true,
+  },
 ];
 
 /** @type {Point[]} */

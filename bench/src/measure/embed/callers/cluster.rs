@@ -1,4 +1,4 @@
-//! A cluster of embedded nodes on loopback, whose first node the callers call. They read at level `one`.
+//! A cluster of embedded nodes on loopback, whose first node the callers call.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -20,9 +20,9 @@ const LAST_KEYS: usize = 4096;
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(5);
 
-/// A node that is read at level `one`, through either handle.
+/// A node that is read at some level, through either handle.
 #[derive(Clone)]
-pub(super) struct ReadAtOne<H>(pub(super) H);
+pub(super) struct ReadAtLevel<H>(pub(super) H, pub(super) Level);
 
 /// Starts the nodes, and waits until all are ready and all copies are complete.
 pub(super) fn start(builders: Vec<Builder>) -> Result<Vec<GridKv>, RunFailure> {
@@ -54,11 +54,11 @@ pub(super) fn wait_for_keys(nodes: &[GridKv], keys: u32) -> Result<(), RunFailur
     Ok(())
 }
 
-impl CalledStore for ReadAtOne<GridKv> {
+impl CalledStore for ReadAtLevel<GridKv> {
     type Value = Bytes;
 
     async fn read(&self, key: &Key) -> Result<Option<Bytes>, Error> {
-        self.0.get_with(key, Level::One).await
+        self.0.get_with(key, self.1).await
     }
 
     async fn write(&self, key: &Key, value: &[u8]) -> Result<(), Error> {
@@ -66,11 +66,11 @@ impl CalledStore for ReadAtOne<GridKv> {
     }
 }
 
-impl CalledStore for ReadAtOne<Blocking> {
+impl CalledStore for ReadAtLevel<Blocking> {
     type Value = Bytes;
 
     async fn read(&self, key: &Key) -> Result<Option<Bytes>, Error> {
-        self.0.get_with(key, Level::One)
+        self.0.get_with(key, self.1)
     }
 
     async fn write(&self, key: &Key, value: &[u8]) -> Result<(), Error> {

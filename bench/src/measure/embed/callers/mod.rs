@@ -80,6 +80,9 @@ pub(crate) struct CallerArgs {
     /// Number of nodes. Several form a cluster in this process; the callers call the first, and read at level one
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=32), value_name = "COUNT")]
     nodes: u8,
+    /// Give each of several nodes a copy of all keys and read leases; the callers then read linearizably
+    #[arg(long)]
+    read_leases: bool,
     /// Cores of the node, as for its --cores [default: the node's own default]
     #[arg(long, value_parser = core_set)]
     cores: Option<String>,
@@ -139,8 +142,9 @@ pub(crate) fn run(args: &CallerArgs) -> Result<(), RunFailure> {
         );
         if args.nodes > 1 {
             println!(
-                "A cluster of {} nodes in this process; the callers call the first, and read at level one.",
-                args.nodes
+                "A cluster of {} nodes in this process; the callers call the first, and read at level {}.",
+                args.nodes,
+                args.level_name()
             );
         }
     }
@@ -155,7 +159,7 @@ pub(crate) fn run(args: &CallerArgs) -> Result<(), RunFailure> {
     if args.json {
         let document = serde_json::json!({
             "command": "embed callers", "workers": crew.workers(), "value_size": args.value_size,
-            "nodes": args.nodes, "read_level": (args.nodes > 1).then_some("one"),
+            "nodes": args.nodes, "read_level": (args.nodes > 1).then_some(args.level_name()),
             "rounds": args.rounds, "seconds": args.seconds.as_secs_f64(), "cases": all,
         });
         println!("{document:#}");
@@ -173,6 +177,7 @@ pub(crate) fn hundred_tasks(keys: u32, value_size: u32, rounds: &RoundArgs) -> R
         stores: vec![CalledStoreName::Gridkv],
         value_size: value_size.max(draws::LEAST_VALUE as u32),
         nodes: 1,
+        read_leases: false,
         cores: None,
         read_cache: None,
         rounds: rounds.rounds,
@@ -184,9 +189,16 @@ pub(crate) fn hundred_tasks(keys: u32, value_size: u32, rounds: &RoundArgs) -> R
 }
 
 impl CallerArgs {
+    fn level_name(&self) -> &'static str {
+        if self.read_leases { "quorum" } else { "one" }
+    }
+
     /// The node that is measured.
     fn node(&self) -> Result<gridkv::Builder, RunFailure> {
-        let node = self.read_cache.into_iter().fold(GridKv::builder(), gridkv::Builder::read_cache);
+        let mut node = self.read_cache.into_iter().fold(GridKv::builder(), gridkv::Builder::read_cache);
+        if self.read_leases && self.nodes > 1 {
+            node = node.read_leases(true).replicas(self.nodes, self.nodes / 2 + 1, self.nodes / 2 + 1);
+        }
         Ok(match &self.cores {
             Some(cores) => node.cores(cores)?,
             None => node,
@@ -200,7 +212,8 @@ impl CallerArgs {
             let mut phase = progress.phase(format!("loading {keys} keys: {}", name.word()));
             phase.show(0.0, 0);
             let nodes = (0..self.nodes).map(|_| self.node()).collect::<Result<_, _>>()?;
-            stores.push(LoadedStore::new(name, nodes, keys, value_size)?);
+            let level = if self.read_leases { gridkv::Level::Quorum } else { gridkv::Level::One };
+            stores.push(LoadedStore::new(name, (nodes, level), keys, value_size)?);
         }
         let cases = self.distribution.len() * self.writes.len() * self.callers.len();
         let mixes = || self.writes.iter().flat_map(|&writes| self.callers.iter().map(move |&caller| (writes, caller)));
@@ -320,7 +333,8 @@ mod tests {
 
     #[test]
     fn a_wrong_or_missing_value_ends_the_run() {
-        let LoadedStore::Node(db) = LoadedStore::new(CalledStoreName::Gridkv, vec![GridKv::builder()], 1, 16).unwrap()
+        let LoadedStore::Node(db) =
+            LoadedStore::new(CalledStoreName::Gridkv, (vec![GridKv::builder()], gridkv::Level::Quorum), 1, 16).unwrap()
         else {
             unreachable!("it is a node")
         };

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use gridkv::{Blocking, Error, GridKv};
 
-use super::cluster::{self, ReadAtOne};
+use super::cluster::{self, ReadAtLevel};
 use super::crew::{CallerCrew, CallerKind, CallerLoad, CallerOutcome, CallerSpan};
 use super::draws;
 use crate::figures::failure::RunFailure;
@@ -44,7 +44,8 @@ pub(super) trait CalledStore: Clone + Send + Sync + 'static {
 /// A store that holds all keys.
 pub(super) enum LoadedStore {
     Node(GridKv),
-    Cluster(Vec<GridKv>),
+    /// With the level of its reads.
+    Cluster(Vec<GridKv>, gridkv::Level),
     Dashmap(Arc<Dash>),
     Moka(Moka),
 }
@@ -63,13 +64,13 @@ impl LoadedStore {
     /// Makes the store and writes the keys. `nodes` are used only for ours; several form a cluster.
     pub(super) fn new(
         name: CalledStoreName,
-        mut nodes: Vec<gridkv::Builder>,
+        (mut nodes, level): (Vec<gridkv::Builder>, gridkv::Level),
         keys: u32,
         value_size: usize,
     ) -> Result<LoadedStore, RunFailure> {
         let store = match name {
             CalledStoreName::Gridkv if nodes.len() == 1 => LoadedStore::Node(nodes.remove(0).start()?),
-            CalledStoreName::Gridkv => LoadedStore::Cluster(cluster::start(nodes)?),
+            CalledStoreName::Gridkv => LoadedStore::Cluster(cluster::start(nodes)?, level),
             CalledStoreName::Dashmap => {
                 LoadedStore::Dashmap(Dash::with_capacity_and_hasher(keys as usize, Xxh3).into())
             }
@@ -84,7 +85,7 @@ impl LoadedStore {
                 (key, value)
             });
             match &store {
-                LoadedStore::Node(_) | LoadedStore::Cluster(_) => {
+                LoadedStore::Node(_) | LoadedStore::Cluster(..) => {
                     let db = &store.nodes()[0];
                     db.blocking().set_many(&pairs.collect::<Vec<_>>())?.into_iter().collect::<Result<(), _>>()?
                 }
@@ -92,7 +93,7 @@ impl LoadedStore {
                 LoadedStore::Moka(cache) => pairs.for_each(|(key, value)| cache.insert(key.into(), value.into())),
             }
         }
-        if let LoadedStore::Cluster(nodes) = &store {
+        if let LoadedStore::Cluster(nodes, _) = &store {
             cluster::wait_for_keys(nodes, keys)?;
         }
         Ok(store)
@@ -102,7 +103,7 @@ impl LoadedStore {
     pub(super) fn nodes(&self) -> &[GridKv] {
         match self {
             LoadedStore::Node(db) => std::slice::from_ref(db),
-            LoadedStore::Cluster(nodes) => nodes,
+            LoadedStore::Cluster(nodes, _) => nodes,
             LoadedStore::Dashmap(_) | LoadedStore::Moka(_) => &[],
         }
     }
@@ -117,9 +118,11 @@ impl LoadedStore {
         match (self, load.caller) {
             (LoadedStore::Node(db), CallerKind::Tasks(_)) => crew.run(db, load, span),
             (LoadedStore::Node(db), CallerKind::Threads(_)) => crew.run(&db.blocking(), load, span),
-            (LoadedStore::Cluster(nodes), CallerKind::Tasks(_)) => crew.run(&ReadAtOne(nodes[0].clone()), load, span),
-            (LoadedStore::Cluster(nodes), CallerKind::Threads(_)) => {
-                crew.run(&ReadAtOne(nodes[0].blocking()), load, span)
+            (LoadedStore::Cluster(nodes, level), CallerKind::Tasks(_)) => {
+                crew.run(&ReadAtLevel(nodes[0].clone(), *level), load, span)
+            }
+            (LoadedStore::Cluster(nodes, level), CallerKind::Threads(_)) => {
+                crew.run(&ReadAtLevel(nodes[0].blocking(), *level), load, span)
             }
             (LoadedStore::Dashmap(map), _) => crew.run(map, load, span),
             (LoadedStore::Moka(cache), _) => crew.run(cache, load, span),

@@ -1,0 +1,104 @@
+//! Read leases on real processes: what they save, and that no read is stale.
+
+use crate::support::resp::{Client, Reply, ask, encode};
+use crate::support::{Cluster, Relay, until};
+
+const KEYS: &str = "a b c d e f";
+
+/// The keys that a node has read with a lease, and without one.
+fn counts(client: &mut Client) -> [u64; 2] {
+    let info = String::from_utf8(ask(client, "INFO stats").bytes().to_vec()).unwrap();
+    ["leased_reads:", "unleased_reads:"]
+        .map(|name| info.lines().find_map(|it| it.strip_prefix(name)?.parse().ok()).unwrap())
+}
+
+/// Sends these lines until all their keys are read under leases. Returns the last reply.
+fn leased(client: &mut Client, lines: &str) -> Reply {
+    until(&format!("{lines:?} needs no other node"), || {
+        ask(client, &format!("MGET {KEYS} hash"));
+        let before = counts(client);
+        let reply = lines.lines().map(|line| ask(client, line)).collect::<Vec<_>>().pop();
+        let after = counts(client);
+        reply.filter(|_| after[0] > before[0] && after[1] == before[1])
+    })
+}
+
+fn set_all(client: &mut Client, value: usize) -> Reply {
+    ask(client, &KEYS.split(' ').fold("MSET".to_owned(), |line, key| format!("{line} {key} {value}")))
+}
+
+#[test]
+fn steady_reads_take_no_round_trip_until_leases_are_turned_off() {
+    let (relay, cluster) = Relay::start(Cluster::plan(3, &["--together-learning=false"]));
+    let (client, mget) = (&mut cluster.nodes[1].connect(), &format!("MGET {KEYS}"));
+    assert_eq!(set_all(client, 1), Reply::ok());
+    let trips =
+        |client: &mut Client, line: &str| relay.round_trips(&cluster, || assert!(!ask(client, line).is_error()));
+    assert!(trips(client, mget) >= 1.0);
+    assert_eq!(counts(client), [0, 0]);
+
+    cluster.run(0, "CONFIG SET read-leases yes");
+    assert!(cluster.nodes[1].status()["read_leases"].as_str().unwrap().contains("clocks"));
+    for line in ["GET a", mget, "EVAL_RO return(redis.call('GET',KEYS[1])) 1 a"] {
+        until("a read takes no round trip", || {
+            (!leased(client, line).is_error() && trips(client, line) == 0.0).then_some(())
+        });
+    }
+    assert!(cluster.nodes[1].metric("gridkv_leased_reads_total") > 0.0);
+    for (ends, begins) in
+        [("CLIENT CONSISTENCY all", "CLIENT CONSISTENCY default"), ("CONFIG SET read-leases no", "PING")]
+    {
+        leased(client, mget);
+        assert_eq!(ask(client, ends), Reply::ok());
+        let before = counts(client);
+        assert!(trips(client, "GET a") >= 1.0 && trips(client, mget) >= 1.0, "{ends}");
+        assert_eq!(counts(client), before, "{ends}");
+        ask(client, begins);
+    }
+}
+
+#[test]
+fn each_kind_of_read_uses_leases_on_any_number_of_cores() {
+    let cluster = Cluster::with_cores([1, 2, 2], &["--read-leases", "--together-learning=false"]);
+    assert_eq!(cluster.ask(0, "HSET hash field 7"), Reply::Integer(1));
+    set_all(&mut cluster.nodes[0].connect(), 7);
+    cluster.each(|client| {
+        let seven = || Reply::bulk("7");
+        assert_eq!(leased(client, "GET a"), seven());
+        assert_eq!(leased(client, "HGET hash field"), seven());
+        assert_eq!(leased(client, &format!("MGET {KEYS}")).elements(), vec![seven(); 6]);
+        assert_eq!(leased(client, "MULTI\nGET a\nEXEC").elements(), [seven()]);
+        assert_eq!(leased(client, "MULTI\nGET a\nGET b\nHGET hash field\nEXEC").elements(), vec![seven(); 3]);
+        assert_eq!(leased(client, "EVAL_RO return(redis.call('GET',KEYS[1])) 1 a"), seven());
+    });
+}
+
+#[test]
+fn a_script_that_reads_an_undeclared_key_finds_it_on_any_node() {
+    let flags = ["--read-leases", "--together-learning=false", "--replicas", "1"];
+    let cluster = Cluster::plan(2, &flags).start();
+    set_all(&mut cluster.nodes[0].connect(), 7);
+    cluster.each(|client| {
+        for declared in KEYS.split(' ').cycle().take(24) {
+            let reply = ask(client, &format!("EVAL_RO return(redis.call('MGET',unpack(ARGV))) 1 {declared} {KEYS}"));
+            assert_eq!(reply.elements(), vec![Reply::bulk("7"); 6]);
+        }
+    });
+}
+
+#[test]
+fn a_frozen_holder_does_not_stop_writes_and_wakes_up_without_its_lease() {
+    let cluster = Cluster::of_three_with(&["--read-leases", "--together-learning=false"]);
+    let [writer, reader] = &mut [0, 2].map(|at| cluster.nodes[at].connect());
+    for value in 0..3 {
+        leased(reader, &format!("MGET {KEYS}"));
+        cluster.nodes[2].signal(libc::SIGSTOP);
+        until("the others take a write", || (set_all(writer, value) == Reply::ok()).then_some(()));
+        reader.send_raw(&encode(&Vec::from_iter(["MGET"].into_iter().chain(KEYS.split(' ')))));
+        cluster.nodes[2].signal(libc::SIGCONT);
+        let first = reader.receive();
+        let reply = until("it answers", || Some(ask(reader, &format!("MGET {KEYS}"))).filter(|it| !it.is_error()));
+        assert_eq!(reply.elements(), vec![Reply::bulk(value.to_string()); 6]);
+        assert!(first.is_error() || first == reply, "{first:?}");
+    }
+}
