@@ -124,7 +124,11 @@ fn main() -> ExitCode {
         #[cfg(feature = "embedded")]
         Command::MemoryChild(args) => memory::run_child(args),
         #[cfg(feature = "embedded")]
-        Command::Application(args) => chaos::application::run(&args),
+        Command::Application(args) => match chaos::application::run(&args) {
+            // A signal is its usual end.
+            Ok(()) => return ExitCode::SUCCESS,
+            failed => failed,
+        },
     };
     match outcome {
         Ok(()) if interrupt::requested() => ExitCode::from(130),

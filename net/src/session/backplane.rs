@@ -113,7 +113,7 @@ pub trait OwnCopies {
     fn has_hot_copy(&self, hash: KeyHash) -> bool;
     /// Answers a GET from that copy. Returns false, and writes nothing, if the owner must be asked.
     fn get_hot(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>) -> bool;
-    /// Whether this client's reads may run on the copies of shards, because it accepts old values.
+    /// Whether this client's reads may run on the copies of shards, because it accepts old values or leases are on.
     fn reads_copies(&self) -> bool;
     /// If so, whether this core has copies of all these keys that may answer now.
     fn shows<'k>(&mut self, keys: impl Iterator<Item = (KeyHash, &'k [u8])>) -> bool;
