@@ -138,11 +138,11 @@ async fn with_answers(core: &CoreRc, caller: &Caller, round: &WorkRound) -> Roun
     loop {
         let mut results = coordinate::run(core, round).await;
         match results.pop_if(|(last, _)| matches!(last, Err(WorkHalt::Asks(_)))) {
-            Some((Err(WorkHalt::Asks(question)), _)) if results.is_empty() => {
+            Some((Err(WorkHalt::Asks(open)), _)) if results.is_empty() => {
                 if round[0].answers().len() == MOST_ANSWERS {
                     return failed(1, TOO_MANY_QUESTIONS);
                 }
-                let answer = ask_node(core, caller, *question).await;
+                let answer = ask_node(core, caller, open.question).await;
                 round[0].answers().push(answer);
             }
             _ => return results,

@@ -330,8 +330,8 @@ impl LogRunner<'_> {
         self.ending.accounts.metrics.panics += u64::from(result.is_err());
         self.ending.since = self.started.elapsed();
         match result.map_err(|_| PANIC_REPLY)? {
-            Err(WorkHalt::Asks(question)) => {
-                self.shelf.on_question(*question);
+            Err(WorkHalt::Asks(open)) => {
+                self.shelf.on_halt(*open);
                 // The work comes again, and then finds the answer.
                 Err(NO_LOG.to_owned())
             }

@@ -22,7 +22,7 @@ pub(crate) const MOST_ANSWERS: usize = 16;
 /// The most answers and questions on a shelf.
 const SHELF_PLACES: usize = 4 * MOST_ANSWERS;
 const LONGEST_REPLY: usize = 1 << 20;
-/// How long an answer lies on the shelf. Work comes again after 10 ms, and may need several answers.
+/// How long an answer lies on the shelf. Work comes again after 10 ms and a round trip.
 const SHELF_LIFE: Duration = Duration::from_millis(500);
 
 pub(crate) const TOO_MANY_QUESTIONS: &str = "ERR a script may make 16 different calls of commands about the node, such as \
@@ -57,6 +57,14 @@ impl NodeAnswer {
     }
 }
 
+/// Why a script has halted.
+#[derive(Debug)]
+pub(crate) struct OpenQuestion {
+    pub(crate) question: NodeQuestion,
+    /// The answers to its earlier calls, which its next try needs, too.
+    pub(super) used: Vec<Arc<NodeAnswer>>,
+}
+
 /// A core's recent answers, for the scripts that it runs as a primary.
 #[derive(Default)]
 pub(crate) struct AnswerShelf {
@@ -78,8 +86,14 @@ impl AnswerShelf {
         self.answers.iter().map(|(_, answer)| answer.clone()).collect()
     }
 
+    /// Notes all that the next try of a script will ask. Its first answer need not last for all of its tries.
+    pub(crate) fn on_halt(&mut self, open: OpenQuestion) {
+        open.used.iter().for_each(|answer| self.on_question(answer.question.clone()));
+        self.on_question(open.question);
+    }
+
     /// Notes a question. On a full shelf the oldest answer gives way; if there is none, the work brings it again.
-    pub(crate) fn on_question(&mut self, question: NodeQuestion) {
+    fn on_question(&mut self, question: NodeQuestion) {
         if self.open.len() == SHELF_PLACES || self.open.contains(&question) {
             return;
         }
@@ -99,6 +113,7 @@ impl AnswerShelf {
     /// Call it once for each question that was taken.
     pub(crate) fn on_answer(&mut self, now: Instant, answer: Arc<NodeAnswer>) {
         self.open.retain(|question| *question != answer.question);
+        self.answers.retain(|(_, old)| old.question != answer.question);
         self.asked -= 1;
         self.answers.push((now, answer));
     }
@@ -116,6 +131,18 @@ mod tests {
         let (spec, args) =
             (gridkv_engine::command::lookup(b"info").unwrap(), vec![b"info".to_vec(), vec![section as u8]]);
         NodeQuestion { spec, args, protocol: Protocol::Resp2, database: Database::FIRST }
+    }
+
+    #[test]
+    fn a_script_gets_all_its_answers_though_its_tries_outlast_the_first_one() {
+        let (mut shelf, mut now) = (AnswerShelf::default(), Instant::now());
+        for asked in 0..MOST_ANSWERS {
+            let used = shelf.answers(now);
+            assert_eq!(used.len(), asked);
+            shelf.on_halt(OpenQuestion { question: question(asked), used });
+            shelf.take_questions(now).into_iter().for_each(|it| shelf.on_answer(now, NodeAnswer::new(it, Vec::new())));
+            now += SHELF_LIFE / 2;
+        }
     }
 
     #[test]

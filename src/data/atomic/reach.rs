@@ -14,7 +14,7 @@ use gridkv_net::resp::Protocol;
 
 use super::distant_commands::spares_value;
 use super::lent::LentRun;
-use super::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
+use super::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, OpenQuestion, TOO_MANY_QUESTIONS};
 use super::{AtomicWork, WorkHalt, WorkPart};
 use crate::config::settings::Settings;
 use crate::data::moved::MOVED;
@@ -162,7 +162,10 @@ impl<'a, 'h> WorkReach<'a, 'h> {
                 self.used_answers += 1;
                 Ok(&self.answers[self.used_answers - 1].reply)
             }
-            None => Err(WorkHalt::Asks(Box::new(question))),
+            None => Err(WorkHalt::Asks(Box::new(OpenQuestion {
+                question,
+                used: self.answers[..self.used_answers].to_vec(),
+            }))),
         }
     }
 

@@ -22,7 +22,7 @@ use gridkv_net::request::SessionUser;
 use gridkv_net::request::packed::{MalformedTransaction, Transaction, fields, joined};
 use gridkv_net::resp::Protocol;
 
-use super::questions::NodeQuestion;
+use super::questions::OpenQuestion;
 use super::sources::{KnownScripts, ScriptSource};
 use crate::data::run::{CallSender, Runner, WorkPart};
 use crate::data::terms::ReplyTerms;
@@ -143,7 +143,7 @@ pub(crate) enum WorkHalt {
     #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     NeedsTask,
     /// A script needs the answer to this.
-    Asks(Box<NodeQuestion>),
+    Asks(Box<OpenQuestion>),
     /// The error for the client.
     Error(String),
 }
