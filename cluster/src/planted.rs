@@ -331,6 +331,8 @@ pub enum Bug {
     LossDoesNotWait,
     /// A core asks for leases before all programs know them.
     LeasesBeforeUpgrade,
+    /// A primary that evicts does not hear of the reads under leases.
+    LeasedReadsUntold,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -489,7 +491,7 @@ impl Bug {
     ];
 
     /// Those of read leases that seeds find. The log's own tests plant the others.
-    pub const OF_LEASES: [Bug; 29] = [
+    pub const OF_LEASES: [Bug; 30] = [
         Bug::PromotionDoesNotWait,
         Bug::WaitsOnlyForPrimary,
         Bug::EchoOfLaterTerm,
@@ -518,6 +520,7 @@ impl Bug {
         Bug::LockKeepsStamp,
         Bug::StampOfUnsettled,
         Bug::LayoutKeepsStamps,
+        Bug::AnswersBeforeSync,
         Bug::OneCollect,
     ];
 

@@ -262,6 +262,7 @@ impl Rule {
             | Bug::FullReplicaIgnoresRemovals
             | Bug::ReadsWaitForRoom
             | Bug::FullMemoryUntold
+            | Bug::LeasedReadsUntold
             | Bug::RefillGrows => &[Served],
             Bug::PrimaryOverrulesAll | Bug::IdleCopiesUncompared => &[EqualCopies],
             Bug::ReadPassesItsWrite => &[Linearizable, Durability, OwnWrites],

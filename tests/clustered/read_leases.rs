@@ -79,11 +79,36 @@ fn a_script_that_reads_an_undeclared_key_finds_it_on_any_node() {
     let cluster = Cluster::plan(2, &flags).start();
     set_all(&mut cluster.nodes[0].connect(), 7);
     cluster.each(|client| {
-        for declared in KEYS.split(' ').cycle().take(24) {
-            let reply = ask(client, &format!("EVAL_RO return(redis.call('MGET',unpack(ARGV))) 1 {declared} {KEYS}"));
-            assert_eq!(reply.elements(), vec![Reply::bulk("7"); 6]);
-        }
+        let mut declared = KEYS.split(' ').cycle();
+        until("it runs between two scripts under the lease of its declared key", || {
+            let script = format!("EVAL_RO return(redis.call('MGET',unpack(ARGV))) 1 {}", declared.next().unwrap());
+            let key = script.rsplit(' ').next().unwrap();
+            let is_leased = |client: &mut Client| {
+                let before = counts(client)[0];
+                assert_eq!(ask(client, &format!("{script} {key}")).elements(), [Reply::bulk("7")]);
+                counts(client)[0] > before
+            };
+            let was_leased = is_leased(client);
+            assert_eq!(ask(client, &format!("{script} {KEYS}")).elements(), vec![Reply::bulk("7"); 6]);
+            (is_leased(client) && was_leased).then_some(())
+        });
     });
+}
+
+#[test]
+fn no_check_of_a_watched_key_uses_a_lease_or_needs_all_copies() {
+    let cluster = Cluster::of_three_with(&["--read-leases", "--together-learning=false"]);
+    let client = &mut cluster.nodes[0].connect();
+    for _ in 0..2 {
+        for lines in ["WATCH a;MULTI;GET a", "WATCH a;MULTI;PING", "WATCH a b;MULTI;GET c", "WATCH a;MULTI;SET b 1"] {
+            leased(client, &format!("MGET {KEYS}"));
+            let before = counts(client);
+            lines.split(';').for_each(|line| assert!(!ask(client, line).is_error(), "{line}"));
+            assert_eq!((ask(client, "EXEC").elements().len(), counts(client)), (1, before), "{lines}");
+        }
+        cluster.nodes[2].signal(libc::SIGKILL);
+        until("the others take a write", || (set_all(client, 1) == Reply::ok()).then_some(()));
+    }
 }
 
 #[test]

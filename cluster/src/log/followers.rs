@@ -573,6 +573,7 @@ impl Followers {
 impl Followers {
     /// Makes a follower a holder until that time, unless it might keep writers waiting. Returns whether it has.
     pub(super) fn grant(&mut self, cx: &ShardContext<'_>, node: NodeNo, until: Millis) -> bool {
+        // The complement turns the highest value that a quorum reaches into the lowest.
         let quorum_ms = !self.reached(|follower| !cx.core.links[follower.link].distance.ms());
         let grants = self.get(node).is_some_and(|follower| {
             let link = &cx.core.links[follower.link];

@@ -127,15 +127,26 @@ impl HeldLeases {
         self.clock.saturating_sub(std::mem::replace(&mut self.asked_at, self.clock))
     }
 
+    /// Turns leases on or off. Stamps that were given without them may be those of keys that are not clean.
+    pub(in crate::log) fn switch(&mut self, store: &mut Store, is_on: bool) {
+        if std::mem::replace(&mut self.is_on, is_on) != is_on {
+            self.begin_series(store);
+        }
+    }
+
     /// Ends all leases. The next read asks for new ones.
     pub(in crate::log) fn end_all(&mut self, store: &mut Store) {
         if self.is_on {
-            (self.series, self.renew_at, self.is_due) = (self.series + 1, 0, false);
-            self.shards.iter_mut().for_each(|lease| (lease.until, lease.granted_until) = (0, 0));
-            (self.first..).take(self.shards.len()).for_each(|shard| self.hide(ShardId(shard)));
-            self.for_threads.iter().for_each(|ends| ends.set_renewal(0));
-            store.observers_mut().outdate(None);
+            self.begin_series(store);
         }
+    }
+
+    fn begin_series(&mut self, store: &mut Store) {
+        (self.series, self.renew_at, self.is_due) = (self.series + 1, 0, false);
+        self.shards.iter_mut().for_each(|lease| (lease.until, lease.granted_until) = (0, 0));
+        (self.first..).take(self.shards.len()).for_each(|shard| self.hide(ShardId(shard)));
+        self.for_threads.iter().for_each(|ends| ends.set_renewal(0));
+        store.observers_mut().outdate(None);
     }
 
     /// Takes a shard's lease from the threads.

@@ -34,7 +34,10 @@ struct LeaseStory {
 
 impl LeaseStory {
     fn new(planted: Planted, readers: &[usize]) -> LeaseStory {
-        let mut world = TrioWorld::planted([0; 3], EvictionPolicy::NoEviction, planted);
+        LeaseStory::of(TrioWorld::planted([0; 3], EvictionPolicy::NoEviction, planted), readers)
+    }
+
+    fn of(mut world: TrioWorld, readers: &[usize]) -> LeaseStory {
         world.nodes.iter_mut().for_each(|(log, store)| log.set_leases(store, true));
         let key = key_of(&world, PRIMARY as u16);
         let shard = world.nodes[0].0.view().shard(world.nodes[0].1.locate(&key));
@@ -282,5 +285,25 @@ fn a_read_under_a_lease_does_not_pass_an_earlier_one_of_its_key() {
         begin(&mut story.world, HOLDER, (RequestKind::Read, Level::Quorum), &story.key);
         story.run(1);
         assert_eq!((story.log(HOLDER).under_way(), story.world.runner.found), (left, 2 - left));
+    }
+}
+
+#[test]
+fn a_primary_does_not_evict_a_key_that_is_read_only_under_a_lease() {
+    for (planted, stays) in [(Planted::default(), true), (Planted::with(Bug::LeasedReadsUntold), false)] {
+        let story =
+            &mut LeaseStory::of(TrioWorld::planted([4 << 20; 3], EvictionPolicy::AllkeysLru, planted), &[HOLDER]);
+        story.write(PRIMARY, Level::Quorum);
+        story.world.written = 1 << 32;
+        let mut is_found = false;
+        for _ in 0..4000 {
+            story.world.run(1, 8);
+            story.world.now.wall += 1;
+            if story.reads(HOLDER) {
+                let store = &mut story.world.nodes[HOLDER].1;
+                is_found = store.get(store.locate(&story.key), &story.key, story.world.now.wall).is_some();
+            }
+        }
+        assert_eq!((story.has_lease(HOLDER), is_found), (true, stays));
     }
 }

@@ -25,14 +25,8 @@ impl LogShards {
     /// Sets whether this core's reads use leases. It answers the questions of others in any case.
     pub fn set_leases(&mut self, store: &mut Store, is_wanted: bool) {
         let may = self.view.map.version >= LOG_3_VERSION || self.core.planted.has(Bug::LeasesBeforeUpgrade);
-        let leases = &mut self.core.leases;
-        leases.is_wanted = is_wanted;
-        if leases.is_on != (is_wanted && may) {
-            // Stamps that were given without leases may be those of keys that are not clean.
-            leases.is_on = true;
-            leases.end_all(store);
-            leases.is_on = is_wanted && may;
-        }
+        self.core.leases.is_wanted = is_wanted;
+        self.core.leases.switch(store, is_wanted && may);
     }
 
     /// Whether they do. The driver must then call [`LogShards::set_lease_clock`].

@@ -13,6 +13,7 @@ use crate::log::internal::InternalRunner;
 use crate::log::request_table::RequestTable;
 use crate::log::shard::LoggedShard;
 use crate::outbox::Outbox;
+use crate::planted::Bug;
 
 type StepRunner<'a, R> = InternalRunner<'a, R>;
 
@@ -71,6 +72,9 @@ impl LogShards {
         self.trim(store);
         if self.core.leases.is_due {
             self.ask_for_leases(store);
+        }
+        if self.core.planted.has(Bug::LeasedReadsUntold) && self.uses_leases() {
+            store.entries_mut().take_read_samples();
         }
         let room = self.memory.report(now.mono, store, &mut self.core.links, &self.view);
         self.core.links.flush(now.mono, room, self.core.disks.own.room, out);
