@@ -275,7 +275,8 @@ impl GridKv {
     }
 
     /// Reads a key. If this thread has read it before and it has not changed, the value comes from the
-    /// [read cache](Builder::read_cache), without a hop or a copy. In a cluster that needs [`GridKv::get_with`].
+    /// [read cache](Builder::read_cache), without a hop or a copy. In a cluster that needs [`GridKv::get_with`], or
+    /// [read leases](Builder::read_leases).
     ///
     /// # Errors
     /// [`Error::Closed`] when the node has stopped; [`Error::KeyTooLong`]; [`Error::Reply`] when the request
@@ -324,7 +325,7 @@ impl GridKv {
 
     /// Reads a key from as many replicas as `level` says; `docs/CONSISTENCY.md` explains what each level promises.
     /// All levels are the same on a node that stands alone. In a cluster, [`Level::One`] uses the
-    /// [read cache](Builder::read_cache).
+    /// [read cache](Builder::read_cache). With [read leases](Builder::read_leases) all but [`Level::All`] do.
     ///
     /// # Errors
     /// As [`GridKv::get`].

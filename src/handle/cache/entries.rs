@@ -16,6 +16,7 @@
 
 use bytes::Bytes;
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::record::prefetch_to_write;
 use gridkv_engine::store::KeyStamp;
 
 const FEWEST_SLOTS: usize = 16;
@@ -190,6 +191,14 @@ impl CachedEntries {
                 _ => {}
             }
             place = (place + 1) & mask;
+        }
+    }
+
+    /// Begins to load the slot where a key most likely is.
+    #[inline(always)]
+    pub(super) fn prefetch(&self, hash: KeyHash) {
+        if let Some(slot) = self.slots.get(hash.0 as usize & self.slots.len().wrapping_sub(1)) {
+            prefetch_to_write(std::ptr::from_ref(slot).cast(), 2 * size_of_val(slot));
         }
     }
 

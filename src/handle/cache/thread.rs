@@ -181,8 +181,12 @@ impl ThreadCache {
         let core = self.owners[self.keyspace.shard(hash).index()];
         let CachedCore { table, lease, bell, .. } = &self.cores[core.index()];
         let is_leased = !lease.serves(level);
-        if is_leased && !lease.serves_leased(level, self.keyspace.shard(hash)) {
-            return CacheLookup::Miss { keep: self.on_unserved(node, core, level) && self.admits(hash, key) };
+        if is_leased {
+            // The slot arrives while the clock is read.
+            self.entries.prefetch(hash);
+            if !lease.serves_leased(level, self.keyspace.shard(hash)) {
+                return CacheLookup::Miss { keep: self.on_unserved(node, core, level) && self.admits(hash, key) };
+            }
         }
         if bell.is_behind() {
             return CacheLookup::Miss { keep: self.on_miss(node, core) && self.admits(hash, key) };

@@ -130,6 +130,9 @@ pub(crate) struct CalledStoreFigures {
 
 /// Measures and prints.
 pub(crate) fn run(args: &CallerArgs) -> Result<(), RunFailure> {
+    if args.read_leases && args.nodes == 1 {
+        return Err(RunFailure::Usage("only a cluster has read leases: add --nodes 3, or more".into()));
+    }
     let crew = CallerCrew::new(&args.callers)?;
     if !args.json {
         println!(
@@ -194,9 +197,9 @@ impl CallerArgs {
     }
 
     /// The node that is measured.
-    fn node(&self) -> Result<gridkv::Builder, RunFailure> {
+    fn node(&self, store: CalledStoreName) -> Result<gridkv::Builder, RunFailure> {
         let mut node = self.read_cache.into_iter().fold(GridKv::builder(), gridkv::Builder::read_cache);
-        if self.read_leases && self.nodes > 1 {
+        if self.read_leases && store == CalledStoreName::Gridkv {
             node = node.read_leases(true).replicas(self.nodes, self.nodes / 2 + 1, self.nodes / 2 + 1);
         }
         Ok(match &self.cores {
@@ -211,7 +214,7 @@ impl CallerArgs {
         for &name in &self.stores {
             let mut phase = progress.phase(format!("loading {keys} keys: {}", name.word()));
             phase.show(0.0, 0);
-            let nodes = (0..self.nodes).map(|_| self.node()).collect::<Result<_, _>>()?;
+            let nodes = (0..self.nodes).map(|_| self.node(name)).collect::<Result<_, _>>()?;
             let level = if self.read_leases { gridkv::Level::Quorum } else { gridkv::Level::One };
             stores.push(LoadedStore::new(name, (nodes, level), keys, value_size)?);
         }

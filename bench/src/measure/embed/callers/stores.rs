@@ -28,6 +28,8 @@ type Moka = moka::sync::Cache<Box<[u8]>, Bytes, Xxh3>;
 #[serde(rename_all = "lowercase")]
 pub(crate) enum CalledStoreName {
     Gridkv,
+    /// One node, to compare with a cluster of --nodes
+    Single,
     Dashmap,
     Moka,
 }
@@ -54,6 +56,7 @@ impl CalledStoreName {
     pub(super) fn word(self) -> &'static str {
         match self {
             CalledStoreName::Gridkv => "gridkv",
+            CalledStoreName::Single => "single",
             CalledStoreName::Dashmap => "dashmap",
             CalledStoreName::Moka => "moka",
         }
@@ -69,8 +72,8 @@ impl LoadedStore {
         value_size: usize,
     ) -> Result<LoadedStore, RunFailure> {
         let store = match name {
-            CalledStoreName::Gridkv if nodes.len() == 1 => LoadedStore::Node(nodes.remove(0).start()?),
-            CalledStoreName::Gridkv => LoadedStore::Cluster(cluster::start(nodes)?, level),
+            CalledStoreName::Gridkv if nodes.len() > 1 => LoadedStore::Cluster(cluster::start(nodes)?, level),
+            CalledStoreName::Gridkv | CalledStoreName::Single => LoadedStore::Node(nodes.remove(0).start()?),
             CalledStoreName::Dashmap => {
                 LoadedStore::Dashmap(Dash::with_capacity_and_hasher(keys as usize, Xxh3).into())
             }
