@@ -10,6 +10,7 @@ mod mixed_transactions;
 mod network;
 mod one_server;
 mod read_leases;
+mod read_order;
 mod replicated_cache;
 mod replicated_commands;
 mod replicated_disks;

@@ -2,6 +2,9 @@
 //!
 //! A read whose copy turns out to be unfit, or whose reply is long or gets no memory, then begins as a request.
 //!
+//! A request may run before its echo, or long after. A pipeline must not get a new value and then an old one, so the
+//! unfinished reads of a connection and a shard either all wait here, or are all requests.
+//!
 //! Not here: when a copy may answer ([`LogShards::judge_copy`]), and reads of several keys (`coordinate/copies.rs`).
 
 use std::ops::Range;
@@ -11,7 +14,7 @@ use std::time::Duration;
 use futures_channel::oneshot;
 use gridkv_cluster::log::{CopyVerdict, LogShards, ReadTicket};
 use gridkv_engine::buffer::LONG;
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, HEAD_LEN, OF_PRIMARY, ReplyStatus};
@@ -56,12 +59,49 @@ impl OneKeyRead {
     }
 }
 
+/// Reads that have to begin as requests, in their order, with their payloads.
+pub(super) type UnfitReads = Vec<(OneKeyRead, Vec<u8>)>;
+
+/// For each shard, a Bloom filter of connections.
+#[derive(Default)]
+struct ReaderFilter(Vec<u32>);
+
+/// The shard of a request, and the bit of its connection.
+#[inline]
+fn reader_of(store: &Store, head: &FrameHead) -> (ShardId, u32) {
+    (store.keyspace().shard(KeyHash(head.hash)), 1 << (head.conn.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 59))
+}
+
+impl ReaderFilter {
+    #[inline]
+    fn add(&mut self, (shard, bit): (ShardId, u32)) {
+        if self.0.len() <= shard.index() {
+            self.0.resize(shard.index() + 1, 0);
+        }
+        self.0[shard.index()] |= bit;
+    }
+
+    #[inline]
+    fn may_have(&self, (shard, bit): (ShardId, u32)) -> bool {
+        self.0.get(shard.index()).is_some_and(|bits| bits & bit != 0)
+    }
+
+    /// The shard must have been added.
+    #[inline]
+    fn clear(&mut self, shard: ShardId) {
+        self.0[shard.index()] = 0;
+    }
+}
+
 /// Those of one core that await their echoes.
 #[derive(Default)]
 pub(super) struct CopyReads {
     /// Each with the place of its payload.
     waiting: Vec<(OneKeyRead, Range<usize>)>,
     payloads: Vec<u8>,
+    /// Those with a read that waits here, and those with one that is a request.
+    readers: ReaderFilter,
+    requesters: ReaderFilter,
     /// A buffer for the reply of a command.
     reply: Vec<u8>,
     /// Tasks that await an echo.
@@ -188,6 +228,14 @@ impl CopyReads {
         let (Some(log), Some(key), true) = (lent.shards.log(), place_of_key(request, &head), is_usual) else {
             return false;
         };
+        let reader @ (shard, _) = reader_of(lent.store, &head);
+        if self.requesters.may_have(reader) && !log.has_reads(shard) {
+            self.requesters.clear(shard);
+        }
+        // Under a lease it would run at once.
+        if self.requesters.may_have(reader) || log.uses_leases() && self.readers.may_have(reader) {
+            return false;
+        }
         let ticket = log.read_ticket(lent.now, level_of(head.level));
         if self.is_empty() {
             self.news = log.copy_news();
@@ -199,12 +247,34 @@ impl CopyReads {
         if verdict == CopyVerdict::AwaitsEcho {
             lent.store.entries().prefetch_place(KeyHash(head.hash));
             self.waiting.push((read, start..self.payloads.len()));
+            self.readers.add(reader);
             load.add(origin, 1, payload.len());
             return true;
         }
         let is_answered = verdict == CopyVerdict::Ready && answer(lent, &read, payload, &mut self.reply).is_some();
         self.payloads.truncate(start);
         is_answered
+    }
+
+    /// A request that may only read is about to enter the log. Returns the reads that must do so first.
+    #[inline]
+    pub(super) fn before_request(&mut self, store: &Store, load: &mut RequestLoad, head: &FrameHead) -> UnfitReads {
+        let reader = reader_of(store, head);
+        self.requesters.add(reader);
+        if self.readers.may_have(reader) { self.take_all(store, load) } else { Vec::new() }
+    }
+
+    /// Gives up all that wait. A search for those of one connection would take quadratic time.
+    #[inline(never)]
+    fn take_all(&mut self, store: &Store, load: &mut RequestLoad) -> UnfitReads {
+        let payloads = std::mem::take(&mut self.payloads);
+        for (read, place) in &self.waiting {
+            let reader = reader_of(store, &read.head);
+            self.readers.clear(reader.0);
+            self.requesters.add(reader);
+            load.remove(read.origin, 1, place.len());
+        }
+        self.waiting.drain(..).map(|(read, place)| (read, payloads[place].to_vec())).collect()
     }
 
     /// Ends when [`LogShards::copy_news`] has changed from this.
@@ -224,20 +294,24 @@ impl CopyReads {
     }
 
     /// Answers those whose echoes have come. Returns those that have to begin as requests.
-    pub(super) fn go_on(
-        &mut self,
-        lent: &mut RequestContext<'_>,
-        load: &mut RequestLoad,
-    ) -> Vec<(OneKeyRead, Vec<u8>)> {
+    pub(super) fn go_on(&mut self, lent: &mut RequestContext<'_>, load: &mut RequestLoad) -> UnfitReads {
         self.news = lent.shards.log().map_or(0, LogShards::copy_news);
         self.tasks.drain(..).for_each(|task| _ = task.send(()));
-        self.waiting.iter().for_each(|(read, _)| lent.store.entries().prefetch_entry(KeyHash(read.head.hash)));
+        for (read, _) in &self.waiting {
+            lent.store.entries().prefetch_entry(KeyHash(read.head.hash));
+            self.readers.clear(reader_of(lent.store, &read.head).0);
+        }
         let (payloads, mut unfit, mut kept, mut bytes) = (&mut self.payloads, Vec::new(), 0, 0);
+        let mut passes_kept = false;
         self.waiting.retain_mut(|(read, place)| {
-            let payload = &payloads[place.clone()];
-            let verdict =
-                if bytes > BYTES_PER_TURN { CopyVerdict::AwaitsEcho } else { judge(lent, read, payload, false) };
+            let (payload, reader) = (&payloads[place.clone()], reader_of(lent.store, &read.head));
+            let verdict = match () {
+                () if self.requesters.may_have(reader) => CopyVerdict::Unfit,
+                () if bytes > BYTES_PER_TURN => CopyVerdict::AwaitsEcho,
+                () => judge(lent, read, payload, false),
+            };
             if verdict == CopyVerdict::AwaitsEcho {
+                self.readers.add(reader);
                 payloads.copy_within(place.clone(), kept);
                 *place = kept..kept + place.len();
                 kept = place.end;
@@ -249,6 +323,8 @@ impl CopyReads {
                 None => {
                     // A command may have written a piece in vain.
                     bytes += if verdict == CopyVerdict::Ready && read.kind == FrameKind::Command { PIECE } else { 0 };
+                    self.requesters.add(reader);
+                    passes_kept |= self.readers.may_have(reader);
                     unfit.push((*read, payload.to_vec()));
                 }
             }
@@ -257,6 +333,9 @@ impl CopyReads {
         self.news = self.news.wrapping_sub((bytes > BYTES_PER_TURN).into());
         payloads.truncate(kept);
         payloads.shrink_to(KEPT_BYTES.max(2 * kept));
+        if passes_kept {
+            unfit.splice(..0, self.take_all(lent.store, load));
+        }
         unfit
     }
 }

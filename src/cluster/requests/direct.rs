@@ -36,7 +36,7 @@ use gridkv_net::resp::Protocol;
 use gridkv_net::returns;
 use slab::Slab;
 
-use super::copy_reads::CopyReads;
+use super::copy_reads::{CopyReads, UnfitReads};
 use super::encoding::{self, LayoutStamp, RequestPrefix};
 use super::held::{self, HeldRequest, HeldRequests, LineErrand, RequestTicket};
 use super::long_reads::LongReads;
@@ -55,6 +55,7 @@ use crate::data::atomic::lending::KeysOnLoan;
 use crate::data::blocked::is_attempt;
 use crate::data::moved::{MOVED, STILL_MOVING};
 use crate::data::room;
+use crate::data::run::whole::writes;
 use crate::data::run::{CallSender, CoreAccounts};
 use crate::metrics::slowlog;
 
@@ -278,6 +279,15 @@ impl DirectRequests {
             _ => false,
         };
         if !(is_read && self.copy_reads.begin((lent, &mut self.load), (head, request, origin))) {
+            // A write has waited in its session for the reads of its keys.
+            let is_write = match request {
+                Request::Command(spec, ..) => writes(spec),
+                _ => matches!(request, Request::Set(..) | Request::Delete(_)),
+            };
+            if !is_write {
+                let earlier = self.copy_reads.before_request(lent.store, &mut self.load, &head);
+                self.begin_unfit(lent, earlier);
+            }
             self.begin_in_log(lent, head, request, origin);
         }
         Ok(())
@@ -350,8 +360,14 @@ impl DirectRequests {
 
     /// Goes on with the reads that await their echoes.
     pub(crate) fn read_copies(&mut self, lent: &mut RequestContext<'_>) {
+        let unfit = self.copy_reads.go_on(lent, &mut self.load);
+        self.begin_unfit(lent, unfit);
+    }
+
+    #[inline(never)]
+    fn begin_unfit(&mut self, lent: &mut RequestContext<'_>, reads: UnfitReads) {
         let since = lent.since;
-        for (read, payload) in self.copy_reads.go_on(lent, &mut self.load) {
+        for (read, payload) in reads {
             lent.since = read.begun;
             read.with_request(&payload, |request| self.begin_in_log(lent, read.head, request, read.origin));
         }

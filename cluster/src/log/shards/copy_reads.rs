@@ -12,7 +12,7 @@
 //! Not here: reads that wait for anything else (`request`), and those under a lease (`leases`).
 
 use gridkv_engine::Millis;
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::journal::Changes;
 use gridkv_engine::store::{Store, key_of};
 
@@ -74,6 +74,12 @@ impl LogShards {
     #[inline]
     pub fn copy_news(&self) -> u64 {
         self.copy_news
+    }
+
+    /// Whether a read of this shard is an unfinished request.
+    #[inline]
+    pub fn has_reads(&self, shard: ShardId) -> bool {
+        self.place(shard).map(|_| self.requests.oldest(shard)).is_some_and(|[_, read, _]| read != 0)
     }
 
     /// Judges the read of an inner key, which the layout of this version has named.
@@ -170,7 +176,7 @@ impl LogShards {
     }
 
     /// Whether a record after this index may have changed a key.
-    fn has_changed(&self, (hash, key): (KeyHash, &[u8]), index: u64) -> bool {
+    pub(super) fn has_changed(&self, (hash, key): (KeyHash, &[u8]), index: u64) -> bool {
         let copy = &self.shards[self.place_of(hash)].copy;
         let changes = |index| Changes::new(copy.log.record(index).changes).flatten();
         let is_known =
