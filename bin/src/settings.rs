@@ -158,7 +158,7 @@ fn misunderstood(error: &clap::Error) -> ! {
             let before = std::env::args_os().take_while(|arg| arg != word).last().unwrap_or_default();
             let switch = SETTINGS.iter().find(|it| it.is_switch() && before == format!("--{}", it.flag()).as_str());
             match switch {
-                Some(switch) => eprintln!("hint: write `--{0}` alone, or `--{0}={word}`", switch.flag()),
+                Some(switch) => eprintln!("hint: write `--{0}={word}`; `--{0}` alone turns it on", switch.flag()),
                 None if admin::command().find_subcommand(word).is_some() => {
                     eprintln!("hint: it is a command for a running node: `gridkv-node admin {word}`");
                 }

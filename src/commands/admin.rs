@@ -188,9 +188,14 @@ pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &Healt
 
 /// What the setting `read_leases` does on this node, if it is on.
 fn read_leases(core: &CoreRc, map: &Map) -> Option<&'static str> {
-    core.state.borrow().settings.config.read_leases.then_some(match () {
+    let (state, quorums) = (core.state.borrow(), map.quorums);
+    state.settings.config.read_leases.then_some(match () {
         () if !map.has_log() => "not in use: they need the replicated log",
         () if map.version < gridkv_cluster::map::LOG_3_VERSION => "not in use: run `gridkv-node admin upgrade`",
+        () if state.solo => "not in use: this node is alone, and its reads need no other",
+        () if quorums.r + quorums.w <= quorums.n => {
+            "not in use at the default level: the quorums do not overlap, so its reads may be old anyway"
+        }
         () => "on here: reads rely on clocks that never stop, and run within 10 % of real time",
     })
 }

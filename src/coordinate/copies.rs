@@ -11,7 +11,7 @@ use gridkv_engine::hash::KeyHash;
 use gridkv_net::frame::OF_PRIMARY;
 use gridkv_net::request::packed::{Transaction, TransactionStep};
 
-use super::round::{RoundKeys, RoundResults, run_round};
+use super::round::{RoundResults, run_round};
 use super::work::PlacedWork;
 use crate::cluster::requests::level_of;
 use crate::cores::CoreRc;
@@ -61,7 +61,7 @@ pub(super) async fn read(core: &CoreRc, round: &[PlacedWork]) -> Option<RoundRes
         news.await.ok()?;
     }
     let waited = began.elapsed();
-    let results = run_round(&mut core.state.borrow_mut(), &round[..works], RoundKeys::Judged);
+    let results = run_round(&mut core.state.borrow_mut(), &round[..works], true);
     let share = waited / results.len() as u32;
     results[0].0.is_ok().then(|| results.into_iter().map(|(result, took)| (result, took + share)).collect())
 }

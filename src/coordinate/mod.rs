@@ -15,7 +15,7 @@
 //! | `alone` | the [`Coordination`] of a node that is alone, within one core |
 //! | `primary` | that of a cluster, within one shard |
 //! | `copies` | when a core of a cluster answers reads from its own copies |
-//! | `leased_scripts` | the same for scripts that only read |
+//! | `leased` | how read-only scripts and their like borrow the keys of those copies, under leases |
 //! | `spanning` | that of both, over several cores or shards; changes of the layout of keys |
 //! | `detour` | how a plain request follows a key that has moved |
 //! | `walks` | how a walk over all shards misses no key that moves |
@@ -26,7 +26,7 @@
 mod alone;
 mod copies;
 mod detour;
-mod leased_scripts;
+mod leased;
 mod primary;
 mod round;
 mod spanning;

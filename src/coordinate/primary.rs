@@ -9,9 +9,10 @@ use gridkv_engine::command::Route;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_net::request::packed::{Transaction, fields, joined};
 
+use super::leased::LeasedWork;
 use super::round::{RoundResults, WorkRound, failed, on_one_core};
 use super::work::{KeySet, PlacedWork};
-use super::{Coordination, WorkRetry, copies, leased_scripts, spanning};
+use super::{Coordination, WorkRetry, copies, spanning};
 use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, NO_LOG, ShardOrder, ShareKind, error_in, level_of};
 use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
@@ -28,13 +29,20 @@ const NOW_SHARED: &str = "TRYAGAIN the cluster has changed while this command wa
 
 impl Coordination for OnPrimary<'_> {
     async fn run(&self, keys: &KeySet, round: &WorkRound) -> Result<RoundResults, WorkRetry> {
-        let (core, placed, began) = (self.0, &round[0], Instant::now());
-        let (keyspace, spans) = (core.topology.owners.keyspace(), core.topology.owners.spans());
-        if !placed.work.sources.is_empty()
-            && let Some(results) = leased_scripts::run(core, round).await
+        let mut leased = LeasedWork::of(self.0, keys, round);
+        if let Some(leased) = &mut leased
+            && let Some(results) = Box::pin(leased.run()).await
         {
             return Ok(results);
         }
+        self.ask_shards(keys, round).await.inspect(|results| leased.iter().for_each(|it| it.on_unleased(results)))
+    }
+}
+
+impl OnPrimary<'_> {
+    async fn ask_shards(&self, keys: &KeySet, round: &WorkRound) -> Result<RoundResults, WorkRetry> {
+        let (core, placed, began) = (self.0, &round[0], Instant::now());
+        let (keyspace, spans) = (core.topology.owners.keyspace(), core.topology.owners.spans());
         // A read needs no record, and no room on the disks.
         match keys.shard(keyspace).filter(|_| !placed.is_joined && !placed.is_read) {
             Some(shard) if spans => return in_one_shard(core, shard, keys, round).await,

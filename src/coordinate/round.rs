@@ -24,30 +24,14 @@ pub(crate) fn failed(works: usize, text: &str) -> RoundResults {
     (0..works).map(|_| (Err(WorkHalt::Error(text.into())), Duration::ZERO)).collect()
 }
 
-/// The keys that a round may use.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RoundKeys<'a> {
-    /// Those of its core, if that is solo.
-    Own,
-    /// The copies that its commands name, which have been judged.
-    Judged,
-    /// The same for scripts, which could name any: only these, which are sorted.
-    Leased(&'a [Vec<u8>]),
-}
-
-/// Runs works until one halts or defers commands, or they have used their time or bytes. On copies they
+/// Runs works until one halts or defers commands, or they have used their time or bytes. If it `reads_copies`, they
 /// all run at the time for which those were judged.
-pub(super) fn run_round(state: &mut CoreState, works: &[PlacedWork], keys: RoundKeys<'_>) -> RoundResults {
-    let reads_copies = keys != RoundKeys::Own;
+pub(super) fn run_round(state: &mut CoreState, works: &[PlacedWork], reads_copies: bool) -> RoundResults {
     let (began, mut spent, mut bytes, mut results) =
         (Instant::now(), Duration::ZERO, 0, Vec::with_capacity(works.len()));
     for placed @ PlacedWork { work, level, .. } in works {
         state.now = if reads_copies { state.now } else { unix_ms() };
-        let span = match keys {
-            RoundKeys::Leased(keys) => KeySpan::Leased(keys),
-            RoundKeys::Own if !state.solo => KeySpan::Nothing,
-            RoundKeys::Own | RoundKeys::Judged => KeySpan::Core,
-        };
+        let span = if state.solo || reads_copies { KeySpan::Core } else { KeySpan::Nothing };
         let (budget, answers) = (state.mesh.budget().clone(), placed.answers().clone());
         let (runner, messages) = state.runner_and_messages();
         let part = work.part(Runner { now: time_of(*level, runner.now), ..runner }, &budget);
@@ -70,7 +54,7 @@ pub(super) async fn on_one_core(core: &CoreRc, home: CoreId, round: &WorkRound, 
     let run = move |core: &CoreRc| {
         core.catch_up();
         core.follow_layout();
-        let results = run_round(&mut core.state.borrow_mut(), &round[..most], RoundKeys::Own);
+        let results = run_round(&mut core.state.borrow_mut(), &round[..most], false);
         core.kick();
         (results, core.logged())
     };

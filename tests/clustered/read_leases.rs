@@ -39,7 +39,7 @@ fn steady_reads_take_no_round_trip_until_leases_are_turned_off() {
 
     cluster.run(0, "CONFIG SET read-leases yes");
     assert!(cluster.nodes[1].status()["read_leases"].as_str().unwrap().contains("clocks"));
-    for line in ["GET a", mget, "EVAL_RO return(redis.call('GET',KEYS[1])) 1 a"] {
+    for line in ["GET a", mget, "SINTER g h i", "EVAL_RO return(redis.call('GET',KEYS[1])) 1 a"] {
         until("a read takes no round trip", || {
             (!leased(client, line).is_error() && trips(client, line) == 0.0).then_some(())
         });
@@ -61,6 +61,9 @@ fn steady_reads_take_no_round_trip_until_leases_are_turned_off() {
 fn each_kind_of_read_uses_leases_on_any_number_of_cores() {
     let cluster = Cluster::with_cores([1, 2, 2], &["--read-leases", "--together-learning=false"]);
     assert_eq!(cluster.ask(0, "HSET hash field 7"), Reply::Integer(1));
+    for set in ["g", "h", "i"] {
+        assert_eq!(cluster.ask(0, &format!("SADD {set} a only-{set}")), Reply::Integer(2));
+    }
     set_all(&mut cluster.nodes[0].connect(), 7);
     cluster.each(|client| {
         let seven = || Reply::bulk("7");
@@ -70,6 +73,13 @@ fn each_kind_of_read_uses_leases_on_any_number_of_cores() {
         assert_eq!(leased(client, "MULTI\nGET a\nEXEC").elements(), [seven()]);
         assert_eq!(leased(client, "MULTI\nGET a\nGET b\nHGET hash field\nEXEC").elements(), vec![seven(); 3]);
         assert_eq!(leased(client, "EVAL_RO return(redis.call('GET',KEYS[1])) 1 a"), seven());
+        for keys in [format!("6 {KEYS}"), "1 a".to_owned(), "0".to_owned()] {
+            let script = format!("EVAL_RO return(redis.call('MGET',unpack(ARGV))) {keys} {KEYS}");
+            assert_eq!(leased(client, &script).elements(), vec![seven(); 6]);
+        }
+        assert_eq!(leased(client, "SINTER g h i").elements(), [Reply::bulk("a")]);
+        assert_eq!(leased(client, "SORT_RO g ALPHA GET *").elements(), [seven(), Reply::Null]);
+        assert_eq!(leased(client, "MULTI\nLCS a b\nGET c\nEXEC").elements(), vec![seven(); 2]);
     });
 }
 
@@ -89,7 +99,9 @@ fn a_script_that_reads_an_undeclared_key_finds_it_on_any_node() {
                 counts(client)[0] > before
             };
             let was_leased = is_leased(client);
+            let counted: u64 = counts(client).iter().sum();
             assert_eq!(ask(client, &format!("{script} {KEYS}")).elements(), vec![Reply::bulk("7"); 6]);
+            assert_eq!(counts(client).iter().sum::<u64>(), counted + 1);
             (is_leased(client) && was_leased).then_some(())
         });
     });
@@ -125,5 +137,25 @@ fn a_frozen_holder_does_not_stop_writes_and_wakes_up_without_its_lease() {
         let reply = until("it answers", || Some(ask(reader, &format!("MGET {KEYS}"))).filter(|it| !it.is_error()));
         assert_eq!(reply.elements(), vec![Reply::bulk(value.to_string()); 6]);
         assert!(first.is_error() || first == reply, "{first:?}");
+    }
+}
+
+/// Each key is written after the one before it, so that no moment has a later key ahead of an earlier one.
+#[test]
+fn a_script_under_leases_sees_one_moment_of_all_cores() {
+    let cluster = Cluster::with_cores([1, 1, 2], &["--read-leases", "--together-learning=false"]);
+    let script = &format!("EVAL_RO return(redis.call('MGET',unpack(KEYS))) 6 {KEYS}");
+    let [writer, reader] = &mut [0, 2].map(|at| cluster.nodes[at].connect());
+    set_all(writer, 0);
+    for value in 1..=20 {
+        assert_eq!(leased(reader, script).elements(), vec![Reply::bulk((value - 1).to_string()); 6]);
+        std::thread::scope(|scope| {
+            let writes = scope.spawn(|| KEYS.split(' ').for_each(|key| _ = ask(writer, &format!("INCR {key}"))));
+            while !writes.is_finished() {
+                let reply = ask(reader, script);
+                let are_old = reply.elements().iter().map(|found| *found != Reply::bulk(value.to_string()));
+                assert!(are_old.is_sorted(), "{reply:?}");
+            }
+        });
     }
 }

@@ -11,6 +11,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::{KeyStamp, ShardRole, Store};
 
 pub use self::copy_reads::{CopyRead, CopyVerdict, ReadTicket};
+pub use self::leases::LeasedRead;
 use self::rest::CoreRest;
 pub use self::rest::REST_MS;
 use super::api::{

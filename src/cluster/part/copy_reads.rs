@@ -4,7 +4,7 @@
 
 use futures_channel::oneshot;
 use gridkv_cluster::ids::Now;
-use gridkv_cluster::log::{CopyRead, CopyVerdict, LogShards};
+use gridkv_cluster::log::{CopyRead, CopyVerdict, LeasedRead, LogShards};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::KeyStamp;
 use gridkv_net::request::Request;
@@ -60,6 +60,20 @@ impl ClusterPart {
         }
         let read = read.get_or_insert_with(|| CopyRead::new(log.read_ticket(now, level)));
         log.judge_copies((now, &mut state.store), read, layout, keys)
+    }
+
+    /// As [`LogShards::judge_loan`]. The keys must be read at the time that `state` has then.
+    pub(crate) fn judge_loan<'k>(
+        &mut self,
+        state: &mut CoreState,
+        read: &mut LeasedRead,
+        keys: impl Iterator<Item = (KeyHash, &'k [u8])> + Clone,
+    ) -> bool {
+        let (now, _) = self.time(state);
+        state.now = now.wall;
+        !self.paused.holds()
+            && has_plain_values(&state.store)
+            && self.shards.log_mut().is_some_and(|log| log.judge_loan((now, &mut state.store), read, keys))
     }
 
     /// As [`LogShards::stamp`].

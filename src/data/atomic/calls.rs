@@ -197,10 +197,6 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
     ) -> Result<bool, ScriptStop> {
         let out = &mut Writer::new(protocol, reply);
         match spec.name {
-            // Only a primary orders messages.
-            _ if spec.has(Property::PUBLISHES) && matches!(self.reach.span, KeySpan::Leased(_)) => {
-                return Err(WorkHalt::NeedsTask.into());
-            }
             _ if spec.has(Property::PUBLISHES) && self.reach.work.is_direct => return Err(WorkHalt::NeedsTask.into()),
             _ if spec.has(Property::PUBLISHES) => {
                 return self.publish(spec, args, out).map(|()| false).map_err(ScriptStop::AtLimit);

@@ -82,6 +82,8 @@ pub(crate) struct LentKeys {
     pub(crate) is_time_fixed: bool,
     /// Whether the cores of one node have lent them.
     pub(crate) is_alone: bool,
+    /// Whether copies have lent them under leases. The work can then go to the owners instead.
+    pub(crate) is_leased: bool,
     /// Whether their owners lend one step of a scan.
     pub(super) lends_steps: bool,
     /// Whether a run keeps some replies with several elements that its scripts have got; and those.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use gridkv_engine::command::Spec;
+use gridkv_engine::command::{Property, Spec};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 use gridkv_engine::together::{self, TogetherRules};
@@ -31,8 +31,6 @@ pub(crate) enum KeySpan<'a, 'h> {
     Lent(&'a mut LentRun<'h>),
     /// Those of this core that are not locked, on a node that is alone.
     Core,
-    /// These sorted ones, for plain reads under a lease.
-    Leased(&'a [Vec<u8>]),
 }
 
 /// The settings that work follows.
@@ -200,8 +198,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
             (KeySpan::Core, hash) if store.pins().holder_of(hash, key).is_some() => Err(WorkHalt::Locked),
             (KeySpan::Core, _) if store.together().is_outdated(key) => Err(WorkHalt::Error(MOVED.into())),
             (KeySpan::Core, hash) if store.entries().owns(hash) => Ok(()),
-            (KeySpan::Leased(keys), _) if keys.binary_search_by(|it| it[..].cmp(key)).is_ok() => Ok(()),
-            (KeySpan::Core | KeySpan::Nothing | KeySpan::Leased(_), _) => Err(WorkHalt::Beyond(key.to_vec())),
+            (KeySpan::Core | KeySpan::Nothing, _) => Err(WorkHalt::Beyond(key.to_vec())),
             (KeySpan::Shard(shard, may_span), hash) => {
                 let first = self.first_key.get_or_insert_with(|| key.to_vec());
                 match store.keyspace().shard(hash) == *shard {
@@ -216,7 +213,8 @@ impl<'a, 'h> WorkReach<'a, 'h> {
 
     /// The same for all keys of a command. Those of the patterns of `SORT` on lent keys show only when it runs.
     pub(super) fn admit_keys(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), WorkHalt> {
-        if matches!(self.span, KeySpan::Leased(_)) && !spec.is_plain_read() {
+        // A scratch store does not know how its keys were used.
+        if matches!(&self.span, KeySpan::Lent(lent) if lent.is_leased) && spec.has(Property::INSPECTS) {
             return Err(WorkHalt::NeedsTask);
         }
         let store = &self.own.runner.store;

@@ -6,8 +6,8 @@ use gridkv_engine::Millis;
 use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::hash::ShardId;
 
-use super::LogShards;
 use super::read_tests::{Key, begin, key_of};
+use super::{LeasedRead, LogShards};
 use crate::ids::NodeNo;
 use crate::log::RequestKind;
 use crate::log::lease::LeaseBonds;
@@ -292,12 +292,12 @@ fn a_read_under_a_lease_does_not_pass_an_earlier_one_of_its_key() {
 fn a_primary_does_not_evict_a_key_that_is_read_only_under_a_lease() {
     for (planted, stays) in [(Planted::default(), true), (Planted::with(Bug::LeasedReadsUntold), false)] {
         let story =
-            &mut LeaseStory::of(TrioWorld::planted([4 << 20; 3], EvictionPolicy::AllkeysLru, planted), &[HOLDER]);
+            &mut LeaseStory::of(TrioWorld::planted([1 << 20; 3], EvictionPolicy::AllkeysLru, planted), &[HOLDER]);
         story.write(PRIMARY, Level::Quorum);
         story.world.written = 1 << 32;
         let mut is_found = false;
-        for _ in 0..4000 {
-            story.world.run(1, 8);
+        for _ in 0..1500 {
+            story.world.run(1, 5);
             story.world.now.wall += 1;
             if story.reads(HOLDER) {
                 let store = &mut story.world.nodes[HOLDER].1;
@@ -305,5 +305,27 @@ fn a_primary_does_not_evict_a_key_that_is_read_only_under_a_lease() {
             }
         }
         assert_eq!((story.has_lease(HOLDER), is_found), (true, stays));
+    }
+}
+
+/// The write restores the value that the key has.
+#[test]
+fn a_loan_holds_until_its_key_is_written_or_its_lease_is_replaced() {
+    let story = &mut LeaseStory::new(Planted::default(), &[PRIMARY, HOLDER]);
+    story.write(OTHER, Level::Quorum);
+    let changes: [fn(&mut LeaseStory); 2] =
+        [|story| _ = story.write(OTHER, Level::Quorum), |story| story.change(&[PRIMARY, OTHER, HOLDER], |_| ())];
+    for (node, change) in [PRIMARY, HOLDER].into_iter().flat_map(|node| changes.map(|change| (node, change))) {
+        let mut read = LeasedRead::new(Level::Quorum, 0);
+        let mut holds = |story: &mut LeaseStory| {
+            story.run(50);
+            assert!(story.reads(node));
+            let (log, store) = &mut story.world.nodes[node];
+            let key = (store.locate(&story.key), &story.key[..]);
+            log.judge_loan((story.world.now, store), &mut read, [key].into_iter())
+        };
+        assert!(holds(story) && holds(story));
+        change(story);
+        assert!(!holds(story));
     }
 }

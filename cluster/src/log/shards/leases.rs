@@ -20,6 +20,21 @@ use crate::planted::Bug;
 use crate::quorum::Level;
 use crate::spanning::moving::is_below_floor;
 
+/// This core's part in a read that shows one moment together with other cores.
+#[derive(Clone, Debug)]
+pub struct LeasedRead {
+    terms: (Level, u64),
+    /// When it was first judged: the series of the leases, and for each key the last record of its shard.
+    first: Option<(u64, Vec<u64>)>,
+}
+
+impl LeasedRead {
+    /// A read of keys that the layout of this version has named.
+    pub fn new(level: Level, layout: u64) -> LeasedRead {
+        LeasedRead { terms: (level, layout), first: None }
+    }
+}
+
 /// What the driver calls.
 impl LogShards {
     /// Sets whether this core's reads use leases. It answers the questions of others in any case.
@@ -57,13 +72,6 @@ impl LogShards {
         std::mem::take(&mut self.core.leases.counts)
     }
 
-    /// So many keys were counted as read under a lease, but their read has to begin again. If it `is_unleased`, no
-    /// later attempt will count them.
-    pub fn uncount_leased(&mut self, keys: u64, is_unleased: bool) {
-        self.core.leases.counts.leased -= keys.min(self.core.leases.counts.leased);
-        self.core.leases.counts.unleased += if is_unleased { keys } else { 0 };
-    }
-
     /// Judges a read that may have earlier reads of its pipeline before it; `None` if leases are not for its level.
     /// Unless it is ready it must be a request, because only those keep their order beside leases.
     #[inline]
@@ -75,8 +83,7 @@ impl LogShards {
     ) -> Option<CopyVerdict> {
         let shard = &self.shards[self.place(self.view.shard(key.0))?];
         self.core.may_lease(&self.view, shard.copies.into(), terms.0).then_some(())?;
-        let [_, earlier, _] = self.requests.oldest(shard.id);
-        let is_ready = earlier == 0 && self.shows_present(at, terms, [key].into_iter());
+        let is_ready = !self.has_reads(shard.id) && self.shows_present(at, terms, [key].into_iter());
         Some(if is_ready { CopyVerdict::Ready } else { CopyVerdict::Unfit })
     }
 
@@ -92,26 +99,53 @@ impl LogShards {
     #[inline]
     pub fn shows_present<'k>(
         &mut self,
+        at: (Now, &mut Store),
+        terms: (Level, u64),
+        keys: impl Iterator<Item = (KeyHash, &'k [u8])>,
+    ) -> bool {
+        let count = self.present_keys(at, terms, keys);
+        self.core.leases.counts.leased += count;
+        count > 0
+    }
+
+    /// The same, if the keys are also unchanged since the first call for this read. The caller counts them.
+    pub fn judge_loan<'k>(
+        &mut self,
+        at: (Now, &mut Store),
+        read: &mut LeasedRead,
+        keys: impl Iterator<Item = (KeyHash, &'k [u8])> + Clone,
+    ) -> bool {
+        if self.present_keys(at, read.terms, keys.clone()) == 0 {
+            return false;
+        }
+        let applied = keys.clone().map(|(hash, _)| self.shards[self.place_of(hash)].copy.applied);
+        let (series, applied) = read.first.get_or_insert_with(|| (self.core.leases.series, applied.collect()));
+        *series == self.core.leases.series && keys.zip(applied).all(|(key, index)| !self.has_changed(key, *index))
+    }
+
+    /// The number of the keys, if all of them are clean under a lease; otherwise 0.
+    #[inline]
+    fn present_keys<'k>(
+        &mut self,
         (now, store): (Now, &mut Store),
         (level, layout): (Level, u64),
         keys: impl Iterator<Item = (KeyHash, &'k [u8])>,
-    ) -> bool {
+    ) -> u64 {
         let (wall, planted, mut count) = (self.time_for_requests(now).wall, self.core.planted, 0);
         for (hash, key) in keys {
             let id = self.view.shard(hash);
-            let Some(shard) = self.place(id).map(|at| &self.shards[at]) else { return false };
+            let Some(shard) = self.place(id).map(|at| &self.shards[at]) else { return 0 };
             if !self.core.may_lease(&self.view, shard.copies.into(), level)
                 || !self.core.leases.want(id)
                 || is_below_floor(layout, store.layout_floor(id), planted) && !planted.has(Bug::LeaseIgnoresFloor)
                 || !shard.copy.is_clean((store, wall), (id, hash, key), planted)
             {
-                return false;
+                return 0;
             }
             self.core.leases.count_reads(id, 1);
             count += 1;
         }
-        self.core.leases.counts.leased += count;
-        count > 0
+        count
     }
 }
 
