@@ -38,6 +38,8 @@ const LONGEST_COMMAND: u32 = 1 << 10;
 const KEPT_BYTES: usize = 64 << 10;
 /// So many bytes of replies are made in one turn, and one more reply. They are sent while the CPU's cache has them.
 const BYTES_PER_TURN: usize = 128 << 10;
+/// If more reads wait when one has to become a request, all do. Searches among them would take quadratic time.
+const MOST_SEARCHED: usize = 2048;
 
 /// A read, without its payload.
 #[derive(Clone, Copy)]
@@ -86,10 +88,10 @@ impl ReaderFilter {
         self.0.get(shard.index()).is_some_and(|bits| bits & bit != 0)
     }
 
-    /// The shard must have been added.
+    /// Removes all that share the bit of one that was added.
     #[inline]
-    fn clear(&mut self, shard: ShardId) {
-        self.0[shard.index()] = 0;
+    fn remove(&mut self, (shard, bit): (ShardId, u32)) {
+        self.0[shard.index()] &= !bit;
     }
 }
 
@@ -230,7 +232,7 @@ impl CopyReads {
         };
         let reader @ (shard, _) = reader_of(lent.store, &head);
         if self.requesters.may_have(reader) && !log.has_reads(shard) {
-            self.requesters.clear(shard);
+            self.requesters.remove((shard, u32::MAX));
         }
         // Under a lease it would run at once.
         if self.requesters.may_have(reader) || log.uses_leases() && self.readers.may_have(reader) {
@@ -261,20 +263,26 @@ impl CopyReads {
     pub(super) fn before_request(&mut self, store: &Store, load: &mut RequestLoad, head: &FrameHead) -> UnfitReads {
         let reader = reader_of(store, head);
         self.requesters.add(reader);
-        if self.readers.may_have(reader) { self.take_all(store, load) } else { Vec::new() }
+        if self.readers.may_have(reader) { self.take_passed(store, load) } else { Vec::new() }
     }
 
-    /// Gives up all that wait. A search for those of one connection would take quadratic time.
+    /// Gives up those that a request might pass.
     #[inline(never)]
-    fn take_all(&mut self, store: &Store, load: &mut RequestLoad) -> UnfitReads {
-        let payloads = std::mem::take(&mut self.payloads);
-        for (read, place) in &self.waiting {
+    fn take_passed(&mut self, store: &Store, load: &mut RequestLoad) -> UnfitReads {
+        let (takes_all, mut taken) = (self.waiting.len() > MOST_SEARCHED, Vec::new());
+        self.waiting.retain(|(read, place)| {
             let reader = reader_of(store, &read.head);
-            self.readers.clear(reader.0);
-            self.requesters.add(reader);
-            load.remove(read.origin, 1, place.len());
-        }
-        self.waiting.drain(..).map(|(read, place)| (read, payloads[place].to_vec())).collect()
+            let is_taken = takes_all || self.requesters.may_have(reader);
+            if is_taken {
+                self.readers.remove(reader);
+                self.requesters.add(reader);
+                load.remove(read.origin, 1, place.len());
+                taken.push((*read, self.payloads[place.clone()].to_vec()));
+            }
+            !is_taken
+        });
+        self.payloads.truncate(self.waiting.last().map_or(0, |(_, place)| place.end));
+        taken
     }
 
     /// Ends when [`LogShards::copy_news`] has changed from this.
@@ -299,7 +307,7 @@ impl CopyReads {
         self.tasks.drain(..).for_each(|task| _ = task.send(()));
         for (read, _) in &self.waiting {
             lent.store.entries().prefetch_entry(KeyHash(read.head.hash));
-            self.readers.clear(reader_of(lent.store, &read.head).0);
+            self.readers.remove(reader_of(lent.store, &read.head));
         }
         let (payloads, mut unfit, mut kept, mut bytes) = (&mut self.payloads, Vec::new(), 0, 0);
         let mut passes_kept = false;
@@ -334,7 +342,7 @@ impl CopyReads {
         payloads.truncate(kept);
         payloads.shrink_to(KEPT_BYTES.max(2 * kept));
         if passes_kept {
-            unfit.splice(..0, self.take_all(lent.store, load));
+            unfit.splice(..0, self.take_passed(lent.store, load));
         }
         unfit
     }
