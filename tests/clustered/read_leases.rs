@@ -89,10 +89,16 @@ fn a_script_that_reads_an_undeclared_key_finds_it_on_any_node() {
     let cluster = Cluster::plan(2, &flags).start();
     set_all(&mut cluster.nodes[0].connect(), 7);
     cluster.each(|client| {
-        let mut declared = KEYS.split(' ').cycle();
+        for declared in KEYS.split(' ').cycle().take(24) {
+            let reply = ask(client, &format!("EVAL_RO return(redis.call('MGET',unpack(ARGV))) 1 {declared} {KEYS}"));
+            assert_eq!(reply.elements(), vec![Reply::bulk("7"); 6]);
+        }
+        // This node may have none of those keys.
+        let mut numbers = 0..;
         until("it runs between two scripts under the lease of its declared key", || {
-            let script = format!("EVAL_RO return(redis.call('MGET',unpack(ARGV))) 1 {}", declared.next().unwrap());
-            let key = script.rsplit(' ').next().unwrap();
+            let key = format!("declared:{}", numbers.next().unwrap());
+            assert_eq!(ask(client, &format!("SET {key} 7")), Reply::ok());
+            let script = format!("EVAL_RO return(redis.call('MGET',unpack(ARGV))) 1 {key}");
             let is_leased = |client: &mut Client| {
                 let before = counts(client)[0];
                 assert_eq!(ask(client, &format!("{script} {key}")).elements(), [Reply::bulk("7")]);
