@@ -272,7 +272,8 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
             given.push(Given { setting, source: Source::File, text: text.clone() });
         }
     }
-    one_password(&mut given)?;
+    one_password(&mut given, ["requirepass", "requirepass_file"])?;
+    one_password(&mut given, ["sentinel_password", "sentinel_password_file"])?;
     let origin = |name: &str| given.iter().find(|given| given.setting.name == name).map(Given::origin);
     let refuse = |error: ConfigError| Refusal {
         message: match origin(error.setting) {
@@ -300,12 +301,16 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     told.log_format.make_ascii_lowercase();
     told.node.backend = told.node.backend.to_ascii_lowercase().replace('_', "-");
     told.node.masterauth.take_if(|password| password.as_bytes().is_empty());
-    if let Some(path) = &told.requirepass_file {
+    for (name, path, password) in [
+        ("requirepass_file", &told.requirepass_file, &mut told.node.requirepass),
+        ("sentinel_password_file", &told.sentinel_password_file, &mut told.node.sentinel_password),
+    ] {
+        let Some(path) = path else { continue };
         let file = PasswordFile::read(path).map_err(|error| {
-            refuse(ConfigError::new("requirepass_file", format!("{}: {error}", path.display())).with_hint(error.hint))
+            refuse(ConfigError::new(name, format!("{}: {error}", path.display())).with_hint(error.hint))
         })?;
-        warnings.extend(file.warning.map(|warning| format!("requirepass_file: {}: {warning}", path.display())));
-        told.node.requirepass = Some(Secret::new(file.password));
+        warnings.extend(file.warning.map(|warning| format!("{name}: {}: {warning}", path.display())));
+        *password = Some(Secret::new(file.password));
     }
     let is_cache = told.node.backend == "cache";
     if is_cache && origin("maxmemory_policy").is_some() && told.node.eviction == EvictionPolicy::NoEviction {
@@ -326,7 +331,9 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     complete(&mut told)?;
     told.node.validate()?;
     warnings.extend(strays(environment));
-    warnings.extend(told.requirepass_file.as_deref().and_then(exposure::warning));
+    warnings.extend(
+        told.requirepass_file.iter().chain(&told.sentinel_password_file).filter_map(|path| exposure::warning(path)),
+    );
     let longest = told.node.limits.max_value;
     if longest < wanted && origin("max_value").is_some() {
         warnings.push(format!(
@@ -456,13 +463,13 @@ fn data(told: &ProcessConfig) -> Result<Option<DataConfig>, Refusal> {
 }
 
 /// A password and a password file set the same thing: the higher layer wins, and one layer may have only one of them.
-fn one_password(given: &mut Vec<Given>) -> Result<(), Refusal> {
+fn one_password(given: &mut Vec<Given>, [of_word, of_file]: [&str; 2]) -> Result<(), Refusal> {
     let source = |name: &str| given.iter().find(|given| given.setting.name == name).map(|given| given.source);
-    let (Some(word), Some(file)) = (source("requirepass"), source("requirepass_file")) else { return Ok(()) };
+    let (Some(word), Some(file)) = (source(of_word), source(of_file)) else { return Ok(()) };
     if word == file {
-        return Err(Refusal::new("requirepass and requirepass_file are both given").with_hint("leave one of them out"));
+        return Err(Refusal::new(format!("{of_word} and {of_file} are both given")).with_hint("leave one of them out"));
     }
-    let loser = if word > file { "requirepass_file" } else { "requirepass" };
+    let loser = if word > file { of_file } else { of_word };
     given.retain(|given| given.setting.name != loser);
     Ok(())
 }
@@ -473,6 +480,9 @@ fn print(told: &ProcessConfig, source: impl Fn(&str) -> String) -> String {
         Some(text) => format!("{} = {}", setting.name, toml_value(setting, text)),
         None if setting.name == "requirepass" && told.node.requirepass.is_some() => {
             "# requirepass = \"***\"".to_owned()
+        }
+        None if setting.name == "sentinel_password" && told.node.sentinel_password.is_some() => {
+            "# sentinel_password = \"***\"".to_owned()
         }
         None => format!("# {} is not set", setting.name),
     };

@@ -26,8 +26,8 @@ use gridkv_net::request::{
 use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::ring::ConnId;
 use gridkv_net::session::{
-    CallAccounts, Client, CoreFacts, Dispatch, Listeners, Listening, MemoryVerdict, NodeLogins, OwnCopies, OwnData,
-    PausedCommands, ReplyMemory, SessionLimits, SessionNote,
+    CallAccounts, Client, CoreFacts, Dispatch, Listeners, Listening, MemoryVerdict, NodeAppearance, NodeLogins,
+    OwnCopies, OwnData, PausedCommands, ReplyMemory, SessionLimits, SessionNote,
 };
 
 use crate::clients::balance::KeyAffinity;
@@ -37,6 +37,7 @@ use crate::clients::writes::ConnectionWrites;
 use crate::clients::{About, Caller, Clients, CoreParts, Question, WorkCall, listening};
 use crate::cluster::requests::{level_of, writer_of};
 use crate::cluster::{self, ClusterPart, Level};
+use crate::config::ServerMode;
 use crate::data::CoreState;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::pace::{TurnPace, may_take_long};
@@ -46,10 +47,11 @@ use crate::data::run::{CallSender, Way};
 use crate::data::terms::ReplyTerms;
 use crate::data::{copies, room};
 use crate::messages::Confirmation;
+use crate::messages::authors::UsedKeys;
 use crate::messages::topics::{Subscriber, TopicKind};
 use crate::metrics::Watch;
-use crate::users::User;
 use crate::users::address::ClientLabel;
+use crate::users::{User, sentinel};
 
 /// A core, borrowed by one session for one call.
 pub(crate) struct CoreBackplane<'a> {
@@ -71,6 +73,8 @@ pub(crate) struct CoreBackplane<'a> {
     pub(crate) is_sending: bool,
     /// Bytes of the last grant for a reply.
     pub(crate) granted: usize,
+    /// What the present command writes, if its client keeps a cache.
+    pub(crate) written: Option<Box<UsedKeys>>,
     /// The rest of the last reply, until it has a slot; and those that have one.
     pub(crate) rest: Option<LongReply>,
     pub(crate) unfinished: &'a mut VecDeque<UnfinishedReply>,
@@ -112,6 +116,11 @@ impl CoreBackplane<'_> {
             self.pace.end_turn();
         }
         waits
+    }
+
+    /// Whether scripts tell which keys they have used, wherever they run.
+    fn follows_scripts(&self) -> bool {
+        self.state.settings.config.cluster.is_none() || self.state.messages.has_version_9()
     }
 
     /// The label of the session's client, with a name that it has only just set.
@@ -192,8 +201,13 @@ impl CoreFacts for CoreBackplane<'_> {
         }
     }
 
-    fn in_cluster(&self) -> bool {
-        self.state.settings.config.cluster.is_some()
+    fn appearance(&self) -> NodeAppearance {
+        let settings = &self.state.settings;
+        NodeAppearance {
+            is_cluster: settings.config.shows_cluster(),
+            denies_cluster: settings.config.server_mode == ServerMode::Standalone,
+            is_replica: settings.facts.is_listed_replica.load(Ordering::Relaxed),
+        }
     }
 
     #[inline]
@@ -500,6 +514,10 @@ impl Dispatch for CoreBackplane<'_> {
             level: self.level,
             database,
             is_at_core,
+            is_at_sentinel: client.is_at_sentinel,
+            tracking: (is_work && self.follows_scripts())
+                .then(|| self.state.messages.begin_work(self.conn.to_bits()))
+                .flatten(),
             scans_cluster,
             user: user.clone(),
             writes: Some(self.writes().clone()),
@@ -556,7 +574,7 @@ impl ReplyMemory for CoreBackplane<'_> {
                 open as usize * PER_CLIENT + names as usize * COPIES_IN_TASK
             }
             "pubsub|channels" | "pubsub|shardchannels" => self.state.messages.topics().subscription_bytes(),
-            "slowlog|get" => {
+            "slowlog|get" | "commandlog|get" => {
                 let count = args.get(2).and_then(|count| usize::try_from(parse_i64(count)?).ok());
                 // The other cores' logs are taken to be as long as this one.
                 count.unwrap_or(usize::MAX).min(self.state.logs.slow.len() + 1)
@@ -630,7 +648,7 @@ impl ReplyMemory for CoreBackplane<'_> {
 impl Listeners for CoreBackplane<'_> {
     fn listen(&mut self, client: &Client, spec: &Spec, args: &[&[u8]], out: &mut Vec<u8>) -> Result<Listening, String> {
         let out = &mut Writer::new(client.protocol, out);
-        listening::run(&mut self.state.messages, self.conn.to_bits(), spec, args, out)
+        listening::run(&mut self.state.messages, (self.conn.to_bits(), client.is_at_sentinel), spec, args, out)
     }
 
     fn confirm_later(&mut self, slot: u32) {
@@ -646,7 +664,19 @@ impl Listeners for CoreBackplane<'_> {
     }
 
     fn track(&mut self, spec: &Spec, args: &[impl AsRef<[u8]>]) {
-        listening::track(&mut self.state.messages, self.conn.to_bits(), spec, args);
+        if spec.flags.contains(Flags::WRITE) {
+            self.written.get_or_insert_default().note(spec, args);
+        } else if spec.atomic_role() != AtomicRole::Script || !self.follows_scripts() {
+            listening::track(&mut self.state.messages, self.conn.to_bits(), spec, args);
+        }
+    }
+
+    fn own_invalidations(&mut self, is_vain: bool) -> Vec<Vec<u8>> {
+        let (messages, conn) = (&mut self.state.messages, self.conn.to_bits());
+        match self.written.take().filter(|keys| messages.redirect_of(conn) == 0 && (keys.is_partial || !is_vain)) {
+            Some(keys) => messages.end_request(conn, *keys, self.core.flushes.is_shared()),
+            None => Vec::new(),
+        }
     }
 
     fn event_mark(&self) -> EventMark {
@@ -662,7 +692,7 @@ impl Listeners for CoreBackplane<'_> {
 
     #[inline]
     fn is_monitored(&self) -> bool {
-        self.state.messages.is_monitored()
+        self.state.messages.is_monitored() && !self.client.is_at_sentinel
     }
 
     fn show_to_monitors(&mut self, database: Database, args: &[&[u8]]) {
@@ -672,6 +702,9 @@ impl Listeners for CoreBackplane<'_> {
 
 impl NodeLogins for CoreBackplane<'_> {
     fn login(&mut self, user: &[u8], password: &[u8]) -> Option<Arc<SessionUser>> {
+        if self.client.is_at_sentinel {
+            return sentinel::login(self.state.settings.config.sentinel_password.as_ref(), password);
+        }
         self.state.users.login(user, password).or_else(|| {
             let secret = self.state.settings.facts.secret.load_full()?;
             gridkv_net::trust::recovery::is_valid(&secret, password, self.state.now / 1000).then(|| {
@@ -686,7 +719,7 @@ impl NodeLogins for CoreBackplane<'_> {
     }
 
     fn needs_password(&self) -> bool {
-        self.state.users.need_login()
+        self.state.needs_login(self.client.is_at_sentinel)
     }
 
     #[inline]
@@ -695,7 +728,7 @@ impl NodeLogins for CoreBackplane<'_> {
     }
 
     fn user(&self, known: Option<&SessionUser>) -> Option<Arc<SessionUser>> {
-        self.state.users.present(known).cloned()
+        self.state.users.present(if self.client.is_at_sentinel { Some(&sentinel::AT_SENTINEL) } else { known }).cloned()
     }
 }
 
@@ -721,7 +754,7 @@ impl CallAccounts for CoreBackplane<'_> {
     }
 
     fn deny(&mut self, client: &Client, refusal: AccessRefusal<'_>) {
-        self.state.deny(&self.label_of(client), refusal);
+        self.state.deny((&self.label_of(client), client.database), refusal);
     }
 
     #[inline]

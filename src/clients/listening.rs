@@ -14,7 +14,7 @@ use crate::messages::tracking::{Tracker, TrackingMode};
 /// Runs a command about what a connection listens to.
 pub(super) fn run(
     messages: &mut CoreMessages,
-    conn: u64,
+    (conn, is_at_sentinel): (u64, bool),
     spec: &Spec,
     args: &[&[u8]],
     out: &mut Writer<'_>,
@@ -27,12 +27,12 @@ pub(super) fn run(
         "client|caching" => messages.make_exception(conn, args[2]).map(|()| out.ok())?,
         "client|getredir" => out.integer(messages.redirect_of(conn)),
         "client|trackinginfo" => messages.describe_tracking(conn, out),
-        command => messages.subscribe(conn, command, &args[1..], out)?,
+        command => messages.subscribe((conn, is_at_sentinel), command, &args[1..], out)?,
     }
     Ok(messages.listening(conn))
 }
 
-/// Tracks the keys that a command reads. A script may read all that it declares.
+/// Tracks the keys that a command reads. Of a script, only those that it declares are known here.
 pub(super) fn track(messages: &mut CoreMessages, conn: u64, spec: &Spec, args: &[impl AsRef<[u8]>]) {
     if spec.flags.contains(Flags::READONLY) || spec.group == "scripting" {
         spec.keys(args).for_each(|at| messages.track(conn, args[at].as_ref()));

@@ -19,6 +19,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use gridkv_cluster::ids::NodeNo;
 use gridkv_engine::Millis;
 use gridkv_engine::command::{AtomicRole, CommandId, Spec};
 use gridkv_engine::database::Database;
@@ -38,6 +39,7 @@ use crate::data::CoreState;
 use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
 use crate::data::run::CallSender;
+use crate::messages::authors::TrackedWork;
 use crate::users::DEFAULT_USER;
 use crate::users::address::{APPLICATION, ClientAddress, ClientLabel};
 
@@ -113,6 +115,10 @@ pub(crate) struct Caller {
     pub(crate) database: Database,
     /// Whether it came to the port of one core, and asks each core for its keys.
     pub(crate) is_at_core: bool,
+    /// Whether it came to the port for Sentinel clients.
+    pub(crate) is_at_sentinel: bool,
+    /// Set if it keeps a cache of its own.
+    pub(crate) tracking: Option<TrackedWork>,
     /// Whether it has sent `SCANCLUSTER`.
     pub(crate) scans_cluster: bool,
     /// `None` for the embedding application, which may do everything.
@@ -125,7 +131,18 @@ impl Caller {
     /// One who may do everything, in the first database and in RESP2.
     pub(crate) fn trusted(client: ClientLabel, level: u32) -> Caller {
         let (client, protocol, database) = (Arc::new(client), Protocol::Resp2, Database::FIRST);
-        Caller { client, protocol, level, database, is_at_core: false, scans_cluster: false, user: None, writes: None }
+        Caller {
+            client,
+            protocol,
+            level,
+            database,
+            is_at_core: false,
+            is_at_sentinel: false,
+            tracking: None,
+            scans_cluster: false,
+            user: None,
+            writes: None,
+        }
     }
 
     /// The application that embeds the node.
@@ -181,6 +198,8 @@ pub(crate) struct ClientAddresses {
     pub(crate) own: Option<SocketAddr>,
     /// For HTTP, shared by all cores.
     pub(crate) http: Option<SocketAddr>,
+    /// For Sentinel clients, shared by all cores.
+    pub(crate) sentinel: Option<SocketAddr>,
     /// For RESP on this machine, shared by all cores.
     pub(crate) local: Option<Arc<LocalSocket>>,
 }
@@ -229,6 +248,8 @@ pub(crate) struct Clients {
     pub(crate) open: AtomicU64,
     /// Those of them that have not logged in, and must.
     pub(crate) strangers: AtomicU64,
+    /// Those of them at the Sentinel port.
+    at_sentinel: AtomicU64,
     /// Open HTTP connections, which have their own limit.
     pub(crate) pages: AtomicU64,
     /// Bytes of the names that clients have given to themselves and their libraries.
@@ -248,6 +269,14 @@ pub(crate) struct Clients {
     no_room_in: AtomicU64,
 }
 
+/// So many client ids belong to one life of a node.
+const COUNTS: u64 = 1 << 37;
+
+/// The number that the node of a client had when that connected.
+pub(crate) fn node_of_client(id: u64) -> Option<NodeNo> {
+    (id / COUNTS + 1).try_into().ok().map(NodeNo)
+}
+
 impl Clients {
     pub(crate) fn new(cores: usize) -> Clients {
         Clients { burdens: (0..cores).map(|_| Default::default()).collect(), ..Clients::default() }
@@ -255,7 +284,6 @@ impl Clients {
 
     /// The id for a new client: `the node's life less one: 16 │ a count: 37`. Lua and JavaScript have 53 bits.
     fn next_id(&self, core: &CoreParts<'_>) -> u64 {
-        const COUNTS: u64 = 1 << 37;
         let life = core.cluster_part.borrow().as_ref().map_or(0, |part| part.me().0.saturating_sub(1));
         u64::from(life) * COUNTS + self.last_number.fetch_add(1, Ordering::Relaxed) % (COUNTS - 1) + 1
     }

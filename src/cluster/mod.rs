@@ -60,6 +60,7 @@ pub(crate) mod public_view;
 pub(crate) mod requests;
 mod routes;
 pub(crate) mod seeds;
+pub(crate) mod sentinel_view;
 mod sharing;
 pub(crate) mod shutdown_calls;
 mod standstill;

@@ -1,10 +1,8 @@
 //! What core 0 remembers between the commands that treat the cluster as one server. Plain data.
 //!
-//! Not here: what is done with it (`commands/catalog/`, `commands/sentinel.rs`).
+//! Not here: what is done with it (`commands/catalog/`).
 
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use super::catalog::CatalogCopy;
 use crate::users::NodeUsers;
@@ -33,15 +31,4 @@ pub(crate) struct OwnChange {
     pub(crate) record: u64,
     pub(crate) client: u64,
     pub(crate) user: String,
-}
-
-/// Which node this one names to clients of Redis Sentinel.
-#[derive(Default)]
-pub(crate) struct NamedMaster {
-    /// The last one that was ready.
-    pub(crate) last: Option<SocketAddr>,
-    /// The time and the result of the last look.
-    pub(crate) looked: Option<(Instant, Option<SocketAddr>)>,
-    pub(crate) was_asked: bool,
-    pub(crate) is_watching: bool,
 }

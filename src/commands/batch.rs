@@ -47,7 +47,7 @@ async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[WorkC
     loop {
         let replies = match admitted {
             0 => Vec::new(),
-            _ => coordinated::first_of(core, &caller, &left[..admitted]).await,
+            _ => coordinated::first_of(core, (conn, &caller), &left[..admitted]).await,
         };
         for (reply, took) in replies {
             let call = left.split_off_first().expect("each reply has its call");
@@ -69,7 +69,9 @@ async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[WorkC
         while let Some(refusal) = left.first().and_then(why_not) {
             let call = left.split_off_first().expect("it is seen above");
             if let CallRefusal::Denied(denial) = &refusal {
-                core.state.borrow_mut().deny(&caller.client, denial.refusal(caller.user_name(), RefusalContext::Alone));
+                core.state
+                    .borrow_mut()
+                    .deny((&caller.client, caller.database), denial.refusal(caller.user_name(), RefusalContext::Alone));
             }
             core.state.borrow_mut().accounts().refuse(Some(call.spec.id), refusal.text().as_bytes());
             pages::give(core, conn, call.slot, error_reply(refusal.text()));

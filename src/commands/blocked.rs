@@ -1,4 +1,4 @@
-//! `CLIENT UNBLOCK`, `CLIENT PAUSE` and `CLIENT UNPAUSE`, for the clients of all cores of this node.
+//! `CLIENT UNBLOCK`, for a client of any node; `CLIENT PAUSE` and `CLIENT UNPAUSE`, for those of this node.
 //!
 //! Not here: which commands a pause holds back ([`gridkv_net::session`]).
 
@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use gridkv_engine::reply::Reply;
 use gridkv_net::session::PausedCommands;
 
+use crate::commands::inquiries::{Inquiry, ask_about_clients};
 use crate::commands::{Answered, SYNTAX, integer, word};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
@@ -23,22 +24,30 @@ pub(super) fn clients(core: &CoreRc) -> BTreeSet<u64> {
 
 /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`
 pub(super) async fn unblock(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let why = match args[3..] {
-        [] => Interruption::Timeout,
-        [reason] if word(reason, "timeout") => Interruption::Timeout,
-        [reason] if word(reason, "error") => Interruption::Unblocked,
+    let is_error = match args[3..] {
+        [] => false,
+        [reason] if word(reason, "timeout") => false,
+        [reason] if word(reason, "error") => true,
         [_] => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
         _ => return Err(SYNTAX.into()),
     };
-    let client = Some(integer(args[2])? as u64);
+    let client = integer(args[2])? as u64;
+    let has_waited = unblock_here(core, client, is_error).await
+        || ask_about_clients(core, [client], Inquiry::Unblock { client, is_error }).await?.contains(&true);
+    out.integer(has_waited.into());
+    Ok(())
+}
+
+/// Ends the wait of a client of this node. Returns whether there was one.
+pub(super) async fn unblock_here(core: &CoreRc, client: u64, is_error: bool) -> bool {
+    let (client, why) = (Some(client), if is_error { Interruption::Unblocked } else { Interruption::Timeout });
     let interrupt = move |core: &CoreRc| {
         let blocked = &mut core.state.borrow_mut().blocked;
         let call = blocked.callers.calls().find(|call| call.terms.client == client).cloned();
         core.kick();
         call.is_some_and(|call| call.command.timeout_ms.is_some() && blocked.interrupt(&call, why))
     };
-    out.integer(each_core(core, interrupt).await.contains(&true).into());
-    Ok(())
+    each_core(core, interrupt).await.contains(&true)
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE | ALL]`. A pause that is under way becomes neither shorter nor milder.

@@ -2,7 +2,7 @@
 //!
 //! Each core returns descriptions of its connections ([`ClientView`]); lines and filters use these copies. Only
 //! [`kill`] touches connections: it asks each core to close some of its own. Other nodes get the filter of
-//! `CLIENT LIST CLUSTER` and of `CLIENT KILL USER`, and do the same.
+//! `CLIENT LIST CLUSTER`, of `CLIENT KILL USER` and of either with `ID`, and do the same.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -14,7 +14,7 @@ use gridkv_engine::reply::Reply;
 use gridkv_net::line::OneLine;
 
 use crate::clients::{Caller, ClientView};
-use crate::commands::inquiries::{Filter, Inquiry, ask_others, silent};
+use crate::commands::inquiries::{Filter, Inquiry, ask_about_clients, ask_others, silent};
 use crate::commands::{Answered, Refused, SYNTAX, catalog, view, word};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core, pause_moves};
@@ -119,7 +119,10 @@ impl Filter {
         for [option, value] in pairs {
             let text = || Some(String::from_utf8_lossy(value).into_owned());
             if word(option, "id") {
-                let id = client_id(value).ok_or("ERR client-id should be greater than 0")?;
+                let id = u64::try_from(parse_i64(value).ok_or(SYNTAX)?)
+                    .ok()
+                    .filter(|id| *id > 0)
+                    .ok_or("ERR client-id should be greater than 0")?;
                 filter.ids = Some(BTreeSet::from([id]));
             } else if word(option, "type") {
                 filter.of_type(value)?;
@@ -157,15 +160,12 @@ impl Filter {
     }
 }
 
-fn client_id(text: &[u8]) -> Option<u64> {
-    std::str::from_utf8(text).ok()?.parse().ok().filter(|id| *id > 0)
-}
-
 /// `CLIENT LIST [CLUSTER] …`. With that word each line ends with the address of its node, and a node that does not
 /// answer has a line that says so.
 pub(crate) async fn list(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let covers_cluster = args.get(2).is_some_and(|first| word(first, "cluster"));
-    let filter = Filter::of_list(&args[2 + usize::from(covers_cluster)..])?;
+    let covers_cluster = !caller.is_at_sentinel && args.get(2).is_some_and(|first| word(first, "cluster"));
+    let user = caller.is_at_sentinel.then(|| caller.user_name().to_owned());
+    let filter = Filter { user, ..Filter::of_list(&args[2 + usize::from(covers_cluster)..])? };
     let mut text = lines(core, &filter, |view| under_way(view, caller, args)).await;
     if covers_cluster && let Some(view) = on_core(core, 0, view::seen).await.flatten() {
         let own = view.map.member(view.me).cloned().map(|member| (member, std::mem::take(&mut text)));
@@ -174,6 +174,10 @@ pub(crate) async fn list(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
             text.extend(lines.lines().map(|line| format!("{line} node={}\n", member.about.client)));
         }
         text.extend(silent(&view, &answers).iter().map(|node| format!("node={node} error=no-answer\n")));
+    } else if let Some(ids) =
+        filter.ids.clone().filter(|ids| !caller.is_at_sentinel && ids.len() > text.lines().count())
+    {
+        text.extend(ask_about_clients::<String>(core, ids, Inquiry::ListClients(filter)).await?);
     }
     out.verbatim(&text);
     Ok(())
@@ -219,13 +223,15 @@ pub(crate) async fn kill(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
         _ => Filter::of_kill(&args[2..], caller.client.id, &core.state.borrow().users)?,
     };
     let (mut killed, mut unheard) = (0, Vec::new());
-    // An id is looked for only on this node.
     if filter.user.is_some() && filter.ids.is_none() {
         let answers = ask_others::<i64>(core, Inquiry::KillClients(Filter { not: None, ..filter.clone() })).await;
         killed = answers.iter().map(|(_, count)| count).sum();
         unheard.extend(on_core(core, 0, view::seen).await.flatten().iter().flat_map(|view| silent(view, &answers)));
     }
     killed += kill_here(core, &filter).await;
+    if let Some(ids) = filter.ids.clone().filter(|_| killed == 0) {
+        killed = ask_about_clients::<i64>(core, ids, Inquiry::KillClients(filter)).await?.iter().sum();
+    }
     if !unheard.is_empty() {
         let nodes = Vec::from_iter(unheard.iter().map(ToString::to_string)).join(", ");
         let text =

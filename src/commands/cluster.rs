@@ -36,6 +36,7 @@ use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, SLOTS, ShardCount, ShardId, slot_of_inner};
 use gridkv_engine::reply::Reply;
+use gridkv_net::request::Requester;
 
 use crate::clients::Caller;
 use crate::cluster::NodeView;
@@ -48,7 +49,6 @@ use crate::cores::gather::{STOPPING, on_core};
 /// Keys examined between two turns of a core while the keys of a slot are counted.
 const STEP: usize = 500;
 
-const DISABLED: &str = "ERR This instance has cluster support disabled";
 const JOINING: &str = "CLUSTERDOWN this node has not been admitted to its cluster yet";
 
 /// Runs `CLUSTER subcommand …`; `sub` is the subcommand.
@@ -82,12 +82,12 @@ pub(crate) async fn answer(core: &CoreRc, caller: &Caller, sub: &str, args: &[&[
 /// This node's view of its cluster. A node that stands alone shows its cores as a cluster if they have ports of
 /// their own.
 async fn of(core: &CoreRc, sub: &str) -> Result<NodeView, Refused> {
-    if core.clustered {
+    if core.clustered && (sub == "gridkv" || core.state.borrow().settings.config.shows_cluster()) {
         return view::gather(core).await.ok_or(JOINING.into());
     }
     let settings = &core.state.borrow().settings;
     if settings.config.core_ports == 0 || sub == "gridkv" {
-        return Err(DISABLED.into());
+        return Err(Requester::NO_CLUSTER.into());
     }
     let (keyspace, cores) = (core.topology.owners.keyspace(), core.topology.cores());
     Ok(alone(&settings.config, keyspace, cores as u16, settings.facts.listen))

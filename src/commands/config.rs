@@ -4,6 +4,8 @@
 //! one. Those that a cluster shares go through its [catalog](super::catalog), and the others follow on this node. This
 //! process writes no configuration file, so `REWRITE` is refused.
 
+use std::collections::BTreeMap;
+
 use gridkv_engine::command::glob;
 use gridkv_engine::reply::Reply;
 
@@ -21,11 +23,13 @@ pub(crate) fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answere
     let state = core.state.borrow();
     args[2..].iter().try_for_each(|pattern| glob::check(pattern))?;
     let found = matching(&args[2..]);
+    let exact =
+        BTreeMap::from_iter(args[2..].iter().filter_map(|asked| Some((Parameter::find(asked)?.name(), *asked))));
     out.map(found.len());
     for parameter in found {
         // A client looks for the name as it has written it.
-        let name = parameter.name().as_bytes();
-        out.bulk(args[2..].iter().copied().find(|asked| asked.eq_ignore_ascii_case(name)).unwrap_or(name));
+        let name = parameter.name();
+        out.bulk(exact.get(name).copied().unwrap_or(name.as_bytes()));
         match parameter.name() {
             "requirepass" if catalog::is_shared(core) => out.bulk(state.users.shown_password().as_bytes()),
             _ => out.bulk(parameter.get(&state.settings).as_bytes()),
@@ -38,6 +42,7 @@ pub(crate) fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answere
 fn matching(patterns: &[&[u8]]) -> Vec<Parameter> {
     let (mut found, mut others) = (Vec::new(), Parameter::all().collect::<Vec<_>>());
     for pattern in patterns {
+        let pattern = Parameter::find(pattern).map_or(*pattern, |exact| exact.name().as_bytes());
         let pattern = glob::GlobPattern::new(&pattern.to_ascii_lowercase());
         found.extend(others.extract_if(.., |parameter| pattern.matches(parameter.name().as_bytes())));
     }

@@ -13,6 +13,7 @@ use gridkv_engine::reply::Reply;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
 use gridkv_net::request::packed::{Transaction, TransactionStep};
 use gridkv_net::resp::Writer;
+use gridkv_net::ring::ConnId;
 use gridkv_net::session::ScriptTry;
 
 use super::{after_panic, audit, messages};
@@ -29,7 +30,11 @@ use crate::users::address::OF_CLUSTER;
 const SHORT_REPLY: usize = 64;
 
 /// Runs the first work of a batch, and maybe further ones. Returns their replies and times.
-pub(super) async fn first_of(core: &CoreRc, caller: &Caller, calls: &[WorkCall]) -> Vec<(Vec<u8>, Duration)> {
+pub(super) async fn first_of(
+    core: &CoreRc,
+    (conn, caller): (ConnId, &Caller),
+    calls: &[WorkCall],
+) -> Vec<(Vec<u8>, Duration)> {
     let most = if core.topology.flushes.is_shared() && !core.topology.owners.spans() { 1 } else { calls.len() };
     let mut is_refused = false;
     let works = calls[..most].iter().map_while(|call| {
@@ -39,7 +44,12 @@ pub(super) async fn first_of(core: &CoreRc, caller: &Caller, calls: &[WorkCall])
         Some(placed.after(call.tried.get()))
     });
     let (round, mut replies) = (coordinate::first_round(core, works), Vec::with_capacity(most));
-    for ((result, took), placed) in with_answers(core, caller, &round).await.into_iter().zip(&*round) {
+    for ((mut result, took), placed) in with_answers(core, caller, &round).await.into_iter().zip(&*round) {
+        if let Some(used) = result.as_mut().ok().and_then(|result| result.of_scripts.take()) {
+            let is_shared = core.topology.flushes.is_shared();
+            let outdated = core.state.borrow_mut().messages.end_request(conn.to_bits(), *used, is_shared);
+            core.connections.borrow_mut().iter_mut().for_each(|all| all.invalidate(conn, &outdated));
+        }
         replies.push((finish(core, caller, placed, result).await, took));
     }
     // Work that has halted behind others is placed again.

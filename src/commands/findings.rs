@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use super::inquiries::{Inquiry, with_control};
-use super::{catalog, clients, scripts};
+use super::{blocked, catalog, clients, messages, scripts, sentinel};
 use crate::cluster::inquiry_calls::{InquiryCall, OpenInquiry};
 use crate::cores::{CoreRc, spawn_counted};
 
@@ -40,5 +40,8 @@ async fn finding(core: &CoreRc, about: Inquiry) -> Value {
         Inquiry::ListClients(filter) => json!(clients::lines(core, &filter, |_| {}).await),
         Inquiry::KillClients(filter) => json!(clients::kill_here(core, &filter).await),
         Inquiry::Ready => json!(core.topology.lifecycle.is_ready()),
+        Inquiry::Candidacy(order) => json!(sentinel::master::candidacy(core, order)),
+        Inquiry::Unblock { client, is_error } => json!(blocked::unblock_here(core, client, is_error).await),
+        Inquiry::OpenRedirect(client) => json!(messages::open_redirect_here(core, client).await),
     }
 }

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::KeyCount;
 use gridkv_net::line::OneLine;
+use gridkv_net::session::REDIS_VERSION;
 
 use crate::commands::Answered;
 use crate::commands::messages::{INFO_FIELDS, info_counts};
@@ -29,9 +30,6 @@ use crate::cores::gather::each_core;
 use crate::data::atomic::sources::KnownScripts;
 use crate::follow::{LinkState, PrimaryLink};
 use crate::metrics::{CoreMetrics, NodeMetrics};
-
-/// The Redis version whose commands and replies are supported.
-const REDIS_VERSION: &str = "7.2.0";
 
 /// Ticks per second in `/proc/self/stat`: fixed in Linux's interface, whatever the kernel uses itself.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -122,6 +120,8 @@ pub(crate) struct Host {
     pub(crate) is_read_only: bool,
     /// The nodes that count as its replicas.
     pub(crate) replicas: Vec<std::net::SocketAddr>,
+    /// The node that the Sentinel port names as the master, unless that is this one.
+    pub(crate) master: Option<std::net::SocketAddr>,
     pub(crate) users: usize,
     /// The core whose own port was asked. Its clients take it for a node of a Redis Cluster.
     pub(crate) at_core: Option<usize>,
@@ -155,7 +155,7 @@ impl CoreReaders {
 impl Host {
     /// With rules the common port hides the cluster: clients that see one refuse keys of several slots themselves.
     fn is_cluster(&self) -> bool {
-        self.settings.config.cluster.is_some() && !self.settings.together.has_rules() || self.at_core.is_some()
+        self.settings.config.shows_cluster() && !self.settings.together.has_rules() || self.at_core.is_some()
     }
 }
 
@@ -188,6 +188,8 @@ pub(crate) async fn info(core: &CoreRc, is_at_core: bool, args: &[&[u8]], out: &
     let (cores, readers) = each_core(core, |core| (core.metrics(), CoreReaders::of(core))).await.into_iter().unzip();
     let node = NodeMetrics { cores, uptime: settings.facts.started.elapsed() };
     let transports = transports::gather(core).await;
+    let shows_role = wanted.iter().any(|place| SECTIONS[*place].0 == "Replication");
+    let master = if shows_role { super::sentinel::other_master(core).await } else { None };
     let host = Host {
         settings,
         transports,
@@ -199,7 +201,8 @@ pub(crate) async fn info(core: &CoreRc, is_at_core: bool, args: &[&[u8]], out: &
         primary: core.state.borrow().following.link().cloned(),
         is_loading: core.state.borrow().following.is_cluster_incomplete(),
         is_read_only: core.state.borrow().following.is_on(),
-        replicas: super::waiting::replicas(core),
+        replicas: if master.is_some() { Vec::new() } else { super::waiting::replicas(core) },
+        master,
         users: core.state.borrow().users.all().len(),
         at_core: is_at_core.then(|| core.id.index()),
     };
@@ -457,7 +460,16 @@ fn stats(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetr
 
 /// Each shard has its own log, so the replicas have no offset; see `CLUSTER GRIDKV STATUS` for their lag.
 fn replication(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, _: &CoreMetrics) {
-    to.line("role", if host.primary.is_some() { "slave" } else { "master" });
+    to.line("role", if host.primary.is_some() || host.master.is_some() { "slave" } else { "master" });
+    if let Some(master) = host.master.filter(|_| host.primary.is_none()) {
+        to.line("master_host", master.ip());
+        to.line("master_port", master.port());
+        to.line("master_link_status", "up");
+        to.none(&["master_last_io_seconds_ago", "master_sync_in_progress", "slave_repl_offset"]);
+        to.line("slave_read_only", u8::from(host.is_read_only));
+        // A real Sentinel must not promote this node.
+        to.line("slave_priority", 0);
+    }
     let position = host.primary.as_ref().map_or(0, |link| primary(to, link, host.now_us / 1000));
     if host.is_read_only && host.primary.is_none() {
         to.line("cluster_following", 1);
@@ -639,6 +651,7 @@ mod tests {
             is_loading: false,
             is_read_only: false,
             replicas: Vec::new(),
+            master: None,
             users: 1,
             at_core: None,
             transports: None,

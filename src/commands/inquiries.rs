@@ -11,13 +11,14 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future;
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::map::{LOG_2_VERSION, Member};
+use gridkv_cluster::map::{LOG_2_VERSION, LOG_3_VERSION, Member};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::view;
+use super::{Refused, view};
 use crate::clients::connections::Connections;
+use crate::clients::node_of_client;
 use crate::clock::random_seed;
 use crate::cluster::NodeView;
 use crate::cluster::control::ControlDriver;
@@ -67,6 +68,15 @@ pub(super) enum Inquiry {
     KillClients(Filter),
     /// Whether clients should use it.
     Ready,
+    /// The same with more for Sentinel clients, after an order whether to stand back. This and the rest need version 9.
+    Candidacy(Option<bool>),
+    /// To end the wait of a client.
+    Unblock {
+        client: u64,
+        is_error: bool,
+    },
+    /// To give a client the invalidations of others.
+    OpenRedirect(u64),
 }
 
 /// Selects connections; all conditions must hold.
@@ -165,6 +175,37 @@ pub(super) async fn ask_others<T: DeserializeOwned + Send + 'static>(
         return Vec::new();
     }
     on_first_core(core, async move |core| ask(core, others(core), &about, PATIENCE).await).await.unwrap_or_default()
+}
+
+/// Asks the other members that may have clients with these ids, from any core. Before version 9 ids are not unique, so
+/// nobody is asked.
+///
+/// # Errors
+/// Such a member does not answer.
+pub(super) async fn ask_about_clients<T: DeserializeOwned + Send + 'static>(
+    core: &CoreRc,
+    ids: impl IntoIterator<Item = u64>,
+    about: Inquiry,
+) -> Result<Vec<T>, Refused> {
+    let lives = BTreeSet::from_iter(ids.into_iter().filter_map(node_of_client));
+    let work = async move |core: &CoreRc| {
+        let Some(view) = view::seen(core).filter(|view| view.map.version >= LOG_3_VERSION) else {
+            return Ok(Vec::new());
+        };
+        // A node keeps its clients when it begins a new life, which has a higher number.
+        let ended = lives.iter().find(|life| view.map.present().all(|member| member.no != **life));
+        let mut members = others(core);
+        members.retain(|member| lives.contains(&member.no) || ended.is_some_and(|life| *life < member.no));
+        let answers = ask::<T>(core, members, &about, PATIENCE).await;
+        let is_silent = |it: &&Member| it.no != view.me && answers.iter().all(|(member, _)| member.no != it.no);
+        match view.map.present().filter(|member| lives.contains(&member.no)).find(is_silent) {
+            Some(node) => {
+                Err(format!("UNKNOWN the node of that client, {}, does not answer", node.about.client).into())
+            }
+            None => Ok(answers.into_iter().map(|(_, answer)| answer).collect()),
+        }
+    };
+    on_first_core(core, work).await.unwrap_or(Ok(Vec::new()))
 }
 
 /// The addresses for clients of the other members, unless they are among these.

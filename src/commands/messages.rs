@@ -13,6 +13,7 @@ use gridkv_engine::reply::Reply;
 use gridkv_net::request::CallEnd;
 
 use crate::clients::Caller;
+use crate::commands::inquiries::{Inquiry, ask_about_clients};
 use crate::commands::{Answered, Refused, SYNTAX, integer, word};
 use crate::config::settings::SettingChange;
 use crate::config::table::SETTINGS;
@@ -167,18 +168,24 @@ pub(super) async fn tracking(core: &CoreRc, caller: &Caller, args: &[&[u8]], out
 
 /// Lets the client with this id, unless it is 0, get the invalidations of others.
 async fn open_redirect(core: &CoreRc, id: u64) -> Answered {
-    if id == 0 {
-        return Ok(());
-    }
+    let exists = id == 0
+        || open_redirect_here(core, id).await
+        || ask_about_clients(core, [id], Inquiry::OpenRedirect(id)).await?.contains(&true);
+    if exists { Ok(()) } else { Err("ERR The client ID you want redirect to does not exist".into()) }
+}
+
+/// The same for a client of this node. Returns whether there is one, when all cores and nodes in reach know.
+pub(super) async fn open_redirect_here(core: &CoreRc, id: u64) -> bool {
     let _paused = pause_moves(core).await;
     let opened = each_core(core, move |core| {
-        let (conn, _) = core.connections.borrow_mut().as_mut()?.session_of(id)?;
+        let (conn, _) =
+            core.connections.borrow_mut().as_mut()?.session_of(id).filter(|(_, it)| !it.client().is_at_sentinel)?;
         core.state.borrow_mut().messages.join(Subscriber::Connection(conn), TopicKind::Redirect, &id.to_le_bytes());
         Some(confirmed(core))
     });
-    let opened = opened.await.into_iter().flatten().next();
-    opened.ok_or("ERR no client of this node has the id to redirect to: open both connections to one node")?.await;
-    Ok(())
+    let Some(known) = opened.await.into_iter().flatten().next() else { return false };
+    known.await;
+    true
 }
 
 fn tracking_options<'a>(options: &[&'a [u8]]) -> Result<(Tracker, Vec<&'a [u8]>), Refused> {

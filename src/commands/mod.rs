@@ -22,12 +22,12 @@
 //! | `functions`, `function_file` | `FUNCTION`; the file of the libraries |
 //! | `catalog` | the users, settings and functions that all nodes of a cluster share |
 //! | `inquiries`, `findings` | questions and orders to the other nodes; the answers to theirs |
-//! | `sentinel` | `SENTINEL` |
+//! | `sentinel` | `SENTINEL`, and the events of the Sentinel port |
 //! | `audit` | the log's lines about orders |
 //! | `clients` | `CLIENT LIST`, `INFO`, `KILL` |
 //! | `blocked` | `CLIENT UNBLOCK`, `PAUSE`, `UNPAUSE` |
 //! | `messages` | `PUBLISH`, `PUBSUB`, `CLIENT TRACKING` |
-//! | `slow` | `SLOWLOG`, `LATENCY`; `metrics/` has their data |
+//! | `slow` | `SLOWLOG`, `COMMANDLOG`, `LATENCY`; `metrics/` has their data |
 //! | `memory` | `MEMORY` |
 //! | `keys` | `SCAN`, `RANDOMKEY` of this node |
 //! | `scans` | these, `KEYS` and `DBSIZE` of the whole cluster |
@@ -193,6 +193,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
     }
     let out = &mut Writer::new(caller.protocol, out);
     match spec.name {
+        "info" | "role" if caller.is_at_sentinel => sentinel::describe_port(core, spec, args, out).await,
         "info" => info::info(core, caller.is_at_core, args, out).await,
         "config|get" => config::get(core, args, out),
         "config|set" => config::set(core, caller, args, out).await,
@@ -237,7 +238,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "save" => saving::save(core, out).await,
         "lastsave" => saving::last(core, out).await,
         "replicaof" | "slaveof" => replication::follow(core, caller, args, out).await,
-        "role" => replication::role(core, out),
+        "role" => replication::role(core, out).await,
         "time" => {
             crate::clock::write_time(out);
             Ok(())
@@ -253,7 +254,8 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         _ if spec.group == "pubsub" => messages::answer(core, spec, args, out).await,
         name if name.starts_with("function|") => functions::answer(core, caller, spec, args, out).await,
         name if name.starts_with("script|") => scripts::answer(core, spec, args, out).await,
-        name if name.starts_with("sentinel|") => sentinel::answer(core, spec, args, out).await,
+        name if name.starts_with("sentinel|") => sentinel::answer(core, caller, spec, args, out).await,
+        name if name.starts_with("commandlog|") => slow::command_log(core, spec, args, out).await,
         name if name.starts_with("acl") => acl::answer(core, caller, spec, args, out).await,
         name if name.starts_with("cluster|") => {
             cluster::answer(core, caller, &name["cluster|".len()..], args, out).await

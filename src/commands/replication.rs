@@ -160,8 +160,13 @@ async fn tell_cores(core: &CoreRc, primary: Option<Arc<PrimaryLink>>) {
 }
 
 /// `ROLE`: a master with the nodes that have its other copies, or a replica with its master.
-pub(crate) fn role(core: &CoreRc, out: &mut dyn Reply) -> Answered {
+pub(crate) async fn role(core: &CoreRc, out: &mut dyn Reply) -> Answered {
+    let master = super::sentinel::other_master(core).await;
     let Some(link) = core.state.borrow().following.link().cloned() else {
+        if let Some(master) = master {
+            write_replica((&master.ip().to_string(), master.port()), "connected", 0, out);
+            return Ok(());
+        }
         out.array(3);
         out.bulk(b"master");
         out.integer(0);
@@ -173,17 +178,22 @@ pub(crate) fn role(core: &CoreRc, out: &mut dyn Reply) -> Answered {
         }
         return Ok(());
     };
+    let state = match link.state() {
+        LinkState::Ended => "none",
+        LinkState::Down => "connect",
+        LinkState::Waiting | LinkState::Copying => "sync",
+        LinkState::Up => "connected",
+    };
+    let numbers = link.numbers();
+    write_replica((&link.host, link.port), state, numbers.shown(numbers.applied), out);
+    Ok(())
+}
+
+fn write_replica((host, port): (&str, u16), state: &str, offset: i64, out: &mut dyn Reply) {
     out.array(5);
     out.bulk(b"slave");
-    out.bulk(link.host.as_bytes());
-    out.integer(link.port.into());
-    out.bulk(match link.state() {
-        LinkState::Ended => b"none",
-        LinkState::Down => b"connect",
-        LinkState::Waiting | LinkState::Copying => b"sync",
-        LinkState::Up => b"connected",
-    });
-    let numbers = link.numbers();
-    out.integer(numbers.shown(numbers.applied));
-    Ok(())
+    out.bulk(host.as_bytes());
+    out.integer(port.into());
+    out.bulk(state.as_bytes());
+    out.integer(offset);
 }

@@ -1,4 +1,4 @@
-//! `SLOWLOG` and `LATENCY`: slow commands of all cores.
+//! `SLOWLOG`, `COMMANDLOG` and `LATENCY`: slow commands of all cores.
 //!
 //! Each core has its own slow log and latency monitor; the commands here merge copies of them.
 //! [`crate::data::run::account`] says which core records a command.
@@ -12,7 +12,7 @@ use gridkv_engine::command::{self, Spec};
 use gridkv_engine::reply::Reply;
 use gridkv_net::mesh::CoreId;
 
-use crate::commands::{Answered, integer};
+use crate::commands::{Answered, Refused, integer, word};
 use crate::cores::gather::{each_core, on_core};
 use crate::cores::{CoreRc, Counted};
 use crate::executor;
@@ -42,18 +42,22 @@ async fn who(core: &CoreRc, (of, conn): (CoreId, u64)) -> (String, String) {
     who.await.flatten().unwrap_or_default()
 }
 
-/// `SLOWLOG GET [count]`, newest first.
-pub(crate) async fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+/// How many entries a `GET` asks for.
+fn count_of(args: &[&[u8]]) -> Result<usize, Refused> {
     const REFUSAL: &str = "ERR count should be greater than or equal to -1";
     if args.len() > 3 {
         return Err("ERR wrong number of arguments for 'slowlog|get' command".into());
     }
-    let count = match args.get(2).map(|count| integer(count).map_err(|_| REFUSAL)).transpose()? {
+    Ok(match args.get(2).map(|count| integer(count).map_err(|_| REFUSAL)).transpose()? {
         None => SHOWN,
         Some(-1) => usize::MAX,
         Some(count) => usize::try_from(count).map_err(|_| REFUSAL)?,
-    };
-    let most = count.min(core.state.borrow().settings.config.slowlog_len);
+    })
+}
+
+/// `SLOWLOG GET [count]`, newest first.
+pub(crate) async fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    let most = count_of(args)?.min(core.state.borrow().settings.config.slowlog_len);
     let found: Vec<Vec<Slow>> = each_core(core, move |core| core.state.borrow().logs.slow.newest(most)).await;
     let found = slowlog::merge(found, most);
     out.array(found.len());
@@ -77,6 +81,23 @@ pub(crate) async fn len(core: &CoreRc, out: &mut dyn Reply) -> Answered {
 pub(crate) async fn reset(core: &CoreRc, out: &mut dyn Reply) -> Answered {
     each_core(core, |core| core.state.borrow_mut().logs.slow.clear()).await;
     out.ok();
+    Ok(())
+}
+
+/// `COMMANDLOG GET count log`, `LEN log` and `RESET log`. Only the slow log has entries.
+pub(super) async fn command_log(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    let (log, args) = args.split_last().expect("a command has a name");
+    if !["slow", "large-request", "large-reply"].iter().any(|name| word(log, name)) {
+        return Err("ERR type should be one of the following: slow, large-request, large-reply".into());
+    }
+    match (spec.last_name(), word(log, "slow")) {
+        ("get", true) => get(core, args, out).await?,
+        ("len", true) => len(core, out).await?,
+        (_, true) => reset(core, out).await?,
+        ("get", false) => count_of(args).map(|_| out.array(0))?,
+        ("len", false) => out.integer(0),
+        (_, false) => out.ok(),
+    }
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 //! [`Config::validate`] checks the values without looking at the machine; whether the machine supports them is checked
 //! when the node starts. Text forms such as `all`, `0-3,6` and `4gb` are parsed here, once for all sources.
 
+mod appearance;
 mod budget;
 mod hints;
 mod path;
@@ -22,6 +23,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use appearance::ServerMode;
 pub(crate) use budget::DISK_QUEUE;
 pub use gridkv_cluster::map::ReplicationMode;
 use gridkv_cluster::map::{MAX_COPIES, MAX_ZONE};
@@ -36,7 +39,6 @@ use gridkv_engine::store::StoreConfig;
 pub use gridkv_net::peer::LinkProtection;
 pub use gridkv_net::ring::Io;
 use gridkv_net::transport::{Tcp, TransportRegistry};
-#[doc(hidden)]
 pub use path::parse_path;
 use subtle::ConstantTimeEq;
 #[doc(hidden)]
@@ -145,6 +147,15 @@ pub struct Config {
     pub origins: Vec<(&'static str, String, String)>,
     /// The name under which clients of Redis Sentinel ask for a node. Default: `mymaster`.
     pub sentinel_name: String,
+    /// Address of a port that is a Redis Sentinel and nothing else. With it, this node reports the role of a replica
+    /// unless it is the one that Sentinel clients are sent to. It takes writes in any case. Default: `None`.
+    pub sentinel_listen: Option<SocketAddr>,
+    /// The address at which clients reach that port, if it differs from the listening address. Default: `None`.
+    pub advertise_sentinel: Option<SocketAddr>,
+    /// The password of that port. Default: it needs no login.
+    pub sentinel_password: Option<Secret>,
+    /// Which kind of Redis server clients see. Default: [`ServerMode::Auto`].
+    pub server_mode: ServerMode,
     /// Password of the user `default`, which RESP clients must give (`AUTH`). Default: no password.
     pub requirepass: Option<Secret>,
     /// The user that the node logs in as at a server that it follows; empty for the default one.
@@ -482,6 +493,10 @@ impl Default for Config {
             build_commit: "",
             origins: Vec::new(),
             sentinel_name: "mymaster".to_owned(),
+            sentinel_listen: None,
+            advertise_sentinel: None,
+            sentinel_password: None,
+            server_mode: ServerMode::Auto,
             requirepass: None,
             masteruser: String::new(),
             masterauth: None,
@@ -557,7 +572,7 @@ impl Config {
             .with_hint(format!("0 means no limit; otherwise at least {}", format_size(MIN_MEMORY))));
         }
         self.validate_client_addresses()?;
-        self.validate_sentinel_name()?;
+        self.validate_appearance()?;
         if self.requirepass.as_ref().is_some_and(|password| password.0.is_empty()) {
             return Err(ConfigError::new("requirepass", "an empty password protects nothing")
                 .with_hint("choose a password, or leave the setting out to ask for none"));
@@ -688,16 +703,6 @@ impl Config {
     #[expect(deprecated, reason = "the former field still applies")]
     fn advertised_to_clients(&self) -> Option<SocketAddr> {
         self.advertise_client.or_else(|| self.cluster.as_ref()?.advertise_client)
-    }
-
-    /// Clients split the message `+switch-master` at spaces.
-    pub(crate) fn validate_sentinel_name(&self) -> Result<(), ConfigError> {
-        let name = &self.sentinel_name;
-        if !(1..=128).contains(&name.len()) || name.contains(|it: char| it.is_whitespace() || it.is_control()) {
-            return Err(ConfigError::new("sentinel_name", "a name is one word of at most 128 bytes")
-                .with_hint("for example `mymaster`"));
-        }
-        Ok(())
     }
 
     fn validate_client_addresses(&self) -> Result<(), ConfigError> {

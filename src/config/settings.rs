@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
@@ -26,9 +26,9 @@ use gridkv_net::trust::ClusterSecret;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
-use crate::config::ScanScope;
 use crate::config::table::{SETTINGS, SettingPlace, SettingValue, instead_of, meant};
 use crate::config::{Config, Fsync, REQUEST_OVERHEAD};
+use crate::config::{ScanScope, ServerMode};
 
 /// Facts that are fixed when a node starts; shared by its cores.
 #[derive(Debug)]
@@ -53,6 +53,8 @@ pub(crate) struct Facts {
     refused_at: AtomicU64,
     /// When a client of this node has last read the change feed, likewise.
     pub(crate) feed_read_at: AtomicU64,
+    /// Whether the last look of the Sentinel port has named another node as the master.
+    pub(crate) is_listed_replica: AtomicBool,
 }
 
 /// The I/O driver of a node, and why it has that one.
@@ -92,6 +94,7 @@ impl Facts {
             serial: AtomicU64::new(0),
             refused_at: AtomicU64::new(0),
             feed_read_at: AtomicU64::new(0),
+            is_listed_replica: AtomicBool::new(false),
         }
     }
 
@@ -286,13 +289,13 @@ impl Settings {
         if self.config.slowlog_len.max(self.config.acllog_len) > MAX_LOG {
             return Err(format!("argument must be between 0 and {MAX_LOG} inclusive"));
         }
-        self.config.validate_sentinel_name().and_then(|()| limits.validate()).map_err(|error| error.problem)
+        self.config.validate_appearance().and_then(|()| limits.validate()).map_err(|error| error.problem)
     }
 
     /// Whether scans cover the whole cluster, if it has other nodes.
     pub(crate) fn scans_cluster(&self) -> bool {
         match self.config.scan_scope {
-            ScanScope::Auto => self.has_log && self.is_replicated,
+            ScanScope::Auto => self.has_log && self.is_replicated || self.config.server_mode == ServerMode::Standalone,
             scope => scope == ScanScope::Cluster,
         }
     }
@@ -387,7 +390,9 @@ pub(crate) static REDIS_WORDS: &[RedisWord] = &[
         )
     }),
     word("client-query-buffer-limit", "query_buffer", "", |s| s.config.limits.query_buffer.to_string()),
-    word("cluster-enabled", "peer_listen", ": an address, or `none`", |s| yes(s.config.cluster.is_some())),
+    word("cluster-enabled", "peer_listen", ": an address, or `none`", |s| yes(s.config.shows_cluster())),
+    word("commandlog-reply-larger-than", "", "", |_| "-1".to_owned()),
+    word("commandlog-request-larger-than", "", "", |_| "-1".to_owned()),
     word("daemonize", "", "", |_| yes(false)),
     word("databases", "", "", |_| Database::COUNT.to_string()),
     word("dir", "dir", "", |s| s.config.data.as_ref().map_or(String::new(), |data| data.dir.display().to_string())),
@@ -395,6 +400,7 @@ pub(crate) static REDIS_WORDS: &[RedisWord] = &[
     word("port", "listen", ", with an address: `127.0.0.1:7379`", |s| {
         s.facts.listen.map_or(0, |addr| addr.port()).to_string()
     }),
+    word("replica-read-only", "", "", |s| yes(s.follows || s.config.sentinel_listen.is_none())),
     word("replicaof", "", "", |_| String::new()),
     word("save", "backend", ": `file` keeps data on disk, in `dir`", |_| String::new()),
     word("together", "together", "", |s| s.together.to_string()),
@@ -426,6 +432,12 @@ const ENCODING_SIZES: &[(&str, u32)] = &[
     ("zset-max-ziplist-value", 8000),
 ];
 
+/// Names that Valkey has given to parameters of Redis.
+const NEWER_NAMES: [(&str, &str); 2] = [
+    ("commandlog-execution-slower-than", "slowlog-log-slower-than"),
+    ("commandlog-slow-execution-max-len", "slowlog-max-len"),
+];
+
 fn yes(is_so: bool) -> String {
     if is_so { "yes" } else { "no" }.to_owned()
 }
@@ -449,6 +461,10 @@ impl Parameter {
 
     /// Finds a parameter by name, ignoring case.
     pub(crate) fn find(name: &[u8]) -> Option<Parameter> {
+        let name = NEWER_NAMES
+            .iter()
+            .find(|(newer, _)| newer.as_bytes().eq_ignore_ascii_case(name))
+            .map_or(name, |(_, known)| known.as_bytes());
         Parameter::all().find(|parameter| parameter.name().as_bytes().eq_ignore_ascii_case(name))
     }
 

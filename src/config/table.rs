@@ -36,8 +36,8 @@ use crate::error::ConfigError;
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{
     Address, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers,
-    Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time,
-    TlsUse, YesNo,
+    Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size, SocketPath, Text, Threshold,
+    Time, TlsUse, YesNo,
 };
 
 /// The configuration of a program that runs one node. The program completes `node` from the other fields: cluster,
@@ -58,6 +58,8 @@ pub struct ProcessConfig {
     pub backups_kept: usize,
     /// The file with the password.
     pub requirepass_file: Option<PathBuf>,
+    /// The file with the password of the Sentinel port.
+    pub sentinel_password_file: Option<PathBuf>,
     /// The log filter.
     pub log_level: String,
     /// The format of log lines.
@@ -75,6 +77,7 @@ impl Default for ProcessConfig {
             backup_interval: Duration::ZERO,
             backups_kept: 7,
             requirepass_file: None,
+            sentinel_password_file: None,
             log_level: "info".to_owned(),
             log_format: "text".to_owned(),
         }
@@ -156,9 +159,30 @@ pub static SETTINGS: &[Setting] = &[
         name: "advertise_client",
         group: ADDRESSES,
         at: Node(|c| OtherAddress(&mut c.advertise_client)),
-        help: "Address to which Redis Cluster clients are sent, if it differs from --listen",
+        help: "Address to which Redis Cluster and Sentinel clients are sent, if it differs from --listen",
         more: "Needed behind NAT, or if a container's port has another number outside. A node on `0.0.0.0` otherwise \
                names the host of `advertise` and the port of `listen`.",
+    },
+    Setting {
+        name: "server_mode",
+        group: ADDRESSES,
+        at: Running("server-mode", |c| Serving(&mut c.server_mode)),
+        help: "`standalone` makes a node or a cluster look like one plain Redis; `auto` also serves cluster clients",
+        more: "See [CONNECT](CONNECT.md#one-plain-server).",
+    },
+    Setting {
+        name: "sentinel_listen",
+        group: ADDRESSES,
+        at: Node(|c| Address(&mut c.sentinel_listen)),
+        help: "Address of a port that is a Redis Sentinel and nothing else: address:port, or `none`",
+        more: "All nodes but one then report the role of a replica. See [CONNECT](CONNECT.md#sentinel-clients).",
+    },
+    Setting {
+        name: "advertise_sentinel",
+        group: ADDRESSES,
+        at: Node(|c| OtherAddress(&mut c.advertise_sentinel)),
+        help: "Address at which clients reach the Sentinel port, if it differs from --sentinel-listen",
+        more: "A Sentinel port on `0.0.0.0` otherwise names the host that Redis clients are sent to.",
     },
     Setting {
         name: "http",
@@ -481,6 +505,20 @@ pub static SETTINGS: &[Setting] = &[
         help: "File whose first line is the password that clients must give (AUTH)",
         more: "Of this and `requirepass`, a flag beats a variable, which beats the file; both in one place are \
                refused.",
+    },
+    Setting {
+        name: "sentinel_password",
+        group: ACCESS,
+        at: Node(|c| Password(&mut c.sentinel_password)),
+        help: "Password of the Sentinel port; prefer --sentinel-password-file: `ps` shows flags to everybody",
+        more: "Without one that port needs no login. It gives no access to data.",
+    },
+    Setting {
+        name: "sentinel_password_file",
+        group: ACCESS,
+        at: Process(|p| Path(&mut p.sentinel_password_file)),
+        help: "File whose first line is the password of the Sentinel port",
+        more: "It is read at the start.",
     },
     Setting {
         name: "masterauth",
@@ -840,6 +878,7 @@ impl Setting {
             Policy(_) => "POLICY",
             Scope(_) => "SCOPE",
             Port(_) => "PORT",
+            Serving(_) => "auto|standalone",
             Replicating(_) => "auto|log|leaderless",
             Seed(_) => "SEED",
             Size(_) => "SIZE",

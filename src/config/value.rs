@@ -12,13 +12,15 @@ use gridkv_engine::hash::ShardCount;
 use gridkv_net::text::{bare, is_blank};
 
 use super::units::{digits, format_size, parse_size, parse_time};
-use super::{Config, CoreSet, Fsync, Io, LinkProtection, ReplicationMode, ScanScope, Secret, TlsMode, parse_path};
+use super::{
+    Config, CoreSet, Fsync, Io, LinkProtection, ReplicationMode, ScanScope, Secret, ServerMode, TlsMode, parse_path,
+};
 use crate::error::ConfigError;
 
 use SettingValue::{
     Address, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers,
-    Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time,
-    TlsUse, YesNo,
+    Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size, SocketPath, Text, Threshold,
+    Time, TlsUse, YesNo,
 };
 
 /// A reference to a field. The variant says how people write the value, and how Redis does if that differs.
@@ -63,6 +65,8 @@ pub(crate) enum SettingValue<'a> {
     Seconds(&'a mut Duration),
     /// A number, or `random`.
     Seed(&'a mut Option<u64>),
+    /// `auto` or `standalone`.
+    Serving(&'a mut ServerMode),
     /// A power of two.
     Shards(&'a mut ShardCount),
     /// A number of bytes: `512mb`.
@@ -179,6 +183,13 @@ impl SettingValue<'_> {
                     _ => return none_of("`log`, `leaderless` or `auto`"),
                 };
             }
+            Serving(place) => {
+                *place = match word.as_str() {
+                    "auto" => ServerMode::Auto,
+                    "standalone" => ServerMode::Standalone,
+                    _ => return none_of("`auto` or `standalone`"),
+                };
+            }
             Scope(place) => {
                 *place = match word.as_str() {
                     "auto" => ScanScope::Auto,
@@ -259,6 +270,7 @@ impl SettingValue<'_> {
             Replicating(place) => Some(place.map_or("auto".to_owned(), |mode| mode.to_string())),
             Scope(place) => Some(format!("{place:?}").to_ascii_lowercase()),
             Seed(place) => Some(place.map_or("random".to_owned(), |seed| seed.to_string())),
+            Serving(place) => Some(format!("{place:?}").to_ascii_lowercase()),
             Shards(place) => Some(place.get().to_string()),
             Size(place) => Some(format_size(place.get())),
             Text(place) => (!place.is_empty()).then(|| place.clone()),

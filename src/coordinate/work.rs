@@ -160,6 +160,7 @@ impl PlacedWork {
             known: None,
             client: caller.client.clone(),
             accounted: 0.into(),
+            tracking: caller.tracking,
         };
         PlacedWork::without_keys(core, work, caller.level)
     }
@@ -241,8 +242,12 @@ impl PlacedWork {
             packer.command_in(database, spec, args);
             return Ok(());
         }
-        script_keys(args)?;
+        // As in Redis, only a missing function is reported before wrong keys.
+        if !spec.name.starts_with("fcall") {
+            script_keys(args)?;
+        }
         let source = source_of(core, spec, args[1])?;
+        script_keys(args)?;
         self.add_keys(core, (spec, args, database));
         let name = [&source.name[..], if spec.name.starts_with("fcall") { args[1] } else { b"" }].concat();
         packer.command_in(database, spec, &[&[args[0], &name], &args[2..]].concat());

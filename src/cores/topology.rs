@@ -13,6 +13,7 @@ use crate::cluster::control::ControlInput;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::permits::TaskPermits;
 use crate::cores::transactions::JointTurns;
+use crate::data::atomic::repeats::RecentOrders;
 use crate::data::atomic::sources::KnownScripts;
 use crate::data::flush::Flushes;
 use crate::data::hot_copies::HotCopyBoard;
@@ -52,6 +53,7 @@ pub(crate) struct Topology {
     pub(crate) inquiries: TaskPermits,
     /// Lets one task at a time look for the node that Sentinel clients should use.
     pub(crate) sentinel_looks: TaskPermits,
+    pub(crate) function_orders: RecentOrders,
     pub(crate) scripts: Arc<KnownScripts>,
     /// `None` if the application's threads keep nothing.
     pub(crate) read_cache: Option<Arc<ReadCache>>,
@@ -87,6 +89,7 @@ impl Topology {
             catalog_files: TaskPermits::new(1),
             inquiries: TaskPermits::new(INQUIRIES),
             sentinel_looks: TaskPermits::new(1),
+            function_orders: RecentOrders::default(),
             layout_changes: TaskPermits::new(1),
             has_samples: AtomicBool::new(false),
             scripts: Arc::default(),

@@ -113,11 +113,14 @@ impl Core {
         if !matches!(share, LocalShare::Nothing) {
             state.now = unix_ms();
         }
+        let mark = state.store.observers().event_mark();
         let run = AssertUnwindSafe(|| apply(state, &owner.terms, share, (locked_at, time)));
         let reply = catch_unwind(run).unwrap_or_else(|_| {
             state.metrics.panics += 1;
             Err(PANIC_REPLY.into())
         });
+        owner.terms.author.into_iter().for_each(|author| author.sign(&mut state.store, mark));
+        state.store.keep_arrivals(state.now);
         if let Some((kept, time)) = state.kept.as_mut().zip(joint) {
             kept.keep_joint(&mut state.store, time);
         }

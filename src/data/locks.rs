@@ -27,6 +27,7 @@ use gridkv_net::sequence::SequenceBallot;
 use super::CoreState;
 use super::cold::ColdRequests;
 use super::sequenced::HeldPart;
+use crate::messages::authors::KeyAuthor;
 use crate::users::address::ClientLabel;
 
 /// Most claims of a core.
@@ -51,6 +52,7 @@ pub(crate) struct LocalTerms {
     pub(crate) is_limited: bool,
     /// Whether it is a single command, which may not exceed the memory limit as a transaction may.
     pub(crate) is_command: bool,
+    pub(crate) author: Option<KeyAuthor>,
     /// Whether it relies on what its keys had when they were locked.
     pub(crate) has_read: AtomicBool,
     /// Whether code that uses keys in place has ended a try, or delayed its decision.
@@ -62,7 +64,7 @@ pub(crate) struct LocalTerms {
 impl LocalTerms {
     pub(crate) fn new(home: CoreId, client: Arc<ClientLabel>, level: u32, is_limited: bool, layout: u64) -> LocalTerms {
         let (is_command, has_read, is_hindered) = Default::default();
-        LocalTerms { home, client, level, is_limited, is_command, has_read, is_hindered, layout }
+        LocalTerms { home, client, level, is_limited, is_command, author: None, has_read, is_hindered, layout }
     }
 }
 

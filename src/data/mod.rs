@@ -47,6 +47,7 @@ use futures_channel::oneshot;
 use gate::{Gate, GatedQueue};
 use gridkv_cluster::map::ClusterFollowing;
 use gridkv_engine::Millis;
+use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hot::HotKey;
 use gridkv_engine::store::Store;
@@ -149,6 +150,11 @@ impl CoreState {
             true => Way::Replicas,
             false => Way::Lane,
         }
+    }
+
+    /// Whether a new client of the Sentinel port, or of any other, must log in.
+    pub(crate) fn needs_login(&self, is_at_sentinel: bool) -> bool {
+        if is_at_sentinel { self.settings.config.sentinel_password.is_some() } else { self.users.need_login() }
     }
 
     /// Whether a request of this core has to wait for the disk, or for an earlier request that does.
@@ -327,7 +333,7 @@ impl CoreState {
     }
 
     /// Adds an entry to `ACL LOG`.
-    pub(crate) fn deny(&mut self, client: &ClientLabel, refusal: AccessRefusal<'_>) {
+    pub(crate) fn deny(&mut self, client: (&ClientLabel, Database), refusal: AccessRefusal<'_>) {
         // Name and password may have been exchanged.
         let user = if self.users.get(refusal.user).is_some() { refusal.user } else { b"(unknown)" };
         self.accounts().deny(client, AccessRefusal { user, ..refusal });

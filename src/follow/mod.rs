@@ -79,6 +79,8 @@ pub(crate) struct LinkSettings {
     /// The longest value that this node can ever hold, which does not change while it runs.
     longest_value: usize,
     together: TogetherRules,
+    /// Whether clients can take this node for a Redis Cluster.
+    shows_cluster: bool,
 }
 
 /// See the settings that begin with `tls_replication`.
@@ -107,6 +109,7 @@ impl LinkSettings {
             max_value: config.limits.max_value,
             longest_value: config.longest_value(),
             together: together.clone(),
+            shows_cluster: config.shows_cluster(),
         }
     }
 }

@@ -201,6 +201,11 @@ fn greet(primary: &mut PrimaryReader, settings: &LinkSettings, listens: u16) -> 
     } else if answer.starts_with('-') && !answer.starts_with("-NOPERM") && !answer.starts_with("-ERR unknown") {
         return Err(LinkError::Refused(answer));
     }
+    // Of the commands that tell, this one has a reply of one line.
+    if settings.shows_cluster && ask(primary, &[b"CLUSTER", b"KEYSLOT", b""])?.contains("cluster support disabled") {
+        let hint = "unless you will use cluster clients, start the nodes with --server-mode standalone";
+        tracing::warn!(hint, "the primary is no Redis Cluster, and this node looks like one: programs may miss keys");
+    }
     // Older servers refuse what they do not know, and offer less.
     let listens = listens.to_string();
     let offers: [&[&[u8]]; 3] = [

@@ -274,6 +274,11 @@ impl GridKv {
         self.running.http_addr
     }
 
+    /// Address of the port for clients of Redis Sentinel, if there is one.
+    pub fn sentinel_addr(&self) -> Option<std::net::SocketAddr> {
+        self.running.sentinel_addr
+    }
+
     /// Reads a key. If this thread has read it before and it has not changed, the value comes from the
     /// [read cache](Builder::read_cache), without a hop or a copy. In a cluster that needs [`GridKv::get_with`], or
     /// [read leases](Builder::read_leases).

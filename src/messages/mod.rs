@@ -10,12 +10,14 @@
 //!
 //! Not here: commands, sockets and links. They are above this folder.
 
+pub(crate) mod authors;
 mod broker;
 mod delivery;
 pub(crate) mod letter;
 mod listing;
 pub(crate) mod monitor;
 mod notifications;
+mod own_requests;
 pub(crate) mod post;
 pub(crate) mod room;
 pub(crate) mod stream;
@@ -69,7 +71,7 @@ pub(crate) struct CoreMessages {
     /// The last message that was delivered; kept for its memory until the end of its parcel.
     encoded: Vec<u8>,
     /// Channels and bodies of messages for the subscribers of this core alone.
-    for_this_core: Vec<[Vec<u8>; 2]>,
+    for_this_core: Vec<(TopicKind, [Vec<u8>; 2])>,
     /// Letters that wait until the log is safe up to a position.
     gated: VecDeque<(u64, Vec<u8>)>,
     /// Letters of other nodes that have come in this turn.
@@ -158,8 +160,8 @@ impl CoreMessages {
     }
 
     /// Publishes a rare message to the subscribers of this core alone.
-    pub(crate) fn publish_here(&mut self, channel: &[u8], body: &[u8]) {
-        self.for_this_core.push([channel.to_vec(), body.to_vec()]);
+    pub(crate) fn publish_here(&mut self, kind: TopicKind, channel: &[u8], body: &[u8]) {
+        self.for_this_core.push((kind, [channel.to_vec(), body.to_vec()]));
         self.is_due = true;
     }
 
@@ -290,8 +292,8 @@ impl CoreMessages {
             self.queued_bytes -= letters.len();
             self.on_letters(now, Some(from), &letters, sink);
         }
-        for [channel, body] in std::mem::take(&mut self.for_this_core) {
-            self.deliver((TopicKind::Channel, &channel, &body), &mut Vec::new(), sink);
+        for (kind, [channel, body]) in std::mem::take(&mut self.for_this_core) {
+            self.deliver((kind, &channel, &body), &mut Vec::new(), sink);
         }
         self.attend_trackers(now, sink);
         let mut has_worked = false;

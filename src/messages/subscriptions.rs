@@ -17,8 +17,12 @@ impl CoreMessages {
     /// Checks new subscriptions.
     pub(super) fn check(&self, kind: TopicKind, names: &[impl AsRef<[u8]>]) -> Result<(), String> {
         let mut bytes = self.topics().subscription_bytes();
+        if kind >= TopicKind::SentinelChannel {
+            // Clients that may need no login get a quarter of the room.
+            bytes = bytes.max(self.topics().sentinel_bytes() + self.room().subscriptions / 4 * 3);
+        }
         for name in names.iter().map(AsRef::as_ref) {
-            if kind == TopicKind::Pattern {
+            if kind.is_pattern() {
                 glob::check(name)?;
             } else if name.len() > LONGEST_NAME {
                 return Err(format!("ERR the name is too long: it may have {LONGEST_NAME} bytes"));
@@ -55,12 +59,13 @@ impl CoreMessages {
     /// The text of the reply.
     pub(crate) fn subscribe(
         &mut self,
-        conn: u64,
+        (conn, is_at_sentinel): (u64, bool),
         command: &str,
         names: &[&[u8]],
         out: &mut Writer<'_>,
     ) -> Result<(), String> {
         let (subscriber, kind) = (Subscriber::Connection(conn), TopicKind::of_command(command));
+        let kind = kind.at_sentinel().filter(|_| is_at_sentinel).unwrap_or(kind);
         let is_on = !command.ends_with("unsubscribe");
         if is_on {
             self.check(kind, names)?;
@@ -87,7 +92,8 @@ impl CoreMessages {
 
     /// How many channels, patterns and sharded channels a connection has.
     pub(crate) fn subscriptions(&self, conn: u64) -> [usize; 3] {
-        TopicKind::OF_CHANNELS.map(|kind| self.topics().of(Subscriber::Connection(conn), kind).len())
+        let count = |kind| self.topics().of(Subscriber::Connection(conn), kind).len();
+        TopicKind::OF_CHANNELS.map(|kind| count(kind) + kind.at_sentinel().map_or(0, count))
     }
 
     /// How many subscribers of this core have any of these.

@@ -64,6 +64,10 @@ impl CoreMessages {
         self.tickets.is_shared = is_shared;
     }
 
+    pub(crate) fn has_version_9(&self) -> bool {
+        self.tickets.is_shared
+    }
+
     /// Its holder must publish with it, if only nothing.
     pub(crate) fn new_name(&mut self) -> TicketName {
         self.tickets.last_number += 1;

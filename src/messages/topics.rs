@@ -12,6 +12,7 @@ use gridkv_engine::command::glob::GlobPattern;
 /// What the tables take for a topic besides its name, and for a subscription.
 const PER_TOPIC: usize = 192;
 pub(super) const PER_SUBSCRIPTION: usize = 64;
+const KINDS: usize = 10;
 
 /// A namespace of topics. The numbers travel between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,12 +30,17 @@ pub(crate) enum TopicKind {
     Key = 6,
     /// A beginning of keys that clients of this core track.
     Prefix = 7,
+    /// The events of the Sentinel port. Each core publishes them for its own clients.
+    SentinelChannel = 8,
+    SentinelPattern = 9,
 }
 
 impl TopicKind {
-    pub(super) const ALL: [TopicKind; 8] = {
-        use TopicKind::{Changes, Channel, Key, Monitor, Pattern, Prefix, Redirect, Sharded};
-        [Channel, Pattern, Sharded, Changes, Monitor, Redirect, Key, Prefix]
+    pub(super) const ALL: [TopicKind; KINDS] = {
+        use TopicKind::{
+            Changes, Channel, Key, Monitor, Pattern, Prefix, Redirect, SentinelChannel, SentinelPattern, Sharded,
+        };
+        [Channel, Pattern, Sharded, Changes, Monitor, Redirect, Key, Prefix, SentinelChannel, SentinelPattern]
     };
     /// Those of publish and subscribe.
     pub(crate) const OF_CHANNELS: [TopicKind; 3] = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Sharded];
@@ -50,8 +56,22 @@ impl TopicKind {
         }
     }
 
+    /// What takes its place at the Sentinel port.
+    pub(super) fn at_sentinel(self) -> Option<TopicKind> {
+        match self {
+            TopicKind::Channel => Some(TopicKind::SentinelChannel),
+            TopicKind::Pattern => Some(TopicKind::SentinelPattern),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_pattern(self) -> bool {
+        matches!(self, TopicKind::Pattern | TopicKind::SentinelPattern)
+    }
+
+    /// Older nodes ignore `Redirect`.
     pub(super) fn crosses_nodes(self) -> bool {
-        self <= TopicKind::Changes
+        self <= TopicKind::Changes || self == TopicKind::Redirect
     }
 
     pub(super) fn crosses_cores(self) -> bool {
@@ -60,10 +80,10 @@ impl TopicKind {
 
     /// Bytes that a topic takes on one core.
     pub(super) fn bytes_of(self, name: &[u8]) -> usize {
-        let compiled = match self {
-            TopicKind::Pattern if name.contains(&b'?') || name.contains(&b'[') => 64 * name.len() + (8 << 10),
-            TopicKind::Pattern => 24 * name.len() + PER_TOPIC,
-            _ => 0,
+        let compiled = match self.is_pattern() {
+            true if name.contains(&b'?') || name.contains(&b'[') => 64 * name.len() + (8 << 10),
+            true => 24 * name.len() + PER_TOPIC,
+            false => 0,
         };
         PER_TOPIC + name.len() + compiled
     }
@@ -116,9 +136,9 @@ pub(super) type TopicName = Rc<[u8]>;
 /// See the file's head. The arrays go by [`TopicKind`].
 #[derive(Debug, Default)]
 pub(crate) struct Topics {
-    by_name: [BTreeMap<TopicName, Topic>; 8],
-    by_subscriber: [BTreeMap<Subscriber, BTreeSet<TopicName>>; 8],
-    bytes: [usize; 8],
+    by_name: [BTreeMap<TopicName, Topic>; KINDS],
+    by_subscriber: [BTreeMap<Subscriber, BTreeSet<TopicName>>; KINDS],
+    bytes: [usize; KINDS],
 }
 
 impl Topics {
@@ -146,8 +166,11 @@ impl Topics {
 
     /// The topics that a message reaches, each with its pattern if it is one.
     pub(super) fn matching(&self, kind: TopicKind, name: &[u8]) -> impl Iterator<Item = (Option<&[u8]>, &Topic)> {
-        let patterns =
-            if kind == TopicKind::Channel { self.of_kind(TopicKind::Pattern).iter() } else { Default::default() };
+        let patterns = match kind {
+            TopicKind::Channel => self.of_kind(TopicKind::Pattern).iter(),
+            TopicKind::SentinelChannel => self.of_kind(TopicKind::SentinelPattern).iter(),
+            _ => Default::default(),
+        };
         let patterns = patterns.filter(move |(_, topic)| topic.glob.as_ref().is_some_and(|glob| glob.matches(name)));
         let exact = self.of_kind(kind).get(name).map(|topic| (None, topic));
         exact.into_iter().chain(patterns.map(|(pattern, topic)| (Some(&**pattern), topic)))
@@ -161,6 +184,11 @@ impl Topics {
     /// Bytes of all other topics.
     pub(crate) fn subscription_bytes(&self) -> usize {
         self.bytes.iter().sum::<usize>() - self.key_bytes()
+    }
+
+    /// Those of them that belong to the Sentinel port.
+    pub(super) fn sentinel_bytes(&self) -> usize {
+        self.bytes[TopicKind::SentinelChannel as usize..].iter().sum()
     }
 
     /// Adds or removes a subscription. Returns whether that is a change.
@@ -200,7 +228,7 @@ impl Topics {
         if topic.subscribers.is_empty() && topic.counts.is_empty() {
             *bytes -= kind.bytes_of(name);
             topics.remove(name);
-        } else if kind == TopicKind::Pattern {
+        } else if kind.is_pattern() {
             topic.glob.get_or_insert_with(|| Box::new(GlobPattern::new(name)));
         }
         shared

@@ -8,6 +8,8 @@
 //!   the body of `Changes`:   node: 8 │ for each key: writer's core: 2 │ its connection: 8 │ length: 4, key
 //!                            or nothing, for all keys
 //! ```
+//!
+//! Not here: a client's own writes and scripts (`own_requests`).
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -18,8 +20,10 @@ use gridkv_engine::events::KeyEvent;
 use gridkv_engine::reply::Reply;
 use gridkv_net::session::Push;
 
+use super::authors::{ANY_CORE, KeyAuthor};
 use super::delivery::array;
 use super::letter::{Letter, put_bytes, take_array, take_bytes};
+use super::own_requests::RecentChanges;
 use super::topics::{Neighbour, Subscriber, TopicKind};
 use super::{CoreMessages, PushSink};
 
@@ -50,11 +54,21 @@ pub(crate) struct Tracker {
     pub(crate) has_exception: bool,
     /// It was told that all keys are outdated, and has read nothing since.
     pub(crate) is_empty: bool,
+    /// If the reads of its last coordinated work are tracked: when that began, among the [`RecentChanges`].
+    pub(crate) reads_since: Option<u64>,
+}
+
+impl Tracker {
+    /// Whether the keys that its next command reads are tracked.
+    pub(super) fn notes_reads(self) -> bool {
+        self.mode != TrackingMode::Broadcast && self.has_exception == (self.mode == TrackingMode::OptIn)
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Trackers {
-    by_connection: BTreeMap<u64, Tracker>,
+    pub(super) by_connection: BTreeMap<u64, Tracker>,
+    pub(super) recent: RecentChanges,
     /// 0 = no limit.
     most_keys: usize,
     /// The last key that was dropped for lack of room. The next one follows it, so each has its turn.
@@ -181,11 +195,15 @@ impl CoreMessages {
     pub(crate) fn track(&mut self, conn: u64, key: &[u8]) {
         let Some(tracker) = self.trackers.by_connection.get_mut(&conn) else { return };
         tracker.is_empty = false;
-        if tracker.mode == TrackingMode::Broadcast || tracker.has_exception != (tracker.mode == TrackingMode::OptIn) {
-            return;
+        if tracker.notes_reads() {
+            self.note_read(conn, Database::of(key).1);
         }
+    }
+
+    pub(super) fn note_read(&mut self, conn: u64, key: &[u8]) {
+        self.trackers.by_connection.entry(conn).and_modify(|tracker| tracker.is_empty = false);
         if self.topics().key_bytes() < 2 * self.room().keys {
-            self.join(Subscriber::Connection(conn), TopicKind::Key, Database::of(key).1);
+            self.join(Subscriber::Connection(conn), TopicKind::Key, key);
         } else {
             // One turn has read more than the table holds.
             (self.broker.has_gap, self.is_due) = (true, true);
@@ -219,10 +237,13 @@ impl CoreMessages {
         while let (Some(core), Some(conn), Some(key)) =
             (take_array(&mut body), take_array(&mut body), take_bytes(&mut body))
         {
-            let is_here = node == self.post.id && u16::from_le_bytes(core) == self.here;
-            let noloop = Some(u64::from_le_bytes(conn))
-                .filter(|conn| is_here && self.tracker(*conn).is_some_and(|it| it.is_noloop));
+            let own = match (u16::from_le_bytes(core), u64::from_le_bytes(conn)) {
+                (ANY_CORE, author) => Some(KeyAuthor::of(self.post.id, self.here, author).0),
+                (core, conn) => (node == self.post.id && core == self.here).then_some(conn),
+            };
+            let noloop = own.filter(|conn| self.tracker(*conn).is_some_and(|it| it.is_noloop));
             let spared = noloop.map(Subscriber::Connection);
+            self.trackers.recent.note(key, spared);
             self.invalidate_key(key, spared, sink);
             changes.push((key, spared));
         }
@@ -251,6 +272,12 @@ impl CoreMessages {
             let all = Letter::Publish { kind: TopicKind::Changes, name: b"", body: b"" };
             self.broker.on_letter(now, Some(Neighbour::Node(0)), all);
             self.invalidate_all(sink);
+            // Redirected invalidations may be among what was lost.
+            for name in &Vec::from_iter(self.topics().names(TopicKind::Redirect).map(<[u8]>::to_vec)) {
+                let kind = TopicKind::Redirect;
+                self.broker.on_letter(now, Some(Neighbour::Node(0)), Letter::Publish { kind, name, body: b"" });
+                self.deliver((kind, name, b""), &mut Vec::new(), sink);
+            }
         }
         if self.has_lost_changes && self.post.has_room(self.here, self.room().drop_at) && !self.is_flooded() {
             self.has_lost_changes = false;
@@ -281,6 +308,7 @@ impl CoreMessages {
     }
 
     fn invalidate_all(&mut self, sink: &mut impl PushSink) {
+        self.trackers.recent.note_all();
         let mut told = Vec::new();
         for (conn, tracker) in &mut self.trackers.by_connection {
             // A client in broadcast mode may read on other connections.
@@ -296,15 +324,21 @@ impl CoreMessages {
 
     fn invalidate(&mut self, subscriber: Subscriber, keys: &[u8], sink: &mut impl PushSink) {
         let Subscriber::Connection(conn) = subscriber else { return };
-        let Some(tracker) = self.trackers.by_connection.get_mut(&conn) else { return };
-        let target = tracker.redirect.to_le_bytes();
-        if tracker.redirect == 0 {
-            sink.push(conn, Push::Invalidation(keys));
-        } else if self.broker.topics.count(TopicKind::Redirect, &target) > 0 {
-            self.offer(TopicKind::Redirect, &target, keys);
-        } else {
-            tracker.is_broken = true;
-            sink.push(conn, Push::BrokenRedirect(tracker.redirect));
+        match self.tracker(conn).map(|tracker| tracker.redirect) {
+            Some(0) => sink.push(conn, Push::Invalidation(keys)),
+            Some(target) if !self.redirect(conn, keys) => sink.push(conn, Push::BrokenRedirect(target)),
+            _ => {}
         }
+    }
+
+    /// Sends an invalidation to the client that gets those of a connection. Returns whether that is in reach.
+    pub(super) fn redirect(&mut self, conn: u64, keys: &[u8]) -> bool {
+        let Some(tracker) = self.trackers.by_connection.get_mut(&conn) else { return false };
+        let target = tracker.redirect.to_le_bytes();
+        let is_in_reach = self.broker.topics.count(TopicKind::Redirect, &target) > 0;
+        // When its node is back, it must be told again.
+        (tracker.is_broken, tracker.is_empty) = (!is_in_reach, tracker.is_empty && is_in_reach);
+        self.offer(TopicKind::Redirect, &target, keys);
+        is_in_reach
     }
 }

@@ -151,7 +151,10 @@ impl KeyFiles {
 /// The names and addresses by which clients may know this node.
 fn names(config: &Config, listen: Option<SocketAddr>) -> Vec<String> {
     let advertised = config.cluster.as_ref().and_then(|cluster| cluster.advertise);
-    let addresses = [listen, config.http, config.advertise_client, advertised].into_iter().flatten();
+    let addresses =
+        [listen, config.http, config.advertise_client, advertised, config.sentinel_listen, config.advertise_sentinel]
+            .into_iter()
+            .flatten();
     let own = addresses.map(|addr| addr.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let is_name =

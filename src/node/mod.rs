@@ -71,6 +71,7 @@ pub(crate) struct RunningNode {
     pub(crate) topology: Arc<Topology>,
     pub(crate) resp_addr: Option<SocketAddr>,
     pub(crate) http_addr: Option<SocketAddr>,
+    pub(crate) sentinel_addr: Option<SocketAddr>,
     pub(crate) started: Instant,
     /// How long an idle core polls.
     pub(crate) spin: Duration,
@@ -166,6 +167,8 @@ pub(crate) fn start_once(
     let patience = Patience::new();
     let resp = config.listen.map(|addr| patience.port(addr)).transpose()?;
     let http = config.http.map(|addr| patience.port(addr)).transpose()?;
+    let sentinel = config.sentinel_listen.map(|addr| patience.port(addr)).transpose()?;
+    config.sentinel_listen = sentinel;
     // The cores of any other node listen as soon as they run.
     let listens_late = config.cluster.is_some() || config.data.is_some();
     let stage = Arc::new(StartStage::default());
@@ -174,7 +177,7 @@ pub(crate) fn start_once(
     let local = config.unixsocket.as_ref().map(|path| patience.local_socket(path, config.unixsocketperm));
     let local = local.transpose()?.map(Arc::new);
     let peer = config.cluster.as_ref().map(|cluster| cluster.peer_listen);
-    let taken: Vec<SocketAddr> = [resp, http, peer].into_iter().flatten().collect();
+    let taken: Vec<SocketAddr> = [resp, http, peer, sentinel].into_iter().flatten().collect();
     let core_addresses = config.core_addresses(cpus.len(), &taken)?;
     core_addresses.iter().try_for_each(|addr| patience.port(*addr).map(drop))?;
     if let Some(peer) = peer {
@@ -196,8 +199,13 @@ pub(crate) fn start_once(
     let (verdict, events) = cluster.as_ref().map(|c| (c.verdict.clone(), c.events.clone())).unzip();
     let mut opening = cluster.take().map(|cluster| cluster.opening);
 
-    let addresses =
-        |core: usize| ClientAddresses { resp, own: core_addresses.get(core).copied(), http, local: local.clone() };
+    let addresses = |core: usize| ClientAddresses {
+        resp,
+        own: core_addresses.get(core).copied(),
+        http,
+        sentinel,
+        local: local.clone(),
+    };
 
     let mut alarms = Vec::new();
     let mut inboxes = Vec::new();
@@ -231,6 +239,7 @@ pub(crate) fn start_once(
         topology: topology.clone(),
         resp_addr: resp,
         http_addr: http,
+        sentinel_addr: sentinel,
         started: Instant::now(),
         spin: config.spin,
         io: facts.io.io,

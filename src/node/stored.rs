@@ -22,6 +22,7 @@ use gridkv_net::resp::Writer;
 use crate::clock::random_seed;
 use crate::cluster::directory::map_in;
 use crate::data::share::ShareRequest;
+use crate::messages::authors::KeyAuthor;
 
 /// What the files of one node have of a shard.
 #[derive(Clone, Debug, Default)]
@@ -138,7 +139,7 @@ impl StoredCluster {
         let mut store = self.nodes[node].read(last_turn)?;
         for share in self.shares.iter().filter(|share| self.is_from(node, share.shard.0)) {
             let request = match &share.request {
-                Some(bytes) => bytes.get(1..).and_then(ShareRequest::read),
+                Some(bytes) => KeyAuthor::split_from(bytes).1.get(1..).and_then(ShareRequest::read),
                 None => Some(ShareRequest::Changes { flushed: u16::MAX, entries: &[] }),
             };
             if let Some(Err(error)) = request.map(|request| run(&mut store, share.shard, request, share.locked_at)) {

@@ -138,11 +138,12 @@ fn activity(core: &Core) -> u64 {
 }
 
 /// Whether the core must not rest, although nobody asks it: tasks or other nodes may change its data, its disk has
-/// work, or threads read their caches on the strength of a lease.
+/// work, threads read their caches on the strength of a lease, or Sentinel clients wait for events.
 fn is_watchful(core: &Core) -> bool {
     let state = core.state.borrow();
     let has_lease = || core.topology.read_cache.as_ref().is_some_and(|cache| cache.used() > 0);
     core.tasks.get() > 0
+        || sentinel::is_watching(core)
         || state.store.together().is_changing()
         || state.kept.as_ref().is_some_and(|kept| kept.awaits_time(&state.gate))
         || !state.solo && (!core.replicated_log().as_deref().is_some_and(LogShards::is_resting) || has_lease())
@@ -270,7 +271,7 @@ fn report_refused(core: &CoreRc, before: &mut u64) {
 fn close_clients(core: &CoreRc, served: Duration) {
     let (timeout, need_login) = {
         let state = core.state.borrow();
-        (state.settings.config.limits.timeout, state.users.need_login())
+        (state.settings.config.limits.timeout, state.needs_login(false) || state.needs_login(true))
     };
     let patience = (!timeout.is_zero()).then(|| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
     if let Some(connections) = &mut *core.connections.borrow_mut()

@@ -4,6 +4,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use gridkv_engine::Millis;
+
 /// One end of a client's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ClientAddress {
@@ -22,14 +24,16 @@ pub(crate) struct ClientLabel {
     pub(crate) addr: ClientAddress,
     /// Set by `CLIENT SETNAME`; otherwise empty.
     pub(crate) name: String,
+    /// When it connected.
+    pub(crate) since: Option<Millis>,
 }
 
 /// The application that embeds the node.
 pub(crate) static APPLICATION: ClientLabel =
-    ClientLabel { id: 0, addr: ClientAddress::Inside("application"), name: String::new() };
+    ClientLabel { id: 0, addr: ClientAddress::Inside("application"), name: String::new(), since: None };
 /// A client of the cluster, to the primary that runs its commands and does not know it.
 pub(crate) static OF_CLUSTER: ClientLabel =
-    ClientLabel { id: 0, addr: ClientAddress::Inside("cluster"), name: String::new() };
+    ClientLabel { id: 0, addr: ClientAddress::Inside("cluster"), name: String::new(), since: None };
 
 impl ClientAddress {
     /// Whether its bytes cross no network.

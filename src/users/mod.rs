@@ -11,6 +11,7 @@
 pub(crate) mod address;
 pub(crate) mod file;
 pub(crate) mod refusals;
+pub(crate) mod sentinel;
 pub(crate) mod shared;
 mod weight;
 
@@ -377,6 +378,8 @@ impl NodeUsers {
     pub(crate) fn present(&self, known: Option<&SessionUser>) -> Option<&Arc<SessionUser>> {
         if known.is_some_and(|known| known.id == shared::RECOVERING.id) {
             return Some(&shared::RECOVERING);
+        } else if known.is_some_and(|known| known.id == sentinel::AT_SENTINEL.id) {
+            return Some(&sentinel::AT_SENTINEL);
         }
         let name = known.map_or(DEFAULT_USER, |known| &known.name);
         let user = &self.by_name.get(name)?.seen;

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use gridkv_engine::Millis;
+use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 use gridkv_net::request::{AccessRefusal, RefusalContext, RefusalKind};
 
@@ -115,7 +116,7 @@ impl Refusals {
         &mut self,
         now: Millis,
         refusal: AccessRefusal<'_>,
-        ClientLabel { id, addr: from, name }: &ClientLabel,
+        (ClientLabel { id, addr: from, name, since }, database): (&ClientLabel, Database),
         most: usize,
     ) {
         let cut = |text: &[u8]| text[..text.len().min(LONGEST)].to_vec();
@@ -130,7 +131,12 @@ impl Refusals {
             let kind = reason_of(kind);
             tracing::warn!(target: "gridkv::audit", user = ?by, %from, kind, ?what, left_out, "refused a command");
         }
-        let client = format!("id={id} addr={from} name={name} user={by}");
+        let (age, database) = (since.map_or(0, |since| now.saturating_sub(since) / 1000), database.index());
+        // Libraries demand the numbers of subscriptions and buffers, too. Those are not recorded.
+        let client = format!(
+            "id={id} addr={from} name={name} age={age} idle=0 db={database} sub=0 psub=0 ssub=0 multi=-1 qbuf=0 \
+             qbuf-free=0 argv-mem=0 obl=0 oll=0 omem=0 tot-mem=0 user={by}"
+        );
         let (id, at, first_at) = (self.next_id, now, now);
         let mut new = RefusalEntry { id, count: 1, kind, context, object, user, first_at, at, client };
         let same = (0..self.entries.len().min(COMPARED)).find(|at| self.entries[*at].is_like(&new));
@@ -185,7 +191,7 @@ mod tests {
             user: b"ann",
         };
         let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 5)).into();
-        log.record(at, refusal, &ClientLabel { id: 7, addr, name: "me".into() }, 5);
+        log.record(at, refusal, (&ClientLabel { id: 7, addr, name: "me".into(), since: None }, Database::FIRST), 5);
     }
 
     fn counts(entries: &[RefusalEntry]) -> Vec<(String, u64)> {

@@ -1,5 +1,6 @@
 //! Clusters of real processes.
 
+mod clients;
 mod cluster;
 mod cluster_backup;
 mod cluster_versions;

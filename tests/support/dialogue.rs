@@ -8,7 +8,7 @@ pub fn flat(reply: &Reply) -> String {
         Reply::Null => "nil".to_owned(),
         Reply::Integer(number) => number.to_string(),
         Reply::Simple(line) | Reply::Error(line) | Reply::Verbatim(line) => line.clone(),
-        Reply::Array(all) => all.iter().map(flat).collect::<Vec<_>>().join(" "),
+        Reply::Array(all) | Reply::Push(all) => all.iter().map(flat).collect::<Vec<_>>().join(" "),
         other => text(other),
     }
 }

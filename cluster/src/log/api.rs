@@ -213,6 +213,11 @@ pub trait RequestRunner {
     /// Appends the reply to a request that has changed nothing, because its changes or its reply are too large.
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>);
 
+    /// Whether a linearizable read of this core must run at the primary, because only that has what it needs.
+    fn needs_primary(&self, _token: u64) -> bool {
+        false
+    }
+
     /// A number for the client of a write of this core that is about to end, if that client may ask whether a failover
     /// has undone the write: [`LogShards::take_undone`](super::LogShards::take_undone).
     fn writer(&mut self, _token: u64) -> Option<u64> {

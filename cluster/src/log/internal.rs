@@ -91,6 +91,11 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
         self.runner.writer(token)
     }
 
+    #[inline]
+    fn needs_primary(&self, token: u64) -> bool {
+        self.runner.needs_primary(token)
+    }
+
     fn finish_long(&mut self, token: u64, request: &[u8], reply: Vec<u8>) {
         match token {
             ..CHECK_TOKEN => self.runner.finish_long(token, request, reply),

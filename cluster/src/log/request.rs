@@ -581,8 +581,9 @@ impl OwnRequest {
         if is_alone && !meets_tail(cx, runner, &self.bytes) {
             return self.read_here(cx, route.copy, runner, false);
         }
+        let may_stay = is_read && !runner.needs_primary(self.token);
         let may_lease =
-            is_read && cx.core.may_lease(cx.view, cx.copies, self.level) && names_its_keys(cx, runner, &self.bytes);
+            may_stay && cx.core.may_lease(cx.view, cx.copies, self.level) && names_its_keys(cx, runner, &self.bytes);
         if may_lease && self.read_under_lease(cx, route.copy, runner, pass.earlier_reads) {
             return;
         }
@@ -615,7 +616,7 @@ impl OwnRequest {
         }
         let link = route.link.filter(|&link| cx.core.links[link].is_alive);
         let Some(link) = link.or_else(|| may_be_old.then(|| other_replica(cx)).flatten()) else { return };
-        if is_read && !may_be_old && !self.forwards && route.follows && route.copy.is_whole() {
+        if may_stay && !may_be_old && !self.forwards && route.follows && route.copy.is_whole() {
             if route.promised.is_some() {
                 cx.core.links[link].wants_echo = true;
                 self.on_left(cx, RequestProgress::AwaitsEcho);

@@ -29,14 +29,14 @@ pub(super) static ABSENT: &[Absence] = &[
     ] },
     Absence { why: "there is no debugger; redis.log writes to the log of the node", names: &["script|debug"] },
     Absence { why: "there are no modules", names: &[
-        "module", "bf.", "cf.", "cms.", "ft.", "graph.", "json.", "tdigest.", "topk.", "ts.", "_ft.", "search.", "timeseries.",
+        "module|load", "module|loadex", "module|unload",
+        "bf.", "cf.", "cms.", "ft.", "graph.", "json.", "tdigest.", "topk.", "ts.", "_ft.", "search.", "timeseries.",
         "vadd", "vcard", "vdim", "vemb", "vgetattr", "vinfo", "vismember", "vlinks", "vrandmember", "vrange",
         "vrem", "vsetattr", "vsim",
     ] },
     Absence { why: "a node sends no keys to another server; copy values with a client that uses DUMP, PTTL and RESTORE", names: &[
         "migrate",
     ] },
-    Absence { why: "SLOWLOG, LATENCY HISTOGRAM and INFO commandstats show what the node does", names: &["commandlog"] },
     Absence { why: "`gridkv-node admin hotkeys` and CLUSTER GRIDKV HOTKEYS list the hot keys", names: &["hotkeys"] },
     Absence { why: "nodes replicate by themselves when started with a seed; `gridkv-node export` writes an RDB file", names: &[
         "failover", "psync", "replconf", "sync",
@@ -49,7 +49,7 @@ pub(super) static ABSENT: &[Absence] = &[
         "cluster|cancelslotmigrations", "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots", "trimslots",
     ] },
     Absence { why: "the cluster fails over by itself, and has no quorum of Sentinels to set up; see `gridkv-node admin`", names: &[
-        "sentinel|failover", "sentinel|monitor", "sentinel|remove", "sentinel|reset", "sentinel|set",
+        "sentinel|config", "sentinel|debug", "sentinel|monitor", "sentinel|remove", "sentinel|set", "sentinel|simulate-failure",
     ] },
     Absence { why: "it is a joke of Redis", names: &["lolwut"] },
 ];

@@ -7,6 +7,7 @@
 
 use std::borrow::Cow;
 use std::ops::Range;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use super::double::parse_double;
@@ -18,6 +19,18 @@ use crate::database::Database;
 use crate::store::Store;
 use crate::stream::StreamView;
 use crate::together::TogetherRules;
+
+/// The first option in the attempts of a reader that waits at streams. Other nodes know it from cluster version 9 on.
+pub(super) const MARK_OPTION: &[u8] = b"\0mark";
+/// The end of the error of `XREADGROUP` for a missing group.
+#[doc(hidden)]
+pub const IN_XREADGROUP: &str = " in XREADGROUP with GROUP option";
+
+/// Whether a command is such an attempt. Only the store that has added an entry can still have it once it is removed.
+#[doc(hidden)]
+pub fn asks_for_arrivals(spec: &Spec, args: &[&[u8]]) -> bool {
+    spec.group == "stream" && args.get(1) == Some(&MARK_OPTION)
+}
 
 /// Reads a timeout in seconds. Only 0 becomes 0 milliseconds, which means for ever.
 pub(super) fn timeout_ms(seconds: &[u8], now: Millis) -> Result<Millis, CommandFailure> {
@@ -67,6 +80,8 @@ pub struct BlockingCommand {
     /// Of a read of streams: its options but `BLOCK`, and for each key the ID that its `$` stands for.
     options: Vec<Vec<u8>>,
     newest: Vec<OnceLock<Vec<u8>>>,
+    /// For each stream, the number that the last vain attempt has set besides its reply.
+    marks: Vec<AtomicI64>,
 }
 
 impl BlockingCommand {
@@ -85,6 +100,10 @@ impl BlockingCommand {
             "xread" | "xreadgroup" => {
                 let request = stream::StreamsRequest::parse(&args[1..], spec.name == "xreadgroup", now)?;
                 let (streams, group) = (request.keys.len(), request.reader.map(|[group, _]| group.into()));
+                // No stream may deliver before a later one refuses its ID.
+                if streams > 1 && request.reader.is_some() {
+                    request.check_ids()?;
+                }
                 awaits = group.map_or(AwaitedElements::Entries, AwaitedElements::Undelivered);
                 (options, newest) = (request.options(), vec![OnceLock::new(); streams]);
                 (args.len() - 2 * streams..args.len() - streams, request.block)
@@ -94,7 +113,8 @@ impl BlockingCommand {
             _ => (1..last, Some(timeout_ms(args[last], now)?)),
         };
         let words = args.iter().map(|&arg| arg.into()).collect();
-        Ok(BlockingCommand { spec, words, awaits, timeout_ms, keys, options, newest })
+        let marks = newest.iter().map(|_| 0.into()).collect();
+        Ok(BlockingCommand { spec, words, awaits, timeout_ms, keys, options, newest, marks })
     }
 
     /// Whether any of its inner keys is outdated.
@@ -109,7 +129,8 @@ impl BlockingCommand {
         self.spec.keys(&self.words).for_each(|at| words[at] = rules.renamed(&self.words[at]).into());
         let (awaits, keys, options, newest) =
             (self.awaits.clone(), self.keys.clone(), self.options.clone(), self.newest.clone());
-        BlockingCommand { spec: self.spec, words, awaits, timeout_ms: self.timeout_ms, keys, options, newest }
+        let marks = newest.iter().map(|_| 0.into()).collect();
+        BlockingCommand { spec: self.spec, words, awaits, timeout_ms: self.timeout_ms, keys, options, newest, marks }
     }
 
     /// The keys that it waits for; at least one.
@@ -159,6 +180,29 @@ impl BlockingCommand {
         words
     }
 
+    /// The same, with which a reader that waits also gets entries that have come and gone since its last attempt.
+    #[doc(hidden)]
+    pub fn marked_attempt(&self, keys: Range<usize>, is_first: bool) -> Vec<Cow<'_, [u8]>> {
+        let mut words = self.attempt(keys.clone(), is_first);
+        if let Some(mark) = self.marks.get(keys.start).filter(|_| self.timeout_ms.is_some()) {
+            words.splice(1..1, [MARK_OPTION.into(), mark.load(Relaxed).to_string().into_bytes().into()]);
+        }
+        words
+    }
+
+    /// Takes the number that such an attempt has set when it found nothing.
+    #[doc(hidden)]
+    pub fn set_mark(&self, keys: Range<usize>, mark: i64) {
+        self.marks.get(keys).into_iter().flatten().for_each(|known| known.store(mark, Relaxed));
+    }
+
+    /// For a read as a group: a command that changes nothing, and fails if a key lacks that group.
+    #[doc(hidden)]
+    pub fn question_for_group(&self, key: usize) -> Option<[&[u8]; 6]> {
+        let AwaitedElements::Undelivered(group) = &self.awaits else { return None };
+        Some([b"xpending", &self.keys()[key], group, b"-", b"+", b"0"])
+    }
+
     /// About how many such commands would get an answer from this store's copy of a key; 0 only if none would.
     pub fn supply(&self, key: usize, store: &mut Store) -> usize {
         let (name, hash) = (&self.keys()[key], store.locate(&self.keys()[key]));
@@ -176,7 +220,10 @@ impl BlockingCommand {
             AwaitedElements::Undelivered(group) => {
                 entries.and_then(|entries| entries.group(group)).is_none_or(|group| top > Some(group.last)).into()
             }
-            AwaitedElements::Entries => (top > stream::parse_id(self.id(key)).ok()).into(),
+            // A new entry may have gone again, also with its stream.
+            AwaitedElements::Entries => {
+                entries.is_none_or(|all| Some(all.header().last) > stream::parse_id(self.id(key)).ok()).into()
+            }
         }
     }
 

@@ -132,7 +132,7 @@ fn streams<A: AsRef<[u8]>>(name: &str, args: &[A]) -> Result<Range<usize>, Comma
     )))
 }
 
-fn sort_options<A: AsRef<[u8]>>(args: &[A]) -> impl Iterator<Item = (&'static str, usize)> {
+pub(super) fn sort_options<A: AsRef<[u8]>>(args: &[A]) -> impl Iterator<Item = (&'static str, usize)> {
     options(args, 2, &[("limit", 2), ("by", 1), ("get", 1), ("store", 1)])
 }
 

@@ -3,13 +3,13 @@
 //! Code that treats a kind of command in its own way asks for a property, and keeps no list of names.
 
 use super::Spec;
-use super::flags::bits;
+use super::flags::{KeyFlags, bits};
 
 /// One property of a command, or several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Property(u32);
 
-const NAMES: [&str; 29] = [
+const NAMES: [&str; 30] = [
     "unqueued",
     "deferred",
     "all_shards",
@@ -39,6 +39,7 @@ const NAMES: [&str; 29] = [
     "moves",
     "varies",
     "timed",
+    "of_sentinel",
 ];
 
 impl Property {
@@ -100,6 +101,8 @@ impl Property {
     pub const VARIES: Property = Property::of("varies");
     /// Its reply shows a deadline or an age, or depends on whether a given time has passed.
     pub const TIMED: Property = Property::of("timed");
+    /// The port for Sentinel clients has it. That port may need no login, so it must show or change no data.
+    pub const OF_SENTINEL: Property = Property::of("of_sentinel");
 
     pub(super) const fn of(words: &str) -> Property {
         Property(bits(words, &NAMES))
@@ -112,6 +115,11 @@ impl Spec {
     #[inline]
     pub fn has(&self, property: Property) -> bool {
         self.properties.0 & property.0 != 0
+    }
+
+    /// Whether it may change the key with this number among its keys.
+    pub fn may_change_key(&self, nth: usize) -> bool {
+        !self.access[nth.min(1)].contains(const { KeyFlags::of("RO") })
     }
 
     /// Whether it may set an expiry with these arguments.

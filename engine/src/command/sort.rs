@@ -94,6 +94,16 @@ pub(super) fn sort_ro(ctx: &mut CommandContext<'_>) {
 
 #[doc(hidden)]
 impl Spec {
+    /// For a `SORT` whose `BY` asks for no order: the same in the order of the bytes. A script gets a set like that.
+    pub fn in_order_of_bytes<'a>(&self, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+        self.has_patterns().then_some(())?;
+        let by = Vec::from_iter(super::movable::sort_options(args).filter(|(word, _)| *word == "by").map(|(_, at)| at));
+        by.iter().find(|at| !args[**at].contains(&b'*'))?;
+        let mut sorted = args.to_vec();
+        by.into_iter().for_each(|at| sorted[at - 1..=at].fill(b"alpha"));
+        Some(sorted)
+    }
+
     /// Runs a command that has a [`Spec::key_pattern`]. The keys of its patterns may be anywhere: `reader` reads them.
     pub fn run_with_reader(&self, ctx: &mut CommandContext<'_>, reader: &mut PatternReader<'_>) {
         or_error(ctx, |ctx| run(ctx, self.flags.contains(Flags::WRITE), PatternSource::Reader(reader)));

@@ -63,7 +63,7 @@ mod layout;
 mod ledger;
 mod limit;
 mod merge;
-mod observers;
+pub(crate) mod observers;
 mod pages;
 mod pins;
 mod pool;

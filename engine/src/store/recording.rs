@@ -17,6 +17,9 @@ impl Store {
     /// Sets the part that this store plays for a shard. It takes the place of [`Store::set_shared`]. A log ends the
     /// backlog.
     pub fn set_role(&mut self, shard: ShardId, role: ShardRole) {
+        if self.recorder.role(shard) != role {
+            self.observers.on_role(shard);
+        }
         self.recorder.set_role(shard, role);
         self.budget.leave_alone(&mut self.entries, shard, role == ShardRole::Closed);
     }

@@ -202,6 +202,9 @@ impl Requester<'_> {
 
     /// The error for a write to a node that follows a primary.
     pub const READ_ONLY: &'static str = "READONLY You can't write against a read only replica.";
+    /// The error for a command of Redis Cluster, if the node shows no cluster.
+    pub const NO_CLUSTER: &'static str = "ERR This instance has cluster support disabled";
+
     /// The error for a command that no script may call.
     pub const NOT_IN_SCRIPT: &'static str = "ERR This Redis command is not allowed from script";
 }

@@ -6,7 +6,7 @@ use gridkv_engine::command::Spec;
 use gridkv_engine::command::rights::{Rights, RightsDenial};
 use gridkv_engine::database::Database;
 
-const NO_CHANNEL: &str = "NOPERM No permissions to access a channel; the rule &pattern allows channels";
+const NO_CHANNEL: &str = "NOPERM No permissions to access a channel";
 const CHANGED: &str = "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. \
                        This command is no longer allowed for the following reason: no permission to";
 

@@ -128,6 +128,8 @@ pub(super) struct RingConnection {
     pub(super) reading: bool,
     /// Whether the peer will send no more.
     pub(super) eof: bool,
+    /// Whether the owner was told that the peer is gone.
+    pub(super) is_reset: bool,
     /// Whether the kernel has a send of `buf[sent..]`.
     pub(super) sending: bool,
     /// Whether to close after the current send.

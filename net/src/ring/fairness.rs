@@ -7,7 +7,7 @@
 
 use super::conn::{ConnId, ConnectionClass, ConnectionPhase, HangUpWatch, Recv};
 use super::kernel::KernelOperation;
-use super::{MAX_RECEIVED, RingState};
+use super::{MAX_RECEIVED, RingEvent, RingPort, RingState};
 
 impl RingState {
     /// A receive has ended for lack of a buffer, or has got the one that it may have.
@@ -44,11 +44,36 @@ impl RingState {
         }
     }
 
+    /// Whether an error is a reset that leaves the connection open. Tells the owner of the first one.
+    #[cold]
+    pub(super) fn outlives(
+        &mut self,
+        conn: ConnId,
+        errno: i32,
+        on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>),
+    ) -> bool {
+        let Some(place) = self.places.get_mut(conn) else { return false };
+        let outlives = self.outlives_resets
+            && matches!(errno, libc::ECONNRESET | libc::EPIPE)
+            && (place.class, place.phase) == (ConnectionClass::Client, ConnectionPhase::Open)
+            && place.tls.as_ref().is_none_or(|tls| tls.is_up());
+        if outlives && !std::mem::replace(&mut place.is_reset, true) {
+            on(&mut RingPort { inner: self }, RingEvent::Reset { conn });
+        }
+        outlives
+    }
+
     /// A multishot receive of io_uring misses a reset that comes while it has data to deliver, and then waits for ever.
     /// Single receives deliver the rest, and then the error.
-    pub(super) fn on_hang_up(&mut self, conn: ConnId, result: i32) {
+    pub(super) fn on_hang_up(
+        &mut self,
+        conn: ConnId,
+        result: i32,
+        on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>),
+    ) {
+        let is_reset =
+            result > 0 && result & i32::from(libc::POLLERR) != 0 && !self.outlives(conn, libc::ECONNRESET, on);
         let Some(place) = self.places.get_mut(conn) else { unreachable!("a place outlives its watch") };
-        let is_reset = result > 0 && result & i32::from(libc::POLLERR) != 0;
         (place.hang_up, place.reads_once) = (if is_reset { HangUpWatch::Reset } else { HangUpWatch::Over }, true);
         if result > 0 && place.recv == Recv::Armed && place.phase == ConnectionPhase::Open {
             place.recv = Recv::Cancelling;

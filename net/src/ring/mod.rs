@@ -34,7 +34,7 @@
 //!   connection with TLS are those of a plain one. [`RingEvent::Connected`] comes after the handshake, data too. An
 //!   accepted connection is reported before it, so the owner's limits for silent connections count for handshakes.
 //! - **A reset** of a client's connection ends it. While its reads are paused, that holds unless the client has closed
-//!   its side before.
+//!   its side before. With [`Ring::outlive_resets`] the owner first gets all that has arrived.
 //! - **Under overload** links and watched descriptors go first, and clients take turns (`lanes`, `fairness`).
 //! - Ids of closed connections are harmless: every method ignores them.
 //!
@@ -198,6 +198,12 @@ pub enum RingEvent<'a> {
         /// The connection.
         conn: ConnId,
     },
+    /// With [`Ring::outlive_resets`]: the client is gone, and sends are dropped. The rest of its data and its `Eof` still
+    /// come, unless they have.
+    Reset {
+        /// The connection.
+        conn: ConnId,
+    },
     /// The connection left the ring, as requested by [`RingPort::detach`]. Its id is invalid now. This is its last
     /// event, instead of `Closed`.
     Detached {
@@ -238,6 +244,7 @@ impl RingEvent<'_> {
             | RingEvent::Data { conn, .. }
             | RingEvent::Sent { conn, .. }
             | RingEvent::Eof { conn }
+            | RingEvent::Reset { conn }
             | RingEvent::Detached { conn, .. }
             | RingEvent::Closed { conn, .. } => Some(*conn),
             RingEvent::Readable { .. } | RingEvent::FileRead { .. } => None,
@@ -304,6 +311,8 @@ struct RingState {
     buffer_len: u32,
     /// See [`Ring::read_sparingly`].
     is_sparing: bool,
+    /// See [`Ring::outlive_resets`].
+    outlives_resets: bool,
     max_connections: u32,
     counters: RingCounters,
 }
@@ -349,6 +358,7 @@ impl Ring {
                 turns_at_once: usize::from(config.buffers).div_ceil(2),
                 buffer_len: config.buffer_len,
                 is_sparing: false,
+                outlives_resets: false,
                 listeners: Vec::new(),
                 watches: Vec::new(),
                 closed: VecDeque::new(),
@@ -409,6 +419,11 @@ impl Ring {
     /// [alarm](crate::system::alarm). The owner does not read it.
     pub fn watch_alarm(&mut self, eventfd: OwnedFd) {
         self.port().watch_as(eventfd, true);
+    }
+
+    /// From now on, the reset of a client's connection is a [`RingEvent::Reset`], and the owner must close it.
+    pub fn outlive_resets(&mut self) {
+        self.inner.outlives_resets = true;
     }
 
     /// While this is on, a client is read one buffer at a time, so nothing more arrives after it is paused. Otherwise
@@ -511,7 +526,7 @@ impl Ring {
                 Completion::Recv { conn, result, bytes, more } => inner.on_recv(conn, result, bytes, more, on),
                 Completion::Send { conn, result } => inner.on_send(conn, result, on),
                 Completion::Connect { conn, result } => inner.on_connect(conn, result, on),
-                Completion::HangUp { conn, result } => inner.on_hang_up(conn, result),
+                Completion::HangUp { conn, result } => inner.on_hang_up(conn, result, on),
                 Completion::Accept { index, socket, more } => inner.on_accept(index, socket, more, on),
                 Completion::Rest { index } => inner.on_rested(index),
                 Completion::Watch { index, result, more } => inner.on_poll(index, result, more, on),
@@ -857,6 +872,7 @@ impl RingState {
         more: bool,
         on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>),
     ) {
+        let result = if result < 0 && self.outlives(conn, -result, on) { 0 } else { result };
         let Some(place) = self.places.get_mut(conn) else {
             unreachable!("a place outlives its receive");
         };
@@ -905,11 +921,13 @@ impl RingState {
     }
 
     fn on_send(&mut self, conn: ConnId, result: i32, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) {
+        let is_dropped = result < 0 && self.outlives(conn, -result, on);
         let Some(place) = self.places.get_mut(conn) else {
             unreachable!("a place outlives its send");
         };
         place.sending = false;
         match result {
+            _ if is_dropped => place.sent = place.buf.len(),
             0 => self.retire(conn, libc::EPIPE),
             1.. => {
                 place.sent += result as usize;

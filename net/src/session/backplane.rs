@@ -48,8 +48,8 @@ pub trait CoreFacts {
     fn here(&self) -> CoreId;
     /// Whether other nodes hold copies of the data.
     fn sharing(&self) -> ShardSharing;
-    /// Whether the node is part of a cluster, as reported to clients.
-    fn in_cluster(&self) -> bool;
+    /// What the node says that it is.
+    fn appearance(&self) -> NodeAppearance;
     /// The limits of sessions.
     fn limits(&self) -> &SessionLimits;
     /// What clients may do, except the primary.
@@ -58,6 +58,17 @@ pub trait CoreFacts {
     fn paused(&self) -> Option<PausedCommands>;
     /// Whether this command may begin now, or others get the core first. A plain GET or SET does not ask.
     fn has_time(&mut self, spec: &'static Spec, args: &[&[u8]]) -> bool;
+}
+
+/// What a node tells its clients about itself.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NodeAppearance {
+    /// It is a part of a Redis Cluster.
+    pub is_cluster: bool,
+    /// It refuses even those commands of Redis Cluster that need no cluster.
+    pub denies_cluster: bool,
+    /// Sentinel clients are sent to another node.
+    pub is_replica: bool,
 }
 
 /// Requests that run as function calls on this core's shards. Each writes its reply to `out`, and is accounted there.
@@ -230,6 +241,9 @@ pub trait Listeners {
     fn event_mark(&self) -> EventMark;
     /// Called after such a command, which has caused the events `since` then. `keeps_caching`: CLIENT CACHING holds on.
     fn end_tracked(&mut self, since: EventMark, keeps_caching: bool);
+    /// Called after it, too. Returns the invalidations for what it writes, as in [`super::Push::Invalidation`].
+    /// `is_vain`: it has ended, and no single key has changed.
+    fn own_invalidations(&mut self, is_vain: bool) -> Vec<Vec<u8>>;
     /// Whether a client of the node has sent MONITOR.
     fn is_monitored(&self) -> bool;
     /// Shows a command to those clients.

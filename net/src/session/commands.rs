@@ -9,7 +9,7 @@ use gridkv_engine::reply::Reply;
 use super::memory;
 use super::stateless::{answer_stateless, is_stateless};
 use super::{Backplane, CommandOutcome, ReplyMode, Session};
-use crate::request::{AccessRefusal, CallEnd, ClientAccess, RefusalContext, RefusalKind, numbered};
+use crate::request::{AccessRefusal, CallEnd, ClientAccess, RefusalContext, RefusalKind, Requester, numbered};
 use crate::resp::{Protocol, Writer};
 
 /// The result of a command of the session. After an error it has written no reply.
@@ -23,7 +23,7 @@ const LEVEL_ONE: u32 = 1;
 const LEVEL_ALL: u32 = 2;
 const LEVEL_EXACTLY: u32 = 0x100;
 /// The server version reported to clients, which decide by it what they may use.
-const REDIS_VERSION: &str = "7.2.0";
+pub const REDIS_VERSION: &str = "7.2.0";
 
 impl Session {
     /// Whether it is a `CLIENT REPLY` that changes nothing. Any other would tear the array that EXEC has announced.
@@ -101,6 +101,7 @@ impl Session {
                 w.bulk(b"pong");
                 w.bulk(args.get(1).copied().unwrap_or_default());
             }),
+            "asking" | "cluster|help" if back.appearance().denies_cluster => return Err(Requester::NO_CLUSTER.into()),
             _ if is_stateless(spec, args) => self.say(out, |w| answer_stateless(spec, args, w)),
             "hello" => self.hello(args, back, out)?,
             "reset" => self.reset(back, out),
@@ -203,11 +204,13 @@ impl Session {
         }
         self.client.protocol = protocol;
         let id = self.client.id as i64;
-        let role = if back.access() == ClientAccess::Full { "master" } else { "replica" };
-        let is_cluster = back.in_cluster() && (self.client.is_at_core || !back.placement().together.has_rules());
+        let (node, is_at_sentinel) = (back.appearance(), self.client.is_at_sentinel);
+        let role = if back.access() == ClientAccess::Full && !node.is_replica { "master" } else { "replica" };
+        let is_cluster = node.is_cluster && (self.client.is_at_core || !back.placement().together.has_rules());
         let mode = if is_cluster { "cluster" } else { "standalone" };
+        let kind: &[_] = if is_at_sentinel { &[("mode", "sentinel")] } else { &[("mode", mode), ("role", role)] };
         self.say(out, |w| {
-            w.map(7);
+            w.map(5 + kind.len());
             for (field, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
                 w.bulk(field.as_bytes());
                 w.bulk(value.as_bytes());
@@ -216,7 +219,7 @@ impl Session {
             w.integer(i64::from(protocol.flag()));
             w.bulk(b"id");
             w.integer(id);
-            for (field, value) in [("mode", mode), ("role", role)] {
+            for (field, value) in kind {
                 w.bulk(field.as_bytes());
                 w.bulk(value.as_bytes());
             }
@@ -239,6 +242,8 @@ impl Session {
 
     fn auth(&mut self, args: &[&[u8]], back: &mut impl Backplane) -> OwnResult {
         match args {
+            // Clients often give their Sentinels the password of the data.
+            [_, _] if self.client.is_at_sentinel && !back.needs_password() => Ok(()),
             [_, _] if !back.needs_password() => Err("ERR AUTH <password> called without any password configured for \
                 the default user. Are you sure your configuration is correct?"
                 .into()),

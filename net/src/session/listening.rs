@@ -159,6 +159,8 @@ impl Session {
         }
         if is_tracking {
             back.end_tracked(mark, self.multi.is_some() || spec.name.starts_with("client|"));
+            let is_vain = !self.is_waiting() && self.running.is_empty() && back.event_mark() == mark;
+            back.own_invalidations(is_vain).iter().for_each(|keys| self.push(Push::Invalidation(keys), out));
         }
         if ends {
             back.stop_listening();
@@ -180,7 +182,8 @@ impl Session {
     ) -> OwnResult {
         let mut reply = Vec::new();
         self.set_listening(back.listen(&self.client, spec, args, &mut reply)?);
-        if spec.has(Property::SUBSCRIBES) || spec.name == "monitor" {
+        // No other core needs to know the subscribers of a Sentinel.
+        if spec.has(Property::SUBSCRIBES) && !self.client.is_at_sentinel || spec.name == "monitor" {
             let slot = self.replies.wait(self.client.protocol, Loudness::Quiet);
             back.confirm_later(slot);
             if !self.only_listens() {

@@ -80,9 +80,10 @@ use crate::resp::{
 };
 
 pub use backplane::{
-    Backplane, CallAccounts, CoreFacts, DirectScripts, Dispatch, Listeners, NodeLogins, OwnCopies, OwnData,
-    ReplyMemory, SessionNote,
+    Backplane, CallAccounts, CoreFacts, DirectScripts, Dispatch, Listeners, NodeAppearance, NodeLogins, OwnCopies,
+    OwnData, ReplyMemory, SessionNote,
 };
+pub use commands::REDIS_VERSION;
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
 pub use pause::PausedCommands;
@@ -149,6 +150,8 @@ pub struct Client {
     /// Whether it came to the port of this core alone. Such a client asks each core for its keys, so it gets only those
     /// of this one.
     pub is_at_core: bool,
+    /// Whether it came to the port for Sentinel clients, which has no data.
+    pub is_at_sentinel: bool,
     /// SCANCLUSTER: its scans cover all keys, whatever the setting and the port.
     pub scans_cluster: bool,
     /// CLIENT ORDERED: its own choice instead of [`SessionLimits::are_pipelines_ordered`].
@@ -307,6 +310,8 @@ pub struct Session {
     /// It is stalled by `CLIENT PAUSE`.
     is_paused: bool,
     closing: bool,
+    /// Whether its client is gone. What it has sent still runs, except for reads.
+    is_unheard: bool,
     /// Remaining bytes of a refused request. They are dropped as they arrive, because the client reads the error
     /// only after sending them.
     unread: usize,
@@ -358,6 +363,7 @@ impl Session {
             stalled: false,
             is_paused: false,
             closing: false,
+            is_unheard: false,
             unread: 0,
             plain: !needs_password,
         }
@@ -375,6 +381,13 @@ impl Session {
     pub fn at_core(mut self, is_at_core: bool) -> Session {
         self.client.is_at_core = is_at_core;
         self
+    }
+
+    /// A connection to the port for Sentinel clients.
+    pub fn at_sentinel(id: u64, user: Arc<SessionUser>, needs_password: bool) -> Session {
+        let mut session = Session::new(id, needs_password);
+        (session.client.is_at_sentinel, session.client.user, session.plain) = (true, Some(user), false);
+        session
     }
 
     /// The client.
@@ -458,6 +471,27 @@ impl Session {
     pub fn close(&mut self) {
         self.closing = true;
         self.unread = 0;
+    }
+
+    /// No reply will reach the client any more.
+    pub fn on_reset(&mut self) {
+        self.is_unheard = true;
+        self.update_plain();
+    }
+
+    /// Whether that has happened.
+    pub fn is_unheard(&self) -> bool {
+        self.is_unheard
+    }
+
+    /// Whether it only waits for a reply that its client cannot get, so that nothing is lost if it ends now.
+    pub fn waits_in_vain(&self) -> bool {
+        self.is_unheard
+            && self.barrier.is_some()
+            && self.replies.open() == 1
+            && self.batch.is_none()
+            && self.input_bytes() == 0
+            && self.running.is_empty()
     }
 
     /// Takes received bytes. Replies are appended to `out`, which may still contain earlier ones.
@@ -970,6 +1004,9 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
+        if !self.plain && self.leaves_out(spec, back, out) {
+            return CommandOutcome::Done;
+        }
         let call = match self.requester().admit(&rules_of(back), spec, args) {
             Ok(call) => call,
             Err(refusal) => {
@@ -986,6 +1023,16 @@ impl Session {
             true => self.observed(spec, call.args(list), back, out),
             false => self.queue_or_route(spec, call.args(list), back, out),
         }
+    }
+
+    /// Ends a command that this port lacks, or whose only effect would be a reply that nobody reads.
+    #[inline]
+    fn leaves_out(&mut self, spec: &Spec, back: &mut impl Backplane, out: &mut Vec<u8>) -> bool {
+        if self.client.is_at_sentinel && !spec.has(Property::OF_SENTINEL) {
+            self.refuse(&sentinel::unknown_at_port(spec), back, out);
+            return true;
+        }
+        self.is_unheard && self.multi.is_none() && spec.flags.contains(Flags::READONLY) && !spec.awaits_keys()
     }
 
     /// Queues a command inside MULTI; otherwise routes it.
@@ -1056,7 +1103,7 @@ impl Session {
 
     fn update_plain(&mut self) {
         self.plain = self.authenticated && self.multi.is_none() && self.reply_mode == ReplyMode::On;
-        self.plain &= !self.listening.is_any();
+        self.plain &= !(self.listening.is_any() || self.client.is_at_sentinel || self.is_unheard);
     }
 }
 

@@ -34,7 +34,7 @@ impl Session {
     #[cold]
     pub(super) fn meets_pause(&mut self, spec: &Spec, paused: PausedCommands) -> bool {
         self.is_paused = match (paused, &self.multi) {
-            _ if self.client.is_primary => false,
+            _ if self.client.is_primary || self.client.is_at_sentinel => false,
             (PausedCommands::All, _) => spec.name != "client|unpause" && !spec.flags.contains(Flags::NO_AUTH),
             (_, Some(multi)) if spec.id == CommandId::EXEC => multi.queue.iter().any(|step| may_write(step.spec)),
             _ => may_write(spec),

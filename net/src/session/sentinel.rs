@@ -1,4 +1,4 @@
-//! Which orders of a Redis Sentinel a node obeys.
+//! Which orders of a Redis Sentinel a node obeys, and how its own Sentinel port refuses a command.
 //!
 //! A Sentinel that watches the node's primary takes the node for one of its replicas, and never forgets it. It orders:
 //!
@@ -11,11 +11,22 @@
 //! since the switch, and not promote one, which can feed no replica. It repeats such an order for
 //! ever, so the whole transaction is refused: else all clients would be closed each time.
 
+use gridkv_engine::command::Spec;
+
 use crate::request::packed::QueuedCommand;
 
 const FOLLOWS_NOBODY: &str = "ERR this node follows nobody, and a Sentinel may not replace its data: make the Sentinel \
                               forget it (SENTINEL RESET, or REMOVE)";
 const NO_PROMOTION: &str = "ERR a Sentinel may not promote this node: it feeds no replicas";
+
+/// The error for a command that the Sentinel port lacks. Clients match its beginning.
+#[cold]
+pub(super) fn unknown_at_port(spec: &Spec) -> String {
+    format!(
+        "ERR unknown command '{}', because this port is a Sentinel; SENTINEL MASTERS names the address for data",
+        spec.name.replace('|', " ")
+    )
+}
 
 /// Whether a Sentinel gives its connection this name.
 pub fn is_name(name: &str) -> bool {

@@ -268,8 +268,8 @@ impl CoreFacts for Cores {
     fn sharing(&self) -> ShardSharing {
         self.sharing
     }
-    fn in_cluster(&self) -> bool {
-        false
+    fn appearance(&self) -> super::NodeAppearance {
+        super::NodeAppearance::default()
     }
     fn limits(&self) -> &SessionLimits {
         &self.limits
@@ -489,6 +489,9 @@ impl Listeners for Cores {
         EventMark::default()
     }
     fn end_tracked(&mut self, _: EventMark, _: bool) {}
+    fn own_invalidations(&mut self, _: bool) -> Vec<Vec<u8>> {
+        Vec::new()
+    }
     fn is_monitored(&self) -> bool {
         false
     }

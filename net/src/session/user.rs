@@ -104,6 +104,8 @@ impl Session {
     pub(super) fn requester(&self) -> Requester<'_> {
         let source = match (self.client.is_primary, self.authenticated) {
             (true, _) => RequestSource::Trusted,
+            // Its few commands must also work while the node copies the data of a server.
+            (false, true) if self.client.is_at_sentinel => RequestSource::Trusted,
             (false, true) => RequestSource::Client,
             (false, false) => RequestSource::Stranger,
         };

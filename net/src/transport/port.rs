@@ -198,6 +198,7 @@ impl TransportPort<'_> {
             RingEvent::Detached { .. }
             | RingEvent::AcceptedLocal { .. }
             | RingEvent::Certified { .. }
+            | RingEvent::Reset { .. }
             | RingEvent::FileRead { .. } => None,
         }
     }

@@ -26,6 +26,7 @@ use crate::clients::strangers::{HANDSHAKE_MS, Strangers};
 use crate::clients::{ClientAddresses, Clients, CoreParts};
 use crate::config::RequestLimits;
 use crate::users::address::{ClientAddress, ClientLabel};
+use crate::users::sentinel::AT_SENTINEL;
 
 /// Connections waiting to be accepted.
 const BACKLOG: i32 = 1024;
@@ -61,8 +62,16 @@ fn kernel_share(limit: usize, open: u64) -> usize {
 pub(super) struct ClientListener {
     pub(super) id: ListenerId,
     addr: ClientAddress,
-    /// Whether its port belongs to this core alone.
-    is_at_core: bool,
+    port: ClientPort,
+}
+
+/// Whom a listener is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ClientPort {
+    Common,
+    /// Clients of this core alone.
+    OfCore,
+    Sentinel,
 }
 
 impl ClientConnection {
@@ -86,16 +95,23 @@ impl ClientConnection {
 
 impl Connections {
     /// Starts to listen for clients.
-    pub(crate) fn listen(&mut self, ClientAddresses { resp, own, http, local }: ClientAddresses) -> Result<(), Error> {
-        for (addr, is_at_core) in [(resp, false), (own, true)] {
+    pub(crate) fn listen(
+        &mut self,
+        ClientAddresses { resp, own, http, sentinel, local }: ClientAddresses,
+    ) -> Result<(), Error> {
+        for (addr, port) in [(resp, ClientPort::Common), (own, ClientPort::OfCore), (sentinel, ClientPort::Sentinel)] {
             let Some(addr) = addr else { continue };
             let (listener, addr) = self.ring.listen(addr, BACKLOG)?;
             self.ring.guard(listener, self.keys.door(Some(TLS_ONLY)));
-            self.table.resp.push(ClientListener { id: listener, addr: addr.into(), is_at_core });
+            self.table.resp.push(ClientListener { id: listener, addr: addr.into(), port });
         }
         if let Some(local) = local {
             let (id, path) = (self.ring.listen_locally(&local)?, local.path().to_string_lossy());
-            self.table.resp.push(ClientListener { id, addr: ClientAddress::Unix(path.into()), is_at_core: false });
+            self.table.resp.push(ClientListener {
+                id,
+                addr: ClientAddress::Unix(path.into()),
+                port: ClientPort::Common,
+            });
         }
         if let Some(addr) = http {
             let (listener, _) = self.ring.listen(addr, BACKLOG)?;
@@ -120,10 +136,11 @@ impl Connections {
         let number = table.clients.next_id(core);
         // It has no address, and CLIENT LIST does not show it.
         let addr = SocketAddr::from(([0, 0, 0, 0], 0)).into();
-        let label = ClientLabel { id: number, addr, name: "primary".to_owned() }.into();
+        let label = ClientLabel { id: number, addr, name: "primary".to_owned(), since: None }.into();
         let client = ConnectedClient {
             label,
             came_to: None,
+            is_at_sentinel: false,
             created: state.now,
             last_active: state.now,
             writes: Default::default(),
@@ -255,7 +272,7 @@ impl ConnectionTable {
         let (state, names) = (core.state.borrow(), user_names(certificate));
         match state.users.certified(&names) {
             Some(Ok(user)) => {
-                session.certify(user);
+                session.certify(if conn.client.is_at_sentinel { AT_SENTINEL.clone() } else { user });
                 conn.make_known(&mut self.strangers, &self.clients);
             }
             Some(Err(name)) => {
@@ -283,7 +300,9 @@ impl ConnectionTable {
     ) {
         let state = &mut *core.state.borrow_mut();
         let door = self.resp.iter().find(|known| known.id == listener);
-        let (is_resp, is_at_core) = (door.is_some(), door.is_some_and(|door| door.is_at_core));
+        let [is_at_core, is_at_sentinel] =
+            [ClientPort::OfCore, ClientPort::Sentinel].map(|port| door.is_some_and(|door| door.port == port));
+        let (is_resp, needs_login) = (door.is_some(), state.needs_login(is_at_sentinel));
         let came_to = door.map(|door| door.addr.clone());
         let addr = peer.map(ClientAddress::Tcp).or(came_to.clone()).expect("a Unix socket is for RESP clients");
         if is_resp && !over_limit && state.gate.is_congested() {
@@ -299,8 +318,10 @@ impl ConnectionTable {
             if peer.is_none() || config.is_memory_automatic {
                 port.limit_unsent(id, kernel_share(config.limits.maxmemory_clients, open));
             }
-            let is_full = over_limit || open >= u64::from(state.settings.config.limits.max_connections);
-            is_full && !(state.users.need_login() && self.close_a_stranger(port))
+            let most = u64::from(config.limits.max_connections);
+            // Clients that may need no login must leave places for the others.
+            is_at_sentinel && self.clients.at_sentinel.fetch_add(1, Ordering::Relaxed) >= most.div_ceil(2)
+                || (over_limit || open >= most) && !(state.users.need_login() && self.close_a_stranger(port))
         } else {
             self.clients.pages.fetch_add(1, Ordering::Relaxed) >= u64::from(MOST_PAGES) && !self.close_a_page(port)
         };
@@ -309,14 +330,23 @@ impl ConnectionTable {
             ConnectionKind::Surplus
         } else if is_resp {
             let id = self.clients.next_id(core);
-            ConnectionKind::Resp(Box::new(Session::new(id, state.users.need_login()).at_core(is_at_core)))
+            ConnectionKind::Resp(Box::new(match is_at_sentinel {
+                true => Session::at_sentinel(id, AT_SENTINEL.clone(), needs_login),
+                false => Session::new(id, needs_login).at_core(is_at_core),
+            }))
         } else {
             ConnectionKind::Http(Http::default())
         };
         let number = if let ConnectionKind::Resp(session) = &kind { session.client().id } else { 0 };
-        let label = ClientLabel { id: number, addr, name: String::new() }.into();
-        let client =
-            ConnectedClient { label, came_to, created: state.now, last_active: state.now, writes: Default::default() };
+        let label = ClientLabel { id: number, addr, name: String::new(), since: Some(state.now) }.into();
+        let client = ConnectedClient {
+            label,
+            came_to,
+            is_at_sentinel,
+            created: state.now,
+            last_active: state.now,
+            writes: Default::default(),
+        };
         self.insert(id, kind, client, !is_resp);
         let Some(conn) = live(&mut self.conns, id) else { return };
         // A connection that waits for its refusal occupies a place. Many of them would keep the node full.
@@ -331,7 +361,7 @@ impl ConnectionTable {
         }
         if full {
             self.refusing.push(id);
-        } else if is_resp && state.users.need_login() {
+        } else if is_resp && needs_login {
             conn.stranger = Some(self.strangers.add(id, state.now));
             self.clients.strangers.fetch_add(1, Ordering::Relaxed);
         }
@@ -371,6 +401,9 @@ impl ConnectionTable {
             }
             self.held -= conn.held;
             let page = conn.page;
+            if conn.client.is_at_sentinel {
+                self.clients.at_sentinel.fetch_sub(1, Ordering::Relaxed);
+            }
             conn.make_known(&mut self.strangers, &self.clients);
             self.conns[id.index()] = None;
             if page {

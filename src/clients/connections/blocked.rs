@@ -21,7 +21,13 @@ impl ClientConnection {
 impl Connections {
     /// The session of a client that has not hung up.
     fn listener(&self, id: ConnId) -> Option<&Session> {
-        self.table.conns.get(id.index())?.as_ref().filter(|conn| conn.id == id && !conn.eof)?.session()
+        self.table
+            .conns
+            .get(id.index())?
+            .as_ref()
+            .filter(|conn| conn.id == id && !conn.eof)?
+            .session()
+            .filter(|session| !session.is_unheard())
     }
 
     /// Whether a reply would reach its client, as far as the node knows.

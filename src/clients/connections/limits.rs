@@ -115,7 +115,20 @@ pub(super) fn limits_of<'a>(session: &Session, of_clients: &'a SessionLimits) ->
         multi_queue: 0,
         are_pipelines_ordered: false,
     };
-    if session.client().is_primary { &OF_PRIMARY } else { of_clients }
+    // Anybody may be allowed to connect there.
+    static AT_SENTINEL: SessionLimits = SessionLimits {
+        wire: WireLimits { max_args: 64, max_bulk: 1 << 10, max_line: 4 << 10 },
+        query_buffer: 8 << 20,
+        output_high_water: TIGHT_OUTPUT,
+        max_pending: TIGHT_PENDING,
+        ..OF_PRIMARY
+    };
+    let client = session.client();
+    match client.is_primary | client.is_at_sentinel {
+        false => of_clients,
+        true if client.is_primary => &OF_PRIMARY,
+        true => &AT_SENTINEL,
+    }
 }
 
 impl Connections {

@@ -6,7 +6,7 @@
 //!     └── one send per connection, the next when it is done; output beyond the bound stops the reading
 //! ```
 //!
-//! Replies of a turn leave together.
+//! Replies of a turn leave together. What has arrived is run even if its client is gone, up to a command that blocks.
 //!
 //! A stalled session is tried again when something that it waits for has changed: after output was sent, after an
 //! answer came, and every turn if it needs room in a lane or the memory of other clients. One whose time is over
@@ -90,6 +90,8 @@ pub(crate) struct ConnectedClient {
     pub(crate) label: Arc<ClientLabel>,
     /// The listening address that it connected to; none for HTTP.
     came_to: Option<ClientAddress>,
+    /// Whether that is the port for Sentinel clients.
+    pub(crate) is_at_sentinel: bool,
     created: Millis,
     last_active: Millis,
     /// Made when it is first needed.
@@ -287,7 +289,7 @@ struct ConnectionTable {
 impl Connections {
     /// Creates the connections of one core; it does not listen yet.
     pub(crate) fn open(
-        ring: Ring,
+        mut ring: Ring,
         limits: &config::RequestLimits,
         clients: Arc<Clients>,
         keys: ConnectionKeys,
@@ -299,6 +301,7 @@ impl Connections {
             pages_need_tls: keys.tls == TlsMode::Required,
             ..ConnectionTable::default()
         };
+        ring.outlive_resets();
         Connections { ring, table, links: None, keys }
     }
 
@@ -710,6 +713,7 @@ impl ClientConnection {
             affinity,
             is_sending: self.sending > 0,
             granted: 0,
+            written: None,
         };
         let (written, begun) = (out.len(), session.client().commands);
         let Ok(result) = catch_unwind(AssertUnwindSafe(|| work(session, backplane, out))) else {
@@ -775,6 +779,13 @@ impl ConnectionTable {
                 pushes::forget(core, conn);
                 let Some(conn) = live(&mut self.conns, conn) else { return };
                 conn.eof = true;
+                mark(&mut self.marked, conn);
+            }
+            RingEvent::Reset { conn: id } => {
+                pushes::forget(core, id);
+                let Some(conn) = live(&mut self.conns, id) else { return };
+                let ConnectionKind::Resp(session) = &mut conn.kind else { return port.close(id) };
+                session.on_reset();
                 mark(&mut self.marked, conn);
             }
             RingEvent::Closed { conn, error } => {
@@ -1015,7 +1026,10 @@ impl ConnectionTable {
                     conn.refusing = true;
                     self.refusing.push(id);
                 }
-                (session.is_finished() && !refusing, session.is_stalled() || session.is_waiting())
+                (
+                    session.is_finished() && !refusing || conn.eof && session.waits_in_vain(),
+                    session.is_stalled() || session.is_waiting(),
+                )
             }
             ConnectionKind::Http(page) => {
                 if std::mem::take(&mut page.strange) {

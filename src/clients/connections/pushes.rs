@@ -98,6 +98,15 @@ impl Connections {
         has_worked
     }
 
+    /// Puts invalidations behind the reply that a connection waits for.
+    pub(crate) fn invalidate(&mut self, id: ConnId, all: &[Vec<u8>]) {
+        if let Some(conn) = live(&mut self.table.conns, id)
+            && let ConnectionKind::Resp(session) = &mut conn.kind
+        {
+            all.iter().for_each(|keys| session.push(Push::Invalidation(keys), &mut conn.out));
+        }
+    }
+
     /// The connection and the session of the client with this id.
     pub(crate) fn session_of(&mut self, client: u64) -> Option<(u64, &mut Session)> {
         self.table.conns.iter_mut().flatten().find_map(|conn| match &mut conn.kind {

@@ -29,7 +29,7 @@ impl Connections {
                 let Some((kind, object)) = lost_topic(user, session, conn.id, &state.messages) else { continue };
                 let user = user.name.as_bytes();
                 state.deny(
-                    &conn.client.label,
+                    (&conn.client.label, session.client().database),
                     AccessRefusal { kind, context: RefusalContext::Alone, object: &object, user },
                 );
             }
@@ -54,7 +54,10 @@ impl Connections {
         if let Some(conn) = self.connection(id)
             && let Some(session) = conn.session()
         {
-            state.deny(&conn.client.label, denial.refusal(session.client().user_name(), RefusalContext::Alone));
+            state.deny(
+                (&conn.client.label, session.client().database),
+                denial.refusal(session.client().user_name(), RefusalContext::Alone),
+            );
         }
     }
 

@@ -22,7 +22,7 @@ use gridkv_cluster::log::{CacheableRead, LogRequest, LogShards, LogWireError, Re
 use gridkv_cluster::outbox::{Failure, Outbox};
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::buffer;
-use gridkv_engine::command::{CommandRefusal, Merge, Route, Spec};
+use gridkv_engine::command::{CommandRefusal, Merge, Route, Spec, blocking};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hot::KeyUse;
 use gridkv_engine::reply::LongReply;
@@ -57,6 +57,7 @@ use crate::data::moved::{MOVED, STILL_MOVING};
 use crate::data::room;
 use crate::data::run::whole::writes;
 use crate::data::run::{CallSender, CoreAccounts};
+use crate::messages::authors::SIGNATURE_LEN;
 use crate::metrics::slowlog;
 
 /// From so many pending parts or bytes on, requests are refused. Those of this core wait much earlier; those of
@@ -143,6 +144,8 @@ struct DirectRequest {
     parts: u32,
     begun: Duration,
     is_read: bool,
+    /// See [`RequestRunner::needs_primary`](gridkv_cluster::log::RequestRunner::needs_primary).
+    needs_primary: bool,
     /// How it has entered the log: as in a [`RequestTicket`].
     entered: (u64, RequestKind, Level),
     memory: RequestMemory,
@@ -170,6 +173,7 @@ impl DirectRequest {
             parts: 1,
             begun,
             is_read,
+            needs_primary: false,
             entered,
             memory,
             split: None,
@@ -429,10 +433,14 @@ impl DirectRequests {
             RequestTicket { serial: self.serial, token, hash: KeyHash(head.hash), kind, level },
             lent.store.keyspace(),
         );
-        let layout = held::layout_of(lent.store, &request);
+        let signer = client.filter(|_| lent.store.observers().notes_events() && !pending.is_read);
+        let marks =
+            (held::layout_of(lent.store, &request), signer.and_then(|core| lent.messages.author_of(core.0, head.conn)));
+        pending.needs_primary = is_attempt(&head)
+            && matches!(request, Request::Command(spec, args, _) if blocking::asks_for_arrivals(spec, args));
         (pending.prefix, pending.entered) = (prefix.bytes().len() as u8, (self.serial, kind, level));
         match split {
-            None => self.held.begin((log, lent.now), (keyspace.shard(whole.hash), whole), layout, |bytes| {
+            None => self.held.begin((log, lent.now), (keyspace.shard(whole.hash), whole), marks, |bytes| {
                 buffer::reserve(bytes, prefix.bytes().len() + pending.head.len as usize);
                 bytes.extend_from_slice(prefix.bytes());
                 request.write_payload(bytes);
@@ -441,7 +449,7 @@ impl DirectRequests {
                 let mut hashes = Vec::new();
                 for (number, CommandPart { hash, args, .. }) in (0u64..).zip(split.parts()) {
                     let part = RequestTicket { token: token | number << 32, hash, ..whole };
-                    self.held.begin((log, lent.now), (keyspace.shard(hash), part), layout, |bytes| {
+                    self.held.begin((log, lent.now), (keyspace.shard(hash), part), marks, |bytes| {
                         bytes.extend_from_slice(prefix.bytes());
                         args.iter().for_each(|arg| push_field(bytes, arg));
                     });
@@ -473,7 +481,7 @@ impl DirectRequests {
     ) -> Result<RequestPrefix, String> {
         let prefix = RequestPrefix::of(request.kind, &request.head, is_client || is_attempt(&request.head))
             .ok_or_else(|| StoreError::KeyTooLong.to_string())?;
-        let is_long = |bytes: usize| bytes + prefix.bytes().len() + encoding::STAMP_LEN > MAX_MESSAGE;
+        let is_long = |bytes: usize| bytes + prefix.bytes().len() + encoding::STAMP_LEN + SIGNATURE_LEN > MAX_MESSAGE;
         let is_long_part = |part: CommandPart<'_>| is_long(part.args.iter().map(|arg| 4 + arg.len()).sum());
         if is_long(request.head.len as usize) && split.is_none_or(|split| split.parts().any(is_long_part)) {
             return Err(LONG_COMMAND.to_owned());
@@ -676,6 +684,11 @@ impl DirectRequests {
     pub(super) fn hash_and_sender(&self, token: u64, here: CoreId) -> (KeyHash, CallSender<'static>) {
         let DirectRequest { origin, head, .. } = &self.requests[token as u32 as usize];
         (KeyHash(head.hash), origin.sender(head, here))
+    }
+
+    #[inline]
+    pub(super) fn needs_primary(&self, token: u64) -> bool {
+        token & OF_ORDER == 0 && self.requests.get(token as u32 as usize).is_some_and(|it| it.needs_primary)
     }
 
     /// The connection of a pending request, if it has one.

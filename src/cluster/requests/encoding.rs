@@ -10,6 +10,7 @@
 //!               order, scan, feed      the bytes of that `ShardOrder`
 //!               share                  a `ShareRequest`, whose reply has its own form
 //!               stamped                u64 version of the layout by which its keys are named, then any other request
+//!               signed                 u64 author, then any other request, also a stamped one; from version 9 on
 //!
 //!   reply     bytes │ [number] │ [u32 hits, u32 misses] │ u8 tag: status (3 bits), forms of the two (2 each)
 //! ```
@@ -26,6 +27,7 @@ use gridkv_net::resp::Protocol;
 
 use crate::data::moved::MOVED;
 use crate::data::share::{SHARE_FORM, ShareRequest};
+use crate::messages::authors::KeyAuthor;
 
 pub(super) const GET: u8 = 1;
 const SET: u8 = 2;
@@ -115,9 +117,14 @@ impl LayoutStamp {
     }
 }
 
-/// The version in the stamp of a request, or 0; and the request itself.
+/// The version in the stamp of a request, or 0; and the request itself, without that and a signature.
 #[inline]
 pub(super) fn unstamped(request: &[u8]) -> (u64, &[u8]) {
+    // Nearly all requests end here.
+    if request.first().is_none_or(|tag| tag | 1 != STAMPED | 1) {
+        return (0, request);
+    }
+    let request = KeyAuthor::split_from(request).1;
     match request.split_first_chunk::<STAMP_LEN>() {
         Some(([STAMPED, version @ ..], rest)) => (u64::from_le_bytes(*version), rest),
         _ => (0, request),

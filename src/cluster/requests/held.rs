@@ -21,6 +21,7 @@ use gridkv_net::request::{RemoteAnswer, Request};
 
 use super::encoding::{self, LayoutStamp, LoggedRequest};
 use super::plan::each_key;
+use crate::messages::authors::KeyAuthor;
 
 /// A request of the log, or a part of one, without its bytes.
 #[derive(Clone, Copy, Debug)]
@@ -133,7 +134,7 @@ impl HeldRequests {
         &mut self,
         (log, now): (&mut LogShards, Now),
         (shard, ticket): (ShardId, RequestTicket),
-        layout: Option<u64>,
+        (layout, author): (Option<u64>, Option<KeyAuthor>),
         write: impl FnOnce(&mut Vec<u8>),
     ) {
         let Some(stamp) = self.stamp(shard, layout) else {
@@ -143,7 +144,11 @@ impl HeldRequests {
         };
         self.traffic(shard).in_log += 1;
         let RequestTicket { token, hash, kind, level, .. } = ticket;
-        log.begin_with(now, LogRequest { token, hash, kind, level, bytes: &[stamp.bytes()] }, write);
+        log.begin_with(now, LogRequest { token, hash, kind, level, bytes: &[] }, |bytes| {
+            author.into_iter().for_each(|author| bytes.extend(author.signature()));
+            bytes.extend_from_slice(stamp.bytes());
+            write(bytes);
+        });
     }
 
     #[cold]

@@ -43,6 +43,7 @@ use crate::data::whole_reply::{WholeReply, encoder_of};
 use crate::data::{copies, feed, flush, scan};
 use crate::error::PANIC_REPLY;
 use crate::messages::CoreMessages;
+use crate::messages::authors::KeyAuthor;
 use crate::users::address::OF_CLUSTER;
 
 const TOO_LARGE: &str = "ERR the reply or the changes of this command are too large to be sent to other nodes; \
@@ -91,6 +92,7 @@ impl RequestRunner for LogRunner<'_> {
     #[inline]
     fn run(&mut self, mut run: RequestRun<'_>, reply: &mut Vec<u8>) {
         run.wall = encoding::time_of(run.request, run.wall);
+        let signed = KeyAuthor::split_from(run.request).0.map(|author| (author, run.store.observers().event_mark()));
         encoding::with_request(run.request, |request| {
             let floor = run.store.layout_floor(run.shard);
             if floor > 0 && request.is_ok_and(|request| is_below(floor, &run, request)) {
@@ -121,6 +123,8 @@ impl RequestRunner for LogRunner<'_> {
                 encoding::push_error(reply, &text);
             }
         });
+        signed.into_iter().for_each(|(author, mark)| author.sign(run.store, mark));
+        run.store.keep_arrivals(run.wall);
     }
 
     #[inline]
@@ -201,6 +205,11 @@ impl RequestRunner for LogRunner<'_> {
     #[inline]
     fn has_time(&self) -> bool {
         self.ending.since < self.until
+    }
+
+    #[inline]
+    fn needs_primary(&self, token: u64) -> bool {
+        self.requests.needs_primary(token)
     }
 
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {

@@ -62,7 +62,7 @@ fn check_rights(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]]) -> 
     }
     let denial = user.denial(caller.database, spec, args);
     let denial = denial.unwrap_or_else(|| CommandDenial::of_command(spec, NOT_ALL_KEYS.to_owned()));
-    state.deny(&caller.client, denial.refusal(&known.name, RefusalContext::Alone));
+    state.deny((&caller.client, caller.database), denial.refusal(&known.name, RefusalContext::Alone));
     Err(denial.text)
 }
 

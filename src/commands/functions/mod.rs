@@ -10,8 +10,10 @@ use gridkv_engine::reply::Reply;
 
 use super::{Answered, Refused, scripts, unix_us, word};
 use crate::clients::Caller;
+use crate::clock::random_seed;
 use crate::cores::CoreRc;
-use crate::data::atomic::libraries::{FunctionCatalog, LoadPolicy, StoredLibrary};
+use crate::data::atomic::libraries::{FunctionCatalog, LibraryRecords, LoadPolicy, StoredLibrary};
+use crate::data::atomic::repeats::PortOrder;
 use crate::data::atomic::script;
 
 /// Most bytes of code in a payload.
@@ -33,13 +35,14 @@ pub(super) async fn answer(
             let (name, library) = compiled(core, code)?;
             let policy = if options.is_empty() { LoadPolicy::Append } else { LoadPolicy::Replace };
             let libraries = vec![(name.clone(), library)];
-            keeping::change(core, caller, move |catalog| catalog.plan_load(libraries.clone(), policy, unix_us()))
+            change(core, caller, libraries, move |catalog, all| catalog.plan_load(all.to_vec(), policy, unix_us()))
                 .await?;
             out.bulk(name.as_bytes());
         }
         ("delete", [name]) => {
             let name = String::from_utf8_lossy(name).into_owned();
-            keeping::change(core, caller, move |catalog| catalog.plan_delete(&name, unix_us())).await?;
+            let deleted = vec![(name, StoredLibrary::default())];
+            change(core, caller, deleted, |catalog, all| catalog.plan_delete(&all[0].0, unix_us())).await?;
             out.ok();
         }
         ("flush", [mode]) if !word(mode, "sync") && !word(mode, "async") => {
@@ -57,7 +60,8 @@ pub(super) async fn answer(
         ("list", options) => list(&known.load(), options, out)?,
         ("kill", _) => scripts::answer(core, spec, args, out).await?,
         ("stats", _) => stats(&known.load(), out),
-        (name, _) => {
+        _ => {
+            let name = shown(args[1]);
             return Err(format!(
                 "ERR unknown subcommand or wrong number of arguments for '{name}'. Try FUNCTION HELP."
             )
@@ -65,6 +69,28 @@ pub(super) async fn answer(
         }
     }
     Ok(())
+}
+
+/// Gives names their `wanted` libraries, unless a cluster client [has just done that](crate::data::atomic::repeats)
+/// through another port.
+async fn change(
+    core: &CoreRc,
+    caller: &Caller,
+    wanted: Vec<(String, StoredLibrary)>,
+    plan: impl Fn(&FunctionCatalog, &[(String, StoredLibrary)]) -> Result<LibraryRecords, String> + Send + 'static,
+) -> Answered {
+    let order = PortOrder { number: random_seed(), core: caller.is_at_core.then_some(core.id.0) };
+    let has_ports =
+        caller.is_at_core || core.topology.flushes.is_shared() && core.state.borrow().settings.config.shows_cluster();
+    let topology = core.topology.clone();
+    keeping::change(core, caller, move |catalog| {
+        let claims = |stamp| has_ports && topology.function_orders.claim(order, stamp, unix_us());
+        match plan(catalog, &wanted) {
+            Err(_) if catalog.stamp_of(&wanted).is_some_and(claims) => Ok(LibraryRecords::default()),
+            planned => planned.inspect(|change| _ = change.stamp_of(&wanted).map(claims)),
+        }
+    })
+    .await
 }
 
 fn shown(arg: &[u8]) -> std::borrow::Cow<'_, str> {
@@ -94,8 +120,8 @@ async fn restore(core: &CoreRc, caller: &Caller, codes: Vec<Vec<u8>>, policy: &[
     }
     // Here Redis names a library without quotes.
     let unquoted = |why: String| why.replace('\'', "");
-    keeping::change(core, caller, move |catalog| {
-        catalog.plan_load(libraries.clone(), policy, unix_us()).map_err(unquoted)
+    change(core, caller, libraries, move |catalog, all| {
+        catalog.plan_load(all.to_vec(), policy, unix_us()).map_err(unquoted)
     })
     .await
 }

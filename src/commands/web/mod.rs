@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use data_encoding::HEXLOWER;
+use gridkv_engine::database::Database;
 use gridkv_net::request::{AccessRefusal, RefusalContext, RefusalKind, SessionUser};
 use serde_json::json;
 
@@ -82,8 +83,8 @@ fn log_in(core: &CoreRc, name: &[u8], password: &[u8], from: &ClientAddress) -> 
     let state = &mut *core.state.borrow_mut();
     let Some(user) = logins::admitted(&state.users, name, password) else {
         let (kind, context) = (RefusalKind::Login, RefusalContext::Alone);
-        let client = ClientLabel { id: 0, addr: from.clone(), name: String::new() };
-        state.deny(&client, AccessRefusal { kind, context, object: b"HTTP", user: name });
+        let client = ClientLabel { id: 0, addr: from.clone(), name: String::new(), since: None };
+        state.deny((&client, Database::FIRST), AccessRefusal { kind, context, object: b"HTTP", user: name });
         state.accounts().refuse(None, b"WRONGPASS");
         return None;
     };

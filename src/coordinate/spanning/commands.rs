@@ -574,6 +574,7 @@ impl TxnWork for CommandShares<'_> {
         };
         let mut shares = self.shards.iter().filter(|(_, commands)| !commands.keys.is_empty()).map(share).collect();
         self.ticket.add_to(&mut shares, self.shards.values().flat_map(ShardCommands::named_keys));
+        self.places.sign(self.works[0], &mut shares);
         let (anchor, times) = (self.shards.get(&self.anchor), (time.unwrap_or(0), self.clock.first_end()));
         let scope = anchor.filter(|_| is_unlocked(&self.anchor)).map(|commands| self.scope(commands, Some(times)));
         WorkVerdict::Ready { scope: scope.unwrap_or_default(), shares }

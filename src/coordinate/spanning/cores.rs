@@ -80,7 +80,7 @@ impl<'a> CoreTransaction<'a> {
     pub(super) fn new(core: &'a CoreRc, placed: &PlacedWork) -> CoreTransaction<'a> {
         let PlacedWork { level, layout, ref work, .. } = *placed;
         let terms = LocalTerms::new(core.id, work.client.clone(), level, work.is_limited, layout);
-        let terms = LocalTerms { is_command: !work.is_transaction, ..terms };
+        let terms = LocalTerms { is_command: !work.is_transaction, author: work.author(), ..terms };
         CoreTransaction { core, terms: Arc::new(terms), state: RefCell::default() }
     }
 

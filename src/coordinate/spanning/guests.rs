@@ -27,13 +27,11 @@ impl RoundTerms {
     pub(super) fn of(round: &[PlacedWork], needs_values: bool) -> Option<RoundTerms> {
         let PlacedWork { work, level, layout, .. } = &round[0];
         let (protocol, is_read_only) = (work.protocol.flag(), work.is_read_only);
-        (work.is_limited && round.iter().all(|placed| placed.work.packed.len() <= LONGEST_WORK)).then_some(RoundTerms {
-            level: *level,
-            layout: *layout,
-            protocol,
-            is_read_only,
-            needs_values,
-        })
+        // All changes of a transaction have one author.
+        (work.is_limited
+            && work.author().is_none()
+            && round.iter().all(|placed| placed.work.packed.len() <= LONGEST_WORK))
+        .then_some(RoundTerms { level: *level, layout: *layout, protocol, is_read_only, needs_values })
     }
 }
 

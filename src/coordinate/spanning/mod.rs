@@ -31,12 +31,13 @@ mod sharing;
 mod ticket;
 mod values;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{self, TxnCoordinator, TxnEnd, TxnHost, TxnWork};
+use gridkv_cluster::spanning::step::ShardShare;
 use gridkv_engine::command::{AtomicRole, Route, script_keys};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_net::request::packed::{Transaction, discarded};
@@ -109,6 +110,16 @@ impl<'a> TxnPlaces<'a> {
     fn all(self) -> BTreeSet<ShardId> {
         let keyspace = self.core().topology.owners.keyspace();
         (0..keyspace.shards.get()).map(|shard| self.of(keyspace.first_hash(ShardId(shard)))).collect()
+    }
+
+    /// Puts the signature of some work before its shares. Cores get its author with their terms.
+    fn sign(self, placed: &PlacedWork, shares: &mut BTreeMap<ShardId, ShardShare<'static>>) {
+        let Some(author) = placed.work.author().filter(|_| !self.is_alone()) else { return };
+        for share in shares.values_mut() {
+            if let ShardShare::Run(bytes) = share {
+                bytes.to_mut().splice(..0, author.signature());
+            }
+        }
     }
 
     /// Waits for the turn of a transaction, unless it has that.

@@ -465,6 +465,7 @@ impl<'a> LentWork<'a> {
         self.ticket.forget_messages();
         is_heard.into_iter().for_each(|is_heard| self.ticket.on_message(is_heard));
         self.ticket.add_to(&mut shares, self.lent.names().chain(&self.lent.bare).map(Vec::as_slice));
+        self.places.sign(self.round[0], &mut shares);
         Ok(WorkVerdict::Ready { scope: LockScope::default(), shares })
     }
 

@@ -6,6 +6,7 @@
 //! Redis never refuses such a command, so no script expects to end there. A script that begins by removing something
 //! may exceed a full store's limit by a little. Otherwise no worker could take a job from a queue that has filled it.
 
+use gridkv_engine::collection::CollectionKind;
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{self, AtomicRole, CommandId, Flags, Property, Route, Spec};
 use gridkv_engine::database::Database;
@@ -21,7 +22,9 @@ use super::script::why_stop;
 use super::work::{DeferredCommand, owned};
 use super::{KeySpan, WorkHalt, WorkReach};
 use crate::clock;
-use crate::data::run::whole;
+use crate::config::ServerMode;
+use crate::data::run::{Runner, whole};
+use crate::messages::authors::UsedKeys;
 use crate::messages::monitor::ScriptLines;
 use crate::messages::topics::TopicKind;
 use crate::metrics::slowlog;
@@ -62,6 +65,8 @@ pub(super) struct ScriptCalls<'r, 'a, 'h> {
     reach: &'r mut WorkReach<'a, 'h>,
     /// `None` while nobody monitors.
     shown: Option<&'r mut ScriptLines>,
+    /// `None` unless its client keeps a cache.
+    used: Option<&'r mut UsedKeys>,
     database: Database,
     only_reads: bool,
     has_written: bool,
@@ -79,13 +84,13 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
     /// For a script with these flags, which that command calls. Fails if they forbid it to begin.
     pub(super) fn new(
         reach: &'r mut WorkReach<'a, 'h>,
-        shown: &'r mut ScriptLines,
+        (shown, used): (&'r mut ScriptLines, &'r mut Option<Box<UsedKeys>>),
         database: Database,
         (spec, flags): (&Spec, ScriptFlags),
         most_message_bytes: usize,
     ) -> Result<Self, String> {
         let is_call_read_only = spec.flags.contains(Flags::READONLY);
-        if flags.no_cluster && !reach.is_alone() {
+        if flags.no_cluster && !reach.is_alone() && reach.own.runner.accounts.settings.config.shows_cluster() {
             return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
         }
         if flags.has_shebang && !flags.no_writes {
@@ -103,6 +108,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         let (has_written, lines, fast_calls, messages, message_bytes, flush, stop) = Default::default();
         Ok(ScriptCalls {
             shown: reach.messages.is_monitored().then_some(shown),
+            used: reach.work.tracking.map(|_| &mut **used.get_or_insert_default()),
             reach,
             database,
             only_reads,
@@ -138,7 +144,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         let (work, accounts) = (self.reach.work, &mut self.reach.own.runner.accounts);
         accounts.refuse(command, refusal.text().as_bytes());
         if let (CallRefusal::Denied(denial), Some(user)) = (refusal, &work.user) {
-            accounts.deny(&work.client, denial.refusal(&user.name, RefusalContext::Script));
+            accounts.deny((&work.client, self.database), denial.refusal(&user.name, RefusalContext::Script));
         }
     }
 
@@ -152,6 +158,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
     ) -> Result<(), ScriptStop> {
         let (start, watch, mut has_ended) = (reply.len(), self.reach.own.runner.accounts.begin(spec, args), true);
         match spec.atomic_role() {
+            AtomicRole::Keyed if spec.has_patterns() => self.sort(spec, args, protocol, reply)?,
             AtomicRole::Keyed => self.reach.command(spec, args, protocol, reply)?,
             AtomicRole::AllShards => {
                 if spec.flags.contains(Flags::WRITE) {
@@ -161,6 +168,9 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
                 self.reach.on_all_shards((spec, args, self.database), protocol, reply)?
             }
             _ => has_ended = self.without_keys(spec, args, protocol, reply)?,
+        }
+        if let Some(used) = &mut self.used {
+            used.note(spec, args);
         }
         if has_ended {
             self.reach.account(spec, args, watch, &reply[start..]);
@@ -187,6 +197,26 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         why_stop().map_or(Ok(()), |why| Err(ScriptStop::AtLimit(why.into())))
     }
 
+    /// What a script does must not depend on the shape of a set.
+    #[cold]
+    fn sort(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        protocol: Protocol,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), WorkHalt> {
+        self.reach.admit_keys(spec, args)?;
+        let Runner { store, now, .. } = &mut self.reach.own.runner;
+        let is_set = store.kind_of(store.locate(args[1]), args[1], *now) == Some(CollectionKind::Set);
+        self.reach.command(
+            spec,
+            spec.in_order_of_bytes(args).filter(|_| is_set).as_deref().unwrap_or(args),
+            protocol,
+            reply,
+        )
+    }
+
     /// Returns whether the command has ended here. Otherwise a task runs and accounts it.
     fn without_keys(
         &mut self,
@@ -200,6 +230,11 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             _ if spec.has(Property::PUBLISHES) && self.reach.work.is_direct => return Err(WorkHalt::NeedsTask.into()),
             _ if spec.has(Property::PUBLISHES) => {
                 return self.publish(spec, args, out).map(|()| false).map_err(ScriptStop::AtLimit);
+            }
+            _ if spec.group == "cluster"
+                && self.reach.own.runner.accounts.settings.config.server_mode == ServerMode::Standalone =>
+            {
+                out.error(Requester::NO_CLUSTER)
             }
             _ if is_stateless(spec, args) => answer_stateless(spec, args, out),
             "ping" => out.error("ERR wrong number of arguments for 'ping' command"),
@@ -288,8 +323,8 @@ impl ScriptHost for ScriptCalls<'_, '_, '_> {
             Ok((spec, Err(refusal))) => self.refuse(Some(spec.id), &refusal, &mut Writer::new(protocol, reply)),
             Err(refusal) => {
                 let text = match refusal.command() {
-                    Some(_) => "ERR Wrong number of args calling Redis command from script",
-                    None => "ERR Unknown Redis command called from script",
+                    Some(_) => "ERR Wrong number of args calling command from script",
+                    None => "ERR Unknown command called from script",
                 };
                 self.refuse(refusal.command(), &text.into(), &mut Writer::new(protocol, reply));
             }

@@ -93,6 +93,7 @@ impl ScriptRunner {
             known: Some(known),
             client: Arc::new(OF_CLUSTER.clone()),
             accounted: 0.into(),
+            tracking: None,
         };
         ScriptRunner { work, runs: vec![RunSoFar::default(); cores], served_for: Duration::ZERO, inner_key: Vec::new() }
     }
@@ -162,6 +163,7 @@ impl CoreState {
         let run = || script::run(&mut reach, (spec, args, database), (name, function), result, out);
         let ran = catch_unwind(AssertUnwindSafe(run));
         drop(reach);
+        self.store.keep_arrivals(self.now);
         let (took, accounted) = (began.elapsed(), *work.accounted.get_mut() as u32);
         if took > SLICE {
             // Other requests of this turn follow.

@@ -97,6 +97,14 @@ impl LibraryRecords {
         Some(records)
     }
 
+    /// As [`FunctionCatalog::stamp_of`].
+    pub(crate) fn stamp_of(&self, wanted: &[(String, StoredLibrary)]) -> Option<u64> {
+        let stamp_of = |(name, library): &(String, StoredLibrary)| {
+            Some(self.libraries.get(name).filter(|known| known.code == library.code)?.stamp)
+        };
+        wanted.iter().map(stamp_of).reduce(|all, next| all.filter(|_| all == next))?
+    }
+
     fn put(&mut self, name: String, mut library: StoredLibrary) {
         let json = serde_json::to_string(&name).and_then(|name| Ok(name + ":" + &serde_json::to_string(&library)?));
         library.json = json.expect("it has only text and numbers");
@@ -169,6 +177,11 @@ impl FunctionCatalog {
 
     fn has(&self, name: &str) -> bool {
         self.records.libraries.get(name).is_some_and(|library| !library.is_deleted())
+    }
+
+    /// The stamp of the one change that has given all these names this code. That of a deleted library is empty.
+    pub(crate) fn stamp_of(&self, wanted: &[(String, StoredLibrary)]) -> Option<u64> {
+        self.records.stamp_of(wanted)
     }
 
     fn next_stamp(&self, now_us: u64) -> u64 {

@@ -38,6 +38,7 @@ mod lent;
 pub(crate) mod libraries;
 pub(crate) mod questions;
 mod reach;
+pub(crate) mod repeats;
 mod scratch;
 #[cfg_attr(not(feature = "lua"), path = "no_script.rs")]
 pub(crate) mod script;

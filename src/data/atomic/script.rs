@@ -226,7 +226,8 @@ pub(super) fn run(
         }
         reach.attempt(true, |reach| {
             let budget = reach.own.budget();
-            let mut calls = ScriptCalls::new(reach, &mut result.shown, database, (spec, flags), memory)?;
+            let mut calls =
+                ScriptCalls::new(reach, (&mut result.shown, &mut result.of_scripts), database, (spec, flags), memory)?;
             let call = Invocation { keys, args, resp3, most_reply_bytes: memory };
             let end = match function {
                 [] => lua.run(hash, &call, &mut calls, out),

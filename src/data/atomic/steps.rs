@@ -29,7 +29,10 @@ pub(crate) fn run(mut reach: WorkReach<'_, '_>) -> Result<WorkResult, WorkHalt> 
     let may_halt =
         |spec: &Spec, _: &[&[u8]]| spec.atomic_role() == AtomicRole::Script || is_lent && whole::writes(spec);
     let needs_undo = work.is_transaction && steps.any(may_halt);
+    let mark = reach.own.runner.store.observers().event_mark();
     let mut result = if needs_undo { reach.attempt(false, run)? } else { run(&mut reach)? };
+    work.author().into_iter().for_each(|author| author.sign(reach.own.runner.store, mark));
+    reach.own.runner.store.keep_arrivals(reach.own.runner.now);
     if let Some(budget) = reach.own.budget().filter(|_| reply.len() > FREE_BYTES) {
         let bytes = result.counted.bytes().max(reply.len());
         budget.count(&mut result.counted, bytes);

@@ -5,8 +5,11 @@
 //!   result   0 reply   │   1 fields: reply, then place and arguments of each deferred command   │   2 (send the texts)
 //!            in a round of works also   3 (it needs further shards)   │   4 (a key is locked)
 //!            from version 9 on also     5 as 1, with a first field: the ticket of its messages; empty if unheard
+//!                                       6 fields: the keys that its scripts have used, and any other result
+//!   flags    protocol │ is a transaction │ is limited │ is read-only │ from version 9 on: [1, for a cache [signature]]
 //! ```
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -27,6 +30,7 @@ use super::sources::{KnownScripts, ScriptSource};
 use crate::data::run::{CallSender, Runner, WorkPart};
 use crate::data::terms::ReplyTerms;
 use crate::messages::CoreMessages;
+use crate::messages::authors::{KeyAuthor, TrackedWork, UsedKeys};
 use crate::messages::monitor::ScriptLines;
 use crate::messages::topics::TopicKind;
 use crate::users::address::{ClientLabel, OF_CLUSTER};
@@ -61,6 +65,7 @@ pub(crate) struct AtomicWork {
     pub(crate) client: Arc<ClientLabel>,
     /// How many of its commands earlier tries have accounted. The next try repeats them, and does not account them.
     pub(crate) accounted: AtomicUsize,
+    pub(crate) tracking: Option<TrackedWork>,
 }
 
 /// A command that the client's node runs when the work is safe.
@@ -103,6 +108,8 @@ pub(crate) struct WorkResult {
     /// The keys that it has used in one place, if anybody has subscribed to a channel.
     pub(crate) used: BTreeSet<KeyHash>,
     pub(crate) turn: MessageTurn,
+    /// The keys that its scripts have used, if its client keeps a cache.
+    pub(crate) of_scripts: Option<Box<UsedKeys>>,
 }
 
 impl WorkResult {
@@ -174,6 +181,11 @@ fn is_sound(packed: &[u8]) -> Result<(), MalformedTransaction> {
 }
 
 impl AtomicWork {
+    /// Who signs its changes.
+    pub(crate) fn author(&self) -> Option<KeyAuthor> {
+        self.tracking?.author
+    }
+
     /// One store's part in it.
     pub(crate) fn part<'a>(&'a self, runner: Runner<'a>, budget: &'a Arc<ClientBudget>) -> WorkPart<'a> {
         let terms = ReplyTerms::new(self.is_limited.then_some(budget), false);
@@ -183,13 +195,20 @@ impl AtomicWork {
     pub(crate) fn to_bytes(&self, has_sources: bool) -> Vec<u8> {
         let flags =
             [self.protocol.flag(), self.is_transaction.into(), self.is_limited.into(), self.is_read_only.into()];
+        let tracking = self
+            .tracking
+            .iter()
+            .flat_map(|it| [1].into_iter().chain(it.author.into_iter().flat_map(KeyAuthor::signature)));
+        let flags: Cow<'_, [u8]> =
+            if self.tracking.is_some() { flags.into_iter().chain(tracking).collect() } else { flags[..].into() };
         let (name, rules) = self.user.as_ref().map(|user| (&*user.name, user.rights.describe())).unwrap_or_default();
         let sources = self.sources.iter().filter(|_| has_sources).map(|source| &*source.text);
         joined([&flags[..], &self.packed, name.as_bytes(), &rules].into_iter().chain(sources))
     }
 
     pub(crate) fn read(bytes: &[u8]) -> Option<AtomicWork> {
-        let [&[protocol, transaction, limited, read_only], packed, name, rules, ref texts @ ..] = fields(bytes)?[..]
+        let [&[protocol, transaction, limited, read_only, ref tracking @ ..], packed, name, rules, ref texts @ ..] =
+            fields(bytes)?[..]
         else {
             return None;
         };
@@ -209,6 +228,7 @@ impl AtomicWork {
             protocol: Protocol::from_flag(protocol),
             is_limited: limited != 0,
             is_read_only: read_only != 0,
+            tracking: tracking.get(1..).map(|signature| TrackedWork { author: KeyAuthor::split_from(signature).0 }),
             user,
             sources: sources.collect(),
             known: None,
@@ -238,6 +258,10 @@ impl WorkHalt {
 /// The answer of a primary, or the text of its error.
 pub(crate) fn write_result(result: Result<WorkResult, WorkHalt>, may_span: bool) -> Result<Vec<u8>, String> {
     match result {
+        Ok(mut result @ WorkResult { of_scripts: Some(_), .. }) => {
+            let used = result.of_scripts.take().unwrap_or_default().to_bytes();
+            Ok([vec![6], joined([used, write_result(Ok(result), may_span)?])].concat())
+        }
         Ok(WorkResult { reply, deferred, .. }) if deferred.is_empty() => Ok([&[0][..], &reply].concat()),
         Ok(WorkResult { reply, deferred, turn, .. }) => {
             let place = |it: &DeferredCommand| it.at.map_or(Vec::new(), |at| (at as u32).to_le_bytes().to_vec());
@@ -263,6 +287,12 @@ pub(crate) fn read_result(bytes: &[u8]) -> Result<WorkResult, WorkHalt> {
         [5, rest @ ..] => fields(rest).and_then(|fields| {
             let turn = MessageTicket::read(fields.first()?).map_or(MessageTurn::Unheard, MessageTurn::Ticket);
             Some(WorkResult { turn, ..with_deferred(&fields[1..])? })
+        }),
+        [6, rest @ ..] => fields(rest).and_then(|fields| match fields[..] {
+            [used, result @ [0..6, ..]] => {
+                Some(WorkResult { of_scripts: Some(UsedKeys::read(used)?.into()), ..read_result(result).ok()? })
+            }
+            _ => None,
         }),
         [2] => return Err(WorkHalt::NoSource),
         [3] => return Err(WorkHalt::Beyond(Vec::new())),
@@ -334,6 +364,7 @@ mod tests {
         }
         let words = [&b"evalsha"[..], &[b'a'; 40], b"1", b"key", b"argument"];
         let work = AtomicWork {
+            tracking: None,
             is_direct: false,
             packed: gridkv_net::request::packed::packed(&[(command::resolve(&words).unwrap(), &words)]),
             is_transaction: false,

@@ -56,6 +56,8 @@ pub(crate) fn is_attempt(head: &FrameHead) -> bool {
 /// How far the first pass over the keys of a call has come.
 #[derive(Default)]
 pub(crate) struct FirstPass {
+    /// The first key of the present attempt, and the one behind its last.
+    pub(crate) first_key: usize,
     pub(crate) next_key: usize,
     /// The entries that earlier streams had.
     pub(crate) found: Vec<AttemptReply>,
@@ -63,6 +65,8 @@ pub(crate) struct FirstPass {
     pub(crate) candidates: Option<Vec<usize>>,
     /// Whether it has had a survey that is a hint.
     pub(crate) is_hinted: bool,
+    /// Whether a survey has found its group in all streams.
+    pub(crate) has_groups: bool,
 }
 
 /// Work for a core. A call causes few of these at a time, so the calls bound them.
@@ -189,7 +193,10 @@ impl CoreState {
         };
         let number = frame.head.index as usize;
         match rest {
-            None => self.blocked.push(BlockedWork::Tried(number, AttemptReply::new(bytes, self.mesh.budget()))),
+            None => self.blocked.push(BlockedWork::Tried(
+                number,
+                AttemptReply::new(bytes, self.mesh.budget()).with_aux(frame.head.aux),
+            )),
             Some(rest) => {
                 let call = self.blocked.attempts[number].0.clone();
                 self.blocked.write_later(&call, number, bytes, rest);

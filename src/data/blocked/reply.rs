@@ -11,6 +11,8 @@ use gridkv_net::resp::{Protocol, Writer};
 #[derive(Default)]
 pub(crate) struct AttemptReply {
     pub(crate) bytes: Vec<u8>,
+    /// The number that its command has set besides.
+    pub(crate) aux: i64,
     memory: Reservation,
 }
 
@@ -26,11 +28,15 @@ fn length(line: &[u8]) -> Option<usize> {
 
 impl AttemptReply {
     pub(crate) fn new(bytes: Vec<u8>, budget: &Arc<ClientBudget>) -> AttemptReply {
-        let mut reply = AttemptReply { bytes, memory: Reservation::default() };
+        let mut reply = AttemptReply { bytes, ..AttemptReply::default() };
         if reply.bytes.len() > FREE_BYTES {
             budget.count(&mut reply.memory, reply.bytes.len());
         }
         reply
+    }
+
+    pub(crate) fn with_aux(self, aux: i64) -> AttemptReply {
+        AttemptReply { aux, ..self }
     }
 
     pub(crate) fn error(text: &str) -> AttemptReply {

@@ -24,16 +24,25 @@ pub(crate) fn is_worth(hashes: &[KeyHash], keyspace: Keyspace) -> bool {
     hashes.chunk_by(|a, b| keyspace.shard(*a) == keyspace.shard(*b)).nth(FEW_ATTEMPTS).is_some()
 }
 
+/// What a survey finds out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SurveyAim {
+    Elements,
+    Hint,
+    /// Whether all streams have a group. None may deliver before another one is found to lack it.
+    Groups,
+}
+
 /// See the file's head.
 pub(crate) struct KeySurvey {
-    pub(crate) is_hint: bool,
+    pub(crate) aim: SurveyAim,
     /// The lanes that have not ended, and the replies that say something, by the numbers of their keys.
     state: Mutex<(usize, BTreeMap<usize, AttemptReply>)>,
 }
 
 impl KeySurvey {
-    pub(crate) fn of(keys: usize, is_hint: bool) -> KeySurvey {
-        KeySurvey { is_hint, state: Mutex::new((keys.min(LANES), BTreeMap::new())) }
+    pub(crate) fn of(keys: usize, aim: SurveyAim) -> KeySurvey {
+        KeySurvey { aim, state: Mutex::new((keys.min(LANES), BTreeMap::new())) }
     }
 
     pub(crate) fn note(&self, key: usize, reply: AttemptReply) {

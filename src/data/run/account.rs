@@ -14,6 +14,7 @@
 use std::time::Duration;
 
 use gridkv_engine::command::{self, AtomicRole, CommandId, Flags, Route, Spec};
+use gridkv_engine::database::Database;
 use gridkv_net::frame::{FrameHead, FrameKind};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::{fields, push_field};
@@ -182,7 +183,7 @@ impl CoreAccounts<'_> {
 
     /// Adds an entry to `ACL LOG`.
     #[cold]
-    pub(crate) fn deny(&mut self, client: &ClientLabel, refusal: AccessRefusal<'_>) {
+    pub(crate) fn deny(&mut self, client: (&ClientLabel, Database), refusal: AccessRefusal<'_>) {
         self.logs.refusals.record(unix_ms(), refusal, client, self.settings.config.acllog_len);
     }
 

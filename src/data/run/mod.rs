@@ -137,6 +137,7 @@ impl Runner<'_> {
             Request::Exec(packed, protocol) => {
                 let watch = Some(Watch::each());
                 self.exec(packed, protocol, terms, answer);
+                self.store.keep_arrivals(self.now);
                 self.accounts.end(self.sender, CommandId::EXEC.spec(), &[], watch, answer.end());
             }
         }
@@ -200,6 +201,7 @@ impl Runner<'_> {
     ) {
         let watch = self.accounts.begin(spec, args);
         self.call(spec, args, terms, answer);
+        self.store.keep_arrivals(self.now);
         self.accounts.end(self.sender, spec, args, watch, answer.end());
     }
 

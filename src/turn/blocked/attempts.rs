@@ -1,11 +1,13 @@
 //! Runs a command for a call, on the owner of its first key: at once, after the disk, in the replicated log, or with
 //! another core. Its reply always reaches [`BlockedStep::on_reply`]. The call is counted, not its attempts.
 
+use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Instant;
 
 use futures_lite::FutureExt;
+use gridkv_cluster::map::LOG_3_VERSION;
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::command::{self, Spec};
 use gridkv_net::frame::FrameHead;
@@ -18,6 +20,7 @@ use crate::cores::{CoreRc, Counted};
 use crate::data::LOCAL;
 use crate::data::blocked::call::{BlockedCall, CallTerms};
 use crate::data::blocked::reply::AttemptReply;
+use crate::data::blocked::survey::SurveyAim;
 use crate::data::blocked::{ATTEMPT_SLOT, AttemptPurpose, BlockedWork};
 use crate::data::pace::LONG_WORK_SLICE;
 use crate::data::replies::RespReply;
@@ -34,7 +37,9 @@ impl BlockedStep<'_> {
         let args: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
         let number = self.state.blocked.attempts.vacant_key();
         let level = match &purpose {
-            AttemptPurpose::Survey(survey, _) if survey.is_hint => cluster::requests::level_word(Level::One),
+            AttemptPurpose::Survey(survey, _) if survey.aim == SurveyAim::Hint => {
+                cluster::requests::level_word(Level::One)
+            }
             // A pop relies on any other survey, so an old copy must not answer that.
             AttemptPurpose::Survey(..) if !call.command.reads_streams() => cluster::requests::level_word(Level::All),
             _ => call.terms.level,
@@ -42,6 +47,15 @@ impl BlockedStep<'_> {
         match self.begin(call, &args, (number, level)).unwrap_or_else(|text| Some(AttemptReply::error(&text))) {
             Some(reply) => self.on_reply(call.clone(), purpose, reply),
             None => _ = self.state.blocked.attempts.insert((call.clone(), purpose)),
+        }
+    }
+
+    /// Runs the command of a call on some of its keys.
+    pub(super) fn attempt_at(&mut self, call: &Arc<BlockedCall>, keys: Range<usize>, purpose: AttemptPurpose) {
+        let is_first = !matches!(purpose, AttemptPurpose::Woken(_));
+        match self.core.replicated_log().is_none_or(|log| log.view().map.version >= LOG_3_VERSION) {
+            true => self.attempt(call, &call.command.marked_attempt(keys, is_first), purpose),
+            false => self.attempt(call, &call.command.attempt(keys, is_first), purpose),
         }
     }
 
@@ -113,9 +127,9 @@ impl BlockedStep<'_> {
         let (began, mut bytes, budget) = (Instant::now(), Vec::new(), self.state.mesh.budget().clone());
         let terms = &mut ReplyTerms::new(call.terms.client.map(|_| &budget), true);
         let reply = &mut RespReply::new(call.terms.protocol, &mut bytes);
-        self.state.runner().call(spec, args, terms, reply);
+        let aux = self.state.runner().call(spec, args, terms, reply);
         call.add_work(began.elapsed());
-        let Some(rest) = terms.rest.take() else { return Some(AttemptReply::new(bytes, &budget)) };
+        let Some(rest) = terms.rest.take() else { return Some(AttemptReply::new(bytes, &budget).with_aux(aux)) };
         self.state.blocked.write_later(call, number, bytes, rest);
         None
     }

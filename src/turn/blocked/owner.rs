@@ -16,6 +16,7 @@ use crate::data::blocked::call::{BlockedCall, ClaimRelease};
 use crate::data::blocked::callers::after_ms;
 use crate::data::blocked::lines::LineTurn;
 use crate::data::blocked::reply::AttemptReply;
+use crate::data::blocked::survey::SurveyAim;
 use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass, survey};
 
 /// The pause after an attempt that has failed.
@@ -34,10 +35,15 @@ impl BlockedStep<'_> {
     /// Goes on with the first pass: tries the next keys that one request can name.
     pub(super) fn visit(&mut self, call: Arc<BlockedCall>, pass: FirstPass) {
         let (owners, mut first) = (&self.core.topology.owners, pass.next_key);
+        let is_solo = self.state.solo;
+        let place_of = |hash: KeyHash| if is_solo { owners.owner_of(hash).0 } else { owners.keyspace().shard(hash).0 };
+        let is_apart = || call.hashes.iter().any(|hash| place_of(*hash) != place_of(call.hashes[0]));
         if let Some(keys) = &pass.candidates {
             first = keys.get(keys.partition_point(|key| *key < first)).map_or(call.hashes.len(), |key| *key);
+        } else if first == 0 && !pass.has_groups && call.command.question_for_group(0).is_some() && is_apart() {
+            return self.begin_survey(&call, SurveyAim::Groups);
         } else if first == 0 && !self.state.solo && survey::is_worth(&call.hashes, owners.keyspace()) {
-            return self.begin_survey(&call, false);
+            return self.begin_survey(&call, SurveyAim::Elements);
         }
         let Some(&hash) = call.hashes.get(first).filter(|_| !call.is_called_off()) else {
             return match AttemptReply::joined(pass.found, self.state.mesh.budget()) {
@@ -49,21 +55,18 @@ impl BlockedStep<'_> {
             return self.send(owners.owner_of(hash), BlockedWork::Visit(call, pass));
         }
         if first == 0 && !pass.is_hinted && pass.candidates.is_none() && self.needs_hint(&call) {
-            return self.begin_survey(&call, true);
+            return self.begin_survey(&call, SurveyAim::Hint);
         }
-        let is_near = |other: &&KeyHash| match self.state.solo {
-            true => owners.owner_of(**other) == self.core.id,
-            false => owners.keyspace().shard(**other) == owners.keyspace().shard(hash),
-        };
         let most = if call.command.awaits == AwaitedElements::Entries { NEWEST_AT_ONCE } else { usize::MAX };
-        let keys = first..first + call.hashes[first..].iter().take(most).take_while(is_near).count();
+        let keys = first
+            ..first + call.hashes[first..].iter().take(most).take_while(|it| place_of(**it) == place_of(hash)).count();
         if let Some((key, words)) = keys.clone().find_map(|key| Some((key, call.command.question_for_newest(key)?))) {
             return self.attempt(&call, &words, AttemptPurpose::Newest(pass, key));
         }
         keys.clone().for_each(|key| self.join(&call, key));
-        let pass = FirstPass { next_key: keys.end, ..pass };
+        let pass = FirstPass { first_key: first, next_key: keys.end, ..pass };
         if !self.is_behind_other_shards(&call, first) {
-            self.attempt(&call, &call.command.attempt(keys, true), AttemptPurpose::First(pass));
+            self.attempt_at(&call, keys, AttemptPurpose::First(pass));
         } else if pass.candidates.is_some() {
             self.attempt_up_to(&call, keys.end, AttemptPurpose::First(pass));
         } else {
@@ -137,7 +140,7 @@ impl BlockedStep<'_> {
     }
 
     fn attempt_in_turn(&mut self, call: &Arc<BlockedCall>, turn: LineTurn) {
-        self.attempt(call, &call.command.attempt(turn.key..turn.key + 1, false), AttemptPurpose::Woken(turn));
+        self.attempt_at(call, turn.key..turn.key + 1, AttemptPurpose::Woken(turn));
     }
 
     pub(super) fn on_reply(&mut self, call: Arc<BlockedCall>, purpose: AttemptPurpose, reply: AttemptReply) {
@@ -160,7 +163,10 @@ impl BlockedStep<'_> {
                 call.command.set_newest(key, reply.strings().next());
                 pass
             }
-            AttemptPurpose::First(pass) if reply.is_null() => pass,
+            AttemptPurpose::First(pass) if reply.is_null() => {
+                call.command.set_mark(pass.first_key..pass.next_key, reply.aux);
+                pass
+            }
             AttemptPurpose::First(mut pass) if !has_failed && call.command.reads_streams() => {
                 pass.found.push(reply);
                 pass
@@ -180,6 +186,9 @@ impl BlockedStep<'_> {
             call.command.target().is_some() || matches!(call.command.awaits, AwaitedElements::Undelivered(_));
         let was_vain =
             reply.is_null() || reply.is_passing_failure() || !minds_type && reply.is_error_of(&["WRONGTYPE"]);
+        if reply.is_null() {
+            call.command.set_mark(turn.key..turn.key + 1, reply.aux);
+        }
         self.state.blocked.lines.end_turn(&call, turn, was_vain);
         if reply.is_passing_failure() {
             let blocked = &mut self.state.blocked;

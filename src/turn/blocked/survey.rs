@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use gridkv_engine::command::blocking::IN_XREADGROUP;
+
 use super::BlockedStep;
 use crate::data::blocked::call::BlockedCall;
 use crate::data::blocked::reply::AttemptReply;
-use crate::data::blocked::survey::{KeySurvey, LANES};
+use crate::data::blocked::survey::{KeySurvey, LANES, SurveyAim};
 use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass};
 
 impl BlockedStep<'_> {
-    pub(super) fn begin_survey(&mut self, call: &Arc<BlockedCall>, is_hint: bool) {
-        let survey = Arc::new(KeySurvey::of(call.hashes.len(), is_hint));
+    pub(super) fn begin_survey(&mut self, call: &Arc<BlockedCall>, aim: SurveyAim) {
+        let survey = Arc::new(KeySurvey::of(call.hashes.len(), aim));
         (0..call.hashes.len().min(LANES)).for_each(|key| self.go_to(call.clone(), survey.clone(), key));
     }
 
@@ -20,18 +22,23 @@ impl BlockedStep<'_> {
         if let Some(&hash) = call.hashes.get(key).filter(|_| !call.is_called_off()) {
             self.send(self.core.topology.owners.owner_of(hash), BlockedWork::Survey(call, survey, key));
         } else if let Some(replies) = survey.end_lane() {
-            if survey.is_hint { self.follow_hint(call, &replies) } else { self.end_survey(call, replies) }
+            match survey.aim {
+                SurveyAim::Elements => self.end_survey(call, replies),
+                SurveyAim::Hint => self.follow_hint(call, &replies),
+                SurveyAim::Groups => self.on_groups(call, replies),
+            }
         }
     }
 
     pub(super) fn ask_key(&mut self, call: &Arc<BlockedCall>, survey: Arc<KeySurvey>, key: usize) {
+        if let Some(words) = call.command.question_for_group(key).filter(|_| survey.aim == SurveyAim::Groups) {
+            return self.attempt(call, &words, AttemptPurpose::Survey(survey, key));
+        }
         self.join(call, key);
         let purpose = AttemptPurpose::Survey(survey, key);
         match call.command.question_for_newest(key) {
             Some(words) => self.attempt(call, &words, purpose),
-            None if call.command.reads_streams() => {
-                self.attempt(call, &call.command.attempt(key..key + 1, true), purpose)
-            }
+            None if call.command.reads_streams() => self.attempt_at(call, key..key + 1, purpose),
             None => self.attempt(call, &[b"exists", &*call.command.keys()[key]], purpose),
         }
     }
@@ -44,12 +51,27 @@ impl BlockedStep<'_> {
         reply: AttemptReply,
     ) {
         if reply.error_text().is_none() && call.command.question_for_newest(key).is_some() {
-            // The call stands in the line already, so any later entry wakes it.
             call.command.set_newest(key, reply.strings().next());
-        } else if !reply.is_null() && !reply.is_zero() {
+            return self.go_to(call, survey, key);
+        } else if reply.is_null() {
+            call.command.set_mark(key..key + 1, reply.aux);
+        } else if !reply.is_zero() {
             survey.note(key, reply);
         }
         self.go_to(call, survey, key + LANES);
+    }
+
+    fn on_groups(&mut self, call: Arc<BlockedCall>, replies: BTreeMap<usize, AttemptReply>) {
+        let Some(mut error) = replies.into_values().find(|reply| reply.error_text().is_some()) else {
+            return self
+                .state
+                .blocked
+                .push(BlockedWork::Visit(call, FirstPass { has_groups: true, ..FirstPass::default() }));
+        };
+        if error.is_error_of(&["NOGROUP"]) {
+            error.bytes = [error.bytes.trim_ascii_end(), IN_XREADGROUP.as_bytes(), b"\r\n"].concat();
+        }
+        self.finish(call, Some(error));
     }
 
     fn follow_hint(&mut self, call: Arc<BlockedCall>, replies: &BTreeMap<usize, AttemptReply>) {

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::Millis;
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
+use crate::command::blocking::{IN_XREADGROUP as PLACE, MARK_OPTION};
 use crate::command::failure::{
     CommandFailure::{self, Message, Text},
     or_error,
@@ -19,6 +20,7 @@ use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
 use crate::command::number::parse_i64;
 use crate::command::{CommandContext, ahead};
 use crate::database::Database;
+use crate::store::observers::arrivals::ArrivedEntry;
 use crate::stream::{ConsumerGroup, EntryId, PendingEntry, StreamView};
 
 /// Of one `XREADGROUP`, whose reply holds a frozen view of each.
@@ -68,6 +70,8 @@ fn range(ctx: &mut CommandContext<'_>, [start, end]: [&[u8]; 2], is_reversed: bo
 pub(in crate::command) struct StreamsRequest<'a> {
     count: i64,
     pub(in crate::command) block: Option<Millis>,
+    /// Set in the attempts of a reader that waits: its mark for [arrivals](crate::store::observers::arrivals), or 0.
+    mark: Option<u64>,
     skips_pending: bool,
     /// The group and the consumer.
     pub(in crate::command) reader: Option<[&'a [u8]; 2]>,
@@ -76,6 +80,11 @@ pub(in crate::command) struct StreamsRequest<'a> {
 }
 
 impl<'a> StreamsRequest<'a> {
+    /// Checks the IDs of a read as a group.
+    pub(in crate::command) fn check_ids(&self) -> Result<(), CommandFailure> {
+        self.ids.iter().try_for_each(|id| history_start(id).map(drop))
+    }
+
     /// The words of its options, without `BLOCK`.
     pub(in crate::command) fn options(&self) -> Vec<Vec<u8>> {
         let mut words = vec![b"count".to_vec(), self.count.to_string().into_bytes()];
@@ -92,6 +101,9 @@ impl<'a> StreamsRequest<'a> {
         now: Millis,
     ) -> Result<StreamsRequest<'a>, CommandFailure> {
         let mut request = StreamsRequest::default();
+        if let [MARK_OPTION, mark, more @ ..] = args {
+            (request.mark, args) = (Some(integer(mark)? as u64), more);
+        }
         let misplaced = |option| {
             Message(format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."))
         };
@@ -160,13 +172,30 @@ fn key_header(inner: &[u8]) -> ReplyParts {
     })
 }
 
+fn copied_entries(entries: &[ArrivedEntry], count: i64) -> ReplyParts {
+    let entries = entries[first(0..entries.len(), count_or_all(count))].to_vec();
+    once(move |out| {
+        out.array(entries.len());
+        for (id, words) in &entries {
+            out.array(2);
+            out.bulk(&id.text());
+            out.array(words.len());
+            words.iter().for_each(|word| out.bulk(word));
+        }
+    })
+}
+
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
 pub(in crate::command) fn xread(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let request = StreamsRequest::parse(&ctx.args[1..], false, ctx.now)?;
         let (mut parts, mut entries, mut frozen) = (Vec::new(), 0, BTreeMap::new());
         for (key, id) in request.keys.iter().zip(request.ids) {
-            let stream = ctx.store.collection(key, Stream, ctx.now)?.map(StreamView);
+            let stream = match ctx.store.collection(key, Stream, ctx.now) {
+                // For a reader that has waited, a key of another type is as good as none.
+                Err(error) if error.is_wrong_type() && request.mark > Some(0) => None,
+                found => found?.map(StreamView),
+            };
             let after = match *id {
                 b"$" => EntryId::MAX,
                 b"+" => EntryId(stream.map_or(0, |stream| stream.header().last.0.saturating_sub(1))),
@@ -177,13 +206,22 @@ pub(in crate::command) fn xread(ctx: &mut CommandContext<'_>) {
                 }
                 id => parse_id(id)?,
             };
-            let Some(stream) = stream else { continue };
-            let ranks = first(entries_after(stream, after), count_or_all(request.count));
-            if !ranks.is_empty() {
+            let ranks = stream.map_or(0..0, |stream| first(entries_after(stream, after), count_or_all(request.count)));
+            let stream = stream.filter(|_| !ranks.is_empty());
+            let next = stream.filter(|_| request.mark > Some(0)).and_then(|it| it.0.at(ranks.start)).map(EntryId::of);
+            // One copy of a packed stream, however often the request names it.
+            let frozen = stream.map(|stream| frozen.entry(key).or_insert_with(|| ReplyStream::of(stream)).clone());
+            let arrived = request
+                .mark
+                .filter(|mark| *mark > 0 && request.keys.len() == 1)
+                .and_then(|mark| ctx.store.arrival_since(key, mark, after));
+            if let Some(gone) = arrived.filter(|arrived| next.is_none_or(|next| arrived[0].0 < next)) {
+                parts.extend([key_header(key), copied_entries(gone, request.count)]);
+            } else if let Some(frozen) = frozen {
                 entries += ranks.len();
-                // One copy of a packed stream, however often the request names it.
-                let frozen = frozen.entry(key).or_insert_with(|| ReplyStream::of(stream)).clone();
                 parts.extend([key_header(key), frozen.entries(ranks, false)]);
+            } else if request.mark.is_some() {
+                ctx.aux = ctx.store.expect_arrival(key, after) as i64;
             }
         }
         parts.insert(0, streams_header(parts.len() / 2));
@@ -270,11 +308,20 @@ fn history_start(id: &[u8]) -> Result<Option<EntryId>, CommandFailure> {
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]`
 pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
-    const PLACE: &str = " in XREADGROUP with GROUP option";
     or_error(ctx, |ctx| {
-        let StreamsRequest { count, block, skips_pending, reader, keys, ids } =
+        let StreamsRequest { count, block, mark, skips_pending, reader, keys, ids } =
             StreamsRequest::parse(&ctx.args[1..], true, ctx.now)?;
         let [name, consumer] = reader.ok_or(Text("ERR Missing GROUP option for XREADGROUP"))?;
+        if let (Some(mark @ 1..), [key]) = (mark, keys)
+            && !ahead::is_dry_run(ctx)
+            && !ctx.store.exists(ctx.store.locate(key), key, ctx.now)
+            && let Some(last) = ctx.store.deliver_arrival(key, name).filter(|last| *last >= mark)
+            && let Some(gone) = ctx.store.arrival_since(key, last, EntryId::ZERO)
+        {
+            // The stream has gone since it woke this consumer, and would have taken its pending entries along.
+            long::reply_parts(ctx.out, 1, chain([streams_header(1), key_header(key), copied_entries(gone, count)]));
+            return Ok(());
+        }
         let (mut has_work, mut namings, mut repeated) = (false, BTreeMap::new(), 0);
         for (key, id) in keys.iter().zip(ids) {
             let (stream, group) =
@@ -284,6 +331,11 @@ pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
             // Twice is of use: for the pending entries, and for new ones.
             if keys.len() > 2 && *namings.entry(key).and_modify(|times| *times += 1).or_insert(1) > 2 {
                 repeated += stream.0.memory_bytes();
+            }
+            if stream.top() > Some(group.last) {
+                ctx.store.deliver_arrival(key, name);
+            } else if mark.is_some() {
+                ctx.aux = ctx.store.expect_arrival(key, group.last) as i64;
             }
         }
         if repeated > MOST_REPEATED {

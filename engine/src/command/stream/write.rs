@@ -201,6 +201,7 @@ pub(in crate::command) fn xadd(ctx: &mut CommandContext<'_>) {
             return Err(Text("ERR The ID specified in XADD must be greater than 0-0"));
         }
         let now = ctx.now;
+        ctx.store.note_arrival(ctx.args[1]);
         let work = |mut stream: CollectionDraft, copy: CopiedArguments| async move {
             let header = options.append(&mut stream, &Vec::from_iter(copy.items().map(|[word]| word)), now)?;
             if let Some(header) = header {

@@ -308,6 +308,7 @@ impl Store {
                 writer.apply(&edits).map_err(|_| refusal(CHANGED))
             }
         }?;
+        self.note_arrival(&key);
         // The scratch store knows what the command has done.
         self.observers.remove_events_since(mark);
         events.into_iter().for_each(|event| self.add_event(event));

@@ -225,6 +225,7 @@ impl KeyObservers {
 
     pub(in crate::store) fn on_roll_back(&mut self, shard: ShardId, index: u64) {
         self.events.iter_mut().for_each(|events| events.on_roll_back(shard, index));
+        self.arrivals.forget(shard);
     }
 
     pub(in crate::store) fn begin_attempt(&mut self) {

@@ -4,16 +4,19 @@
 //! |---|---|---|
 //! | the read caches of other threads | outdated stamps | here, and [`crate::changes`] |
 //! | blocking commands | the changed keys that they wait for | `awaited.rs` |
+//! | readers that wait at a stream | the entries that wake them | `arrivals.rs` |
 //! | listeners to keyspace events | each change, once it cannot be undone | `events.rs` |
 //!
 //! A write pays one check for each kind that is absent.
 
+pub(crate) mod arrivals;
 mod awaited;
 mod events;
 
 use crate::changes::{ChangeStamp, ChangeTable, ChangeTracker};
 use crate::hash::KeyHash;
 use crate::store::StoredEntries;
+use arrivals::StreamArrivals;
 use awaited::AwaitedKeys;
 use events::NotedEvents;
 
@@ -31,6 +34,7 @@ pub struct KeyObservers {
     events: Option<Box<NotedEvents>>,
     /// Where the events were when each attempt began; the innermost is last.
     attempts: Vec<EventMark>,
+    arrivals: StreamArrivals,
 }
 
 impl KeyObservers {
@@ -71,6 +75,10 @@ impl KeyObservers {
         if self.awaited.is_some() {
             self.note_awaited(Some(hash));
         }
+    }
+
+    pub(super) fn on_role(&mut self, shard: crate::hash::ShardId) {
+        self.arrivals.forget(shard);
     }
 
     pub(super) fn changed_all(&mut self) {

@@ -1,0 +1,162 @@
+//! Keeps the entries that wake the readers of a stream, for the moment until those come to get them.
+//!
+//! ```text
+//!   a reader finds nothing, and gets a mark ─▶ a request adds entries, and ends ─▶ a copy of them is kept
+//!   a later request removes them ─▶ the reader comes back with its mark, and gets the copy
+//! ```
+//!
+//! A store knows no reader, so nothing must be undone when one leaves. What one request adds and removes is never kept.
+//! Beyond the limits the oldest notes go, and their readers see only what the stream has by then.
+//!
+//! Not here: waking readers (`awaited`), and their replies (`command/stream/read.rs`).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::Millis;
+use crate::collection::CollectionKind;
+use crate::hash::{KeyHash, ShardId};
+use crate::store::Store;
+use crate::stream::{ConsumerGroup, EntryId, StreamView};
+
+const KEPT_MS: Millis = 5000;
+/// Most bytes of all copies and of one, and what a copy or a word takes besides its text.
+const MOST_BYTES: usize = 2 << 20;
+const LONGEST: usize = 1 << 20;
+const PER_ARRIVAL: usize = 256;
+const PER_WORD: usize = 32;
+/// Most streams in each of the two generations of those that have readers.
+const MOST_STREAMS: usize = 16 << 10;
+/// Further groups get no copy.
+const MOST_GROUPS: usize = 16;
+
+/// An entry: fields and values take turns.
+pub(crate) type ArrivedEntry = (EntryId, Vec<Box<[u8]>>);
+
+/// The first entries that one request has added.
+#[derive(Debug)]
+struct StreamArrival {
+    key: Box<[u8]>,
+    shard: ShardId,
+    entries: Vec<ArrivedEntry>,
+    /// Hashes of the names of the groups that have delivered none of them.
+    groups: Vec<KeyHash>,
+}
+
+/// See the file's head.
+#[derive(Debug, Default)]
+pub(super) struct StreamArrivals {
+    /// The streams that have readers, each with the lowest ID that those have read. The newer generation is first.
+    wanted: [BTreeMap<KeyHash, EntryId>; 2],
+    /// Those of them that the present request has added to.
+    grown: Vec<Box<[u8]>>,
+    /// By their keys, and by the marks of those who have waited for them at the latest.
+    kept: BTreeMap<(KeyHash, u64), StreamArrival>,
+    /// The same with their times and sizes, the oldest first.
+    order: VecDeque<((KeyHash, u64), Millis, usize)>,
+    bytes: usize,
+    count: u64,
+}
+
+impl StreamArrivals {
+    /// Forgets entries that may never be committed.
+    pub(super) fn forget(&mut self, shard: ShardId) {
+        self.kept.retain(|_, arrival| arrival.shard != shard);
+    }
+
+    fn keep(&mut self, hash: KeyHash, arrival: StreamArrival, bytes: usize, now: Millis) {
+        while let Some(&(name, at, size)) = self.order.front()
+            && (at + KEPT_MS < now || self.bytes + bytes > MOST_BYTES)
+        {
+            self.kept.remove(&name);
+            self.order.pop_front();
+            self.bytes -= size;
+        }
+        (self.count, self.bytes) = (self.count + 1, self.bytes + bytes);
+        self.kept.insert((hash, self.count), arrival);
+        self.order.push_back(((hash, self.count), now, bytes));
+        self.wanted.iter_mut().for_each(|streams| _ = streams.remove(&hash));
+    }
+
+    fn wanted_after(&self, hash: KeyHash) -> Option<EntryId> {
+        self.wanted.iter().filter_map(|streams| streams.get(&hash)).min().copied()
+    }
+}
+
+impl Store {
+    /// Has the next entries after an ID kept. Returns the reader's mark, which is not 0.
+    pub(crate) fn expect_arrival(&mut self, key: &[u8], after: EntryId) -> u64 {
+        let (hash, all) = (self.locate(key), &mut self.observers.arrivals);
+        if all.wanted[0].len() == MOST_STREAMS {
+            all.wanted[1] = std::mem::take(&mut all.wanted[0]);
+        }
+        all.wanted[0].entry(hash).and_modify(|lowest| *lowest = after.min(*lowest)).or_insert(after);
+        all.count + 1
+    }
+
+    /// The present request may add entries to this key.
+    #[inline]
+    pub(crate) fn note_arrival(&mut self, key: &[u8]) {
+        let all = &self.observers.arrivals;
+        if all.wanted.iter().any(|streams| !streams.is_empty())
+            && all.wanted_after(self.locate(key)).is_some()
+            && all.grown.len() < MOST_STREAMS
+            && all.grown.last().is_none_or(|last| **last != *key)
+        {
+            self.observers.arrivals.grown.push(key.into());
+        }
+    }
+
+    /// Keeps the new entries that readers wait for. Call it when a command, a script or a transaction has ended.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn keep_arrivals(&mut self, now: Millis) {
+        while let Some(key) = self.observers.arrivals.grown.pop() {
+            self.keep_arrival(key, now);
+        }
+    }
+
+    #[inline(never)]
+    fn keep_arrival(&mut self, key: Box<[u8]>, now: Millis) {
+        let hash = self.locate(&key);
+        let Some(first) = self.observers.arrivals.wanted_after(hash).and_then(EntryId::next) else { return };
+        let keyspace = self.keyspace();
+        let (shard, mut bytes) = (keyspace.shard(hash), PER_ARRIVAL + key.len());
+        let found = self.entries.raw_collection(hash, &key).filter(|(view, _)| view.kind() == CollectionKind::Stream);
+        let Some(stream) = found.map(|(view, _)| StreamView(view)) else { return };
+        let (schemas, mut entries) = (stream.schemas(), Vec::new());
+        for entry in stream.entries_in(first..=EntryId::MAX).map_while(|rank| stream.0.at(rank)) {
+            let words = schemas.fields(entry).flatten();
+            let size = PER_WORD + words.clone().map(|word| PER_WORD + word.len()).sum::<usize>();
+            if bytes + size > LONGEST {
+                break;
+            }
+            bytes += size;
+            entries.push((EntryId::of(entry), words.map(Box::from).collect()));
+        }
+        if let Some(&(first, _)) = entries.first() {
+            let groups = stream.0.range(stream.groups()).take(MOST_GROUPS).map(ConsumerGroup::of);
+            let groups =
+                groups.filter(|(_, group)| group.last < first).map(|(name, _)| keyspace.locate(name)).collect();
+            self.observers.arrivals.keep(hash, StreamArrival { key, shard, entries, groups }, bytes, now);
+        }
+    }
+
+    /// The entries after an ID that have woken the reader with this mark.
+    pub(crate) fn arrival_since(&self, key: &[u8], mark: u64, after: EntryId) -> Option<&[ArrivedEntry]> {
+        let hash = self.locate(key);
+        let all = self.observers.arrivals.kept.range((hash, mark)..=(hash, u64::MAX)).map(|(_, arrival)| arrival);
+        let new = all
+            .filter(|it| *it.key == *key)
+            .map(|it| &it.entries[it.entries.partition_point(|(id, _)| *id <= after)..]);
+        new.into_iter().find(|entries| !entries.is_empty())
+    }
+
+    /// A group delivers what has arrived so far. Returns the mark of the last arrival, if that is new to the group.
+    pub(crate) fn deliver_arrival(&mut self, key: &[u8], group: &[u8]) -> Option<u64> {
+        let (hash, group) =
+            (!self.observers.arrivals.kept.is_empty()).then(|| (self.locate(key), self.locate(group)))?;
+        let (&(_, mark), last) = self.observers.arrivals.kept.range_mut((hash, 0)..=(hash, u64::MAX)).next_back()?;
+        last.groups.swap_remove(last.groups.iter().position(|known| *known == group)?);
+        Some(mark)
+    }
+}

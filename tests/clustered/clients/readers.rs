@@ -1,0 +1,75 @@
+//! Readers of streams, whose attempts come a moment after the writes that wake them.
+
+use super::{everywhere, exchange, send, until_info};
+use crate::support::Node;
+use crate::support::dialogue::{check, flat};
+
+#[test]
+fn a_waiting_reader_gets_the_entry_that_woke_it() {
+    let writes = [
+        "XADD @ 5 f v; DEL @",
+        "XADD @ 5 f v; XDEL @ 5",
+        "XADD @ 5 f v; XADD @ MAXLEN 1 6 f w",
+        "XADD @ 5 f v; SET @ text",
+        "XADD @ 5 f v; FLUSHALL",
+        "MULTI; XADD @ 5 f v; INCR a; INCR b; EXEC; DEL @",
+        "EVAL redis.call('XADD','@',5,'f','v') 2 a b; XTRIM @ MAXLEN 0",
+        "MULTI; XADD @ 4 f hidden; DEL @; EXEC; XADD @ 5 f v; PEXPIRE @ 0",
+    ];
+    everywhere(|nodes| {
+        let (writer, mut readers) = (&mut nodes[0].connect(), Vec::from_iter(nodes.iter().map(Node::connect)));
+        for (nth, write) in writes.iter().cycle().take(2 * writes.len()).enumerate() {
+            readers.iter_mut().for_each(|reader| send(reader, &format!("XREAD BLOCK 0 STREAMS quiet s{nth} $ $")));
+            nodes.iter().for_each(|node| until_info(node, "blocked_clients:1"));
+            exchange(writer, &write.replace('@', &format!("s{nth}")));
+            readers
+                .iter_mut()
+                .for_each(|reader| assert_eq!(flat(&reader.receive()), format!("s{nth} 5-0 f v"), "{write}"));
+        }
+        // A reader that comes later gets nothing that was removed before.
+        send(&mut readers[0], "XREAD BLOCK 0 STREAMS s15 0");
+        until_info(&nodes[0], "blocked_clients:1");
+        check(writer, "XADD s15 9 f new => 9-0");
+        assert_eq!(flat(&readers[0].receive()), "s15 9-0 f new");
+    });
+}
+
+#[test]
+fn one_consumer_of_a_group_gets_the_last_entry_of_a_deleted_stream() {
+    everywhere(|nodes| {
+        let (node, writer) = (&nodes[nodes.len() - 1], &mut nodes[0].connect());
+        let mut consumers = [node.connect(), node.connect()];
+        for nth in 0..8 {
+            check(writer, &format!("XGROUP CREATE s{nth} g $ MKSTREAM => OK"));
+            consumers.iter_mut().for_each(|it| send(it, &format!("XREADGROUP GROUP g me BLOCK 0 STREAMS s{nth} >")));
+            until_info(node, "blocked_clients:2");
+            exchange(writer, &format!("XADD s{nth} 5 f v; DEL s{nth}"));
+            let mut got = consumers.each_mut().map(|consumer| flat(&consumer.receive()));
+            got.sort();
+            assert!(got[0].starts_with("NOGROUP") && got[1] == format!("s{nth} 5-0 f v"), "{got:?}");
+        }
+    });
+}
+
+#[test]
+fn a_group_delivers_nothing_if_one_of_its_streams_is_wrong() {
+    everywhere(|nodes| {
+        let client = &mut nodes[0].connect();
+        for (nth, options) in ["COUNT 1", "BLOCK 0"].iter().cycle().take(12).enumerate() {
+            let script = "XGROUP CREATE a@ g 0 MKSTREAM => OK
+                 XADD a@ 1 f v => 1-0
+                 READ a@ @b > > => NOGROUP No such key '@b' or consumer group 'g' in XREADGROUP with GROUP option
+                 SET @c text => OK
+                 READ a@ @c > > =~ WRONGTYPE
+                 XGROUP CREATE @b g 0 MKSTREAM => OK
+                 READ a@ @b > x =~ Invalid stream ID
+                 READ a@ @b > > => a@ 1-0 f v";
+            check(
+                client,
+                &script
+                    .replace("READ ", &format!("XREADGROUP GROUP g me {options} STREAMS "))
+                    .replace('@', &nth.to_string()),
+            );
+        }
+    });
+}
