@@ -54,22 +54,15 @@ impl<'a> LuaCall<'a> {
         Error::runtime(format!("bad argument #{} to '{}' ({complaint})", at + 1, self.name))
     }
 
-    fn expected(&self, at: usize, kind: &str) -> Error {
+    pub(crate) fn expected(&self, at: usize, kind: &str) -> Error {
         self.bad(at, &format!("{kind} expected, got {}", self.argument(at).map_or("no value", LuaItem::type_name)))
     }
 
-    /// Pushes the last result of a builtin.
-    #[inline(always)]
-    pub(crate) fn answer(&mut self, item: LuaItem) -> Result<()> {
-        self.push(item);
-        Ok(())
-    }
-
     /// Pushes a table with one field, such as `{ok = "OK"}`.
-    pub(crate) fn push_tagged(&mut self, tag: &CStr, item: LuaItem) {
-        let table = self.push_table(0, 1);
-        self.push(item);
-        self.set_field(table, tag);
+    pub(crate) fn push_tagged(&mut self, tag: &CStr, item: LuaItem) -> Result<()> {
+        let table = self.push_table(0, 1)?;
+        self.push(item)?;
+        self.set_field(table, tag)
     }
 
     /// Gives `visit` the position of each key, which its value follows. What `visit` pushes is popped.

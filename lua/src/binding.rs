@@ -1,4 +1,4 @@
-//! A safe view of Luau's stack, on its C interface. All unsafe code of the crate is here, and it decides nothing.
+//! A safe view of Luau's stack, on its C interface. All unsafe code of the crate is here.
 //!
 //! `mlua` owns the state, and does what is rare. It wraps each value in a reference and each allocation in a protected
 //! call. Here a run is protected as a whole, and values stay where Luau has them:
@@ -8,43 +8,60 @@
 //!                                                  └───▶ interrupt ─▶ must_stop
 //! ```
 //!
-//! # What unwinds
+//! # Errors
 //!
-//! Luau raises an error by throwing a C++ exception. All functions across the border are `C-unwind`, so the exception
-//! may pass frames of Rust, and runs their destructors. A [`LuaCall`] exists only inside a function that Luau has
-//! called, so a protected call below catches it. The `LuaCall` is gone by then, and with it its count of the stack.
+//! Luau raises an error by throwing a C++ exception. **No exception may meet a frame of Rust**: that would end a
+//! program that is built with `panic = "abort"`. So `exceptions.cpp` stands on both sides of Rust:
 //!
-//! | raised by | when | what is left half done |
-//! |---|---|---|
-//! | a push, `get_*`, `set_*` | the heap or the stack is full | values in the frame, which Luau discards |
-//! | `push_table`, `set_*` | a table would exceed 2²⁶ items | the same |
-//! | `set_*`, `clear` | the table is read-only; the key is `nil` or NaN | nothing |
-//! | `builtin` | its function has returned an error | nothing: the error was dropped |
-//! | `interrupt` | the script must end | nothing: it never raises in the collector |
-//! | the script | at any time | nothing: [`LuaCall::call`] catches it |
+//! | what may raise | how Rust is kept out of it |
+//! |---|---|
+//! | a builtin, an interrupt | Rust returns, and then its caller in C++ raises |
+//! | `push`, `push_table`, `set_*` | C++ catches. They try again after a collection, and then end the script |
+//! | `get_field`, more stack | C++ catches. They try again without the heap's limit, so reading never collects |
+//! | the script | [`LuaCall::call`] is a protected call |
+//! | `mlua` | It works only while the heap has no limit, and gets no callback of ours |
 //!
-//! Tables are used raw, so no metamethod runs, and Luau has no finalizers: only `call` runs Lua code.
+//! The heap has its limit inside `enter`, except in [`LuaCall::with_lua`]. Tables are used raw, so no metamethod runs,
+//! and Luau has no finalizers: only `call` runs Lua code.
 //!
-//! `catch_unwind` aborts on an exception of C++, so no `LuaCall` is used inside it. The budget uses it around the host,
-//! which has no `LuaCall`: a **panic of the host** ends the script, and is resumed after the run. Any **other panic**
-//! passes Luau, which catches only its own exceptions. The state then stays as it is inside that builtin. Using or
+//! # Panics
+//!
+//! The budget catches a **panic of the host**, which ends the script, and is resumed after the run. Any **other panic**
+//! passes Luau, which catches only exceptions of C++. The state then stays as it is inside that builtin. Using or
 //! closing it from there is sound, but it keeps the frames of the script, so its owner should drop it.
 
 #![allow(unsafe_code)]
 
 use std::cell::Cell;
-use std::ffi::{CStr, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr;
 use std::rc::Rc;
 
 use mlua::ffi::{self, lua_State};
-use mlua::{Error, Function, Lua, RegistryKey, Result};
+use mlua::{Error, Function, Lua, RegistryKey, Result, Value, WeakLua};
 
-use crate::host::ScriptHost;
+use crate::host::{ScriptEnd, ScriptHost};
 use crate::state::ScriptState;
+
+// Of `exceptions.cpp`. Those that return a `bool` are Luau's functions of the same name, with false for an error. The
+// stack then has what it had before, and perhaps a message on top.
+unsafe extern "C-unwind" {
+    fn gridkv_lua_builtin(thread: *mut lua_State) -> c_int;
+    fn gridkv_lua_interrupt(thread: *mut lua_State, collector_phase: c_int);
+    fn gridkv_lua_createtable(thread: *mut lua_State, items: c_int, fields: c_int) -> bool;
+    fn gridkv_lua_pushlstring(thread: *mut lua_State, start: *const c_char, length: usize) -> bool;
+    fn gridkv_lua_rawcheckstack(thread: *mut lua_State, slots: c_int) -> bool;
+    fn gridkv_lua_rawgetfield(thread: *mut lua_State, table: c_int, name: *const c_char) -> bool;
+    fn gridkv_lua_rawset(thread: *mut lua_State, table: c_int) -> bool;
+    fn gridkv_lua_rawsetfield(thread: *mut lua_State, table: c_int, name: *const c_char) -> bool;
+    fn gridkv_lua_rawseti(thread: *mut lua_State, table: c_int, index: c_int) -> bool;
+}
 
 /// A Lua function that is written in Rust, with its name. Its results are what it leaves above its arguments.
 pub(crate) type Builtin = (&'static str, fn(&mut LuaCall) -> Result<()>);
+
+/// Pushes the value that a builtin raises for its error.
+type PushError = fn(&mut LuaCall, Error) -> Result<()>;
 
 type RunBody<'a> = &'a mut dyn FnMut(&mut LuaCall);
 
@@ -64,8 +81,9 @@ pub(crate) enum LuaItem<'a> {
 
 /// The data of Luau's main thread. The state owns it, so it outlives each call from Luau.
 struct BindingContext {
+    lua: WeakLua,
     state: Rc<ScriptState>,
-    push_error: fn(&mut LuaCall, Error),
+    push_error: PushError,
     /// Null, or a `&mut dyn ScriptHost` of the running `enter`. Whoever uses it takes it out meanwhile.
     host: Cell<*mut c_void>,
     /// The same for a [`RunBody`].
@@ -81,10 +99,9 @@ pub(crate) struct LuauBinding {
 }
 
 impl LuauBinding {
-    /// `push_error` pushes the value that a builtin raises for its error.
-    pub(crate) fn new(lua: &Lua, state: &Rc<ScriptState>, push_error: fn(&mut LuaCall, Error)) -> Result<Self> {
+    pub(crate) fn new(lua: &Lua, state: &Rc<ScriptState>, push_error: PushError) -> Result<Self> {
         let (host, body) = Default::default();
-        let context = Rc::new(BindingContext { state: Rc::clone(state), push_error, host, body });
+        let context = Rc::new(BindingContext { lua: lua.weak(), state: Rc::clone(state), push_error, host, body });
         assert!(lua.set_app_data(Rc::clone(&context)).is_none(), "a state has one binding");
         let mut main = ptr::null_mut();
         // SAFETY: the stack is not touched. `mlua` does not use the data of threads, and it now owns the context.
@@ -102,14 +119,14 @@ impl LuauBinding {
 
     /// From now on all Lua code spends the budget.
     pub(crate) fn start_interrupts(&self) {
-        // SAFETY: the state is alive, and has the context that `interrupt` needs.
-        unsafe { (*ffi::lua_callbacks(self.main)).interrupt = Some(interrupt) }
+        // SAFETY: the state is alive, and has the context that an interrupt needs.
+        unsafe { (*ffi::lua_callbacks(self.main)).interrupt = Some(gridkv_lua_interrupt) }
     }
 
     /// Runs `body` with an empty stack, and lends `host` to the builtins. `None` if Luau has found no room for it.
     pub(crate) fn enter<T>(
         &mut self,
-        mut host: &mut dyn ScriptHost,
+        mut host: Option<&mut dyn ScriptHost>,
         mut body: impl FnMut(&mut LuaCall) -> T,
     ) -> Option<T> {
         struct EndOfLoan<'a>(&'a BindingContext);
@@ -122,8 +139,9 @@ impl LuauBinding {
         let mut answer = None;
         let mut body: RunBody = &mut |call| answer = Some(body(call));
         let loan = EndOfLoan(&self.context);
-        self.context.host.set((&raw mut host).cast());
+        self.context.host.set(host.as_mut().map_or(ptr::null_mut(), ptr::from_mut).cast());
         self.context.body.set((&raw mut body).cast());
+        limit_heap(&self.lua, self.context.state.budget.memory_bytes);
         // SAFETY: no Lua code is running, because `self` is borrowed. With a free slot, neither reading the registry
         // nor the protected call raises. That call pops the function, and leaves one value if it fails.
         unsafe {
@@ -134,18 +152,26 @@ impl LuauBinding {
                 }
             }
         }
+        limit_heap(&self.lua, NO_LIMIT);
         drop(loan);
         answer
     }
 }
 
+const NO_LIMIT: usize = 0;
+
+/// Returns the former limit.
+fn limit_heap(lua: &Lua, bytes: usize) -> usize {
+    lua.set_memory_limit(bytes).expect("the state has the allocator of `mlua`")
+}
+
 /// `lua` must have a context.
 fn function(lua: &Lua, definition: &'static Builtin) -> Result<Function> {
-    // SAFETY: `exec_raw` protects this, and has room for three values. The upvalue is what `builtin` expects.
+    // SAFETY: `exec_raw` protects this, and has room for three values. The upvalue is what a builtin expects.
     unsafe {
         lua.exec_raw((), |thread| {
             ffi::lua_pushlightuserdata(thread, ptr::from_ref(definition).cast_mut().cast());
-            ffi::lua_pushcclosure(thread, builtin, 1);
+            ffi::lua_pushcclosure(thread, gridkv_lua_builtin, 1);
         })
     }
 }
@@ -157,7 +183,10 @@ fn run_body(call: &mut LuaCall) -> Result<()> {
     Ok(())
 }
 
-unsafe extern "C-unwind" fn builtin(thread: *mut lua_State) -> c_int {
+/// Returns the number of results, or -1 with an error on top of the stack.
+// SAFETY: no other crate has symbols with this prefix.
+#[unsafe(no_mangle)]
+unsafe extern "C-unwind" fn gridkv_lua_run_builtin(thread: *mut lua_State) -> c_int {
     // SAFETY: `function` has set the upvalue, which no script can reach, and `LuauBinding::new` the context. Luau gives
     // a C function its arguments and `LUA_MINSTACK` free slots.
     let (&(name, body), context, len) = unsafe {
@@ -165,33 +194,54 @@ unsafe extern "C-unwind" fn builtin(thread: *mut lua_State) -> c_int {
         (definition, context_of(thread), ffi::lua_gettop(thread) as usize)
     };
     let mut call = LuaCall { thread, context, name, arguments: len, len, room: len + ffi::LUA_MINSTACK as usize };
-    match body(&mut call) {
-        Ok(()) => return (call.len - call.arguments) as c_int,
-        Err(error) => (context.push_error)(&mut call, error),
+    let Err(error) = body(&mut call) else { return (call.len - call.arguments) as c_int };
+    if (context.push_error)(&mut call, error).is_err() {
+        call.push(LuaItem::Nil).expect("`nil` takes no room in the heap");
     }
     assert!(call.len > 0, "the error is on the stack");
-    // SAFETY: see the head of this file.
-    unsafe { ffi::lua_error(thread) }
+    -1
 }
 
-unsafe extern "C-unwind" fn interrupt(thread: *mut lua_State, collector_phase: c_int) {
-    // SAFETY: see the head of this file. A running Lua function may have no free slot, so one is made for the error.
-    unsafe {
-        if collector_phase < 0 && context_of(thread).state.budget.on_interrupt(ffi::lua_totalbytes(thread, -1)).is_err()
-        {
-            ffi::lua_rawcheckstack(thread, 1);
-            ffi::lua_pushnil(thread);
-            ffi::lua_error(thread)
-        }
+/// Luau interrupts code, with a negative phase, and also before and after each step of its collector.
+// SAFETY: no other crate has symbols with this prefix.
+#[unsafe(no_mangle)]
+unsafe extern "C-unwind" fn gridkv_lua_must_end(thread: *mut lua_State, collector_phase: c_int) -> bool {
+    // SAFETY: only a state with a binding has this interrupt. Both only read.
+    let (state, heap_bytes) = unsafe { (&*context_of(thread).state, ffi::lua_totalbytes(thread, -1)) };
+    if state.pace.is_due(heap_bytes) {
+        // SAFETY: an interrupt of code may use Luau's whole interface. Around a step, the collector is between two
+        // pieces of its work, and its caller is ready for any of them, such as the last marking or a moved stack.
+        unsafe { collect(thread, state) }
     }
+    if collector_phase >= 0 {
+        state.pace.on_step(heap_bytes);
+        return false;
+    }
+    state.budget.on_interrupt(heap_bytes).is_err()
+}
+
+/// # Safety
+///
+/// The thread must be at a point where Luau's collector may run.
+#[cold]
+unsafe fn collect(thread: *mut lua_State, state: &ScriptState) {
+    // SAFETY: the caller's promise. The collector catches the failures of its own allocations.
+    state.pace.on_collected(unsafe {
+        ffi::lua_gc(thread, ffi::LUA_GCCOLLECT, 0);
+        ffi::lua_totalbytes(thread, -1)
+    });
+    state.budget.poll_at_next_step();
 }
 
 /// # Safety
 ///
 /// The thread must belong to a state with a binding, and that state must outlive `'a`.
 unsafe fn context_of<'a>(thread: *mut lua_State) -> &'a BindingContext {
-    // SAFETY: `LuauBinding::new` has set the pointer, and the state owns its target.
-    unsafe { &*ffi::lua_getthreaddata(ffi::lua_mainthread(thread)).cast() }
+    // SAFETY: `LuauBinding::new` has set the pointer, and the state owns its target. That of a coroutine is null.
+    unsafe {
+        let own = ffi::lua_getthreaddata(thread).cast::<BindingContext>().as_ref();
+        own.unwrap_or_else(|| &*ffi::lua_getthreaddata(ffi::lua_mainthread(thread)).cast())
+    }
 }
 
 /// One call of a [`Builtin`], with its part of the stack. Positions count from zero; a wrong one panics.
@@ -229,6 +279,48 @@ impl<'a> LuaCall<'a> {
         let answer = unsafe { lent.cast::<&mut dyn ScriptHost>().as_mut() }.map(|host| work(*host));
         self.context.host.set(lent);
         answer
+    }
+
+    /// Lends `mlua` for work of a bounded size. The script ends afterwards if the heap is above its limit.
+    pub(crate) fn with_lua<T>(&self, work: impl FnOnce(&Lua) -> Result<T>) -> Result<T> {
+        let (answer, budget) = (self.without_limit(work), &self.state().budget);
+        if self.heap_bytes() > budget.memory_bytes {
+            self.collect();
+        }
+        if self.heap_bytes() > budget.memory_bytes { Err(budget.end(ScriptEnd::OutOfMemory)) } else { answer }
+    }
+
+    /// A value of the stack, for use in `with_lua`.
+    pub(crate) fn value(&self, at: usize) -> Result<Value> {
+        // SAFETY: without a limit the registry can grow. `exec_raw` has room for the one value, and pops it.
+        self.without_limit(|lua| unsafe {
+            let kept = ffi::lua_ref(self.thread, self.slot(at));
+            let value = lua.exec_raw((), |main| _ = ffi::lua_rawgeti_(main, ffi::LUA_REGISTRYINDEX, kept));
+            ffi::lua_unref(self.thread, kept);
+            value
+        })
+    }
+
+    /// Garbage included.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.context.lua.upgrade().used_memory()
+    }
+
+    pub(crate) fn collect(&self) {
+        // SAFETY: a C function may run the collector. Borrowed strings are on the stack, so they stay.
+        unsafe { collect(self.thread, self.state()) }
+    }
+
+    /// The chunk and the line of each Lua function below this call, the innermost first.
+    pub(crate) fn callers(&self) -> impl Iterator<Item = (String, u32)> {
+        // SAFETY: zeroes are a valid `lua_Debug`. With these options `lua_getinfo` neither pushes nor allocates, and
+        // points `short_src` to a C string in `frame` or in the running function.
+        let frames = (1..).map_while(|level| unsafe {
+            let mut frame: ffi::lua_Debug = std::mem::zeroed();
+            (ffi::lua_getinfo(self.thread, level, c"sl".as_ptr(), &raw mut frame) != 0)
+                .then(|| (CStr::from_ptr(frame.short_src).to_string_lossy().into_owned(), frame.currentline))
+        });
+        frames.filter_map(|(chunk, line)| Some((chunk, line.try_into().ok()?)))
     }
 
     pub(crate) fn arguments(&self) -> usize {
@@ -284,7 +376,7 @@ impl<'a> LuaCall<'a> {
 
     /// Pushes anything but a table or another object.
     #[inline(always)]
-    pub(crate) fn push(&mut self, item: LuaItem) {
+    pub(crate) fn push(&mut self, item: LuaItem) -> Result<()> {
         assert!(!matches!(item, LuaItem::Table | LuaItem::Other(_)));
         self.grow(1);
         // SAFETY: each pushes one value. Luau copies the string.
@@ -293,10 +385,14 @@ impl<'a> LuaCall<'a> {
                 LuaItem::Null => ffi::lua_pushlightuserdata(self.thread, ptr::null_mut()),
                 LuaItem::Boolean(truth) => ffi::lua_pushboolean(self.thread, truth.into()),
                 LuaItem::Number(number) => ffi::lua_pushnumber(self.thread, number),
-                LuaItem::String(text) => ffi::lua_pushlstring_(self.thread, text.as_ptr().cast(), text.len()),
+                LuaItem::String(text) => {
+                    return self
+                        .allocate(-1, move |thread| gridkv_lua_pushlstring(thread, text.as_ptr().cast(), text.len()));
+                }
                 _ => ffi::lua_pushnil(self.thread),
             }
         }
+        Ok(())
     }
 
     pub(crate) fn push_copy(&mut self, at: usize) {
@@ -315,12 +411,13 @@ impl<'a> LuaCall<'a> {
     }
 
     /// Pushes a new table with room for so many items and other fields, and returns its position.
-    pub(crate) fn push_table(&mut self, items: usize, fields: usize) -> usize {
+    #[inline]
+    pub(crate) fn push_table(&mut self, items: usize, fields: usize) -> Result<usize> {
         let [items, fields] = [items, fields].map(|count| c_int::try_from(count).unwrap_or(c_int::MAX));
         self.grow(1);
         // SAFETY: it pushes one value. The counts are not negative.
-        unsafe { ffi::lua_createtable(self.thread, items, fields) };
-        self.len - 1
+        self.allocate(-1, move |thread| unsafe { gridkv_lua_createtable(thread, items, fields) })?;
+        Ok(self.len - 1)
     }
 
     /// Pushes `table[index]`. False if that is `nil`.
@@ -337,7 +434,7 @@ impl<'a> LuaCall<'a> {
         let table = self.table(table);
         self.grow(1);
         // SAFETY: it pushes one value.
-        unsafe { ffi::lua_rawgetfield(self.thread, table, name.as_ptr()) };
+        self.insist(move |thread| unsafe { gridkv_lua_rawgetfield(thread, table, name.as_ptr()) });
         self.item(self.len - 1)
     }
 
@@ -364,31 +461,40 @@ impl<'a> LuaCall<'a> {
 
     /// Pops a value into `table[index]`.
     #[inline]
-    pub(crate) fn set_index(&mut self, table: usize, index: usize) {
+    pub(crate) fn set_index(&mut self, table: usize, index: usize) -> Result<()> {
         let table = self.table(table);
         self.shrink(1);
         // SAFETY: it pops one value, whatever the index is.
-        unsafe { ffi::lua_rawseti_(self.thread, table, index as c_int) }
+        self.allocate(1, move |thread| unsafe { gridkv_lua_rawseti(thread, table, index as c_int) })
     }
 
     /// Pops a value into `table[name]`.
-    pub(crate) fn set_field(&mut self, table: usize, name: &CStr) {
+    pub(crate) fn set_field(&mut self, table: usize, name: &CStr) -> Result<()> {
         let table = self.table(table);
         self.shrink(1);
         // SAFETY: it pops one value.
-        unsafe { ffi::lua_rawsetfield(self.thread, table, name.as_ptr()) }
+        self.allocate(1, move |thread| unsafe { gridkv_lua_rawsetfield(thread, table, name.as_ptr()) })
     }
 
     /// Pops a value and the key below it into a table.
     #[inline]
-    pub(crate) fn set_pair(&mut self, table: usize) {
+    pub(crate) fn set_pair(&mut self, table: usize) -> Result<()> {
         let table = self.table(table);
         self.shrink(2);
         // SAFETY: it pops two values.
-        unsafe { ffi::lua_rawset(self.thread, table) }
+        let step = move |thread| unsafe { gridkv_lua_rawset(thread, table) };
+        if step(self.thread) {
+            return Ok(());
+        }
+        self.undo(2);
+        match self.item(self.len - 2) {
+            LuaItem::Nil => Err(Error::runtime("table index is nil")),
+            LuaItem::Number(number) if number.is_nan() => Err(Error::runtime("table index is NaN")),
+            _ => self.retry(step),
+        }
     }
 
-    /// Empties a table, which keeps its room.
+    /// Empties a table that is not read-only. It keeps its room.
     pub(crate) fn clear(&mut self, table: usize) {
         // SAFETY: the stack stays as it is.
         unsafe { ffi::lua_cleartable(self.thread, self.table(table)) }
@@ -421,6 +527,52 @@ impl<'a> LuaCall<'a> {
         unsafe { ffi::lua_pcall(self.thread, count as c_int - 1, 1, self.slot(handler)) == ffi::LUA_OK }
     }
 
+    /// Takes a step that may find the heap full. It pops so many values, or pushes one for -1; `len` counts that.
+    #[inline(always)]
+    fn allocate(&mut self, pops: isize, step: impl Fn(*mut lua_State) -> bool) -> Result<()> {
+        if step(self.thread) {
+            return Ok(());
+        }
+        self.undo(pops);
+        self.retry(step)
+    }
+
+    /// Brings the stack and its count back to where they were before a step that has failed.
+    #[cold]
+    fn undo(&mut self, pops: isize) {
+        self.len = self.len.wrapping_add_signed(pops);
+        // SAFETY: it pops at most the message of that step.
+        unsafe { ffi::lua_settop(self.thread, self.len as c_int) }
+    }
+
+    #[cold]
+    fn retry(&mut self, step: impl Fn(*mut lua_State) -> bool) -> Result<()> {
+        self.collect();
+        if !step(self.thread) {
+            self.undo(0);
+            return Err(self.state().budget.end(ScriptEnd::OutOfMemory));
+        }
+        // SAFETY: this only reads.
+        self.len = unsafe { ffi::lua_gettop(self.thread) } as usize;
+        Ok(())
+    }
+
+    /// Takes a step that only the heap's limit can refuse, which leaves no message.
+    #[inline(never)]
+    fn insist(&self, step: impl Fn(*mut lua_State) -> bool) {
+        let is_done = step(self.thread) || self.without_limit(|_| step(self.thread));
+        assert!(is_done, "the heap's limit keeps a stack far below Luau's bound of 1 GiB");
+    }
+
+    #[cold]
+    fn without_limit<T>(&self, work: impl FnOnce(&Lua) -> T) -> T {
+        let lua = self.context.lua.upgrade();
+        let limit = limit_heap(&lua, NO_LIMIT);
+        let answer = work(&lua);
+        limit_heap(&lua, limit);
+        answer
+    }
+
     /// Luau's index of a position. It fits, because a stack has at most 2²⁶ slots.
     #[inline(always)]
     fn slot(&self, at: usize) -> c_int {
@@ -440,8 +592,8 @@ impl<'a> LuaCall<'a> {
     #[inline(always)]
     fn grow(&mut self, count: usize) {
         if self.len + count > self.room {
-            // SAFETY: it makes so many free slots, or raises.
-            unsafe { ffi::lua_rawcheckstack(self.thread, ffi::LUA_MINSTACK) };
+            // SAFETY: it makes so many free slots.
+            self.insist(|thread| unsafe { gridkv_lua_rawcheckstack(thread, ffi::LUA_MINSTACK) });
             self.room = self.len + ffi::LUA_MINSTACK as usize;
         }
         self.len += count;

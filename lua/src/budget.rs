@@ -59,6 +59,11 @@ impl ScriptBudget {
         self.interrupts_left.set(most);
     }
 
+    /// After slow work that has spent no steps.
+    pub(crate) fn poll_at_next_step(&self) {
+        self.steps_left.set(0);
+    }
+
     /// For the rest of a script whose single steps may be slow.
     pub(crate) fn poll_at_every_step(&self) {
         self.steps_per_poll.set(0);

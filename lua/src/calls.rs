@@ -22,10 +22,7 @@ type CalledWords<'a> = SmallVec<[&'a [u8]; FEW_ARGUMENTS]>;
 pub(crate) const FUNCTIONS: &[Builtin] = &[
     ("call", command),
     ("pcall", |call| match command(call) {
-        Err(error) if error.downcast_ref::<RaisedReply>().is_some() => {
-            errors::push(call, error);
-            Ok(())
-        }
+        Err(error) if error.downcast_ref::<RaisedReply>().is_some() => errors::push(call, error),
         other => other,
     }),
     ("acl_check_cmd", may_call),
@@ -48,7 +45,7 @@ fn may_call(call: &mut LuaCall) -> Result<()> {
     let (mut digits, mut words) = (call.state().scratch(), CalledWords::new());
     gather(call, &mut digits, &mut words)?;
     let answer = ask(call, |host| host.may_call(&words))?;
-    call.answer(LuaItem::Boolean(answer.map_err(|text| refusal(text.strip_prefix("ERR ").unwrap_or(&text)))?))
+    call.push(LuaItem::Boolean(answer.map_err(|text| refusal(text.strip_prefix("ERR ").unwrap_or(&text)))?))
 }
 
 /// The body of a library has no host, and logs nothing.

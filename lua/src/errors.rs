@@ -1,20 +1,26 @@
 //! Gives errors the forms that they have in Redis.
 //!
 //! An error of the language or of a library is a string that begins with its place. An error of `redis.*` is a table
-//! `{err = "CODE text"}`. Builtins and Luau may blame `sandbox.lua` instead, and `mlua` raises userdata. So every way
-//! to catch an error passes it through one of the handlers here.
+//! `{err = "CODE text"}`. Builtins and Luau may blame `sandbox.lua` instead. So every way to catch an error passes it
+//! through one of the handlers here.
+//!
+//! A handler knows Luau's errors only by their text. So a text that a script can choose travels behind a NUL, which no
+//! message of Luau has. The handler takes the NUL out, and does not read what follows it:
+//!
+//! ```text
+//!   not enough memory           Luau's own, which ends the script
+//!   \0not enough memory         error("not enough memory", 0)
+//!   [sandbox]: \0bad argument   of a builtin
+//! ```
 
 use std::fmt;
-use std::rc::Rc;
 
 use bstr::ByteSlice;
-use mlua::{Error, Lua, Result, Table, Value};
+use mlua::{Error, Result};
 
-use crate::binding::{LuaCall, LuaItem};
-use crate::budget::ScriptBudget;
+use crate::binding::{Builtin, LuaCall, LuaItem};
 use crate::host::ScriptEnd;
 use crate::numbers;
-use crate::state::ScriptState;
 
 /// The chunk name of `sandbox.lua`.
 pub(crate) const SANDBOX_CHUNK: &str = "=[sandbox]";
@@ -41,27 +47,19 @@ pub(crate) fn refusal(text: &str) -> Error {
 }
 
 /// Pushes the value that a builtin raises for an error. The handler that catches a string gives it its place.
-pub(crate) fn push(call: &mut LuaCall, error: Error) {
+pub(crate) fn push(call: &mut LuaCall, error: Error) -> Result<()> {
     call.truncate(call.arguments());
     match error.downcast_ref() {
+        _ if call.state().budget.has_ended() => call.push(LuaItem::Nil),
         Some(RaisedReply(line)) => call.push_tagged(c"err", LuaItem::String(line)),
-        None if is_out_of_memory(&error) => call.push(LuaItem::String(NO_MEMORY.as_bytes())),
-        None => call.push(LuaItem::String(format!("{}: {}", &SANDBOX_CHUNK[1..], message(&error)).as_bytes())),
+        None => call.push(LuaItem::String(format!("{}: \0{}", &SANDBOX_CHUNK[1..], message(&error)).as_bytes())),
     }
 }
 
 fn message(error: &Error) -> String {
-    match cause(error) {
+    match error {
         Error::RuntimeError(text) => text.lines().next().unwrap_or("").to_owned(),
         other => other.to_string(),
-    }
-}
-
-pub(crate) fn is_out_of_memory(error: &Error) -> bool {
-    match cause(error) {
-        Error::MemoryError(_) | Error::StackError => true,
-        Error::RuntimeError(text) => text.starts_with(NO_MEMORY),
-        _ => false,
     }
 }
 
@@ -70,95 +68,71 @@ pub(crate) fn one_line(text: String) -> String {
     text.replace(['\r', '\n'], " ")
 }
 
-/// The handlers by name.
-pub(crate) fn handlers(lua: &Lua, state: &Rc<ScriptState>) -> Result<Table> {
-    let handler = |body: fn(&Lua, &ScriptBudget, &Value) -> Result<Value>| {
-        let state = Rc::clone(state);
-        lua.create_function(move |lua, error| body(lua, &state.budget, &error))
-    };
-    let for_pcall = handler(|lua, budget, error| {
-        let error = as_value(lua, budget, error)?;
-        Ok(reply_in(&error).unwrap_or(error))
-    })?;
-    lua.create_table_from([
-        ("as_value", handler(as_value)?),
-        ("for_pcall", for_pcall),
-        ("uncaught", handler(uncaught)?),
-    ])
-}
+/// Each takes an error, and has one result.
+pub(crate) const HANDLERS: &[Builtin] = &[("as_value", as_value), ("for_pcall", for_pcall), ("uncaught", uncaught)];
 
-fn as_value(lua: &Lua, budget: &ScriptBudget, error: &Value) -> Result<Value> {
-    let is_full = match error {
-        Value::Error(error) => is_out_of_memory(error),
-        Value::String(text) => text.as_bytes() == NO_MEMORY,
-        _ => false,
-    };
-    if is_full {
+fn as_value(call: &mut LuaCall) -> Result<()> {
+    let (budget, error) = (&call.state().budget, call.argument(0));
+    if error == Some(LuaItem::String(NO_MEMORY.as_bytes())) {
         budget.end(ScriptEnd::OutOfMemory);
     }
-    let text = match error {
-        _ if budget.has_ended() => return Ok(Value::Nil),
-        Value::Error(error) => match cause(error).downcast_ref() {
-            Some(RaisedReply(line)) => return lua.create_table_from([("err", line.as_bstr())]).map(Value::Table),
-            None => placed(lua, message(error).as_bytes()),
-        },
-        Value::String(text) => reworded(lua, &text.as_bytes()),
-        other => return Ok(other.clone()),
-    };
-    lua.create_string(text).map(Value::String)
+    match error.filter(|_| !budget.has_ended()) {
+        None => call.push(LuaItem::Nil)?,
+        Some(LuaItem::String(text)) => call.push(LuaItem::String(&reworded(call, text)))?,
+        Some(_) => call.push_copy(0),
+    }
+    Ok(())
+}
+
+/// `pcall` gives the text of an error reply, not its table.
+fn for_pcall(call: &mut LuaCall) -> Result<()> {
+    if call.argument(0) == Some(LuaItem::Table) && matches!(call.get_field(0, c"err"), LuaItem::String(_)) {
+        return Ok(());
+    }
+    call.truncate(call.arguments());
+    as_value(call)
 }
 
 /// Makes `{line, place}` of an error that ends the script.
-fn uncaught(lua: &Lua, budget: &ScriptBudget, error: &Value) -> Result<Value> {
-    let error = as_value(lua, budget, error)?;
-    let mut line = match (reply_in(&error), &error) {
-        (Some(Value::String(line)), _) => line.as_bytes().to_vec(),
-        (_, Value::String(text)) => [b"ERR ", &*text.as_bytes()].concat(),
-        (_, Value::Table(_)) => b"ERR unknown error".to_vec(),
-        (_, Value::Boolean(truth)) => format!("ERR {truth}").into_bytes(),
-        (_, Value::Integer(integer)) => [&b"ERR "[..], &numbers::text(*integer as f64)].concat(),
-        (_, Value::Number(number)) => [&b"ERR "[..], &numbers::text(*number)].concat(),
-        (_, Value::LightUserData(_)) => b"ERR userdata".to_vec(),
-        (_, other) => format!("ERR {}", other.type_name()).into_bytes(),
+fn uncaught(call: &mut LuaCall) -> Result<()> {
+    for_pcall(call)?;
+    if call.state().budget.has_ended() {
+        return Ok(());
+    }
+    let mut line = match call.item(call.arguments()) {
+        LuaItem::String(line) if call.item(0) == LuaItem::Table => line.to_vec(),
+        LuaItem::String(text) => [b"ERR ", text].concat(),
+        LuaItem::Table => b"ERR unknown error".to_vec(),
+        LuaItem::Boolean(truth) => format!("ERR {truth}").into_bytes(),
+        LuaItem::Number(number) => [&b"ERR "[..], &numbers::text(number)].concat(),
+        other => format!("ERR {}", other.type_name()).into_bytes(),
     };
     line.truncate(MOST_ERROR_BYTES);
-    let place = place(lua).unwrap_or_else(|| "?".into());
-    lua.create_sequence_from([line.as_bstr(), place.as_bytes().as_bstr()]).map(Value::Table)
+    call.truncate(call.arguments());
+    let parts = call.push_table(2, 0)?;
+    call.push(LuaItem::String(&line))?;
+    call.set_index(parts, 1)?;
+    call.push(LuaItem::String(place(call).as_deref().unwrap_or("?").as_bytes()))?;
+    call.set_index(parts, 2)
 }
 
-fn reply_in(error: &Value) -> Option<Value> {
-    error.as_table()?.raw_get("err").ok().filter(Value::is_string)
-}
-
-fn cause(mut error: &Error) -> &Error {
-    while let Error::CallbackError { cause, .. } = error {
-        error = cause;
-    }
-    error
-}
-
-fn reworded(lua: &Lua, text: &[u8]) -> Vec<u8> {
+fn reworded(call: &LuaCall, text: &[u8]) -> Vec<u8> {
+    let (text, chosen) = text.split_once_str("\0").unwrap_or((text, b""));
     let text = match text.strip_prefix(&SANDBOX_CHUNK.as_bytes()[1..]).and_then(|rest| rest.split_once_str(": ")) {
-        Some((_, message)) => placed(lua, message),
+        Some((_, message)) => placed(call, message),
         None => text.to_vec(),
     };
     match text.strip_suffix(b"attempt to modify a readonly table") {
         Some(start) => [start, b"Attempt to modify a readonly table"].concat(),
-        None => text,
+        None => [&text, chosen].concat(),
     }
 }
 
-fn placed(lua: &Lua, message: &[u8]) -> Vec<u8> {
-    place(lua).map_or_else(|| message.to_vec(), |place| [place.as_bytes(), b": ", message].concat())
+fn placed(call: &LuaCall, message: &[u8]) -> Vec<u8> {
+    place(call).map_or_else(|| message.to_vec(), |place| [place.as_bytes(), b": ", message].concat())
 }
 
 /// The innermost line of the user's code that is running, as `user_script:3`.
-fn place(lua: &Lua) -> Option<String> {
-    let place_at = |level| {
-        lua.inspect_stack(level, |frame| {
-            let name = frame.source().short_src.filter(|name| *name != SANDBOX_CHUNK[1..])?;
-            Some(format!("{name}:{}", frame.current_line()?))
-        })
-    };
-    (1..).map_while(place_at).flatten().next()
+fn place(call: &LuaCall) -> Option<String> {
+    call.callers().find(|(chunk, _)| *chunk != SANDBOX_CHUNK[1..]).map(|(chunk, line)| format!("{chunk}:{line}"))
 }

@@ -1,6 +1,6 @@
 //! One core's interpreter: compiles, keeps and runs scripts and libraries, and cleans up after each.
 //!
-//! Luau does not collect garbage when an allocation fails. So the heap is tidied between scripts: compiled code may
+//! While a script runs, `garbage` says when to collect. Between scripts the heap is tidied here: compiled code may
 //! take a quarter of it, and if more than half stays in use, all code goes, and with it what libraries have hoarded.
 
 use std::rc::Rc;
@@ -23,6 +23,7 @@ use crate::{compiler, result};
 /// build without optimisation they take up to 4 MiB.
 pub const STACK_BYTES: usize = 8 << 20;
 const LEAST_MEMORY_BYTES: usize = 2 << 20;
+const MOST_MEMORY_BYTES: usize = 256 << 20;
 /// Bounds the body of a library. It is a count and no time, so that every core decides alike.
 const MOST_LOAD_INTERRUPTS: u64 = 1_000_000;
 
@@ -44,7 +45,7 @@ pub struct Interpreter {
 }
 
 impl Interpreter {
-    /// `memory_bytes` limits Lua's heap, and is at least 2 MiB.
+    /// `memory_bytes` limits Lua's heap, and is at least 2 MiB. More than 256 MiB are not used.
     ///
     /// `must_stop` is polled while a script runs or a library loads: after about a thousand calls or turns of a loop,
     /// and sooner if they may be slow. Once it returns true the script ends, whatever the script does.
@@ -52,6 +53,7 @@ impl Interpreter {
         if memory_bytes < LEAST_MEMORY_BYTES {
             return Err(format!("ERR Lua needs at least {LEAST_MEMORY_BYTES} bytes of memory"));
         }
+        let memory_bytes = memory_bytes.min(MOST_MEMORY_BYTES);
         let failed = |error| errors::one_line(format!("ERR Lua cannot start: {error}"));
         let sandbox = Sandbox::new(ScriptBudget::new(memory_bytes, must_stop)).map_err(failed)?;
         Ok(Self {
@@ -157,15 +159,17 @@ impl Interpreter {
         self.sandbox.lua.used_memory()
     }
 
-    fn run_library_body(&self, source: &[u8]) -> Result<LoadedLibrary, String> {
+    fn run_library_body(&mut self, source: &[u8]) -> Result<LoadedLibrary, String> {
         let failed = |text| format!("ERR Error compiling function: {text}");
         compiler::check_length(source).map_err(failed)?;
         let (name, body) = shebang::of_library(source)?;
         let globals = self.sandbox.lua.create_table().map_err(|error| failed(error.to_string()))?;
         let body = compiler::compile(&self.sandbox.lua, "user_function", body, globals.clone()).map_err(failed)?;
-        let mut library = LoadedLibrary::new(name);
+        self.state.loading.replace(Some(LoadedLibrary::new(name)));
         self.state.budget.limit_interrupts(MOST_LOAD_INTERRUPTS);
-        match self.sandbox.load(&body, &globals, &mut library) {
+        let error = self.sandbox.load(body, &globals);
+        let library = self.state.loading.take().expect("the body only adds to it");
+        match error {
             Ok(None) if library.listing.functions.is_empty() => Err("ERR No functions registered".into()),
             Ok(None) => Ok(library),
             Ok(Some(line)) => Err(format!("ERR Error registering functions: {line}")),
@@ -181,7 +185,6 @@ impl Interpreter {
         }
         let end = state.budget.finish().unwrap_or_else(|| match written {
             Ok(()) => ScriptEnd::Replied,
-            Err(error) if errors::is_out_of_memory(&error) => ScriptEnd::OutOfMemory,
             Err(error) => {
                 match error.downcast_ref() {
                     Some(RaisedReply(line)) => result::write_line(out, b'-', line),
@@ -218,11 +221,9 @@ impl Interpreter {
         let lua = &self.sandbox.lua;
         // Code that the cache has dropped is still in the registry.
         lua.expire_registry_values();
-        // A collection allocates when it shrinks stacks and tables, so it runs without the limit.
-        lua.set_memory_limit(0).expect("the state has our allocator");
         lua.gc_collect().expect("Luau has no finalizers that could fail");
-        lua.set_memory_limit(self.state.budget.memory_bytes).expect("the state has our allocator");
         self.live_bytes = lua.used_memory();
+        self.state.pace.on_collected(self.live_bytes);
     }
 }
 

@@ -23,6 +23,7 @@ mod cache;
 mod calls;
 mod compiler;
 mod errors;
+mod garbage;
 mod hash;
 mod host;
 mod interpreter;

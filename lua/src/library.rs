@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use mlua::{Function, Lua, RegistryKey, Result, Table, Value};
 
+use crate::binding::{Builtin, LuaCall};
 use crate::compiler::MOST_SOURCE_BYTES;
 use crate::errors::refusal;
 use crate::shebang::{self, ScriptFlags};
+
+pub(crate) const FUNCTIONS: &[Builtin] = &[("register_function", register_function)];
 
 /// What `FUNCTION LIST` shows of a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +48,7 @@ impl LoadedLibrary {
         self.callbacks.get(name).or_else(|| self.callbacks.get(&name.to_ascii_lowercase()))
     }
 
-    pub(crate) fn register(&mut self, lua: &Lua, arguments: &[Value]) -> Result<()> {
+    fn register(&mut self, lua: &Lua, arguments: &[Value]) -> Result<()> {
         let (function, callback) = match arguments {
             [Value::Table(named)] => from_named(named),
             [Value::String(name), Value::Function(callback)] => {
@@ -72,6 +75,17 @@ impl LoadedLibrary {
         self.listing.functions.push(function);
         Ok(())
     }
+}
+
+fn register_function(call: &mut LuaCall) -> Result<()> {
+    let Some(library) = &mut *call.state().loading.borrow_mut() else {
+        return Err(refusal("redis.register_function can only be called on FUNCTION LOAD command"));
+    };
+    call.with_lua(|lua| {
+        // Three are too many already.
+        let arguments: Result<Vec<_>> = (0..call.arguments().min(3)).map(|at| call.value(at)).collect();
+        library.register(lua, &arguments?)
+    })
 }
 
 fn from_named(named: &Table) -> Result<(LibraryFunction, Function)> {

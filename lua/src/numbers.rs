@@ -5,7 +5,7 @@ use std::io::Write;
 use gridkv_engine::command::number::{DoubleText, parse_i64};
 
 /// The digits of `tostring`.
-const LUA_DIGITS: u32 = 14;
+pub(crate) const LUA_DIGITS: u32 = 14;
 
 /// A number that does not fit becomes the smallest integer, as in Redis on x86-64.
 pub(crate) fn truncate(number: f64) -> i64 {

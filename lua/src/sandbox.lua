@@ -1,11 +1,10 @@
 -- Builds the globals of scripts and functions. A name that is not listed here does not exist for them.
 --
 -- Every table that two scripts can reach is frozen. This chunk keeps Luau's own globals, which no script can reach.
--- Its arguments hold the functions that are written in Rust: see `builtins` and `errors`.
+-- Its argument holds the functions that are written in Rust: see `builtins` and `errors`.
 
-local builtins, handlers = ...
-local base = builtins.base
-local uncaught = handlers.uncaught
+local builtins = ...
+local base, handlers = builtins.base, builtins.handlers
 
 -- Adds the named fields of `source` to `own`.
 local function pick(source, names, own)
@@ -109,26 +108,7 @@ end
 getmetatable("").__index = table.freeze(strings)
 table.freeze(getmetatable(""))
 
-local tables = pick(table, "getn insert maxn remove", {})
-
-function tables.concat(list, separator, first, last)
-    local texts = list
-    if type(list) == "table" then
-        last = last or rawlen(list)
-        for at = first or 1, last do
-            local item = rawget(list, at)
-            if item == nil then
-                break
-            elseif prints_differently(item) then
-                texts = if rawequal(texts, list) then table.move(list, first or 1, at, first or 1, {}) else texts
-                texts[at] = base.number_text(item)
-            elseif not rawequal(texts, list) then
-                texts[at] = item
-            end
-        end
-    end
-    return table.concat(texts, printed(separator), first, last)
-end
+local tables = pick(table, "getn insert maxn remove", { concat = base.concat })
 
 -- A loop in C is interrupted only if the function that it calls is written in Lua.
 local function interruptible(callback)
@@ -214,20 +194,29 @@ function shared.unpack(items, first, last)
     return unpack(items, first, last)
 end
 
+-- Keeps the text of a script's error from passing for one of Luau: see `errors`.
+local function marked(value)
+    return if type(value) == "string" then "\0" .. value else value
+end
+
 -- A call that holds, and whose results are not used, does not come here.
 function shared.assert(holds, ...)
     if holds then
         return holds, ...
     end
-    assert(holds, printed((...)))
+    local message = printed((...))
+    if type(message) == "string" then
+        error(marked(message))
+    end
+    assert(holds, message)
 end
 
 function shared.error(value, level)
     level = tonumber(level) or 1
     if level < 1 then
-        error(value, 0)
+        error(marked(value), 0)
     end
-    error(printed(value), level + 1)
+    error(marked(printed(value)), level + 1)
 end
 
 function shared.tostring(value)
@@ -260,9 +249,8 @@ function shared.load(read, name)
     return base.loadstring(table.concat(pieces), name)
 end
 
--- The table `redis`. `register` is set while a library loads.
+-- The table `redis`.
 
-local register
 local redis = merge(builtins.redis, {})
 
 local function_redis = merge(redis, {})
@@ -274,13 +262,7 @@ end
 
 local loading_redis = pick(redis, "log LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING", {})
 pick(redis, "REDIS_VERSION REDIS_VERSION_NUM", loading_redis)
-
-function loading_redis.register_function(...)
-    if not register then
-        error({ err = "ERR redis.register_function can only be called on FUNCTION LOAD command" })
-    end
-    register(...)
-end
+pick(base, "register_function", loading_redis)
 
 -- The entries from Rust.
 
@@ -299,19 +281,10 @@ local function globals(names, api, metatable)
     return all
 end
 
-local parts = {
+return {
     inputs = inputs,
-    uncaught = uncaught,
+    uncaught = handlers.uncaught,
     script_globals = globals(shared, redis, { __index = inputs, __metatable = strict }),
     function_globals = globals(shared, function_redis, strict),
     loading_globals = globals({}, setmetatable(loading_redis, strict), strict),
 }
-
-function parts.load(body, current_register)
-    register = current_register
-    local succeeded, result = xpcall(body, uncaught)
-    register = nil
-    return if succeeded then nil else result
-end
-
-return parts

@@ -5,12 +5,11 @@ use std::rc::Rc;
 
 use bstr::ByteSlice;
 use mlua::chunk::Compiler;
-use mlua::{BString, Function, Lua, LuaOptions, RegistryKey, Result, StdLib, Table, Value, Variadic};
+use mlua::{BString, Function, Lua, LuaOptions, RegistryKey, Result, StdLib, Table, Value};
 
 use crate::binding::{LuaCall, LuaItem, LuauBinding};
 use crate::budget::ScriptBudget;
 use crate::host::{Invocation, ScriptEnd, ScriptHost};
-use crate::library::LoadedLibrary;
 use crate::state::ScriptState;
 use crate::{builtins, errors, result};
 
@@ -29,7 +28,6 @@ pub(crate) struct Sandbox {
     inputs: RegistryKey,
     /// The handler that makes `{line, place}` of an error.
     uncaught: RegistryKey,
-    load: Function,
     loading_globals: Table,
     function_globals: Table,
     pub(crate) state: Rc<ScriptState>,
@@ -41,24 +39,21 @@ impl Sandbox {
     pub(crate) fn new(budget: ScriptBudget) -> Result<Self> {
         let libraries = StdLib::COROUTINE | StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        let state = Rc::new(ScriptState::new(lua.weak(), budget));
+        let state = Rc::new(ScriptState::new(budget));
         let binding = LuauBinding::new(&lua, &state, errors::push)?;
         // "Safe" promises Luau that the globals never change, which turns on its fast paths.
         lua.globals().set_safeenv(true);
         let chunk = lua.load(include_str!("sandbox.lua")).set_name(errors::SANDBOX_CHUNK);
         let inlining = Compiler::new().set_optimization_level(2);
-        let arguments = (builtins::all(&lua, &binding)?, errors::handlers(&lua, &state)?);
-        let parts: Table = chunk.set_compiler(inlining).call(arguments)?;
+        let parts: Table = chunk.set_compiler(inlining).call(builtins::all(&lua, &binding)?)?;
         lua.set_globals(parts.get("script_globals")?)?;
         lua.globals().set_safeenv(true);
 
         binding.start_interrupts();
-        lua.set_memory_limit(state.budget.memory_bytes)?;
         Ok(Self {
             binding,
             inputs: parts.get("inputs")?,
             uncaught: parts.get("uncaught")?,
-            load: parts.get("load")?,
             loading_globals: parts.get("loading_globals")?,
             function_globals: parts.get("function_globals")?,
             state,
@@ -75,63 +70,66 @@ impl Sandbox {
         out: &mut Vec<u8>,
     ) -> Result<()> {
         self.state.settings.take();
-        let written = self.binding.enter(host, |call| {
+        let written = self.binding.enter(Some(host), |call| {
             let (inputs, uncaught) = (call.push_kept(&self.inputs), call.push_kept(&self.uncaught));
             let code = call.push_kept(entry.code);
-            push_words(call, invocation.keys);
-            push_words(call, invocation.args);
+            push_words(call, invocation.keys)?;
+            push_words(call, invocation.args)?;
             if !entry.is_function {
-                call.set_field(inputs, c"ARGV");
-                call.set_field(inputs, c"KEYS");
+                call.set_field(inputs, c"ARGV")?;
+                call.set_field(inputs, c"KEYS")?;
             }
             let has_returned = call.call(code, uncaught);
             call.clear(inputs);
-            if has_returned { Some(result::write(call, code, invocation, out)) } else { write_error(call, &entry, out) }
+            if has_returned {
+                return result::write(call, code, invocation, out);
+            }
+            let (line, place) = uncaught_error(call)?;
+            let rest = format!(" script: {}, on @{}.", entry.name, place.as_bstr());
+            result::write_line(out, b'-', &[line, rest.as_bytes()].concat());
+            Ok(())
         });
-        written.flatten().unwrap_or_else(|| Err(self.state.budget.end(ScriptEnd::OutOfMemory)))
+        written.unwrap_or_else(|| Err(self.state.budget.end(ScriptEnd::OutOfMemory)))
     }
 
     /// Runs the body of a library, which was compiled with the empty table `globals`. Returns the body's own error.
     ///
     /// The body sees only a small `redis`. Its functions share that table of globals, which gets the rest afterwards.
-    pub(crate) fn load(
-        &self,
-        body: &Function,
-        globals: &Table,
-        library: &mut LoadedLibrary,
-    ) -> Result<Option<BString>> {
+    pub(crate) fn load(&mut self, body: Function, globals: &Table) -> Result<Option<BString>> {
         fill(globals, &self.loading_globals)?;
-        let register = |lua: &Lua, values: Variadic<Value>| library.register(lua, &values);
-        let error = self.lua.scope(|scope| self.load.call((body, scope.create_function_mut(register)?)))?;
+        let body = self.lua.create_registry_value(body)?;
+        let error = self.binding.enter(None, |call| {
+            let (uncaught, body) = (call.push_kept(&self.uncaught), call.push_kept(&body));
+            if call.call(body, uncaught) { Ok(None) } else { Ok(Some(uncaught_error(call)?.0.into())) }
+        });
+        self.lua.remove_registry_value(body)?;
         fill(globals, &self.function_globals)?;
         globals.set_safeenv(true);
-        match error {
-            Value::Nil => Ok(None),
-            Value::Table(error) => error.raw_get(1).map(Some),
-            _ => Err(self.state.budget.end(ScriptEnd::OutOfMemory)),
-        }
+        error.unwrap_or_else(|| Err(self.state.budget.end(ScriptEnd::OutOfMemory)))
     }
 }
 
-fn push_words(call: &mut LuaCall, words: &[&[u8]]) {
-    let table = call.push_table(words.len(), 0);
+fn push_words(call: &mut LuaCall, words: &[&[u8]]) -> Result<()> {
+    let table = call.push_table(words.len(), 0)?;
     for (word, index) in words.iter().zip(1..) {
-        call.push(LuaItem::String(word));
-        call.set_index(table, index);
+        call.push(LuaItem::String(word))?;
+        call.set_index(table, index)?;
     }
+    Ok(())
 }
 
-/// Writes the error on top of the stack. `None` if its handler has failed too, for lack of heap or stack.
-fn write_error(call: &mut LuaCall, entry: &ScriptEntry, out: &mut Vec<u8>) -> Option<Result<()>> {
-    let error = Some(call.len() - 1).filter(|error| call.item(*error) == LuaItem::Table)?;
-    call.get_index(error, 1);
-    call.get_index(error, 2);
-    let (LuaItem::String(line), LuaItem::String(place)) = (call.item(error + 1), call.item(error + 2)) else {
-        return None;
-    };
-    let rest = format!(" script: {}, on @{}.", entry.name, place.as_bstr());
-    result::write_line(out, b'-', &[line, rest.as_bytes()].concat());
-    Some(Ok(()))
+/// The line and the place of the error on top of the stack. They are missing if the script has an end, or if the
+/// handler has failed too, for lack of heap or stack.
+fn uncaught_error<'c>(call: &'c mut LuaCall) -> Result<(&'c [u8], &'c [u8])> {
+    let (budget, error) = (&call.state().budget, call.len() - 1);
+    if call.item(error) == LuaItem::Table
+        && call.get_index(error, 1)
+        && call.get_index(error, 2)
+        && let (LuaItem::String(line), LuaItem::String(place)) = (call.item(error + 1), call.item(error + 2))
+    {
+        return Ok((line, place));
+    }
+    Err(budget.end(ScriptEnd::OutOfMemory))
 }
 
 fn fill(target: &Table, source: &Table) -> Result<()> {

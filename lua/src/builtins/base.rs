@@ -5,21 +5,22 @@ use memchr::memmem;
 use mlua::{Error, Result};
 
 use crate::binding::{Builtin, LuaCall, LuaItem};
-use crate::compiler;
+use crate::{compiler, numbers};
 
 /// A name is cut here in messages.
 const MOST_NAME_BYTES: usize = 200;
 
 pub(super) const FUNCTIONS: &[Builtin] = &[
     ("collectgarbage", collect_garbage),
+    ("concat", concat),
     ("find", find_plain),
     ("format", arguments_for_format),
-    ("is_plain", |call| call.answer(LuaItem::Boolean(call.string(0)?.find_byteset("^$*+?.([%-").is_none()))),
+    ("is_plain", |call| call.push(LuaItem::Boolean(call.string(0)?.find_byteset("^$*+?.([%-").is_none()))),
     ("loadstring", load_string),
     ("missing_global", |call| {
         Err(Error::runtime(format!("Script attempted to access nonexistent global variable '{}'", name(call, 1)?)))
     }),
-    ("number_text", |call| call.answer(LuaItem::String(&call.string(0)?))),
+    ("number_text", |call| call.push(LuaItem::String(&call.string(0)?))),
     ("poll_at_every_step", |call| {
         call.state().budget.poll_at_every_step();
         Ok(())
@@ -34,16 +35,42 @@ fn name(call: &LuaCall, at: usize) -> Result<String> {
 
 /// The options that tune or stop the collector do nothing: they would outlast the script.
 fn collect_garbage(call: &mut LuaCall) -> Result<()> {
-    let (lua, budget) = (call.state().lua.upgrade(), &call.state().budget);
-    let collect = || budget.poll().and_then(|()| lua.gc_collect());
+    let collect = || call.state().budget.poll().map(|()| call.collect());
     let answer = match call.given(0).map(|_| name(call, 0)).transpose()?.as_deref().unwrap_or("collect") {
-        "count" => LuaItem::Number(lua.used_memory() as f64 / 1024.0),
+        "count" => LuaItem::Number(call.heap_bytes() as f64 / 1024.0),
         "collect" => collect().map(|()| LuaItem::Number(0.0))?,
         "step" => collect().map(|()| LuaItem::Boolean(true))?,
         "stop" | "restart" | "setpause" | "setstepmul" => LuaItem::Number(0.0),
         other => return Err(call.bad(0, &format!("invalid option '{other}'"))),
     };
-    call.answer(answer)
+    call.push(answer)
+}
+
+/// `table.concat`. Luau's own leaves each outgrown buffer in the heap, three times the result in all, and cannot
+/// collect meanwhile.
+fn concat(call: &mut LuaCall) -> Result<()> {
+    if call.argument(0) != Some(LuaItem::Table) {
+        return Err(call.expected(0, "table"));
+    }
+    let separator = call.given(1).map(|_| call.string(1)).transpose()?.unwrap_or_default();
+    let (first, last) = (call.integer_or(2, 1)? as i32, call.integer_or(3, call.table_len(0) as i64)? as i32);
+    let (budget, mut out, item) = (&call.state().budget, call.state().scratch(), call.len());
+    for index in first..=last {
+        call.get_index(0, index as usize);
+        match call.item(item) {
+            LuaItem::String(text) => budget.append(&mut out, text)?,
+            LuaItem::Number(number) => numbers::write(&mut out, number, numbers::LUA_DIGITS),
+            other => {
+                let kind = other.type_name();
+                return Err(Error::runtime(format!("invalid value ({kind}) at index {index} in table for 'concat'")));
+            }
+        }
+        call.truncate(item);
+        if index < last {
+            budget.append(&mut out, &separator)?;
+        }
+    }
+    call.push(LuaItem::String(&out))
 }
 
 /// `string.find` without a pattern, in linear time.
@@ -53,9 +80,9 @@ fn find_plain(call: &mut LuaCall) -> Result<()> {
         start @ 0.. => (start as usize).saturating_sub(1).min(text.len()),
         from_end => text.len().saturating_sub(from_end.unsigned_abs() as usize),
     };
-    let Some(at) = memmem::find(&text[skipped..], &needle) else { return call.answer(LuaItem::Nil) };
-    call.push(LuaItem::Number((skipped + at + 1) as f64));
-    call.answer(LuaItem::Number((skipped + at + needle.len()) as f64))
+    let Some(at) = memmem::find(&text[skipped..], &needle) else { return call.push(LuaItem::Nil) };
+    call.push(LuaItem::Number((skipped + at + 1) as f64))?;
+    call.push(LuaItem::Number((skipped + at + needle.len()) as f64))
 }
 
 /// The arguments of `string.format`, with the numbers for `%s` and `%q` printed already.
@@ -68,7 +95,7 @@ fn arguments_for_format(call: &mut LuaCall) -> Result<()> {
         match bytes.find(|byte| !b"-+ #.0123456789".contains(byte)) {
             Some(b'%') => continue,
             Some(b's' | b'q') if !matches!(call.item(at), LuaItem::String(_)) => {
-                call.push(LuaItem::String(&call.string(at)?));
+                call.push(LuaItem::String(&call.string(at)?))?;
             }
             _ => call.push_copy(at),
         }
@@ -89,22 +116,25 @@ fn replacement_for_gsub(call: &mut LuaCall) -> Result<()> {
             escaped => out.push(escaped.unwrap_or(byte)),
         }
     }
-    call.answer(LuaItem::String(&out))
+    call.push(LuaItem::String(&out))
 }
 
 fn load_string(call: &mut LuaCall) -> Result<()> {
     call.state().budget.poll()?;
-    let (lua, name) = (call.state().lua.upgrade(), call.given(1).map(|_| name(call, 1)).transpose()?);
+    let (source, name) = (call.string(0)?, call.given(1).map(|_| name(call, 1)).transpose()?);
     let name = name.as_deref().map_or("loadstring", |name| name.trim_start_matches(['=', '@']));
-    match compiler::compile(&lua, name, &call.string(0)?, lua.globals()) {
+    let compiled = call.with_lua(|lua| match compiler::compile(lua, name, &source, lua.globals()) {
+        Ok(function) => lua.create_registry_value(function).map(Ok),
+        Err(text) => Ok(Err(text)),
+    });
+    match compiled? {
         Ok(function) => {
-            let function = lua.create_registry_value(function)?;
             call.push_kept(&function);
-            lua.remove_registry_value(function)
+            call.with_lua(|lua| lua.remove_registry_value(function))
         }
         Err(text) => {
-            call.push(LuaItem::Nil);
-            call.answer(LuaItem::String(text.as_bytes()))
+            call.push(LuaItem::Nil)?;
+            call.push(LuaItem::String(text.as_bytes()))
         }
     }
 }

@@ -21,15 +21,15 @@ pub(super) const FUNCTIONS: &[Builtin] = &[
 
 fn fold(call: &mut LuaCall, join: fn(i32, i32) -> i32) -> Result<()> {
     let all = (1..call.arguments()).try_fold(word(call, 0)?, |all, at| word(call, at).map(|word| join(all, word)))?;
-    call.answer(LuaItem::Number(all.into()))
+    call.push(LuaItem::Number(all.into()))
 }
 
 fn shift(call: &mut LuaCall, shift: fn(i32, u32) -> i32) -> Result<()> {
-    call.answer(LuaItem::Number(shift(word(call, 0)?, word(call, 1)? as u32).into()))
+    call.push(LuaItem::Number(shift(word(call, 0)?, word(call, 1)? as u32).into()))
 }
 
 fn map(call: &mut LuaCall, map: fn(i32) -> i32) -> Result<()> {
-    call.answer(LuaItem::Number(map(word(call, 0)?).into()))
+    call.push(LuaItem::Number(map(word(call, 0)?).into()))
 }
 
 /// Rounds an argument to an integer modulo 2^32. The sum has that integer in the low bits of its mantissa.
@@ -41,5 +41,5 @@ fn word(call: &LuaCall, at: usize) -> Result<i32> {
 fn to_hex(call: &mut LuaCall) -> Result<()> {
     let (value, digits) = (word(call, 0)?, call.given(1).map_or(Ok(8), |_| word(call, 1))?);
     let all = if digits < 0 { format!("{value:08X}") } else { format!("{value:08x}") };
-    call.answer(LuaItem::String(&all.as_bytes()[8 - digits.unsigned_abs().min(8) as usize..]))
+    call.push(LuaItem::String(&all.as_bytes()[8 - digits.unsigned_abs().min(8) as usize..]))
 }

@@ -23,7 +23,7 @@ pub(super) const FUNCTIONS: &[Builtin] = &[
     ("encode_invalid_numbers", |call| {
         let null = LuaItem::String(b"null");
         let choice = if call.given(0) == Some(null) { Some(None) } else { truth(call)?.map(Some) };
-        call.answer(update(call, choice, |json| &mut json.encode_invalid_numbers).map_or(null, LuaItem::Boolean))
+        call.push(update(call, choice, |json| &mut json.encode_invalid_numbers).map_or(null, LuaItem::Boolean))
     }),
     ("encode_sparse_array", |call| {
         switch(call, |json| &mut json.sparse_convert)?;
@@ -49,11 +49,11 @@ fn count(
         count.ok_or_else(|| call.bad(at, &format!("expected integer between {} and {}", range.start(), range.end())))
     };
     let count = update(call, call.given(at).map(checked).transpose()?, field);
-    call.answer(LuaItem::Number(count.into()))
+    call.push(LuaItem::Number(count.into()))
 }
 
 fn switch(call: &mut LuaCall, field: fn(&mut JsonSettings) -> &mut bool) -> Result<()> {
-    call.answer(LuaItem::Boolean(update(call, truth(call)?, field)))
+    call.push(LuaItem::Boolean(update(call, truth(call)?, field)))
 }
 
 fn truth(call: &LuaCall) -> Result<Option<bool>> {

@@ -49,12 +49,12 @@ impl JsonDecoder<'_> {
     }
 
     fn array(&mut self, call: &mut LuaCall, depth: u32) -> Result<()> {
-        let (table, mut index) = (call.push_table(0, 0), 0);
+        let (table, mut index) = (call.push_table(0, 0)?, 0);
         let mut has_more = self.open(depth, b']')?;
         while has_more {
             index += 1;
             self.value(call, depth + 1)?;
-            call.set_index(table, index);
+            call.set_index(table, index)?;
             has_more = self.proceed(b']', "comma or array end")?;
         }
         Ok(())
@@ -62,12 +62,12 @@ impl JsonDecoder<'_> {
 
     fn object(&mut self, call: &mut LuaCall, depth: u32) -> Result<()> {
         let surveyed = if depth == 1 { &self.text[..self.text.len().min(SURVEYED_BYTES)] } else { &[] };
-        let table = call.push_table(0, memchr::memchr_iter(b':', surveyed).count());
+        let table = call.push_table(0, memchr::memchr_iter(b':', surveyed).count())?;
         let mut has_more = self.open(depth, b'}')?;
         while has_more {
             self.key(call)?;
             self.value(call, depth + 1)?;
-            call.set_pair(table);
+            call.set_pair(table)?;
             has_more = self.proceed(b'}', "comma or object end")?;
         }
         Ok(())
@@ -99,7 +99,7 @@ impl JsonDecoder<'_> {
 
     fn scalar(&mut self, call: &mut LuaCall, wanted: &str) -> Result<()> {
         match self.scan() {
-            Ok(item) => call.answer(item),
+            Ok(item) => call.push(item),
             Err(found) => Err(mismatch(wanted, found, self.at)),
         }
     }

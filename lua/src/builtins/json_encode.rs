@@ -21,7 +21,7 @@ pub(super) fn encode(call: &mut LuaCall) -> Result<()> {
     call.require(call.arguments() == 1, 0, "expected 1 argument")?;
     let (state, mut out) = (call.state(), call.state().scratch());
     JsonEncoder { budget: &state.budget, settings: state.settings.get().json, out: &mut out }.value(call, 0, 1)?;
-    call.answer(LuaItem::String(&out))
+    call.push(LuaItem::String(&out))
 }
 
 struct JsonEncoder<'a> {

@@ -16,7 +16,7 @@ mod structs;
 use mlua::{Lua, Result, Table};
 
 use crate::binding::{Builtin, LuaItem, LuauBinding};
-use crate::{calls, numbers};
+use crate::{calls, errors, library, numbers};
 
 /// The most values that one call of `cmsgpack.unpack` or `struct.unpack` returns, as in Redis.
 const MOST_RESULTS: usize = 8000;
@@ -33,10 +33,11 @@ pub(crate) fn all(lua: &Lua, binding: &LuauBinding) -> Result<Table> {
         library.set_readonly(true);
         all.raw_set(name, library)
     };
-    add("base", &[base::FUNCTIONS, random::FUNCTIONS], |_| Ok(()))?;
+    add("base", &[base::FUNCTIONS, random::FUNCTIONS, library::FUNCTIONS], |_| Ok(()))?;
     add("bit", &[bit::FUNCTIONS], |_| Ok(()))?;
     add("cjson", &[json::FUNCTIONS], json::add_constants)?;
     add("cmsgpack", &[msgpack::FUNCTIONS], |_| Ok(()))?;
+    add("handlers", &[errors::HANDLERS], |_| Ok(()))?;
     add("redis", &[calls::FUNCTIONS, redis::FUNCTIONS], redis::add_constants)?;
     add("struct", &[structs::FUNCTIONS], |_| Ok(()))?;
     Ok(all)

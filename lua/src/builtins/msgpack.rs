@@ -37,7 +37,7 @@ fn pack(call: &mut LuaCall) -> Result<()> {
         pack_value(call, at, 0, &mut out)?;
     }
     *scratch = out.into_vec();
-    call.answer(LuaItem::String(&scratch))
+    call.push(LuaItem::String(&scratch))
 }
 
 fn pack_value(call: &mut LuaCall, at: usize, depth: u32, out: &mut ByteBuf) -> Result<()> {
@@ -106,7 +106,7 @@ fn unpack(call: &mut LuaCall, limit: i64, offset: i64) -> Result<()> {
     }
     if !takes_all {
         let left = decoder.rest.len();
-        call.push(LuaItem::Number(if left == 0 { -1.0 } else { (input.len() - left) as f64 }));
+        call.push(LuaItem::Number(if left == 0 { -1.0 } else { (input.len() - left) as f64 }))?;
         call.sink(first);
     }
     Ok(())
@@ -130,7 +130,7 @@ impl<'a> MsgpackDecoder<'a> {
         call.state().budget.spend(1)?;
         match self.head().map_err(Error::runtime)? {
             MsgpackHead::Scalar(item) => {
-                call.push(item);
+                call.push(item)?;
                 return Ok(match item {
                     LuaItem::Nil => Some("nil"),
                     LuaItem::Number(number) if number.is_nan() => Some("NaN"),
@@ -139,21 +139,21 @@ impl<'a> MsgpackDecoder<'a> {
             }
             _ if depth == MOST_NESTING => return Err(Error::runtime("Too many nested data structures in input.")),
             MsgpackHead::Array(count) => {
-                let table = call.push_table(self.room_for_items(count), 0);
+                let table = call.push_table(self.room_for_items(count), 0)?;
                 for index in 1..=count as usize {
                     self.value(call, depth + 1)?;
-                    call.set_index(table, index);
+                    call.set_index(table, index)?;
                 }
             }
             MsgpackHead::Map(count) => {
                 // Integer keys are left to Luau, which puts them into the table's array.
                 let has_names = matches!({ *self }.head(), Ok(MsgpackHead::Scalar(LuaItem::String(_))));
-                let table = call.push_table(0, if has_names { count.min(MOST_RESERVED) as usize } else { 0 });
+                let table = call.push_table(0, if has_names { count.min(MOST_RESERVED) as usize } else { 0 })?;
                 for _ in 0..count {
                     if let (Some(key), _) = (self.value(call, depth + 1)?, self.value(call, depth + 1)?) {
                         return Err(Error::runtime(format!("table index is {key}")));
                     }
-                    call.set_pair(table);
+                    call.set_pair(table)?;
                 }
             }
         }

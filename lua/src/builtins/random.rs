@@ -6,7 +6,7 @@ use crate::binding::{Builtin, LuaCall, LuaItem};
 use crate::state::ScriptState;
 
 pub(super) const FUNCTIONS: &[Builtin] = &[
-    ("random", |call| call.answer(LuaItem::Number(random(call)?))),
+    ("random", |call| call.push(LuaItem::Number(random(call)?))),
     ("randomseed", |call| {
         let seed = u64::from(call.integer(0)? as u32);
         call.state().change(|settings| settings.random = Some(seed << 16 | 0x330e));

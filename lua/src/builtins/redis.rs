@@ -25,13 +25,11 @@ const WRONG_ARGUMENTS: LuaItem = LuaItem::String(b"ERR wrong number or type of a
 pub(super) const FUNCTIONS: &[Builtin] = &[
     ("error_reply", |call| {
         let line = sole_string(call).map(error_line);
-        call.push_tagged(c"err", line.as_deref().map_or(WRONG_ARGUMENTS, LuaItem::String));
-        Ok(())
+        call.push_tagged(c"err", line.as_deref().map_or(WRONG_ARGUMENTS, LuaItem::String))
     }),
     ("status_reply", |call| {
         let (tag, text) = sole_string(call).map_or((c"err", WRONG_ARGUMENTS), |text| (c"ok", LuaItem::String(text)));
-        call.push_tagged(tag, text);
-        Ok(())
+        call.push_tagged(tag, text)
     }),
     ("sha1hex", sha1_hex),
     ("setresp", set_resp),
@@ -41,9 +39,9 @@ pub(super) const FUNCTIONS: &[Builtin] = &[
         (1, _) => Err(refusal("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")),
         _ => Err(refusal("redis.set_repl() requires one argument.")),
     }),
-    ("replicate_commands", |call| call.answer(LuaItem::Boolean(true))),
+    ("replicate_commands", |call| call.push(LuaItem::Boolean(true))),
     // These two answer as Redis does outside its debugger.
-    ("breakpoint", |call| call.answer(LuaItem::Boolean(false))),
+    ("breakpoint", |call| call.push(LuaItem::Boolean(false))),
     ("debug", |_| Ok(())),
 ];
 
@@ -75,7 +73,7 @@ fn sha1_hex(call: &mut LuaCall) -> Result<()> {
     }
     let text = call.string(0).unwrap_or_default();
     call.state().budget.spend_on_bytes(text.len())?;
-    call.answer(LuaItem::String(&ScriptHash::of(&text).to_bytes()))
+    call.push(LuaItem::String(&ScriptHash::of(&text).to_bytes()))
 }
 
 fn set_resp(call: &mut LuaCall) -> Result<()> {

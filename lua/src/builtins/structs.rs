@@ -143,7 +143,7 @@ fn pack(call: &mut LuaCall) -> Result<()> {
             _ => format.write_number(&field, call.number(at)?, &mut out),
         }
     }
-    call.answer(LuaItem::String(&out))
+    call.push(LuaItem::String(&out))
 }
 
 /// The last result is the position of the first byte that was not read.
@@ -171,9 +171,9 @@ fn unpack(call: &mut LuaCall) -> Result<()> {
             StructKind::Padding => continue,
             StructKind::Characters | StructKind::Terminated => LuaItem::String(bytes),
             _ => LuaItem::Number(format.read_number(kind, bytes)),
-        });
+        })?;
     }
-    call.answer(LuaItem::Number((offset + 1) as f64))
+    call.push(LuaItem::Number((offset + 1) as f64))
 }
 
 fn size(call: &mut LuaCall) -> Result<()> {
@@ -184,5 +184,5 @@ fn size(call: &mut LuaCall) -> Result<()> {
         call.require(kind != StructKind::Characters || size > 0, 0, "option 'c0' has no fixed size")?;
         offset = start + size;
     }
-    call.answer(LuaItem::Number(offset as f64))
+    call.push(LuaItem::Number(offset as f64))
 }

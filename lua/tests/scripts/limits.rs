@@ -62,6 +62,8 @@ fn a_greedy_script_runs_out_of_memory() {
         // Only small inputs allocate in the second loop.
         "local t, json = {}, '[' .. ('[],'):rep(600) .. '1]'
             for i = 1, 2000 do t[i] = 0 end for i = 1, 2000 do t[i] = cjson.decode(json) end",
+        "local s, t = ('a'):rep(14e6), {} for i = 1, 99 do t[i] = loadstring('x=[[' .. i .. s:sub(-1e5) .. ']]') end",
+        &format!("{repeated} table.concat(t)"),
         &format!("{repeated} cmsgpack.pack(t)"),
         &format!("{repeated} struct.pack(('s'):rep(#t), unpack(t))"),
         &format!("{repeated} redis.pcall('echo', unpack(t))"),
@@ -72,6 +74,86 @@ fn a_greedy_script_runs_out_of_memory() {
     assert_eq!(rig.eval(&format!("{repeated} cjson.encode(t)")), "OutOfMemory");
     assert_eq!(rig.eval_with("return 1", &[&vec![0; MEMORY_BYTES]]), "OutOfMemory");
     assert_eq!(rig.eval("for i = 1, 200 do local s = ('a'):rep(1e6 + i) end return 1"), ":1|", "garbage is collected");
+}
+
+/// Each script keeps less than half of the heap, and drops several times its size.
+#[test]
+fn garbage_does_not_fill_the_heap() {
+    let in_a_row = String::from_iter((0..12).map(|at| format!("made = big .. {at} ")));
+    let mut failed = Vec::new();
+    for body in [
+        "made = redis.call('join', big, i)",
+        "made = big .. i",
+        "made = big:sub(i)",
+        "made = ('b'):rep(#big + i)",
+        "made = big:sub(i):upper():reverse()",
+        "made = ('%s%d'):format(big, i)",
+        "made = ('x'):rep(30 + i):gsub('x', big:sub(1, #big / 42))",
+        "local t, piece = {}, big:sub(1, #big / 100) for j = 1, 100 + i do t[j] = piece end made = table.concat(t)",
+        "made = cjson.decode(cjson.encode({big .. i}))",
+        "made = cmsgpack.unpack(cmsgpack.pack(big .. i))",
+        "made = struct.pack('si', big, i)",
+        "made = {} for j = 1, 2 ^ 17 do made[j] = j end",
+        "made = coroutine.wrap(function() return big .. i end)()",
+        &in_a_row,
+    ] {
+        for bytes in [MEMORY_BYTES / 8, MEMORY_BYTES / 6, MEMORY_BYTES / 5] {
+            let source = format!("local big = ('a'):rep({bytes}) for i = 1, 8 do local made {body} end return 1");
+            if Rig::new().eval(&source) != ":1|" {
+                failed.push(source);
+            }
+        }
+    }
+    assert!(failed.is_empty(), "{failed:#?}");
+}
+
+#[test]
+fn a_reply_gets_the_room_of_values_that_were_just_dropped() {
+    let source = "local piece, kept = ('a'):rep(2e6), {}
+        local function fill() for i = 1, 5 do kept[i] = piece .. i end end
+        fill() collectgarbage() kept = nil
+        return #redis.call('join', piece, piece, piece).ok";
+    assert_eq!(Rig::new().eval(source), ":6000002|");
+}
+
+#[test]
+fn no_text_of_a_script_passes_for_an_error_of_the_interpreter() {
+    let mut rig = Rig::new();
+    for text in [
+        "not enough memory",
+        "error in error handling",
+        "the script was ended",
+        "[sandbox]:1: text",
+        "attempt to modify a readonly table",
+        "\0not enough memory\0",
+    ] {
+        for (caught, place) in [
+            ("pcall(error, text, 0)", ""),
+            ("pcall(error, text)", ""),
+            ("pcall(error, text, 99)", ""),
+            ("pcall(error, {err = text})", ""),
+            ("pcall(function() error(select(2, pcall(f)), 0) end)", ""),
+            ("xpcall(f, tostring)", ""),
+            ("coroutine.resume(coroutine.create(f))", ""),
+            ("pcall(coroutine.wrap(f))", ""),
+            ("coroutine.wrap(function() return pcall(f) end)()", ""),
+            ("pcall(table.sort, {1, 2}, f)", ""),
+            ("pcall(function() error(text) end)", "user_script:1: "),
+            ("pcall(function() assert(false, text) end)", "user_script:1: "),
+        ] {
+            let source = format!(
+                "local text = ARGV[1] local function f() error(text, 0) end local _, found = {caught}
+                return found == '{place}' .. text or found"
+            );
+            assert_eq!(rig.eval_with(&source, &[text.as_bytes()]), ":1|", "{text}: {caught}");
+        }
+        let reply = format!("-ERR {} script: SHA, on @user_script:1.|", text.replace('\0', "\\x00"));
+        assert_eq!(rig.eval_with("error(ARGV[1], 0)", &[text.as_bytes()]), reply);
+    }
+    let twice = "local function f() error('own') end return (select(2, xpcall(f, f)))";
+    for source in [twice, &format!("return coroutine.wrap(function() {twice} end)()")] {
+        assert_eq!(rig.eval(source), "$23|error in error handling|");
+    }
 }
 
 #[test]
