@@ -55,6 +55,12 @@ service:
   port: 7379
   annotations: {}
 
+# Port 26379 of the pods and of both Services, for clients of Redis Sentinel. It names pods by their own addresses.
+sentinel:
+  enabled: false
+  # Whether it answers without a login. Otherwise it needs the password of `auth`.
+  anonymous: false
+
 # Lets one pod be evicted at a time.
 podDisruptionBudget:
   enabled: true

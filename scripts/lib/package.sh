@@ -54,7 +54,7 @@ lay_out() {
 # make_deb PREFIX VERSION FILE [MAINTAINER [REPOSITORY]]: the package of what lay_out has made.
 make_deb() {
     local root=$1.deb-root program=$1/bin/gridkv-node glibc gcc
-    mkdir -p "$root/lib/systemd/system"
+    mkdir -p "$root/lib/systemd/system" "$root/etc/gridkv"
     cp -a "$1" "$root/usr"
     mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
     {
@@ -64,9 +64,8 @@ make_deb() {
     } >"$root/usr/share/doc/gridkv/copyright"
     sed 's|/usr/local/bin/|/usr/bin/|' "$1/share/doc/gridkv/deploy/gridkv.service" \
         >"$root/lib/systemd/system/gridkv.service"
-    install -D -m 644 -t "$root/etc/gridkv" deploy/gridkv.toml
+    install -D -m 644 -t "$root/usr/share/gridkv" deploy/gridkv.toml
     install -D -t "$root/DEBIAN" deploy/debian/{postinst,prerm,postrm}
-    install -m 644 -t "$root/DEBIAN" deploy/debian/conffiles
     glibc=$(readelf --version-info "$program" | grep -oP 'GLIBC_\K[0-9.]+' | sort -V | tail -n 1)
     gcc=$("$(tool_for "$(machine_of "$program")" gcc)" -dumpversion)
     sed -e "s/@VERSION@/$2/; s/@ARCH@/$(debian_name "$(machine_of "$program")")/; s/@GLIBC@/$glibc/" \

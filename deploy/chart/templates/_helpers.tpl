@@ -48,6 +48,8 @@ gridkv-secret-1 {{ print $bytes (b64dec $check) | b32enc }}
   "advertise" "ipv6" "unixsocket" "service" "cores" "cores" "dir" "persistence" "aclfile" "auth.usersSecret"
   "shutdown-timeout" "shutdownTimeoutSeconds" "secret-file" "auth.existingSecret" "masterauth" "extraEnv"
   "requirepass" "auth.password" "requirepass-file" "auth.existingSecret" "tls" "tls.required"
+  "sentinel-listen" "sentinel.enabled" "sentinel-password" "sentinel.anonymous"
+  "sentinel-password-file" "sentinel.anonymous"
   "tls-cert" "tls.existingSecret" "tls-key" "tls.existingSecret" "tls-names" "tls.names" -}}
 {{- $onDisk := .Values.persistence.enabled -}}
 {{- $backend := .Values.settings.backend | default (ternary "file" "memory-sharded" $onDisk) -}}

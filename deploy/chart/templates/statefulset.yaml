@@ -70,6 +70,13 @@ spec:
             - --requirepass-file=/secrets/password
             - --cores={{ .Values.cores }}
             - --shutdown-timeout={{ int .Values.shutdownTimeoutSeconds }}s
+            {{- /* `helm upgrade --reuse-values` from an older chart has no `sentinel`. */}}
+            {{- if (.Values.sentinel).enabled }}
+            - --sentinel-listen={{ $any }}:26379
+            {{- if not .Values.sentinel.anonymous }}
+            - --sentinel-password-file=/secrets/password
+            {{- end }}
+            {{- end }}
             {{- if .Values.tls.required }}
             - --tls=required
             {{- end }}
@@ -110,6 +117,9 @@ spec:
             {{- end }}
           ports:
             - {name: redis, containerPort: 7379}
+            {{- if (.Values.sentinel).enabled }}
+            - {name: sentinel, containerPort: 26379}
+            {{- end }}
             - {name: peers, containerPort: 7380}
             - {name: gossip, containerPort: 7380, protocol: UDP}
             - {name: http, containerPort: 9379}
