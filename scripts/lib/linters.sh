@@ -1,16 +1,22 @@
 # shellcheck shell=bash
-# Lints every shell, Python and JavaScript file of the tree that unlinted.txt does not name. It needs no git.
+# Lints every file in the languages below that unlinted.txt does not name. It needs no git.
 # Sourced after common.sh and ensure.sh, never run.
 
 UNLINTED=scripts/lib/unlinted.txt
+LINTED_LANGUAGES=(shell python javascript cpp go perl php ruby)
 
-# language_of FILE: shell, python, javascript or nothing, by the end of the name or else by the first line.
+# language_of FILE: one of those languages or nothing, by the end of the name or else by the first line.
 language_of() {
     local first=
     case ${1##*/} in
     *.sh | *.bash) say shell ;;
     *.py | *.pyi) say python ;;
     *.js | *.mjs | *.cjs) say javascript ;;
+    *.cpp) say cpp ;;
+    *.go) say go ;;
+    *.pl) say perl ;;
+    *.php) say php ;;
+    *.rb) say ruby ;;
     *)
         IFS= read -r -n 100 first <"$1" || true
         if [[ $first =~ ^#!.*[/\ ](ba|da)?sh($|\ ) ]]; then
@@ -56,6 +62,44 @@ lint_javascript() {
     tests/eslint/node_modules/.bin/eslint --config tests/eslint/eslint.config.js --max-warnings 0 -- "$@"
 }
 
+lint_cpp() {
+    need cppcheck "lints C++" cppcheck
+    cppcheck --quiet --std=c++17 --enable=style --error-exitcode=1 "$@"
+}
+
+# All Go files are built in one module, a folder at a time.
+lint_go() (
+    local folder
+    ensure_go_client
+    go_environment
+    [ -z "$("$(go env GOROOT)/bin/gofmt" -d "$@" 2>&1 | tee -a /dev/stderr)" ] || return
+    cd tests/clients/go || return
+    dirname -- "$@" | sort -u | while read -r folder; do go vet "$ROOT/$folder"/*.go || exit; done
+)
+
+lint_perl() {
+    need perlcritic "lints Perl" libperl-critic-perl
+    perlcritic --quiet --stern "$@"
+}
+
+lint_php() {
+    need phpcs "lints PHP" php-codesniffer
+    phpcs --standard=PSR12 "$@"
+}
+
+lint_ruby() {
+    need rubocop "lints Ruby" rubocop
+    rubocop --lint --cache false --disable-pending-cops --format quiet -- "$@"
+}
+
+# lint_crate FOLDER: one outside the workspace.
+lint_crate() {
+    ensure_rust_lints fmt
+    ensure_rust_lints clippy
+    cargo fmt --check --manifest-path "$1/Cargo.toml"
+    cargo clippy --quiet --locked --manifest-path "$1/Cargo.toml" --target-dir "$TARGET/tools/linted" -- --deny warnings
+}
+
 # Each linter runs, even if an earlier one has found something.
 lint_scripts() {
     local file language chosen failed=()
@@ -68,7 +112,7 @@ lint_scripts() {
         [ -n "${exempt[$file]:-}" ] || languages[$file]=$(language_of "$file")
     done < <(project_files)
 
-    for language in shell python javascript; do
+    for language in "${LINTED_LANGUAGES[@]}"; do
         chosen=()
         for file in "${!languages[@]}"; do
             if [ "${languages[$file]}" = "$language" ]; then chosen+=("$file"); fi

@@ -20,7 +20,14 @@ from typing import Any
 import redis
 
 PROGRAMS = Path(__file__).resolve().parent / "programs"
-INTERPRETERS = {".py": sys.executable, ".js": "node", ".rb": "ruby"}
+INTERPRETERS = {
+    ".py": [sys.executable],
+    ".js": ["node"],
+    ".rb": ["ruby"],
+    ".php": ["php", "-d", "display_errors=stderr"],
+    ".pl": ["perl"],
+    "": [],
+}
 # Seconds. Only a test that fails waits so long.
 PATIENCE = float(os.environ.get("PATIENCE", "180"))
 # The nodes get these numbers of cores in turn, such as 1,6,20, however many CPUs the machine has.
@@ -100,11 +107,17 @@ class Deployment:
     """The target `redis`, `replicas` (Redis with two), `node` or `cluster`, and an application on it.
 
     Applications use the ports `front` and `back`. In a cluster these are the two nodes that survive.
+    With `has_sentinels` each node has a Sentinel port, and each Redis a Sentinel beside it.
     """
 
-    def __init__(self, target: str, program: str, *flags: str, has_rule: bool = False) -> None:
+    def __init__(
+        self, target: str, program: str, *flags: str, has_rule: bool = False, has_sentinels: bool = False
+    ) -> None:
         self.target = target
         self.has_rule = has_rule
+        self.has_sentinels = has_sentinels
+        # The port and the process of each server's Sentinel, also after a kill.
+        self.sentinels: dict[int, tuple[int, Process]] = {}
         self.command = [os.path.abspath(shutil.which(program) or program), *flags]
         self.processes: list[Process] = []
         self.servers: dict[int, Process] = {}
@@ -116,7 +129,8 @@ class Deployment:
         if self.target == "cluster":
             self.key = key
             self.start_cluster(["--together", rule] if rule and self.has_rule else [])
-            self.front, self.back = self.servers.keys() - {self.primary()}
+            spared = self.servers.keys() - {self.master() if self.has_sentinels else self.primary()}
+            self.front, self.back = spared
             return
         self.front = self.back = port = next(FREE_PORTS)
         if self.target == "node":
@@ -128,6 +142,24 @@ class Deployment:
             for _ in range(2):
                 self.start_redis(next(FREE_PORTS), "--replicaof", "127.0.0.1", str(port))
             self.until("both replicas follow", lambda: ask(port, "WAIT", "2", "100") == 2)
+            if self.has_sentinels:
+                self.start_sentinels(port)
+
+    def start_sentinels(self, master: int) -> None:
+        for server in self.servers:
+            port = next(FREE_PORTS)
+            settings = self.folder / f"{port}.conf"
+            settings.write_text(
+                f"bind 127.0.0.1\nport {port}\nsentinel monitor mymaster 127.0.0.1 {master} 2\n"
+                "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 3000\n"
+            )
+            self.sentinels[server] = port, self.spawn([*self.command, str(settings), "--sentinel"])
+
+        def knows_all(port: int) -> bool:
+            lists = (ask(port, "SENTINEL", kind, "mymaster") for kind in ("SENTINELS", "REPLICAS"))
+            return listens(port) and all(len(others) == 2 for others in lists)
+
+        self.until("the Sentinels know each other", lambda: all(knows_all(it) for it, _ in self.sentinels.values()))
 
     def start_redis(self, port: int, *flags: str) -> None:
         own = ["--bind", "127.0.0.1", "--port", str(port), "--save", "", "--dbfilename", f"{port}.rdb"]
@@ -137,7 +169,12 @@ class Deployment:
     def start_node(self, port: int, peer: int, *flags: str) -> None:
         addresses = ["--listen", f"127.0.0.1:{port}", "--peer-listen", f"127.0.0.1:{peer}", "--http", "none"]
         cores = ["--cores", next(CORES), "--oversubscribe"]
+        sentinel = next(FREE_PORTS)
+        if self.has_sentinels:
+            addresses += ["--sentinel-listen", f"127.0.0.1:{sentinel}"]
         node = self.servers[port] = self.spawn([*self.command, *addresses, *cores, *flags])
+        if self.has_sentinels:
+            self.sentinels[port] = sentinel, node
         self.until("the node is ready", lambda: "ready: " in node.log.read_text())
 
     def start_cluster(self, flags: list[str]) -> None:
@@ -167,15 +204,41 @@ class Deployment:
                 raise PrimaryMoved
             self.servers.pop(port).kill()
 
+    def master(self) -> int:
+        """The port that all living Sentinels name, once they agree on a server that lives."""
+        named: set[int] = set()
+
+        def agree() -> bool:
+            named.clear()
+            for server in self.servers:
+                fields = ask(self.sentinels[server][0], "SENTINEL", "MASTER", "mymaster")
+                named.add(int(fields[fields.index("port") + 1]))
+            return len(named) == 1 and named <= self.servers.keys()
+
+        self.until("the Sentinels name one master", agree)
+        return named.pop()
+
+    def kill_master(self) -> None:
+        """Kills its Sentinel, too. Does not wait for the failover."""
+        port = self.master()
+        if self.target == "replicas":
+            # Redis loses what it has not sent yet.
+            sent = ask(port, "ROLE")[1]
+            others = self.servers.keys() - {port}
+            self.until("the replicas have all", lambda: all(ask(it, "ROLE")[4] >= sent for it in others))
+        for process in {self.servers.pop(port), self.sentinels[port][1]}:
+            process.kill()
+
     def spawn(self, command: list[str], port: int = 0, is_client: bool = False) -> Process:
         url = f"redis://127.0.0.1:{port}/0"
         settings = {"REDIS_URL": url, "PYTHONPATH": str(PROGRAMS), "PYTHONDONTWRITEBYTECODE": "1"}
-        settings["SENTINELS"] = ",".join(map(str, self.servers))
+        sentinels = [sentinel for sentinel, _ in self.sentinels.values()]
+        settings["SENTINELS"] = ",".join(map(str, sentinels or self.servers))
         self.processes.append(Process(command, self.folder / f"{len(self.processes)}.log", settings, is_client))
         return self.processes[-1]
 
-    def client(self, file: str, port: int) -> Process:
-        return self.spawn([INTERPRETERS[Path(file).suffix], str(PROGRAMS / file)], port, is_client=True)
+    def client(self, file: str, port: int, *arguments: str) -> Process:
+        return self.spawn([*INTERPRETERS[Path(file).suffix], str(PROGRAMS / file), *arguments], port, is_client=True)
 
     def clients(self, file: str) -> tuple[Process, Process]:
         return self.client(file, self.front), self.client(file, self.back)
@@ -205,6 +268,7 @@ class Deployment:
         while self.processes:
             self.processes.pop().kill()
         self.servers.clear()
+        self.sentinels.clear()
 
     def close(self) -> None:
         self.stop()

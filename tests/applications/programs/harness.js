@@ -5,6 +5,8 @@ import Redis from "ioredis";
 
 export const connect = (options = {}) => new Redis(process.env.REDIS_URL, options);
 
+export const sentinels = process.env.SENTINELS.split(",").map((port) => ({ host: "127.0.0.1", port: Number(port) }));
+
 export const record = (kind, name) => appendFileSync("events", `${kind} ${name}\n`);
 
 export async function serve(functions) {

@@ -3,10 +3,11 @@ require "json"
 
 SENTINELS = ENV["SENTINELS"].split(",").map { |port| {host: "127.0.0.1", port: port.to_i} }
 
-def serve
+def serve(**functions)
   $stdout.sync = true
   $stdin.each_line do |line|
-    puts JSON.generate(value: yield(*JSON.parse(line).drop(1)))
+    name, *arguments = JSON.parse(line)
+    puts JSON.generate(value: functions.fetch(name.to_sym).call(*arguments))
   rescue => error
     puts JSON.generate(error: error.inspect)
   end

@@ -1,8 +1,8 @@
-// ioredis, which asks the nodes as Sentinels.
-import Redis from "ioredis";
-import { serve } from "./harness.js";
+// ioredis, or the fork that the argument names, which asks the nodes as Sentinels.
+import { sentinels, serve } from "./harness.js";
 
-const sentinels = process.env.SENTINELS.split(",").map((port) => ({ host: "127.0.0.1", port: Number(port) }));
-const redis = new Redis({ sentinels, name: "mymaster" });
+const { default: Redis } = await import(process.argv[2] ?? "ioredis");
+const master = new Redis({ sentinels, name: "mymaster", failoverDetector: process.argv[3] === "listening" });
+const replica = new Redis({ sentinels, name: "mymaster", role: "slave", lazyConnect: true });
 
-await serve({ write: (name) => redis.rpush("written", name) });
+await serve({ write: (name) => master.rpush("written", name), count: () => replica.llen("written") });

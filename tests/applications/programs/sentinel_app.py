@@ -1,15 +1,21 @@
-"""redis-py, which asks the nodes as Sentinels."""
+"""redis-py, or the fork that the argument names, which asks the nodes as Sentinels."""
+
+import importlib
+import sys
 
 from harness import SENTINELS, serve
-from redis.sentinel import Sentinel
 
-addresses = [("127.0.0.1", port) for port in SENTINELS]
-# redis-py has no annotations for its Sentinel client.
-master = Sentinel(addresses).master_for("mymaster")  # type: ignore[no-untyped-call]
-
-
-def write(name: str) -> None:
-    master.rpush("written", name)
+library = importlib.import_module(sys.argv[1] if sys.argv[1:] else "redis")
+sentinel = library.Sentinel([("127.0.0.1", port) for port in SENTINELS])
+master, replica = sentinel.master_for("mymaster"), sentinel.slave_for("mymaster")
 
 
-serve(write)
+def write(name: str) -> int:
+    return int(master.rpush("written", name))
+
+
+def count() -> int:
+    return int(replica.llen("written"))
+
+
+serve(write, count)

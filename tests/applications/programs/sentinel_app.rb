@@ -5,4 +5,7 @@ require_relative "harness"
 Sidekiq.logger.level = Logger::ERROR
 Sidekiq.configure_client { |config| config.redis = {url: "redis://mymaster", sentinels: SENTINELS, role: :master} }
 
-serve { |name| Sidekiq.redis { |redis| redis.rpush("written", name) } }
+serve(
+  write: ->(name) { Sidekiq.redis { |redis| redis.rpush("written", name) } },
+  count: -> { Redis.new(url: "redis://mymaster", sentinels: SENTINELS, role: :slave).llen("written") }
+)

@@ -2,6 +2,8 @@
 require "redis_client"
 require_relative "harness"
 
-client = RedisClient.sentinel(name: "mymaster", sentinels: SENTINELS, role: :master, reconnect_attempts: 1).new_client
+master, replica = %i[master replica].map do |role|
+  RedisClient.sentinel(name: "mymaster", sentinels: SENTINELS, role: role, reconnect_attempts: 1).new_client
+end
 
-serve { |name| client.call("RPUSH", "written", name) }
+serve(write: ->(name) { master.call("RPUSH", "written", name) }, count: -> { replica.call("LLEN", "written") })
