@@ -165,10 +165,10 @@ impl Interpreter {
         let (name, body) = shebang::of_library(source)?;
         let globals = self.sandbox.lua.create_table().map_err(|error| failed(error.to_string()))?;
         let body = compiler::compile(&self.sandbox.lua, "user_function", body, globals.clone()).map_err(failed)?;
-        self.state.loading.replace(Some(LoadedLibrary::new(name)));
+        self.sandbox.lua.set_app_data(LoadedLibrary::new(name));
         self.state.budget.limit_interrupts(MOST_LOAD_INTERRUPTS);
         let error = self.sandbox.load(body, &globals);
-        let library = self.state.loading.take().expect("the body only adds to it");
+        let library = self.sandbox.lua.remove_app_data::<LoadedLibrary>().expect("the body only adds to it");
         match error {
             Ok(None) if library.listing.functions.is_empty() => Err("ERR No functions registered".into()),
             Ok(None) => Ok(library),

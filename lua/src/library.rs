@@ -77,11 +77,12 @@ impl LoadedLibrary {
     }
 }
 
+/// The state holds a library as its data while that library's body runs.
 fn register_function(call: &mut LuaCall) -> Result<()> {
-    let Some(library) = &mut *call.state().loading.borrow_mut() else {
-        return Err(refusal("redis.register_function can only be called on FUNCTION LOAD command"));
-    };
     call.with_lua(|lua| {
+        let Some(mut library) = lua.app_data_mut::<LoadedLibrary>() else {
+            return Err(refusal("redis.register_function can only be called on FUNCTION LOAD command"));
+        };
         // Three are too many already.
         let arguments: Result<Vec<_>> = (0..call.arguments().min(3)).map(|at| call.value(at)).collect();
         library.register(lua, &arguments?)

@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell, RefMut};
 
 use crate::budget::ScriptBudget;
 use crate::garbage::CollectionPace;
-use crate::library::LoadedLibrary;
 
 /// The deepest nesting of JSON and MessagePack. It bounds the recursion on the thread's stack.
 pub(crate) const MOST_NESTING: u32 = 1000;
@@ -14,8 +13,6 @@ const MOST_KEPT_BYTES: usize = 32 << 10;
 pub(crate) struct ScriptState {
     pub(crate) budget: ScriptBudget,
     pub(crate) pace: CollectionPace,
-    /// The library whose body is running.
-    pub(crate) loading: RefCell<Option<LoadedLibrary>>,
     pub(crate) settings: Cell<ScriptSettings>,
     /// The generator of scripts that set no seed. It runs on from script to script.
     pub(crate) random: Cell<u64>,
@@ -26,9 +23,9 @@ pub(crate) struct ScriptState {
 
 impl ScriptState {
     pub(crate) fn new(budget: ScriptBudget) -> Self {
-        let (loading, settings, scratch, reply) = Default::default();
+        let (settings, scratch, reply) = Default::default();
         let pace = CollectionPace::new(budget.memory_bytes);
-        Self { budget, pace, loading, settings, random: Cell::new(0x1234_abcd_330e), scratch, reply }
+        Self { budget, pace, settings, random: Cell::new(0x1234_abcd_330e), scratch, reply }
     }
 
     /// An empty buffer that is reused from call to call.
