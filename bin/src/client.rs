@@ -1,4 +1,4 @@
-//! A tool's connection to a running node: its address, a login, and TLS. `admin` and `import` use it.
+//! A tool's connection to a running node, or to a Redis or Valkey: its address, a login, and TLS.
 //!
 //! Not here: what is sent after the login.
 
@@ -34,7 +34,7 @@ pub(crate) const GIVE_PASSWORD: &str = "give the password with --password-file, 
 pub(crate) const GIVE_AUTHORITY: &str = "add --tls ca.crt";
 
 /// How a tool reaches a node and logs in there.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeAccess {
     /// Host and port for Redis clients, or the path of a Unix socket, which has a `/`.
     pub(crate) node: String,
@@ -75,7 +75,70 @@ pub(crate) fn options(node: &'static str) -> [Arg; 7] {
     ]
 }
 
+/// The same options for a tool's second server. All begin with `name`, which is the one with the address.
+pub(crate) fn second_options(name: &'static str, help: &'static str) -> [Arg; 7] {
+    let named = |option: &str| format!("{name}-{option}");
+    let option = |option, value: &'static str, help: &str| {
+        Arg::new(named(option)).long(named(option)).value_name(value).help(help.replace('@', &format!("--{name}")))
+    };
+    let file = |name, help| option(name, "FILE", help).value_parser(value_parser!(PathBuf));
+    [
+        Arg::new(name).long(name).value_name("HOST[:PORT]").help(help),
+        option("user", "NAME", "User to log in as at @").default_value("default"),
+        option("password", "PASSWORD", "Password at @; prefer @-password-file: `ps` shows flags to everybody")
+            .env(format!("GRIDKV_{}_PASSWORD", name.to_uppercase()))
+            .hide_env_values(true),
+        file("password-file", "File whose first line is the password at @"),
+        file("tls", "Use TLS with @, and trust the CAs in this file, such as /etc/ssl/certs/ca-certificates.crt"),
+        file("cert", "Client certificate for @").requires(named("key")),
+        file("key", "Private key of @-cert").requires(named("tls")).requires(named("cert")),
+    ]
+}
+
+/// What a server is to a tool.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ServerRole {
+    /// A node of GridKV.
+    Node,
+    /// Any server, with the usual options.
+    First,
+    /// Any server, with the [`second_options`] of this name.
+    Second(&'static str),
+}
+
+impl ServerRole {
+    /// A hint that names options, with those of this server.
+    pub(crate) fn own_flags(self, hint: &str) -> String {
+        let ServerRole::Second(name) = self else { return hint.to_owned() };
+        hint.replace(" --", &format!(" --{name}-")).replace(&format!("--{name}-tls-names"), "--tls-names")
+    }
+}
+
 impl NodeAccess {
+    /// Reads the [`second_options`] of a name, if they have an address. The default port is that of Redis.
+    pub(crate) fn second(matches: &ArgMatches, name: &str) -> Option<NodeAccess> {
+        let text = |option: &str| matches.get_one::<String>(&format!("{name}-{option}")).cloned();
+        let path = |option: &str| matches.get_one::<PathBuf>(&format!("{name}-{option}")).cloned();
+        let host = text::bare(matches.get_one::<String>(name)?);
+        Some(NodeAccess {
+            node: if host.contains([':', '/']) && !host.ends_with(']') {
+                host.to_owned()
+            } else {
+                format!("{host}:6379")
+            },
+            user: text("user").expect("it has a default"),
+            password: text("password"),
+            password_file: path("password-file"),
+            tls: path("tls"),
+            certificate: path("cert").zip(path("key")),
+        })
+    }
+
+    /// The same access for many connections: the file with the password may be a pipe.
+    pub(crate) fn with_password_read(self) -> Result<NodeAccess, Refusal> {
+        Ok(NodeAccess { password: self.password()?, password_file: None, ..self })
+    }
+
     /// Reads the options from a command line.
     pub(crate) fn from(matches: &ArgMatches, node: &str) -> NodeAccess {
         let text = |name: &str| matches.get_one::<String>(name).cloned();
@@ -133,21 +196,45 @@ impl NodeAccess {
 
     /// The same, if each reply may take only so long.
     pub(crate) fn connect_with(&self, patience: Duration) -> Result<BufReader<NodeStream>, Refusal> {
+        self.open(patience, ServerRole::Node)
+    }
+
+    /// The same for a tool that has two servers, whose errors must say which one is meant.
+    pub(crate) fn connect_as(&self, role: ServerRole) -> Result<BufReader<NodeStream>, Refusal> {
+        if self.node.contains("://") {
+            // It may hold a password, so it is not shown.
+            let hint = role.own_flags("give HOST:PORT, and the rest with --user, --password-file and --tls");
+            return Err(Refusal::new("an address must not be a URL").with_hint(hint));
+        }
+        self.open(ANSWER_PATIENCE, role).map_err(|Refusal { message, hint }| Refusal {
+            message: if message.contains(&self.node) { message } else { format!("{}: {message}", self.node) },
+            hint: hint.map(|hint| role.own_flags(&hint)),
+        })
+    }
+
+    fn open(&self, patience: Duration, role: ServerRole) -> Result<BufReader<NodeStream>, Refusal> {
         let password = self.password()?;
-        let unreachable = |error| self.unreachable(error);
+        let unreachable = |error| match role {
+            ServerRole::Node => self.unreachable(error),
+            _ => self.unreachable(error).with_hint("is the server running? If it demands TLS, check --tls and --cert"),
+        };
         let mut node = BufReader::new(match (&self.tls, self.node.contains('/')) {
             (None, true) => NodeStream::Local(connect_locally(&self.node, patience).map_err(unreachable)?),
             (Some(_), true) => return Err(Refusal::new("a Unix socket speaks no TLS").with_hint("leave --tls out")),
             (None, false) => NodeStream::Plain(connect(&self.node, patience).map_err(unreachable)?),
             (Some(authority), false) => {
-                NodeStream::Tls(Box::new(self.encrypt(authority, connect(&self.node, patience).map_err(unreachable)?)?))
+                let stream = connect(&self.node, patience).map_err(unreachable)?;
+                NodeStream::Tls(Box::new(self.encrypt(authority, stream, role)?))
             }
         });
         if let Some(password) = password {
             if let Some(what) = password::suspicion(password.as_bytes()) {
                 eprintln!("warning: the password {what}; remove that unless it is meant");
             }
-            let mut log_in = |password: &str| ask(&mut node, &["AUTH", &self.user, password]).map_err(unreachable);
+            // Before Redis 6 there are no users.
+            let head: &[&str] =
+                if role != ServerRole::Node && self.user == "default" { &["AUTH"] } else { &["AUTH", &self.user] };
+            let mut log_in = |password: &str| ask(&mut node, &[head, &[password]].concat()).map_err(unreachable);
             let mut answer = log_in(&password)?;
             let is_wrong = matches!(&answer, FeedReply::Error(text) if text.starts_with("WRONGPASS"));
             if is_wrong && let Some(meant) = password::meant(password.as_bytes()) {
@@ -165,9 +252,9 @@ impl NodeAccess {
         Ok(node)
     }
 
-    fn encrypt(&self, authority: &Path, stream: TcpStream) -> Result<TlsStream, Refusal> {
+    fn encrypt(&self, authority: &Path, stream: TcpStream, role: ServerRole) -> Result<TlsStream, Refusal> {
         let host = self.node.rsplit_once(':').map_or(self.node.as_str(), |(host, _)| host);
-        self.trusted(authority)?.connect(host, stream).map_err(|error| {
+        self.trusted(authority, role)?.connect(host, stream).map_err(|error| {
             if error.kind() == io::ErrorKind::WouldBlock {
                 return self.unreachable(error);
             }
@@ -183,18 +270,25 @@ impl NodeAccess {
     }
 
     /// Reads the authority to trust, and the certificate to show.
-    fn trusted(&self, authority: &Path) -> Result<TrustedServers, Refusal> {
+    fn trusted(&self, authority: &Path, role: ServerRole) -> Result<TrustedServers, Refusal> {
         // Each file is checked by itself, so that an error names the right one.
         let read = |path: &Path, check: fn(&[u8]) -> Result<(), TrustError>| {
             let file = text::read_bytes(path, MAX_PEM).map_err(|error| Refusal::of_file(path, error))?;
             check(&file).map(|()| file).map_err(|error| Refusal::of_file(path, error))
         };
         let pem = read(authority, |pem| TrustedServers::new(pem).map(drop))?;
+        // The operator's own CA may have signed a certificate without names, as is usual for Redis.
+        let is_own = String::from_utf8_lossy(&pem).matches("BEGIN CERTIFICATE").count() == 1;
+        let trust = |own: Option<(&[u8], &[u8])>| match (role, own) {
+            (ServerRole::Node, None) => TrustedServers::new(&pem),
+            (ServerRole::Node, Some((shown, private))) => TrustedServers::with_certificate(&pem, shown, private),
+            _ => TrustedServers::of_primary(&pem, own, is_own),
+        };
         let Some((certificate, key)) = &self.certificate else {
-            return TrustedServers::new(&pem).map_err(|error| Refusal::of_file(authority, error));
+            return trust(None).map_err(|error| Refusal::of_file(authority, error));
         };
         let (shown, private) = (read(certificate, identity::check_certificate)?, read(key, identity::check_key)?);
-        TrustedServers::with_certificate(&pem, &shown, &private).map_err(|error| Refusal::of_file(key, error))
+        trust(Some((&shown, &private))).map_err(|error| Refusal::of_file(key, error))
     }
 
     /// The refusal after an error of the connection.
@@ -227,6 +321,7 @@ fn connect(node: &str, patience: Duration) -> io::Result<TcpStream> {
     for addr in node.to_socket_addrs()? {
         match TcpStream::connect_timeout(&addr, CONNECT_PATIENCE.min(patience)) {
             Ok(stream) => {
+                stream.set_nodelay(true)?;
                 stream.set_read_timeout(Some(patience))?;
                 stream.set_write_timeout(Some(patience))?;
                 return Ok(stream);

@@ -2,7 +2,10 @@
 //!
 //! It is a client that scans each database and reads each key in parts. Every value is whole and of one moment, but
 //! different keys are of different moments. The file gets its name when it is complete and synced.
+//!
+//! Not here: the export into a running server (`follow`).
 
+pub(crate) mod follow;
 mod plain_lua;
 
 use std::collections::HashSet;
@@ -51,12 +54,12 @@ pub(crate) struct Export {
 pub(crate) fn command() -> Command {
     let format = Arg::new("format").long("format").value_name("SERVER").value_parser(FORMATS.map(|(name, _)| name));
     Command::new("export")
-        .about("Writes all keys and functions of a running node or cluster as an RDB file, which Redis and Valkey load")
-        .after_help("Each key is read at a moment of its own: stop the writers for an exact copy.")
+        .about("Writes all keys and functions of a running node or cluster to an RDB file, or into a Redis or Valkey")
+        .after_help("For a file, each key is read at a moment of its own: stop the writers for an exact copy.")
         .arg(
             Arg::new("file")
                 .value_name("FILE")
-                .required(true)
+                .required_unless_present_any(["follow", "into"])
                 .value_parser(value_parser!(PathBuf))
                 .help("The file to write or replace, such as dump.rdb"),
         )
@@ -71,6 +74,7 @@ pub(crate) fn command() -> Command {
                 .help("Writes only the keys, and leaves out the function libraries"),
         )
         .args(client::options("from"))
+        .args(follow::options())
 }
 
 /// Reads the command line of `export`.

@@ -8,6 +8,7 @@
 mod append_only;
 mod cluster;
 mod libraries;
+mod server_mode;
 mod users;
 
 use std::fs::File;
@@ -177,7 +178,7 @@ fn run_file(import: &Import) -> Result<String, Refusal> {
     if file.fill_buf().is_ok_and(<[u8]>::is_empty) {
         return Err(Refusal::new(format!("{name} is empty")).with_hint("check the program that should have written it"));
     }
-    let mut files = AppendOnlyFiles::new();
+    let (mut files, is_of_cluster) = (AppendOnlyFiles::new(), file.fill_buf().is_ok_and(server_mode::is_of_cluster));
     if !file.fill_buf().is_ok_and(begins_with_commands) {
         let mut reader = RdbReader::new(&mut file).map_err(|error| unreadable(name, &error))?;
         let first = reader.next_entry(random_seed()).map_err(|error| unreadable(name, &error))?;
@@ -189,7 +190,11 @@ fn run_file(import: &Import) -> Result<String, Refusal> {
         };
         if !has_commands {
             refuse_damaged(name)?;
-            return send_snapshot(import, first, reader, size, began);
+            let text = send_snapshot(import, first, reader, size, began)?;
+            if !is_of_cluster {
+                server_mode::advise(&import.into);
+            }
+            return Ok(text);
         }
         files.read_snapshot(name, first, &mut reader)?;
     }
@@ -266,6 +271,7 @@ fn send_replayed(import: &Import, files: AppendOnlyFiles, began: Instant) -> Res
     let items = strings.into_stores().flat_map(|(database, store)| entries_of(store, Some(database), |_| true));
     let items = items.chain(libraries.0.into_values().map(RdbEntry::of_library));
     let counts = send(import, items.map(|item| Ok((item, 0))), 0, counts)?;
+    server_mode::advise(&import.into);
     Ok(summary(&import.file, None, &counts, began.elapsed().as_secs_f64()))
 }
 

@@ -18,6 +18,7 @@
 mod admin;
 mod allocator;
 mod client;
+mod compare;
 mod export;
 mod health;
 mod import;
@@ -27,6 +28,7 @@ mod offline;
 mod refusal;
 mod reload;
 mod secret;
+mod server;
 mod settings;
 mod settings_file;
 mod switch;
@@ -71,6 +73,8 @@ fn main() -> ExitCode {
         Ok(Order::Admin(request)) => admin::run(&request).map(|text| print!("{text}")),
         Ok(Order::Health(check)) => health::run(&check).map(|text| print!("{text}")),
         Ok(Order::Export(order)) => export::run(&order).map(|text| print!("{text}")),
+        Ok(Order::Follow(order)) => export::follow::run(*order).map(|text| print!("{text}")),
+        Ok(Order::Compare(order)) => compare::run(&order).map(|text| print!("{text}")),
         Ok(Order::Import(order)) => import::run(&order).map(|text| print!("{text}")),
         Ok(Order::Directory(order)) => offline::run(&order).map(|text| print!("{text}")),
         Ok(Order::Secret(request)) => secret::run(&request).map(|text| print!("{text}")),

@@ -27,6 +27,8 @@ use toml::Value;
 
 use crate::admin;
 use crate::client::ADDRESS_OPTIONS;
+use crate::compare::{self, ServerComparison};
+use crate::export::follow::{self, FollowOrder};
 use crate::export::{self, Export};
 use crate::health::{self, HealthCheck};
 use crate::import::{self, Import};
@@ -52,6 +54,10 @@ pub(crate) enum Order {
     Import(Import),
     /// Write the keys of a running node to a file.
     Export(Export),
+    /// Keep a Redis or Valkey equal to a running node.
+    Follow(Box<FollowOrder>),
+    /// Compare the data of two servers.
+    Compare(Box<ServerComparison>),
     /// Look at data on disk, or copy it.
     Directory(DirectoryOrder),
     /// Make or change the secret of a cluster.
@@ -111,7 +117,11 @@ pub(crate) fn from_process() -> Result<Order, Refusal> {
         return Ok(Order::Health(health::request(below)));
     }
     if let Some(("export", below)) = matches.subcommand() {
-        return Ok(Order::Export(export::export(below)));
+        let into_server = follow::order(below).map(|order| Order::Follow(Box::new(order)));
+        return Ok(into_server.unwrap_or_else(|| Order::Export(export::export(below))));
+    }
+    if let Some(("compare", below)) = matches.subcommand() {
+        return Ok(Order::Compare(Box::new(compare::comparison(below))));
     }
     if let Some(("import", below)) = matches.subcommand() {
         return Ok(Order::Import(import::import(below)));
@@ -204,6 +214,7 @@ pub(crate) fn command() -> Command {
         .subcommand(health::command())
         .subcommand(import::command())
         .subcommand(export::command())
+        .subcommand(compare::command())
         .subcommands(offline::commands())
         .subcommand(secret::command())
         .subcommands(manual::commands())
@@ -396,7 +407,14 @@ fn complete(told: &mut ProcessConfig) -> Result<(), Refusal> {
 }
 
 /// Other variables with a purpose: here, for `gridkv-node admin`, for the tests, and for the build.
-const OTHER_VARIABLES: [&str; 4] = ["GRIDKV_COMMIT", "GRIDKV_CONFIG", "GRIDKV_NODE", "GRIDKV_PASSWORD"];
+const OTHER_VARIABLES: [&str; 6] = [
+    "GRIDKV_COMMIT",
+    "GRIDKV_CONFIG",
+    "GRIDKV_NODE",
+    "GRIDKV_PASSWORD",
+    "GRIDKV_INTO_PASSWORD",
+    "GRIDKV_WITH_PASSWORD",
+];
 
 fn variable_of(name: &str) -> String {
     format!("GRIDKV_{}", name.to_ascii_uppercase())

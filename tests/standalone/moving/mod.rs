@@ -1,5 +1,7 @@
 //! Moving in from Redis or Valkey: importing snapshots, and following a running server until the switch.
 
+mod back;
+mod compare;
 mod edges;
 mod files;
 mod judge;
@@ -310,5 +312,14 @@ fn the_lowest_numbers_saturate_a_bit_field_as_in_redis() {
     for (number, byte) in [(i64::MIN, 0x7f), (i64::MIN + 127, 0x7f), (i64::MIN + 128, 0x80), (-129, 0x80)] {
         ask(client, &format!("BITFIELD k OVERFLOW SAT SET i8 0 {number}"));
         assert_eq!(ask(client, "GET k").bytes(), [byte], "{number}");
+    }
+}
+
+#[test]
+fn an_import_into_a_node_that_presents_a_cluster_points_to_the_server_mode() {
+    let peers = support::free_peer_address().to_string();
+    for (peers, is_cluster) in [(&*peers, true), ("none", false)] {
+        let output = import(&golden("redis-7.0.rdb"), &Node::start(&["--cores", "1", "--peer-listen", peers]));
+        assert_eq!(text(&output.stderr).contains("--server-mode standalone"), is_cluster, "{output:?}");
     }
 }

@@ -1,0 +1,145 @@
+//! All that an export must know to resume. Pure. It is a hash on the target, and changes in the same transactions as
+//! the data, so it describes that data also after a crash, or on a replica that was promoted.
+//!
+//! ```text
+//!   position        JSON of the ExportPosition
+//!   v<db>:<key>     the version of a collection that may be ahead of the feed
+//!   s<db>:<key>     JSON of the outline of a stream
+//!   d<db>:<key>     the key is due: it must be copied by itself
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::commands::KeyCommands;
+use super::stream::StreamOutline;
+use crate::server::{DatabaseKey, ServerCommand};
+
+pub(super) const POSITION: &str = "position";
+
+pub(super) fn ledger_key() -> DatabaseKey {
+    DatabaseKey { database: 0, name: DatabaseKey::OF_EXPORT.into() }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ExportPosition {
+    /// Each process takes the next number, and gives way to a higher one.
+    pub(super) exporter: u64,
+    /// Random, and new in each transaction.
+    pub(super) stamp: u64,
+    /// `None`: a full sync begins.
+    pub(super) cursor: Option<String>,
+    /// All writes behind the cursor have higher versions.
+    pub(super) horizon: u64,
+    /// The slots in which the target may have keys that the source lacks.
+    pub(super) unswept: Option<RangeInclusive<u16>>,
+    /// Whether the first full sync has ended, so that the target's keys are worth keeping.
+    pub(super) has_been_whole: bool,
+    /// The target's `evicted_keys`.
+    pub(super) evicted: u64,
+}
+
+/// One kind of field.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct KeyNotes<T> {
+    notes: BTreeMap<DatabaseKey, T>,
+    unsaved: BTreeSet<DatabaseKey>,
+}
+
+impl<T: Serialize + DeserializeOwned> KeyNotes<T> {
+    pub(super) fn all(&self) -> &BTreeMap<DatabaseKey, T> {
+        &self.notes
+    }
+
+    pub(super) fn edit(&mut self, key: &DatabaseKey) -> Option<&mut T> {
+        self.notes.get_mut(key).inspect(|_| _ = self.unsaved.insert(key.clone()))
+    }
+
+    pub(super) fn insert(&mut self, key: &DatabaseKey, note: T) {
+        self.notes.insert(key.clone(), note);
+        self.unsaved.insert(key.clone());
+    }
+
+    pub(super) fn remove(&mut self, key: &DatabaseKey) {
+        self.unsaved.extend(self.notes.remove_entry(key).map(|(key, _)| key));
+    }
+
+    fn remove_slots(&mut self, slots: &RangeInclusive<u16>) {
+        let keys = Vec::from_iter(self.notes.keys().filter(|key| slots.contains(&gridkv::slot_of(&key.name))).cloned());
+        keys.iter().for_each(|key| self.remove(key));
+    }
+
+    fn load(&mut self, field: &[u8], value: &[u8]) -> Option<()> {
+        let (database, name) = field.split_at(field.iter().position(|byte| *byte == b':')?);
+        let key = DatabaseKey { database: str::from_utf8(database).ok()?.parse().ok()?, name: name[1..].to_vec() };
+        self.notes.insert(key, serde_json::from_slice(value).ok()?);
+        Some(())
+    }
+
+    fn save(&mut self, tag: char, out: &mut KeyCommands) {
+        let field = |key: &DatabaseKey| [format!("{tag}{}:", key.database).as_bytes(), &key.name].concat();
+        let (kept, gone): (Vec<_>, Vec<_>) = self.unsaved.iter().partition(|key| self.notes.contains_key(key));
+        gone.into_iter().for_each(|key| out.gather("HDEL", &[&field(key)]));
+        kept.into_iter().for_each(|key| out.gather("HSET", &[&field(key), &json(&self.notes[key])]));
+        self.unsaved.clear();
+    }
+}
+
+fn json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("the keys of all maps are numbers")
+}
+
+/// See the file's head.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct ExportLedger {
+    pub(super) position: ExportPosition,
+    pub(super) versions: KeyNotes<u64>,
+    pub(super) streams: KeyNotes<StreamOutline>,
+    pub(super) due: KeyNotes<()>,
+}
+
+impl ExportLedger {
+    /// Takes a field of the hash. `None` if it is unknown.
+    pub(super) fn load(&mut self, field: &[u8], value: &[u8]) -> Option<()> {
+        match field {
+            [b'v', key @ ..] => self.versions.load(key, value),
+            [b's', key @ ..] => self.streams.load(key, value),
+            [b'd', key @ ..] => self.due.load(key, value),
+            _ if field == POSITION.as_bytes() => serde_json::from_slice(value).ok().map(|it| self.position = it),
+            _ => None,
+        }
+    }
+
+    pub(super) fn has_unsaved_notes(&self) -> bool {
+        !(self.versions.unsaved.is_empty() && self.streams.unsaved.is_empty() && self.due.unsaved.is_empty())
+    }
+
+    /// The commands that store what has changed.
+    pub(super) fn save(&mut self) -> Vec<ServerCommand> {
+        let mut out = KeyCommands::new(&ledger_key());
+        self.versions.save('v', &mut out);
+        self.streams.save('s', &mut out);
+        self.due.save('d', &mut out);
+        out.gather("HSET", &[&POSITION, &json(&self.position)]);
+        out.finish(&mut std::iter::empty())
+    }
+
+    pub(super) fn forget(&mut self, key: &DatabaseKey) {
+        self.versions.remove(key);
+        self.streams.remove(key);
+        self.due.remove(key);
+    }
+
+    /// Forgets the keys of some slots, and notes that the target must be swept.
+    pub(super) fn reset(&mut self, slots: &RangeInclusive<u16>) {
+        self.versions.remove_slots(slots);
+        self.streams.remove_slots(slots);
+        self.due.remove_slots(slots);
+        let before = self.position.unswept.as_ref().unwrap_or(slots);
+        self.position.unswept = Some(*before.start().min(slots.start())..=*before.end().max(slots.end()));
+    }
+}

@@ -1,0 +1,143 @@
+//! The node that an export reads: its feed, whether it has keys, and single keys whole.
+
+use std::time::Instant;
+
+use gridkv::engine::collection::CollectionEdit;
+use gridkv::engine::database::Database;
+use gridkv::engine::hlc::Hlc;
+use gridkv::engine::rdb::{WholeValue, join_parts};
+use gridkv_net::feed::random_seed;
+
+use super::change::{FedEdits, FedValue};
+use crate::client::{NodeAccess, ServerRole};
+use crate::server::{DatabaseKey, ServerCommand, ServerFault, ServerLink, ServerReply};
+
+/// The versions of a cluster are at most so far from the clock of one node.
+const CLOCK_SLACK_MS: u64 = 60_000;
+/// The elements of a full part of `DUMPPART`, and the most parts that are asked for in one transaction.
+const PART_ELEMENTS: usize = 512;
+const MOST_PARTS: usize = 256;
+
+/// A key as it was at one moment.
+pub(super) struct SourceValue {
+    /// With its expiry; `None` if there was no such key.
+    value: Option<(WholeValue, u64)>,
+    version: u64,
+}
+
+impl SourceValue {
+    pub(super) fn as_change(&self) -> FedValue<'_> {
+        let Some((ref value, expires_at)) = self.value else { return FedValue::Gone { has_expired: false } };
+        let Some(view) = value.collection() else {
+            return FedValue::String { value: value.string().unwrap_or_default(), expires_at };
+        };
+        let edits = view.iter().map(CollectionEdit::Put).collect();
+        FedValue::Edits(FedEdits { kind: view.kind(), is_new: true, version: self.version, expires_at, edits })
+    }
+}
+
+/// The version in the stamp of a part, whose highest 16 bits are mixed with the number of a node. The others repeat
+/// after 49 days, and only a recent version matters.
+fn version_of(stamp: u64, latest: u64) -> u64 {
+    latest.saturating_sub(latest.wrapping_sub(stamp) % (1 << 48))
+}
+
+/// The stamp and the number of all elements, from the head of a part (`engine/src/rdb/parts.rs`).
+fn head_of(part: &[u8]) -> Option<(u64, usize)> {
+    let [_, stamp, _, total, ..] = part.get(1..)?.as_chunks().0 else { return None };
+    Some((u64::from_le_bytes(*stamp), u64::from_le_bytes(*total) as usize))
+}
+
+pub(super) struct ExportSource {
+    pub(super) link: ServerLink,
+    /// When its facts were asked for.
+    asked_at: Instant,
+}
+
+impl ExportSource {
+    pub(super) fn open(access: &NodeAccess) -> Result<ExportSource, ServerFault> {
+        let mut source = ExportSource { link: ServerLink::open(access, ServerRole::Node)?, asked_at: Instant::now() };
+        source.check().map(|()| source)
+    }
+
+    /// Reads its facts, and checks that it may be exported.
+    pub(super) fn check(&mut self) -> Result<(), ServerFault> {
+        self.asked_at = Instant::now();
+        self.link.read_facts()?;
+        let ServerLink { facts, address, .. } = &self.link;
+        if !facts.is_gridkv() {
+            return Err(ServerFault::lasting(format!("{address} is no node of GridKV"), "check --from and --into"));
+        }
+        if facts.get("slave_left_out").or(facts.get("cluster_following")).is_some() {
+            let hint = "send REPLICAOF NO ONE first: if that server is the target, each write would go round for ever";
+            return Err(ServerFault::lasting(format!("{address} follows another server"), hint));
+        }
+        Ok(())
+    }
+
+    fn time_ms(&self) -> u64 {
+        self.link.facts.number("server_time_usec").unwrap_or(0) / 1000
+    }
+
+    /// A version below those of all writes from now on.
+    pub(super) fn horizon(&self) -> u64 {
+        Hlc::at(self.time_ms().saturating_sub(CLOCK_SLACK_MS)).0
+    }
+
+    /// The reply of `CHANGES`, which may be an error.
+    pub(super) fn changes(&mut self, cursor: Option<&str>, may_wait: bool) -> Result<ServerReply, ServerFault> {
+        match (cursor.unwrap_or("0"), may_wait) {
+            (cursor, true) => self.link.attempt(&[&"CHANGES", &cursor, &"BLOCK", &"200"]),
+            (cursor, false) => self.link.attempt(&[&"CHANGES", &cursor]),
+        }
+    }
+
+    /// Those of the keys that it does not have now.
+    pub(super) fn lacking(&mut self, keys: Vec<DatabaseKey>) -> Result<Vec<DatabaseKey>, ServerFault> {
+        let is_possible = |key: &DatabaseKey| {
+            (key.database as usize) < Database::COUNT
+                && key.name.len() <= usize::from(u16::MAX) - 2 * key.database.min(1) as usize
+        };
+        let (asked, mut lacking): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_possible);
+        let replies =
+            self.link.run_all(&Vec::from_iter(asked.iter().map(|key| ServerCommand::on(key, "EXISTS", &[]))))?;
+        lacking.extend(asked.into_iter().zip(replies).filter(|it| it.1 == ServerReply::Number(0)).map(|it| it.0));
+        Ok(lacking)
+    }
+
+    /// Reads a key whole; `None` if it changes too often for that.
+    pub(super) fn value(&mut self, key: &DatabaseKey) -> Result<Option<SourceValue>, ServerFault> {
+        let part = |start: usize| ServerCommand::on(key, "DUMPPART", &[&start]);
+        let ServerReply::Text(mut first) = self.link.run(part(0))? else {
+            return Ok(Some(SourceValue { value: None, version: 0 }));
+        };
+        let ((_, total), mut parts) = (head_of(&first).ok_or_else(|| self.link.garbled())?, Vec::new());
+        // A transaction shows one moment also of a busy key. Parts begin at known ranks only if elements are short.
+        if first[0] != 0 && first.len() < 200 << 10 && (PART_ELEMENTS..MOST_PARTS * PART_ELEMENTS).contains(&total) {
+            let all = Vec::from_iter((0..total + PART_ELEMENTS).step_by(PART_ELEMENTS).map(part));
+            parts = self.link.transact(&all)?.unwrap_or_default();
+            first = parts.first().and_then(ServerReply::text).map_or(first, Vec::from);
+        }
+        let (stamp, _) = head_of(&first).ok_or_else(|| self.link.garbled())?;
+        let value = join_parts(first, random_seed(), |start| {
+            match parts.get(start / PART_ELEMENTS).and_then(ServerReply::text) {
+                Some(known) if start.is_multiple_of(PART_ELEMENTS) => Ok(Some(known.to_vec())),
+                _ => self.link.run(part(start)).map(|reply| reply.text().map(Vec::from)),
+            }
+        })?;
+        let latest = Hlc::at(self.time_ms() + self.asked_at.elapsed().as_millis() as u64 + CLOCK_SLACK_MS);
+        Ok(value.map(|value| SourceValue { value: Some(value), version: version_of(stamp, latest.0) }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recent_version_is_found_in_the_stamp_of_any_node() {
+        for (version, node) in [((7 << 48) - 1, 0), ((7 << 48) - 1, 1023), ((7 << 48) + 5, 3)] {
+            assert_eq!(version_of(version ^ node << 48, version + 9000), version);
+        }
+    }
+}

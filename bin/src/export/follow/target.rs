@@ -1,0 +1,296 @@
+//! The server that an export writes to: claims it, looks at its keys, and commits transactions.
+//!
+//! Each transaction watches the ledger, and runs only if that is as this connection has left it. So of two exporters,
+//! or of a lost connection and its successor, only one applies a batch.
+
+use std::collections::BTreeSet;
+
+use gridkv::engine::collection::{CollectionEdit, CollectionKind};
+use gridkv_net::feed::random_seed;
+use gridkv_net::line::OneLine;
+
+use super::FollowOrder;
+use super::change::{FedChange, FedValue, kind_named};
+use super::commands::KeyCommands;
+use super::ledger::{ExportLedger, ExportPosition, POSITION, ledger_key};
+use super::writes::{TargetCollection, WriteTerms};
+use crate::client::ServerRole;
+use crate::refusal::Refusal;
+use crate::server::{DatabaseKey, ServerCommand, ServerFault, ServerLink, ServerReply};
+
+/// The latest expiry of a hash field in Redis.
+const YEAR_4199: u64 = (1 << 46) - 1;
+/// Bytes of a transaction that writes a part of due keys.
+const PART_BYTES: usize = 1 << 20;
+
+pub(super) struct ExportTarget {
+    pub(super) link: ServerLink,
+    /// With the changes of the transaction that is being made.
+    pub(super) ledger: ExportLedger,
+    pub(super) terms: WriteTerms,
+    /// The position that the target has.
+    pub(super) stored: Option<ExportPosition>,
+    /// Whether it was empty, and has had no batch since.
+    pub(super) is_blank: bool,
+    /// Whether a watched key has ended a transaction.
+    pub(super) was_overtaken: bool,
+    refuses_field_expiry: bool,
+    databases: BTreeSet<u32>,
+}
+
+impl ExportTarget {
+    /// Connects, and reads the position.
+    pub(super) fn open(order: &FollowOrder) -> Result<ExportTarget, ServerFault> {
+        let mut link = ServerLink::open(&order.into, ServerRole::Second("into"))?;
+        let unfit = |what, hint| Refusal::new(format!("{} is {what}", order.into.node)).with_hint(hint);
+        if link.facts.is_gridkv() {
+            let hint = "--into names a Redis or Valkey; docs/FEED.md shows how to mirror into GridKV";
+            return Err(ServerFault::Lasting(unfit("a node of GridKV", hint)));
+        } else if link.facts.number("redis_version").is_some_and(|major| major < 7) {
+            return Err(ServerFault::Lasting(unfit("older than Redis 7.0", "use a newer Redis, or any Valkey")));
+        } else if link.facts.get("role") == Some("slave") {
+            return Err(ServerFault::Passing(unfit("a replica", "--into must lead to the primary")));
+        }
+        let latest = if link.facts.get("valkey_version").is_some() { i64::MAX as u64 } else { YEAR_4199 };
+        let latest_field_expiry = (!order.skips_field_expiry && link.has_field_expiry()?).then_some(latest);
+        let mark = format!("gridkv-{:x}-{:x}", random_seed(), random_seed());
+        let mut target = ExportTarget {
+            link,
+            ledger: ExportLedger::default(),
+            terms: WriteTerms { mark, latest_field_expiry },
+            stored: None,
+            is_blank: false,
+            was_overtaken: false,
+            refuses_field_expiry: latest_field_expiry.is_none() && !order.skips_field_expiry,
+            databases: BTreeSet::new(),
+        };
+        target.stored = target.watch_position()?;
+        Ok(target)
+    }
+
+    /// Becomes the only writer, and reads the ledger. `number` is that of this process, from its first claim on.
+    pub(super) fn claim(&mut self, order: &FollowOrder, number: &mut Option<u64>) -> Result<(), ServerFault> {
+        loop {
+            self.ledger.position = match self.stored.clone() {
+                Some(stored) if number.is_some_and(|own| own < stored.exporter) => return Err(self.taken_over()),
+                Some(stored) => stored,
+                // What has come to the target since the first claim may be the data of clients that have switched.
+                None => self.first_position(order, order.replaces && number.is_none())?,
+            };
+            self.ledger.position.exporter = number.unwrap_or(self.ledger.position.exporter + 1);
+            match self.commit_watched(Vec::new()) {
+                Err(_) if std::mem::take(&mut self.was_overtaken) => self.stored = self.watch_position()?,
+                done => break done.map(drop)?,
+            }
+        }
+        *number = Some(self.ledger.position.exporter);
+        let mut next = Some(0u64);
+        while let Some(cursor) = next {
+            let reply = self.link.run(ServerCommand::on(&ledger_key(), "HSCAN", &[&cursor, &"COUNT", &"1000"]))?;
+            let (cursor, fields) = reply.page().ok_or_else(|| self.link.garbled())?;
+            let loaded = fields.chunks_exact(2).try_for_each(|it| self.ledger.load(it[0].text()?, it[1].text()?));
+            loaded.ok_or_else(|| self.unreadable())?;
+            next = (cursor != 0).then_some(cursor);
+        }
+        Ok(())
+    }
+
+    fn first_position(&mut self, order: &FollowOrder, may_replace: bool) -> Result<ExportPosition, ServerFault> {
+        self.link.read_facts()?;
+        self.is_blank = self.link.facts.databases().is_empty();
+        if !may_replace && (!self.is_blank || !order.skips_functions && !self.link.libraries()?.is_empty()) {
+            return Err(ServerFault::lasting(
+                format!("{} has keys or functions, and no export into it is under way", self.link.address),
+                "check the address; --replace overwrites its data, and deletes all that the source lacks",
+            ));
+        }
+        Ok(ExportPosition { evicted: self.link.facts.number("evicted_keys").unwrap_or(0), ..Default::default() })
+    }
+
+    fn watch_position(&mut self) -> Result<Option<ExportPosition>, ServerFault> {
+        let (key, mut replies) = (ledger_key(), Vec::new());
+        let commands = [ServerCommand::on(&key, "WATCH", &[]), ServerCommand::on(&key, "HGET", &[&POSITION])];
+        self.link.pipeline(&commands, |reply| replies.push(reply))?;
+        match replies.iter().find_map(ServerReply::error) {
+            Some(error) if error.starts_with("WRONGTYPE") => Err(self.unreadable()),
+            Some(error) => Err(self.link.refused(error)),
+            None => replies[1].text().map(serde_json::from_slice).transpose().map_err(|_| self.unreadable()),
+        }
+    }
+
+    fn unreadable(&self) -> ServerFault {
+        let message =
+            format!("{} of {} was not written by this version of the export", ledger_key(), self.link.address);
+        ServerFault::lasting(message, "delete that key, and start again with --replace")
+    }
+
+    fn taken_over(&self) -> ServerFault {
+        ServerFault::lasting(format!("another export has taken over {}", self.link.address), "leave this one stopped")
+    }
+
+    /// Checks that nobody else has changed the ledger, and watches it until the next transaction.
+    fn fence(&mut self) -> Result<(), ServerFault> {
+        match self.watch_position()? {
+            found if found == self.stored => Ok(()),
+            Some(_) => Err(self.taken_over()),
+            None => Err(ServerFault::lasting(
+                format!("{} has lost {}", self.link.address, ledger_key()),
+                "that is right after --finish; after a flush or an eviction, start again with --replace",
+            )),
+        }
+    }
+
+    /// Ends the export if the target has evicted keys. The next one begins with a full sync.
+    pub(super) fn check_evictions(&mut self) -> Result<(), ServerFault> {
+        self.link.read_facts()?;
+        let evicted = self.link.facts.number("evicted_keys").unwrap_or(0);
+        if std::mem::replace(&mut self.ledger.position.evicted, evicted) >= evicted {
+            return Ok(());
+        }
+        self.ledger.position.cursor = None;
+        self.commit(Vec::new())?;
+        let hint = "raise its maxmemory, and start the export again: it then makes a full sync";
+        Err(ServerFault::lasting(format!("{} has evicted keys, so it lacks data", self.link.address), hint))
+    }
+
+    /// Checks that the target can hold a value.
+    pub(super) fn admit(&mut self, key: &DatabaseKey, value: &FedValue<'_>) -> Result<(), ServerFault> {
+        if self.databases.insert(key.database) && !self.link.has_database(key.database)? {
+            let hint =
+                "raise its setting `databases`; or move such keys, delete gridkv:export there, and give --replace";
+            return Err(ServerFault::lasting(format!("{} lacks the database of {key}", self.link.address), hint));
+        }
+        let expires = |edit: &CollectionEdit<'_>| matches!(edit, CollectionEdit::Put(field) if field.deadline() != 0);
+        if self.refuses_field_expiry
+            && matches!(value, FedValue::Edits(it) if it.kind == CollectionKind::Hash && it.edits.iter().any(expires))
+        {
+            return Err(ServerFault::lasting(
+                format!("fields of {key} expire, which {} does not support", self.link.address),
+                "use Redis 7.4 or Valkey 9; or add --no-field-expiry, and such fields stay for ever after the switch",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Looks collections up, and watches those that expire. Leaves out those with less than `least_ttl_ms` to live.
+    pub(super) fn find<'a>(
+        &mut self,
+        keys: &[&'a DatabaseKey],
+        least_ttl_ms: i64,
+    ) -> Result<Vec<(&'a DatabaseKey, TargetCollection)>, ServerFault> {
+        let asked = keys.iter().flat_map(|key| ["TYPE", "PTTL"].map(|name| ServerCommand::on(key, name, &[])));
+        let (replies, mut found, mut asked) = (self.link.run_all(&Vec::from_iter(asked))?, Vec::new(), Vec::new());
+        for (&key, replies) in keys.iter().zip(replies.chunks(2)) {
+            let ttl = replies[1].number().filter(|ttl: &i64| *ttl == -1 || *ttl >= least_ttl_ms);
+            let Some((kind, expires)) = kind_named(&replies[0]).zip(ttl.map(|ttl| ttl >= 0)) else { continue };
+            let is_list = kind == CollectionKind::List;
+            asked.extend(expires.then(|| ServerCommand::on(key, "WATCH", &[])));
+            asked.extend(
+                (expires || is_list).then(|| ServerCommand::on(key, if is_list { "LLEN" } else { "EXISTS" }, &[])),
+            );
+            found.push((key, TargetCollection { kind, list_len: 0, expires }));
+        }
+        let mut counts = self.link.run_all(&asked)?.into_iter().filter_map(|reply| reply.number());
+        found.retain_mut(|(_, it)| {
+            let was_asked = it.expires || it.kind == CollectionKind::List;
+            it.list_len = if was_asked { counts.next().unwrap_or(0) } else { 0 };
+            !was_asked || it.list_len > 0
+        });
+        Ok(found)
+    }
+
+    /// Whether changes show that a client has written. The feed does not say why a hash has lost fields, so a removal
+    /// counts as an expiry if the target has made it by itself.
+    pub(super) fn shows_writer(&mut self, changes: &[FedChange<'_>]) -> Result<bool, ServerFault> {
+        let mut asked = Vec::new();
+        for change in changes {
+            match change {
+                FedChange::Key(_, FedValue::Gone { has_expired: true }) => {}
+                FedChange::Key(key, FedValue::Gone { .. }) => asked.push(ServerCommand::on(key, "EXISTS", &[])),
+                FedChange::Key(key, FedValue::Edits(it)) if it.kind == CollectionKind::Hash && !it.edits.is_empty() => {
+                    for edit in &it.edits {
+                        let CollectionEdit::Remove(field) = edit else { return Ok(true) };
+                        asked.push(ServerCommand::on(key, "HEXISTS", &[field]));
+                    }
+                }
+                _ => return Ok(true),
+            }
+        }
+        let mut has_any = false;
+        self.link.pipeline(&asked, |reply| has_any |= reply != ServerReply::Number(0))?;
+        Ok(has_any)
+    }
+
+    /// Commits the commands of keys with the ledger. `in_parts` is only for keys that the stored ledger has as due.
+    ///
+    /// Redis does not undo a transaction in which a command fails. Such a key becomes due; the result says why.
+    pub(super) fn write(&mut self, mut keys: Vec<KeyCommands>, in_parts: bool) -> Result<Option<String>, ServerFault> {
+        let answers = self.link.run_all(&Vec::from_iter(keys.iter().flat_map(KeyCommands::questions)))?;
+        let mut answers = answers.iter().map(ServerReply::text);
+        let (mut commands, mut bytes, mut owners, mut replies) = (Vec::new(), 0, Vec::new(), Vec::new());
+        for (nth, key) in keys.iter_mut().enumerate() {
+            for command in key.finish(&mut answers) {
+                if in_parts && bytes > PART_BYTES {
+                    self.fence()?;
+                    replies.extend(self.transact(&std::mem::take(&mut commands))?);
+                    bytes = 0;
+                }
+                bytes += command.bytes.len();
+                commands.push(command);
+                owners.push(nth);
+            }
+        }
+        replies.extend(self.commit(commands)?);
+        let mut failure = None;
+        for (reply, key) in replies.iter().zip(owners.into_iter().map(|nth| &keys[nth].key)) {
+            // Only `XCLAIM` answers with an empty array.
+            if let Some(why) = reply.error().or((reply.items() == Some(&[])).then_some("an entry is missing")) {
+                failure.get_or_insert_with(|| {
+                    format!("{} has refused a write of {key}: {}", self.link.address, OneLine(why))
+                });
+                self.ledger.forget(key);
+                self.ledger.due.insert(key, ());
+            }
+        }
+        if failure.is_some() {
+            self.commit(Vec::new())?;
+        }
+        Ok(failure)
+    }
+
+    /// Runs commands and stores the ledger, in one transaction. Returns the replies, those to the commands first.
+    pub(super) fn commit(&mut self, commands: Vec<ServerCommand>) -> Result<Vec<ServerReply>, ServerFault> {
+        self.fence()?;
+        if commands.is_empty()
+            && !self.ledger.has_unsaved_notes()
+            && self.stored.as_ref() == Some(&self.ledger.position)
+        {
+            return self.link.ask(&[&"UNWATCH"]).map(|_| Vec::new());
+        }
+        self.commit_watched(commands)
+    }
+
+    fn commit_watched(&mut self, mut commands: Vec<ServerCommand>) -> Result<Vec<ServerReply>, ServerFault> {
+        self.ledger.position.stamp = random_seed();
+        commands.extend(self.ledger.save());
+        let replies = self.transact(&commands)?;
+        self.stored = Some(self.ledger.position.clone());
+        Ok(replies)
+    }
+
+    /// Removes the ledger.
+    pub(super) fn release(&mut self) -> Result<(), ServerFault> {
+        self.fence()?;
+        self.transact(&[ServerCommand::on(&ledger_key(), "UNLINK", &[])]).map(drop)
+    }
+
+    fn transact(&mut self, commands: &[ServerCommand]) -> Result<Vec<ServerReply>, ServerFault> {
+        self.link.transact(commands)?.ok_or_else(|| {
+            self.was_overtaken = true;
+            ServerFault::Passing(Refusal::new(format!(
+                "a key of {} has expired or changed meanwhile",
+                self.link.address
+            )))
+        })
+    }
+}
