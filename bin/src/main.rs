@@ -242,6 +242,7 @@ fn announce(
         listen = address(db.resp_addr()),
         core_ports = (core_ports > 0).then(|| format!("{core_ports}-{}", usize::from(core_ports) + cores - 1)),
         unixsocket = unixsocket.map(tracing::field::debug),
+        sentinel = db.sentinel_addr().map(|addr| addr.to_string()),
         http = address(db.http_addr()),
         peers = address(db.peer_addr()),
         "{ready}"

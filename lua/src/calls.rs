@@ -98,7 +98,7 @@ fn gather<'a>(call: &LuaCall<'a>, digits: &'a mut Vec<u8>, words: &mut CalledWor
                 printed.push((at, start..digits.len()));
                 words.push(b"");
             }
-            _ => return Err(refusal("Lua redis lib command arguments must be strings or integers")),
+            _ => return Err(refusal("Command arguments must be strings or integers")),
         }
     }
     for (at, range) in &printed {

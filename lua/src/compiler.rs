@@ -7,6 +7,8 @@ use memchr::memmem;
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Error, Function, Lua, Table};
 
+use crate::wording;
+
 /// The longest source of a script, of a library, and for `loadstring`.
 pub const MOST_SOURCE_BYTES: usize = 256 << 10;
 const MOST_OPTIMISED_SOURCE_BYTES: usize = 64 << 10;
@@ -28,7 +30,7 @@ pub(crate) fn check_length(source: &[u8]) -> Result<(), String> {
 /// Errors of the source begin with `name` and a line number.
 pub(crate) fn compile(lua: &Lua, name: &str, source: &[u8], globals: Table) -> Result<Function, String> {
     check_length(source)?;
-    let (source, may_optimise) = translate(source);
+    let (translated, may_optimise) = translate(source);
     let compiler = Compiler::new()
         .set_optimization_level(may_optimise.into())
         .set_mutable_globals(LOOKED_UP)
@@ -36,8 +38,11 @@ pub(crate) fn compile(lua: &Lua, name: &str, source: &[u8], globals: Table) -> R
     let load = |code: Vec<u8>| {
         lua.load(code).set_name(format!("={name}")).set_mode(ChunkMode::Binary).set_environment(globals).into_function()
     };
-    compiler.compile(source).and_then(load).map_err(|error| match error {
-        Error::SyntaxError { message, .. } => format!("{name}:{message}"),
+    compiler.compile(translated).and_then(load).map_err(|error| match error {
+        Error::SyntaxError { message, .. } => {
+            let error = format!("{name}:{message}");
+            wording::as_in_lua(&error, source).unwrap_or(error)
+        }
         other => other.to_string(),
     })
 }

@@ -20,7 +20,7 @@ use mlua::{Error, Result};
 
 use crate::binding::{Builtin, LuaCall, LuaItem};
 use crate::host::ScriptEnd;
-use crate::numbers;
+use crate::{numbers, wording};
 
 /// The chunk name of `sandbox.lua`.
 pub(crate) const SANDBOX_CHUNK: &str = "=[sandbox]";
@@ -122,6 +122,11 @@ fn reworded(call: &LuaCall, text: &[u8]) -> Vec<u8> {
         Some((_, message)) => placed(call, message),
         None => text.to_vec(),
     };
+    // The chunks of `loadstring` have other names, and other sources.
+    let of_source = text.to_str().ok().filter(|text| text.starts_with("user_"));
+    if let Some(text) = of_source.and_then(|text| wording::as_in_lua(text, &call.state().source.borrow())) {
+        return text.into_bytes();
+    }
     match text.strip_suffix(b"attempt to modify a readonly table") {
         Some(start) => [start, b"Attempt to modify a readonly table"].concat(),
         None => [&text, chosen].concat(),

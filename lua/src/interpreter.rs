@@ -5,7 +5,6 @@
 
 use std::rc::Rc;
 
-use bstr::ByteSlice;
 use mlua::RegistryKey;
 
 use crate::budget::ScriptBudget;
@@ -13,7 +12,7 @@ use crate::cache::CodeCache;
 use crate::errors::{self, RaisedReply};
 use crate::hash::ScriptHash;
 use crate::host::{Invocation, ScriptEnd, ScriptHost};
-use crate::library::{Library, LoadedLibrary};
+use crate::library::{Library, LoadedLibrary, NAME_ERRORS};
 use crate::sandbox::{Sandbox, ScriptEntry};
 use crate::shebang::{self, ScriptFlags};
 use crate::state::ScriptState;
@@ -28,7 +27,8 @@ const MOST_MEMORY_BYTES: usize = 256 << 20;
 const MOST_LOAD_INTERRUPTS: u64 = 1_000_000;
 
 enum CompiledCode {
-    Script(RegistryKey, ScriptFlags),
+    /// With its source.
+    Script(RegistryKey, ScriptFlags, Rc<[u8]>),
     Library(LoadedLibrary),
 }
 
@@ -72,7 +72,7 @@ impl Interpreter {
     /// The flags of a script, or `None` if it is not compiled here.
     pub fn flags_of(&self, hash: ScriptHash) -> Option<ScriptFlags> {
         match self.cache.get(hash)? {
-            CompiledCode::Script(_, flags) => Some(*flags),
+            CompiledCode::Script(_, flags, _) => Some(*flags),
             CompiledCode::Library(_) => None,
         }
     }
@@ -86,7 +86,7 @@ impl Interpreter {
         let (lua, before) = (&self.sandbox.lua, self.used_bytes());
         let code = compiler::compile(lua, "user_script", body, lua.globals()).map_err(failed)?;
         let code = lua.create_registry_value(code).map_err(|error| failed(error.to_string()))?;
-        self.cache.insert(hash, CompiledCode::Script(code, flags), self.weight(source, before));
+        self.cache.insert(hash, CompiledCode::Script(code, flags, source.into()), self.weight(source, before));
         Ok(flags)
     }
 
@@ -98,12 +98,12 @@ impl Interpreter {
         host: &mut dyn ScriptHost,
         out: &mut Vec<u8>,
     ) -> ScriptEnd {
-        let Some(CompiledCode::Script(code, _)) = self.cache.get(hash) else {
+        let Some(CompiledCode::Script(code, _, source)) = self.cache.get(hash) else {
             result::write_line(out, b'-', b"NOSCRIPT No matching script. Please use EVAL.");
             return ScriptEnd::Replied;
         };
         let start = out.len();
-        let written = self.sandbox.run(ScriptEntry { code, is_function: false, name: &hash }, call, host, out);
+        let written = self.sandbox.run(ScriptEntry { code, source, script: Some(hash) }, call, host, out);
         self.end_run(written, start, out)
     }
 
@@ -145,12 +145,13 @@ impl Interpreter {
         host: &mut dyn ScriptHost,
         out: &mut Vec<u8>,
     ) -> ScriptEnd {
-        let Some(code) = loaded(&self.cache, library).and_then(|library| library.callback(name)) else {
+        let library = loaded(&self.cache, library);
+        let Some((code, source)) = library.and_then(|library| Some((library.callback(name)?, &library.source))) else {
             result::write_line(out, b'-', b"ERR Function not found");
             return ScriptEnd::Replied;
         };
         let start = out.len();
-        let written = self.sandbox.run(ScriptEntry { code, is_function: true, name: &name.as_bstr() }, call, host, out);
+        let written = self.sandbox.run(ScriptEntry { code, source, script: None }, call, host, out);
         self.end_run(written, start, out)
     }
 
@@ -165,13 +166,16 @@ impl Interpreter {
         let (name, body) = shebang::of_library(source)?;
         let globals = self.sandbox.lua.create_table().map_err(|error| failed(error.to_string()))?;
         let body = compiler::compile(&self.sandbox.lua, "user_function", body, globals.clone()).map_err(failed)?;
-        self.sandbox.lua.set_app_data(LoadedLibrary::new(name));
+        let source = Rc::<[u8]>::from(source);
+        self.state.source.replace(Rc::clone(&source));
+        self.sandbox.lua.set_app_data(LoadedLibrary::new(name, source));
         self.state.budget.limit_interrupts(MOST_LOAD_INTERRUPTS);
         let error = self.sandbox.load(body, &globals);
         let library = self.sandbox.lua.remove_app_data::<LoadedLibrary>().expect("the body only adds to it");
         match error {
             Ok(None) if library.listing.functions.is_empty() => Err("ERR No functions registered".into()),
             Ok(None) => Ok(library),
+            Ok(Some(line)) if NAME_ERRORS.iter().any(|text| line == format!("ERR {text}")) => Err(line.to_string()),
             Ok(Some(line)) => Err(format!("ERR Error registering functions: {line}")),
             Err(error) => Err(format!("ERR Error registering functions: {error}")),
         }
@@ -200,7 +204,7 @@ impl Interpreter {
 
     /// Estimates the bytes of new code. The heap's growth alone says too little: it reuses pages, and is collected.
     fn weight(&self, source: &[u8], heap_before: usize) -> usize {
-        self.used_bytes().saturating_sub(heap_before).max(2 * source.len())
+        self.used_bytes().saturating_sub(heap_before).max(2 * source.len()) + source.len()
     }
 
     /// Makes room for the next script. False if half of the heap is in use even without the cache.

@@ -34,6 +34,7 @@ mod result;
 mod sandbox;
 mod shebang;
 mod state;
+mod wording;
 
 pub use compiler::MOST_SOURCE_BYTES;
 pub use hash::ScriptHash;

@@ -1,6 +1,7 @@
 //! A library of functions, and `redis.register_function`, which fills it.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use mlua::{Function, Lua, RegistryKey, Result, Table, Value};
 
@@ -10,6 +11,12 @@ use crate::errors::refusal;
 use crate::shebang::{self, ScriptFlags};
 
 pub(crate) const FUNCTIONS: &[Builtin] = &[("register_function", register_function)];
+
+const BAD_NAME: &str =
+    "Function names can only contain letters, numbers, or underscores(_) and must be at least one character long";
+const NAME_TAKEN: &str = "Function already exists in the library";
+/// Valkey finds these after the body has run, and does not report them as errors of the body.
+pub(crate) const NAME_ERRORS: [&str; 2] = [BAD_NAME, NAME_TAKEN];
 
 /// What `FUNCTION LIST` shows of a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +40,7 @@ pub struct LibraryFunction {
 
 pub(crate) struct LoadedLibrary {
     pub(crate) listing: Library,
+    pub(crate) source: Rc<[u8]>,
     /// By name in lower case.
     callbacks: BTreeMap<Vec<u8>, RegistryKey>,
     /// The size of the listing, which lies outside Lua's heap.
@@ -40,8 +48,8 @@ pub(crate) struct LoadedLibrary {
 }
 
 impl LoadedLibrary {
-    pub(crate) fn new(name: String) -> Self {
-        Self { listing: Library { name, functions: Vec::new() }, callbacks: BTreeMap::new(), listing_bytes: 0 }
+    pub(crate) fn new(name: String, source: Rc<[u8]>) -> Self {
+        Self { listing: Library { name, functions: Vec::new() }, source, callbacks: BTreeMap::new(), listing_bytes: 0 }
     }
 
     pub(crate) fn callback(&self, name: &[u8]) -> Option<&RegistryKey> {
@@ -56,13 +64,13 @@ impl LoadedLibrary {
                 Ok((LibraryFunction { name, description: None, flags }, callback.clone()))
             }
             [_] => Err(refusal(
-                "calling redis.register_function with a single argument is only applicable to Lua table (representing named arguments).",
+                "calling server.register_function with a single argument is only applicable to Lua table (representing named arguments).",
             )),
-            [Value::String(_), _] => Err(refusal("second argument to redis.register_function must be a function")),
-            [_, _] => Err(refusal("first argument to redis.register_function must be a string")),
-            _ => Err(refusal("wrong number of arguments to redis.register_function")),
+            [Value::String(_), _] => Err(refusal("second argument to server.register_function must be a function")),
+            [_, _] => Err(refusal("first argument to server.register_function must be a string")),
+            _ => Err(refusal("wrong number of arguments to server.register_function")),
         }?;
-        shebang::check_name(&function.name).map_err(refusal)?;
+        shebang::check_name(&function.name).map_err(|_| refusal(BAD_NAME))?;
         self.listing_bytes +=
             size_of::<LibraryFunction>() + function.name.len() + function.description.as_ref().map_or(0, String::len);
         if self.listing_bytes > MOST_SOURCE_BYTES {
@@ -70,7 +78,7 @@ impl LoadedLibrary {
         }
         let callback = lua.create_registry_value(callback)?;
         if self.callbacks.insert(function.name.to_ascii_lowercase().into_bytes(), callback).is_some() {
-            return Err(refusal("Function already exists in the library"));
+            return Err(refusal(NAME_TAKEN));
         }
         self.listing.functions.push(function);
         Ok(())
@@ -81,7 +89,7 @@ impl LoadedLibrary {
 fn register_function(call: &mut LuaCall) -> Result<()> {
     call.with_lua(|lua| {
         let Some(mut library) = lua.app_data_mut::<LoadedLibrary>() else {
-            return Err(refusal("redis.register_function can only be called on FUNCTION LOAD command"));
+            return Err(refusal("server.register_function can only be called on FUNCTION LOAD command"));
         };
         // Three are too many already.
         let arguments: Result<Vec<_>> = (0..call.arguments().min(3)).map(|at| call.value(at)).collect();
@@ -93,10 +101,10 @@ fn from_named(named: &Table) -> Result<(LibraryFunction, Function)> {
     let (mut name, mut callback, mut description, mut flags) = (None, None, None, ScriptFlags::declared());
     for pair in named.pairs::<Value, Value>() {
         let (Value::String(key), value) = pair? else {
-            return Err(refusal("unknown argument given to redis.register_function"));
+            return Err(refusal("unknown argument given to server.register_function"));
         };
         let key = key.to_string_lossy().to_ascii_lowercase();
-        let must_be = |kind| refusal(&format!("{key} argument given to redis.register_function must be a {kind}"));
+        let must_be = |kind| refusal(&format!("{key} argument given to server.register_function must be a {kind}"));
         match (key.as_str(), value) {
             ("function_name", Value::String(text)) => name = Some(text.to_string_lossy()),
             ("description", Value::String(text)) => description = Some(text.to_string_lossy()),
@@ -104,17 +112,17 @@ fn from_named(named: &Table) -> Result<(LibraryFunction, Function)> {
             ("flags", names) => flags = flags_from(&names)?,
             ("function_name" | "description", _) => return Err(must_be("string")),
             ("callback", _) => return Err(must_be("function")),
-            _ => return Err(refusal("unknown argument given to redis.register_function")),
+            _ => return Err(refusal("unknown argument given to server.register_function")),
         }
     }
-    let name = name.ok_or_else(|| refusal("redis.register_function must get a function name argument"))?;
-    let callback = callback.ok_or_else(|| refusal("redis.register_function must get a callback argument"))?;
+    let name = name.ok_or_else(|| refusal("server.register_function must get a function name argument"))?;
+    let callback = callback.ok_or_else(|| refusal("server.register_function must get a callback argument"))?;
     Ok((LibraryFunction { name, description, flags }, callback))
 }
 
 fn flags_from(names: &Value) -> Result<ScriptFlags> {
     let Value::Table(names) = names else {
-        return Err(refusal("flags argument to redis.register_function must be a table representing function flags"));
+        return Err(refusal("flags argument to server.register_function must be a table representing function flags"));
     };
     let mut flags = ScriptFlags::declared();
     for name in names.sequence_values::<Value>() {

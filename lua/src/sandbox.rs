@@ -1,6 +1,5 @@
 //! Makes the Luau state and enters it. `sandbox.lua` lists the globals that scripts see.
 
-use std::fmt::Display;
 use std::rc::Rc;
 
 use bstr::ByteSlice;
@@ -9,6 +8,7 @@ use mlua::{BString, Function, Lua, LuaOptions, RegistryKey, Result, StdLib, Tabl
 
 use crate::binding::{LuaCall, LuaItem, LuauBinding};
 use crate::budget::ScriptBudget;
+use crate::hash::ScriptHash;
 use crate::host::{Invocation, ScriptEnd, ScriptHost};
 use crate::state::ScriptState;
 use crate::{builtins, errors, result};
@@ -16,10 +16,9 @@ use crate::{builtins, errors, result};
 /// What a run calls.
 pub(crate) struct ScriptEntry<'a> {
     pub(crate) code: &'a RegistryKey,
-    /// A function gets its keys and arguments as parameters, and a script as globals.
-    pub(crate) is_function: bool,
-    /// For an error.
-    pub(crate) name: &'a dyn Display,
+    pub(crate) source: &'a Rc<[u8]>,
+    /// `None` for a function, which gets its keys and arguments as parameters.
+    pub(crate) script: Option<ScriptHash>,
 }
 
 pub(crate) struct Sandbox {
@@ -70,12 +69,13 @@ impl Sandbox {
         out: &mut Vec<u8>,
     ) -> Result<()> {
         self.state.settings.take();
+        self.state.source.replace(Rc::clone(entry.source));
         let written = self.binding.enter(Some(host), |call| {
             let (inputs, uncaught) = (call.push_kept(&self.inputs), call.push_kept(&self.uncaught));
             let code = call.push_kept(entry.code);
             push_words(call, invocation.keys)?;
             push_words(call, invocation.args)?;
-            if !entry.is_function {
+            if entry.script.is_some() {
                 call.set_field(inputs, c"ARGV")?;
                 call.set_field(inputs, c"KEYS")?;
             }
@@ -85,7 +85,8 @@ impl Sandbox {
                 return result::write(call, code, invocation, out);
             }
             let (line, place) = uncaught_error(call)?;
-            let rest = format!(" script: {}, on @{}.", entry.name, place.as_bstr());
+            let name = entry.script.map_or(String::new(), |hash| format!(" {hash},"));
+            let rest = format!(" script:{name} on @{}.", place.as_bstr());
             result::write_line(out, b'-', &[line, rest.as_bytes()].concat());
             Ok(())
         });

@@ -1,6 +1,7 @@
 //! What the functions of the sandbox share. All that a script can set is in [`ScriptSettings`], and lasts for one run.
 
 use std::cell::{Cell, RefCell, RefMut};
+use std::rc::Rc;
 
 use crate::budget::ScriptBudget;
 use crate::garbage::CollectionPace;
@@ -16,6 +17,8 @@ pub(crate) struct ScriptState {
     pub(crate) settings: Cell<ScriptSettings>,
     /// The generator of scripts that set no seed. It runs on from script to script.
     pub(crate) random: Cell<u64>,
+    /// The source of the code that runs, for the texts of errors.
+    pub(crate) source: RefCell<Rc<[u8]>>,
     /// Builtins run no Lua code, so only one at a time needs these.
     scratch: RefCell<Vec<u8>>,
     reply: RefCell<Vec<u8>>,
@@ -23,9 +26,9 @@ pub(crate) struct ScriptState {
 
 impl ScriptState {
     pub(crate) fn new(budget: ScriptBudget) -> Self {
-        let (settings, scratch, reply) = Default::default();
+        let (settings, source, scratch, reply) = Default::default();
         let pace = CollectionPace::new(budget.memory_bytes);
-        Self { budget, pace, settings, random: Cell::new(0x1234_abcd_330e), scratch, reply }
+        Self { budget, pace, settings, random: Cell::new(0x1234_abcd_330e), source, scratch, reply }
     }
 
     /// An empty buffer that is reused from call to call.

@@ -84,6 +84,18 @@ DENIED_TAGS = "-needs:repl -needs:save"
 # In these units DEBUG reloads an RDB file, or lets scripts call DEBUG.
 WITHOUT_DEBUG = ("unit/scripting", "unit/functions")
 
+# A node has Valkey's words for these errors. For each unit: a pattern in the suite, and what takes its place.
+VALKEYS_WORDS = {
+    "unit/functions": [
+        (rb"(\{\*(?:[\w ]+ )?)redis(\.register_function[ *])", rb"\1server\2"),
+        (rb"Library( names can only .* one character long)", rb"Function\1"),
+    ],
+    "unit/scripting": [
+        (rb"Lua redis lib command arguments", b"Command arguments"),
+        (rb"(Unknown|args calling) Redis", rb"\1"),
+    ],
+}
+
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 LINE = re.compile(r"^\[(ok|err|skip|ignore|exception|TIMEOUT)\]: ?(.*)$")
 
@@ -177,15 +189,18 @@ def run_unit(source, unit, port, skips, deadline, show):
     return counts, failures, time.monotonic() - started
 
 
-def without_tags(source: Path, units: list[str], copy: Path) -> Path:
-    """A copy of the suite in which these units have no hash tags."""
+def adapted(source: Path, units: list[str], without_tags: bool, copy: Path) -> Path:
+    """A copy of the suite in which these units expect Valkey's words, and may have no hash tags."""
     shutil.copytree(source / "tests", copy / "tests")
     for other in source.iterdir():
         if other.name != "tests":
             (copy / other.name).symlink_to(other.resolve())
     for unit in units:
         file = copy / "tests" / f"{unit}.tcl"
-        file.write_bytes(file.read_bytes().replace(b"{t}", b"-t-"))
+        text = file.read_bytes()
+        for pattern, words in VALKEYS_WORDS.get(unit, []):
+            text = re.sub(pattern, words, text)
+        file.write_bytes(text.replace(b"{t}", b"-t-") if without_tags else text)
     return copy
 
 
@@ -217,8 +232,8 @@ def main():
     units = given.units or (TAGGED_UNITS if given.without_tags else list(UNITS))
     units = [unit for unit in units if not (given.quick and unit in SLOW_UNITS)]
     copy = tempfile.TemporaryDirectory()
+    source = adapted(source, units, given.without_tags, Path(copy.name))
     if given.without_tags:
-        source = without_tags(source, units, Path(copy.name))
         skips = {unit: skips.get(unit, {}) | skips.get(f"{unit} without tags", {}) for unit in units}
 
     print(f"{'unit':<30} {'passed':>7} {'failed':>7} {'skipped':>8} {'not for us':>11} {'seconds':>8}")

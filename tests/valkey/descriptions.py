@@ -21,7 +21,7 @@ EXCEPTIONS = [
     (
         "function|load function|delete function|restore",
         "tips",
-        "one node changes the libraries of all, so a second one would answer with an error",
+        "one node changes the libraries of all, so a client need not ask the others",
     ),
     ("georadius georadiusbymember", "keys", "of several targets only the last is written, so only that is a key"),
     ("pfmerge", "keys", "without a source, Valkey overlooks the target"),

@@ -108,8 +108,9 @@ const IN_A_CLUSTER: &[(&str, &str)] = &[
     ("replicaof slaveof", "One node follows, and the whole cluster is read-only until `REPLICAOF NO ONE`, over restarts too. Refused by a leaderless cluster of several nodes."),
     ("shutdown", "Hands the node's data over first, unless `NOW` or `FORCE` is given."),
     ("acl config", "Users and [most settings](OPERATIONS.md#changing-settings) change on all nodes. `ACL LOG` and `CONFIG RESETSTAT` are about this node."),
-    ("client|list client|kill", "`CLIENT LIST CLUSTER`, `CLIENT KILL USER name` and the filter `ID` cover all nodes."),
-    ("role", "Every node is a master. As many other nodes as `WAIT` can count are its replicas, with the offset 0."),
+    ("client|list client|kill client|unblock", "`CLIENT LIST CLUSTER`, `CLIENT KILL USER name`, the filter `ID` and `CLIENT UNBLOCK` cover all nodes."),
+    ("role", "Every node is a master. As many other nodes as `WAIT` can count are its replicas, with the offset 0. With [`--sentinel-listen`](CONNECT.md#sentinel-clients), all nodes but one say that they are replicas, and still take writes."),
+    ("function|load function|restore function|delete", "Change the libraries of all nodes. For cluster clients, which send them to each primary, the same command succeeds once at each other node within a minute."),
 ];
 
 /// The page; each `{name}` stands for a table.

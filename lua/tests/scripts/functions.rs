@@ -46,15 +46,17 @@ fn a_wrong_library_is_refused() {
     for (body, part) in [
         ("(", "ERR Error compiling function: user_function:2:"),
         ("", "ERR No functions registered"),
+        ("\nretrun f", "user_function:3: '=' expected near 'f'"),
+        ("\nif f then f f end", "user_function:3: Incomplete statement"),
         ("add()", "wrong number of arguments"),
         ("add('f')", "single argument"),
         ("add(nil, f)", "first argument"),
         ("add('f', 1)", "second argument"),
-        ("add('', f)", "can only contain"),
+        ("add('', f)", "ERR Function names can only contain"),
         ("add('f', f) add('F', f)", "already exists"),
         ("add{callback = f}", "must get a function name"),
         ("add{function_name = 'f'}", "must get a callback"),
-        ("add{description = f}", "description argument given to redis.register_function must be a string"),
+        ("add{description = f}", "description argument given to server.register_function must be a string"),
         ("add{other = 1}", "unknown argument"),
         ("add{flags = 1}", "must be a table"),
         ("add{flags = {'other'}}", "unknown flag"),
@@ -76,9 +78,16 @@ fn a_wrong_library_is_refused() {
 fn a_function_cannot_change_its_library() {
     let mut rig = Rig::new();
     for (body, part) in [
-        ("x = 1", "-ERR user_function:2: Attempt to modify a readonly table script: f, on @user_function:2.|"),
+        ("x = 1", "-ERR user_function:2: Attempt to modify a readonly table script: on @user_function:2.|"),
         ("early.register_function('g', type)", "can only be called on FUNCTION LOAD command"),
         ("redis.register_function('g', type)", "attempt to call field 'register_function'"),
+        ("local job\nreturn 'a'..job.id", "user_function:3: attempt to index local 'job' (a nil value)"),
+        ("local job = {at = 1} job.at:len()", "attempt to index field 'at' (a number value)"),
+        ("local a, b = {} return a.id, b.id", "attempt to index nil with 'id'"),
+        ("return ({})[1].id", "attempt to index nil with 'id'"),
+        ("return select(2, pcall(function() return 1 > nil end))", "attempt to compare nil with number"),
+        ("return {} < {}", "attempt to compare two table values"),
+        ("error('attempt to compare a < b')", "attempt to compare a < b"),
         ("return KEYS", "nonexistent global variable 'KEYS'"),
     ] {
         let hash = rig.load(&format!("local early = redis early.register_function('f', function() {body} end)"));
