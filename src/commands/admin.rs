@@ -47,7 +47,7 @@ use crate::commands::advice::{
     besides, next_steps, of_following, possible_loss, takeover_elsewhere, with_damaged_files, with_full_members,
 };
 use crate::commands::catalog::orders;
-use crate::commands::cluster::node_id;
+use crate::commands::view::node_id;
 use crate::commands::{Answered, Refused, cost, health, lag, shutdown, switch, troubles, view, word};
 use crate::config::LinkProtection;
 use crate::cores::CoreRc;

@@ -41,6 +41,7 @@ use gridkv_net::request::Requester;
 use crate::clients::Caller;
 use crate::cluster::NodeView;
 use crate::cluster::view::serves_nothing;
+use crate::commands::view::node_id;
 use crate::commands::{Answered, Refused, admin, integer, view};
 use crate::config::Config;
 use crate::cores::CoreRc;
@@ -149,11 +150,6 @@ async fn in_slot(core: &CoreRc, database: Database, slot: u16, wanted: usize) ->
         }
     }
     Ok((count, keys))
-}
-
-/// A node's id in Redis's format.
-pub(crate) fn node_id(map: &Map, id: NodeId) -> String {
-    format!("{id}{:08x}", map.cluster as u32)
 }
 
 /// A node in Redis's sense: an address that clients can connect to.

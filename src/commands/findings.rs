@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use super::inquiries::{Inquiry, with_control};
-use super::{blocked, catalog, clients, messages, scripts, sentinel};
+use super::{blocked, catalog, clients, messages, scripts};
 use crate::cluster::inquiry_calls::{InquiryCall, OpenInquiry};
 use crate::cores::{CoreRc, spawn_counted};
 
@@ -40,7 +40,7 @@ async fn finding(core: &CoreRc, about: Inquiry) -> Value {
         Inquiry::ListClients(filter) => json!(clients::lines(core, &filter, |_| {}).await),
         Inquiry::KillClients(filter) => json!(clients::kill_here(core, &filter).await),
         Inquiry::Ready => json!(core.topology.lifecycle.is_ready()),
-        Inquiry::Candidacy(order) => json!(sentinel::master::candidacy(core, order)),
+        Inquiry::Candidacy(order) => json!(super::inquiries::candidacy(core, order)),
         Inquiry::Unblock { client, is_error } => json!(blocked::unblock_here(core, client, is_error).await),
         Inquiry::OpenRedirect(client) => json!(messages::open_redirect_here(core, client).await),
     }

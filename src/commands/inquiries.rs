@@ -79,6 +79,26 @@ pub(super) enum Inquiry {
     OpenRedirect(u64),
 }
 
+/// What a member says of itself, for the choice of the node that Sentinel clients are sent to.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Candidacy {
+    pub(super) is_ready: bool,
+    pub(super) stands_back: bool,
+    /// Its host may be unspecified.
+    pub(super) port: Option<SocketAddr>,
+}
+
+/// That of this node, after an order to stand back or not.
+pub(super) fn candidacy(core: &CoreRc, order: Option<bool>) -> Candidacy {
+    let stands_back = with_control(core, |control| {
+        control.sentinel.stands_back = order.unwrap_or(control.sentinel.stands_back);
+        control.sentinel.stands_back
+    });
+    let config = &core.state.borrow().settings.config;
+    let port = config.sentinel_listen.map(|own| config.advertise_sentinel.unwrap_or(own));
+    Candidacy { is_ready: core.topology.lifecycle.is_ready(), stands_back: stands_back == Some(true), port }
+}
+
 /// Selects connections; all conditions must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Filter {
@@ -238,8 +258,15 @@ mod tests {
             KillClients(Filter::default()),
             Ready,
         ];
+        let later = [Candidacy(None), Candidacy(Some(true)), Unblock { client: 5, is_error: true }, OpenRedirect(5)];
+        assert_recorded("inquiries-9.txt", &later, |about, to| serde_json::to_writer(to, about).unwrap());
+        let told = super::Candidacy { is_ready: true, stands_back: false, port: "10.0.0.1:26379".parse().ok() };
+        assert_recorded("findings-9.txt", &[told], |found, to| serde_json::to_writer(to, found).unwrap());
         assert_each_variant!(
-            &inquiries,
+            inquiries.iter().chain(&later),
+            Candidacy(_),
+            Unblock { .. },
+            OpenRedirect(_),
             Follow { .. },
             SaveCatalog { .. },
             CatalogCopy,

@@ -2,9 +2,9 @@
 //! applications.
 
 use futures_channel::oneshot;
-use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::repair::SweepStats;
-use gridkv_cluster::map::MapProposal;
+use gridkv_cluster::map::{Map, MapProposal};
 
 use crate::clients::connections::Connections;
 use crate::clock::unix_ms;
@@ -74,6 +74,11 @@ async fn order(
     let (to, end) = oneshot::channel();
     core.topology.tell_control(input(to));
     end.await.unwrap_or_else(|_| Err("this node is stopping".into()))
+}
+
+/// A node's id in Redis's format.
+pub(crate) fn node_id(map: &Map, id: NodeId) -> String {
+    format!("{id}{:08x}", map.cluster as u32)
 }
 
 /// Makes every core compare its copies of all shards, or of one, with all other copies. A core that already does

@@ -19,6 +19,7 @@ pub(crate) mod monitor;
 mod notifications;
 mod own_requests;
 pub(crate) mod post;
+mod recent_changes;
 pub(crate) mod room;
 pub(crate) mod stream;
 mod subscriptions;

@@ -23,7 +23,7 @@ use gridkv_net::session::Push;
 use super::authors::{ANY_CORE, KeyAuthor};
 use super::delivery::array;
 use super::letter::{Letter, put_bytes, take_array, take_bytes};
-use super::own_requests::RecentChanges;
+use super::recent_changes::RecentChanges;
 use super::topics::{Neighbour, Subscriber, TopicKind};
 use super::{CoreMessages, PushSink};
 

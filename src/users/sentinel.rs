@@ -1,4 +1,4 @@
-//! The login of the port for Sentinel clients. It has one user, who is none of the node's: no `ACL` command concerns it.
+//! The login of the port for Sentinel clients. Its one user is none of the node's: no `ACL` command concerns it.
 //!
 //! Not here: which commands that port has (the property `of_sentinel` in the table).
 

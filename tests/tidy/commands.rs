@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use crate::code::{complain, files, read, root};
 
 /// What a command may call on its store. Replay, snapshots, attempts and settings are for the code that runs commands.
-const FOR_COMMANDS: [(&str, &str); 7] = [
+const FOR_COMMANDS: [(&str, &str); 8] = [
     ("where a key is", "keyspace locate owned together entries.owns"),
     (
         "reads",
@@ -34,6 +34,7 @@ const FOR_COMMANDS: [(&str, &str); 7] = [
         "long strings",
         "copy_of has_long_strings has_undo logs_of prepare_copies string_in_memory write_at entries.copied_ahead",
     ),
+    ("the entries that wake readers", "arrival_since deliver_arrival expect_arrival note_arrival"),
     ("facts about keys, and chance", "config heat budget.draw entries.tree_bytes entries.uses"),
 ];
 const OWNERS: [&str; 5] = ["entries", "budget", "recorder", "tiers", "observers"];

@@ -20,16 +20,14 @@ use crate::store::Store;
 use crate::stream::StreamView;
 use crate::together::TogetherRules;
 
-/// The first option in the attempts of a reader that waits at streams. Other nodes know it from cluster version 9 on.
-pub(super) const MARK_OPTION: &[u8] = b"\0mark";
-/// The end of the error of `XREADGROUP` for a missing group.
 #[doc(hidden)]
-pub const IN_XREADGROUP: &str = " in XREADGROUP with GROUP option";
+pub use super::stream::IN_XREADGROUP;
 
-/// Whether a command is such an attempt. Only the store that has added an entry can still have it once it is removed.
+/// Whether a command is an attempt of a reader that waits at streams. Only the store that has added an entry can still
+/// have it once it is removed.
 #[doc(hidden)]
 pub fn asks_for_arrivals(spec: &Spec, args: &[&[u8]]) -> bool {
-    spec.group == "stream" && args.get(1) == Some(&MARK_OPTION)
+    spec.group == "stream" && args.get(1) == Some(&stream::MARK_OPTION)
 }
 
 /// Reads a timeout in seconds. Only 0 becomes 0 milliseconds, which means for ever.
@@ -185,7 +183,7 @@ impl BlockingCommand {
     pub fn marked_attempt(&self, keys: Range<usize>, is_first: bool) -> Vec<Cow<'_, [u8]>> {
         let mut words = self.attempt(keys.clone(), is_first);
         if let Some(mark) = self.marks.get(keys.start).filter(|_| self.timeout_ms.is_some()) {
-            words.splice(1..1, [MARK_OPTION.into(), mark.load(Relaxed).to_string().into_bytes().into()]);
+            words.splice(1..1, [stream::MARK_OPTION.into(), mark.load(Relaxed).to_string().into_bytes().into()]);
         }
         words
     }

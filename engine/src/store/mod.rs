@@ -48,6 +48,7 @@
 
 mod absent;
 mod arguments;
+mod arrivals;
 mod backlog;
 mod bring;
 mod budget;

@@ -198,8 +198,8 @@ pub enum RingEvent<'a> {
         /// The connection.
         conn: ConnId,
     },
-    /// With [`Ring::outlive_resets`]: the client is gone, and sends are dropped. The rest of its data and its `Eof` still
-    /// come, unless they have.
+    /// With [`Ring::outlive_resets`]: the client is gone, and sends are dropped. The rest of its data and its `Eof`
+    /// still come, unless they have.
     Reset {
         /// The connection.
         conn: ConnId,

@@ -63,6 +63,7 @@ impl World {
                     port.finish(conn);
                 }
             }
+            RingEvent::Reset { .. } => panic!("no connection here outlives a reset"),
             RingEvent::Connected { conn } => {
                 assert!(peers.contains_key(&conn), "connect gave the id out");
             }

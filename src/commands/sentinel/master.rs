@@ -9,12 +9,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use gridkv_cluster::map::{LOG_2_VERSION, LOG_3_VERSION, Member, Standing};
-use serde::{Deserialize, Serialize};
 
 use crate::cluster::NodeView;
 use crate::cluster::sentinel_view::{NamedMaster, SWITCH, SeenNode, SentinelView};
-use crate::commands::cluster::node_id;
-use crate::commands::inquiries::{self, Inquiry, PATIENCE, with_control};
+use crate::commands::inquiries::{self, Candidacy, Inquiry, PATIENCE, candidacy, with_control};
+use crate::commands::view::node_id;
 use crate::commands::{Answered, Refused, view};
 use crate::cores::gather::each_core;
 use crate::cores::{Core, CoreRc, spawn_counted};
@@ -30,26 +29,6 @@ const FRESH: Duration = Duration::from_millis(20);
 const NO_ADDRESS: &str = "ERR this node does not know under which address clients reach it: set `advertise_client`";
 const NO_MEMBER: &str = "CLUSTERDOWN this node is no member of its cluster at present";
 const NO_SUCCESSOR: &str = "NOGOODSLAVE No suitable replica to promote";
-
-/// What a member says of itself.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(in crate::commands) struct Candidacy {
-    is_ready: bool,
-    stands_back: bool,
-    /// Its host may be unspecified.
-    port: Option<SocketAddr>,
-}
-
-/// That of this node, after an order to stand back or not.
-pub(in crate::commands) fn candidacy(core: &CoreRc, order: Option<bool>) -> Candidacy {
-    let stands_back = with_control(core, |control| {
-        control.sentinel.stands_back = order.unwrap_or(control.sentinel.stands_back);
-        control.sentinel.stands_back
-    });
-    let config = &core.state.borrow().settings.config;
-    let port = config.sentinel_listen.map(|own| config.advertise_sentinel.unwrap_or(own));
-    Candidacy { is_ready: core.topology.lifecycle.is_ready(), stands_back: stands_back == Some(true), port }
-}
 
 /// The present view, from a look that has ended just before this call or later. Tells subscribers what is new.
 pub(super) async fn look(core: &CoreRc) -> Result<SentinelView, Refused> {

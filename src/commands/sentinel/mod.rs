@@ -3,7 +3,7 @@
 //! Not here: which node that is (`master`), the events (`cluster/sentinel_view.rs`), and the orders of a real Sentinel
 //! that watches this node ([`gridkv_net::session::sentinel`]).
 
-pub(super) mod master;
+mod master;
 
 use std::net::SocketAddr;
 

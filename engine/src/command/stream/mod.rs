@@ -27,6 +27,8 @@ use crate::work::without_pause;
 pub(super) use claim::{xack, xautoclaim, xclaim};
 pub(super) use groups::{create, create_consumer, delete_consumer, destroy, set_id};
 pub(super) use inspect::{info_consumers, info_groups, info_stream, xpending};
+pub use read::IN_XREADGROUP;
+pub(super) use read::MARK_OPTION;
 pub(super) use read::{StreamsRequest, xlen, xrange, xread, xreadgroup, xrevrange};
 pub(super) use references::{xackdel, xdelex};
 pub(super) use write::{xadd, xdel, xsetid, xtrim};

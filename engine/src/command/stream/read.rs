@@ -10,7 +10,6 @@ use super::{
 };
 use crate::Millis;
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
-use crate::command::blocking::{IN_XREADGROUP as PLACE, MARK_OPTION};
 use crate::command::failure::{
     CommandFailure::{self, Message, Text},
     or_error,
@@ -22,6 +21,11 @@ use crate::command::{CommandContext, ahead};
 use crate::database::Database;
 use crate::store::observers::arrivals::ArrivedEntry;
 use crate::stream::{ConsumerGroup, EntryId, PendingEntry, StreamView};
+
+/// The first option in the attempts of a reader that waits at streams. Other nodes know it from cluster version 9 on.
+pub(crate) const MARK_OPTION: &[u8] = b"\0mark";
+/// The end of the error of `XREADGROUP` for a missing group.
+pub const IN_XREADGROUP: &str = " in XREADGROUP with GROUP option";
 
 /// Of one `XREADGROUP`, whose reply holds a frozen view of each.
 const MOST_STREAMS: usize = 4096;
@@ -325,7 +329,7 @@ pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
         let (mut has_work, mut namings, mut repeated) = (false, BTreeMap::new(), 0);
         for (key, id) in keys.iter().zip(ids) {
             let (stream, group) =
-                find_group(ctx.store.collection(key, Stream, ctx.now)?.map(StreamView), [key, name], PLACE)?;
+                find_group(ctx.store.collection(key, Stream, ctx.now)?.map(StreamView), [key, name], IN_XREADGROUP)?;
             has_work |= history_start(id)?.is_some() || stream.top() > Some(group.last);
             has_work |= group.consumer(stream, consumer).is_none();
             // Twice is of use: for the pending entries, and for new ones.
@@ -348,7 +352,7 @@ pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
         }
         let (reader, count, now) = (Arc::new([name.to_vec(), consumer.to_vec()]), count_or_all(count), ctx.now);
         let delivery_from = |stream: StreamView<'_>, key: &[u8], id: &[u8]| {
-            let (group, history) = (find_group(Some(stream), [key, name], PLACE)?.1, history_start(id)?);
+            let (group, history) = (find_group(Some(stream), [key, name], IN_XREADGROUP)?.1, history_start(id)?);
             let reader = Arc::clone(&reader);
             Ok(GroupDelivery { group, reader, history, count, skips_pending, now, parts: Vec::new() })
         };

@@ -13,9 +13,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::Millis;
-use crate::collection::CollectionKind;
-use crate::hash::{KeyHash, ShardId};
-use crate::store::Store;
+use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::stream::{ConsumerGroup, EntryId, StreamView};
 
 const KEPT_MS: Millis = 5000;
@@ -44,7 +42,7 @@ struct StreamArrival {
 
 /// See the file's head.
 #[derive(Debug, Default)]
-pub(super) struct StreamArrivals {
+pub(crate) struct StreamArrivals {
     /// The streams that have readers, each with the lowest ID that those have read. The newer generation is first.
     wanted: [BTreeMap<KeyHash, EntryId>; 2],
     /// Those of them that the present request has added to.
@@ -80,49 +78,38 @@ impl StreamArrivals {
     fn wanted_after(&self, hash: KeyHash) -> Option<EntryId> {
         self.wanted.iter().filter_map(|streams| streams.get(&hash)).min().copied()
     }
-}
 
-impl Store {
     /// Has the next entries after an ID kept. Returns the reader's mark, which is not 0.
-    pub(crate) fn expect_arrival(&mut self, key: &[u8], after: EntryId) -> u64 {
-        let (hash, all) = (self.locate(key), &mut self.observers.arrivals);
-        if all.wanted[0].len() == MOST_STREAMS {
-            all.wanted[1] = std::mem::take(&mut all.wanted[0]);
+    pub(crate) fn expect(&mut self, hash: KeyHash, after: EntryId) -> u64 {
+        if self.wanted[0].len() == MOST_STREAMS {
+            self.wanted[1] = std::mem::take(&mut self.wanted[0]);
         }
-        all.wanted[0].entry(hash).and_modify(|lowest| *lowest = after.min(*lowest)).or_insert(after);
-        all.count + 1
+        self.wanted[0].entry(hash).and_modify(|lowest| *lowest = after.min(*lowest)).or_insert(after);
+        self.count + 1
     }
 
     /// The present request may add entries to this key.
     #[inline]
-    pub(crate) fn note_arrival(&mut self, key: &[u8]) {
-        let all = &self.observers.arrivals;
-        if all.wanted.iter().any(|streams| !streams.is_empty())
-            && all.wanted_after(self.locate(key)).is_some()
-            && all.grown.len() < MOST_STREAMS
-            && all.grown.last().is_none_or(|last| **last != *key)
+    pub(crate) fn note(&mut self, keyspace: Keyspace, key: &[u8]) {
+        if self.wanted.iter().any(|streams| !streams.is_empty())
+            && self.wanted_after(keyspace.locate(key)).is_some()
+            && self.grown.len() < MOST_STREAMS
+            && self.grown.last().is_none_or(|last| **last != *key)
         {
-            self.observers.arrivals.grown.push(key.into());
+            self.grown.push(key.into());
         }
     }
 
-    /// Keeps the new entries that readers wait for. Call it when a command, a script or a transaction has ended.
-    #[doc(hidden)]
     #[inline(always)]
-    pub fn keep_arrivals(&mut self, now: Millis) {
-        while let Some(key) = self.observers.arrivals.grown.pop() {
-            self.keep_arrival(key, now);
-        }
+    pub(crate) fn next_grown(&mut self) -> Option<Box<[u8]>> {
+        self.grown.pop()
     }
 
-    #[inline(never)]
-    fn keep_arrival(&mut self, key: Box<[u8]>, now: Millis) {
-        let hash = self.locate(&key);
-        let Some(first) = self.observers.arrivals.wanted_after(hash).and_then(EntryId::next) else { return };
-        let keyspace = self.keyspace();
+    /// Keeps those entries of a grown stream that its readers wait for.
+    pub(crate) fn keep_from(&mut self, keyspace: Keyspace, key: Box<[u8]>, stream: StreamView, now: Millis) {
+        let hash = keyspace.locate(&key);
+        let Some(first) = self.wanted_after(hash).and_then(EntryId::next) else { return };
         let (shard, mut bytes) = (keyspace.shard(hash), PER_ARRIVAL + key.len());
-        let found = self.entries.raw_collection(hash, &key).filter(|(view, _)| view.kind() == CollectionKind::Stream);
-        let Some(stream) = found.map(|(view, _)| StreamView(view)) else { return };
         let (schemas, mut entries) = (stream.schemas(), Vec::new());
         for entry in stream.entries_in(first..=EntryId::MAX).map_while(|rank| stream.0.at(rank)) {
             let words = schemas.fields(entry).flatten();
@@ -137,25 +124,21 @@ impl Store {
             let groups = stream.0.range(stream.groups()).take(MOST_GROUPS).map(ConsumerGroup::of);
             let groups =
                 groups.filter(|(_, group)| group.last < first).map(|(name, _)| keyspace.locate(name)).collect();
-            self.observers.arrivals.keep(hash, StreamArrival { key, shard, entries, groups }, bytes, now);
+            self.keep(hash, StreamArrival { key, shard, entries, groups }, bytes, now);
         }
     }
 
     /// The entries after an ID that have woken the reader with this mark.
-    pub(crate) fn arrival_since(&self, key: &[u8], mark: u64, after: EntryId) -> Option<&[ArrivedEntry]> {
-        let hash = self.locate(key);
-        let all = self.observers.arrivals.kept.range((hash, mark)..=(hash, u64::MAX)).map(|(_, arrival)| arrival);
-        let new = all
-            .filter(|it| *it.key == *key)
-            .map(|it| &it.entries[it.entries.partition_point(|(id, _)| *id <= after)..]);
-        new.into_iter().find(|entries| !entries.is_empty())
+    pub(crate) fn since(&self, hash: KeyHash, key: &[u8], mark: u64, after: EntryId) -> Option<&[ArrivedEntry]> {
+        let all = self.kept.range((hash, mark)..=(hash, u64::MAX)).map(|(_, it)| it).filter(|it| *it.key == *key);
+        let mut new = all.map(|it| &it.entries[it.entries.partition_point(|(id, _)| *id <= after)..]);
+        new.find(|entries| !entries.is_empty())
     }
 
     /// A group delivers what has arrived so far. Returns the mark of the last arrival, if that is new to the group.
-    pub(crate) fn deliver_arrival(&mut self, key: &[u8], group: &[u8]) -> Option<u64> {
-        let (hash, group) =
-            (!self.observers.arrivals.kept.is_empty()).then(|| (self.locate(key), self.locate(group)))?;
-        let (&(_, mark), last) = self.observers.arrivals.kept.range_mut((hash, 0)..=(hash, u64::MAX)).next_back()?;
+    pub(crate) fn deliver(&mut self, keyspace: Keyspace, key: &[u8], group: &[u8]) -> Option<u64> {
+        let (hash, group) = (!self.kept.is_empty()).then(|| (keyspace.locate(key), keyspace.locate(group)))?;
+        let (&(_, mark), last) = self.kept.range_mut((hash, 0)..=(hash, u64::MAX)).next_back()?;
         last.groups.swap_remove(last.groups.iter().position(|known| *known == group)?);
         Some(mark)
     }

@@ -34,7 +34,7 @@ pub struct KeyObservers {
     events: Option<Box<NotedEvents>>,
     /// Where the events were when each attempt began; the innermost is last.
     attempts: Vec<EventMark>,
-    arrivals: StreamArrivals,
+    pub(super) arrivals: StreamArrivals,
 }
 
 impl KeyObservers {
