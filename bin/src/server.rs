@@ -71,6 +71,11 @@ impl ServerFacts {
         used.filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok()).collect()
     }
 
+    pub(crate) fn keys_of(&self, database: u32) -> usize {
+        let counts = self.get(&format!("db{database}"));
+        counts.and_then(|counts| counts.strip_prefix("keys=")?.split(',').next()?.parse().ok()).unwrap_or(0)
+    }
+
     /// The addresses of the nodes that it names as its replicas or its primary.
     pub(crate) fn other_nodes(&self) -> impl Iterator<Item = String> {
         let replicas = self.fields().filter_map(|(_, about)| about.strip_prefix("ip=")?.split_once(",port="));

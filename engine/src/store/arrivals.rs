@@ -35,8 +35,8 @@ impl Store {
         }
     }
 
-    pub(crate) fn arrival_since(&self, key: &[u8], mark: u64, after: EntryId) -> Option<&[ArrivedEntry]> {
-        self.observers.arrivals.since(self.locate(key), key, mark, after)
+    pub(crate) fn arrival_since(&self, key: &[u8], mark: u64, after: EntryId, now: Millis) -> Option<&[ArrivedEntry]> {
+        self.observers.arrivals.since(self.locate(key), key, mark, after, now)
     }
 
     pub(crate) fn deliver_arrival(&mut self, key: &[u8], group: &[u8]) -> Option<u64> {

@@ -484,14 +484,16 @@ impl Session {
         self.is_unheard
     }
 
-    /// Whether it only waits for a reply that its client cannot get, so that nothing is lost if it ends now.
-    pub fn waits_in_vain(&self) -> bool {
+    /// Whether it only waits for a reply that its client cannot get, and should end now. Further commands keep it, but
+    /// not behind a wait that may never end. `has_all`: no more input will come.
+    pub fn waits_in_vain(&self, has_all: bool) -> bool {
+        let may_never_end = |spec: &Spec| spec.categories.contains("blocking") && !spec.awaits_keys();
         self.is_unheard
             && self.barrier.is_some()
             && self.replies.open() == 1
             && self.batch.is_none()
-            && self.input_bytes() == 0
             && self.running.is_empty()
+            && (has_all && self.input_bytes() == 0 || self.client.last.is_some_and(|last| may_never_end(last.spec())))
     }
 
     /// Takes received bytes. Replies are appended to `out`, which may still contain earlier ones.

@@ -268,11 +268,12 @@ impl ConnectionTable {
             }
             return port.close(id);
         }
-        let ConnectionKind::Resp(session) = &mut conn.kind else { return };
+        // The Sentinel port does not know the node's users.
+        let (ConnectionKind::Resp(session), false) = (&mut conn.kind, conn.client.is_at_sentinel) else { return };
         let (state, names) = (core.state.borrow(), user_names(certificate));
         match state.users.certified(&names) {
             Some(Ok(user)) => {
-                session.certify(if conn.client.is_at_sentinel { AT_SENTINEL.clone() } else { user });
+                session.certify(user);
                 conn.make_known(&mut self.strangers, &self.clients);
             }
             Some(Err(name)) => {
@@ -320,7 +321,9 @@ impl ConnectionTable {
             }
             let most = u64::from(config.limits.max_connections);
             // Clients that may need no login must leave places for the others.
-            is_at_sentinel && self.clients.at_sentinel.fetch_add(1, Ordering::Relaxed) >= most.div_ceil(2)
+            is_at_sentinel
+                && self.clients.at_sentinel.fetch_add(1, Ordering::Relaxed) >= most.div_ceil(2)
+                && !(needs_login && self.close_a_stranger(port))
                 || (over_limit || open >= most) && !(state.users.need_login() && self.close_a_stranger(port))
         } else {
             self.clients.pages.fetch_add(1, Ordering::Relaxed) >= u64::from(MOST_PAGES) && !self.close_a_page(port)

@@ -1027,7 +1027,7 @@ impl ConnectionTable {
                     self.refusing.push(id);
                 }
                 (
-                    session.is_finished() && !refusing || conn.eof && session.waits_in_vain(),
+                    session.is_finished() && !refusing || session.waits_in_vain(conn.eof),
                     session.is_stalled() || session.is_waiting(),
                 )
             }

@@ -28,3 +28,15 @@ fn what_has_arrived_is_run_but_no_blocking_pop() {
     everywhere(assert_all_runs);
     assert_all_runs(&[Node::start(&["--io", "poll"])]);
 }
+
+#[test]
+fn an_endless_wait_ends_with_the_reset_of_its_connection() {
+    everywhere(|nodes| {
+        for wait in ["WAIT 5 0", "CHANGES $ BLOCK 0"] {
+            let mut client = nodes[0].connect();
+            send(&mut client, &format!("PING; {wait}; PING"));
+            client.socket().peek(&mut [0]).unwrap();
+        }
+        until_info(&nodes[0], "connected_clients:1");
+    });
+}

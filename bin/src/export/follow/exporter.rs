@@ -223,7 +223,7 @@ impl<'a> FollowingExporter<'a> {
             return Err(self.leave_node(Refusal::new(format!("{} is of another cluster", source.link.address))));
         }
         self.cluster = batch.cursor.get(..CLUSTER_NAME).map(str::to_owned);
-        if batch.has_reset() && target.ledger.position.has_been_whole {
+        if batch.has_reset() && (cursor.is_some() || target.ledger.position.has_been_whole) {
             if !self.order.allows_emptying {
                 refuse_emptying(source, target)?;
             }

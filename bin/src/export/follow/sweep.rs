@@ -61,24 +61,25 @@ impl TargetSweep {
 /// Refuses a reset after which the source lacks nearly all of a sample of the target's keys. The source may have
 /// restarted without its data, and the target then has the only copy.
 pub(super) fn refuse_emptying(source: &mut ExportSource, target: &mut ExportTarget) -> Result<(), ServerFault> {
-    let (mut sampled, mut lacking) = (0, 0);
+    let (mut known, mut lacking) = (0, 0);
     target.link.read_facts()?;
     for database in target.link.facts.databases() {
         let (mut cursor, mut keys) = target.link.scan(database, 0)?;
         while keys.is_empty() && cursor != 0 {
             (cursor, keys) = target.link.scan(database, cursor)?;
         }
-        sampled += keys.len();
-        lacking += source.lacking(keys)?.len();
+        // Each sample stands for its whole database.
+        let (all, asked) = (target.link.facts.keys_of(database).max(keys.len()), keys.len());
+        if let Some(missing) = (source.lacking(keys)?.len() * all).checked_div(asked) {
+            (known, lacking) = (known + all, lacking + missing);
+        }
     }
-    if 10 * lacking <= 9 * sampled {
+    if 10 * lacking <= 9 * known {
         return Ok(());
     }
     let (source, target) = (&source.link.address, &target.link.address);
     Err(ServerFault::lasting(
-        format!(
-            "the feed was reset, and {source} lacks {lacking} of {sampled} sampled keys of {target}, which keeps them"
-        ),
+        format!("the feed was reset, and {source} lacks about {lacking} of {known} keys of {target}, which keeps them"),
         "the source may have lost its data, or be another one; if the target is to lose them too, add --allow-emptying",
     ))
 }

@@ -75,7 +75,7 @@ impl ExportTarget {
                 Some(stored) if number.is_some_and(|own| own < stored.exporter) => return Err(self.taken_over()),
                 Some(stored) => stored,
                 // What has come to the target since the first claim may be the data of clients that have switched.
-                None => self.first_position(order, order.replaces && number.is_none())?,
+                None => self.first_position(order, order.replaces && !order.finishes && number.is_none())?,
             };
             self.ledger.position.exporter = number.unwrap_or(self.ledger.position.exporter + 1);
             match self.commit_watched(Vec::new()) {
@@ -101,7 +101,12 @@ impl ExportTarget {
         if !may_replace && (!self.is_blank || !order.skips_functions && !self.link.libraries()?.is_empty()) {
             return Err(ServerFault::lasting(
                 format!("{} has keys or functions, and no export into it is under way", self.link.address),
-                "check the address; --replace overwrites its data, and deletes all that the source lacks",
+                match order.finishes {
+                    true => {
+                        "check the address; an export that has finished needs nothing more, and --finish replaces no data"
+                    }
+                    false => "check the address; --replace overwrites its data, and deletes all that the source lacks",
+                },
             ));
         }
         Ok(ExportPosition { evicted: self.link.facts.number("evicted_keys").unwrap_or(0), ..Default::default() })

@@ -218,7 +218,7 @@ pub(in crate::command) fn xread(ctx: &mut CommandContext<'_>) {
             let arrived = request
                 .mark
                 .filter(|mark| *mark > 0 && request.keys.len() == 1)
-                .and_then(|mark| ctx.store.arrival_since(key, mark, after));
+                .and_then(|mark| ctx.store.arrival_since(key, mark, after, ctx.now));
             if let Some(gone) = arrived.filter(|arrived| next.is_none_or(|next| arrived[0].0 < next)) {
                 parts.extend([key_header(key), copied_entries(gone, request.count)]);
             } else if let Some(frozen) = frozen {
@@ -320,7 +320,7 @@ pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
             && !ahead::is_dry_run(ctx)
             && !ctx.store.exists(ctx.store.locate(key), key, ctx.now)
             && let Some(last) = ctx.store.deliver_arrival(key, name).filter(|last| *last >= mark)
-            && let Some(gone) = ctx.store.arrival_since(key, last, EntryId::ZERO)
+            && let Some(gone) = ctx.store.arrival_since(key, last, EntryId::ZERO, ctx.now)
         {
             // The stream has gone since it woke this consumer, and would have taken its pending entries along.
             long::reply_parts(ctx.out, 1, chain([streams_header(1), key_header(key), copied_entries(gone, count)]));

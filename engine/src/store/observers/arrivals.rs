@@ -35,6 +35,7 @@ pub(crate) type ArrivedEntry = (EntryId, Vec<Box<[u8]>>);
 struct StreamArrival {
     key: Box<[u8]>,
     shard: ShardId,
+    at: Millis,
     entries: Vec<ArrivedEntry>,
     /// Hashes of the names of the groups that have delivered none of them.
     groups: Vec<KeyHash>,
@@ -124,13 +125,24 @@ impl StreamArrivals {
             let groups = stream.0.range(stream.groups()).take(MOST_GROUPS).map(ConsumerGroup::of);
             let groups =
                 groups.filter(|(_, group)| group.last < first).map(|(name, _)| keyspace.locate(name)).collect();
-            self.keep(hash, StreamArrival { key, shard, entries, groups }, bytes, now);
+            self.keep(hash, StreamArrival { key, shard, at: now, entries, groups }, bytes, now);
         }
     }
 
     /// The entries after an ID that have woken the reader with this mark.
-    pub(crate) fn since(&self, hash: KeyHash, key: &[u8], mark: u64, after: EntryId) -> Option<&[ArrivedEntry]> {
-        let all = self.kept.range((hash, mark)..=(hash, u64::MAX)).map(|(_, it)| it).filter(|it| *it.key == *key);
+    pub(crate) fn since(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        mark: u64,
+        after: EntryId,
+        now: Millis,
+    ) -> Option<&[ArrivedEntry]> {
+        let all = self
+            .kept
+            .range((hash, mark)..=(hash, u64::MAX))
+            .map(|(_, it)| it)
+            .filter(|it| *it.key == *key && now <= it.at + KEPT_MS);
         let mut new = all.map(|it| &it.entries[it.entries.partition_point(|(id, _)| *id <= after)..]);
         new.find(|entries| !entries.is_empty())
     }

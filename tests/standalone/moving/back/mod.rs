@@ -291,3 +291,18 @@ fn an_export_needs_a_target_that_is_not_gridkv() {
         assert_eq!(refused(&[&["export", "--from", at], flags].concat()).status.code(), Some(2), "{flags:?}");
     }
 }
+
+#[test]
+#[ignore = "needs redis-server"]
+fn neither_a_source_that_lost_a_large_database_nor_a_second_finish_deletes_keys() {
+    let (node, restarted, server) = (Node::with_cores(1), Node::with_cores(1), RedisServer::start(&[]));
+    let keys = |count| format!("MSET{}", String::from_iter((0..count).map(|nth| format!(" {nth} x"))));
+    run_all(&mut node.connect(), &format!("{}|SELECT 1|{}", keys(9000), keys(300)));
+    run_all(&mut restarted.connect(), &format!("SELECT 1|{}", keys(300)));
+    until_said(&exporter(node.resp, server.address, &[]), "safe to switch");
+    assert_ends(exporter(restarted.resp, server.address, &["--finish"]), 1, "--allow-emptying");
+    assert_ends(exporter(node.resp, server.address, &["--replace", "--finish"]), 0, "finished");
+    run_all(&mut server.connect(), "SET after switch");
+    assert_ends(exporter(node.resp, server.address, &["--replace", "--finish"]), 1, "no export into it");
+    assert_eq!(ask(&mut server.connect(), "DBSIZE"), Reply::Integer(9001));
+}
