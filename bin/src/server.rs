@@ -253,6 +253,9 @@ impl ServerLink {
     fn broken(&self, error: &io::Error) -> ServerFault {
         let why = if error.kind() == ErrorKind::WouldBlock { "it is silent".to_owned() } else { error.to_string() };
         let hint = match self.facts.0.is_empty() {
+            _ if error.kind() == ErrorKind::WouldBlock || self.facts.is_gridkv() => {
+                "if that goes on, read its log".to_owned()
+            }
             true => self.role.own_flags("if the server demands TLS, give --tls, and perhaps --cert and --key"),
             false => "if that goes on, read its log; a value may exceed its proto-max-bulk-len".to_owned(),
         };
@@ -275,6 +278,9 @@ impl ServerLink {
             () if is(&["ERR unknown"]) => "the server is too old, or that command is switched off",
             () if is(&["ERR Protocol"]) => "raise the server's proto-max-bulk-len",
             () if error.contains("TLS only") => "add --tls ca.crt",
+            () if is(&["NOREPLICAS"]) => {
+                return ServerFault::Passing(refusal.with_hint("check its min-replicas-to-write"));
+            }
             () if is(&["OOM"]) => return ServerFault::Passing(refusal.with_hint("give that server more memory")),
             () => return ServerFault::Passing(refusal),
         })))

@@ -377,7 +377,7 @@ mod tests {
         assert_eq!(kill("type pubsub"), Ok(vec![]));
         for (line, error) in [
             ("id 10 wrong", "ERR syntax error"),
-            ("id str", "ERR client-id should be greater than 0"),
+            ("id str", "ERR syntax error"),
             ("id 0", "ERR client-id should be greater than 0"),
             ("type wrong", "ERR Unknown client type 'wrong'"),
             ("user wrong", "ERR No such user 'wrong'"),

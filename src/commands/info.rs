@@ -464,7 +464,8 @@ fn replication(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, _: &CoreMetri
     if let Some(master) = host.master.filter(|_| host.primary.is_none()) {
         to.line("master_host", master.ip());
         to.line("master_port", master.port());
-        to.line("master_link_status", "up");
+        // While the cluster follows a server, only the link to that one may be called up.
+        to.line("master_link_status", if host.is_read_only { "down" } else { "up" });
         to.none(&["master_last_io_seconds_ago", "master_sync_in_progress", "slave_repl_offset"]);
         to.line("slave_read_only", u8::from(host.is_read_only));
         // A real Sentinel must not promote this node.

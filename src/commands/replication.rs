@@ -164,7 +164,9 @@ pub(crate) async fn role(core: &CoreRc, out: &mut dyn Reply) -> Answered {
     let master = super::sentinel::other_master(core).await;
     let Some(link) = core.state.borrow().following.link().cloned() else {
         if let Some(master) = master {
-            write_replica((&master.ip().to_string(), master.port()), "connected", 0, out);
+            let (state, offset) =
+                if core.state.borrow().following.is_on() { ("connect", -1) } else { ("connected", 0) };
+            write_replica((&master.ip().to_string(), master.port()), state, offset, out);
             return Ok(());
         }
         out.array(3);

@@ -153,7 +153,9 @@ mod tests {
             Functions(b"libraries"),
             EndStream(5),
         ];
-        letters.extend(TopicKind::ALL.map(|kind| Publish { kind, name: b"a", body: b"bc" }));
+        let (released, own) = TopicKind::ALL.split_at(TopicKind::SentinelChannel as usize);
+        assert!(!own.iter().any(|kind| kind.crosses_nodes()));
+        letters.extend(released.iter().map(|&kind| Publish { kind, name: b"a", body: b"bc" }));
         let name = TicketName { origin: 6, number: 7 };
         let later = [Ordered { ticket: b"ticket", letters: b"letters" }, Await(name), Released(name), Passed(b"runs")];
         assert_recorded("letters-9.txt", &later, |letter, to| letter.write(to));

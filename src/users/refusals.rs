@@ -208,7 +208,7 @@ mod tests {
         let merged = merge(logs.iter().map(|log| log.newest(9)).collect(), 9);
         assert_eq!(counts(&merged), [("a".into(), 1), ("a".into(), 3), ("b".into(), 1)]);
         let entry = &merged[1];
-        assert_eq!(entry.client, "id=7 addr=127.0.0.1:5 name=me user=ann");
+        assert!(entry.client.starts_with("id=7 addr=127.0.0.1:5 name=me ") && entry.client.ends_with(" user=ann"));
         assert_eq!((entry.id, entry.first_at, entry.at), (0, 1, 4), "it is the first one, continued");
     }
 

@@ -90,6 +90,7 @@ VALKEYS_WORDS = {
         (rb"(\{\*(?:[\w ]+ )?)redis(\.register_function[ *])", rb"\1server\2"),
         (rb"Library( names can only .* one character long)", rb"Function\1"),
     ],
+    "unit/introspection": [(rb'"ERR [^"]*greater than 0\*"( \{r client kill id str)', rb'"ERR syntax error"\1')],
     "unit/scripting": [
         (rb"Lua redis lib command arguments", b"Command arguments"),
         (rb"(Unknown|args calling) Redis", rb"\1"),

@@ -52,6 +52,23 @@ fn one_consumer_of_a_group_gets_the_last_entry_of_a_deleted_stream() {
 }
 
 #[test]
+fn a_group_delivers_an_entry_once_though_its_stream_is_renamed() {
+    everywhere(|nodes| {
+        let (consumer, writer) = (&mut nodes[0].connect(), &mut nodes[0].connect());
+        for nth in 0..12 {
+            let new = if nth % 3 == 0 { format!("{{s{nth}}}new") } else { format!("{nth}new") };
+            check(writer, &format!("XGROUP CREATE s{nth} g $ MKSTREAM => OK"));
+            send(consumer, &format!("XREADGROUP GROUP g first BLOCK 0 STREAMS s{nth} >"));
+            until_info(&nodes[0], "blocked_clients:1");
+            exchange(writer, &format!("XADD s{nth} 5 f v; RENAME s{nth} {new}"));
+            send(writer, &format!("XREADGROUP GROUP g second STREAMS {new} >"));
+            let got = [flat(&consumer.receive()), flat(&writer.receive())];
+            assert_eq!(got.iter().filter(|reply| reply.ends_with("5-0 f v")).count(), 1, "{got:?}");
+        }
+    });
+}
+
+#[test]
 fn a_group_delivers_nothing_if_one_of_its_streams_is_wrong() {
     everywhere(|nodes| {
         let client = &mut nodes[0].connect();

@@ -98,3 +98,14 @@ fn roles_and_events_follow_the_master() {
     });
     check(sentinel, "SENTINEL CKQUORUM mymaster =~ NOQUORUM");
 }
+
+#[test]
+fn a_listed_replica_does_not_pass_for_the_follower_of_a_server() {
+    let plan = Cluster::plan(2, &[]).each_member(|_, it| it.with(&["--sentinel-listen", &free_address().to_string()]));
+    let cluster = plan.start();
+    cluster.until_whole();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    cluster.run(0, &format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port()));
+    super::until_info(&cluster.nodes[1], "cluster_following:1");
+    check(&mut cluster.nodes[1].connect(), "INFO =~ master_link_status:down\nROLE =~ connect -1");
+}

@@ -4,6 +4,7 @@
 
 use std::io::Write;
 use std::ops::Bound;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use gridkv::FeedState;
@@ -31,6 +32,8 @@ const LEAST_TTL_MS: i64 = 100;
 const DUE_TIME: Duration = Duration::from_millis(50);
 /// After so long a full sync brings what cannot be read otherwise. It doubles each time.
 const STUCK: Duration = Duration::from_secs(30);
+/// A round that takes longer leaves it open whether switching is safe.
+const SILENCE: Duration = Duration::from_secs(2);
 /// The characters of a cursor that name its cluster.
 const CLUSTER_NAME: usize = 12;
 
@@ -58,11 +61,31 @@ pub(super) struct FollowingExporter<'a> {
     patience: Duration,
     sweep: TargetSweep,
     progress: ExportProgress,
+    watchdog: Sender<bool>,
 }
 
 fn say(line: &str) {
     // The export goes on without a reader.
     _ = writeln!(std::io::stdout(), "{line}");
+}
+
+/// Takes `safe to switch` back while the loop waits for a server. It is told in each round whether that was said.
+fn start_watchdog() -> Sender<bool> {
+    let (sender, rounds) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut is_safe = false;
+        loop {
+            match rounds.recv_timeout(SILENCE) {
+                Ok(told) => is_safe = told,
+                Err(RecvTimeoutError::Timeout) if std::mem::take(&mut is_safe) => {
+                    say("waiting: a server is slow to answer")
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+        }
+    });
+    sender
 }
 
 impl<'a> FollowingExporter<'a> {
@@ -86,6 +109,7 @@ impl<'a> FollowingExporter<'a> {
             patience: STUCK,
             sweep: TargetSweep::default(),
             progress: ExportProgress::new(Instant::now()),
+            watchdog: start_watchdog(),
         }
     }
 
@@ -104,6 +128,7 @@ impl<'a> FollowingExporter<'a> {
 
     fn show(&mut self, stage: &ExportStage) {
         self.progress.line(Instant::now(), stage).iter().for_each(|line| say(line));
+        self.watchdog.send(self.progress.has_said_safe()).expect("its thread ends only without a sender");
     }
 
     /// Connects to the first node that answers. It stays with one node, because a copy may begin again at another.
@@ -168,7 +193,7 @@ impl<'a> FollowingExporter<'a> {
                 source.check()?;
                 let unknown = Vec::from_iter(source.link.facts.other_nodes().filter(|node| !self.nodes.contains(node)));
                 self.nodes.extend(unknown);
-                target.check_evictions()?;
+                target.check()?;
                 if !self.order.skips_functions && libraries.copy(source.link.libraries()?, target)? {
                     self.progress.on_write(Instant::now());
                 }

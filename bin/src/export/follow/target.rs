@@ -145,9 +145,13 @@ impl ExportTarget {
         }
     }
 
-    /// Ends the export if the target has evicted keys. The next one begins with a full sync.
-    pub(super) fn check_evictions(&mut self) -> Result<(), ServerFault> {
+    /// Checks that the target is still a primary, and has evicted no keys. That ends the export, and the next one
+    /// begins with a full sync.
+    pub(super) fn check(&mut self) -> Result<(), ServerFault> {
         self.link.read_facts()?;
+        if self.link.facts.get("role") == Some("slave") {
+            return Err(ServerFault::Passing(Refusal::new(format!("{} has become a replica", self.link.address))));
+        }
         let evicted = self.link.facts.number("evicted_keys").unwrap_or(0);
         if std::mem::replace(&mut self.ledger.position.evicted, evicted) >= evicted {
             return Ok(());

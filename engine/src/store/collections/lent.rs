@@ -291,10 +291,12 @@ impl Store {
         let (hash, mark) = (self.locate(&key), self.observers.event_mark());
         match value {
             LentValue::String(value) if layout::is_layout(&key) => self.put_layout(&key, value, now),
-            LentValue::Absent => match self.delete(hash, &key, now)? {
-                true => Ok(()),
-                false => self.note_passing(hash, &key, now),
-            },
+            LentValue::Absent => {
+                match self.delete(hash, &key, now).inspect(|_| self.observers.arrivals.on_moved(hash))? {
+                    true => Ok(()),
+                    false => self.note_passing(hash, &key, now),
+                }
+            }
             LentValue::String(value) => self.set(hash, &key, &value, meta.expires_at, now).map(drop),
             LentValue::Whole(collection) => {
                 self.install(&key, CollectionDraft::with_change(collection, noted), meta.expires_at, now)

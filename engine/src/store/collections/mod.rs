@@ -429,6 +429,7 @@ impl Store {
         self.admit_exchange(to.1.len(), from.1.len(), now)?;
         self.install_admitted(to, &mut draft, (None, meta.expires_at), now)?;
         self.collections.views.on_rename(from.1, to);
+        self.observers.arrivals.on_moved(from.0);
         self.delete(from.0, from.1, now).map(|_| true)
     }
 

@@ -147,6 +147,11 @@ impl StreamArrivals {
         new.find(|entries| !entries.is_empty())
     }
 
+    /// The stream may live on under another key. Its groups deliver there, and would not know of a copy.
+    pub(crate) fn on_moved(&mut self, hash: KeyHash) {
+        self.kept.range_mut((hash, 0)..=(hash, u64::MAX)).for_each(|(_, arrival)| arrival.groups.clear());
+    }
+
     /// A group delivers what has arrived so far. Returns the mark of the last arrival, if that is new to the group.
     pub(crate) fn deliver(&mut self, keyspace: Keyspace, key: &[u8], group: &[u8]) -> Option<u64> {
         let (hash, group) = (!self.kept.is_empty()).then(|| (keyspace.locate(key), keyspace.locate(group)))?;

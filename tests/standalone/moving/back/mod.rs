@@ -306,3 +306,13 @@ fn neither_a_source_that_lost_a_large_database_nor_a_second_finish_deletes_keys(
     assert_ends(exporter(node.resp, server.address, &["--replace", "--finish"]), 1, "no export into it");
     assert_eq!(ask(&mut server.connect(), "DBSIZE"), Reply::Integer(9001));
 }
+
+#[test]
+#[ignore = "needs redis-server"]
+fn switching_is_not_called_safe_while_a_server_is_silent() {
+    let (node, server) = (Node::with_cores(1), RedisServer::start(&[]));
+    let running = exporter(node.resp, server.address, &[]);
+    until_said(&running, "safe to switch");
+    run_all(&mut server.connect(), "CLIENT PAUSE 1000000");
+    until_said(&running, "waiting: a server is slow");
+}
