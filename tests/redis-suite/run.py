@@ -86,6 +86,7 @@ WITHOUT_DEBUG = ("unit/scripting", "unit/functions")
 
 # A node has Valkey's words for these errors. For each unit: a pattern in the suite, and what takes its place.
 VALKEYS_WORDS = {
+    "unit/acl": [(rb"NOPERM\*channels", b"NOPERM*channel")],
     "unit/functions": [
         (rb"(\{\*(?:[\w ]+ )?)redis(\.register_function[ *])", rb"\1server\2"),
         (rb"Library( names can only .* one character long)", rb"Function\1"),
