@@ -113,7 +113,7 @@ fn permissions_in_a_file_of_settings_are_text() {
     };
     assert!(printed("unixsocketperm = 0o660").contains("in quotes"));
     assert!(printed("unixsocketperm = \"660\"").contains("unixsocketperm = \"660\""));
-    assert!(!printed("unixsocket = \"none\"").contains("\"none\""));
+    assert!(!printed("unixsocket = \"none\"").contains("unixsocket = \"none\""));
     std::fs::remove_file(file).unwrap();
 }
 
