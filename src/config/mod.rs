@@ -23,7 +23,6 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-#[doc(hidden)]
 pub use appearance::ServerMode;
 pub(crate) use budget::DISK_QUEUE;
 pub use gridkv_cluster::map::ReplicationMode;
@@ -39,6 +38,7 @@ use gridkv_engine::store::StoreConfig;
 pub use gridkv_net::peer::LinkProtection;
 pub use gridkv_net::ring::Io;
 use gridkv_net::transport::{Tcp, TransportRegistry};
+#[doc(hidden)]
 pub use path::parse_path;
 use subtle::ConstantTimeEq;
 #[doc(hidden)]
