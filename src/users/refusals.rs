@@ -208,7 +208,9 @@ mod tests {
         let merged = merge(logs.iter().map(|log| log.newest(9)).collect(), 9);
         assert_eq!(counts(&merged), [("a".into(), 1), ("a".into(), 3), ("b".into(), 1)]);
         let entry = &merged[1];
-        assert!(entry.client.starts_with("id=7 addr=127.0.0.1:5 name=me ") && entry.client.ends_with(" user=ann"));
+        let client = "id=7 addr=127.0.0.1:5 name=me age=0 idle=0 db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 qbuf-free=0 \
+                      argv-mem=0 obl=0 oll=0 omem=0 tot-mem=0 user=ann";
+        assert_eq!(entry.client, client);
         assert_eq!((entry.id, entry.first_at, entry.at), (0, 1, 4), "it is the first one, continued");
     }
 
