@@ -136,6 +136,14 @@ def lines(cluster, command):
             program.kill()
 
 
+def test_the_plain_client_runs_a_transaction_over_two_shards(cluster):
+    cluster.save("app.py", "Connect an application", "python")
+    for n in (1, 2, 3):
+        cluster.start(n)
+    cluster.until_ok()
+    assert list(lines(cluster, [sys.executable, "app.py"])) == ["[-1, 1]\n"]
+
+
 @pytest.mark.parametrize("build", [python, node, go, java, rust])
 def test_an_example_survives_the_loss_of_its_first_node_and_starts_without_it(cluster, build):
     command = build(cluster)
