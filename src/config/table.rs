@@ -728,7 +728,7 @@ pub static SETTINGS: &[Setting] = &[
         group: LIMITS,
         at: Running("maxmemory-clients", |c| Size(&mut c.limits.maxmemory_clients)),
         help: "Memory for the requests and replies of all clients; a request without room waits or is refused",
-        more: "On top of `maxmemory`. See [OPERATIONS](OPERATIONS.md#memory-for-clients).",
+        more: "Partly on top of `maxmemory`. See [OPERATIONS](OPERATIONS.md#memory-for-clients).",
     },
     Setting {
         name: "max_pending",
