@@ -210,7 +210,8 @@ impl BlockingCommand {
         let view = store.entries_mut().raw_collection(hash, name).map(|(view, _)| view);
         let of_kind = |kind| view.filter(|view| view.kind() == kind);
         let entries = of_kind(CollectionKind::Stream).map(StreamView);
-        let top = entries.and_then(StreamView::top);
+        // A new entry may have gone again, also with its stream.
+        let top = entries.map(|all| all.header().last);
         match &self.awaits {
             AwaitedElements::Items => of_kind(CollectionKind::List).map_or(0, |list| list.len()),
             AwaitedElements::Members => of_kind(CollectionKind::SortedSet).map_or(0, |set| set.len()),
@@ -218,10 +219,7 @@ impl BlockingCommand {
             AwaitedElements::Undelivered(group) => {
                 entries.and_then(|entries| entries.group(group)).is_none_or(|group| top > Some(group.last)).into()
             }
-            // A new entry may have gone again, also with its stream.
-            AwaitedElements::Entries => {
-                entries.is_none_or(|all| Some(all.header().last) > stream::parse_id(self.id(key)).ok()).into()
-            }
+            AwaitedElements::Entries => (top.is_none() || top > stream::parse_id(self.id(key)).ok()).into(),
         }
     }
 

@@ -52,6 +52,27 @@ fn one_consumer_of_a_group_gets_the_last_entry_of_a_deleted_stream() {
 }
 
 #[test]
+fn waiting_consumers_get_entries_that_are_removed_at_once_and_have_them_pending() {
+    everywhere(|nodes| {
+        let (node, writer) = (&nodes[nodes.len() - 1], &mut nodes[0].connect());
+        let mut consumers = [node.connect(), node.connect()];
+        for (nth, removal) in ["XDEL @ 5 6", "XTRIM @ MAXLEN 0"].iter().cycle().take(8).enumerate() {
+            let named = |lines: &str| lines.replace('@', &format!("s{nth}"));
+            check(writer, &named("XGROUP CREATE @ g $ MKSTREAM => OK"));
+            for (count, consumer) in (1..).zip(&mut consumers) {
+                send(consumer, &named("XREADGROUP GROUP g me BLOCK 0 STREAMS @ >"));
+                until_info(node, &format!("blocked_clients:{count}"));
+            }
+            for (id, consumer) in (5..).zip(&mut consumers) {
+                exchange(writer, &named(&format!("XADD @ {id} f v; {removal}")));
+                assert_eq!(flat(&consumer.receive()), named(&format!("@ {id}-0 f v")));
+            }
+            check(writer, &named("XPENDING @ g => 2 5-0 6-0 me 2"));
+        }
+    });
+}
+
+#[test]
 fn a_group_delivers_an_entry_once_though_its_stream_is_renamed() {
     everywhere(|nodes| {
         let (consumer, writer) = (&mut nodes[0].connect(), &mut nodes[0].connect());

@@ -318,12 +318,10 @@ pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
         let [name, consumer] = reader.ok_or(Text("ERR Missing GROUP option for XREADGROUP"))?;
         if let (Some(mark @ 1..), [key]) = (mark, keys)
             && !ahead::is_dry_run(ctx)
-            && !ctx.store.exists(ctx.store.locate(key), key, ctx.now)
-            && let Some(last) = ctx.store.deliver_arrival(key, name).filter(|last| *last >= mark)
-            && let Some(gone) = ctx.store.arrival_since(key, last, EntryId::ZERO, ctx.now)
+            && ids == [b">"]
+            && let Some(gone) = deliver_removed(ctx, (key, mark), [name, consumer], (count, skips_pending))?
         {
-            // The stream has gone since it woke this consumer, and would have taken its pending entries along.
-            long::reply_parts(ctx.out, 1, chain([streams_header(1), key_header(key), copied_entries(gone, count)]));
+            long::reply_parts(ctx.out, 1, chain([streams_header(1), key_header(key), gone]));
             return Ok(());
         }
         let (mut has_work, mut namings, mut repeated) = (false, BTreeMap::new(), 0);
@@ -336,10 +334,13 @@ pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
             if keys.len() > 2 && *namings.entry(key).and_modify(|times| *times += 1).or_insert(1) > 2 {
                 repeated += stream.0.memory_bytes();
             }
-            if stream.top() > Some(group.last) {
+            let top = stream.top().filter(|top| *top > group.last);
+            if top.is_some() {
                 ctx.store.deliver_arrival(key, name);
-            } else if mark.is_some() {
-                ctx.aux = ctx.store.expect_arrival(key, group.last) as i64;
+            }
+            // Behind a consumer that was woken, others may still wait.
+            if mark.is_some_and(|mark| mark > 0 || top.is_none()) {
+                ctx.aux = ctx.store.expect_arrival(key, top.unwrap_or(group.last)) as i64;
             }
         }
         if repeated > MOST_REPEATED {
@@ -389,6 +390,47 @@ pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
         long::reply_parts(ctx.out, entries, chain(parts));
         Ok(())
     });
+}
+
+/// Delivers the entries that have woken a consumer, if they were removed since.
+fn deliver_removed(
+    ctx: &mut CommandContext<'_>,
+    (key, mark): (&[u8], u64),
+    [name, reader]: [&[u8]; 2],
+    (count, skips_pending): (i64, bool),
+) -> Result<Option<ReplyParts>, CommandFailure> {
+    let (now, hash) = (ctx.now, ctx.store.locate(key));
+    if !ctx.store.exists(hash, key, now) {
+        // The stream would have taken its pending entries along.
+        let last = ctx.store.deliver_arrival(key, name).filter(|last| *last >= mark);
+        let gone = last.and_then(|last| ctx.store.arrival_since(key, last, EntryId::ZERO, now));
+        return Ok(gone.map(|gone| copied_entries(gone, count)));
+    }
+    let stream = ctx.store.collection(key, Stream, now)?.map(StreamView);
+    let (stream, mut group) = find_group(stream, [key, name], IN_XREADGROUP)?;
+    let next = entries_after(stream, group.last).next().and_then(|rank| stream.0.at(rank)).map(EntryId::of);
+    let (newest, growth) = (stream.header().last, growth_for(stream, group, reader));
+    let arrived = ctx.store.arrival_since(key, mark, group.last, now).unwrap_or_default();
+    let is_gone = |(id, _): &&ArrivedEntry| *id <= newest && next.is_none_or(|next| *id < next);
+    let ids = Vec::from_iter(arrived.iter().take(count_or_all(count)).take_while(is_gone).map(|(id, _)| *id));
+    let Some(&last) = ids.last() else { return Ok(None) };
+    let reply = copied_entries(arrived, ids.len() as i64);
+    let mut writer = ctx.store.write_collection(key, Stream, growth, now)?;
+    if writer.view().is_empty() {
+        return Ok(None);
+    }
+    let mut consumer = group.greet(&mut writer, reader, now);
+    (group.last, group.entries_read) = (last, group.entries_read.map(|read| read.wrapping_add(ids.len() as u64)));
+    for id in ids.into_iter().filter(|_| !skips_pending) {
+        group.assign(&mut writer, PendingEntry { id, consumer: consumer.number, delivered_at: now, deliveries: 1 });
+        consumer.active_at = Some(now);
+    }
+    group.store(&mut writer, name);
+    group.store_consumer(&mut writer, reader, consumer);
+    drop(writer);
+    ctx.store.deliver_arrival(key, name);
+    ctx.store.expect_arrival(key, newest);
+    Ok(Some(reply))
 }
 
 /// Ends the dry run of a read of several streams with the deliveries from all, if they are many.
