@@ -70,12 +70,6 @@ pub struct KeyEvent {
 }
 
 impl KeyEvent {
-    /// The names under which it is published, in order.
-    pub fn names(&self, chosen: KeyspaceEvents) -> impl Iterator<Item = &'static str> {
-        let new = (self.is_new && !self.names[0].is_empty()).then_some("new");
-        new.into_iter().chain(self.names).filter(move |name| !name.is_empty() && chosen.has(class_of(name)))
-    }
-
     /// Whether time or lack of memory has caused it, and no command.
     pub(crate) fn is_upkeep(&self) -> bool {
         matches!(self.names[0], "expired" | "evicted" | "hexpired")
@@ -83,21 +77,5 @@ impl KeyEvent {
 
     pub(crate) fn bytes(&self) -> usize {
         2 * size_of::<KeyEvent>() + self.key.len()
-    }
-}
-
-fn class_of(name: &str) -> char {
-    match name {
-        "new" => 'n',
-        "expired" => 'x',
-        "evicted" => 'e',
-        "set" | "setrange" | "setbit" | "append" | "incrby" | "incrbyfloat" | "pfadd" => '$',
-        "rpush" | "rpop" | "sortstore" => 'l',
-        _ => match name.chars().next() {
-            Some(class @ ('l' | 's' | 'h' | 'z')) => class,
-            Some('g') => 'z',
-            Some('x') => 't',
-            _ => 'g',
-        },
     }
 }

@@ -8,7 +8,6 @@ use super::compare::ValueCondition;
 use super::failure::{CommandFailure, or_error};
 use super::number::{Float, parse_i64};
 use super::string::Lifetime;
-use crate::Millis;
 
 const NO_FLOAT: CommandFailure = CommandFailure::Text("ERR value is not a valid float");
 
@@ -110,14 +109,16 @@ pub(super) fn increx(ctx: &mut CommandContext<'_>) {
             _ if options.only_first_expiry && had != 0 => had,
             _ => deadline.unwrap_or(had),
         };
-        write(ctx, new, expires_at)?;
+        let event = if kind == NumberKind::Float { "incrbyfloat" } else { "incrby" };
+        match expires_at {
+            _ if expires_at == had => ctx.notify(key, &[event]),
+            0 => ctx.notify(key, &[event, "persist"]),
+            _ if expires_at > ctx.now => ctx.notify(key, &[event, "expire"]),
+            _ => {}
+        }
+        super::string::put(ctx, key, new.to_string().as_bytes(), expires_at)?;
         answer(ctx, new, added)
     });
-}
-
-/// If the expiry has passed already, the key is removed.
-fn write(ctx: &mut CommandContext<'_>, new: CounterValue, expires_at: Millis) -> Result<(), CommandFailure> {
-    super::string::put(ctx, ctx.args[1], new.to_string().as_bytes(), expires_at)
 }
 
 fn answer(ctx: &mut CommandContext<'_>, value: CounterValue, added: CounterValue) -> Result<(), CommandFailure> {

@@ -61,6 +61,15 @@ impl FieldFate {
         }))
     }
 
+    fn event(self) -> &'static str {
+        match self {
+            FieldFate::Keep => "",
+            FieldFate::Until(0) => "hpersist",
+            FieldFate::Until(_) => "hexpire",
+            FieldFate::Remove => "hdel",
+        }
+    }
+
     /// Lets `decide` say for each named field whether it gets this fate, and what its number is. As for a key, a new
     /// deadline is accepted when memory is full, but not when the disk is.
     fn meet(
@@ -72,6 +81,7 @@ impl FieldFate {
         if matches!(self, FieldFate::Until(_)) && !ahead::is_dry_run(ctx) {
             ctx.store.budget_mut().admit_deadline()?;
         }
+        ctx.notify(ctx.args[1], &[self.event()]);
         let now = ctx.now;
         ItemsWrite { kind: Hash, args: names, grows: false }.each(ctx, reply, move |hash, [name]| {
             let (applies, number) = decide(live(hash.view(), name, now));
@@ -226,6 +236,9 @@ pub(super) fn hsetex(ctx: &mut CommandContext<'_>) {
         }
         let (write, now) = (ItemsWrite { kind: Hash, args: counted(fields, 2, WRONG_COUNT)?, grows: true }, ctx.now);
         let setting = FieldsSetting { wants_key, wants_fields, fate: FieldFate::of(lifetime, now, "hsetex"), now };
+        if let Ok(Some(fate)) = setting.fate {
+            ctx.notify(ctx.args[1], &["hset", fate.event()]);
+        }
         let work = |mut hash: CollectionDraft, copy: CopiedArguments| {
             let setting = setting.clone();
             async move {

@@ -17,6 +17,7 @@ use crate::record::Entry;
 use crate::reply::Reply;
 use crate::store::{CopiedString, StoreError};
 
+const RENAMED: [&str; 2] = ["rename_from", "rename_to"];
 const NO_SUCH_KEY: CommandFailure = CommandFailure::Text("ERR no such key");
 const SAME_OBJECTS: CommandFailure = CommandFailure::Text("ERR source and destination objects are the same");
 const NOT_A_DB: CommandFailure =
@@ -70,7 +71,7 @@ pub(super) fn kind(ctx: &mut CommandContext<'_>) {
 /// `RENAME key newkey`
 pub(super) fn rename(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
-        move_value(ctx, true)?;
+        move_value(ctx, true, RENAMED)?;
         ctx.out.ok();
         Ok(())
     });
@@ -79,14 +80,14 @@ pub(super) fn rename(ctx: &mut CommandContext<'_>) {
 /// `RENAMENX key newkey`
 pub(super) fn renamenx(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
-        let moved = move_value(ctx, false)?;
+        let moved = move_value(ctx, false, RENAMED)?;
         ctx.out.integer(i64::from(moved));
         Ok(())
     });
 }
 
 /// Renames the first argument to the second. False if the second exists and must stay.
-fn move_value(ctx: &mut CommandContext<'_>, replace: bool) -> Result<bool, CommandFailure> {
+fn move_value(ctx: &mut CommandContext<'_>, replace: bool, events: [&'static str; 2]) -> Result<bool, CommandFailure> {
     let (from, to) = (ctx.args[1], ctx.args[2]);
     let (from_hash, to_hash) = (ctx.store.locate(from), ctx.store.locate(to));
     if !ctx.store.exists(from_hash, from, ctx.now) {
@@ -98,6 +99,8 @@ fn move_value(ctx: &mut CommandContext<'_>, replace: bool) -> Result<bool, Comma
     if !replace && ctx.store.exists(to_hash, to, ctx.now) {
         return Ok(false);
     }
+    ctx.notify(from, &events[..1]);
+    ctx.notify(to, &events[1..]);
     let (from, to) = ((from_hash, from), (to_hash, to));
     Ok(match ahead::logged_copy(ctx, from.1) {
         _ if ahead::is_dry_run(ctx) => false,
@@ -113,7 +116,7 @@ pub(super) fn shift(ctx: &mut CommandContext<'_>) {
             return Err(SAME_OBJECTS);
         }
         let (hash, key) = (ctx.store.locate(ctx.args[1]), ctx.args[1]);
-        let moved = ctx.store.exists(hash, key, ctx.now) && move_value(ctx, false)?;
+        let moved = ctx.store.exists(hash, key, ctx.now) && move_value(ctx, false, ["move_from", "move_to"])?;
         ctx.out.integer(i64::from(moved));
         Ok(())
     });

@@ -34,6 +34,11 @@ impl ListEnd {
         at.map(|at| [Left, Right][at]).ok_or(CommandFailure::SYNTAX)
     }
 
+    /// The events of a push and of a pop.
+    fn events(self) -> [&'static str; 2] {
+        if self == Left { ["lpush", "lpop"] } else { ["rpush", "rpop"] }
+    }
+
     /// Where a count with this sign begins.
     fn of_sign(count: i64) -> ListEnd {
         if count < 0 { Right } else { Left }
@@ -217,6 +222,7 @@ fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> Result<(), 
         _ => return Err(CommandFailure::SYNTAX),
     };
     for key in &ctx.args[keys] {
+        ctx.notify(key, &end.events()[1..]);
         if end.pop_many(ctx, (key, true), count)? {
             return Ok(());
         }
@@ -276,6 +282,9 @@ fn move_item(ctx: &mut CommandContext<'_>, from: ListEnd, to: ListEnd) -> Result
     let (source, target) = (ctx.args[1], ctx.args[2]);
     let item = ctx.store.collection(source, List, ctx.now)?.and_then(|list| from.item(list)).map(<[u8]>::to_vec);
     if let Some(item) = &item {
+        let events = [to.events()[0], from.events()[1]];
+        ctx.notify(target, &events[..1]);
+        ctx.notify(source, &events[usize::from(source != target)..]);
         to.push(&mut ctx.store.open_collection(target, List, Growth::of(&[item]), ctx.now)?.editor(), item);
         from.cut(&mut ctx.store.open_collection(source, List, Growth::NONE, ctx.now)?.editor(), 1);
     }

@@ -47,12 +47,13 @@ mod keys;
 mod list;
 mod long;
 mod mirror;
-mod movable;
+pub(crate) mod movable;
 pub mod number;
 mod parts;
 mod property;
 mod ranking;
 pub mod rights;
+pub(crate) mod row;
 pub mod scan;
 mod script;
 mod set;
@@ -227,6 +228,8 @@ pub struct Spec {
     /// In the words of the table.
     tips: &'static str,
     properties: Property,
+    /// `row.rs` explains the rest.
+    event: Option<&'static str>,
 }
 
 impl Spec {

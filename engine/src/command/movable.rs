@@ -19,7 +19,7 @@ use super::{Spec, string};
 
 /// How the keys of a command are found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum KeyLayout {
+pub(crate) enum KeyLayout {
     Fixed,
     Counted,
     StoreCounted,

@@ -32,6 +32,8 @@ pub(super) fn smove(ctx: &mut CommandContext<'_>) {
         if is_member == Some(false) {
             ctx.store.collection(target, Set, ctx.now)?;
         } else if is_member.is_some() && source != target {
+            ctx.notify(source, &["srem"]);
+            ctx.notify(target, &["sadd"]);
             ctx.store.write_collection(target, Set, Growth::of(&[member]), ctx.now)?.put(Element::plain(member));
             ctx.store.write_collection(source, Set, Growth::NONE, ctx.now)?.remove(member);
         }

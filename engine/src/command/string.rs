@@ -45,6 +45,7 @@ pub(super) fn set(ctx: &mut CommandContext<'_>) {
         }
         let options = Options::parse(&ctx.args[3..], Of::Set)?;
         let deadline = options.lifetime.deadline(ctx.now, "set")?;
+        notify_set(ctx, key, deadline);
         if !options.get && !options.condition.compares() {
             // The old value is not needed, and may be on disk.
             let old = ctx.store.describe(hash, key, ctx.now);
@@ -81,6 +82,13 @@ pub(super) fn set(ctx: &mut CommandContext<'_>) {
         }
         Ok(())
     });
+}
+
+#[inline]
+fn notify_set(ctx: &mut CommandContext<'_>, key: &[u8], deadline: Option<Millis>) {
+    if deadline > Some(ctx.now) {
+        ctx.notify(key, &["set", "expire"]);
+    }
 }
 
 /// Writes a value. If it has expired already, the key is removed.
@@ -125,6 +133,7 @@ pub(super) fn psetex(ctx: &mut CommandContext<'_>) {
 
 fn set_for(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static str) -> Result<(), CommandFailure> {
     let expires_at = clause.deadline(ctx.args[2], ctx.now, command)?;
+    notify_set(ctx, ctx.args[1], Some(expires_at));
     put(ctx, ctx.args[1], ctx.args[3], expires_at)?;
     ctx.out.ok();
     Ok(())
@@ -175,6 +184,7 @@ pub(super) fn getex(ctx: &mut CommandContext<'_>) {
                 return get_and_delete(ctx);
             }
             if expires_at != had {
+                ctx.notify(key, &[if expires_at == 0 { "persist" } else { "expire" }]);
                 ctx.store.set_expiry(hash, key, expires_at, ctx.now)?;
             }
         }
@@ -280,6 +290,7 @@ pub(super) fn msetex(ctx: &mut CommandContext<'_>) {
                 return Ok(());
             }
         }
+        pairs.iter().for_each(|[key, _]| notify_set(ctx, key, deadline));
         put_all(ctx, pairs, |ctx, key| match options.lifetime {
             Lifetime::Keep => {
                 ctx.store.describe(ctx.store.locate(key), key, ctx.now).map_or(0, |it| it.meta.expires_at)

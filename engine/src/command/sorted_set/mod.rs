@@ -157,6 +157,7 @@ fn add(ctx: &mut CommandContext<'_>, increments: bool) -> Result<(), CommandFail
         return write.each_checked(ctx, ItemsReply::Sum, |[score, _]| float(score).map(drop), put);
     }
     let score = float(score)?;
+    ctx.notify(ctx.args[1], &["zincr"]);
     let mut open = ctx.store.open_collection(ctx.args[1], SortedSet, Growth::of(args), ctx.now)?;
     let mut set = open.editor();
     let old = set.view().get(name).map(|old| old.score());

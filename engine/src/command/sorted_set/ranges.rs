@@ -289,6 +289,7 @@ fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> Result<(), 
     }
     let pop = MemberPop { count, takes_highest, listing: Some(MemberListing::Pairs), names_key: true };
     for key in &ctx.args[keys] {
+        ctx.notify(key, &[if takes_highest { "zpopmax" } else { "zpopmin" }]);
         if pop.run(ctx, key)? {
             return Ok(());
         }

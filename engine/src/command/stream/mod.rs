@@ -34,6 +34,7 @@ pub(super) use references::{xackdel, xdelex};
 pub(super) use write::{xadd, xdel, xsetid, xtrim};
 
 const INVALID_ID: CommandFailure = Text("ERR Invalid stream ID specified as stream command argument");
+const NEW_CONSUMER: &[&str] = &["xgroup-createconsumer"];
 const NO_KEY: CommandFailure = Text("ERR no such key");
 
 fn is(arg: &[u8], word: &str) -> bool {
@@ -132,6 +133,25 @@ fn growth_for(stream: StreamView<'_>, group: ConsumerGroup, consumer: &[u8]) -> 
     if group.consumer(stream, consumer).is_some() { Growth::NONE } else { Growth::of(&[consumer; 2]) }
 }
 
+/// Runs a command's body, and announces these events if it has removed entries.
+#[inline]
+fn with_removal<'a>(
+    ctx: &mut CommandContext<'a>,
+    events: &[&'static str],
+    body: impl FnOnce(&mut CommandContext<'a>) -> Result<(), CommandFailure>,
+) {
+    let removed = |ctx: &mut CommandContext<'_>| {
+        let hash = ctx.store.locate(ctx.args[1]);
+        let found = ctx.store.entries_mut().raw_collection(hash, ctx.args[1]);
+        found.filter(|(view, _)| view.kind() == Stream).map_or(0, |(view, _)| StreamView(view).header().removed)
+    };
+    let before = ctx.store.observers().notes_events().then(|| removed(ctx));
+    super::failure::or_error(ctx, body);
+    if before.is_some_and(|before| removed(ctx) != before) {
+        ctx.notify(ctx.args[1], events);
+    }
+}
+
 /// An edit of any number of pending entries.
 trait GroupEdit: Send + Sized + 'static {
     fn apply(self, draft: &mut CollectionDraft) -> impl Future<Output = ReplyParts> + Send;
@@ -153,6 +173,9 @@ trait GroupEdit: Send + Sized + 'static {
         growth: Growth,
         entries: usize,
     ) -> Result<(), CommandFailure> {
+        if growth != Growth::NONE {
+            ctx.notify(key, NEW_CONSUMER);
+        }
         let Some(room) = (entries > SHORT_WORK).then(|| ctx.store.room_for_edits(key, entries / STEP)).flatten() else {
             return self.apply_now(ctx, key, growth).map(|parts| long::reply_parts(ctx.out, entries, parts));
         };

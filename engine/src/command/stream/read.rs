@@ -329,12 +329,16 @@ pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
             let (stream, group) =
                 find_group(ctx.store.collection(key, Stream, ctx.now)?.map(StreamView), [key, name], IN_XREADGROUP)?;
             has_work |= history_start(id)?.is_some() || stream.top() > Some(group.last);
-            has_work |= group.consumer(stream, consumer).is_none();
+            let is_new = group.consumer(stream, consumer).is_none();
             // Twice is of use: for the pending entries, and for new ones.
             if keys.len() > 2 && *namings.entry(key).and_modify(|times| *times += 1).or_insert(1) > 2 {
                 repeated += stream.0.memory_bytes();
             }
             let top = stream.top().filter(|top| *top > group.last);
+            if is_new {
+                has_work = true;
+                ctx.notify(key, super::NEW_CONSUMER);
+            }
             if top.is_some() {
                 ctx.store.deliver_arrival(key, name);
             }

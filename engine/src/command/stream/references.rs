@@ -5,13 +5,10 @@
 
 use std::ops::Range;
 
-use super::{is, parse_ids};
+use super::{is, parse_ids, with_removal};
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::CommandContext;
-use crate::command::failure::{
-    CommandFailure::{self, Text},
-    or_error,
-};
+use crate::command::failure::CommandFailure::{self, Text};
 use crate::command::items::{CopiedArguments, ItemsWrite, array_parts};
 use crate::command::long::{self, ReplyParts, WorkMeter};
 use crate::command::number::parse_i64;
@@ -98,12 +95,12 @@ pub(super) async fn trim(
 
 /// `XDELEX key [KEEPREF|DELREF|ACKED] IDS count id [id ...]`
 pub(in crate::command) fn xdelex(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| delete_each(ctx, None, 2));
+    with_removal(ctx, &["xdel"], |ctx| delete_each(ctx, None, 2));
 }
 
 /// `XACKDEL key group [KEEPREF|DELREF|ACKED] IDS count id [id ...]`
 pub(in crate::command) fn xackdel(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| delete_each(ctx, Some(ctx.args[2]), 3));
+    with_removal(ctx, &["xdel"], |ctx| delete_each(ctx, Some(ctx.args[2]), 3));
 }
 
 /// The policy and the IDs, in any order.

@@ -191,7 +191,7 @@ impl AppendOptions {
 
 /// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value ...`
 pub(in crate::command) fn xadd(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
+    super::with_removal(ctx, &["xadd", "xtrim"], |ctx| {
         let mut pairs = &ctx.args[2..];
         let options = AppendOptions::take(&mut pairs, true)?;
         if pairs.is_empty() || pairs.len() % 2 == 1 {

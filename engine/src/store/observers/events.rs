@@ -36,8 +36,13 @@ pub struct TakenEvents {
     pub dropped: u64,
 }
 
+/// The events that a command has announced, by their keys, each with its place in their order.
+type AnnouncedEvents = BTreeMap<Box<[u8]>, (usize, [&'static str; 2])>;
+
 #[derive(Debug, Default)]
 pub(in crate::store) struct NotedEvents {
+    /// Set while a command runs.
+    announced: Option<AnnouncedEvents>,
     fresh: Vec<KeyEvent>,
     /// Each with the index of its record.
     sealed: BTreeMap<ShardId, VecDeque<(u64, KeyEvent)>>,
@@ -49,6 +54,12 @@ pub(in crate::store) struct NotedEvents {
 }
 
 impl NotedEvents {
+    #[cold]
+    fn announce(&mut self, key: &[u8], names: &[&'static str]) {
+        let names = [names[0], names.get(1).copied().unwrap_or_default()];
+        self.announced.iter_mut().for_each(|all| _ = all.insert(key.into(), (all.len(), names)));
+    }
+
     fn place_of(&self, mark: EventMark) -> usize {
         self.fresh.partition_point(|event| event.serial < mark.0)
     }
@@ -192,6 +203,15 @@ impl KeyObservers {
                 KeyEvent { key, writer, names, is_new, is_gone, expires, shard, is_recorded: false, serial: 0 },
             );
         }
+    }
+
+    #[inline]
+    pub(crate) fn announce(&mut self, key: &[u8], names: &[&'static str]) {
+        self.events.iter_mut().for_each(|noted| noted.announce(key, names));
+    }
+
+    pub(crate) fn swap_announced(&mut self, next: Option<AnnouncedEvents>) -> Option<AnnouncedEvents> {
+        std::mem::replace(&mut self.events.as_mut()?.announced, next)
     }
 
     /// Names the change that was just made to a key.
