@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use gridkv_engine::Millis;
-use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{CommandContext, Property, Spec};
+use gridkv_engine::command::forecast::{CommandForecast, ValueEffect};
+use gridkv_engine::command::{CommandContext, Merge, Property, Route, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::Store;
@@ -21,14 +21,9 @@ use gridkv_net::request::packed::{Transaction, TransactionStep};
 use gridkv_net::returns::Returning;
 
 use crate::data::LOCAL;
-use crate::data::work::MOST_PAIRS;
 
 /// Bytes of a reply besides its value.
 const FRAMING: usize = 16;
-/// The most bytes of one match in the reply of `LCS … IDX`.
-const PER_MATCH: usize = 64;
-/// Two floating-point numbers with all their digits.
-const LONGEST_SUM: usize = 704;
 
 /// Whether a request must get its memory granted. Those of the application and of a followed primary are never refused.
 #[inline]
@@ -55,54 +50,31 @@ pub(crate) fn length(store: &mut Store, now: Millis, hash: KeyHash, key: &[u8]) 
 
 /// As [`need_of`], for a command.
 pub(crate) fn of_command(store: &mut Store, now: Millis, spec: &Spec, args: &[&[u8]]) -> MemoryNeed {
-    // The most that the reply has of each value.
-    let shown = match spec.name {
-        _ if spec.has(Property::SHOWS_VALUES) => usize::MAX,
-        "set" if args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get")) => usize::MAX,
-        "getrange" | "substr" => longest_range(args).unwrap_or(usize::MAX),
-        "keys" => return MemoryNeed::of(measured(store, now, spec, args)),
-        "lcs" => return of_lcs(store, now, args).and(of_values(store, now, spec, args, 0)),
-        "incrbyfloat" | "increx" => return MemoryNeed::of(LONGEST_SUM).and(of_values(store, now, spec, args, 0)),
-        _ if store.entries().is_tiered() && spec.needs_values(args) => 0,
-        _ => return MemoryNeed::default(),
-    };
-    of_values(store, now, spec, args, shown)
-}
-
-/// The memory for `shown` bytes of each of a command's values, and for the whole of those that come from disk.
-fn of_values(store: &mut Store, now: Millis, spec: &Spec, args: &[&[u8]], shown: usize) -> MemoryNeed {
-    let need = spec.keys(args).fold(MemoryNeed::default(), |need, at| {
+    let is_brought = store.entries().is_tiered() && spec.needs_values(args);
+    if spec.route == Route::Every(Merge::Concat) {
+        return MemoryNeed::of(measured(store, now, spec, args));
+    } else if !is_brought && !spec.has(Property::LONG_REPLY) {
+        return MemoryNeed::default();
+    }
+    let CommandForecast { effect, shown, besides, .. } =
+        spec.forecast(args, &mut |at| length(store, now, store.locate(args[at]), args[at]));
+    if shown == 0 && !is_brought {
+        return MemoryNeed::of(besides);
+    }
+    // A value that comes from disk counts whole.
+    let need = spec.keys(args).fold(MemoryNeed::of(besides), |need, at| {
         let (hash, key) = (store.locate(args[at]), args[at]);
         let len = length(store, now, hash, key);
         let is_read = shown < len && store.entries().is_tiered() && store.entries().is_cold(hash, key);
         need.and(MemoryNeed::of_value(if is_read { len } else { len.min(shown) } + FRAMING))
     });
     // The old value takes over the memory of the new one.
-    let replaced = if matches!(spec.name, "set" | "getset") { args.get(2).map_or(0, |new| new.len()) } else { 0 };
+    let replaced = if effect == ValueEffect::Replace && spec.has(Property::LONG_REPLY) {
+        args.get(2).map_or(0, |new| new.len())
+    } else {
+        0
+    };
     need.with(need.bytes.saturating_sub(replaced))
-}
-
-/// The reply of `LCS`, in which each byte of the shorter value may be a match of its own, and its table of one bit for
-/// each pair of bytes.
-fn of_lcs(store: &mut Store, now: Millis, args: &[&[u8]]) -> MemoryNeed {
-    let [_, left, right, options @ ..] = args else { return MemoryNeed::default() };
-    let [left, right] = [left, right].map(|key| length(store, now, store.locate(key), key));
-    let Some(cells) = left.checked_mul(right).filter(|cells| *cells <= MOST_PAIRS) else {
-        return MemoryNeed::default();
-    };
-    let per_byte = if options.iter().any(|option| option.eq_ignore_ascii_case(b"idx")) { PER_MATCH } else { 1 };
-    MemoryNeed::of(left.min(right) * per_byte + cells / 8)
-}
-
-/// The most bytes that `GETRANGE` answers, if that does not depend on the value.
-pub(super) fn longest_range(args: &[&[u8]]) -> Option<usize> {
-    let (start, end) = (parse_i64(args.get(2)?)?, parse_i64(args.get(3)?)?);
-    let span = match (start < 0, end < 0) {
-        (false, true) => return None,
-        (true, false) => start.unsigned_abs(),
-        _ => start.abs_diff(end),
-    };
-    usize::try_from(span).ok()?.checked_add(1)
 }
 
 pub(super) fn of_transaction(store: &mut Store, now: Millis, packed: &[u8]) -> MemoryNeed {
@@ -225,7 +197,7 @@ mod tests {
         store
     }
 
-    /// A new command with a long reply must be named in `of_command`. A transaction adds up thousands of replies, so
+    /// A new command with a long reply must say so in its own row. A transaction adds up thousands of replies, so
     /// one may pass its need only by about what its queued request has counted.
     #[test]
     fn no_command_answers_with_much_more_than_its_need() {

@@ -10,8 +10,8 @@
 use std::collections::HashMap;
 
 use gridkv_engine::Millis;
-use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{Flags, Property, Spec};
+use gridkv_engine::command::forecast::ValueEffect::{Append, Carry, Expire, Nothing, Remove, Write};
+use gridkv_engine::command::{Property, Spec};
 use gridkv_engine::store::Store;
 use gridkv_net::request::packed::Transaction;
 
@@ -21,14 +21,6 @@ use crate::data::room;
 const MOST_WORK: usize = 1 << 30;
 pub(crate) const TOO_MUCH_WORK: &str = "ERR the commands of this transaction would scan, copy or fill more than 1 GiB \
      of values while other clients wait; nothing was done: use several transactions, or send the commands without MULTI";
-/// The work for one pair of bytes in `LCS`, and the most pairs that it takes.
-const PER_PAIR: usize = 8;
-pub(super) const MOST_PAIRS: usize = 1 << 24;
-/// The second byte of a compressed `DUMP`, and the most by which it can grow.
-const COMPRESSED: u8 = 0xC3;
-const MOST_EXPANSION: usize = 88;
-/// The longest text that counting makes.
-const LONGEST_NUMBER: usize = 330;
 
 /// Whether the remaining commands of a transaction are more than [`MOST_WORK`].
 pub(crate) fn is_too_much(store: &mut Store, now: Millis, transaction: Transaction<'_>) -> bool {
@@ -37,7 +29,7 @@ pub(crate) fn is_too_much(store: &mut Store, now: Millis, transaction: Transacti
 
 /// The same for another bound.
 pub(crate) fn is_more_than(most: usize, store: &mut Store, now: Millis, transaction: Transaction<'_>) -> bool {
-    if !transaction.any(may_work) {
+    if !transaction.any(Spec::may_work) {
         return false;
     }
     let (mut forecast, mut work) = (Forecast { store, now, lengths: HashMap::new() }, 0usize);
@@ -45,18 +37,6 @@ pub(crate) fn is_more_than(most: usize, store: &mut Store, now: Millis, transact
         work = work.saturating_add(if spec.accepts(args.len()) { forecast.follow(spec, args) } else { 0 });
         work > most
     })
-}
-
-/// Whether a command can be more work than its request and its reply are long.
-pub(crate) fn may_work(spec: &Spec, args: &[&[u8]]) -> bool {
-    match spec.name {
-        "set" | "delex" => compares_digest(args),
-        _ => spec.scans() || spec.has(Property::FILLS),
-    }
-}
-
-fn compares_digest(args: &[&[u8]]) -> bool {
-    args.iter().skip(2).any(|arg| arg.eq_ignore_ascii_case(b"ifdeq") || arg.eq_ignore_ascii_case(b"ifdne"))
 }
 
 /// Bounds of the length of a value.
@@ -102,81 +82,28 @@ impl<'k> Forecast<'_, 'k> {
 
     /// Notes what a command may do to its values. Returns its work.
     fn follow(&mut self, spec: &Spec, args: &[&'k [u8]]) -> usize {
-        let number = |at: usize| usize::try_from(parse_i64(args.get(at)?)?).ok();
-        match spec.name {
-            "bitcount" | "bitpos" => {
-                let range = args.get(usize::from(spec.name == "bitpos")..).and_then(room::longest_range);
-                let is_in_bits = args.last().is_some_and(|unit| unit.eq_ignore_ascii_case(b"bit"));
-                let range = range.map_or(usize::MAX, |range| if is_in_bits { range / 8 + 2 } else { range });
-                self.length(args[1]).most.min(range)
+        let forecast = spec.forecast(args, &mut |at| self.length(args[at]).most);
+        let (mut work, mut made) = (forecast.work, forecast.made);
+        match forecast.effect {
+            Nothing => {}
+            Expire(until) if until > self.now => {}
+            Write(offset, len) => work += self.grow(args[1], offset.saturating_add(len)),
+            Append => self.length(args[1]).most += args[2].len(),
+            Remove if spec.has(Property::BARE) => {
+                self.lengths.extend(spec.keys(args).map(|at| (args[at], LengthBounds { least: 0, most: 0 })))
             }
-            "digest" => self.length(args[1]).most,
-            "lcs" => self.length(args[1]).most.saturating_mul(self.length(args[2]).most).min(MOST_PAIRS) * PER_PAIR,
-            "bitop" => {
-                let lengths = args[3..].iter().map(|key| self.length(key).most);
-                let (longest, sum) = lengths.fold((0, 0), |(longest, sum), len| (len.max(longest), sum + len));
-                self.replace(args[2], longest);
-                sum + longest
-            }
-            "copy" | "rename" | "renamenx" | "move" => {
-                let len = self.length(args[1]).most;
-                self.replace(args[2], len);
-                if spec.name != "copy" {
-                    self.replace(args[1], 0);
+            effect => {
+                if effect == Carry {
+                    made = self.length(args[1]).most;
+                    work += made;
                 }
-                len
-            }
-            "setrange" if args[3].is_empty() => 0,
-            "setrange" => number(2).map_or(0, |offset| self.grow(args[1], offset.saturating_add(args[3].len()))),
-            "setbit" => number(2).map_or(0, |bit| self.grow(args[1], bit / 8 + 1)),
-            "bitfield" => {
-                let ends = || args[2..].windows(3).filter_map(end_of_written_field);
-                let (Some(first), Some(last)) = (ends().min(), ends().max()) else { return 0 };
-                // A log gets all bytes between the fields.
-                self.grow(args[1], last) + (last - first).min(self.length(args[1]).most)
-            }
-            "append" => {
-                self.length(args[1]).most += args[2].len();
-                0
-            }
-            "restore" | "restore-asking" => {
-                let len = args[3].len() * if args[3].get(1) == Some(&COMPRESSED) { MOST_EXPANSION } else { 1 };
-                self.replace(args[1], len);
-                len - args[3].len()
-            }
-            "del" | "unlink" => {
-                self.lengths.extend(args[1..].iter().map(|key| (*key, LengthBounds { least: 0, most: 0 })));
-                0
-            }
-            "persist" => 0,
-            "expire" | "pexpire" if number(2).is_some_and(|left| left > 0) => 0,
-            "expireat" if number(2).is_some_and(|at| at as u64 > self.now / 1000) => 0,
-            "pexpireat" if number(2).is_some_and(|at| at as u64 > self.now) => 0,
-            _ if spec.flags.contains(Flags::WRITE) => {
-                let work = if may_work(spec, args) { self.length(args[1]).most } else { 0 };
-                let made = if spec.name.starts_with("incr") { LONGEST_NUMBER } else { 0 };
-                for at in spec.keys(args) {
-                    // The value is one of the two arguments behind its key.
+                for (_, at) in spec.keys(args).enumerate().filter(|(nth, _)| spec.may_change_key(*nth)) {
                     self.replace(args[at], args[at + 1..].iter().take(2).fold(made, |len, arg| len.max(arg.len())));
                 }
-                work
             }
-            _ => 0,
         }
+        work
     }
-}
-
-/// The byte behind a field, if these three words of `BITFIELD` begin an operation that writes.
-fn end_of_written_field(words: &[&[u8]]) -> Option<usize> {
-    if !words[0].eq_ignore_ascii_case(b"set") && !words[0].eq_ignore_ascii_case(b"incrby") {
-        return None;
-    }
-    let bits = parse_i64(words[1].get(1..)?)?;
-    let offset = match words[2].strip_prefix(b"#") {
-        Some(index) => parse_i64(index)?.checked_mul(bits)?,
-        None => parse_i64(words[2])?,
-    };
-    Some(usize::try_from(offset.checked_add(bits)?).ok()?.div_ceil(8))
 }
 
 #[cfg(test)]

@@ -19,15 +19,9 @@ use super::{CommandContext, Property, Route, Spec, resolve};
 use crate::Millis;
 use crate::buffer::{LONG_TABLE, ReadyBuffer, reserve_ahead};
 use crate::collection::CollectionDraft;
-use crate::rdb::DumpPayload;
 use crate::reply::{Discard, Reply, ReplyEncoder, ReplyParts};
 use crate::store::{ComputedString, LeftWork, PreparedResult, Store, WriteComputation};
 use crate::work::{MANY_ITEMS, SHORT_BYTES, SHORT_WORK, STEP, WorkMeter, advance};
-
-/// Each step of BITOP reads of all its sources, so with more of them it runs at once.
-const MOST_SLICED_SOURCES: usize = 1024;
-/// `NOMKSTREAM MAXLEN ~ 5 LIMIT 9 ACKED`
-const MOST_TRIM_WORDS: usize = 7;
 
 /// What to store, and the reply.
 type ComputedResult<T> = Result<(T, ReplyParts), CommandFailure>;
@@ -169,7 +163,7 @@ impl Spec {
     /// Whether it is a write that may be computed in slices with these arguments.
     #[inline]
     pub fn may_be_prepared(&self, args: &[&[u8]]) -> bool {
-        self.has(Property::SLICED) && !self.is_short(args)
+        self.has(Property::SLICED) && !self.is_short.is_some_and(|is_short| is_short(args))
             || self.has(Property::POPS) && args.len() > 2 && parse_i64(args[args.len() - 1]) > Some(SHORT_WORK as i64)
             || self.has_many_items(args)
     }
@@ -185,28 +179,6 @@ impl Spec {
         args.len() > MANY_ITEMS && self.has(Property::ITEMS)
     }
 
-    fn is_short(&self, args: &[&[u8]]) -> bool {
-        match self.name {
-            // With these options they look at each entry. A field of such a name only costs a dry run.
-            "xadd" | "xtrim" => {
-                let walks = |word: &&[u8]| word.eq_ignore_ascii_case(b"acked") || word.eq_ignore_ascii_case(b"delref");
-                !args.iter().skip(2).take(MOST_TRIM_WORDS).any(walks)
-            }
-            "restore" | "restore-asking" => {
-                args[3].len() <= Self::SHORT_PAYLOAD || DumpPayload::is_plain_string(args[3])
-            }
-            "applyedits" => args.iter().map(|arg| arg.len()).sum::<usize>() <= Self::SHORT_PAYLOAD,
-            "bitop" => args.len() > 3 + MOST_SLICED_SOURCES,
-            // Its count is for each stream, and each takes two arguments.
-            "xreadgroup" => args.windows(2).any(|pair| {
-                pair[0].eq_ignore_ascii_case(b"count")
-                    && parse_i64(pair[1])
-                        .is_some_and(|count| (1..=(MANY_ITEMS / (args.len() / 2 - 2)) as i64).contains(&count))
-            }),
-            _ => false,
-        }
-    }
-
     /// Whether the command can run without a long computation. If not, that has begun or waits for a place, and
     /// [`Store::take_unblocked`] will name its shard. `None` if it needs no preparation.
     ///
@@ -220,13 +192,13 @@ impl Spec {
     ) -> Option<bool> {
         // The name of a result of SORT would lack the keys of its patterns.
         let run = self.run.filter(|_| self.may_be_prepared(args) && self.key_pattern(args).is_none())?;
-        if self.name == "bitop" {
+        if self.effect == super::forecast::ValueEffect::Combine {
             let length = |key: &&[u8]| {
                 let hash = Some(store.locate(key)).filter(|hash| store.entries().owns(*hash))?;
                 Some(store.describe(hash, key, now)?.value_len)
             };
             (args[3..].iter().filter_map(length).sum::<usize>() > SHORT_BYTES).then_some(())?;
-        } else if !matches!(self.name, "restore" | "restore-asking" | "applyedits") && !self.has_many_items(args) {
+        } else if !self.has(Property::PAYLOAD) && !self.has_many_items(args) {
             let keyspace = store.entries().has_large_collections().then(|| store.keyspace())?;
             let length = |at: usize| store.entries_mut().large_len(keyspace.locate(args[at]), args[at]);
             (self.keys(args).map(length).sum::<usize>() > SHORT_WORK).then_some(())?;

@@ -10,6 +10,9 @@ use super::CommandContext;
 use super::bits::bit_offset;
 use super::failure::{CommandFailure, or_error};
 use super::number::parse_i64;
+use crate::command::flags::KeyFlags;
+use crate::command::forecast::{CommandForecast, KeyLengths, ValueEffect};
+use crate::command::replay::{SentCommand, StreamChange};
 
 /// Most operations of one command. Each takes several times its size in memory until the command has run.
 const MAX_OPERATIONS: usize = 1 << 16;
@@ -216,6 +219,54 @@ fn run(ctx: &mut CommandContext<'_>, operations: &[FieldOperation]) -> Result<()
         }
     }
     Ok(())
+}
+
+/// The byte behind the last field that is written, if any is.
+fn reach(operations: &[FieldOperation]) -> Option<usize> {
+    let writes = operations.iter().filter(|it| !matches!(it.change, FieldChange::Get));
+    writes.map(|it| (it.at + it.kind.bits as usize).div_ceil(8)).max()
+}
+
+pub(in crate::command) fn costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
+    let end = parse(&args[2..]).ok().and_then(|operations| reach(&operations));
+    forecast.effect = end.map_or(ValueEffect::Nothing, |end| ValueEffect::Write(end - 1, 1));
+}
+
+/// The words of each operation, or of `OVERFLOW`. They are not checked.
+fn split<'a>(mut rest: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [&'a [u8]]> {
+    std::iter::from_fn(move || {
+        let is = |name: &[u8]| rest.first().is_some_and(|first| first.eq_ignore_ascii_case(name));
+        let len = if is(b"overflow") { 2 } else { 4 - usize::from(is(b"get")) };
+        rest.split_off(..len)
+    })
+}
+
+pub(in crate::command) fn access(args: &[&[u8]]) -> KeyFlags {
+    let reading: usize = split(args.get(2..).unwrap_or_default()).map(<[_]>::len).filter(|len| *len < 4).sum();
+    if 2 + reading >= args.len() {
+        const { KeyFlags::of("RO access") }
+    } else {
+        const { KeyFlags::of("RW access update") }
+    }
+}
+
+/// Only its writes, in commands of a length that a node takes.
+pub(in crate::command) fn replay(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+    const WRITES_AT_ONCE: usize = 1024;
+    let (key, mut writes, mut overflow, mut end) = (sent.words[1], Vec::<[&[u8]; 6]>::new(), &b"WRAP"[..], 0);
+    for words in split(&sent.words[2..]) {
+        match (words, parse(words)) {
+            (&[_, mode], _) => overflow = mode,
+            (&[name, kind, offset, value], Ok(operation)) => {
+                end = end.max(reach(&operation)?);
+                writes.push([b"OVERFLOW", overflow, name, kind, offset, value]);
+            }
+            ([_, _, _], _) => {}
+            _ => return sent.spoil(),
+        }
+    }
+    let commands = writes.chunks(WRITES_AT_ONCE).map(|writes| [&sent.words[..2], writes.as_flattened()].concat());
+    Some(StreamChange::Edit { key, commands: commands.collect(), reach: end as u64 })
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::double::parse_double;
 use super::failure::CommandFailure::{self, Text};
-use super::{Spec, stream};
+use super::{Flags, KeyLayout, Property, Spec, stream};
 use crate::Millis;
 use crate::collection::CollectionKind;
 use crate::database::Database;
@@ -47,7 +47,8 @@ pub(super) fn keys_before_timeout<'a>(args: &'a [&'a [u8]], now: Millis) -> Resu
 /// Whether a command that [awaits keys](Spec::awaits_keys) may wait with these arguments.
 pub fn may_wait(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.group != "stream"
-        || stream::StreamsRequest::parse(&args[1..], spec.name == "xreadgroup", 0).is_ok_and(|it| it.block.is_some())
+        || stream::StreamsRequest::parse(&args[1..], spec.flags.contains(Flags::WRITE), 0)
+            .is_ok_and(|it| it.block.is_some())
 }
 
 /// What a command wants of a key.
@@ -94,9 +95,9 @@ impl BlockingCommand {
     fn read(spec: &'static Spec, args: &[&[u8]], now: Millis) -> Result<BlockingCommand, CommandFailure> {
         let (mut options, mut newest, last) = (Vec::new(), Vec::new(), args.len() - 1);
         let mut awaits = if spec.group == "list" { AwaitedElements::Items } else { AwaitedElements::Members };
-        let (keys, timeout_ms) = match spec.name {
-            "xread" | "xreadgroup" => {
-                let request = stream::StreamsRequest::parse(&args[1..], spec.name == "xreadgroup", now)?;
+        let (keys, timeout_ms) = match spec.layout {
+            KeyLayout::Streams(_) => {
+                let request = stream::StreamsRequest::parse(&args[1..], spec.flags.contains(Flags::WRITE), now)?;
                 let (streams, group) = (request.keys.len(), request.reader.map(|[group, _]| group.into()));
                 // No stream may deliver before a later one refuses its ID.
                 if streams > 1 && request.reader.is_some() {
@@ -106,8 +107,8 @@ impl BlockingCommand {
                 (options, newest) = (request.options(), vec![OnceLock::new(); streams]);
                 (args.len() - 2 * streams..args.len() - streams, request.block)
             }
-            "blmpop" | "bzmpop" => (super::movable::counted(spec.name, args, 3, 1)?, Some(timeout_ms(args[1], now)?)),
-            "blmove" | "brpoplpush" => (1..2, Some(timeout_ms(args[last], now)?)),
+            KeyLayout::Counted => (super::movable::counted(spec.name, args, 3, 1)?, Some(timeout_ms(args[1], now)?)),
+            _ if spec.has(Property::MOVES) => (1..2, Some(timeout_ms(args[last], now)?)),
             _ => (1..last, Some(timeout_ms(args[last], now)?)),
         };
         let words = args.iter().map(|&arg| arg.into()).collect();
@@ -138,7 +139,7 @@ impl BlockingCommand {
 
     /// The list to which it moves an item.
     pub fn target(&self) -> Option<&[u8]> {
-        matches!(self.spec.name, "blmove" | "brpoplpush").then(|| &*self.words[2])
+        self.spec.has(Property::MOVES).then(|| &*self.words[2])
     }
 
     /// Whether its reply lists all keys that have something, not only the first.
@@ -227,11 +228,11 @@ impl BlockingCommand {
     pub fn undo<'a>(&'a self, reply: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
         let (name, taken) = reply.split_first().filter(|_| !self.reads_streams() && self.target().is_none())?;
         let key = &**self.keys().iter().find(|key| Database::of(key).1 == *name)?;
-        let mut words: Vec<&[u8]> = match self.spec.name {
+        let mut words: Vec<&[u8]> = match self.spec.event {
             // A member that was added again keeps its newer score.
             _ if self.awaits == AwaitedElements::Members => vec![b"zadd", key, b"nx"],
-            "blpop" => vec![b"lpush", key],
-            "blmpop" if self.words.get(self.keys.end)?.eq_ignore_ascii_case(b"left") => vec![b"lpush", key],
+            Some("l:lpop") => vec![b"lpush", key],
+            _ if self.words.get(self.keys.end)?.eq_ignore_ascii_case(b"left") => vec![b"lpush", key],
             _ => vec![b"rpush", key],
         };
         // This also puts each score before its member.

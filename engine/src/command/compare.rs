@@ -7,6 +7,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::failure::{CommandFailure, or_error};
 use super::{CommandContext, CommandRefusal, lookup};
+use crate::command::flags::KeyFlags;
+use crate::command::forecast::{CommandForecast, KeyLengths};
 
 /// The condition of a write or a delete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -124,6 +126,23 @@ fn delete_if(ctx: &mut CommandContext<'_>, condition: ValueCondition<'_>) -> Res
     let deleted = holds && ctx.store.delete(hash, key, ctx.now)?;
     ctx.out.integer(deleted.into());
     Ok(())
+}
+
+/// Any argument that looks like the name of a comparison counts as one.
+#[inline]
+pub(in crate::command) fn foresee_condition(forecast: &mut CommandForecast, word: &[u8], length: KeyLengths<'_>) {
+    if let [b'i' | b'I', b'f' | b'F', kind, ..] = word {
+        forecast.compares = true;
+        forecast.work = if kind.eq_ignore_ascii_case(&b'd') { length(1) } else { forecast.work };
+    }
+}
+
+pub(in crate::command) fn delex_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
+    foresee_condition(forecast, args.get(2).copied().unwrap_or_default(), length);
+}
+
+pub(in crate::command) fn delex_access(args: &[&[u8]]) -> KeyFlags {
+    if args.len() == 2 { const { KeyFlags::of("RM delete") } } else { const { KeyFlags::of("RW access delete") } }
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@
 //!
 //! Not here: the work that is done ahead (`store/copies.rs`), and writes that are computed ahead (`ahead.rs`).
 
-use super::number::parse_i64;
-use super::string::range;
-use super::{Flags, Property, Spec};
+use super::forecast::CommandForecast;
+use super::forecast::ValueEffect::{Append, Carry, Combine, Expire, Nothing, Remove, Replace, Update, Write};
+use super::{Property, Spec};
 use crate::buffer::LONG;
 use crate::store::{LoggedBytes, LongCopies, Store};
 use crate::work::MANY_ITEMS;
@@ -35,11 +35,10 @@ impl Spec {
         let given = longest.len();
         let hash = Some(store.locate(key)).filter(|hash| store.entries().owns(*hash))?;
         let stored = store.string_in_memory(hash, key);
-        let (held, expires) = stored.unwrap_or_default();
+        let (held, _) = stored.unwrap_or_default();
         let (logs, has_undo) = (store.logs_of(hash), store.has_undo(hash));
         let taken = |is_taken: bool| is_taken.then_some((key, held));
-        let number = |at: usize| args.get(at).and_then(|arg| parse_i64(arg));
-        let offset = || number(2).and_then(|offset| usize::try_from(offset).ok());
+        let CommandForecast { effect, shown, .. } = self.forecast(args, &mut |_| held);
         let most = store.budget().longest_value();
         // A value stays in its record if that keeps its size.
         let record = |len, will_expire| if stored == Some((len, will_expire)) { 0 } else { key.len() + len };
@@ -50,37 +49,25 @@ impl Spec {
             logged = fills.then_some(bytes);
             logs - usize::from(fills)
         };
-        let (taken, record, buffers) = match self.name {
-            "get" | "mget" => (None, 0, (1, held)),
-            "getrange" | "substr" => {
-                let (first, last) = range(held, number(2)?, number(3)?)?;
-                (None, 0, (1, last + 1 - first))
-            }
-            "getex" => (None, record(held, if args.len() > 2 { self.sets_expiry(args) } else { expires }), (1, held)),
-            _ if self.has(Property::EDITS_EXPIRY) => (None, record(held, self.sets_expiry(args)), (0, 0)),
-            "dump" => (taken(true), 0, (0, 0)),
-            "getdel" => (taken(true), 0, (1, held)),
-            "del" | "unlink" => (taken(has_undo), 0, (0, 0)),
-            "copy" | "rename" | "renamenx" | "move" => {
-                (taken(true), key.len() + held, (copying_logs(LoggedBytes::Taken), held))
-            }
-            "append" | "setrange" | "setbit" => {
-                let from = match self.name {
-                    "append" => held,
-                    "setbit" => offset()? / 8,
-                    _ => offset()?,
-                };
+        let reply = (usize::from(shown > 0), held.min(shown));
+        let (taken, record, buffers) = match effect {
+            Nothing if shown == 0 => return None,
+            Nothing if self.shows_elements() => (taken(true), 0, (0, 0)),
+            Nothing => (None, 0, reply),
+            Expire(_) => (None, record(held, self.sets_expiry(args)), reply),
+            Remove => (taken(shown > 0 || has_undo), 0, reply),
+            Carry => (taken(true), key.len() + held, (copying_logs(LoggedBytes::Taken), held)),
+            Append | Write(..) => {
+                let from = if let Write(from, _) = effect { from } else { held };
                 let end = Some(from + given).filter(|end| *end <= most)?;
                 // A record grows in its place by a part of its size.
                 let record = if end >= held + LONG { key.len() + end } else { 0 };
                 let replaces_much = held.saturating_sub(from).min(given) >= LONG;
                 (taken(has_undo && replaces_much), record, (copying_logs(LoggedBytes::Given(longest)), given))
             }
-            _ if !self.flags.contains(Flags::WRITE) || given > most + LONG => return None,
-            "set" | "setnx" | "setex" | "psetex" | "getset" | "mset" | "msetnx" | "msetex" | "restore"
-            | "restore-asking" => {
-                let is_get = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"get");
-                let shows = self.name == "getset" || self.name == "set" && args[3..].iter().any(is_get);
+            _ if given > most + LONG => return None,
+            Replace => {
+                let shows = shown > 0;
                 shows_taken = shows && is_named && given >= LONG;
                 let len = given.max(if shows && !shows_taken { held } else { 0 });
                 let buffers = copying_logs(LoggedBytes::Given(longest)) + usize::from(shows && !shows_taken);
@@ -88,7 +75,7 @@ impl Spec {
             }
             // A long element is copied into the entry of a stream, into its edit, and into the logs. With a name, one
             // copy serves for all but the log on disk.
-            _ => {
+            Update | Combine => {
                 let passes = usize::from(self.group == "stream") + logs.min(1) + usize::from(has_undo);
                 logged = (is_named && passes > 0).then_some(LoggedBytes::Given(longest));
                 element = if given < LONG { 0 } else { given + args[at + 1..].iter().map(short).sum::<usize>() };

@@ -12,6 +12,9 @@ use super::string::put;
 use super::{CommandContext, ahead};
 use crate::Millis;
 use crate::collection::CollectionKind;
+use crate::command::forecast::{CommandForecast, KeyLengths};
+use crate::command::replay::{SentCommand, StreamChange, number};
+use crate::command::string::Clause;
 use crate::rdb::{DumpPayload, RdbError, STRING, dump_collection, dump_string, dump_string_in_slices};
 use crate::store::StoreError;
 use crate::work::advance;
@@ -145,6 +148,25 @@ fn string_of(payload: DumpPayload<'_>, most: usize) -> Result<Cow<'_, [u8]>, Com
         RdbError::TooLong { .. } => StoreError::ValueTooLong.into(),
         _ => BAD_FORMAT,
     })
+}
+
+pub(in crate::command) fn costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
+    /// The second byte of a compressed string, and the most by which that can grow.
+    const COMPRESSED: (u8, usize) = (0xC3, 88);
+    forecast.made = args[3].len() * if args[3].get(1) == Some(&COMPRESSED.0) { COMPRESSED.1 } else { 1 };
+    forecast.work = forecast.made - args[3].len();
+}
+
+pub(in crate::command) fn is_short(args: &[&[u8]]) -> bool {
+    args[3].len() <= super::Spec::SHORT_PAYLOAD || DumpPayload::is_plain_string(args[3])
+}
+
+pub(in crate::command) fn replay(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+    let &[_, key, time, payload, ref options @ ..] = sent.words else { return None };
+    let clause =
+        if options.iter().any(|it| it.eq_ignore_ascii_case(b"absttl")) { Clause::AtMilli } else { Clause::Millis };
+    let expires_at = if number(time)? == 0 { 0 } else { clause.moment(time, sent.now)? };
+    Some(StreamChange::Restore { key, payload, expires_at })
 }
 
 #[cfg(test)]

@@ -5,6 +5,9 @@
 
 use super::failure::{CommandFailure, or_error};
 use super::{CommandContext, number, one_line};
+use crate::command::forecast::{CommandForecast, ValueEffect};
+use crate::command::replay::{SentCommand, StreamChange};
+use crate::command::string::Clause;
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
 pub(super) fn expire(ctx: &mut CommandContext<'_>) {
@@ -133,6 +136,20 @@ fn tell(ctx: &mut CommandContext<'_>, show: fn(i64, i64) -> i64) {
 
 pub(super) fn to_seconds(ms: i64) -> i64 {
     ms / 1000 + i64::from(ms % 1000 >= 500)
+}
+
+pub(in crate::command) fn foresee(forecast: &mut CommandForecast, args: &[&[u8]], clause: Clause) {
+    // A time to live ends in the future, whenever the command runs.
+    let now = if number::parse_i64(args[2]) > Some(0) { i64::MAX as u64 } else { 0 };
+    forecast.effect = ValueEffect::Expire(clause.moment(args[2], now).unwrap_or(0));
+}
+
+pub(in crate::command) fn replay(sent: SentCommand<'_>, clause: Clause) -> Option<StreamChange<'_>> {
+    Some(StreamChange::Expire(sent.words[1], clause.moment(sent.words[2], sent.now)?))
+}
+
+pub(in crate::command) fn replay_persist(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+    Some(StreamChange::Expire(sent.words[1], 0))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub struct Categories(u32);
 /// `RO`, `RW`, `OW` (overwritten unread) and `RM` (removed unread) describe the whole entry. The words after them
 /// describe what the client sees of the value, or what happens to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct KeyFlags(u16);
+pub(crate) struct KeyFlags(u16);
 
 /// In the order of `COMMAND INFO`, as are those of keys.
 const FLAG_NAMES: [&str; 19] = [
@@ -96,7 +96,7 @@ impl Flags {
 
     /// The flags of a list of words.
     pub(super) const fn of(words: &str) -> Flags {
-        Flags(bits(words, &FLAG_NAMES))
+        Flags(bits(words, &FLAG_NAMES) as u32)
     }
 
     /// Whether all of `other` are set.
@@ -115,8 +115,6 @@ impl KeyFlags {
     pub(super) const NONE: KeyFlags = KeyFlags(0);
     /// The argument is a sharded channel.
     pub(super) const NOT_KEY: KeyFlags = KeyFlags::of("not_key");
-    /// The arguments decide; the other flags are the most that the command may do.
-    pub(super) const VARIABLE: KeyFlags = KeyFlags::of("variable_flags");
 
     pub(super) const fn of(words: &str) -> KeyFlags {
         KeyFlags(bits(words, &KEY_FLAG_NAMES) as u16)
@@ -160,7 +158,7 @@ impl Categories {
             b"transactions" => "transaction",
             _ => "",
         };
-        Categories(all | bits(of_group, &CATEGORY_NAMES))
+        Categories((all | bits(of_group, &CATEGORY_NAMES)) as u32)
     }
 
     /// All categories of Redis, in the order of `ACL CAT`, without `@`.
@@ -184,7 +182,7 @@ fn names<const N: usize>(bits: u32, of: &'static [&'static str; N]) -> impl Iter
 }
 
 /// The bits of the words (separated by one space) that are in `names`.
-pub(super) const fn bits(words: &str, names: &[&str]) -> u32 {
+pub(super) const fn bits(words: &str, names: &[&str]) -> u64 {
     let words = words.as_bytes();
     let (mut all, mut from) = (0, 0);
     while from < words.len() {

@@ -273,33 +273,9 @@ fn key_specs(spec: &Spec) -> Vec<(KeySpec, KeyFlags)> {
 /// The keys of a command line: the place of each, and what the command does to it.
 pub(super) fn accessed_keys(spec: &Spec, line: &[&[u8]]) -> impl Iterator<Item = (usize, KeyFlags)> + Clone {
     let [first, others] = spec.access;
-    let first = if first.contains(KeyFlags::VARIABLE) { variable_flags(spec, line) } else { first };
+    let first = spec.access_of.map_or(first, |flags| flags(line));
     let places = spec.keys(line).take(if spec.name == "move" { 1 } else { usize::MAX });
     places.zip(std::iter::once(first).chain(std::iter::repeat(others)))
-}
-
-/// What a command with [`KeyFlags::VARIABLE`] does to its one key.
-fn variable_flags(spec: &Spec, line: &[&[u8]]) -> KeyFlags {
-    const CHANGES: KeyFlags = KeyFlags::of("RW access update");
-    let is = |at: usize, word: &str| line[at].eq_ignore_ascii_case(word.as_bytes());
-    match spec.name {
-        "set" if (3..line.len()).any(|at| is(at, "get")) => CHANGES,
-        "set" => const { KeyFlags::of("OW update") },
-        "delex" if line.len() == 2 => const { KeyFlags::of("RM delete") },
-        "delex" => const { KeyFlags::of("RW access delete") },
-        "bitfield" => {
-            let mut at = 2;
-            loop {
-                at += match line.len().saturating_sub(at) {
-                    0 => return const { KeyFlags::of("RO access") },
-                    3.. if is(at, "get") => 3,
-                    2.. if is(at, "overflow") => 2,
-                    _ => return CHANGES,
-                };
-            }
-        }
-        _ => spec.access[0],
-    }
 }
 
 /// Writes the keys of a command line and, with `flags`, their access.

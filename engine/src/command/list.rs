@@ -13,6 +13,7 @@ use super::long::{self, ResultRoom, SHORT_WORK, STEP, WorkMeter};
 use super::{CommandContext, movable};
 use crate::collection::CollectionKind::List;
 use crate::collection::{CollectionDraft, CollectionEditor, CollectionView};
+use crate::command::replay::{SentCommand, StreamChange};
 use crate::database::Database;
 use crate::reply::Reply;
 use crate::store::{Growth, StoreError};
@@ -458,6 +459,14 @@ pub(super) fn lpos(ctx: &mut CommandContext<'_>) {
             Ok(long::keeping(room, parts))
         })
     });
+}
+
+pub(in crate::command) fn replay_move(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+    let &[_, from, to, ref ends @ ..] = sent.words else { return None };
+    let end = |nth: usize, usual| ends.get(nth).map_or(Some(usual), |word| ListEnd::parse(word).ok());
+    let pop: [&[u8]; 2] = [if end(0, Right)? == Left { b"LPOP" } else { b"RPOP" }, from];
+    let push: [&[u8]; 2] = [if end(1, Left)? == Left { b"LPUSH" } else { b"RPUSH" }, to];
+    if from == to { sent.reaching(0) } else { Some(StreamChange::Shift { pop, push }) }
 }
 
 #[cfg(test)]

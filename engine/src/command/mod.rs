@@ -35,6 +35,8 @@ mod expire;
 mod failure;
 mod find;
 mod flags;
+#[doc(hidden)]
+pub mod forecast;
 mod geo;
 pub mod glob;
 mod grisu;
@@ -52,6 +54,8 @@ pub mod number;
 mod parts;
 mod property;
 mod ranking;
+#[doc(hidden)]
+pub mod replay;
 pub mod rights;
 pub(crate) mod row;
 pub mod scan;
@@ -90,6 +94,8 @@ pub use property::Property;
 pub use script::{AtomicRole, script_keys};
 #[doc(hidden)]
 pub use sort_patterns::{PatternKey, PatternReader, PatternValueSink};
+#[doc(hidden)]
+pub use table::VERSION_OF_ALL;
 
 // Deprecated names, which programs of a release may use.
 #[doc(hidden)]
@@ -230,6 +236,12 @@ pub struct Spec {
     properties: Property,
     /// `row.rs` explains the rest.
     event: Option<&'static str>,
+    effect: forecast::ValueEffect,
+    replay: replay::ReplayRule,
+    forecaster: Option<forecast::Forecaster>,
+    is_short: Option<row::OfArguments<bool>>,
+    access_of: Option<row::OfArguments<KeyFlags>>,
+    version: (u16, row::OfArguments<Option<&'static str>>),
 }
 
 impl Spec {
@@ -262,14 +274,7 @@ impl Spec {
 
     /// Whether it needs the present values of its keys, and not only whether they exist, or until when.
     pub fn needs_values(&self, args: &[&[u8]]) -> bool {
-        match self.name {
-            "set" => args.iter().skip(3).any(|option| {
-                let begins =
-                    |word: &[u8]| option.get(..word.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(word));
-                begins(b"get") || begins(b"if")
-            }),
-            _ => !self.has(Property::NO_VALUES),
-        }
+        !self.has(Property::NO_VALUES) || self.shows_strings(args) || self.compares_value(args)
     }
 
     /// Whether it may wait for a change of its keys. `WAIT` has the flag `blocking` too, but waits for replicas.
@@ -345,7 +350,14 @@ impl Spec {
     /// Whether its reply may show elements of collections, so that the length is not known before.
     #[inline]
     pub fn shows_elements(&self) -> bool {
-        self.id.0 >= table::FIRST_OF_TYPES || self.name == "dump" || self.name == "lcs"
+        self.id.0 >= table::FIRST_OF_TYPES || self.has(Property::IN_PARTS)
+    }
+
+    /// The command or option that a cluster of this version lacks, and the version that has it.
+    #[inline]
+    pub fn novelty(&self, args: &[&[u8]], version: u16) -> Option<(&'static str, u16)> {
+        let (needed, name) = self.version;
+        (version < needed).then(|| name(args))?.map(|name| (if name.is_empty() { self.name } else { name }, needed))
     }
 
     /// Whether it only reads the values of the keys that it names, and never waits.

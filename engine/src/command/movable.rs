@@ -90,7 +90,7 @@ pub(super) fn find<A: AsRef<[u8]>>(spec: &Spec, args: &[A]) -> Result<KeyPlaces,
         KeyLayout::StoreCounted => return counted(spec.name, args, 3, 1).map(KeyPlaces::first_and),
         KeyLayout::Script => return Ok(KeyPlaces::every(1, super::script_keys(args).map_err(CommandFailure::Text)?)),
         KeyLayout::Streams(_) => return streams(spec.name, args).map(|keys| KeyPlaces::every(1, keys)),
-        KeyLayout::Sort if spec.name == "sort" => sort_options(args).filter(|(word, _)| *word == "store").last(),
+        KeyLayout::Sort if spec.event.is_some() => sort_options(args).filter(|(word, _)| *word == "store").last(),
         KeyLayout::Radius(from) => options(args, from.into(), &[("store", 1), ("storedist", 1)]).last(),
         KeyLayout::Sort | KeyLayout::Fixed => None,
     };

@@ -182,15 +182,6 @@ fn needed(spec: &Spec, flags: KeyFlags) -> KeyAccess {
     (if reads { READS } else { 0 }) | if writes { WRITES } else { 0 }
 }
 
-/// Whether a write has a condition on the value. Its result tells whether a guess was right, so it reads the value.
-fn compares_value(spec: &Spec, args: &[&[u8]]) -> bool {
-    const CONDITIONS: [&[u8]; 4] = [b"ifeq", b"ifne", b"ifdeq", b"ifdne"];
-    match spec.name {
-        "set" => args.iter().skip(3).any(|arg| CONDITIONS.iter().any(|word| arg.eq_ignore_ascii_case(word))),
-        name => name == "delifeq",
-    }
-}
-
 impl RightsSelector {
     /// Allows nothing.
     fn new() -> RightsSelector {
@@ -411,7 +402,7 @@ impl RightsSelector {
             let admits_all = |it: &KeyPattern| it.begin.is_some() && it.admits(prefix, first_word(prefix), WRITES);
             return if self.keys.iter().any(admits_all) { Ok(()) } else { Err(RightsDenial::Key(1)) };
         }
-        let also = if compares_value(spec, args) { READS } else { 0 };
+        let also = if spec.compares_value(args) { READS } else { 0 };
         for (at, flags) in accessed_keys(spec, args) {
             if !self.admits(args[at], needed(spec, flags) | also) {
                 return Err(RightsDenial::Key(at));

@@ -18,7 +18,11 @@
 //!
 //! Subcommands are called `container|name`. The id of the first one follows that of its container.
 
+use super::forecast::{Forecaster, ValueEffect};
+use super::replay::ReplayRule;
 use super::{Categories, CommandFunction, CommandId, Flags, KeyFlags, KeyLayout, Property, Route, Spec};
+
+pub(super) type OfArguments<T> = fn(&[&[u8]]) -> T;
 
 macro_rules! commands {
     ($($id:tt $name:literal $arity:literal $flags:literal
@@ -28,7 +32,8 @@ macro_rules! commands {
        $group:literal $since:literal $cost:literal $summary:literal)*) => {
         // A constant for each row: the compiler limits the steps of one.
         [$(const {
-            use $crate::command as all;
+            #[allow(unused_imports, reason = "only some rows write")]
+            use $crate::command::{self as all, forecast::ValueEffect::*, replay::ReplayRule::*};
             all::row::row($id, $name, $arity, $flags, ($first, $last, $step), &[$($access),*], $categories,
                           all::Route::$route $((all::Merge::$merge))?, $run, [$group, $since, $cost, $summary])
                 .with([$(all::movable::KeyLayout::$layout $(($from))?,)? all::movable::KeyLayout::Fixed][0],
@@ -81,6 +86,12 @@ pub(crate) const fn row(
         access,
         tips: "",
         event: None,
+        effect: ValueEffect::Nothing,
+        replay: ReplayRule::Unsent,
+        forecaster: None,
+        is_short: None,
+        access_of: None,
+        version: (0, |_| None),
         properties: Property::of(""),
     }
 }
@@ -92,8 +103,38 @@ impl Spec {
 
     /// Its keyspace event behind the letter of its class, unless it [announces](super::CommandContext::notify) others.
     /// With `""` a change only outdates caches.
-    pub(crate) const fn writes(self, event: &'static str) -> Spec {
+    pub(crate) const fn writes(self, event: &'static str, effect: ValueEffect, replay: ReplayRule) -> Spec {
         assert!(matches!(event.as_bytes(), [] | [_, b':', ..]), "an event is written as in l:lpush");
-        Spec { event: Some(event), ..self }
+        Spec { event: Some(event), effect, replay, ..self }
+    }
+
+    /// For a command without the flag `write` that servers send to their replicas all the same.
+    pub(crate) const fn replayed(self, replay: ReplayRule) -> Spec {
+        Spec { replay, ..self }
+    }
+
+    /// For a command whose reply, work or effect depends on its arguments.
+    pub(crate) const fn costs(self, forecaster: Forecaster) -> Spec {
+        Spec { forecaster: Some(forecaster), ..self }
+    }
+
+    /// When a command with [`Property::SLICED`] needs no slices.
+    pub(crate) const fn short_if(self, is_short: OfArguments<bool>) -> Spec {
+        Spec { is_short: Some(is_short), ..self }
+    }
+
+    /// What a command with `variable_flags` does to its key.
+    pub(crate) const fn accesses(self, flags: OfArguments<KeyFlags>) -> Spec {
+        Spec { access_of: Some(flags), ..self }
+    }
+
+    /// The cluster version from which all nodes know it.
+    pub(crate) const fn needs(self, version: u16) -> Spec {
+        self.option_needs(version, |_| Some(""))
+    }
+
+    /// The same for an option, which the function finds and names.
+    pub(crate) const fn option_needs(self, version: u16, find: OfArguments<Option<&'static str>>) -> Spec {
+        Spec { version: (version, find), ..self }
     }
 }

@@ -7,6 +7,7 @@ use super::long::{self, ResultRoom, SHORT_WORK, WorkMeter};
 use super::{CommandContext, movable};
 use crate::collection::CollectionKind::Set;
 use crate::collection::{Collection, CollectionDraft, Element, PutOutcome};
+use crate::command::replay::{SentCommand, StreamChange};
 use crate::hot::splitmix;
 use crate::store::{Growth, StoreError};
 
@@ -289,6 +290,11 @@ pub(super) fn sintercard(ctx: &mut CommandContext<'_>) {
             Ok(long::integer(found as i64))
         })
     });
+}
+
+pub(in crate::command) fn replay_move(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+    let &[_, from, to, member] = sent.words else { return None };
+    if from == to { sent.reaching(0) } else { Some(StreamChange::Transfer { from, to, member }) }
 }
 
 #[cfg(test)]

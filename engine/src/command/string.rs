@@ -16,6 +16,9 @@ use super::long::{self, ReplyParts, WorkMeter};
 use super::number::{Float, parse_i64};
 use super::{CommandContext, CommandRefusal, Spec, lookup};
 use crate::Millis;
+use crate::command::flags::KeyFlags;
+use crate::command::forecast::{CommandForecast, KeyLengths, ValueEffect, offset_in};
+use crate::command::replay::{SentCommand, StreamChange, WrittenExpiry, number};
 use crate::reply::Reply;
 use crate::store::CopiedString;
 
@@ -677,6 +680,21 @@ impl Clause {
         named.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())).map(|&(_, clause)| clause)
     }
 
+    /// Its unit in milliseconds, and the time from which it counts.
+    pub(super) fn scale(self, now: Millis) -> (i64, i64) {
+        let is_relative = matches!(self, Clause::Seconds | Clause::Millis);
+        (
+            if matches!(self, Clause::Seconds | Clause::AtSecond) { 1000 } else { 1 },
+            if is_relative { now as i64 } else { 0 },
+        )
+    }
+
+    /// The time for any number. Never 0: a replica keeps a key whose time is over until it is told to remove it.
+    pub(super) fn moment(self, number: &[u8], now: Millis) -> Option<Millis> {
+        let (unit, base) = self.scale(now);
+        Some(parse_i64(number)?.saturating_mul(unit).saturating_add(base).max(1) as Millis)
+    }
+
     /// The expiry for a clause with that number; never 0.
     fn deadline(self, number: &[u8], now: Millis, command: &'static str) -> Result<Millis, CommandFailure> {
         self.time_from(1, number, now, command)
@@ -691,17 +709,96 @@ impl Clause {
         command: &'static str,
     ) -> Result<Millis, CommandFailure> {
         let number = integer(number)?;
-        let millis = match self {
-            Clause::Seconds | Clause::AtSecond => number.checked_mul(1000),
-            Clause::Millis | Clause::AtMilli => Some(number),
-        };
-        let base = match self {
-            Clause::Seconds | Clause::Millis => now as i64,
-            Clause::AtSecond | Clause::AtMilli => 0,
-        };
-        let at = millis.filter(|_| number >= least).and_then(|millis| millis.checked_add(base));
+        let (unit, base) = self.scale(now);
+        let at = number.checked_mul(unit).filter(|_| number >= least).and_then(|millis| millis.checked_add(base));
         at.map(|at| at as Millis).ok_or(CommandFailure::ExpireTime(command))
     }
+}
+
+pub(in crate::command) fn set_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
+    for option in &args[3..] {
+        forecast.shown = if option.eq_ignore_ascii_case(b"get") { usize::MAX } else { forecast.shown };
+        super::compare::foresee_condition(forecast, option, length);
+    }
+}
+
+pub(in crate::command) fn set_access(args: &[&[u8]]) -> KeyFlags {
+    let gets = args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get"));
+    if gets { const { KeyFlags::of("RW access update") } } else { const { KeyFlags::of("OW update") } }
+}
+
+pub(in crate::command) fn getex_costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
+    forecast.effect = if args.len() > 2 { forecast.effect } else { ValueEffect::Nothing };
+}
+
+pub(in crate::command) fn getrange_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
+    let range = parse_i64(args[2]).zip(parse_i64(args[3]));
+    forecast.shown = range.map_or(0, |(start, end)| longest_range(start, end, || length(1)));
+}
+
+/// The most that a range has of a value of up to this length.
+pub(in crate::command) fn longest_range(start: i64, end: i64, length: impl FnOnce() -> usize) -> usize {
+    1 + match (start < 0, end < 0) {
+        (false, true) => length().saturating_sub(start as usize),
+        (true, false) => start.unsigned_abs() as usize,
+        _ => start.abs_diff(end) as usize,
+    }
+}
+
+pub(in crate::command) fn setrange_costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
+    let offset = offset_in(args[2]).filter(|_| !args[3].is_empty());
+    forecast.effect = offset.map_or(ValueEffect::Nothing, |offset| ValueEffect::Write(offset, args[3].len()));
+}
+
+/// A floating-point number with all its digits is stored, and the reply may have two.
+pub(in crate::command) fn sum_costs(forecast: &mut CommandForecast, _: &[&[u8]], _: KeyLengths<'_>) {
+    (forecast.made, forecast.besides) = (330, 704);
+}
+
+/// Each byte of the shorter value may be a match of its own, and the table has one bit for each pair of bytes.
+pub(in crate::command) fn lcs_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
+    const WORK_PER_PAIR: usize = 8;
+    const BYTES_PER_MATCH: usize = 64;
+    let (left, right) = (length(1), length(2));
+    let (cells, has_matches) = (left.saturating_mul(right), args[3..].iter().any(|it| it.eq_ignore_ascii_case(b"idx")));
+    forecast.work = cells.min(MAX_LCS_CELLS) * WORK_PER_PAIR;
+    if cells <= MAX_LCS_CELLS {
+        forecast.besides = left.min(right) * if has_matches { BYTES_PER_MATCH } else { 1 } + cells / 8;
+    }
+}
+
+/// For the commands that have a value behind each key, and then the options of SET.
+pub(in crate::command) fn replay_set(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+    let (words, keys) = (sent.words, sent.spec.keys(sent.words));
+    let pairs = keys.clone().map(|at| Some((words[at], *words.get(at + 1)?))).collect::<Option<_>>()?;
+    let expiry = match Options::parse(&words[keys.last()? + 2..], Of::Set).map(|options| options.lifetime) {
+        Ok(Lifetime::Keep) => WrittenExpiry::Kept,
+        Ok(Lifetime::Until(clause, time)) => WrittenExpiry::At(clause.moment(time, sent.now)?),
+        Ok(_) => WrittenExpiry::At(0),
+        Err(_) => return sent.spoil(),
+    };
+    Some(StreamChange::Write(pairs, expiry))
+}
+
+pub(in crate::command) fn replay_setex(sent: SentCommand<'_>, clause: Clause) -> Option<StreamChange<'_>> {
+    let expiry = WrittenExpiry::At(clause.moment(sent.words[2], sent.now)?);
+    Some(StreamChange::Write(vec![(sent.words[1], sent.words[3])], expiry))
+}
+
+pub(in crate::command) fn replay_getex(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+    match Options::parse(&sent.words[2..], Of::GetEx).map(|options| options.lifetime) {
+        Ok(Lifetime::Until(clause, time)) => Some(StreamChange::Expire(sent.words[1], clause.moment(time, sent.now)?)),
+        Ok(Lifetime::Forever) => super::expire::replay_persist(sent),
+        _ => sent.spoil(),
+    }
+}
+
+pub(in crate::command) fn replay_append(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+    Some(StreamChange::Append(sent.words[1], sent.words[2]))
+}
+
+pub(in crate::command) fn replay_setrange(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+    sent.reaching(number(sent.words[2])?.saturating_add(sent.words[3].len() as u64))
 }
 
 #[cfg(test)]

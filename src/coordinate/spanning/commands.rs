@@ -43,7 +43,6 @@ use crate::data::atomic::{AtomicWork, DeferredCommand, WorkHalt, WorkResult, in_
 use crate::data::run::CallSender;
 use crate::data::run::whole::{may_meet_limit, writes};
 use crate::data::share::{CheckReply, MOST_SHARED, PreparedShare, READ_DONE, ShareRequest, push_shared};
-use crate::data::work::may_work;
 use crate::messages::topics::TopicKind;
 
 /// Where the reply to a step comes from.
@@ -59,12 +58,7 @@ type ShardReplies<'a> = BTreeMap<ShardId, std::vec::IntoIter<&'a [u8]>>;
 
 /// Whether a reply may be as long as stored data.
 fn may_show_data(spec: &Spec, args: &[&[u8]]) -> bool {
-    !spec.flags.contains(Flags::WRITE)
-        || spec.has(Property::SHOWS_VALUES)
-        || (0..spec.name.len()).any(|at| {
-            ["pop", "move", "get", "read", "claim", "sort", "geo"].iter().any(|word| spec.name[at..].starts_with(word))
-        })
-        || spec.name == "set" && args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get"))
+    !spec.flags.contains(Flags::WRITE) || spec.has(Property::SHOWS_ELEMENTS) || spec.shows_strings(args)
 }
 
 /// What one shard gets.
@@ -269,7 +263,7 @@ impl<'a> CommandShares<'a> {
         let care = match () {
             () if is_risky && self.is_prepared => CommandCare::Rehearsed,
             // A core also asks whether the replies have room.
-            () if may_work(spec, args) || shows_data && places.is_alone() => CommandCare::Checked,
+            () if spec.may_work(args) || shows_data && places.is_alone() => CommandCare::Checked,
             () if places.is_alone() && !self.works[0].work.is_transaction => CommandCare::Checked,
             () => CommandCare::None,
         };

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
-use gridkv_engine::command::{PatternKey, PatternValueSink, Spec};
+use gridkv_engine::command::{PatternKey, PatternValueSink, Property, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
@@ -46,8 +46,7 @@ const MOST_NOTED: usize = 24;
 
 /// Whether a command does the same whatever the values of its keys are, and leaves none of them half replaced.
 pub(crate) fn is_blind(spec: &Spec, args: &[&[u8]]) -> bool {
-    matches!(spec.name, "del" | "unlink" | "exists" | "touch" | "mset" | "msetnx")
-        || spec.name == "set" && args.len() == 3
+    spec.has(Property::BARE) && (args.len() == 3 || !spec.has(Property::EXPIRY_OPTION))
 }
 
 /// Locks and lends an inner key at once, if it can. It gets this core's own keys and locks.

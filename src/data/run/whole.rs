@@ -10,8 +10,6 @@ use gridkv_engine::command::{Flags, Property, Route, Spec};
 use gridkv_engine::reply::{LCS_TOO_LONG, TOO_MANY_STEPS};
 use gridkv_net::request::packed::Transaction;
 
-use crate::data::work::may_work;
-
 /// The most memory that a command takes for each byte of its arguments, unless it [amplifies].
 const MOST_GROWTH: usize = 64;
 
@@ -29,14 +27,14 @@ pub(crate) fn writes(spec: &Spec) -> bool {
 
 /// Whether a write may store, or work on, far more than its arguments.
 fn amplifies(spec: &Spec, args: &[&[u8]]) -> bool {
-    writes(spec) && (spec.route == Route::Shard || may_work(spec, args) || spec.may_be_prepared(args))
+    writes(spec) && (spec.route == Route::Shard || spec.may_work(args) || spec.may_be_prepared(args))
 }
 
 /// Whether the length of its reply or its work may refuse a command of a client.
 pub(crate) fn may_meet_limit(spec: &Spec, args: &[&[u8]]) -> bool {
     match writes(spec) {
         true => {
-            amplifies(spec, args) || spec.has(Property::SHOWS_VALUES) || spec.name == "set" && spec.needs_values(args)
+            amplifies(spec, args) || spec.shows_strings(args) || spec.has(Property::SIZED) && spec.compares_value(args)
         }
         false => spec.shows_elements() || spec.needs_values(args),
     }

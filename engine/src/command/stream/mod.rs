@@ -29,9 +29,9 @@ pub(super) use groups::{create, create_consumer, delete_consumer, destroy, set_i
 pub(super) use inspect::{info_consumers, info_groups, info_stream, xpending};
 pub use read::IN_XREADGROUP;
 pub(super) use read::MARK_OPTION;
-pub(super) use read::{StreamsRequest, xlen, xrange, xread, xreadgroup, xrevrange};
+pub(super) use read::{StreamsRequest, reads_few, xlen, xrange, xread, xreadgroup, xrevrange};
 pub(super) use references::{xackdel, xdelex};
-pub(super) use write::{xadd, xdel, xsetid, xtrim};
+pub(super) use write::{plain_trim, policy_option, trims_quickly, xadd, xdel, xsetid, xtrim};
 
 const INVALID_ID: CommandFailure = Text("ERR Invalid stream ID specified as stream command argument");
 const NEW_CONSUMER: &[&str] = &["xgroup-createconsumer"];

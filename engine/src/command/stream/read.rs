@@ -470,3 +470,9 @@ fn deliver_ahead(
     });
     Ok(())
 }
+
+/// Whether `XREADGROUP` has a low count. That is for each stream, and each takes two arguments.
+pub(in crate::command) fn reads_few(args: &[&[u8]]) -> bool {
+    let few = 1..=(crate::work::MANY_ITEMS / (args.len() / 2 - 2)) as i64;
+    args.windows(2).any(|pair| is(pair[0], "count") && parse_i64(pair[1]).is_some_and(|count| few.contains(&count)))
+}

@@ -33,8 +33,11 @@ pub(super) enum ReferencePolicy {
 
 impl ReferencePolicy {
     pub(super) fn of(word: &[u8]) -> Option<ReferencePolicy> {
-        let all = [("keepref", Self::Keep), ("delref", Self::Delete), ("acked", Self::Respect)];
-        all.into_iter().find(|(name, _)| is(word, name)).map(|(_, policy)| policy)
+        [Self::Keep, Self::Delete, Self::Respect].into_iter().find(|policy| is(word, policy.name()))
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        ["keepref", "delref", "acked"][self as usize]
     }
 }
 

@@ -13,6 +13,7 @@ use crate::command::failure::{
 };
 use crate::command::items::{CopiedArguments, ItemsWrite};
 use crate::command::long::{self, ReplyParts, WorkMeter};
+use crate::command::replay::SentWords;
 use crate::reply::Reply;
 use crate::store::Growth;
 use crate::stream::{self, BLOCK_ENTRIES, EntryId, StreamHeader, StreamView};
@@ -337,4 +338,41 @@ pub(in crate::command) fn xsetid(ctx: &mut CommandContext<'_>) {
         ctx.out.ok();
         Ok(())
     });
+}
+
+/// The reference policy of `XADD` or `XTRIM`. Most have no such word, and are not parsed for it.
+#[inline]
+fn policy_of(args: &[&[u8]]) -> Option<ReferencePolicy> {
+    /// `NOMKSTREAM MAXLEN ~ 5 LIMIT 9 ACKED`
+    const MOST_WORDS: usize = 7;
+    args.iter().skip(2).take(MOST_WORDS).find_map(|word| ReferencePolicy::of(word))?;
+    AppendOptions::take(&mut &args[2..], true).ok()?.policy
+}
+
+/// With the other policies, trimming looks at each entry.
+pub(in crate::command) fn trims_quickly(args: &[&[u8]]) -> bool {
+    policy_of(args).is_none_or(|policy| policy == ReferencePolicy::Keep)
+}
+
+pub(in crate::command) fn policy_option(args: &[&[u8]]) -> Option<&'static str> {
+    policy_of(args).map(ReferencePolicy::name)
+}
+
+/// `XADD` or `XTRIM` without the options that a replica ignores. A server makes `~` exact, but leaves its `LIMIT`.
+pub(in crate::command) fn plain_trim<'a>(words: SentWords<'a>) -> Vec<&'a [u8]> {
+    let (mut plain, mut rest) = (words[..2].to_vec(), &words[2..]);
+    while let [option, more @ ..] = rest {
+        let (len, stays) = match (option.to_ascii_lowercase().as_slice(), more) {
+            (b"maxlen" | b"minid", [b"=" | b"~", _, ..]) => (3, true),
+            (b"maxlen" | b"minid", [_, ..]) => (2, true),
+            (b"nomkstream" | b"keepref", _) => (1, false),
+            (b"delref" | b"acked", _) => (1, true),
+            (b"limit" | b"idmpauto", [_, ..]) => (2, false),
+            (b"idmp", [_, _, ..]) => (3, false),
+            _ => break,
+        };
+        plain.extend(rest[..len].iter().filter(|_| stays));
+        rest = &rest[len..];
+    }
+    [&plain, rest].concat()
 }

@@ -32,6 +32,7 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 
 use gridkv_engine::Millis;
+use gridkv_engine::command::replay::{StreamChange, WrittenExpiry};
 use gridkv_engine::database::Database;
 use gridkv_engine::rdb::{DumpPayload, LONG_VALUES, RdbEntry, RdbError, WholeValue};
 use gridkv_engine::store::StoreError;
@@ -40,9 +41,10 @@ use gridkv_engine::together::TogetherRules;
 use super::load::{HIGH_DATABASES, LONG_KEYS, database_of, is_too_long, random_seed, restore_words};
 use super::{FeedReply, LibraryChange, LibraryCodes};
 use absent::{AbsentKeys, KeyPrint, LossVerdict};
-use meaning::{StreamChange, WrittenExpiry, meaning};
+use meaning::meaning;
 
-pub use meaning::WholeChange;
+#[doc(inline)]
+pub use gridkv_engine::command::replay::WholeChange;
 pub use memory::ReplayedKeys;
 pub use split::{CommandSplitter, SplitError};
 
@@ -249,7 +251,10 @@ impl<T: ReplayTarget> Replay<T> {
             StreamChange::Acknowledge => return Ok(ReplayOutcome::Acknowledge),
             StreamChange::Select(database) => self.selected = database,
             StreamChange::EmptyAll => self.empty()?,
-            StreamChange::Libraries(change) => self.change_libraries(change)?,
+            StreamChange::Libraries(args) => match LibraryChange::of_command(args) {
+                Some(change) => self.change_libraries(change)?,
+                None => self.leave_out_command(name),
+            },
             StreamChange::Whole(WholeChange::Swap(one, other)) if one == other => {}
             StreamChange::Whole(WholeChange::Swap(one, other)) if database_of(one.min(other)).is_none() => {
                 self.target.leave_out(HIGH_COMMANDS);
