@@ -13,7 +13,7 @@
 
 use crate::Millis;
 use crate::hlc::Version;
-use crate::kind::CollectionKind;
+use crate::kind::{CollectionKind, IN_THE_VALUE};
 
 /// Values shorter than this stay in memory, because a record without its value would hardly be smaller.
 pub const LEAST_COLD: usize = 64;
@@ -100,21 +100,26 @@ impl ColdShape {
     /// No packed collection is longer.
     pub(crate) const LONGEST_PACKED: usize = 0xffff;
 
-    /// Of the `len` of the journal's record of a cold value.
+    /// Of the `len` of the journal's record of a cold value. Its highest three bits are the kind. With [`IN_THE_VALUE`]
+    /// its third byte repeats the value's kind, so that `TYPE` reads no disk.
     pub(crate) fn of(word: u32) -> ColdShape {
-        let kind = CollectionKind::from_number((word >> Self::LEN_BITS) as u8);
-        ColdShape { len: (word & ((1 << Self::LEN_BITS) - 1)) as usize, kind }
+        let (number, len) = match (word >> Self::LEN_BITS) as u8 {
+            IN_THE_VALUE => ((word >> 16) as u8, word & 0xffff),
+            number => (number, word & ((1 << Self::LEN_BITS) - 1)),
+        };
+        ColdShape { len: len as usize, kind: CollectionKind::from_number(number) }
     }
 
     pub(crate) fn to_word(self) -> u32 {
-        self.len as u32 | self.kind.map_or(0, |kind| kind as u32) << Self::LEN_BITS
+        let (number, last) = (self.kind.map_or(0, |kind| kind as u32), IN_THE_VALUE.into());
+        self.len as u32 | number.min(last) << Self::LEN_BITS | if number > last { number << 16 } else { 0 }
     }
 
     /// Whether a value on disk can have this word.
     pub(crate) fn is_valid(word: u32) -> bool {
         match ColdShape::of(word) {
             ColdShape { len, kind: None } => len > 0 && len == word as usize,
-            ColdShape { len, .. } => (LEAST_COLD..=Self::LONGEST_PACKED).contains(&len),
+            shape => (LEAST_COLD..=Self::LONGEST_PACKED).contains(&shape.len) && shape.to_word() == word,
         }
     }
 }

@@ -32,6 +32,7 @@
 //! | `work` | where a long computation can pause |
 //! | [`rdb`] | the files of Redis and Valkey: how they are read and written |
 //! | [`reply`], [`command`] | the commands of clients, as data, and their replies |
+//! | `types` | the commands of each type, whose rows the table of [`command`] collects |
 
 mod arena;
 pub mod backend;
@@ -63,6 +64,7 @@ mod stream;
 pub mod system;
 mod table;
 pub mod together;
+mod types;
 #[doc(hidden)]
 pub mod uses;
 mod work;

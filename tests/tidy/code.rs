@@ -43,7 +43,7 @@ pub(crate) fn files(below: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn rust_files() -> Vec<PathBuf> {
+pub(crate) fn rust_files() -> Vec<PathBuf> {
     let all = SOURCE.iter().flat_map(|folder| files(&root().join(folder)));
     // The folders of the releases are records, which never change.
     let is_record = |path: &Path| path.strip_prefix("tests/releases").is_ok_and(|rest| rest.components().count() > 1);
@@ -151,6 +151,8 @@ const CIRCLES: &[(&str, &str)] = &[
     ("bench/src/measure/embed", "maps stage"),
     ("bench/src/measure/embed/callers", "cluster crew stores"),
     ("cluster/src/leaderless", "purge replica sync"),
+    // The table collects the rows of the types, whose commands are written against it.
+    ("engine/src", "command types"),
     ("engine/src/backend", "collections memory tiered"),
     ("engine/src/command", "double number"),
     ("engine/src/disk", "backup check cold history joint log old_keys read space writers"),
@@ -164,7 +166,7 @@ const CIRCLES: &[(&str, &str)] = &[
         "admin advice backup_part batch cluster cluster_backup emptying following pages replication saving scans web",
     ),
     ("src/config", "hints settings table"),
-    ("src/data", "cold room run work"),
+    ("src/data", "cold run"),
     ("src/data/atomic", "calls libraries script sources work"),
 ];
 

@@ -1,11 +1,13 @@
 //! Checks that commands use only a narrow part of the store, and that its owners never use the store.
 //!
+//! It also checks that commands are known by their rows, and not by lists of their names.
+//!
 //! The compiler cannot check the first: a release has promised the public field `CommandContext::store` with its type.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use crate::code::{complain, files, read, root};
+use crate::code::{complain, read, root, rust_files};
 
 /// What a command may call on its store. Replay, snapshots, attempts and settings are for the code that runs commands.
 const FOR_COMMANDS: [(&str, &str); 8] = [
@@ -49,7 +51,7 @@ fn code_of(paths: &[&str]) -> Vec<(PathBuf, String)> {
         let product = product.replace("#[cfg(doc)]\n", "// ");
         (path, product.lines().map(str::trim).filter(|line| !line.starts_with("//")).collect::<Vec<_>>().join(" "))
     };
-    files(&root().join("engine/src")).into_iter().filter(is_asked).filter(is_product).map(code).collect()
+    rust_files().into_iter().filter(is_asked).filter(is_product).map(code).collect()
 }
 
 /// The method whose call `code` begins with, and the code behind its opening bracket.
@@ -62,7 +64,7 @@ fn first_call(code: &str) -> Option<(&str, &str)> {
 fn commands_only_read_and_write_keys_of_their_store() {
     let allowed: BTreeSet<&str> = FOR_COMMANDS.iter().flat_map(|(_, names)| names.split_whitespace()).collect();
     let (mut called, mut wrong) = (BTreeSet::new(), Vec::new());
-    for (path, code) in code_of(&["engine/src/command"]) {
+    for (path, code) in code_of(&["engine/src/command", "engine/src/types"]) {
         // Calls are found by the name `store`, so no store may have another.
         for (name, rest) in code.match_indices(": &").map(|(at, _)| (&code[..at], &code[at + 3..])) {
             let kind = rest.split([' ', ',', ')', '|']).find(|word| *word != "mut" && !word.starts_with('\''));
@@ -97,4 +99,42 @@ fn the_owners_of_the_state_of_a_store_never_see_the_store() {
     let wrong: Vec<String> =
         code.iter().filter(|(_, code)| names_store(code)).map(|(path, _)| path.display().to_string()).collect();
     complain("pass the owners that these files need, not the store", &wrong);
+}
+
+/// The files that may tell more than two commands on keys apart by their names. This list may only shrink.
+const NAME_LISTS: [(&str, &str); 2] = [
+    ("engine/src/command/movable.rs", "Redis has several wordings for a wrong number of keys"),
+    ("src/commands/functions/mod.rs", "these are words of FUNCTION"),
+];
+
+#[test]
+fn no_code_keeps_a_list_of_the_commands_on_keys() {
+    let product = code_of(&["src", "engine/src", "net/src", "cluster/src", "bin/src", "lua/src"]);
+    let tables = product.iter().filter(|(_, code)| code.contains("commands! {"));
+    let rows: String = tables.map(|(path, _)| read(&root().join(path))).collect();
+    let on_keys = rows.lines().filter(|row| row.contains(", Some(") && !row.contains("(0 0 0)"));
+    let names: BTreeSet<&str> = on_keys.filter_map(|row| row.split('"').nth(1)).collect();
+    assert!(names.len() > 200, "the rows have moved");
+    let mut wrong = Vec::new();
+    for (path, code) in &product {
+        let pieces = Vec::from_iter(code.split('"'));
+        let is_test_of_name = |around: &&[&str]| {
+            let (before, behind) = (around[0].trim_end_matches('b'), around[2]);
+            let is_compared = ["== ", "!= ", "| ", "name, "].iter().any(|sign| before.ends_with(sign));
+            is_compared
+                || [" =>", " | ", " if ", ", _)", ", [", "].contains", "].iter"]
+                    .iter()
+                    .any(|sign| behind.starts_with(sign))
+        };
+        let listed: BTreeSet<&str> = pieces.windows(3).filter(is_test_of_name).map(|around| around[1]).collect();
+        let listed = Vec::from_iter(listed.intersection(&names));
+        // An array whose last name is compared counts whole.
+        let has_array = pieces
+            .windows(5)
+            .any(|it| it[1] == ", " && it[3] == ", " && listed.contains(&&it[4]) && names.contains(it[0]));
+        if (listed.len() > 2 || has_array) != NAME_LISTS.iter().any(|(known, _)| path.ends_with(known)) {
+            wrong.push(format!("{}: {listed:?}", path.display()));
+        }
+    }
+    complain("give these rows a property or a function, or take the file off `NAME_LISTS`", &wrong);
 }

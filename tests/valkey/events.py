@@ -14,7 +14,7 @@ SETUP = """FLUSHALL; SET s 1; SET e keepttl EX 1000; HSET h a 1 b 2; HEXPIRE h 1
 # `n` is a missing key.
 CASES = """SET n v; SET e v; SET s v NX; SET s v EX 9; SET e v KEEPTTL; SET e v IFEQ keepttl EX 9; SET s v PXAT 1
     SET h v; SETNX n v; SETNX s v; SETEX s 9 v; PSETEX n 9000 v; GETSET e v; GETDEL s; GETDEL n; GETEX s; GETEX s EX 9
-    GETEX e PERSIST; GETEX s PERSIST; GETEX s PXAT 1; MSET s 1 n 2; MSETNX n 1 m 2; MSETEX 2 s 1 n 2 EX 9
+    GETEX e PERSIST; GETEX s PERSIST; GETEX s PXAT 1; MSET s 1 n 2; MSETNX n 1 m 2; MSETEX 1 n 2 EX 9
     MSETEX 1 e 1 KEEPTTL; DELEX s IFEQ 1; DELEX s IFEQ 2; APPEND e v; APPEND n v; SETRANGE e 1 v; INCR s; DECR n
     INCRBY s 2; DECRBY s 2; INCRBYFLOAT s 1.5; INCREX n; INCREX s EX 9; INCREX s BYFLOAT 1.5; INCREX s UBOUND 1
     SET s 1 EX 9 & INCREX s PERSIST; SET s 1 EX 9 & INCREX s EX 99 ENX; INCREX s PERSIST; INCREX s PXAT 1
@@ -47,8 +47,8 @@ CASES = """SET n v; SET e v; SET s v NX; SET s v EX 9; SET e v KEEPTTL; SET e v 
     XGROUP CREATE n g $ MKSTREAM; XGROUP SETID x g 0; XGROUP DESTROY x g; XGROUP CREATECONSUMER x g d
     XGROUP DELCONSUMER x g c; XDELEX x IDS 1 1; XDELEX x ACKED IDS 1 1; XACKDEL x g IDS 1 1
     XGROUP CREATE x o 0 & XACKDEL x g ACKED IDS 1 1; DELIFEQ s 1"""
-# What Redis gets in the place of a command that it lacks.
-IN_REDIS = {"DELIFEQ s 1": "DELEX s IFEQ 1"}
+# What Redis gets in the place of a command that it lacks, or whose events Valkey has in another order.
+IN_REDIS = {"DELIFEQ s 1": "DELEX s IFEQ 1", "MSETEX 1 n 2 EX 9": "SET n 2 EX 9"}
 OWN_COMMANDS = {"applyedits", "delprefix", "restorepart"}
 # Each class has its own pattern of being in these choices.
 CHOICES = ["An", "g$lt", "gsht", "$szt"]

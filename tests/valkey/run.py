@@ -239,7 +239,7 @@ def main() -> None:
     if failed:
         sys.exit("to see one again: --first SEED --seeds 1 --show")
     if not are_described_alike:
-        sys.exit("mend the row in engine/src/command/table.rs, or the exceptions in descriptions.py")
+        sys.exit("mend the command's row, or the exceptions in descriptions.py")
 
 
 if __name__ == "__main__":

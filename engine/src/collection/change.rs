@@ -20,6 +20,7 @@ use super::{Collection, CollectionKind, Element};
 use crate::buffer::reserve_long;
 use crate::hlc::{Hlc, Version};
 use crate::journal::{JournalChange, MalformedChange, OF_COLLECTION};
+use crate::kind::ElementShape;
 use crate::record::Meta;
 
 pub(super) use crate::journal::CHANGE_HEAD;
@@ -89,7 +90,7 @@ impl<'a> CollectionEdit<'a> {
     pub fn take(kind: CollectionKind, from: &mut &'a [u8]) -> Option<CollectionEdit<'a>> {
         let number = |from: &mut &[u8]| usize::try_from(take_varint(from)?).ok();
         let bytes = |from: &mut &'a [u8]| number(from).and_then(|len| from.split_off(..len));
-        let is_list = kind == CollectionKind::List;
+        let is_list = kind.shape() == ElementShape::Items;
         Some(match from.split_off_first()? {
             1 => CollectionEdit::Put(Element::parse(kind, bytes(from)?)?),
             2 if !is_list => CollectionEdit::Remove(bytes(from)?),

@@ -8,9 +8,10 @@ use super::change::MALFORMED_EDIT;
 use super::draft::{EditNotes, INVERSE_BYTES};
 use super::in_record::EditedElements;
 use super::leaf::{LeafMemory, is_long};
-use super::{CollectionEdit, CollectionKind, CollectionView, DroppedNodes, Element, PutOutcome, put_packed};
+use super::{CollectionEdit, CollectionView, DroppedNodes, Element, PutOutcome, put_packed};
 use crate::buffer::LONG;
 use crate::journal::MalformedChange;
+use crate::kind::ElementShape;
 
 /// For a cut of more elements a frozen view is cheaper than the inverses.
 const INVERSE_CUT: usize = 64;
@@ -61,12 +62,12 @@ impl CollectionEditor<'_> {
 
     /// Adds an element, or replaces the one of its name. A list gets it at its end.
     pub fn put(&mut self, element: Element<'_>) -> PutOutcome {
-        let (outcome, removal) = if self.notes.kind == CollectionKind::List {
+        let (outcome, removal) = if self.notes.kind.shape() == ElementShape::Items {
             let end = self.view().len();
             self.insert_item(end, element);
             (PutOutcome::Added, CollectionEdit::Cut(end, 1))
         } else {
-            self.freeze_before(element.name, self.notes.kind == CollectionKind::Hash);
+            self.freeze_before(element.name, self.notes.kind.shape() == ElementShape::Fields);
             self.leave_record_for(element);
             let old = &mut |old: Element<'_>| self.notes.note_inverse(CollectionEdit::Put(old));
             let outcome = self.elements.edit_record(|leaf| put_packed(leaf, element, old));
@@ -89,8 +90,8 @@ impl CollectionEditor<'_> {
     /// # Panics
     /// In a list.
     pub fn remove(&mut self, name: &[u8]) -> bool {
-        assert_ne!(self.notes.kind, CollectionKind::List, "items are cut by rank");
-        self.freeze_before(name, matches!(self.notes.kind, CollectionKind::Hash | CollectionKind::Stream));
+        assert_ne!(self.notes.kind.shape(), ElementShape::Items, "items are cut by rank");
+        self.freeze_before(name, matches!(self.notes.kind.shape(), ElementShape::Fields | ElementShape::SortedFields));
         let old = &mut |old: Element<'_>| self.notes.note_inverse(CollectionEdit::Put(old));
         let was_there = self.elements.edit_record(|leaf| leaf.remove(leaf.view().find(name), old));
         let was_there = was_there.unwrap_or_else(|| self.elements.collection.remove(name, old));
@@ -105,7 +106,7 @@ impl CollectionEditor<'_> {
     /// # Panics
     /// In another kind, or beyond the end.
     pub fn insert(&mut self, rank: usize, item: &[u8]) {
-        assert!(self.notes.kind == CollectionKind::List && rank <= self.view().len(), "a place in a list");
+        assert!(self.notes.kind.shape() == ElementShape::Items && rank <= self.view().len(), "a place in a list");
         self.insert_item(rank, Element::plain(item));
         self.notes.note_inverse(CollectionEdit::Cut(rank, 1));
         self.note(CollectionEdit::Insert(rank, Element::plain(item)));
@@ -143,8 +144,8 @@ impl CollectionEditor<'_> {
         }
         if self.notes.inverses.is_on {
             for element in self.elements.view().range(ranks.clone()) {
-                self.notes.note_inverse(match kind {
-                    CollectionKind::List => CollectionEdit::Insert(ranks.start, element),
+                self.notes.note_inverse(match kind.shape() {
+                    ElementShape::Items => CollectionEdit::Insert(ranks.start, element),
                     _ => CollectionEdit::Put(element),
                 });
             }

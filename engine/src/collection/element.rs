@@ -13,6 +13,7 @@ use std::cmp::Ordering;
 
 use crate::Millis;
 use crate::kind::CollectionKind;
+use crate::kind::ElementShape;
 
 /// A field, an item, a member, or a part of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +76,7 @@ impl<'a> Element<'a> {
     /// A number that ascends with the order of a sorted set or a stream. Names decide among equal ones.
     #[inline]
     pub(super) fn sort_key(&self, kind: CollectionKind) -> u64 {
-        if kind == CollectionKind::SortedSet {
+        if kind.shape() == ElementShape::Scores {
             // The sum makes -0 equal to 0.
             let bits = (self.score() + 0.0).to_bits();
             return if bits >> 63 == 0 { bits | 1 << 63 } else { !bits };
@@ -95,11 +96,11 @@ impl<'a> Element<'a> {
     #[inline]
     pub(super) fn with_body<T>(&self, kind: CollectionKind, take: impl FnOnce([&[u8]; 3]) -> T) -> T {
         let (mut head, mut len) = ([0; LONGEST_VARINT + 8], 0);
-        let is_pair = matches!(kind, CollectionKind::Hash | CollectionKind::Stream);
+        let is_pair = matches!(kind.shape(), ElementShape::Fields | ElementShape::SortedFields);
         if is_pair {
             len = write_varint(2 * self.name.len() as u64 + u64::from(self.number != 0), &mut head);
         }
-        if kind == CollectionKind::SortedSet || is_pair && self.number != 0 {
+        if kind.shape() == ElementShape::Scores || is_pair && self.number != 0 {
             head[len..len + 8].copy_from_slice(&self.number.to_le_bytes());
             len += 8;
         }
@@ -114,13 +115,13 @@ impl<'a> Element<'a> {
             *body = rest;
             Some(u64::from_le_bytes(*number))
         };
-        match kind {
-            CollectionKind::List | CollectionKind::Set => Some(Element::plain(body)),
-            CollectionKind::SortedSet => {
+        match kind.shape() {
+            ElementShape::Items | ElementShape::Members => Some(Element::plain(body)),
+            ElementShape::Scores => {
                 let number = number_of(&mut body).filter(|bits| !f64::from_bits(*bits).is_nan())?;
                 Some(Element { name: body, value: &[], number })
             }
-            CollectionKind::Hash | CollectionKind::Stream => {
+            ElementShape::Fields | ElementShape::SortedFields => {
                 let head = take_varint(&mut body)?;
                 let number = if head & 1 == 0 { 0 } else { number_of(&mut body)? };
                 let (name, value) = body.split_at_checked(usize::try_from(head / 2).ok()?)?;

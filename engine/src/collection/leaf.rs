@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{CollectionKind, Element, PutOutcome};
 use crate::Millis;
 use crate::buffer::{LONG, zeros};
+use crate::kind::ElementShape;
 use crate::record::{byte_sum, prefetch};
 use crate::work::count_touch;
 
@@ -253,7 +254,7 @@ impl<'a> LeafView<'a> {
 
     /// The same among sorted elements.
     pub(super) fn search(&self, element: Element<'_>) -> LeafSearch {
-        if self.kind == CollectionKind::Stream && self.ends_before(element) {
+        if self.kind.shape() == ElementShape::SortedFields && self.ends_before(element) {
             return Err(self.end());
         }
         let mut is_there = false;

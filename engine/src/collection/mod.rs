@@ -45,7 +45,7 @@ use mark::TreeLineage;
 use names::MemberNames;
 use tree::{Tree, TreeOrder, TreePlace};
 
-pub use crate::kind::CollectionKind;
+pub use crate::kind::{CollectionKind, ElementShape};
 pub(crate) use change::head as change_head;
 pub use change::{CollectionChange, CollectionEdit, CollectionPages};
 pub use draft::CollectionDraft;
@@ -232,10 +232,10 @@ impl Collection {
 /// Whether a packed collection must become a tree.
 #[inline]
 fn is_too_large(packed: LeafView<'_>) -> bool {
-    let has_few = match packed.kind() {
+    let has_few = match packed.kind().shape() {
         _ if packed.len() <= PACKED_ELEMENTS => true,
-        CollectionKind::Hash => packed.len() <= MANY_PACKED_ELEMENTS,
-        CollectionKind::Set => packed.len() <= MANY_PACKED_ELEMENTS && ends_with_integer(packed),
+        ElementShape::Fields => packed.len() <= MANY_PACKED_ELEMENTS,
+        ElementShape::Members => packed.len() <= MANY_PACKED_ELEMENTS && ends_with_integer(packed),
         _ => false,
     };
     !has_few || packed.needed_bytes() > PACKED_BYTES
@@ -249,13 +249,13 @@ fn ends_with_integer(set: LeafView<'_>) -> bool {
 #[inline]
 fn put_packed(leaf: &mut impl LeafMemory, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> PutOutcome {
     let packed = leaf.view();
-    let (place, was_there) = match (packed.kind(), packed.find(element.name)) {
-        (CollectionKind::SortedSet, Ok(spot)) if packed.on(spot) != element => {
+    let (place, was_there) = match (packed.kind().shape(), packed.find(element.name)) {
+        (ElementShape::Scores, Ok(spot)) if packed.on(spot) != element => {
             leaf.remove(Ok(spot), old);
             (leaf.view().search(element), true)
         }
-        (CollectionKind::SortedSet, Err(_)) => (packed.search(element), false),
-        (CollectionKind::Set, Err(end)) => {
+        (ElementShape::Scores, Err(_)) => (packed.search(element), false),
+        (ElementShape::Members, Err(end)) => {
             let among_integers =
                 |number| packed.partition_point(|other| parse_i64(other.name).is_some_and(|other| other < number));
             (Err(parse_i64(element.name).map_or(end, among_integers)), false)
@@ -270,16 +270,16 @@ impl LargeCollection {
     #[cold]
     fn of(packed: CollectionView<'_>, seed: u64) -> LargeCollection {
         let kind = packed.kind();
-        let order = match kind {
-            CollectionKind::Hash | CollectionKind::Set => TreeOrder::Hashed(seed),
-            CollectionKind::SortedSet | CollectionKind::Stream => TreeOrder::Sorted,
-            CollectionKind::List => TreeOrder::Inserted,
+        let order = match kind.shape() {
+            ElementShape::Fields | ElementShape::Members => TreeOrder::Hashed(seed),
+            ElementShape::Scores | ElementShape::SortedFields => TreeOrder::Sorted,
+            ElementShape::Items => TreeOrder::Inserted,
         };
-        let named = (kind == CollectionKind::SortedSet).then(|| MemberNames::new(seed));
+        let named = (kind.shape() == ElementShape::Scores).then(|| MemberNames::new(seed));
         let mut large = LargeCollection { ranked: Tree::new(kind, order), named, lineage: TreeLineage::new() };
         for (rank, element) in packed.iter().enumerate() {
-            match kind {
-                CollectionKind::List => large.ranked.insert(rank, element),
+            match kind.shape() {
+                ElementShape::Items => large.ranked.insert(rank, element),
                 _ => _ = large.put(element, &mut |_| {}),
             }
         }

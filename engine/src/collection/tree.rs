@@ -21,6 +21,7 @@ use super::leaf::{
 };
 use super::{Collection, CollectionKind, CollectionShape, Element, PutOutcome, Relocation};
 use crate::Millis;
+use crate::kind::ElementShape;
 
 /// Most branches of a node. Tests get deep trees.
 const FANOUT: usize = if cfg!(test) { 8 } else { 32 };
@@ -196,9 +197,9 @@ impl TreeRules {
     /// A stream grows at its end, where a large leaf costs little. A list has no bytes to spare for smaller ones.
     #[inline]
     fn leaf_bytes(self) -> usize {
-        match self.kind {
-            CollectionKind::Stream => 4096 - LEAF_OVERHEAD,
-            CollectionKind::List => 2560 - LEAF_OVERHEAD,
+        match self.kind.shape() {
+            ElementShape::SortedFields => 4096 - LEAF_OVERHEAD,
+            ElementShape::Items => 2560 - LEAF_OVERHEAD,
             _ => 2048 - LEAF_OVERHEAD,
         }
     }
@@ -212,7 +213,7 @@ impl TreeRules {
     /// A change by score searches all over its leaf, and moves half of it.
     #[inline]
     fn prefetch(self, leaf: &Leaf) {
-        let is_by_score = self.order == TreeOrder::Sorted && self.kind == CollectionKind::SortedSet;
+        let is_by_score = self.order == TreeOrder::Sorted && self.kind.shape() == ElementShape::Scores;
         leaf.prefetch(if is_by_score { self.leaf_bytes() } else { DIRECTORY_BYTES });
     }
 
@@ -625,7 +626,7 @@ impl Tree {
     }
 
     pub(super) fn put(&mut self, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> PutOutcome {
-        if self.rules.kind == CollectionKind::Stream && !is_long(element) && self.append(element) {
+        if self.rules.kind.shape() == ElementShape::SortedFields && !is_long(element) && self.append(element) {
             return PutOutcome::Added;
         }
         let mut outcome = PutOutcome::Same;

@@ -9,6 +9,7 @@ use super::mark::TreeMark;
 use super::tree::{Tree, TreePlace};
 use super::{Collection, CollectionKind, CollectionShape, Element, LargeCollection, ends_with_integer};
 use crate::Millis;
+use crate::kind::ElementShape;
 
 /// A borrowed collection.
 #[derive(Clone, Copy, Debug)]
@@ -59,12 +60,12 @@ impl<'a> CollectionView<'a> {
 
     /// What Redis calls the encoding of such a value.
     pub fn encoding(&self) -> &'static str {
-        match (self.kind(), self.shape) {
-            (CollectionKind::Stream, _) => "stream",
-            (CollectionKind::Set, Packed(leaf)) if ends_with_integer(leaf) => "intset",
+        match (self.kind().shape(), self.shape) {
+            (ElementShape::SortedFields, _) => "stream",
+            (ElementShape::Members, Packed(leaf)) if ends_with_integer(leaf) => "intset",
             (_, Packed(_)) => "listpack",
-            (CollectionKind::List, _) => "quicklist",
-            (CollectionKind::SortedSet, _) => "skiplist",
+            (ElementShape::Items, _) => "quicklist",
+            (ElementShape::Scores, _) => "skiplist",
             _ => "hashtable",
         }
     }
@@ -243,9 +244,12 @@ impl<'a> CollectionView<'a> {
             large.named.iter().for_each(|named| named.invariants(&large.ranked));
         }
         let kind = self.kind();
-        assert!(kind == CollectionKind::List || self.iter().all(|it| self.get(it.name) == Some(it)), "a lost name");
+        assert!(
+            kind.shape() == ElementShape::Items || self.iter().all(|it| self.get(it.name) == Some(it)),
+            "a lost name"
+        );
         let is_sorted = || self.iter().is_sorted_by(|a, b| a.order(b, kind).is_lt());
-        assert!(kind == CollectionKind::List || !kind.is_ordered() || is_sorted(), "elements out of order");
+        assert!(kind.shape() == ElementShape::Items || !kind.is_ordered() || is_sorted(), "elements out of order");
     }
 }
 

@@ -27,12 +27,12 @@ use crate::work::{MANY_ITEMS, SHORT_BYTES, SHORT_WORK, STEP, WorkMeter, advance}
 type ComputedResult<T> = Result<(T, ReplyParts), CommandFailure>;
 
 /// Whether the command only runs to [`leave`] its computation. No write succeeds meanwhile.
-pub(super) fn is_dry_run(ctx: &mut CommandContext<'_>) -> bool {
+pub(crate) fn is_dry_run(ctx: &mut CommandContext<'_>) -> bool {
     ctx.store.dry_run().is_some()
 }
 
 /// Ends a dry run with the computation of one collection.
-pub(super) fn leave(
+pub(crate) fn leave(
     ctx: &mut CommandContext<'_>,
     work: impl Future<Output = ComputedResult<CollectionDraft>> + 'static,
 ) {
@@ -44,7 +44,7 @@ fn leave_boxed(ctx: &mut CommandContext<'_>, work: Pin<Box<dyn Future<Output = C
 }
 
 /// The same for any number of them.
-pub(super) fn leave_all(
+pub(crate) fn leave_all(
     ctx: &mut CommandContext<'_>,
     work: impl Future<Output = ComputedResult<Vec<CollectionDraft>>> + 'static,
 ) {
@@ -56,7 +56,7 @@ pub(super) fn leave_all(
 
 /// Ends a dry run with the steps towards a string of `len` bytes for a key, if there is room for that. They may give
 /// up; the command then does its work at once.
-pub(super) fn leave_string(
+pub(crate) fn leave_string(
     ctx: &mut CommandContext<'_>,
     key: &[u8],
     len: usize,
@@ -73,18 +73,18 @@ pub(super) fn leave_string(
 }
 
 /// The result of the computation that this command has [left](leave), if its keys have not changed since.
-pub(super) fn take(ctx: &mut CommandContext<'_>) -> Option<ComputedResult<CollectionDraft>> {
+pub(crate) fn take(ctx: &mut CommandContext<'_>) -> Option<ComputedResult<CollectionDraft>> {
     Some(take_all(ctx)?.map(|(mut drafts, parts)| (drafts.pop().expect("the command has left one"), parts)))
 }
 
 /// The same after [`leave_all`].
-pub(super) fn take_all(ctx: &mut CommandContext<'_>) -> Option<ComputedResult<Vec<CollectionDraft>>> {
+pub(crate) fn take_all(ctx: &mut CommandContext<'_>) -> Option<ComputedResult<Vec<CollectionDraft>>> {
     let PreparedResult::Collections(result) = take_result(ctx)? else { return None };
     Some(result.map_err(CommandFailure::Message))
 }
 
 /// The same after [`leave_string`].
-pub(super) fn take_string(ctx: &mut CommandContext<'_>) -> Option<ComputedString> {
+pub(crate) fn take_string(ctx: &mut CommandContext<'_>) -> Option<ComputedString> {
     let PreparedResult::String(result) = take_result(ctx)? else { return None };
     Some(result)
 }
@@ -99,7 +99,7 @@ fn take_result(ctx: &mut CommandContext<'_>) -> Option<PreparedResult> {
 
 /// A copy of the collection under a key, whose elements are already written down for logs and replicas. `None` if that
 /// is not needed, or was not prepared. In a dry run the command must end after this call.
-pub(super) fn logged_copy(ctx: &mut CommandContext<'_>, key: &[u8]) -> Option<CollectionDraft> {
+pub(crate) fn logged_copy(ctx: &mut CommandContext<'_>, key: &[u8]) -> Option<CollectionDraft> {
     if !is_dry_run(ctx) {
         return take(ctx)?.ok().map(|(copy, _)| copy);
     }

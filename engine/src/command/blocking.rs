@@ -12,16 +12,17 @@ use std::sync::{Arc, OnceLock};
 
 use super::double::parse_double;
 use super::failure::CommandFailure::{self, Text};
-use super::{Flags, KeyLayout, Property, Spec, stream};
+use super::{Flags, KeyLayout, Property, Spec};
 use crate::Millis;
 use crate::collection::CollectionKind;
 use crate::database::Database;
 use crate::store::Store;
 use crate::stream::StreamView;
 use crate::together::TogetherRules;
+use crate::types::stream;
 
 #[doc(hidden)]
-pub use super::stream::IN_XREADGROUP;
+pub use crate::types::stream::IN_XREADGROUP;
 
 /// Whether a command is an attempt of a reader that waits at streams. Only the store that has added an entry can still
 /// have it once it is removed.
@@ -31,7 +32,7 @@ pub fn asks_for_arrivals(spec: &Spec, args: &[&[u8]]) -> bool {
 }
 
 /// Reads a timeout in seconds. Only 0 becomes 0 milliseconds, which means for ever.
-pub(super) fn timeout_ms(seconds: &[u8], now: Millis) -> Result<Millis, CommandFailure> {
+pub(crate) fn timeout_ms(seconds: &[u8], now: Millis) -> Result<Millis, CommandFailure> {
     match (parse_double(seconds).ok_or(Text("ERR timeout is not a float or out of range"))? * 1000.0).ceil() {
         ms if ms < 0.0 => Err(Text("ERR timeout is negative")),
         ms if ms >= (i64::MAX - now as i64) as f64 => Err(Text("ERR timeout is out of range")),
@@ -40,7 +41,7 @@ pub(super) fn timeout_ms(seconds: &[u8], now: Millis) -> Result<Millis, CommandF
 }
 
 /// The keys of a command whose last argument is its timeout.
-pub(super) fn keys_before_timeout<'a>(args: &'a [&'a [u8]], now: Millis) -> Result<&'a [&'a [u8]], CommandFailure> {
+pub(crate) fn keys_before_timeout<'a>(args: &'a [&'a [u8]], now: Millis) -> Result<&'a [&'a [u8]], CommandFailure> {
     timeout_ms(args[args.len() - 1], now).map(|_| &args[1..args.len() - 1])
 }
 

@@ -230,7 +230,7 @@ fn page() -> String {
 
 #[test]
 fn each_command_is_as_in_redis_or_has_a_difference() {
-    for spec in SPECS.iter().filter(|spec| !spec.is_container() && spec.last_name() != "help") {
+    for spec in SPECS.iter().filter(|spec| !spec.is_container() && spec.last_name() != "help" && spec.group != "test") {
         let (name, differs) = (spec.name, DIFFERENCES.iter().any(|(names, _)| covers(names, spec)));
         assert_ne!(covers(AS_IN_REDIS, spec), differs, "name '{name}' either in AS_IN_REDIS or in DIFFERENCES");
         assert_eq!(

@@ -8,15 +8,15 @@ use std::task::Poll;
 use super::failure::{CommandFailure, or_error};
 use super::long;
 use super::number::parse_i64;
-use super::string::put;
 use super::{CommandContext, ahead};
 use crate::Millis;
 use crate::collection::CollectionKind;
 use crate::command::forecast::{CommandForecast, KeyLengths};
 use crate::command::replay::{SentCommand, StreamChange, number};
-use crate::command::string::Clause;
 use crate::rdb::{DumpPayload, RdbError, STRING, dump_collection, dump_string, dump_string_in_slices};
 use crate::store::StoreError;
+use crate::types::string::Clause;
+use crate::types::string::put;
 use crate::work::advance;
 
 pub(super) const BAD_FORMAT: CommandFailure = CommandFailure::Text("ERR Bad data format");
@@ -150,18 +150,18 @@ fn string_of(payload: DumpPayload<'_>, most: usize) -> Result<Cow<'_, [u8]>, Com
     })
 }
 
-pub(in crate::command) fn costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
+pub(crate) fn costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
     /// The second byte of a compressed string, and the most by which that can grow.
     const COMPRESSED: (u8, usize) = (0xC3, 88);
     forecast.made = args[3].len() * if args[3].get(1) == Some(&COMPRESSED.0) { COMPRESSED.1 } else { 1 };
     forecast.work = forecast.made - args[3].len();
 }
 
-pub(in crate::command) fn is_short(args: &[&[u8]]) -> bool {
+pub(crate) fn is_short(args: &[&[u8]]) -> bool {
     args[3].len() <= super::Spec::SHORT_PAYLOAD || DumpPayload::is_plain_string(args[3])
 }
 
-pub(in crate::command) fn replay(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     let &[_, key, time, payload, ref options @ ..] = sent.words else { return None };
     let clause =
         if options.iter().any(|it| it.eq_ignore_ascii_case(b"absttl")) { Clause::AtMilli } else { Clause::Millis };

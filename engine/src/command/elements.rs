@@ -13,9 +13,9 @@ use crate::hot::splitmix;
 use crate::reply::Reply;
 
 /// Writes an element, or a part of it.
-pub(super) type ElementWriter = fn(Element<'_>, &mut dyn Reply);
+pub(crate) type ElementWriter = fn(Element<'_>, &mut dyn Reply);
 
-pub(super) const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
+pub(crate) const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
 /// Most elements that a step of a scan looks at.
 const MAX_SCANNED: usize = 2048;
 /// A lower cursor is the number of a stop. A higher one is a position itself, as earlier releases give it out; a walk
@@ -25,42 +25,42 @@ const LEAST_LONG_CURSOR: u64 = 1 << 24;
 const MAX_REPEATED_BYTES: usize = 256 << 20;
 
 #[inline]
-pub(super) fn integer(text: &[u8]) -> Result<i64, CommandFailure> {
+pub(crate) fn integer(text: &[u8]) -> Result<i64, CommandFailure> {
     parse_i64(text).ok_or(CommandFailure::NOT_AN_INTEGER)
 }
 
 /// For a number of arguments that the table's row cannot rule out.
 #[cold]
-pub(super) fn wrong_arity(command: &str) -> CommandFailure {
+pub(crate) fn wrong_arity(command: &str) -> CommandFailure {
     CommandFailure::Message(format!("ERR wrong number of arguments for '{command}' command"))
 }
 
 /// A number whose sign is a direction, so that it must have a negative.
-pub(super) fn signed_count(text: &[u8]) -> Result<i64, CommandFailure> {
+pub(crate) fn signed_count(text: &[u8]) -> Result<i64, CommandFailure> {
     const RANGE: &str = "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
     Some(integer(text)?).filter(|count| *count != i64::MIN).ok_or(CommandFailure::Text(RANGE))
 }
 
 /// A count of at least `least`. Anything else gets the refusal.
-pub(super) fn count_from(least: i64, text: &[u8], refusal: &'static str) -> Result<usize, CommandFailure> {
+pub(crate) fn count_from(least: i64, text: &[u8], refusal: &'static str) -> Result<usize, CommandFailure> {
     parse_i64(text).filter(|count| *count >= least).map(|count| count as usize).ok_or(CommandFailure::Text(refusal))
 }
 
 /// The ranks from `start` to `stop`, both included, among `len`. Negative indices count from the end.
 #[inline]
-pub(super) fn index_range(len: usize, start: i64, stop: i64) -> Range<usize> {
+pub(crate) fn index_range(len: usize, start: i64, stop: i64) -> Range<usize> {
     let place = |index: i64| if index < 0 { len as i64 + index } else { index };
     let (first, last) = (place(start).max(0), place(stop).min(len as i64 - 1));
     if first <= last { first as usize..last as usize + 1 } else { 0..0 }
 }
 
 #[inline]
-pub(super) fn write_name(element: Element<'_>, out: &mut dyn Reply) {
+pub(crate) fn write_name(element: Element<'_>, out: &mut dyn Reply) {
     out.bulk(element.name);
 }
 
 #[inline]
-pub(super) fn bulk_or_null(out: &mut dyn Reply, bytes: Option<&[u8]>) {
+pub(crate) fn bulk_or_null(out: &mut dyn Reply, bytes: Option<&[u8]>) {
     match bytes {
         Some(bytes) => out.bulk(bytes),
         None => out.null(),
@@ -68,13 +68,13 @@ pub(super) fn bulk_or_null(out: &mut dyn Reply, bytes: Option<&[u8]>) {
 }
 
 /// Replies with the number of elements under the first key.
-pub(super) fn reply_len(ctx: &mut CommandContext<'_>, kind: CollectionKind) -> Result<(), CommandFailure> {
+pub(crate) fn reply_len(ctx: &mut CommandContext<'_>, kind: CollectionKind) -> Result<(), CommandFailure> {
     ctx.out.integer(ctx.store.collection(ctx.args[1], kind, ctx.now)?.map_or(0, |view| view.len() as i64));
     Ok(())
 }
 
 /// A reply of `len` items. `header` gets their number, and `write` their indices, a step at a time.
-pub(super) fn parts_of(
+pub(crate) fn parts_of(
     len: usize,
     header: impl Fn(&mut dyn Reply, usize) + Send + 'static,
     mut write: impl FnMut(Range<usize>, &mut dyn Reply) + Send + 'static,
@@ -91,7 +91,7 @@ pub(super) fn parts_of(
 }
 
 /// A reply with all elements of a collection.
-pub(super) fn whole(collection: Collection, header: fn(&mut dyn Reply, usize), each: ElementWriter) -> ReplyParts {
+pub(crate) fn whole(collection: Collection, header: fn(&mut dyn Reply, usize), each: ElementWriter) -> ReplyParts {
     parts_of(collection.view().len(), header, move |ranks, out| {
         collection.view().range(ranks).for_each(|element| each(element, out));
     })
@@ -99,7 +99,7 @@ pub(super) fn whole(collection: Collection, header: fn(&mut dyn Reply, usize), e
 
 /// `HSCAN`, `SSCAN` and `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES | NOSCORES]`. `detail` writes what
 /// follows each name.
-pub(super) fn scan(
+pub(crate) fn scan(
     ctx: &mut CommandContext<'_>,
     kind: CollectionKind,
     detail: Option<ElementWriter>,
@@ -146,13 +146,13 @@ fn scan_options<'a>(kind: CollectionKind, args: &[&'a [u8]]) -> Result<(ScanOpti
 
 /// The element that a random number chooses; `None` if there is none.
 #[inline]
-pub(super) fn pick(view: CollectionView<'_>, random: u64) -> Option<Element<'_>> {
+pub(crate) fn pick(view: CollectionView<'_>, random: u64) -> Option<Element<'_>> {
     view.at(random.checked_rem(view.len() as u64)? as usize)
 }
 
 /// The `nth` of `len` ranks in the order that `seed` shuffles them to, without any memory: a Feistel network permutes
 /// the next power of four, and is applied again until the result is a rank.
-pub(super) fn shuffled(len: usize, seed: u64, nth: usize) -> usize {
+pub(crate) fn shuffled(len: usize, seed: u64, nth: usize) -> usize {
     let half = len.next_power_of_two().ilog2().div_ceil(2).max(2);
     let (len, mask, mut rank) = (len as u64, (1 << half) - 1, nth as u64);
     loop {
@@ -169,7 +169,7 @@ pub(super) fn shuffled(len: usize, seed: u64, nth: usize) -> usize {
 
 /// What `HRANDFIELD`, `SRANDMEMBER` or `ZRANDMEMBER key [count [WITH…]]` asks for.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RandomPicks {
+pub(crate) struct RandomPicks {
     /// Picks may repeat if it is negative. `None` is one pick, without an array.
     count: Option<i64>,
     detail: Option<ElementWriter>,
@@ -178,7 +178,7 @@ pub(super) struct RandomPicks {
 
 impl RandomPicks {
     /// `with` is the option that adds a detail to each name, and the writer of that detail.
-    pub(super) fn parse(
+    pub(crate) fn parse(
         ctx: &mut CommandContext<'_>,
         with: Option<(&str, ElementWriter)>,
     ) -> Result<RandomPicks, CommandFailure> {
@@ -198,7 +198,7 @@ impl RandomPicks {
     }
 
     /// The number of picks from a collection of `len` elements.
-    pub(super) fn among(self, len: usize) -> usize {
+    pub(crate) fn among(self, len: usize) -> usize {
         match self.count.unwrap_or(1) {
             count if count < 0 && len > 0 => count.unsigned_abs() as usize,
             count => len.min(count as usize),
@@ -206,7 +206,7 @@ impl RandomPicks {
     }
 
     /// Writes the whole reply.
-    pub(super) fn reply(self, out: &mut dyn Reply, view: Option<CollectionView<'_>>) -> Result<(), CommandFailure> {
+    pub(crate) fn reply(self, out: &mut dyn Reply, view: Option<CollectionView<'_>>) -> Result<(), CommandFailure> {
         match (self.count, view) {
             (None, _) => bulk_or_null(out, view.and_then(|view| pick(view, self.seed)).map(|element| element.name)),
             (Some(_), None) => out.array(0),
@@ -216,7 +216,7 @@ impl RandomPicks {
     }
 
     /// The whole reply, from a collection that may be empty.
-    pub(super) fn parts(self, collection: Collection) -> Result<ReplyParts, CommandFailure> {
+    pub(crate) fn parts(self, collection: Collection) -> Result<ReplyParts, CommandFailure> {
         let RandomPicks { count, detail, mut seed } = self;
         let (len, may_repeat) = (collection.view().len(), count.is_some_and(|count| count < 0));
         let (picks, mean_bytes) = (self.among(len), collection.view().memory_bytes() / len.max(1) + 16);
@@ -248,7 +248,7 @@ impl RandomPicks {
 }
 
 /// `SRANDMEMBER` and `ZRANDMEMBER`; see [`RandomPicks::parse`].
-pub(super) fn random(
+pub(crate) fn random(
     ctx: &mut CommandContext<'_>,
     kind: CollectionKind,
     with: Option<(&str, ElementWriter)>,
@@ -257,16 +257,16 @@ pub(super) fn random(
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// Numbers as the words of a command line.
-    pub(in crate::command) fn spread(numbers: impl Iterator<Item = usize>) -> String {
+    pub(crate) fn spread(numbers: impl Iterator<Item = usize>) -> String {
         numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(" ")
     }
 
     /// The numbers in a reply, ascending.
-    pub(in crate::command) fn numbers_in(reply: &str) -> Vec<usize> {
+    pub(crate) fn numbers_in(reply: &str) -> Vec<usize> {
         let mut numbers: Vec<usize> = reply.split('"').filter_map(|word| word.parse().ok()).collect();
         numbers.sort_unstable();
         numbers

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use super::forecast::ValueEffect;
 use super::table::SPECS;
-use super::{CommandContext, KeyFlags, Spec};
+use super::{CommandContext, KeyFlags, Property, Spec};
 use crate::Millis;
 use crate::events::{KeyEvent, KeyspaceEvents};
 use crate::store::Store;
@@ -46,7 +47,10 @@ impl Spec {
         });
         events.sort_by_key(|it| announced.get(&it.key).filter(|_| !it.is_upkeep()).map(|(turn, _)| *turn));
         let takes_elements = self.access[0].contains(const { KeyFlags::of("RW delete") });
+        // Redis removes a key before a whole value takes its place.
+        let renews = self.effect == ValueEffect::Carry || self.has(Property::TTL_ARGUMENT);
         for mut event in events {
+            event.is_new |= renews && !event.is_gone && !event.is_upkeep();
             let own = announced.get(&event.key).map(|(_, names)| *names);
             event.names = match own.unwrap_or([usual, ""]) {
                 _ if event.is_upkeep() => event.names,

@@ -7,31 +7,31 @@ use super::failure::{CommandFailure, or_error};
 use super::{CommandContext, number, one_line};
 use crate::command::forecast::{CommandForecast, ValueEffect};
 use crate::command::replay::{SentCommand, StreamChange};
-use crate::command::string::Clause;
+use crate::types::string::Clause;
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
-pub(super) fn expire(ctx: &mut CommandContext<'_>) {
+pub(crate) fn expire(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| set(ctx, "expire", 1000, true));
 }
 
 /// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
-pub(super) fn pexpire(ctx: &mut CommandContext<'_>) {
+pub(crate) fn pexpire(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| set(ctx, "pexpire", 1, true));
 }
 
 /// `EXPIREAT key unix-seconds [NX | XX | GT | LT]`
-pub(super) fn expireat(ctx: &mut CommandContext<'_>) {
+pub(crate) fn expireat(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| set(ctx, "expireat", 1000, false));
 }
 
 /// `PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]`
-pub(super) fn pexpireat(ctx: &mut CommandContext<'_>) {
+pub(crate) fn pexpireat(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| set(ctx, "pexpireat", 1, false));
 }
 
 /// The condition under which a new expiry replaces the present one.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ExpiryCondition {
+pub(crate) struct ExpiryCondition {
     nx: bool,
     xx: bool,
     gt: bool,
@@ -39,7 +39,7 @@ pub(super) struct ExpiryCondition {
 }
 
 impl ExpiryCondition {
-    pub(super) fn parse(args: &[&[u8]]) -> Result<ExpiryCondition, CommandFailure> {
+    pub(crate) fn parse(args: &[&[u8]]) -> Result<ExpiryCondition, CommandFailure> {
         let mut condition = ExpiryCondition::default();
         for arg in args {
             match arg.to_ascii_lowercase().as_slice() {
@@ -61,7 +61,7 @@ impl ExpiryCondition {
     }
 
     /// Whether `wanted` may replace `present`. A key without expiry counts as the latest.
-    pub(super) fn allows(self, present: Option<i64>, wanted: i64) -> bool {
+    pub(crate) fn allows(self, present: Option<i64>, wanted: i64) -> bool {
         !(self.nx && present.is_some()
             || self.xx && present.is_none()
             || self.gt && present.is_none_or(|present| wanted <= present)
@@ -89,7 +89,7 @@ fn set(ctx: &mut CommandContext<'_>, name: &'static str, unit: i64, from_now: bo
 }
 
 /// `PERSIST key`
-pub(super) fn persist(ctx: &mut CommandContext<'_>) {
+pub(crate) fn persist(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let key = ctx.args[1];
         let hash = ctx.store.locate(key);
@@ -103,22 +103,22 @@ pub(super) fn persist(ctx: &mut CommandContext<'_>) {
 }
 
 /// `TTL key`
-pub(super) fn ttl(ctx: &mut CommandContext<'_>) {
+pub(crate) fn ttl(ctx: &mut CommandContext<'_>) {
     tell(ctx, |expires_at, now| to_seconds(expires_at - now));
 }
 
 /// `PTTL key`
-pub(super) fn pttl(ctx: &mut CommandContext<'_>) {
+pub(crate) fn pttl(ctx: &mut CommandContext<'_>) {
     tell(ctx, |expires_at, now| expires_at - now);
 }
 
 /// `EXPIRETIME key`
-pub(super) fn expiretime(ctx: &mut CommandContext<'_>) {
+pub(crate) fn expiretime(ctx: &mut CommandContext<'_>) {
     tell(ctx, |expires_at, _| to_seconds(expires_at));
 }
 
 /// `PEXPIRETIME key`
-pub(super) fn pexpiretime(ctx: &mut CommandContext<'_>) {
+pub(crate) fn pexpiretime(ctx: &mut CommandContext<'_>) {
     tell(ctx, |expires_at, _| expires_at);
 }
 
@@ -134,21 +134,21 @@ fn tell(ctx: &mut CommandContext<'_>, show: fn(i64, i64) -> i64) {
     ctx.out.integer(reply);
 }
 
-pub(super) fn to_seconds(ms: i64) -> i64 {
+pub(crate) fn to_seconds(ms: i64) -> i64 {
     ms / 1000 + i64::from(ms % 1000 >= 500)
 }
 
-pub(in crate::command) fn foresee(forecast: &mut CommandForecast, args: &[&[u8]], clause: Clause) {
+pub(crate) fn foresee(forecast: &mut CommandForecast, args: &[&[u8]], clause: Clause) {
     // A time to live ends in the future, whenever the command runs.
     let now = if number::parse_i64(args[2]) > Some(0) { i64::MAX as u64 } else { 0 };
     forecast.effect = ValueEffect::Expire(clause.moment(args[2], now).unwrap_or(0));
 }
 
-pub(in crate::command) fn replay(sent: SentCommand<'_>, clause: Clause) -> Option<StreamChange<'_>> {
+pub(crate) fn replay(sent: SentCommand<'_>, clause: Clause) -> Option<StreamChange<'_>> {
     Some(StreamChange::Expire(sent.words[1], clause.moment(sent.words[2], sent.now)?))
 }
 
-pub(in crate::command) fn replay_persist(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_persist(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     Some(StreamChange::Expire(sent.words[1], 0))
 }
 

@@ -10,7 +10,7 @@ use crate::store::StoreError;
 
 /// Why a command was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum CommandFailure {
+pub(crate) enum CommandFailure {
     /// The whole text with its prefix.
     Text(&'static str),
     /// The same, if it names an argument.
@@ -27,9 +27,9 @@ pub(super) enum CommandFailure {
 
 impl CommandFailure {
     /// An option is unknown, incomplete, or contradicts another.
-    pub(super) const SYNTAX: CommandFailure = CommandFailure::Text("ERR syntax error");
+    pub(crate) const SYNTAX: CommandFailure = CommandFailure::Text("ERR syntax error");
     /// The argument is not a number, or too large.
-    pub(super) const NOT_AN_INTEGER: CommandFailure =
+    pub(crate) const NOT_AN_INTEGER: CommandFailure =
         CommandFailure::Text("ERR value is not an integer or out of range");
 }
 
@@ -58,7 +58,7 @@ impl fmt::Display for CommandFailure {
 
 /// Runs a command's body. If it fails, the error is the reply.
 #[inline]
-pub(super) fn or_error<'a>(
+pub(crate) fn or_error<'a>(
     ctx: &mut CommandContext<'a>,
     body: impl FnOnce(&mut CommandContext<'a>) -> Result<(), CommandFailure>,
 ) {

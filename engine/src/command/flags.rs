@@ -116,7 +116,7 @@ impl KeyFlags {
     /// The argument is a sharded channel.
     pub(super) const NOT_KEY: KeyFlags = KeyFlags::of("not_key");
 
-    pub(super) const fn of(words: &str) -> KeyFlags {
+    pub(crate) const fn of(words: &str) -> KeyFlags {
         KeyFlags(bits(words, &KEY_FLAG_NAMES) as u16)
     }
 

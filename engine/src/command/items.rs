@@ -18,13 +18,13 @@ use crate::work::MANY_ITEMS;
 
 /// Most bytes of a write's reply beyond the size of its keys. Such a reply is never refused once it has begun, and only
 /// arguments that name the same thing again make it so long.
-pub(super) const MOST_REPEATED: usize = 16 << 20;
-pub(super) const TOO_REPEATED: CommandFailure = CommandFailure::Text(
+pub(crate) const MOST_REPEATED: usize = 16 << 20;
+pub(crate) const TOO_REPEATED: CommandFailure = CommandFailure::Text(
     "ERR the reply would repeat more than 16 MiB; nothing was done: name each field or stream only once",
 );
 
 /// Most bytes of a collection that the reply to a write may show.
-pub(super) fn most_shown(view: CollectionView<'_>) -> usize {
+pub(crate) fn most_shown(view: CollectionView<'_>) -> usize {
     view.memory_bytes() + MOST_REPEATED
 }
 
@@ -33,7 +33,7 @@ fn value_len(hash: CollectionView<'_>, name: &[u8]) -> usize {
 }
 
 /// A copy of arguments, in one block.
-pub(super) struct CopiedArguments {
+pub(crate) struct CopiedArguments {
     /// Where each begins, and where the last ends; then their bytes. A request is shorter than 4 GiB.
     bytes: Vec<u8>,
     count: usize,
@@ -42,7 +42,7 @@ pub(super) struct CopiedArguments {
 impl CopiedArguments {
     const BORDER: usize = size_of::<u32>();
 
-    pub(super) fn of(args: &[&[u8]]) -> CopiedArguments {
+    pub(crate) fn of(args: &[&[u8]]) -> CopiedArguments {
         let (mut bytes, borders) = (Vec::new(), (args.len() + 1) * Self::BORDER);
         buffer::reserve(&mut bytes, borders + args.iter().map(|arg| arg.len()).sum::<usize>());
         bytes.resize(borders, 0);
@@ -59,14 +59,14 @@ impl CopiedArguments {
         &self.bytes[border(nth)..border(nth + 1)]
     }
 
-    pub(super) fn items<const N: usize>(&self) -> impl Iterator<Item = [&[u8]; N]> + Clone {
+    pub(crate) fn items<const N: usize>(&self) -> impl Iterator<Item = [&[u8]; N]> + Clone {
         (0..self.count / N).map(|nth| std::array::from_fn(|at| self.at(nth * N + at)))
     }
 }
 
 /// Replies with an array: what `write` makes of the element of each name under the first key.
 #[inline]
-pub(super) fn reply_each(
+pub(crate) fn reply_each(
     ctx: &mut CommandContext<'_>,
     kind: CollectionKind,
     names: &[&[u8]],
@@ -90,7 +90,7 @@ pub(super) fn reply_each(
 }
 
 /// An array whose items `write` makes. It returns their bytes: all names may mean the same large value.
-pub(super) fn array_parts(
+pub(crate) fn array_parts(
     len: usize,
     mut write: impl FnMut(usize, &mut dyn Reply) -> usize + Send + 'static,
 ) -> ReplyParts {
@@ -110,7 +110,7 @@ pub(super) fn array_parts(
 
 /// How the numbers that the edits of all items return become the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ItemsReply {
+pub(crate) enum ItemsReply {
     Ok,
     Sum,
     /// The number of elements afterwards.
@@ -126,23 +126,23 @@ pub(super) enum ItemsReply {
 
 /// A write of the collection under the first key.
 #[derive(Clone, Copy)]
-pub(super) struct ItemsWrite<'a> {
-    pub(super) kind: CollectionKind,
+pub(crate) struct ItemsWrite<'a> {
+    pub(crate) kind: CollectionKind,
     /// The arguments of all items.
-    pub(super) args: &'a [&'a [u8]],
+    pub(crate) args: &'a [&'a [u8]],
     /// Whether they may become elements.
-    pub(super) grows: bool,
+    pub(crate) grows: bool,
 }
 
 impl ItemsWrite<'_> {
     #[inline]
-    pub(super) fn growth(self) -> Growth {
+    pub(crate) fn growth(self) -> Growth {
         if self.grows { Growth::of(self.args) } else { Growth::NONE }
     }
 
     /// Makes an edit for each item, and replies.
     #[inline]
-    pub(super) fn each<const N: usize>(
+    pub(crate) fn each<const N: usize>(
         self,
         ctx: &mut CommandContext<'_>,
         reply: ItemsReply,
@@ -153,7 +153,7 @@ impl ItemsWrite<'_> {
 
     /// The same if all items pass a check. `edit` may only refuse what `check` does.
     #[inline]
-    pub(super) fn each_checked<const N: usize>(
+    pub(crate) fn each_checked<const N: usize>(
         self,
         ctx: &mut CommandContext<'_>,
         reply: ItemsReply,
@@ -199,7 +199,7 @@ impl ItemsWrite<'_> {
     /// Ends a command with many items: a dry run by leaving `work`, and the real one with its result. `None` if the
     /// command must edit in place. The draft of an absent key is empty.
     #[inline]
-    pub(super) fn ahead<F>(
+    pub(crate) fn ahead<F>(
         self,
         ctx: &mut CommandContext<'_>,
         work: impl FnOnce(CollectionDraft, CopiedArguments) -> F,
@@ -211,7 +211,7 @@ impl ItemsWrite<'_> {
     }
 
     /// The same for any number of items, if the work makes some `further` edits to the collection that it finds.
-    pub(super) fn edits_ahead<F>(
+    pub(crate) fn edits_ahead<F>(
         self,
         ctx: &mut CommandContext<'_>,
         further: impl FnOnce(CollectionView<'_>) -> usize,

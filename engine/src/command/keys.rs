@@ -309,19 +309,19 @@ pub(super) fn memory_usage(ctx: &mut CommandContext<'_>) {
     });
 }
 
-pub(in crate::command) fn replay_del(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_del(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     Some(StreamChange::Remove(&sent.words[1..=sent.spec.keys(sent.words).count()]))
 }
 
 /// For RENAME and COPY.
-pub(in crate::command) fn replay_carry(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_carry(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     let &[_, from, to, ref options @ ..] = sent.words else { return None };
     let database =
         options.windows(2).rfind(|it| it[0].eq_ignore_ascii_case(b"db")).and_then(|it| replay::number(it[1]));
     Some(StreamChange::Carry { from, to, database, is_copy: !sent.spec.may_change_key(0) })
 }
 
-pub(in crate::command) fn replay_move(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_move(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     let (key, database) = (sent.words[1], Some(replay::number(sent.words[2])?));
     Some(StreamChange::Carry { from: key, to: key, database, is_copy: false })
 }

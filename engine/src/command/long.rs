@@ -14,18 +14,18 @@ use super::{CommandContext, ahead};
 use crate::Millis;
 use crate::buffer::ReadyBuffer;
 use crate::collection::{Collection, CollectionDraft, CollectionView, Element};
-pub(super) use crate::reply::ReplyParts;
+pub(crate) use crate::reply::ReplyParts;
 use crate::reply::{LongReply, Reply, ReplyPressure, TOO_MANY_STEPS};
-pub(super) use crate::store::ResultRoom;
+pub(crate) use crate::store::ResultRoom;
 use crate::work::advance;
-pub(super) use crate::work::{SHORT_WORK, STEP, STEP_BYTES, WorkMeter, without_pause};
+pub(crate) use crate::work::{SHORT_WORK, STEP, STEP_BYTES, WorkMeter, without_pause};
 
 /// What an element of a result takes, about.
-pub(super) const ELEMENT_BYTES: usize = 64;
-pub(super) const TOO_MUCH_WORK: CommandFailure = CommandFailure::Text(TOO_MANY_STEPS);
+pub(crate) const ELEMENT_BYTES: usize = 64;
+pub(crate) const TOO_MUCH_WORK: CommandFailure = CommandFailure::Text(TOO_MANY_STEPS);
 
 /// A reply that is one number.
-pub(super) fn integer(number: i64) -> ReplyParts {
+pub(crate) fn integer(number: i64) -> ReplyParts {
     Box::new(move |out| {
         out.integer(number);
         false
@@ -33,7 +33,7 @@ pub(super) fn integer(number: i64) -> ReplyParts {
 }
 
 /// The reply `OK`.
-pub(super) fn ok() -> ReplyParts {
+pub(crate) fn ok() -> ReplyParts {
     Box::new(|out| {
         out.ok();
         false
@@ -41,7 +41,7 @@ pub(super) fn ok() -> ReplyParts {
 }
 
 /// A reply that is one string, which may be long.
-pub(super) async fn bulk(bytes: Vec<u8>) -> ReplyParts {
+pub(crate) async fn bulk(bytes: Vec<u8>) -> ReplyParts {
     let mut ready = ReadyBuffer::in_slices(bytes.len()).await;
     Box::new(move |out| {
         ReadyBuffer::offer_during(ready.take(), || out.bulk(&bytes));
@@ -50,7 +50,7 @@ pub(super) async fn bulk(bytes: Vec<u8>) -> ReplyParts {
 }
 
 /// The same reply, which keeps the room of its result until it is written.
-pub(super) fn keeping(room: ResultRoom, mut parts: ReplyParts) -> ReplyParts {
+pub(crate) fn keeping(room: ResultRoom, mut parts: ReplyParts) -> ReplyParts {
     Box::new(move |out| {
         let _kept = &room;
         parts(out)
@@ -59,7 +59,7 @@ pub(super) fn keeping(room: ResultRoom, mut parts: ReplyParts) -> ReplyParts {
 
 /// Ends a reply, whose header is written, with the elements of these ranks.
 #[inline]
-pub(super) fn reply_elements(
+pub(crate) fn reply_elements(
     out: &mut dyn Reply,
     view: CollectionView<'_>,
     (ranks, is_reversed): (Range<usize>, bool),
@@ -82,7 +82,7 @@ fn element_parts(
 
 /// Removes many ranks of a key's [draft](crate::store::Store::draft_of), and replies with their elements behind a
 /// header. The removal is short, but the reply may have to be encoded ahead.
-pub(super) fn pop_ranks(
+pub(crate) fn pop_ranks(
     ctx: &mut CommandContext<'_>,
     (key, mut draft): (&[u8], CollectionDraft),
     (ranks, is_reversed): (Range<usize>, bool),
@@ -134,7 +134,7 @@ fn leave_rest(out: &mut dyn Reply, rest: LongReply) {
 }
 
 /// Ends a reply with parts that have about so many elements in all.
-pub(super) fn reply_parts(out: &mut dyn Reply, elements: usize, mut parts: ReplyParts) {
+pub(crate) fn reply_parts(out: &mut dyn Reply, elements: usize, mut parts: ReplyParts) {
     while parts(out) {
         if elements > SHORT_WORK || out.pressure() != ReplyPressure::None {
             return leave_rest(out, LongReply::new(parts, elements.saturating_mul(ELEMENT_BYTES), false));
@@ -143,7 +143,7 @@ pub(super) fn reply_parts(out: &mut dyn Reply, elements: usize, mut parts: Reply
 }
 
 /// Computes a whole reply from frozen views of about so many elements.
-pub(super) fn compute(
+pub(crate) fn compute(
     ctx: &mut CommandContext<'_>,
     elements: usize,
     work: impl Future<Output = Result<ReplyParts, CommandFailure>> + Send + 'static,
@@ -188,7 +188,7 @@ fn compute_boxed(
 
 /// The same, and [installs](crate::store::Store::install) a draft under a key before the reply. It pauses
 /// only for a command that [`super::Spec::is_prepared`] knows.
-pub(super) fn compute_and_store(
+pub(crate) fn compute_and_store(
     ctx: &mut CommandContext<'_>,
     elements: usize,
     key: &[u8],
@@ -198,7 +198,7 @@ pub(super) fn compute_and_store(
 }
 
 /// The same for a new draft that expires at that time.
-pub(super) fn compute_and_store_until(
+pub(crate) fn compute_and_store_until(
     ctx: &mut CommandContext<'_>,
     elements: usize,
     (key, expires_at): (&[u8], Millis),
@@ -215,7 +215,7 @@ pub(super) fn compute_and_store_until(
     store_and_reply(ctx, elements, (key, expires_at), result?)
 }
 
-pub(super) fn store_and_reply(
+pub(crate) fn store_and_reply(
     ctx: &mut CommandContext<'_>,
     elements: usize,
     (key, expires_at): (&[u8], Millis),
@@ -227,7 +227,7 @@ pub(super) fn store_and_reply(
 }
 
 /// Runs a computation without a pause. A short one is never refused.
-pub(super) fn at_once<T>(ctx: &mut CommandContext<'_>, work: impl Future<Output = T>) -> Result<T, CommandFailure> {
+pub(crate) fn at_once<T>(ctx: &mut CommandContext<'_>, work: impl Future<Output = T>) -> Result<T, CommandFailure> {
     let mut work = pin!(work);
     if let Some(result) = advance(work.as_mut(), SHORT_WORK / STEP) {
         return Ok(result);

@@ -15,59 +15,46 @@
 //! Not here: bytes of the protocol, transactions, authentication, and which core owns which shard.
 
 mod absent;
-mod ahead;
-mod bitfield;
-mod bits;
+pub(crate) mod ahead;
 #[doc(hidden)]
 pub mod blocking;
-mod compare;
 mod copies;
 #[cfg(test)]
 mod copy_tests;
-mod counter;
 #[cfg(test)]
 mod differences;
 mod double;
 mod dump;
-mod elements;
+pub(crate) mod elements;
 mod events;
-mod expire;
-mod failure;
+pub(crate) mod expire;
+pub(crate) mod failure;
 mod find;
-mod flags;
+pub(crate) mod flags;
 #[doc(hidden)]
 pub mod forecast;
-mod geo;
 pub mod glob;
 mod grisu;
-mod hash;
-mod hash_expiry;
-mod hyperloglog;
 pub mod introspect;
-mod items;
-mod keys;
-mod list;
-mod long;
+pub(crate) mod items;
+pub(crate) mod keys;
+pub(crate) mod long;
 mod mirror;
 pub(crate) mod movable;
 pub mod number;
 mod parts;
 mod property;
-mod ranking;
+pub(crate) mod ranking;
 #[doc(hidden)]
 pub mod replay;
 pub mod rights;
 pub(crate) mod row;
 pub mod scan;
 mod script;
-mod set;
 #[cfg(test)]
 mod slice_tests;
 mod sort;
 mod sort_patterns;
-mod sorted_set;
-mod stream;
-mod string;
 mod table;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -81,12 +68,13 @@ use crate::database::Database;
 use crate::hot::KeyUse;
 use crate::reply::Reply;
 use crate::store::Store;
+use crate::types::string;
 use flags::KeyFlags;
 use movable::{KeyLayout, KeyPlaces};
 
+pub use crate::types::string::hyperloglog::test_hyperloglog;
 pub use find::lookup;
 pub use flags::{Categories, Flags};
-pub use hyperloglog::test_hyperloglog;
 pub use keys::accepts_flush;
 #[doc(hidden)]
 pub use property::Property;
@@ -500,6 +488,6 @@ impl fmt::Display for CommandRefusal {
 impl std::error::Error for CommandRefusal {}
 
 /// Text from a client, made fit for an error line.
-fn one_line(bytes: &[u8]) -> String {
+pub(crate) fn one_line(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).chars().map(|c| if c == '\r' || c == '\n' { ' ' } else { c }).collect()
 }

@@ -13,9 +13,10 @@
 
 use std::ops::Range;
 
+use super::Spec;
 use super::failure::CommandFailure;
 use super::number::parse_i64;
-use super::{Spec, string};
+use crate::types::string;
 
 /// How the keys of a command are found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +34,7 @@ pub(crate) enum KeyLayout {
 
 /// Indices of keys among the arguments: one anywhere, and the others at equal distances.
 #[derive(Clone, Debug)]
-pub(super) struct KeyPlaces {
+pub(crate) struct KeyPlaces {
     next: usize,
     second: usize,
     step: usize,
@@ -42,7 +43,7 @@ pub(super) struct KeyPlaces {
 
 impl KeyPlaces {
     #[inline]
-    pub(super) fn every(step: usize, places: Range<usize>) -> KeyPlaces {
+    pub(crate) fn every(step: usize, places: Range<usize>) -> KeyPlaces {
         KeyPlaces { next: places.start, second: places.start + step, step, end: places.end }
     }
 
@@ -80,7 +81,7 @@ impl Iterator for KeyPlaces {
 
 /// The keys of a command whose layout is not fixed, or why it has none.
 #[inline(never)]
-pub(super) fn find<A: AsRef<[u8]>>(spec: &Spec, args: &[A]) -> Result<KeyPlaces, CommandFailure> {
+pub(crate) fn find<A: AsRef<[u8]>>(spec: &Spec, args: &[A]) -> Result<KeyPlaces, CommandFailure> {
     let target = match spec.layout {
         _ if args.len() < 2 => return Err(CommandFailure::SYNTAX),
         KeyLayout::Counted => {
@@ -98,7 +99,7 @@ pub(super) fn find<A: AsRef<[u8]>>(spec: &Spec, args: &[A]) -> Result<KeyPlaces,
 }
 
 /// The arguments from `first` on that the number before them counts, in groups of `step`.
-pub(super) fn counted<A: AsRef<[u8]>>(
+pub(crate) fn counted<A: AsRef<[u8]>>(
     name: &str,
     args: &[A],
     first: usize,
@@ -132,12 +133,12 @@ fn streams<A: AsRef<[u8]>>(name: &str, args: &[A]) -> Result<Range<usize>, Comma
     )))
 }
 
-pub(super) fn sort_options<A: AsRef<[u8]>>(args: &[A]) -> impl Iterator<Item = (&'static str, usize)> {
+pub(crate) fn sort_options<A: AsRef<[u8]>>(args: &[A]) -> impl Iterator<Item = (&'static str, usize)> {
     options(args, 2, &[("limit", 2), ("by", 1), ("get", 1), ("store", 1)])
 }
 
 /// The places of the patterns with which SORT may read other keys: as in Valkey, each of GET counts.
-pub(super) fn sort_patterns<A: AsRef<[u8]>>(args: &[A]) -> impl Iterator<Item = usize> {
+pub(crate) fn sort_patterns<A: AsRef<[u8]>>(args: &[A]) -> impl Iterator<Item = usize> {
     let reads = |&(word, at): &(&str, usize)| word == "get" || word == "by" && args[at].as_ref().contains(&b'*');
     sort_options(args).filter(reads).map(|(_, at)| at)
 }

@@ -13,7 +13,7 @@ enum DirectedKey<K> {
 
 /// The first of some elements in the order of their keys. Equal keys keep the order in which they were added.
 #[derive(Debug)]
-pub(super) struct ElementRanking<K> {
+pub(crate) struct ElementRanking<K> {
     /// Key, time of arrival and rank in the collection; the last in the order is on top.
     heap: BinaryHeap<(DirectedKey<K>, u32, u32)>,
     added: u32,
@@ -23,20 +23,20 @@ pub(super) struct ElementRanking<K> {
 
 impl<K: Ord> ElementRanking<K> {
     /// Reserves memory for `wanted` elements, so that it never has to move them.
-    pub(super) fn new(wanted: usize, is_descending: bool) -> ElementRanking<K> {
+    pub(crate) fn new(wanted: usize, is_descending: bool) -> ElementRanking<K> {
         ElementRanking { heap: BinaryHeap::with_capacity(wanted), added: 0, wanted, is_descending }
     }
 
     /// Its memory, with that of the ranks which [`ElementRanking::finish`] makes.
-    pub(super) fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.heap.len() * (size_of::<(DirectedKey<K>, u32, u32)>() + size_of::<usize>())
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.heap.len() == self.wanted
     }
 
-    pub(super) fn add(&mut self, key: K, rank: usize) {
+    pub(crate) fn add(&mut self, key: K, rank: usize) {
         let key = if self.is_descending { DirectedKey::Descending(Reverse(key)) } else { DirectedKey::Ascending(key) };
         let item = (key, self.added, rank as u32);
         self.added += 1;
@@ -48,7 +48,7 @@ impl<K: Ord> ElementRanking<K> {
     }
 
     /// The ranks of the elements in order, without the first `skipped`.
-    pub(super) async fn finish(mut self, skipped: usize) -> Vec<usize> {
+    pub(crate) async fn finish(mut self, skipped: usize) -> Vec<usize> {
         let (mut ranks, mut meter) = (vec![0; self.heap.len().saturating_sub(skipped)], WorkMeter::default());
         for rank in ranks.iter_mut().rev() {
             *rank = self.heap.pop().expect("the heap has so many").2 as usize;

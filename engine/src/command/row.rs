@@ -25,9 +25,9 @@ use super::{Categories, CommandFunction, CommandId, Flags, KeyFlags, KeyLayout, 
 pub(super) type OfArguments<T> = fn(&[&[u8]]) -> T;
 
 macro_rules! commands {
-    ($($id:tt $name:literal $arity:literal $flags:literal
-       ($first:literal $last:literal $step:literal $($access:literal)* $(, $layout:ident $(($from:literal))?)?) $categories:literal
-       $([$tips:literal])? $({$properties:literal})? $route:ident $(($merge:ident))?, $run:expr
+    ($($id:literal $name:literal $arity:literal $flags:literal
+       ($first:literal $last:literal $step:literal $($access:literal)* $(, $layout:ident $(($from:literal))?)?)
+       $categories:literal $([$tips:literal])? $({$properties:literal})? $route:ident $(($merge:ident))?, $run:expr
        $(, $($method:ident $values:tt)+)?;
        $group:literal $since:literal $cost:literal $summary:literal)*) => {
         // A constant for each row: the compiler limits the steps of one.
@@ -46,7 +46,7 @@ pub(crate) use commands;
 
 #[expect(clippy::too_many_arguments, reason = "one per column of the table")]
 pub(crate) const fn row(
-    id: u16,
+    id: i16,
     name: &'static str,
     arity: i16,
     flags: &'static str,
@@ -66,7 +66,7 @@ pub(crate) const fn row(
     };
     let (first_key, last_key, step) = if access[0].contains(KeyFlags::NOT_KEY) { (0, 0, 0) } else { places };
     Spec {
-        id: CommandId(id),
+        id: CommandId(id as u16),
         name,
         arity,
         flags,

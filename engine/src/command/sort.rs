@@ -13,10 +13,10 @@ use super::long::{self, ResultRoom, WorkMeter};
 use super::number::parse_double;
 use super::ranking::ElementRanking;
 use super::sort_patterns::{FetchedValues, PatternReader, PatternSource, SortPattern};
-use super::sorted_set::is;
 use super::{CommandContext, Flags, Spec};
 use crate::collection::CollectionKind::{List, Set, SortedSet};
 use crate::collection::{Collection, Element};
+use crate::types::sorted_set::is;
 
 #[derive(Debug, Default)]
 struct SortOrder {

@@ -116,7 +116,7 @@ impl Console {
 
 /// A receiver of replies that records them.
 #[derive(Debug, Default)]
-pub(super) struct Transcript {
+pub(crate) struct Transcript {
     text: String,
     is_resp3: bool,
     /// Top-level replies begun.
@@ -128,7 +128,7 @@ pub(super) struct Transcript {
 impl Transcript {
     /// The text of the one reply, which must be complete.
     #[cfg(test)]
-    pub(super) fn finish(self) -> String {
+    pub(crate) fn finish(self) -> String {
         assert!(self.open.is_empty(), "a reply that does not end: {}", self.text);
         assert_eq!(self.replies, 1, "not one reply: {}", self.text);
         self.text

@@ -348,6 +348,14 @@ impl<R: Read> RdbReader<R> {
     }
 }
 
+/// A kind that Redis lacks has this code plus its number, and the encoding of its [`plain_code`].
+const OWN_CODES: u8 = 112;
+
+/// The code of Redis's plainest encoding for such elements, in the order of `ElementShape`.
+fn plain_code(kind: crate::kind::CollectionKind) -> u8 {
+    [4, 1, 2, 5, 4][kind.shape() as usize - 1]
+}
+
 /// An expiry of a file as one of ours. There -1 means never, and 0 is a moment of the past.
 fn expiry(moment: i64) -> Millis {
     if moment == -1 { 0 } else { moment.max(1) as Millis }

@@ -9,6 +9,7 @@
 
 use crate::Millis;
 use crate::collection::{Collection, CollectionDraft, CollectionEdit, CollectionKind, CollectionView, Element};
+use crate::kind::ElementShape;
 
 /// A part ends after so many bytes or elements, so that it is short work.
 const PART_BYTES: usize = 256 << 10;
@@ -128,7 +129,7 @@ impl<'a> DumpedPart<'a> {
         let latest = if kind == CollectionKind::Hash { i64::MAX as u64 } else { 0 };
         while !self.content.is_empty() && elements.len() < PART_ELEMENTS {
             match CollectionEdit::take(kind, &mut self.content)? {
-                CollectionEdit::Put(it) if kind == CollectionKind::SortedSet || it.deadline() <= latest => {
+                CollectionEdit::Put(it) if kind.shape() == ElementShape::Scores || it.deadline() <= latest => {
                     elements.push(it)
                 }
                 _ => return None,

@@ -9,7 +9,7 @@ use std::io::Read;
 use super::packed::PackedForm::{self, Intset, Listpack, Ziplist, Zipmap};
 use super::packed::PackedItems;
 use super::skip::HashTemplates;
-use super::{RdbError, RdbInput, expiry};
+use super::{OWN_CODES, RdbError, RdbInput, expiry, plain_code};
 use crate::Millis;
 use crate::collection::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 use crate::collection::{CollectionDraft, Element, PutOutcome};
@@ -18,6 +18,7 @@ use crate::work::WorkMeter;
 /// The kind of collection that a type code stands for. From 22 on, Redis and Valkey differ.
 pub(super) fn kind_of(code: u8, is_valkey: bool) -> Option<CollectionKind> {
     Some(match code {
+        OWN_CODES.. => CollectionKind::from_number(code - OWN_CODES).filter(|it| !CollectionKind::ALL.contains(it))?,
         23.. if is_valkey => return None,
         1 | 10 | 14 | 18 => List,
         2 | 11 | 20 => Set,
@@ -80,6 +81,7 @@ impl<R: Read> CollectionDecoder<'_, R> {
     }
 
     pub(super) async fn read(mut self, templates: &HashTemplates) -> Result<(), RdbError> {
+        self.code = if self.code >= OWN_CODES { plain_code(self.draft.view().kind()) } else { self.code };
         let earliest = if matches!(self.code, 24 | 25) { u64::from_le_bytes(self.input.array()?) } else { 1 };
         match self.code {
             9 => self.packed(Zipmap).await,

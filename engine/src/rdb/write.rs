@@ -3,9 +3,9 @@
 use std::io::{self, Write};
 
 use super::packed::BackLength;
-use super::{STRING, WholeValue, crc64};
+use super::{OWN_CODES, STRING, WholeValue, crc64, plain_code};
 use crate::Millis;
-use crate::collection::{CollectionKind, CollectionView};
+use crate::collection::{CollectionKind, CollectionView, ElementShape};
 use crate::database::Database;
 use crate::stream::StreamView;
 use crate::work::{WorkMeter, without_pause};
@@ -37,15 +37,13 @@ impl RdbDialect {
 
     pub(super) fn code_of(self, view: CollectionView<'_>) -> u8 {
         match (view.kind(), self) {
-            (CollectionKind::List, _) => 1,
-            (CollectionKind::Set, _) => 2,
-            (CollectionKind::SortedSet, _) => 5,
+            (kind, _) if !CollectionKind::ALL.contains(&kind) => OWN_CODES + kind as u8,
             (CollectionKind::Stream, RdbDialect::Redis70) => 19,
             (CollectionKind::Stream, _) => 21,
-            (CollectionKind::Hash, RdbDialect::Redis70) => 4,
             (CollectionKind::Hash, _) if view.earliest_deadline() == Millis::MAX => 4,
             (CollectionKind::Hash, RdbDialect::Redis74 | RdbDialect::Redis88) => 24,
             (CollectionKind::Hash, RdbDialect::Valkey9 | RdbDialect::Valkey90) => 22,
+            (kind, _) => plain_code(kind),
         }
     }
 }
@@ -98,9 +96,9 @@ impl RdbOutput {
                 self.length(deadline.map_or(0, |deadline| deadline.min(LATEST_IN_REDIS) - earliest + 1));
             }
             self.string(element.name);
-            match view.kind() {
-                CollectionKind::SortedSet => self.word(element.score().to_bits()),
-                CollectionKind::Hash => self.string(element.value),
+            match view.kind().shape() {
+                ElementShape::Scores => self.word(element.score().to_bits()),
+                ElementShape::Fields | ElementShape::SortedFields => self.string(element.value),
                 _ => {}
             }
             if code == 22 {

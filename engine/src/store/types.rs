@@ -23,7 +23,7 @@ pub enum ValueType {
 impl ValueType {
     /// The type of a [name](ValueType::name), in any case.
     pub fn named(name: &[u8]) -> Option<ValueType> {
-        let mut all = CollectionKind::ALL.into_iter().map(ValueType::Collection).chain([ValueType::String]);
+        let mut all = CollectionKind::EVERY.iter().copied().map(ValueType::Collection).chain([ValueType::String]);
         all.find(|known| name.eq_ignore_ascii_case(known.name().as_bytes()))
     }
 

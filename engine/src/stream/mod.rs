@@ -17,7 +17,7 @@
 //! Groups and consumers have numbers; `id.rs` has the bytes of numbers and IDs. Adding an entry appends one element and
 //! changes no other, because the header counts the entries that were *removed*, and the last entry overrides `last`.
 //!
-//! Reading never fails: a missing part counts as zero. Not here: commands (`command/stream/`) and RDB
+//! Reading never fails: a missing part counts as zero. Not here: commands (`types/stream/`) and RDB
 //! (`rdb/stream.rs`).
 
 mod entry;

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use gridkv_engine::collection::{CollectionEdit, CollectionKind};
+use gridkv_engine::collection::{CollectionEdit, CollectionKind, ElementShape};
 use gridkv_engine::command::Spec;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::RemovalCause;
@@ -91,10 +91,10 @@ fn write_edit(kind: CollectionKind, edit: CollectionEdit<'_>, out: &mut dyn Repl
         numbers.iter().for_each(|number| out.integer(*number as i64));
     };
     match edit {
-        CollectionEdit::Put(it) => match kind {
-            CollectionKind::Hash => write(&[b"put", it.name, it.value], &[it.deadline()]),
-            CollectionKind::SortedSet => write(&[b"put", it.name, format!("{:?}", it.score()).as_bytes()], &[]),
-            CollectionKind::Stream => write(&[b"put", it.name, it.value], &[]),
+        CollectionEdit::Put(it) => match kind.shape() {
+            ElementShape::Fields => write(&[b"put", it.name, it.value], &[it.deadline()]),
+            ElementShape::Scores => write(&[b"put", it.name, format!("{:?}", it.score()).as_bytes()], &[]),
+            ElementShape::SortedFields => write(&[b"put", it.name, it.value], &[]),
             _ => write(&[b"put", it.name], &[]),
         },
         CollectionEdit::Remove(name) => write(&[b"remove", name], &[]),

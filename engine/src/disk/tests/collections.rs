@@ -61,7 +61,9 @@ fn the_format_is_raised_by_the_first_collection_and_by_nothing_else() {
 fn collections_that_change_during_snapshots_survive_starts_backups_and_salvage() {
     for dir in [Scratch::new(), Scratch::tiered(1200 << 10)] {
         let (mut node, mut dice) = (Node::open(&dir, 1).unwrap(), EditDice(0));
-        let key = |number: usize| (format!("k{number}").into_bytes(), CollectionKind::ALL[number % 5]);
+        let key = |number: usize| {
+            (format!("k{number}").into_bytes(), CollectionKind::EVERY[number % CollectionKind::EVERY.len()])
+        };
         for (number, (key, kind)) in (0..KEYS).map(key).enumerate() {
             fill(&mut node, &key, kind, 0..if number == 1 { 2500 } else { 40 });
         }

@@ -3,7 +3,7 @@
 //! Each shard knows a time before which no field expires. Once that has come, the sweep walks through the shard, and
 //! learns the next. Replicas keep that time too, for the day that they become the primary.
 //!
-//! Not here: hiding expired fields until then (`command/hash.rs`), and who may remove anything (`store/expiry.rs`).
+//! Not here: hiding expired fields until then (`types/hash/`), and who may remove anything (`store/expiry.rs`).
 
 use super::Growth;
 use crate::Millis;

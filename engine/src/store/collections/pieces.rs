@@ -9,11 +9,10 @@
 //! Not here: how much memory the views may keep (`views.rs`).
 
 use crate::Millis;
-use crate::collection::{
-    Collection, CollectionChange, CollectionEdit, CollectionKind, MAX_ELEMENTS, TreeMark, change_head,
-};
+use crate::collection::{Collection, CollectionChange, CollectionEdit, MAX_ELEMENTS, TreeMark, change_head};
 use crate::hash::KeyHash;
 use crate::hlc::{Hlc, Version};
+use crate::kind::ElementShape;
 use crate::record::Meta;
 use crate::store::Store;
 
@@ -71,7 +70,7 @@ impl CopiedCollection {
         };
         let (kind, mut ranked) = (view.kind(), view.range(rank..view.len()));
         let mut bytes = change_head(kind, if rank == 0 { Version::ZERO } else { self.meta.version }).to_vec();
-        if kind == CollectionKind::List && rank > 0 {
+        if kind.shape() == ElementShape::Items && rank > 0 {
             // The reader may have had a shorter piece from this place before.
             CollectionEdit::Cut(rank, MAX_ELEMENTS).write(kind, &mut bytes);
         }

@@ -20,7 +20,7 @@ fn store() -> Store {
 fn write_at_random(dice: &mut EditDice, store: &mut Store, now: Millis) {
     let first = dice.below(3);
     let [(hash, key), other] = [first, first + 1].map(|at| (store.locate(KEYS[at % 3]), KEYS[at % 3]));
-    let kind = store.kind_of(hash, key, now).unwrap_or(CollectionKind::ALL[dice.below(5)]);
+    let kind = store.kind_of(hash, key, now).unwrap_or(CollectionKind::EVERY[dice.below(CollectionKind::EVERY.len())]);
     let result = match dice.below(30) {
         0 | 1 => store.delete(hash, key, now).map(drop),
         2 => store.set(hash, key, b"a string", now + 3, now).map(drop),

@@ -8,7 +8,7 @@
 //! A store knows no reader, so nothing must be undone when one leaves. What one request adds and removes is never kept.
 //! Beyond the limits the oldest notes go, and their readers see only what the stream has by then.
 //!
-//! Not here: waking readers (`awaited`), and their replies (`command/stream/read.rs`).
+//! Not here: waking readers (`awaited`), and their replies (`types/stream/read.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use super::CommandContext;
 use super::bits::bit_offset;
-use super::failure::{CommandFailure, or_error};
-use super::number::parse_i64;
+use crate::command::CommandContext;
+use crate::command::failure::{CommandFailure, or_error};
 use crate::command::flags::KeyFlags;
 use crate::command::forecast::{CommandForecast, KeyLengths, ValueEffect};
+use crate::command::number::parse_i64;
 use crate::command::replay::{SentCommand, StreamChange};
 
 /// Most operations of one command. Each takes several times its size in memory until the command has run.
@@ -227,7 +227,7 @@ fn reach(operations: &[FieldOperation]) -> Option<usize> {
     writes.map(|it| (it.at + it.kind.bits as usize).div_ceil(8)).max()
 }
 
-pub(in crate::command) fn costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
+pub(crate) fn costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
     let end = parse(&args[2..]).ok().and_then(|operations| reach(&operations));
     forecast.effect = end.map_or(ValueEffect::Nothing, |end| ValueEffect::Write(end - 1, 1));
 }
@@ -241,7 +241,7 @@ fn split<'a>(mut rest: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [&'a [u8]]> {
     })
 }
 
-pub(in crate::command) fn access(args: &[&[u8]]) -> KeyFlags {
+pub(crate) fn access(args: &[&[u8]]) -> KeyFlags {
     let reading: usize = split(args.get(2..).unwrap_or_default()).map(<[_]>::len).filter(|len| *len < 4).sum();
     if 2 + reading >= args.len() {
         const { KeyFlags::of("RO access") }
@@ -251,7 +251,7 @@ pub(in crate::command) fn access(args: &[&[u8]]) -> KeyFlags {
 }
 
 /// Only its writes, in commands of a length that a node takes.
-pub(in crate::command) fn replay(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     const WRITES_AT_ONCE: usize = 1024;
     let (key, mut writes, mut overflow, mut end) = (sent.words[1], Vec::<[&[u8]; 6]>::new(), &b"WRAP"[..], 0);
     for words in split(&sent.words[2..]) {

@@ -97,12 +97,12 @@ pub(super) async fn trim(
 }
 
 /// `XDELEX key [KEEPREF|DELREF|ACKED] IDS count id [id ...]`
-pub(in crate::command) fn xdelex(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xdelex(ctx: &mut CommandContext<'_>) {
     with_removal(ctx, &["xdel"], |ctx| delete_each(ctx, None, 2));
 }
 
 /// `XACKDEL key group [KEEPREF|DELREF|ACKED] IDS count id [id ...]`
-pub(in crate::command) fn xackdel(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xackdel(ctx: &mut CommandContext<'_>) {
     with_removal(ctx, &["xdel"], |ctx| delete_each(ctx, Some(ctx.args[2]), 3));
 }
 

@@ -11,9 +11,9 @@ use crate::command::failure::{CommandFailure, or_error};
 use crate::command::long::{self, ResultRoom, WorkMeter};
 use crate::command::number::{parse_double, parse_i64};
 use crate::command::ranking::ElementRanking;
-use crate::command::sorted_set::is;
 use crate::command::{CommandContext, one_line};
 use crate::reply::Reply;
+use crate::types::sorted_set::is;
 use GeoForm::{AroundMember, AroundPoint, Search};
 
 /// How a command names its area.

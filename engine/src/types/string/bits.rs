@@ -4,13 +4,13 @@
 
 use std::task::Poll;
 
-use super::failure::{CommandFailure, or_error};
-use super::number::parse_i64;
-use super::string::{range, runs_back};
-use super::{CommandContext, ahead};
+use super::{range, runs_back};
 use crate::Millis;
+use crate::command::failure::{CommandFailure, or_error};
 use crate::command::forecast::{CommandForecast, KeyLengths, ValueEffect};
+use crate::command::number::parse_i64;
 use crate::command::replay::{SentCommand, StreamChange, number};
+use crate::command::{CommandContext, ahead};
 use crate::record::MAX_VALUE_LEN;
 use crate::store::Store;
 
@@ -358,27 +358,27 @@ fn first_unlike(bytes: &[u8], byte: u8) -> Option<usize> {
 }
 
 /// The most bytes that BITCOUNT or BITPOS scans of a value.
-pub(in crate::command) fn scanned(range: &[&[u8]], len: usize) -> usize {
+pub(crate) fn scanned(range: &[&[u8]], len: usize) -> usize {
     let Ok(Range { start: Some(start), end: Some(end), in_bits }) = Range::parse(range) else { return len };
-    let longest = super::string::longest_range(start, end, || len.saturating_mul(8));
+    let longest = super::longest_range(start, end, || len.saturating_mul(8));
     len.min(if in_bits { longest / 8 + 2 } else { longest })
 }
 
-pub(in crate::command) fn setbit_costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
+pub(crate) fn setbit_costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
     forecast.effect = offset(args[2]).map_or(ValueEffect::Nothing, |bit| ValueEffect::Write(bit / 8, 1));
 }
 
-pub(in crate::command) fn bitop_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
+pub(crate) fn bitop_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
     let (longest, sum) = (3..args.len()).map(length).fold((0, 0), |(longest, sum), len| (len.max(longest), sum + len));
     (forecast.made, forecast.work) = (longest, sum + longest);
 }
 
 /// Each step of BITOP reads of all its sources, so with very many it runs at once.
-pub(in crate::command) fn has_many_sources(args: &[&[u8]]) -> bool {
+pub(crate) fn has_many_sources(args: &[&[u8]]) -> bool {
     args.len() > 3 + 1024
 }
 
-pub(in crate::command) fn replay_setbit(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_setbit(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     sent.reaching(number(sent.words[2])? / 8 + 1)
 }
 

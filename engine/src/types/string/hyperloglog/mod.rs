@@ -9,10 +9,10 @@ mod tests;
 
 use std::task::Poll;
 
-use super::failure::{CommandFailure, or_error};
-use super::items::CopiedArguments;
-use super::{CommandContext, ahead, one_line};
 use crate::Millis;
+use crate::command::failure::{CommandFailure, or_error};
+use crate::command::items::CopiedArguments;
+use crate::command::{CommandContext, ahead, one_line};
 use crate::reply::Reply;
 use crate::store::{Store, StoreError};
 use crate::work::{MANY_ITEMS, WorkMeter, advance};

@@ -31,7 +31,7 @@ pub const IN_XREADGROUP: &str = " in XREADGROUP with GROUP option";
 const MOST_STREAMS: usize = 4096;
 
 /// `XLEN key`
-pub(in crate::command) fn xlen(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xlen(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let stream = ctx.store.collection(ctx.args[1], Stream, ctx.now)?.map(StreamView);
         ctx.out.integer(stream.map_or(0, |stream| stream.entries().len() as i64));
@@ -40,12 +40,12 @@ pub(in crate::command) fn xlen(ctx: &mut CommandContext<'_>) {
 }
 
 /// `XRANGE key start end [COUNT count]`
-pub(in crate::command) fn xrange(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xrange(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| range(ctx, [ctx.args[2], ctx.args[3]], false));
 }
 
 /// `XREVRANGE key end start [COUNT count]`
-pub(in crate::command) fn xrevrange(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xrevrange(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| range(ctx, [ctx.args[3], ctx.args[2]], true));
 }
 
@@ -71,26 +71,26 @@ fn range(ctx: &mut CommandContext<'_>, [start, end]: [&[u8]; 2], is_reversed: bo
 
 /// The arguments of `XREAD` and `XREADGROUP`.
 #[derive(Debug, Default)]
-pub(in crate::command) struct StreamsRequest<'a> {
+pub(crate) struct StreamsRequest<'a> {
     count: i64,
-    pub(in crate::command) block: Option<Millis>,
+    pub(crate) block: Option<Millis>,
     /// Set in the attempts of a reader that waits: its mark for [arrivals](crate::store::observers::arrivals), or 0.
     mark: Option<u64>,
     skips_pending: bool,
     /// The group and the consumer.
-    pub(in crate::command) reader: Option<[&'a [u8]; 2]>,
-    pub(in crate::command) keys: &'a [&'a [u8]],
+    pub(crate) reader: Option<[&'a [u8]; 2]>,
+    pub(crate) keys: &'a [&'a [u8]],
     ids: &'a [&'a [u8]],
 }
 
 impl<'a> StreamsRequest<'a> {
     /// Checks the IDs of a read as a group.
-    pub(in crate::command) fn check_ids(&self) -> Result<(), CommandFailure> {
+    pub(crate) fn check_ids(&self) -> Result<(), CommandFailure> {
         self.ids.iter().try_for_each(|id| history_start(id).map(drop))
     }
 
     /// The words of its options, without `BLOCK`.
-    pub(in crate::command) fn options(&self) -> Vec<Vec<u8>> {
+    pub(crate) fn options(&self) -> Vec<Vec<u8>> {
         let mut words = vec![b"count".to_vec(), self.count.to_string().into_bytes()];
         if let Some([group, consumer]) = self.reader {
             words.extend([b"group".to_vec(), group.to_vec(), consumer.to_vec()]);
@@ -99,7 +99,7 @@ impl<'a> StreamsRequest<'a> {
         words
     }
 
-    pub(in crate::command) fn parse(
+    pub(crate) fn parse(
         mut args: &'a [&'a [u8]],
         has_group: bool,
         now: Millis,
@@ -190,7 +190,7 @@ fn copied_entries(entries: &[ArrivedEntry], count: i64) -> ReplyParts {
 }
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
-pub(in crate::command) fn xread(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xread(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let request = StreamsRequest::parse(&ctx.args[1..], false, ctx.now)?;
         let (mut parts, mut entries, mut frozen) = (Vec::new(), 0, BTreeMap::new());
@@ -311,7 +311,7 @@ fn history_start(id: &[u8]) -> Result<Option<EntryId>, CommandFailure> {
 }
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]`
-pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xreadgroup(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let StreamsRequest { count, block, mark, skips_pending, reader, keys, ids } =
             StreamsRequest::parse(&ctx.args[1..], true, ctx.now)?;
@@ -472,7 +472,7 @@ fn deliver_ahead(
 }
 
 /// Whether `XREADGROUP` has a low count. That is for each stream, and each takes two arguments.
-pub(in crate::command) fn reads_few(args: &[&[u8]]) -> bool {
+pub(crate) fn reads_few(args: &[&[u8]]) -> bool {
     let few = 1..=(crate::work::MANY_ITEMS / (args.len() / 2 - 2)) as i64;
     args.windows(2).any(|pair| is(pair[0], "count") && parse_i64(pair[1]).is_some_and(|count| few.contains(&count)))
 }

@@ -22,7 +22,7 @@ fn pending_count(stream: StreamView<'_>, group: ConsumerGroup, consumer: Option<
 }
 
 /// `XPENDING key group [[IDLE min-idle] start end count [consumer]]`
-pub(in crate::command) fn xpending(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xpending(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (args, now) = (ctx.args, ctx.now);
         let (min_idle, rest) = match args.len() {
@@ -100,7 +100,7 @@ fn pending_summary(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
 }
 
 /// `XINFO CONSUMERS key group`
-pub(in crate::command) fn info_consumers(ctx: &mut CommandContext<'_>) {
+pub(crate) fn info_consumers(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
         let (group, now) = (named_group(stream, ctx.args)?, ctx.now);
@@ -130,7 +130,7 @@ fn write_progress(out: &mut dyn Reply, counters: &StreamCounters, group: Consume
 }
 
 /// `XINFO GROUPS key`
-pub(in crate::command) fn info_groups(ctx: &mut CommandContext<'_>) {
+pub(crate) fn info_groups(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
         let (counters, groups) = (stream.counters(), stream.groups());
@@ -148,7 +148,7 @@ pub(in crate::command) fn info_groups(ctx: &mut CommandContext<'_>) {
 }
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
-pub(in crate::command) fn info_stream(ctx: &mut CommandContext<'_>) {
+pub(crate) fn info_stream(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
         let full = match ctx.args[3..] {

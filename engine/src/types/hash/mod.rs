@@ -1,18 +1,22 @@
 //! Commands on hashes. An expired field stays in its hash until the sweep comes, and every command treats it as absent.
 //!
-//! Not here: the commands that set and show deadlines ([`super::hash_expiry`]).
+//! Not here: the commands that set and show deadlines ([`hash_expiry`]).
 
-use super::CommandContext;
-use super::elements::{self, ElementWriter, RandomPicks, bulk_or_null, integer, write_name};
-use super::failure::{CommandFailure, or_error};
-use super::items::{self, ItemsReply, ItemsWrite};
-use super::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
-use super::number::{Float, parse_i64};
+mod hash_expiry;
+mod rows;
+
 use crate::Millis;
 use crate::collection::CollectionKind::Hash;
 use crate::collection::{Collection, CollectionDraft, CollectionView, Element, PutOutcome};
+use crate::command::CommandContext;
+use crate::command::elements::{self, ElementWriter, RandomPicks, bulk_or_null, integer, write_name};
+use crate::command::failure::{CommandFailure, or_error};
+use crate::command::items::{self, ItemsReply, ItemsWrite};
+use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
+use crate::command::number::{Float, parse_i64};
 use crate::reply::Reply;
 use crate::store::Growth;
+pub(crate) use rows::ROWS;
 
 /// The field of a name, unless it has expired.
 #[inline]

@@ -1,15 +1,18 @@
 //! Commands on sets. Unions, intersections and differences are computed from frozen views, and can pause.
 
-use super::elements::{self, NOT_POSITIVE, count_from, shuffled, write_name};
-use super::failure::{CommandFailure, or_error};
-use super::items::{self, ItemsReply, ItemsWrite};
-use super::long::{self, ResultRoom, SHORT_WORK, WorkMeter};
-use super::{CommandContext, movable};
+mod rows;
+
 use crate::collection::CollectionKind::Set;
 use crate::collection::{Collection, CollectionDraft, Element, PutOutcome};
+use crate::command::elements::{self, NOT_POSITIVE, count_from, shuffled, write_name};
+use crate::command::failure::{CommandFailure, or_error};
+use crate::command::items::{self, ItemsReply, ItemsWrite};
+use crate::command::long::{self, ResultRoom, SHORT_WORK, WorkMeter};
 use crate::command::replay::{SentCommand, StreamChange};
+use crate::command::{CommandContext, movable};
 use crate::hot::splitmix;
 use crate::store::{Growth, StoreError};
+pub(crate) use rows::ROWS;
 
 /// `SADD key member...`
 pub(super) fn sadd(ctx: &mut CommandContext<'_>) {
@@ -292,7 +295,7 @@ pub(super) fn sintercard(ctx: &mut CommandContext<'_>) {
     });
 }
 
-pub(in crate::command) fn replay_move(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_move(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     let &[_, from, to, member] = sent.words else { return None };
     if from == to { sent.reaching(0) } else { Some(StreamChange::Transfer { from, to, member }) }
 }

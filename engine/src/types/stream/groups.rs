@@ -37,7 +37,7 @@ fn options(args: &[&[u8]], creates: bool) -> Result<(bool, Option<u64>), Command
 }
 
 /// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]`
-pub(in crate::command) fn create(ctx: &mut CommandContext<'_>) {
+pub(crate) fn create(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (args, (makes_stream, entries_read)) = (ctx.args, options(ctx.args, true)?);
         let mut writer = ctx.store.write_collection(args[2], Stream, Growth::of(&args[3..]), ctx.now)?;
@@ -53,7 +53,7 @@ pub(in crate::command) fn create(ctx: &mut CommandContext<'_>) {
 }
 
 /// `XGROUP SETID key group id|$ [ENTRIESREAD count]`
-pub(in crate::command) fn set_id(ctx: &mut CommandContext<'_>) {
+pub(crate) fn set_id(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (args, (_, entries_read)) = (ctx.args, options(ctx.args, false)?);
         let mut writer = ctx.store.write_collection(args[2], Stream, Growth::NONE, ctx.now)?;
@@ -68,7 +68,7 @@ pub(in crate::command) fn set_id(ctx: &mut CommandContext<'_>) {
 }
 
 /// `XGROUP DESTROY key group`
-pub(in crate::command) fn destroy(ctx: &mut CommandContext<'_>) {
+pub(crate) fn destroy(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let mut writer = ctx.store.write_collection(ctx.args[2], Stream, Growth::NONE, ctx.now)?;
         let group = existing(&writer)?.group(ctx.args[3]);
@@ -81,7 +81,7 @@ pub(in crate::command) fn destroy(ctx: &mut CommandContext<'_>) {
 }
 
 /// `XGROUP CREATECONSUMER key group consumer`
-pub(in crate::command) fn create_consumer(ctx: &mut CommandContext<'_>) {
+pub(crate) fn create_consumer(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let name = ctx.args[4];
         let mut writer = ctx.store.write_collection(ctx.args[2], Stream, Growth::of(&[name; 2]), ctx.now)?;
@@ -119,7 +119,7 @@ impl GroupEdit for ConsumerRemoval {
 }
 
 /// `XGROUP DELCONSUMER key group consumer`
-pub(in crate::command) fn delete_consumer(ctx: &mut CommandContext<'_>) {
+pub(crate) fn delete_consumer(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (key, name) = (ctx.args[2], ctx.args[4]);
         let stream = ctx.store.collection(key, Stream, ctx.now)?.map(StreamView).ok_or(NO_STREAM)?;

@@ -8,17 +8,18 @@ mod inspect;
 mod read;
 mod references;
 mod replies;
+mod rows;
 #[cfg(test)]
 mod tests;
 mod write;
 
 use std::ops::Range;
 
-use super::elements::integer;
-use super::failure::CommandFailure::{self, Message, Text};
-use super::long::{self, ReplyParts, SHORT_WORK, STEP};
-use super::{CommandContext, one_line};
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
+use crate::command::elements::integer;
+use crate::command::failure::CommandFailure::{self, Message, Text};
+use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP};
+use crate::command::{CommandContext, one_line};
 use crate::database::Database;
 use crate::store::Growth;
 use crate::stream::{ConsumerGroup, EntryId, StreamView};
@@ -28,9 +29,10 @@ pub(super) use claim::{xack, xautoclaim, xclaim};
 pub(super) use groups::{create, create_consumer, delete_consumer, destroy, set_id};
 pub(super) use inspect::{info_consumers, info_groups, info_stream, xpending};
 pub use read::IN_XREADGROUP;
-pub(super) use read::MARK_OPTION;
-pub(super) use read::{StreamsRequest, reads_few, xlen, xrange, xread, xreadgroup, xrevrange};
+pub(crate) use read::MARK_OPTION;
+pub(crate) use read::{StreamsRequest, reads_few, xlen, xrange, xread, xreadgroup, xrevrange};
 pub(super) use references::{xackdel, xdelex};
+pub(crate) use rows::ROWS;
 pub(super) use write::{plain_trim, policy_option, trims_quickly, xadd, xdel, xsetid, xtrim};
 
 const INVALID_ID: CommandFailure = Text("ERR Invalid stream ID specified as stream command argument");
@@ -58,7 +60,7 @@ fn id_or(arg: &[u8], sequence: u64) -> Result<EntryId, CommandFailure> {
     }
 }
 
-pub(super) fn parse_id(arg: &[u8]) -> Result<EntryId, CommandFailure> {
+pub(crate) fn parse_id(arg: &[u8]) -> Result<EntryId, CommandFailure> {
     id_or(arg, 0)
 }
 
@@ -146,7 +148,7 @@ fn with_removal<'a>(
         found.filter(|(view, _)| view.kind() == Stream).map_or(0, |(view, _)| StreamView(view).header().removed)
     };
     let before = ctx.store.observers().notes_events().then(|| removed(ctx));
-    super::failure::or_error(ctx, body);
+    crate::command::failure::or_error(ctx, body);
     if before.is_some_and(|before| removed(ctx) != before) {
         ctx.notify(ctx.args[1], events);
     }

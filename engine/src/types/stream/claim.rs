@@ -19,7 +19,7 @@ use crate::stream::{ConsumerGroup, EntryId, PendingEntry, StreamView};
 const ATTEMPTS: usize = 10;
 
 /// `XACK key group id [id ...]`
-pub(in crate::command) fn xack(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xack(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (group, ids) = (ctx.args[2], &ctx.args[3..]);
         let work = |mut stream: CollectionDraft, copy: CopiedArguments| {
@@ -157,7 +157,7 @@ impl GroupEdit for EntryClaim {
 }
 
 /// `XCLAIM key group consumer min-idle id [id ...] [IDLE ms] [TIME ms] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`
-pub(in crate::command) fn xclaim(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xclaim(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let args = ctx.args;
         let (stream, mut group) =
@@ -192,7 +192,7 @@ pub(in crate::command) fn xclaim(ctx: &mut CommandContext<'_>) {
 }
 
 /// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`
-pub(in crate::command) fn xautoclaim(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xautoclaim(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (args, mut rules) = (ctx.args, ClaimRules::new(ctx, "XAUTOCLAIM")?);
         let (start, mut count, mut options) = (range_start(args[5])?, 100, args[6..].iter());

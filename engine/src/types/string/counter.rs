@@ -3,11 +3,11 @@
 //! If the sum is out of bounds, the key stays unchanged, or with SATURATE becomes the nearest bound. The bounds
 //! are those in the arguments, and the range of the type.
 
-use super::CommandContext;
+use super::Lifetime;
 use super::compare::ValueCondition;
-use super::failure::{CommandFailure, or_error};
-use super::number::{Float, parse_i64};
-use super::string::Lifetime;
+use crate::command::CommandContext;
+use crate::command::failure::{CommandFailure, or_error};
+use crate::command::number::{Float, parse_i64};
 
 const NO_FLOAT: CommandFailure = CommandFailure::Text("ERR value is not a valid float");
 
@@ -116,7 +116,7 @@ pub(super) fn increx(ctx: &mut CommandContext<'_>) {
             _ if expires_at > ctx.now => ctx.notify(key, &[event, "expire"]),
             _ => {}
         }
-        super::string::put(ctx, key, new.to_string().as_bytes(), expires_at)?;
+        super::put(ctx, key, new.to_string().as_bytes(), expires_at)?;
         answer(ctx, new, added)
     });
 }

@@ -6,21 +6,29 @@
 //! command replies with the old value, that value is copied first, so that a refused write replies only with its
 //! error.
 //!
-//! Not here: conditions on the old value ([`super::compare`]), INCREX ([`super::counter`]), single bits
-//! ([`super::bits`]), expiry commands ([`super::expire`]).
+//! Not here: conditions on the old value ([`compare`]), INCREX ([`counter`]), single bits
+//! ([`bits`]), expiry commands ([`crate::command::expire`]).
 
-use super::compare::ValueCondition;
-use super::elements::{bulk_or_null, integer};
-use super::failure::{CommandFailure, or_error};
-use super::long::{self, ReplyParts, WorkMeter};
-use super::number::{Float, parse_i64};
-use super::{CommandContext, CommandRefusal, Spec, lookup};
+mod bitfield;
+mod bits;
+mod compare;
+mod counter;
+pub(crate) mod hyperloglog;
+mod rows;
+
 use crate::Millis;
+use crate::command::elements::{bulk_or_null, integer};
+use crate::command::failure::{CommandFailure, or_error};
 use crate::command::flags::KeyFlags;
 use crate::command::forecast::{CommandForecast, KeyLengths, ValueEffect, offset_in};
+use crate::command::long::{self, ReplyParts, WorkMeter};
+use crate::command::number::{Float, parse_i64};
 use crate::command::replay::{SentCommand, StreamChange, WrittenExpiry, number};
+use crate::command::{CommandContext, CommandRefusal, Spec, lookup};
 use crate::reply::Reply;
 use crate::store::CopiedString;
+use compare::ValueCondition;
+pub(crate) use rows::ROWS;
 
 /// Most cells in the table of LCS: the product of the lengths of the values. It limits memory (one bit a cell)
 /// and how long the command takes.
@@ -95,7 +103,7 @@ fn notify_set(ctx: &mut CommandContext<'_>, key: &[u8], deadline: Option<Millis>
 }
 
 /// Writes a value. If it has expired already, the key is removed.
-pub(super) fn put(
+pub(crate) fn put(
     ctx: &mut CommandContext<'_>,
     key: &[u8],
     value: &[u8],
@@ -266,11 +274,11 @@ pub(super) fn msetnx(ctx: &mut CommandContext<'_>) {
 }
 
 /// Error texts of MSETEX.
-pub(super) const INVALID_COUNT: &str = "ERR invalid numkeys value";
-pub(super) const WRONG_PAIRS: &str = "ERR wrong number of key-value pairs";
+pub(crate) const INVALID_COUNT: &str = "ERR invalid numkeys value";
+pub(crate) const WRONG_PAIRS: &str = "ERR wrong number of key-value pairs";
 
 /// Whether an MSETEX has to check all keys before it writes any.
-pub(super) fn is_conditional(spec: &Spec, args: &[&[u8]]) -> bool {
+pub(crate) fn is_conditional(spec: &Spec, args: &[&[u8]]) -> bool {
     let options = spec.keys(args).last().map_or(args.len(), |last| last + 2);
     args[options..].iter().any(|option| option.eq_ignore_ascii_case(b"nx") || option.eq_ignore_ascii_case(b"xx"))
 }
@@ -608,7 +616,7 @@ pub(super) enum Lifetime<'a> {
 
 /// Kinds of clauses that set an expiry.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Clause {
+pub(crate) enum Clause {
     Seconds,
     Millis,
     AtSecond,
@@ -681,7 +689,7 @@ impl Clause {
     }
 
     /// Its unit in milliseconds, and the time from which it counts.
-    pub(super) fn scale(self, now: Millis) -> (i64, i64) {
+    fn scale(self, now: Millis) -> (i64, i64) {
         let is_relative = matches!(self, Clause::Seconds | Clause::Millis);
         (
             if matches!(self, Clause::Seconds | Clause::AtSecond) { 1000 } else { 1 },
@@ -690,7 +698,7 @@ impl Clause {
     }
 
     /// The time for any number. Never 0: a replica keeps a key whose time is over until it is told to remove it.
-    pub(super) fn moment(self, number: &[u8], now: Millis) -> Option<Millis> {
+    pub(crate) fn moment(self, number: &[u8], now: Millis) -> Option<Millis> {
         let (unit, base) = self.scale(now);
         Some(parse_i64(number)?.saturating_mul(unit).saturating_add(base).max(1) as Millis)
     }
@@ -715,29 +723,29 @@ impl Clause {
     }
 }
 
-pub(in crate::command) fn set_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
+pub(crate) fn set_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
     for option in &args[3..] {
         forecast.shown = if option.eq_ignore_ascii_case(b"get") { usize::MAX } else { forecast.shown };
-        super::compare::foresee_condition(forecast, option, length);
+        compare::foresee_condition(forecast, option, length);
     }
 }
 
-pub(in crate::command) fn set_access(args: &[&[u8]]) -> KeyFlags {
+pub(crate) fn set_access(args: &[&[u8]]) -> KeyFlags {
     let gets = args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get"));
     if gets { const { KeyFlags::of("RW access update") } } else { const { KeyFlags::of("OW update") } }
 }
 
-pub(in crate::command) fn getex_costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
+pub(crate) fn getex_costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
     forecast.effect = if args.len() > 2 { forecast.effect } else { ValueEffect::Nothing };
 }
 
-pub(in crate::command) fn getrange_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
+pub(crate) fn getrange_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
     let range = parse_i64(args[2]).zip(parse_i64(args[3]));
     forecast.shown = range.map_or(0, |(start, end)| longest_range(start, end, || length(1)));
 }
 
 /// The most that a range has of a value of up to this length.
-pub(in crate::command) fn longest_range(start: i64, end: i64, length: impl FnOnce() -> usize) -> usize {
+pub(crate) fn longest_range(start: i64, end: i64, length: impl FnOnce() -> usize) -> usize {
     1 + match (start < 0, end < 0) {
         (false, true) => length().saturating_sub(start as usize),
         (true, false) => start.unsigned_abs() as usize,
@@ -745,18 +753,18 @@ pub(in crate::command) fn longest_range(start: i64, end: i64, length: impl FnOnc
     }
 }
 
-pub(in crate::command) fn setrange_costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
+pub(crate) fn setrange_costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
     let offset = offset_in(args[2]).filter(|_| !args[3].is_empty());
     forecast.effect = offset.map_or(ValueEffect::Nothing, |offset| ValueEffect::Write(offset, args[3].len()));
 }
 
 /// A floating-point number with all its digits is stored, and the reply may have two.
-pub(in crate::command) fn sum_costs(forecast: &mut CommandForecast, _: &[&[u8]], _: KeyLengths<'_>) {
+pub(crate) fn sum_costs(forecast: &mut CommandForecast, _: &[&[u8]], _: KeyLengths<'_>) {
     (forecast.made, forecast.besides) = (330, 704);
 }
 
 /// Each byte of the shorter value may be a match of its own, and the table has one bit for each pair of bytes.
-pub(in crate::command) fn lcs_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
+pub(crate) fn lcs_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
     const WORK_PER_PAIR: usize = 8;
     const BYTES_PER_MATCH: usize = 64;
     let (left, right) = (length(1), length(2));
@@ -768,7 +776,7 @@ pub(in crate::command) fn lcs_costs(forecast: &mut CommandForecast, args: &[&[u8
 }
 
 /// For the commands that have a value behind each key, and then the options of SET.
-pub(in crate::command) fn replay_set(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_set(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     let (words, keys) = (sent.words, sent.spec.keys(sent.words));
     let pairs = keys.clone().map(|at| Some((words[at], *words.get(at + 1)?))).collect::<Option<_>>()?;
     let expiry = match Options::parse(&words[keys.last()? + 2..], Of::Set).map(|options| options.lifetime) {
@@ -780,24 +788,24 @@ pub(in crate::command) fn replay_set(sent: SentCommand<'_>) -> Option<StreamChan
     Some(StreamChange::Write(pairs, expiry))
 }
 
-pub(in crate::command) fn replay_setex(sent: SentCommand<'_>, clause: Clause) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_setex(sent: SentCommand<'_>, clause: Clause) -> Option<StreamChange<'_>> {
     let expiry = WrittenExpiry::At(clause.moment(sent.words[2], sent.now)?);
     Some(StreamChange::Write(vec![(sent.words[1], sent.words[3])], expiry))
 }
 
-pub(in crate::command) fn replay_getex(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_getex(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     match Options::parse(&sent.words[2..], Of::GetEx).map(|options| options.lifetime) {
         Ok(Lifetime::Until(clause, time)) => Some(StreamChange::Expire(sent.words[1], clause.moment(time, sent.now)?)),
-        Ok(Lifetime::Forever) => super::expire::replay_persist(sent),
+        Ok(Lifetime::Forever) => crate::command::expire::replay_persist(sent),
         _ => sent.spoil(),
     }
 }
 
-pub(in crate::command) fn replay_append(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_append(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     Some(StreamChange::Append(sent.words[1], sent.words[2]))
 }
 
-pub(in crate::command) fn replay_setrange(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_setrange(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     sent.reaching(number(sent.words[2])?.saturating_add(sent.words[3].len() as u64))
 }
 

@@ -7,11 +7,11 @@ mod search;
 #[cfg(test)]
 mod tests;
 
-use super::CommandContext;
-use super::failure::{CommandFailure, or_error};
-use super::items::{ItemsReply, ItemsWrite};
-use super::sorted_set::{MemberOptions, float, is, reply_scores};
+use super::{MemberOptions, float, is, reply_scores};
 use crate::collection::CollectionKind::SortedSet;
+use crate::command::CommandContext;
+use crate::command::failure::{CommandFailure, or_error};
+use crate::command::items::{ItemsReply, ItemsWrite};
 use crate::reply::Reply;
 use earth::GeoPoint;
 

@@ -3,25 +3,28 @@
 //! Not here: ranges and pops (`ranges.rs`), and unions, intersections and differences (`algebra.rs`).
 
 mod algebra;
+mod geo;
 mod ranges;
+mod rows;
 #[cfg(test)]
 mod tests;
 
-use super::failure::{CommandFailure, or_error};
-use super::items::{self, ItemsReply, ItemsWrite};
-use super::number::{DoubleText, parse_double};
-use super::{CommandContext, elements};
 use crate::collection::CollectionKind::SortedSet;
 use crate::collection::{CollectionEditor, Element, PutOutcome};
+use crate::command::failure::{CommandFailure, or_error};
+use crate::command::items::{self, ItemsReply, ItemsWrite};
+use crate::command::number::{DoubleText, parse_double};
+use crate::command::{CommandContext, elements};
 use crate::reply::Reply;
 use crate::store::Growth;
 
 pub(super) use algebra::*;
 pub(super) use ranges::*;
+pub(crate) use rows::ROWS;
 
 /// Whether an argument is this word, in any case.
 #[inline]
-pub(super) fn is(arg: &[u8], word: &str) -> bool {
+pub(crate) fn is(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
 }
 

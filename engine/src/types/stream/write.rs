@@ -191,7 +191,7 @@ impl AppendOptions {
 }
 
 /// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value ...`
-pub(in crate::command) fn xadd(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xadd(ctx: &mut CommandContext<'_>) {
     super::with_removal(ctx, &["xadd", "xtrim"], |ctx| {
         let mut pairs = &ctx.args[2..];
         let options = AppendOptions::take(&mut pairs, true)?;
@@ -241,7 +241,7 @@ fn reply_id(out: &mut dyn Reply, appended: Option<StreamHeader>) {
 }
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
-pub(in crate::command) fn xtrim(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xtrim(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let options = AppendOptions::take(&mut &ctx.args[2..], false)?;
         let work = |mut stream: CollectionDraft, _| async move {
@@ -266,7 +266,7 @@ pub(in crate::command) fn xtrim(ctx: &mut CommandContext<'_>) {
 }
 
 /// `XDEL key id [id ...]`
-pub(in crate::command) fn xdel(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xdel(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let work = |mut stream: CollectionDraft, copy: CopiedArguments| async move {
             let count = delete(&mut stream, copy.items()).await?;
@@ -303,7 +303,7 @@ async fn delete<'a>(
 }
 
 /// `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`
-pub(in crate::command) fn xsetid(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xsetid(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (last, mut added, mut max_deleted) = (parse_id(ctx.args[2])?, None, EntryId::ZERO);
         for option in ctx.args[3..].chunks(2) {
@@ -350,16 +350,16 @@ fn policy_of(args: &[&[u8]]) -> Option<ReferencePolicy> {
 }
 
 /// With the other policies, trimming looks at each entry.
-pub(in crate::command) fn trims_quickly(args: &[&[u8]]) -> bool {
+pub(crate) fn trims_quickly(args: &[&[u8]]) -> bool {
     policy_of(args).is_none_or(|policy| policy == ReferencePolicy::Keep)
 }
 
-pub(in crate::command) fn policy_option(args: &[&[u8]]) -> Option<&'static str> {
+pub(crate) fn policy_option(args: &[&[u8]]) -> Option<&'static str> {
     policy_of(args).map(ReferencePolicy::name)
 }
 
 /// `XADD` or `XTRIM` without the options that a replica ignores. A server makes `~` exact, but leaves its `LIMIT`.
-pub(in crate::command) fn plain_trim<'a>(words: SentWords<'a>) -> Vec<&'a [u8]> {
+pub(crate) fn plain_trim<'a>(words: SentWords<'a>) -> Vec<&'a [u8]> {
     let (mut plain, mut rest) = (words[..2].to_vec(), &words[2..]);
     while let [option, more @ ..] = rest {
         let (len, stays) = match (option.to_ascii_lowercase().as_slice(), more) {

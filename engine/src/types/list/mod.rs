@@ -3,21 +3,26 @@
 //!
 //! Not here: waiting for an item (`blocking`).
 
+mod rows;
+
 use std::ops::Range;
 
-use super::blocking::{keys_before_timeout, timeout_ms};
-use super::elements::{self, NOT_POSITIVE, bulk_or_null, count_from, index_range, integer, signed_count, write_name};
-use super::failure::{CommandFailure, or_error};
-use super::items::{ItemsReply, ItemsWrite};
-use super::long::{self, ResultRoom, SHORT_WORK, STEP, WorkMeter};
-use super::{CommandContext, movable};
 use crate::collection::CollectionKind::List;
 use crate::collection::{CollectionDraft, CollectionEditor, CollectionView};
+use crate::command::blocking::{keys_before_timeout, timeout_ms};
+use crate::command::elements::{
+    self, NOT_POSITIVE, bulk_or_null, count_from, index_range, integer, signed_count, write_name,
+};
+use crate::command::failure::{CommandFailure, or_error};
+use crate::command::items::{ItemsReply, ItemsWrite};
+use crate::command::long::{self, ResultRoom, SHORT_WORK, STEP, WorkMeter};
 use crate::command::replay::{SentCommand, StreamChange};
+use crate::command::{CommandContext, movable};
 use crate::database::Database;
 use crate::reply::Reply;
 use crate::store::{Growth, StoreError};
 use ListEnd::{Left, Right};
+pub(crate) use rows::ROWS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ListEnd {
@@ -461,7 +466,7 @@ pub(super) fn lpos(ctx: &mut CommandContext<'_>) {
     });
 }
 
-pub(in crate::command) fn replay_move(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
+pub(crate) fn replay_move(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     let &[_, from, to, ref ends @ ..] = sent.words else { return None };
     let end = |nth: usize, usual| ends.get(nth).map_or(Some(usual), |word| ListEnd::parse(word).ok());
     let pop: [&[u8]; 2] = [if end(0, Right)? == Left { b"LPOP" } else { b"RPOP" }, from];

@@ -5,10 +5,10 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::failure::{CommandFailure, or_error};
-use super::{CommandContext, CommandRefusal, lookup};
+use crate::command::failure::{CommandFailure, or_error};
 use crate::command::flags::KeyFlags;
 use crate::command::forecast::{CommandForecast, KeyLengths};
+use crate::command::{CommandContext, CommandRefusal, lookup};
 
 /// The condition of a write or a delete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -130,18 +130,18 @@ fn delete_if(ctx: &mut CommandContext<'_>, condition: ValueCondition<'_>) -> Res
 
 /// Any argument that looks like the name of a comparison counts as one.
 #[inline]
-pub(in crate::command) fn foresee_condition(forecast: &mut CommandForecast, word: &[u8], length: KeyLengths<'_>) {
+pub(crate) fn foresee_condition(forecast: &mut CommandForecast, word: &[u8], length: KeyLengths<'_>) {
     if let [b'i' | b'I', b'f' | b'F', kind, ..] = word {
         forecast.compares = true;
         forecast.work = if kind.eq_ignore_ascii_case(&b'd') { length(1) } else { forecast.work };
     }
 }
 
-pub(in crate::command) fn delex_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
+pub(crate) fn delex_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: KeyLengths<'_>) {
     foresee_condition(forecast, args.get(2).copied().unwrap_or_default(), length);
 }
 
-pub(in crate::command) fn delex_access(args: &[&[u8]]) -> KeyFlags {
+pub(crate) fn delex_access(args: &[&[u8]]) -> KeyFlags {
     if args.len() == 2 { const { KeyFlags::of("RM delete") } } else { const { KeyFlags::of("RW access delete") } }
 }
 

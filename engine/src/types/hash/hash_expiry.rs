@@ -4,17 +4,17 @@
 //!
 //! Not here: who removes expired fields (`store/collections/expiry.rs`).
 
-use super::elements::integer;
-use super::expire::{ExpiryCondition, to_seconds};
-use super::failure::{CommandFailure, or_error};
-use super::hash::live;
-use super::items::{self, CopiedArguments, ItemsReply, ItemsWrite};
-use super::long::{self, WorkMeter};
-use super::string::{Clause, Lifetime};
-use super::{CommandContext, ahead};
+use super::live;
 use crate::Millis;
 use crate::collection::CollectionKind::Hash;
 use crate::collection::{CollectionDraft, CollectionEditor, Element};
+use crate::command::elements::integer;
+use crate::command::expire::{ExpiryCondition, to_seconds};
+use crate::command::failure::{CommandFailure, or_error};
+use crate::command::items::{self, CopiedArguments, ItemsReply, ItemsWrite};
+use crate::command::long::{self, WorkMeter};
+use crate::command::{CommandContext, ahead};
+use crate::types::string::{Clause, Lifetime};
 
 const WRONG_COUNT: CommandFailure =
     CommandFailure::Text("ERR numfields should be greater than 0 and match the provided number of fields");
