@@ -43,3 +43,25 @@ impl Store {
         self.observers.arrivals.deliver(self.keyspace(), key, group)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::command::testing::Console;
+    use crate::store::ShardRole;
+    use crate::stream::EntryId;
+
+    #[test]
+    fn a_kept_entry_outlives_the_closing_of_its_shard_but_no_roll_back() {
+        let mut console = Console::new();
+        let shard = console.store.keyspace().shard(console.store.locate(b"s"));
+        console.store.set_role(shard, ShardRole::Open);
+        let mark = console.store.expect_arrival(b"s", EntryId::ZERO);
+        console.run("xadd s 5 f v");
+        let Console { mut store, now, .. } = console;
+        store.keep_arrivals(now);
+        store.set_role(shard, ShardRole::Closed);
+        assert!(store.arrival_since(b"s", mark, EntryId::ZERO, now).is_some());
+        store.roll_back(shard, 0).unwrap();
+        assert!(store.arrival_since(b"s", mark, EntryId::ZERO, now).is_none());
+    }
+}

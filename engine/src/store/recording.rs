@@ -17,7 +17,8 @@ impl Store {
     /// Sets the part that this store plays for a shard. It takes the place of [`Store::set_shared`]. A log ends the
     /// backlog.
     pub fn set_role(&mut self, shard: ShardId, role: ShardRole) {
-        if self.recorder.role(shard) != role {
+        // A primary also closes its shard for a moment, as for FLUSHALL. One that steps down rolls it back.
+        if (self.recorder.role(shard) == ShardRole::Unlogged) != (role == ShardRole::Unlogged) {
             self.observers.on_role(shard);
         }
         self.recorder.set_role(shard, role);
