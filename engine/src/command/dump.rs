@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 use std::task::Poll;
 
-use super::failure::{CommandFailure, or_error};
+use super::failure::{CommandFailure, CommandOutcome};
 use super::long;
 use super::number::parse_i64;
 use super::{CommandContext, ahead};
@@ -27,101 +27,95 @@ const TOO_LARGE: CommandFailure =
 const UNPACKED: (usize, usize, usize) = (4, 1 << 20, 1 << 30);
 
 /// `DUMP key`
-pub(super) fn dump(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let key = ctx.args[1];
-        let hash = ctx.store.locate(key);
-        if let Some(kind) = ctx.store.kind_of(hash, key, ctx.now)
-            && let Some(frozen) = ctx.store.collection(key, kind, ctx.now)?.map(|view| view.freeze())
-        {
-            let mut room = ctx.store.result_room();
-            return long::compute(ctx, frozen.view().len(), async move {
-                room.hold(frozen.view().memory_bytes())?;
-                Ok(long::keeping(room, long::bulk(dump_collection(frozen.view()).await).await))
+pub(super) fn dump(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let key = ctx.args[1];
+    let hash = ctx.store.locate(key);
+    if let Some(kind) = ctx.store.kind_of(hash, key, ctx.now)
+        && let Some(frozen) = ctx.store.collection(key, kind, ctx.now)?.map(|view| view.freeze())
+    {
+        let mut room = ctx.store.result_room();
+        return long::compute(ctx, frozen.view().len(), async move {
+            room.hold(frozen.view().memory_bytes())?;
+            Ok(long::keeping(room, long::bulk(dump_collection(frozen.view()).await).await))
+        });
+    }
+    let ahead = ctx.store.entries_mut().copied_ahead(hash, key);
+    match (ctx.store.get(hash, key, ctx.now), ahead) {
+        (Some(_), Some(value)) => {
+            return long::compute(ctx, value.len() / long::ELEMENT_BYTES, async move {
+                let payload = dump_string_in_slices(&value).await;
+                drop(value);
+                Ok(long::bulk(payload).await)
             });
         }
-        let ahead = ctx.store.entries_mut().copied_ahead(hash, key);
-        match (ctx.store.get(hash, key, ctx.now), ahead) {
-            (Some(_), Some(value)) => {
-                return long::compute(ctx, value.len() / long::ELEMENT_BYTES, async move {
-                    let payload = dump_string_in_slices(&value).await;
-                    drop(value);
-                    Ok(long::bulk(payload).await)
-                });
-            }
-            (Some(entry), None) => ctx.out.bulk(&dump_string(entry.value)),
-            (None, _) => ctx.out.null(),
-        }
-        Ok(())
-    });
+        (Some(entry), None) => ctx.out.bulk(&dump_string(entry.value)),
+        (None, _) => ctx.out.null(),
+    }
+    Ok(())
 }
 
 /// `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
-pub(super) fn restore(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (mut replace, mut absolute) = (false, false);
-        let mut options = ctx.args[4..].iter();
-        while let Some(option) = options.next() {
-            let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
-            if is("replace") {
-                replace = true;
-            } else if is("absttl") {
-                absolute = true;
-            } else if is("idletime") || is("freq") {
-                // Eviction data of Redis: checked, but not used.
-                let number = parse_i64(options.next().ok_or(CommandFailure::SYNTAX)?);
-                match number.ok_or(CommandFailure::NOT_AN_INTEGER)? {
-                    0..=255 => {}
-                    256.. if is("idletime") => {}
-                    _ if is("idletime") => {
-                        return Err(CommandFailure::Text("ERR Invalid IDLETIME value, must be >= 0"));
-                    }
-                    _ => return Err(CommandFailure::Text("ERR Invalid FREQ value, must be >= 0 and <= 255")),
+pub(super) fn restore(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (mut replace, mut absolute) = (false, false);
+    let mut options = ctx.args[4..].iter();
+    while let Some(option) = options.next() {
+        let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+        if is("replace") {
+            replace = true;
+        } else if is("absttl") {
+            absolute = true;
+        } else if is("idletime") || is("freq") {
+            // Eviction data of Redis: checked, but not used.
+            let number = parse_i64(options.next().ok_or(CommandFailure::SYNTAX)?);
+            match number.ok_or(CommandFailure::NOT_AN_INTEGER)? {
+                0..=255 => {}
+                256.. if is("idletime") => {}
+                _ if is("idletime") => {
+                    return Err(CommandFailure::Text("ERR Invalid IDLETIME value, must be >= 0"));
                 }
-            } else {
-                return Err(CommandFailure::SYNTAX);
+                _ => return Err(CommandFailure::Text("ERR Invalid FREQ value, must be >= 0 and <= 255")),
             }
+        } else {
+            return Err(CommandFailure::SYNTAX);
         }
-        let key = ctx.args[1];
-        let hash = ctx.store.locate(key);
-        if !replace && ctx.store.exists(hash, key, ctx.now) {
-            return Err(CommandFailure::Text("BUSYKEY Target key name already exists."));
+    }
+    let key = ctx.args[1];
+    let hash = ctx.store.locate(key);
+    if !replace && ctx.store.exists(hash, key, ctx.now) {
+        return Err(CommandFailure::Text("BUSYKEY Target key name already exists."));
+    }
+    let ttl = parse_i64(ctx.args[2]).ok_or(CommandFailure::NOT_AN_INTEGER)?;
+    let ttl = u64::try_from(ttl).map_err(|_| CommandFailure::Text("ERR Invalid TTL value, must be >= 0"))?;
+    let expires_at = if ttl == 0 || absolute { ttl } else { ttl.saturating_add(ctx.now) };
+    if ctx.args[3].first() == Some(&STRING) {
+        if let Some((value, _room)) = ahead::take_string(ctx) {
+            return put(ctx, key, &value, expires_at).map(|()| ctx.out.ok());
         }
-        let ttl = parse_i64(ctx.args[2]).ok_or(CommandFailure::NOT_AN_INTEGER)?;
-        let ttl = u64::try_from(ttl).map_err(|_| CommandFailure::Text("ERR Invalid TTL value, must be >= 0"))?;
-        let expires_at = if ttl == 0 || absolute { ttl } else { ttl.saturating_add(ctx.now) };
-        if ctx.args[3].first() == Some(&STRING) {
-            if let Some((value, _room)) = ahead::take_string(ctx) {
-                return put(ctx, key, &value, expires_at).map(|()| ctx.out.ok());
-            }
-        } else if let Some(result) = ahead::take(ctx) {
-            return long::store_and_reply(ctx, 1, (key, expires_at), result?);
+    } else if let Some(result) = ahead::take(ctx) {
+        return long::store_and_reply(ctx, 1, (key, expires_at), result?);
+    }
+    let payload = DumpPayload::open(ctx.args[3]).ok_or(BAD_SUM)?;
+    if let Some(kind) = payload.kind() {
+        return restore_collection(ctx, payload, kind, expires_at);
+    }
+    if ahead::is_dry_run(ctx) {
+        if let Some((len, work)) = payload.unpacking().filter(|_| ctx.args[3][0] == STRING) {
+            let mut work = Box::pin(work);
+            ahead::leave_string(ctx, key, len, move |_| advance(work.as_mut(), 1).map_or(Poll::Pending, Poll::Ready));
         }
-        let payload = DumpPayload::open(ctx.args[3]).ok_or(BAD_SUM)?;
-        if let Some(kind) = payload.kind() {
-            return restore_collection(ctx, payload, kind, expires_at);
+        return Ok(());
+    }
+    // A few bytes can unpack to many.
+    let most = ctx.store.budget().longest_value();
+    let value = string_of(payload, most).or_else(|failure| {
+        if failure == StoreError::ValueTooLong.into() {
+            ctx.store.budget_mut().check_write(key, most + 1)?;
         }
-        if ahead::is_dry_run(ctx) {
-            if let Some((len, work)) = payload.unpacking().filter(|_| ctx.args[3][0] == STRING) {
-                let mut work = Box::pin(work);
-                ahead::leave_string(ctx, key, len, move |_| {
-                    advance(work.as_mut(), 1).map_or(Poll::Pending, Poll::Ready)
-                });
-            }
-            return Ok(());
-        }
-        // A few bytes can unpack to many.
-        let most = ctx.store.budget().longest_value();
-        let value = string_of(payload, most).or_else(|failure| {
-            if failure == StoreError::ValueTooLong.into() {
-                ctx.store.budget_mut().check_write(key, most + 1)?;
-            }
-            Err(failure)
-        })?;
-        put(ctx, key, &value, expires_at)?;
-        ctx.out.ok();
-        Ok(())
-    });
+        Err(failure)
+    })?;
+    put(ctx, key, &value, expires_at)?;
+    ctx.out.ok();
+    Ok(())
 }
 
 fn restore_collection(
@@ -129,7 +123,7 @@ fn restore_collection(
     payload: DumpPayload<'_>,
     kind: CollectionKind,
     expires_at: Millis,
-) -> Result<(), CommandFailure> {
+) -> CommandOutcome {
     ctx.store.allows_collections()?;
     let (key, (times, least, most)) = (ctx.args[1], UNPACKED);
     let filled =

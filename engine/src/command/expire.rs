@@ -3,31 +3,11 @@
 //! Setting a time that is not in the future deletes the key and counts as done. Times are stored as Unix
 //! milliseconds. Replies in seconds are rounded to the nearest, as in Redis.
 
-use super::failure::{CommandFailure, or_error};
+use super::failure::{CommandFailure, CommandOutcome};
 use super::{CommandContext, number, one_line};
 use crate::command::forecast::{CommandForecast, ValueEffect};
 use crate::command::replay::{SentCommand, StreamChange};
 use crate::types::string::Clause;
-
-/// `EXPIRE key seconds [NX | XX | GT | LT]`
-pub(crate) fn expire(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set(ctx, "expire", 1000, true));
-}
-
-/// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
-pub(crate) fn pexpire(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set(ctx, "pexpire", 1, true));
-}
-
-/// `EXPIREAT key unix-seconds [NX | XX | GT | LT]`
-pub(crate) fn expireat(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set(ctx, "expireat", 1000, false));
-}
-
-/// `PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]`
-pub(crate) fn pexpireat(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set(ctx, "pexpireat", 1, false));
-}
 
 /// The condition under which a new expiry replaces the present one.
 #[derive(Clone, Copy, Debug, Default)]
@@ -69,11 +49,11 @@ impl ExpiryCondition {
     }
 }
 
-/// Sets the expiry from the second argument, in units of `unit` milliseconds, counted from now or since 1970.
-fn set(ctx: &mut CommandContext<'_>, name: &'static str, unit: i64, from_now: bool) -> Result<(), CommandFailure> {
+/// `EXPIRE key seconds [NX | XX | GT | LT]`, and its like.
+pub(super) fn set(ctx: &mut CommandContext<'_>, name: &'static str, clause: Clause) -> CommandOutcome {
     let condition = ExpiryCondition::parse(&ctx.args[3..])?;
     let amount = number::parse_i64(ctx.args[2]).ok_or(CommandFailure::NOT_AN_INTEGER)?;
-    let base = if from_now { ctx.now as i64 } else { 0 };
+    let (unit, base) = clause.scale(ctx.now);
     let when = amount.checked_mul(unit).and_then(|ms| ms.checked_add(base)).ok_or(CommandFailure::ExpireTime(name))?;
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
@@ -89,17 +69,15 @@ fn set(ctx: &mut CommandContext<'_>, name: &'static str, unit: i64, from_now: bo
 }
 
 /// `PERSIST key`
-pub(crate) fn persist(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let key = ctx.args[1];
-        let hash = ctx.store.locate(key);
-        let done = match ctx.store.describe(hash, key, ctx.now) {
-            Some(entry) if entry.meta.expires_at != 0 => ctx.store.set_expiry(hash, key, 0, ctx.now)?,
-            _ => false,
-        };
-        ctx.out.integer(i64::from(done));
-        Ok(())
-    });
+pub(crate) fn persist(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let key = ctx.args[1];
+    let hash = ctx.store.locate(key);
+    let done = match ctx.store.describe(hash, key, ctx.now) {
+        Some(entry) if entry.meta.expires_at != 0 => ctx.store.set_expiry(hash, key, 0, ctx.now)?,
+        _ => false,
+    };
+    ctx.out.integer(i64::from(done));
+    Ok(())
 }
 
 /// `TTL key`

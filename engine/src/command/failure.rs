@@ -1,6 +1,6 @@
 //! Why a command was refused, in Redis's words.
 //!
-//! Commands check arguments with `?`; [`or_error`] turns a failure into the one reply. So the body must not have
+//! Commands check arguments with `?`; their row turns a failure into the one reply. So a command must not have
 //! replied before it fails.
 
 use std::fmt;
@@ -56,14 +56,21 @@ impl fmt::Display for CommandFailure {
     }
 }
 
-/// Runs a command's body. If it fails, the error is the reply.
-#[inline]
-pub(crate) fn or_error<'a>(
-    ctx: &mut CommandContext<'a>,
-    body: impl FnOnce(&mut CommandContext<'a>) -> Result<(), CommandFailure>,
-) {
-    if let Err(failure) = body(ctx) {
-        refuse(ctx, &failure);
+pub(crate) type CommandOutcome = Result<(), CommandFailure>;
+
+/// What the function of a command returns: nothing, or a failure that becomes its reply.
+pub(crate) trait ReplyEnd: Sized {
+    fn end(self, _: &mut CommandContext<'_>) {}
+}
+
+impl ReplyEnd for () {}
+
+impl ReplyEnd for CommandOutcome {
+    #[inline]
+    fn end(self, ctx: &mut CommandContext<'_>) {
+        if let Err(failure) = self {
+            refuse(ctx, &failure);
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 //!
 //! Not here: expiry ([`super::expire`]) and SCAN ([`super::scan`]).
 
-use super::failure::{CommandFailure, or_error};
+use super::failure::{CommandFailure, CommandOutcome};
 use super::{CommandContext, ahead, glob, number};
 use crate::Millis;
 use crate::collection::CollectionDraft;
@@ -31,15 +31,13 @@ const EMBEDDED_MAX: usize = 44;
 const TABLE_SHARE: usize = 64 * 3 / (7 * 2);
 
 /// `DEL key...`, `UNLINK key...`
-pub(super) fn del(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let mut deleted = 0;
-        for key in &ctx.args[1..] {
-            deleted += i64::from(ctx.store.delete(ctx.store.locate(key), key, ctx.now)?);
-        }
-        total(ctx, deleted);
-        Ok(())
-    });
+pub(super) fn del(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let mut deleted = 0;
+    for key in &ctx.args[1..] {
+        deleted += i64::from(ctx.store.delete(ctx.store.locate(key), key, ctx.now)?);
+    }
+    total(ctx, deleted);
+    Ok(())
 }
 
 /// `EXISTS key...`, `TOUCH key...`: a key named twice counts twice.
@@ -70,21 +68,17 @@ pub(super) fn kind(ctx: &mut CommandContext<'_>) {
 }
 
 /// `RENAME key newkey`
-pub(super) fn rename(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        move_value(ctx, true, RENAMED)?;
-        ctx.out.ok();
-        Ok(())
-    });
+pub(super) fn rename(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    move_value(ctx, true, RENAMED)?;
+    ctx.out.ok();
+    Ok(())
 }
 
 /// `RENAMENX key newkey`
-pub(super) fn renamenx(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let moved = move_value(ctx, false, RENAMED)?;
-        ctx.out.integer(i64::from(moved));
-        Ok(())
-    });
+pub(super) fn renamenx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let moved = move_value(ctx, false, RENAMED)?;
+    ctx.out.integer(i64::from(moved));
+    Ok(())
 }
 
 /// Renames the first argument to the second. False if the second exists and must stay.
@@ -111,33 +105,29 @@ fn move_value(ctx: &mut CommandContext<'_>, replace: bool, events: [&'static str
 }
 
 /// `MOVE key db`. The session has replaced the number by the inner key in the other database.
-pub(super) fn shift(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        if ctx.args[1] == ctx.args[2] {
-            return Err(SAME_OBJECTS);
-        }
-        let (hash, key) = (ctx.store.locate(ctx.args[1]), ctx.args[1]);
-        let moved = ctx.store.exists(hash, key, ctx.now) && move_value(ctx, false, ["move_from", "move_to"])?;
-        ctx.out.integer(i64::from(moved));
-        Ok(())
-    });
+pub(super) fn shift(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    if ctx.args[1] == ctx.args[2] {
+        return Err(SAME_OBJECTS);
+    }
+    let (hash, key) = (ctx.store.locate(ctx.args[1]), ctx.args[1]);
+    let moved = ctx.store.exists(hash, key, ctx.now) && move_value(ctx, false, ["move_from", "move_to"])?;
+    ctx.out.integer(i64::from(moved));
+    Ok(())
 }
 
 /// `COPY source destination [DB number] [REPLACE]`. The session has made the destination an inner key of that
 /// database.
-pub(super) fn copy(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (from, to) = (ctx.args[1], ctx.args[2]);
-        let replace = copy_options(&ctx.args[3..])?;
-        if from == to {
-            return Err(SAME_OBJECTS);
-        }
-        let (from_hash, to_hash) = (ctx.store.locate(from), ctx.store.locate(to));
-        let copied =
-            (replace || !ctx.store.exists(to_hash, to, ctx.now)) && copy_value(ctx, (from_hash, from), (to_hash, to))?;
-        ctx.out.integer(i64::from(copied));
-        Ok(())
-    });
+pub(super) fn copy(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (from, to) = (ctx.args[1], ctx.args[2]);
+    let replace = copy_options(&ctx.args[3..])?;
+    if from == to {
+        return Err(SAME_OBJECTS);
+    }
+    let (from_hash, to_hash) = (ctx.store.locate(from), ctx.store.locate(to));
+    let copied =
+        (replace || !ctx.store.exists(to_hash, to, ctx.now)) && copy_value(ctx, (from_hash, from), (to_hash, to))?;
+    ctx.out.integer(i64::from(copied));
+    Ok(())
 }
 
 /// Parses the options. Returns whether an existing destination may be replaced.
@@ -223,15 +213,13 @@ pub fn accepts_flush(args: &[&[u8]]) -> bool {
 }
 
 /// `FLUSHALL [ASYNC | SYNC]`: all databases.
-pub(super) fn flushall(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        if !accepts_flush(ctx.args) {
-            return Err(CommandFailure::SYNTAX);
-        }
-        ctx.store.clear(ctx.now)?;
-        ctx.out.ok();
-        Ok(())
-    });
+pub(super) fn flushall(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    if !accepts_flush(ctx.args) {
+        return Err(CommandFailure::SYNTAX);
+    }
+    ctx.store.clear(ctx.now)?;
+    ctx.out.ok();
+    Ok(())
 }
 
 /// `OBJECT ENCODING key`: the encoding that Redis would report for such a value.
@@ -286,27 +274,25 @@ fn object(ctx: &mut CommandContext<'_>, tell: fn(Entry<'_>, Millis, &mut dyn Rep
 }
 
 /// `MEMORY USAGE key [SAMPLES count]`: exact, so samples are not needed.
-pub(super) fn memory_usage(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let key = ctx.args[2];
-        let mut options = ctx.args[3..].iter();
-        while let Some(option) = options.next() {
-            let (true, Some(samples)) = (option.eq_ignore_ascii_case(b"samples"), options.next()) else {
-                return Err(CommandFailure::SYNTAX);
-            };
-            if number::parse_i64(samples).ok_or(CommandFailure::NOT_AN_INTEGER)? < 0 {
-                return Err(CommandFailure::SYNTAX);
-            }
+pub(super) fn memory_usage(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let key = ctx.args[2];
+    let mut options = ctx.args[3..].iter();
+    while let Some(option) = options.next() {
+        let (true, Some(samples)) = (option.eq_ignore_ascii_case(b"samples"), options.next()) else {
+            return Err(CommandFailure::SYNTAX);
+        };
+        if number::parse_i64(samples).ok_or(CommandFailure::NOT_AN_INTEGER)? < 0 {
+            return Err(CommandFailure::SYNTAX);
         }
-        let hash = ctx.store.locate(key);
-        match ctx.store.describe(hash, key, ctx.now) {
-            Some(entry) => {
-                ctx.out.integer((entry.footprint + ctx.store.entries().tree_bytes(hash, key) + TABLE_SHARE) as i64)
-            }
-            None => ctx.out.null(),
+    }
+    let hash = ctx.store.locate(key);
+    match ctx.store.describe(hash, key, ctx.now) {
+        Some(entry) => {
+            ctx.out.integer((entry.footprint + ctx.store.entries().tree_bytes(hash, key) + TABLE_SHARE) as i64)
         }
-        Ok(())
-    });
+        None => ctx.out.null(),
+    }
+    Ok(())
 }
 
 pub(crate) fn replay_del(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {

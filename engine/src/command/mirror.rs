@@ -1,6 +1,6 @@
 //! `APPLYEDITS`, with which the library's `apply` writes collections. `store/collections/mirrored.rs` has its rules.
 
-use super::failure::{CommandFailure, or_error};
+use super::failure::{CommandFailure, CommandOutcome};
 use super::{CommandContext, ahead, long};
 use crate::hlc::Clock;
 use crate::store::MirroredChange;
@@ -12,40 +12,38 @@ const AHEAD: CommandFailure = CommandFailure::Text(
 );
 
 /// `APPLYEDITS key change [change ...]`. It stops at the first change that is refused.
-pub(super) fn applyedits(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let changes: Option<Vec<_>> = ctx.args[2..].iter().map(|bytes| MirroredChange::read(bytes)).collect();
-        let (key, changes, now) = (ctx.args[1], changes.ok_or(MALFORMED)?, ctx.now);
-        // The store's clock follows the version.
-        let is_ahead = |change: &MirroredChange<'_>| change.version.millis() > now + Clock::DEFAULT_MAX_DRIFT_MS;
-        let count = changes.len() as i64;
-        if ahead::is_dry_run(ctx) {
-            if !changes.iter().any(is_ahead)
-                && let Some(due) = ctx.store.due_changes(key, &changes, now)
-                && let Some(work) = ctx.store.mirroring(key, &due, now)
-            {
-                ahead::leave(ctx, async move {
-                    let (draft, room) = work.await;
-                    Ok((draft, long::keeping(room, long::integer(count))))
-                });
-            }
-            return Ok(());
-        }
-        if let Some(result) = ahead::take(ctx)
+pub(super) fn applyedits(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let changes: Option<Vec<_>> = ctx.args[2..].iter().map(|bytes| MirroredChange::read(bytes)).collect();
+    let (key, changes, now) = (ctx.args[1], changes.ok_or(MALFORMED)?, ctx.now);
+    // The store's clock follows the version.
+    let is_ahead = |change: &MirroredChange<'_>| change.version.millis() > now + Clock::DEFAULT_MAX_DRIFT_MS;
+    let count = changes.len() as i64;
+    if ahead::is_dry_run(ctx) {
+        if !changes.iter().any(is_ahead)
             && let Some(due) = ctx.store.due_changes(key, &changes, now)
+            && let Some(work) = ctx.store.mirroring(key, &due, now)
         {
-            ctx.store.install_mirrored(key, result?.0, &due, now)?;
-        } else {
-            for change in changes {
-                if is_ahead(&change) {
-                    return Err(AHEAD);
-                }
-                ctx.store.mirror(key, change, now)?;
-            }
+            ahead::leave(ctx, async move {
+                let (draft, room) = work.await;
+                Ok((draft, long::keeping(room, long::integer(count))))
+            });
         }
-        ctx.out.integer(count);
-        Ok(())
-    });
+        return Ok(());
+    }
+    if let Some(result) = ahead::take(ctx)
+        && let Some(due) = ctx.store.due_changes(key, &changes, now)
+    {
+        ctx.store.install_mirrored(key, result?.0, &due, now)?;
+    } else {
+        for change in changes {
+            if is_ahead(&change) {
+                return Err(AHEAD);
+            }
+            ctx.store.mirror(key, change, now)?;
+        }
+    }
+    ctx.out.integer(count);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@
 //! - **Tips** for clients of a cluster, if any: `>` is the request policy and `<` the response policy. `varies` says
 //!   that the reply is not deterministic, `unordered` that its order is not.
 //! - **Properties**, if any: what else GridKV must know of the command ([`Property`]).
+//! - **Function**: its name, and the further arguments that it gets behind the context.
 //! - Behind the function: calls of the methods in this file. A command that writes must call [`Spec::writes`].
 //! - Behind the `;`: group, first version of Redis, complexity, summary.
 //!
@@ -27,7 +28,8 @@ pub(super) type OfArguments<T> = fn(&[&[u8]]) -> T;
 macro_rules! commands {
     ($($id:literal $name:literal $arity:literal $flags:literal
        ($first:literal $last:literal $step:literal $($access:literal)* $(, $layout:ident $(($from:literal))?)?)
-       $categories:literal $([$tips:literal])? $({$properties:literal})? $route:ident $(($merge:ident))?, $run:expr
+       $categories:literal $([$tips:literal])? $({$properties:literal})? $route:ident $(($merge:ident))?,
+       $some:ident $(($run:path $(, $fixed:expr)*))?
        $(, $($method:ident $values:tt)+)?;
        $group:literal $since:literal $cost:literal $summary:literal)*) => {
         // A constant for each row: the compiler limits the steps of one.
@@ -35,7 +37,9 @@ macro_rules! commands {
             #[allow(unused_imports, reason = "only some rows write")]
             use $crate::command::{self as all, forecast::ValueEffect::*, replay::ReplayRule::*};
             all::row::row($id, $name, $arity, $flags, ($first, $last, $step), &[$($access),*], $categories,
-                          all::Route::$route $((all::Merge::$merge))?, $run, [$group, $since, $cost, $summary])
+                          all::Route::$route $((all::Merge::$merge))?,
+                          $some $((|ctx| all::failure::ReplyEnd::end($run(ctx $(, $fixed)*), ctx)))?,
+                          [$group, $since, $cost, $summary])
                 .with([$(all::movable::KeyLayout::$layout $(($from))?,)? all::movable::KeyLayout::Fixed][0],
                       concat!("" $(, $tips)?), concat!("" $(, $properties)?))
                 $($(.$method $values)+)?

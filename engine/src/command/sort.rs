@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use super::elements::{bulk_or_null, integer, parts_of};
-use super::failure::{CommandFailure, or_error};
+use super::failure::{CommandFailure, CommandOutcome, ReplyEnd};
 use super::long::{self, ResultRoom, WorkMeter};
 use super::number::parse_double;
 use super::ranking::ElementRanking;
@@ -83,13 +83,13 @@ impl SortResult {
 }
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE target]`
-pub(super) fn sort(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| run(ctx, true, PatternSource::OwnShard));
+pub(super) fn sort(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    run(ctx, true, PatternSource::OwnShard)
 }
 
 /// `SORT_RO`: the same without STORE.
-pub(super) fn sort_ro(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| run(ctx, false, PatternSource::OwnShard));
+pub(super) fn sort_ro(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    run(ctx, false, PatternSource::OwnShard)
 }
 
 #[doc(hidden)]
@@ -106,11 +106,11 @@ impl Spec {
 
     /// Runs a command that has a [`Spec::key_pattern`]. The keys of its patterns may be anywhere: `reader` reads them.
     pub fn run_with_reader(&self, ctx: &mut CommandContext<'_>, reader: &mut PatternReader<'_>) {
-        or_error(ctx, |ctx| run(ctx, self.flags.contains(Flags::WRITE), PatternSource::Reader(reader)));
+        run(ctx, self.flags.contains(Flags::WRITE), PatternSource::Reader(reader)).end(ctx);
     }
 }
 
-fn run(ctx: &mut CommandContext<'_>, may_store: bool, mut keys: PatternSource<'_, '_>) -> Result<(), CommandFailure> {
+fn run(ctx: &mut CommandContext<'_>, may_store: bool, mut keys: PatternSource<'_, '_>) -> CommandOutcome {
     let (key, mut options, hash) = (ctx.args[1], &ctx.args[2..], ctx.store.locate(ctx.args[1]));
     let mut order = SortOrder::default();
     let (mut by, mut gets, mut target, mut limit) = (None, Vec::new(), None, [0, -1]);
@@ -163,7 +163,7 @@ fn deliver(
     work: usize,
     target: Option<&[u8]>,
     result: impl Future<Output = Result<SortResult, CommandFailure>> + Send + 'static,
-) -> Result<(), CommandFailure> {
+) -> CommandOutcome {
     let Some(target) = target else {
         return long::compute(ctx, work, async move {
             let result = result.await?;

@@ -209,16 +209,16 @@ const ROWS: &[Spec] = &commands! {
     147 "randomkey" 1 "readonly" (0 0 0) "keyspace" [">all_shards <special varies"] {"all_shards"} Node, None; "generic" "1.0.0" "O(1)" "Some key of the database."
     148 "keys" 2 "readonly" (0 0 0) "keyspace dangerous" [">all_shards unordered"] {"all_shards scans"} Every(Concat), Some(keys::keys); "generic" "1.0.0" "O(N) with N keys" "All keys of the database that match a pattern."
     149 "scan" -2 "readonly" (0 0 0) "keyspace" ["varies >special <special"] {"all_shards"} Node, None; "generic" "2.8.0" "O(1) for a step; O(N) with N keys for all" "Keys of the database, step by step."
-    150 "expire" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values"} Key, Some(expire::expire),
+    150 "expire" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values"} Key, Some(expire::set, "expire", Clause::Seconds),
         writes("g:expire", Expire(0), Rewritten(|it| expire::replay(it, Clause::Seconds)))
         costs(|it, args, _| expire::foresee(it, args, Clause::Seconds)); "generic" "1.0.0" "O(1)" "Sets a key's time to live in seconds."
-    151 "pexpire" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values"} Key, Some(expire::pexpire),
+    151 "pexpire" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values"} Key, Some(expire::set, "pexpire", Clause::Millis),
         writes("g:expire", Expire(0), Rewritten(|it| expire::replay(it, Clause::Millis)))
         costs(|it, args, _| expire::foresee(it, args, Clause::Millis)); "generic" "2.6.0" "O(1)" "Sets a key's time to live in milliseconds."
-    152 "expireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values timed"} Key, Some(expire::expireat),
+    152 "expireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values timed"} Key, Some(expire::set, "expireat", Clause::AtSecond),
         writes("g:expire", Expire(0), Rewritten(|it| expire::replay(it, Clause::AtSecond)))
         costs(|it, args, _| expire::foresee(it, args, Clause::AtSecond)); "generic" "1.2.0" "O(1)" "Sets when a key expires, in Unix seconds."
-    153 "pexpireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values timed"} Key, Some(expire::pexpireat),
+    153 "pexpireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values timed"} Key, Some(expire::set, "pexpireat", Clause::AtMilli),
         writes("g:expire", Expire(0), Rewritten(|it| expire::replay(it, Clause::AtMilli)))
         costs(|it, args, _| expire::foresee(it, args, Clause::AtMilli)); "generic" "2.6.0" "O(1)" "Sets when a key expires, in Unix milliseconds."
     154 "ttl" 2 "readonly fast" (1 1 1 "RO access") "keyspace" ["varies"] {"no_values timed"} Key, Some(expire::ttl); "generic" "1.0.0" "O(1)" "Seconds that a key has left."

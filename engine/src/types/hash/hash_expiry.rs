@@ -10,7 +10,7 @@ use crate::collection::CollectionKind::Hash;
 use crate::collection::{CollectionDraft, CollectionEditor, Element};
 use crate::command::elements::integer;
 use crate::command::expire::{ExpiryCondition, to_seconds};
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::items::{self, CopiedArguments, ItemsReply, ItemsWrite};
 use crate::command::long::{self, WorkMeter};
 use crate::command::{CommandContext, ahead};
@@ -77,7 +77,7 @@ impl FieldFate {
         ctx: &mut CommandContext<'_>,
         (names, reply): (Words<'_>, ItemsReply),
         decide: impl Fn(Option<Element<'_>>) -> (bool, i64) + Copy + 'static,
-    ) -> Result<(), CommandFailure> {
+    ) -> CommandOutcome {
         if matches!(self, FieldFate::Until(_)) && !ahead::is_dry_run(ctx) {
             ctx.store.budget_mut().admit_deadline()?;
         }
@@ -107,28 +107,9 @@ impl FieldFate {
     }
 }
 
-/// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field...`
-pub(super) fn hexpire(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set_deadlines(ctx, Clause::Seconds, "hexpire"));
-}
-
-/// `HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS count field...`
-pub(super) fn hpexpire(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set_deadlines(ctx, Clause::Millis, "hpexpire"));
-}
-
-/// `HEXPIREAT key unix-seconds [NX | XX | GT | LT] FIELDS count field...`
-pub(super) fn hexpireat(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set_deadlines(ctx, Clause::AtSecond, "hexpireat"));
-}
-
-/// `HPEXPIREAT key unix-milliseconds [NX | XX | GT | LT] FIELDS count field...`
-pub(super) fn hpexpireat(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set_deadlines(ctx, Clause::AtMilli, "hpexpireat"));
-}
-
+/// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field...`, and its like.
 /// Replies for each field: 0 if the condition does not hold, 1 if the deadline is set, 2 if the field is removed.
-fn set_deadlines(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static str) -> Result<(), CommandFailure> {
+pub(super) fn set_deadlines(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static str) -> CommandOutcome {
     let (options, fields) = split_at_fields(&ctx.args[3..])?;
     let (condition, names) = (ExpiryCondition::parse(options)?, counted(fields, 1, WRONG_COUNT)?);
     let deadline = clause.time_from(0, ctx.args[2], ctx.now, command)?;
@@ -141,119 +122,111 @@ fn set_deadlines(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static
 }
 
 /// `HPERSIST key FIELDS count field...`
-pub(super) fn hpersist(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let names = counted(&ctx.args[3..], 1, WRONG_COUNT)?;
-        FieldFate::Until(0).meet(ctx, (names, ItemsReply::Numbers), |field| match field.map(|it| it.deadline()) {
-            None => (false, NO_FIELD),
-            Some(0) => (false, NO_DEADLINE),
-            Some(_) => (true, 1),
-        })
-    });
+pub(super) fn hpersist(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let names = counted(&ctx.args[3..], 1, WRONG_COUNT)?;
+    FieldFate::Until(0).meet(ctx, (names, ItemsReply::Numbers), |field| match field.map(|it| it.deadline()) {
+        None => (false, NO_FIELD),
+        Some(0) => (false, NO_DEADLINE),
+        Some(_) => (true, 1),
+    })
 }
 
 /// `HTTL key FIELDS count field...`
-pub(super) fn httl(ctx: &mut CommandContext<'_>) {
-    tell_deadlines(ctx, |deadline, now| to_seconds(deadline - now));
+pub(super) fn httl(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    tell_deadlines(ctx, |deadline, now| to_seconds(deadline - now))
 }
 
 /// `HPTTL key FIELDS count field...`
-pub(super) fn hpttl(ctx: &mut CommandContext<'_>) {
-    tell_deadlines(ctx, |deadline, now| deadline - now);
+pub(super) fn hpttl(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    tell_deadlines(ctx, |deadline, now| deadline - now)
 }
 
 /// `HEXPIRETIME key FIELDS count field...`
-pub(super) fn hexpiretime(ctx: &mut CommandContext<'_>) {
-    tell_deadlines(ctx, |deadline, _| to_seconds(deadline));
+pub(super) fn hexpiretime(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    tell_deadlines(ctx, |deadline, _| to_seconds(deadline))
 }
 
 /// `HPEXPIRETIME key FIELDS count field...`
-pub(super) fn hpexpiretime(ctx: &mut CommandContext<'_>) {
-    tell_deadlines(ctx, |deadline, _| deadline);
+pub(super) fn hpexpiretime(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    tell_deadlines(ctx, |deadline, _| deadline)
 }
 
-fn tell_deadlines(ctx: &mut CommandContext<'_>, show: fn(i64, i64) -> i64) {
-    or_error(ctx, |ctx| {
-        let (names, now) = (counted(&ctx.args[3..], 1, CommandFailure::SYNTAX)?, ctx.now);
-        items::reply_each(ctx, Hash, names, move |field, out| {
-            out.integer(match field.filter(|field| field.lives(now)).map(|field| field.deadline()) {
-                None => NO_FIELD,
-                Some(0) => NO_DEADLINE,
-                Some(deadline) => show(i64::try_from(deadline).unwrap_or(i64::MAX), now as i64),
-            });
-        })
-    });
+fn tell_deadlines(ctx: &mut CommandContext<'_>, show: fn(i64, i64) -> i64) -> CommandOutcome {
+    let (names, now) = (counted(&ctx.args[3..], 1, CommandFailure::SYNTAX)?, ctx.now);
+    items::reply_each(ctx, Hash, names, move |field, out| {
+        out.integer(match field.filter(|field| field.lives(now)).map(|field| field.deadline()) {
+            None => NO_FIELD,
+            Some(0) => NO_DEADLINE,
+            Some(deadline) => show(i64::try_from(deadline).unwrap_or(i64::MAX), now as i64),
+        });
+    })
 }
 
 /// `HGETDEL key FIELDS count field...`
-pub(super) fn hgetdel(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| get_and_change(ctx, counted(&ctx.args[3..], 1, WRONG_COUNT)?, FieldFate::Remove));
+pub(super) fn hgetdel(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    get_and_change(ctx, counted(&ctx.args[3..], 1, WRONG_COUNT)?, FieldFate::Remove)
 }
 
 /// `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field...`
-pub(super) fn hgetex(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (options, fields) = split_at_fields(&ctx.args[2..])?;
-        let (mut options, mut lifetime) = (options.iter(), Lifetime::Unsaid);
-        while let Some(option) = options.next() {
-            lifetime = match lifetime {
-                Lifetime::Unsaid | Lifetime::Forever if option.eq_ignore_ascii_case(b"persist") => Lifetime::Forever,
-                _ => lifetime.until(option, &mut options)?,
-            };
-        }
-        let names = counted(fields, 1, WRONG_COUNT)?;
-        match FieldFate::of(lifetime, ctx.now, "hgetex") {
-            Ok(fate) => get_and_change(ctx, names, fate.unwrap_or(FieldFate::Keep)),
-            // A wrong type is reported before a wrong time.
-            Err(failure) => Err(ctx.store.collection(ctx.args[1], Hash, ctx.now).map_or_else(Into::into, |_| failure)),
-        }
-    });
+pub(super) fn hgetex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (options, fields) = split_at_fields(&ctx.args[2..])?;
+    let (mut options, mut lifetime) = (options.iter(), Lifetime::Unsaid);
+    while let Some(option) = options.next() {
+        lifetime = match lifetime {
+            Lifetime::Unsaid | Lifetime::Forever if option.eq_ignore_ascii_case(b"persist") => Lifetime::Forever,
+            _ => lifetime.until(option, &mut options)?,
+        };
+    }
+    let names = counted(fields, 1, WRONG_COUNT)?;
+    match FieldFate::of(lifetime, ctx.now, "hgetex") {
+        Ok(fate) => get_and_change(ctx, names, fate.unwrap_or(FieldFate::Keep)),
+        // A wrong type is reported before a wrong time.
+        Err(failure) => Err(ctx.store.collection(ctx.args[1], Hash, ctx.now).map_or_else(Into::into, |_| failure)),
+    }
 }
 
-fn get_and_change(ctx: &mut CommandContext<'_>, names: Words<'_>, fate: FieldFate) -> Result<(), CommandFailure> {
+fn get_and_change(ctx: &mut CommandContext<'_>, names: Words<'_>, fate: FieldFate) -> CommandOutcome {
     let reply = ItemsReply::Values { stay: fate != FieldFate::Remove };
     fate.meet(ctx, (names, reply), |field| (field.is_some(), field.is_some().into()))
 }
 
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count (field value)...`: all or
 /// none.
-pub(super) fn hsetex(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (options, fields) = split_at_fields(&ctx.args[2..])?;
-        let (mut wants_key, mut wants_fields) = (None, None);
-        let (mut options, mut lifetime) = (options.iter(), Lifetime::Unsaid);
-        while let Some(option) = options.next() {
-            let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
-            if (is("nx") || is("xx")) && wants_key != Some(is("nx")) {
-                wants_key = Some(is("xx"));
-            } else if (is("fnx") || is("fxx")) && wants_fields != Some(is("fnx")) {
-                wants_fields = Some(is("fxx"));
-            } else if is("keepttl") && matches!(lifetime, Lifetime::Unsaid | Lifetime::Keep) {
-                lifetime = Lifetime::Keep;
-            } else {
-                lifetime = lifetime.until(option, &mut options)?;
-            }
+pub(super) fn hsetex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (options, fields) = split_at_fields(&ctx.args[2..])?;
+    let (mut wants_key, mut wants_fields) = (None, None);
+    let (mut options, mut lifetime) = (options.iter(), Lifetime::Unsaid);
+    while let Some(option) = options.next() {
+        let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+        if (is("nx") || is("xx")) && wants_key != Some(is("nx")) {
+            wants_key = Some(is("xx"));
+        } else if (is("fnx") || is("fxx")) && wants_fields != Some(is("fnx")) {
+            wants_fields = Some(is("fxx"));
+        } else if is("keepttl") && matches!(lifetime, Lifetime::Unsaid | Lifetime::Keep) {
+            lifetime = Lifetime::Keep;
+        } else {
+            lifetime = lifetime.until(option, &mut options)?;
         }
-        let (write, now) = (ItemsWrite { kind: Hash, args: counted(fields, 2, WRONG_COUNT)?, grows: true }, ctx.now);
-        let setting = FieldsSetting { wants_key, wants_fields, fate: FieldFate::of(lifetime, now, "hsetex"), now };
-        if let Ok(Some(fate)) = setting.fate {
-            ctx.notify(ctx.args[1], &["hset", fate.event()]);
+    }
+    let (write, now) = (ItemsWrite { kind: Hash, args: counted(fields, 2, WRONG_COUNT)?, grows: true }, ctx.now);
+    let setting = FieldsSetting { wants_key, wants_fields, fate: FieldFate::of(lifetime, now, "hsetex"), now };
+    if let Ok(Some(fate)) = setting.fate {
+        ctx.notify(ctx.args[1], &["hset", fate.event()]);
+    }
+    let work = |mut hash: CollectionDraft, copy: CopiedArguments| {
+        let setting = setting.clone();
+        async move {
+            let is_done = setting.apply(&mut hash, copy.items()).await?;
+            Ok((hash, long::integer(is_done.into())))
         }
-        let work = |mut hash: CollectionDraft, copy: CopiedArguments| {
-            let setting = setting.clone();
-            async move {
-                let is_done = setting.apply(&mut hash, copy.items()).await?;
-                Ok((hash, long::integer(is_done.into())))
-            }
-        };
-        if let Some(done) = write.ahead(ctx, work) {
-            return done;
-        }
-        let mut hash = ctx.store.write_collection(ctx.args[1], Hash, write.growth(), now)?;
-        let is_done = long::without_pause(setting.apply(&mut hash, write.args.as_chunks().0.iter().copied()))?;
-        ctx.out.integer(is_done.into());
-        Ok(())
-    });
+    };
+    if let Some(done) = write.ahead(ctx, work) {
+        return done;
+    }
+    let mut hash = ctx.store.write_collection(ctx.args[1], Hash, write.growth(), now)?;
+    let is_done = long::without_pause(setting.apply(&mut hash, write.args.as_chunks().0.iter().copied()))?;
+    ctx.out.integer(is_done.into());
+    Ok(())
 }
 
 /// The options of `HSETEX`.

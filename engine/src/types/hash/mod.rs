@@ -10,7 +10,7 @@ use crate::collection::CollectionKind::Hash;
 use crate::collection::{Collection, CollectionDraft, CollectionView, Element, PutOutcome};
 use crate::command::CommandContext;
 use crate::command::elements::{self, ElementWriter, RandomPicks, bulk_or_null, integer, write_name};
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::items::{self, ItemsReply, ItemsWrite};
 use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
 use crate::command::number::{Float, parse_i64};
@@ -34,18 +34,9 @@ fn write_value(field: Element<'_>, out: &mut dyn Reply) {
     out.bulk(field.value);
 }
 
-/// `HSET key (field value)...`
-pub(super) fn hset(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set_fields(ctx, "hset", ItemsReply::Sum));
-}
-
-/// `HMSET key (field value)...`
-pub(super) fn hmset(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set_fields(ctx, "hmset", ItemsReply::Ok));
-}
-
+/// `HSET key (field value)...`, and its like.
 #[inline]
-fn set_fields(ctx: &mut CommandContext<'_>, command: &str, reply: ItemsReply) -> Result<(), CommandFailure> {
+fn set_fields(ctx: &mut CommandContext<'_>, command: &str, reply: ItemsReply) -> CommandOutcome {
     let (args, now) = (&ctx.args[2..], ctx.now);
     if args.len() % 2 == 1 {
         return Err(elements::wrong_arity(command));
@@ -58,100 +49,88 @@ fn set_fields(ctx: &mut CommandContext<'_>, command: &str, reply: ItemsReply) ->
 }
 
 /// `HSETNX key field value`
-pub(super) fn hsetnx(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let mut open = ctx.store.open_collection(ctx.args[1], Hash, Growth::of(&ctx.args[2..]), ctx.now)?;
-        let mut hash = open.editor();
-        let is_absent = live(hash.view(), ctx.args[2], ctx.now).is_none();
-        if is_absent {
-            hash.put(Element::pair(ctx.args[2], ctx.args[3]));
-        }
-        ctx.out.integer(is_absent.into());
-        Ok(())
-    });
+pub(super) fn hsetnx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let mut open = ctx.store.open_collection(ctx.args[1], Hash, Growth::of(&ctx.args[2..]), ctx.now)?;
+    let mut hash = open.editor();
+    let is_absent = live(hash.view(), ctx.args[2], ctx.now).is_none();
+    if is_absent {
+        hash.put(Element::pair(ctx.args[2], ctx.args[3]));
+    }
+    ctx.out.integer(is_absent.into());
+    Ok(())
 }
 
 /// `HDEL key field...`
-pub(super) fn hdel(ctx: &mut CommandContext<'_>) {
+pub(super) fn hdel(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     let (write, now) = (ItemsWrite { kind: Hash, args: &ctx.args[2..], grows: false }, ctx.now);
-    or_error(ctx, |ctx| {
-        write.each(ctx, ItemsReply::Sum, move |hash, [name]| {
-            let had_expired = has_expired(hash.view(), name, now);
-            (hash.remove(name) && !had_expired).into()
-        })
-    });
+    write.each(ctx, ItemsReply::Sum, move |hash, [name]| {
+        let had_expired = has_expired(hash.view(), name, now);
+        (hash.remove(name) && !had_expired).into()
+    })
 }
 
 /// `HINCRBY key field increment`: the deadline stays.
-pub(super) fn hincrby(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (name, by) = (ctx.args[2], integer(ctx.args[3])?);
-        let mut open = ctx.store.open_collection(ctx.args[1], Hash, Growth::of(&ctx.args[2..]), ctx.now)?;
-        let mut hash = open.editor();
-        let field = live(hash.view(), name, ctx.now).unwrap_or(Element::pair(name, b"0"));
-        let old = parse_i64(field.value).ok_or(CommandFailure::Text("ERR hash value is not an integer"))?;
-        let new = old.checked_add(by).ok_or(CommandFailure::Text("ERR increment or decrement would overflow"))?;
-        let deadline = field.deadline();
-        hash.put(Element::pair(name, itoa::Buffer::new().format(new).as_bytes()).until(deadline));
-        hash.touch();
-        ctx.out.integer(new);
-        Ok(())
-    });
+pub(super) fn hincrby(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (name, by) = (ctx.args[2], integer(ctx.args[3])?);
+    let mut open = ctx.store.open_collection(ctx.args[1], Hash, Growth::of(&ctx.args[2..]), ctx.now)?;
+    let mut hash = open.editor();
+    let field = live(hash.view(), name, ctx.now).unwrap_or(Element::pair(name, b"0"));
+    let old = parse_i64(field.value).ok_or(CommandFailure::Text("ERR hash value is not an integer"))?;
+    let new = old.checked_add(by).ok_or(CommandFailure::Text("ERR increment or decrement would overflow"))?;
+    let deadline = field.deadline();
+    hash.put(Element::pair(name, itoa::Buffer::new().format(new).as_bytes()).until(deadline));
+    hash.touch();
+    ctx.out.integer(new);
+    Ok(())
 }
 
 /// `HINCRBYFLOAT key field increment`: the deadline stays.
-pub(super) fn hincrbyfloat(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let name = ctx.args[2];
-        let by = Float::parse(ctx.args[3]).ok_or(CommandFailure::Text("ERR value is not a valid float"))?;
-        if !by.to_f64().is_finite() {
-            return Err(CommandFailure::Text("ERR value is NaN or Infinity"));
-        }
-        let mut open = ctx.store.open_collection(ctx.args[1], Hash, Growth::of(&ctx.args[2..]), ctx.now)?;
-        let mut hash = open.editor();
-        let field = live(hash.view(), name, ctx.now).unwrap_or(Element::pair(name, b"0"));
-        let old = Float::parse(field.value).ok_or(CommandFailure::Text("ERR hash value is not a float"))?;
-        let new = old.plus(by).ok_or(CommandFailure::Text("ERR increment would produce NaN or Infinity"))?.to_string();
-        let deadline = field.deadline();
-        hash.put(Element::pair(name, new.as_bytes()).until(deadline));
-        hash.touch();
-        ctx.out.bulk(new.as_bytes());
-        Ok(())
-    });
+pub(super) fn hincrbyfloat(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let name = ctx.args[2];
+    let by = Float::parse(ctx.args[3]).ok_or(CommandFailure::Text("ERR value is not a valid float"))?;
+    if !by.to_f64().is_finite() {
+        return Err(CommandFailure::Text("ERR value is NaN or Infinity"));
+    }
+    let mut open = ctx.store.open_collection(ctx.args[1], Hash, Growth::of(&ctx.args[2..]), ctx.now)?;
+    let mut hash = open.editor();
+    let field = live(hash.view(), name, ctx.now).unwrap_or(Element::pair(name, b"0"));
+    let old = Float::parse(field.value).ok_or(CommandFailure::Text("ERR hash value is not a float"))?;
+    let new = old.plus(by).ok_or(CommandFailure::Text("ERR increment would produce NaN or Infinity"))?.to_string();
+    let deadline = field.deadline();
+    hash.put(Element::pair(name, new.as_bytes()).until(deadline));
+    hash.touch();
+    ctx.out.bulk(new.as_bytes());
+    Ok(())
 }
 
 /// `HGET key field`
-pub(super) fn hget(ctx: &mut CommandContext<'_>) {
-    read_field(ctx, bulk_or_null);
+pub(super) fn hget(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    read_field(ctx, bulk_or_null)
 }
 
 /// `HEXISTS key field`
-pub(super) fn hexists(ctx: &mut CommandContext<'_>) {
-    read_field(ctx, |out, value| out.integer(value.is_some().into()));
+pub(super) fn hexists(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    read_field(ctx, |out, value| out.integer(value.is_some().into()))
 }
 
 /// `HSTRLEN key field`
-pub(super) fn hstrlen(ctx: &mut CommandContext<'_>) {
-    read_field(ctx, |out, value| out.integer(value.map_or(0, |value| value.len() as i64)));
+pub(super) fn hstrlen(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    read_field(ctx, |out, value| out.integer(value.map_or(0, |value| value.len() as i64)))
 }
 
 #[inline]
-fn read_field(ctx: &mut CommandContext<'_>, tell: impl FnOnce(&mut dyn Reply, Option<&[u8]>)) {
-    or_error(ctx, |ctx| {
-        let hash = ctx.store.collection(ctx.args[1], Hash, ctx.now)?;
-        tell(ctx.out, hash.and_then(|hash| live(hash, ctx.args[2], ctx.now)).map(|field| field.value));
-        Ok(())
-    });
+fn read_field(ctx: &mut CommandContext<'_>, tell: impl FnOnce(&mut dyn Reply, Option<&[u8]>)) -> CommandOutcome {
+    let hash = ctx.store.collection(ctx.args[1], Hash, ctx.now)?;
+    tell(ctx.out, hash.and_then(|hash| live(hash, ctx.args[2], ctx.now)).map(|field| field.value));
+    Ok(())
 }
 
 /// `HMGET key field...`
-pub(super) fn hmget(ctx: &mut CommandContext<'_>) {
+pub(super) fn hmget(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     let now = ctx.now;
-    or_error(ctx, |ctx| {
-        items::reply_each(ctx, Hash, &ctx.args[2..], move |field, out| {
-            bulk_or_null(out, field.filter(|field| field.lives(now)).map(|field| field.value));
-        })
-    });
+    items::reply_each(ctx, Hash, &ctx.args[2..], move |field, out| {
+        bulk_or_null(out, field.filter(|field| field.lives(now)).map(|field| field.value));
+    })
 }
 
 /// The number of expired fields. It stops counting above [`SHORT_WORK`].
@@ -169,7 +148,7 @@ fn reply_with_count(
     ctx: &mut CommandContext<'_>,
     frozen: Collection,
     reply: impl FnOnce(Collection, usize) -> ReplyParts + Send + 'static,
-) -> Result<(), CommandFailure> {
+) -> CommandOutcome {
     let now = ctx.now;
     long::compute(ctx, frozen.view().len(), async move {
         let (mut count, mut meter) = (0, WorkMeter::default());
@@ -186,7 +165,7 @@ fn reply_without_expired(
     ctx: &mut CommandContext<'_>,
     (frozen, elements): (Collection, usize),
     reply: impl FnOnce(Collection) -> Result<ReplyParts, CommandFailure> + Send + 'static,
-) -> Result<(), CommandFailure> {
+) -> CommandOutcome {
     let now = ctx.now;
     long::compute(ctx, elements, async move {
         let (mut hash, mut meter) = (CollectionDraft::new(frozen), WorkMeter::default());
@@ -201,82 +180,69 @@ fn reply_without_expired(
 }
 
 /// `HLEN key`
-pub(super) fn hlen(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        match ctx.store.collection(ctx.args[1], Hash, ctx.now)?.map(|hash| (hash, count_expired(hash, ctx.now))) {
-            None => ctx.out.integer(0),
-            Some((hash, expired @ ..=SHORT_WORK)) => ctx.out.integer((hash.len() - expired) as i64),
-            Some((hash, _)) => {
-                let frozen = hash.freeze();
-                reply_with_count(ctx, frozen, |_, count| long::integer(count as i64))?;
-            }
+pub(super) fn hlen(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    match ctx.store.collection(ctx.args[1], Hash, ctx.now)?.map(|hash| (hash, count_expired(hash, ctx.now))) {
+        None => ctx.out.integer(0),
+        Some((hash, expired @ ..=SHORT_WORK)) => ctx.out.integer((hash.len() - expired) as i64),
+        Some((hash, _)) => {
+            let frozen = hash.freeze();
+            reply_with_count(ctx, frozen, |_, count| long::integer(count as i64))?;
         }
-        Ok(())
-    });
+    }
+    Ok(())
 }
 
 /// `HGETALL key`
-pub(super) fn hgetall(ctx: &mut CommandContext<'_>) {
+pub(super) fn hgetall(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     let both: ElementWriter = |field, out| {
         out.bulk(field.name);
         out.bulk(field.value);
     };
-    read_whole(ctx, |out, len| out.map(len), both);
+    read_whole(ctx, |out, len| out.map(len), both)
 }
 
 /// `HKEYS key`
-pub(super) fn hkeys(ctx: &mut CommandContext<'_>) {
-    read_whole(ctx, |out, len| out.array(len), write_name);
+pub(super) fn hkeys(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    read_whole(ctx, |out, len| out.array(len), write_name)
 }
 
 /// `HVALS key`
-pub(super) fn hvals(ctx: &mut CommandContext<'_>) {
-    read_whole(ctx, |out, len| out.array(len), write_value);
+pub(super) fn hvals(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    read_whole(ctx, |out, len| out.array(len), write_value)
 }
 
 #[inline]
-fn read_whole(ctx: &mut CommandContext<'_>, header: fn(&mut dyn Reply, usize), each: ElementWriter) {
-    or_error(ctx, |ctx| {
-        match ctx.store.collection(ctx.args[1], Hash, ctx.now)? {
-            None => header(ctx.out, 0),
-            Some(hash) if hash.earliest_deadline() <= ctx.now => {
-                let (frozen, now) = (hash.freeze(), ctx.now);
-                reply_with_count(ctx, frozen, move |hash, count| {
-                    elements::parts_of(
-                        hash.view().len(),
-                        move |out, _| header(out, count),
-                        move |ranks, out| {
-                            hash.view().range(ranks).filter(|it| it.lives(now)).for_each(|it| each(it, out))
-                        },
-                    )
-                })?;
-            }
-            Some(hash) => {
-                header(ctx.out, hash.len());
-                long::reply_elements(ctx.out, hash, (0..hash.len(), false), each);
-            }
+fn read_whole(ctx: &mut CommandContext<'_>, header: fn(&mut dyn Reply, usize), each: ElementWriter) -> CommandOutcome {
+    match ctx.store.collection(ctx.args[1], Hash, ctx.now)? {
+        None => header(ctx.out, 0),
+        Some(hash) if hash.earliest_deadline() <= ctx.now => {
+            let (frozen, now) = (hash.freeze(), ctx.now);
+            reply_with_count(ctx, frozen, move |hash, count| {
+                elements::parts_of(
+                    hash.view().len(),
+                    move |out, _| header(out, count),
+                    move |ranks, out| hash.view().range(ranks).filter(|it| it.lives(now)).for_each(|it| each(it, out)),
+                )
+            })?;
         }
-        Ok(())
-    });
+        Some(hash) => {
+            header(ctx.out, hash.len());
+            long::reply_elements(ctx.out, hash, (0..hash.len(), false), each);
+        }
+    }
+    Ok(())
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
-pub(super) fn hrandfield(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let picks = RandomPicks::parse(ctx, Some(("withvalues", write_value)))?;
-        match ctx.store.collection(ctx.args[1], Hash, ctx.now)? {
-            Some(hash) if hash.earliest_deadline() <= ctx.now => {
-                let work = (hash.freeze(), count_expired(hash, ctx.now) + picks.among(hash.len()));
-                reply_without_expired(ctx, work, move |hash| picks.parts(hash))
-            }
-            hash => picks.reply(ctx.out, hash),
+pub(super) fn hrandfield(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let picks = RandomPicks::parse(ctx, Some(("withvalues", write_value)))?;
+    match ctx.store.collection(ctx.args[1], Hash, ctx.now)? {
+        Some(hash) if hash.earliest_deadline() <= ctx.now => {
+            let work = (hash.freeze(), count_expired(hash, ctx.now) + picks.among(hash.len()));
+            reply_without_expired(ctx, work, move |hash| picks.parts(hash))
         }
-    });
-}
-
-/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
-pub(super) fn hscan(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| elements::scan(ctx, Hash, Some(write_value)));
+        hash => picks.reply(ctx.out, hash),
+    }
 }
 
 #[cfg(test)]

@@ -2,11 +2,12 @@
 
 use super::*;
 use crate::command::{Spec, row::commands};
+use crate::types::string::Clause;
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &commands! {
-    168 "hset" -4 "write denyoom fast" (1 1 1 "RW update") "" {"items"} Key, Some(hset), writes("h:hset", Update, Verbatim); "hash" "2.0.0" "O(log N) for each field" "Sets fields of a hash, and answers how many are new."
-    169 "hmset" -4 "write denyoom fast" (1 1 1 "RW update") "" {"items"} Key, Some(hmset), writes("h:hset", Update, Verbatim); "hash" "2.0.0" "O(log N) for each field" "Sets fields of a hash; the old form of HSET."
+    168 "hset" -4 "write denyoom fast" (1 1 1 "RW update") "" {"items"} Key, Some(set_fields, "hset", ItemsReply::Sum), writes("h:hset", Update, Verbatim); "hash" "2.0.0" "O(log N) for each field" "Sets fields of a hash, and answers how many are new."
+    169 "hmset" -4 "write denyoom fast" (1 1 1 "RW update") "" {"items"} Key, Some(set_fields, "hmset", ItemsReply::Ok), writes("h:hset", Update, Verbatim); "hash" "2.0.0" "O(log N) for each field" "Sets fields of a hash; the old form of HSET."
     170 "hsetnx" 4 "write denyoom fast" (1 1 1 "RW insert") "" Key, Some(hsetnx), writes("h:hset", Update, Verbatim); "hash" "2.0.0" "O(log N) with N fields" "Sets a field that does not exist."
     171 "hget" 3 "readonly fast" (1 1 1 "RO access") "" Key, Some(hget); "hash" "2.0.0" "O(log N) with N fields" "The value of a field."
     172 "hmget" -3 "readonly fast" (1 1 1 "RO access") "" Key, Some(hmget); "hash" "2.0.0" "O(log N) for each field" "Values of fields."
@@ -20,11 +21,11 @@ pub(crate) const ROWS: &[Spec] = &commands! {
     180 "hkeys" 2 "readonly" (1 1 1 "RO access") "" ["unordered"] Key, Some(hkeys); "hash" "2.0.0" "O(N) with N fields" "All fields of a hash."
     181 "hvals" 2 "readonly" (1 1 1 "RO access") "" ["unordered"] Key, Some(hvals); "hash" "2.0.0" "O(N) with N fields" "All values of a hash."
     182 "hrandfield" -2 "readonly" (1 1 1 "RO access") "" ["varies"] Key, Some(hrandfield); "hash" "6.2.0" "O(log N) for each field" "Random fields of a hash."
-    183 "hscan" -3 "readonly" (1 1 1 "RO access") "" ["varies"] Key, Some(hscan); "hash" "2.8.0" "O(log N) for a step; O(N) with N fields for all" "Fields of a hash, step by step."
-    184 "hexpire" -6 "write fast" (1 1 1 "RW update") "" {"expires items"} Key, Some(hash_expiry::hexpire), writes("h:hexpire", Update, Unsent); "hash" "7.4.0" "O(log N) for each field" "Sets the time to live of fields in seconds."
-    185 "hpexpire" -6 "write fast" (1 1 1 "RW update") "" {"expires items"} Key, Some(hash_expiry::hpexpire), writes("h:hexpire", Update, Unsent); "hash" "7.4.0" "O(log N) for each field" "Sets the time to live of fields in milliseconds."
-    186 "hexpireat" -6 "write fast" (1 1 1 "RW update") "" {"expires items timed"} Key, Some(hash_expiry::hexpireat), writes("h:hexpire", Update, Verbatim); "hash" "7.4.0" "O(log N) for each field" "Sets when fields expire, in Unix seconds."
-    187 "hpexpireat" -6 "write fast" (1 1 1 "RW update") "" {"expires items timed"} Key, Some(hash_expiry::hpexpireat), writes("h:hexpire", Update, Verbatim); "hash" "7.4.0" "O(log N) for each field" "Sets when fields expire, in Unix milliseconds."
+    183 "hscan" -3 "readonly" (1 1 1 "RO access") "" ["varies"] Key, Some(elements::scan, Hash, Some(write_value)); "hash" "2.8.0" "O(log N) for a step; O(N) with N fields for all" "Fields of a hash, step by step."
+    184 "hexpire" -6 "write fast" (1 1 1 "RW update") "" {"expires items"} Key, Some(hash_expiry::set_deadlines, Clause::Seconds, "hexpire"), writes("h:hexpire", Update, Unsent); "hash" "7.4.0" "O(log N) for each field" "Sets the time to live of fields in seconds."
+    185 "hpexpire" -6 "write fast" (1 1 1 "RW update") "" {"expires items"} Key, Some(hash_expiry::set_deadlines, Clause::Millis, "hpexpire"), writes("h:hexpire", Update, Unsent); "hash" "7.4.0" "O(log N) for each field" "Sets the time to live of fields in milliseconds."
+    186 "hexpireat" -6 "write fast" (1 1 1 "RW update") "" {"expires items timed"} Key, Some(hash_expiry::set_deadlines, Clause::AtSecond, "hexpireat"), writes("h:hexpire", Update, Verbatim); "hash" "7.4.0" "O(log N) for each field" "Sets when fields expire, in Unix seconds."
+    187 "hpexpireat" -6 "write fast" (1 1 1 "RW update") "" {"expires items timed"} Key, Some(hash_expiry::set_deadlines, Clause::AtMilli, "hpexpireat"), writes("h:hexpire", Update, Verbatim); "hash" "7.4.0" "O(log N) for each field" "Sets when fields expire, in Unix milliseconds."
     188 "hpersist" -5 "write fast" (1 1 1 "RW update") "" {"items"} Key, Some(hash_expiry::hpersist), writes("h:hpersist", Update, Verbatim); "hash" "7.4.0" "O(log N) for each field" "Takes the time to live of fields away."
     189 "httl" -5 "readonly fast" (1 1 1 "RO access") "" {"timed"} Key, Some(hash_expiry::httl); "hash" "7.4.0" "O(log N) for each field" "Seconds that fields have left."
     190 "hpttl" -5 "readonly fast" (1 1 1 "RO access") "" {"timed"} Key, Some(hash_expiry::hpttl); "hash" "7.4.0" "O(log N) for each field" "Milliseconds that fields have left."

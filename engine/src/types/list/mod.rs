@@ -13,7 +13,7 @@ use crate::command::blocking::{keys_before_timeout, timeout_ms};
 use crate::command::elements::{
     self, NOT_POSITIVE, bulk_or_null, count_from, index_range, integer, signed_count, write_name,
 };
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::items::{ItemsReply, ItemsWrite};
 use crate::command::long::{self, ResultRoom, SHORT_WORK, STEP, WorkMeter};
 use crate::command::replay::{SentCommand, StreamChange};
@@ -147,26 +147,26 @@ fn or_all(count: usize) -> usize {
 }
 
 /// `LPUSH key item...`
-pub(super) fn lpush(ctx: &mut CommandContext<'_>) {
-    push(ctx, Left, true);
+pub(super) fn lpush(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    push(ctx, Left, true)
 }
 
 /// `RPUSH key item...`
-pub(super) fn rpush(ctx: &mut CommandContext<'_>) {
-    push(ctx, Right, true);
+pub(super) fn rpush(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    push(ctx, Right, true)
 }
 
 /// `LPUSHX key item...`
-pub(super) fn lpushx(ctx: &mut CommandContext<'_>) {
-    push(ctx, Left, false);
+pub(super) fn lpushx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    push(ctx, Left, false)
 }
 
 /// `RPUSHX key item...`
-pub(super) fn rpushx(ctx: &mut CommandContext<'_>) {
-    push(ctx, Right, false);
+pub(super) fn rpushx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    push(ctx, Right, false)
 }
 
-fn push(ctx: &mut CommandContext<'_>, end: ListEnd, creates: bool) {
+fn push(ctx: &mut CommandContext<'_>, end: ListEnd, creates: bool) -> CommandOutcome {
     let push = move |list: &mut CollectionEditor<'_>, [item]: [&[u8]; 1]| {
         if creates || !list.view().is_empty() {
             end.push(list, item);
@@ -174,51 +174,40 @@ fn push(ctx: &mut CommandContext<'_>, end: ListEnd, creates: bool) {
         0
     };
     let write = ItemsWrite { kind: List, args: &ctx.args[2..], grows: true };
-    or_error(ctx, |ctx| write.each(ctx, ItemsReply::Length, push));
+    write.each(ctx, ItemsReply::Length, push)
 }
 
-/// `LPOP key [count]`
-pub(super) fn lpop(ctx: &mut CommandContext<'_>) {
-    pop(ctx, Left, "lpop");
-}
-
-/// `RPOP key [count]`
-pub(super) fn rpop(ctx: &mut CommandContext<'_>) {
-    pop(ctx, Right, "rpop");
-}
-
-fn pop(ctx: &mut CommandContext<'_>, end: ListEnd, command: &str) {
-    or_error(ctx, |ctx| {
-        let count = match ctx.args[2..] {
-            [] => None,
-            [count] => Some(count_from(0, count, NOT_POSITIVE)?),
-            _ => return Err(elements::wrong_arity(command)),
-        };
-        match count {
-            Some(count) if end.pop_many(ctx, (ctx.args[1], false), count)? => {}
-            Some(_) => ctx.out.null_array(),
-            None => {
-                let mut open = ctx.store.open_collection(ctx.args[1], List, Growth::NONE, ctx.now)?;
-                let mut list = open.editor();
-                bulk_or_null(ctx.out, end.item(list.view()));
-                end.cut(&mut list, 1);
-            }
+/// `LPOP key [count]`, and its like.
+fn pop(ctx: &mut CommandContext<'_>, end: ListEnd, command: &str) -> CommandOutcome {
+    let count = match ctx.args[2..] {
+        [] => None,
+        [count] => Some(count_from(0, count, NOT_POSITIVE)?),
+        _ => return Err(elements::wrong_arity(command)),
+    };
+    match count {
+        Some(count) if end.pop_many(ctx, (ctx.args[1], false), count)? => {}
+        Some(_) => ctx.out.null_array(),
+        None => {
+            let mut open = ctx.store.open_collection(ctx.args[1], List, Growth::NONE, ctx.now)?;
+            let mut list = open.editor();
+            bulk_or_null(ctx.out, end.item(list.view()));
+            end.cut(&mut list, 1);
         }
-        Ok(())
-    });
+    }
+    Ok(())
 }
 
 /// `LMPOP numkeys key... LEFT|RIGHT [COUNT count]`
-pub(super) fn lmpop(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| pop_from_first(ctx, 2));
+pub(super) fn lmpop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    pop_from_first(ctx, 2)
 }
 
 /// `BLMPOP timeout numkeys key... LEFT|RIGHT [COUNT count]`
-pub(super) fn blmpop(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| timeout_ms(ctx.args[1], ctx.now).and_then(|_| pop_from_first(ctx, 3)));
+pub(super) fn blmpop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    timeout_ms(ctx.args[1], ctx.now).and_then(|_| pop_from_first(ctx, 3))
 }
 
-fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> Result<(), CommandFailure> {
+fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> CommandOutcome {
     let keys = movable::counted("lmpop", ctx.args, first_key, 1)?;
     let (end, count) = match ctx.args[keys.end..] {
         [end] => (ListEnd::parse(end)?, 1),
@@ -237,17 +226,8 @@ fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> Result<(), 
     Ok(())
 }
 
-/// `BLPOP key... timeout`
-pub(super) fn blpop(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| pop_one_from_first(ctx, Left));
-}
-
-/// `BRPOP key... timeout`
-pub(super) fn brpop(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| pop_one_from_first(ctx, Right));
-}
-
-fn pop_one_from_first(ctx: &mut CommandContext<'_>, end: ListEnd) -> Result<(), CommandFailure> {
+/// `BLPOP key... timeout`, and its like.
+fn pop_one_from_first(ctx: &mut CommandContext<'_>, end: ListEnd) -> CommandOutcome {
     for key in keys_before_timeout(ctx.args, ctx.now)? {
         let mut open = ctx.store.open_collection(key, List, Growth::NONE, ctx.now)?;
         let mut list = open.editor();
@@ -264,27 +244,27 @@ fn pop_one_from_first(ctx: &mut CommandContext<'_>, end: ListEnd) -> Result<(), 
 }
 
 /// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
-pub(super) fn blmove(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| timeout_ms(ctx.args[5], ctx.now).map(|_| lmove(ctx)));
+pub(super) fn blmove(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    timeout_ms(ctx.args[5], ctx.now).and_then(|_| lmove(ctx))
 }
 
 /// `BRPOPLPUSH source destination timeout`
-pub(super) fn brpoplpush(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| timeout_ms(ctx.args[3], ctx.now).map(|_| rpoplpush(ctx)));
+pub(super) fn brpoplpush(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    timeout_ms(ctx.args[3], ctx.now).and_then(|_| rpoplpush(ctx))
 }
 
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
-pub(super) fn lmove(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| move_item(ctx, ListEnd::parse(ctx.args[3])?, ListEnd::parse(ctx.args[4])?));
+pub(super) fn lmove(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    move_item(ctx, ListEnd::parse(ctx.args[3])?, ListEnd::parse(ctx.args[4])?)
 }
 
 /// `RPOPLPUSH source destination`
-pub(super) fn rpoplpush(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| move_item(ctx, Right, Left));
+pub(super) fn rpoplpush(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    move_item(ctx, Right, Left)
 }
 
 /// It pushes first: a refusal then loses no item, and a list that is rotated keeps its key and its expiry.
-fn move_item(ctx: &mut CommandContext<'_>, from: ListEnd, to: ListEnd) -> Result<(), CommandFailure> {
+fn move_item(ctx: &mut CommandContext<'_>, from: ListEnd, to: ListEnd) -> CommandOutcome {
     let (source, target) = (ctx.args[1], ctx.args[2]);
     let item = ctx.store.collection(source, List, ctx.now)?.and_then(|list| from.item(list)).map(<[u8]>::to_vec);
     if let Some(item) = &item {
@@ -298,92 +278,77 @@ fn move_item(ctx: &mut CommandContext<'_>, from: ListEnd, to: ListEnd) -> Result
     Ok(())
 }
 
-/// `LLEN key`
-pub(super) fn llen(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| elements::reply_len(ctx, List));
-}
-
 /// The rank of an index, if the list has it.
 fn rank_of(list: CollectionView<'_>, index: &[u8]) -> Result<Option<usize>, CommandFailure> {
     integer(index).map(|index| index_range(list.len(), index, index).next())
 }
 
 /// `LINDEX key index`
-pub(super) fn lindex(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let item = match ctx.store.collection(ctx.args[1], List, ctx.now)? {
-            Some(list) => rank_of(list, ctx.args[2])?.and_then(|rank| list.at(rank)),
-            None => None,
-        };
-        bulk_or_null(ctx.out, item.map(|item| item.name));
-        Ok(())
-    });
+pub(super) fn lindex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let item = match ctx.store.collection(ctx.args[1], List, ctx.now)? {
+        Some(list) => rank_of(list, ctx.args[2])?.and_then(|rank| list.at(rank)),
+        None => None,
+    };
+    bulk_or_null(ctx.out, item.map(|item| item.name));
+    Ok(())
 }
 
 /// `LSET key index item`
-pub(super) fn lset(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let mut open = ctx.store.open_collection(ctx.args[1], List, Growth::of(&ctx.args[3..]), ctx.now)?;
-        let mut list = open.editor();
-        if list.view().is_empty() {
-            return Err(CommandFailure::Text("ERR no such key"));
-        }
-        let rank = rank_of(list.view(), ctx.args[2])?.ok_or(CommandFailure::Text("ERR index out of range"))?;
-        list.cut(rank..rank + 1);
-        list.insert(rank, ctx.args[3]);
-        ctx.out.ok();
-        Ok(())
-    });
+pub(super) fn lset(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let mut open = ctx.store.open_collection(ctx.args[1], List, Growth::of(&ctx.args[3..]), ctx.now)?;
+    let mut list = open.editor();
+    if list.view().is_empty() {
+        return Err(CommandFailure::Text("ERR no such key"));
+    }
+    let rank = rank_of(list.view(), ctx.args[2])?.ok_or(CommandFailure::Text("ERR index out of range"))?;
+    list.cut(rank..rank + 1);
+    list.insert(rank, ctx.args[3]);
+    ctx.out.ok();
+    Ok(())
 }
 
 /// `LRANGE key start stop`
-pub(super) fn lrange(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (start, stop) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
-        let list = ctx.store.collection(ctx.args[1], List, ctx.now)?;
-        let ranks = index_range(list.map_or(0, |list| list.len()), start, stop);
-        ctx.out.array(ranks.len());
-        if let Some(list) = list {
-            long::reply_elements(ctx.out, list, (ranks, false), write_name);
-        }
-        Ok(())
-    });
+pub(super) fn lrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (start, stop) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
+    let list = ctx.store.collection(ctx.args[1], List, ctx.now)?;
+    let ranks = index_range(list.map_or(0, |list| list.len()), start, stop);
+    ctx.out.array(ranks.len());
+    if let Some(list) = list {
+        long::reply_elements(ctx.out, list, (ranks, false), write_name);
+    }
+    Ok(())
 }
 
 /// `LTRIM key start stop`
-pub(super) fn ltrim(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (start, stop) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
-        let mut open = ctx.store.open_collection(ctx.args[1], List, Growth::NONE, ctx.now)?;
-        let mut list = open.editor();
-        let len = list.view().len();
-        let kept = index_range(len, start, stop);
-        list.cut(kept.end..len);
-        list.cut(0..kept.start);
-        ctx.out.ok();
-        Ok(())
-    });
+pub(super) fn ltrim(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (start, stop) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
+    let mut open = ctx.store.open_collection(ctx.args[1], List, Growth::NONE, ctx.now)?;
+    let mut list = open.editor();
+    let len = list.view().len();
+    let kept = index_range(len, start, stop);
+    list.cut(kept.end..len);
+    list.cut(0..kept.start);
+    ctx.out.ok();
+    Ok(())
 }
 
 /// `LINSERT key BEFORE|AFTER pivot item`
-pub(super) fn linsert(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (key, side) = (ctx.args[1], ListEnd::named(ctx.args[2], ["before", "after"])?);
-        ctx.store.budget_mut().check_write(key, ctx.args[4].len())?;
-        let Some(mut list) = ctx.store.draft_of(key, List, ctx.now)? else {
-            ctx.out.integer(0);
-            return Ok(());
-        };
-        let (pivot, new) = (ctx.args[3].to_vec(), ctx.args[4].to_vec());
-        long::compute_and_store(ctx, list.view().len(), key, async move {
-            let found = search(Left.walk(list.view(), 0), &pivot, 0..1, &mut ResultRoom::default()).await?;
-            let len = found.first().map_or(-1, |rank| {
-                list.insert(rank + usize::from(side == Right), &new);
-                list.view().len() as i64
-            });
-            Ok((list, long::integer(len)))
-        })
-    });
+pub(super) fn linsert(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (key, side) = (ctx.args[1], ListEnd::named(ctx.args[2], ["before", "after"])?);
+    ctx.store.budget_mut().check_write(key, ctx.args[4].len())?;
+    let Some(mut list) = ctx.store.draft_of(key, List, ctx.now)? else {
+        ctx.out.integer(0);
+        return Ok(());
+    };
+    let (pivot, new) = (ctx.args[3].to_vec(), ctx.args[4].to_vec());
+    long::compute_and_store(ctx, list.view().len(), key, async move {
+        let found = search(Left.walk(list.view(), 0), &pivot, 0..1, &mut ResultRoom::default()).await?;
+        let len = found.first().map_or(-1, |rank| {
+            list.insert(rank + usize::from(side == Right), &new);
+            list.view().len() as i64
+        });
+        Ok((list, long::integer(len)))
+    })
 }
 
 /// The ranks of the items that equal `wanted`. The matches are numbered from 0, and only these are returned.
@@ -409,61 +374,57 @@ async fn search<'a>(
 }
 
 /// `LREM key count item`
-pub(super) fn lrem(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (key, count, wanted) = (ctx.args[1], signed_count(ctx.args[2])?, ctx.args[3].to_vec());
-        let (end, most) = (ListEnd::of_sign(count), or_all(count.unsigned_abs() as usize));
-        let Some(room) = ctx.store.room_for_edits(key, most) else {
-            let mut list = ctx.store.write_collection(key, List, Growth::NONE, ctx.now)?;
-            ctx.out.integer(long::without_pause(end.remove(&mut list, &wanted, most))? as i64);
-            return Ok(());
-        };
-        let Some(mut list) = ctx.store.draft_of(key, List, ctx.now)? else {
-            ctx.out.integer(0);
-            return Ok(());
-        };
-        long::compute_and_store(ctx, list.view().len(), key, async move {
-            let removed = end.remove(&mut list, &wanted, most).await?;
-            Ok((list, long::keeping(room, long::integer(removed as i64))))
-        })
-    });
+pub(super) fn lrem(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (key, count, wanted) = (ctx.args[1], signed_count(ctx.args[2])?, ctx.args[3].to_vec());
+    let (end, most) = (ListEnd::of_sign(count), or_all(count.unsigned_abs() as usize));
+    let Some(room) = ctx.store.room_for_edits(key, most) else {
+        let mut list = ctx.store.write_collection(key, List, Growth::NONE, ctx.now)?;
+        ctx.out.integer(long::without_pause(end.remove(&mut list, &wanted, most))? as i64);
+        return Ok(());
+    };
+    let Some(mut list) = ctx.store.draft_of(key, List, ctx.now)? else {
+        ctx.out.integer(0);
+        return Ok(());
+    };
+    long::compute_and_store(ctx, list.view().len(), key, async move {
+        let removed = end.remove(&mut list, &wanted, most).await?;
+        Ok((list, long::keeping(room, long::integer(removed as i64))))
+    })
 }
 
 /// `LPOS key item [RANK rank] [COUNT count] [MAXLEN len]`
-pub(super) fn lpos(ctx: &mut CommandContext<'_>) {
+pub(super) fn lpos(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     const ZERO_RANK: CommandFailure = CommandFailure::Text(
         "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start \
          from the end of the list",
     );
-    or_error(ctx, |ctx| {
-        let (mut first, mut count, mut most_read) = (1, None, usize::MAX);
-        for option in ctx.args[3..].chunks(2) {
-            match (&option[0].to_ascii_lowercase()[..], option.get(1)) {
-                (b"rank", Some(value)) => first = Some(signed_count(value)?).filter(|it| *it != 0).ok_or(ZERO_RANK)?,
-                (b"count", Some(value)) => count = Some(or_all(count_from(0, value, "ERR COUNT can't be negative")?)),
-                (b"maxlen", Some(value)) => most_read = or_all(count_from(0, value, "ERR MAXLEN can't be negative")?),
-                _ => return Err(CommandFailure::SYNTAX),
-            }
+    let (mut first, mut count, mut most_read) = (1, None, usize::MAX);
+    for option in ctx.args[3..].chunks(2) {
+        match (&option[0].to_ascii_lowercase()[..], option.get(1)) {
+            (b"rank", Some(value)) => first = Some(signed_count(value)?).filter(|it| *it != 0).ok_or(ZERO_RANK)?,
+            (b"count", Some(value)) => count = Some(or_all(count_from(0, value, "ERR COUNT can't be negative")?)),
+            (b"maxlen", Some(value)) => most_read = or_all(count_from(0, value, "ERR MAXLEN can't be negative")?),
+            _ => return Err(CommandFailure::SYNTAX),
         }
-        let header = move |out: &mut dyn Reply, found| match count {
-            Some(_) => out.array(found),
-            None if found == 0 => out.null(),
-            None => {}
-        };
-        let Some(list) = ctx.store.collection(ctx.args[1], List, ctx.now)?.map(|list| list.freeze()) else {
-            header(ctx.out, 0);
-            return Ok(());
-        };
-        let (end, skipped, wanted) = (ListEnd::of_sign(first), first.unsigned_abs() as usize - 1, ctx.args[2].to_vec());
-        let (matches, mut room) = (skipped..skipped.saturating_add(count.unwrap_or(1)), ctx.store.result_room());
-        long::compute(ctx, list.view().len().min(most_read), async move {
-            let ranks = search(end.walk(list.view(), 0).take(most_read), &wanted, matches, &mut room).await?;
-            let parts = elements::parts_of(ranks.len(), header, move |step, out| {
-                ranks[step].iter().for_each(|rank| out.integer(*rank as i64));
-            });
-            Ok(long::keeping(room, parts))
-        })
-    });
+    }
+    let header = move |out: &mut dyn Reply, found| match count {
+        Some(_) => out.array(found),
+        None if found == 0 => out.null(),
+        None => {}
+    };
+    let Some(list) = ctx.store.collection(ctx.args[1], List, ctx.now)?.map(|list| list.freeze()) else {
+        header(ctx.out, 0);
+        return Ok(());
+    };
+    let (end, skipped, wanted) = (ListEnd::of_sign(first), first.unsigned_abs() as usize - 1, ctx.args[2].to_vec());
+    let (matches, mut room) = (skipped..skipped.saturating_add(count.unwrap_or(1)), ctx.store.result_room());
+    long::compute(ctx, list.view().len().min(most_read), async move {
+        let ranks = search(end.walk(list.view(), 0).take(most_read), &wanted, matches, &mut room).await?;
+        let parts = elements::parts_of(ranks.len(), header, move |step, out| {
+            ranks[step].iter().for_each(|rank| out.integer(*rank as i64));
+        });
+        Ok(long::keeping(room, parts))
+    })
 }
 
 pub(crate) fn replay_move(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {

@@ -5,7 +5,7 @@ mod rows;
 use crate::collection::CollectionKind::Set;
 use crate::collection::{Collection, CollectionDraft, Element, PutOutcome};
 use crate::command::elements::{self, NOT_POSITIVE, count_from, shuffled, write_name};
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::items::{self, ItemsReply, ItemsWrite};
 use crate::command::long::{self, ResultRoom, SHORT_WORK, WorkMeter};
 use crate::command::replay::{SentCommand, StreamChange};
@@ -15,109 +15,84 @@ use crate::store::{Growth, StoreError};
 pub(crate) use rows::ROWS;
 
 /// `SADD key member...`
-pub(super) fn sadd(ctx: &mut CommandContext<'_>) {
+pub(super) fn sadd(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     let write = ItemsWrite { kind: Set, args: &ctx.args[2..], grows: true };
-    or_error(ctx, |ctx| {
-        write.each(ctx, ItemsReply::Sum, |set, [member]| (set.put(Element::plain(member)) == PutOutcome::Added).into())
-    });
+    write.each(ctx, ItemsReply::Sum, |set, [member]| (set.put(Element::plain(member)) == PutOutcome::Added).into())
 }
 
 /// `SREM key member...`
-pub(super) fn srem(ctx: &mut CommandContext<'_>) {
+pub(super) fn srem(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     let write = ItemsWrite { kind: Set, args: &ctx.args[2..], grows: false };
-    or_error(ctx, |ctx| write.each(ctx, ItemsReply::Sum, |set, [member]| set.remove(member).into()));
+    write.each(ctx, ItemsReply::Sum, |set, [member]| set.remove(member).into())
 }
 
 /// `SMOVE source destination member`. It adds first, so that a refusal loses no member.
-pub(super) fn smove(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (source, target, member) = (ctx.args[1], ctx.args[2], ctx.args[3]);
-        let is_member = ctx.store.collection(source, Set, ctx.now)?.map(|set| set.get(member).is_some());
-        if is_member == Some(false) {
-            ctx.store.collection(target, Set, ctx.now)?;
-        } else if is_member.is_some() && source != target {
-            ctx.notify(source, &["srem"]);
-            ctx.notify(target, &["sadd"]);
-            ctx.store.write_collection(target, Set, Growth::of(&[member]), ctx.now)?.put(Element::plain(member));
-            ctx.store.write_collection(source, Set, Growth::NONE, ctx.now)?.remove(member);
-        }
-        ctx.out.integer(is_member.map_or(0, i64::from));
-        Ok(())
-    });
-}
-
-/// `SCARD key`
-pub(super) fn scard(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| elements::reply_len(ctx, Set));
+pub(super) fn smove(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (source, target, member) = (ctx.args[1], ctx.args[2], ctx.args[3]);
+    let is_member = ctx.store.collection(source, Set, ctx.now)?.map(|set| set.get(member).is_some());
+    if is_member == Some(false) {
+        ctx.store.collection(target, Set, ctx.now)?;
+    } else if is_member.is_some() && source != target {
+        ctx.notify(source, &["srem"]);
+        ctx.notify(target, &["sadd"]);
+        ctx.store.write_collection(target, Set, Growth::of(&[member]), ctx.now)?.put(Element::plain(member));
+        ctx.store.write_collection(source, Set, Growth::NONE, ctx.now)?.remove(member);
+    }
+    ctx.out.integer(is_member.map_or(0, i64::from));
+    Ok(())
 }
 
 /// `SISMEMBER key member`
-pub(super) fn sismember(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let set = ctx.store.collection(ctx.args[1], Set, ctx.now)?;
-        ctx.out.integer(set.is_some_and(|set| set.get(ctx.args[2]).is_some()).into());
-        Ok(())
-    });
+pub(super) fn sismember(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let set = ctx.store.collection(ctx.args[1], Set, ctx.now)?;
+    ctx.out.integer(set.is_some_and(|set| set.get(ctx.args[2]).is_some()).into());
+    Ok(())
 }
 
 /// `SMISMEMBER key member...`
-pub(super) fn smismember(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| items::reply_each(ctx, Set, &ctx.args[2..], |found, out| out.integer(found.is_some().into())));
+pub(super) fn smismember(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    items::reply_each(ctx, Set, &ctx.args[2..], |found, out| out.integer(found.is_some().into()))
 }
 
 /// `SMEMBERS key`
-pub(super) fn smembers(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let set = ctx.store.collection(ctx.args[1], Set, ctx.now)?;
-        ctx.out.set(set.map_or(0, |set| set.len()));
-        if let Some(set) = set {
-            long::reply_elements(ctx.out, set, (0..set.len(), false), write_name);
-        }
-        Ok(())
-    });
-}
-
-/// `SRANDMEMBER key [count]`
-pub(super) fn srandmember(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| elements::random(ctx, Set, None));
-}
-
-/// `SSCAN key cursor [MATCH pattern] [COUNT count]`
-pub(super) fn sscan(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| elements::scan(ctx, Set, None));
+pub(super) fn smembers(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let set = ctx.store.collection(ctx.args[1], Set, ctx.now)?;
+    ctx.out.set(set.map_or(0, |set| set.len()));
+    if let Some(set) = set {
+        long::reply_elements(ctx.out, set, (0..set.len(), false), write_name);
+    }
+    Ok(())
 }
 
 /// `SPOP key [count]`
-pub(super) fn spop(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let count = match ctx.args[2..] {
-            [] => None,
-            [count] => Some(count_from(0, count, NOT_POSITIVE)?),
-            _ => return Err(CommandFailure::SYNTAX),
-        };
-        let (key, most, mut seed) = (ctx.args[1], count.unwrap_or(1), ctx.store.budget_mut().draw());
-        if most > SHORT_WORK
-            && let Some(set) = ctx.store.draft_of(key, Set, ctx.now)?
-            && let Some(room) = ctx.store.room_for_edits(key, if most < set.view().len() { most } else { 0 })
-        {
-            return pop_many(ctx, (set, room), most, seed);
-        }
-        let mut open = ctx.store.open_collection(key, Set, Growth::NONE, ctx.now)?;
-        let mut set = open.editor();
-        match count {
-            Some(count) => ctx.out.set(count.min(set.view().len())),
-            None if set.view().is_empty() => ctx.out.null(),
-            None => {}
-        }
-        let mut name = Vec::new();
-        for _ in 0..most {
-            let Some(member) = elements::pick(set.view(), splitmix(&mut seed)) else { break };
-            member.name.clone_into(&mut name);
-            ctx.out.bulk(&name);
-            set.remove(&name);
-        }
-        Ok(())
-    });
+pub(super) fn spop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let count = match ctx.args[2..] {
+        [] => None,
+        [count] => Some(count_from(0, count, NOT_POSITIVE)?),
+        _ => return Err(CommandFailure::SYNTAX),
+    };
+    let (key, most, mut seed) = (ctx.args[1], count.unwrap_or(1), ctx.store.budget_mut().draw());
+    if most > SHORT_WORK
+        && let Some(set) = ctx.store.draft_of(key, Set, ctx.now)?
+        && let Some(room) = ctx.store.room_for_edits(key, if most < set.view().len() { most } else { 0 })
+    {
+        return pop_many(ctx, (set, room), most, seed);
+    }
+    let mut open = ctx.store.open_collection(key, Set, Growth::NONE, ctx.now)?;
+    let mut set = open.editor();
+    match count {
+        Some(count) => ctx.out.set(count.min(set.view().len())),
+        None if set.view().is_empty() => ctx.out.null(),
+        None => {}
+    }
+    let mut name = Vec::new();
+    for _ in 0..most {
+        let Some(member) = elements::pick(set.view(), splitmix(&mut seed)) else { break };
+        member.name.clone_into(&mut name);
+        ctx.out.bulk(&name);
+        set.remove(&name);
+    }
+    Ok(())
 }
 
 fn pop_many(
@@ -125,7 +100,7 @@ fn pop_many(
     (mut set, room): (CollectionDraft, ResultRoom),
     count: usize,
     seed: u64,
-) -> Result<(), CommandFailure> {
+) -> CommandOutcome {
     fn popped(set: &Collection, seed: u64, nth: usize) -> &[u8] {
         set.view().at(shuffled(set.view().len(), seed, nth)).expect("a shuffle gives ranks").name
     }
@@ -220,79 +195,45 @@ impl SetOperands {
     }
 }
 
-/// `SUNION key...`
-pub(super) fn sunion(ctx: &mut CommandContext<'_>) {
-    combine(ctx, SetOperation::Union);
+/// `SUNION key...`, and its like.
+fn combine(ctx: &mut CommandContext<'_>, operation: SetOperation) -> CommandOutcome {
+    let operands = SetOperands::read(ctx, operation, &ctx.args[1..])?;
+    let mut result = CollectionDraft::new(Collection::new(Set, ctx.store.keyspace().seed));
+    let mut room = ctx.store.result_room();
+    long::compute(ctx, operands.work(), async move {
+        operands.fill(&mut result, &mut room).await?;
+        Ok(long::keeping(room, elements::whole(result.into_collection(), |out, len| out.set(len), write_name)))
+    })
 }
 
-/// `SINTER key...`
-pub(super) fn sinter(ctx: &mut CommandContext<'_>) {
-    combine(ctx, SetOperation::Intersection);
-}
-
-/// `SDIFF key...`
-pub(super) fn sdiff(ctx: &mut CommandContext<'_>) {
-    combine(ctx, SetOperation::Difference);
-}
-
-fn combine(ctx: &mut CommandContext<'_>, operation: SetOperation) {
-    or_error(ctx, |ctx| {
-        let operands = SetOperands::read(ctx, operation, &ctx.args[1..])?;
-        let mut result = CollectionDraft::new(Collection::new(Set, ctx.store.keyspace().seed));
-        let mut room = ctx.store.result_room();
-        long::compute(ctx, operands.work(), async move {
-            operands.fill(&mut result, &mut room).await?;
-            Ok(long::keeping(room, elements::whole(result.into_collection(), |out, len| out.set(len), write_name)))
-        })
-    });
-}
-
-/// `SUNIONSTORE destination key...`
-pub(super) fn sunionstore(ctx: &mut CommandContext<'_>) {
-    combine_and_store(ctx, SetOperation::Union);
-}
-
-/// `SINTERSTORE destination key...`
-pub(super) fn sinterstore(ctx: &mut CommandContext<'_>) {
-    combine_and_store(ctx, SetOperation::Intersection);
-}
-
-/// `SDIFFSTORE destination key...`
-pub(super) fn sdiffstore(ctx: &mut CommandContext<'_>) {
-    combine_and_store(ctx, SetOperation::Difference);
-}
-
-fn combine_and_store(ctx: &mut CommandContext<'_>, operation: SetOperation) {
-    or_error(ctx, |ctx| {
-        let (target, operands) = (ctx.args[1], SetOperands::read(ctx, operation, &ctx.args[2..])?);
-        let (mut result, mut room) = (ctx.store.new_draft(target, Set), ctx.store.result_room());
-        long::compute_and_store(ctx, operands.work(), target, async move {
-            operands.fill(&mut result, &mut room).await?;
-            let len = result.view().len();
-            Ok((result, long::integer(len as i64)))
-        })
-    });
+/// `SUNIONSTORE destination key...`, and its like.
+fn combine_and_store(ctx: &mut CommandContext<'_>, operation: SetOperation) -> CommandOutcome {
+    let (target, operands) = (ctx.args[1], SetOperands::read(ctx, operation, &ctx.args[2..])?);
+    let (mut result, mut room) = (ctx.store.new_draft(target, Set), ctx.store.result_room());
+    long::compute_and_store(ctx, operands.work(), target, async move {
+        operands.fill(&mut result, &mut room).await?;
+        let len = result.view().len();
+        Ok((result, long::integer(len as i64)))
+    })
 }
 
 /// `SINTERCARD numkeys key... [LIMIT limit]`
-pub(super) fn sintercard(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (keys, mut limit) = (movable::counted("sintercard", ctx.args, 2, 1)?, 0);
-        for option in ctx.args[keys.end..].chunks(2) {
-            let value = option.get(1).filter(|_| option[0].eq_ignore_ascii_case(b"limit"));
-            limit = count_from(0, value.ok_or(CommandFailure::SYNTAX)?, "ERR LIMIT can't be negative")?;
-        }
-        let operands = SetOperands::read(ctx, SetOperation::Intersection, &ctx.args[keys])?;
-        long::compute(ctx, operands.work(), async move {
-            let mut found = 0;
-            let count = |_: Element<'_>| {
-                found += 1;
-                found != limit
-            };
-            operands.show(count).await;
-            Ok(long::integer(found as i64))
-        })
-    });
+pub(super) fn sintercard(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (keys, mut limit) = (movable::counted("sintercard", ctx.args, 2, 1)?, 0);
+    for option in ctx.args[keys.end..].chunks(2) {
+        let value = option.get(1).filter(|_| option[0].eq_ignore_ascii_case(b"limit"));
+        limit = count_from(0, value.ok_or(CommandFailure::SYNTAX)?, "ERR LIMIT can't be negative")?;
+    }
+    let operands = SetOperands::read(ctx, SetOperation::Intersection, &ctx.args[keys])?;
+    long::compute(ctx, operands.work(), async move {
+        let mut found = 0;
+        let count = |_: Element<'_>| {
+            found += 1;
+            found != limit
+        };
+        operands.show(count).await;
+        Ok(long::integer(found as i64))
+    })
 }
 
 pub(crate) fn replay_move(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {

@@ -9,7 +9,7 @@ use super::{MemberListing, is, member};
 use crate::collection::CollectionKind::{Set, SortedSet};
 use crate::collection::{Collection, CollectionDraft, Element};
 use crate::command::elements::{count_from, parts_of};
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::long::{self, ResultRoom, WorkMeter};
 use crate::command::number::parse_double;
 use crate::command::{CommandContext, movable};
@@ -18,14 +18,14 @@ use ScoredOperator::{Difference, Intersection, Union};
 use ScoredResult::{Counted, Listed, Stored};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ScoredOperator {
+pub(super) enum ScoredOperator {
     Union,
     Intersection,
     Difference,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ScoredResult {
+pub(super) enum ScoredResult {
     Listed,
     Stored,
     Counted,
@@ -177,12 +177,13 @@ fn operands(ctx: &mut CommandContext<'_>, keys: &[&[u8]]) -> Result<Vec<ScoredOp
     keys.iter().map(operand).collect()
 }
 
-fn run(
+/// `ZUNION numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`, and its like.
+pub(super) fn run(
     ctx: &mut CommandContext<'_>,
     name: &str,
     operator: ScoredOperator,
     result: ScoredResult,
-) -> Result<(), CommandFailure> {
+) -> CommandOutcome {
     let args = ctx.args;
     let keys = movable::counted(name, args, if result == Stored { 3 } else { 2 }, 1)?;
     let operation = ScoredOperation::parse(operator, operands(ctx, &args[keys.clone()])?, result, &args[keys.end..])?;
@@ -216,39 +217,4 @@ fn run(
             })
         }
     }
-}
-
-/// `ZUNION numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`
-pub(crate) fn zunion(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| run(ctx, "zunion", Union, Listed));
-}
-
-/// `ZUNIONSTORE target numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX]`
-pub(crate) fn zunionstore(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| run(ctx, "zunionstore", Union, Stored));
-}
-
-/// `ZINTER numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`
-pub(crate) fn zinter(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| run(ctx, "zinter", Intersection, Listed));
-}
-
-/// `ZINTERSTORE target numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX]`
-pub(crate) fn zinterstore(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| run(ctx, "zinterstore", Intersection, Stored));
-}
-
-/// `ZDIFF numkeys key … [WITHSCORES]`
-pub(crate) fn zdiff(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| run(ctx, "zdiff", Difference, Listed));
-}
-
-/// `ZDIFFSTORE target numkeys key …`
-pub(crate) fn zdiffstore(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| run(ctx, "zdiffstore", Difference, Stored));
-}
-
-/// `ZINTERCARD numkeys key … [LIMIT limit]`
-pub(crate) fn zintercard(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| run(ctx, "zintercard", Intersection, Counted));
 }

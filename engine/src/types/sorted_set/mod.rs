@@ -11,14 +11,13 @@ mod tests;
 
 use crate::collection::CollectionKind::SortedSet;
 use crate::collection::{CollectionEditor, Element, PutOutcome};
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::items::{self, ItemsReply, ItemsWrite};
 use crate::command::number::{DoubleText, parse_double};
 use crate::command::{CommandContext, elements};
 use crate::reply::Reply;
 use crate::store::Growth;
 
-pub(super) use algebra::*;
 pub(super) use ranges::*;
 pub(crate) use rows::ROWS;
 
@@ -132,16 +131,16 @@ impl MemberOptions {
 }
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …`
-pub(super) fn zadd(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| add(ctx, false));
+pub(super) fn zadd(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    add(ctx, false)
 }
 
 /// `ZINCRBY key increment member`
-pub(super) fn zincrby(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| add(ctx, true));
+pub(super) fn zincrby(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    add(ctx, true)
 }
 
-fn add(ctx: &mut CommandContext<'_>, increments: bool) -> Result<(), CommandFailure> {
+fn add(ctx: &mut CommandContext<'_>, increments: bool) -> CommandOutcome {
     let mut args = &ctx.args[2..];
     let options = MemberOptions::take(&mut args, true);
     let ([[score, name], others @ ..], []) = args.as_chunks() else { return Err(CommandFailure::SYNTAX) };
@@ -175,48 +174,35 @@ fn add(ctx: &mut CommandContext<'_>, increments: bool) -> Result<(), CommandFail
 }
 
 /// `ZREM key member …`
-pub(super) fn zrem(ctx: &mut CommandContext<'_>) {
+pub(super) fn zrem(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     let write = ItemsWrite { kind: SortedSet, args: &ctx.args[2..], grows: false };
-    or_error(ctx, |ctx| write.each(ctx, ItemsReply::Sum, |set, [name]| set.remove(name).into()));
-}
-
-/// `ZCARD key`
-pub(super) fn zcard(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| elements::reply_len(ctx, SortedSet));
+    write.each(ctx, ItemsReply::Sum, |set, [name]| set.remove(name).into())
 }
 
 /// `ZSCORE key member`
-pub(super) fn zscore(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let set = ctx.store.collection(ctx.args[1], SortedSet, ctx.now)?;
-        score_or_null(ctx.out, set.and_then(|set| set.get(ctx.args[2])).map(|found| found.score()));
-        Ok(())
-    });
+pub(super) fn zscore(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let set = ctx.store.collection(ctx.args[1], SortedSet, ctx.now)?;
+    score_or_null(ctx.out, set.and_then(|set| set.get(ctx.args[2])).map(|found| found.score()));
+    Ok(())
 }
 
-/// `ZMSCORE key member …`
-pub(super) fn zmscore(ctx: &mut CommandContext<'_>) {
-    reply_scores(ctx, score_or_null);
-}
-
+/// `ZMSCORE key member …`.
 /// Replies with what `write` makes of the score of each member behind the key.
-pub(super) fn reply_scores(ctx: &mut CommandContext<'_>, write: fn(&mut dyn Reply, Option<f64>)) {
-    or_error(ctx, |ctx| {
-        items::reply_each(ctx, SortedSet, &ctx.args[2..], move |found, out| write(out, found.map(|it| it.score())))
-    });
+pub(super) fn reply_scores(ctx: &mut CommandContext<'_>, write: fn(&mut dyn Reply, Option<f64>)) -> CommandOutcome {
+    items::reply_each(ctx, SortedSet, &ctx.args[2..], move |found, out| write(out, found.map(|it| it.score())))
 }
 
 /// `ZRANK key member [WITHSCORE]`
-pub(super) fn zrank(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| rank(ctx, "zrank", false));
+pub(super) fn zrank(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    rank(ctx, "zrank", false)
 }
 
 /// `ZREVRANK key member [WITHSCORE]`
-pub(super) fn zrevrank(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| rank(ctx, "zrevrank", true));
+pub(super) fn zrevrank(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    rank(ctx, "zrevrank", true)
 }
 
-fn rank(ctx: &mut CommandContext<'_>, name: &str, is_reversed: bool) -> Result<(), CommandFailure> {
+fn rank(ctx: &mut CommandContext<'_>, name: &str, is_reversed: bool) -> CommandOutcome {
     let with_score = match ctx.args[3..] {
         [] => false,
         [word] if is(word, "withscore") => true,
@@ -242,13 +228,11 @@ fn rank(ctx: &mut CommandContext<'_>, name: &str, is_reversed: bool) -> Result<(
 }
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
-pub(super) fn zrandmember(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| elements::random(ctx, SortedSet, Some(("withscores", |it, out| out.double(it.score())))));
+pub(super) fn zrandmember(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    elements::random(ctx, SortedSet, Some(("withscores", |it, out| out.double(it.score()))))
 }
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
-pub(super) fn zscan(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        elements::scan(ctx, SortedSet, Some(|it, out| out.bulk(DoubleText::new(it.score()).as_bytes())))
-    });
+pub(super) fn zscan(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    elements::scan(ctx, SortedSet, Some(|it, out| out.bulk(DoubleText::new(it.score()).as_bytes())))
 }

@@ -9,7 +9,7 @@ use crate::collection::CollectionKind::SortedSet;
 use crate::collection::{CollectionView, Element};
 use crate::command::blocking::{keys_before_timeout, timeout_ms};
 use crate::command::elements::{NOT_POSITIVE, count_from, index_range, integer};
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::long::{self, SHORT_WORK, WorkMeter};
 use crate::command::{CommandContext, movable};
 use crate::database::Database;
@@ -18,7 +18,7 @@ use crate::store::Growth;
 use RangeUnit::{Name, Rank, Score};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RangeUnit {
+pub(super) enum RangeUnit {
     Rank,
     Score,
     Name,
@@ -148,7 +148,7 @@ impl<'a> RangeQuery<'a> {
     }
 }
 
-fn read(ctx: &mut CommandContext<'_>, fixed: Option<(RangeUnit, bool)>) -> Result<(), CommandFailure> {
+fn read(ctx: &mut CommandContext<'_>, fixed: Option<(RangeUnit, bool)>) -> CommandOutcome {
     let query = RangeQuery::parse(&ctx.args[2..], fixed, false)?;
     let Some(set) = ctx.store.collection(ctx.args[1], SortedSet, ctx.now)? else {
         ctx.out.array(0);
@@ -160,7 +160,8 @@ fn read(ctx: &mut CommandContext<'_>, fixed: Option<(RangeUnit, bool)>) -> Resul
     Ok(())
 }
 
-fn store(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
+/// `ZRANGESTORE target source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]`.
+pub(super) fn store(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     let (target, query) = (ctx.args[1], RangeQuery::parse(&ctx.args[3..], None, true)?);
     let source = ctx.store.collection(ctx.args[2], SortedSet, ctx.now)?;
     let (ranks, source) = source.map_or((0..0, None), |set| (query.ranks(set), Some(set.freeze())));
@@ -178,14 +179,16 @@ fn store(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
     })
 }
 
-fn count(ctx: &mut CommandContext<'_>, unit: RangeUnit) -> Result<(), CommandFailure> {
+/// `ZCOUNT key min max`, and its like.
+pub(super) fn count(ctx: &mut CommandContext<'_>, unit: RangeUnit) -> CommandOutcome {
     let range = MemberRange::parse(unit, ctx.args[2], ctx.args[3])?;
     let set = ctx.store.collection(ctx.args[1], SortedSet, ctx.now)?;
     ctx.out.integer(set.map_or(0, |set| range.ranks(set).len() as i64));
     Ok(())
 }
 
-fn remove(ctx: &mut CommandContext<'_>, unit: RangeUnit) -> Result<(), CommandFailure> {
+/// `ZREMRANGEBYRANK key start stop`, and its like.
+pub(super) fn remove(ctx: &mut CommandContext<'_>, unit: RangeUnit) -> CommandOutcome {
     let (key, range) = (ctx.args[1], MemberRange::parse(unit, ctx.args[2], ctx.args[3])?);
     let mut open = ctx.store.open_collection(key, SortedSet, Growth::NONE, ctx.now)?;
     let mut set = open.editor();
@@ -243,7 +246,7 @@ impl MemberPop {
     }
 }
 
-fn pop(ctx: &mut CommandContext<'_>, takes_highest: bool) -> Result<(), CommandFailure> {
+fn pop(ctx: &mut CommandContext<'_>, takes_highest: bool) -> CommandOutcome {
     let (count, listing) = match ctx.args[2..] {
         [] => (1, Some(MemberListing::Flat)),
         [count] => (count_from(0, count, NOT_POSITIVE)?, None),
@@ -255,7 +258,7 @@ fn pop(ctx: &mut CommandContext<'_>, takes_highest: bool) -> Result<(), CommandF
     Ok(())
 }
 
-fn pop_one_from_first(ctx: &mut CommandContext<'_>, takes_highest: bool) -> Result<(), CommandFailure> {
+fn pop_one_from_first(ctx: &mut CommandContext<'_>, takes_highest: bool) -> CommandOutcome {
     for key in keys_before_timeout(ctx.args, ctx.now)? {
         let mut open = ctx.store.open_collection(key, SortedSet, Growth::NONE, ctx.now)?;
         let mut set = open.editor();
@@ -272,7 +275,7 @@ fn pop_one_from_first(ctx: &mut CommandContext<'_>, takes_highest: bool) -> Resu
     Ok(())
 }
 
-fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> Result<(), CommandFailure> {
+fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> CommandOutcome {
     let keys = movable::counted("zmpop", ctx.args, first_key, 1)?;
     let (takes_highest, options) = match &ctx.args[keys.end..] {
         [end, options @ ..] if is(end, "min") || is(end, "max") => (is(end, "max"), options),
@@ -299,91 +302,61 @@ fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> Result<(), 
 }
 
 /// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
-pub(crate) fn zrange(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| read(ctx, None));
+pub(crate) fn zrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    read(ctx, None)
 }
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
-pub(crate) fn zrevrange(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| read(ctx, Some((Rank, true))));
+pub(crate) fn zrevrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    read(ctx, Some((Rank, true)))
 }
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
-pub(crate) fn zrangebyscore(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| read(ctx, Some((Score, false))));
+pub(crate) fn zrangebyscore(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    read(ctx, Some((Score, false)))
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
-pub(crate) fn zrevrangebyscore(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| read(ctx, Some((Score, true))));
+pub(crate) fn zrevrangebyscore(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    read(ctx, Some((Score, true)))
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
-pub(crate) fn zrangebylex(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| read(ctx, Some((Name, false))));
+pub(crate) fn zrangebylex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    read(ctx, Some((Name, false)))
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
-pub(crate) fn zrevrangebylex(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| read(ctx, Some((Name, true))));
-}
-
-/// `ZRANGESTORE target source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
-pub(crate) fn zrangestore(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, store);
-}
-
-/// `ZCOUNT key min max`
-pub(crate) fn zcount(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| count(ctx, Score));
-}
-
-/// `ZLEXCOUNT key min max`
-pub(crate) fn zlexcount(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| count(ctx, Name));
-}
-
-/// `ZREMRANGEBYRANK key start stop`
-pub(crate) fn zremrangebyrank(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| remove(ctx, Rank));
-}
-
-/// `ZREMRANGEBYSCORE key min max`
-pub(crate) fn zremrangebyscore(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| remove(ctx, Score));
-}
-
-/// `ZREMRANGEBYLEX key min max`
-pub(crate) fn zremrangebylex(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| remove(ctx, Name));
+pub(crate) fn zrevrangebylex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    read(ctx, Some((Name, true)))
 }
 
 /// `ZPOPMIN key [count]`
-pub(crate) fn zpopmin(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| pop(ctx, false));
+pub(crate) fn zpopmin(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    pop(ctx, false)
 }
 
 /// `ZPOPMAX key [count]`
-pub(crate) fn zpopmax(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| pop(ctx, true));
+pub(crate) fn zpopmax(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    pop(ctx, true)
 }
 
 /// `ZMPOP numkeys key … MIN | MAX [COUNT count]`
-pub(crate) fn zmpop(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| pop_from_first(ctx, 2));
+pub(crate) fn zmpop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    pop_from_first(ctx, 2)
 }
 
 /// `BZMPOP timeout numkeys key … MIN | MAX [COUNT count]`
-pub(crate) fn bzmpop(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| timeout_ms(ctx.args[1], ctx.now).and_then(|_| pop_from_first(ctx, 3)));
+pub(crate) fn bzmpop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    timeout_ms(ctx.args[1], ctx.now).and_then(|_| pop_from_first(ctx, 3))
 }
 
 /// `BZPOPMIN key … timeout`
-pub(crate) fn bzpopmin(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| pop_one_from_first(ctx, false));
+pub(crate) fn bzpopmin(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    pop_one_from_first(ctx, false)
 }
 
 /// `BZPOPMAX key … timeout`
-pub(crate) fn bzpopmax(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| pop_one_from_first(ctx, true));
+pub(crate) fn bzpopmax(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    pop_one_from_first(ctx, true)
 }

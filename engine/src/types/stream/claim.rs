@@ -7,7 +7,7 @@ use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::CommandContext;
 use crate::command::failure::{
     CommandFailure::{self, Message, Text},
-    or_error,
+    CommandOutcome,
 };
 use crate::command::items::{CopiedArguments, ItemsWrite, most_shown};
 use crate::command::long::{self, ReplyParts, WorkMeter};
@@ -19,23 +19,21 @@ use crate::stream::{ConsumerGroup, EntryId, PendingEntry, StreamView};
 const ATTEMPTS: usize = 10;
 
 /// `XACK key group id [id ...]`
-pub(crate) fn xack(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (group, ids) = (ctx.args[2], &ctx.args[3..]);
-        let work = |mut stream: CollectionDraft, copy: CopiedArguments| {
-            let group = group.to_vec();
-            async move {
-                let count = acknowledge(&mut stream, &group, copy.items()).await?;
-                Ok((stream, long::integer(count)))
-            }
-        };
-        if let Some(done) = (ItemsWrite { kind: Stream, args: ids, grows: false }).ahead(ctx, work) {
-            return done;
+pub(crate) fn xack(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (group, ids) = (ctx.args[2], &ctx.args[3..]);
+    let work = |mut stream: CollectionDraft, copy: CopiedArguments| {
+        let group = group.to_vec();
+        async move {
+            let count = acknowledge(&mut stream, &group, copy.items()).await?;
+            Ok((stream, long::integer(count)))
         }
-        let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
-        ctx.out.integer(long::without_pause(acknowledge(&mut writer, group, ids.iter().map(|id| [*id])))?);
-        Ok(())
-    });
+    };
+    if let Some(done) = (ItemsWrite { kind: Stream, args: ids, grows: false }).ahead(ctx, work) {
+        return done;
+    }
+    let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
+    ctx.out.integer(long::without_pause(acknowledge(&mut writer, group, ids.iter().map(|id| [*id])))?);
+    Ok(())
 }
 
 /// Acknowledges entries if all their IDs are well formed. Returns how many were pending.
@@ -157,58 +155,54 @@ impl GroupEdit for EntryClaim {
 }
 
 /// `XCLAIM key group consumer min-idle id [id ...] [IDLE ms] [TIME ms] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`
-pub(crate) fn xclaim(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let args = ctx.args;
-        let (stream, mut group) =
-            find_group(ctx.store.collection(args[1], Stream, ctx.now)?.map(StreamView), [args[1], args[2]], "")?;
-        let growth = growth_for(stream, group, args[3]);
-        let mut rules = ClaimRules::new(ctx, "XCLAIM")?;
-        let ids: Vec<_> = args[5..].iter().map_while(|arg| parse_id(arg).ok()).collect();
-        let mut options = args[5 + ids.len()..].iter();
-        while let Some(word) = options.next() {
-            let name = shown(word).to_ascii_uppercase();
-            let unknown = || Message(format!("ERR Unrecognized XCLAIM option '{}'", shown(word)));
-            let invalid = || Message(format!("ERR Invalid {name} option argument for XCLAIM"));
-            let mut number = || parse_i64(options.next().ok_or_else(unknown)?).ok_or_else(invalid).map(u64::try_from);
-            match name.as_str() {
-                "FORCE" => rules.is_forced = true,
-                "JUSTID" => rules.wants_ids = true,
-                "IDLE" => rules.delivered_at = number()?.ok().and_then(|idle| ctx.now.checked_sub(idle)),
-                "TIME" => rules.delivered_at = number()?.ok(),
-                "RETRYCOUNT" => rules.deliveries = number()?.ok(),
-                "LASTID" => group.last = group.last.max(parse_id(options.next().ok_or_else(unknown)?)?),
-                _ => return Err(unknown()),
-            }
+pub(crate) fn xclaim(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let args = ctx.args;
+    let (stream, mut group) =
+        find_group(ctx.store.collection(args[1], Stream, ctx.now)?.map(StreamView), [args[1], args[2]], "")?;
+    let growth = growth_for(stream, group, args[3]);
+    let mut rules = ClaimRules::new(ctx, "XCLAIM")?;
+    let ids: Vec<_> = args[5..].iter().map_while(|arg| parse_id(arg).ok()).collect();
+    let mut options = args[5 + ids.len()..].iter();
+    while let Some(word) = options.next() {
+        let name = shown(word).to_ascii_uppercase();
+        let unknown = || Message(format!("ERR Unrecognized XCLAIM option '{}'", shown(word)));
+        let invalid = || Message(format!("ERR Invalid {name} option argument for XCLAIM"));
+        let mut number = || parse_i64(options.next().ok_or_else(unknown)?).ok_or_else(invalid).map(u64::try_from);
+        match name.as_str() {
+            "FORCE" => rules.is_forced = true,
+            "JUSTID" => rules.wants_ids = true,
+            "IDLE" => rules.delivered_at = number()?.ok().and_then(|idle| ctx.now.checked_sub(idle)),
+            "TIME" => rules.delivered_at = number()?.ok(),
+            "RETRYCOUNT" => rules.deliveries = number()?.ok(),
+            "LASTID" => group.last = group.last.max(parse_id(options.next().ok_or_else(unknown)?)?),
+            _ => return Err(unknown()),
         }
-        if ctx.now == 0 {
-            // The changes of a followed server run at the time 0, and bring their own.
-            rules.now = rules.delivered_at.unwrap_or_default();
-        }
-        let (names, count) = ([args[2].to_vec(), args[3].to_vec()], ids.len());
-        let candidates = ClaimCandidates::Listed(ids.into_iter());
-        EntryClaim { group, names, rules, candidates, count }.finish(ctx, args[1], growth, count)
-    });
+    }
+    if ctx.now == 0 {
+        // The changes of a followed server run at the time 0, and bring their own.
+        rules.now = rules.delivered_at.unwrap_or_default();
+    }
+    let (names, count) = ([args[2].to_vec(), args[3].to_vec()], ids.len());
+    let candidates = ClaimCandidates::Listed(ids.into_iter());
+    EntryClaim { group, names, rules, candidates, count }.finish(ctx, args[1], growth, count)
 }
 
 /// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`
-pub(crate) fn xautoclaim(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (args, mut rules) = (ctx.args, ClaimRules::new(ctx, "XAUTOCLAIM")?);
-        let (start, mut count, mut options) = (range_start(args[5])?, 100, args[6..].iter());
-        while let Some(word) = options.next() {
-            if is(word, "justid") {
-                rules.wants_ids = true;
-                continue;
-            }
-            let number = parse_i64(options.next().filter(|_| is(word, "count")).ok_or(CommandFailure::SYNTAX)?);
-            count = number.filter(|it| (1..=i64::MAX / 16).contains(it)).ok_or(Text("ERR COUNT must be > 0"))? as usize;
+pub(crate) fn xautoclaim(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (args, mut rules) = (ctx.args, ClaimRules::new(ctx, "XAUTOCLAIM")?);
+    let (start, mut count, mut options) = (range_start(args[5])?, 100, args[6..].iter());
+    while let Some(word) = options.next() {
+        if is(word, "justid") {
+            rules.wants_ids = true;
+            continue;
         }
-        let (stream, group) =
-            find_group(ctx.store.collection(args[1], Stream, ctx.now)?.map(StreamView), [args[1], args[2]], "")?;
-        let work = group.pending_in(stream, None, start..=EntryId::MAX).len().min(count * ATTEMPTS);
-        let (names, growth) = ([args[2].to_vec(), args[3].to_vec()], growth_for(stream, group, args[3]));
-        let candidates = ClaimCandidates::From(Some(start));
-        EntryClaim { group, names, rules, candidates, count }.finish(ctx, args[1], growth, work)
-    });
+        let number = parse_i64(options.next().filter(|_| is(word, "count")).ok_or(CommandFailure::SYNTAX)?);
+        count = number.filter(|it| (1..=i64::MAX / 16).contains(it)).ok_or(Text("ERR COUNT must be > 0"))? as usize;
+    }
+    let (stream, group) =
+        find_group(ctx.store.collection(args[1], Stream, ctx.now)?.map(StreamView), [args[1], args[2]], "")?;
+    let work = group.pending_in(stream, None, start..=EntryId::MAX).len().min(count * ATTEMPTS);
+    let (names, growth) = ([args[2].to_vec(), args[3].to_vec()], growth_for(stream, group, args[3]));
+    let candidates = ClaimCandidates::From(Some(start));
+    EntryClaim { group, names, rules, candidates, count }.finish(ctx, args[1], growth, work)
 }

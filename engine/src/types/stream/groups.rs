@@ -5,7 +5,7 @@ use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::CommandContext;
 use crate::command::failure::{
     CommandFailure::{self, Text},
-    or_error,
+    CommandOutcome,
 };
 use crate::command::long::{self, ReplyParts, WorkMeter};
 use crate::store::Growth;
@@ -37,64 +37,56 @@ fn options(args: &[&[u8]], creates: bool) -> Result<(bool, Option<u64>), Command
 }
 
 /// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]`
-pub(crate) fn create(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (args, (makes_stream, entries_read)) = (ctx.args, options(ctx.args, true)?);
-        let mut writer = ctx.store.write_collection(args[2], Stream, Growth::of(&args[3..]), ctx.now)?;
-        let stream = if makes_stream { StreamView(writer.view()) } else { existing(&writer)? };
-        let last = if args[4] == b"$" { stream.header().last } else { parse_id(args[4])? };
-        if stream.group(args[3]).is_some() {
-            return Err(Text("BUSYGROUP Consumer Group name already exists"));
-        }
-        ConsumerGroup::create(&mut writer, args[3], last, entries_read);
-        ctx.out.ok();
-        Ok(())
-    });
+pub(crate) fn create(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (args, (makes_stream, entries_read)) = (ctx.args, options(ctx.args, true)?);
+    let mut writer = ctx.store.write_collection(args[2], Stream, Growth::of(&args[3..]), ctx.now)?;
+    let stream = if makes_stream { StreamView(writer.view()) } else { existing(&writer)? };
+    let last = if args[4] == b"$" { stream.header().last } else { parse_id(args[4])? };
+    if stream.group(args[3]).is_some() {
+        return Err(Text("BUSYGROUP Consumer Group name already exists"));
+    }
+    ConsumerGroup::create(&mut writer, args[3], last, entries_read);
+    ctx.out.ok();
+    Ok(())
 }
 
 /// `XGROUP SETID key group id|$ [ENTRIESREAD count]`
-pub(crate) fn set_id(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (args, (_, entries_read)) = (ctx.args, options(ctx.args, false)?);
-        let mut writer = ctx.store.write_collection(args[2], Stream, Growth::NONE, ctx.now)?;
-        let stream = existing(&writer)?;
-        let mut group = named_group(stream, args)?;
-        group.last = if args[4] == b"$" { stream.header().last } else { id_or_edge(args[4], 0)? };
-        group.entries_read = entries_read;
-        group.store(&mut writer, args[3]);
-        ctx.out.ok();
-        Ok(())
-    });
+pub(crate) fn set_id(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (args, (_, entries_read)) = (ctx.args, options(ctx.args, false)?);
+    let mut writer = ctx.store.write_collection(args[2], Stream, Growth::NONE, ctx.now)?;
+    let stream = existing(&writer)?;
+    let mut group = named_group(stream, args)?;
+    group.last = if args[4] == b"$" { stream.header().last } else { id_or_edge(args[4], 0)? };
+    group.entries_read = entries_read;
+    group.store(&mut writer, args[3]);
+    ctx.out.ok();
+    Ok(())
 }
 
 /// `XGROUP DESTROY key group`
-pub(crate) fn destroy(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let mut writer = ctx.store.write_collection(ctx.args[2], Stream, Growth::NONE, ctx.now)?;
-        let group = existing(&writer)?.group(ctx.args[3]);
-        if let Some(group) = group {
-            group.destroy(&mut writer, ctx.args[3]);
-        }
-        ctx.out.integer(group.is_some().into());
-        Ok(())
-    });
+pub(crate) fn destroy(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let mut writer = ctx.store.write_collection(ctx.args[2], Stream, Growth::NONE, ctx.now)?;
+    let group = existing(&writer)?.group(ctx.args[3]);
+    if let Some(group) = group {
+        group.destroy(&mut writer, ctx.args[3]);
+    }
+    ctx.out.integer(group.is_some().into());
+    Ok(())
 }
 
 /// `XGROUP CREATECONSUMER key group consumer`
-pub(crate) fn create_consumer(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let name = ctx.args[4];
-        let mut writer = ctx.store.write_collection(ctx.args[2], Stream, Growth::of(&[name; 2]), ctx.now)?;
-        let stream = existing(&writer)?;
-        let group = named_group(stream, ctx.args)?;
-        let is_new = group.consumer(stream, name).is_none();
-        if is_new {
-            let consumer = group.greet(&mut writer, name, ctx.now);
-            group.store_consumer(&mut writer, name, consumer);
-        }
-        ctx.out.integer(is_new.into());
-        Ok(())
-    });
+pub(crate) fn create_consumer(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let name = ctx.args[4];
+    let mut writer = ctx.store.write_collection(ctx.args[2], Stream, Growth::of(&[name; 2]), ctx.now)?;
+    let stream = existing(&writer)?;
+    let group = named_group(stream, ctx.args)?;
+    let is_new = group.consumer(stream, name).is_none();
+    if is_new {
+        let consumer = group.greet(&mut writer, name, ctx.now);
+        group.store_consumer(&mut writer, name, consumer);
+    }
+    ctx.out.integer(is_new.into());
+    Ok(())
 }
 
 struct ConsumerRemoval {
@@ -119,16 +111,14 @@ impl GroupEdit for ConsumerRemoval {
 }
 
 /// `XGROUP DELCONSUMER key group consumer`
-pub(crate) fn delete_consumer(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (key, name) = (ctx.args[2], ctx.args[4]);
-        let stream = ctx.store.collection(key, Stream, ctx.now)?.map(StreamView).ok_or(NO_STREAM)?;
-        let group = named_group(stream, ctx.args)?;
-        let Some(consumer) = group.consumer(stream, name) else {
-            ctx.out.integer(0);
-            return Ok(());
-        };
-        let pending = group.pending_in(stream, Some(consumer.number), EntryId::ALL).len();
-        ConsumerRemoval { group, name: name.to_vec(), number: consumer.number }.finish(ctx, key, Growth::NONE, pending)
-    });
+pub(crate) fn delete_consumer(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (key, name) = (ctx.args[2], ctx.args[4]);
+    let stream = ctx.store.collection(key, Stream, ctx.now)?.map(StreamView).ok_or(NO_STREAM)?;
+    let group = named_group(stream, ctx.args)?;
+    let Some(consumer) = group.consumer(stream, name) else {
+        ctx.out.integer(0);
+        return Ok(());
+    };
+    let pending = group.pending_in(stream, Some(consumer.number), EntryId::ALL).len();
+    ConsumerRemoval { group, name: name.to_vec(), number: consumer.number }.finish(ctx, key, Growth::NONE, pending)
 }

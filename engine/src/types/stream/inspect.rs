@@ -6,7 +6,7 @@ use super::{
 };
 use crate::collection::{CollectionKind::Stream, Element};
 use crate::command::CommandContext;
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::long::{self, ReplyParts, WorkMeter};
 use crate::reply::Reply;
 use crate::stream::{BLOCK_ENTRIES, ConsumerGroup, EntryId, StreamConsumer, StreamCounters, StreamView};
@@ -22,45 +22,43 @@ fn pending_count(stream: StreamView<'_>, group: ConsumerGroup, consumer: Option<
 }
 
 /// `XPENDING key group [[IDLE min-idle] start end count [consumer]]`
-pub(crate) fn xpending(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (args, now) = (ctx.args, ctx.now);
-        let (min_idle, rest) = match args.len() {
-            3 => return pending_summary(ctx),
-            6..=9 if is(args[3], "idle") => (integer(args[4])?, &args[5..]),
-            6..=9 => (0, &args[3..]),
-            _ => return Err(CommandFailure::SYNTAX),
-        };
-        let [start, end, count, consumer @ ..] = rest else { return Err(CommandFailure::SYNTAX) };
-        let (count, ids) = (integer(count)?.max(0) as usize, range_start(start)?..=range_end(end)?);
-        let (stream, group) =
-            find_group(ctx.store.collection(args[1], Stream, ctx.now)?.map(StreamView), [args[1], args[2]], "")?;
-        let ranks = match consumer.first().map(|name| group.consumer(stream, name)) {
-            Some(None) => 0..0,
-            consumer => group.pending_in(stream, consumer.flatten().map(|consumer| consumer.number), ids),
-        };
-        let (frozen, mut ranks) = (ReplyStream::of(stream), if min_idle > 0 { ranks } else { first(ranks, count) });
-        long::compute(ctx, ranks.len(), async move {
-            let (mut chosen, mut meter) = (Vec::new(), WorkMeter::default());
-            while let Some(rank) = ranks.next().filter(|_| chosen.len() < count) {
-                if now.saturating_sub(group.pending_at(frozen.view(), rank).delivered_at) as i64 >= min_idle {
-                    chosen.push(rank);
-                }
-                meter.tick().await;
+pub(crate) fn xpending(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (args, now) = (ctx.args, ctx.now);
+    let (min_idle, rest) = match args.len() {
+        3 => return pending_summary(ctx),
+        6..=9 if is(args[3], "idle") => (integer(args[4])?, &args[5..]),
+        6..=9 => (0, &args[3..]),
+        _ => return Err(CommandFailure::SYNTAX),
+    };
+    let [start, end, count, consumer @ ..] = rest else { return Err(CommandFailure::SYNTAX) };
+    let (count, ids) = (integer(count)?.max(0) as usize, range_start(start)?..=range_end(end)?);
+    let (stream, group) =
+        find_group(ctx.store.collection(args[1], Stream, ctx.now)?.map(StreamView), [args[1], args[2]], "")?;
+    let ranks = match consumer.first().map(|name| group.consumer(stream, name)) {
+        Some(None) => 0..0,
+        consumer => group.pending_in(stream, consumer.flatten().map(|consumer| consumer.number), ids),
+    };
+    let (frozen, mut ranks) = (ReplyStream::of(stream), if min_idle > 0 { ranks } else { first(ranks, count) });
+    long::compute(ctx, ranks.len(), async move {
+        let (mut chosen, mut meter) = (Vec::new(), WorkMeter::default());
+        while let Some(rank) = ranks.next().filter(|_| chosen.len() < count) {
+            if now.saturating_sub(group.pending_at(frozen.view(), rank).delivered_at) as i64 >= min_idle {
+                chosen.push(rank);
             }
-            Ok(frozen.list(chosen.into_iter(), move |out, stream, element| {
-                let entry = group.pending_of(stream, element);
-                out.array(4);
-                out.bulk(&entry.id.text());
-                out.bulk(group.consumer_name(stream, entry.consumer));
-                out.integer(now.saturating_sub(entry.delivered_at) as i64);
-                out.integer(entry.deliveries as i64);
-            }))
-        })
-    });
+            meter.tick().await;
+        }
+        Ok(frozen.list(chosen.into_iter(), move |out, stream, element| {
+            let entry = group.pending_of(stream, element);
+            out.array(4);
+            out.bulk(&entry.id.text());
+            out.bulk(group.consumer_name(stream, entry.consumer));
+            out.integer(now.saturating_sub(entry.delivered_at) as i64);
+            out.integer(entry.deliveries as i64);
+        }))
+    })
 }
 
-fn pending_summary(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
+fn pending_summary(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     let (stream, group) = find_group(
         ctx.store.collection(ctx.args[1], Stream, ctx.now)?.map(StreamView),
         [ctx.args[1], ctx.args[2]],
@@ -100,22 +98,20 @@ fn pending_summary(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
 }
 
 /// `XINFO CONSUMERS key group`
-pub(crate) fn info_consumers(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
-        let (group, now) = (named_group(stream, ctx.args)?, ctx.now);
-        let consumers = group.consumers(stream);
-        let parts = ReplyStream::of(stream).list(consumers.clone(), move |out, stream, element| {
-            let (name, consumer) = StreamConsumer::of(element);
-            out.map(4);
-            key(out, "name").bulk(name);
-            key(out, "pending").integer(pending_count(stream, group, Some(consumer.number)));
-            key(out, "idle").integer(now.saturating_sub(consumer.seen_at) as i64);
-            key(out, "inactive").integer(consumer.active_at.map_or(-1, |time| now.saturating_sub(time) as i64));
-        });
-        long::reply_parts(ctx.out, consumers.len(), parts);
-        Ok(())
+pub(crate) fn info_consumers(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
+    let (group, now) = (named_group(stream, ctx.args)?, ctx.now);
+    let consumers = group.consumers(stream);
+    let parts = ReplyStream::of(stream).list(consumers.clone(), move |out, stream, element| {
+        let (name, consumer) = StreamConsumer::of(element);
+        out.map(4);
+        key(out, "name").bulk(name);
+        key(out, "pending").integer(pending_count(stream, group, Some(consumer.number)));
+        key(out, "idle").integer(now.saturating_sub(consumer.seen_at) as i64);
+        key(out, "inactive").integer(consumer.active_at.map_or(-1, |time| now.saturating_sub(time) as i64));
     });
+    long::reply_parts(ctx.out, consumers.len(), parts);
+    Ok(())
 }
 
 fn write_progress(out: &mut dyn Reply, counters: &StreamCounters, group: ConsumerGroup) {
@@ -130,60 +126,56 @@ fn write_progress(out: &mut dyn Reply, counters: &StreamCounters, group: Consume
 }
 
 /// `XINFO GROUPS key`
-pub(crate) fn info_groups(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
-        let (counters, groups) = (stream.counters(), stream.groups());
-        let parts = ReplyStream::of(stream).list(groups.clone(), move |out, stream, element| {
-            let (name, group) = ConsumerGroup::of(element);
-            out.map(6);
-            key(out, "name").bulk(name);
-            key(out, "consumers").integer(group.consumers(stream).len() as i64);
-            key(out, "pending").integer(pending_count(stream, group, None));
-            write_progress(out, &counters, group);
-        });
-        long::reply_parts(ctx.out, groups.len(), parts);
-        Ok(())
+pub(crate) fn info_groups(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
+    let (counters, groups) = (stream.counters(), stream.groups());
+    let parts = ReplyStream::of(stream).list(groups.clone(), move |out, stream, element| {
+        let (name, group) = ConsumerGroup::of(element);
+        out.map(6);
+        key(out, "name").bulk(name);
+        key(out, "consumers").integer(group.consumers(stream).len() as i64);
+        key(out, "pending").integer(pending_count(stream, group, None));
+        write_progress(out, &counters, group);
     });
+    long::reply_parts(ctx.out, groups.len(), parts);
+    Ok(())
 }
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
-pub(crate) fn info_stream(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
-        let full = match ctx.args[3..] {
-            [] => None,
-            [full] if is(full, "full") => Some(-1),
-            [full, word, count] if is(full, "full") && is(word, "count") => Some(integer(count)?),
-            _ => return Err(subcommand_syntax(ctx.args)),
-        };
-        let (out, counters, entries) = (&mut *ctx.out, stream.counters(), stream.entries());
-        let blocks = entries.len().div_ceil(BLOCK_ENTRIES) as i64;
-        out.map(if full.is_some() { 9 } else { 10 });
-        key(out, "length").integer(counters.len as i64);
-        key(out, "radix-tree-keys").integer(blocks);
-        key(out, "radix-tree-nodes").integer(blocks + 1);
-        key(out, "last-generated-id").bulk(&counters.last.text());
-        key(out, "max-deleted-entry-id").bulk(&counters.max_deleted.text());
-        key(out, "entries-added").integer(counters.added as i64);
-        key(out, "recorded-first-entry-id").bulk(&counters.first.text());
-        if let Some(count) = full.map(|count| if count < 0 { 10 } else { count_or_all(count) }) {
-            let (frozen, entries) = (ReplyStream::of(stream), first(entries, count));
-            let groups = frozen.nested(stream.groups(), move |frozen, group| full_group(frozen, group, count));
-            let parts = [frozen.entries(entries.clone(), false), once(|out| out.bulk(b"groups")), groups];
-            long::reply_parts(key(out, "entries"), entries.end, chain(parts));
-            return Ok(());
+pub(crate) fn info_stream(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
+    let full = match ctx.args[3..] {
+        [] => None,
+        [full] if is(full, "full") => Some(-1),
+        [full, word, count] if is(full, "full") && is(word, "count") => Some(integer(count)?),
+        _ => return Err(subcommand_syntax(ctx.args)),
+    };
+    let (out, counters, entries) = (&mut *ctx.out, stream.counters(), stream.entries());
+    let blocks = entries.len().div_ceil(BLOCK_ENTRIES) as i64;
+    out.map(if full.is_some() { 9 } else { 10 });
+    key(out, "length").integer(counters.len as i64);
+    key(out, "radix-tree-keys").integer(blocks);
+    key(out, "radix-tree-nodes").integer(blocks + 1);
+    key(out, "last-generated-id").bulk(&counters.last.text());
+    key(out, "max-deleted-entry-id").bulk(&counters.max_deleted.text());
+    key(out, "entries-added").integer(counters.added as i64);
+    key(out, "recorded-first-entry-id").bulk(&counters.first.text());
+    if let Some(count) = full.map(|count| if count < 0 { 10 } else { count_or_all(count) }) {
+        let (frozen, entries) = (ReplyStream::of(stream), first(entries, count));
+        let groups = frozen.nested(stream.groups(), move |frozen, group| full_group(frozen, group, count));
+        let parts = [frozen.entries(entries.clone(), false), once(|out| out.bulk(b"groups")), groups];
+        long::reply_parts(key(out, "entries"), entries.end, chain(parts));
+        return Ok(());
+    }
+    key(out, "groups").integer(stream.groups().len() as i64);
+    let mut entries = stream.0.range(entries);
+    for (name, entry) in [("first-entry", entries.clone().next()), ("last-entry", entries.next_back())] {
+        match entry {
+            Some(entry) => write_entry(key(out, name), &stream.schemas(), entry),
+            None => key(out, name).null(),
         }
-        key(out, "groups").integer(stream.groups().len() as i64);
-        let mut entries = stream.0.range(entries);
-        for (name, entry) in [("first-entry", entries.clone().next()), ("last-entry", entries.next_back())] {
-            match entry {
-                Some(entry) => write_entry(key(out, name), &stream.schemas(), entry),
-                None => key(out, name).null(),
-            }
-        }
-        Ok(())
-    });
+    }
+    Ok(())
 }
 
 fn full_group(frozen: &ReplyStream, element: Element<'_>, count: usize) -> ReplyParts {

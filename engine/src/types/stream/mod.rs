@@ -18,6 +18,7 @@ use std::ops::Range;
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::elements::integer;
 use crate::command::failure::CommandFailure::{self, Message, Text};
+use crate::command::failure::CommandOutcome;
 use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP};
 use crate::command::{CommandContext, one_line};
 use crate::database::Database;
@@ -140,18 +141,19 @@ fn growth_for(stream: StreamView<'_>, group: ConsumerGroup, consumer: &[u8]) -> 
 fn with_removal<'a>(
     ctx: &mut CommandContext<'a>,
     events: &[&'static str],
-    body: impl FnOnce(&mut CommandContext<'a>) -> Result<(), CommandFailure>,
-) {
+    body: impl FnOnce(&mut CommandContext<'a>) -> CommandOutcome,
+) -> CommandOutcome {
     let removed = |ctx: &mut CommandContext<'_>| {
         let hash = ctx.store.locate(ctx.args[1]);
         let found = ctx.store.entries_mut().raw_collection(hash, ctx.args[1]);
         found.filter(|(view, _)| view.kind() == Stream).map_or(0, |(view, _)| StreamView(view).header().removed)
     };
     let before = ctx.store.observers().notes_events().then(|| removed(ctx));
-    crate::command::failure::or_error(ctx, body);
+    body(ctx)?;
     if before.is_some_and(|before| removed(ctx) != before) {
         ctx.notify(ctx.args[1], events);
     }
+    Ok(())
 }
 
 /// An edit of any number of pending entries.

@@ -12,7 +12,7 @@ use crate::Millis;
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::failure::{
     CommandFailure::{self, Message, Text},
-    or_error,
+    CommandOutcome,
 };
 use crate::command::items::{MOST_REPEATED, TOO_REPEATED};
 use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
@@ -31,25 +31,23 @@ pub const IN_XREADGROUP: &str = " in XREADGROUP with GROUP option";
 const MOST_STREAMS: usize = 4096;
 
 /// `XLEN key`
-pub(crate) fn xlen(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let stream = ctx.store.collection(ctx.args[1], Stream, ctx.now)?.map(StreamView);
-        ctx.out.integer(stream.map_or(0, |stream| stream.entries().len() as i64));
-        Ok(())
-    });
+pub(crate) fn xlen(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let stream = ctx.store.collection(ctx.args[1], Stream, ctx.now)?.map(StreamView);
+    ctx.out.integer(stream.map_or(0, |stream| stream.entries().len() as i64));
+    Ok(())
 }
 
 /// `XRANGE key start end [COUNT count]`
-pub(crate) fn xrange(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| range(ctx, [ctx.args[2], ctx.args[3]], false));
+pub(crate) fn xrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    range(ctx, [ctx.args[2], ctx.args[3]], false)
 }
 
 /// `XREVRANGE key end start [COUNT count]`
-pub(crate) fn xrevrange(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| range(ctx, [ctx.args[3], ctx.args[2]], true));
+pub(crate) fn xrevrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    range(ctx, [ctx.args[3], ctx.args[2]], true)
 }
 
-fn range(ctx: &mut CommandContext<'_>, [start, end]: [&[u8]; 2], is_reversed: bool) -> Result<(), CommandFailure> {
+fn range(ctx: &mut CommandContext<'_>, [start, end]: [&[u8]; 2], is_reversed: bool) -> CommandOutcome {
     let (ids, mut count) = (range_start(start)?..=range_end(end)?, usize::MAX);
     for option in ctx.args[4..].chunks(2) {
         match option {
@@ -85,7 +83,7 @@ pub(crate) struct StreamsRequest<'a> {
 
 impl<'a> StreamsRequest<'a> {
     /// Checks the IDs of a read as a group.
-    pub(crate) fn check_ids(&self) -> Result<(), CommandFailure> {
+    pub(crate) fn check_ids(&self) -> CommandOutcome {
         self.ids.iter().try_for_each(|id| history_start(id).map(drop))
     }
 
@@ -190,48 +188,46 @@ fn copied_entries(entries: &[ArrivedEntry], count: i64) -> ReplyParts {
 }
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
-pub(crate) fn xread(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let request = StreamsRequest::parse(&ctx.args[1..], false, ctx.now)?;
-        let (mut parts, mut entries, mut frozen) = (Vec::new(), 0, BTreeMap::new());
-        for (key, id) in request.keys.iter().zip(request.ids) {
-            let stream = match ctx.store.collection(key, Stream, ctx.now) {
-                // For a reader that has waited, a key of another type is as good as none.
-                Err(error) if error.is_wrong_type() && request.mark > Some(0) => None,
-                found => found?.map(StreamView),
-            };
-            let after = match *id {
-                b"$" => EntryId::MAX,
-                b"+" => EntryId(stream.map_or(0, |stream| stream.header().last.0.saturating_sub(1))),
-                b">" => {
-                    return Err(Text(
-                        "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
-                    ));
-                }
-                id => parse_id(id)?,
-            };
-            let ranks = stream.map_or(0..0, |stream| first(entries_after(stream, after), count_or_all(request.count)));
-            let stream = stream.filter(|_| !ranks.is_empty());
-            let next = stream.filter(|_| request.mark > Some(0)).and_then(|it| it.0.at(ranks.start)).map(EntryId::of);
-            // One copy of a packed stream, however often the request names it.
-            let frozen = stream.map(|stream| frozen.entry(key).or_insert_with(|| ReplyStream::of(stream)).clone());
-            let arrived = request
-                .mark
-                .filter(|mark| *mark > 0 && request.keys.len() == 1)
-                .and_then(|mark| ctx.store.arrival_since(key, mark, after, ctx.now));
-            if let Some(gone) = arrived.filter(|arrived| next.is_none_or(|next| arrived[0].0 < next)) {
-                parts.extend([key_header(key), copied_entries(gone, request.count)]);
-            } else if let Some(frozen) = frozen {
-                entries += ranks.len();
-                parts.extend([key_header(key), frozen.entries(ranks, false)]);
-            } else if request.mark.is_some() {
-                ctx.aux = ctx.store.expect_arrival(key, after) as i64;
+pub(crate) fn xread(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let request = StreamsRequest::parse(&ctx.args[1..], false, ctx.now)?;
+    let (mut parts, mut entries, mut frozen) = (Vec::new(), 0, BTreeMap::new());
+    for (key, id) in request.keys.iter().zip(request.ids) {
+        let stream = match ctx.store.collection(key, Stream, ctx.now) {
+            // For a reader that has waited, a key of another type is as good as none.
+            Err(error) if error.is_wrong_type() && request.mark > Some(0) => None,
+            found => found?.map(StreamView),
+        };
+        let after = match *id {
+            b"$" => EntryId::MAX,
+            b"+" => EntryId(stream.map_or(0, |stream| stream.header().last.0.saturating_sub(1))),
+            b">" => {
+                return Err(Text(
+                    "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+                ));
             }
+            id => parse_id(id)?,
+        };
+        let ranks = stream.map_or(0..0, |stream| first(entries_after(stream, after), count_or_all(request.count)));
+        let stream = stream.filter(|_| !ranks.is_empty());
+        let next = stream.filter(|_| request.mark > Some(0)).and_then(|it| it.0.at(ranks.start)).map(EntryId::of);
+        // One copy of a packed stream, however often the request names it.
+        let frozen = stream.map(|stream| frozen.entry(key).or_insert_with(|| ReplyStream::of(stream)).clone());
+        let arrived = request
+            .mark
+            .filter(|mark| *mark > 0 && request.keys.len() == 1)
+            .and_then(|mark| ctx.store.arrival_since(key, mark, after, ctx.now));
+        if let Some(gone) = arrived.filter(|arrived| next.is_none_or(|next| arrived[0].0 < next)) {
+            parts.extend([key_header(key), copied_entries(gone, request.count)]);
+        } else if let Some(frozen) = frozen {
+            entries += ranks.len();
+            parts.extend([key_header(key), frozen.entries(ranks, false)]);
+        } else if request.mark.is_some() {
+            ctx.aux = ctx.store.expect_arrival(key, after) as i64;
         }
-        parts.insert(0, streams_header(parts.len() / 2));
-        long::reply_parts(ctx.out, entries, chain(parts));
-        Ok(())
-    });
+    }
+    parts.insert(0, streams_header(parts.len() / 2));
+    long::reply_parts(ctx.out, entries, chain(parts));
+    Ok(())
 }
 
 /// What `XREADGROUP` does in one stream.
@@ -311,89 +307,87 @@ fn history_start(id: &[u8]) -> Result<Option<EntryId>, CommandFailure> {
 }
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]`
-pub(crate) fn xreadgroup(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let StreamsRequest { count, block, mark, skips_pending, reader, keys, ids } =
-            StreamsRequest::parse(&ctx.args[1..], true, ctx.now)?;
-        let [name, consumer] = reader.ok_or(Text("ERR Missing GROUP option for XREADGROUP"))?;
-        if let (Some(mark @ 1..), [key]) = (mark, keys)
-            && !ahead::is_dry_run(ctx)
-            && ids == [b">"]
-            && let Some(gone) = deliver_removed(ctx, (key, mark), [name, consumer], (count, skips_pending))?
-        {
-            long::reply_parts(ctx.out, 1, chain([streams_header(1), key_header(key), gone]));
-            return Ok(());
+pub(crate) fn xreadgroup(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let StreamsRequest { count, block, mark, skips_pending, reader, keys, ids } =
+        StreamsRequest::parse(&ctx.args[1..], true, ctx.now)?;
+    let [name, consumer] = reader.ok_or(Text("ERR Missing GROUP option for XREADGROUP"))?;
+    if let (Some(mark @ 1..), [key]) = (mark, keys)
+        && !ahead::is_dry_run(ctx)
+        && ids == [b">"]
+        && let Some(gone) = deliver_removed(ctx, (key, mark), [name, consumer], (count, skips_pending))?
+    {
+        long::reply_parts(ctx.out, 1, chain([streams_header(1), key_header(key), gone]));
+        return Ok(());
+    }
+    let (mut has_work, mut namings, mut repeated) = (false, BTreeMap::new(), 0);
+    for (key, id) in keys.iter().zip(ids) {
+        let (stream, group) =
+            find_group(ctx.store.collection(key, Stream, ctx.now)?.map(StreamView), [key, name], IN_XREADGROUP)?;
+        has_work |= history_start(id)?.is_some() || stream.top() > Some(group.last);
+        let is_new = group.consumer(stream, consumer).is_none();
+        // Twice is of use: for the pending entries, and for new ones.
+        if keys.len() > 2 && *namings.entry(key).and_modify(|times| *times += 1).or_insert(1) > 2 {
+            repeated += stream.0.memory_bytes();
         }
-        let (mut has_work, mut namings, mut repeated) = (false, BTreeMap::new(), 0);
-        for (key, id) in keys.iter().zip(ids) {
-            let (stream, group) =
-                find_group(ctx.store.collection(key, Stream, ctx.now)?.map(StreamView), [key, name], IN_XREADGROUP)?;
-            has_work |= history_start(id)?.is_some() || stream.top() > Some(group.last);
-            let is_new = group.consumer(stream, consumer).is_none();
-            // Twice is of use: for the pending entries, and for new ones.
-            if keys.len() > 2 && *namings.entry(key).and_modify(|times| *times += 1).or_insert(1) > 2 {
-                repeated += stream.0.memory_bytes();
-            }
-            let top = stream.top().filter(|top| *top > group.last);
-            if is_new {
-                has_work = true;
-                ctx.notify(key, super::NEW_CONSUMER);
-            }
-            if top.is_some() {
-                ctx.store.deliver_arrival(key, name);
-            }
-            // Behind a consumer that was woken, others may still wait.
-            if mark.is_some_and(|mark| mark > 0 || top.is_none()) {
-                ctx.aux = ctx.store.expect_arrival(key, top.unwrap_or(group.last)) as i64;
-            }
+        let top = stream.top().filter(|top| *top > group.last);
+        if is_new {
+            has_work = true;
+            ctx.notify(key, super::NEW_CONSUMER);
         }
-        if repeated > MOST_REPEATED {
-            return Err(TOO_REPEATED);
+        if top.is_some() {
+            ctx.store.deliver_arrival(key, name);
         }
-        // A vain attempt of a waiting consumer must change nothing, or it would cause the next one.
-        if block.is_some() && !has_work {
-            ctx.out.null_array();
-            return Ok(());
+        // Behind a consumer that was woken, others may still wait.
+        if mark.is_some_and(|mark| mark > 0 || top.is_none()) {
+            ctx.aux = ctx.store.expect_arrival(key, top.unwrap_or(group.last)) as i64;
         }
-        let (reader, count, now) = (Arc::new([name.to_vec(), consumer.to_vec()]), count_or_all(count), ctx.now);
-        let delivery_from = |stream: StreamView<'_>, key: &[u8], id: &[u8]| {
-            let (group, history) = (find_group(Some(stream), [key, name], IN_XREADGROUP)?.1, history_start(id)?);
-            let reader = Arc::clone(&reader);
-            Ok(GroupDelivery { group, reader, history, count, skips_pending, now, parts: Vec::new() })
-        };
-        if keys.len() > 1 && ahead::is_dry_run(ctx) {
-            return deliver_ahead(ctx, [keys, ids], delivery_from);
-        } else if let Some(result) = (keys.len() > 1).then(|| ahead::take_all(ctx)).flatten() {
-            let (drafts, parts) = result?;
-            ctx.store.install_all(keys, drafts, now)?;
-            long::reply_parts(ctx.out, SHORT_WORK + 1, parts);
-            return Ok(());
+    }
+    if repeated > MOST_REPEATED {
+        return Err(TOO_REPEATED);
+    }
+    // A vain attempt of a waiting consumer must change nothing, or it would cause the next one.
+    if block.is_some() && !has_work {
+        ctx.out.null_array();
+        return Ok(());
+    }
+    let (reader, count, now) = (Arc::new([name.to_vec(), consumer.to_vec()]), count_or_all(count), ctx.now);
+    let delivery_from = |stream: StreamView<'_>, key: &[u8], id: &[u8]| {
+        let (group, history) = (find_group(Some(stream), [key, name], IN_XREADGROUP)?.1, history_start(id)?);
+        let reader = Arc::clone(&reader);
+        Ok(GroupDelivery { group, reader, history, count, skips_pending, now, parts: Vec::new() })
+    };
+    if keys.len() > 1 && ahead::is_dry_run(ctx) {
+        return deliver_ahead(ctx, [keys, ids], delivery_from);
+    } else if let Some(result) = (keys.len() > 1).then(|| ahead::take_all(ctx)).flatten() {
+        let (drafts, parts) = result?;
+        ctx.store.install_all(keys, drafts, now)?;
+        long::reply_parts(ctx.out, SHORT_WORK + 1, parts);
+        return Ok(());
+    }
+    let (mut parts, mut streams, mut entries) = (Vec::new(), 0, 0);
+    for (key, id) in keys.iter().zip(ids) {
+        let hash = ctx.store.locate(key);
+        // Making room for an earlier stream may have evicted this one.
+        let Some((view, _)) = ctx.store.entries_mut().raw_collection(hash, key) else { continue };
+        let (stream, mut delivery) = (StreamView(view), delivery_from(StreamView(view), key, id)?);
+        let (due, growth) = (delivery.due(stream).len(), growth_for(stream, delivery.group, consumer));
+        let is_listed = due > 0 || delivery.history.is_some();
+        if is_listed && keys.len() == 1 {
+            delivery.parts = vec![streams_header(1), key_header(key)];
+            return delivery.finish(ctx, key, growth, due);
         }
-        let (mut parts, mut streams, mut entries) = (Vec::new(), 0, 0);
-        for (key, id) in keys.iter().zip(ids) {
-            let hash = ctx.store.locate(key);
-            // Making room for an earlier stream may have evicted this one.
-            let Some((view, _)) = ctx.store.entries_mut().raw_collection(hash, key) else { continue };
-            let (stream, mut delivery) = (StreamView(view), delivery_from(StreamView(view), key, id)?);
-            let (due, growth) = (delivery.due(stream).len(), growth_for(stream, delivery.group, consumer));
-            let is_listed = due > 0 || delivery.history.is_some();
-            if is_listed && keys.len() == 1 {
-                delivery.parts = vec![streams_header(1), key_header(key)];
-                return delivery.finish(ctx, key, growth, due);
-            }
-            delivery.parts.extend(is_listed.then(|| key_header(key)));
-            match delivery.apply_now(ctx, key, growth) {
-                Ok(part) => parts.push(part),
-                // What was delivered must reach the consumer. Its next call meets the refusal.
-                Err(_) if entries > 0 => break,
-                Err(failure) => return Err(failure),
-            }
-            (streams, entries) = (streams + usize::from(is_listed), entries + due);
+        delivery.parts.extend(is_listed.then(|| key_header(key)));
+        match delivery.apply_now(ctx, key, growth) {
+            Ok(part) => parts.push(part),
+            // What was delivered must reach the consumer. Its next call meets the refusal.
+            Err(_) if entries > 0 => break,
+            Err(failure) => return Err(failure),
         }
-        parts.insert(0, streams_header(streams));
-        long::reply_parts(ctx.out, entries, chain(parts));
-        Ok(())
-    });
+        (streams, entries) = (streams + usize::from(is_listed), entries + due);
+    }
+    parts.insert(0, streams_header(streams));
+    long::reply_parts(ctx.out, entries, chain(parts));
+    Ok(())
 }
 
 /// Delivers the entries that have woken a consumer, if they were removed since.
@@ -442,7 +436,7 @@ fn deliver_ahead(
     ctx: &mut CommandContext<'_>,
     [keys, ids]: [&[&[u8]]; 2],
     delivery_from: impl Fn(StreamView<'_>, &[u8], &[u8]) -> Result<GroupDelivery, CommandFailure>,
-) -> Result<(), CommandFailure> {
+) -> CommandOutcome {
     let (mut deliveries, mut rooms, mut entries, mut seen) = (Vec::new(), Vec::new(), 0, BTreeSet::new());
     for (key, id) in keys.iter().zip(ids) {
         // A stream that is named again would have to see the first delivery.

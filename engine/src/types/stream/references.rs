@@ -9,6 +9,7 @@ use super::{is, parse_ids, with_removal};
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::CommandContext;
 use crate::command::failure::CommandFailure::{self, Text};
+use crate::command::failure::CommandOutcome;
 use crate::command::items::{CopiedArguments, ItemsWrite, array_parts};
 use crate::command::long::{self, ReplyParts, WorkMeter};
 use crate::command::number::parse_i64;
@@ -97,13 +98,13 @@ pub(super) async fn trim(
 }
 
 /// `XDELEX key [KEEPREF|DELREF|ACKED] IDS count id [id ...]`
-pub(crate) fn xdelex(ctx: &mut CommandContext<'_>) {
-    with_removal(ctx, &["xdel"], |ctx| delete_each(ctx, None, 2));
+pub(crate) fn xdelex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    with_removal(ctx, &["xdel"], |ctx| delete_each(ctx, None, 2))
 }
 
 /// `XACKDEL key group [KEEPREF|DELREF|ACKED] IDS count id [id ...]`
-pub(crate) fn xackdel(ctx: &mut CommandContext<'_>) {
-    with_removal(ctx, &["xdel"], |ctx| delete_each(ctx, Some(ctx.args[2]), 3));
+pub(crate) fn xackdel(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    with_removal(ctx, &["xdel"], |ctx| delete_each(ctx, Some(ctx.args[2]), 3))
 }
 
 /// The policy and the IDs, in any order.

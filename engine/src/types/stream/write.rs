@@ -9,7 +9,7 @@ use crate::collection::{CollectionDraft, CollectionKind::Stream, CollectionView}
 use crate::command::CommandContext;
 use crate::command::failure::{
     CommandFailure::{self, Text},
-    or_error,
+    CommandOutcome,
 };
 use crate::command::items::{CopiedArguments, ItemsWrite};
 use crate::command::long::{self, ReplyParts, WorkMeter};
@@ -191,7 +191,7 @@ impl AppendOptions {
 }
 
 /// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value ...`
-pub(crate) fn xadd(ctx: &mut CommandContext<'_>) {
+pub(crate) fn xadd(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     super::with_removal(ctx, &["xadd", "xtrim"], |ctx| {
         let mut pairs = &ctx.args[2..];
         let options = AppendOptions::take(&mut pairs, true)?;
@@ -230,7 +230,7 @@ pub(crate) fn xadd(ctx: &mut CommandContext<'_>) {
         }
         reply_id(ctx.out, header);
         Ok(())
-    });
+    })
 }
 
 fn reply_id(out: &mut dyn Reply, appended: Option<StreamHeader>) {
@@ -241,44 +241,37 @@ fn reply_id(out: &mut dyn Reply, appended: Option<StreamHeader>) {
 }
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
-pub(crate) fn xtrim(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let options = AppendOptions::take(&mut &ctx.args[2..], false)?;
-        let work = |mut stream: CollectionDraft, _| async move {
-            let header = StreamView(stream.view()).header();
-            let count = options.trim(&mut stream, header).await;
-            Ok((stream, long::integer(count as i64)))
-        };
-        if options.walking_policy().is_some()
-            && let Some(done) = (ItemsWrite { kind: Stream, args: &[], grows: false }).edits_ahead(
-                ctx,
-                |it| options.most_removed(it),
-                work,
-            )
-        {
-            return done;
-        }
-        let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
-        let header = StreamView(writer.view()).header();
-        ctx.out.integer(long::without_pause(options.trim(&mut writer, header)) as i64);
-        Ok(())
-    });
+pub(crate) fn xtrim(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let options = AppendOptions::take(&mut &ctx.args[2..], false)?;
+    let work = |mut stream: CollectionDraft, _| async move {
+        let header = StreamView(stream.view()).header();
+        let count = options.trim(&mut stream, header).await;
+        Ok((stream, long::integer(count as i64)))
+    };
+    if options.walking_policy().is_some()
+        && let Some(done) =
+            (ItemsWrite { kind: Stream, args: &[], grows: false }).edits_ahead(ctx, |it| options.most_removed(it), work)
+    {
+        return done;
+    }
+    let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
+    let header = StreamView(writer.view()).header();
+    ctx.out.integer(long::without_pause(options.trim(&mut writer, header)) as i64);
+    Ok(())
 }
 
 /// `XDEL key id [id ...]`
-pub(crate) fn xdel(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let work = |mut stream: CollectionDraft, copy: CopiedArguments| async move {
-            let count = delete(&mut stream, copy.items()).await?;
-            Ok((stream, long::integer(count)))
-        };
-        if let Some(done) = (ItemsWrite { kind: Stream, args: &ctx.args[2..], grows: false }).ahead(ctx, work) {
-            return done;
-        }
-        let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
-        ctx.out.integer(long::without_pause(delete(&mut writer, ctx.args[2..].iter().map(|id| [*id])))?);
-        Ok(())
-    });
+pub(crate) fn xdel(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let work = |mut stream: CollectionDraft, copy: CopiedArguments| async move {
+        let count = delete(&mut stream, copy.items()).await?;
+        Ok((stream, long::integer(count)))
+    };
+    if let Some(done) = (ItemsWrite { kind: Stream, args: &ctx.args[2..], grows: false }).ahead(ctx, work) {
+        return done;
+    }
+    let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
+    ctx.out.integer(long::without_pause(delete(&mut writer, ctx.args[2..].iter().map(|id| [*id])))?);
+    Ok(())
 }
 
 /// Removes entries if all their IDs are well formed. Returns how many there were.
@@ -303,41 +296,39 @@ async fn delete<'a>(
 }
 
 /// `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`
-pub(crate) fn xsetid(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (last, mut added, mut max_deleted) = (parse_id(ctx.args[2])?, None, EntryId::ZERO);
-        for option in ctx.args[3..].chunks(2) {
-            match option {
-                [word, count] if is(word, "entriesadded") => {
-                    added = Some(not_negative(count, "ERR entries_added must be positive")?)
-                }
-                [word, id] if is(word, "maxdeletedid") => max_deleted = parse_id(id)?,
-                _ => return Err(CommandFailure::SYNTAX),
+pub(crate) fn xsetid(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (last, mut added, mut max_deleted) = (parse_id(ctx.args[2])?, None, EntryId::ZERO);
+    for option in ctx.args[3..].chunks(2) {
+        match option {
+            [word, count] if is(word, "entriesadded") => {
+                added = Some(not_negative(count, "ERR entries_added must be positive")?)
             }
-            if last < max_deleted {
-                return Err(Text("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"));
-            }
+            [word, id] if is(word, "maxdeletedid") => max_deleted = parse_id(id)?,
+            _ => return Err(CommandFailure::SYNTAX),
         }
-        let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
-        let stream = Some(writer.view()).filter(|view| !view.is_empty()).map(StreamView).ok_or(NO_KEY)?;
-        let mut header = StreamHeader { last, ..stream.header() };
-        if last < header.max_deleted {
-            return Err(Text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
+        if last < max_deleted {
+            return Err(Text("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"));
         }
-        if Some(last) < stream.top() {
-            return Err(Text("ERR The ID specified in XSETID is smaller than the target stream top item"));
-        }
-        if let Some(added) = added {
-            let too_few = Text("ERR The entries_added specified in XSETID is smaller than the target stream length");
-            header.removed = added.checked_sub(stream.entries().len() as u64).ok_or(too_few)?;
-        }
-        if max_deleted != EntryId::ZERO {
-            header.max_deleted = max_deleted;
-        }
-        header.store(&mut writer);
-        ctx.out.ok();
-        Ok(())
-    });
+    }
+    let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
+    let stream = Some(writer.view()).filter(|view| !view.is_empty()).map(StreamView).ok_or(NO_KEY)?;
+    let mut header = StreamHeader { last, ..stream.header() };
+    if last < header.max_deleted {
+        return Err(Text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
+    }
+    if Some(last) < stream.top() {
+        return Err(Text("ERR The ID specified in XSETID is smaller than the target stream top item"));
+    }
+    if let Some(added) = added {
+        let too_few = Text("ERR The entries_added specified in XSETID is smaller than the target stream length");
+        header.removed = added.checked_sub(stream.entries().len() as u64).ok_or(too_few)?;
+    }
+    if max_deleted != EntryId::ZERO {
+        header.max_deleted = max_deleted;
+    }
+    header.store(&mut writer);
+    ctx.out.ok();
+    Ok(())
 }
 
 /// The reference policy of `XADD` or `XTRIM`. Most have no such word, and are not parsed for it.

@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use super::{range, runs_back};
 use crate::Millis;
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::forecast::{CommandForecast, KeyLengths, ValueEffect};
 use crate::command::number::parse_i64;
 use crate::command::replay::{SentCommand, StreamChange, number};
@@ -40,56 +40,50 @@ fn mask(offset: usize) -> u8 {
 }
 
 /// `SETBIT key offset bit`
-pub(super) fn setbit(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let key = ctx.args[1];
-        let offset = offset(ctx.args[2])?;
-        let new = match ctx.args[3] {
-            b"0" => false,
-            b"1" => true,
-            _ => return Err(CommandFailure::Text("ERR bit is not an integer or out of range")),
-        };
-        let hash = ctx.store.locate(key);
-        let entry = ctx.store.peek_string(hash, key, ctx.now)?;
-        let (len, old) = entry.map_or((0, false), |entry| (entry.value.len(), bit_at(entry.value, offset)));
-        if old != new || offset / 8 >= len {
-            let at = offset / 8;
-            ctx.store.edit(hash, key, at..at + 1, ctx.now, &mut |byte| {
-                byte[0] = if new { byte[0] | mask(offset) } else { byte[0] & !mask(offset) };
-            })?;
-        }
-        ctx.out.integer(old.into());
-        Ok(())
-    });
+pub(super) fn setbit(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let key = ctx.args[1];
+    let offset = offset(ctx.args[2])?;
+    let new = match ctx.args[3] {
+        b"0" => false,
+        b"1" => true,
+        _ => return Err(CommandFailure::Text("ERR bit is not an integer or out of range")),
+    };
+    let hash = ctx.store.locate(key);
+    let entry = ctx.store.peek_string(hash, key, ctx.now)?;
+    let (len, old) = entry.map_or((0, false), |entry| (entry.value.len(), bit_at(entry.value, offset)));
+    if old != new || offset / 8 >= len {
+        let at = offset / 8;
+        ctx.store.edit(hash, key, at..at + 1, ctx.now, &mut |byte| {
+            byte[0] = if new { byte[0] | mask(offset) } else { byte[0] & !mask(offset) };
+        })?;
+    }
+    ctx.out.integer(old.into());
+    Ok(())
 }
 
 /// `GETBIT key offset`
-pub(super) fn getbit(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let key = ctx.args[1];
-        let offset = offset(ctx.args[2])?;
-        let hash = ctx.store.locate(key);
-        let bit = ctx.store.value(hash, key, ctx.now)?.is_some_and(|value| bit_at(value, offset));
-        ctx.out.integer(bit.into());
-        Ok(())
-    });
+pub(super) fn getbit(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let key = ctx.args[1];
+    let offset = offset(ctx.args[2])?;
+    let hash = ctx.store.locate(key);
+    let bit = ctx.store.value(hash, key, ctx.now)?.is_some_and(|value| bit_at(value, offset));
+    ctx.out.integer(bit.into());
+    Ok(())
 }
 
 /// `BITCOUNT key [start end [BYTE|BIT]]`
-pub(super) fn bitcount(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let key = ctx.args[1];
-        if ctx.args.len() == 3 {
-            return Err(CommandFailure::SYNTAX);
-        }
-        let wanted = Range::parse(&ctx.args[2..])?;
-        let hash = ctx.store.locate(key);
-        let value = ctx.store.value(hash, key, ctx.now)?.unwrap_or_default();
-        let found = if wanted.runs_back() { None } else { wanted.bits(value.len()) };
-        let count = found.map_or(0, |(first, last)| count(value, first, last));
-        ctx.out.integer(count as i64);
-        Ok(())
-    });
+pub(super) fn bitcount(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let key = ctx.args[1];
+    if ctx.args.len() == 3 {
+        return Err(CommandFailure::SYNTAX);
+    }
+    let wanted = Range::parse(&ctx.args[2..])?;
+    let hash = ctx.store.locate(key);
+    let value = ctx.store.value(hash, key, ctx.now)?.unwrap_or_default();
+    let found = if wanted.runs_back() { None } else { wanted.bits(value.len()) };
+    let count = found.map_or(0, |(first, last)| count(value, first, last));
+    ctx.out.integer(count as i64);
+    Ok(())
 }
 
 /// How BITOP combines the bits of several values at one position.
@@ -144,32 +138,30 @@ impl BitOperation {
 /// `BITOP operation destination key...`
 ///
 /// Each source is read once, however often it is named, and costs no more than its own length.
-pub(super) fn bitop(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (target, sources) = (ctx.args[2], &ctx.args[3..]);
-        let operation = BitOperation::named(ctx.args[1], sources.len())?;
-        let mut len = 0;
-        for key in sources {
-            len = len.max(ctx.store.string_len(key, ctx.now)?);
-        }
-        let hash = ctx.store.locate(target);
-        let mut sources = sources.to_vec();
-        sources[usize::from(operation.is_first_apart())..].sort_unstable();
-        if ahead::is_dry_run(ctx) {
-            let steps = combining(ctx.store, operation, &sources, len, ctx.now);
-            ahead::leave_string(ctx, target, len, steps);
-        } else if len == 0 {
-            ctx.store.delete(hash, target, ctx.now)?;
-        } else if let Some((result, _room)) = ahead::take_string(ctx) {
-            ctx.store.set(hash, target, &result, 0, ctx.now)?;
-        } else {
-            ctx.store.foresee(hash, target, len, ctx.now)?;
-            let result = combined(ctx.store, operation, &sources, 0..len, ctx.now);
-            ctx.store.set(hash, target, &result, 0, ctx.now)?;
-        }
-        ctx.out.integer(len as i64);
-        Ok(())
-    });
+pub(super) fn bitop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (target, sources) = (ctx.args[2], &ctx.args[3..]);
+    let operation = BitOperation::named(ctx.args[1], sources.len())?;
+    let mut len = 0;
+    for key in sources {
+        len = len.max(ctx.store.string_len(key, ctx.now)?);
+    }
+    let hash = ctx.store.locate(target);
+    let mut sources = sources.to_vec();
+    sources[usize::from(operation.is_first_apart())..].sort_unstable();
+    if ahead::is_dry_run(ctx) {
+        let steps = combining(ctx.store, operation, &sources, len, ctx.now);
+        ahead::leave_string(ctx, target, len, steps);
+    } else if len == 0 {
+        ctx.store.delete(hash, target, ctx.now)?;
+    } else if let Some((result, _room)) = ahead::take_string(ctx) {
+        ctx.store.set(hash, target, &result, 0, ctx.now)?;
+    } else {
+        ctx.store.foresee(hash, target, len, ctx.now)?;
+        let result = combined(ctx.store, operation, &sources, 0..len, ctx.now);
+        ctx.store.set(hash, target, &result, 0, ctx.now)?;
+    }
+    ctx.out.integer(len as i64);
+    Ok(())
 }
 
 /// The steps towards the result of BITOP, which has `len` bytes. They give up if a source changes or goes to disk.
@@ -259,27 +251,25 @@ fn combine(into: &mut [u8], other: &[u8], with: impl Fn(u8, u8) -> u8) {
 /// `BITPOS key bit [start [end [BYTE|BIT]]]`
 ///
 /// A search for a 0 without an end always succeeds: at the latest, it finds the bit after the last byte.
-pub(super) fn bitpos(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let key = ctx.args[1];
-        let bit = match parse_i64(ctx.args[2]).ok_or(CommandFailure::NOT_AN_INTEGER)? {
-            0 => false,
-            1 => true,
-            _ => return Err(CommandFailure::Text("ERR The bit argument must be 1 or 0.")),
-        };
-        let wanted = Range::parse(&ctx.args[3..])?;
-        let hash = ctx.store.locate(key);
-        let Some(value) = ctx.store.value(hash, key, ctx.now)? else {
-            ctx.out.integer(if bit { -1 } else { 0 });
-            return Ok(());
-        };
-        let position = wanted.bits(value.len()).and_then(|(first, last)| {
-            let behind = (!bit && wanted.end.is_none()).then_some(value.len() * 8);
-            position(value, bit, first, last).or(behind)
-        });
-        ctx.out.integer(position.map_or(-1, |position| position as i64));
-        Ok(())
+pub(super) fn bitpos(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let key = ctx.args[1];
+    let bit = match parse_i64(ctx.args[2]).ok_or(CommandFailure::NOT_AN_INTEGER)? {
+        0 => false,
+        1 => true,
+        _ => return Err(CommandFailure::Text("ERR The bit argument must be 1 or 0.")),
+    };
+    let wanted = Range::parse(&ctx.args[3..])?;
+    let hash = ctx.store.locate(key);
+    let Some(value) = ctx.store.value(hash, key, ctx.now)? else {
+        ctx.out.integer(if bit { -1 } else { 0 });
+        return Ok(());
+    };
+    let position = wanted.bits(value.len()).and_then(|(first, last)| {
+        let behind = (!bit && wanted.end.is_none()).then_some(value.len() * 8);
+        position(value, bit, first, last).or(behind)
     });
+    ctx.out.integer(position.map_or(-1, |position| position as i64));
+    Ok(())
 }
 
 /// The range of a value for BITCOUNT and BITPOS.

@@ -5,10 +5,10 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::CommandContext;
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::flags::KeyFlags;
 use crate::command::forecast::{CommandForecast, KeyLengths};
-use crate::command::{CommandContext, CommandRefusal, lookup};
 
 /// The condition of a write or a delete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -94,31 +94,28 @@ pub(super) fn digest(ctx: &mut CommandContext<'_>) {
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`
-pub(super) fn delex(ctx: &mut CommandContext<'_>) {
+pub(super) fn delex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     if !matches!(ctx.args.len(), 2 | 4) {
-        let spec = lookup(ctx.args[0]).expect("a command that runs has a row");
-        return ctx.out.error(CommandRefusal::arity(spec).text());
+        return Err(crate::command::elements::wrong_arity("delex"));
     }
-    or_error(ctx, |ctx| {
-        const UNKNOWN: CommandFailure = CommandFailure::Text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
-        let mut options = ctx.args[2..].iter();
-        let condition = match options.next() {
-            None => ValueCondition::Always,
-            Some(name) => match ValueCondition::parse(name, &mut options)? {
-                None | Some(ValueCondition::Absent | ValueCondition::Present) => return Err(UNKNOWN),
-                Some(condition) => condition,
-            },
-        };
-        delete_if(ctx, condition)
-    });
+    const UNKNOWN: CommandFailure = CommandFailure::Text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
+    let mut options = ctx.args[2..].iter();
+    let condition = match options.next() {
+        None => ValueCondition::Always,
+        Some(name) => match ValueCondition::parse(name, &mut options)? {
+            None | Some(ValueCondition::Absent | ValueCondition::Present) => return Err(UNKNOWN),
+            Some(condition) => condition,
+        },
+    };
+    delete_if(ctx, condition)
 }
 
 /// `DELIFEQ key value`
-pub(super) fn delifeq(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| delete_if(ctx, ValueCondition::Equal(ctx.args[2])));
+pub(super) fn delifeq(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    delete_if(ctx, ValueCondition::Equal(ctx.args[2]))
 }
 
-fn delete_if(ctx: &mut CommandContext<'_>, condition: ValueCondition<'_>) -> Result<(), CommandFailure> {
+fn delete_if(ctx: &mut CommandContext<'_>, condition: ValueCondition<'_>) -> CommandOutcome {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
     let holds = !condition.compares()

@@ -6,7 +6,7 @@
 use super::Lifetime;
 use super::compare::ValueCondition;
 use crate::command::CommandContext;
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::number::{Float, parse_i64};
 
 const NO_FLOAT: CommandFailure = CommandFailure::Text("ERR value is not a valid float");
@@ -81,47 +81,45 @@ impl<'a> CounterOptions<'a> {
 
 /// `INCREX key [BYINT n | BYFLOAT x] [LBOUND n] [UBOUND n] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]
 /// [NX | XX]`
-pub(super) fn increx(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let options = CounterOptions::parse(&ctx.args[2..])?;
-        let deadline = options.lifetime.deadline(ctx.now, "increx")?;
-        let (kind, by) = options.by.unwrap_or((NumberKind::Integer, b"1"));
-        let by = kind.parse(by)?;
-        let [lowest, highest] =
-            [options.lowest, options.highest].map(|bound| bound.map(|text| kind.parse(text)).transpose());
-        let (lowest, highest) = (lowest?, highest?);
-        if let (Some(lowest), Some(highest)) = (lowest, highest)
-            && lowest.is_above(highest)
-        {
-            return Err(CommandFailure::Text("ERR LBOUND can't be greater than UBOUND"));
-        }
-        let key = ctx.args[1];
-        let hash = ctx.store.locate(key);
-        let entry = ctx.store.peek_string(hash, key, ctx.now)?;
-        let had = entry.map_or(0, |entry| entry.expires_at);
-        let old = entry.map_or(Ok(kind.zero()), |entry| kind.parse(entry.value))?;
-        let allowed = options.condition.holds(entry.map(|entry| entry.value));
-        let sum = if allowed { old.plus_within(by, lowest, highest, options.saturate) } else { None };
-        let Some(new) = sum else { return answer(ctx, old, kind.zero()) };
-        let added = new.minus(old)?;
-        let expires_at = match options.lifetime {
-            Lifetime::Forever => 0,
-            _ if options.only_first_expiry && had != 0 => had,
-            _ => deadline.unwrap_or(had),
-        };
-        let event = if kind == NumberKind::Float { "incrbyfloat" } else { "incrby" };
-        match expires_at {
-            _ if expires_at == had => ctx.notify(key, &[event]),
-            0 => ctx.notify(key, &[event, "persist"]),
-            _ if expires_at > ctx.now => ctx.notify(key, &[event, "expire"]),
-            _ => {}
-        }
-        super::put(ctx, key, new.to_string().as_bytes(), expires_at)?;
-        answer(ctx, new, added)
-    });
+pub(super) fn increx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let options = CounterOptions::parse(&ctx.args[2..])?;
+    let deadline = options.lifetime.deadline(ctx.now, "increx")?;
+    let (kind, by) = options.by.unwrap_or((NumberKind::Integer, b"1"));
+    let by = kind.parse(by)?;
+    let [lowest, highest] =
+        [options.lowest, options.highest].map(|bound| bound.map(|text| kind.parse(text)).transpose());
+    let (lowest, highest) = (lowest?, highest?);
+    if let (Some(lowest), Some(highest)) = (lowest, highest)
+        && lowest.is_above(highest)
+    {
+        return Err(CommandFailure::Text("ERR LBOUND can't be greater than UBOUND"));
+    }
+    let key = ctx.args[1];
+    let hash = ctx.store.locate(key);
+    let entry = ctx.store.peek_string(hash, key, ctx.now)?;
+    let had = entry.map_or(0, |entry| entry.expires_at);
+    let old = entry.map_or(Ok(kind.zero()), |entry| kind.parse(entry.value))?;
+    let allowed = options.condition.holds(entry.map(|entry| entry.value));
+    let sum = if allowed { old.plus_within(by, lowest, highest, options.saturate) } else { None };
+    let Some(new) = sum else { return answer(ctx, old, kind.zero()) };
+    let added = new.minus(old)?;
+    let expires_at = match options.lifetime {
+        Lifetime::Forever => 0,
+        _ if options.only_first_expiry && had != 0 => had,
+        _ => deadline.unwrap_or(had),
+    };
+    let event = if kind == NumberKind::Float { "incrbyfloat" } else { "incrby" };
+    match expires_at {
+        _ if expires_at == had => ctx.notify(key, &[event]),
+        0 => ctx.notify(key, &[event, "persist"]),
+        _ if expires_at > ctx.now => ctx.notify(key, &[event, "expire"]),
+        _ => {}
+    }
+    super::put(ctx, key, new.to_string().as_bytes(), expires_at)?;
+    answer(ctx, new, added)
 }
 
-fn answer(ctx: &mut CommandContext<'_>, value: CounterValue, added: CounterValue) -> Result<(), CommandFailure> {
+fn answer(ctx: &mut CommandContext<'_>, value: CounterValue, added: CounterValue) -> CommandOutcome {
     ctx.out.array(2);
     for number in [value, added] {
         match number {

@@ -17,14 +17,14 @@ pub(crate) mod hyperloglog;
 mod rows;
 
 use crate::Millis;
-use crate::command::elements::{bulk_or_null, integer};
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::elements::{bulk_or_null, integer, wrong_arity};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::flags::KeyFlags;
 use crate::command::forecast::{CommandForecast, KeyLengths, ValueEffect, offset_in};
 use crate::command::long::{self, ReplyParts, WorkMeter};
 use crate::command::number::{Float, parse_i64};
 use crate::command::replay::{SentCommand, StreamChange, WrittenExpiry, number};
-use crate::command::{CommandContext, CommandRefusal, Spec, lookup};
+use crate::command::{CommandContext, Spec};
 use crate::reply::Reply;
 use crate::store::CopiedString;
 use compare::ValueCondition;
@@ -36,63 +36,59 @@ const MAX_LCS_CELLS: usize = 16 << 20;
 
 /// `GET key`
 #[inline]
-pub(super) fn get(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let key = ctx.args[1];
-        bulk_or_null(ctx.out, ctx.store.value(ctx.store.locate(key), key, ctx.now)?);
-        Ok(())
-    });
+pub(super) fn get(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let key = ctx.args[1];
+    bulk_or_null(ctx.out, ctx.store.value(ctx.store.locate(key), key, ctx.now)?);
+    Ok(())
 }
 
 /// `SET key value [NX|XX|IFEQ v|IFNE v|IFDEQ d|IFDNE d] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]`
-pub(super) fn set(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (key, value) = (ctx.args[1], ctx.args[2]);
-        let hash = ctx.store.locate(key);
-        if ctx.args.len() == 3 {
-            ctx.store.set(hash, key, value, 0, ctx.now)?;
-            ctx.out.ok();
-            return Ok(());
-        }
-        let options = Options::parse(&ctx.args[3..], Of::Set)?;
-        let deadline = options.lifetime.deadline(ctx.now, "set")?;
-        notify_set(ctx, key, deadline);
-        if !options.get && !options.condition.compares() {
-            // The old value is not needed, and may be on disk.
-            let old = ctx.store.describe(hash, key, ctx.now);
-            let wanted = options.condition.holds(old.map(|_| &[][..]));
-            if wanted {
-                let kept = old.map_or(0, |entry| entry.meta.expires_at);
-                let expires_at = if let Lifetime::Keep = options.lifetime { kept } else { deadline.unwrap_or(0) };
-                put(ctx, key, value, expires_at)?;
-                ctx.out.ok();
-            } else {
-                ctx.out.null();
-            }
-            return Ok(());
-        }
-        if options.get {
-            // For the count of hits and misses.
-            ctx.store.find(hash, key, ctx.now);
-        }
-        let ahead = ctx.store.entries_mut().copied_ahead(hash, key);
-        let old = ctx.store.peek_string(hash, key, ctx.now)?;
-        let wanted = options.condition.holds(old.map(|entry| entry.value));
-        let expires_at = match options.lifetime {
-            Lifetime::Keep => old.map_or(0, |entry| entry.expires_at),
-            _ => deadline.unwrap_or(0),
-        };
-        let old = old.filter(|_| options.get).map(|entry| CopiedString::of(entry.value, ahead));
+pub(super) fn set(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (key, value) = (ctx.args[1], ctx.args[2]);
+    let hash = ctx.store.locate(key);
+    if ctx.args.len() == 3 {
+        ctx.store.set(hash, key, value, 0, ctx.now)?;
+        ctx.out.ok();
+        return Ok(());
+    }
+    let options = Options::parse(&ctx.args[3..], Of::Set)?;
+    let deadline = options.lifetime.deadline(ctx.now, "set")?;
+    notify_set(ctx, key, deadline);
+    if !options.get && !options.condition.compares() {
+        // The old value is not needed, and may be on disk.
+        let old = ctx.store.describe(hash, key, ctx.now);
+        let wanted = options.condition.holds(old.map(|_| &[][..]));
         if wanted {
+            let kept = old.map_or(0, |entry| entry.meta.expires_at);
+            let expires_at = if let Lifetime::Keep = options.lifetime { kept } else { deadline.unwrap_or(0) };
             put(ctx, key, value, expires_at)?;
+            ctx.out.ok();
+        } else {
+            ctx.out.null();
         }
-        match (old, options.get || !wanted) {
-            (Some(old), _) => ctx.out.bulk(&old),
-            (None, true) => ctx.out.null(),
-            (None, false) => ctx.out.ok(),
-        }
-        Ok(())
-    });
+        return Ok(());
+    }
+    if options.get {
+        // For the count of hits and misses.
+        ctx.store.find(hash, key, ctx.now);
+    }
+    let ahead = ctx.store.entries_mut().copied_ahead(hash, key);
+    let old = ctx.store.peek_string(hash, key, ctx.now)?;
+    let wanted = options.condition.holds(old.map(|entry| entry.value));
+    let expires_at = match options.lifetime {
+        Lifetime::Keep => old.map_or(0, |entry| entry.expires_at),
+        _ => deadline.unwrap_or(0),
+    };
+    let old = old.filter(|_| options.get).map(|entry| CopiedString::of(entry.value, ahead));
+    if wanted {
+        put(ctx, key, value, expires_at)?;
+    }
+    match (old, options.get || !wanted) {
+        (Some(old), _) => ctx.out.bulk(&old),
+        (None, true) => ctx.out.null(),
+        (None, false) => ctx.out.ok(),
+    }
+    Ok(())
 }
 
 #[inline]
@@ -103,12 +99,7 @@ fn notify_set(ctx: &mut CommandContext<'_>, key: &[u8], deadline: Option<Millis>
 }
 
 /// Writes a value. If it has expired already, the key is removed.
-pub(crate) fn put(
-    ctx: &mut CommandContext<'_>,
-    key: &[u8],
-    value: &[u8],
-    expires_at: Millis,
-) -> Result<(), CommandFailure> {
+pub(crate) fn put(ctx: &mut CommandContext<'_>, key: &[u8], value: &[u8], expires_at: Millis) -> CommandOutcome {
     let hash = ctx.store.locate(key);
     if expires_at != 0 && expires_at <= ctx.now {
         ctx.store.delete(hash, key, ctx.now)?;
@@ -119,30 +110,19 @@ pub(crate) fn put(
 }
 
 /// `SETNX key value`
-pub(super) fn setnx(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (key, value) = (ctx.args[1], ctx.args[2]);
-        let hash = ctx.store.locate(key);
-        let absent = !ctx.store.exists(hash, key, ctx.now);
-        if absent {
-            ctx.store.set(hash, key, value, 0, ctx.now)?;
-        }
-        ctx.out.integer(absent.into());
-        Ok(())
-    });
+pub(super) fn setnx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (key, value) = (ctx.args[1], ctx.args[2]);
+    let hash = ctx.store.locate(key);
+    let absent = !ctx.store.exists(hash, key, ctx.now);
+    if absent {
+        ctx.store.set(hash, key, value, 0, ctx.now)?;
+    }
+    ctx.out.integer(absent.into());
+    Ok(())
 }
 
-/// `SETEX key seconds value`
-pub(super) fn setex(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set_for(ctx, Clause::Seconds, "setex"));
-}
-
-/// `PSETEX key milliseconds value`
-pub(super) fn psetex(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set_for(ctx, Clause::Millis, "psetex"));
-}
-
-fn set_for(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static str) -> Result<(), CommandFailure> {
+/// `SETEX key seconds value`, and its like.
+fn set_for(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static str) -> CommandOutcome {
     let expires_at = clause.deadline(ctx.args[2], ctx.now, command)?;
     notify_set(ctx, ctx.args[1], Some(expires_at));
     put(ctx, ctx.args[1], ctx.args[3], expires_at)?;
@@ -151,23 +131,17 @@ fn set_for(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static str) 
 }
 
 /// `GETSET key value`
-pub(super) fn getset(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (key, value) = (ctx.args[1], ctx.args[2]);
-        let hash = ctx.store.locate(key);
-        let old = ctx.store.copy_of(hash, key, ctx.now)?;
-        ctx.store.set(hash, key, value, 0, ctx.now)?;
-        bulk_or_null(ctx.out, old.as_deref());
-        Ok(())
-    });
+pub(super) fn getset(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (key, value) = (ctx.args[1], ctx.args[2]);
+    let hash = ctx.store.locate(key);
+    let old = ctx.store.copy_of(hash, key, ctx.now)?;
+    ctx.store.set(hash, key, value, 0, ctx.now)?;
+    bulk_or_null(ctx.out, old.as_deref());
+    Ok(())
 }
 
-/// `GETDEL key`
-pub(super) fn getdel(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, get_and_delete);
-}
-
-fn get_and_delete(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
+/// `GETDEL key`.
+fn get_and_delete(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
     let old = ctx.store.copy_of(hash, key, ctx.now)?;
@@ -179,29 +153,26 @@ fn get_and_delete(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
 }
 
 /// `GETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]`
-pub(super) fn getex(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let key = ctx.args[1];
-        let hash = ctx.store.locate(key);
-        let options = Options::parse(&ctx.args[2..], Of::GetEx)?;
-        // As in Redis, the time is only checked if it is used.
-        if let Some(entry) = ctx.store.peek_string(hash, key, ctx.now)? {
-            let had = entry.expires_at;
-            let expires_at = match options.lifetime {
-                Lifetime::Forever => 0,
-                _ => options.lifetime.deadline(ctx.now, "getex")?.unwrap_or(had),
-            };
-            if expires_at != 0 && expires_at <= ctx.now {
-                return get_and_delete(ctx);
-            }
-            if expires_at != had {
-                ctx.notify(key, &[if expires_at == 0 { "persist" } else { "expire" }]);
-                ctx.store.set_expiry(hash, key, expires_at, ctx.now)?;
-            }
+pub(super) fn getex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let key = ctx.args[1];
+    let hash = ctx.store.locate(key);
+    let options = Options::parse(&ctx.args[2..], Of::GetEx)?;
+    // As in Redis, the time is only checked if it is used.
+    if let Some(entry) = ctx.store.peek_string(hash, key, ctx.now)? {
+        let had = entry.expires_at;
+        let expires_at = match options.lifetime {
+            Lifetime::Forever => 0,
+            _ => options.lifetime.deadline(ctx.now, "getex")?.unwrap_or(had),
+        };
+        if expires_at != 0 && expires_at <= ctx.now {
+            return get_and_delete(ctx);
         }
-        get(ctx);
-        Ok(())
-    });
+        if expires_at != had {
+            ctx.notify(key, &[if expires_at == 0 { "persist" } else { "expire" }]);
+            ctx.store.set_expiry(hash, key, expires_at, ctx.now)?;
+        }
+    }
+    get(ctx)
 }
 
 /// `MGET key...`
@@ -218,13 +189,11 @@ pub(super) fn mget(ctx: &mut CommandContext<'_>) {
 }
 
 /// `MSET (key value)...`
-pub(super) fn mset(ctx: &mut CommandContext<'_>) {
-    let Some(pairs) = pairs(ctx) else { return };
-    or_error(ctx, |ctx| {
-        put_all(ctx, pairs, |_, _| 0)?;
-        ctx.out.ok();
-        Ok(())
-    });
+pub(super) fn mset(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (pairs, []) = ctx.args[1..].as_chunks() else { return Err(wrong_arity("mset")) };
+    put_all(ctx, pairs, |_, _| 0)?;
+    ctx.out.ok();
+    Ok(())
 }
 
 /// Writes each pair with the expiry that its key is to get. A lack of memory refuses all of them or none.
@@ -232,7 +201,7 @@ fn put_all(
     ctx: &mut CommandContext<'_>,
     pairs: &[[&[u8]; 2]],
     expiry: impl Fn(&mut CommandContext<'_>, &[u8]) -> Millis,
-) -> Result<(), CommandFailure> {
+) -> CommandOutcome {
     ctx.store.foresee_all(pairs.iter().map(|[key, value]| (*key, value.len())), ctx.now)?;
     let written = pairs.iter().enumerate().try_for_each(|(done, [key, value])| {
         ctx.store.budget_mut().grant_rest(done > 0);
@@ -247,30 +216,28 @@ fn put_all(
 }
 
 /// `MSETNX (key value)...`: all or none, even if the store refuses one of them.
-pub(super) fn msetnx(ctx: &mut CommandContext<'_>) {
-    let Some(pairs) = pairs(ctx) else { return };
-    or_error(ctx, |ctx| {
-        pairs.iter().try_for_each(|[key, value]| ctx.store.budget_mut().check_write(key, value.len()))?;
-        for [key, _] in pairs {
-            let hash = ctx.store.locate(key);
-            if ctx.store.exists(hash, key, ctx.now) {
-                ctx.out.integer(0);
-                return Ok(());
-            }
+pub(super) fn msetnx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (pairs, []) = ctx.args[1..].as_chunks::<2>() else { return Err(wrong_arity("msetnx")) };
+    pairs.iter().try_for_each(|[key, value]| ctx.store.budget_mut().check_write(key, value.len()))?;
+    for [key, _] in pairs {
+        let hash = ctx.store.locate(key);
+        if ctx.store.exists(hash, key, ctx.now) {
+            ctx.out.integer(0);
+            return Ok(());
         }
-        for (done, [key, value]) in pairs.iter().enumerate() {
-            let hash = ctx.store.locate(key);
-            if let Err(refused) = ctx.store.set(hash, key, value, 0, ctx.now) {
-                for [key, _] in &pairs[..done] {
-                    let hash = ctx.store.locate(key);
-                    ctx.store.delete(hash, key, ctx.now)?;
-                }
-                return Err(refused.into());
+    }
+    for (done, [key, value]) in pairs.iter().enumerate() {
+        let hash = ctx.store.locate(key);
+        if let Err(refused) = ctx.store.set(hash, key, value, 0, ctx.now) {
+            for [key, _] in &pairs[..done] {
+                let hash = ctx.store.locate(key);
+                ctx.store.delete(hash, key, ctx.now)?;
             }
+            return Err(refused.into());
         }
-        ctx.out.integer(1);
-        Ok(())
-    });
+    }
+    ctx.out.integer(1);
+    Ok(())
 }
 
 /// Error texts of MSETEX.
@@ -284,77 +251,56 @@ pub(crate) fn is_conditional(spec: &Spec, args: &[&[u8]]) -> bool {
 }
 
 /// `MSETEX numkeys (key value)... [NX|XX] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]`: with a condition, all or none.
-pub(super) fn msetex(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let count = parse_i64(ctx.args[1]).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
-        let count = count.ok_or(CommandFailure::Text(INVALID_COUNT))?;
-        let (pairs, _) = ctx.args[2..].as_chunks::<2>();
-        let pairs = pairs.get(..count).ok_or(CommandFailure::Text(WRONG_PAIRS))?;
-        let options = Options::parse(&ctx.args[2 + 2 * count..], Of::MSetEx)?;
-        let deadline = options.lifetime.deadline(ctx.now, "msetex")?;
-        pairs.iter().try_for_each(|[key, value]| ctx.store.budget_mut().check_write(key, value.len()))?;
-        for [key, _] in pairs {
-            let hash = ctx.store.locate(key);
-            // Its conditions compare no value, so none is read from disk.
-            if !options.condition.holds(ctx.store.exists(hash, key, ctx.now).then_some(&[])) {
-                ctx.out.integer(0);
-                return Ok(());
-            }
+pub(super) fn msetex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let count = parse_i64(ctx.args[1]).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
+    let count = count.ok_or(CommandFailure::Text(INVALID_COUNT))?;
+    let (pairs, _) = ctx.args[2..].as_chunks::<2>();
+    let pairs = pairs.get(..count).ok_or(CommandFailure::Text(WRONG_PAIRS))?;
+    let options = Options::parse(&ctx.args[2 + 2 * count..], Of::MSetEx)?;
+    let deadline = options.lifetime.deadline(ctx.now, "msetex")?;
+    pairs.iter().try_for_each(|[key, value]| ctx.store.budget_mut().check_write(key, value.len()))?;
+    for [key, _] in pairs {
+        let hash = ctx.store.locate(key);
+        // Its conditions compare no value, so none is read from disk.
+        if !options.condition.holds(ctx.store.exists(hash, key, ctx.now).then_some(&[])) {
+            ctx.out.integer(0);
+            return Ok(());
         }
-        pairs.iter().for_each(|[key, _]| notify_set(ctx, key, deadline));
-        put_all(ctx, pairs, |ctx, key| match options.lifetime {
-            Lifetime::Keep => {
-                ctx.store.describe(ctx.store.locate(key), key, ctx.now).map_or(0, |it| it.meta.expires_at)
-            }
-            _ => deadline.unwrap_or(0),
-        })?;
-        ctx.out.integer(1);
-        Ok(())
-    });
-}
-
-/// The arguments as pairs of key and value. Replies with an error if their number is odd.
-fn pairs<'a>(ctx: &mut CommandContext<'a>) -> Option<&'a [[&'a [u8]; 2]]> {
-    let (pairs, rest) = ctx.args[1..].as_chunks();
-    if rest.is_empty() {
-        return Some(pairs);
     }
-    let spec = lookup(ctx.args[0]).expect("a command that runs has a row");
-    ctx.out.error(CommandRefusal::arity(spec).text());
-    None
+    pairs.iter().for_each(|[key, _]| notify_set(ctx, key, deadline));
+    put_all(ctx, pairs, |ctx, key| match options.lifetime {
+        Lifetime::Keep => ctx.store.describe(ctx.store.locate(key), key, ctx.now).map_or(0, |it| it.meta.expires_at),
+        _ => deadline.unwrap_or(0),
+    })?;
+    ctx.out.integer(1);
+    Ok(())
 }
 
 /// `APPEND key value`
-pub(super) fn append(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (key, tail) = (ctx.args[1], ctx.args[2]);
-        let hash = ctx.store.locate(key);
-        let len = ctx.store.peek(hash, key, ctx.now).map_or(0, |entry| entry.value.len());
-        let len = ctx.store.write_at((hash, key), len, tail, ctx.now)?;
-        ctx.out.integer(len as i64);
-        Ok(())
-    });
+pub(super) fn append(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (key, tail) = (ctx.args[1], ctx.args[2]);
+    let hash = ctx.store.locate(key);
+    let len = ctx.store.peek(hash, key, ctx.now).map_or(0, |entry| entry.value.len());
+    let len = ctx.store.write_at((hash, key), len, tail, ctx.now)?;
+    ctx.out.integer(len as i64);
+    Ok(())
 }
 
 /// `STRLEN key`
-pub(super) fn strlen(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        ctx.out.integer(ctx.store.string_len(ctx.args[1], ctx.now)? as i64);
-        Ok(())
-    });
+pub(super) fn strlen(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    ctx.out.integer(ctx.store.string_len(ctx.args[1], ctx.now)? as i64);
+    Ok(())
 }
 
 /// `GETRANGE key start end`, `SUBSTR key start end`
-pub(super) fn getrange(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let key = ctx.args[1];
-        let (start, end) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
-        let hash = ctx.store.locate(key);
-        let value = ctx.store.value(hash, key, ctx.now)?.unwrap_or_default();
-        let found = if runs_back(start, end) { None } else { range(value.len(), start, end) };
-        ctx.out.bulk(found.map_or(&[], |(first, last)| &value[first..=last]));
-        Ok(())
-    });
+pub(super) fn getrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let key = ctx.args[1];
+    let (start, end) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
+    let hash = ctx.store.locate(key);
+    let value = ctx.store.value(hash, key, ctx.now)?.unwrap_or_default();
+    let found = if runs_back(start, end) { None } else { range(value.len(), start, end) };
+    ctx.out.bulk(found.map_or(&[], |(first, last)| &value[first..=last]));
+    Ok(())
 }
 
 /// The first and last index of the range from `start` to `end` in `len` bytes. Negative ones count from the end.
@@ -375,51 +321,36 @@ pub(super) fn runs_back(start: i64, end: i64) -> bool {
 }
 
 /// `SETRANGE key offset value`
-pub(super) fn setrange(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (key, part) = (ctx.args[1], ctx.args[3]);
-        let offset = integer(ctx.args[2])?;
-        let offset = usize::try_from(offset).map_err(|_| CommandFailure::Text("ERR offset is out of range"))?;
-        let hash = ctx.store.locate(key);
-        if part.is_empty() {
-            let len = ctx.store.peek_string(hash, key, ctx.now)?.map_or(0, |entry| entry.value.len());
-            ctx.out.integer(len as i64);
-            return Ok(());
-        }
-        let len = ctx.store.write_at((hash, key), offset, part, ctx.now)?;
+pub(super) fn setrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (key, part) = (ctx.args[1], ctx.args[3]);
+    let offset = integer(ctx.args[2])?;
+    let offset = usize::try_from(offset).map_err(|_| CommandFailure::Text("ERR offset is out of range"))?;
+    let hash = ctx.store.locate(key);
+    if part.is_empty() {
+        let len = ctx.store.peek_string(hash, key, ctx.now)?.map_or(0, |entry| entry.value.len());
         ctx.out.integer(len as i64);
-        Ok(())
-    });
-}
-
-/// `INCR key`
-pub(super) fn incr(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| add(ctx, 1));
-}
-
-/// `DECR key`
-pub(super) fn decr(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| add(ctx, -1));
+        return Ok(());
+    }
+    let len = ctx.store.write_at((hash, key), offset, part, ctx.now)?;
+    ctx.out.integer(len as i64);
+    Ok(())
 }
 
 /// `INCRBY key increment`
-pub(super) fn incrby(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let by = integer(ctx.args[2])?;
-        add(ctx, by)
-    });
+pub(super) fn incrby(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let by = integer(ctx.args[2])?;
+    add(ctx, by)
 }
 
 /// `DECRBY key decrement`
-pub(super) fn decrby(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let by = integer(ctx.args[2])?.checked_neg().ok_or(CommandFailure::Text("ERR decrement would overflow"))?;
-        add(ctx, by)
-    });
+pub(super) fn decrby(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let by = integer(ctx.args[2])?.checked_neg().ok_or(CommandFailure::Text("ERR decrement would overflow"))?;
+    add(ctx, by)
 }
 
+/// `INCR key`, and its like.
 /// Adds to a number and keeps its expiry. Allocates only if the length of the number changes.
-fn add(ctx: &mut CommandContext<'_>, by: i64) -> Result<(), CommandFailure> {
+fn add(ctx: &mut CommandContext<'_>, by: i64) -> CommandOutcome {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
     let (old, expires_at) = match ctx.store.peek_string(hash, key, ctx.now)? {
@@ -433,71 +364,66 @@ fn add(ctx: &mut CommandContext<'_>, by: i64) -> Result<(), CommandFailure> {
 }
 
 /// `INCRBYFLOAT key increment`: like [`add`].
-pub(super) fn incrbyfloat(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        const NO_FLOAT: CommandFailure = CommandFailure::Text("ERR value is not a valid float");
-        let key = ctx.args[1];
-        let hash = ctx.store.locate(key);
-        let (old, expires_at) = match ctx.store.peek_string(hash, key, ctx.now)? {
-            Some(entry) => (Float::parse(entry.value).ok_or(NO_FLOAT)?, entry.expires_at),
-            None => (Float::ZERO, 0),
-        };
-        let by = Float::parse(ctx.args[2]).ok_or(NO_FLOAT)?;
-        let new = old.plus(by).ok_or(CommandFailure::Text("ERR increment would produce NaN or Infinity"))?.to_string();
-        ctx.store.set(hash, key, new.as_bytes(), expires_at, ctx.now)?;
-        ctx.out.bulk(new.as_bytes());
-        Ok(())
-    });
+pub(super) fn incrbyfloat(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    const NO_FLOAT: CommandFailure = CommandFailure::Text("ERR value is not a valid float");
+    let key = ctx.args[1];
+    let hash = ctx.store.locate(key);
+    let (old, expires_at) = match ctx.store.peek_string(hash, key, ctx.now)? {
+        Some(entry) => (Float::parse(entry.value).ok_or(NO_FLOAT)?, entry.expires_at),
+        None => (Float::ZERO, 0),
+    };
+    let by = Float::parse(ctx.args[2]).ok_or(NO_FLOAT)?;
+    let new = old.plus(by).ok_or(CommandFailure::Text("ERR increment would produce NaN or Infinity"))?.to_string();
+    ctx.store.set(hash, key, new.as_bytes(), expires_at, ctx.now)?;
+    ctx.out.bulk(new.as_bytes());
+    Ok(())
 }
 
 /// `LCS key key [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]`
-pub(super) fn lcs(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (left, right) = (ctx.args[1], ctx.args[2]);
-        let [Ok(left_len), Ok(right_len)] = [left, right].map(|key| ctx.store.string_len(key, ctx.now)) else {
-            return Err(CommandFailure::Text("ERR The specified keys must contain string values"));
-        };
-        let (mut len, mut idx, mut with_match_len, mut min_match_len) = (false, false, false, 0);
-        let mut options = ctx.args[3..].iter();
-        while let Some(option) = options.next() {
-            if option.eq_ignore_ascii_case(b"len") {
-                len = true;
-            } else if option.eq_ignore_ascii_case(b"idx") {
-                idx = true;
-            } else if option.eq_ignore_ascii_case(b"withmatchlen") {
-                with_match_len = true;
-            } else if option.eq_ignore_ascii_case(b"minmatchlen") {
-                min_match_len = integer(options.next().ok_or(CommandFailure::SYNTAX)?)?.max(0) as usize;
-            } else {
-                return Err(CommandFailure::SYNTAX);
+pub(super) fn lcs(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (left, right) = (ctx.args[1], ctx.args[2]);
+    let [Ok(left_len), Ok(right_len)] = [left, right].map(|key| ctx.store.string_len(key, ctx.now)) else {
+        return Err(CommandFailure::Text("ERR The specified keys must contain string values"));
+    };
+    let (mut len, mut idx, mut with_match_len, mut min_match_len) = (false, false, false, 0);
+    let mut options = ctx.args[3..].iter();
+    while let Some(option) = options.next() {
+        if option.eq_ignore_ascii_case(b"len") {
+            len = true;
+        } else if option.eq_ignore_ascii_case(b"idx") {
+            idx = true;
+        } else if option.eq_ignore_ascii_case(b"withmatchlen") {
+            with_match_len = true;
+        } else if option.eq_ignore_ascii_case(b"minmatchlen") {
+            min_match_len = integer(options.next().ok_or(CommandFailure::SYNTAX)?)?.max(0) as usize;
+        } else {
+            return Err(CommandFailure::SYNTAX);
+        }
+    }
+    if len && idx {
+        return Err(CommandFailure::Text("ERR If you want both the length and indexes, please just use IDX."));
+    }
+    if left_len.saturating_mul(right_len) > MAX_LCS_CELLS {
+        return Err(CommandFailure::Text(crate::reply::LCS_TOO_LONG));
+    }
+    let mut copy = |key: &[u8]| {
+        let entry = ctx.store.peek(ctx.store.locate(key), key, ctx.now).filter(|_| left_len * right_len > 0);
+        entry.map_or(Vec::new(), |entry| entry.value.to_vec())
+    };
+    let (a, b) = (copy(left), copy(right));
+    // The table has a bit for each pair of bytes, so 512 pairs take as much as an element.
+    long::compute(ctx, left_len * right_len / 512, async move {
+        let common = Common::of(&a, &b).await;
+        let reply: ReplyParts = Box::new(move |out| {
+            match (len, idx) {
+                (true, _) => out.integer(common.len as i64),
+                (_, true) => common.write_matches(out, min_match_len, with_match_len),
+                _ => out.bulk(&common.runs.iter().rev().map(|run| &a[run.a..][..run.len]).collect::<Vec<_>>().concat()),
             }
-        }
-        if len && idx {
-            return Err(CommandFailure::Text("ERR If you want both the length and indexes, please just use IDX."));
-        }
-        if left_len.saturating_mul(right_len) > MAX_LCS_CELLS {
-            return Err(CommandFailure::Text(crate::reply::LCS_TOO_LONG));
-        }
-        let mut copy = |key: &[u8]| {
-            let entry = ctx.store.peek(ctx.store.locate(key), key, ctx.now).filter(|_| left_len * right_len > 0);
-            entry.map_or(Vec::new(), |entry| entry.value.to_vec())
-        };
-        let (a, b) = (copy(left), copy(right));
-        // The table has a bit for each pair of bytes, so 512 pairs take as much as an element.
-        long::compute(ctx, left_len * right_len / 512, async move {
-            let common = Common::of(&a, &b).await;
-            let reply: ReplyParts = Box::new(move |out| {
-                match (len, idx) {
-                    (true, _) => out.integer(common.len as i64),
-                    (_, true) => common.write_matches(out, min_match_len, with_match_len),
-                    _ => out
-                        .bulk(&common.runs.iter().rev().map(|run| &a[run.a..][..run.len]).collect::<Vec<_>>().concat()),
-                }
-                false
-            });
-            Ok(reply)
-        })
-    });
+            false
+        });
+        Ok(reply)
+    })
 }
 
 /// Pairs of bytes between two chances to pause.
@@ -689,7 +615,7 @@ impl Clause {
     }
 
     /// Its unit in milliseconds, and the time from which it counts.
-    fn scale(self, now: Millis) -> (i64, i64) {
+    pub(crate) fn scale(self, now: Millis) -> (i64, i64) {
         let is_relative = matches!(self, Clause::Seconds | Clause::Millis);
         (
             if matches!(self, Clause::Seconds | Clause::AtSecond) { 1000 } else { 1 },

@@ -9,10 +9,12 @@ pub(crate) const ROWS: &[Spec] = &commands! {
     103 "set" -3 "write denyoom" (1 1 1 "RW access update variable_flags") "" {"expiry_option blind no_values sized compares bare"} Key, Some(set),
         writes("$:set", Replace, Rewritten(replay_set)) costs(set_costs) accesses(set_access); "string" "1.0.0" "O(1)" "Sets a key, with conditions and a time to live if asked."
     104 "setnx" 3 "write denyoom fast" (1 1 1 "OW insert") "" {"no_values"} Key, Some(setnx), writes("$:set", Replace, Rewritten(replay_set)); "string" "1.0.0" "O(1)" "Sets a key that does not exist."
-    105 "setex" 4 "write denyoom" (1 1 1 "OW update") "" {"expires blind no_values"} Key, Some(setex), writes("$:set", Replace, Rewritten(|it| replay_setex(it, Clause::Seconds))); "string" "2.0.0" "O(1)" "Sets a key with a time to live in seconds."
-    106 "psetex" 4 "write denyoom" (1 1 1 "OW update") "" {"expires blind no_values"} Key, Some(psetex), writes("$:set", Replace, Rewritten(|it| replay_setex(it, Clause::Millis))); "string" "2.6.0" "O(1)" "Sets a key with a time to live in milliseconds."
+    105 "setex" 4 "write denyoom" (1 1 1 "OW update") "" {"expires blind no_values"} Key, Some(set_for, Clause::Seconds, "setex"),
+        writes("$:set", Replace, Rewritten(|it| replay_setex(it, Clause::Seconds))); "string" "2.0.0" "O(1)" "Sets a key with a time to live in seconds."
+    106 "psetex" 4 "write denyoom" (1 1 1 "OW update") "" {"expires blind no_values"} Key, Some(set_for, Clause::Millis, "psetex"),
+        writes("$:set", Replace, Rewritten(|it| replay_setex(it, Clause::Millis))); "string" "2.6.0" "O(1)" "Sets a key with a time to live in milliseconds."
     107 "getset" 3 "write denyoom fast" (1 1 1 "RW access update") "" {"shows_values"} Key, Some(getset), writes("$:set", Replace, Rewritten(replay_set)); "string" "1.0.0" "O(1)" "Sets a key and answers its old value."
-    108 "getdel" 2 "write fast" (1 1 1 "RW access delete") "" {"shows_values"} Key, Some(getdel), writes("g:del", Remove, Rewritten(keys::replay_del)); "string" "6.2.0" "O(1)" "Deletes a key and answers its value."
+    108 "getdel" 2 "write fast" (1 1 1 "RW access delete") "" {"shows_values"} Key, Some(get_and_delete), writes("g:del", Remove, Rewritten(keys::replay_del)); "string" "6.2.0" "O(1)" "Deletes a key and answers its value."
     109 "getex" -2 "write fast" (1 1 1 "RW access update") "" {"expiry_option shows_values"} Key, Some(getex), writes("g:expire", Expire(0), Rewritten(replay_getex)) costs(getex_costs); "string" "6.2.0" "O(1)" "The value of a key, its time to live changed."
     110 "mget" -2 "readonly fast" (1 -1 1 "RO access") "" [">multi_shard"] {"shows_values"} Split(Array), Some(mget); "string" "1.0.0" "O(N) with N keys" "Values of keys."
     111 "mset" -3 "write denyoom" (1 -1 2 "OW update") "" [">multi_shard <all_succeeded"] {"blind no_values bare"} Split(Ok), Some(mset), writes("$:set", Replace, Rewritten(replay_set)); "string" "1.0.1" "O(N) with N keys" "Sets several keys."
@@ -29,8 +31,8 @@ pub(crate) const ROWS: &[Spec] = &commands! {
     120 "setrange" 4 "write denyoom" (1 1 1 "RW update") "" {"fills"} Key, Some(setrange),
         writes("$:setrange", Write(0, 0), Rewritten(replay_setrange)) costs(setrange_costs); "string" "2.2.0" "O(N) with the length of the part; of the value when it grows" "Overwrites part of a value, which grows with zeros as needed."
     121 "substr" 4 "readonly" (1 1 1 "RO access") "" {"sized"} Key, Some(getrange), costs(getrange_costs); "string" "1.0.0" "O(N) with the length of the range" "Part of a value; the old name of GETRANGE."
-    122 "incr" 2 "write denyoom fast" (1 1 1 "RW access update") "" Key, Some(incr), writes("$:incrby", Update, Rewritten(|it| it.reaching(0))); "string" "1.0.0" "O(1)" "Adds one to a number."
-    123 "decr" 2 "write denyoom fast" (1 1 1 "RW access update") "" Key, Some(decr), writes("$:incrby", Update, Rewritten(|it| it.reaching(0))); "string" "1.0.0" "O(1)" "Takes one from a number."
+    122 "incr" 2 "write denyoom fast" (1 1 1 "RW access update") "" Key, Some(add, 1), writes("$:incrby", Update, Rewritten(|it| it.reaching(0))); "string" "1.0.0" "O(1)" "Adds one to a number."
+    123 "decr" 2 "write denyoom fast" (1 1 1 "RW access update") "" Key, Some(add, -1), writes("$:incrby", Update, Rewritten(|it| it.reaching(0))); "string" "1.0.0" "O(1)" "Takes one from a number."
     124 "incrby" 3 "write denyoom fast" (1 1 1 "RW access update") "" Key, Some(incrby), writes("$:incrby", Update, Rewritten(|it| it.reaching(0))); "string" "1.0.0" "O(1)" "Adds to a number."
     125 "decrby" 3 "write denyoom fast" (1 1 1 "RW access update") "" Key, Some(decrby), writes("$:incrby", Update, Rewritten(|it| it.reaching(0))); "string" "1.0.0" "O(1)" "Takes from a number."
     126 "increx" -2 "write denyoom fast" (1 1 1 "RW access update") "" {"expiry_option sized"} Key, Some(counter::increx), writes("$:incrby", Update, Unsent) costs(sum_costs); "string" "8.8.0" "O(1)" "Adds to a number within bounds, and sets its time to live."

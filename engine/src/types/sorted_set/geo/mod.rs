@@ -10,7 +10,7 @@ mod tests;
 use super::{MemberOptions, float, is, reply_scores};
 use crate::collection::CollectionKind::SortedSet;
 use crate::command::CommandContext;
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::items::{ItemsReply, ItemsWrite};
 use crate::reply::Reply;
 use earth::GeoPoint;
@@ -42,52 +42,48 @@ fn write_position(out: &mut dyn Reply, score: f64) {
 }
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member …`
-pub(super) fn geoadd(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let mut args = &ctx.args[2..];
-        let options = MemberOptions::take(&mut args, false);
-        let (places, rest) = args.as_chunks::<3>();
-        if places.is_empty() || !rest.is_empty() || options.only_new && options.only_known {
-            return Err(CommandFailure::SYNTAX);
-        }
-        ItemsWrite { kind: SortedSet, args, grows: true }.each_checked(
-            ctx,
-            ItemsReply::Sum,
-            |[x, y, _]| point(x, y).map(drop),
-            move |set, [x, y, name]| Ok(options.put(set, name, point(x, y)?.score()).into()),
-        )
-    });
+pub(super) fn geoadd(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let mut args = &ctx.args[2..];
+    let options = MemberOptions::take(&mut args, false);
+    let (places, rest) = args.as_chunks::<3>();
+    if places.is_empty() || !rest.is_empty() || options.only_new && options.only_known {
+        return Err(CommandFailure::SYNTAX);
+    }
+    ItemsWrite { kind: SortedSet, args, grows: true }.each_checked(
+        ctx,
+        ItemsReply::Sum,
+        |[x, y, _]| point(x, y).map(drop),
+        move |set, [x, y, name]| Ok(options.put(set, name, point(x, y)?.score()).into()),
+    )
 }
 
 /// `GEOPOS key [member …]`
-pub(super) fn geopos(ctx: &mut CommandContext<'_>) {
+pub(super) fn geopos(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     reply_scores(ctx, |out, score| match score {
         Some(score) => write_position(out, score),
         None => out.null_array(),
-    });
+    })
 }
 
 /// `GEOHASH key [member …]`
-pub(super) fn geohash(ctx: &mut CommandContext<'_>) {
+pub(super) fn geohash(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     reply_scores(ctx, |out, score| match score {
         Some(score) => out.bulk(&GeoPoint::of_score(score).geohash()),
         None => out.null(),
-    });
+    })
 }
 
 /// `GEODIST key member member [unit]`
-pub(super) fn geodist(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let unit = match ctx.args[4..] {
-            [] => 1.0,
-            [unit] => metres_of(unit)?,
-            _ => return Err(CommandFailure::SYNTAX),
-        };
-        let set = ctx.store.collection(ctx.args[1], SortedSet, ctx.now)?;
-        match [2, 3].map(|at| Some(GeoPoint::of_score(set?.get(ctx.args[at])?.score()))) {
-            [Some(one), Some(other)] => write_distance(ctx.out, one.metres_to(other) / unit),
-            _ => ctx.out.null(),
-        }
-        Ok(())
-    });
+pub(super) fn geodist(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let unit = match ctx.args[4..] {
+        [] => 1.0,
+        [unit] => metres_of(unit)?,
+        _ => return Err(CommandFailure::SYNTAX),
+    };
+    let set = ctx.store.collection(ctx.args[1], SortedSet, ctx.now)?;
+    match [2, 3].map(|at| Some(GeoPoint::of_score(set?.get(ctx.args[at])?.score()))) {
+        [Some(one), Some(other)] => write_distance(ctx.out, one.metres_to(other) / unit),
+        _ => ctx.out.null(),
+    }
+    Ok(())
 }

@@ -10,7 +10,7 @@ mod tests;
 use std::task::Poll;
 
 use crate::Millis;
-use crate::command::failure::{CommandFailure, or_error};
+use crate::command::failure::{CommandFailure, CommandOutcome};
 use crate::command::items::CopiedArguments;
 use crate::command::{CommandContext, ahead, one_line};
 use crate::reply::Reply;
@@ -42,8 +42,8 @@ fn write(ctx: &mut CommandContext<'_>, key: &[u8], new: &[u8]) -> Result<(), Sto
 }
 
 /// `PFADD key [item …]`
-pub(super) fn pfadd(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| add(ctx).map(|is_changed| ctx.out.integer(is_changed.into())));
+pub(super) fn pfadd(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    add(ctx).map(|is_changed| ctx.out.integer(is_changed.into()))
 }
 
 /// Ends a dry run with the steps towards the new value, and the real one with that. `None` if there is none.
@@ -116,53 +116,49 @@ fn union(ctx: &mut CommandContext<'_>) -> Result<(HllRegisters, bool), CommandFa
 }
 
 /// `PFCOUNT key …`
-pub(super) fn pfcount(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| union(ctx).map(|(registers, _)| ctx.out.integer(count(&registers))));
+pub(super) fn pfcount(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    union(ctx).map(|(registers, _)| ctx.out.integer(count(&registers)))
 }
 
 /// `PFMERGE target [source …]`
-pub(super) fn pfmerge(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (registers, are_sparse) = union(ctx)?;
-        write(ctx, ctx.args[1], &format::encode(&registers, are_sparse))?;
-        ctx.out.ok();
-        Ok(())
-    });
+pub(super) fn pfmerge(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (registers, are_sparse) = union(ctx)?;
+    write(ctx, ctx.args[1], &format::encode(&registers, are_sparse))?;
+    ctx.out.ok();
+    Ok(())
 }
 
 /// `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`
-pub(super) fn pfdebug(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let (name, key) = (one_line(&ctx.args[1][..ctx.args[1].len().min(128)]), ctx.args[2]);
-        let hll = read(ctx.store, key, ctx.now)?.ok_or(CommandFailure::Text("ERR The specified key does not exist"))?;
-        let is_sparse = !format::is_dense(hll);
-        match &*name.to_ascii_lowercase() {
-            "encoding" => ctx.out.simple(if is_sparse { "sparse" } else { "dense" }),
-            "decode" if is_sparse => {
-                let runs = format::runs(hll).map(|run| match (run.value, run.bytes.len(), run.registers.len()) {
-                    (0, 1, len) => format!("z:{len}"),
-                    (0, _, len) => format!("Z:{len}"),
-                    (value, _, len) => format!("v:{value},{len}"),
-                });
-                ctx.out.bulk(runs.collect::<Vec<_>>().join(" ").as_bytes());
-            }
-            "decode" => return Err(CommandFailure::Text("ERR HLL encoding is not sparse")),
-            name @ ("getreg" | "todense") => {
-                let registers = format::decode(hll)?;
-                if is_sparse {
-                    write(ctx, key, &format::encode(&registers, false))?;
-                }
-                if name == "todense" {
-                    ctx.out.integer(is_sparse.into());
-                } else {
-                    ctx.out.array(REGISTERS);
-                    registers.iter().for_each(|value| ctx.out.integer((*value).into()));
-                }
-            }
-            _ => return Err(CommandFailure::Message(format!("ERR Unknown PFDEBUG subcommand '{name}'"))),
+pub(super) fn pfdebug(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+    let (name, key) = (one_line(&ctx.args[1][..ctx.args[1].len().min(128)]), ctx.args[2]);
+    let hll = read(ctx.store, key, ctx.now)?.ok_or(CommandFailure::Text("ERR The specified key does not exist"))?;
+    let is_sparse = !format::is_dense(hll);
+    match &*name.to_ascii_lowercase() {
+        "encoding" => ctx.out.simple(if is_sparse { "sparse" } else { "dense" }),
+        "decode" if is_sparse => {
+            let runs = format::runs(hll).map(|run| match (run.value, run.bytes.len(), run.registers.len()) {
+                (0, 1, len) => format!("z:{len}"),
+                (0, _, len) => format!("Z:{len}"),
+                (value, _, len) => format!("v:{value},{len}"),
+            });
+            ctx.out.bulk(runs.collect::<Vec<_>>().join(" ").as_bytes());
         }
-        Ok(())
-    });
+        "decode" => return Err(CommandFailure::Text("ERR HLL encoding is not sparse")),
+        name @ ("getreg" | "todense") => {
+            let registers = format::decode(hll)?;
+            if is_sparse {
+                write(ctx, key, &format::encode(&registers, false))?;
+            }
+            if name == "todense" {
+                ctx.out.integer(is_sparse.into());
+            } else {
+                ctx.out.array(REGISTERS);
+                registers.iter().for_each(|value| ctx.out.integer((*value).into()));
+            }
+        }
+        _ => return Err(CommandFailure::Message(format!("ERR Unknown PFDEBUG subcommand '{name}'"))),
+    }
+    Ok(())
 }
 
 /// Answers `PFSELFTEST`: both encodings must keep their registers, and estimate within 5 %.
