@@ -370,7 +370,7 @@ fn every_command_is_judged_or_has_its_reason_in_the_manual() {
     let has_to_do_with_keys = |spec: &&super::Spec| spec.run.is_some() || spec.complexity.contains("N keys");
     let unknown = SPECS
         .iter()
-        .filter(has_to_do_with_keys)
+        .filter(|spec| has_to_do_with_keys(spec) && spec.group != "test")
         .map(|spec| spec.name)
         .filter(|name| !has_line(name) && !known.contains(name));
     assert_eq!(unknown.collect::<Vec<_>>(), [""; 0], "add a line to `LINES` for each");

@@ -45,7 +45,7 @@ mod tests {
             let mut console = Console::new();
             (0..words).chain([0]).for_each(|word| _ = console.run(&format!("tadd t w{word}")));
             let payload = console.run("dump t");
-            console.script(&format!("restore u 0 {payload} => OK\n type u => tally\n tadd u w0 => 3"));
+            console.script(&format!("restore u 0 {payload} => OK\n type u => tally\n tadd u w0 => (integer) 3"));
             assert_eq!(console.run("tget t w0"), "\"2\"");
             assert!(console.run("hlen u").contains("WRONGTYPE"));
         }
@@ -56,13 +56,13 @@ mod tests {
         let mut console = Console::new();
         let (hash, now) = (console.store.locate(b"t"), console.now);
         let shard = console.store.keyspace().shard(hash);
-        console.script("tadd t a => 1");
+        console.script("tadd t a => (integer) 1");
         console.store.recorder_mut().limit_backlog(1 << 20);
         console.store.read_backlog(shard, (now, now), |_, _, _| ());
         for is_kept in [false, true] {
             console.store.begin_attempt(now);
             console.store.attempt_on(hash);
-            console.script("tadd t a => 2");
+            console.script("tadd t a => (integer) 2");
             console.store.end_attempt(is_kept).unwrap();
         }
         console.store.read_backlog(shard, (now, now), |_, _, backlog| {
