@@ -35,7 +35,13 @@ impl Store {
         }
     }
 
-    pub(crate) fn arrival_since(&self, key: &[u8], mark: u64, after: EntryId, now: Millis) -> Option<&[ArrivedEntry]> {
+    pub(crate) fn arrival_since(
+        &self,
+        key: &[u8],
+        mark: (u64, bool),
+        after: EntryId,
+        now: Millis,
+    ) -> Option<&[ArrivedEntry]> {
         self.observers.arrivals.since(self.locate(key), key, mark, after, now)
     }
 
@@ -60,8 +66,8 @@ mod tests {
         let Console { mut store, now, .. } = console;
         store.keep_arrivals(now);
         store.set_role(shard, ShardRole::Closed);
-        assert!(store.arrival_since(b"s", mark, EntryId::ZERO, now).is_some());
+        assert!(store.arrival_since(b"s", (mark, false), EntryId::ZERO, now).is_some());
         store.roll_back(shard, 0).unwrap();
-        assert!(store.arrival_since(b"s", mark, EntryId::ZERO, now).is_none());
+        assert!(store.arrival_since(b"s", (mark, false), EntryId::ZERO, now).is_none());
     }
 }

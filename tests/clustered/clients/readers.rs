@@ -81,7 +81,8 @@ fn a_group_delivers_an_entry_once_though_its_stream_is_renamed() {
             check(writer, &format!("XGROUP CREATE s{nth} g $ MKSTREAM => OK"));
             send(consumer, &format!("XREADGROUP GROUP g first BLOCK 0 STREAMS s{nth} >"));
             until_info(&nodes[0], "blocked_clients:1");
-            exchange(writer, &format!("XADD s{nth} 5 f v; RENAME s{nth} {new}"));
+            let again = format!("; XGROUP CREATE s{nth} g 0 MKSTREAM; XADD s{nth} 6 f w").repeat(nth % 2);
+            exchange(writer, &format!("XADD s{nth} 5 f v; RENAME s{nth} {new}{again}"));
             send(writer, &format!("XREADGROUP GROUP g second STREAMS {new} >"));
             let got = [flat(&consumer.receive()), flat(&writer.receive())];
             assert_eq!(got.iter().filter(|reply| reply.ends_with("5-0 f v")).count(), 1, "{got:?}");

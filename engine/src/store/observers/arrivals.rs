@@ -39,6 +39,7 @@ struct StreamArrival {
     entries: Vec<ArrivedEntry>,
     /// Hashes of the names of the groups that have delivered none of them.
     groups: Vec<KeyHash>,
+    is_moved: bool,
 }
 
 /// See the file's head.
@@ -125,7 +126,7 @@ impl StreamArrivals {
             let groups = stream.0.range(stream.groups()).take(MOST_GROUPS).map(ConsumerGroup::of);
             let groups =
                 groups.filter(|(_, group)| group.last < first).map(|(name, _)| keyspace.locate(name)).collect();
-            self.keep(hash, StreamArrival { key, shard, at: now, entries, groups }, bytes, now);
+            self.keep(hash, StreamArrival { key, shard, at: now, entries, groups, is_moved: false }, bytes, now);
         }
     }
 
@@ -134,7 +135,7 @@ impl StreamArrivals {
         &self,
         hash: KeyHash,
         key: &[u8],
-        mark: u64,
+        (mark, is_group): (u64, bool),
         after: EntryId,
         now: Millis,
     ) -> Option<&[ArrivedEntry]> {
@@ -142,14 +143,14 @@ impl StreamArrivals {
             .kept
             .range((hash, mark)..=(hash, u64::MAX))
             .map(|(_, it)| it)
-            .filter(|it| *it.key == *key && now <= it.at + KEPT_MS);
+            .filter(|it| *it.key == *key && now <= it.at + KEPT_MS && !(is_group && it.is_moved));
         let mut new = all.map(|it| &it.entries[it.entries.partition_point(|(id, _)| *id <= after)..]);
         new.find(|entries| !entries.is_empty())
     }
 
     /// The stream may live on under another key. Its groups deliver there, and would not know of a copy.
     pub(crate) fn on_moved(&mut self, hash: KeyHash) {
-        self.kept.range_mut((hash, 0)..=(hash, u64::MAX)).for_each(|(_, arrival)| arrival.groups.clear());
+        self.kept.range_mut((hash, 0)..=(hash, u64::MAX)).for_each(|(_, arrival)| arrival.is_moved = true);
     }
 
     /// A group delivers what has arrived so far. Returns the mark of the last arrival, if that is new to the group.

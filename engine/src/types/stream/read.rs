@@ -215,7 +215,7 @@ pub(crate) fn xread(ctx: &mut CommandContext<'_>) -> CommandOutcome {
         let arrived = request
             .mark
             .filter(|mark| *mark > 0 && request.keys.len() == 1)
-            .and_then(|mark| ctx.store.arrival_since(key, mark, after, ctx.now));
+            .and_then(|mark| ctx.store.arrival_since(key, (mark, false), after, ctx.now));
         if let Some(gone) = arrived.filter(|arrived| next.is_none_or(|next| arrived[0].0 < next)) {
             parts.extend([key_header(key), copied_entries(gone, request.count)]);
         } else if let Some(frozen) = frozen {
@@ -401,14 +401,14 @@ fn deliver_removed(
     if !ctx.store.exists(hash, key, now) {
         // The stream would have taken its pending entries along.
         let last = ctx.store.deliver_arrival(key, name).filter(|last| *last >= mark);
-        let gone = last.and_then(|last| ctx.store.arrival_since(key, last, EntryId::ZERO, now));
+        let gone = last.and_then(|last| ctx.store.arrival_since(key, (last, true), EntryId::ZERO, now));
         return Ok(gone.map(|gone| copied_entries(gone, count)));
     }
     let stream = ctx.store.collection(key, Stream, now)?.map(StreamView);
     let (stream, mut group) = find_group(stream, [key, name], IN_XREADGROUP)?;
     let next = entries_after(stream, group.last).next().and_then(|rank| stream.0.at(rank)).map(EntryId::of);
     let (newest, growth) = (stream.header().last, growth_for(stream, group, reader));
-    let arrived = ctx.store.arrival_since(key, mark, group.last, now).unwrap_or_default();
+    let arrived = ctx.store.arrival_since(key, (mark, true), group.last, now).unwrap_or_default();
     let is_gone = |(id, _): &&ArrivedEntry| *id <= newest && next.is_none_or(|next| *id < next);
     let ids = Vec::from_iter(arrived.iter().take(count_or_all(count)).take_while(is_gone).map(|(id, _)| *id));
     let Some(&last) = ids.last() else { return Ok(None) };

@@ -331,18 +331,16 @@ pub(crate) fn xsetid(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     Ok(())
 }
 
-/// The reference policy of `XADD` or `XTRIM`. Most have no such word, and are not parsed for it.
-#[inline]
 fn policy_of(args: &[&[u8]]) -> Option<ReferencePolicy> {
-    /// `NOMKSTREAM MAXLEN ~ 5 LIMIT 9 ACKED`
-    const MOST_WORDS: usize = 7;
-    args.iter().skip(2).take(MOST_WORDS).find_map(|word| ReferencePolicy::of(word))?;
-    AppendOptions::take(&mut &args[2..], true).ok()?.policy
+    AppendOptions::take(&mut args.get(2..)?, true).ok()?.policy
 }
 
-/// With the other policies, trimming looks at each entry.
+/// With the other policies, trimming looks at each entry. Most commands have no such word, and are not parsed for it.
 pub(crate) fn trims_quickly(args: &[&[u8]]) -> bool {
-    policy_of(args).is_none_or(|policy| policy == ReferencePolicy::Keep)
+    /// `NOMKSTREAM MAXLEN ~ 5 LIMIT 9 ACKED`
+    const MOST_WORDS: usize = 7;
+    !args.iter().skip(2).take(MOST_WORDS).any(|word| is(word, "acked") || is(word, "delref"))
+        || policy_of(args).is_none()
 }
 
 pub(crate) fn policy_option(args: &[&[u8]]) -> Option<&'static str> {

@@ -40,7 +40,7 @@ impl<'a> ValueCondition<'a> {
         if is("nx") || is("xx") {
             return Ok(Some(if is("nx") { ValueCondition::Absent } else { ValueCondition::Present }));
         }
-        if !["ifeq", "ifne", "ifdeq", "ifdne"].iter().any(|known| is(known)) {
+        if !is_comparison(name) {
             return Ok(None);
         }
         let operand = *rest.next().ok_or(CommandFailure::SYNTAX)?;
@@ -125,12 +125,17 @@ fn delete_if(ctx: &mut CommandContext<'_>, condition: ValueCondition<'_>) -> Com
     Ok(())
 }
 
+#[inline]
+pub(super) fn is_comparison(word: &[u8]) -> bool {
+    ["ifeq", "ifne", "ifdeq", "ifdne"].iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
+}
+
 /// Any argument that looks like the name of a comparison counts as one.
 #[inline]
 pub(crate) fn foresee_condition(forecast: &mut CommandForecast, word: &[u8], length: KeyLengths<'_>) {
-    if let [b'i' | b'I', b'f' | b'F', kind, ..] = word {
+    if is_comparison(word) {
         forecast.compares = true;
-        forecast.work = if kind.eq_ignore_ascii_case(&b'd') { length(1) } else { forecast.work };
+        forecast.work = if word[2].eq_ignore_ascii_case(&b'd') { length(1) } else { forecast.work };
     }
 }
 

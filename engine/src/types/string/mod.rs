@@ -673,7 +673,10 @@ pub(crate) fn getrange_costs(forecast: &mut CommandForecast, args: &[&[u8]], len
 /// The most that a range has of a value of up to this length.
 pub(crate) fn longest_range(start: i64, end: i64, length: impl FnOnce() -> usize) -> usize {
     1 + match (start < 0, end < 0) {
-        (false, true) => length().saturating_sub(start as usize),
+        (false, true) => length().saturating_add_signed(end as isize).saturating_sub(start as usize),
+        (false, false) if end as usize >= crate::buffer::LONG => {
+            length().min(end as usize).saturating_sub(start as usize)
+        }
         (true, false) => start.unsigned_abs() as usize,
         _ => start.abs_diff(end) as usize,
     }
@@ -705,7 +708,12 @@ pub(crate) fn lcs_costs(forecast: &mut CommandForecast, args: &[&[u8]], length: 
 pub(crate) fn replay_set(sent: SentCommand<'_>) -> Option<StreamChange<'_>> {
     let (words, keys) = (sent.words, sent.spec.keys(sent.words));
     let pairs = keys.clone().map(|at| Some((words[at], *words.get(at + 1)?))).collect::<Option<_>>()?;
-    let expiry = match Options::parse(&words[keys.last()? + 2..], Of::Set).map(|options| options.lifetime) {
+    let mut options = words[keys.last()? + 2..].to_vec();
+    // A server may take a digest that this one refuses.
+    while let Some(at) = options.windows(2).position(|pair| compare::is_comparison(pair[0])) {
+        options.drain(at..at + 2);
+    }
+    let expiry = match Options::parse(&options, Of::Set).map(|options| options.lifetime) {
         Ok(Lifetime::Keep) => WrittenExpiry::Kept,
         Ok(Lifetime::Until(clause, time)) => WrittenExpiry::At(clause.moment(time, sent.now)?),
         Ok(_) => WrittenExpiry::At(0),

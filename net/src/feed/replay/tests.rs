@@ -25,7 +25,7 @@ fn commands_of_all_servers_have_a_meaning() {
     for (lines, expected) in [
         (&["SET k v", "set k v NX GET", "SET k v IFEQ ex", "SETNX k v", "GETSET k v", "MSETNX k v"][..], at(0)),
         (&["SET k v EX 2", "SET k v xx PX 2000", "SETEX k 2 v", "PSETEX k 2000 v", "MSETEX 1 k v NX EX 2"], at(3000)),
-        (&["SET k v EXAT 3", "SET k v IFNE px PXAT 3000"], at(3000)),
+        (&["SET k v EXAT 3", "SET k v IFDNE px PXAT 3000"], at(3000)),
         (&["SET k v KEEPTTL", "msetex 1 k v keepttl"], write(WrittenExpiry::Kept)),
         (
             &["EXPIRE k 2 GT", "PEXPIRE k 2000", "EXPIREAT k 3", "PEXPIREAT k 3000 nx", "GETEX k EX 2"],
