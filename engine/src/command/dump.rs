@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 use std::task::Poll;
 
-use super::failure::{CommandFailure, CommandOutcome};
+use super::failure::{CommandFailure, CommandResult};
 use super::long;
 use super::number::parse_i64;
 use super::{CommandContext, ahead};
@@ -27,7 +27,7 @@ const TOO_LARGE: CommandFailure =
 const UNPACKED: (usize, usize, usize) = (4, 1 << 20, 1 << 30);
 
 /// `DUMP key`
-pub(super) fn dump(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn dump(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
     if let Some(kind) = ctx.store.kind_of(hash, key, ctx.now)
@@ -55,7 +55,7 @@ pub(super) fn dump(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
-pub(super) fn restore(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn restore(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (mut replace, mut absolute) = (false, false);
     let mut options = ctx.args[4..].iter();
     while let Some(option) = options.next() {
@@ -123,7 +123,7 @@ fn restore_collection(
     payload: DumpPayload<'_>,
     kind: CollectionKind,
     expires_at: Millis,
-) -> CommandOutcome {
+) -> CommandResult {
     ctx.store.allows_collections()?;
     let (key, (times, least, most)) = (ctx.args[1], UNPACKED);
     let filled =

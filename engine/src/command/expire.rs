@@ -3,7 +3,7 @@
 //! Setting a time that is not in the future deletes the key and counts as done. Times are stored as Unix
 //! milliseconds. Replies in seconds are rounded to the nearest, as in Redis.
 
-use super::failure::{CommandFailure, CommandOutcome};
+use super::failure::{CommandFailure, CommandResult};
 use super::{CommandContext, number, one_line};
 use crate::command::forecast::{CommandForecast, ValueEffect};
 use crate::command::replay::{SentCommand, StreamChange};
@@ -50,7 +50,7 @@ impl ExpiryCondition {
 }
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`, and its like.
-pub(super) fn set(ctx: &mut CommandContext<'_>, name: &'static str, clause: Clause) -> CommandOutcome {
+pub(super) fn set(ctx: &mut CommandContext<'_>, name: &'static str, clause: Clause) -> CommandResult {
     let condition = ExpiryCondition::parse(&ctx.args[3..])?;
     let amount = number::parse_i64(ctx.args[2]).ok_or(CommandFailure::NOT_AN_INTEGER)?;
     let (unit, base) = clause.scale(ctx.now);
@@ -69,7 +69,7 @@ pub(super) fn set(ctx: &mut CommandContext<'_>, name: &'static str, clause: Clau
 }
 
 /// `PERSIST key`
-pub(crate) fn persist(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn persist(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
     let done = match ctx.store.describe(hash, key, ctx.now) {

@@ -56,7 +56,7 @@ impl fmt::Display for CommandFailure {
     }
 }
 
-pub(crate) type CommandOutcome = Result<(), CommandFailure>;
+pub(crate) type CommandResult = Result<(), CommandFailure>;
 
 /// What the function of a command returns: nothing, or a failure that becomes its reply.
 pub(crate) trait ReplyEnd: Sized {
@@ -65,7 +65,7 @@ pub(crate) trait ReplyEnd: Sized {
 
 impl ReplyEnd for () {}
 
-impl ReplyEnd for CommandOutcome {
+impl ReplyEnd for CommandResult {
     #[inline]
     fn end(self, ctx: &mut CommandContext<'_>) {
         if let Err(failure) = self {

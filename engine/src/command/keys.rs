@@ -6,7 +6,7 @@
 //!
 //! Not here: expiry ([`super::expire`]) and SCAN ([`super::scan`]).
 
-use super::failure::{CommandFailure, CommandOutcome};
+use super::failure::{CommandFailure, CommandResult};
 use super::{CommandContext, ahead, glob, number};
 use crate::Millis;
 use crate::collection::CollectionDraft;
@@ -31,7 +31,7 @@ const EMBEDDED_MAX: usize = 44;
 const TABLE_SHARE: usize = 64 * 3 / (7 * 2);
 
 /// `DEL key...`, `UNLINK key...`
-pub(super) fn del(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn del(ctx: &mut CommandContext<'_>) -> CommandResult {
     let mut deleted = 0;
     for key in &ctx.args[1..] {
         deleted += i64::from(ctx.store.delete(ctx.store.locate(key), key, ctx.now)?);
@@ -68,14 +68,14 @@ pub(super) fn kind(ctx: &mut CommandContext<'_>) {
 }
 
 /// `RENAME key newkey`
-pub(super) fn rename(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn rename(ctx: &mut CommandContext<'_>) -> CommandResult {
     move_value(ctx, true, RENAMED)?;
     ctx.out.ok();
     Ok(())
 }
 
 /// `RENAMENX key newkey`
-pub(super) fn renamenx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn renamenx(ctx: &mut CommandContext<'_>) -> CommandResult {
     let moved = move_value(ctx, false, RENAMED)?;
     ctx.out.integer(i64::from(moved));
     Ok(())
@@ -105,7 +105,7 @@ fn move_value(ctx: &mut CommandContext<'_>, replace: bool, events: [&'static str
 }
 
 /// `MOVE key db`. The session has replaced the number by the inner key in the other database.
-pub(super) fn shift(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn shift(ctx: &mut CommandContext<'_>) -> CommandResult {
     if ctx.args[1] == ctx.args[2] {
         return Err(SAME_OBJECTS);
     }
@@ -117,7 +117,7 @@ pub(super) fn shift(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 
 /// `COPY source destination [DB number] [REPLACE]`. The session has made the destination an inner key of that
 /// database.
-pub(super) fn copy(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn copy(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (from, to) = (ctx.args[1], ctx.args[2]);
     let replace = copy_options(&ctx.args[3..])?;
     if from == to {
@@ -213,7 +213,7 @@ pub fn accepts_flush(args: &[&[u8]]) -> bool {
 }
 
 /// `FLUSHALL [ASYNC | SYNC]`: all databases.
-pub(super) fn flushall(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn flushall(ctx: &mut CommandContext<'_>) -> CommandResult {
     if !accepts_flush(ctx.args) {
         return Err(CommandFailure::SYNTAX);
     }
@@ -274,7 +274,7 @@ fn object(ctx: &mut CommandContext<'_>, tell: fn(Entry<'_>, Millis, &mut dyn Rep
 }
 
 /// `MEMORY USAGE key [SAMPLES count]`: exact, so samples are not needed.
-pub(super) fn memory_usage(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn memory_usage(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[2];
     let mut options = ctx.args[3..].iter();
     while let Some(option) = options.next() {

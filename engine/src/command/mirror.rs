@@ -1,6 +1,6 @@
 //! `APPLYEDITS`, with which the library's `apply` writes collections. `store/collections/mirrored.rs` has its rules.
 
-use super::failure::{CommandFailure, CommandOutcome};
+use super::failure::{CommandFailure, CommandResult};
 use super::{CommandContext, ahead, long};
 use crate::hlc::Clock;
 use crate::store::MirroredChange;
@@ -12,7 +12,7 @@ const AHEAD: CommandFailure = CommandFailure::Text(
 );
 
 /// `APPLYEDITS key change [change ...]`. It stops at the first change that is refused.
-pub(super) fn applyedits(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn applyedits(ctx: &mut CommandContext<'_>) -> CommandResult {
     let changes: Option<Vec<_>> = ctx.args[2..].iter().map(|bytes| MirroredChange::read(bytes)).collect();
     let (key, changes, now) = (ctx.args[1], changes.ok_or(MALFORMED)?, ctx.now);
     // The store's clock follows the version.

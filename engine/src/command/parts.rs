@@ -5,7 +5,7 @@
 use super::CommandContext;
 use super::dump::BAD_FORMAT;
 use super::elements::{bulk_or_null, count_from};
-use super::failure::{CommandFailure, CommandOutcome};
+use super::failure::{CommandFailure, CommandResult};
 use crate::collection::{CollectionKind, Element};
 use crate::hlc::Version;
 use crate::rdb::{DumpedPart, longest_in};
@@ -15,7 +15,7 @@ const OUT_OF_STEP: CommandFailure =
     CommandFailure::Text("ERR Invalid part: the key has changed since the part before; begin again");
 
 /// `DUMPPART key start`
-pub(super) fn dump_part(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn dump_part(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (key, mut start) = (ctx.args[1], count_from(0, ctx.args[2], "ERR the start of a part is a number from 0")?);
     let (hash, stamp) = (ctx.store.locate(key), |version: Version| version.hlc.0 ^ u64::from(version.node) << 48);
     let part = match ctx.store.kind_of(hash, key, ctx.now) {
@@ -30,7 +30,7 @@ pub(super) fn dump_part(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `RESTOREPART key REPLACE|NX bytes [bytes ...]`. The bytes together are one part of a collection.
-pub(super) fn restore_part(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn restore_part(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (key, bytes, keeps) = (ctx.args[1], ctx.args[3..].concat(), ctx.args[2].eq_ignore_ascii_case(b"nx"));
     if !keeps && !ctx.args[2].eq_ignore_ascii_case(b"replace") {
         return Err(CommandFailure::SYNTAX);

@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use super::elements::{bulk_or_null, integer, parts_of};
-use super::failure::{CommandFailure, CommandOutcome, ReplyEnd};
+use super::failure::{CommandFailure, CommandResult, ReplyEnd};
 use super::long::{self, ResultRoom, WorkMeter};
 use super::number::parse_double;
 use super::ranking::ElementRanking;
@@ -83,12 +83,12 @@ impl SortResult {
 }
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE target]`
-pub(super) fn sort(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn sort(ctx: &mut CommandContext<'_>) -> CommandResult {
     run(ctx, true, PatternSource::OwnShard)
 }
 
 /// `SORT_RO`: the same without STORE.
-pub(super) fn sort_ro(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn sort_ro(ctx: &mut CommandContext<'_>) -> CommandResult {
     run(ctx, false, PatternSource::OwnShard)
 }
 
@@ -110,7 +110,7 @@ impl Spec {
     }
 }
 
-fn run(ctx: &mut CommandContext<'_>, may_store: bool, mut keys: PatternSource<'_, '_>) -> CommandOutcome {
+fn run(ctx: &mut CommandContext<'_>, may_store: bool, mut keys: PatternSource<'_, '_>) -> CommandResult {
     let (key, mut options, hash) = (ctx.args[1], &ctx.args[2..], ctx.store.locate(ctx.args[1]));
     let mut order = SortOrder::default();
     let (mut by, mut gets, mut target, mut limit) = (None, Vec::new(), None, [0, -1]);
@@ -163,7 +163,7 @@ fn deliver(
     work: usize,
     target: Option<&[u8]>,
     result: impl Future<Output = Result<SortResult, CommandFailure>> + Send + 'static,
-) -> CommandOutcome {
+) -> CommandResult {
     let Some(target) = target else {
         return long::compute(ctx, work, async move {
             let result = result.await?;

@@ -10,7 +10,7 @@ use crate::collection::CollectionKind::Hash;
 use crate::collection::{CollectionDraft, CollectionEditor, Element};
 use crate::command::elements::integer;
 use crate::command::expire::{ExpiryCondition, to_seconds};
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::items::{self, CopiedArguments, ItemsReply, ItemsWrite};
 use crate::command::long::{self, WorkMeter};
 use crate::command::{CommandContext, ahead};
@@ -77,7 +77,7 @@ impl FieldFate {
         ctx: &mut CommandContext<'_>,
         (names, reply): (Words<'_>, ItemsReply),
         decide: impl Fn(Option<Element<'_>>) -> (bool, i64) + Copy + 'static,
-    ) -> CommandOutcome {
+    ) -> CommandResult {
         if matches!(self, FieldFate::Until(_)) && !ahead::is_dry_run(ctx) {
             ctx.store.budget_mut().admit_deadline()?;
         }
@@ -109,7 +109,7 @@ impl FieldFate {
 
 /// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field...`, and its like.
 /// Replies for each field: 0 if the condition does not hold, 1 if the deadline is set, 2 if the field is removed.
-pub(super) fn set_deadlines(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static str) -> CommandOutcome {
+pub(super) fn set_deadlines(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static str) -> CommandResult {
     let (options, fields) = split_at_fields(&ctx.args[3..])?;
     let (condition, names) = (ExpiryCondition::parse(options)?, counted(fields, 1, WRONG_COUNT)?);
     let deadline = clause.time_from(0, ctx.args[2], ctx.now, command)?;
@@ -122,7 +122,7 @@ pub(super) fn set_deadlines(ctx: &mut CommandContext<'_>, clause: Clause, comman
 }
 
 /// `HPERSIST key FIELDS count field...`
-pub(super) fn hpersist(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hpersist(ctx: &mut CommandContext<'_>) -> CommandResult {
     let names = counted(&ctx.args[3..], 1, WRONG_COUNT)?;
     FieldFate::Until(0).meet(ctx, (names, ItemsReply::Numbers), |field| match field.map(|it| it.deadline()) {
         None => (false, NO_FIELD),
@@ -132,26 +132,26 @@ pub(super) fn hpersist(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `HTTL key FIELDS count field...`
-pub(super) fn httl(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn httl(ctx: &mut CommandContext<'_>) -> CommandResult {
     tell_deadlines(ctx, |deadline, now| to_seconds(deadline - now))
 }
 
 /// `HPTTL key FIELDS count field...`
-pub(super) fn hpttl(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hpttl(ctx: &mut CommandContext<'_>) -> CommandResult {
     tell_deadlines(ctx, |deadline, now| deadline - now)
 }
 
 /// `HEXPIRETIME key FIELDS count field...`
-pub(super) fn hexpiretime(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hexpiretime(ctx: &mut CommandContext<'_>) -> CommandResult {
     tell_deadlines(ctx, |deadline, _| to_seconds(deadline))
 }
 
 /// `HPEXPIRETIME key FIELDS count field...`
-pub(super) fn hpexpiretime(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hpexpiretime(ctx: &mut CommandContext<'_>) -> CommandResult {
     tell_deadlines(ctx, |deadline, _| deadline)
 }
 
-fn tell_deadlines(ctx: &mut CommandContext<'_>, show: fn(i64, i64) -> i64) -> CommandOutcome {
+fn tell_deadlines(ctx: &mut CommandContext<'_>, show: fn(i64, i64) -> i64) -> CommandResult {
     let (names, now) = (counted(&ctx.args[3..], 1, CommandFailure::SYNTAX)?, ctx.now);
     items::reply_each(ctx, Hash, names, move |field, out| {
         out.integer(match field.filter(|field| field.lives(now)).map(|field| field.deadline()) {
@@ -163,12 +163,12 @@ fn tell_deadlines(ctx: &mut CommandContext<'_>, show: fn(i64, i64) -> i64) -> Co
 }
 
 /// `HGETDEL key FIELDS count field...`
-pub(super) fn hgetdel(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hgetdel(ctx: &mut CommandContext<'_>) -> CommandResult {
     get_and_change(ctx, counted(&ctx.args[3..], 1, WRONG_COUNT)?, FieldFate::Remove)
 }
 
 /// `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field...`
-pub(super) fn hgetex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hgetex(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (options, fields) = split_at_fields(&ctx.args[2..])?;
     let (mut options, mut lifetime) = (options.iter(), Lifetime::Unsaid);
     while let Some(option) = options.next() {
@@ -185,14 +185,14 @@ pub(super) fn hgetex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     }
 }
 
-fn get_and_change(ctx: &mut CommandContext<'_>, names: Words<'_>, fate: FieldFate) -> CommandOutcome {
+fn get_and_change(ctx: &mut CommandContext<'_>, names: Words<'_>, fate: FieldFate) -> CommandResult {
     let reply = ItemsReply::Values { stay: fate != FieldFate::Remove };
     fate.meet(ctx, (names, reply), |field| (field.is_some(), field.is_some().into()))
 }
 
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count (field value)...`: all or
 /// none.
-pub(super) fn hsetex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hsetex(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (options, fields) = split_at_fields(&ctx.args[2..])?;
     let (mut wants_key, mut wants_fields) = (None, None);
     let (mut options, mut lifetime) = (options.iter(), Lifetime::Unsaid);

@@ -10,7 +10,7 @@ use crate::collection::CollectionKind::Hash;
 use crate::collection::{Collection, CollectionDraft, CollectionView, Element, PutOutcome};
 use crate::command::CommandContext;
 use crate::command::elements::{self, ElementWriter, RandomPicks, bulk_or_null, integer, write_name};
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::items::{self, ItemsReply, ItemsWrite};
 use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
 use crate::command::number::{Float, parse_i64};
@@ -36,7 +36,7 @@ fn write_value(field: Element<'_>, out: &mut dyn Reply) {
 
 /// `HSET key (field value)...`, and its like.
 #[inline]
-fn set_fields(ctx: &mut CommandContext<'_>, command: &str, reply: ItemsReply) -> CommandOutcome {
+fn set_fields(ctx: &mut CommandContext<'_>, command: &str, reply: ItemsReply) -> CommandResult {
     let (args, now) = (&ctx.args[2..], ctx.now);
     if args.len() % 2 == 1 {
         return Err(elements::wrong_arity(command));
@@ -49,7 +49,7 @@ fn set_fields(ctx: &mut CommandContext<'_>, command: &str, reply: ItemsReply) ->
 }
 
 /// `HSETNX key field value`
-pub(super) fn hsetnx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hsetnx(ctx: &mut CommandContext<'_>) -> CommandResult {
     let mut open = ctx.store.open_collection(ctx.args[1], Hash, Growth::of(&ctx.args[2..]), ctx.now)?;
     let mut hash = open.editor();
     let is_absent = live(hash.view(), ctx.args[2], ctx.now).is_none();
@@ -61,7 +61,7 @@ pub(super) fn hsetnx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `HDEL key field...`
-pub(super) fn hdel(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hdel(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (write, now) = (ItemsWrite { kind: Hash, args: &ctx.args[2..], grows: false }, ctx.now);
     write.each(ctx, ItemsReply::Sum, move |hash, [name]| {
         let had_expired = has_expired(hash.view(), name, now);
@@ -70,7 +70,7 @@ pub(super) fn hdel(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `HINCRBY key field increment`: the deadline stays.
-pub(super) fn hincrby(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hincrby(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (name, by) = (ctx.args[2], integer(ctx.args[3])?);
     let mut open = ctx.store.open_collection(ctx.args[1], Hash, Growth::of(&ctx.args[2..]), ctx.now)?;
     let mut hash = open.editor();
@@ -85,7 +85,7 @@ pub(super) fn hincrby(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `HINCRBYFLOAT key field increment`: the deadline stays.
-pub(super) fn hincrbyfloat(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hincrbyfloat(ctx: &mut CommandContext<'_>) -> CommandResult {
     let name = ctx.args[2];
     let by = Float::parse(ctx.args[3]).ok_or(CommandFailure::Text("ERR value is not a valid float"))?;
     if !by.to_f64().is_finite() {
@@ -104,29 +104,29 @@ pub(super) fn hincrbyfloat(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `HGET key field`
-pub(super) fn hget(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hget(ctx: &mut CommandContext<'_>) -> CommandResult {
     read_field(ctx, bulk_or_null)
 }
 
 /// `HEXISTS key field`
-pub(super) fn hexists(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hexists(ctx: &mut CommandContext<'_>) -> CommandResult {
     read_field(ctx, |out, value| out.integer(value.is_some().into()))
 }
 
 /// `HSTRLEN key field`
-pub(super) fn hstrlen(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hstrlen(ctx: &mut CommandContext<'_>) -> CommandResult {
     read_field(ctx, |out, value| out.integer(value.map_or(0, |value| value.len() as i64)))
 }
 
 #[inline]
-fn read_field(ctx: &mut CommandContext<'_>, tell: impl FnOnce(&mut dyn Reply, Option<&[u8]>)) -> CommandOutcome {
+fn read_field(ctx: &mut CommandContext<'_>, tell: impl FnOnce(&mut dyn Reply, Option<&[u8]>)) -> CommandResult {
     let hash = ctx.store.collection(ctx.args[1], Hash, ctx.now)?;
     tell(ctx.out, hash.and_then(|hash| live(hash, ctx.args[2], ctx.now)).map(|field| field.value));
     Ok(())
 }
 
 /// `HMGET key field...`
-pub(super) fn hmget(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hmget(ctx: &mut CommandContext<'_>) -> CommandResult {
     let now = ctx.now;
     items::reply_each(ctx, Hash, &ctx.args[2..], move |field, out| {
         bulk_or_null(out, field.filter(|field| field.lives(now)).map(|field| field.value));
@@ -148,7 +148,7 @@ fn reply_with_count(
     ctx: &mut CommandContext<'_>,
     frozen: Collection,
     reply: impl FnOnce(Collection, usize) -> ReplyParts + Send + 'static,
-) -> CommandOutcome {
+) -> CommandResult {
     let now = ctx.now;
     long::compute(ctx, frozen.view().len(), async move {
         let (mut count, mut meter) = (0, WorkMeter::default());
@@ -165,7 +165,7 @@ fn reply_without_expired(
     ctx: &mut CommandContext<'_>,
     (frozen, elements): (Collection, usize),
     reply: impl FnOnce(Collection) -> Result<ReplyParts, CommandFailure> + Send + 'static,
-) -> CommandOutcome {
+) -> CommandResult {
     let now = ctx.now;
     long::compute(ctx, elements, async move {
         let (mut hash, mut meter) = (CollectionDraft::new(frozen), WorkMeter::default());
@@ -180,7 +180,7 @@ fn reply_without_expired(
 }
 
 /// `HLEN key`
-pub(super) fn hlen(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hlen(ctx: &mut CommandContext<'_>) -> CommandResult {
     match ctx.store.collection(ctx.args[1], Hash, ctx.now)?.map(|hash| (hash, count_expired(hash, ctx.now))) {
         None => ctx.out.integer(0),
         Some((hash, expired @ ..=SHORT_WORK)) => ctx.out.integer((hash.len() - expired) as i64),
@@ -193,7 +193,7 @@ pub(super) fn hlen(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `HGETALL key`
-pub(super) fn hgetall(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hgetall(ctx: &mut CommandContext<'_>) -> CommandResult {
     let both: ElementWriter = |field, out| {
         out.bulk(field.name);
         out.bulk(field.value);
@@ -202,17 +202,17 @@ pub(super) fn hgetall(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `HKEYS key`
-pub(super) fn hkeys(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hkeys(ctx: &mut CommandContext<'_>) -> CommandResult {
     read_whole(ctx, |out, len| out.array(len), write_name)
 }
 
 /// `HVALS key`
-pub(super) fn hvals(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hvals(ctx: &mut CommandContext<'_>) -> CommandResult {
     read_whole(ctx, |out, len| out.array(len), write_value)
 }
 
 #[inline]
-fn read_whole(ctx: &mut CommandContext<'_>, header: fn(&mut dyn Reply, usize), each: ElementWriter) -> CommandOutcome {
+fn read_whole(ctx: &mut CommandContext<'_>, header: fn(&mut dyn Reply, usize), each: ElementWriter) -> CommandResult {
     match ctx.store.collection(ctx.args[1], Hash, ctx.now)? {
         None => header(ctx.out, 0),
         Some(hash) if hash.earliest_deadline() <= ctx.now => {
@@ -234,7 +234,7 @@ fn read_whole(ctx: &mut CommandContext<'_>, header: fn(&mut dyn Reply, usize), e
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
-pub(super) fn hrandfield(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn hrandfield(ctx: &mut CommandContext<'_>) -> CommandResult {
     let picks = RandomPicks::parse(ctx, Some(("withvalues", write_value)))?;
     match ctx.store.collection(ctx.args[1], Hash, ctx.now)? {
         Some(hash) if hash.earliest_deadline() <= ctx.now => {

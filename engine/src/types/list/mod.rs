@@ -13,7 +13,7 @@ use crate::command::blocking::{keys_before_timeout, timeout_ms};
 use crate::command::elements::{
     self, NOT_POSITIVE, bulk_or_null, count_from, index_range, integer, signed_count, write_name,
 };
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::items::{ItemsReply, ItemsWrite};
 use crate::command::long::{self, ResultRoom, SHORT_WORK, STEP, WorkMeter};
 use crate::command::replay::{SentCommand, StreamChange};
@@ -147,26 +147,26 @@ fn or_all(count: usize) -> usize {
 }
 
 /// `LPUSH key item...`
-pub(super) fn lpush(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn lpush(ctx: &mut CommandContext<'_>) -> CommandResult {
     push(ctx, Left, true)
 }
 
 /// `RPUSH key item...`
-pub(super) fn rpush(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn rpush(ctx: &mut CommandContext<'_>) -> CommandResult {
     push(ctx, Right, true)
 }
 
 /// `LPUSHX key item...`
-pub(super) fn lpushx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn lpushx(ctx: &mut CommandContext<'_>) -> CommandResult {
     push(ctx, Left, false)
 }
 
 /// `RPUSHX key item...`
-pub(super) fn rpushx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn rpushx(ctx: &mut CommandContext<'_>) -> CommandResult {
     push(ctx, Right, false)
 }
 
-fn push(ctx: &mut CommandContext<'_>, end: ListEnd, creates: bool) -> CommandOutcome {
+fn push(ctx: &mut CommandContext<'_>, end: ListEnd, creates: bool) -> CommandResult {
     let push = move |list: &mut CollectionEditor<'_>, [item]: [&[u8]; 1]| {
         if creates || !list.view().is_empty() {
             end.push(list, item);
@@ -178,7 +178,7 @@ fn push(ctx: &mut CommandContext<'_>, end: ListEnd, creates: bool) -> CommandOut
 }
 
 /// `LPOP key [count]`, and its like.
-fn pop(ctx: &mut CommandContext<'_>, end: ListEnd, command: &str) -> CommandOutcome {
+fn pop(ctx: &mut CommandContext<'_>, end: ListEnd, command: &str) -> CommandResult {
     let count = match ctx.args[2..] {
         [] => None,
         [count] => Some(count_from(0, count, NOT_POSITIVE)?),
@@ -198,16 +198,16 @@ fn pop(ctx: &mut CommandContext<'_>, end: ListEnd, command: &str) -> CommandOutc
 }
 
 /// `LMPOP numkeys key... LEFT|RIGHT [COUNT count]`
-pub(super) fn lmpop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn lmpop(ctx: &mut CommandContext<'_>) -> CommandResult {
     pop_from_first(ctx, 2)
 }
 
 /// `BLMPOP timeout numkeys key... LEFT|RIGHT [COUNT count]`
-pub(super) fn blmpop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn blmpop(ctx: &mut CommandContext<'_>) -> CommandResult {
     timeout_ms(ctx.args[1], ctx.now).and_then(|_| pop_from_first(ctx, 3))
 }
 
-fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> CommandOutcome {
+fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> CommandResult {
     let keys = movable::counted("lmpop", ctx.args, first_key, 1)?;
     let (end, count) = match ctx.args[keys.end..] {
         [end] => (ListEnd::parse(end)?, 1),
@@ -227,7 +227,7 @@ fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> CommandOutc
 }
 
 /// `BLPOP key... timeout`, and its like.
-fn pop_one_from_first(ctx: &mut CommandContext<'_>, end: ListEnd) -> CommandOutcome {
+fn pop_one_from_first(ctx: &mut CommandContext<'_>, end: ListEnd) -> CommandResult {
     for key in keys_before_timeout(ctx.args, ctx.now)? {
         let mut open = ctx.store.open_collection(key, List, Growth::NONE, ctx.now)?;
         let mut list = open.editor();
@@ -244,27 +244,27 @@ fn pop_one_from_first(ctx: &mut CommandContext<'_>, end: ListEnd) -> CommandOutc
 }
 
 /// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
-pub(super) fn blmove(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn blmove(ctx: &mut CommandContext<'_>) -> CommandResult {
     timeout_ms(ctx.args[5], ctx.now).and_then(|_| lmove(ctx))
 }
 
 /// `BRPOPLPUSH source destination timeout`
-pub(super) fn brpoplpush(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn brpoplpush(ctx: &mut CommandContext<'_>) -> CommandResult {
     timeout_ms(ctx.args[3], ctx.now).and_then(|_| rpoplpush(ctx))
 }
 
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
-pub(super) fn lmove(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn lmove(ctx: &mut CommandContext<'_>) -> CommandResult {
     move_item(ctx, ListEnd::parse(ctx.args[3])?, ListEnd::parse(ctx.args[4])?)
 }
 
 /// `RPOPLPUSH source destination`
-pub(super) fn rpoplpush(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn rpoplpush(ctx: &mut CommandContext<'_>) -> CommandResult {
     move_item(ctx, Right, Left)
 }
 
 /// It pushes first: a refusal then loses no item, and a list that is rotated keeps its key and its expiry.
-fn move_item(ctx: &mut CommandContext<'_>, from: ListEnd, to: ListEnd) -> CommandOutcome {
+fn move_item(ctx: &mut CommandContext<'_>, from: ListEnd, to: ListEnd) -> CommandResult {
     let (source, target) = (ctx.args[1], ctx.args[2]);
     let item = ctx.store.collection(source, List, ctx.now)?.and_then(|list| from.item(list)).map(<[u8]>::to_vec);
     if let Some(item) = &item {
@@ -284,7 +284,7 @@ fn rank_of(list: CollectionView<'_>, index: &[u8]) -> Result<Option<usize>, Comm
 }
 
 /// `LINDEX key index`
-pub(super) fn lindex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn lindex(ctx: &mut CommandContext<'_>) -> CommandResult {
     let item = match ctx.store.collection(ctx.args[1], List, ctx.now)? {
         Some(list) => rank_of(list, ctx.args[2])?.and_then(|rank| list.at(rank)),
         None => None,
@@ -294,7 +294,7 @@ pub(super) fn lindex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `LSET key index item`
-pub(super) fn lset(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn lset(ctx: &mut CommandContext<'_>) -> CommandResult {
     let mut open = ctx.store.open_collection(ctx.args[1], List, Growth::of(&ctx.args[3..]), ctx.now)?;
     let mut list = open.editor();
     if list.view().is_empty() {
@@ -308,7 +308,7 @@ pub(super) fn lset(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `LRANGE key start stop`
-pub(super) fn lrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn lrange(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (start, stop) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
     let list = ctx.store.collection(ctx.args[1], List, ctx.now)?;
     let ranks = index_range(list.map_or(0, |list| list.len()), start, stop);
@@ -320,7 +320,7 @@ pub(super) fn lrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `LTRIM key start stop`
-pub(super) fn ltrim(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn ltrim(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (start, stop) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
     let mut open = ctx.store.open_collection(ctx.args[1], List, Growth::NONE, ctx.now)?;
     let mut list = open.editor();
@@ -333,7 +333,7 @@ pub(super) fn ltrim(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `LINSERT key BEFORE|AFTER pivot item`
-pub(super) fn linsert(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn linsert(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (key, side) = (ctx.args[1], ListEnd::named(ctx.args[2], ["before", "after"])?);
     ctx.store.budget_mut().check_write(key, ctx.args[4].len())?;
     let Some(mut list) = ctx.store.draft_of(key, List, ctx.now)? else {
@@ -374,7 +374,7 @@ async fn search<'a>(
 }
 
 /// `LREM key count item`
-pub(super) fn lrem(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn lrem(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (key, count, wanted) = (ctx.args[1], signed_count(ctx.args[2])?, ctx.args[3].to_vec());
     let (end, most) = (ListEnd::of_sign(count), or_all(count.unsigned_abs() as usize));
     let Some(room) = ctx.store.room_for_edits(key, most) else {
@@ -393,7 +393,7 @@ pub(super) fn lrem(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `LPOS key item [RANK rank] [COUNT count] [MAXLEN len]`
-pub(super) fn lpos(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn lpos(ctx: &mut CommandContext<'_>) -> CommandResult {
     const ZERO_RANK: CommandFailure = CommandFailure::Text(
         "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start \
          from the end of the list",

@@ -5,7 +5,7 @@ mod rows;
 use crate::collection::CollectionKind::Set;
 use crate::collection::{Collection, CollectionDraft, Element, PutOutcome};
 use crate::command::elements::{self, NOT_POSITIVE, count_from, shuffled, write_name};
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::items::{self, ItemsReply, ItemsWrite};
 use crate::command::long::{self, ResultRoom, SHORT_WORK, WorkMeter};
 use crate::command::replay::{SentCommand, StreamChange};
@@ -15,19 +15,19 @@ use crate::store::{Growth, StoreError};
 pub(crate) use rows::ROWS;
 
 /// `SADD key member...`
-pub(super) fn sadd(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn sadd(ctx: &mut CommandContext<'_>) -> CommandResult {
     let write = ItemsWrite { kind: Set, args: &ctx.args[2..], grows: true };
     write.each(ctx, ItemsReply::Sum, |set, [member]| (set.put(Element::plain(member)) == PutOutcome::Added).into())
 }
 
 /// `SREM key member...`
-pub(super) fn srem(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn srem(ctx: &mut CommandContext<'_>) -> CommandResult {
     let write = ItemsWrite { kind: Set, args: &ctx.args[2..], grows: false };
     write.each(ctx, ItemsReply::Sum, |set, [member]| set.remove(member).into())
 }
 
 /// `SMOVE source destination member`. It adds first, so that a refusal loses no member.
-pub(super) fn smove(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn smove(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (source, target, member) = (ctx.args[1], ctx.args[2], ctx.args[3]);
     let is_member = ctx.store.collection(source, Set, ctx.now)?.map(|set| set.get(member).is_some());
     if is_member == Some(false) {
@@ -43,19 +43,19 @@ pub(super) fn smove(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `SISMEMBER key member`
-pub(super) fn sismember(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn sismember(ctx: &mut CommandContext<'_>) -> CommandResult {
     let set = ctx.store.collection(ctx.args[1], Set, ctx.now)?;
     ctx.out.integer(set.is_some_and(|set| set.get(ctx.args[2]).is_some()).into());
     Ok(())
 }
 
 /// `SMISMEMBER key member...`
-pub(super) fn smismember(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn smismember(ctx: &mut CommandContext<'_>) -> CommandResult {
     items::reply_each(ctx, Set, &ctx.args[2..], |found, out| out.integer(found.is_some().into()))
 }
 
 /// `SMEMBERS key`
-pub(super) fn smembers(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn smembers(ctx: &mut CommandContext<'_>) -> CommandResult {
     let set = ctx.store.collection(ctx.args[1], Set, ctx.now)?;
     ctx.out.set(set.map_or(0, |set| set.len()));
     if let Some(set) = set {
@@ -65,7 +65,7 @@ pub(super) fn smembers(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `SPOP key [count]`
-pub(super) fn spop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn spop(ctx: &mut CommandContext<'_>) -> CommandResult {
     let count = match ctx.args[2..] {
         [] => None,
         [count] => Some(count_from(0, count, NOT_POSITIVE)?),
@@ -100,7 +100,7 @@ fn pop_many(
     (mut set, room): (CollectionDraft, ResultRoom),
     count: usize,
     seed: u64,
-) -> CommandOutcome {
+) -> CommandResult {
     fn popped(set: &Collection, seed: u64, nth: usize) -> &[u8] {
         set.view().at(shuffled(set.view().len(), seed, nth)).expect("a shuffle gives ranks").name
     }
@@ -196,7 +196,7 @@ impl SetOperands {
 }
 
 /// `SUNION key...`, and its like.
-fn combine(ctx: &mut CommandContext<'_>, operation: SetOperation) -> CommandOutcome {
+fn combine(ctx: &mut CommandContext<'_>, operation: SetOperation) -> CommandResult {
     let operands = SetOperands::read(ctx, operation, &ctx.args[1..])?;
     let mut result = CollectionDraft::new(Collection::new(Set, ctx.store.keyspace().seed));
     let mut room = ctx.store.result_room();
@@ -207,7 +207,7 @@ fn combine(ctx: &mut CommandContext<'_>, operation: SetOperation) -> CommandOutc
 }
 
 /// `SUNIONSTORE destination key...`, and its like.
-fn combine_and_store(ctx: &mut CommandContext<'_>, operation: SetOperation) -> CommandOutcome {
+fn combine_and_store(ctx: &mut CommandContext<'_>, operation: SetOperation) -> CommandResult {
     let (target, operands) = (ctx.args[1], SetOperands::read(ctx, operation, &ctx.args[2..])?);
     let (mut result, mut room) = (ctx.store.new_draft(target, Set), ctx.store.result_room());
     long::compute_and_store(ctx, operands.work(), target, async move {
@@ -218,7 +218,7 @@ fn combine_and_store(ctx: &mut CommandContext<'_>, operation: SetOperation) -> C
 }
 
 /// `SINTERCARD numkeys key... [LIMIT limit]`
-pub(super) fn sintercard(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn sintercard(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (keys, mut limit) = (movable::counted("sintercard", ctx.args, 2, 1)?, 0);
     for option in ctx.args[keys.end..].chunks(2) {
         let value = option.get(1).filter(|_| option[0].eq_ignore_ascii_case(b"limit"));

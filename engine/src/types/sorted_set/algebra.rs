@@ -9,7 +9,7 @@ use super::{MemberListing, is, member};
 use crate::collection::CollectionKind::{Set, SortedSet};
 use crate::collection::{Collection, CollectionDraft, Element};
 use crate::command::elements::{count_from, parts_of};
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::long::{self, ResultRoom, WorkMeter};
 use crate::command::number::parse_double;
 use crate::command::{CommandContext, movable};
@@ -183,7 +183,7 @@ pub(super) fn run(
     name: &str,
     operator: ScoredOperator,
     result: ScoredResult,
-) -> CommandOutcome {
+) -> CommandResult {
     let args = ctx.args;
     let keys = movable::counted(name, args, if result == Stored { 3 } else { 2 }, 1)?;
     let operation = ScoredOperation::parse(operator, operands(ctx, &args[keys.clone()])?, result, &args[keys.end..])?;

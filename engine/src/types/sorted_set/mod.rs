@@ -11,7 +11,7 @@ mod tests;
 
 use crate::collection::CollectionKind::SortedSet;
 use crate::collection::{CollectionEditor, Element, PutOutcome};
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::items::{self, ItemsReply, ItemsWrite};
 use crate::command::number::{DoubleText, parse_double};
 use crate::command::{CommandContext, elements};
@@ -131,16 +131,16 @@ impl MemberOptions {
 }
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …`
-pub(super) fn zadd(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn zadd(ctx: &mut CommandContext<'_>) -> CommandResult {
     add(ctx, false)
 }
 
 /// `ZINCRBY key increment member`
-pub(super) fn zincrby(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn zincrby(ctx: &mut CommandContext<'_>) -> CommandResult {
     add(ctx, true)
 }
 
-fn add(ctx: &mut CommandContext<'_>, increments: bool) -> CommandOutcome {
+fn add(ctx: &mut CommandContext<'_>, increments: bool) -> CommandResult {
     let mut args = &ctx.args[2..];
     let options = MemberOptions::take(&mut args, true);
     let ([[score, name], others @ ..], []) = args.as_chunks() else { return Err(CommandFailure::SYNTAX) };
@@ -174,13 +174,13 @@ fn add(ctx: &mut CommandContext<'_>, increments: bool) -> CommandOutcome {
 }
 
 /// `ZREM key member …`
-pub(super) fn zrem(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn zrem(ctx: &mut CommandContext<'_>) -> CommandResult {
     let write = ItemsWrite { kind: SortedSet, args: &ctx.args[2..], grows: false };
     write.each(ctx, ItemsReply::Sum, |set, [name]| set.remove(name).into())
 }
 
 /// `ZSCORE key member`
-pub(super) fn zscore(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn zscore(ctx: &mut CommandContext<'_>) -> CommandResult {
     let set = ctx.store.collection(ctx.args[1], SortedSet, ctx.now)?;
     score_or_null(ctx.out, set.and_then(|set| set.get(ctx.args[2])).map(|found| found.score()));
     Ok(())
@@ -188,21 +188,21 @@ pub(super) fn zscore(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 
 /// `ZMSCORE key member …`.
 /// Replies with what `write` makes of the score of each member behind the key.
-pub(super) fn reply_scores(ctx: &mut CommandContext<'_>, write: fn(&mut dyn Reply, Option<f64>)) -> CommandOutcome {
+pub(super) fn reply_scores(ctx: &mut CommandContext<'_>, write: fn(&mut dyn Reply, Option<f64>)) -> CommandResult {
     items::reply_each(ctx, SortedSet, &ctx.args[2..], move |found, out| write(out, found.map(|it| it.score())))
 }
 
 /// `ZRANK key member [WITHSCORE]`
-pub(super) fn zrank(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn zrank(ctx: &mut CommandContext<'_>) -> CommandResult {
     rank(ctx, "zrank", false)
 }
 
 /// `ZREVRANK key member [WITHSCORE]`
-pub(super) fn zrevrank(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn zrevrank(ctx: &mut CommandContext<'_>) -> CommandResult {
     rank(ctx, "zrevrank", true)
 }
 
-fn rank(ctx: &mut CommandContext<'_>, name: &str, is_reversed: bool) -> CommandOutcome {
+fn rank(ctx: &mut CommandContext<'_>, name: &str, is_reversed: bool) -> CommandResult {
     let with_score = match ctx.args[3..] {
         [] => false,
         [word] if is(word, "withscore") => true,
@@ -228,11 +228,11 @@ fn rank(ctx: &mut CommandContext<'_>, name: &str, is_reversed: bool) -> CommandO
 }
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
-pub(super) fn zrandmember(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn zrandmember(ctx: &mut CommandContext<'_>) -> CommandResult {
     elements::random(ctx, SortedSet, Some(("withscores", |it, out| out.double(it.score()))))
 }
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
-pub(super) fn zscan(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn zscan(ctx: &mut CommandContext<'_>) -> CommandResult {
     elements::scan(ctx, SortedSet, Some(|it, out| out.bulk(DoubleText::new(it.score()).as_bytes())))
 }

@@ -9,7 +9,7 @@ use crate::collection::CollectionKind::SortedSet;
 use crate::collection::{CollectionView, Element};
 use crate::command::blocking::{keys_before_timeout, timeout_ms};
 use crate::command::elements::{NOT_POSITIVE, count_from, index_range, integer};
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::long::{self, SHORT_WORK, WorkMeter};
 use crate::command::{CommandContext, movable};
 use crate::database::Database;
@@ -148,7 +148,7 @@ impl<'a> RangeQuery<'a> {
     }
 }
 
-fn read(ctx: &mut CommandContext<'_>, fixed: Option<(RangeUnit, bool)>) -> CommandOutcome {
+fn read(ctx: &mut CommandContext<'_>, fixed: Option<(RangeUnit, bool)>) -> CommandResult {
     let query = RangeQuery::parse(&ctx.args[2..], fixed, false)?;
     let Some(set) = ctx.store.collection(ctx.args[1], SortedSet, ctx.now)? else {
         ctx.out.array(0);
@@ -161,7 +161,7 @@ fn read(ctx: &mut CommandContext<'_>, fixed: Option<(RangeUnit, bool)>) -> Comma
 }
 
 /// `ZRANGESTORE target source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]`.
-pub(super) fn store(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn store(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (target, query) = (ctx.args[1], RangeQuery::parse(&ctx.args[3..], None, true)?);
     let source = ctx.store.collection(ctx.args[2], SortedSet, ctx.now)?;
     let (ranks, source) = source.map_or((0..0, None), |set| (query.ranks(set), Some(set.freeze())));
@@ -180,7 +180,7 @@ pub(super) fn store(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `ZCOUNT key min max`, and its like.
-pub(super) fn count(ctx: &mut CommandContext<'_>, unit: RangeUnit) -> CommandOutcome {
+pub(super) fn count(ctx: &mut CommandContext<'_>, unit: RangeUnit) -> CommandResult {
     let range = MemberRange::parse(unit, ctx.args[2], ctx.args[3])?;
     let set = ctx.store.collection(ctx.args[1], SortedSet, ctx.now)?;
     ctx.out.integer(set.map_or(0, |set| range.ranks(set).len() as i64));
@@ -188,7 +188,7 @@ pub(super) fn count(ctx: &mut CommandContext<'_>, unit: RangeUnit) -> CommandOut
 }
 
 /// `ZREMRANGEBYRANK key start stop`, and its like.
-pub(super) fn remove(ctx: &mut CommandContext<'_>, unit: RangeUnit) -> CommandOutcome {
+pub(super) fn remove(ctx: &mut CommandContext<'_>, unit: RangeUnit) -> CommandResult {
     let (key, range) = (ctx.args[1], MemberRange::parse(unit, ctx.args[2], ctx.args[3])?);
     let mut open = ctx.store.open_collection(key, SortedSet, Growth::NONE, ctx.now)?;
     let mut set = open.editor();
@@ -246,7 +246,7 @@ impl MemberPop {
     }
 }
 
-fn pop(ctx: &mut CommandContext<'_>, takes_highest: bool) -> CommandOutcome {
+fn pop(ctx: &mut CommandContext<'_>, takes_highest: bool) -> CommandResult {
     let (count, listing) = match ctx.args[2..] {
         [] => (1, Some(MemberListing::Flat)),
         [count] => (count_from(0, count, NOT_POSITIVE)?, None),
@@ -258,7 +258,7 @@ fn pop(ctx: &mut CommandContext<'_>, takes_highest: bool) -> CommandOutcome {
     Ok(())
 }
 
-fn pop_one_from_first(ctx: &mut CommandContext<'_>, takes_highest: bool) -> CommandOutcome {
+fn pop_one_from_first(ctx: &mut CommandContext<'_>, takes_highest: bool) -> CommandResult {
     for key in keys_before_timeout(ctx.args, ctx.now)? {
         let mut open = ctx.store.open_collection(key, SortedSet, Growth::NONE, ctx.now)?;
         let mut set = open.editor();
@@ -275,7 +275,7 @@ fn pop_one_from_first(ctx: &mut CommandContext<'_>, takes_highest: bool) -> Comm
     Ok(())
 }
 
-fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> CommandOutcome {
+fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> CommandResult {
     let keys = movable::counted("zmpop", ctx.args, first_key, 1)?;
     let (takes_highest, options) = match &ctx.args[keys.end..] {
         [end, options @ ..] if is(end, "min") || is(end, "max") => (is(end, "max"), options),
@@ -302,61 +302,61 @@ fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> CommandOutc
 }
 
 /// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
-pub(crate) fn zrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn zrange(ctx: &mut CommandContext<'_>) -> CommandResult {
     read(ctx, None)
 }
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
-pub(crate) fn zrevrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn zrevrange(ctx: &mut CommandContext<'_>) -> CommandResult {
     read(ctx, Some((Rank, true)))
 }
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
-pub(crate) fn zrangebyscore(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn zrangebyscore(ctx: &mut CommandContext<'_>) -> CommandResult {
     read(ctx, Some((Score, false)))
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
-pub(crate) fn zrevrangebyscore(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn zrevrangebyscore(ctx: &mut CommandContext<'_>) -> CommandResult {
     read(ctx, Some((Score, true)))
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
-pub(crate) fn zrangebylex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn zrangebylex(ctx: &mut CommandContext<'_>) -> CommandResult {
     read(ctx, Some((Name, false)))
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
-pub(crate) fn zrevrangebylex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn zrevrangebylex(ctx: &mut CommandContext<'_>) -> CommandResult {
     read(ctx, Some((Name, true)))
 }
 
 /// `ZPOPMIN key [count]`
-pub(crate) fn zpopmin(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn zpopmin(ctx: &mut CommandContext<'_>) -> CommandResult {
     pop(ctx, false)
 }
 
 /// `ZPOPMAX key [count]`
-pub(crate) fn zpopmax(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn zpopmax(ctx: &mut CommandContext<'_>) -> CommandResult {
     pop(ctx, true)
 }
 
 /// `ZMPOP numkeys key … MIN | MAX [COUNT count]`
-pub(crate) fn zmpop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn zmpop(ctx: &mut CommandContext<'_>) -> CommandResult {
     pop_from_first(ctx, 2)
 }
 
 /// `BZMPOP timeout numkeys key … MIN | MAX [COUNT count]`
-pub(crate) fn bzmpop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn bzmpop(ctx: &mut CommandContext<'_>) -> CommandResult {
     timeout_ms(ctx.args[1], ctx.now).and_then(|_| pop_from_first(ctx, 3))
 }
 
 /// `BZPOPMIN key … timeout`
-pub(crate) fn bzpopmin(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn bzpopmin(ctx: &mut CommandContext<'_>) -> CommandResult {
     pop_one_from_first(ctx, false)
 }
 
 /// `BZPOPMAX key … timeout`
-pub(crate) fn bzpopmax(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn bzpopmax(ctx: &mut CommandContext<'_>) -> CommandResult {
     pop_one_from_first(ctx, true)
 }

@@ -7,7 +7,7 @@ use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::CommandContext;
 use crate::command::failure::{
     CommandFailure::{self, Message, Text},
-    CommandOutcome,
+    CommandResult,
 };
 use crate::command::items::{CopiedArguments, ItemsWrite, most_shown};
 use crate::command::long::{self, ReplyParts, WorkMeter};
@@ -19,7 +19,7 @@ use crate::stream::{ConsumerGroup, EntryId, PendingEntry, StreamView};
 const ATTEMPTS: usize = 10;
 
 /// `XACK key group id [id ...]`
-pub(crate) fn xack(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xack(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (group, ids) = (ctx.args[2], &ctx.args[3..]);
     let work = |mut stream: CollectionDraft, copy: CopiedArguments| {
         let group = group.to_vec();
@@ -155,7 +155,7 @@ impl GroupEdit for EntryClaim {
 }
 
 /// `XCLAIM key group consumer min-idle id [id ...] [IDLE ms] [TIME ms] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`
-pub(crate) fn xclaim(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xclaim(ctx: &mut CommandContext<'_>) -> CommandResult {
     let args = ctx.args;
     let (stream, mut group) =
         find_group(ctx.store.collection(args[1], Stream, ctx.now)?.map(StreamView), [args[1], args[2]], "")?;
@@ -188,7 +188,7 @@ pub(crate) fn xclaim(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`
-pub(crate) fn xautoclaim(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xautoclaim(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (args, mut rules) = (ctx.args, ClaimRules::new(ctx, "XAUTOCLAIM")?);
     let (start, mut count, mut options) = (range_start(args[5])?, 100, args[6..].iter());
     while let Some(word) = options.next() {

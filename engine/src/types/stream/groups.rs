@@ -5,7 +5,7 @@ use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::CommandContext;
 use crate::command::failure::{
     CommandFailure::{self, Text},
-    CommandOutcome,
+    CommandResult,
 };
 use crate::command::long::{self, ReplyParts, WorkMeter};
 use crate::store::Growth;
@@ -37,7 +37,7 @@ fn options(args: &[&[u8]], creates: bool) -> Result<(bool, Option<u64>), Command
 }
 
 /// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]`
-pub(crate) fn create(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn create(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (args, (makes_stream, entries_read)) = (ctx.args, options(ctx.args, true)?);
     let mut writer = ctx.store.write_collection(args[2], Stream, Growth::of(&args[3..]), ctx.now)?;
     let stream = if makes_stream { StreamView(writer.view()) } else { existing(&writer)? };
@@ -51,7 +51,7 @@ pub(crate) fn create(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `XGROUP SETID key group id|$ [ENTRIESREAD count]`
-pub(crate) fn set_id(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn set_id(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (args, (_, entries_read)) = (ctx.args, options(ctx.args, false)?);
     let mut writer = ctx.store.write_collection(args[2], Stream, Growth::NONE, ctx.now)?;
     let stream = existing(&writer)?;
@@ -64,7 +64,7 @@ pub(crate) fn set_id(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `XGROUP DESTROY key group`
-pub(crate) fn destroy(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn destroy(ctx: &mut CommandContext<'_>) -> CommandResult {
     let mut writer = ctx.store.write_collection(ctx.args[2], Stream, Growth::NONE, ctx.now)?;
     let group = existing(&writer)?.group(ctx.args[3]);
     if let Some(group) = group {
@@ -75,7 +75,7 @@ pub(crate) fn destroy(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `XGROUP CREATECONSUMER key group consumer`
-pub(crate) fn create_consumer(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn create_consumer(ctx: &mut CommandContext<'_>) -> CommandResult {
     let name = ctx.args[4];
     let mut writer = ctx.store.write_collection(ctx.args[2], Stream, Growth::of(&[name; 2]), ctx.now)?;
     let stream = existing(&writer)?;
@@ -111,7 +111,7 @@ impl GroupEdit for ConsumerRemoval {
 }
 
 /// `XGROUP DELCONSUMER key group consumer`
-pub(crate) fn delete_consumer(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn delete_consumer(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (key, name) = (ctx.args[2], ctx.args[4]);
     let stream = ctx.store.collection(key, Stream, ctx.now)?.map(StreamView).ok_or(NO_STREAM)?;
     let group = named_group(stream, ctx.args)?;

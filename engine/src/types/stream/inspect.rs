@@ -6,7 +6,7 @@ use super::{
 };
 use crate::collection::{CollectionKind::Stream, Element};
 use crate::command::CommandContext;
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::long::{self, ReplyParts, WorkMeter};
 use crate::reply::Reply;
 use crate::stream::{BLOCK_ENTRIES, ConsumerGroup, EntryId, StreamConsumer, StreamCounters, StreamView};
@@ -22,7 +22,7 @@ fn pending_count(stream: StreamView<'_>, group: ConsumerGroup, consumer: Option<
 }
 
 /// `XPENDING key group [[IDLE min-idle] start end count [consumer]]`
-pub(crate) fn xpending(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xpending(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (args, now) = (ctx.args, ctx.now);
     let (min_idle, rest) = match args.len() {
         3 => return pending_summary(ctx),
@@ -58,7 +58,7 @@ pub(crate) fn xpending(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     })
 }
 
-fn pending_summary(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+fn pending_summary(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (stream, group) = find_group(
         ctx.store.collection(ctx.args[1], Stream, ctx.now)?.map(StreamView),
         [ctx.args[1], ctx.args[2]],
@@ -98,7 +98,7 @@ fn pending_summary(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `XINFO CONSUMERS key group`
-pub(crate) fn info_consumers(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn info_consumers(ctx: &mut CommandContext<'_>) -> CommandResult {
     let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
     let (group, now) = (named_group(stream, ctx.args)?, ctx.now);
     let consumers = group.consumers(stream);
@@ -126,7 +126,7 @@ fn write_progress(out: &mut dyn Reply, counters: &StreamCounters, group: Consume
 }
 
 /// `XINFO GROUPS key`
-pub(crate) fn info_groups(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn info_groups(ctx: &mut CommandContext<'_>) -> CommandResult {
     let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
     let (counters, groups) = (stream.counters(), stream.groups());
     let parts = ReplyStream::of(stream).list(groups.clone(), move |out, stream, element| {
@@ -142,7 +142,7 @@ pub(crate) fn info_groups(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
-pub(crate) fn info_stream(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn info_stream(ctx: &mut CommandContext<'_>) -> CommandResult {
     let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
     let full = match ctx.args[3..] {
         [] => None,

@@ -18,7 +18,7 @@ use std::ops::Range;
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::elements::integer;
 use crate::command::failure::CommandFailure::{self, Message, Text};
-use crate::command::failure::CommandOutcome;
+use crate::command::failure::CommandResult;
 use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP};
 use crate::command::{CommandContext, one_line};
 use crate::database::Database;
@@ -141,8 +141,8 @@ fn growth_for(stream: StreamView<'_>, group: ConsumerGroup, consumer: &[u8]) -> 
 fn with_removal<'a>(
     ctx: &mut CommandContext<'a>,
     events: &[&'static str],
-    body: impl FnOnce(&mut CommandContext<'a>) -> CommandOutcome,
-) -> CommandOutcome {
+    body: impl FnOnce(&mut CommandContext<'a>) -> CommandResult,
+) -> CommandResult {
     let removed = |ctx: &mut CommandContext<'_>| {
         let hash = ctx.store.locate(ctx.args[1]);
         let found = ctx.store.entries_mut().raw_collection(hash, ctx.args[1]);

@@ -12,7 +12,7 @@ use crate::Millis;
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::failure::{
     CommandFailure::{self, Message, Text},
-    CommandOutcome,
+    CommandResult,
 };
 use crate::command::items::{MOST_REPEATED, TOO_REPEATED};
 use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
@@ -31,23 +31,23 @@ pub const IN_XREADGROUP: &str = " in XREADGROUP with GROUP option";
 const MOST_STREAMS: usize = 4096;
 
 /// `XLEN key`
-pub(crate) fn xlen(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xlen(ctx: &mut CommandContext<'_>) -> CommandResult {
     let stream = ctx.store.collection(ctx.args[1], Stream, ctx.now)?.map(StreamView);
     ctx.out.integer(stream.map_or(0, |stream| stream.entries().len() as i64));
     Ok(())
 }
 
 /// `XRANGE key start end [COUNT count]`
-pub(crate) fn xrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xrange(ctx: &mut CommandContext<'_>) -> CommandResult {
     range(ctx, [ctx.args[2], ctx.args[3]], false)
 }
 
 /// `XREVRANGE key end start [COUNT count]`
-pub(crate) fn xrevrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xrevrange(ctx: &mut CommandContext<'_>) -> CommandResult {
     range(ctx, [ctx.args[3], ctx.args[2]], true)
 }
 
-fn range(ctx: &mut CommandContext<'_>, [start, end]: [&[u8]; 2], is_reversed: bool) -> CommandOutcome {
+fn range(ctx: &mut CommandContext<'_>, [start, end]: [&[u8]; 2], is_reversed: bool) -> CommandResult {
     let (ids, mut count) = (range_start(start)?..=range_end(end)?, usize::MAX);
     for option in ctx.args[4..].chunks(2) {
         match option {
@@ -83,7 +83,7 @@ pub(crate) struct StreamsRequest<'a> {
 
 impl<'a> StreamsRequest<'a> {
     /// Checks the IDs of a read as a group.
-    pub(crate) fn check_ids(&self) -> CommandOutcome {
+    pub(crate) fn check_ids(&self) -> CommandResult {
         self.ids.iter().try_for_each(|id| history_start(id).map(drop))
     }
 
@@ -188,7 +188,7 @@ fn copied_entries(entries: &[ArrivedEntry], count: i64) -> ReplyParts {
 }
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
-pub(crate) fn xread(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xread(ctx: &mut CommandContext<'_>) -> CommandResult {
     let request = StreamsRequest::parse(&ctx.args[1..], false, ctx.now)?;
     let (mut parts, mut entries, mut frozen) = (Vec::new(), 0, BTreeMap::new());
     for (key, id) in request.keys.iter().zip(request.ids) {
@@ -307,7 +307,7 @@ fn history_start(id: &[u8]) -> Result<Option<EntryId>, CommandFailure> {
 }
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]`
-pub(crate) fn xreadgroup(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xreadgroup(ctx: &mut CommandContext<'_>) -> CommandResult {
     let StreamsRequest { count, block, mark, skips_pending, reader, keys, ids } =
         StreamsRequest::parse(&ctx.args[1..], true, ctx.now)?;
     let [name, consumer] = reader.ok_or(Text("ERR Missing GROUP option for XREADGROUP"))?;
@@ -436,7 +436,7 @@ fn deliver_ahead(
     ctx: &mut CommandContext<'_>,
     [keys, ids]: [&[&[u8]]; 2],
     delivery_from: impl Fn(StreamView<'_>, &[u8], &[u8]) -> Result<GroupDelivery, CommandFailure>,
-) -> CommandOutcome {
+) -> CommandResult {
     let (mut deliveries, mut rooms, mut entries, mut seen) = (Vec::new(), Vec::new(), 0, BTreeSet::new());
     for (key, id) in keys.iter().zip(ids) {
         // A stream that is named again would have to see the first delivery.

@@ -9,7 +9,7 @@ use super::{is, parse_ids, with_removal};
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::CommandContext;
 use crate::command::failure::CommandFailure::{self, Text};
-use crate::command::failure::CommandOutcome;
+use crate::command::failure::CommandResult;
 use crate::command::items::{CopiedArguments, ItemsWrite, array_parts};
 use crate::command::long::{self, ReplyParts, WorkMeter};
 use crate::command::number::parse_i64;
@@ -98,12 +98,12 @@ pub(super) async fn trim(
 }
 
 /// `XDELEX key [KEEPREF|DELREF|ACKED] IDS count id [id ...]`
-pub(crate) fn xdelex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xdelex(ctx: &mut CommandContext<'_>) -> CommandResult {
     with_removal(ctx, &["xdel"], |ctx| delete_each(ctx, None, 2))
 }
 
 /// `XACKDEL key group [KEEPREF|DELREF|ACKED] IDS count id [id ...]`
-pub(crate) fn xackdel(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xackdel(ctx: &mut CommandContext<'_>) -> CommandResult {
     with_removal(ctx, &["xdel"], |ctx| delete_each(ctx, Some(ctx.args[2]), 3))
 }
 

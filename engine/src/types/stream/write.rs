@@ -9,7 +9,7 @@ use crate::collection::{CollectionDraft, CollectionKind::Stream, CollectionView}
 use crate::command::CommandContext;
 use crate::command::failure::{
     CommandFailure::{self, Text},
-    CommandOutcome,
+    CommandResult,
 };
 use crate::command::items::{CopiedArguments, ItemsWrite};
 use crate::command::long::{self, ReplyParts, WorkMeter};
@@ -191,7 +191,7 @@ impl AppendOptions {
 }
 
 /// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value ...`
-pub(crate) fn xadd(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xadd(ctx: &mut CommandContext<'_>) -> CommandResult {
     super::with_removal(ctx, &["xadd", "xtrim"], |ctx| {
         let mut pairs = &ctx.args[2..];
         let options = AppendOptions::take(&mut pairs, true)?;
@@ -241,7 +241,7 @@ fn reply_id(out: &mut dyn Reply, appended: Option<StreamHeader>) {
 }
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
-pub(crate) fn xtrim(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xtrim(ctx: &mut CommandContext<'_>) -> CommandResult {
     let options = AppendOptions::take(&mut &ctx.args[2..], false)?;
     let work = |mut stream: CollectionDraft, _| async move {
         let header = StreamView(stream.view()).header();
@@ -261,7 +261,7 @@ pub(crate) fn xtrim(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `XDEL key id [id ...]`
-pub(crate) fn xdel(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xdel(ctx: &mut CommandContext<'_>) -> CommandResult {
     let work = |mut stream: CollectionDraft, copy: CopiedArguments| async move {
         let count = delete(&mut stream, copy.items()).await?;
         Ok((stream, long::integer(count)))
@@ -296,7 +296,7 @@ async fn delete<'a>(
 }
 
 /// `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`
-pub(crate) fn xsetid(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn xsetid(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (last, mut added, mut max_deleted) = (parse_id(ctx.args[2])?, None, EntryId::ZERO);
     for option in ctx.args[3..].chunks(2) {
         match option {

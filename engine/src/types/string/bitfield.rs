@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::bits::bit_offset;
 use crate::command::CommandContext;
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::flags::KeyFlags;
 use crate::command::forecast::{CommandForecast, KeyLengths, ValueEffect};
 use crate::command::number::parse_i64;
@@ -87,13 +87,13 @@ impl FieldType {
 
 /// `BITFIELD key [GET type offset | [OVERFLOW WRAP|SAT|FAIL] <SET type offset value | INCRBY type offset
 /// increment>]...`
-pub(super) fn bitfield(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn bitfield(ctx: &mut CommandContext<'_>) -> CommandResult {
     let operations = parse(&ctx.args[2..])?;
     run(ctx, &operations)
 }
 
 /// `BITFIELD_RO key [GET type offset]...`
-pub(super) fn bitfield_ro(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn bitfield_ro(ctx: &mut CommandContext<'_>) -> CommandResult {
     let operations = parse(&ctx.args[2..])?;
     if operations.iter().any(|operation| !matches!(operation.change, FieldChange::Get)) {
         return Err(CommandFailure::Text("ERR BITFIELD_RO only supports the GET subcommand"));
@@ -168,7 +168,7 @@ impl EditedValue<'_> {
     }
 }
 
-fn run(ctx: &mut CommandContext<'_>, operations: &[FieldOperation]) -> CommandOutcome {
+fn run(ctx: &mut CommandContext<'_>, operations: &[FieldOperation]) -> CommandResult {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
     let value = ctx.store.value(hash, key, ctx.now)?.unwrap_or_default();

@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use super::{range, runs_back};
 use crate::Millis;
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::forecast::{CommandForecast, KeyLengths, ValueEffect};
 use crate::command::number::parse_i64;
 use crate::command::replay::{SentCommand, StreamChange, number};
@@ -40,7 +40,7 @@ fn mask(offset: usize) -> u8 {
 }
 
 /// `SETBIT key offset bit`
-pub(super) fn setbit(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn setbit(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[1];
     let offset = offset(ctx.args[2])?;
     let new = match ctx.args[3] {
@@ -62,7 +62,7 @@ pub(super) fn setbit(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `GETBIT key offset`
-pub(super) fn getbit(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn getbit(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[1];
     let offset = offset(ctx.args[2])?;
     let hash = ctx.store.locate(key);
@@ -72,7 +72,7 @@ pub(super) fn getbit(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `BITCOUNT key [start end [BYTE|BIT]]`
-pub(super) fn bitcount(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn bitcount(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[1];
     if ctx.args.len() == 3 {
         return Err(CommandFailure::SYNTAX);
@@ -138,7 +138,7 @@ impl BitOperation {
 /// `BITOP operation destination key...`
 ///
 /// Each source is read once, however often it is named, and costs no more than its own length.
-pub(super) fn bitop(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn bitop(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (target, sources) = (ctx.args[2], &ctx.args[3..]);
     let operation = BitOperation::named(ctx.args[1], sources.len())?;
     let mut len = 0;
@@ -251,7 +251,7 @@ fn combine(into: &mut [u8], other: &[u8], with: impl Fn(u8, u8) -> u8) {
 /// `BITPOS key bit [start [end [BYTE|BIT]]]`
 ///
 /// A search for a 0 without an end always succeeds: at the latest, it finds the bit after the last byte.
-pub(super) fn bitpos(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn bitpos(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[1];
     let bit = match parse_i64(ctx.args[2]).ok_or(CommandFailure::NOT_AN_INTEGER)? {
         0 => false,

@@ -6,7 +6,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::command::CommandContext;
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::flags::KeyFlags;
 use crate::command::forecast::{CommandForecast, KeyLengths};
 
@@ -94,7 +94,7 @@ pub(super) fn digest(ctx: &mut CommandContext<'_>) {
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`
-pub(super) fn delex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn delex(ctx: &mut CommandContext<'_>) -> CommandResult {
     if !matches!(ctx.args.len(), 2 | 4) {
         return Err(crate::command::elements::wrong_arity("delex"));
     }
@@ -111,11 +111,11 @@ pub(super) fn delex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `DELIFEQ key value`
-pub(super) fn delifeq(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn delifeq(ctx: &mut CommandContext<'_>) -> CommandResult {
     delete_if(ctx, ValueCondition::Equal(ctx.args[2]))
 }
 
-fn delete_if(ctx: &mut CommandContext<'_>, condition: ValueCondition<'_>) -> CommandOutcome {
+fn delete_if(ctx: &mut CommandContext<'_>, condition: ValueCondition<'_>) -> CommandResult {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
     let holds = !condition.compares()

@@ -6,7 +6,7 @@
 use super::Lifetime;
 use super::compare::ValueCondition;
 use crate::command::CommandContext;
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::number::{Float, parse_i64};
 
 const NO_FLOAT: CommandFailure = CommandFailure::Text("ERR value is not a valid float");
@@ -81,7 +81,7 @@ impl<'a> CounterOptions<'a> {
 
 /// `INCREX key [BYINT n | BYFLOAT x] [LBOUND n] [UBOUND n] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]
 /// [NX | XX]`
-pub(super) fn increx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn increx(ctx: &mut CommandContext<'_>) -> CommandResult {
     let options = CounterOptions::parse(&ctx.args[2..])?;
     let deadline = options.lifetime.deadline(ctx.now, "increx")?;
     let (kind, by) = options.by.unwrap_or((NumberKind::Integer, b"1"));
@@ -119,7 +119,7 @@ pub(super) fn increx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     answer(ctx, new, added)
 }
 
-fn answer(ctx: &mut CommandContext<'_>, value: CounterValue, added: CounterValue) -> CommandOutcome {
+fn answer(ctx: &mut CommandContext<'_>, value: CounterValue, added: CounterValue) -> CommandResult {
     ctx.out.array(2);
     for number in [value, added] {
         match number {

@@ -18,7 +18,7 @@ mod rows;
 
 use crate::Millis;
 use crate::command::elements::{bulk_or_null, integer, wrong_arity};
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::flags::KeyFlags;
 use crate::command::forecast::{CommandForecast, KeyLengths, ValueEffect, offset_in};
 use crate::command::long::{self, ReplyParts, WorkMeter};
@@ -36,14 +36,14 @@ const MAX_LCS_CELLS: usize = 16 << 20;
 
 /// `GET key`
 #[inline]
-pub(super) fn get(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn get(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[1];
     bulk_or_null(ctx.out, ctx.store.value(ctx.store.locate(key), key, ctx.now)?);
     Ok(())
 }
 
 /// `SET key value [NX|XX|IFEQ v|IFNE v|IFDEQ d|IFDNE d] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]`
-pub(super) fn set(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn set(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (key, value) = (ctx.args[1], ctx.args[2]);
     let hash = ctx.store.locate(key);
     if ctx.args.len() == 3 {
@@ -99,7 +99,7 @@ fn notify_set(ctx: &mut CommandContext<'_>, key: &[u8], deadline: Option<Millis>
 }
 
 /// Writes a value. If it has expired already, the key is removed.
-pub(crate) fn put(ctx: &mut CommandContext<'_>, key: &[u8], value: &[u8], expires_at: Millis) -> CommandOutcome {
+pub(crate) fn put(ctx: &mut CommandContext<'_>, key: &[u8], value: &[u8], expires_at: Millis) -> CommandResult {
     let hash = ctx.store.locate(key);
     if expires_at != 0 && expires_at <= ctx.now {
         ctx.store.delete(hash, key, ctx.now)?;
@@ -110,7 +110,7 @@ pub(crate) fn put(ctx: &mut CommandContext<'_>, key: &[u8], value: &[u8], expire
 }
 
 /// `SETNX key value`
-pub(super) fn setnx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn setnx(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (key, value) = (ctx.args[1], ctx.args[2]);
     let hash = ctx.store.locate(key);
     let absent = !ctx.store.exists(hash, key, ctx.now);
@@ -122,7 +122,7 @@ pub(super) fn setnx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `SETEX key seconds value`, and its like.
-fn set_for(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static str) -> CommandOutcome {
+fn set_for(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static str) -> CommandResult {
     let expires_at = clause.deadline(ctx.args[2], ctx.now, command)?;
     notify_set(ctx, ctx.args[1], Some(expires_at));
     put(ctx, ctx.args[1], ctx.args[3], expires_at)?;
@@ -131,7 +131,7 @@ fn set_for(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static str) 
 }
 
 /// `GETSET key value`
-pub(super) fn getset(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn getset(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (key, value) = (ctx.args[1], ctx.args[2]);
     let hash = ctx.store.locate(key);
     let old = ctx.store.copy_of(hash, key, ctx.now)?;
@@ -141,7 +141,7 @@ pub(super) fn getset(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `GETDEL key`.
-fn get_and_delete(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+fn get_and_delete(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
     let old = ctx.store.copy_of(hash, key, ctx.now)?;
@@ -153,7 +153,7 @@ fn get_and_delete(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `GETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]`
-pub(super) fn getex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn getex(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
     let options = Options::parse(&ctx.args[2..], Of::GetEx)?;
@@ -189,7 +189,7 @@ pub(super) fn mget(ctx: &mut CommandContext<'_>) {
 }
 
 /// `MSET (key value)...`
-pub(super) fn mset(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn mset(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (pairs, []) = ctx.args[1..].as_chunks() else { return Err(wrong_arity("mset")) };
     put_all(ctx, pairs, |_, _| 0)?;
     ctx.out.ok();
@@ -201,7 +201,7 @@ fn put_all(
     ctx: &mut CommandContext<'_>,
     pairs: &[[&[u8]; 2]],
     expiry: impl Fn(&mut CommandContext<'_>, &[u8]) -> Millis,
-) -> CommandOutcome {
+) -> CommandResult {
     ctx.store.foresee_all(pairs.iter().map(|[key, value]| (*key, value.len())), ctx.now)?;
     let written = pairs.iter().enumerate().try_for_each(|(done, [key, value])| {
         ctx.store.budget_mut().grant_rest(done > 0);
@@ -216,7 +216,7 @@ fn put_all(
 }
 
 /// `MSETNX (key value)...`: all or none, even if the store refuses one of them.
-pub(super) fn msetnx(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn msetnx(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (pairs, []) = ctx.args[1..].as_chunks::<2>() else { return Err(wrong_arity("msetnx")) };
     pairs.iter().try_for_each(|[key, value]| ctx.store.budget_mut().check_write(key, value.len()))?;
     for [key, _] in pairs {
@@ -251,7 +251,7 @@ pub(crate) fn is_conditional(spec: &Spec, args: &[&[u8]]) -> bool {
 }
 
 /// `MSETEX numkeys (key value)... [NX|XX] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]`: with a condition, all or none.
-pub(super) fn msetex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn msetex(ctx: &mut CommandContext<'_>) -> CommandResult {
     let count = parse_i64(ctx.args[1]).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
     let count = count.ok_or(CommandFailure::Text(INVALID_COUNT))?;
     let (pairs, _) = ctx.args[2..].as_chunks::<2>();
@@ -277,7 +277,7 @@ pub(super) fn msetex(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `APPEND key value`
-pub(super) fn append(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn append(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (key, tail) = (ctx.args[1], ctx.args[2]);
     let hash = ctx.store.locate(key);
     let len = ctx.store.peek(hash, key, ctx.now).map_or(0, |entry| entry.value.len());
@@ -287,13 +287,13 @@ pub(super) fn append(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `STRLEN key`
-pub(super) fn strlen(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn strlen(ctx: &mut CommandContext<'_>) -> CommandResult {
     ctx.out.integer(ctx.store.string_len(ctx.args[1], ctx.now)? as i64);
     Ok(())
 }
 
 /// `GETRANGE key start end`, `SUBSTR key start end`
-pub(super) fn getrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn getrange(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[1];
     let (start, end) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
     let hash = ctx.store.locate(key);
@@ -321,7 +321,7 @@ pub(super) fn runs_back(start: i64, end: i64) -> bool {
 }
 
 /// `SETRANGE key offset value`
-pub(super) fn setrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn setrange(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (key, part) = (ctx.args[1], ctx.args[3]);
     let offset = integer(ctx.args[2])?;
     let offset = usize::try_from(offset).map_err(|_| CommandFailure::Text("ERR offset is out of range"))?;
@@ -337,20 +337,20 @@ pub(super) fn setrange(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `INCRBY key increment`
-pub(super) fn incrby(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn incrby(ctx: &mut CommandContext<'_>) -> CommandResult {
     let by = integer(ctx.args[2])?;
     add(ctx, by)
 }
 
 /// `DECRBY key decrement`
-pub(super) fn decrby(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn decrby(ctx: &mut CommandContext<'_>) -> CommandResult {
     let by = integer(ctx.args[2])?.checked_neg().ok_or(CommandFailure::Text("ERR decrement would overflow"))?;
     add(ctx, by)
 }
 
 /// `INCR key`, and its like.
 /// Adds to a number and keeps its expiry. Allocates only if the length of the number changes.
-fn add(ctx: &mut CommandContext<'_>, by: i64) -> CommandOutcome {
+fn add(ctx: &mut CommandContext<'_>, by: i64) -> CommandResult {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
     let (old, expires_at) = match ctx.store.peek_string(hash, key, ctx.now)? {
@@ -364,7 +364,7 @@ fn add(ctx: &mut CommandContext<'_>, by: i64) -> CommandOutcome {
 }
 
 /// `INCRBYFLOAT key increment`: like [`add`].
-pub(super) fn incrbyfloat(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn incrbyfloat(ctx: &mut CommandContext<'_>) -> CommandResult {
     const NO_FLOAT: CommandFailure = CommandFailure::Text("ERR value is not a valid float");
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
@@ -380,7 +380,7 @@ pub(super) fn incrbyfloat(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `LCS key key [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]`
-pub(super) fn lcs(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn lcs(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (left, right) = (ctx.args[1], ctx.args[2]);
     let [Ok(left_len), Ok(right_len)] = [left, right].map(|key| ctx.store.string_len(key, ctx.now)) else {
         return Err(CommandFailure::Text("ERR The specified keys must contain string values"));

@@ -6,7 +6,7 @@
 use crate::collection::CollectionKind::Tally;
 use crate::collection::Element;
 use crate::command::elements::{bulk_or_null, integer};
-use crate::command::failure::CommandOutcome;
+use crate::command::failure::CommandResult;
 use crate::command::{CommandContext, Spec, row::commands};
 use crate::store::Growth;
 
@@ -17,7 +17,7 @@ pub(crate) const ROWS: &[Spec] = &commands! {
     -2 "tget" 3 "readonly fast" (1 1 1 "RO access") "" Key, Some(get); "test" "7.2.0" "O(log N)" "The count of a word."
 };
 
-fn add(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+fn add(ctx: &mut CommandContext<'_>) -> CommandResult {
     let mut tally = ctx.store.write_collection(ctx.args[1], Tally, Growth::of(ctx.args), ctx.now)?;
     let count = tally.view().get(ctx.args[2]).map_or(Ok(0), |word| integer(word.value))? + 1;
     tally.put(Element::pair(ctx.args[2], count.to_string().as_bytes()));
@@ -25,7 +25,7 @@ fn add(ctx: &mut CommandContext<'_>) -> CommandOutcome {
     Ok(())
 }
 
-fn get(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+fn get(ctx: &mut CommandContext<'_>) -> CommandResult {
     let tally = ctx.store.collection(ctx.args[1], Tally, ctx.now)?;
     bulk_or_null(ctx.out, tally.and_then(|tally| tally.get(ctx.args[2])).map(|word| word.value));
     Ok(())

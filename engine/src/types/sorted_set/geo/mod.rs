@@ -10,7 +10,7 @@ mod tests;
 use super::{MemberOptions, float, is, reply_scores};
 use crate::collection::CollectionKind::SortedSet;
 use crate::command::CommandContext;
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::items::{ItemsReply, ItemsWrite};
 use crate::reply::Reply;
 use earth::GeoPoint;
@@ -42,7 +42,7 @@ fn write_position(out: &mut dyn Reply, score: f64) {
 }
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member …`
-pub(super) fn geoadd(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn geoadd(ctx: &mut CommandContext<'_>) -> CommandResult {
     let mut args = &ctx.args[2..];
     let options = MemberOptions::take(&mut args, false);
     let (places, rest) = args.as_chunks::<3>();
@@ -58,7 +58,7 @@ pub(super) fn geoadd(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `GEOPOS key [member …]`
-pub(super) fn geopos(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn geopos(ctx: &mut CommandContext<'_>) -> CommandResult {
     reply_scores(ctx, |out, score| match score {
         Some(score) => write_position(out, score),
         None => out.null_array(),
@@ -66,7 +66,7 @@ pub(super) fn geopos(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `GEOHASH key [member …]`
-pub(super) fn geohash(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn geohash(ctx: &mut CommandContext<'_>) -> CommandResult {
     reply_scores(ctx, |out, score| match score {
         Some(score) => out.bulk(&GeoPoint::of_score(score).geohash()),
         None => out.null(),
@@ -74,7 +74,7 @@ pub(super) fn geohash(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `GEODIST key member member [unit]`
-pub(super) fn geodist(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn geodist(ctx: &mut CommandContext<'_>) -> CommandResult {
     let unit = match ctx.args[4..] {
         [] => 1.0,
         [unit] => metres_of(unit)?,

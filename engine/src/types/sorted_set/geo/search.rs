@@ -7,7 +7,7 @@ use super::{metres_of, point, write_distance, write_position};
 use crate::collection::CollectionKind::SortedSet;
 use crate::collection::{Collection, CollectionView, Element};
 use crate::command::elements::{integer, parts_of};
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::long::{self, ResultRoom, WorkMeter};
 use crate::command::number::{parse_double, parse_i64};
 use crate::command::ranking::ElementRanking;
@@ -211,7 +211,7 @@ impl GeoQuery {
     }
 }
 
-fn run(ctx: &mut CommandContext<'_>, form: GeoForm, may_store: bool) -> CommandOutcome {
+fn run(ctx: &mut CommandContext<'_>, form: GeoForm, may_store: bool) -> CommandResult {
     let set = ctx.store.collection(ctx.args[if form == Search && may_store { 2 } else { 1 }], SortedSet, ctx.now)?;
     let query = GeoQuery::parse(ctx.args, form, may_store, set)?;
     let set = set.map_or_else(|| Collection::new(SortedSet, 0), |set| set.freeze());
@@ -247,31 +247,31 @@ fn run(ctx: &mut CommandContext<'_>, form: GeoForm, may_store: bool) -> CommandO
 }
 
 /// `GEOSEARCH key [FROMMEMBER … | FROMLONLAT …] BYRADIUS … | BYBOX … | BYPOLYGON … [option …]`
-pub(crate) fn geosearch(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn geosearch(ctx: &mut CommandContext<'_>) -> CommandResult {
     run(ctx, Search, false)
 }
 
 /// `GEOSEARCHSTORE target source … [STOREDIST]`
-pub(crate) fn geosearchstore(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn geosearchstore(ctx: &mut CommandContext<'_>) -> CommandResult {
     run(ctx, Search, true)
 }
 
 /// `GEORADIUS key longitude latitude radius unit [option …] [STORE target | STOREDIST target]`
-pub(crate) fn georadius(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn georadius(ctx: &mut CommandContext<'_>) -> CommandResult {
     run(ctx, AroundPoint, true)
 }
 
 /// `GEORADIUS_RO key longitude latitude radius unit [option …]`
-pub(crate) fn georadius_ro(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn georadius_ro(ctx: &mut CommandContext<'_>) -> CommandResult {
     run(ctx, AroundPoint, false)
 }
 
 /// `GEORADIUSBYMEMBER key member radius unit [option …] [STORE target | STOREDIST target]`
-pub(crate) fn georadiusbymember(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn georadiusbymember(ctx: &mut CommandContext<'_>) -> CommandResult {
     run(ctx, AroundMember, true)
 }
 
 /// `GEORADIUSBYMEMBER_RO key member radius unit [option …]`
-pub(crate) fn georadiusbymember_ro(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(crate) fn georadiusbymember_ro(ctx: &mut CommandContext<'_>) -> CommandResult {
     run(ctx, AroundMember, false)
 }

@@ -10,7 +10,7 @@ mod tests;
 use std::task::Poll;
 
 use crate::Millis;
-use crate::command::failure::{CommandFailure, CommandOutcome};
+use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::items::CopiedArguments;
 use crate::command::{CommandContext, ahead, one_line};
 use crate::reply::Reply;
@@ -42,7 +42,7 @@ fn write(ctx: &mut CommandContext<'_>, key: &[u8], new: &[u8]) -> Result<(), Sto
 }
 
 /// `PFADD key [item …]`
-pub(super) fn pfadd(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn pfadd(ctx: &mut CommandContext<'_>) -> CommandResult {
     add(ctx).map(|is_changed| ctx.out.integer(is_changed.into()))
 }
 
@@ -116,12 +116,12 @@ fn union(ctx: &mut CommandContext<'_>) -> Result<(HllRegisters, bool), CommandFa
 }
 
 /// `PFCOUNT key …`
-pub(super) fn pfcount(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn pfcount(ctx: &mut CommandContext<'_>) -> CommandResult {
     union(ctx).map(|(registers, _)| ctx.out.integer(count(&registers)))
 }
 
 /// `PFMERGE target [source …]`
-pub(super) fn pfmerge(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn pfmerge(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (registers, are_sparse) = union(ctx)?;
     write(ctx, ctx.args[1], &format::encode(&registers, are_sparse))?;
     ctx.out.ok();
@@ -129,7 +129,7 @@ pub(super) fn pfmerge(ctx: &mut CommandContext<'_>) -> CommandOutcome {
 }
 
 /// `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`
-pub(super) fn pfdebug(ctx: &mut CommandContext<'_>) -> CommandOutcome {
+pub(super) fn pfdebug(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (name, key) = (one_line(&ctx.args[1][..ctx.args[1].len().min(128)]), ctx.args[2]);
     let hll = read(ctx.store, key, ctx.now)?.ok_or(CommandFailure::Text("ERR The specified key does not exist"))?;
     let is_sparse = !format::is_dense(hll);
