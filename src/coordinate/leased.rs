@@ -160,7 +160,7 @@ impl<'a> LeasedWork<'a> {
         (bytes <= FREE_BYTES || budget.grant(&mut memory, MemoryNeed::of(bytes), Urgency::Next)).then_some(())?;
         lent.add(loans, &[]);
         (lent.now_us, lent.is_leased) = (now * 1000, true);
-        let mut store = lent.in_store(&mut core.state.borrow_mut().store, now);
+        let mut store = lent.in_store(&mut core.state.borrow_mut(), now);
         while !store.prepare(&self.works[0].work) {
             futures_lite::future::yield_now().await;
         }

@@ -33,9 +33,9 @@ pub(super) fn run_round(state: &mut CoreState, works: &[PlacedWork], reads_copie
         state.now = if reads_copies { state.now } else { unix_ms() };
         let span = if state.solo || reads_copies { KeySpan::Core } else { KeySpan::Nothing };
         let (budget, answers) = (state.mesh.budget().clone(), placed.answers().clone());
-        let (runner, messages) = state.runner_and_messages();
+        let (runner, messages, tools) = state.parts_for_work();
         let part = work.part(Runner { now: time_of(*level, runner.now), ..runner }, &budget);
-        let mut result = atomic::run(WorkReach::new(work, part, span, messages, answers));
+        let mut result = atomic::run(WorkReach::new(work, part, span, messages, tools, answers));
         result.iter_mut().for_each(|result| result.take_turn(state.now, &mut state.messages));
         let is_complete = result.as_ref().is_ok_and(|result| result.deferred.is_empty());
         bytes += result.as_ref().map_or(0, |result| result.reply.len());

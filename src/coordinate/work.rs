@@ -308,8 +308,7 @@ pub(crate) fn source_of(core: &CoreRc, spec: &Spec, script: &[u8]) -> Result<Arc
         return Ok(source);
     }
     let source = ScriptSource::new(name, script);
-    let state = core.state.borrow();
-    script::check(&source, &state.settings.for_work(&state.store))?;
+    script::check(&source, &core.state.borrow())?;
     known.remember(&source);
     Ok(source)
 }

@@ -16,7 +16,8 @@ mod threads;
 pub(crate) mod topology;
 pub(crate) mod transactions;
 
-use std::cell::{Cell, Ref, RefCell};
+use std::any::Any;
+use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
@@ -65,6 +66,8 @@ pub(crate) struct Core {
     pub(crate) keys_by_owner: RefCell<KeysByOwner>,
     /// The tries whose keys the running task has used in place since its last `await`.
     pub(crate) met: RefCell<Vec<PutOff>>,
+    /// The `CoreLines` of the transactions that it coordinates. Only `coordinate`, a layer above, knows that type.
+    pub(crate) lines: OnceCell<Box<dyn Any>>,
     /// Whether the node takes part in a cluster.
     pub(crate) clustered: bool,
     /// How often other threads have had code run here.

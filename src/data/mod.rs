@@ -99,6 +99,7 @@ pub(crate) struct CoreState {
     pub(crate) locks: locks::CoreLockTable,
     pub(crate) sequence: sequenced::CoreSequence,
     pub(crate) feed: feed::FeedReaders,
+    pub(crate) tools: atomic::WorkTools,
     pub(crate) shelf: atomic::questions::AnswerShelf,
     pub(crate) scripts: atomic::direct::ScriptRunner,
     pub(crate) messages: CoreMessages,
@@ -210,15 +211,15 @@ impl CoreState {
     /// The parts of this core that running a request of the application needs.
     #[inline]
     pub(crate) fn runner(&mut self) -> Runner<'_> {
-        self.runner_and_messages().0
+        self.parts_for_work().0
     }
 
-    /// The same, beside the subscriptions that it knows.
+    /// The same, beside the subscriptions and the tools that atomic work needs.
     #[inline]
-    pub(crate) fn runner_and_messages(&mut self) -> (Runner<'_>, &CoreMessages) {
-        let CoreState { store, metrics, now, settings, logs, solo, flushes, messages, .. } = self;
+    pub(crate) fn parts_for_work(&mut self) -> (Runner<'_>, &CoreMessages, &atomic::WorkTools) {
+        let CoreState { store, metrics, now, settings, logs, solo, flushes, messages, tools, .. } = self;
         let (role, accounts) = (StoreRole::Own { flushes, solo: *solo }, CoreAccounts { metrics, logs, settings });
-        (Runner { store, role, now: *now, sender: CallSender::APPLICATION, accounts }, messages)
+        (Runner { store, role, now: *now, sender: CallSender::APPLICATION, accounts }, messages, tools)
     }
 
     /// The parts of this core that accounting a command needs.

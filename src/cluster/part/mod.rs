@@ -254,6 +254,7 @@ impl ClusterPart {
             store: &mut state.store,
             accounts: CoreAccounts { metrics: &mut state.metrics, logs: &mut state.logs, settings: &state.settings },
             messages: &mut state.messages,
+            tools: &state.tools,
             shelf: &mut state.shelf,
             shards: &mut self.shards,
             out: &mut self.out,

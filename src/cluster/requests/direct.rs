@@ -648,14 +648,15 @@ impl DirectRequests {
         started: Instant,
         input: impl FnOnce(&mut LogShards, &mut Store, &mut LogRunner<'_>, &mut Outbox) -> T,
     ) -> Option<T> {
-        let RequestContext { since, store, accounts, messages, shelf, shards, out, replies, room, .. } = lent;
+        let RequestContext { since, store, accounts, messages, shelf, tools, shards, out, replies, room, .. } = lent;
         let (map, is_quarantined) = (shards.view().map.clone(), shards.view().quarantined);
         let (log, until) = (shards.log_mut()?, *self.until.get_or_insert(*since + LONGEST_TURN));
         let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
         let ending =
             RequestEnding { since: *since, accounts: accounts.lend(), budget, replies, here, keyspace, reads: (0, 0) };
+        let (requests, read) = (self, None);
         let mut runner =
-            LogRunner { requests: self, ending, messages, shelf, map, is_quarantined, started, until, read: None };
+            LogRunner { requests, ending, messages, shelf, tools, map, is_quarantined, started, until, read };
         let result = input(log, store, &mut runner, out);
         let (hits, misses) = runner.ending.reads;
         store.count_reads(hits, misses);

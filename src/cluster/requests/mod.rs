@@ -66,6 +66,7 @@ pub(crate) use replies::{AskedRequest, EndedRequests, RequestReplies};
 
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;
+use crate::data::atomic::WorkTools;
 use crate::data::atomic::questions::AnswerShelf;
 use crate::data::room::{self, ReplyRoom};
 use crate::data::run::{CallSender, CoreAccounts};
@@ -135,6 +136,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) accounts: CoreAccounts<'a>,
     pub(crate) messages: &'a mut CoreMessages,
     pub(crate) shelf: &'a mut AnswerShelf,
+    pub(crate) tools: &'a WorkTools,
     pub(crate) shards: &'a mut Replication,
     pub(crate) out: &'a mut Outbox,
     pub(crate) replies: &'a mut RequestReplies,

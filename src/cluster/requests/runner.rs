@@ -32,7 +32,7 @@ use super::memory::{SHORT_NEED, VALUE_COPIES};
 use super::plan::{self, CROSS_SLOT, CommandClass, each_key};
 use super::{LONG_ANSWER, MAX_MESSAGE, NO_LOG, refusals};
 use crate::data::atomic::questions::AnswerShelf;
-use crate::data::atomic::{self, AtomicWork, KeySpan, WorkHalt, WorkReach};
+use crate::data::atomic::{self, AtomicWork, KeySpan, WorkHalt, WorkReach, WorkTools};
 use crate::data::pace::may_take_long;
 use crate::data::replies::AppendedReply;
 use crate::data::room;
@@ -61,6 +61,7 @@ pub(super) struct LogRunner<'a> {
     pub(super) ending: RequestEnding<'a>,
     pub(super) messages: &'a mut CoreMessages,
     pub(super) shelf: &'a mut AnswerShelf,
+    pub(super) tools: &'a WorkTools,
     pub(super) map: Arc<Map>,
     /// Whether this node's clock is wrong.
     pub(super) is_quarantined: bool,
@@ -328,13 +329,8 @@ impl LogRunner<'_> {
         let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
         let runner = Runner { store: run.store, role, now: run.wall, sender: CallSender::Known(&OF_CLUSTER), accounts };
         let own = work.part(runner, self.ending.budget);
-        let reach = WorkReach::new(
-            &work,
-            own,
-            KeySpan::Shard(run.shard, may_span),
-            self.messages,
-            self.shelf.answers(Instant::now()),
-        );
+        let (span, answers) = (KeySpan::Shard(run.shard, may_span), self.shelf.answers(Instant::now()));
+        let reach = WorkReach::new(&work, own, span, self.messages, self.tools, answers);
         let result = catch_unwind(AssertUnwindSafe(|| atomic::run(reach)));
         self.ending.accounts.metrics.panics += u64::from(result.is_err());
         self.ending.since = self.started.elapsed();

@@ -114,7 +114,7 @@ impl LogRunner<'_> {
             ShareRequest::LendSmall(wanted) => self.lend(run, wanted, distant::SMALL, reply),
             ShareRequest::Distant(steps) => {
                 if let Some(steps) = DistantSteps::read(steps).filter(|steps| is_in_shard(run, steps.key)) {
-                    steps.answer((run.store, self.ending.accounts.lend()), self.ending.budget, reply);
+                    steps.answer((run.store, self.tools, self.ending.accounts.lend()), self.ending.budget, reply);
                 }
             }
             ShareRequest::Works(works) if may_write => self.run_works(run, &fields(works).unwrap_or_default(), reply),
@@ -238,7 +238,7 @@ impl LogRunner<'_> {
         told.reply_bytes =
             Some(reply_bytes?).filter(|bytes| *bytes <= MOST_REPLIED as u64).ok_or(CheckReply::TooLarge)?;
         if varies && told.reply_bytes <= MOST_FORESEEN as u64 {
-            let place = (&mut *run.store, self.ending.accounts.lend(), run.wall);
+            let place = (&mut *run.store, self.tools, self.ending.accounts.lend(), run.wall);
             (told.replies, told.changes) = foresee(place, all, protocol)
                 .map_or_else(Default::default, |(replies, changes)| (replies, Some(changes)));
         }

@@ -99,8 +99,7 @@ fn shown(arg: &[u8]) -> std::borrow::Cow<'_, str> {
 
 /// Runs the body of a library. Returns the library with its name.
 fn compiled(core: &CoreRc, code: &[u8]) -> Result<(String, StoredLibrary), Refused> {
-    let (name, functions) =
-        script::list_library(code, &core.state.borrow().settings.for_work(&core.state.borrow().store))?;
+    let (name, functions) = script::list_library(code, &core.state.borrow())?;
     let code =
         str::from_utf8(code).map_err(|_| "ERR a library must be UTF-8: write other bytes as escapes, like \\255")?;
     Ok((name, StoredLibrary::new(code.to_owned(), functions)))

@@ -33,7 +33,7 @@ use gridkv_net::request::{CallEnd, Gathering, MOST_SPANNING_KEYS, RemoteAnswer, 
 use gridkv_net::resp::Writer;
 
 use super::checks::{GrantedLock, LookAhead};
-use super::lines::{TurnInLines, uses_of};
+use super::lines::{CoreLines, TurnInLines};
 use super::ticket::SpanningTicket;
 use super::{LATE, LineKeys, REPLY_LOST, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
 use crate::cluster::requests::{ShareAnswer, ShareKind, level_of};
@@ -194,7 +194,7 @@ impl<'a> CommandShares<'a> {
         all.shards.values_mut().for_each(|shard| shard.packed = std::mem::take(&mut shard.packer).into_bytes());
         let worth = |(shard, commands): (&ShardId, &ShardCommands<'_>)| match all.is_shared() {
             true => (0, commands.commands as usize, *shard),
-            false => (uses_of(*shard), commands.packed.len() / FREE_BYTES, *shard),
+            false => (CoreLines::of(places.core()).uses_of(*shard), commands.packed.len() / FREE_BYTES, *shard),
         };
         all.anchor = match places {
             TxnPlaces::Shards(_) => all.shards.iter().map(worth).max()?.2,

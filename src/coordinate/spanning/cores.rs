@@ -383,7 +383,8 @@ impl TxnHost for &CoreTransaction<'_> {
     }
 
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {
-        let (age, coordinator) = (self.state.borrow().age.unwrap_or_else(lines::next_age), self.core.id.0.into());
+        let age = self.state.borrow().age.unwrap_or_else(|| lines::CoreLines::of(self.core).next_age());
+        let coordinator = self.core.id.0.into();
         let txn = TxnTry {
             coordinator,
             number: 0,

@@ -3,7 +3,6 @@
 //!
 //! Each core gets all of its requests in one message, and answers with one.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -18,7 +17,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_net::budget::{NO_ROOM, Reservation};
 
-use super::lines::{self, OwedBytes, PlaceInLines};
+use super::lines::{CoreLines, OwedBytes, PlaceInLines};
 use crate::clock::random_seed;
 use crate::cluster::requests::{NO_LOG, ShareAnswer, ShareKind, ShareReply, ShareTerms, level_of};
 use crate::coordinate::work::PlacedWork;
@@ -37,11 +36,6 @@ const FORGET_AFTER: Duration = Duration::from_millis(10);
 const USUAL_DELAY: Duration = Duration::from_millis(100);
 /// At most so many of the longest scripts do not count against the deadline of a transaction.
 const EXCUSED_SCRIPTS: u32 = 2;
-
-thread_local! {
-    /// The `Forget` steps of this core that have not left yet.
-    static FORGETS: RefCell<ShardRequests> = RefCell::default();
-}
 
 /// The [`TxnHost`] of one transaction in a cluster.
 pub(in crate::coordinate) struct ShardHost<'a> {
@@ -125,7 +119,7 @@ impl<'a> ShardHost<'a> {
     /// client must: its level asks for all copies, its cache needs the invalidations, scans read copies without
     /// a look at their locks, or this core owes too much.
     pub(super) async fn release(&mut self, mut owed: OwedShares) -> impl Future<Output = ()> + use<> {
-        let bytes = OwedBytes::take(owed.releases.iter().map(|(_, step)| step.len()).sum());
+        let bytes = OwedBytes::take(CoreLines::of(self.core), owed.releases.iter().map(|(_, step)| step.len()).sum());
         let may_answer = matches!(self.level, Level::One | Level::Quorum)
             && !self.core.state.borrow().messages.has_trackers()
             && self.core.state.borrow().settings.scans_cluster()
@@ -235,14 +229,12 @@ fn busy_ms(core: &CoreRc) -> Millis {
 }
 
 fn forget_later(core: &CoreRc, step: (ShardId, Vec<u8>)) {
-    let is_first = FORGETS.with_borrow_mut(|all| {
-        all.push(step);
-        all.len() == 1
-    });
-    if is_first {
+    CoreLines::of(core).forgets().push(step);
+    if CoreLines::of(core).forgets().len() == 1 {
         drop(spawn_counted(core, async |core| {
             executor::sleep(FORGET_AFTER).await;
-            ShardHost { told: FORGETS.take(), ..ShardHost::new(core, Level::One, 0) }.send_told().await;
+            let told = std::mem::take(&mut *CoreLines::of(core).forgets());
+            ShardHost { told, ..ShardHost::new(core, Level::One, 0) }.send_told().await;
         }));
     }
 }
@@ -265,8 +257,8 @@ impl TxnHost for ShardHost<'_> {
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {
         let log = self.core.replicated_log().filter(|log| log.view().me != NodeNo(0))?;
         let (life, term) = (log.view().me, log.view().map.placement(anchor).term());
-        let (coordinator, number) = lines::next_try();
-        let age = *self.age.get_or_insert_with(lines::next_age);
+        let (coordinator, number) = CoreLines::of(self.core).next_try();
+        let age = *self.age.get_or_insert_with(|| CoreLines::of(self.core).next_age());
         Some(TxnTry { coordinator, number, age, term, layout: self.layout, patience_ms, life, anchor })
     }
 

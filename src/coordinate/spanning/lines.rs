@@ -3,7 +3,7 @@
 //! A refused `Lock` costs a record on every copy. So the transactions of a core take turns at a key, in the order of
 //! their arrival, and a primary sees at most one rival from each core. The lines only save work: the locks decide.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -15,6 +15,7 @@ use gridkv_engine::hash::{KeyHash, NumberMap, ShardId};
 use super::guests::{OpenRound, RoundGuest};
 use super::joining::{AvoidedHashes, CROWD};
 use crate::clock::{random_seed, unix_us};
+use crate::cores::Core;
 
 /// Most bytes of the shares that a core owes for answered transactions, and what each transaction counts besides.
 const MOST_OWED: usize = 4 << 20;
@@ -22,9 +23,9 @@ const PER_OWED: usize = 1 << 10;
 /// So many uses of shards still count when their transactions have ended: clients often begin and end all at once.
 const RECENT_USES: usize = 16;
 
-thread_local! {
-    static OF_CORE: RefCell<CoreTransactions> = RefCell::default();
-}
+/// A handle to the [`CoreTransactions`] of one core.
+#[derive(Clone, Default)]
+pub(super) struct CoreLines(Rc<RefCell<CoreTransactions>>);
 
 #[derive(Default)]
 struct CoreTransactions {
@@ -39,40 +40,42 @@ struct CoreTransactions {
     uses: BTreeMap<ShardId, u32>,
     recent: VecDeque<ShardId>,
     finishing: BTreeSet<FinishedName>,
+    forgets: Vec<(ShardId, Vec<u8>)>,
 }
 
-/// The coordinator of a further try, and its number.
-pub(super) fn next_try() -> (u64, u64) {
-    OF_CORE.with_borrow_mut(|core| {
+impl CoreLines {
+    pub(super) fn of(core: &Core) -> &CoreLines {
+        core.lines.get_or_init(|| Box::new(CoreLines::default())).downcast_ref().expect("nothing else sets it")
+    }
+
+    /// The coordinator of a further try, and its number.
+    pub(super) fn next_try(&self) -> (u64, u64) {
+        let mut core = self.0.borrow_mut();
         let name = core.name.get_or_insert_with(|| (getrandom::u64().unwrap_or_else(|_| random_seed()), 0));
         name.1 += 1;
         *name
-    })
-}
+    }
 
-/// The age of a further transaction.
-pub(super) fn next_age() -> u64 {
-    OF_CORE.with_borrow_mut(|core| {
+    /// The age of a further transaction.
+    pub(super) fn next_age(&self) -> u64 {
+        let mut core = self.0.borrow_mut();
         core.last_age = unix_us().max(core.last_age + 1);
         core.last_age
-    })
-}
+    }
 
-/// How many open and recent transactions of this core use a shard.
-pub(super) fn uses_of(shard: ShardId) -> u32 {
-    OF_CORE.with_borrow(|core| core.uses.get(&shard).copied().unwrap_or(0))
-}
+    /// How many open and recent transactions of this core use a shard.
+    pub(super) fn uses_of(&self, shard: ShardId) -> u32 {
+        self.0.borrow().uses.get(&shard).copied().unwrap_or(0)
+    }
 
-struct Turn {
-    /// `None` once it is over; until then, who waits for that.
-    waiting: RefCell<Option<Vec<Waker>>>,
-    is_in_vain: Cell<bool>,
-    open: RefCell<Option<OpenRound>>,
-}
+    /// The `Forget` steps that have not left yet.
+    pub(super) fn forgets(&self) -> RefMut<'_, Vec<(ShardId, Vec<u8>)>> {
+        RefMut::map(self.0.borrow_mut(), |core| &mut core.forgets)
+    }
 
-/// Offers a guest to the last transaction in the line of each key, until one takes it.
-pub(super) fn find_host<T>(keys: &[KeyHash], mut offer: impl FnMut(&mut OpenRound) -> Option<T>) -> Option<T> {
-    OF_CORE.with_borrow_mut(|CoreTransactions { last, avoided, .. }| {
+    /// Offers a guest to the last transaction in the line of each key, until one takes it.
+    pub(super) fn find_host<T>(&self, keys: &[KeyHash], offer: impl Fn(&mut OpenRound) -> Option<T>) -> Option<T> {
+        let CoreTransactions { last, avoided, .. } = &mut *self.0.borrow_mut();
         keys.iter().find_map(|key| {
             let (turn, wanted) = last.get_mut(key)?;
             *wanted = wanted.saturating_add(1);
@@ -81,17 +84,53 @@ pub(super) fn find_host<T>(keys: &[KeyHash], mut offer: impl FnMut(&mut OpenRoun
             }
             offer(turn.open.borrow_mut().as_mut()?)
         })
-    })
+    }
+
+    /// Keeps work with these keys or scripts from being [joined](super::joining) for a while.
+    pub(super) fn avoid(&self, hashes: impl Iterator<Item = u64>) {
+        let (mut core, now) = (self.0.borrow_mut(), Instant::now());
+        hashes.for_each(|hash| core.avoided.add(hash, now));
+    }
+
+    pub(super) fn avoids_any(&self, mut hashes: impl Iterator<Item = u64>, now: Instant) -> bool {
+        hashes.any(|hash| self.0.borrow().avoided.has(hash, now))
+    }
+
+    /// Waits until all earlier transactions with one of these keys have ended. It joins all lines at once, so no two
+    /// wait for each other. It may be `open` for guests until it leaves.
+    pub(super) async fn join(&self, keys: Vec<KeyHash>, shards: Vec<ShardId>, open: Option<OpenRound>) -> TurnInLines {
+        let turn = Rc::new(Turn { waiting: Some(Vec::new()).into(), is_in_vain: false.into(), open: open.into() });
+        let place = Rc::new(PlaceInLines { lines: self.clone(), turn, keys, shards, earlier: Cell::default() });
+        let (began, mut is_stuck) = (Instant::now(), false);
+        let mut ahead: Vec<Rc<Turn>> = {
+            let core = &mut *self.0.borrow_mut();
+            place.shards.iter().for_each(|shard| *core.uses.entry(*shard).or_default() += 1);
+            let join = |key: &KeyHash| {
+                let (last, _) = core.last.entry(*key).or_insert_with(|| (place.turn.clone(), 1));
+                (!Rc::ptr_eq(last, &place.turn)).then(|| std::mem::replace(last, place.turn.clone()))
+            };
+            place.keys.iter().filter_map(join).collect()
+        };
+        std::future::poll_fn(|context| {
+            while let Some(turn) = ahead.pop() {
+                if turn.waiting.borrow_mut().as_mut().map(|wakers| wakers.push(context.waker().clone())).is_some() {
+                    ahead.push(turn);
+                    return Poll::Pending;
+                }
+                is_stuck |= turn.is_in_vain.get();
+            }
+            Poll::Ready(())
+        })
+        .await;
+        TurnInLines { place, began, is_stuck }
+    }
 }
 
-/// Keeps work with these keys or scripts from being [joined](super::joining) for a while.
-pub(super) fn avoid(hashes: impl Iterator<Item = u64>) {
-    let now = Instant::now();
-    OF_CORE.with_borrow_mut(|core| hashes.for_each(|hash| core.avoided.add(hash, now)));
-}
-
-pub(super) fn avoids_any(mut hashes: impl Iterator<Item = u64>, now: Instant) -> bool {
-    OF_CORE.with_borrow(|core| hashes.any(|hash| core.avoided.has(hash, now)))
+struct Turn {
+    /// `None` once it is over; until then, who waits for that.
+    waiting: RefCell<Option<Vec<Waker>>>,
+    is_in_vain: Cell<bool>,
+    open: RefCell<Option<OpenRound>>,
 }
 
 /// A place whose turn has come.
@@ -115,6 +154,7 @@ pub(super) struct EarlierTries {
 
 /// A transaction's place in the lines of its keys, until it is left or dropped.
 pub(super) struct PlaceInLines {
+    lines: CoreLines,
     turn: Rc<Turn>,
     keys: Vec<KeyHash>,
     shards: Vec<ShardId>,
@@ -122,34 +162,6 @@ pub(super) struct PlaceInLines {
 }
 
 impl PlaceInLines {
-    /// Waits until all earlier transactions with one of these keys have ended. It joins all lines at once, so no two
-    /// wait for each other. It may be `open` for guests until it leaves.
-    pub(super) async fn take(keys: Vec<KeyHash>, shards: Vec<ShardId>, open: Option<OpenRound>) -> TurnInLines {
-        let turn = Rc::new(Turn { waiting: Some(Vec::new()).into(), is_in_vain: false.into(), open: open.into() });
-        let place = Rc::new(PlaceInLines { turn, keys, shards, earlier: Cell::default() });
-        let (began, mut is_stuck) = (Instant::now(), false);
-        let mut ahead: Vec<Rc<Turn>> = OF_CORE.with_borrow_mut(|core| {
-            place.shards.iter().for_each(|shard| *core.uses.entry(*shard).or_default() += 1);
-            let join = |key: &KeyHash| {
-                let (last, _) = core.last.entry(*key).or_insert_with(|| (place.turn.clone(), 1));
-                (!Rc::ptr_eq(last, &place.turn)).then(|| std::mem::replace(last, place.turn.clone()))
-            };
-            place.keys.iter().filter_map(join).collect()
-        });
-        std::future::poll_fn(|context| {
-            while let Some(turn) = ahead.pop() {
-                if turn.waiting.borrow_mut().as_mut().map(|wakers| wakers.push(context.waker().clone())).is_some() {
-                    ahead.push(turn);
-                    return Poll::Pending;
-                }
-                is_stuck |= turn.is_in_vain.get();
-            }
-            Poll::Ready(())
-        })
-        .await;
-        TurnInLines { place, began, is_stuck }
-    }
-
     /// Whether guests have come since [`PlaceInLines::take_guests`].
     pub(super) fn has_guests(&self) -> bool {
         self.turn.open.borrow().as_ref().is_some_and(|open| !open.guests.is_empty())
@@ -168,9 +180,8 @@ impl PlaceInLines {
     pub(super) fn leave(&self, is_in_vain: bool) {
         let Some(waiting) = self.turn.waiting.take() else { return };
         self.turn.is_in_vain.set(is_in_vain);
-        // The thread may be ending.
-        let _ = OF_CORE.try_with(|core| {
-            let core = &mut *core.borrow_mut();
+        {
+            let core = &mut *self.lines.0.borrow_mut();
             for key in &self.keys {
                 if core.last.get(key).is_some_and(|(last, _)| Rc::ptr_eq(last, &self.turn)) {
                     core.last.remove(key);
@@ -179,7 +190,7 @@ impl PlaceInLines {
             core.recent.extend(&self.shards);
             let ended = core.recent.drain(..core.recent.len().saturating_sub(RECENT_USES));
             ended.for_each(|shard| *core.uses.entry(shard).or_insert(1) -= 1);
-        });
+        }
         waiting.into_iter().for_each(Waker::wake);
         self.turn.open.take().into_iter().for_each(|open| open.pass_on(is_in_vain));
     }
@@ -192,42 +203,40 @@ impl Drop for PlaceInLines {
 }
 
 /// This core owes shares of so many bytes, until this is dropped.
-pub(super) struct OwedBytes(usize);
+pub(super) struct OwedBytes(CoreLines, usize);
 
 impl OwedBytes {
     /// `None` if it owes too many.
-    pub(super) fn take(bytes: usize) -> Option<OwedBytes> {
-        OF_CORE.with_borrow_mut(|core| {
-            core.owed = Some(core.owed + bytes + PER_OWED).filter(|owed| *owed <= MOST_OWED)?;
-            Some(OwedBytes(bytes + PER_OWED))
-        })
+    pub(super) fn take(lines: &CoreLines, bytes: usize) -> Option<OwedBytes> {
+        let mut core = lines.0.borrow_mut();
+        core.owed = Some(core.owed + bytes + PER_OWED).filter(|owed| *owed <= MOST_OWED)?;
+        Some(OwedBytes(lines.clone(), bytes + PER_OWED))
     }
 }
 
 impl Drop for OwedBytes {
     fn drop(&mut self) {
-        let _ = OF_CORE.try_with(|core| core.borrow_mut().owed -= self.0);
+        self.0.0.borrow_mut().owed -= self.1;
     }
 }
 
 type FinishedName = (u64, u64, ShardId);
 
 /// This core finishes an overdue transaction, until this is dropped.
-pub(super) struct Finishing(FinishedName);
+pub(super) struct Finishing(CoreLines, FinishedName);
 
 impl Finishing {
     /// `None` if it does so already, or for too many.
-    pub(super) fn begin(overdue: OverdueTxn, most: usize) -> Option<Finishing> {
+    pub(super) fn begin(lines: &CoreLines, overdue: OverdueTxn, most: usize) -> Option<Finishing> {
         let name = (overdue.txn.coordinator, overdue.txn.number, overdue.shard);
-        OF_CORE
-            .with_borrow_mut(|core| core.finishing.len() < most && core.finishing.insert(name))
-            .then(|| Finishing(name))
+        let finishing = &mut lines.0.borrow_mut().finishing;
+        (finishing.len() < most && finishing.insert(name)).then(|| Finishing(lines.clone(), name))
     }
 }
 
 impl Drop for Finishing {
     fn drop(&mut self) {
-        let _ = OF_CORE.try_with(|core| core.borrow_mut().finishing.remove(&self.0));
+        self.0.0.borrow_mut().finishing.remove(&self.1);
     }
 }
 
@@ -238,9 +247,9 @@ mod tests {
 
     use super::*;
 
-    type Waiting = Pin<Box<dyn Future<Output = TurnInLines>>>;
+    type Waiting<'a> = Pin<Box<dyn Future<Output = TurnInLines> + 'a>>;
 
-    fn look(waiting: &mut Waiting) -> Option<(Rc<PlaceInLines>, bool)> {
+    fn look(waiting: &mut Waiting<'_>) -> Option<(Rc<PlaceInLines>, bool)> {
         if let Poll::Ready(turn) = waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Some((turn.place, turn.is_stuck))
         } else {
@@ -250,16 +259,17 @@ mod tests {
 
     #[test]
     fn a_transaction_waits_for_all_earlier_ones_with_its_keys_and_for_no_other() {
-        let join = |keys: &[u64]| -> Waiting {
-            Box::pin(PlaceInLines::take(keys.iter().copied().map(KeyHash).collect(), vec![ShardId(1)], None))
+        let lines = &CoreLines::default();
+        let join = |keys: &[u64]| -> Waiting<'_> {
+            Box::pin(lines.join(keys.iter().copied().map(KeyHash).collect(), vec![ShardId(1)], None))
         };
         let [mut first, mut second, mut both, mut other] = [join(&[1]), join(&[2]), join(&[2, 1, 1]), join(&[3])];
         let (first, second) = (look(&mut first).unwrap(), look(&mut second).unwrap());
         assert!(look(&mut both).is_none() && look(&mut other).is_some_and(|(_, is_stuck)| !is_stuck));
         drop(second);
-        assert_eq!((look(&mut both).is_some(), uses_of(ShardId(1))), (false, 4));
+        assert_eq!((look(&mut both).is_some(), lines.uses_of(ShardId(1))), (false, 4));
         first.0.leave(true);
         assert!(look(&mut both).is_some_and(|(_, is_stuck)| is_stuck));
-        assert!(OF_CORE.with_borrow(|core| core.last.is_empty()));
+        assert!(lines.0.borrow().last.is_empty());
     }
 }

@@ -56,7 +56,7 @@ use crate::data::share::CheckReply;
 use commands::CommandShares;
 use cores::CoreTransaction;
 use gridkv_engine::reply::Reply;
-use lines::{EarlierTries, PlaceInLines, TurnInLines};
+use lines::{CoreLines, EarlierTries, TurnInLines};
 use values::LentWork;
 
 /// A transaction may wait and try again for so many times as long as a plain request may take.
@@ -128,7 +128,7 @@ impl<'a> TxnPlaces<'a> {
             return turn;
         }
         let (keys, shards) = keys();
-        PlaceInLines::take(keys, if self.is_alone() { Vec::new() } else { shards }, None).await
+        CoreLines::of(self.core()).join(keys, if self.is_alone() { Vec::new() } else { shards }, None).await
     }
 
     /// As [`transact`].
@@ -199,7 +199,8 @@ pub(crate) fn first_round(core: &CoreRc, mut works: impl Iterator<Item = PlacedW
         false => Some(placed),
     });
     let (now, keyspace, alike) = (Instant::now(), core.topology.owners.keyspace(), round.len());
-    let may_join = |placed: &PlacedWork| !placed.keys.is_empty() && !lines::avoids_any(joining::hashes_of(placed), now);
+    let lines = CoreLines::of(core);
+    let may_join = |placed: &PlacedWork| !placed.keys.is_empty() && !lines.avoids_any(joining::hashes_of(placed), now);
     if next.is_some()
         && core.topology.flushes.is_shared()
         && core.topology.owners.spans()
@@ -230,7 +231,7 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound, is_alone: bool) -> Rou
         sharing::run(core, round).await
     };
     if results.is_empty() {
-        lines::avoid(round.iter().flat_map(|placed| placed.keys.hashes()).map(|hash| hash.0));
+        CoreLines::of(core).avoid(round.iter().flat_map(|placed| placed.keys.hashes()).map(|hash| hash.0));
     }
     let took = began.elapsed() / results.len().max(1) as u32;
     results.into_iter().map(|result| (result, took)).collect()
@@ -264,7 +265,7 @@ async fn transact(
     (locked, shards): LineKeys,
     work: &mut impl TxnWork,
 ) -> (TxnEnd, String) {
-    transact_in_turn(core, host, PlaceInLines::take(locked, shards, None).await, work).await
+    transact_in_turn(core, host, CoreLines::of(core).join(locked, shards, None).await, work).await
 }
 
 async fn transact_in_turn(
@@ -355,7 +356,7 @@ fn refusal(placed: &PlacedWork, why: &str) -> String {
 pub(crate) fn finish_overdue(core: &CoreRc) {
     let overdue = core.cluster_part.borrow_mut().as_mut().and_then(|part| Some(part.log_mut()?.take_overdue()));
     for overdue in overdue.into_iter().flatten() {
-        let Some(finishing) = lines::Finishing::begin(overdue, MOST_FINISHED) else { continue };
+        let Some(finishing) = lines::Finishing::begin(CoreLines::of(core), overdue, MOST_FINISHED) else { continue };
         drop(spawn_counted(core, async move |core| {
             // Whatever its client has asked for, a majority is enough to free the keys.
             let (_finishing, mut host) = (finishing, ShardHost::new(core, Level::One, 0));

@@ -18,7 +18,7 @@
 use std::time::Instant;
 
 use super::guests::{GuestNews, OpenRound, RoundTerms, tell_guests};
-use super::lines::{self, PlaceInLines, TurnInLines};
+use super::lines::{CoreLines, TurnInLines};
 use super::{LATE, SpanningWork, TxnPlaces, WorkResults};
 use crate::coordinate::round::WorkRound;
 use crate::cores::CoreRc;
@@ -30,17 +30,17 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
     let work = SpanningWork::of(places, &own);
     let terms = RoundTerms::of(round, matches!(work, SpanningWork::Values(_)));
     let Some(terms) = terms.filter(|_| work.may_be_followed(own.len())) else { return work.run(None).await };
-    let ((keys, shards), began) = (work.line_keys(), Instant::now());
-    let news = match lines::find_host(&keys, |host| host.admit(terms, round)) {
+    let ((keys, shards), began, lines) = (work.line_keys(), Instant::now(), CoreLines::of(core));
+    let news = match lines.find_host(&keys, |host| host.admit(terms, round)) {
         Some(told) => told.await,
         None => Ok(GuestNews::Opens(OpenRound::new(terms, own.len()))),
     };
     let (turn, mut guests) = match news {
         Ok(GuestNews::Ran(results)) => return results,
-        Ok(GuestNews::Opens(open)) => (PlaceInLines::take(keys, shards, Some(open)).await, Vec::new()),
-        Ok(GuestNews::Hosts(guests)) => (PlaceInLines::take(keys, shards, None).await, guests),
+        Ok(GuestNews::Opens(open)) => (lines.join(keys, shards, Some(open)).await, Vec::new()),
+        Ok(GuestNews::Hosts(guests)) => (lines.join(keys, shards, None).await, guests),
         Ok(GuestNews::Late) => {
-            (TurnInLines { began, is_stuck: true, ..PlaceInLines::take(keys, shards, None).await }, Vec::new())
+            (TurnInLines { began, is_stuck: true, ..lines.join(keys, shards, None).await }, Vec::new())
         }
         Err(_) => return own.iter().map(|_| Err(WorkHalt::Error(CORE_LOST.into()))).collect(),
     };

@@ -35,7 +35,7 @@ use gridkv_net::request::packed::{Packer, Transaction, Watched};
 
 use super::checks::{FullPlace, GrantedLock, LookAhead};
 use super::guesses::{elements_of, next_names};
-use super::lines::{self, TurnInLines};
+use super::lines::{CoreLines, TurnInLines};
 use super::ticket::SpanningTicket;
 use super::{LATE, LineKeys, TxnPlaces, WorkResults, joining, loans, note_use, refusal, without_commit};
 use crate::clock::{random_seed, unix_us};
@@ -190,7 +190,7 @@ impl<'a> LentWork<'a> {
                 }
                 // The locks of the others were in vain, and would be again.
                 if round[0].is_joined && (1..round.len().min(joining::LEAST_TURNS)).contains(&self.results.len()) {
-                    lines::avoid(joining::scripts_of(round[self.results.len() - 1]));
+                    CoreLines::of(places.core()).avoid(joining::scripts_of(round[self.results.len() - 1]));
                 }
                 self.results
             }
@@ -351,7 +351,7 @@ impl<'a> LentWork<'a> {
         }
         self.lent.keeps_lists = self.runs > 0 && self.guesses.is_some() && !self.places.is_alone();
         let now = time_of(self.round[0].level, self.now);
-        let mut store = self.lent.in_store(&mut self.core.state.borrow_mut().store, now);
+        let mut store = self.lent.in_store(&mut self.core.state.borrow_mut(), now);
         while !store.prepare(&self.round[0].work) {
             futures_lite::future::yield_now().await;
         }

@@ -36,7 +36,7 @@ impl WorkReach<'_, '_> {
         if let (KeySpan::Lent(_), "keys") = (&self.span, spec.name)
             && glob::literal_prefix(args[1]) == args[1]
         {
-            self.admit_key(&self.settings.together.inner(database, args[1]))?;
+            self.admit_key(&self.together.inner(database, args[1]))?;
         }
         let KeySpan::Lent(lent) = &mut self.span else { return Err(WorkHalt::AllShards(spec.name)) };
         let (all, start) = (&mut AllKeys { lent, part: &mut self.own, database }, out.len());

@@ -18,7 +18,6 @@ use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::session::{answer_stateless, is_stateless};
 
 use super::questions::NodeQuestion;
-use super::script::why_stop;
 use super::work::{DeferredCommand, owned};
 use super::{KeySpan, WorkHalt, WorkReach};
 use crate::clock;
@@ -90,7 +89,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         most_message_bytes: usize,
     ) -> Result<Self, String> {
         let is_call_read_only = spec.flags.contains(Flags::READONLY);
-        if flags.no_cluster && !reach.is_alone() && reach.own.runner.accounts.settings.config.shows_cluster() {
+        if flags.no_cluster && !reach.is_alone() && reach.settings.config.shows_cluster() {
             return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
         }
         if flags.has_shebang && !flags.no_writes {
@@ -194,7 +193,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             return Ok(());
         }
         self.fast_calls = 0;
-        why_stop().map_or(Ok(()), |why| Err(ScriptStop::AtLimit(why.into())))
+        self.reach.tools.lua.why_stop().map_or(Ok(()), |why| Err(ScriptStop::AtLimit(why.into())))
     }
 
     /// What a script does must not depend on the shape of a set.
@@ -231,9 +230,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             _ if spec.has(Property::PUBLISHES) => {
                 return self.publish(spec, args, out).map(|()| false).map_err(ScriptStop::AtLimit);
             }
-            _ if spec.group == "cluster"
-                && self.reach.own.runner.accounts.settings.config.server_mode == ServerMode::Standalone =>
-            {
+            _ if spec.group == "cluster" && self.reach.settings.config.server_mode == ServerMode::Standalone => {
                 out.error(Requester::NO_CLUSTER)
             }
             _ if is_stateless(spec, args) => answer_stateless(spec, args, out),
@@ -250,7 +247,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
                 _ => clock::write_time(out),
             },
             "cluster|keyslot" => {
-                out.integer(slot_of_inner(&self.reach.settings.together.inner(self.database, args[2])).into());
+                out.integer(slot_of_inner(&self.reach.together.inner(self.database, args[2])).into());
             }
             _ if spec.group == "pubsub" => {
                 self.reach.messages.list(spec, args, out).unwrap_or_else(|why| out.error(why))
@@ -315,9 +312,9 @@ fn no_copies(args: &[&[u8]], out: &mut dyn Reply) {
 impl ScriptHost for ScriptCalls<'_, '_, '_> {
     fn call(&mut self, args: &[&[u8]], resp3: bool, reply: &mut Vec<u8>) -> Result<(), ScriptAbort> {
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        let WorkReach { work, settings, .. } = &self.reach;
+        let WorkReach { work, settings, together, .. } = &self.reach;
         let access = if work.is_read_only { ClientAccess::ReadOnly } else { ClientAccess::Full };
-        let rules = NodeRules { access, together: &settings.together, max_key: settings.max_key };
+        let rules = NodeRules { access, together, max_key: settings.config.limits.max_key };
         match command::resolve(args).map(|spec| (spec, self.requester().admit(&rules, spec, args))) {
             Ok((spec, Ok(call))) => self.stop = self.run(spec, call.args(&mut Vec::new()), protocol, reply).err(),
             Ok((spec, Err(refusal))) => self.refuse(Some(spec.id), &refusal, &mut Writer::new(protocol, reply)),

@@ -148,7 +148,7 @@ impl CoreState {
             return Err(SKIPPED);
         }
         let DirectCall { spec, args, name, database, protocol, user, sender } = call;
-        let CoreState { store, metrics, settings, logs, flushes, messages, mesh, scripts, .. } = self;
+        let CoreState { store, metrics, settings, logs, flushes, messages, mesh, scripts, tools, .. } = self;
         let (work, start) = (&mut scripts.work, out.len());
         (work.protocol, work.user, work.accounted) = (protocol, user, 0.into());
         work.is_read_only = self.following.access() != ClientAccess::Full;
@@ -157,7 +157,7 @@ impl CoreState {
         let runner = Runner { store, role, now: self.now, sender, accounts };
         let bytes = args.iter().map(|arg| 4 + arg.len()).sum();
         let part = WorkPart::new(runner, ReplyTerms::new(Some(mesh.budget()), false), bytes);
-        let mut reach = WorkReach::new(work, part, KeySpan::Core, messages, Vec::new());
+        let mut reach = WorkReach::new(work, part, KeySpan::Core, messages, tools, Vec::new());
         let (began, function) = (reach.began, if spec.name.starts_with("fcall") { args[1] } else { b"" });
         let result = &mut WorkResult::default();
         let run = || script::run(&mut reach, (spec, args, database), (name, function), result, out);

@@ -26,7 +26,7 @@ use gridkv_net::budget::ClientBudget;
 use gridkv_net::request::packed::{Transaction, fields, joined, packed, push_field};
 use gridkv_net::resp::Protocol;
 
-use super::scratch::{keep_scratch, scratch_for};
+use super::WorkTools;
 use crate::data::choice::take_numbers;
 use crate::data::run::account::CoreAccounts;
 use crate::data::run::whole::writes;
@@ -84,7 +84,7 @@ impl<'a> DistantSteps<'a> {
     /// Runs them on a copy, and appends the answer. The owner's store does not change.
     pub(crate) fn answer(
         &self,
-        (own, accounts): (&mut Store, CoreAccounts<'_>),
+        (own, tools, accounts): (&mut Store, &WorkTools, CoreAccounts<'_>),
         budget: &Arc<ClientBudget>,
         to: &mut Vec<u8>,
     ) {
@@ -93,7 +93,7 @@ impl<'a> DistantSteps<'a> {
             Err(error) => return to.extend([READ_REFUSED].into_iter().chain(error.to_string().bytes())),
         };
         let (StepTerms { now, seed, is_limited }, bytes) = (self.terms, entry.bytes() as u64);
-        let (mut scratch, mut replies, mut reply) = (scratch_for(own), Vec::new(), Vec::new());
+        let (mut scratch, mut replies, mut reply) = (tools.scratch.take_for(own), Vec::new(), Vec::new());
         scratch.budget_mut().seed_draws(seed);
         let mut changed = scratch.run_on_lent(vec![entry], now, |store| {
             let runner = Runner { store, role: StoreRole::Lent, now, sender: CallSender::APPLICATION, accounts };
@@ -111,7 +111,7 @@ impl<'a> DistantSteps<'a> {
                 push_field(&mut replies, &reply);
             }
         });
-        keep_scratch(scratch);
+        tools.scratch.keep(scratch);
         let (changed, mut change) = (changed.pop_if(|entry| entry.key == self.key), Vec::new());
         if replies.len() + changed.as_ref().map_or(0, LentEntry::bytes) > MOST_SHARED {
             return to.push(READ_TOO_LARGE);

@@ -24,7 +24,6 @@ use gridkv_net::resp::Protocol;
 use super::distant::DistantKeys;
 use super::lending::{KeyListing, KeysOnLoan, ListingExtent};
 use super::questions::NodeAnswer;
-use super::scratch::{keep_scratch, scratch_for};
 use super::{AtomicWork, KeySpan, WorkHalt, WorkReach, WorkResult};
 use crate::data::CoreState;
 use crate::data::locks::LockPlace;
@@ -211,8 +210,8 @@ impl LentKeys {
     }
 
     /// Puts the keys into a scratch store, for a run at this time.
-    pub(crate) fn in_store(&self, own: &mut Store, now: Millis) -> LentStore {
-        let mut store = scratch_for(own);
+    pub(crate) fn in_store(&self, state: &mut CoreState, now: Millis) -> LentStore {
+        let mut store = state.tools.scratch.take_for(&mut state.store);
         store.budget_mut().seed_draws(self.seed);
         let only_named = self.named.values().filter(|entry| !self.entries.contains_key(&entry.key));
         let loan = store.begin_loan(self.entries.values().chain(only_named).cloned(), now);
@@ -255,7 +254,7 @@ impl LentKeys {
             run.work = results.len();
             let (sender, accounts) = (CallSender::APPLICATION, CoreAccounts { metrics, logs, settings });
             let part = work.part(Runner { store: &mut store, role: StoreRole::Lent, now, sender, accounts }, &budget);
-            let result = super::run(WorkReach::new(work, part, KeySpan::Lent(run), messages, answers));
+            let result = super::run(WorkReach::new(work, part, KeySpan::Lent(run), messages, &state.tools, answers));
             let is_complete = result.as_ref().is_ok_and(|result| result.deferred.is_empty());
             results.push(result);
             if !is_complete
@@ -268,7 +267,7 @@ impl LentKeys {
         let mut changed = store.end_loan(loan, now);
         self.distant.end_run(&mut changed);
         self.most_works = self.distant.has_questions.then_some(results.len()).or(self.most_works);
-        let (hits, misses) = keep_scratch(store);
+        let (hits, misses) = state.tools.scratch.keep(store);
         if !self.is_doomed() {
             own.count_reads(hits, misses);
         }
@@ -416,11 +415,11 @@ impl WorkReach<'_, '_> {
         let read = &mut |own: &mut Store, keys: &[_], found: &mut PatternValueSink<'_>| {
             lent.read_patterns(own, now, keys, found)
         };
-        let mut scratch = scratch_for(part.runner.store);
+        let mut scratch = self.tools.scratch.take_for(part.runner.store);
         let changed = scratch.run_on_lent(named, now, |store| {
             part.run_on(Some((store, read)), (spec, args), protocol, out);
         });
-        let (hits, misses) = keep_scratch(scratch);
+        let (hits, misses) = self.tools.scratch.keep(scratch);
         part.runner.store.count_reads(hits, misses);
         changed.into_iter().try_for_each(|entry| part.runner.store.take_over(entry, now).map_err(|it| failed(&it)))
     }

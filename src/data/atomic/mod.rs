@@ -56,3 +56,11 @@ pub(crate) use work::{
     AtomicWork, CORE_LOST, DeferredCommand, MessageTurn, ROUND_BYTES, WorkHalt, WorkResult, in_database, read_result,
     write_result,
 };
+
+/// The scratch store and the interpreter of a core. Each is made at its first use, and is lost in a panic.
+#[derive(Default)]
+pub(crate) struct WorkTools {
+    scratch: scratch::ScratchSlot,
+    #[cfg(feature = "lua")]
+    lua: script::CoreInterpreter,
+}

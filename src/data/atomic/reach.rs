@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use gridkv_engine::command::{Property, Spec};
 use gridkv_engine::hash::{KeyHash, ShardId};
-use gridkv_engine::store::Store;
 use gridkv_engine::together::{self, TogetherRules};
 use gridkv_net::request::CallEnd;
 use gridkv_net::resp::Protocol;
@@ -15,7 +14,7 @@ use gridkv_net::resp::Protocol;
 use super::distant_commands::spares_value;
 use super::lent::LentRun;
 use super::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, OpenQuestion, TOO_MANY_QUESTIONS};
-use super::{AtomicWork, WorkHalt, WorkPart};
+use super::{AtomicWork, WorkHalt, WorkPart, WorkTools};
 use crate::config::settings::Settings;
 use crate::data::moved::MOVED;
 use crate::messages::CoreMessages;
@@ -33,32 +32,10 @@ pub(crate) enum KeySpan<'a, 'h> {
     Core,
 }
 
-/// The settings that work follows.
-#[cfg_attr(not(feature = "lua"), expect(dead_code))]
-pub(crate) struct WorkSettings {
-    pub(super) together: TogetherRules,
-    pub(super) time: Duration,
-    /// See [`Settings::may_be_busy`].
-    pub(super) may_be_busy: bool,
-    pub(super) max_key: usize,
-    pub(super) memory_for_clients: usize,
-}
-
 impl Settings {
     /// How long a script may run.
     pub(crate) fn script_time(&self) -> Duration {
         Some(self.config.script_time_limit).filter(|time| !time.is_zero()).unwrap_or(Duration::from_secs(60))
-    }
-
-    /// For work on the keys of this store.
-    pub(crate) fn for_work(&self, store: &Store) -> WorkSettings {
-        WorkSettings {
-            together: store.together().clone(),
-            time: self.script_time(),
-            may_be_busy: self.may_be_busy,
-            max_key: self.config.limits.max_key,
-            memory_for_clients: self.config.limits.maxmemory_clients,
-        }
     }
 }
 
@@ -67,8 +44,10 @@ pub(crate) struct WorkReach<'a, 'h> {
     pub(super) work: &'a AtomicWork,
     pub(super) own: WorkPart<'a>,
     pub(super) span: KeySpan<'a, 'h>,
-    pub(super) settings: WorkSettings,
+    pub(super) settings: &'a Settings,
+    pub(super) together: TogetherRules,
     pub(super) messages: &'a CoreMessages,
+    pub(super) tools: &'a WorkTools,
     /// The answers that are at hand; the first `used_answers` have been used in this try.
     answers: Vec<Arc<NodeAnswer>>,
     used_answers: usize,
@@ -91,18 +70,21 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         own: WorkPart<'a>,
         span: KeySpan<'a, 'h>,
         messages: &'a CoreMessages,
+        tools: &'a WorkTools,
         answers: Vec<Arc<NodeAnswer>>,
     ) -> WorkReach<'a, 'h> {
-        let (settings, began) = (own.runner.accounts.settings.for_work(own.runner.store), Instant::now());
+        let (settings, began) = (own.runner.accounts.settings, Instant::now());
         let (used_answers, script_time, first_key, ended, last_error) = Default::default();
         let has_tickets = !work.is_direct && !matches!(span, KeySpan::Lent(_)) && messages.has_channels();
         WorkReach {
             used: has_tickets.then(BTreeSet::new),
+            together: own.runner.store.together().clone(),
             work,
             own,
             span,
             settings,
             messages,
+            tools,
             answers,
             used_answers,
             began,
@@ -219,7 +201,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         }
         let store = &self.own.runner.store;
         if spec.key_pattern(args).is_some() {
-            let may_leave = spec.may_leave_shard(args, store.keyspace(), &self.settings.together);
+            let may_leave = spec.may_leave_shard(args, store.keyspace(), &self.together);
             match self.span {
                 KeySpan::Shard(shard, _) if store.entries().has_ledger(shard) => return Err(WorkHalt::Locked),
                 KeySpan::Core if !store.pins().is_empty() => return Err(WorkHalt::Locked),

@@ -9,38 +9,40 @@ use gridkv_engine::store::{LentEntry, Store, StoreConfig};
 use gridkv_net::request::packed::Transaction;
 use gridkv_net::resp::Protocol;
 
+use super::WorkTools;
 use crate::data::run::{CallSender, CoreAccounts, Runner, StoreRole, WorkPart};
 use crate::data::share::{MOST_FORESEEN, MOST_SHARED, push_shared};
 use crate::data::terms::ReplyTerms;
 
-thread_local! {
-    /// Empty between two works. It is lost in a panic.
-    static SCRATCH: Cell<Option<Box<Store>>> = const { Cell::new(None) };
-}
+/// Holds the empty store between two works.
+#[derive(Default)]
+pub(super) struct ScratchSlot(Cell<Option<Box<Store>>>);
 
-pub(super) fn scratch_for(own: &mut Store) -> Box<Store> {
-    let (keyspace, max_value) = (own.keyspace(), own.config().max_value);
-    let fits = |it: &Store| it.keyspace() == keyspace && it.config().max_value == max_value;
-    let mut scratch = SCRATCH.take().filter(|it| fits(it)).unwrap_or_else(|| {
-        let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), max_value, ..StoreConfig::default() };
-        let backend = Registry::default().make("memory", &config.backend()).expect("it is built in");
-        Box::new(Store::new(config, backend))
-    });
-    scratch.work_for(own);
-    scratch
-}
+impl ScratchSlot {
+    pub(super) fn take_for(&self, own: &mut Store) -> Box<Store> {
+        let (keyspace, max_value) = (own.keyspace(), own.config().max_value);
+        let fits = |it: &Store| it.keyspace() == keyspace && it.config().max_value == max_value;
+        let mut scratch = self.0.take().filter(|it| fits(it)).unwrap_or_else(|| {
+            let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), max_value, ..StoreConfig::default() };
+            let backend = Registry::default().make("memory", &config.backend()).expect("it is built in");
+            Box::new(Store::new(config, backend))
+        });
+        scratch.work_for(own);
+        scratch
+    }
 
-/// Keeps an empty scratch store for the next use. Returns its hits and misses.
-pub(super) fn keep_scratch(mut scratch: Box<Store>) -> (u64, u64) {
-    let reads = scratch.take_reads();
-    SCRATCH.set(Some(scratch).filter(|scratch| !scratch.is_preparing()));
-    reads
+    /// Keeps an empty scratch store for the next use. Returns its hits and misses.
+    pub(super) fn keep(&self, mut scratch: Box<Store>) -> (u64, u64) {
+        let reads = scratch.take_reads();
+        self.0.set(Some(scratch).filter(|scratch| !scratch.is_preparing()));
+        reads
+    }
 }
 
 /// Runs the commands of a share on copies of their keys. Returns their replies and the bytes of their changes, unless
 /// any of that is large.
 pub(crate) fn foresee(
-    (own, accounts, now): (&mut Store, CoreAccounts<'_>, Millis),
+    (own, tools, accounts, now): (&mut Store, &WorkTools, CoreAccounts<'_>, Millis),
     all: Transaction<'_>,
     protocol: Protocol,
 ) -> Option<(Vec<u8>, Vec<u8>)> {
@@ -55,7 +57,7 @@ pub(crate) fn foresee(
         (copied <= MOST_SHARED).then_some(entry)
     };
     let lent = keys.into_iter().map(lend).collect::<Option<Vec<_>>>()?;
-    let (mut scratch, mut replies, mut changes) = (scratch_for(own), Vec::new(), Vec::new());
+    let (mut scratch, mut replies, mut changes) = (tools.scratch.take_for(own), Vec::new(), Vec::new());
     scratch.budget_mut().seed_draws(own.budget_mut().draw());
     let changed = scratch.run_on_lent(lent, now, |store| {
         let runner = Runner { store, role: StoreRole::Lent, now, sender: CallSender::APPLICATION, accounts };
@@ -67,7 +69,7 @@ pub(crate) fn foresee(
             false
         });
     });
-    keep_scratch(scratch);
+    tools.scratch.keep(scratch);
     (changed.iter().map(LentEntry::bytes).sum::<usize>().max(replies.len()) <= MOST_FORESEEN).then_some(())?;
     changed.iter().for_each(|entry| entry.write(&mut changes));
     Some((replies, changes))

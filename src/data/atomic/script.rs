@@ -22,9 +22,10 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::calls::{ScriptCalls, ScriptStop};
 use super::libraries::StoredFunction;
-use super::reach::WorkSettings;
 use super::sources::{KnownScripts, ScriptName, ScriptSource};
 use super::{AtomicWork, KeySpan, WorkHalt, WorkReach, WorkResult};
+use crate::config::settings::Settings;
+use crate::data::CoreState;
 use crate::data::progress::note_progress;
 
 /// An interpreter gets half of the memory for clients, within these bounds.
@@ -46,14 +47,16 @@ const TOO_LONG_FOR_CLUSTER: &str = "ERR the script has run for longer than scrip
 const TOO_LARGE: &str = "OOM the scripts of a core have 64 MiB, or half of maxmemory-clients, and this one needs \
     more; nothing was done: work in several calls";
 
-thread_local! {
-    /// It is lost in a panic.
-    static INTERPRETER: Cell<Option<Box<Interpreter>>> = const { Cell::new(None) };
-    static LAST_RUNAWAY: Cell<Option<Instant>> = const { Cell::new(None) };
-    static WATCH: RefCell<ScriptWatch> = const { RefCell::new(ScriptWatch::IDLE) };
+/// The interpreter of a core, and the time of its scripts.
+#[derive(Default)]
+pub(super) struct CoreInterpreter {
+    idle: Cell<Option<Box<Interpreter>>>,
+    last_runaway: Cell<Option<Instant>>,
+    watch: Rc<RefCell<ScriptWatch>>,
 }
 
 /// The time of the running script. CPU time counts, so that a busy machine ends no short script.
+#[derive(Default)]
 struct ScriptWatch {
     /// `None` between scripts.
     began: Option<Instant>,
@@ -68,15 +71,6 @@ struct ScriptWatch {
 }
 
 impl ScriptWatch {
-    const IDLE: ScriptWatch = ScriptWatch {
-        began: None,
-        allowed: Duration::ZERO,
-        has_peers: false,
-        may_be_killed: false,
-        known: None,
-        slow_since: None,
-    };
-
     fn begin(&mut self, now: Instant, allowed: Duration, has_peers: bool, known: Option<&Arc<KnownScripts>>) {
         // A panic may have skipped the end of the last script.
         self.end();
@@ -118,28 +112,32 @@ fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-/// Why the running script must end, if so.
-pub(super) fn why_stop() -> Option<&'static str> {
-    WATCH.with_borrow_mut(ScriptWatch::look)
+fn memory_of(settings: &Settings) -> usize {
+    (settings.config.limits.maxmemory_clients / 2).clamp(LEAST_MEMORY, MOST_MEMORY)
 }
 
-fn memory_of(settings: &WorkSettings) -> usize {
-    (settings.memory_for_clients / 2).clamp(LEAST_MEMORY, MOST_MEMORY)
-}
+impl CoreInterpreter {
+    /// Why the running script must end, if so.
+    pub(super) fn why_stop(&self) -> Option<&'static str> {
+        self.watch.borrow_mut().look()
+    }
 
-fn with_interpreter<T, E: From<String>>(
-    memory: usize,
-    work: impl FnOnce(&mut Interpreter) -> Result<T, E>,
-) -> Result<T, E> {
-    let new = || {
-        let lua = Interpreter::new(memory, Rc::new(|| why_stop().is_some()))?;
-        lua.seed_random(crate::clock::random_seed());
-        Ok::<_, String>(Box::new(lua))
-    };
-    let mut lua = INTERPRETER.take().map_or_else(new, Ok)?;
-    let result = work(&mut lua);
-    INTERPRETER.set(Some(lua));
-    result
+    fn with<T, E: From<String>>(
+        &self,
+        memory: usize,
+        work: impl FnOnce(&mut Interpreter) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let new = || {
+            let watch = self.watch.clone();
+            let lua = Interpreter::new(memory, Rc::new(move || watch.borrow_mut().look().is_some()))?;
+            lua.seed_random(crate::clock::random_seed());
+            Ok::<_, String>(Box::new(lua))
+        };
+        let mut lua = self.idle.take().map_or_else(new, Ok)?;
+        let result = work(&mut lua);
+        self.idle.set(Some(lua));
+        result
+    }
 }
 
 /// The name of a script. Fails without the feature `lua`.
@@ -148,16 +146,16 @@ pub(crate) fn name_of(text: &[u8]) -> Result<ScriptName, &'static str> {
 }
 
 /// Whether a script compiles.
-pub(crate) fn check(source: &ScriptSource, settings: &WorkSettings) -> Result<(), String> {
+pub(crate) fn check(source: &ScriptSource, state: &CoreState) -> Result<(), String> {
     let hash = ScriptHash::parse(&source.name).expect("`name_of` has made it");
-    with_interpreter(memory_of(settings), |lua| lua.compile(hash, &source.text).map(drop))
+    state.tools.lua.with(memory_of(&state.settings), |lua| lua.compile(hash, &source.text).map(drop))
 }
 
 /// Runs the body of a library. Returns its name and its functions.
-pub(crate) fn list_library(code: &[u8], settings: &WorkSettings) -> Result<(String, Vec<StoredFunction>), String> {
-    WATCH.with_borrow_mut(|watch| watch.begin(Instant::now(), TIME_IN_CLUSTER, false, None));
-    let library = with_interpreter(memory_of(settings), |lua| lua.load_library(ScriptHash::of(code), code));
-    WATCH.with_borrow_mut(ScriptWatch::end);
+pub(crate) fn list_library(code: &[u8], state: &CoreState) -> Result<(String, Vec<StoredFunction>), String> {
+    state.tools.lua.watch.borrow_mut().begin(Instant::now(), TIME_IN_CLUSTER, false, None);
+    let library = state.tools.lua.with(memory_of(&state.settings), |lua| lua.load_library(ScriptHash::of(code), code));
+    state.tools.lua.watch.borrow_mut().end();
     let stored = |LibraryFunction { name, description, flags }| StoredFunction {
         name,
         description,
@@ -169,6 +167,7 @@ pub(crate) fn list_library(code: &[u8], settings: &WorkSettings) -> Result<(Stri
 /// Has the interpreter know a script, or the library of a `function`.
 fn compiled(
     lua: &mut Interpreter,
+    watch: &RefCell<ScriptWatch>,
     name: &[u8],
     function: &[u8],
     work: &AtomicWork,
@@ -176,7 +175,7 @@ fn compiled(
     let hash = ScriptHash::parse(name).ok_or(WorkHalt::NoSource)?;
     let source = || work.sources.iter().find(|source| source.name == name).ok_or(WorkHalt::NoSource);
     // Compiling does not count.
-    let restart_watch = || WATCH.with_borrow_mut(|watch| watch.began = Some(Instant::now()));
+    let restart_watch = || watch.borrow_mut().began = Some(Instant::now());
     if function.is_empty() {
         let flags = match lua.flags_of(hash) {
             Some(flags) => flags,
@@ -203,23 +202,23 @@ pub(super) fn run(
     out: &mut Vec<u8>,
 ) -> Result<(), WorkHalt> {
     let may_be_long = reach.settings.may_be_busy || reach.is_alone();
-    let memory = memory_of(&reach.settings);
-    let is_wary = !may_be_long && LAST_RUNAWAY.get().is_some_and(|at| at.elapsed() < TIME_AFTER_RUNAWAY.0);
+    let (own, memory) = (&reach.tools.lua, memory_of(reach.settings));
+    let is_wary = !may_be_long && own.last_runaway.get().is_some_and(|at| at.elapsed() < TIME_AFTER_RUNAWAY.0);
     let in_cluster = if is_wary { TIME_AFTER_RUNAWAY.1 } else { TIME_IN_CLUSTER };
-    let allowed = if may_be_long { reach.settings.time } else { reach.settings.time.min(in_cluster) };
+    let allowed = reach.settings.script_time().min(if may_be_long { Duration::MAX } else { in_cluster });
     // The scripts of a transaction have one budget.
     let allowed = allowed.saturating_sub(reach.script_time);
     let (work, start) = (reach.work, out.len());
     let began = if work.is_transaction { Instant::now() } else { reach.began };
     reach.last_error = None;
-    let ran = with_interpreter(memory, |lua| {
+    let ran = own.with(memory, |lua| {
         let keys = script_keys(args).map_err(str::to_owned)?;
-        WATCH.with_borrow_mut(|watch| watch.begin(began, allowed, !may_be_long && !is_wary, work.known.as_ref()));
-        let (hash, flags) = compiled(lua, name, function, work)?;
+        own.watch.borrow_mut().begin(began, allowed, !may_be_long && !is_wary, work.known.as_ref());
+        let (hash, flags) = compiled(lua, &own.watch, name, function, work)?;
 
         let (keys, args, resp3) = (&args[keys.clone()], &args[keys.end..], work.protocol == Protocol::Resp3);
         if let (KeySpan::Shard(..), Some(first)) = (&reach.span, keys.first()) {
-            reach.admit_key(&reach.settings.together.inner(database, first))?;
+            reach.admit_key(&reach.together.inner(database, first))?;
         }
         if let KeySpan::Lent(lent) = &mut reach.span {
             lua.seed_random(lent.next_seed());
@@ -236,7 +235,7 @@ pub(super) fn run(
             match end {
                 ScriptEnd::Replied => {}
                 ScriptEnd::Aborted => return Err(calls.stop.expect("each abort has its reason")),
-                ScriptEnd::Interrupted => return Err(ScriptStop::AtLimit(why_stop().unwrap_or(TOO_LONG).into())),
+                ScriptEnd::Interrupted => return Err(ScriptStop::AtLimit(own.why_stop().unwrap_or(TOO_LONG).into())),
                 ScriptEnd::OutOfMemory => return Err(ScriptStop::AtLimit(TOO_LARGE.into())),
             }
             let need = MemoryNeed::of(out.len() - start + calls.message_bytes);
@@ -253,7 +252,7 @@ pub(super) fn run(
             Ok(())
         })
     });
-    let slow_since = WATCH.with_borrow_mut(ScriptWatch::end);
+    let slow_since = own.watch.borrow_mut().end();
     if work.is_transaction {
         reach.script_time +=
             began.elapsed().min(MOMENT) + slow_since.map_or(Duration::ZERO, |since| cpu_time() - since);
@@ -265,7 +264,7 @@ pub(super) fn run(
             if text == TOO_LONG && !may_be_long {
                 text = TOO_LONG_FOR_CLUSTER.to_owned();
                 if !is_wary {
-                    LAST_RUNAWAY.set(Some(Instant::now()));
+                    own.last_runaway.set(Some(Instant::now()));
                 }
             }
             if ends_transaction {

@@ -55,7 +55,7 @@ impl WorkReach<'_, '_> {
                 names.extend(both.contains(&database).then(|| name.to_vec()));
             });
         }
-        let pair = |name: Vec<u8>| both.map(|database| self.settings.together.inner(database, &name).into_owned());
+        let pair = |name: Vec<u8>| both.map(|database| self.together.inner(database, &name).into_owned());
         let pairs: Vec<[Vec<u8>; 2]> = names.into_iter().map(pair).collect();
         pairs.iter().flatten().try_for_each(|key| lent.on_use(store, key))?;
         Ok(if lent.is_doomed() { Vec::new() } else { pairs })
