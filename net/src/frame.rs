@@ -42,7 +42,6 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Serialize};
 
 use crate::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
-use crate::long_frame;
 
 /// The fixed part of a frame. `rkyv` derives the archived form that travels.
 #[derive(Archive, Serialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -216,7 +215,7 @@ pub enum FrameError {
 /// Cleared batches keep their allocation, so cores that talk often stop allocating.
 #[derive(Debug, Default)]
 pub struct Batch {
-    bytes: AlignedVec<16>,
+    pub(crate) bytes: AlignedVec<16>,
     /// Requests or replies; each key of a group counts.
     count: u32,
     /// The last frame, if it is a group or values and may still grow.
@@ -408,7 +407,7 @@ impl Batch {
         let len: usize = parts.iter().map(|p| p.len()).sum();
         head.kind = kind as u8;
         head.len = u32::try_from(len).expect("payloads are bounded by the limits on keys, values and arguments");
-        long_frame::reserve(&mut self.bytes, HEAD_LEN + len + 8);
+        self.bytes.reserve(HEAD_LEN + len + 8);
         self.write_head(&head);
         for part in parts {
             self.bytes.extend_from_slice(part);
@@ -429,7 +428,7 @@ impl Batch {
         head.kind = FrameKind::Command as u8;
         head.a = (args.len() + more.len()) as u32;
         head.len = u32::try_from(len).expect("payloads are bounded by the limits on keys, values and arguments");
-        long_frame::reserve(&mut self.bytes, HEAD_LEN + len + 8);
+        self.bytes.reserve(HEAD_LEN + len + 8);
         self.write_head(&head);
         args.iter().chain(more).for_each(|arg| {
             self.bytes.extend_from_slice(&(arg.len() as u32).to_le_bytes());

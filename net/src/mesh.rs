@@ -44,6 +44,7 @@ use rtrb::{Consumer, Producer, RingBuffer};
 use self::watched::{SiblingBell, WatchedSiblings};
 use crate::budget::ClientBudget;
 use crate::frame::{Batch, FrameHead, FrameKind, GroupKey, ReplyStatus};
+use crate::long_frame::LongFrame;
 use crate::request::Request;
 use crate::returns::Returning;
 use crate::signal::Signal;
@@ -283,6 +284,8 @@ pub struct Mesh {
     pool: Vec<Batch>,
     budget: Arc<ClientBudget>,
     returning: Returning,
+    #[doc(hidden)]
+    pub long_frame: LongFrame,
 }
 
 impl Mesh {
@@ -328,9 +331,9 @@ impl Mesh {
                     is_backed_up: false,
                 }));
             }
-            let (budget, returning) = (budget.clone(), Returning::default());
+            let (budget, (pool, returning, long_frame)) = (budget.clone(), Default::default());
             let watched = WatchedSiblings::new(me, n, bells[me].clone());
-            meshes.push(Mesh { here: CoreId(me as u16), peers, watched, pool: Vec::new(), budget, returning });
+            meshes.push(Mesh { here: CoreId(me as u16), peers, watched, pool, budget, returning, long_frame });
         }
         meshes
     }
@@ -375,6 +378,14 @@ impl Mesh {
     #[inline]
     pub fn open_requests(&self, to: CoreId) -> usize {
         self.peers[to.index()].as_ref().map_or(0, |peer| peer.requests.open.len())
+    }
+
+    /// Touches a slice for a long request. Returns true if none is left; the open batch for a sibling then has room.
+    #[doc(hidden)]
+    pub fn prepare_request(&mut self, to: CoreId, len: usize) -> bool {
+        let is_ready = self.long_frame.prepare(len);
+        self.peers[to.index()].iter_mut().for_each(|peer| self.long_frame.give_to(&mut peer.requests.open));
+        is_ready
     }
 
     /// Appends a request to the open batch for `to`.

@@ -17,7 +17,6 @@ use gridkv_engine::store::{EventMark, PREPARATION_MS, RequestName};
 use gridkv_engine::together::TogetherRules;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
 use gridkv_net::frame::{Batch, FrameHead, GroupKey};
-use gridkv_net::long_frame;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::WatchedState;
 use gridkv_net::request::{
@@ -622,7 +621,7 @@ impl ReplyMemory for CoreBackplane<'_> {
         let is_ready = match self.state.way_to(to) {
             Way::Replicas if self.sharing() != ShardSharing::Logged => true,
             Way::Replicas => self.state.store.prepare_buffer(hash, len) != Some(false),
-            Way::Here | Way::Lane => long_frame::prepare(len),
+            Way::Here | Way::Lane => self.state.mesh.prepare_request(to, len),
         };
         self.awaits_turn(!is_ready)
     }

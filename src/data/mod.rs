@@ -180,6 +180,7 @@ impl CoreState {
     /// for its memory.
     pub(crate) fn wait_here(&mut self, head: FrameHead, request: Request<'_>) {
         let mut kept = buffers::take();
+        self.mesh.long_frame.give_to(&mut kept);
         request.write(head, &mut kept);
         if room::is_limited(&head) {
             let need = room::need_of(&mut self.store, self.now, KeyHash(head.hash), &request);

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use gridkv_cluster::log::{LogShards, REST_MS};
 use gridkv_engine::evict::EvictionPolicy;
-use gridkv_net::long_frame;
 
 use crate::clock::unix_ms;
 use crate::commands::{lag, sentinel};
@@ -79,7 +78,7 @@ impl BackgroundWork {
         // For as long as this round is late, the core has served nobody.
         let due = self.rests_until.unwrap_or(self.began + ROUND);
         close_clients(core, now.min(due).saturating_duration_since(self.began));
-        long_frame::free_unwanted();
+        core.state.borrow_mut().mesh.long_frame.free_unwanted();
         core.count_cached_reads();
         feed::tidy(&mut core.state.borrow_mut(), unix_ms());
         core.state.borrow_mut().store.count_views();
