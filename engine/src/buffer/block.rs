@@ -1,22 +1,17 @@
 //! Shared blocks of zeros for long elements, which are written in slices before a leaf needs them.
 
-use std::cell::RefCell;
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 
-use super::{ROOM_BEHIND, SLICE};
+use super::{OFFERED, ROOM_BEHIND, SLICE};
 
 /// What a leaf takes besides the name and the value of its element, at most.
 const LEAF_ROOM: usize = 4096 + 64;
 
-thread_local! {
-    static OFFERED: RefCell<Option<Arc<[u8]>>> = const { RefCell::new(None) };
-}
-
 /// At least so many zeros. An offered block of about that size saves writing them.
 pub(crate) fn zeros(len: usize) -> Arc<[u8]> {
     let fits = |block: &mut Arc<[u8]>| (len..=len + ROOM_BEHIND).contains(&block.len());
-    let offered = OFFERED.with_borrow_mut(|offered| offered.take_if(fits));
+    let offered = OFFERED.with_borrow_mut(|offered| offered.block.take_if(fits));
     offered.unwrap_or_else(|| std::iter::repeat_n(0, len).collect())
 }
 
@@ -42,17 +37,12 @@ impl ReadyBlock {
         len == 0
     }
 
-    /// Offers it, if it is ready, until [`ReadyBlock::withdraw`].
+    /// Offers it, if it is ready, until [`super::withdraw_offers`].
     pub(crate) fn offer(self) {
         if self.zeroed == self.bytes.len() {
             // SAFETY: `zero_slice` has written the first `zeroed` bytes, and those are all.
-            OFFERED.set(Some(unsafe { self.bytes.assume_init() }));
+            OFFERED.with_borrow_mut(|offered| offered.block = Some(unsafe { self.bytes.assume_init() }));
         }
-    }
-
-    /// Frees the offered block. Returns whether nothing had taken it.
-    pub(crate) fn withdraw() -> bool {
-        OFFERED.take().is_some()
     }
 }
 
@@ -72,6 +62,6 @@ mod tests {
         offer(1);
         assert_eq!(zeros(101 + LEAF_ROOM).len(), 101 + LEAF_ROOM);
         assert_eq!(*zeros(100), [0; 100 + LEAF_ROOM]);
-        assert!(!ReadyBlock::withdraw());
+        assert_eq!(crate::buffer::withdraw_offers(), 0);
     }
 }

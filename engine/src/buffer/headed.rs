@@ -7,17 +7,12 @@
 //!
 //! An offered copy is known by the addresses of its source. So the offer must end before those bytes change or go.
 
-use std::cell::RefCell;
 use std::ops::{Deref, Range};
 
-use super::{LONG, ROOM_BEHIND, ReadyBuffer, SLICE, reserve_long};
+use super::{LONG, OFFERED, ROOM_BEHIND, ReadyBuffer, SLICE, reserve_long};
 
 /// Room for the longest key, twice, and the heads of a record.
 const ROOM_BEFORE: usize = ROOM_BEHIND;
-
-thread_local! {
-    static OFFERED: RefCell<Vec<(Range<usize>, HeadedBuffer)>> = const { RefCell::new(Vec::new()) };
-}
 
 fn addresses(bytes: &[u8]) -> Range<usize> {
     bytes.as_ptr().addr()..bytes.as_ptr().addr() + bytes.len()
@@ -27,7 +22,7 @@ fn take_copy_of(bytes: &[u8]) -> Option<HeadedBuffer> {
     let wanted = addresses(bytes);
     let has_all = |(source, _): &(Range<usize>, _)| source.start <= wanted.start && wanted.end <= source.end;
     let (source, mut copy) =
-        OFFERED.with_borrow_mut(|all| all.iter().position(has_all).map(|at| all.swap_remove(at)))?;
+        OFFERED.with_borrow_mut(|all| all.copies.iter().position(has_all).map(|at| all.copies.swap_remove(at)))?;
     copy.truncate(wanted.end - source.start);
     copy.skip(wanted.start - source.start);
     debug_assert!(*copy == *bytes, "an offer has outlived its source");
@@ -181,13 +176,13 @@ impl FilledCopy {
     /// Offers it in the place of `source`, if it is all of that, until [`FilledCopy::withdraw`].
     pub(crate) fn offer(self, source: &[u8]) {
         if self.is_full() && source.len() == self.len {
-            OFFERED.with_borrow_mut(|offered| offered.push((addresses(source), self.buffer)));
+            OFFERED.with_borrow_mut(|offered| offered.copies.push((addresses(source), self.buffer)));
         }
     }
 
     /// Frees the offered copies that nothing has taken. Returns their number.
     pub(crate) fn withdraw() -> usize {
-        OFFERED.take().len()
+        OFFERED.with_borrow_mut(|offered| offered.copies.drain(..).len())
     }
 }
 

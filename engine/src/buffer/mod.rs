@@ -7,13 +7,15 @@
 //! A request may copy its value more than once. Then the other copies are made ahead as a whole (`headed`). Long
 //! elements have blocks of their own (`block`), and many arguments have tables (`table`).
 //!
-//! Not here: which requests make long copies (`command/copies.rs`), and when they wait (`store/copies.rs`).
+//! Not here: which requests make long copies (`command/copies.rs`), and when they wait (`store/ahead/`).
 
 mod block;
 mod headed;
 mod table;
 
 use std::cell::RefCell;
+use std::ops::Range;
+use std::sync::Arc;
 
 use crate::work::WorkMeter;
 
@@ -34,8 +36,19 @@ pub const ROOM_AHEAD: usize = 32 * LONG;
 /// No system has smaller pages.
 const LEAST_PAGE: usize = 4096;
 
+/// All memory that is ready for the request that runs next. Its takers are encoders and trees, which see no store.
+#[derive(Default)]
+struct OfferedMemory {
+    buffers: Vec<Vec<u8>>,
+    block: Option<Arc<[u8]>>,
+    /// Each with the addresses of its source.
+    copies: Vec<(Range<usize>, HeadedBuffer)>,
+    /// It serves several turns, so [`withdraw_offers`] leaves it.
+    arguments: ArgumentMemory,
+}
+
 thread_local! {
-    static OFFERED: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
+    static OFFERED: RefCell<OfferedMemory> = RefCell::default();
 }
 
 /// Call it before `len` bytes are appended. If they are many, it reserves them and some more.
@@ -84,13 +97,15 @@ fn fits(buffer: &Vec<u8>, len: usize) -> bool {
 }
 
 fn take_offered(len: usize) -> Option<Vec<u8>> {
-    let take = |offered: &mut Vec<_>| offered.iter().position(|it| fits(it, len)).map(|at| offered.swap_remove(at));
-    OFFERED.with_borrow_mut(take).or_else(|| ArgumentMemory::take_buffer(len))
+    OFFERED.with_borrow_mut(|offered| match offered.buffers.iter().position(|buffer| fits(buffer, len)) {
+        Some(at) => Some(offered.buffers.swap_remove(at)),
+        None => offered.arguments.buffer.take_if(|buffer| fits(&buffer.bytes, len)).map(|buffer| buffer.bytes),
+    })
 }
 
 /// Frees all that was offered, and that nothing has taken. Returns the number of those buffers.
 pub(crate) fn withdraw_offers() -> usize {
-    OFFERED.take().len() + usize::from(ReadyBlock::withdraw()) + FilledCopy::withdraw()
+    OFFERED.with_borrow_mut(|it| it.buffers.drain(..).len() + it.block.take().iter().len()) + FilledCopy::withdraw()
 }
 
 /// An empty buffer whose pages are touched in slices.
@@ -126,7 +141,7 @@ impl ReadyBuffer {
 
     /// Offers it until [`withdraw_offers`].
     pub(crate) fn offer(self) {
-        OFFERED.with_borrow_mut(|offered| offered.push(self.bytes));
+        OFFERED.with_borrow_mut(|offered| offered.buffers.push(self.bytes));
     }
 
     /// Offers it while `copy` runs.
@@ -135,7 +150,7 @@ impl ReadyBuffer {
         let address = ready.bytes.as_ptr();
         ready.offer();
         let result = copy();
-        OFFERED.with_borrow_mut(|offered| offered.retain(|buffer| buffer.as_ptr() != address));
+        OFFERED.with_borrow_mut(|offered| offered.buffers.retain(|buffer| buffer.as_ptr() != address));
         result
     }
 }

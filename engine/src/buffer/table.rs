@@ -2,19 +2,14 @@
 //!
 //! So a thread keeps touched tables while it has such a request, and a buffer for one copy of the arguments.
 //!
-//! Not here: when they are made and freed (`store/arguments.rs`).
+//! Not here: when they are made and freed (`store/ahead/arguments.rs`).
 
-use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
 
-use super::{LONG, ReadyBuffer, SLICE, fits};
+use super::{LONG, OFFERED, OfferedMemory, ReadyBuffer, SLICE, fits};
 
 /// To fill a table of so many arguments in fresh pages takes some milliseconds.
 pub const LONG_TABLE: usize = SLICE / size_of::<&[u8]>();
-
-thread_local! {
-    static KEPT: RefCell<ArgumentMemory> = const { RefCell::new(ArgumentMemory { tables: Vec::new(), buffer: None }) };
-}
 
 /// An empty vector for the arguments of commands. One that the thread has kept goes back to it.
 #[derive(Debug, Default)]
@@ -27,7 +22,7 @@ impl ArgumentTable<'_> {
     /// For about so many arguments.
     #[inline]
     pub fn for_count(count: usize) -> Self {
-        let kept = (count >= LONG_TABLE).then(|| KEPT.with_borrow_mut(|kept| kept.tables.pop())).flatten();
+        let kept = (count >= LONG_TABLE).then(|| OFFERED.with_borrow_mut(|it| it.arguments.tables.pop())).flatten();
         ArgumentTable { is_kept: kept.is_some(), args: kept.unwrap_or_default() }
     }
 
@@ -42,7 +37,7 @@ impl ArgumentTable<'_> {
         self.args.clear();
         // The standard library collects into the same memory.
         let table = std::mem::take(&mut self.args).into_iter().map(|_| &[][..]).collect();
-        KEPT.with_borrow_mut(|kept| kept.tables.push(table));
+        OFFERED.with_borrow_mut(|it| it.arguments.tables.push(table));
     }
 }
 
@@ -92,14 +87,14 @@ impl ArgumentNeed {
 #[derive(Debug, Default)]
 pub(crate) struct ArgumentMemory {
     tables: Vec<Vec<&'static [u8]>>,
-    buffer: Option<ReadyBuffer>,
+    pub(super) buffer: Option<ReadyBuffer>,
 }
 
 impl ArgumentMemory {
     /// What the thread lacks for a need, if anything. It frees only what is too small, so that two requests do not
     /// undo each other's work.
     pub(crate) fn missing(need: ArgumentNeed) -> Option<ArgumentMemory> {
-        KEPT.with_borrow_mut(|kept| {
+        OFFERED.with_borrow_mut(|OfferedMemory { arguments: kept, .. }| {
             kept.tables.retain(|table| table.capacity() >= need.count);
             kept.buffer.take_if(|buffer| buffer.bytes.capacity() < need.bytes);
             let tables = Vec::from_iter((kept.tables.len()..need.tables).map(|_| Vec::with_capacity(need.count)));
@@ -122,7 +117,7 @@ impl ArgumentMemory {
     /// Gives it to the thread, until [`ArgumentMemory::free_kept`].
     pub(crate) fn keep(mut self) {
         self.tables.iter_mut().for_each(Vec::clear);
-        KEPT.with_borrow_mut(|kept| {
+        OFFERED.with_borrow_mut(|OfferedMemory { arguments: kept, .. }| {
             kept.tables.append(&mut self.tables);
             kept.buffer = self.buffer.or(kept.buffer.take());
         });
@@ -130,16 +125,11 @@ impl ArgumentMemory {
 
     pub(crate) fn free_kept() {
         // It fails while the thread ends, which frees them, too.
-        let _ = KEPT.try_with(RefCell::take);
+        let _ = OFFERED.try_with(|offered| offered.borrow_mut().arguments = ArgumentMemory::default());
     }
 
     pub(crate) fn has_buffer(len: usize) -> bool {
-        KEPT.with_borrow(|kept| kept.buffer.as_ref().is_some_and(|buffer| fits(&buffer.bytes, len)))
-    }
-
-    /// The kept buffer, if it suits so many bytes.
-    pub(super) fn take_buffer(len: usize) -> Option<Vec<u8>> {
-        KEPT.with_borrow_mut(|kept| kept.buffer.take_if(|buffer| fits(&buffer.bytes, len))).map(|buffer| buffer.bytes)
+        OFFERED.with_borrow(|it| it.arguments.buffer.as_ref().is_some_and(|buffer| fits(&buffer.bytes, len)))
     }
 }
 

@@ -5,7 +5,7 @@
 //!   the command runs ─▶ it takes the result, or else does the work at once
 //! ```
 //!
-//! Not here: keeping the computations (`store/collections/prepared.rs`), and holding requests back (the driver).
+//! Not here: keeping the computations (`store/ahead/writes.rs`), and holding requests back (the driver).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;

@@ -2,7 +2,7 @@
 //!
 //! It is only a guess. A copy that it misses is made at once, and one too many wastes some slices of work.
 //!
-//! Not here: the work that is done ahead (`store/copies.rs`), and writes that are computed ahead (`ahead.rs`).
+//! Not here: the work that is done ahead (`store/ahead/`), and writes that are computed ahead (`ahead.rs`).
 
 use super::forecast::CommandForecast;
 use super::forecast::ValueEffect::{Append, Carry, Combine, Expire, Nothing, Remove, Replace, Update, Write};

@@ -30,7 +30,7 @@
 //! | `walk.rs`, `databases.rs` | how live entries are visited in bounded steps: all, or those of one database |
 //! | `limit.rs`, `eviction.rs` | whether a write is let in, and how much is evicted for it |
 //! | `replicas.rs` | what a replica tells its primaries about its memory |
-//! | `copies.rs`, `arguments.rs` | what is done ahead for a request with a long value, or with very many arguments |
+//! | `ahead/` | which work is done in slices while a long request waits |
 //! | `bring.rs` | how a value comes back from disk |
 //! | `expiry.rs` | when an entry has expired, and who removes it |
 //! | `merge.rs`, `tombstones.rs` | whether an entry from another replica replaces the local one; how long a tombstone stays |
@@ -47,13 +47,12 @@
 //! Not here: what commands do with the data ([`crate::command`]), and who may write (the session).
 
 mod absent;
-mod arguments;
+mod ahead;
 mod arrivals;
 mod backlog;
 mod bring;
 mod budget;
 mod collections;
-mod copies;
 mod counters;
 mod databases;
 mod entries;
@@ -101,10 +100,12 @@ use collections::CollectionsInWork;
 use entries::{grave_bytes, is_live, lives};
 use expiry::ExpiryState;
 
-pub(crate) use collections::{ComputedString, InstallTerms, LeftWork, PreparedResult, ResultRoom, WriteComputation};
-pub(crate) use copies::{CopiedString, LoggedBytes, LongCopies};
+pub(crate) use ahead::{
+    ComputedString, CopiedString, LeftWork, LoggedBytes, LongCopies, PreparedResult, WriteComputation,
+};
 #[doc(hidden)]
-pub use copies::{PATIENCE_MS as PREPARATION_MS, RequestName};
+pub use ahead::{PATIENCE_MS as PREPARATION_MS, RequestName};
+pub(crate) use collections::{InstallTerms, ResultRoom};
 
 pub use backlog::ShardBacklog;
 pub use budget::MemoryBudget;
@@ -284,10 +285,7 @@ pub struct Store {
     expired: u64,
     expiry: ExpiryState,
     collections: CollectionsInWork,
-    copies: Vec<copies::CopiesAhead>,
-    arguments: Option<arguments::ArgumentsAhead>,
-    /// See [`Store::name_request`].
-    request: Option<RequestName>,
+    ahead: ahead::WorkAhead,
     together: TogetherRules,
     pins: KeyPins,
     /// `None` until an absent key is watched.
@@ -321,9 +319,7 @@ impl Store {
             expired: 0,
             expiry: ExpiryState::new(),
             collections: CollectionsInWork::default(),
-            copies: Vec::new(),
-            arguments: None,
-            request: None,
+            ahead: ahead::WorkAhead::default(),
             together: TogetherRules::NONE,
             is_leaderless: false,
             config,

@@ -5,7 +5,7 @@
 //! collection without elements is removed.
 //!
 //! Not here: applying the changes of a log, and undoing them (`apply.rs`, `rehearsal.rs`); long collections in a walk
-//! (`pending.rs`); computing drafts in slices (`prepared.rs`), and their memory (`results.rs`); the change feed
+//! (`pending.rs`); computing drafts in slices (`store/ahead`), and their memory (`results.rs`); the change feed
 //! (`pieces.rs`, `mirrored.rs`); the memory of frozen views (`views.rs`).
 
 mod apply;
@@ -15,7 +15,6 @@ mod lent_bytes;
 mod mirrored;
 mod pending;
 mod pieces;
-mod prepared;
 mod rehearsal;
 mod results;
 #[cfg(test)]
@@ -46,7 +45,6 @@ pub use pieces::{PieceOutcome, PiecePlace};
 
 pub use rehearsal::ChangeRehearsal;
 
-pub(crate) use prepared::{ComputedString, LeftWork, PreparedResult, WriteComputation};
 pub(crate) use results::ResultRoom;
 pub use writer::{CollectionWriter, OpenCollection};
 
@@ -100,7 +98,6 @@ pub(super) struct CollectionsInWork {
     draft: Option<Box<CollectionDraft>>,
     /// See [`Store::offer_rehearsal`].
     rehearsed: Vec<rehearsal::RehearsedChange>,
-    prepared: prepared::PreparedWrites,
     /// Those that readers of the feed are copying; the one that was read last is last.
     copied: Vec<pieces::CopiedCollection>,
     views: views::KeptViews,

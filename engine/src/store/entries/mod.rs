@@ -23,6 +23,7 @@ mod restore;
 mod walks;
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use crate::Millis;
 use crate::backend::{Backend, BackendDispatch, EntryFacts, InMemory};
@@ -36,7 +37,6 @@ use crate::record::{Entry, MOST_HEAD, Meta, Record};
 #[cfg(doc)]
 use crate::store::Store;
 use crate::store::StoreConfig;
-use crate::store::copies::StringCopy;
 
 pub(super) use books::{FieldDeadlines, ShardBooks, grave_bytes};
 pub(super) use cold::unreadable;
@@ -50,6 +50,14 @@ pub use walks::Digested;
 const MOVED_AT_ONCE: usize = 8;
 /// Few leaves of a tree have fewer bytes.
 const LEAST_LEAF: usize = 512;
+
+/// The first bytes of one version of a string, or all of them.
+#[derive(Debug)]
+pub(super) struct StringCopy {
+    pub(super) key: Vec<u8>,
+    pub(super) version: Version,
+    pub(super) bytes: Arc<Vec<u8>>,
+}
 
 /// The entries of one core; see the file's head.
 pub struct StoredEntries {

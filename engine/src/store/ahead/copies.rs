@@ -1,5 +1,4 @@
-//! What a store does ahead, in slices, for a request that copies a long value. The request waits, and then runs in one
-//! step like any other.
+//! What a store does ahead for a request that copies a long value.
 //!
 //! | made ahead | so that the step |
 //! |---|---|
@@ -8,52 +7,27 @@
 //! | the values that the log and the reply will get, if the request has a [name](RequestName) | makes one long copy |
 //! | a copy of the stored string, which an undo, a reply and a new key share | does not copy it out of the store |
 //!
-//! All of it is only a cache. The copy is named by its version, and a request that finds nothing does the work at once
-//! and is as right. That happens if another request has changed the key, or if there is no place or no memory.
+//! The copy of a string is named by its version, so a write in between only wastes it.
 //!
-//! Not here: what a command needs (`command/copies.rs`), and holding requests back (the driver).
+//! Not here: what a command needs (`command/copies.rs`).
 
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::{ResultRoom, Store, StoredEntries};
+use super::{AheadClock, AheadStage, KEPT_MS, RequestName, WorkAhead};
 use crate::Millis;
 use crate::buffer::{self, ArgumentMemory, FilledCopy, LONG, ReadyBlock, ReadyBuffer, SLICE};
 use crate::collection::{CollectionChange, CollectionEdit};
 use crate::hash::KeyHash;
 use crate::hlc::Version;
 use crate::journal::{Changes, JournalChange};
+use crate::store::entries::StringCopy;
+use crate::store::{ResultRoom, Store, StoredEntries};
 
 /// Most keys of a core for which this work is done at once.
 const MOST_KEYS: usize = 4;
-/// On a core whose turns are long, a request runs after this time with what is ready. Others may time out behind it.
-pub const PATIENCE_MS: Millis = 1000;
-/// How long the results wait for their request, which may have been given up.
-pub(super) const KEPT_MS: Millis = 200;
 /// A long element is among the first edits of its change.
 const FIRST_EDITS: usize = 4;
-
-/// What tells one request from all others while it waits. Under one name a driver shows only the same bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum RequestName {
-    /// In the replicated log: its origin, and its id.
-    Logged(u16, u64),
-    /// In the input of a session: the client's id, and the offset in its stream.
-    Received(u64, u64),
-    /// In the queue of a core: its number there.
-    Queued(u64),
-}
-
-impl RequestName {
-    pub(crate) fn to_words(self) -> [u64; 4] {
-        match self {
-            RequestName::Logged(origin, id) => [0, 0, origin.into(), id],
-            RequestName::Received(client, offset) => [0, 1, client, offset],
-            RequestName::Queued(number) => [0, 2, 0, number],
-        }
-    }
-}
 
 /// The long value that a request gives to a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,23 +98,6 @@ impl Deref for CopiedString {
     }
 }
 
-/// The first bytes of one version of a string, or all of them.
-#[derive(Debug)]
-pub(super) struct StringCopy {
-    key: Vec<u8>,
-    version: Version,
-    bytes: Arc<Vec<u8>>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CopiesStage {
-    /// Since that time; `None` before the first step.
-    Working(Option<Millis>),
-    Ready(Millis),
-    /// Its request has run in this turn.
-    Given,
-}
-
 /// The copy for a log or a reply. Only its request has the source, so it gets a slice each time that the request asks.
 #[derive(Debug)]
 struct FedCopy {
@@ -154,7 +111,7 @@ struct FedCopy {
 #[derive(Debug)]
 pub(super) struct CopiesAhead {
     hash: KeyHash,
-    stage: CopiesStage,
+    clock: AheadClock,
     string: Option<StringCopy>,
     record: Option<usize>,
     buffers: Vec<ReadyBuffer>,
@@ -168,7 +125,7 @@ pub(super) struct CopiesAhead {
 
 impl CopiesAhead {
     pub(super) fn is_working_for(&self, hash: KeyHash) -> bool {
-        self.hash == hash && matches!(self.stage, CopiesStage::Working(_))
+        self.hash == hash && self.clock.is_working()
     }
 
     /// Copies or touches one slice. Returns true if none is left.
@@ -212,7 +169,7 @@ impl CopiesAhead {
 
     /// Offers all that is ready to the request that runs next.
     fn offer(&mut self, request: Option<RequestName>, sources: [Option<LoggedBytes<'_>>; 2]) {
-        self.stage = CopiesStage::Given;
+        self.clock.enter(AheadStage::Given, None);
         self.buffers.drain(..).for_each(ReadyBuffer::offer);
         self.block.take().into_iter().for_each(ReadyBlock::offer);
         for (copy, logged) in std::mem::take(&mut self.fed).into_iter().zip(sources) {
@@ -252,22 +209,30 @@ impl StoredEntries {
     }
 }
 
-impl Store {
-    /// Says which single request is prepared and run from now on; `None` after that. Its work ahead is then known by
-    /// this name, without a look at all of its bytes. Those must stay where they are until the next call.
-    #[inline]
-    #[doc(hidden)]
-    pub fn name_request(&mut self, name: Option<RequestName>) {
-        if std::mem::replace(&mut self.request, name).is_some() && !self.copies.is_empty() {
-            FilledCopy::withdraw();
+impl WorkAhead {
+    /// Takes the work for one key a slice further, and frees what has served. Returns whether it has worked.
+    pub(super) fn step_copies(&mut self, entries: &mut StoredEntries, now: Millis) -> bool {
+        for ahead in self.copies.extract_if(.., |it| it.clock.stage == AheadStage::Given || it.clock.is_unwanted(now)) {
+            ahead.record.into_iter().for_each(|bytes| entries.forget_touched_record(bytes));
+            buffer::withdraw_offers();
+            (entries.copied, self.has_news) = (None, true);
         }
+        let mut has_worked = false;
+        for ahead in self.copies.iter_mut().filter(|ahead| ahead.clock.is_working()) {
+            let is_late = ahead.clock.is_late(now);
+            if !is_late && !ahead.is_touched && !std::mem::replace(&mut has_worked, true) {
+                ahead.is_touched = ahead.step(entries);
+            }
+            if ahead.is_touched && !ahead.needs_request(now) || is_late {
+                ahead.clock.enter(AheadStage::Ready, Some(now));
+            }
+            self.has_news |= is_late || ahead.is_touched;
+        }
+        has_worked
     }
+}
 
-    #[inline]
-    pub(crate) fn request_name(&self) -> Option<RequestName> {
-        self.request
-    }
-
+impl Store {
     /// Whether a request about this hash may run. If so, it must run in this turn to profit. If not, the work has
     /// begun, and [`Store::take_unblocked`] will name its shard. `None` if it makes no long copies.
     pub(crate) fn prepare_copies(&mut self, hash: KeyHash, copies: LongCopies<'_>) -> Option<bool> {
@@ -286,16 +251,16 @@ impl Store {
         if bytes == 0 {
             return None;
         }
-        match self.copies.iter_mut().find(|ahead| ahead.hash == hash) {
-            Some(ahead @ CopiesAhead { stage: CopiesStage::Working(_), .. }) => ahead.feed(self.request, sources),
+        match self.ahead.copies.iter_mut().find(|ahead| ahead.hash == hash) {
+            Some(ahead) if ahead.clock.is_working() => ahead.feed(self.ahead.request, sources),
             Some(ahead) => {
-                ahead.offer(self.request, sources);
+                ahead.offer(self.ahead.request, sources);
                 self.entries.copied = ahead.string.take().or(self.entries.copied.take());
                 return Some(true);
             }
             None => {
                 let mut room = self.result_room();
-                if self.copies.len() >= MOST_KEYS || room.hold(bytes).is_err() {
+                if self.ahead.copies.len() >= MOST_KEYS || room.hold(bytes).is_err() {
                     return Some(true);
                 }
                 let string = taken.map(|(key, len)| StringCopy {
@@ -304,15 +269,15 @@ impl Store {
                     bytes: Arc::new(Vec::with_capacity(len)),
                 });
                 let fed = |source, bytes: Option<FilledCopy>| {
-                    Some(FedCopy { source: name_of(self.request, source)?, bytes: bytes?, fed_at: None })
+                    Some(FedCopy { source: name_of(self.ahead.request, source)?, bytes: bytes?, fed_at: None })
                 };
                 let fed = [
                     fed(sources[0], logged.map(FilledCopy::for_log)),
                     fed(sources[1], shown.map(FilledCopy::for_reply)),
                 ];
-                self.copies.push(CopiesAhead {
+                self.ahead.copies.push(CopiesAhead {
                     hash,
-                    stage: CopiesStage::Working(None),
+                    clock: AheadClock::default(),
                     string,
                     record,
                     buffers: (0..count).map(|_| ReadyBuffer::new(len)).collect(),
@@ -323,7 +288,7 @@ impl Store {
                 });
             }
         }
-        self.note_waiting(self.entries.shard_of(hash));
+        self.ahead.note_waiting(self.entries.shard_of(hash));
         Some(false)
     }
 
@@ -332,38 +297,6 @@ impl Store {
         (!ArgumentMemory::has_buffer(len)).then_some(())?;
         // It may run on this core next, and needs other work then. A neighbouring hash has the same shard.
         self.prepare_copies(KeyHash(hash.0 ^ 1), LongCopies { buffers: (1, len), ..LongCopies::default() })
-    }
-
-    /// Takes the work for one key a slice further, and frees what has served or is not wanted. Returns whether it has
-    /// worked, and whether a request may run now.
-    pub(super) fn step_copies(&mut self, now: Millis) -> (bool, bool) {
-        let Store { copies, entries, .. } = self;
-        let is_over = |ahead: &mut CopiesAhead| match ahead.stage {
-            CopiesStage::Working(_) => false,
-            CopiesStage::Ready(since) => now.abs_diff(since) > KEPT_MS,
-            CopiesStage::Given => true,
-        };
-        let mut has_news = false;
-        for ahead in copies.extract_if(.., is_over) {
-            ahead.record.into_iter().for_each(|bytes| entries.forget_touched_record(bytes));
-            buffer::withdraw_offers();
-            (entries.copied, has_news) = (None, true);
-        }
-        let mut has_worked = false;
-        for ahead in copies {
-            let CopiesStage::Working(since) = &mut ahead.stage else { continue };
-            let is_late = now.abs_diff(*since.get_or_insert(now)) > PATIENCE_MS;
-            if !is_late && !ahead.is_touched && !std::mem::replace(&mut has_worked, true) {
-                ahead.is_touched = ahead.step(entries);
-            }
-            let needs_request = ahead.is_touched && ahead.needs_request(now);
-            let is_ready = is_late || ahead.is_touched && !needs_request;
-            if is_ready {
-                ahead.stage = CopiesStage::Ready(now);
-            }
-            has_news |= is_ready || needs_request;
-        }
-        (has_worked, has_news)
     }
 
     /// Whether any string may be so long that a short request copies much.

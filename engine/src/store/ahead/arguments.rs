@@ -1,40 +1,21 @@
 //! The memory that a store prepares, in slices, for requests with very many arguments. They wait for it, and run at
 //! once if there is no room. All such requests of a core share it.
 //!
-//! ```text
-//!   Kept ── a request lacks some ──▶ Touching ──▶ Ready ── a request asks ──▶ Given ── the next step ──▶ Kept
-//! ```
-//!
 //! Not here: the memory itself (`buffer/table.rs`), and long values (`copies.rs`).
 
-use super::copies::{KEPT_MS, PATIENCE_MS};
-use super::{ResultRoom, Store};
+use super::{AheadClock, AheadStage, WorkAhead};
 use crate::Millis;
 use crate::buffer::{ArgumentMemory, ArgumentNeed};
 use crate::hash::ShardId;
-
-#[derive(Debug)]
-enum ArgumentsStage {
-    Touching(ArgumentMemory),
-    /// Each request that asks may run, whatever it finds. So none waits for ever while others use the memory up.
-    Ready,
-    Given,
-    Kept,
-}
+use crate::store::{ResultRoom, Store};
 
 /// See the file's head.
 #[derive(Debug)]
 pub(super) struct ArgumentsAhead {
-    stage: ArgumentsStage,
-    /// When the stage has begun, or a request has last asked; `None` until the next step.
-    since: Option<Millis>,
+    clock: AheadClock,
+    /// The part that is being touched.
+    missing: ArgumentMemory,
     room: ResultRoom,
-}
-
-impl ArgumentsAhead {
-    pub(super) fn is_touching(&self) -> bool {
-        matches!(self.stage, ArgumentsStage::Touching(_))
-    }
 }
 
 impl Drop for ArgumentsAhead {
@@ -51,41 +32,38 @@ impl Store {
         // It must leave room for the result, which is worth more.
         let (is_roomy, room) =
             (self.result_room().hold(4 * need.bytes + need.memory_bytes()).is_ok(), self.result_room());
-        let ahead =
-            self.arguments.get_or_insert_with(|| ArgumentsAhead { stage: ArgumentsStage::Kept, since: None, room });
-        match ahead.stage {
-            ArgumentsStage::Touching(_) => {}
-            ArgumentsStage::Ready | ArgumentsStage::Given => (ahead.stage, ahead.since) = (ArgumentsStage::Given, None),
-            ArgumentsStage::Kept => {
+        let (clock, missing) = (AheadClock { stage: AheadStage::Kept, since: None }, ArgumentMemory::default());
+        let ahead = self.ahead.arguments.get_or_insert_with(|| ArgumentsAhead { clock, missing, room });
+        match ahead.clock.stage {
+            AheadStage::Working => {}
+            AheadStage::Ready | AheadStage::Given => ahead.clock.enter(AheadStage::Given, None),
+            AheadStage::Kept => {
                 let has_room = is_roomy && ahead.room.hold(need.memory_bytes()).is_ok();
                 let missing = has_room.then(|| ArgumentMemory::missing(need)).flatten();
-                (ahead.stage, ahead.since) = (missing.map_or(ArgumentsStage::Kept, ArgumentsStage::Touching), None);
+                ahead.clock.enter(if missing.is_some() { AheadStage::Working } else { AheadStage::Kept }, None);
+                ahead.missing = missing.unwrap_or_default();
             }
         }
-        let waits = ahead.is_touching();
-        shard.filter(|_| waits).into_iter().for_each(|shard| self.note_waiting(shard));
+        let waits = ahead.clock.is_working();
+        shard.filter(|_| waits).into_iter().for_each(|shard| self.ahead.note_waiting(shard));
         !waits
     }
+}
 
-    /// Touches a slice, or frees memory that is not wanted. Returns whether it has worked, and whether a request may go
-    /// on now.
-    pub(super) fn step_arguments(&mut self, now: Millis) -> (bool, bool) {
-        let Some(ahead) = &mut self.arguments else { return (false, false) };
-        let age = now.abs_diff(*ahead.since.get_or_insert(now));
-        match &mut ahead.stage {
-            ArgumentsStage::Touching(memory) => {
-                let is_ready = age > PATIENCE_MS || memory.touch_slice();
-                if is_ready {
-                    std::mem::take(memory).keep();
-                    (ahead.stage, ahead.since) = (ArgumentsStage::Ready, None);
-                }
-                return (true, is_ready);
-            }
-            ArgumentsStage::Given => ahead.stage = ArgumentsStage::Kept,
-            _ if age > KEPT_MS => self.arguments = None,
-            _ => {}
+impl WorkAhead {
+    /// Touches a slice, or frees memory that is not wanted. Returns whether it has worked.
+    pub(super) fn step_arguments(&mut self, now: Millis) -> bool {
+        self.arguments.take_if(|ahead| ahead.clock.is_unwanted(now));
+        let Some(ArgumentsAhead { clock, missing, .. }) = &mut self.arguments else { return false };
+        let is_working = clock.is_working();
+        if is_working && (clock.is_late(now) || missing.touch_slice()) {
+            std::mem::take(missing).keep();
+            clock.enter(AheadStage::Ready, None);
+            self.has_news = true;
+        } else if clock.stage == AheadStage::Given {
+            clock.stage = AheadStage::Kept;
         }
-        (false, false)
+        is_working
     }
 }
 
@@ -94,6 +72,7 @@ mod tests {
     use super::*;
     use crate::buffer::{ArgumentTable, LONG, LONG_TABLE, SLICE, reserve};
     use crate::store::StoreConfig;
+    use crate::store::ahead::KEPT_MS;
     use crate::store::testing::store;
 
     const NEED: ArgumentNeed = ArgumentNeed { count: 4 * LONG_TABLE, tables: 1, bytes: 2 * LONG };
