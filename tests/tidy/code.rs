@@ -235,6 +235,46 @@ fn no_parts_of_a_crate_import_from_each_other_in_a_circle() {
     complain("these parts are in no circle: take them off the list", &only_in(&known, &circles));
 }
 
+/// The thread-locals of the product: the file, their names, and why no owner can pass them. This list may only shrink.
+const THREAD_LOCALS: &[(&str, &str, &str)] = &[
+    ("bin/src/allocator.rs", "ALLOCATIONS", "an allocator gets no context"),
+    ("engine/src/buffer/mod.rs", "OFFERED", "encoders and trees take this memory, and see no store: decision 0049"),
+    ("src/cores/lanes.rs", "TAKEN KNOWN", "each thread of the application has its own lane"),
+    ("src/cores/mod.rs", "ON_CORE", "a handle must know whether its caller is a core"),
+    ("src/data/buffers.rs", "KEPT", "threads of the application reuse buffers without a lock"),
+    ("src/data/calls.rs", "KEPT", "threads of the application reuse parcels without a lock"),
+    ("src/data/progress.rs", "PROGRESS", "it tells whether a thread is stuck, whichever code that runs"),
+    ("src/executor/agenda.rs", "AGENDA", "a timer gets no context from its executor"),
+    ("src/executor/leftovers.rs", "TASKS", "it drops the tasks that hold a core, so that core cannot own it"),
+    ("src/executor/poll.rs", "CURRENT", "a future finds its executor by its thread"),
+    ("src/handle/blocking.rs", "BLOCKS_CORE PARKER", "a blocking call parks the thread of its caller"),
+    ("src/handle/cache/thread.rs", "CURRENT OTHERS", "threads share a handle, and each has a read cache"),
+    ("src/handle/waiting.rs", "YIELDED HABIT HITS_LEFT SLICES", "threads share a handle, and each waits in its way"),
+];
+
+/// No signature shows who uses a thread-local.
+#[test]
+fn every_thread_local_has_a_reason() {
+    let mut found = BTreeSet::new();
+    let product = ["src", "engine/src", "net/src", "cluster/src", "lua/src", "bin/src"];
+    for path in rust_files().iter().filter(|path| product.iter().any(|folder| path.starts_with(folder))) {
+        let text = read(&root().join(path)).replace("#[cfg(test)]\nthread_local!", "");
+        let code = text.split("mod tests {").next().expect("a split has a first part");
+        for rest in code.split("thread_local!").skip(1) {
+            let lines = rest.lines().map(str::trim).take_while(|line| *line != "}");
+            let code = lines.filter(|line| !line.starts_with("//"));
+            let names = code.filter_map(|line| line.split_once("static ")?.1.split_once(':'));
+            found.extend(names.map(|(name, _)| format!("{}: {name}", path.display())));
+        }
+    }
+    let mut gone = Vec::new();
+    for (path, names, _reason) in THREAD_LOCALS {
+        gone.extend(names.split(' ').map(|name| format!("{path}: {name}")).filter(|name| !found.remove(name)));
+    }
+    complain("give this state an owner, such as the core or its store, and pass it", &Vec::from_iter(found));
+    complain("these thread-locals are gone: take them off the list", &gone);
+}
+
 /// To use another executor, only these two files need to change.
 #[test]
 fn one_file_names_the_executor_and_one_how_it_sleeps() {
