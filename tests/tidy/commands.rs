@@ -19,8 +19,8 @@ const FOR_COMMANDS: [(&str, &str); 8] = [
     ),
     (
         "writes",
-        "clear delete draft_of edit expire_before_write install install_all install_mirrored install_on mirror \
-         new_draft open_collection rename rename_collection set set_expiry write_collection",
+        "clear delete draft_of edit edit_parts expire_before_write install install_all install_mirrored install_on \
+         mirror new_draft open_collection rename rename_collection set set_expiry write_collection",
     ),
     (
         "room for a write or a result",

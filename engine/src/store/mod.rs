@@ -656,6 +656,32 @@ impl Store {
         Ok(whole)
     }
 
+    /// [`Store::edit`] of several parts, in rising order: all or none, with one event. The logs get each by itself.
+    /// Parts may be joined, so `change` is told which bytes it has.
+    pub(crate) fn edit_parts(
+        &mut self,
+        (hash, key): (KeyHash, &[u8]),
+        mut parts: Vec<Range<usize>>,
+        now: Millis,
+        change: impl Fn(Range<usize>, &mut [u8]),
+    ) -> Result<(), StoreError> {
+        // A shorter gap costs less than another record. A custom backend might fail between two parts.
+        let gap = if self.entries.in_memory().is_some() { 32 + key.len() } else { usize::MAX };
+        parts.dedup_by(|next, part| (next.start - part.end <= gap).then(|| part.end = next.end).is_some());
+        let Some(last) = parts.pop() else { return Ok(()) };
+        let edit = |store: &mut Store, part: Range<usize>| {
+            store.edit(hash, key, part.clone(), now, &mut |bytes| change(part.clone(), bytes)).map(drop)
+        };
+        self.keep_unsplit(true);
+        // The last part gives the value its length, so the others need no room.
+        let result = edit(self, last);
+        let events = self.observers.suspend_events();
+        let result = self.without_limits(|store| parts.into_iter().try_fold(result?, |(), part| edit(store, part)));
+        self.observers.resume_events(events);
+        self.keep_unsplit(false);
+        result
+    }
+
     /// [`Store::edit`] that puts these bytes at an offset.
     #[inline]
     pub(crate) fn write_at(
@@ -948,6 +974,30 @@ mod tests {
         assert_eq!(store.read("k", 499).as_deref(), Some("Xbc\0!"));
         assert_eq!(store.read("k", 500), None);
         store.invariants();
+    }
+
+    #[test]
+    fn distant_parts_are_one_write_that_is_refused_or_undone_whole() {
+        let (mut store, before) = (plain(), "-".repeat(1000));
+        store.put("k", &before, 0, 1);
+        let hash = store.locate(b"k");
+        let edit = |store: &mut Store, last: usize| {
+            store.edit_parts((hash, b"k"), vec![0..1, 1..2, last..last + 1], 1, |_, bytes| bytes.fill(b'x'))
+        };
+        store.set_max_memory(16 << 20);
+        assert!(edit(&mut store, 100 << 20).is_err());
+        store.note_events(Some(usize::MAX));
+        store.begin_attempt(1);
+        store.attempt_on(hash);
+        edit(&mut store, 1000).unwrap();
+        assert_eq!(store.read("k", 1), Some(format!("xx{}x", &before[2..])));
+        assert_eq!(
+            crate::journal::Changes::new(store.recorder.untaken_changes(store.entries.shard_of(hash))).count(),
+            2
+        );
+        assert_eq!(store.observers.remove_events_since(Default::default()).len(), 1);
+        store.end_attempt(false).unwrap();
+        assert_eq!(store.read("k", 1), Some(before));
     }
 
     #[test]

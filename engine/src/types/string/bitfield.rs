@@ -202,9 +202,9 @@ fn run(ctx: &mut CommandContext<'_>, operations: &[FieldOperation]) -> CommandRe
     let adds = operations.iter().any(|operation| matches!(operation.change, FieldChange::Add(..)));
     let EditedValue { value, edits } = edited;
     let changes = adds || edits.iter().any(|(at, byte)| value.get(*at) != Some(byte));
-    if let (Some((&first, _)), Some((&last, _)), true) = (edits.first_key_value(), edits.last_key_value(), changes) {
-        ctx.store.edit(hash, key, first..last + 1, ctx.now, &mut |bytes| {
-            edits.iter().for_each(|(at, byte)| bytes[at - first] = *byte);
+    if changes {
+        ctx.store.edit_parts((hash, key), edits.keys().map(|&at| at..at + 1).collect(), ctx.now, |part, bytes| {
+            edits.range(part.clone()).for_each(|(at, byte)| bytes[at - part.start] = *byte);
         })?;
     }
     ctx.out.array(replies.len());

@@ -1,4 +1,4 @@
-//! HyperLogLog commands. They work on strings, and write only the part that changes, so logs and replicas get a patch.
+//! HyperLogLog commands. They work on strings, and write only the parts that change, so logs and replicas get patches.
 //!
 //! PFCOUNT never stores its result in the header: it stays a read, which any replica may answer.
 
@@ -35,10 +35,10 @@ fn write(ctx: &mut CommandContext<'_>, key: &[u8], new: &[u8]) -> Result<(), Sto
     if new.len() < old.len() {
         return ctx.store.set(hash, key, new, expires_at, ctx.now).map(drop);
     }
-    let mut changed = (0..new.len()).filter(|at| old.get(*at) != Some(&new[*at]));
-    let first = changed.next().unwrap_or(0);
-    let part = first..changed.next_back().unwrap_or(first) + 1;
-    ctx.store.edit(hash, key, part.clone(), ctx.now, &mut |bytes| bytes.copy_from_slice(&new[part.clone()])).map(drop)
+    // The header is always written: a merge that raises no register is a write, too.
+    let parts = (0..new.len()).step_by(16).map(|at| at..new.len().min(at + 16));
+    let changed = parts.filter(|part| part.start == 0 || old.get(part.clone()) != new.get(part.clone())).collect();
+    ctx.store.edit_parts((hash, key), changed, ctx.now, |part, bytes| bytes.copy_from_slice(&new[part]))
 }
 
 /// `PFADD key [item …]`
