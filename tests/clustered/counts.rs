@@ -7,7 +7,7 @@ use crate::support::resp::{Reply, ask};
 use crate::support::{Cluster, Node, until};
 
 /// The sum over all nodes of each of these counters.
-fn totals<const N: usize>(nodes: &[Node], names: [&str; N]) -> [f64; N] {
+pub(super) fn totals<const N: usize>(nodes: &[Node], names: [&str; N]) -> [f64; N] {
     let pages: Vec<String> = nodes.iter().map(|node| node.http_get("/metrics").expect("it answers").1).collect();
     names.map(|name| {
         let start = format!("gridkv_{name}_total ");
@@ -16,7 +16,7 @@ fn totals<const N: usize>(nodes: &[Node], names: [&str; N]) -> [f64; N] {
     })
 }
 
-fn until_primaries_are_spread(cluster: &Cluster) {
+pub(super) fn until_primaries_are_spread(cluster: &Cluster) {
     for node in &cluster.nodes {
         until("the node has its share of the primaries, and there are three voters", || {
             let status = node.status();

@@ -22,6 +22,7 @@ mod scans;
 mod shutdown;
 mod status;
 mod transports;
+mod write_sizes;
 
 use gridkv_tests as support;
 
