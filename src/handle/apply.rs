@@ -59,6 +59,7 @@ impl<'a> NetChanges<'a> {
                     }
                     continue;
                 }
+                Change::Patch { .. } => unreachable!("no call of the library asks for patches"),
                 Change::Remove { database, key, .. } => (*database, key, None),
                 Change::Clear { slots } | Change::Reset { slots } => {
                     net.wiped.resize(SLOTS.into(), false);

@@ -96,7 +96,8 @@ async fn next_batch(db: GridKv, core: usize, cursor: ChangeCursor, last: Option<
         if last == Some(false) {
             executor::sleep(AFTER_ERROR).await;
         }
-        changes::read(handle.core(), FeedRead { cursor, bytes: BATCH_BYTES, patience }, None, || Ok(())).await
+        let read = FeedRead { cursor, bytes: BATCH_BYTES, patience, wants_patches: false };
+        changes::read(handle.core(), read, None, || Ok(())).await
     });
     read.await?.map_err(|why| Error::from_reply(why.as_bytes()))
 }

@@ -4,7 +4,7 @@
 //! [journal records](crate::journal), packed into numbered *records*. A read closes the last one, so a record never
 //! changes after somebody has seen it, as in a replicated log.
 //!
-//! Of a long value, and of a change to a part of one, it keeps only a `Meta`: the reader looks the value up.
+//! Of a long value or patch it keeps only a `Meta`: the reader looks the value up. So a new expiry is an empty `Patch`.
 //!
 //! Not here: when it begins and ends, and its limit (`recorder/feed.rs`); what a reader gets (the crate `gridkv`);
 //! the backlog of a replicated log (`gridkv-cluster`).
@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use super::{RemovalCause, Store};
 use crate::Millis;
 use crate::hash::ShardId;
-use crate::journal::JournalChange;
+use crate::journal::{JournalChange, OF_COLLECTION};
 
 /// The longest value that is copied, and the most bytes of a record that takes further changes.
 const LONG: usize = 64 << 10;
@@ -82,9 +82,13 @@ impl SoloBacklog {
         // Records are dropped whole, so each is a small part of its shard's share.
         let full = (limit / self.shards.len() / 4).min(LONG);
         let change = match change {
-            JournalChange::Put { key, value, meta } if value.len() > LONG.min(limit / 16) => {
+            JournalChange::Patch { at: OF_COLLECTION, .. } => change,
+            JournalChange::Put { key, value, meta } | JournalChange::Patch { key, bytes: value, meta, .. }
+                if value.len() > LONG.min(limit / 16) =>
+            {
                 JournalChange::Meta { key, meta }
             }
+            JournalChange::Meta { key, meta } => JournalChange::Patch { key, at: 0, bytes: &[], meta },
             change => change,
         };
         let shard = &mut self.shards[at];
@@ -163,6 +167,7 @@ mod tests {
             let kind = |change| match change {
                 JournalChange::Put { .. } => b'p',
                 JournalChange::Meta { .. } => b'm',
+                JournalChange::Patch { .. } => b'e',
                 JournalChange::Remove { .. } => b'r',
                 JournalChange::Clear { .. } => b'c',
                 other => panic!("{other:?}"),
@@ -182,11 +187,11 @@ mod tests {
         store.put("k", "after!", 0, 8);
         store.edit(hash, b"k", 0..1, 8, &mut |part| part[0] = b'A').unwrap();
         store.set_expiry(hash, b"k", 99, 8).unwrap();
-        assert_eq!(read(&mut store, "k", 9), (7, (0, 1), b"pmm".to_vec()));
+        assert_eq!(read(&mut store, "k", 9), (7, (0, 1), b"pee".to_vec()));
         store.put("k", &"long".repeat(LONG), 0, 9);
         store.del("k", 9);
         store.clear(9).unwrap();
-        assert_eq!(read(&mut store, "k", 10), (7, (0, 2), b"pmmmrc".to_vec()));
+        assert_eq!(read(&mut store, "k", 10), (7, (0, 2), b"peemrc".to_vec()));
         store.recorder_mut().end_backlog(10);
         assert_eq!(read(&mut store, "k", 11).0, 7);
         store.recorder_mut().end_backlog(12);

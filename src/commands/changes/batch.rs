@@ -7,7 +7,7 @@ use bytes::Bytes;
 use gridkv_engine::collection::{CollectionChange, CollectionEdit, CollectionKind};
 use gridkv_engine::database::Database;
 use gridkv_engine::hlc::Version;
-use gridkv_engine::journal::{Changes, JournalChange};
+use gridkv_engine::journal::{Changes, JournalChange, OF_COLLECTION};
 use gridkv_engine::store::RemovalCause;
 
 use crate::data::feed::cursor::ChangeCursor;
@@ -63,6 +63,10 @@ pub enum Change {
         /// Slots of Redis Cluster: see [`slot_of`](crate::slot_of).
         slots: RangeInclusive<u16>,
     },
+    /// A string has these bytes from an offset on. Only the command `CHANGES` can ask for it.
+    #[doc(hidden)]
+    #[non_exhaustive]
+    Patch { database: u8, key: Bytes, offset: u32, bytes: Bytes, expires_at: Option<SystemTime> },
 }
 
 /// The edits of a [`Change::Edit`].
@@ -116,6 +120,8 @@ pub(super) fn read_changes(answer: &Bytes, changes: &[u8], slots: &RangeInclusiv
         (database.index() as u8, answer.slice_ref(key))
     };
     let expiry = |ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)).filter(|_| ms > 0);
+    let patch =
+        |(database, key), offset, bytes, ms| Change::Patch { database, key, offset, bytes, expires_at: expiry(ms) };
     loop {
         let cause = RemovalCause::of(changes.rest());
         read.push(match changes.next().transpose().ok()? {
@@ -123,6 +129,10 @@ pub(super) fn read_changes(answer: &Bytes, changes: &[u8], slots: &RangeInclusiv
             Some(JournalChange::Put { key, value, meta }) => {
                 let (database, key) = named(key);
                 Change::Set { database, key, value: answer.slice_ref(value), expires_at: expiry(meta.expires_at) }
+            }
+            Some(JournalChange::Meta { key, meta }) => patch(named(key), 0, Bytes::new(), meta.expires_at),
+            Some(JournalChange::Patch { key, at, bytes, meta }) if at != OF_COLLECTION => {
+                patch(named(key), at, answer.slice_ref(bytes), meta.expires_at)
             }
             Some(JournalChange::Remove { key }) => {
                 let (database, key) = named(key);

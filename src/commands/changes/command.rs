@@ -1,10 +1,11 @@
-//! `CHANGES cursor [BLOCK milliseconds] [BYTES bytes]`: the change feed for Redis clients.
+//! `CHANGES cursor [BLOCK milliseconds] [BYTES bytes] [STRINGS PATCHED]`: the change feed for Redis clients.
 //!
 //! ```text
 //!   [cursor, "copying" | "behind" | "current", [change, …]]
 //!
 //!   ["set", database, key, value, unix ms of the expiry or 0]      ["clear", first slot, last slot]
 //!   ["remove", database, key, "deleted" | "expired" | "evicted"]   ["reset", first slot, last slot]
+//!   ["patch", database, key, offset, bytes, unix ms of the expiry or 0]
 //!   ["new" | "edit", database, key, type, version, unix ms of the expiry or 0, [edit, …]]
 //! ```
 
@@ -25,7 +26,7 @@ use crate::cores::CoreRc;
 use crate::data::feed::cursor::ChangeCursor;
 
 const MOST_BYTES: usize = 16 << 20;
-const USAGE: &str = "ERR syntax error: CHANGES cursor [BLOCK milliseconds] [BYTES bytes]";
+const USAGE: &str = "ERR syntax error: CHANGES cursor [BLOCK milliseconds] [BYTES bytes] [STRINGS PATCHED]";
 const NOT_ALL_KEYS: &str = "NOPERM CHANGES shows every key of every database: the user needs the rule %R~*";
 
 /// Runs the command; `args` is its whole line.
@@ -67,7 +68,8 @@ fn check_rights(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]]) -> 
 }
 
 fn parse(args: &[&[u8]]) -> Result<FeedRead, Refused> {
-    let mut read = FeedRead { cursor: ChangeCursor::parse(args[0])?, bytes: BATCH_BYTES, patience: Duration::ZERO };
+    let cursor = ChangeCursor::parse(args[0])?;
+    let mut read = FeedRead { cursor, bytes: BATCH_BYTES, patience: Duration::ZERO, wants_patches: false };
     for option in args[1..].chunks(2) {
         match *option {
             [name, ms] if word(name, "block") => {
@@ -78,6 +80,7 @@ fn parse(args: &[&[u8]]) -> Result<FeedRead, Refused> {
                 let bytes = usize::try_from(integer(bytes)?).ok().filter(|it| (LEAST_BYTES..=MOST_BYTES).contains(it));
                 read.bytes = bytes.ok_or_else(|| format!("ERR BYTES must be from {LEAST_BYTES} to {MOST_BYTES}"))?;
             }
+            [name, form] if word(name, "strings") && word(form, "patched") => read.wants_patches = true,
             _ => return Err(USAGE.into()),
         }
     }
@@ -115,6 +118,13 @@ fn write(change: &Change, out: &mut dyn Reply) {
             begin(5, "set", (*database).into());
             out.bulk(key);
             out.bulk(value);
+            out.integer(expiry_ms(*expires_at) as i64);
+        }
+        Change::Patch { database, key, offset, bytes, expires_at } => {
+            begin(6, "patch", (*database).into());
+            out.bulk(key);
+            out.integer((*offset).into());
+            out.bulk(bytes);
             out.integer(expiry_ms(*expires_at) as i64);
         }
         Change::Edit { database, key, replaces, version, edits, expires_at } => {

@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
 use futures_lite::future::Boxed;
+use gridkv_cluster::map::LOG_3_VERSION;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::together::layout::GroupLayout;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
@@ -66,6 +67,7 @@ pub(crate) struct FeedRead {
     pub(crate) bytes: usize,
     /// How long it waits if there are none.
     pub(crate) patience: Duration,
+    pub(crate) wants_patches: bool,
 }
 
 /// Counts as a read under way until it is dropped.
@@ -89,7 +91,7 @@ impl Drop for CountedRead<'_> {
 /// The text for the reader, whose cursor still holds.
 pub(crate) async fn read(
     core: &CoreRc,
-    FeedRead { cursor, bytes, patience }: FeedRead,
+    FeedRead { cursor, bytes, patience, wants_patches }: FeedRead,
     mut reserved: Option<&mut Reservation>,
     check_rights: impl Fn() -> Result<(), String>,
 ) -> Result<ChangeBatch, String> {
@@ -100,7 +102,8 @@ pub(crate) async fn read(
     let mut counted = CountedRead { core, is_blocked: false };
     let (keyspace, until) = (core.topology.owners.keyspace_by_names(), Instant::now() + patience);
     core.state.borrow().settings.facts.feed_read_at.store(clock::unix_ms(), Ordering::Relaxed);
-    let plan = FeedPlan::new(keyspace, source_of(core)?, cursor);
+    let has_patches = core.replicated_log().is_none_or(|log| log.view().map.version >= LOG_3_VERSION);
+    let plan = FeedPlan::new(keyspace, source_of(core)?, cursor, wants_patches && has_patches);
     let mut plan = if core.topology.flushes.is_shared() { plan.in_cluster() } else { plan };
     let (mut pause, longest) = (Duration::ZERO, PAUSES.1 * u32::from(keyspace.shards.get()).div_ceil(1024));
     loop {

@@ -17,7 +17,7 @@ use gridkv_cluster::ids::LogPosition;
 use gridkv_engine::hash::{KeyHash, Keyspace, SLOTS, ShardId};
 
 use super::batch::{Change, ChangeBatch, FeedState, read_changes};
-use crate::data::feed::cursor::{ChangeCursor, FeedPlace, ShardMark};
+use crate::data::feed::cursor::{ChangeCursor, FeedPlace, PATCHED_SOURCE, ShardMark};
 use crate::data::feed::wire::{FeedAnswer, FeedAsk, FeedQuestion, ShardProgress};
 
 /// Most shards and bytes of a round. A solo core answers all its questions in one go.
@@ -44,6 +44,7 @@ pub(crate) fn slots_of(keyspace: Keyspace, ShardId(shard): ShardId) -> RangeIncl
 pub(super) struct FeedPlan {
     keyspace: Keyspace,
     source: u64,
+    takes_patches: bool,
     marks: Vec<Option<ShardMark>>,
     /// Shards without a mark get the present one, and no copy.
     is_from_now: bool,
@@ -67,18 +68,29 @@ pub(super) struct FeedPlan {
 }
 
 impl FeedPlan {
-    /// Begins at a cursor. `source` names the cluster; a cursor of another one is reset.
-    pub(super) fn new(keyspace: Keyspace, source: u64, ChangeCursor(place): ChangeCursor) -> FeedPlan {
+    /// Begins at a cursor. `source` names the cluster; a cursor of another one is reset. A reader that has
+    /// begun without patches gets none.
+    pub(super) fn new(
+        keyspace: Keyspace,
+        source: u64,
+        ChangeCursor(place): ChangeCursor,
+        wants_patches: bool,
+    ) -> FeedPlan {
+        let takes_patches = wants_patches && !matches!(place, FeedPlace::Within { source: its, .. } if its == source);
+        let sources = [source, source ^ PATCHED_SOURCE];
         let (shards, is_from_now) = (usize::from(keyspace.shards.get()), place == FeedPlace::Now);
         let (marks, changes) = match place {
-            FeedPlace::Within { source: its, marks } if its == source && marks.len() == shards => (marks, Vec::new()),
+            FeedPlace::Within { source: its, marks } if sources.contains(&its) && marks.len() == shards => {
+                (marks, Vec::new())
+            }
             FeedPlace::Now => (vec![None; shards], Vec::new()),
             _ => (vec![None; shards], vec![Change::Reset { slots: ALL_SLOTS }]),
         };
         let lacks_mark = marks.iter().map(|mark| mark.is_none() && !is_from_now && changes.is_empty()).collect();
         FeedPlan {
             keyspace,
-            source,
+            source: sources[usize::from(takes_patches)],
+            takes_patches,
             lacks_mark,
             may_reset: vec![true; shards],
             marks,
@@ -133,7 +145,7 @@ impl FeedPlan {
             let mark = self.marks[shard.index()];
             let gets_mark = self.is_from_now && mark.is_none() || self.lacks_mark[shard.index()];
             let ask = if gets_mark { FeedAsk::Now } else { FeedAsk::Changes(mark) };
-            round.push((shard, FeedQuestion { ask, room }));
+            round.push((shard, FeedQuestion { ask, room, takes_patches: self.takes_patches }));
         }
         round
     }
@@ -252,7 +264,7 @@ mod tests {
 
     fn plan(by_slots: bool, source: u64, bytes: usize) -> FeedPlan {
         let cursor = ChangeCursor(FeedPlace::Within { source, marks: vec![Some(ShardMark::default()); 32] });
-        let mut plan = FeedPlan::new(Keyspace { seed: 0, shards: ShardCount::MIN, by_slots }, 1, cursor);
+        let mut plan = FeedPlan::new(Keyspace { seed: 0, shards: ShardCount::MIN, by_slots }, 1, cursor, false);
         plan.look(bytes, 0);
         plan
     }
@@ -293,7 +305,7 @@ mod tests {
         assert_eq!((first.changes, first.state), (Vec::new(), FeedState::Behind));
         for has_records in [false, true] {
             let (keyspace, cursor) = (plan(true, 1, 0).keyspace, first.cursor.to_string().parse().unwrap());
-            let mut next = FeedPlan::new(keyspace, 1, cursor).in_cluster();
+            let mut next = FeedPlan::new(keyspace, 1, cursor, false).in_cluster();
             next.look(10_000, 0);
             let slots = slots_of(keyspace, ShardId(3));
             assert_eq!(run(next, lost(has_records)).unwrap().changes, [Change::Reset { slots }]);
@@ -331,7 +343,8 @@ mod tests {
         for (ask, state) in
             [(FeedAsk::Now, FeedState::Copying), (FeedAsk::Changes(Some(first_page)), FeedState::Current)]
         {
-            let mut plan = FeedPlan::new(Keyspace { seed: 0, shards: ShardCount::MIN, by_slots: true }, 1, cursor);
+            let mut plan =
+                FeedPlan::new(Keyspace { seed: 0, shards: ShardCount::MIN, by_slots: true }, 1, cursor, false);
             plan.look(1 << 20, 0);
             let batch = run(plan, |_, question| {
                 assert_eq!(question.ask, ask);

@@ -21,6 +21,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::Error;
 
 const FORMAT: u8 = 1;
+/// Flipped in the source of a reader that takes patches. Other readers may lack a change that a patch builds on.
+pub(crate) const PATCHED_SOURCE: u64 = 1 << 56;
 const BEGUN: u8 = 1;
 const NEW_TERM: u8 = 2;
 const INSIDE: u8 = 4;

@@ -65,7 +65,7 @@ pub(crate) fn run_order(
     wall: Millis,
 ) -> Result<Vec<u8>, String> {
     let question = FeedQuestion::read(bytes).ok_or("ERR the order of the change feed is malformed")?;
-    let mut step = FeedStep::new(shard, question.room, wall);
+    let mut step = FeedStep::new(shard, question, wall);
     let answer = match (question.ask, records) {
         (ask, Some(records)) => step.answer(store, records, ask),
         (ask, None) => {

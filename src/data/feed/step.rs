@@ -8,8 +8,11 @@
 //! So a page shows the shard exactly at the mark's record. Changes of keys whose page is still to come are left out,
 //! but for removals: a reader that sends a cursor again may have had that page.
 //!
-//! A reader gets only whole strings. For a change of a part, or of the expiry alone, the entry is looked up; if it has
+//! Most readers get whole strings. For a change of a part, or of the expiry alone, the entry is looked up; if it has
 //! changed again, the later change tells. A copy may have let the key expire meanwhile, and could not mend it.
+//!
+//! A reader that takes patches gets those instead, so a later change may not tell. If a solo backlog has left out a
+//! long value that patches build on, the reader gets the present one. The patches that led there end at it again.
 //!
 //! Changes of collections pass as they are. While a large one is copied in pieces, the mark stays at its record.
 //!
@@ -26,12 +29,16 @@ use gridkv_engine::ledger::is_hidden;
 use gridkv_engine::store::{CopyEnd, CopyRoom, PageObstacle, PieceOutcome, Store, key_of};
 use gridkv_engine::together::layout::{is_layout, numbers_in};
 
+use super::SOLO_TERM;
 use super::cursor::ShardMark;
-use super::wire::{FeedAnswer, FeedAsk, ShardProgress};
+use super::wire::{FeedAnswer, FeedAsk, FeedQuestion, ShardProgress};
 
 /// A step looks at one record, change or entry for so many bytes of its room, within these bounds.
 const BYTES_PER_LOOK: usize = 32;
 const LOOKS: (usize, usize) = (16, 4096);
+/// The last change of a string up to this length is never a patch, so it mends a copy that has expired. That covers a
+/// HyperLogLog, in whose header a Redis caches a count.
+const SHORT_STRING: usize = if cfg!(test) { 64 } else { 16 << 10 };
 
 /// The tickets under which a shard's cold values are read: for changes, and for pages. Nobody waits for them; readers
 /// ask again.
@@ -43,6 +50,7 @@ pub(super) fn tickets(shard: ShardId) -> [u64; 2] {
 pub(super) struct FeedStep {
     shard: ShardId,
     room: usize,
+    takes_patches: bool,
     looks: usize,
     now: Millis,
     changes: Vec<u8>,
@@ -51,9 +59,9 @@ pub(super) struct FeedStep {
 }
 
 impl FeedStep {
-    pub(super) fn new(shard: ShardId, room: usize, now: Millis) -> FeedStep {
+    pub(super) fn new(shard: ShardId, FeedQuestion { room, takes_patches, .. }: FeedQuestion, now: Millis) -> FeedStep {
         let looks = (room / BYTES_PER_LOOK).clamp(LOOKS.0, LOOKS.1);
-        FeedStep { shard, room, looks, now, changes: Vec::new(), has_taken: [false; 2] }
+        FeedStep { shard, room, takes_patches, looks, now, changes: Vec::new(), has_taken: [false; 2] }
     }
 
     /// The answer to a question.
@@ -123,8 +131,9 @@ impl FeedStep {
                 let Ok(change) = changes.next().transpose() else { return Ok(ShardProgress::Lost) };
                 let bytes;
                 (bytes, rest) = rest.split_at(rest.len() - changes.rest().len());
+                let later = std::iter::once(rest).chain((index + 1..).map_while(|index| records.changes(index)));
                 if let Some(change) = change
-                    && let Some(end) = self.add(store, change, bytes, mark.copy)?
+                    && let Some(end) = self.add(store, (change, bytes), later, mark)?
                 {
                     return Ok(end);
                 }
@@ -139,12 +148,12 @@ impl FeedStep {
     }
 
     /// Adds a change with these bytes, or leaves it out. Otherwise returns why the step ends before it.
-    fn add(
+    fn add<'a>(
         &mut self,
         store: &mut Store,
-        change: JournalChange<'_>,
-        bytes: &[u8],
-        copy: Option<KeyHash>,
+        (change, bytes): (JournalChange<'_>, &[u8]),
+        later: impl Iterator<Item = &'a [u8]>,
+        &ShardMark { at, copy, .. }: &ShardMark,
     ) -> Result<Option<ShardProgress>, PageObstacle> {
         if key_of(&change).is_some_and(is_hidden) {
             // Keys have left for other shards, whose later changes the reader may have already.
@@ -163,20 +172,46 @@ impl FeedStep {
             _ => {}
         }
         Ok(match change {
-            JournalChange::Meta { key, meta } | JournalChange::Patch { key, meta, .. } if !is_whole => {
+            JournalChange::Meta { key, mut meta } | JournalChange::Patch { key, mut meta, .. } if !is_whole => {
+                let (hash, mut growth) = (store.locate(key), 0);
+                if self.takes_patches
+                    && let (Some(present), None) = (store.describe(hash, key, 0), store.kind_of(hash, key, 0))
+                {
+                    let is_last = present.meta.version == meta.version;
+                    let is_left_out = at.term & SOLO_TERM != 0 && matches!(change, JournalChange::Meta { .. });
+                    if !is_left_out && (!is_last || present.value_len > SHORT_STRING) {
+                        return Ok(self.pass(bytes));
+                    } else if !is_last && !self.is_replaced_next(key, later) {
+                        // Appends may go on until the reader asks again with more room.
+                        (meta, growth) = (present.meta, present.value_len / 8);
+                    }
+                }
                 let before = self.changes.len();
                 let room = CopyRoom { bytes: self.left(), entries: 1, ticket: tickets(self.shard)[0] };
                 let end = store.copy_entry((key, meta), room, &mut self.changes)?;
                 self.has_taken[0] |= self.changes.len() > before;
-                end.next.map(|_| ShardProgress::More(end.needs))
+                end.next.map(|_| ShardProgress::More(end.needs + growth))
             }
             _ if !is_whole && change != (JournalChange::Clear { shard: self.shard }) => Some(ShardProgress::Lost),
-            _ if bytes.len() > self.left() => Some(ShardProgress::More(bytes.len())),
-            _ => {
-                self.changes.extend_from_slice(bytes);
-                None
-            }
+            _ => self.pass(bytes),
         })
+    }
+
+    /// Adds a change as it is, if it fits.
+    fn pass(&mut self, bytes: &[u8]) -> Option<ShardProgress> {
+        if bytes.len() > self.left() {
+            return Some(ShardProgress::More(bytes.len()));
+        }
+        self.changes.extend_from_slice(bytes);
+        None
+    }
+
+    /// Whether a key's value is soon replaced in these records of a solo backlog, before a patch builds on it.
+    fn is_replaced_next<'a>(&mut self, key: &[u8], later: impl Iterator<Item = &'a [u8]>) -> bool {
+        let changes = later.flat_map(Changes::new).flatten().take(LOOKS.1);
+        let mut changes = changes.inspect(|_| self.looks = self.looks.saturating_sub(1));
+        let next = changes.find(|it| key_of(it) == Some(key) && !matches!(it, JournalChange::Patch { bytes: [], .. }));
+        next.is_some_and(|next| !matches!(next, JournalChange::Patch { .. }))
     }
 
     /// Adds the next page of a copy, if one is under way, and moves the mark.
@@ -216,7 +251,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::super::run_order;
-    use super::super::wire::FeedQuestion;
     use super::*;
 
     /// A store, and a reader of the one shard that is written.
@@ -225,6 +259,7 @@ mod tests {
         mark: Option<ShardMark>,
         mirror: BTreeMap<Vec<u8>, (Vec<u8>, Millis)>,
         now: Millis,
+        takes_patches: bool,
     }
 
     fn key(number: u8) -> Vec<u8> {
@@ -236,21 +271,28 @@ mod tests {
             let config = StoreConfig::default();
             let mut store = Store::new(config.clone(), Registry::default().make("memory", &config.backend()).unwrap());
             store.recorder_mut().limit_backlog(backlog);
-            Pair { store, mark: None, mirror: BTreeMap::new(), now: 1 }
+            Pair { store, mark: None, mirror: BTreeMap::new(), now: 1, takes_patches: false }
         }
 
         fn read(&mut self, room: usize) -> ShardProgress {
             let shard = self.store.keyspace().shard(self.store.locate(&key(0)));
-            let question = FeedQuestion { ask: FeedAsk::Changes(self.mark), room }.to_bytes();
+            let question =
+                FeedQuestion { ask: FeedAsk::Changes(self.mark), room, takes_patches: self.takes_patches }.to_bytes();
             let bytes = run_order(&mut self.store, None, shard, &question, self.now).unwrap();
             let FeedAnswer { changes, mark, progress } = FeedAnswer::read(&bytes).unwrap();
             assert!(changes.len() <= room);
-            // A copy lets its keys expire by itself.
-            self.mirror.retain(|_, (_, expires_at)| *expires_at == 0 || *expires_at > self.now);
+            // A copy lets its keys expire by itself, unless it takes patches.
+            self.mirror.retain(|_, (_, expires_at)| self.takes_patches || *expires_at == 0 || *expires_at > self.now);
             for change in Changes::new(changes) {
                 match change.unwrap() {
                     JournalChange::Put { key, value, meta } => {
                         self.mirror.insert(key.to_vec(), (value.to_vec(), meta.expires_at));
+                    }
+                    JournalChange::Patch { key, at, bytes, meta } if self.takes_patches => {
+                        let Some((value, expires_at)) = self.mirror.get_mut(key) else { continue };
+                        value.resize(value.len().max(at as usize + bytes.len()), 0);
+                        value[at as usize..][..bytes.len()].copy_from_slice(bytes);
+                        *expires_at = meta.expires_at;
                     }
                     JournalChange::Remove { key } => drop(self.mirror.remove(key)),
                     JournalChange::Clear { .. } => self.mirror.clear(),
@@ -294,9 +336,10 @@ mod tests {
         #[test]
         fn a_reader_that_is_through_has_what_the_store_has(
             backlog in prop_oneof![Just(600), Just(16 << 20)],
+            takes_patches in any::<bool>(),
             steps in prop::collection::vec((0u8..40, 0u8..40, 0usize..150), 0..300),
         ) {
-            let mut pair = Pair::new(backlog);
+            let mut pair = Pair { takes_patches, ..Pair::new(backlog) };
             for (nth, (kind, number, size)) in steps.into_iter().enumerate() {
                 let (Pair { store, now, .. }, name) = (&mut pair, key(number));
                 let (hash, soon) = (store.locate(&name), *now + 1 + size as u64 / 10);

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The changes are [journal records](gridkv_engine::journal) of the kinds `Put`, `Remove` and `Clear`, and changes
-//! of collections.
+//! of collections. From cluster version 9 on, 2 is added to the kind of a question that also takes `Patch` and `Meta`.
 
 use super::cursor::{ShardMark, read_mark, take, write_mark};
 
@@ -25,6 +25,7 @@ pub(crate) struct FeedQuestion {
     pub(crate) ask: FeedAsk,
     /// Most bytes of the answer's changes.
     pub(crate) room: usize,
+    pub(crate) takes_patches: bool,
 }
 
 impl FeedQuestion {
@@ -33,7 +34,7 @@ impl FeedQuestion {
             FeedAsk::Changes(mark) => (0, mark),
             FeedAsk::Now => (1, None),
         };
-        let mut bytes = vec![kind];
+        let mut bytes = vec![kind | u8::from(self.takes_patches) << 1];
         bytes.extend((self.room as u32).to_le_bytes());
         write_mark(mark, &mut 0, &mut bytes);
         bytes
@@ -42,11 +43,11 @@ impl FeedQuestion {
     pub(super) fn read(mut bytes: &[u8]) -> Option<FeedQuestion> {
         let ([kind], room) = (take(&mut bytes)?, u32::from_le_bytes(take(&mut bytes)?) as usize);
         let ask = match (kind, read_mark(&mut bytes, &mut 0)?) {
-            (0, mark) => FeedAsk::Changes(mark),
-            (1, None) => FeedAsk::Now,
+            (0 | 2, mark) => FeedAsk::Changes(mark),
+            (1 | 3, None) => FeedAsk::Now,
             _ => return None,
         };
-        bytes.is_empty().then_some(FeedQuestion { ask, room })
+        bytes.is_empty().then_some(FeedQuestion { ask, room, takes_patches: kind >= 2 })
     }
 }
 
@@ -114,7 +115,7 @@ mod tests {
     #[test]
     fn the_bytes_between_nodes_stay_as_they_are() {
         let mark = ShardMark { at: LogPosition { term: 2, index: 130 }, offset: 5, copy: None, pieces: None };
-        let question = FeedQuestion { ask: FeedAsk::Changes(Some(mark)), room: 256 };
+        let question = FeedQuestion { ask: FeedAsk::Changes(Some(mark)), room: 256, takes_patches: false };
         let bytes = question.to_bytes();
         assert_eq!(bytes, [0, 0, 1, 0, 0, 7, 2, 130, 1, 5]);
         assert_eq!(FeedQuestion::read(&bytes), Some(question));
@@ -136,7 +137,9 @@ mod tests {
         let states = [Through, More(8), Awaiting(9), Lost];
         assert_each_variant!(asks, FeedAsk::Changes(_), FeedAsk::Now);
         assert_each_variant!(states, Through, More(_), Awaiting(_), Lost);
-        assert_recorded("feed-questions-7.txt", &asks, |&ask, to| *to = FeedQuestion { ask, room: 10 }.to_bytes());
+        for (file, takes_patches) in [("feed-questions-7.txt", false), ("feed-questions-9.txt", true)] {
+            assert_recorded(file, &asks, |&ask, to| *to = FeedQuestion { ask, room: 10, takes_patches }.to_bytes());
+        }
         assert_recorded("feed-answers-7.txt", &states, |&state, to| *to = FeedAnswer::finish(vec![11], mark, state));
     }
 }

@@ -158,6 +158,34 @@ fn values_on_disk_are_copied_and_changed_like_others() {
 }
 
 #[test]
+fn only_a_reader_that_has_asked_from_its_start_gets_patches() {
+    let (alone, cluster) = (Node::with_cores(1), Cluster::of_three());
+    for (node, is_alone) in [(&alone, true), (&cluster.nodes[0], false)] {
+        let (client, [whole, patched]) = (&mut node.connect(), &mut ["$", "$"].map(String::from));
+        changes(client, whole);
+        // `#` stands for 100,000 bytes.
+        let long = "-".repeat(100_000);
+        let mut after = |writes: &[&str], cursor: &mut String| {
+            writes.iter().for_each(|line| assert!(!ask(client, &line.replace('#', &long)).is_error()));
+            let seen = lines(&client.call(&["CHANGES", cursor, "STRINGS", "PATCHED"]), cursor);
+            seen.join("|").replace(&long, "#")
+        };
+        assert_eq!(after(&[], patched), "");
+        assert_eq!(
+            after(&["SET k x#", "SET k a#", "APPEND k b"], patched),
+            if is_alone { "set 0 k a#b 0" } else { "set 0 k x# 0|set 0 k a# 0" }.to_owned() + "|patch 0 k 100001 b 0"
+        );
+        let seen = after(&["BITFIELD k SET u8 0 65 SET u8 800008 66"], patched);
+        assert_eq!(seen, "patch 0 k 100001 B 0|patch 0 k 0 A 0");
+        assert_eq!(after(&["PEXPIREAT k 99999999999999"], patched), "patch 0 k 0  99999999999999");
+        let seen = after(&[], whole);
+        assert!(seen.ends_with("set 0 k A#B 99999999999999") && !seen.contains("patch"), "{seen}");
+        assert_eq!(after(&["SET k a", "APPEND k b"], patched), "set 0 k a 0|set 0 k ab 0");
+        assert_eq!(changes(client, patched), [""; 0], "the cursor holds without the option, too");
+    }
+}
+
+#[test]
 fn mistakes_are_refused_with_the_way_out() {
     let node = Node::start(&[]);
     let mut client = node.connect();

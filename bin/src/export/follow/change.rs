@@ -20,6 +20,7 @@ pub(super) struct FedEdits<'a> {
 /// What happens to one key. An expiry of 0 means never.
 pub(super) enum FedValue<'a> {
     String { value: &'a [u8], expires_at: u64 },
+    Patch { offset: u64, bytes: &'a [u8], expires_at: u64 },
     Edits(FedEdits<'a>),
     Gone { has_expired: bool },
 }
@@ -70,6 +71,9 @@ fn change(reply: &ServerReply) -> Option<FedChange<'_>> {
             return Some(FedChange::Slots { slots: first.number()?..=second.number()?, is_reset: name == b"reset" });
         }
         (b"set", [value, expiry]) => FedValue::String { value: value.text()?, expires_at: expiry.number()? },
+        (b"patch", [offset, bytes, expiry]) => {
+            FedValue::Patch { offset: offset.number()?, bytes: bytes.text()?, expires_at: expiry.number()? }
+        }
         (b"remove", [cause]) => FedValue::Gone { has_expired: cause.text()? == b"expired" },
         (name @ (b"new" | b"edit"), [kind, version, expiry, edits]) => {
             let (kind, version, expires_at) = (kind_named(kind)?, version.parse()?, expiry.number()?);

@@ -25,7 +25,7 @@ use crate::server::{DatabaseKey, ServerFault};
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 /// Time between two looks at libraries and `INFO`.
 const CHECKS: Duration = Duration::from_secs(1);
-/// A collection that expires sooner is copied again instead of edited, as its expiry would end the transaction. The
+/// A key that expires sooner is copied again instead of edited, as its expiry would end the transaction. The
 /// time grows with each transaction that ends so.
 const LEAST_TTL_MS: i64 = 100;
 /// For so long due keys are read between two batches.
@@ -34,8 +34,8 @@ const DUE_TIME: Duration = Duration::from_millis(50);
 const STUCK: Duration = Duration::from_secs(30);
 /// A round that takes longer leaves it open whether switching is safe.
 const SILENCE: Duration = Duration::from_secs(2);
-/// The characters of a cursor that name its cluster.
-const CLUSTER_NAME: usize = 12;
+/// The characters of a cursor that name its cluster, whether it takes patches or not.
+const CLUSTER_NAME: usize = 10;
 
 pub(super) struct FollowingExporter<'a> {
     order: &'a FollowOrder,

@@ -10,7 +10,7 @@ use gridkv_net::feed::random_seed;
 
 use super::change::{FedEdits, FedValue};
 use crate::client::{NodeAccess, ServerRole};
-use crate::server::{DatabaseKey, ServerCommand, ServerFault, ServerLink, ServerReply};
+use crate::server::{CommandWord, DatabaseKey, ServerCommand, ServerFault, ServerLink, ServerReply};
 
 /// The versions of a cluster are at most so far from the clock of one node.
 const CLOCK_SLACK_MS: u64 = 60_000;
@@ -52,11 +52,14 @@ pub(super) struct ExportSource {
     pub(super) link: ServerLink,
     /// When its facts were asked for.
     asked_at: Instant,
+    /// False once it has refused that option, as older releases do.
+    has_patches: bool,
 }
 
 impl ExportSource {
     pub(super) fn open(access: &NodeAccess) -> Result<ExportSource, ServerFault> {
-        let mut source = ExportSource { link: ServerLink::open(access, ServerRole::Node)?, asked_at: Instant::now() };
+        let link = ServerLink::open(access, ServerRole::Node)?;
+        let mut source = ExportSource { link, asked_at: Instant::now(), has_patches: true };
         source.check().map(|()| source)
     }
 
@@ -86,10 +89,13 @@ impl ExportSource {
 
     /// The reply of `CHANGES`, which may be an error.
     pub(super) fn changes(&mut self, cursor: Option<&str>, may_wait: bool) -> Result<ServerReply, ServerFault> {
-        match (cursor.unwrap_or("0"), may_wait) {
-            (cursor, true) => self.link.attempt(&[&"CHANGES", &cursor, &"BLOCK", &"200"]),
-            (cursor, false) => self.link.attempt(&[&"CHANGES", &cursor]),
-        }
+        let wait: &[&dyn CommandWord] = if may_wait { &[&"BLOCK", &"200"] } else { &[] };
+        let cursor = cursor.unwrap_or("0");
+        let words = [&[&"CHANGES" as &dyn CommandWord, &cursor][..], wait, &[&"STRINGS", &"PATCHED"]].concat();
+        let reply = if self.has_patches { Some(self.link.attempt(&words)?) } else { None };
+        let reply = reply.filter(|reply| !reply.error().is_some_and(|error| error.starts_with("ERR syntax")));
+        self.has_patches = reply.is_some();
+        reply.map_or_else(|| self.link.attempt(&words[..words.len() - 2]), Ok)
     }
 
     /// Those of the keys that it does not have now.

@@ -13,7 +13,7 @@ use super::FollowOrder;
 use super::change::{FedChange, FedValue, kind_named};
 use super::commands::KeyCommands;
 use super::ledger::{ExportLedger, ExportPosition, POSITION, ledger_key};
-use super::writes::{TargetCollection, WriteTerms};
+use super::writes::{TargetValue, WriteTerms};
 use crate::client::ServerRole;
 use crate::refusal::Refusal;
 use crate::server::{DatabaseKey, ServerCommand, ServerFault, ServerLink, ServerReply};
@@ -181,27 +181,28 @@ impl ExportTarget {
         Ok(())
     }
 
-    /// Looks collections up, and watches those that expire. Leaves out those with less than `least_ttl_ms` to live.
+    /// Looks keys up, and watches those that expire. Leaves out those with less than `least_ttl_ms` to live.
     pub(super) fn find<'a>(
         &mut self,
         keys: &[&'a DatabaseKey],
         least_ttl_ms: i64,
-    ) -> Result<Vec<(&'a DatabaseKey, TargetCollection)>, ServerFault> {
+    ) -> Result<Vec<(&'a DatabaseKey, TargetValue)>, ServerFault> {
         let asked = keys.iter().flat_map(|key| ["TYPE", "PTTL"].map(|name| ServerCommand::on(key, name, &[])));
         let (replies, mut found, mut asked) = (self.link.run_all(&Vec::from_iter(asked))?, Vec::new(), Vec::new());
         for (&key, replies) in keys.iter().zip(replies.chunks(2)) {
             let ttl = replies[1].number().filter(|ttl: &i64| *ttl == -1 || *ttl >= least_ttl_ms);
-            let Some((kind, expires)) = kind_named(&replies[0]).zip(ttl.map(|ttl| ttl >= 0)) else { continue };
-            let is_list = kind == CollectionKind::List;
+            let (kind, is_string) = (kind_named(&replies[0]), replies[0].text() == Some(b"string"));
+            let Some(expires) = ttl.filter(|_| is_string || kind.is_some()).map(|ttl| ttl >= 0) else { continue };
+            let is_list = kind == Some(CollectionKind::List);
             asked.extend(expires.then(|| ServerCommand::on(key, "WATCH", &[])));
             asked.extend(
                 (expires || is_list).then(|| ServerCommand::on(key, if is_list { "LLEN" } else { "EXISTS" }, &[])),
             );
-            found.push((key, TargetCollection { kind, list_len: 0, expires }));
+            found.push((key, TargetValue { kind, list_len: 0, expires }));
         }
         let mut counts = self.link.run_all(&asked)?.into_iter().filter_map(|reply| reply.number());
         found.retain_mut(|(_, it)| {
-            let was_asked = it.expires || it.kind == CollectionKind::List;
+            let was_asked = it.expires || it.kind == Some(CollectionKind::List);
             it.list_len = if was_asked { counts.next().unwrap_or(0) } else { 0 };
             !was_asked || it.list_len > 0
         });

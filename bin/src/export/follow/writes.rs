@@ -1,9 +1,9 @@
 //! Decides which commands one transaction sends to the target for some changes. Pure.
 //!
 //! - A collection may come whole as it was later, before the edits that led there. Those are skipped by their version.
-//! - An edit needs the collection that it continues. If the target has let that expire, or no commands do the same as
+//! - An edit needs the value that it continues. If the target has let that expire, or no commands do the same as
 //!   the edit, the key becomes *due*: its edits are skipped until it comes whole.
-//! - A collection gets its expiry last: an earlier one may have passed, and would delete it.
+//! - A key gets its expiry last: an earlier one may have passed, and would delete it.
 //!
 //! Keys do not depend on each other, so the commands are ordered by database and key.
 
@@ -24,10 +24,11 @@ const LONGEST_CHANGE: usize = 32 << 20;
 /// Most versions that one transaction removes from the ledger, beyond the number that it may have added.
 const MOST_FORGOTTEN: usize = 10_000;
 
-/// A collection that the target has, and that will not expire unnoticed before the transaction.
+/// A value that the target has, and that will not expire unnoticed before the transaction.
 #[derive(Clone, Copy)]
-pub(super) struct TargetCollection {
-    pub(super) kind: CollectionKind,
+pub(super) struct TargetValue {
+    /// `None` for a string.
+    pub(super) kind: Option<CollectionKind>,
     pub(super) list_len: usize,
     pub(super) expires: bool,
 }
@@ -44,16 +45,18 @@ struct WrittenKey<'a> {
     out: KeyCommands,
     /// `None` unless it is a collection.
     kind: Option<CollectionKind>,
+    is_string: bool,
     list: TargetList<'a>,
     had_expiry: bool,
     expires_at: Option<u64>,
 }
 
 impl WrittenKey<'_> {
-    fn new(key: &DatabaseKey, found: Option<TargetCollection>) -> Self {
+    fn new(key: &DatabaseKey, found: Option<TargetValue>) -> Self {
         WrittenKey {
             out: KeyCommands::new(key),
-            kind: found.map(|it| it.kind),
+            kind: found.and_then(|it| it.kind),
+            is_string: found.is_some_and(|it| it.kind.is_none()),
             list: TargetList::of_length(found.map_or(0, |it| it.list_len)),
             had_expiry: found.is_some_and(|it| it.expires),
             expires_at: None,
@@ -61,12 +64,13 @@ impl WrittenKey<'_> {
     }
 }
 
-/// The collections that the changes continue, which must be looked up on the target.
+/// The keys that the changes continue, which must be looked up on the target.
 pub(super) fn continued<'a>(changes: &'a [FedChange<'_>]) -> Vec<&'a DatabaseKey> {
     let mut keys = BTreeMap::new();
     for change in changes {
         match change {
             FedChange::Key(key, FedValue::Edits(it)) if !it.is_new => _ = keys.entry(key).or_insert(true),
+            FedChange::Key(key, FedValue::Patch { .. }) => _ = keys.entry(key).or_insert(true),
             FedChange::Key(key, _) => _ = keys.insert(key, false),
             FedChange::Slots { .. } => {}
         }
@@ -85,7 +89,7 @@ impl<'a> TargetWrites<'a> {
     pub(super) fn new(
         ledger: &'a mut ExportLedger,
         terms: &'a WriteTerms,
-        found: &[(&DatabaseKey, TargetCollection)],
+        found: &[(&DatabaseKey, TargetValue)],
     ) -> Self {
         let keys = found.iter().map(|&(key, it)| (key.clone(), WrittenKey::new(key, Some(it)))).collect();
         TargetWrites { ledger, terms, keys }
@@ -107,8 +111,18 @@ impl<'a> TargetWrites<'a> {
 
     pub(super) fn on_value(&mut self, key: &DatabaseKey, value: &FedValue<'a>) {
         match value {
-            FedValue::String { value, expires_at: 0 } => self.replace(key).out.push("SET", &[value]),
-            FedValue::String { value, expires_at } => self.replace(key).out.push("SET", &[value, &"PXAT", expires_at]),
+            FedValue::String { value, expires_at } => {
+                let written = self.replace(key);
+                written.out.push("SET", &[value]);
+                (written.is_string, written.expires_at) = (true, Some(*expires_at));
+            }
+            FedValue::Patch { offset, bytes, expires_at } => match self.keys.get_mut(key) {
+                Some(written) if written.is_string && !self.ledger.due.all().contains_key(key) => {
+                    written.out.push("SETRANGE", &[offset, bytes]);
+                    written.expires_at = Some(*expires_at);
+                }
+                _ => self.make_due(key),
+            },
             FedValue::Gone { .. } => self.replace(key).out.push("UNLINK", &[]),
             FedValue::Edits(edits) => {
                 if edits.is_new {
@@ -234,7 +248,7 @@ mod tests {
     fn lines(ledger: &mut ExportLedger, is_there: bool, changes: &[FedChange<'_>]) -> Vec<String> {
         let (key, terms) = (key(), WriteTerms { mark: String::new(), latest_field_expiry: None });
         let found =
-            is_there.then_some((&key, TargetCollection { kind: CollectionKind::List, list_len: 1, expires: true }));
+            is_there.then_some((&key, TargetValue { kind: Some(CollectionKind::List), list_len: 1, expires: true }));
         let mut writes = TargetWrites::new(ledger, &terms, found.as_slice());
         changes.iter().for_each(|change| writes.on_change(change));
         let commands =
@@ -269,6 +283,15 @@ mod tests {
         assert!(lines(ledger, false, &[push("a", false, 1, 0)]).is_empty());
         assert!(lines(ledger, true, &[push("b", false, 2, 0)]).is_empty());
         assert!(!lines(ledger, true, &[push("c", true, 3, 0)]).is_empty() && ledger.due.all().is_empty());
+    }
+
+    #[test]
+    fn a_patch_needs_its_string_and_no_earlier_expiry_deletes_that() {
+        let patch = || FedChange::Key(key(), FedValue::Patch { offset: 1, bytes: b"b", expires_at: 9 });
+        let whole = FedChange::Key(key(), FedValue::String { value: b"a", expires_at: 5 });
+        let ledger = &mut ExportLedger::default();
+        assert!(lines(ledger, false, &[patch()]).is_empty() && ledger.due.all().contains_key(&key()));
+        assert_eq!(lines(ledger, false, &[whole, patch()]), ["SET k a", "SETRANGE k 1 b", "PEXPIREAT k 9"]);
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! Contract: an attempt ends before the core does anything else, and nothing is evicted or cleared meanwhile.
 
 use crate::hash::ShardId;
-use crate::journal::{Changes, JournalChange, OF_COLLECTION};
+use crate::journal::{Changes, JournalChange};
 use crate::store::backlog::SoloBacklog;
 use crate::store::{ChangeRecorder, RemovalCause, ShardRole, StoredEntries};
 
@@ -87,13 +87,8 @@ impl ChangeRecorder {
             let redo = std::mem::take(&mut self.recording_mut(shard).expect("it is open").redo);
             let mut changes = Changes::new(&redo);
             while let (bytes, Some(Ok(change))) = (changes.rest(), changes.next()) {
-                let (change, cause) = match change {
-                    JournalChange::Remove { .. } => (change, RemovalCause::of(bytes)),
-                    JournalChange::Patch { key, at, meta, .. } if at != OF_COLLECTION => {
-                        (JournalChange::Meta { key, meta }, RemovalCause::Deleted)
-                    }
-                    _ => (change, RemovalCause::Deleted),
-                };
+                let is_removal = matches!(change, JournalChange::Remove { .. });
+                let cause = if is_removal { RemovalCause::of(bytes) } else { RemovalCause::Deleted };
                 self.note_in_backlog(shard, change, cause);
             }
         }

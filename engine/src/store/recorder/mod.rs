@@ -327,10 +327,6 @@ impl ChangeRecorder {
         (part, given): (Range<usize>, Option<&[u8]>),
     ) {
         let Some(entry) = entries.raw(hash, key) else { return };
-        if self.backlog.is_some() {
-            let meta = entry.meta();
-            return self.note_in_backlog(shard, JournalChange::Meta { key, meta }, RemovalCause::Deleted);
-        }
         let (at, bytes) = (part.start as u32, given.unwrap_or(&entry.value[part]));
         self.note_change(shard, JournalChange::Patch { key, at, bytes, meta: entry.meta() });
     }

@@ -134,18 +134,18 @@ fn keys_that_edits_cannot_mend_are_copied_again() {
     let (node, server) = (Node::with_cores(1), RedisServer::start(&[]));
     let (source, target) = (&mut node.connect(), &mut server.connect());
     fill(source);
-    run_all(source, "EXPIRE l0 9999|EXPIRE h0 9999|XADD y 1 f v|XGROUP CREATE y g 0");
+    run_all(source, "EXPIRE l0 9999|EXPIRE h0 9999|XADD y 1 f v|XGROUP CREATE y g 0|SETBIT b 999999 1");
     let running = exporter(node.resp, server.address, &[]);
     until_said(&running, "safe to switch");
     assert!(!running.output().contains("copied again"));
     assert_compared([node.resp, server.address], &[], 0, &["equal"]);
     drop(running);
-    // Two keys expire on the target before it hears that they stay, a command fails inside EXEC, and a trim skips
+    // Three keys expire on the target before it hears that they stay, a command fails inside EXEC, and a trim skips
     // entries.
-    run_all(target, "PEXPIRE l0 0|PEXPIRE h0 0|XGROUP DESTROY y g");
-    run_all(source, "PERSIST l0|RPUSH l0 a|HSET h0 f v|XREADGROUP GROUP g c STREAMS y >");
+    run_all(target, "PEXPIRE l0 0|PEXPIRE h0 0|PEXPIRE b 0|XGROUP DESTROY y g");
+    run_all(source, "PERSIST l0|RPUSH l0 a|HSET h0 f v|SETBIT b 0 1|XREADGROUP GROUP g c STREAMS y >");
     run_all(source, "XACK x0 g 0-50|XTRIM x0 MAXLEN 0 ACKED");
-    assert_ends(exporter(node.resp, server.address, &["--finish"]), 0, "4 keys copied again");
+    assert_ends(exporter(node.resp, server.address, &["--finish"]), 0, "5 keys copied again");
     assert_same(&node, &server);
 }
 

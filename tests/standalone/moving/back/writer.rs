@@ -8,6 +8,7 @@ use crate::support::resp::{Client, Reply, ask};
 
 /// `#` is the number of a key, `?` a small number, `%` a rising ID, and `^` a recent one. `;` ends a command.
 const WRITES: &str = "SET k# ?|APPEND k# ?|INCR n#|SETRANGE k# ? x|SET k# v PX 1?|SET k# v EX 9999|PFADD p# ?|\
+    SETBIT b# 9????? 1|BITFIELD b# SET u8 ?? ? INCRBY u8 8????? 1|APPEND b# ?|EXPIRE b# 9999|PERSIST b#|DEL b2|\
     HINCRBY h# f? 1|HSET h# f? ? f ?|HDEL h# f?|HEXPIRE h# 9999 FIELDS 2 f f?|HPEXPIRE h# 1? FIELDS 1 f?|\
     HPERSIST h# FIELDS 1 f?|RPUSH l# ? ? ? ?|LPUSH l# ? ? ?|LPOP l#|RPOP l# 2|LSET l# ? ?|LREM l# 0 ?|LREM l# -2 ?|\
     LINSERT l# AFTER ? ?|LINSERT l# BEFORE ? ?|LTRIM l# 1 -2|LMOVE l# l1 LEFT RIGHT|SADD s# ? ?|SPOP s#|\
