@@ -37,6 +37,7 @@ use gridkv_cluster::map::{
     HIGHEST_VERSION, MAX_COPIES, Map, MapChange, MapProposal, Member, Placement, ShardStep, Stage, Standing, Transition,
 };
 use gridkv_engine::reply::Reply;
+use gridkv_net::request::Requester;
 use gridkv_net::trust::SecretStage;
 use serde_json::{Value, json};
 
@@ -47,6 +48,7 @@ use crate::commands::advice::{
     besides, next_steps, of_following, possible_loss, takeover_elsewhere, with_damaged_files, with_full_members,
 };
 use crate::commands::catalog::orders;
+use crate::commands::cluster::JOINING;
 use crate::commands::view::node_id;
 use crate::commands::{Answered, Refused, cost, health, lag, shutdown, switch, troubles, view, word};
 use crate::config::LinkProtection;
@@ -65,13 +67,11 @@ const USAGE: &str = "ERR wrong number of arguments or unknown word: CLUSTER GRID
                      TOGETHER ADD|REMOVE|LIST|PROGRESS";
 
 /// Runs `CLUSTER GRIDKV word …`; `args` begins with that word.
-pub(crate) async fn answer(
-    core: &CoreRc,
-    caller: &Caller,
-    view: &NodeView,
-    args: &[&[u8]],
-    out: &mut dyn Reply,
-) -> Answered {
+pub(crate) async fn answer(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    if !core.clustered {
+        return Err(Requester::NO_CLUSTER.into());
+    }
+    let view = &view::gather(core).await.ok_or(JOINING)?;
     run(core, caller, view, args, out).await?;
     if let Ok(Some(cost)) = cost_of(view, args) {
         tracing::warn!(order = %String::from_utf8_lossy(args[0]).to_lowercase(), "{cost}");

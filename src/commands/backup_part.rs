@@ -14,7 +14,7 @@ use gridkv_engine::disk::{BackupManifest, BackupSummary, DataDirectory, DiskErro
 use gridkv_engine::hash::ShardId;
 
 use crate::cluster::backup_calls::{BackupCall, BackupMail, BackupStep, StepAnswer, StepDone, StepFailure};
-use crate::commands::saving::{self, BackupThread};
+use crate::commands::backup_thread::{BackupThread, in_thread, note_backup};
 use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, Counted};
 use crate::data::keep::{CoreLog, SCHEDULED};
@@ -178,7 +178,7 @@ impl BackupPart {
     async fn finish(&mut self, core: &CoreRc, kept: Option<usize>) -> StepAnswer {
         if let Some(BackupSummary { path, files, bytes, made }) = &self.linked {
             tracing::info!(?path, files, bytes, "a backup of the cluster was made; this is this node's part");
-            saving::note_backup(core, *made).await;
+            note_backup(core, *made).await;
         }
         let Some(kept) = kept else { return Ok(StepDone::Done) };
         let removed = on_disk(core, move |place| place.remove_backups(SCHEDULED, kept)).await;
@@ -243,5 +243,5 @@ async fn on_disk(
     core: &CoreRc,
     work: impl FnOnce(&DataDirectory) -> Result<(), DiskError> + Send + 'static,
 ) -> StepAnswer {
-    saving::in_thread(core, work).await.map(|()| StepDone::Done).map_err(StepFailure::lasting)
+    in_thread(core, work).await.map(|()| StepDone::Done).map_err(StepFailure::lasting)
 }

@@ -17,7 +17,7 @@ use gridkv_net::request::packed::Transaction;
 use gridkv_net::request::{CallEnd, CallRefusal, ClientAccess, RefusalContext};
 use gridkv_net::ring::ConnId;
 
-use super::{coordinated, pages};
+use super::{coordinated, give};
 use crate::clients::{Caller, WorkCall};
 use crate::cores::{CoreRc, Counted};
 use crate::data::atomic::in_database;
@@ -35,7 +35,7 @@ pub(super) fn answer(core: &CoreRc, conn: ConnId, caller: Caller, calls: Vec<Wor
         let (_counted, mut left) = (counted, &calls[..]);
         if AssertUnwindSafe(run(&core, conn, caller, &mut left)).catch_unwind().await.is_err() {
             let reply = super::after_panic(&core);
-            left.iter().for_each(|call| pages::give(&core, conn, call.slot, reply.clone()));
+            left.iter().for_each(|call| give(&core, conn, call.slot, reply.clone()));
         }
     });
 }
@@ -53,7 +53,7 @@ async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[WorkC
             let call = left.split_off_first().expect("each reply has its call");
             let (shown, end) = (|| super::shown(call.spec, &call.args()), CallEnd::of_reply(&reply));
             core.state.borrow_mut().accounts().account(caller.sender(), call.spec, &shown, Some(took.into()), end);
-            pages::give(core, conn, call.slot, reply);
+            give(core, conn, call.slot, reply);
         }
         if left.is_empty() {
             return;
@@ -74,7 +74,7 @@ async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[WorkC
                     .deny((&caller.client, caller.database), denial.refusal(caller.user_name(), RefusalContext::Alone));
             }
             core.state.borrow_mut().accounts().refuse(Some(call.spec.id), refusal.text().as_bytes());
-            pages::give(core, conn, call.slot, error_reply(refusal.text()));
+            give(core, conn, call.slot, error_reply(refusal.text()));
         }
         admitted = left.iter().take_while(|call| why_not(call).is_none()).count();
     }

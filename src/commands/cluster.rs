@@ -42,7 +42,7 @@ use crate::clients::Caller;
 use crate::cluster::NodeView;
 use crate::cluster::view::serves_nothing;
 use crate::commands::view::node_id;
-use crate::commands::{Answered, Refused, admin, integer, view};
+use crate::commands::{Answered, Refused, integer, view};
 use crate::config::Config;
 use crate::cores::CoreRc;
 use crate::cores::gather::{STOPPING, on_core};
@@ -50,11 +50,11 @@ use crate::cores::gather::{STOPPING, on_core};
 /// Keys examined between two turns of a core while the keys of a slot are counted.
 const STEP: usize = 500;
 
-const JOINING: &str = "CLUSTERDOWN this node has not been admitted to its cluster yet";
+pub(super) const JOINING: &str = "CLUSTERDOWN this node has not been admitted to its cluster yet";
 
 /// Runs `CLUSTER subcommand …`; `sub` is the subcommand.
 pub(crate) async fn answer(core: &CoreRc, caller: &Caller, sub: &str, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let (view, here, database) = (of(core, sub).await?, core.id.0, caller.database);
+    let (view, here, database) = (of(core).await?, core.id.0, caller.database);
     match sub {
         "info" => out.verbatim(&info(&view)),
         "nodes" => out.verbatim(&nodes(&view, here)),
@@ -74,7 +74,6 @@ pub(crate) async fn answer(core: &CoreRc, caller: &Caller, sub: &str, args: &[&[
             out.array(keys.len());
             keys.iter().for_each(|key| out.bulk(key));
         }
-        "gridkv" => admin::answer(core, caller, &view, &args[2..], out).await?,
         name => return Err(format!("ERR CLUSTER {name} is not served by this node").into()),
     }
     Ok(())
@@ -82,12 +81,12 @@ pub(crate) async fn answer(core: &CoreRc, caller: &Caller, sub: &str, args: &[&[
 
 /// This node's view of its cluster. A node that stands alone shows its cores as a cluster if they have ports of
 /// their own.
-async fn of(core: &CoreRc, sub: &str) -> Result<NodeView, Refused> {
-    if core.clustered && (sub == "gridkv" || core.state.borrow().settings.config.shows_cluster()) {
+async fn of(core: &CoreRc) -> Result<NodeView, Refused> {
+    if core.clustered && core.state.borrow().settings.config.shows_cluster() {
         return view::gather(core).await.ok_or(JOINING.into());
     }
     let settings = &core.state.borrow().settings;
-    if settings.config.core_ports == 0 || sub == "gridkv" {
+    if settings.config.core_ports == 0 {
         return Err(Requester::NO_CLUSTER.into());
     }
     let (keyspace, cores) = (core.topology.owners.keyspace(), core.topology.cores());

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use gridkv_cluster::ids::NodeId;
 use gridkv_cluster::map::{ClusterFollowing, MapProposal, Member};
 
+use crate::Error;
 use crate::cluster::{Level, NodeView};
-use crate::commands::replication::{self, STOPPING};
 use crate::commands::{Answered, Refused, emptying, view, waiting};
 use crate::cores::gather::{each_core, on_core};
 use crate::cores::{Core, CoreRc};
@@ -31,6 +31,7 @@ const LOOK: Duration = Duration::from_millis(20);
 const SPREAD: Duration = Duration::from_millis(500);
 /// How long a step waits for this node's cores, or for the disks.
 const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const STOPPING: &str = "ERR the node is stopping";
 const NO_MEMBER: &str = "ERR this node is not a member of its cluster yet";
 const EMPTIED: &str = "OK The copy was not complete: the cluster is empty now";
 const NOT_UP: &str =
@@ -58,7 +59,28 @@ pub(super) async fn begin(core: &CoreRc, host: String, port: u16) -> Answered {
     let (link, alive) = PrimaryLink::new(host, port, Arc::new(CopyMark::for_cluster(is_whole)), settings);
     tell_cores(core, Some(link.clone())).await;
     executor::spawn(keep_map(Rc::downgrade(core), KeptLink(link.clone()), by));
-    replication::start(core, &link, alive).await
+    start(core, &link, alive).await
+}
+
+/// Starts the thread of a link, and its connection to core 0. After an error the link has ended.
+pub(super) async fn start(core: &CoreRc, link: &Arc<PrimaryLink>, alive: flume::Sender<()>) -> Answered {
+    let started = link.clone();
+    let begun = on_core(core, 0, move |core| -> Result<(), Error> {
+        let listens = core.state.borrow().settings.facts.listen.map_or(0, |addr| addr.port());
+        let fd = started.start(alive, listens)?;
+        let mut connections = core.connections.borrow_mut();
+        let taken = connections.as_mut().map_or(Ok(()), |connections| connections.take_primary(&core.parts(), fd));
+        drop(connections);
+        core.kick();
+        taken
+    });
+    if let Err(error) = begun.await.ok_or(STOPPING)? {
+        link.stop();
+        link.ended().await;
+        link.give_up(&error.to_string());
+        return Err(format!("ERR this node cannot follow a server: {error}").into());
+    }
+    Ok(())
 }
 
 /// Lets the cluster take writes again. Returns the reply if data may be missing.

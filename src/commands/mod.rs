@@ -42,7 +42,7 @@
 //! | `readiness` | whether clients should use this node |
 //! | `cluster` | `CLUSTER`, for clients of Redis Cluster |
 //! | `admin` | `CLUSTER GRIDKV`: commands for the operator of a cluster |
-//! | `saving`, `cluster_backup`, `backup_part` | snapshots; backups of a node, and of a cluster |
+//! | `saving`, `cluster_backup`, `backup_part`, `backup_thread` | snapshots; backups of a node, and of a cluster |
 //! | `network` | round trips, critical zones and too few shards, in the status and the metrics |
 //! | `lag` | how far replicas are behind, in the status and the metrics |
 //! | `switch` | `CLUSTER GRIDKV REPLICATION`: the switch to the replicated log |
@@ -56,6 +56,7 @@ pub(crate) mod admin;
 mod advice;
 mod audit;
 pub(crate) mod backup_part;
+mod backup_thread;
 mod batch;
 mod blocked;
 pub(crate) mod catalog;
@@ -111,6 +112,7 @@ use gridkv_engine::command::{CommandId, Spec};
 use gridkv_engine::reply::Reply;
 use gridkv_net::request::CallEnd;
 use gridkv_net::resp::Writer;
+use gridkv_net::ring::ConnId;
 
 use crate::clients::{Caller, WorkCall};
 use crate::cluster::control::ControlInput;
@@ -177,6 +179,14 @@ pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, ar
 /// The words of a command in the slow log: not the packed commands of an `EXEC`.
 fn shown(spec: &Spec, args: &[&[u8]]) -> Vec<Vec<u8>> {
     slowlog::shown(if spec.id == CommandId::EXEC { &args[..args.len().min(1)] } else { args })
+}
+
+/// Hands an answer to its connection.
+fn give(core: &CoreRc, conn: ConnId, slot: u32, answer: Vec<u8>) {
+    if let Some(connections) = &mut *core.connections.borrow_mut() {
+        connections.made(conn, slot, answer);
+    }
+    core.kick();
 }
 
 /// Counts the panic of a task, and returns the reply for its client.
@@ -250,6 +260,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "cluster|gridkv" if word(args[2], "backup") => saving::back_up(core, &args[3..], out).await,
         "cluster|gridkv" if word(args[2], "hotkeys") => hot_keys::list(core, caller, spec, args, out).await,
         "cluster|gridkv" if word(args[2], "together") => together::answer(core, caller, spec, args, out).await,
+        "cluster|gridkv" => admin::answer(core, caller, &args[2..], out).await,
         "client|tracking" => messages::tracking(core, caller, args, out).await,
         _ if spec.group == "pubsub" => messages::answer(core, spec, args, out).await,
         name if name.starts_with("function|") => functions::answer(core, caller, spec, args, out).await,

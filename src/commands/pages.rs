@@ -2,7 +2,6 @@
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::time::Duration;
 
 use futures_lite::FutureExt;
 use futures_lite::future::{yield_now, zip};
@@ -15,8 +14,6 @@ use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, Counted};
 use crate::executor;
 use crate::metrics::NodeMetrics;
-
-pub(super) const AFTER_REFUSED_LOGIN: Duration = Duration::from_millis(100);
 
 /// Starts the task that answers a question.
 pub(crate) fn answer(core: &CoreRc, question: Question) {
@@ -60,20 +57,13 @@ where
     async move {
         let _counted = counted;
         let bytes = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| commands::after_panic(&core));
-        give(&core, conn, slot, bytes);
+        commands::give(&core, conn, slot, bytes);
     }
-}
-
-pub(super) fn give(core: &CoreRc, conn: ConnId, slot: u32, answer: Vec<u8>) {
-    if let Some(connections) = &mut *core.connections.borrow_mut() {
-        connections.made(conn, slot, answer);
-    }
-    core.kick();
 }
 
 /// The error of a refused login, after a pause: nobody can try many passwords on one connection.
 async fn refused_login(text: &'static str) -> Vec<u8> {
-    executor::sleep(AFTER_REFUSED_LOGIN).await;
+    executor::sleep(web::AFTER_REFUSED_LOGIN).await;
     format!("-{text}\r\n").into_bytes()
 }
 

@@ -3,7 +3,7 @@
 //! Orders are carried out one at a time. All cores refuse writes of clients before the first byte of the primary
 //! arrives, and accept them again when its last change is applied.
 //!
-//! Not here: a cluster of several nodes (`following`).
+//! Not here: the start of a link, and a cluster of several nodes (`following`).
 
 use std::sync::Arc;
 use std::thread;
@@ -11,17 +11,16 @@ use std::thread;
 use gridkv_engine::reply::Reply;
 use gridkv_net::session::sentinel;
 
-use crate::Error;
 use crate::clients::Caller;
 use crate::cluster::Level;
-use crate::commands::{Answered, Refused, following, word};
+use crate::commands::following::{self, STOPPING};
+use crate::commands::{Answered, Refused, word};
 use crate::coordinate::walks;
 use crate::cores::CoreRc;
-use crate::cores::gather::{all_logged, each_core, on_core};
+use crate::cores::gather::{all_logged, each_core};
 use crate::cores::transactions::each_core_unlocked;
 use crate::follow::{LinkSettings, LinkState, PrimaryLink};
 
-pub(super) const STOPPING: &str = "ERR the node is stopping";
 const SHARED: &str = "ERR REPLICAOF replaces all data of this node, and other nodes hold a part of it: send it to a \
                       node that is alone, or first run `gridkv-node admin upgrade` and `gridkv-node admin replication \
                       log`";
@@ -78,32 +77,11 @@ async fn begin(core: &CoreRc, host: String, port: u16) -> Answered {
     let settings = LinkSettings::of(&core.state.borrow().settings.config, &core.topology.owners.rules());
     let (link, alive) = PrimaryLink::new(host, port, core.topology.lifecycle.copy.clone(), settings);
     tell_cores(core, Some(link.clone())).await;
-    if let Err(refused) = start(core, &link, alive).await {
+    if let Err(refused) = following::start(core, &link, alive).await {
         if !core.topology.lifecycle.copy.is_incomplete() {
             tell_cores(core, None).await;
         }
         return Err(refused);
-    }
-    Ok(())
-}
-
-/// Starts the thread of a link, and its connection to core 0. After an error the link has ended.
-pub(super) async fn start(core: &CoreRc, link: &Arc<PrimaryLink>, alive: flume::Sender<()>) -> Answered {
-    let started = link.clone();
-    let begun = on_core(core, 0, move |core| -> Result<(), Error> {
-        let listens = core.state.borrow().settings.facts.listen.map_or(0, |addr| addr.port());
-        let fd = started.start(alive, listens)?;
-        let mut connections = core.connections.borrow_mut();
-        let taken = connections.as_mut().map_or(Ok(()), |connections| connections.take_primary(&core.parts(), fd));
-        drop(connections);
-        core.kick();
-        taken
-    });
-    if let Err(error) = begun.await.ok_or(STOPPING)? {
-        link.stop();
-        link.ended().await;
-        link.give_up(&error.to_string());
-        return Err(format!("ERR this node cannot follow a server: {error}").into());
     }
     Ok(())
 }

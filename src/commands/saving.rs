@@ -2,22 +2,20 @@
 //!
 //! Redis has two kinds of files and a command for each. A snapshot here replaces both, so the two commands do the same.
 //!
-//! A backup needs the length of each core's log at one moment. A thread makes it, because files are linked and synced.
-//! It first makes sure that no snapshot ends meanwhile.
+//! A backup needs the length of each core's log at one moment.
 //!
-//! Not here: one moment for several nodes (`cluster_backup`).
+//! Not here: the work on the files (`backup_thread`), and one moment for several nodes (`cluster_backup`).
 
-use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_engine::Millis;
 use gridkv_engine::command::Spec;
-use gridkv_engine::disk::{BackupSummary, DataDirectory, DiskError, LogCut, is_backup_name};
+use gridkv_engine::disk::{BackupSummary, LogCut, is_backup_name};
 use gridkv_engine::reply::Reply;
 use serde_json::json;
 
 use crate::clock::unix_ms;
+use crate::commands::backup_thread::{BackupThread, in_thread, note_backup};
 use crate::commands::{Answered, Refused, cluster_backup, view, word};
 use crate::config::BackupSchedule;
 use crate::cores::gather::{STOPPING, each_core, on_core};
@@ -30,17 +28,13 @@ const NOT_KEPT: &str = "ERR this node keeps nothing on disk: its backend is neit
                         `gridkv-node export` writes its data to a file";
 const FULL: &str = "ERR the disk is nearly full, and a snapshot needs space: free some and repeat the command";
 const BAD_NAME: &str = "ERR a backup is named by letters, digits and any of -_.: with no dot in front";
-const GIVEN_UP: &str = "the node is stopping";
 /// How far ahead the moment of a backup is, and how often another one is tried.
 const AHEAD: Duration = Duration::from_millis(200);
 const MOMENTS: usize = 10;
-/// The files are held still no longer than this.
-const PATIENCE: Duration = Duration::from_secs(8);
 /// Longest pause after a scheduled backup that failed.
 const AFTER_FAILURE: Duration = Duration::from_secs(60);
 /// How often a node of a cluster looks whether it must make the scheduled backup in place of another.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
-const INCOMPLETE: &str = "this node has an incomplete copy of its primary's data";
 const NOT_SAVED: &str = "ERR the snapshot has failed; the log of the node says why";
 const UNDER_WAY: &str = "ERR Background save already in progress";
 
@@ -190,12 +184,6 @@ async fn make_backup(core: &CoreRc, name: String, schedule: Option<BackupSchedul
     Ok(made)
 }
 
-/// Notes for the metrics that a backup is whole.
-pub(super) async fn note_backup(core: &CoreRc, made: Millis) {
-    on_core(core, 0, move |core| core.state.borrow_mut().kept.iter_mut().for_each(|kept| kept.last_backup = made))
-        .await;
-}
-
 /// Writes the metrics of backups, if the node keeps data on disk.
 pub(super) async fn write_metrics(core: &CoreRc, page: &mut MetricsPage) {
     let last = on_core(core, 0, |core| core.state.borrow().kept.as_ref().map(|kept| kept.last_backup)).await;
@@ -210,83 +198,6 @@ pub(super) async fn write_metrics(core: &CoreRc, page: &mut MetricsPage) {
         "Time between scheduled backups; 0 for none.",
         every,
     );
-}
-
-/// The result of a thread that works on the data directory.
-type DiskResult<T> = flume::Receiver<Result<T, DiskError>>;
-
-fn start_thread<T: Send + 'static>(
-    core: &CoreRc,
-    work: impl FnOnce(&DataDirectory) -> Result<T, DiskError> + Send + 'static,
-) -> Result<DiskResult<T>, String> {
-    let place = core.state.borrow().kept.as_ref().map(|kept| kept.log.borrow().place().clone()).ok_or(GIVEN_UP)?;
-    let (end, ended) = flume::bounded(1);
-    // The client may have gone.
-    let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(end.send(work(&place))));
-    let thread = thread::Builder::new().name("gridkv-backup".to_owned()).spawn(work);
-    thread.map(|_| ended).map_err(|error| format!("no thread can be started: {error}"))
-}
-
-async fn result_of<T>(ended: DiskResult<T>) -> Result<T, String> {
-    ended.recv_async().await.map_err(|_| GIVEN_UP)?.map_err(|error| error.to_string())
-}
-
-/// Does work on the data directory that blocks.
-pub(super) async fn in_thread<T: Send + 'static>(
-    core: &CoreRc,
-    work: impl FnOnce(&DataDirectory) -> Result<T, DiskError> + Send + 'static,
-) -> Result<T, String> {
-    result_of(start_thread(core, work)?).await
-}
-
-/// The thread that makes a backup of this node. If this is dropped, the thread gives up and leaves nothing.
-pub(super) struct BackupThread {
-    /// Gets a message when no snapshot can end any more.
-    ready: flume::Receiver<()>,
-    cuts: flume::Sender<Vec<LogCut>>,
-    ended: DiskResult<BackupSummary>,
-    whole_since: u64,
-}
-
-impl BackupThread {
-    pub(super) fn start(core: &CoreRc, name: String, made: Millis, has_history: bool) -> Result<BackupThread, String> {
-        let whole_since = core.topology.lifecycle.copy.whole_since().ok_or(INCOMPLETE)?;
-        let ((tell_ready, ready), (cuts, told)) = (flume::bounded(1), flume::bounded(1));
-        let ended = start_thread(core, move |place| {
-            let cuts = || {
-                tell_ready.send(()).ok()?;
-                // A core may wait for a snapshot, which waits for this thread.
-                told.recv_timeout(PATIENCE).ok()
-            };
-            match has_history {
-                true => place.back_up_with_history(&name, made, cuts),
-                false => place.back_up(&name, made, cuts),
-            }
-        })?;
-        Ok(BackupThread { ready, cuts, ended, whole_since })
-    }
-
-    /// Whether [`BackupThread::is_ready`] would answer at once.
-    pub(super) fn has_begun(&self) -> bool {
-        !self.ready.is_empty() || self.ready.is_disconnected()
-    }
-
-    /// Waits until the thread wants the cuts. `false`: it has failed before.
-    pub(super) async fn is_ready(&self) -> bool {
-        self.ready.recv_async().await.is_ok()
-    }
-
-    /// Has the thread link the files up to the cuts of all cores. Without them it gives up.
-    pub(super) async fn finish(self, core: &CoreRc, cuts: Option<Vec<LogCut>>) -> Result<BackupSummary, String> {
-        let is_whole = core.topology.lifecycle.copy.whole_since() == Some(self.whole_since);
-        let mut saved = Ok(());
-        if let Some(cuts) = cuts.filter(|_| is_whole) {
-            saved = super::catalog::files::before_backup(core).await.map(|()| _ = self.cuts.send(cuts));
-        }
-        drop(self.cuts);
-        let made = result_of(self.ended).await;
-        saved.map_err(|error| format!("users, settings or libraries of functions cannot be saved: {error}")).and(made)
-    }
 }
 
 /// The length of each core's log at one moment.

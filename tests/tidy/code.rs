@@ -161,10 +161,6 @@ const CIRCLES: &[(&str, &str)] = &[
     ("src/clients", "backplane connections"),
     ("src/cluster", "control part sharing"),
     ("src/cluster/requests", "direct runner"),
-    (
-        "src/commands",
-        "admin advice backup_part batch cluster cluster_backup emptying following pages replication saving scans web",
-    ),
     ("src/config", "hints settings table"),
     ("src/data", "cold run"),
     ("src/data/atomic", "calls libraries script sources work"),

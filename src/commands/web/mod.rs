@@ -9,7 +9,7 @@ mod details;
 mod overview;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
 use gridkv_engine::database::Database;
@@ -19,10 +19,12 @@ use serde_json::json;
 use crate::clients::http::connection::WebQuestion;
 use crate::clients::http::logins;
 use crate::clients::http::web::{self, WebCall, WebReply};
-use crate::commands::pages::AFTER_REFUSED_LOGIN;
 use crate::cores::CoreRc;
 use crate::executor;
 use crate::users::address::{ClientAddress, ClientLabel};
+
+/// The pause after a refused login, here and on a connection of a client.
+pub(super) const AFTER_REFUSED_LOGIN: Duration = Duration::from_millis(100);
 
 const WRONG_LOGIN: &str = "Wrong name or password, or the user is off or has no password.\n";
 const NO_LOGIN: &str = "Log in to see keys, commands and clients.\n";
