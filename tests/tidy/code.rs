@@ -155,7 +155,6 @@ const CIRCLES: &[(&str, &str)] = &[
     ("engine/src", "command types"),
     ("engine/src/backend", "collections memory tiered"),
     ("engine/src/command", "double number"),
-    ("engine/src/disk", "backup check cold history joint log old_keys read space writers"),
     ("net/src/resp", "decode skip"),
     ("net/src/ring", "kernel listen poll uring"),
     ("src/clients", "backplane connections"),

@@ -10,8 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::checksum::{read_checked, write_checked};
-use super::cold::is_cold_name;
-use super::names::Name;
+use super::names::is_data_name;
 use super::{DataDirectory, DiskError, FileRole, LIST, SHARDS_FILE, lock, make_directory, number_in, sync_directory};
 
 const FOLDER: &str = "damaged";
@@ -32,14 +31,8 @@ impl DataDirectory {
         let later = (2..).map(|number: u32| first.join(number.to_string()));
         let folder = std::iter::once(first.clone()).chain(later).find(|path| !path.exists()).expect("a free number");
         make_directory(&moving, FileRole::Data).map_err(DiskError::io("making", &moving))?;
-        for entry in fs::read_dir(dir).map_err(DiskError::io("reading", dir))? {
-            let name = entry.map_err(DiskError::io("reading", dir))?.file_name();
-            let is_data = |name: &str| {
-                ["layout", "history", LIST, SHARDS_FILE].contains(&name)
-                    || Name::parse(name).is_some()
-                    || is_cold_name(name)
-            };
-            if name.to_str().is_some_and(is_data) {
+        for name in super::files_in(dir)? {
+            if ["layout", "history", LIST, SHARDS_FILE].contains(&name.as_str()) || is_data_name(&name) {
                 let from = dir.join(&name);
                 fs::rename(&from, moving.join(&name)).map_err(DiskError::io("moving", &from))?;
             }

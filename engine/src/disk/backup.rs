@@ -20,11 +20,10 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::checksum::{read_checked, read_shards_file, write_checked};
-use super::cold::is_cold_name;
 use super::format::FormatFeature;
-use super::names::{FileKind, Name, Newest};
+use super::names::{FileKind, Name, Newest, is_data_name};
 use super::{
-    DataDirectory, DiskError, FUNCTIONS_FILE, FileRole, SHARDS_FILE, USERS_FILE, make_directory, number_in,
+    DataDirectory, DiskError, FUNCTIONS_FILE, FileRole, SHARDS_FILE, USERS_FILE, files_in, make_directory, number_in,
     replace_file, write_whole,
 };
 use crate::Millis;
@@ -243,10 +242,9 @@ impl DataDirectory {
 fn is_unfinished(folder: &Path) -> bool {
     let is_early = |name: &str| {
         let is_small = ["layout", SHARDS_FILE, FUNCTIONS_FILE, USERS_FILE].contains(&name) || name.ends_with(".new");
-        is_small || Name::parse(name).is_some() || is_cold_name(name)
+        is_small || is_data_name(name)
     };
-    fs::read_dir(folder)
-        .is_ok_and(|mut files| files.all(|file| file.is_ok_and(|file| file.file_name().to_str().is_some_and(is_early))))
+    files_in(folder).is_ok_and(|files| files.iter().all(|name| is_early(name)))
 }
 
 fn remove(backup: &Path) -> Result<(), DiskError> {
@@ -311,7 +309,7 @@ pub(super) fn list_in(dir: &Path) -> Result<String, DiskError> {
 /// The files in the text of a backup's list, with their lengths.
 pub(super) fn listed_files<'a>(path: &Path, list: &'a str) -> Result<Vec<(&'a str, u64)>, DiskError> {
     let parse = |line: &'a str| {
-        let file = line.split_once(' ').filter(|(name, _)| Name::parse(name).is_some() || is_cold_name(name));
+        let file = line.split_once(' ').filter(|(name, _)| is_data_name(name));
         let file = file.and_then(|(name, length)| Some((name, length.parse().ok()?)));
         file.ok_or_else(|| DiskError::damaged(path, 0, format!("{line:?} is no file")))
     };

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use super::backup::{self, listed_files};
 use super::checksum::read_shards_file;
-use super::cold::{ColdFiles, has_cold_files};
+use super::cold::{ColdFiles, cold_values, has_cold_files};
 use super::log::Log;
 use super::names::{FileKind, Newest};
 use super::old_keys::StrayRecords;
 use super::read::{CountedShards, LogFrames, shard_of};
 use super::snapshot::{Snapshot, SnapshotStep};
 use super::unfinished::{UnfinishedDirectory, require_finished};
-use super::{DataDirectory, DiskError, SHARDS_FILE, reopen, write_whole};
+use super::{DiskError, SHARDS_FILE, reopen, write_whole};
 use crate::backend::{FILE_BACKEND, Registry, TIERED_BACKEND};
 use crate::cold::{ColdPlace, ColdShape, ColdValues};
 use crate::hlc::Hlc;
@@ -134,12 +134,6 @@ impl ColdCheck {
             Err(error) => report.state = FileState::Faulty(error),
         }
     }
-}
-
-/// Reads the values that are not in memory.
-pub(super) fn cold_values(place: &Arc<DataDirectory>) -> Result<Rc<RefCell<ColdFiles>>, DiskError> {
-    let files = ColdFiles::open(place, 0..place.keyspace().shards.get(), Arc::default(), Arc::new(|| {}))?;
-    Ok(Rc::new(RefCell::new(files)))
 }
 
 /// Reads a file, of which `least` bytes must be whole.

@@ -6,8 +6,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::check::{FileState, check, cold_values};
-use super::read::{replay, shard_of};
+use super::check::{FileState, check};
+use super::cold::cold_values;
+use super::read::{ReadingHooks, replay_with, shard_of};
 use super::{DataDirectory, DiskError, old_keys, reopen};
 use crate::backend::{Registry, TIERED_BACKEND};
 use crate::hlc::Hlc;
@@ -42,26 +43,28 @@ pub fn require_whole(dir: &Path) -> Result<(), DiskError> {
 /// # Errors
 /// As [`read_entries`].
 pub fn read_shards(dir: &Path, is_wanted: impl Fn(u16) -> bool) -> Result<Store, DiskError> {
-    let place = Arc::new(reopen(dir)?);
-    let (keyspace, mut store) = (place.keyspace(), empty_store(&place)?);
-    replay(&place, |source, change| {
+    read_wanted(&Arc::new(reopen(dir)?), ReadingHooks { ends: None, notes: &mut |_| Ok(()), turns: &|_| {} }, is_wanted)
+}
+
+/// A store with each change whose shard is wanted when the change is read. It reads the directory's cold files.
+pub(super) fn read_wanted(
+    place: &Arc<DataDirectory>,
+    hooks: ReadingHooks<'_>,
+    is_wanted: impl Fn(u16) -> bool,
+) -> Result<Store, DiskError> {
+    let keyspace = place.keyspace();
+    let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), ..StoreConfig::default() };
+    let backend = Registry::default().make(TIERED_BACKEND, &config.backend()).expect("the backend exists");
+    let mut store = Store::new(config, backend);
+    store.entries_mut().keep_cold_in(Box::new(cold_values(place)?));
+    replay_with(place, hooks, |source, change| {
         let shard = shard_of(keyspace, &change);
         match source.shards.has(shard) && is_wanted(shard) {
             true => source.restore(&mut store, change),
             false => Ok(()),
         }
     })?;
-    old_keys::migrate_in(&place, &mut store)?;
+    old_keys::migrate_in(place, &mut store)?;
     store.restored(Hlc::ZERO);
-    Ok(store)
-}
-
-/// A store for all shards of a directory, which reads its cold files.
-pub(super) fn empty_store(place: &Arc<DataDirectory>) -> Result<Store, DiskError> {
-    let keyspace = place.keyspace();
-    let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), ..StoreConfig::default() };
-    let backend = Registry::default().make(TIERED_BACKEND, &config.backend()).expect("the backend exists");
-    let mut store = Store::new(config, backend);
-    store.entries_mut().keep_cold_in(Box::new(cold_values(place)?));
     Ok(store)
 }

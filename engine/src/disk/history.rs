@@ -21,11 +21,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::cold::{ColdName, cold_names};
 use super::list::FileList;
-use super::names::{Name, Newest};
+use super::names::{ColdName, Name, Newest};
 use super::space::{RESERVE_BYTES, free_bytes};
-use super::{DataDirectory, FileRole, LIST, make_directory, replace_file, sync_directory};
+use super::{DataDirectory, FileRole, LIST, cold_names, make_directory, replace_file, sync_directory};
 
 /// Its folder, in a data directory and in a backup.
 const FOLDER: &str = "history";

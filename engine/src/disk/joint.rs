@@ -21,9 +21,8 @@ use super::format::FormatFeature;
 use super::names::{FileKind, Name, Newest};
 use super::read::LogFrames;
 use super::writers::Wake;
-use super::{DataDirectory, DiskError, HEAD, Log};
+use super::{DataDirectory, DiskError, HEAD};
 use crate::hash::ShardId;
-use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, FrameChanges, JournalChange, write_note};
 
 const OF_JOINT: ShardId = ShardId(u16::MAX);
@@ -85,7 +84,7 @@ pub(super) struct JointParts {
     /// The number of the last one.
     pub(super) last: u64,
     /// The frames of the last ones, in bytes since the start, as far as some log has not synced them.
-    frames: VecDeque<Range<u64>>,
+    pub(super) frames: VecDeque<Range<u64>>,
 }
 
 impl JointParts {
@@ -100,52 +99,28 @@ impl JointParts {
             write_note(OF_JOINT, &[&self.last.to_le_bytes()], records);
         }
     }
-}
 
-#[doc(hidden)]
-impl Log {
-    /// Appends this core's part of the next joint change, which may be empty. Every core of the node must do so.
-    pub fn append_joint(&mut self, records: &mut Vec<u8>, hlc: Hlc) {
-        if self.joint.last == 0 {
-            self.writers.allow(FormatFeature::JointChanges);
-        }
-        let start = self.written();
-        self.joint.last += 1;
-        self.joint.write_last(records);
-        self.append(records, hlc);
-        self.joint.frames.push_back(start..self.written());
+    /// The number of the last one that ends at this position or before.
+    pub(super) fn reached(&self, position: u64) -> u64 {
+        self.base() + self.frames.partition_point(|it| it.end <= position) as u64
     }
 
-    /// The number of its last joint change.
-    pub fn joint_changes(&self) -> u64 {
-        self.joint.last
+    pub(super) fn needs_sync(&self, all: &JointProgress, synced: u64) -> bool {
+        self.frames.len() >= MOST_UNSYNCED || all.wanted.load(Ordering::SeqCst) > synced
     }
 
-    /// [`Log::synced`] or [`Log::appended`], but not beyond a joint change with which another log is not so far. It
-    /// also tells the other logs of this one, so call it after each wake-up.
-    #[inline]
-    pub fn safe(&mut self, is_synced: bool) -> u64 {
-        let own = if is_synced { self.synced() } else { self.appended() };
-        if self.joint.frames.is_empty() { own } else { own.min(self.first_unsafe_part(is_synced)) }
-    }
-
-    fn first_unsafe_part(&mut self, is_synced: bool) -> u64 {
-        let reached = [self.appended(), self.synced()]
-            .map(|position| self.joint.base() + self.joint.frames.partition_point(|it| it.end <= position) as u64);
-        if self.joint.frames.len() >= MOST_UNSYNCED || self.place.joint.wanted.load(Ordering::SeqCst) > reached[1] {
-            self.sync();
-        }
-        let all = &self.place.joint;
-        let own = all.logs[usize::from(self.next_name().first)].get().expect("an open log is added");
+    /// Tells the other logs the numbers that the log of `shard` has reached. Returns where its first unsafe part is.
+    pub(super) fn first_unsafe(&mut self, all: &JointProgress, shard: u16, reached: [u64; 2], is_synced: bool) -> u64 {
+        let own = all.logs[usize::from(shard)].get().expect("an open log is added");
         for (known, reached) in own.reached.iter().zip(reached) {
             if known.load(Ordering::Relaxed) < reached {
                 known.store(reached, Ordering::SeqCst);
                 all.logs().filter(|log| log.end != own.end).for_each(|log| (log.wake.0)());
             }
         }
-        self.joint.frames.drain(..(all.everywhere(true) - self.joint.base()) as usize);
-        let first = all.everywhere(is_synced).saturating_sub(self.joint.base());
-        self.joint.frames.get(first as usize).map_or(u64::MAX, |frame| frame.start)
+        self.frames.drain(..(all.everywhere(true) - self.base()) as usize);
+        let first = all.everywhere(is_synced).saturating_sub(self.base());
+        self.frames.get(first as usize).map_or(u64::MAX, |frame| frame.start)
     }
 }
 

@@ -8,6 +8,7 @@
 //! Not here: the threads that do the work (`writers.rs`).
 
 use std::cell::{Cell, RefCell};
+use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -18,9 +19,10 @@ use super::format::FormatFeature;
 use super::joint::JointParts;
 use super::names::{FileKind, Name};
 use super::read::{self, NoteReader, Restored};
-use super::space::{LogSpace, is_full};
-use super::writers::{LogFile, LogWriters, QueuedFrame, SyncState, Wake};
-use super::{DataDirectory, DiskError, HEAD};
+use super::space::{LogFile, LogSpace, is_full};
+use super::writers::{LogWriters, QueuedFrame, SyncState, Wake};
+use super::{DataDirectory, DiskError, FileRead, HEAD};
+use crate::cold::ColdError;
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, JournalChange};
 use crate::store::Store;
@@ -390,6 +392,66 @@ impl Log {
         self.last = Arc::downgrade(&old.file);
         self.writers.sync(old.file);
         self.append(&mut records, self.time_of(hlc));
+    }
+
+    /// Why a value could not be read since the last call, if one could not.
+    pub fn take_failed_read(&mut self) -> Option<ColdError> {
+        self.cold.as_ref()?.borrow_mut().failed_read.take()
+    }
+
+    /// The next part of a cold file that is to be read, if the kernel should have more reads now. Pass the result to
+    /// [`Log::on_read`], with the number as its tag.
+    pub fn next_read(&mut self) -> Option<(FileRead, u64)> {
+        self.cold.as_ref()?.borrow_mut().next_read()
+    }
+
+    /// Takes the result of a read.
+    ///
+    /// # Errors
+    /// Values could not be moved out of a file. It stays as it is.
+    pub fn on_read(&mut self, store: &mut Store, tag: u64, bytes: io::Result<&[u8]>) -> Result<(), ColdError> {
+        self.cold.as_ref().map_or(Ok(()), |cold| ColdFiles::on_read(cold, store, tag, bytes))
+    }
+
+    /// Bytes of cold files that no value needs, when `needed` bytes are. None while it is being collected.
+    pub fn cold_garbage(&self, needed: u64) -> u64 {
+        self.cold.as_ref().map_or(0, |cold| cold.borrow().garbage(needed))
+    }
+}
+
+#[doc(hidden)]
+impl Log {
+    /// Appends this core's part of the next joint change, which may be empty. Every core of the node must do so.
+    pub fn append_joint(&mut self, records: &mut Vec<u8>, hlc: Hlc) {
+        if self.joint.last == 0 {
+            self.writers.allow(FormatFeature::JointChanges);
+        }
+        let start = self.written();
+        self.joint.last += 1;
+        self.joint.write_last(records);
+        self.append(records, hlc);
+        self.joint.frames.push_back(start..self.written());
+    }
+
+    /// The number of its last joint change.
+    pub fn joint_changes(&self) -> u64 {
+        self.joint.last
+    }
+
+    /// [`Log::synced`] or [`Log::appended`], but not beyond a joint change with which another log is not so far. It
+    /// also tells the other logs of this one, so call it after each wake-up.
+    #[inline]
+    pub fn safe(&mut self, is_synced: bool) -> u64 {
+        let own = if is_synced { self.synced() } else { self.appended() };
+        if self.joint.frames.is_empty() { own } else { own.min(self.first_unsafe_part(is_synced)) }
+    }
+
+    fn first_unsafe_part(&mut self, is_synced: bool) -> u64 {
+        let reached = [self.appended(), self.synced()].map(|position| self.joint.reached(position));
+        if self.joint.needs_sync(&self.place.joint, reached[1]) {
+            self.sync();
+        }
+        self.joint.first_unsafe(&self.place.joint, self.next_name().first, reached, is_synced)
     }
 }
 

@@ -67,6 +67,7 @@ mod writers;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -115,7 +116,7 @@ use self::format::{FormatFeature, LAST_FORMAT};
 use self::history::FileHistory;
 use self::joint::JointProgress;
 use self::list::FileList;
-use self::names::{FileKind, Name, Newest};
+use self::names::{ColdName, FileKind, Name, Newest};
 use self::space::DiskReserve;
 use crate::Millis;
 use crate::hash::{Keyspace, ShardCount};
@@ -428,10 +429,8 @@ impl DataDirectory {
     }
 
     fn remove_unfinished(&self) -> Result<(), DiskError> {
-        let entries = fs::read_dir(&self.dir).map_err(DiskError::io("reading", &self.dir))?;
-        for entry in entries {
-            let path = entry.map_err(DiskError::io("reading", &self.dir))?.path();
-            let stem = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".new"));
+        for name in files_in(&self.dir)? {
+            let (path, stem) = (self.dir.join(&name), name.strip_suffix(".new"));
             if stem.is_some_and(|stem| ["layout", LIST, SHARDS_FILE].contains(&stem) || Name::parse(stem).is_some()) {
                 fs::remove_file(&path).map_err(DiskError::io("removing", &path))?;
             }
@@ -481,13 +480,7 @@ impl DataDirectory {
         let names = self.names()?;
         let newest = Newest::new(&names);
         for name in names.iter().filter(|name| newest.is_obsolete(name)) {
-            let path = self.path(name);
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => {
-                    return Err(DiskError::io("removing", &path)(error));
-                }
-                _ => {}
-            }
+            remove_if_present(&self.path(name))?;
         }
         let left = self.names()?;
         self.change_list(|list| list.retain(&left))
@@ -527,13 +520,30 @@ fn write_whole(path: &Path, text: &str) -> Result<(), DiskError> {
     replace_file(path, text.as_bytes(), FileRole::Data).map_err(DiskError::io("writing", path))
 }
 
+/// Removes a file, unless it is gone already.
+fn remove_if_present(path: &Path) -> Result<(), DiskError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(DiskError::io("removing", path)(error)),
+        _ => Ok(()),
+    }
+}
+
+/// The names of everything in a directory.
+fn files_in(dir: &Path) -> Result<Vec<String>, DiskError> {
+    let names = |all: fs::ReadDir| all.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect();
+    fs::read_dir(dir).and_then(names).map_err(DiskError::io("reading", dir))
+}
+
 /// The names of all data files in a directory, in order.
 fn names_in(dir: &Path) -> Result<Vec<Name>, DiskError> {
-    let read = || fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>();
-    let found = read().map_err(DiskError::io("reading", dir))?;
-    let mut names: Vec<_> = found.iter().filter_map(|name| Name::parse(name.to_str()?)).collect();
+    let mut names: Vec<_> = files_in(dir)?.iter().filter_map(|name| Name::parse(name)).collect();
     names.sort();
     Ok(names)
+}
+
+/// The cold files of a directory.
+fn cold_names(dir: &Path) -> Result<Vec<ColdName>, DiskError> {
+    Ok(files_in(dir)?.iter().filter_map(|name| ColdName::parse(name)).collect())
 }
 
 /// The list of files; empty if an earlier version made the directory.
@@ -588,13 +598,8 @@ fn has_other_shards(text: &str, shards: ShardCount) -> bool {
 
 /// Whether nothing depends on the layout of a directory: it has no data, misses none, and holds no shards of a cluster.
 fn is_unused(dir: &Path) -> Result<bool, DiskError> {
-    for entry in fs::read_dir(dir).map_err(DiskError::io("reading", dir))? {
-        let name = entry.map_err(DiskError::io("reading", dir))?.file_name();
-        if !["LOCK", "layout", LIST, space::RESERVE].iter().any(|known| name == *known) {
-            return Ok(false);
-        }
-    }
-    Ok(read_list(&dir.join(LIST)).is_ok_and(|list| list.files().next().is_none()))
+    let is_bare = files_in(dir)?.iter().all(|name| ["LOCK", "layout", LIST, space::RESERVE].contains(&name.as_str()));
+    Ok(is_bare && read_list(&dir.join(LIST)).is_ok_and(|list| list.files().next().is_none()))
 }
 
 /// Writes the settings of a directory without data.
@@ -648,17 +653,22 @@ impl FileHead {
 
     fn to_bytes(self) -> [u8; HEAD] {
         let FileHead { name, keyspace } = self;
-        let mut head = [0; HEAD];
-        head[..8].copy_from_slice(if name.kind == FileKind::Log { &LOG_MAGIC } else { &SNAPSHOT_MAGIC });
-        head[8..12].copy_from_slice(&FORMAT.to_le_bytes());
-        head[12..16].copy_from_slice(&name.start.to_le_bytes());
-        head[16..20].copy_from_slice(&name.number.to_le_bytes());
-        head[20..22].copy_from_slice(&name.first.to_le_bytes());
-        head[22..24].copy_from_slice(&name.end.to_le_bytes());
-        head[24..26].copy_from_slice(&keyspace.shards.get().to_le_bytes());
-        head[32..40].copy_from_slice(&keyspace.seed.to_le_bytes());
-        let check = xxh3_64_with_seed(&head[..HEAD - 8], u64::from(FORMAT));
-        head[HEAD - 8..].copy_from_slice(&check.to_le_bytes());
-        head
+        let magic = if name.kind == FileKind::Log { LOG_MAGIC } else { SNAPSHOT_MAGIC };
+        file_head(magic, u64::from(name.number) << 32 | u64::from(name.start), name.shards(), keyspace)
     }
+}
+
+/// The first bytes of a log, a snapshot or a cold file.
+fn file_head(magic: [u8; 8], number: u64, shards: Range<u16>, keyspace: Keyspace) -> [u8; HEAD] {
+    let mut head = [0; HEAD];
+    head[..8].copy_from_slice(&magic);
+    head[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+    head[12..20].copy_from_slice(&number.to_le_bytes());
+    head[20..22].copy_from_slice(&shards.start.to_le_bytes());
+    head[22..24].copy_from_slice(&shards.end.to_le_bytes());
+    head[24..26].copy_from_slice(&keyspace.shards.get().to_le_bytes());
+    head[32..40].copy_from_slice(&keyspace.seed.to_le_bytes());
+    let check = xxh3_64_with_seed(&head[..HEAD - 8], u64::from(FORMAT));
+    head[HEAD - 8..].copy_from_slice(&check.to_le_bytes());
+    head
 }

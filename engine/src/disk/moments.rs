@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::checksum::read_checked;
-use super::entries::empty_store;
+use super::entries::read_wanted;
 use super::history::former_cold_files;
 use super::read::{ReadingHooks, replay_with, shard_of};
 use super::restore::{contents, go_back};
-use super::{DataDirectory, DiskError, old_keys, reopen, require_whole, write_whole};
+use super::{DataDirectory, DiskError, reopen, require_whole, write_whole};
 use crate::Millis;
 use crate::hash::{Keyspace, ShardId};
 use crate::hlc::Hlc;
@@ -123,18 +123,9 @@ impl StoredNode {
     /// # Errors
     /// [`DiskError`]: a file is damaged.
     pub fn read(&self, last_turn: impl Fn(u16) -> Option<u64>) -> Result<Store, DiskError> {
-        let (mut store, turn) = (empty_store(&self.place)?, Cell::new(0));
+        let turn = Cell::new(0);
         let turns = &|_| turn.set(turn.get() + 1);
         let hooks = ReadingHooks { ends: self.ends.as_deref(), notes: &mut |_| Ok(()), turns };
-        replay_with(&self.place, hooks, |source, change| {
-            let shard = shard_of(self.keyspace(), &change);
-            match source.shards.has(shard) && last_turn(shard) >= Some(turn.get()) {
-                true => source.restore(&mut store, change),
-                false => Ok(()),
-            }
-        })?;
-        old_keys::migrate_in(&self.place, &mut store)?;
-        store.restored(Hlc::ZERO);
-        Ok(store)
+        read_wanted(&self.place, hooks, |shard| last_turn(shard) >= Some(turn.get()))
     }
 }

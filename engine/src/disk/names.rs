@@ -73,6 +73,37 @@ impl std::fmt::Display for Name {
     }
 }
 
+/// The name of a cold file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ColdName {
+    pub(super) number: u64,
+    pub(super) first: u16,
+    pub(super) end: u16,
+}
+
+impl ColdName {
+    pub(super) fn parse(name: &str) -> Option<ColdName> {
+        let mut numbers = name.strip_suffix(".cold")?.split('-');
+        let found = ColdName {
+            number: numbers.next()?.parse().ok()?,
+            first: numbers.next()?.parse().ok()?,
+            end: numbers.next()?.parse().ok()?,
+        };
+        (found.first < found.end && found.to_string() == name).then_some(found)
+    }
+}
+
+impl std::fmt::Display for ColdName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:010}-{:05}-{:05}.cold", self.number, self.first, self.end)
+    }
+}
+
+/// Whether a log, a snapshot or a cold file may have that name.
+pub(super) fn is_data_name(name: &str) -> bool {
+    Name::parse(name).is_some() || ColdName::parse(name).is_some()
+}
+
 /// Decides which files still count for which shards.
 pub(crate) struct Newest<'a>(&'a [Name]);
 

@@ -15,12 +15,11 @@ use std::path::{Path, PathBuf};
 
 use super::backup::{self, BackupSummary, copy_small_files, listed_files};
 use super::checksum::read_checked;
-use super::cold::cold_names;
 use super::history::{former_cold_files, step_of};
 use super::names::{FileKind, Name, Newest};
 use super::read::{LogFrames, shard_of};
 use super::unfinished::UnfinishedDirectory;
-use super::{DataDirectory, DiskError, LIST, number_in, read_list, reopen, sync_directory, write_whole};
+use super::{DataDirectory, DiskError, LIST, cold_names, number_in, read_list, reopen, sync_directory, write_whole};
 use crate::Millis;
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, FrameChanges, JournalChange, JournalFrame};

@@ -4,13 +4,10 @@
 //! its files until the next start. Only files with names of this crate are removed, and a directory with data but
 //! without the mark is refused.
 
-use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
-use super::cold::is_cold_name;
-use super::names::Name;
-use super::{DataDirectory, DiskError};
+use super::names::is_data_name;
+use super::{DataDirectory, DiskError, files_in, remove_if_present};
 use crate::hash::ShardCount;
 
 const MARK: &str = "scratch";
@@ -44,20 +41,10 @@ impl DataDirectory {
 
 /// Removes the data in a directory, but not its lock and its mark.
 pub(super) fn remove_all(dir: &Path) -> Result<(), DiskError> {
-    for entry in fs::read_dir(dir).map_err(DiskError::io("reading", dir))? {
-        let path = entry.map_err(DiskError::io("reading", dir))?.path();
-        let Some(name) = path.file_name().and_then(|name| name.to_str()) else { continue };
-        let name = name.strip_suffix(".new").unwrap_or(name);
-        if ["layout", super::LIST, super::space::RESERVE].contains(&name)
-            || Name::parse(name).is_some()
-            || is_cold_name(name)
-        {
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => {
-                    return Err(DiskError::io("removing", &path)(error));
-                }
-                _ => {}
-            }
+    for file in files_in(dir)? {
+        let name = file.strip_suffix(".new").unwrap_or(&file);
+        if ["layout", super::LIST, super::space::RESERVE].contains(&name) || is_data_name(name) {
+            remove_if_present(&dir.join(&file))?;
         }
     }
     Ok(())

@@ -16,12 +16,11 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::names::FileKind;
-use super::writers::LogFile;
 use super::{DataDirectory, lock, names_in};
 use crate::journal::FRAME_HEAD;
 use crate::system;
@@ -206,6 +205,15 @@ pub(super) fn trim_logs(dir: &Path) {
 /// Frees the space behind the end of a file that nobody appends to.
 fn trim(file: &File) {
     let _ = file.metadata().and_then(|about| file.set_len(about.len()));
+}
+
+/// A file of a log.
+#[derive(Debug)]
+pub(super) struct LogFile {
+    pub(super) file: File,
+    pub(super) path: PathBuf,
+    /// The seed of its checksums.
+    pub(super) salt: u64,
 }
 
 /// The space behind the end of a core's log. Only the thread that appends may use it.

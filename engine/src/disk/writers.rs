@@ -16,7 +16,6 @@
 
 use std::fs::File;
 use std::io::{self, Seek};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -26,7 +25,7 @@ use std::time::{Duration, Instant};
 use super::cpus::WriterCpus;
 use super::device;
 use super::format::FormatFeature;
-use super::space::{LogSpace, is_full};
+use super::space::{LogFile, LogSpace, is_full};
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, JournalFrame};
 
@@ -39,15 +38,6 @@ pub(super) const WHILE_FULL: Duration = Duration::from_millis(50);
 
 /// Tells a core that one of its threads has news.
 pub(super) type Wake = Arc<dyn Fn() + Send + Sync>;
-
-/// A file of a log.
-#[derive(Debug)]
-pub(super) struct LogFile {
-    pub(super) file: File,
-    pub(super) path: PathBuf,
-    /// The seed of its checksums.
-    pub(super) salt: u64,
-}
 
 /// A frame on its way to a file. See [`JournalFrame`] for the fields.
 #[derive(Debug)]

@@ -14,7 +14,8 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::super::{FORMAT, HEAD};
+use super::super::names::ColdName;
+use super::super::{HEAD, file_head};
 use crate::cold::{COLD_ALIGN, COLD_HEAD, LeavingValue};
 use crate::hash::Keyspace;
 
@@ -28,48 +29,14 @@ const MOST_COMPRESSED: usize = 1 << 20;
 /// for writes would go into data that is compressed already.
 const TRIES: u32 = 16;
 
-/// The name of a cold file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::disk) struct ColdName {
-    pub(in crate::disk) number: u64,
-    pub(in crate::disk) first: u16,
-    pub(in crate::disk) end: u16,
-}
-
 impl ColdName {
-    pub(super) fn parse(name: &str) -> Option<ColdName> {
-        let mut numbers = name.strip_suffix(".cold")?.split('-');
-        let found = ColdName {
-            number: numbers.next()?.parse().ok()?,
-            first: numbers.next()?.parse().ok()?,
-            end: numbers.next()?.parse().ok()?,
-        };
-        (found.first < found.end && found.to_string() == name).then_some(found)
-    }
-
     pub(super) fn head(self, keyspace: Keyspace) -> [u8; HEAD] {
-        let mut head = [0; HEAD];
-        head[..8].copy_from_slice(&COLD_MAGIC);
-        head[8..12].copy_from_slice(&FORMAT.to_le_bytes());
-        head[12..20].copy_from_slice(&self.number.to_le_bytes());
-        head[20..22].copy_from_slice(&self.first.to_le_bytes());
-        head[22..24].copy_from_slice(&self.end.to_le_bytes());
-        head[24..26].copy_from_slice(&keyspace.shards.get().to_le_bytes());
-        head[32..40].copy_from_slice(&keyspace.seed.to_le_bytes());
-        let check = xxh3_64_with_seed(&head[..HEAD - 8], u64::from(FORMAT));
-        head[HEAD - 8..].copy_from_slice(&check.to_le_bytes());
-        head
+        file_head(COLD_MAGIC, self.number, self.first..self.end, keyspace)
     }
 
     /// The seed for the checks in this file, before the offset of a value is mixed in.
     pub(super) fn salt(self, keyspace: Keyspace) -> u64 {
         xxh3_64(&self.head(keyspace))
-    }
-}
-
-impl std::fmt::Display for ColdName {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:010}-{:05}-{:05}.cold", self.number, self.first, self.end)
     }
 }
 

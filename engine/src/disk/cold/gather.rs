@@ -5,15 +5,16 @@
 //!   refers to are appended like evicted ones ─▶ the next snapshot finds the file unused, and removes it
 //! ```
 //!
-//! The driver takes a snapshot when there is more garbage than data ([`Log::cold_garbage`]), and then at least one file
+//! The driver takes a snapshot when there is more garbage than data (`Log::cold_garbage`), and then at least one file
 //! is below half. So the cold files take at most about twice what their values need. A file with an unreadable part
 //! stays as long as a value in it is needed, and does not count.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
 
 use super::format::StoredValue;
-use super::{ColdFiles, FileRead, GATHERED, HEAD, Log};
+use super::{ColdFiles, GATHERED, HEAD};
 use crate::cold::{ColdError, ColdPlace};
 use crate::store::Store;
 
@@ -68,21 +69,14 @@ impl ColdFiles {
         }
         self.gathering.skip();
     }
-}
 
-impl Log {
-    /// The next part of a cold file that is to be read, if the kernel should have more reads now. Pass the result to
-    /// [`Log::on_read`], with the number as its tag.
-    pub fn next_read(&mut self) -> Option<(FileRead, u64)> {
-        self.cold.as_ref()?.borrow_mut().next_read()
-    }
-
-    /// Takes the result of a read.
-    ///
-    /// # Errors
-    /// Values could not be moved out of a file. It stays as it is.
-    pub fn on_read(&mut self, store: &mut Store, tag: u64, bytes: io::Result<&[u8]>) -> Result<(), ColdError> {
-        let Some(cold) = &self.cold else { return Ok(()) };
+    /// Takes the result of a read. The store may use the files meanwhile.
+    pub(in crate::disk) fn on_read(
+        cold: &RefCell<ColdFiles>,
+        store: &mut Store,
+        tag: u64,
+        bytes: io::Result<&[u8]>,
+    ) -> Result<(), ColdError> {
         if tag & GATHERED == 0 {
             cold.borrow_mut().on_value(ColdPlace::from_bits(tag), bytes);
             return Ok(());
@@ -103,20 +97,13 @@ impl Log {
         moved
     }
 
-    /// Bytes of cold files that no value needs, when `needed` bytes are. None while it is being collected.
-    pub fn cold_garbage(&self, needed: u64) -> u64 {
-        let Some(cold) = &self.cold else { return 0 };
-        let cold = cold.borrow();
-        if cold.gathering.is_active() { 0 } else { cold.bytes().saturating_sub(needed) }
+    pub(in crate::disk) fn garbage(&self, needed: u64) -> u64 {
+        if self.gathering.is_active() { 0 } else { self.bytes().saturating_sub(needed) }
     }
 }
 
 /// Moves the values in a piece of a file that records still refer to.
-fn move_values(
-    cold: &std::cell::RefCell<ColdFiles>,
-    store: &mut Store,
-    bytes: io::Result<&[u8]>,
-) -> Result<(), ColdError> {
+fn move_values(cold: &RefCell<ColdFiles>, store: &mut Store, bytes: io::Result<&[u8]>) -> Result<(), ColdError> {
     let Some(number) = cold.borrow().gathering.files.front().copied() else { return Ok(()) };
     let (seed, path, from) = {
         let cold = cold.borrow();

@@ -8,7 +8,7 @@
 //! directory when it is finished. Logs never refer to cold files, and older snapshots are not needed then. If several
 //! cores have values in a file, the last one removes it. Files that are hardly needed are emptied before (`gather.rs`).
 //!
-//! **Reading**: the driver reads values with the ring of the core's sockets ([`Log::next_read`]), and the request waits
+//! **Reading**: the driver reads values with the ring of the core's sockets (`Log::next_read`), and the request waits
 //! (`fetch.rs`). Full files are read past the page cache, which costs more than the read: memory is what `maxmemory` is
 //! for.
 //!
@@ -19,23 +19,24 @@ mod format;
 mod gather;
 mod pieces;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::history::former_cold_files;
-use super::log::Log;
+use super::names::ColdName;
 use super::space::is_full;
 use super::writers::{SyncState, Wake};
-use super::{BlockFile, DataDirectory, DiskError, FileRead, HEAD};
+use super::{BlockFile, DataDirectory, DiskError, FileRead, HEAD, cold_names};
 use crate::cold::{COLD_HEAD, ColdError, ColdPlace, ColdValues, LeavingValue};
 use crate::record::prefetch_behind;
 use fetch::Fetches;
-pub(super) use format::ColdName;
 use format::{StoredValue, ValueWriter};
 use gather::ColdGathering;
 pub(super) use pieces::PresentPieces;
@@ -92,16 +93,10 @@ fn shared(name: ColdName, owned: &Range<u16>) -> u16 {
     name.end.min(owned.end).saturating_sub(name.first.max(owned.start))
 }
 
-/// The cold files of a directory.
-pub(super) fn cold_names(dir: &Path) -> Result<Vec<ColdName>, DiskError> {
-    let read = || fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>();
-    let found = read().map_err(DiskError::io("reading", dir))?;
-    Ok(found.iter().filter_map(|name| ColdName::parse(name.to_str()?)).collect())
-}
-
-/// Whether a cold file may have that name.
-pub(super) fn is_cold_name(name: &str) -> bool {
-    ColdName::parse(name).is_some()
+/// Reads the values that are not in memory.
+pub(super) fn cold_values(place: &Arc<DataDirectory>) -> Result<Rc<RefCell<ColdFiles>>, DiskError> {
+    let files = ColdFiles::open(place, 0..place.keyspace().shards.get(), Arc::default(), Arc::new(|| {}))?;
+    Ok(Rc::new(RefCell::new(files)))
 }
 
 /// Whether a directory has cold files, which only the backend `tiered` reads.
@@ -160,7 +155,7 @@ pub(super) struct ColdFiles {
     fetches: Fetches,
     gathering: ColdGathering,
     /// The last read of a value that has failed, until the driver asks.
-    failed_read: Option<ColdError>,
+    pub(super) failed_read: Option<ColdError>,
 }
 
 /// What a snapshot knows about cold files.
@@ -329,7 +324,7 @@ impl ColdFiles {
         Ok(place)
     }
 
-    /// See [`Log::limit_queues`].
+    /// See `Log::limit_queues`.
     pub(super) fn limit_queue(&mut self, bytes: usize) {
         self.pieces.limit(bytes);
     }
@@ -404,7 +399,7 @@ impl ColdFiles {
     }
 
     /// What the driver should read next: values that requests wait for, then garbage.
-    fn next_read(&mut self) -> Option<(FileRead, u64)> {
+    pub(super) fn next_read(&mut self) -> Option<(FileRead, u64)> {
         self.pieces.collect();
         while let Some((place, asked)) = self.fetches.next() {
             let len = size(place, &asked.key, asked.len);
@@ -488,19 +483,12 @@ impl ColdFiles {
     }
 }
 
-impl Log {
-    /// Why a value could not be read since the last call, if one could not.
-    pub fn take_failed_read(&mut self) -> Option<ColdError> {
-        self.cold.as_ref()?.borrow_mut().failed_read.take()
-    }
-}
-
 /// The most bytes to read for a value.
 fn size(place: ColdPlace, key: &[u8], len: usize) -> usize {
     COLD_HEAD + key.len() + place.stored(len)
 }
 
-impl ColdValues for std::rc::Rc<std::cell::RefCell<ColdFiles>> {
+impl ColdValues for Rc<RefCell<ColdFiles>> {
     fn store(&mut self, entry: LeavingValue<'_>) -> Result<ColdPlace, ColdError> {
         let files = &mut *self.borrow_mut();
         let size = COLD_HEAD + entry.key.len() + entry.value.len();

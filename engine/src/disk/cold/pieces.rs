@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 
-use super::format::ColdName;
+use super::super::names::ColdName;
 use crate::cold::ColdPlace;
 use crate::disk::space::{FOR_SMALL_FILES, free_bytes, is_full};
 use crate::disk::writers::{SyncState, WHILE_FULL, Wake};

@@ -31,7 +31,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
 use self::traces::{KeyTraces, RecordOrigin, RecordReaders, TracedEntry, can_move, is_reachable, old_shard};
-use super::check::cold_values;
+use super::cold::cold_values;
 use super::names::{FileKind, Name, Newest};
 use super::read::{CountedShards, replay, shard_of};
 use super::{DataDirectory, DiskError, HEAD, LIST, backup, device, number_in, reopen, write_whole};
