@@ -36,6 +36,7 @@ use std::rc::Rc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::buffer::reserve_long;
+use crate::coding::{take_array, take_u16, take_u32, take_u64};
 use crate::cold::{ColdPlace, ColdShape};
 use crate::hash::ShardId;
 use crate::hlc::{Hlc, Version};
@@ -295,52 +296,37 @@ impl<'a> Changes<'a> {
         self.0
     }
 
-    fn take(&mut self, n: usize) -> Result<&'a [u8], MalformedChange> {
-        let (taken, rest) = self.0.split_at_checked(n).ok_or(MalformedChange("it is longer than its frame"))?;
-        self.0 = rest;
-        Ok(taken)
-    }
-
-    fn u16(&mut self) -> Result<u16, MalformedChange> {
-        Ok(u16::from_le_bytes(self.take(2)?.try_into().expect("two bytes")))
-    }
-
-    fn u32(&mut self) -> Result<u32, MalformedChange> {
-        Ok(u32::from_le_bytes(self.take(4)?.try_into().expect("four bytes")))
-    }
-
-    fn u64(&mut self) -> Result<u64, MalformedChange> {
-        Ok(u64::from_le_bytes(self.take(8)?.try_into().expect("eight bytes")))
-    }
-
     fn read(&mut self) -> Result<JournalChange<'a>, MalformedChange> {
-        let &[kind, flags] = self.take(2)? else { unreachable!("two bytes") };
-        let number = self.u16()?;
+        const CUT: MalformedChange = MalformedChange("it is longer than its frame");
+        let from = &mut self.0;
+        let [kind, flags] = take_array(from).ok_or(CUT)?;
+        let number = take_u16(from).ok_or(CUT)?;
         Ok(match kind {
             1..=3 | 9 | EDITS => {
                 if usize::from(number) > MAX_KEY_LEN {
                     return Err(MalformedChange("its key is too long"));
                 }
-                let len = self.u32()? as usize;
+                let len = take_u32(from).ok_or(CUT)? as usize;
                 if len > MAX_VALUE_LEN && kind <= 3 {
                     return Err(MalformedChange("its value is too long"));
                 }
                 if flags & !(EXPIRES | TOMBSTONE) != 0 {
                     return Err(MalformedChange("it has unknown flags"));
                 }
-                let version = Version { hlc: Hlc(self.u64()?), node: self.u16()? };
-                let expires_at = if flags & EXPIRES != 0 { self.u64()? } else { 0 };
+                let version = Version { hlc: Hlc(take_u64(from).ok_or(CUT)?), node: take_u16(from).ok_or(CUT)? };
+                let expires_at = if flags & EXPIRES != 0 { take_u64(from).ok_or(CUT)? } else { 0 };
                 let meta = Meta { version, expires_at, tombstone: flags & TOMBSTONE != 0 };
                 if kind == 9 {
                     if meta.tombstone || !ColdShape::is_valid(len as u32) {
                         return Err(MalformedChange("such a value is never on disk only"));
                     }
-                    let place = ColdPlace::from_bits(self.u64()?);
-                    return Ok(JournalChange::Cold { key: self.take(number.into())?, len: len as u32, meta, place });
+                    let place = ColdPlace::from_bits(take_u64(from).ok_or(CUT)?);
+                    let key = from.split_off(..number.into()).ok_or(CUT)?;
+                    return Ok(JournalChange::Cold { key, len: len as u32, meta, place });
                 }
-                let at = if kind == 3 { self.u32()? } else { 0 };
-                let key = self.take(number.into())?;
-                let bytes = self.take(len)?;
+                let at = if kind == 3 { take_u32(from).ok_or(CUT)? } else { 0 };
+                let key = from.split_off(..number.into()).ok_or(CUT)?;
+                let bytes = from.split_off(..len).ok_or(CUT)?;
                 match kind {
                     1 if meta.tombstone && len > 0 => return Err(MalformedChange("it is a tombstone with a value")),
                     1 => JournalChange::Put { key, value: bytes, meta },
@@ -354,10 +340,10 @@ impl<'a> Changes<'a> {
                     _ => JournalChange::Patch { key, at, bytes, meta },
                 }
             }
-            4 => JournalChange::Remove { key: self.take(number.into())? },
+            4 => JournalChange::Remove { key: from.split_off(..number.into()).ok_or(CUT)? },
             5 => JournalChange::Clear { shard: ShardId(number) },
-            6 => JournalChange::End { entries: self.u64()? },
-            7 => JournalChange::After { length: self.u64()? },
+            6 => JournalChange::End { entries: take_u64(from).ok_or(CUT)? },
+            7 => JournalChange::After { length: take_u64(from).ok_or(CUT)? },
             _ => return Err(MalformedChange("its kind is unknown")),
         })
     }

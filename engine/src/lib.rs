@@ -10,6 +10,7 @@
 //!
 //! | module | decides |
 //! |---|---|
+//! | `coding` | how numbers and fields are read from bytes |
 //! | [`database`] | how a key contains its database |
 //! | [`hash`] | which shard a key belongs to, and its position in hash space |
 //! | [`together`] | which keys a setting keeps in one shard |
@@ -39,6 +40,8 @@ pub mod backend;
 #[doc(hidden)]
 pub mod buffer;
 pub mod changes;
+#[doc(hidden)]
+pub mod coding;
 pub mod cold;
 pub mod collection;
 pub mod command;

@@ -5,6 +5,7 @@
 use std::ffi::CStr;
 
 use bstr::ByteSlice;
+use gridkv_engine::coding::{take_bulk, take_line};
 use gridkv_engine::command::number::parse_i64;
 use mlua::{Error, Result};
 
@@ -25,16 +26,15 @@ struct ReplyToLua<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> ReplyToLua<'a> {
+impl ReplyToLua<'_> {
     fn value(&mut self, call: &mut LuaCall, depth: usize) -> Result<()> {
         call.state().budget.spend(1)?;
-        let length = self.rest.iter().position(|&byte| byte == b'\r').filter(|_| depth <= MOST_REPLY_DEPTH);
-        let (kind, line) = length.and_then(|length| self.line(length)?.split_first()).ok_or_else(unreadable)?;
+        let (kind, line) = take_line(&mut self.rest).filter(|_| depth <= MOST_REPLY_DEPTH).ok_or_else(unreadable)?;
         let count = || parse_i64(line).and_then(|count| usize::try_from(count).ok()).ok_or_else(unreadable);
         match kind {
             b':' => call.push(LuaItem::Number(parse_i64(line).ok_or_else(unreadable)? as f64))?,
             b'$' | b'*' if line == b"-1" => call.push(LuaItem::Boolean(false))?,
-            b'$' => call.push(LuaItem::String(self.line(count()?).ok_or_else(unreadable)?))?,
+            b'$' => call.push(LuaItem::String(take_bulk(&mut self.rest, count()?).ok_or_else(unreadable)?))?,
             b'*' => self.array(call, count()?, depth)?,
             b'_' => call.push(LuaItem::Nil)?,
             b'#' => call.push(LuaItem::Boolean(line == b"t"))?,
@@ -83,20 +83,14 @@ impl<'a> ReplyToLua<'a> {
     }
 
     fn verbatim(&mut self, call: &mut LuaCall, length: usize) -> Result<()> {
-        let (format, text) = self.line(length).and_then(|line| line.split_once_str(":")).ok_or_else(unreadable)?;
+        let (format, text) =
+            take_bulk(&mut self.rest, length).and_then(|line| line.split_once_str(":")).ok_or_else(unreadable)?;
         let (tagged, parts) = (call.push_table(0, 1)?, call.push_table(0, 2)?);
         for (name, part) in [(c"format", format), (c"string", text)] {
             call.push(LuaItem::String(part))?;
             call.set_field(parts, name)?;
         }
         call.set_field(tagged, c"verbatim_string")
-    }
-
-    #[inline]
-    fn line(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (line, rest) = self.rest.split_at_checked(length)?;
-        self.rest = rest.strip_prefix(b"\r\n")?;
-        Some(line)
     }
 }
 

@@ -34,6 +34,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gridkv_engine::coding::take_field;
 use gridkv_engine::record::prefetch_to_write;
 use gridkv_engine::reply::LongReply;
 use rkyv::rancor::{Failure, Fallible};
@@ -653,14 +654,7 @@ impl<'a> Frame<'a> {
         args.reserve(count.min(self.payload.len() / 4));
         let mut rest = self.payload;
         for _ in 0..count {
-            let (len, tail) = rest.split_first_chunk::<4>().ok_or(bad)?;
-            let len = u32::from_le_bytes(*len) as usize;
-            if len > tail.len() {
-                return Err(bad);
-            }
-            let (arg, tail) = tail.split_at(len);
-            args.push(arg);
-            rest = tail;
+            args.push(take_field(&mut rest).ok_or(bad)?);
         }
         if rest.is_empty() || count < self.head.a as usize { Ok(args) } else { Err(bad) }
     }

@@ -6,6 +6,7 @@
 
 use std::ops::RangeInclusive;
 
+use gridkv_engine::coding::{push_field, take_field};
 use gridkv_engine::command::glob::{self, GlobPattern};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::slot_of;
@@ -63,7 +64,7 @@ impl KeyChoice {
         [&slots, &self.prefix, &type_name]
             .into_iter()
             .chain(&self.pattern)
-            .for_each(|field| push_field(&mut bytes, &[field]));
+            .for_each(|field| push_field(&mut bytes, field));
         bytes
     }
 
@@ -83,26 +84,6 @@ impl KeyChoice {
         let is_valid = bytes.is_empty() && pattern.iter().all(|pattern| glob::check(pattern).is_ok());
         is_valid.then_some(KeyChoice { database, slots, prefix, only_type, pattern })
     }
-}
-
-/// Appends these parts as one field.
-pub(super) fn push_field(to: &mut Vec<u8>, parts: &[&[u8]]) {
-    to.extend((parts.iter().map(|part| part.len()).sum::<usize>() as u32).to_le_bytes());
-    parts.iter().for_each(|part| to.extend_from_slice(part));
-}
-
-/// Takes the next field, if it is whole.
-pub(super) fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (len, rest) = bytes.split_first_chunk()?;
-    let field;
-    (field, *bytes) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-    Some(field)
-}
-
-/// Takes so many numbers of eight bytes.
-pub(super) fn take_numbers<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
-    let numbers: &[[u8; 8]; N] = bytes.split_off(..8 * N)?.as_chunks().0.first_chunk()?;
-    Some(numbers.map(u64::from_le_bytes))
 }
 
 #[cfg(test)]

@@ -25,11 +25,12 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use gridkv_engine::Millis;
+use gridkv_engine::coding::take_numbers;
 use gridkv_engine::command::{Merge, Route, Spec};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
-use super::choice::{KeyChoice, take_numbers};
+use super::choice::KeyChoice;
 
 /// Error text for FLUSHALL in a cluster.
 pub(crate) const NO_FLUSH: &str = "ERR FLUSHALL and FLUSHDB do not run on replicated data: one node cannot empty the copies of the others; delete keys instead, or switch the cluster to the replicated log";

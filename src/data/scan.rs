@@ -13,11 +13,12 @@
 use std::collections::BTreeMap;
 
 use gridkv_engine::Millis;
+use gridkv_engine::coding::{push_field, take_field, take_numbers};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::Store;
 
-use super::choice::{KeyChoice, push_field, take_field, take_numbers};
+use super::choice::KeyChoice;
 use super::scan_cursor::even_position_before;
 
 pub(crate) const UNREADABLE: &str = "ERR a message of another node about a scan cannot be read";
@@ -120,16 +121,18 @@ fn page(store: &mut Store, shard: ShardId, mut question: &[u8], wall: Millis, st
                 page.keys += usize::from(is_live && choice.has_database(Database::of(entry.key).0));
                 if stamps && is_chosen(entry.key) {
                     let (hlc, node) = (entry.version.hlc.0.to_be_bytes(), entry.version.node.to_be_bytes());
-                    push_field(&mut page.fields, &[&hlc, &node, &[u8::from(!is_live)], entry.key]);
+                    let len = ((STAMP_LEN + entry.key.len()) as u32).to_le_bytes();
+                    let field: [&[u8]; 5] = [&len, &hlc, &node, &[u8::from(!is_live)], entry.key];
+                    field.iter().for_each(|part| page.fields.extend_from_slice(part));
                 } else if !stamps && is_live && is_chosen(entry.key) {
-                    push_field(&mut page.fields, &[entry.key]);
+                    push_field(&mut page.fields, entry.key);
                 }
             });
     }
     if let Some(wanted) = choice.only_type {
         let (mut fields, key_at) = (Vec::new(), if stamps { STAMP_LEN } else { 0 });
         for field in page.chosen().filter(|field| store.type_of(&field[key_at..]) == wanted) {
-            push_field(&mut fields, &[field]);
+            push_field(&mut fields, field);
         }
         page.fields = fields;
     }
@@ -151,7 +154,7 @@ pub(crate) fn merge(keyspace: Keyspace, answers: &[Vec<u8>]) -> Option<Vec<u8>> 
     }
     for (key, [.., dead]) in newest {
         if *dead == 0 && merged.next.is_none_or(|next| keyspace.locate(key) < next) {
-            push_field(&mut merged.fields, &[key]);
+            push_field(&mut merged.fields, key);
         }
     }
     Some(merged.to_bytes())

@@ -24,12 +24,11 @@ use gridkv_cluster::spanning::clock::ShardTime;
 use gridkv_cluster::spanning::step::PASSED;
 use gridkv_cluster::spanning::tickets::TicketName;
 use gridkv_engine::Millis;
+use gridkv_engine::coding::{push_field, take_field, take_numbers, take_u64};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
-use gridkv_net::request::packed::push_field;
 use gridkv_net::resp::Protocol;
 
-use super::choice::take_numbers;
 use crate::messages::CoreMessages;
 
 /// The first byte of each in the log, beside those of `cluster/requests/encoding.rs`.
@@ -138,10 +137,7 @@ impl PreparedShare {
     pub(crate) fn take(from: &mut &[u8]) -> Option<PreparedShare> {
         from.split_off_first().filter(|first| **first == PASSED)?;
         let [now, first_end, room_to_finish, reply_bytes] = take_numbers(from)?;
-        let (replies, changes, rest);
-        (replies, rest) = split_field(from)?;
-        (changes, *from) = split_field(rest)?;
-        let (replies, changes) = (replies.to_vec(), changes.get(1..).map(<[u8]>::to_vec));
+        let (replies, changes) = (take_field(from)?.to_vec(), take_field(from)?.get(1..).map(<[u8]>::to_vec));
         Some(PreparedShare { now, first_end, room_to_finish, reply_bytes, replies, changes })
     }
 }
@@ -220,7 +216,7 @@ impl<'a> ShareRequest<'a> {
             9 => ShareRequest::Survey(rest),
             10 => {
                 let [rehearsed, time, before, at] = take_numbers(&mut rest)?;
-                let (keys, check) = split_field(rest)?;
+                let (keys, check) = (take_field(&mut rest)?, rest);
                 let (keys, is_limited, tells) = ((second & 2 != 0).then_some(keys), second & 1 != 0, second & 4 != 0);
                 ShareRequest::Prepare(Preparation {
                     check,
@@ -234,13 +230,10 @@ impl<'a> ShareRequest<'a> {
                     tells,
                 })
             }
-            11 => {
-                let [time] = take_numbers(&mut rest)?;
-                ShareRequest::CommandsAt { time, packed: rest, protocol, is_limited }
-            }
+            11 => ShareRequest::CommandsAt { time: take_u64(&mut rest)?, packed: rest, protocol, is_limited },
             12 => {
-                let ([origin, number], (hashes, share)) = (take_numbers(&mut rest)?, split_field(rest)?);
-                ShareRequest::Publishing { name: TicketName { origin, number }, hashes, share }
+                let ([origin, number], hashes) = (take_numbers(&mut rest)?, take_field(&mut rest)?);
+                ShareRequest::Publishing { name: TicketName { origin, number }, hashes, share: rest }
             }
             13 => ShareRequest::LendSmall(rest),
             14 => ShareRequest::Distant(rest),
@@ -254,12 +247,6 @@ pub(crate) fn push_shared(to: &mut Vec<u8>, aux: i64, reply: &[u8]) {
     to.extend(((size_of::<i64>() + reply.len()) as u32).to_le_bytes());
     to.extend(aux.to_le_bytes());
     to.extend_from_slice(reply);
-}
-
-/// The first field of some bytes, and the rest.
-pub(crate) fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (len, rest) = bytes.split_first_chunk()?;
-    rest.split_at_checked(u32::from_le_bytes(*len) as usize)
 }
 
 /// Notes the keys of a [`ShareRequest::Publishing`], and appends the start of its reply.

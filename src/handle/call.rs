@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::time::Instant;
 
 use bytes::Bytes;
+use gridkv_engine::coding::{take_bulk, take_line};
 use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
@@ -79,13 +80,13 @@ impl CommandReply {
 
     /// Reads a RESP reply.
     fn read(bytes: Vec<u8>) -> Result<CommandReply, Error> {
-        let (bytes, mut at) = (Bytes::from(bytes), 0);
-        next(&bytes, &mut at).unwrap_or_else(|| Err(Error::Reply("ERR the command has no reply".into())))
+        let bytes = Bytes::from(bytes);
+        next(&bytes, &mut &bytes[..]).unwrap_or_else(|| Err(Error::Reply("ERR the command has no reply".into())))
     }
 
     pub(super) fn of(reply: OwnedReply) -> Result<CommandReply, Error> {
         match reply.status {
-            ReplyStatus::Encoded => next(&reply.bytes, &mut 0).expect("replies inside a node are whole"),
+            ReplyStatus::Encoded => next(&reply.bytes, &mut &reply.bytes[..]).expect("replies inside a node are whole"),
             ReplyStatus::Nil => Ok(CommandReply::Nil),
             ReplyStatus::Done => Ok(CommandReply::Status("OK".into())),
             ReplyStatus::Integer => Ok(CommandReply::Integer(reply.aux)),
@@ -95,13 +96,10 @@ impl CommandReply {
     }
 }
 
-/// Reads the reply at `at` and moves `at` behind it; `None` if it is cut short. An error inside a list becomes the
+/// Takes a reply from `rest`, which is a part of `bytes`; `None` if it is cut short. An error inside a list becomes the
 /// error of the whole list.
-pub(super) fn next(bytes: &Bytes, at: &mut usize) -> Option<Result<CommandReply, Error>> {
-    let line = bytes.get(*at..)?;
-    let line = &line[..line.iter().position(|byte| *byte == b'\r')?];
-    let (kind, text) = line.split_first()?;
-    *at += line.len() + 2;
+pub(super) fn next(bytes: &Bytes, rest: &mut &[u8]) -> Option<Result<CommandReply, Error>> {
+    let (kind, text) = take_line(rest)?;
     let number = || std::str::from_utf8(text).ok()?.parse::<i64>().ok();
     Some(Ok(match kind {
         b'+' => CommandReply::Status(String::from_utf8_lossy(text).into_owned()),
@@ -109,16 +107,9 @@ pub(super) fn next(bytes: &Bytes, at: &mut usize) -> Option<Result<CommandReply,
         b':' => CommandReply::Integer(number()?),
         _ => match (kind, usize::try_from(number()?)) {
             (_, Err(_)) => CommandReply::Nil,
-            (b'$', Ok(len)) => {
-                let value = *at..*at + len;
-                *at = value.end + 2;
-                CommandReply::Value(bytes.get(value.clone()).map(|_| bytes.slice(value))?)
-            }
+            (b'$', Ok(len)) => CommandReply::Value(bytes.slice_ref(take_bulk(rest, len)?)),
             (_, Ok(len)) => {
-                let mut replies = Vec::new();
-                for _ in 0..len {
-                    replies.push(next(bytes, at)?);
-                }
+                let replies = (0..len).map(|_| next(bytes, rest)).collect::<Option<Vec<_>>>()?;
                 return Some(replies.into_iter().collect::<Result<_, _>>().map(CommandReply::List));
             }
         },

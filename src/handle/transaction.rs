@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use gridkv_engine::coding::take_line;
 use gridkv_engine::command::{AtomicRole, CommandId};
 use gridkv_engine::database::Database;
 use gridkv_net::request::packed::{Packer, QueuedCommand, Watched, WatchedState};
@@ -191,8 +192,9 @@ fn read_exec(reply: &Bytes) -> Result<Vec<Result<CommandReply, Error>>, Error> {
     match reply.strip_prefix(b"-").unwrap_or(reply).trim_ascii_end() {
         b"*-1" => Err(Error::Conflict),
         [b'*', ..] => {
-            let mut at = reply.iter().position(|byte| *byte == b'\n').map_or(reply.len(), |end| end + 1);
-            Ok(std::iter::from_fn(|| call::next(reply, &mut at)).collect())
+            let mut rest = &reply[..];
+            take_line(&mut rest);
+            Ok(std::iter::from_fn(|| call::next(reply, &mut rest)).collect())
         }
         text if text.starts_with(b"CROSSSLOT ") => Err(Error::CrossShard),
         text => {

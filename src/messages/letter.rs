@@ -6,6 +6,7 @@
 //! ```
 
 use gridkv_cluster::spanning::tickets::TicketName;
+use gridkv_engine::coding::{push_field, take_array, take_field, take_u64};
 
 use super::topics::TopicKind;
 
@@ -77,15 +78,15 @@ impl<'a> Letter<'a> {
         };
         out.extend_from_slice(&[tag, kind]);
         out.extend_from_slice(&number.to_le_bytes());
-        put_bytes(name, out);
-        put_bytes(body, out);
+        push_field(out, name);
+        push_field(out, body);
     }
 
     /// Takes the first letter. `None` at the end, or if it is malformed.
     pub(super) fn take(bytes: &mut &'a [u8]) -> Option<Letter<'a>> {
         let [tag, kind] = take_array(bytes)?;
         let kind = *TopicKind::ALL.get(usize::from(kind))?;
-        let (number, name, body) = (u64::from_le_bytes(take_array(bytes)?), take_bytes(bytes)?, take_bytes(bytes)?);
+        let (number, name, body) = (take_u64(bytes)?, take_field(bytes)?, take_field(bytes)?);
         let named = || Some(TicketName { origin: u64::from_le_bytes(name.try_into().ok()?), number });
         Some(match tag {
             0 => Letter::Publish { kind, name, body },
@@ -111,20 +112,6 @@ impl<'a> Letter<'a> {
             letter => !matches!(letter, Letter::EndStream(_) | Letter::Released(_)),
         }
     }
-}
-
-pub(super) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
-    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
-    out.extend_from_slice(bytes);
-}
-
-pub(super) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = u32::from_le_bytes(take_array(bytes)?);
-    bytes.split_off(..len as usize)
-}
-
-pub(super) fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    bytes.split_off(..N)?.try_into().ok()
 }
 
 #[cfg(test)]

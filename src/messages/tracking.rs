@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use gridkv_engine::Millis;
+use gridkv_engine::coding::{push_field, take_field, take_u16, take_u64};
 use gridkv_engine::database::Database;
 use gridkv_engine::events::KeyEvent;
 use gridkv_engine::reply::Reply;
@@ -22,7 +23,7 @@ use gridkv_net::session::Push;
 
 use super::authors::{ANY_CORE, KeyAuthor};
 use super::delivery::array;
-use super::letter::{Letter, put_bytes, take_array, take_bytes};
+use super::letter::Letter;
 use super::recent_changes::RecentChanges;
 use super::topics::{Neighbour, Subscriber, TopicKind};
 use super::{CoreMessages, PushSink};
@@ -220,7 +221,7 @@ impl CoreMessages {
             for event in events {
                 let (core, conn) = event.writer.unwrap_or(NO_WRITER);
                 body.extend(core.to_le_bytes().into_iter().chain(conn.to_le_bytes()));
-                put_bytes(Database::of(&event.key).1, &mut body);
+                push_field(&mut body, Database::of(&event.key).1);
             }
             self.offer(TopicKind::Changes, b"", &body);
         }
@@ -232,12 +233,12 @@ impl CoreMessages {
     }
 
     pub(super) fn on_changes(&mut self, mut body: &[u8], sink: &mut impl PushSink) {
-        let Some(node) = take_array(&mut body).map(u64::from_le_bytes) else { return self.invalidate_all(sink) };
+        let Some(node) = take_u64(&mut body) else { return self.invalidate_all(sink) };
         let mut changes = Vec::new();
         while let (Some(core), Some(conn), Some(key)) =
-            (take_array(&mut body), take_array(&mut body), take_bytes(&mut body))
+            (take_u16(&mut body), take_u64(&mut body), take_field(&mut body))
         {
-            let own = match (u16::from_le_bytes(core), u64::from_le_bytes(conn)) {
+            let own = match (core, conn) {
                 (ANY_CORE, author) => Some(KeyAuthor::of(self.post.id, self.here, author).0),
                 (core, conn) => (node == self.post.id && core == self.here).then_some(conn),
             };

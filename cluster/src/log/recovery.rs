@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 
+use gridkv_engine::coding::take_u64;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::journal::ShardNote;
 use gridkv_engine::store::{ShardRole, Store};
@@ -69,9 +70,8 @@ impl NotedCopy {
         Ok(())
     }
 
-    fn on_tail(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
-        let (after, records) = bytes.split_first_chunk().ok_or(CUT_SHORT)?;
-        let after = u64::from_le_bytes(*after);
+    fn on_tail(&mut self, mut records: &[u8]) -> Result<(), &'static str> {
+        let after = take_u64(&mut records).ok_or(CUT_SHORT)?;
         if !(self.applied..=self.log.last().index).contains(&after) {
             return Err(MISPLACED);
         }

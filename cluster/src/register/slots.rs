@@ -17,6 +17,7 @@
 //!
 //! Pure: bytes in, bytes out. The caller must know whether the file should exist.
 
+use gridkv_engine::coding::{take_u16, take_u32, take_u64};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{AcceptorState, Ballot, MAX_VALUE};
@@ -102,14 +103,14 @@ fn checksum(header: &[u8], state: &[u8]) -> u64 {
 
 fn decode_slot(bytes: &[u8]) -> Option<Recovered> {
     let mut rest = bytes;
-    let known = take(&mut rest, 8)? == MAGIC && u32_of(&mut rest)? == VERSION;
-    let length = u32_of(&mut rest)? as usize;
-    let generation = u64_of(&mut rest)?;
-    let sum = u64_of(&mut rest)?;
+    let known = rest.split_off(..8)? == MAGIC && take_u32(&mut rest)? == VERSION;
+    let length = take_u32(&mut rest)? as usize;
+    let generation = take_u64(&mut rest)?;
+    let sum = take_u64(&mut rest)?;
     if !known || length > MAX_SLOT - HEADER {
         return None;
     }
-    let state = take(&mut rest, length)?;
+    let state = rest.split_off(..length)?;
     (checksum(&bytes[..HEADER - 8], state) == sum).then_some(())?;
     Some(Recovered { generation, state: decode_state(state)? })
 }
@@ -132,7 +133,7 @@ pub fn encode_state(state: &AcceptorState) -> Vec<u8> {
 /// Decodes a state; `None` if the bytes are invalid.
 pub fn decode_state(mut bytes: &[u8]) -> Option<AcceptorState> {
     let promised = ballot_of(&mut bytes)?;
-    let accepted = match (take(&mut bytes, 1)?, bytes.len()) {
+    let accepted = match (bytes.split_off(..1)?, bytes.len()) {
         ([0], 0) => None,
         ([1], _) => Some((ballot_of(&mut bytes)?, bytes.to_vec())),
         _ => return None,
@@ -148,23 +149,7 @@ fn put_ballot(bytes: &mut Vec<u8>, ballot: Ballot) {
 }
 
 fn ballot_of(rest: &mut &[u8]) -> Option<Ballot> {
-    let counter = u64_of(rest)?;
-    let node = NodeNo(u16::from_le_bytes(take(rest, 2)?.try_into().ok()?));
-    Some(Ballot { counter, node, life: u64_of(rest)? })
-}
-
-fn take<'a>(rest: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
-    let (taken, left) = rest.split_at_checked(length)?;
-    *rest = left;
-    Some(taken)
-}
-
-fn u32_of(rest: &mut &[u8]) -> Option<u32> {
-    Some(u32::from_le_bytes(take(rest, 4)?.try_into().ok()?))
-}
-
-fn u64_of(rest: &mut &[u8]) -> Option<u64> {
-    Some(u64::from_le_bytes(take(rest, 8)?.try_into().ok()?))
+    Some(Ballot { counter: take_u64(rest)?, node: NodeNo(take_u16(rest)?), life: take_u64(rest)? })
 }
 
 #[cfg(test)]

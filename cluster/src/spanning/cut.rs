@@ -17,13 +17,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use gridkv_engine::Millis;
+use gridkv_engine::coding::take_u64;
 use gridkv_engine::collection::{CollectionChange, CollectionEdit};
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::hlc::Version;
 use gridkv_engine::journal::JournalChange;
 use gridkv_engine::ledger::is_ledger;
 
-use super::step::{HOLDER, ShardShare, TryField, TxnTry, take_u64};
+use super::step::{HOLDER, ShardShare, TryField, TxnTry};
 use super::table::OUTCOME;
 
 /// How far the clocks of two nodes may differ. A node is quarantined long before.

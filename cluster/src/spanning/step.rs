@@ -16,6 +16,7 @@
 use std::borrow::Cow;
 
 use gridkv_engine::Millis;
+use gridkv_engine::coding::{push_field, take_field, take_numbers, take_u16, take_u32, take_u64};
 use gridkv_engine::hash::ShardId;
 
 use crate::ids::NodeNo;
@@ -86,10 +87,9 @@ impl TxnTry {
     }
 
     pub(super) fn take(from: &mut &[u8]) -> Option<TxnTry> {
-        let [coordinator, number, age, term] = [take_u64(from)?, take_u64(from)?, take_u64(from)?, take_u64(from)?];
-        let layout = take_u64(from)?;
-        let (patience_ms, life) = (u32::from_le_bytes(take(from)?), NodeNo(u16::from_le_bytes(take(from)?)));
-        Some(TxnTry { coordinator, number, age, term, layout, patience_ms, life, anchor: take_shard(from)? })
+        let [coordinator, number, age, term, layout] = take_numbers(from)?;
+        let (patience_ms, life) = (take_u32(from)?, NodeNo(take_u16(from)?));
+        Some(TxnTry { coordinator, number, age, term, layout, patience_ms, life, anchor: ShardId(take_u16(from)?) })
     }
 }
 
@@ -111,14 +111,14 @@ pub const PASSED: u8 = 0;
 impl<'a> LockScope<'a> {
     fn write(&self, to: &mut Vec<u8>) {
         to.push(self.is_whole.into());
-        put_field(to, &self.check);
+        push_field(to, &self.check);
         to.extend((self.keys.len() as u32).to_le_bytes());
-        self.keys.iter().for_each(|key| put_field(to, key));
+        self.keys.iter().for_each(|key| push_field(to, key));
     }
 
     fn take(from: &mut &'a [u8]) -> Option<LockScope<'a>> {
         let (is_whole, check) = (*from.split_off_first()? != 0, take_field(from)?.into());
-        let keys = (0..u32::from_le_bytes(take(from)?)).map(|_| take_field(from).map(Cow::from));
+        let keys = (0..take_u32(from)?).map(|_| take_field(from).map(Cow::from));
         Some(LockScope { keys: keys.collect::<Option<_>>()?, is_whole, check })
     }
 }
@@ -143,7 +143,7 @@ impl<'a> ShardShare<'a> {
             ShardShare::Clear => (2, &[][..]),
         };
         to.push(kind);
-        put_field(to, bytes);
+        push_field(to, bytes);
     }
 
     fn take(from: &mut &'a [u8]) -> Option<ShardShare<'a>> {
@@ -165,7 +165,7 @@ impl<'a> ShardShare<'a> {
     pub fn read_all(mut bytes: &'a [u8]) -> Option<Vec<(ShardId, ShardShare<'a>)>> {
         let mut shares = Vec::new();
         while !bytes.is_empty() {
-            shares.push((take_shard(&mut bytes)?, ShardShare::take(&mut bytes)?));
+            shares.push((ShardId(take_u16(&mut bytes)?), ShardShare::take(&mut bytes)?));
         }
         Some(shares)
     }
@@ -258,7 +258,7 @@ impl<'a> TxnStep<'a> {
             1 => TxnStep::Lock(LockScope::take(from)?),
             2 => TxnStep::Commit { scope: LockScope::take(from)?, own: ShardShare::take(from)?, shares: from },
             3 => TxnStep::Release(ShardShare::take(from)?),
-            4 => TxnStep::Resolve(take_shard(from)),
+            4 => TxnStep::Resolve(take_u16(from).map(ShardId)),
             5 => TxnStep::Forget,
             _ => return None,
         };
@@ -322,26 +322,4 @@ impl<'a> StepReply<'a> {
             _ => return None,
         })
     }
-}
-
-fn put_field(to: &mut Vec<u8>, bytes: &[u8]) {
-    to.extend((bytes.len() as u32).to_le_bytes());
-    to.extend_from_slice(bytes);
-}
-
-fn take<const N: usize>(from: &mut &[u8]) -> Option<[u8; N]> {
-    from.split_off(..N)?.try_into().ok()
-}
-
-pub(super) fn take_u64(from: &mut &[u8]) -> Option<u64> {
-    take(from).map(u64::from_le_bytes)
-}
-
-fn take_shard(from: &mut &[u8]) -> Option<ShardId> {
-    take(from).map(u16::from_le_bytes).map(ShardId)
-}
-
-fn take_field<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = u32::from_le_bytes(take(from)?);
-    from.split_off(..len as usize)
 }

@@ -18,13 +18,14 @@
 use std::collections::BTreeMap;
 
 use gridkv_engine::Millis;
+use gridkv_engine::coding::take_u64;
 use gridkv_engine::collection::{CollectionView, Element};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::ledger::{SHARD_LOCK, key_lock};
 use gridkv_engine::store::Store;
 
 use super::replies::KeptReplies;
-use super::step::{HOLDER, LockScope, PASSED, Seniority, ShardShare, StepReply, TryField, TxnStep, TxnTry, take_u64};
+use super::step::{HOLDER, LockScope, PASSED, Seniority, ShardShare, StepReply, TryField, TxnStep, TxnTry};
 use super::walks::WaitingWalks;
 use crate::health::{STUCK_LOCK_MS, StuckLock};
 use crate::ids::Now;

@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 
 use gridkv_engine::Millis;
+use gridkv_engine::coding::take_u64;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::Store;
 
-use super::step::{HOLDER, PATIENCE_MS, TryField, TxnTry, take_u64};
+use super::step::{HOLDER, PATIENCE_MS, TryField, TxnTry};
 use crate::ids::NodeNo;
 
 /// Most reads of a core whose locks are noted. A further one waits until its shard has none.

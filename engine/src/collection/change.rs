@@ -15,9 +15,9 @@
 //! A whole collection is a chain of such changes, its *pages*. Only the last gives it its true version, so a part is
 //! never taken for the whole. Pages have the elements in the order of their tree, which the receiver builds tightly.
 
-use super::element::{push_varint, take_varint};
 use super::{Collection, CollectionKind, Element};
 use crate::buffer::reserve_long;
+use crate::coding::{push_varint, take_sized, take_varint};
 use crate::hlc::{Hlc, Version};
 use crate::journal::{JournalChange, MalformedChange, OF_COLLECTION};
 use crate::kind::ElementShape;
@@ -89,12 +89,11 @@ impl<'a> CollectionEdit<'a> {
     /// Takes the first edit of these bytes; `None` if it is malformed, or no edit of this kind.
     pub fn take(kind: CollectionKind, from: &mut &'a [u8]) -> Option<CollectionEdit<'a>> {
         let number = |from: &mut &[u8]| usize::try_from(take_varint(from)?).ok();
-        let bytes = |from: &mut &'a [u8]| number(from).and_then(|len| from.split_off(..len));
         let is_list = kind.shape() == ElementShape::Items;
         Some(match from.split_off_first()? {
-            1 => CollectionEdit::Put(Element::parse(kind, bytes(from)?)?),
-            2 if !is_list => CollectionEdit::Remove(bytes(from)?),
-            3 if is_list => CollectionEdit::Insert(number(from)?, Element::plain(bytes(from)?)),
+            1 => CollectionEdit::Put(Element::parse(kind, take_sized(from)?)?),
+            2 if !is_list => CollectionEdit::Remove(take_sized(from)?),
+            3 if is_list => CollectionEdit::Insert(number(from)?, Element::plain(take_sized(from)?)),
             4 if kind.is_ordered() => CollectionEdit::Cut(number(from)?, number(from)?),
             _ => return None,
         })

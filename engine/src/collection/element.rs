@@ -12,6 +12,7 @@
 use std::cmp::Ordering;
 
 use crate::Millis;
+use crate::coding::{LONGEST_VARINT, take_u64, take_varint, write_varint};
 use crate::kind::CollectionKind;
 use crate::kind::ElementShape;
 
@@ -110,61 +111,18 @@ impl<'a> Element<'a> {
     /// The element of a body; `None` if it is malformed.
     #[inline(always)]
     pub(super) fn parse(kind: CollectionKind, mut body: &'a [u8]) -> Option<Element<'a>> {
-        let number_of = |body: &mut &[u8]| {
-            let (number, rest) = body.split_first_chunk()?;
-            *body = rest;
-            Some(u64::from_le_bytes(*number))
-        };
         match kind.shape() {
             ElementShape::Items | ElementShape::Members => Some(Element::plain(body)),
             ElementShape::Scores => {
-                let number = number_of(&mut body).filter(|bits| !f64::from_bits(*bits).is_nan())?;
+                let number = take_u64(&mut body).filter(|bits| !f64::from_bits(*bits).is_nan())?;
                 Some(Element { name: body, value: &[], number })
             }
             ElementShape::Fields | ElementShape::SortedFields => {
                 let head = take_varint(&mut body)?;
-                let number = if head & 1 == 0 { 0 } else { number_of(&mut body)? };
+                let number = if head & 1 == 0 { 0 } else { take_u64(&mut body)? };
                 let (name, value) = body.split_at_checked(usize::try_from(head / 2).ok()?)?;
                 Some(Element { name, value, number })
             }
         }
     }
-}
-
-const LONGEST_VARINT: usize = 10;
-
-/// Returns its length.
-#[inline]
-fn write_varint(mut number: u64, to: &mut [u8]) -> usize {
-    let mut at = 0;
-    while number >= 0x80 {
-        to[at] = number as u8 | 0x80;
-        (number, at) = (number >> 7, at + 1);
-    }
-    to[at] = number as u8;
-    at + 1
-}
-
-#[inline]
-pub(crate) fn push_varint(to: &mut Vec<u8>, number: u64) {
-    if number < 0x80 {
-        return to.push(number as u8);
-    }
-    let mut bytes = [0; LONGEST_VARINT];
-    let len = write_varint(number, &mut bytes);
-    to.extend_from_slice(&bytes[..len]);
-}
-
-#[inline(always)]
-pub(crate) fn take_varint(from: &mut &[u8]) -> Option<u64> {
-    let (mut number, mut shift) = (0, 0);
-    while shift < 64 {
-        let [byte, rest @ ..] = *from else { return None };
-        (number, *from) = (number | u64::from(byte & 0x7f) << shift, rest);
-        if *byte < 0x80 {
-            return Some(number);
-        }
-        shift += 7;
-    }
-    None
 }

@@ -51,7 +51,6 @@ pub use change::{CollectionChange, CollectionEdit, CollectionPages};
 pub use draft::CollectionDraft;
 pub use editor::CollectionEditor;
 pub use element::Element;
-pub(crate) use element::{push_varint, take_varint};
 pub(crate) use in_record::LentRecord;
 pub(crate) use leaf::LeafView;
 pub(crate) use mark::{KeptView, TreeMark};

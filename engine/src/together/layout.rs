@@ -14,7 +14,7 @@
 //! (`gridkv_cluster::spanning::moving`).
 
 use crate::Millis;
-use crate::collection::{push_varint, take_varint};
+use crate::coding::{push_varint, take_sized, take_u64, take_varint};
 use crate::database::{Database, KeyGroup, KeyMark, MAX_PARTS, is_marked};
 use crate::hash::{KeyHash, Keyspace, LAYOUT_NAME, ShardCount, ShardId, hash_tag};
 use crate::together::TogetherRules;
@@ -44,10 +44,10 @@ pub fn is_layout(key: &[u8]) -> bool {
 }
 
 /// The floor and the version in the value of a copy.
-pub fn numbers_in(value: &[u8]) -> Option<(u64, u64)> {
-    let (floor, mut rest) = value.split_first_chunk()?;
-    rest.split_off_first().filter(|form| [FORM, FORM_WITH_GROUPS].contains(form))?;
-    Some((u64::from_le_bytes(*floor), take_varint(&mut rest)?))
+pub fn numbers_in(mut value: &[u8]) -> Option<(u64, u64)> {
+    let floor = take_u64(&mut value)?;
+    value.split_off_first().filter(|form| [FORM, FORM_WITH_GROUPS].contains(form))?;
+    Some((floor, take_varint(&mut value)?))
 }
 
 /// Whether the value of a copy has the second form.
@@ -158,7 +158,7 @@ impl RuleSet {
 
     /// Takes them from the front. They may come from another node.
     pub fn take(from: &mut &[u8]) -> Option<RuleSet> {
-        let named = str::from_utf8(take_bytes(from)?).ok()?.parse().ok()?;
+        let named = str::from_utf8(take_sized(from)?).ok()?.parse().ok()?;
         Some(RuleSet { learned: take_all(from, take_rule)?, ..RuleSet::of_named(named) })
     }
 }
@@ -315,14 +315,14 @@ impl GroupLayout {
     /// `None` if the bytes are malformed.
     pub fn read(bytes: &[u8]) -> Option<GroupLayout> {
         let (form, from) = &mut bytes.split_first().filter(|(form, _)| [FORM, FORM_WITH_GROUPS].contains(form))?;
-        let [version, epoch, seed, shards, by_slots, moved_keys, rests_until] = take_numbers(from)?;
+        let [version, epoch, seed, shards, by_slots, moved_keys, rests_until] = take_varints(from)?;
         let keyspace = Keyspace { seed, shards: ShardCount::new(shards.try_into().ok()?)?, by_slots: by_slots != 0 };
-        let (obstacle, mut settled) = (String::from_utf8(take_bytes(from)?.to_vec()).ok()?, RuleSet::take(from)?);
+        let (obstacle, mut settled) = (String::from_utf8(take_sized(from)?.to_vec()).ok()?, RuleSet::take(from)?);
         let step =
             |from: &mut &[u8]| Some(RuleMove { rules: RuleSet::take(from)?, position: KeyHash(take_varint(from)?) });
         let note = |from: &mut &[u8]| {
-            let (rule, [learned_at, times, per_second, barred_until]) = (take_rule(from)?, take_numbers(from)?);
-            Some(RuleNote { rule, learned_at, times, per_second, hot_key: take_bytes(from)?.to_vec(), barred_until })
+            let (rule, [learned_at, times, per_second, barred_until]) = (take_rule(from)?, take_varints(from)?);
+            Some(RuleNote { rule, learned_at, times, per_second, hot_key: take_sized(from)?.to_vec(), barred_until })
         };
         let (mut moves, notes) = (take_all(from, step)?, take_all(from, note)?);
         if **form == FORM_WITH_GROUPS {
@@ -344,16 +344,11 @@ fn push_rule(to: &mut Vec<u8>, rule: &LearnedRule) {
     push_bytes(to, &rule.stem);
 }
 
-fn take_bytes<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = take_varint(from)?.try_into().ok()?;
-    from.split_off(..len)
-}
-
 fn take_rule(from: &mut &[u8]) -> Option<LearnedRule> {
-    Some(LearnedRule { database: Database::new((*from.split_off_first()?).into())?, stem: take_bytes(from)?.to_vec() })
+    Some(LearnedRule { database: Database::new((*from.split_off_first()?).into())?, stem: take_sized(from)?.to_vec() })
 }
 
-fn take_numbers<const N: usize>(from: &mut &[u8]) -> Option<[u64; N]> {
+fn take_varints<const N: usize>(from: &mut &[u8]) -> Option<[u64; N]> {
     (0..N).map(|_| take_varint(from)).collect::<Option<Vec<_>>>()?.try_into().ok()
 }
 

@@ -23,6 +23,7 @@ mod plan;
 mod rights;
 mod split;
 
+use gridkv_engine::coding::push_field;
 use gridkv_engine::command::{self, CommandId, Spec};
 
 use crate::frame::{Batch, Frame, FrameError, FrameHead, FrameKind};
@@ -107,7 +108,7 @@ impl<'a> Request<'a> {
                 to.extend_from_slice(bytes);
             }
             Request::Set(key, value, _) => [key, value].into_iter().for_each(|part| to.extend_from_slice(part)),
-            Request::Command(_, args, _) => args.iter().for_each(|arg| packed::push_field(to, arg)),
+            Request::Command(_, args, _) => args.iter().for_each(|arg| push_field(to, arg)),
         }
     }
 

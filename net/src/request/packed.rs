@@ -9,6 +9,7 @@
 //! The state of a watched key is a [`WatchedState`]: 0 absent, 1 present, 2 absent at that index and count of losses.
 //! Reading checks every length, and reserves no memory for announced numbers.
 
+use gridkv_engine::coding::{push_field, take_array, take_field, take_u16, take_u32, take_u64};
 use gridkv_engine::command::{self, CommandId, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace};
@@ -193,13 +194,6 @@ pub fn packed(commands: &[(&Spec, &[&[u8]])]) -> Vec<u8> {
     packer.into_bytes()
 }
 
-/// Appends a *field*: its length as a `u32`, and its bytes.
-#[inline]
-pub fn push_field(bytes: &mut Vec<u8>, part: &[u8]) {
-    bytes.extend_from_slice(&(part.len() as u32).to_le_bytes());
-    bytes.extend_from_slice(part);
-}
-
 /// These fields, one after the other.
 pub fn joined(fields: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(USUAL_BYTES);
@@ -211,7 +205,7 @@ pub fn joined(fields: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<u8> {
 pub fn fields(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
     let mut fields = Vec::with_capacity(USUAL_ARGUMENTS);
     while !bytes.is_empty() {
-        fields.push(take_bytes(&mut bytes).ok()?);
+        fields.push(take_field(&mut bytes)?);
     }
     Some(fields)
 }
@@ -250,16 +244,16 @@ impl<'a> Transaction<'a> {
     /// # Errors
     /// [`MalformedTransaction`].
     pub fn read(mut rest: &'a [u8]) -> Result<Transaction<'a>, MalformedTransaction> {
-        let (count, from) = (u16::from_le_bytes(take(&mut rest)?), rest);
-        (0..count).try_for_each(|_| take_watched(&mut rest).map(drop))?;
+        let (count, from) = (take_u16(&mut rest).ok_or(MalformedTransaction)?, rest);
+        (0..count).try_for_each(|_| take_watched(&mut rest).map(drop)).ok_or(MalformedTransaction)?;
         let watched = &from[..from.len() - rest.len()];
-        Ok(Transaction { watched, steps_left: u32::from_le_bytes(take(&mut rest)?), rest })
+        Ok(Transaction { watched, steps_left: take_u32(&mut rest).ok_or(MalformedTransaction)?, rest })
     }
 
     /// The watched keys.
     pub fn watched(&self) -> impl Iterator<Item = Watched<&'a [u8]>> + use<'a> {
         let mut rest = self.watched;
-        std::iter::from_fn(move || take_watched(&mut rest).ok())
+        std::iter::from_fn(move || take_watched(&mut rest))
     }
 
     /// The number of steps that are not read yet.
@@ -274,15 +268,15 @@ impl<'a> Transaction<'a> {
     #[inline]
     pub fn next_step(&mut self, args: &mut Vec<&'a [u8]>) -> Result<Option<TransactionStep<'a>>, MalformedTransaction> {
         let Some(left) = self.steps_left.checked_sub(1) else { return Ok(None) };
-        let (id, rest) = (u16::from_le_bytes(take(&mut self.rest)?), &mut self.rest);
+        let (id, rest) = (take_u16(&mut self.rest).ok_or(MalformedTransaction)?, &mut self.rest);
         self.steps_left = left;
         args.clear();
         if id == RAW {
-            return Ok(Some(TransactionStep::Raw(take_bytes(rest)?)));
+            return Ok(Some(TransactionStep::Raw(take_field(rest).ok_or(MalformedTransaction)?)));
         }
         let spec = command::by_id(CommandId(id)).ok_or(MalformedTransaction)?;
-        for _ in 0..u32::from_le_bytes(take(rest)?) {
-            args.push(take_bytes(rest)?);
+        for _ in 0..take_u32(rest).ok_or(MalformedTransaction)? {
+            args.push(take_field(rest).ok_or(MalformedTransaction)?);
         }
         if args.is_empty() { Err(MalformedTransaction) } else { Ok(Some(TransactionStep::Command(spec))) }
     }
@@ -326,20 +320,9 @@ impl<'a> Transaction<'a> {
     }
 }
 
-#[inline]
-fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], MalformedTransaction> {
-    rest.split_off(..N).and_then(|chunk| chunk.try_into().ok()).ok_or(MalformedTransaction)
-}
-
-#[inline]
-fn take_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], MalformedTransaction> {
-    let len = u32::from_le_bytes(take(rest)?) as usize;
-    rest.split_off(..len).ok_or(MalformedTransaction)
-}
-
-fn take_watched<'a>(rest: &mut &'a [u8]) -> Result<Watched<&'a [u8]>, MalformedTransaction> {
-    let (hash, state) = (KeyHash(u64::from_le_bytes(take(rest)?)), WatchedState::from_bytes(&take::<11>(rest)?));
-    Ok(Watched { key: take_bytes(rest)?, hash, state })
+fn take_watched<'a>(rest: &mut &'a [u8]) -> Option<Watched<&'a [u8]>> {
+    let (hash, state) = (KeyHash(take_u64(rest)?), WatchedState::from_bytes(&take_array::<11>(rest)?));
+    Some(Watched { key: take_field(rest)?, hash, state })
 }
 
 #[cfg(test)]

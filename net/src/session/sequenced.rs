@@ -8,6 +8,7 @@
 use std::ops::Range;
 
 use gridkv_engine::buffer::LONG_TABLE;
+use gridkv_engine::coding::push_field;
 use gridkv_engine::command::{Flags, Merge, Route, Spec};
 use gridkv_engine::reply::Reply;
 
@@ -15,7 +16,7 @@ use super::replies::Loudness;
 use super::{Backplane, CommandOutcome, SMALL_ANSWER, ScriptTry, Session};
 use crate::frame::{Frame, FrameHead, ReplyStatus};
 use crate::mesh::CoreId;
-use crate::request::packed::{fields, push_field};
+use crate::request::packed::fields;
 use crate::request::{
     CallEnd, ClientAccess, Gathering, PartIndex, PartedCall, RemoteAnswer, Request, ShardSharing, SplitCommand,
 };

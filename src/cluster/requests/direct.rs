@@ -22,6 +22,7 @@ use gridkv_cluster::log::{CacheableRead, LogRequest, LogShards, LogWireError, Re
 use gridkv_cluster::outbox::{Failure, Outbox};
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::buffer;
+use gridkv_engine::coding::push_field;
 use gridkv_engine::command::{CommandRefusal, Merge, Route, Spec, blocking};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hot::KeyUse;
@@ -30,7 +31,6 @@ use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, OF_PRIMARY, ReplyStatus};
 use gridkv_net::mesh::CoreId;
-use gridkv_net::request::packed::push_field;
 use gridkv_net::request::{CommandPart, Gathering, PartIndex, RemoteAnswer, Request, SplitCommand};
 use gridkv_net::resp::Protocol;
 use gridkv_net::returns;

@@ -20,6 +20,7 @@
 
 use gridkv_engine::Millis;
 use gridkv_engine::buffer::{ArgumentNeed, ArgumentTable, LONG_TABLE};
+use gridkv_engine::coding::take_field;
 use gridkv_engine::command::{self, CommandId, Spec};
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, OF_PRIMARY, ReplyStatus};
 use gridkv_net::request::{RemoteAnswer, Request};
@@ -146,18 +147,10 @@ pub(super) fn moved_floor(reply: &[u8]) -> Option<u64> {
     (answer.status == ReplyStatus::Error && answer.bytes == MOVED.as_bytes()).then_some(answer.aux as u64)
 }
 
-#[inline(always)]
-fn take_argument<'a>(payload: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (len, rest) = payload.split_first_chunk::<4>()?;
-    let (argument, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-    *payload = rest;
-    Some(argument)
-}
-
 /// About how many arguments a command has. Those of a long one are taken to be like its first ones.
 fn count_of(payload: &[u8]) -> usize {
     let mut rest = payload;
-    let seen = std::iter::from_fn(|| take_argument(&mut rest)).take(MANY_ARGS).count();
+    let seen = std::iter::from_fn(|| take_field(&mut rest)).take(MANY_ARGS).count();
     seen + rest.len() * seen / (payload.len() - rest.len()).max(1)
 }
 
@@ -180,7 +173,7 @@ pub(super) fn with_arguments<'a, T>(payload: &'a [u8], then: impl FnOnce(Option<
 fn with_first_arguments<'a, T>(payload: &'a [u8], most: usize, then: impl FnOnce(Option<&[&'a [u8]]>) -> T) -> T {
     let (mut few, mut count, mut rest) = ([&[][..]; FEW_ARGS], 0, payload);
     while count < FEW_ARGS
-        && let Some(argument) = take_argument(&mut rest)
+        && let Some(argument) = take_field(&mut rest)
     {
         (few[count], count) = (argument, count + 1);
     }
@@ -191,7 +184,7 @@ fn with_first_arguments<'a, T>(payload: &'a [u8], most: usize, then: impl FnOnce
         many = ArgumentTable::for_count(expected);
         many.reserve(expected);
         many.extend(few);
-        many.extend(std::iter::from_fn(|| take_argument(&mut rest)).take(most - FEW_ARGS));
+        many.extend(std::iter::from_fn(|| take_field(&mut rest)).take(most - FEW_ARGS));
         count = many.len();
     }
     then((count > 0 && (rest.is_empty() || count == most)).then(|| few.get(..count).unwrap_or(&many)))
@@ -230,7 +223,7 @@ pub(super) fn with_request<T>(bytes: &[u8], then: impl FnOnce(Result<LoggedReque
 #[inline]
 pub(super) fn with_start<T>(bytes: &[u8], then: impl FnOnce(Result<LoggedRequest<'_>, &str>) -> T) -> T {
     let most = |mut payload: &[u8]| {
-        let name = take_argument(&mut payload).filter(|_| bytes.len() >= 4 * LONG_TABLE);
+        let name = take_field(&mut payload).filter(|_| bytes.len() >= 4 * LONG_TABLE);
         name.and_then(command::lookup).map_or(usize::MAX, Spec::telling_arguments)
     };
     with_request_up_to(bytes, most, then)

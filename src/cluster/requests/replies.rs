@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
+use gridkv_engine::coding::push_field;
 use gridkv_engine::command::Spec;
 use gridkv_engine::reply::LongReply;
 use gridkv_net::budget::Reservation;
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HEAD_LEN};
 use gridkv_net::mesh::CoreId;
-use gridkv_net::request::packed::push_field;
 use gridkv_net::request::{PartIndex, RemoteAnswer};
 use slab::Slab;
 

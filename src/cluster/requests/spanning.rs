@@ -10,12 +10,13 @@ use gridkv_cluster::log::{RequestKind, RequestRun};
 use gridkv_cluster::spanning::moving::source_of;
 use gridkv_cluster::spanning::step::PASSED;
 use gridkv_engine::Millis;
+use gridkv_engine::coding::push_field;
 use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::LentEntry;
 use gridkv_engine::together::layout::{self, GroupLayout, LAYOUT_SHARD};
-use gridkv_net::request::packed::{Transaction, WatchedState, fields, push_field};
+use gridkv_net::request::packed::{Transaction, WatchedState, fields};
 use gridkv_net::resp::Protocol;
 
 use super::encoding::MALFORMED;

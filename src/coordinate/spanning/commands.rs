@@ -23,6 +23,7 @@ use gridkv_cluster::spanning::coordinator::{TxnEnd, TxnWork, WantedLocks, WorkVe
 use gridkv_cluster::spanning::reading::{ReadAge, TxnReads, read_without_locks};
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
 use gridkv_engine::Millis;
+use gridkv_engine::coding::take_field;
 use gridkv_engine::command::{AtomicRole, Flags, Property, Route, Spec};
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_engine::reply::Reply;
@@ -601,11 +602,8 @@ impl TxnReads for CommandShares<'_> {
         for (shard, reply) in shards.iter().zip(host.request(ShareKind::Read, requests).await) {
             let ShareAnswer { bytes: reply, memory, .. } = reply.map_err(WorkHalt::Error)?;
             self.memory.extend(memory.filter(|memory| memory.bytes() > 0).map(|memory| (*shard, memory)));
-            let Some((&[READ_DONE, len @ ..], rest)) = reply.split_first_chunk::<5>() else {
-                return Err(WorkHalt::TooLarge);
-            };
-            let (states, replies) =
-                rest.split_at_checked(u32::from_le_bytes(len) as usize).ok_or(WorkHalt::TooLarge)?;
+            let mut replies = reply.strip_prefix(&[READ_DONE]).ok_or(WorkHalt::TooLarge)?;
+            let states = take_field(&mut replies).ok_or(WorkHalt::TooLarge)?;
             let watched = self.shards[shard].keys.iter().zip(states.chunks(11)).map(|(key, state)| Watched {
                 key: *key,
                 hash: keyspace.locate(key),

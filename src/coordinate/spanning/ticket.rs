@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gridkv_cluster::spanning::step::ShardShare;
 use gridkv_cluster::spanning::tickets::{MessageTicket, TicketName};
+use gridkv_engine::coding::take_field;
 use gridkv_engine::hash::ShardId;
 
 use super::TxnPlaces;
 use crate::data::atomic::{MessageTurn, WorkResult};
-use crate::data::share::{ShareRequest, split_field};
+use crate::data::share::ShareRequest;
 
 /// See the file's head.
 pub(super) struct SpanningTicket<'a> {
@@ -69,7 +70,8 @@ impl<'a> SpanningTicket<'a> {
     /// Takes the names out of the replies of a commit.
     pub(super) fn on_replies(&mut self, replies: &mut BTreeMap<ShardId, Vec<u8>>) {
         for (_, reply) in replies.iter_mut().filter(|(place, _)| self.asked.contains(place)) {
-            let Some((names, rest)) = split_field(reply) else { continue };
+            let mut rest = &reply[..];
+            let Some(names) = take_field(&mut rest) else { continue };
             self.after.extend(TicketName::read_all(names));
             reply.drain(..reply.len() - rest.len());
         }

@@ -19,15 +19,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gridkv_engine::Millis;
+use gridkv_engine::coding::{push_field, take_numbers};
 use gridkv_engine::command::{AtomicRole, CommandRefusal, Spec};
 use gridkv_engine::hash::Keyspace;
 use gridkv_engine::store::{LentEntry, Store};
 use gridkv_net::budget::ClientBudget;
-use gridkv_net::request::packed::{Transaction, fields, joined, packed, push_field};
+use gridkv_net::request::packed::{Transaction, fields, joined, packed};
 use gridkv_net::resp::Protocol;
 
 use super::WorkTools;
-use crate::data::choice::take_numbers;
 use crate::data::run::account::CoreAccounts;
 use crate::data::run::whole::writes;
 use crate::data::run::{CallSender, Runner, StoreRole, WorkPart};

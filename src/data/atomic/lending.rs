@@ -5,14 +5,13 @@
 use std::ops::Range;
 
 use gridkv_engine::Millis;
+use gridkv_engine::coding::{push_field, take_numbers};
 use gridkv_engine::command::glob::{self, GlobPattern};
 use gridkv_engine::command::scan::{MAX_COUNT, ScanOptions, scan_while};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::{LentEntry, Store};
-use gridkv_net::request::packed::{fields, joined, push_field};
-
-use crate::data::choice::take_numbers;
+use gridkv_net::request::packed::{fields, joined};
 
 /// A step of a scan ends at about so many bytes of keys.
 const SCANNED_BYTES: usize = 256 << 10;

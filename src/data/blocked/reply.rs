@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use gridkv_engine::coding::{take_bulk, take_line};
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::reply::Reply;
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, Reservation};
@@ -17,9 +18,8 @@ pub(crate) struct AttemptReply {
 }
 
 /// The type of the first part, its line, and what follows.
-fn first_line(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let end = bytes.iter().position(|byte| *byte == b'\r')?;
-    Some((bytes[0], bytes.get(1..end)?, bytes.get(end + 2..)?))
+fn first_line(mut bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+    take_line(&mut bytes).map(|(kind, line)| (kind, line, bytes))
 }
 
 fn length(line: &[u8]) -> Option<usize> {
@@ -90,15 +90,9 @@ impl AttemptReply {
         let mut left = &self.bytes[..];
         std::iter::from_fn(move || {
             loop {
-                let (kind, line, rest) = first_line(left)?;
-                left = rest;
-                match kind {
-                    b',' => return Some(line),
-                    b'$' => {
-                        let (string, rest) = rest.split_at_checked(length(line)?)?;
-                        left = rest.get(2..)?;
-                        return Some(string);
-                    }
+                match take_line(&mut left)? {
+                    (b',', score) => return Some(score),
+                    (b'$', len) => return take_bulk(&mut left, length(len)?),
                     _ => {}
                 }
             }

@@ -14,6 +14,7 @@ use std::str::FromStr;
 
 use data_encoding::BASE64URL_NOPAD;
 use gridkv_cluster::ids::LogPosition;
+use gridkv_engine::coding::{push_varint, take_u64, take_varint};
 use gridkv_engine::hash::{KeyHash, ShardCount};
 use gridkv_engine::store::PiecePlace;
 use xxhash_rust::xxh3::xxh3_64;
@@ -148,20 +149,12 @@ pub(super) fn write_mark(mark: Option<ShardMark>, term: &mut u64, to: &mut Vec<u
             | flag(pieces.is_some(), IN_PIECES),
     );
     let numbers = [is_new.then_some(at.term), Some(at.index), (offset > 0).then_some(offset.into())];
-    numbers.into_iter().flatten().for_each(|number| write_number(number, to));
+    numbers.into_iter().flatten().for_each(|number| push_varint(to, number));
     to.extend(copy.iter().flat_map(|hash| hash.0.to_le_bytes()));
     pieces
         .iter()
         .flat_map(|place| [place.version, place.elements, place.scan])
-        .for_each(|number| write_number(number, to));
-}
-
-fn write_number(mut number: u64, to: &mut Vec<u8>) {
-    while number >= 0x80 {
-        to.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    to.push(number as u8);
+        .for_each(|number| push_varint(to, number));
 }
 
 /// Takes a mark from the front; `None` if it is malformed.
@@ -172,27 +165,18 @@ pub(super) fn read_mark(bytes: &mut &[u8], term: &mut u64) -> Option<Option<Shar
         return (flags == 0).then_some(None);
     }
     if flags & NEW_TERM != 0 {
-        *term = read_number(bytes)?;
+        *term = take_varint(bytes)?;
     }
-    let at = LogPosition { term: *term, index: read_number(bytes)? };
-    let offset = if flags & INSIDE != 0 { read_number(bytes)?.try_into().ok()? } else { 0 };
-    let copy = if flags & COPYING != 0 { Some(KeyHash(u64::from_le_bytes(take(bytes)?))) } else { None };
+    let at = LogPosition { term: *term, index: take_varint(bytes)? };
+    let offset = if flags & INSIDE != 0 { take_varint(bytes)?.try_into().ok()? } else { 0 };
+    let copy = if flags & COPYING != 0 { Some(KeyHash(take_u64(bytes)?)) } else { None };
     let pieces = match flags & IN_PIECES {
         0 => None,
         _ => {
-            Some(PiecePlace { version: read_number(bytes)?, elements: read_number(bytes)?, scan: read_number(bytes)? })
+            Some(PiecePlace { version: take_varint(bytes)?, elements: take_varint(bytes)?, scan: take_varint(bytes)? })
         }
     };
     Some(Some(ShardMark { at, offset, copy, pieces }))
-}
-
-fn read_number(bytes: &mut &[u8]) -> Option<u64> {
-    let len = bytes.iter().take(10).position(|byte| *byte < 0x80)? + 1;
-    Some(bytes.split_off(..len)?.iter().rev().fold(0, |number, byte| number << 7 | u64::from(byte & 0x7f)))
-}
-
-pub(super) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    bytes.split_off(..N)?.try_into().ok()
 }
 
 #[cfg(test)]

@@ -8,7 +8,9 @@
 //! The changes are [journal records](gridkv_engine::journal) of the kinds `Put`, `Remove` and `Clear`, and changes
 //! of collections. From cluster version 9 on, 2 is added to the kind of a question that also takes `Patch` and `Meta`.
 
-use super::cursor::{ShardMark, read_mark, take, write_mark};
+use gridkv_engine::coding::{take_array, take_u32};
+
+use super::cursor::{ShardMark, read_mark, write_mark};
 
 /// What a shard is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +43,7 @@ impl FeedQuestion {
     }
 
     pub(super) fn read(mut bytes: &[u8]) -> Option<FeedQuestion> {
-        let ([kind], room) = (take(&mut bytes)?, u32::from_le_bytes(take(&mut bytes)?) as usize);
+        let ([kind], room) = (take_array(&mut bytes)?, take_u32(&mut bytes)? as usize);
         let ask = match (kind, read_mark(&mut bytes, &mut 0)?) {
             (0 | 2, mark) => FeedAsk::Changes(mark),
             (1 | 3, None) => FeedAsk::Now,

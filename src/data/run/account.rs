@@ -13,11 +13,12 @@
 
 use std::time::Duration;
 
+use gridkv_engine::coding::push_field;
 use gridkv_engine::command::{self, AtomicRole, CommandId, Flags, Route, Spec};
 use gridkv_engine::database::Database;
 use gridkv_net::frame::{FrameHead, FrameKind};
 use gridkv_net::mesh::CoreId;
-use gridkv_net::request::packed::{fields, push_field};
+use gridkv_net::request::packed::fields;
 use gridkv_net::request::{AccessRefusal, CallEnd, PartedCall};
 
 use crate::clock::unix_ms;

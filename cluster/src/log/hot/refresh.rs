@@ -9,6 +9,7 @@
 //! node, and be anything.
 
 use gridkv_engine::Millis;
+use gridkv_engine::coding::take_u64;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::journal::Changes;
 use gridkv_engine::store::{Store, key_of};
@@ -37,20 +38,15 @@ fn put_part(to: &mut Vec<u8>, part: &[u8]) {
     to.extend_from_slice(part);
 }
 
-#[inline]
-fn word(bytes: &mut &[u8]) -> Option<u64> {
-    Some(u64::from_le_bytes(*bytes.split_off(..8)?.first_chunk()?))
-}
-
 fn part<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = usize::try_from(word(bytes)?).ok()?;
+    let len = usize::try_from(take_u64(bytes)?).ok()?;
     bytes.split_off(..len)
 }
 
 #[inline]
 fn head(bytes: &mut &[u8]) -> Option<LogPosition> {
-    word(bytes).filter(|&mark| mark == MARK)?;
-    Some(LogPosition { term: word(bytes)?, index: word(bytes)? })
+    take_u64(bytes).filter(|&mark| mark == MARK)?;
+    Some(LogPosition { term: take_u64(bytes)?, index: take_u64(bytes)? })
 }
 
 pub(super) fn question<'a>(since: LogPosition, reads: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
@@ -134,11 +130,12 @@ pub(super) struct RefreshAnswer<'a> {
 impl RefreshAnswer<'_> {
     pub(super) fn read(mut bytes: &[u8]) -> Option<RefreshAnswer<'_>> {
         let at = head(&mut bytes)?;
-        let changed = match word(&mut bytes)? {
+        let changed = match take_u64(&mut bytes)? {
             ALL => None,
-            count => Some((0..count).map(|_| word(&mut bytes).map(KeyHash)).collect::<Option<_>>()?),
+            count => Some((0..count).map(|_| take_u64(&mut bytes).map(KeyHash)).collect::<Option<_>>()?),
         };
-        let replies = std::iter::from_fn(|| Some((word(&mut bytes)?, part(&mut bytes)?))).take(MOST_WANTED).collect();
+        let replies =
+            std::iter::from_fn(|| Some((take_u64(&mut bytes)?, part(&mut bytes)?))).take(MOST_WANTED).collect();
         Some(RefreshAnswer { at, changed, replies })
     }
 }

@@ -10,9 +10,8 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use super::lent::{LentEntry, LentValue};
-use crate::collection::{
-    Collection, CollectionChange, CollectionDraft, CollectionPages, change_head, push_varint, take_varint,
-};
+use crate::coding::{push_varint, take_varint};
+use crate::collection::{Collection, CollectionChange, CollectionDraft, CollectionPages, change_head};
 use crate::events::KeyEvent;
 use crate::hash::Keyspace;
 use crate::hlc::Version;
