@@ -117,21 +117,10 @@ impl ServerRole {
 impl NodeAccess {
     /// Reads the [`second_options`] of a name, if they have an address. The default port is that of Redis.
     pub(crate) fn second(matches: &ArgMatches, name: &str) -> Option<NodeAccess> {
-        let text = |option: &str| matches.get_one::<String>(&format!("{name}-{option}")).cloned();
-        let path = |option: &str| matches.get_one::<PathBuf>(&format!("{name}-{option}")).cloned();
         let host = text::bare(matches.get_one::<String>(name)?);
-        Some(NodeAccess {
-            node: if host.contains([':', '/']) && !host.ends_with(']') {
-                host.to_owned()
-            } else {
-                format!("{host}:6379")
-            },
-            user: text("user").expect("it has a default"),
-            password: text("password"),
-            password_file: path("password-file"),
-            tls: path("tls"),
-            certificate: path("cert").zip(path("key")),
-        })
+        let has_port = host.contains([':', '/']) && !host.ends_with(']');
+        let node = if has_port { host.to_owned() } else { format!("{host}:6379") };
+        Some(NodeAccess::with_options(node, matches, &format!("{name}-")))
     }
 
     /// The same access for many connections: the file with the password may be a pipe.
@@ -141,10 +130,15 @@ impl NodeAccess {
 
     /// Reads the options from a command line.
     pub(crate) fn from(matches: &ArgMatches, node: &str) -> NodeAccess {
-        let text = |name: &str| matches.get_one::<String>(name).cloned();
-        let path = |name: &str| matches.get_one::<PathBuf>(name).cloned();
+        let node = text::bare(matches.get_one::<String>(node).expect("it has a default"));
+        NodeAccess::with_options(node.to_owned(), matches, "")
+    }
+
+    fn with_options(node: String, matches: &ArgMatches, prefix: &str) -> NodeAccess {
+        let text = |name: &str| matches.get_one::<String>(&format!("{prefix}{name}")).cloned();
+        let path = |name: &str| matches.get_one::<PathBuf>(&format!("{prefix}{name}")).cloned();
         NodeAccess {
-            node: text::bare(&text(node).expect("it has a default")).to_owned(),
+            node,
             user: text("user").expect("it has a default"),
             password: text("password"),
             password_file: path("password-file"),

@@ -368,7 +368,9 @@ fn first_of_set(hash: KeyHash) -> usize {
 }
 
 /// The next random number of the whole range (splitmix64).
-pub(crate) fn splitmix(state: &mut u64) -> u64 {
+#[doc(hidden)]
+#[inline]
+pub fn splitmix(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut x = *state;
     x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -56,6 +56,12 @@ impl LongReply {
         LongReply { is_encoded: true, ..LongReply::new(Box::new(parts), held_bytes, false) }
     }
 
+    /// The same for all of the bytes.
+    pub fn whole(bytes: Vec<u8>) -> LongReply {
+        let all = 0..bytes.len();
+        LongReply::encoded(bytes, all, b"")
+    }
+
     /// Whether it is [encoded](LongReply::encoded), and so holds its memory alone from the start.
     pub fn is_encoded(&self) -> bool {
         self.is_encoded

@@ -70,11 +70,16 @@ pub struct FrameHead {
     pub kind: u8,
     /// Kind-specific flag (the reply dialect of a `Command`).
     pub flag: u8,
-    /// How many replicas must answer, if other nodes hold copies: 0 the cluster's default, 1 one, 2 all, `0x100 +
-    /// k` exactly k. Or [`OF_PRIMARY`].
+    /// How many replicas must answer, if other nodes hold copies: 0 for the cluster's default, or a level below.
     pub level: u32,
 }
 
+/// The `level` at which one replica must answer.
+pub const LEVEL_ONE: u32 = 1;
+/// All must answer.
+pub const LEVEL_ALL: u32 = 2;
+/// As many must answer as the lowest byte says.
+pub const LEVEL_EXACTLY: u32 = 0x100;
 /// The `level` of requests with the changes of the node's primary. They have the cluster's default.
 pub const OF_PRIMARY: u32 = u32::MAX;
 

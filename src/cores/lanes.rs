@@ -33,7 +33,7 @@ const LANE_CALLS: usize = 512;
 const OVERFLOW_CALLS: usize = 4096;
 
 #[inline]
-fn hold<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn hold<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
     lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -129,9 +129,8 @@ impl<'a> FrameReply<'a> {
     fn put_buffer(&mut self, aux: i64) {
         self.is_error = self.buffer.first() == Some(&b'-');
         if self.takes_long && self.buffer.len() >= LONG && aux != HAS_REST && !self.is_error {
-            let (all, bytes) = (0..self.buffer.len(), std::mem::take(self.buffer));
             self.replies.push_reply(self.to, ReplyStatus::Encoded, HAS_REST, b"");
-            return self.replies.rests().push(LongReply::encoded(bytes, all, b""));
+            return self.replies.rests().push(LongReply::whole(std::mem::take(self.buffer)));
         }
         let took = self.watch.map(|watch| watch.elapsed()).unwrap_or_default();
         self.replies.push_timed_reply(self.to, ReplyStatus::Encoded, aux, self.buffer, took);

@@ -15,12 +15,13 @@
 use std::collections::HashMap;
 use std::fmt::Display;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::clock::unix_ms;
+use crate::cores::lanes::hold;
 use crate::metrics::seldom::Seldom;
 use crate::{Error, GridKv, SetOptions};
 
@@ -107,10 +108,6 @@ impl Drop for Loading<'_> {
 enum Loader<'a> {
     Me(Loading<'a>),
     Other(Arc<Load>),
-}
-
-fn hold<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Loads {

@@ -153,6 +153,13 @@ impl ShardCopy {
         }
     }
 
+    /// Undoes the changes of the request that has just run, and has no record yet.
+    pub(super) fn undo_request(&mut self, cx: &mut ShardContext<'_>) {
+        if cx.store.roll_back(cx.shard, self.applied).is_err() {
+            self.on_mismatch(cx);
+        }
+    }
+
     /// Runs a request on the store as it is. Returns the reply.
     #[inline]
     pub(super) fn run(

@@ -559,9 +559,7 @@ fn write(
     if cx.store.recorder().untaken_changes(cx.shard).len() > limits.record_bytes
         || token.is_none() && reply.len() > limits.message_bytes && !cx.core.is_solo
     {
-        if cx.store.roll_back(cx.shard, copy.applied).is_err() {
-            copy.on_mismatch(cx);
-        }
+        copy.undo_request(cx);
         reply = Vec::new();
         runner.refuse_as_too_large(&mut reply);
     }

@@ -145,9 +145,7 @@ pub(super) fn run(
         }
     };
     if cx.store.recorder().untaken_changes(cx.shard).len() > cx.core.limits.record_bytes {
-        if cx.store.roll_back(cx.shard, copy.applied).is_err() {
-            copy.on_mismatch(cx);
-        }
+        copy.undo_request(cx);
         frees = matches!(step, TxnStep::Release(_)) && drop_lock(cx.store, cx.shard, &txn, cx.now.wall).is_some();
         reply = StepReply::TooLarge.to_bytes();
     }

@@ -25,6 +25,7 @@
 use std::collections::BTreeMap;
 
 use gridkv_engine::Millis;
+use gridkv_engine::hot::splitmix;
 
 #[cfg(test)]
 use super::Plant;
@@ -671,12 +672,7 @@ impl<R: Rules> Proposer<R> {
     fn rest(&mut self, now: Now) {
         let attempts = self.operation.as_ref().map_or(0, |operation| operation.attempts);
         let bound = PAUSE_MAX_MS << attempts.saturating_sub(1).min(DOUBLINGS);
-        // SplitMix64.
-        self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut random = self.random;
-        random = (random ^ (random >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        random = (random ^ (random >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        random ^= random >> 31;
+        let random = splitmix(&mut self.random);
         self.phase = ProposerPhase::Resting(now.mono + PAUSE_MIN_MS + random % (bound - PAUSE_MIN_MS + 1));
     }
 

@@ -8,6 +8,7 @@ use std::ops::Range;
 use super::{Backend, BackendConfig, ValuePart};
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::{Hlc, Version};
+use crate::hot::splitmix;
 use crate::record::{Entry, Meta};
 
 /// An entry of the model.
@@ -20,16 +21,8 @@ type Model = BTreeMap<(KeyHash, Vec<u8>), StoredEntry>;
 struct Random(u64);
 
 impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0;
-        x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ x >> 31
-    }
-
     fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
+        splitmix(&mut self.0) % n
     }
 }
 
@@ -101,7 +94,7 @@ impl ConformanceRun<'_> {
     }
 
     fn meta(&mut self) -> Meta {
-        let version = Version { hlc: Hlc(self.random.next()), node: self.random.below(9) as u16 };
+        let version = Version { hlc: Hlc(splitmix(&mut self.random.0)), node: self.random.below(9) as u16 };
         let expires_at = if self.random.below(3) == 0 { 1 + self.random.below(1 << 40) } else { 0 };
         Meta { version, expires_at, tombstone: false }
     }

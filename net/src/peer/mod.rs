@@ -65,6 +65,7 @@ pub use frame::{ALIGN, FrameReader, FrameWriter, LinkFrameError, LinkFrameKind, 
 pub use hello::{HELLO_LEN, Hello, HelloError, PROTOCOL, PeerIdentity, REFUSE_LEN};
 pub use moving::LinkCarrier;
 
+use gridkv_engine::hot::splitmix;
 use moving::{ChosenTransport, LinkMove, LinkRoute};
 use renewal::LinkRenewal;
 
@@ -944,7 +945,7 @@ impl Links {
 
     /// Resets a dialled link, and schedules the next dial after a pause.
     fn rest(&mut self, id: LinkId, now: u64, reason: &Reason) {
-        let random = self.random();
+        let random = splitmix(&mut self.random);
         let (redial_most, protection) = (self.config.redial_most, self.protection);
         let link = self.get_mut(id).expect("the caller has just found it");
         let mut pause = link.pause;
@@ -1215,15 +1216,6 @@ impl Links {
 
     fn due(&mut self, at: u64) {
         self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
-    }
-
-    /// A step of splitmix64.
-    fn random(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.random;
-        x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ x >> 31
     }
 }
 

@@ -566,8 +566,7 @@ fn word<'a>(mut rest: &'a [u8], into: &mut Vec<u8>) -> Result<&'a [u8], Protocol
         rest = match rest {
             [] => return Ok(rest),
             [c, ..] if is_space(*c) => return Ok(rest),
-            [b'"', tail @ ..] => return closed(double_quoted(tail, into)?),
-            [b'\'', tail @ ..] => return closed(single_quoted(tail, into)?),
+            [quote @ (b'"' | b'\''), tail @ ..] => return closed(quoted(*quote, tail, into)?),
             [c, tail @ ..] => {
                 into.push(*c);
                 tail
@@ -581,49 +580,28 @@ fn closed(rest: &[u8]) -> Result<&[u8], ProtocolError> {
     if rest.first().is_none_or(|c| is_space(*c)) { Ok(rest) } else { Err(ProtocolError::Quotes) }
 }
 
-fn double_quoted<'a>(mut rest: &'a [u8], into: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
+/// Copies up to the closing `quote`, and returns the rest. Between single quotes only the quote can be escaped.
+fn quoted<'a>(quote: u8, mut rest: &'a [u8], into: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
+    let digit = |c: u8| char::from(c).to_digit(16).expect("a hexadecimal digit was matched") as u8;
     loop {
-        rest = match rest {
+        let (byte, len) = match *rest {
             [] => return Err(ProtocolError::Quotes),
-            [b'"', tail @ ..] => return Ok(tail),
-            [b'\\', b'x', high, low, tail @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
-                let digit = |c: u8| char::from(c).to_digit(16).expect("a hexadecimal digit was matched") as u8;
-                into.push(digit(*high) << 4 | digit(*low));
-                tail
+            [c, ..] if c == quote => return Ok(&rest[1..]),
+            [b'\\', c, ..] if c == quote => (c, 2),
+            [c, ..] if quote == b'\'' => (c, 1),
+            [b'\\', b'x', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
+                (digit(high) << 4 | digit(low), 4)
             }
-            [b'\\', c, tail @ ..] => {
-                into.push(match c {
-                    b'n' => b'\n',
-                    b'r' => b'\r',
-                    b't' => b'\t',
-                    b'b' => 8,
-                    b'a' => 7,
-                    other => *other,
-                });
-                tail
-            }
-            [c, tail @ ..] => {
-                into.push(*c);
-                tail
-            }
-        }
-    }
-}
-
-fn single_quoted<'a>(mut rest: &'a [u8], into: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
-    loop {
-        rest = match rest {
-            [] => return Err(ProtocolError::Quotes),
-            [b'\'', tail @ ..] => return Ok(tail),
-            [b'\\', b'\'', tail @ ..] => {
-                into.push(b'\'');
-                tail
-            }
-            [c, tail @ ..] => {
-                into.push(*c);
-                tail
-            }
-        }
+            [b'\\', b'n', ..] => (b'\n', 2),
+            [b'\\', b'r', ..] => (b'\r', 2),
+            [b'\\', b't', ..] => (b'\t', 2),
+            [b'\\', b'b', ..] => (8, 2),
+            [b'\\', b'a', ..] => (7, 2),
+            [b'\\', c, ..] => (c, 2),
+            [c, ..] => (c, 1),
+        };
+        into.push(byte);
+        rest = &rest[len..];
     }
 }
 

@@ -9,6 +9,7 @@ use gridkv_engine::reply::Reply;
 use super::memory;
 use super::stateless::{answer_stateless, is_stateless};
 use super::{Backplane, CommandOutcome, ReplyMode, Session};
+use crate::frame::{LEVEL_ALL, LEVEL_EXACTLY, LEVEL_ONE};
 use crate::request::{AccessRefusal, CallEnd, ClientAccess, RefusalContext, RefusalKind, Requester, numbered};
 use crate::resp::{Protocol, Writer};
 
@@ -18,10 +19,6 @@ pub(super) type OwnResult<T = ()> = Result<T, Cow<'static, str>>;
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const ODD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 const SYNTAX: &str = "ERR syntax error";
-/// Levels in [`crate::frame::FrameHead::level`]; 0 is the cluster's own quorum.
-const LEVEL_ONE: u32 = 1;
-const LEVEL_ALL: u32 = 2;
-const LEVEL_EXACTLY: u32 = 0x100;
 /// The server version reported to clients, which decide by it what they may use.
 pub const REDIS_VERSION: &str = "7.2.0";
 

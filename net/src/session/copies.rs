@@ -6,11 +6,10 @@ use gridkv_engine::command::Spec;
 use gridkv_engine::hash::KeyHash;
 
 use super::{Backplane, CommandOutcome, Session};
+use crate::frame::LEVEL_ONE;
 
 /// A command with more arguments goes the way of any other.
 const MOST_ARGUMENTS: usize = 1024;
-/// As in the head of a frame.
-const LEVEL_ONE: u32 = 1;
 
 impl Session {
     /// Whether a GET may run here. Only the core knows whether one under a lease may pass earlier requests.

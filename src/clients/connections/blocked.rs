@@ -57,10 +57,7 @@ impl Connections {
         conn.asked.iter_mut().for_each(|(since, _)| *since = conn.read_at);
         match reply.unwrap_or_default() {
             bytes if bytes.len() < LONG => self.made(id, slot, bytes),
-            bytes => {
-                let all = 0..bytes.len();
-                self.answer_in_part(id.to_bits(), slot, &[], LongReply::encoded(bytes, all, b""));
-            }
+            bytes => self.answer_in_part(id.to_bits(), slot, &[], LongReply::whole(bytes)),
         }
     }
 }

@@ -52,7 +52,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::command::CommandContext;
 use gridkv_engine::store::Store;
 use gridkv_net::budget::{MemoryNeed, Reservation};
-use gridkv_net::frame::{Frame, FrameHead, ReplyStatus};
+use gridkv_net::frame::{Frame, FrameHead, LEVEL_ALL, LEVEL_EXACTLY, LEVEL_ONE, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::resp::Writer;
@@ -276,18 +276,18 @@ pub(crate) fn writer_of(core: CoreId, conn: u64) -> u64 {
 pub(crate) fn level_word(level: Level) -> u32 {
     match level {
         Level::Quorum => 0,
-        Level::One => 1,
-        Level::All => 2,
-        Level::Exactly(k) => 0x100 | u32::from(k),
+        Level::One => LEVEL_ONE,
+        Level::All => LEVEL_ALL,
+        Level::Exactly(k) => LEVEL_EXACTLY | u32::from(k),
     }
 }
 
 /// Decodes the level in a frame head; unknown values mean the cluster's default.
 pub(crate) fn level_of(word: u32) -> Level {
     match word {
-        1 => Level::One,
-        2 => Level::All,
-        word if word >> 8 == 1 => Level::Exactly(word as u8),
+        LEVEL_ONE => Level::One,
+        LEVEL_ALL => Level::All,
+        word if word & !0xff == LEVEL_EXACTLY => Level::Exactly(word as u8),
         _ => Level::Quorum,
     }
 }
