@@ -10,6 +10,7 @@
 //! the backlog of a replicated log (`gridkv-cluster`).
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::{RemovalCause, Store};
 use crate::Millis;
@@ -30,6 +31,8 @@ pub struct ShardBacklog {
     records: VecDeque<(u64, Vec<u8>)>,
     /// Whether the last record takes further changes.
     is_open: bool,
+    /// Until a reader wants patches, they take no room from the others.
+    keeps_patches: AtomicBool,
     bytes: usize,
 }
 
@@ -37,6 +40,12 @@ impl ShardBacklog {
     /// The indexes of the record that was dropped last, and of the last record.
     pub fn span(&self) -> (u64, u64) {
         (self.base, self.base + self.records.len() as u64)
+    }
+
+    /// Keeps the bytes of later patches.
+    #[doc(hidden)]
+    pub fn keep_patches(&self) {
+        self.keeps_patches.store(true, Relaxed);
     }
 
     /// The changes of a record that is kept.
@@ -83,6 +92,11 @@ impl SoloBacklog {
         let full = (limit / self.shards.len() / 4).min(LONG);
         let change = match change {
             JournalChange::Patch { at: OF_COLLECTION, .. } => change,
+            JournalChange::Patch { key, meta, .. } | JournalChange::Meta { key, meta }
+                if !self.shards[at].keeps_patches.load(Relaxed) =>
+            {
+                JournalChange::Meta { key, meta }
+            }
             JournalChange::Put { key, value, meta } | JournalChange::Patch { key, bytes: value, meta, .. }
                 if value.len() > LONG.min(limit / 16) =>
             {
@@ -187,11 +201,13 @@ mod tests {
         store.put("k", "after!", 0, 8);
         store.edit(hash, b"k", 0..1, 8, &mut |part| part[0] = b'A').unwrap();
         store.set_expiry(hash, b"k", 99, 8).unwrap();
-        assert_eq!(read(&mut store, "k", 9), (7, (0, 1), b"pee".to_vec()));
+        assert_eq!(read(&mut store, "k", 9), (7, (0, 1), b"pmm".to_vec()));
+        store.read_backlog(shard_of(&store, "k"), (9, 9), |_, _, backlog| backlog.keep_patches());
+        store.edit(hash, b"k", 0..1, 9, &mut |part| part[0] = b'a').unwrap();
         store.put("k", &"long".repeat(LONG), 0, 9);
         store.del("k", 9);
         store.clear(9).unwrap();
-        assert_eq!(read(&mut store, "k", 10), (7, (0, 2), b"peemrc".to_vec()));
+        assert_eq!(read(&mut store, "k", 10), (7, (0, 2), b"pmmemrc".to_vec()));
         store.recorder_mut().end_backlog(10);
         assert_eq!(read(&mut store, "k", 11).0, 7);
         store.recorder_mut().end_backlog(12);

@@ -71,6 +71,9 @@ pub(crate) fn run_order(
         (ask, None) => {
             let fresh = if store.recorder().has_backlog() { 0 } else { clock::random_seed() | SOLO_TERM };
             store.read_backlog(shard, (wall, fresh), |store, term, backlog| {
+                if question.takes_patches {
+                    backlog.keep_patches();
+                }
                 step.answer(store, &SoloRecords(term, backlog), ask)
             })
         }

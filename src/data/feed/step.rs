@@ -179,9 +179,11 @@ impl FeedStep {
                 {
                     let is_last = present.meta.version == meta.version;
                     let is_left_out = at.term & SOLO_TERM != 0 && matches!(change, JournalChange::Meta { .. });
-                    if !is_left_out && (!is_last || present.value_len > SHORT_STRING) {
+                    // A later change has the expiry, too.
+                    let has_bytes = matches!(change, JournalChange::Patch { bytes: [_, ..], .. });
+                    if !is_left_out && (!is_last && has_bytes || present.value_len > SHORT_STRING) {
                         return Ok(self.pass(bytes));
-                    } else if !is_last && !self.is_replaced_next(key, later) {
+                    } else if is_left_out && !is_last && !self.is_replaced_next(key, later) {
                         // Appends may go on until the reader asks again with more room.
                         (meta, growth) = (present.meta, present.value_len / 8);
                     }

@@ -35,9 +35,12 @@ fn write(ctx: &mut CommandContext<'_>, key: &[u8], new: &[u8]) -> Result<(), Sto
     if new.len() < old.len() {
         return ctx.store.set(hash, key, new, expires_at, ctx.now).map(drop);
     }
-    // The header is always written: a merge that raises no register is a write, too.
     let parts = (0..new.len()).step_by(16).map(|at| at..new.len().min(at + 16));
-    let changed = parts.filter(|part| part.start == 0 || old.get(part.clone()) != new.get(part.clone())).collect();
+    let mut changed = Vec::from_iter(parts.filter(|part| old.get(part.clone()) != new.get(part.clone())));
+    // A sparse one with only some of its patches would be malformed.
+    changed.dedup_by(|next, part| (old.is_empty() || !format::is_dense(old)).then(|| part.end = next.end).is_some());
+    // A merge that raises no register is a write, too.
+    changed.extend(changed.is_empty().then_some(0..1));
     ctx.store.edit_parts((hash, key), changed, ctx.now, |part, bytes| bytes.copy_from_slice(&new[part]))
 }
 
