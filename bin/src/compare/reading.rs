@@ -193,7 +193,14 @@ impl<'a> KeyReading<'a> {
             Expiry if self.abilities.expiry_time => digest.expires_at = reply.number(),
             Expiry => (digest.expires_at, digest.slack_ms) = (reply.number().map(|left: u64| now_ms + left), SLACK_MS),
             Bytes => {
-                add(&mut digest.content, hasher, (digest.len, reply));
+                let parts = match reply.text()? {
+                    // PFCOUNT caches its result in these bytes of a HyperLogLog.
+                    all @ [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..] if digest.len == 0 && all.len() > 16 => {
+                        [&all[..8], &all[16..]]
+                    }
+                    all => [all, &[]],
+                };
+                add(&mut digest.content, hasher, (digest.len, parts));
                 digest.len += reply.text()?.len();
                 steps.extend((reply.text()?.len() == PAGE_BYTES).then_some(Bytes));
             }
@@ -275,6 +282,14 @@ mod tests {
             reading.digest
         });
         a.difference(&b, ["A", "B"])
+    }
+
+    #[test]
+    fn the_cached_count_of_a_hyperloglog_makes_no_difference() {
+        let [counted, stale, other] =
+            ["00000000a", "11111111a", "00000000b"].map(|it| format!("+string :-1 $17 HYLL\0\0\0\0{it}"));
+        assert_eq!(difference([&counted, &stale]), None);
+        assert_eq!(difference([&counted, &other]).as_deref(), Some("differs in its content"));
     }
 
     #[test]
