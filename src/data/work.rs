@@ -142,7 +142,6 @@ mod tests {
             ("", "SETRANGE k 1000000 v; DEL k"),
             ("", "SETBIT k 8000000 1; SET k v"),
             ("", "SETBIT k 8000000 1; PEXPIREAT k 1"),
-            ("", "BITFIELD big SET u8 0 1 SET u8 #1000000 1"),
             ("SETRANGE k 1000000 v", "BITCOUNT k"),
             ("SETBIT k 8000000 1", "BITCOUNT k 0 -1"),
             ("BITFIELD k INCRBY u8 #1000000 1", "BITCOUNT k"),
@@ -160,6 +159,7 @@ mod tests {
             ("", "SETBIT big 8000000 1; EXPIRE big 60; GETBIT big 7"),
             ("", "SETRANGE k 1000000 v; BITFIELD k INCRBY u8 #9000 1"),
             ("", "BITCOUNT big 0 99; BITPOS big 1 -99 -1; BITCOUNT big 0 2000000 BIT"),
+            ("", "BITFIELD big SET u8 0 1 SET u8 #1000000 1"),
             ("DEL big", "BITCOUNT big; LCS big k"),
             ("", "SETRANGE k 9223372036854775807 v; SETBIT k -1 1; BITFIELD k SET u8 #9223372036854775807 1"),
         ] {

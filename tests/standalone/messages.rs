@@ -125,7 +125,7 @@ fn a_subscriber_outlasts_the_idle_timeout_but_not_its_rights() {
 const EVENTS: &str = "\
     SET @a 1 > new set|SET @a 2 > set|SET @a 3 NX >|SET @a 1 EX 900 > set expire|SET @a 2 KEEPTTL > set|\
     INCR @a > incrby|APPEND @a 1 > append|PERSIST @a > persist|GETEX @a EX 900 > expire|SETBIT @a 0 1 > setbit|\
-    COPY @a @b > new copy_to|RENAME @b @a > rename_from rename_to|EXPIRE @a -1 > del|DEL @a >|\
+    COPY @a @b > new copy_to|RENAME @b @a > rename_from new rename_to|EXPIRE @a -1 > del|DEL @a >|\
     RPUSH @a 1 2 3 > new rpush|LPOP @a > lpop|LMOVE @a @a LEFT RIGHT > rpush lpop|SORT @a STORE @b > new sortstore|\
     LMPOP 1 @a RIGHT > rpop|RPOPLPUSH @a @b > lpush rpop del|LTRIM @b 1 0 > ltrim del|\
     SADD @a 1 > new sadd|SADD @a 1 >|SUNIONSTORE @b @a > new sunionstore|SPOP @b > spop del|\
