@@ -39,14 +39,15 @@ fn one_consumer_of_a_group_gets_the_last_entry_of_a_deleted_stream() {
     everywhere(|nodes| {
         let (node, writer) = (&nodes[nodes.len() - 1], &mut nodes[0].connect());
         let mut consumers = [node.connect(), node.connect()];
-        for nth in 0..8 {
+        for (nth, removal) in ["DEL @", "SET @ text", "XGROUP DESTROY @ g"].iter().cycle().take(9).enumerate() {
             check(writer, &format!("XGROUP CREATE s{nth} g $ MKSTREAM => OK"));
             consumers.iter_mut().for_each(|it| send(it, &format!("XREADGROUP GROUP g me BLOCK 0 STREAMS s{nth} >")));
             until_info(node, "blocked_clients:2");
-            exchange(writer, &format!("XADD s{nth} 5 f v; DEL s{nth}"));
+            exchange(writer, &format!("XADD @ 5 f v; {removal}").replace('@', &format!("s{nth}")));
             let mut got = consumers.each_mut().map(|consumer| flat(&consumer.receive()));
             got.sort();
-            assert!(got[0].starts_with("NOGROUP") && got[1] == format!("s{nth} 5-0 f v"), "{got:?}");
+            let error = if removal.starts_with("SET") { "WRONGTYPE" } else { "NOGROUP" };
+            assert!(got[0].starts_with(error) && got[1] == format!("s{nth} 5-0 f v"), "{got:?}");
         }
     });
 }

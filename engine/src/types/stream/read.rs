@@ -397,15 +397,17 @@ fn deliver_removed(
     [name, reader]: [&[u8]; 2],
     (count, skips_pending): (i64, bool),
 ) -> Result<Option<ReplyParts>, CommandFailure> {
-    let (now, hash) = (ctx.now, ctx.store.locate(key));
-    if !ctx.store.exists(hash, key, now) {
-        // The stream would have taken its pending entries along.
+    let now = ctx.now;
+    let stream = match ctx.store.collection(key, Stream, now) {
+        Err(error) if error.is_wrong_type() => None,
+        found => found?.map(StreamView),
+    };
+    let Some((stream, mut group)) = stream.and_then(|stream| Some((stream, stream.group(name)?))) else {
+        // The group would have taken its pending entries along.
         let last = ctx.store.deliver_arrival(key, name).filter(|last| *last >= mark);
         let gone = last.and_then(|last| ctx.store.arrival_since(key, (last, true), EntryId::ZERO, now));
         return Ok(gone.map(|gone| copied_entries(gone, count)));
-    }
-    let stream = ctx.store.collection(key, Stream, now)?.map(StreamView);
-    let (stream, mut group) = find_group(stream, [key, name], IN_XREADGROUP)?;
+    };
     let next = entries_after(stream, group.last).next().and_then(|rank| stream.0.at(rank)).map(EntryId::of);
     let (newest, growth) = (stream.header().last, growth_for(stream, group, reader));
     let arrived = ctx.store.arrival_since(key, (mark, true), group.last, now).unwrap_or_default();
