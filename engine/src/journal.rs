@@ -35,7 +35,7 @@ use std::rc::Rc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::buffer::reserve_long;
+use crate::buffer::{LONG, ReadyMemory, reserve_long};
 use crate::coding::{take_array, take_u16, take_u32, take_u64};
 use crate::cold::{ColdPlace, ColdShape};
 use crate::hash::ShardId;
@@ -438,6 +438,7 @@ pub struct Journal {
     /// How many calls of [`Journal::keep_unsplit`] have not been taken back.
     unsplit: u32,
     records: Vec<u8>,
+    pub(crate) ready: ReadyMemory,
     spill: Option<Spill>,
     /// Set from the first change of a collection on. The log on disk shares it, and raises its format by it.
     pub(crate) has_collections: Rc<Cell<bool>>,
@@ -499,7 +500,8 @@ impl Journal {
     pub fn note(&mut self, change: JournalChange<'_>) {
         if self.on {
             let before = self.records.len();
-            change.write(&mut self.records);
+            let value = change.write_head(&mut self.records);
+            self.ready.append(&mut self.records, value);
             prefetch_behind(&self.records, self.records.len() - before);
             if self.records.len() >= MUCH && !self.follows_log {
                 self.spill();
@@ -533,6 +535,9 @@ impl Journal {
     pub fn note_log(&mut self, shard: ShardId, parts: &[&[u8]], changes: &[u8]) {
         if self.spill.is_none() {
             return;
+        }
+        if changes.len() >= LONG {
+            self.ready.supply(&mut self.records, changes.len());
         }
         write_note(shard, parts, &mut self.records);
         reserve_long(&mut self.records, changes.len());

@@ -181,6 +181,12 @@ pub trait Reply {
         false
     }
 
+    /// The vector to which it appends RESP, so that a long reply can go on in touched pages.
+    #[doc(hidden)]
+    fn buffer(&mut self) -> Option<&mut Vec<u8>> {
+        None
+    }
+
     /// The status `OK`.
     fn ok(&mut self) {
         self.simple("OK");

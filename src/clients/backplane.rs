@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use gridkv_engine::Millis;
-use gridkv_engine::buffer::{ArgumentNeed, LONG};
+use gridkv_engine::buffer::{ArgumentNeed, KeptTables, LONG};
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{AtomicRole, CommandId, Flags, Route, Spec};
 use gridkv_engine::database::Database;
@@ -629,6 +629,10 @@ impl ReplyMemory for CoreBackplane<'_> {
     fn awaits_tables(&mut self, need: ArgumentNeed) -> bool {
         let is_ready = self.state.store.prepare_arguments(None, need);
         self.awaits_turn(!is_ready)
+    }
+
+    fn kept_tables(&self) -> &KeptTables {
+        self.state.store.kept_tables()
     }
 
     fn has_patience(&self, since: &mut Option<Millis>) -> bool {

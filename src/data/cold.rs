@@ -33,7 +33,7 @@ use std::collections::VecDeque;
 use gridkv_cluster::leaderless::cold::CLUSTER_TICKET;
 use gridkv_engine::Millis;
 use gridkv_engine::backend::BackendError;
-use gridkv_engine::buffer::{ArgumentTable, LONG, LONG_TABLE};
+use gridkv_engine::buffer::{LONG, LONG_TABLE};
 use gridkv_engine::cold::AwaitedValues;
 use gridkv_engine::command::{Flags, Property, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, NumberMap};
@@ -381,7 +381,7 @@ pub(crate) fn is_prepared(store: &mut Store, now: Millis, requests: &Batch) -> b
     } else if requests.frames().flatten().next().is_some_and(|first| copies::awaits_table(store, &first)) {
         return false;
     }
-    let mut args = ArgumentTable::for_bytes(requests.bytes().len());
+    let mut args = store.kept_tables().lend(requests.bytes().len() / size_of::<u32>());
     let may_copy = store.has_long_strings() || requests.bytes().len() >= LONG;
     let is_asked = |kind| kind == FrameKind::Command || may_copy && kind == FrameKind::Set;
     let mut frames = requests.frames().flatten().filter(|frame| is_asked(frame.kind));

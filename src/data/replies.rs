@@ -37,6 +37,11 @@ pub(crate) trait ReplySink {
     /// The error text, if the reply is an error.
     fn error_text(&self) -> Option<&[u8]>;
 
+    /// The vector to which [`ReplySink::put_value`] appends a long value.
+    fn buffer(&mut self) -> Option<&mut Vec<u8>> {
+        None
+    }
+
     /// How the request has ended.
     #[inline]
     fn end(&self) -> CallEnd<'_> {
@@ -64,6 +69,9 @@ impl<'a> RespReply<'a> {
 }
 
 impl ReplySink for RespReply<'_> {
+    fn buffer(&mut self) -> Option<&mut Vec<u8>> {
+        Some(self.out)
+    }
     #[inline]
     fn put_value(&mut self, value: Option<&[u8]>) {
         match value {
@@ -142,6 +150,10 @@ impl<'a> FrameReply<'a> {
 
 /// A frame is pushed only when its request has ended, so only the buffer has something to discard.
 impl ReplySink for FrameReply<'_> {
+    fn buffer(&mut self) -> Option<&mut Vec<u8>> {
+        self.buffer.clear();
+        self.takes_long.then_some(self.buffer)
+    }
     #[inline]
     fn put_value(&mut self, value: Option<&[u8]>) {
         match value {
@@ -214,6 +226,9 @@ impl<'a> AppendedReply<'a> {
 }
 
 impl ReplySink for AppendedReply<'_> {
+    fn buffer(&mut self) -> Option<&mut Vec<u8>> {
+        Some(self.out)
+    }
     #[inline]
     fn put_value(&mut self, value: Option<&[u8]>) {
         if let Some(value) = value {

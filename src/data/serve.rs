@@ -245,7 +245,7 @@ pub(crate) fn batch(
                 if serving.awaits_memory(frame) {
                     return Some(Mark { at: frame.at(), keys: 0 });
                 }
-                args = ArgumentTable::for_bytes(frame.payload.len());
+                args = serving.runner.store.kept_tables().lend(frame.payload.len() / size_of::<u32>());
             }
             one_of(serving, frame, requests.reserved_bytes(), &mut args, replies);
         }

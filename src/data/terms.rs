@@ -165,6 +165,9 @@ impl Reply for ReplyOnTerms<'_, '_> {
         self.part(bytes.len(), |out| takes = out.encoded(bytes));
         takes
     }
+    fn buffer(&mut self) -> Option<&mut Vec<u8>> {
+        self.out.buffer()
+    }
     fn is_resp3(&self) -> bool {
         self.out.is_resp3()
     }

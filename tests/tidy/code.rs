@@ -233,7 +233,6 @@ fn no_parts_of_a_crate_import_from_each_other_in_a_circle() {
 /// The thread-locals of the product: the file, their names, and why no owner can pass them. This list may only shrink.
 const THREAD_LOCALS: &[(&str, &str, &str)] = &[
     ("bin/src/allocator.rs", "ALLOCATIONS", "an allocator gets no context"),
-    ("engine/src/buffer/mod.rs", "OFFERED", "encoders and trees take this memory, and see no store: decision 0049"),
     ("src/cores/lanes.rs", "TAKEN KNOWN", "each thread of the application has its own lane"),
     ("src/cores/mod.rs", "ON_CORE", "a handle must know whether its caller is a core"),
     ("src/data/buffers.rs", "KEPT", "threads of the application reuse buffers without a lock"),

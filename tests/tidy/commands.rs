@@ -34,7 +34,8 @@ const FOR_COMMANDS: [(&str, &str); 8] = [
     ),
     (
         "long strings",
-        "copy_of has_long_strings has_undo logs_of prepare_copies string_in_memory write_at entries.copied_ahead",
+        "copy_of has_long_strings has_undo logs_of prepare_copies ready_memory reserve_request string_in_memory \
+         write_at entries.copied_ahead",
     ),
     ("the entries that wake readers", "arrival_since deliver_arrival expect_arrival note_arrival"),
     ("facts about keys, and chance", "config heat budget.draw entries.tree_bytes entries.uses"),

@@ -3,16 +3,18 @@
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 
-use super::{OFFERED, ROOM_BEHIND, SLICE};
+use super::{OfferedMemory, ROOM_BEHIND, ReadyMemory, SLICE};
 
 /// What a leaf takes besides the name and the value of its element, at most.
 const LEAF_ROOM: usize = 4096 + 64;
 
-/// At least so many zeros. An offered block of about that size saves writing them.
-pub(crate) fn zeros(len: usize) -> Arc<[u8]> {
-    let fits = |block: &mut Arc<[u8]>| (len..=len + ROOM_BEHIND).contains(&block.len());
-    let offered = OFFERED.with_borrow_mut(|offered| offered.block.take_if(fits));
-    offered.unwrap_or_else(|| std::iter::repeat_n(0, len).collect())
+impl ReadyMemory {
+    /// An offered block of zeros for an element of so many bytes.
+    pub(crate) fn take_block(&mut self, len: usize) -> Option<Arc<[u8]>> {
+        let sizes = len..=len + ROOM_BEHIND;
+        let found = self.take(|it| matches!(it, OfferedMemory::Block(block) if sizes.contains(&block.len())));
+        if let OfferedMemory::Block(block) = found? { Some(block) } else { None }
+    }
 }
 
 /// A block whose first bytes are zeros.
@@ -37,11 +39,11 @@ impl ReadyBlock {
         len == 0
     }
 
-    /// Offers it, if it is ready, until [`super::withdraw_offers`].
-    pub(crate) fn offer(self) {
+    /// Offers it, if it is ready.
+    pub(crate) fn offer(self, ready: &mut ReadyMemory) {
         if self.zeroed == self.bytes.len() {
             // SAFETY: `zero_slice` has written the first `zeroed` bytes, and those are all.
-            OFFERED.with_borrow_mut(|offered| offered.block = Some(unsafe { self.bytes.assume_init() }));
+            ready.0.push(OfferedMemory::Block(unsafe { self.bytes.assume_init() }));
         }
     }
 }
@@ -52,16 +54,13 @@ mod tests {
 
     #[test]
     fn a_block_is_given_only_when_all_of_it_is_written_and_only_for_about_its_size() {
-        let offer = |slices| {
-            let mut block = ReadyBlock::new(100);
+        let take = |slices, len| {
+            let (mut block, mut ready) = (ReadyBlock::new(100), ReadyMemory::default());
             (0..slices).for_each(|_| _ = block.zero_slice());
-            block.offer();
+            block.offer(&mut ready);
+            ready.take_block(len)
         };
-        offer(0);
-        assert_eq!(zeros(100).len(), 100);
-        offer(1);
-        assert_eq!(zeros(101 + LEAF_ROOM).len(), 101 + LEAF_ROOM);
-        assert_eq!(*zeros(100), [0; 100 + LEAF_ROOM]);
-        assert_eq!(crate::buffer::withdraw_offers(), 0);
+        assert_eq!([take(0, 100), take(1, 101 + LEAF_ROOM)], [None, None]);
+        assert_eq!(*take(1, 100).unwrap(), [0; 100 + LEAF_ROOM]);
     }
 }

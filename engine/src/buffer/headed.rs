@@ -9,7 +9,8 @@
 
 use std::ops::{Deref, Range};
 
-use super::{LONG, OFFERED, ROOM_BEHIND, ReadyBuffer, SLICE, reserve_long};
+use super::{LONG, OfferedMemory, ROOM_BEHIND, ReadyMemory, SLICE};
+use crate::reply::Reply;
 
 /// Room for the longest key, twice, and the heads of a record.
 const ROOM_BEFORE: usize = ROOM_BEHIND;
@@ -18,34 +19,40 @@ fn addresses(bytes: &[u8]) -> Range<usize> {
     bytes.as_ptr().addr()..bytes.as_ptr().addr() + bytes.len()
 }
 
-fn take_copy_of(bytes: &[u8]) -> Option<HeadedBuffer> {
-    let wanted = addresses(bytes);
-    let has_all = |(source, _): &(Range<usize>, _)| source.start <= wanted.start && wanted.end <= source.end;
-    let (source, mut copy) =
-        OFFERED.with_borrow_mut(|all| all.copies.iter().position(has_all).map(|at| all.copies.swap_remove(at)))?;
-    copy.truncate(wanted.end - source.start);
-    copy.skip(wanted.start - source.start);
-    debug_assert!(*copy == *bytes, "an offer has outlived its source");
-    Some(copy)
+fn head_of_bulk(len: usize) -> Vec<u8> {
+    format!("${len}\r\n").into_bytes()
 }
 
-/// Appends a long value to a reply. If that has only its head yet, it goes on in a copy that was made ahead.
-#[cold]
-pub fn append_to_reply(reply: &mut Vec<u8>, value: &[u8]) {
-    match take_copy_of(value).map(HeadedBuffer::into_parts) {
-        Some((mut copy, start)) if start == reply.len() => {
-            copy[..start].copy_from_slice(reply);
-            *reply = copy;
+impl ReadyMemory {
+    #[cold]
+    fn take_copy_of(&mut self, bytes: &[u8]) -> Option<HeadedBuffer> {
+        let Range { start, end } = addresses(bytes);
+        let found = self.take(|it| matches!(it, OfferedMemory::Copy(of, _) if of.start <= start && end <= of.end));
+        let OfferedMemory::Copy(source, mut copy) = found? else { return None };
+        copy.truncate(end - source.start);
+        copy.skip(start - source.start);
+        debug_assert!(*copy == *bytes, "an offer has outlived its source");
+        Some(copy)
+    }
+
+    pub(crate) fn withdraw_copies(&mut self) {
+        self.0.retain(|it| !matches!(it, OfferedMemory::Copy(..)));
+    }
+
+    /// As [`Reply::bulk`]. A copy that was made ahead becomes the reply, or at least gives its touched pages.
+    pub(crate) fn reply_with(&mut self, value: &[u8], out: &mut dyn Reply) {
+        if let Some(reply) = (value.len() >= LONG).then(|| out.buffer()).flatten() {
+            if let Some((mut copy, start)) = self.take_copy_of(value).map(HeadedBuffer::into_parts) {
+                if reply.is_empty() && copy[..start] == head_of_bulk(value.len()) {
+                    *reply = copy;
+                    return reply.extend_from_slice(b"\r\n");
+                }
+                copy.clear();
+                self.0.push(OfferedMemory::Buffer(copy));
+            }
+            self.supply(reply, value.len());
         }
-        unfit => {
-            // Its pages are touched, at least.
-            let ready = unfit.map(|(mut bytes, _)| {
-                bytes.clear();
-                ReadyBuffer { bytes, touched: 0 }
-            });
-            ReadyBuffer::offer_during(ready, || reserve_long(reply, value.len() + b"\r\n".len()));
-            reply.extend_from_slice(value);
-        }
+        out.bulk(value);
     }
 }
 
@@ -97,26 +104,23 @@ impl HeadedBuffer {
 
     /// Appends bytes. If they were copied ahead, it goes on in that copy.
     #[inline]
-    pub(crate) fn append(&mut self, bytes: &[u8]) {
-        if bytes.len() < LONG { self.bytes.extend_from_slice(bytes) } else { self.append_long(bytes) }
+    pub(crate) fn append(&mut self, bytes: &[u8], ready: &mut ReadyMemory) {
+        if bytes.len() < LONG { self.bytes.extend_from_slice(bytes) } else { self.append_long(bytes, ready) }
     }
 
     #[cold]
-    fn append_long(&mut self, bytes: &[u8]) {
-        match take_copy_of(bytes) {
+    fn append_long(&mut self, bytes: &[u8], ready: &mut ReadyMemory) {
+        match ready.take_copy_of(bytes) {
             Some(copy) => self.join(copy),
-            None => self.copy(bytes),
+            None => ready.append(&mut self.bytes, bytes),
         }
-    }
-
-    fn copy(&mut self, bytes: &[u8]) {
-        reserve_long(&mut self.bytes, bytes.len());
-        self.bytes.extend_from_slice(bytes);
     }
 
     /// Appends another buffer, by moving its own bytes into the room before that one if they fit.
     pub(crate) fn join(&mut self, mut long: HeadedBuffer) {
-        let Some(start) = long.start.checked_sub(self.len()) else { return self.copy(&long) };
+        let Some(start) = long.start.checked_sub(self.len()) else {
+            return ReadyMemory::default().append(&mut self.bytes, &long);
+        };
         long.bytes[start..long.start].copy_from_slice(self);
         *self = HeadedBuffer { start, ..long };
     }
@@ -149,18 +153,17 @@ pub(crate) struct FilledCopy {
 
 impl FilledCopy {
     pub(crate) fn for_log(len: usize) -> FilledCopy {
-        FilledCopy::behind(ROOM_BEFORE, len)
+        FilledCopy::behind(vec![0; ROOM_BEFORE], len)
     }
 
-    /// With room for just the head of a bulk string.
+    /// Behind the head of a bulk string.
     pub(crate) fn for_reply(len: usize) -> FilledCopy {
-        FilledCopy::behind(format!("${len}\r\n").len(), len)
+        FilledCopy::behind(head_of_bulk(len), len)
     }
 
-    fn behind(start: usize, len: usize) -> FilledCopy {
-        let mut bytes = Vec::with_capacity(start + len + ROOM_BEHIND);
-        bytes.resize(start, 0);
-        FilledCopy { buffer: HeadedBuffer { bytes, start }, len }
+    fn behind(mut bytes: Vec<u8>, len: usize) -> FilledCopy {
+        bytes.reserve_exact(len + ROOM_BEHIND);
+        FilledCopy { buffer: HeadedBuffer { start: bytes.len(), bytes }, len }
     }
 
     /// Copies the next slice of the value, of which `source` has the first bytes or all.
@@ -173,16 +176,11 @@ impl FilledCopy {
         self.buffer.len() == self.len
     }
 
-    /// Offers it in the place of `source`, if it is all of that, until [`FilledCopy::withdraw`].
-    pub(crate) fn offer(self, source: &[u8]) {
+    /// Offers it in the place of `source`, if it is all of that, until [`ReadyMemory::withdraw_copies`].
+    pub(crate) fn offer(self, source: &[u8], ready: &mut ReadyMemory) {
         if self.is_full() && source.len() == self.len {
-            OFFERED.with_borrow_mut(|offered| offered.copies.push((addresses(source), self.buffer)));
+            ready.0.push(OfferedMemory::Copy(addresses(source), self.buffer));
         }
-    }
-
-    /// Frees the offered copies that nothing has taken. Returns their number.
-    pub(crate) fn withdraw() -> usize {
-        OFFERED.with_borrow_mut(|offered| offered.copies.drain(..).len())
     }
 }
 
@@ -190,13 +188,13 @@ impl FilledCopy {
 mod tests {
     use super::*;
 
-    fn offer(mut copy: FilledCopy, source: &[u8]) -> *const u8 {
+    fn offer(mut copy: FilledCopy, source: &[u8]) -> (*const u8, ReadyMemory) {
         while !copy.is_full() {
             copy.fill_slice(source);
         }
-        let address = copy.buffer.bytes.as_ptr();
-        copy.offer(source);
-        address
+        let (address, mut ready) = (copy.buffer.bytes.as_ptr(), ReadyMemory::default());
+        copy.offer(source, &mut ready);
+        (address, ready)
     }
 
     #[test]
@@ -211,35 +209,23 @@ mod tests {
             (4, &other[..], false),
         ];
         for (head, value, is_taken) in cases {
-            let (address, mut buffer) =
+            let ((address, mut ready), mut buffer) =
                 (offer(FilledCopy::for_log(source.len()), &source), HeadedBuffer::from(vec![9; head]));
-            buffer.append(value);
-            buffer.append(b"end");
+            buffer.append(value, &mut ready);
+            buffer.append(b"end", &mut ready);
             assert!(*buffer == [&vec![9; head], value, b"end"].concat(), "behind {head} bytes");
             assert_eq!(buffer.bytes.as_ptr() == address, is_taken, "behind {head} bytes");
             buffer.truncate(0);
             assert!(buffer.is_empty() && !buffer.has_room_before());
-            FilledCopy::withdraw();
         }
     }
 
     #[test]
     #[cfg_attr(miri, ignore)]
     fn a_copy_that_lacks_a_slice_is_not_offered() {
-        let (source, mut copy) = (vec![1; LONG], FilledCopy::for_log(LONG));
+        let (source, mut copy, mut ready) = (vec![1; LONG], FilledCopy::for_log(LONG), ReadyMemory::default());
         copy.fill_slice(&source);
-        copy.offer(&source);
-        assert_eq!(FilledCopy::withdraw(), 0);
-    }
-
-    #[test]
-    #[cfg_attr(miri, ignore)]
-    fn a_reply_goes_on_in_the_pages_of_the_copy_whatever_is_before_it() {
-        let value = Vec::from_iter((0..LONG).map(|at| at as u8));
-        for before in [format!("${LONG}\r\n"), format!("+OK\r\n${LONG}\r\n"), String::new()] {
-            let (address, mut reply) = (offer(FilledCopy::for_reply(LONG), &value), before.clone().into_bytes());
-            append_to_reply(&mut reply, &value);
-            assert!(reply == [before.as_bytes(), &value].concat() && reply.as_ptr() == address, "{before}");
-        }
+        copy.offer(&source, &mut ready);
+        assert!(ready.is_empty());
     }
 }

@@ -1,8 +1,8 @@
 //! Buffers for long values: their room, and their pages.
 //!
 //! A copy into pages that the process has never touched takes several times as long as the copy itself. So a long copy
-//! is foreseen, and a [`ReadyBuffer`] is touched for it in slices. It is *offered* to the thread just before the copy,
-//! and the first vector that needs about so much room takes it. An offer changes only how long the copy takes.
+//! is foreseen, and a [`ReadyBuffer`] is touched for it in slices. Just before the copy it is *offered* in a
+//! [`ReadyMemory`], which the copying code gets as an argument. An offer changes only how long the copy takes.
 //!
 //! A request may copy its value more than once. Then the other copies are made ahead as a whole (`headed`). Long
 //! elements have blocks of their own (`block`), and many arguments have tables (`table`).
@@ -13,17 +13,15 @@ mod block;
 mod headed;
 mod table;
 
-use std::cell::RefCell;
 use std::ops::Range;
 use std::sync::Arc;
 
 use crate::work::WorkMeter;
 
-pub(crate) use block::{ReadyBlock, zeros};
-pub use headed::append_to_reply;
+pub(crate) use block::ReadyBlock;
 pub(crate) use headed::{FilledCopy, HeadedBuffer};
 pub(crate) use table::ArgumentMemory;
-pub use table::{ArgumentNeed, ArgumentTable, LONG_TABLE};
+pub use table::{ArgumentNeed, ArgumentTable, KeptTables, LONG_TABLE};
 
 /// So many bytes take a noticeable time to move.
 pub const LONG: usize = if cfg!(test) { 256 << 10 } else { 4 << 20 };
@@ -36,19 +34,64 @@ pub const ROOM_AHEAD: usize = 32 * LONG;
 /// No system has smaller pages.
 const LEAST_PAGE: usize = 4096;
 
-/// All memory that is ready for the request that runs next. Its takers are encoders and trees, which see no store.
-#[derive(Default)]
-struct OfferedMemory {
-    buffers: Vec<Vec<u8>>,
-    block: Option<Arc<[u8]>>,
-    /// Each with the addresses of its source.
-    copies: Vec<(Range<usize>, HeadedBuffer)>,
-    /// It serves several turns, so [`withdraw_offers`] leaves it.
-    arguments: ArgumentMemory,
+#[derive(Debug)]
+enum OfferedMemory {
+    Buffer(Vec<u8>),
+    Block(Arc<[u8]>),
+    /// With the addresses of its source.
+    Copy(Range<usize>, HeadedBuffer),
 }
 
-thread_local! {
-    static OFFERED: RefCell<OfferedMemory> = RefCell::default();
+/// The memory that is ready for the request that runs next.
+#[derive(Debug, Default)]
+pub(crate) struct ReadyMemory(Vec<OfferedMemory>);
+
+impl ReadyMemory {
+    /// A touched buffer for so many bytes, if they are many.
+    pub(crate) async fn in_slices(len: usize) -> ReadyMemory {
+        let mut buffer = (len >= LONG).then(|| ReadyBuffer::new(len));
+        while !buffer.as_mut().is_none_or(ReadyBuffer::touch_slice) {
+            WorkMeter::pause().await;
+        }
+        ReadyMemory(Vec::from_iter(buffer.map(|buffer| OfferedMemory::Buffer(buffer.bytes))))
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn pass_to(&mut self, other: &mut ReadyMemory) {
+        if !self.is_empty() {
+            std::mem::swap(self, other);
+        }
+    }
+
+    fn take(&mut self, is_wanted: impl FnMut(&OfferedMemory) -> bool) -> Option<OfferedMemory> {
+        self.0.iter().position(is_wanted).map(|at| self.0.swap_remove(at))
+    }
+
+    /// As [`reserve_long`], but with an offered buffer of about that size, or not at all.
+    #[cold]
+    pub(crate) fn supply(&mut self, buffer: &mut Vec<u8>, len: usize) {
+        let whole = buffer.len() + len;
+        let is_wanted = |it: &OfferedMemory| matches!(it, OfferedMemory::Buffer(ready) if fits(ready, whole));
+        if let Some(OfferedMemory::Buffer(mut ready)) = self.take(|it| buffer.capacity() < whole && is_wanted(it)) {
+            ready.extend_from_slice(buffer);
+            *buffer = ready;
+        }
+    }
+
+    /// Appends bytes, in an offered buffer if they are many.
+    #[inline]
+    pub(crate) fn append(&mut self, buffer: &mut Vec<u8>, bytes: &[u8]) {
+        if bytes.len() >= LONG {
+            self.supply(buffer, bytes.len());
+            reserve(buffer, bytes.len());
+        }
+        buffer.extend_from_slice(bytes);
+    }
 }
 
 /// Call it before `len` bytes are appended. If they are many, it reserves them and some more.
@@ -70,16 +113,7 @@ pub fn reserve(buffer: &mut Vec<u8>, len: usize) {
 #[cold]
 #[inline(never)]
 fn grow(buffer: &mut Vec<u8>, len: usize) {
-    if len < LONG {
-        return buffer.reserve(len);
-    }
-    match take_offered(buffer.len() + len) {
-        Some(mut ready) => {
-            ready.extend_from_slice(buffer);
-            *buffer = ready;
-        }
-        None => buffer.reserve(len + ROOM_BEHIND),
-    }
+    buffer.reserve(if len < LONG { len } else { len + ROOM_BEHIND });
 }
 
 /// Call it between the slices that fill a buffer. To double a long one would copy all of it in one step.
@@ -96,42 +130,21 @@ fn fits(buffer: &Vec<u8>, len: usize) -> bool {
     (len..=2 * len).contains(&buffer.capacity())
 }
 
-fn take_offered(len: usize) -> Option<Vec<u8>> {
-    OFFERED.with_borrow_mut(|offered| match offered.buffers.iter().position(|buffer| fits(buffer, len)) {
-        Some(at) => Some(offered.buffers.swap_remove(at)),
-        None => offered.arguments.buffer.take_if(|buffer| fits(&buffer.bytes, len)).map(|buffer| buffer.bytes),
-    })
-}
-
-/// Frees all that was offered, and that nothing has taken. Returns the number of those buffers.
-pub(crate) fn withdraw_offers() -> usize {
-    OFFERED.with_borrow_mut(|it| it.buffers.drain(..).len() + it.block.take().iter().len()) + FilledCopy::withdraw()
-}
-
 /// An empty buffer whose pages are touched in slices.
 #[derive(Debug)]
-pub struct ReadyBuffer {
+pub(crate) struct ReadyBuffer {
     bytes: Vec<u8>,
     touched: usize,
 }
 
 impl ReadyBuffer {
     /// For a value of `len` bytes, with a key and some heads.
-    pub fn new(len: usize) -> ReadyBuffer {
+    pub(crate) fn new(len: usize) -> ReadyBuffer {
         ReadyBuffer { bytes: Vec::with_capacity(len + ROOM_BEHIND), touched: 0 }
     }
 
-    /// The same, when all of it is touched; `None` for few bytes.
-    pub(crate) async fn in_slices(len: usize) -> Option<ReadyBuffer> {
-        let mut ready = (len >= LONG).then(|| ReadyBuffer::new(len))?;
-        while !ready.touch_slice() {
-            WorkMeter::pause().await;
-        }
-        Some(ready)
-    }
-
     /// Returns true, and touches nothing, once all is touched.
-    pub fn touch_slice(&mut self) -> bool {
+    pub(crate) fn touch_slice(&mut self) -> bool {
         let rest = &mut self.bytes.spare_capacity_mut()[self.touched..];
         let len = rest.len().min(SLICE);
         rest[..len].iter_mut().step_by(LEAST_PAGE).for_each(|byte| _ = std::hint::black_box(byte.write(0)));
@@ -139,19 +152,8 @@ impl ReadyBuffer {
         len == 0
     }
 
-    /// Offers it until [`withdraw_offers`].
-    pub(crate) fn offer(self) {
-        OFFERED.with_borrow_mut(|offered| offered.buffers.push(self.bytes));
-    }
-
-    /// Offers it while `copy` runs.
-    pub fn offer_during<T>(ready: Option<ReadyBuffer>, copy: impl FnOnce() -> T) -> T {
-        let Some(ready) = ready else { return copy() };
-        let address = ready.bytes.as_ptr();
-        ready.offer();
-        let result = copy();
-        OFFERED.with_borrow_mut(|offered| offered.buffers.retain(|buffer| buffer.as_ptr() != address));
-        result
+    pub(crate) fn offer(self, ready: &mut ReadyMemory) {
+        ready.0.push(OfferedMemory::Buffer(self.bytes));
     }
 }
 
@@ -175,14 +177,11 @@ mod tests {
     #[cfg_attr(miri, ignore)]
     fn an_offered_buffer_goes_to_a_copy_of_about_its_size_and_keeps_the_bytes_before_it() {
         let (ready, mut short, mut long) = (ReadyBuffer::new(4 * LONG), Vec::new(), b"head".to_vec());
-        let address = ready.bytes.as_ptr();
-        ReadyBuffer::offer_during(Some(ready), || {
-            reserve_long(&mut short, LONG);
-            reserve_long(&mut long, 4 * LONG);
-        });
+        let (address, mut offers) = (ready.bytes.as_ptr(), ReadyMemory::default());
+        ready.offer(&mut offers);
+        offers.supply(&mut short, LONG);
+        offers.supply(&mut long, 4 * LONG);
         assert_eq!((long.as_ptr(), &long[..]), (address, &b"head"[..]));
-        ReadyBuffer::offer_during(Some(ReadyBuffer::new(LONG)), || ());
-        assert_eq!(withdraw_offers(), 0);
     }
 
     #[test]

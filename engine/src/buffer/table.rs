@@ -1,44 +1,47 @@
 //! Tables of very many arguments. That of a million has 16 MiB, and a request needs it anew in each of its turns.
 //!
-//! So a thread keeps touched tables while it has such a request, and a buffer for one copy of the arguments.
+//! So a store keeps touched tables while it has such a request, and a buffer for one copy of the arguments.
 //!
 //! Not here: when they are made and freed (`store/ahead/arguments.rs`).
 
+use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
+use std::rc::Rc;
 
-use super::{LONG, OFFERED, OfferedMemory, ReadyBuffer, SLICE, fits};
+use super::{LONG, ReadyBuffer, SLICE, fits};
 
 /// To fill a table of so many arguments in fresh pages takes some milliseconds.
 pub const LONG_TABLE: usize = SLICE / size_of::<&[u8]>();
 
-/// An empty vector for the arguments of commands. One that the thread has kept goes back to it.
-#[derive(Debug, Default)]
-pub struct ArgumentTable<'a> {
-    args: Vec<&'a [u8]>,
-    is_kept: bool,
-}
+/// The touched tables of a store. A clone lets a request borrow one while it uses that store.
+#[derive(Clone, Debug, Default)]
+pub struct KeptTables(Rc<RefCell<Vec<Vec<&'static [u8]>>>>);
 
-impl ArgumentTable<'_> {
-    /// For about so many arguments.
+impl KeptTables {
+    /// A table for about so many arguments.
     #[inline]
-    pub fn for_count(count: usize) -> Self {
-        let kept = (count >= LONG_TABLE).then(|| OFFERED.with_borrow_mut(|it| it.arguments.tables.pop())).flatten();
-        ArgumentTable { is_kept: kept.is_some(), args: kept.unwrap_or_default() }
-    }
-
-    /// For the arguments in so many bytes of frames or fields.
-    #[inline]
-    pub fn for_bytes(bytes: usize) -> Self {
-        ArgumentTable::for_count(bytes / size_of::<u32>())
+    pub fn lend<'a>(&self, count: usize) -> ArgumentTable<'a> {
+        let kept = (count >= LONG_TABLE).then(|| self.0.borrow_mut().pop()).flatten();
+        ArgumentTable { lender: kept.is_some().then(|| self.clone()), args: kept.unwrap_or_default() }
     }
 
     #[cold]
-    fn give_back(&mut self) {
-        self.args.clear();
+    fn keep(&self, mut table: Vec<&[u8]>) {
+        table.clear();
         // The standard library collects into the same memory.
-        let table = std::mem::take(&mut self.args).into_iter().map(|_| &[][..]).collect();
-        OFFERED.with_borrow_mut(|it| it.arguments.tables.push(table));
+        self.0.borrow_mut().push(table.into_iter().map(|_| &[][..]).collect());
     }
+
+    pub(crate) fn free(&self) {
+        self.0.take();
+    }
+}
+
+/// An empty vector for the arguments of commands. One that was lent goes back.
+#[derive(Debug, Default)]
+pub struct ArgumentTable<'a> {
+    args: Vec<&'a [u8]>,
+    lender: Option<KeptTables>,
 }
 
 impl<'a> Deref for ArgumentTable<'a> {
@@ -60,8 +63,8 @@ impl DerefMut for ArgumentTable<'_> {
 impl Drop for ArgumentTable<'_> {
     #[inline]
     fn drop(&mut self) {
-        if self.is_kept {
-            self.give_back();
+        if let Some(lender) = &self.lender {
+            lender.keep(std::mem::take(&mut self.args));
         }
     }
 }
@@ -83,24 +86,22 @@ impl ArgumentNeed {
     }
 }
 
-/// Tables and a buffer, while they are touched or kept.
+/// Tables while they are touched, and a buffer until it is taken.
 #[derive(Debug, Default)]
 pub(crate) struct ArgumentMemory {
     tables: Vec<Vec<&'static [u8]>>,
-    pub(super) buffer: Option<ReadyBuffer>,
+    buffer: Option<ReadyBuffer>,
 }
 
 impl ArgumentMemory {
-    /// What the thread lacks for a need, if anything. It frees only what is too small, so that two requests do not
-    /// undo each other's work.
-    pub(crate) fn missing(need: ArgumentNeed) -> Option<ArgumentMemory> {
-        OFFERED.with_borrow_mut(|OfferedMemory { arguments: kept, .. }| {
-            kept.tables.retain(|table| table.capacity() >= need.count);
-            kept.buffer.take_if(|buffer| buffer.bytes.capacity() < need.bytes);
-            let tables = Vec::from_iter((kept.tables.len()..need.tables).map(|_| Vec::with_capacity(need.count)));
-            let buffer = (kept.buffer.is_none() && need.bytes >= LONG).then(|| ReadyBuffer::new(need.bytes));
-            (!tables.is_empty() || buffer.is_some()).then_some(ArgumentMemory { tables, buffer })
-        })
+    /// Adds what a need lacks, and returns whether that is anything. It frees only what is too small, so that two
+    /// requests do not undo each other's work.
+    pub(crate) fn add_missing(&mut self, need: ArgumentNeed, kept: &KeptTables) -> bool {
+        kept.0.borrow_mut().retain(|table| table.capacity() >= need.count);
+        self.tables = Vec::from_iter((kept.0.borrow().len()..need.tables).map(|_| Vec::with_capacity(need.count)));
+        let lacks_buffer = need.bytes >= LONG && self.buffer.as_ref().is_none_or(|it| it.bytes.capacity() < need.bytes);
+        self.buffer = lacks_buffer.then(|| ReadyBuffer::new(need.bytes)).or(self.buffer.take());
+        lacks_buffer || !self.tables.is_empty()
     }
 
     /// Returns true, and touches nothing, once all is touched.
@@ -114,22 +115,16 @@ impl ArgumentMemory {
         }
     }
 
-    /// Gives it to the thread, until [`ArgumentMemory::free_kept`].
-    pub(crate) fn keep(mut self) {
-        self.tables.iter_mut().for_each(Vec::clear);
-        OFFERED.with_borrow_mut(|OfferedMemory { arguments: kept, .. }| {
-            kept.tables.append(&mut self.tables);
-            kept.buffer = self.buffer.or(kept.buffer.take());
-        });
+    pub(crate) fn give_tables(&mut self, kept: &KeptTables) {
+        self.tables.drain(..).for_each(|table| kept.keep(table));
     }
 
-    pub(crate) fn free_kept() {
-        // It fails while the thread ends, which frees them, too.
-        let _ = OFFERED.try_with(|offered| offered.borrow_mut().arguments = ArgumentMemory::default());
+    pub(crate) fn has_buffer(&self, len: usize) -> bool {
+        self.buffer.as_ref().is_some_and(|buffer| fits(&buffer.bytes, len))
     }
 
-    pub(crate) fn has_buffer(len: usize) -> bool {
-        OFFERED.with_borrow(|it| it.arguments.buffer.as_ref().is_some_and(|buffer| fits(&buffer.bytes, len)))
+    pub(crate) fn take_buffer(&mut self, len: usize) -> Option<Vec<u8>> {
+        self.buffer.take_if(|buffer| fits(&buffer.bytes, len)).map(|buffer| buffer.bytes)
     }
 }
 
@@ -141,16 +136,17 @@ mod tests {
     #[cfg_attr(miri, ignore)]
     fn one_table_serves_the_arguments_of_one_request_after_the_other() {
         let need = ArgumentNeed { count: 2 * LONG_TABLE, tables: 1, bytes: 0 };
-        let memory = ArgumentMemory::missing(need).unwrap();
+        let (mut memory, kept) = (ArgumentMemory::default(), KeptTables::default());
+        assert!(memory.add_missing(need, &kept));
         let address = memory.tables[0].as_ptr().addr();
-        memory.keep();
+        memory.give_tables(&kept);
         for request in [vec![1], vec![2]] {
-            assert_eq!(ArgumentTable::for_count(8).capacity(), 0, "a short command leaves it alone");
-            let mut table = ArgumentTable::for_count(need.count);
+            assert_eq!(kept.lend(8).capacity(), 0, "a short command leaves it alone");
+            let mut table = kept.lend(need.count);
             assert_eq!((table.as_ptr().addr(), table.len()), (address, 0));
             table.resize(need.count, &request);
         }
-        assert!(ArgumentMemory::missing(need).is_none());
-        assert!(ArgumentMemory::missing(ArgumentNeed { tables: 2, ..need }).is_some());
+        assert!(!memory.add_missing(need, &kept));
+        assert!(memory.add_missing(ArgumentNeed { tables: 2, ..need }, &kept));
     }
 }

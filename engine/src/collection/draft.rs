@@ -12,7 +12,7 @@ use super::in_record::{EditedElements, LentRecord};
 use super::{
     Collection, CollectionEdit, CollectionEditor, CollectionKind, CollectionView, DroppedNodes, Element, PutOutcome,
 };
-use crate::buffer::{HeadedBuffer, LONG, reserve_ahead};
+use crate::buffer::{HeadedBuffer, LONG, ReadyMemory, reserve_ahead};
 use crate::hlc::Version;
 use crate::journal::MalformedChange;
 use crate::work::{STEP, WorkMeter};
@@ -40,6 +40,7 @@ pub(super) struct EditNotes {
     change: HeadedBuffer,
     pub(super) inverses: InverseEdits,
     pub(super) is_changed: bool,
+    pub(super) ready: ReadyMemory,
 }
 
 impl EditNotes {
@@ -51,15 +52,18 @@ impl EditNotes {
             if self.change.capacity() < 2 * LONG && !self.change.has_room_before() {
                 reserve_ahead(self.change.end());
             }
-            edit.write_head(self.kind, self.change.end()).into_iter().for_each(|part| self.change.append(part));
+            let parts = edit.write_head(self.kind, self.change.end());
+            parts.into_iter().for_each(|part| self.change.append(part, &mut self.ready));
         }
     }
+}
 
+impl InverseEdits {
     #[inline]
-    pub(super) fn note_inverse(&mut self, edit: CollectionEdit<'_>) {
-        if self.inverses.is_on {
-            self.inverses.starts.push(self.inverses.bytes.len());
-            edit.write(self.kind, &mut self.inverses.bytes);
+    pub(super) fn note(&mut self, kind: CollectionKind, edit: CollectionEdit<'_>) {
+        if self.is_on {
+            self.starts.push(self.bytes.len());
+            edit.write(kind, &mut self.bytes);
         }
     }
 }
@@ -77,9 +81,8 @@ pub struct CollectionDraft {
 impl CollectionDraft {
     /// Edits a collection, and notes nothing.
     pub fn new(collection: Collection) -> CollectionDraft {
-        let kind = collection.view().kind();
-        let notes =
-            EditNotes { kind, change: HeadedBuffer::default(), inverses: InverseEdits::default(), is_changed: false };
+        let (change, inverses, ready) = Default::default();
+        let notes = EditNotes { kind: collection.view().kind(), change, inverses, is_changed: false, ready };
         CollectionDraft { collection, dropped: DroppedNodes::default(), base: Version::ZERO, notes }
     }
 
@@ -111,8 +114,13 @@ impl CollectionDraft {
         let notes = &mut self.notes;
         (notes.kind, self.base, notes.is_changed, notes.inverses.is_on) = (kind, base, false, notes_inverses);
         if notes_edits {
-            notes.change.append(&head(kind, base));
+            notes.change.end().extend_from_slice(&head(kind, base));
         }
+    }
+
+    #[inline]
+    pub(crate) fn ready_memory(&mut self) -> &mut ReadyMemory {
+        &mut self.notes.ready
     }
 
     /// Forgets the change.
@@ -211,7 +219,7 @@ impl CollectionDraft {
         let (element, mut change) = (Element::pair(name, &value), std::mem::take(&mut self.notes.change));
         if self.put(element) != PutOutcome::Same && !change.is_empty() {
             CollectionEdit::Put(element).write_head(self.notes.kind, change.end());
-            change.append(name);
+            change.end().extend_from_slice(name);
             change.join(value);
         }
         self.notes.change = change;

@@ -69,15 +69,15 @@ impl CollectionEditor<'_> {
         } else {
             self.freeze_before(element.name, self.notes.kind.shape() == ElementShape::Fields);
             self.leave_record_for(element);
-            let old = &mut |old: Element<'_>| self.notes.note_inverse(CollectionEdit::Put(old));
+            let old = &mut |old: Element<'_>| self.notes.inverses.note(self.notes.kind, CollectionEdit::Put(old));
             let outcome = self.elements.edit_record(|leaf| put_packed(leaf, element, old));
             (
-                outcome.unwrap_or_else(|| self.elements.collection.put(element, old)),
+                outcome.unwrap_or_else(|| self.elements.collection.put(element, old, &mut self.notes.ready)),
                 CollectionEdit::Remove(element.name),
             )
         };
         if outcome == PutOutcome::Added {
-            self.notes.note_inverse(removal);
+            self.notes.inverses.note(self.notes.kind, removal);
         }
         if outcome != PutOutcome::Same {
             self.note(CollectionEdit::Put(element));
@@ -92,7 +92,7 @@ impl CollectionEditor<'_> {
     pub fn remove(&mut self, name: &[u8]) -> bool {
         assert_ne!(self.notes.kind.shape(), ElementShape::Items, "items are cut by rank");
         self.freeze_before(name, matches!(self.notes.kind.shape(), ElementShape::Fields | ElementShape::SortedFields));
-        let old = &mut |old: Element<'_>| self.notes.note_inverse(CollectionEdit::Put(old));
+        let old = &mut |old: Element<'_>| self.notes.inverses.note(self.notes.kind, CollectionEdit::Put(old));
         let was_there = self.elements.edit_record(|leaf| leaf.remove(leaf.view().find(name), old));
         let was_there = was_there.unwrap_or_else(|| self.elements.collection.remove(name, old));
         if was_there {
@@ -108,7 +108,7 @@ impl CollectionEditor<'_> {
     pub fn insert(&mut self, rank: usize, item: &[u8]) {
         assert!(self.notes.kind.shape() == ElementShape::Items && rank <= self.view().len(), "a place in a list");
         self.insert_item(rank, Element::plain(item));
-        self.notes.note_inverse(CollectionEdit::Cut(rank, 1));
+        self.notes.inverses.note(self.notes.kind, CollectionEdit::Cut(rank, 1));
         self.note(CollectionEdit::Insert(rank, Element::plain(item)));
     }
 
@@ -116,7 +116,7 @@ impl CollectionEditor<'_> {
     fn insert_item(&mut self, rank: usize, item: Element<'_>) {
         self.leave_record_for(item);
         if self.elements.edit_record(|leaf| leaf.insert(rank, item)).is_none() {
-            self.elements.collection.insert(rank, item);
+            self.elements.collection.insert(rank, item, &mut self.notes.ready);
         }
     }
 
@@ -144,10 +144,11 @@ impl CollectionEditor<'_> {
         }
         if self.notes.inverses.is_on {
             for element in self.elements.view().range(ranks.clone()) {
-                self.notes.note_inverse(match kind.shape() {
+                let inverse = match kind.shape() {
                     ElementShape::Items => CollectionEdit::Insert(ranks.start, element),
                     _ => CollectionEdit::Put(element),
-                });
+                };
+                self.notes.inverses.note(kind, inverse);
             }
         }
         if self.elements.edit_record(|leaf| leaf.cut(ranks.clone())).is_none() {

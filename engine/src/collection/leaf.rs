@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{CollectionKind, Element, PutOutcome};
 use crate::Millis;
-use crate::buffer::{LONG, zeros};
+use crate::buffer::{LONG, ReadyMemory};
 use crate::kind::ElementShape;
 use crate::record::{byte_sum, prefetch};
 use crate::work::count_touch;
@@ -364,7 +364,7 @@ impl Leaf {
     fn with_room(bytes: usize) -> Leaf {
         static ZEROS: [u8; 16 << 10] = [0; _];
         let room = allocated(bytes) - ARC_HEAD;
-        Leaf(ZEROS.get(..room).map_or_else(|| zeros(room), Arc::from))
+        Leaf(ZEROS.get(..room).map_or_else(|| std::iter::repeat_n(0, room).collect(), Arc::from))
     }
 
     pub(super) fn copy_of(view: LeafView<'_>) -> Leaf {
@@ -407,8 +407,13 @@ impl Leaf {
     }
 
     /// A leaf for the same tree that has only this element.
-    pub(super) fn sibling_with(&self, element: Element<'_>) -> Leaf {
+    pub(super) fn sibling_with(&self, element: Element<'_>, ready: &mut ReadyMemory) -> Leaf {
         let mut leaf = Leaf::empty(self.view().kind, self.view().flags & TAGGED != 0);
+        if let Some(block) = ready.take_block(element.name.len() + element.value.len()) {
+            leaf.widen();
+            let empty = std::mem::replace(&mut leaf, Leaf(block));
+            leaf.load(empty.view());
+        }
         leaf.insert(0, element);
         leaf
     }

@@ -39,6 +39,7 @@ mod view;
 
 use std::ops::Range;
 
+use crate::buffer::ReadyMemory;
 use crate::integer::parse_i64;
 use leaf::{Leaf, LeafMemory};
 use mark::TreeLineage;
@@ -146,7 +147,7 @@ impl Collection {
     }
 
     /// Adds an element, or replaces the one of its name, which `old` sees if it differs. Not for a list.
-    fn put(&mut self, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> PutOutcome {
+    fn put(&mut self, element: Element<'_>, old: OldElement<'_>, ready: &mut ReadyMemory) -> PutOutcome {
         self.unpack_for(element);
         match &mut self.shape {
             CollectionShape::Packed(leaf) => {
@@ -154,7 +155,7 @@ impl Collection {
                 self.unpack_if_large();
                 outcome
             }
-            CollectionShape::Large(large) => large.put(element, old),
+            CollectionShape::Large(large) => large.put(element, old, ready),
         }
     }
 
@@ -172,14 +173,14 @@ impl Collection {
     }
 
     /// Inserts an element into a list.
-    fn insert(&mut self, rank: usize, element: Element<'_>) {
+    fn insert(&mut self, rank: usize, element: Element<'_>, ready: &mut ReadyMemory) {
         self.unpack_for(element);
         match &mut self.shape {
             CollectionShape::Packed(leaf) => {
                 leaf.insert(rank, element);
                 self.unpack_if_large();
             }
-            CollectionShape::Large(large) => large.ranked.insert(rank, element),
+            CollectionShape::Large(large) => large.ranked.insert(rank, element, ready),
         }
     }
 
@@ -227,6 +228,9 @@ impl Collection {
         }
     }
 }
+
+/// Sees the element that another replaces.
+type OldElement<'a> = &'a mut dyn FnMut(Element<'_>);
 
 /// Whether a packed collection must become a tree.
 #[inline]
@@ -278,17 +282,17 @@ impl LargeCollection {
         let mut large = LargeCollection { ranked: Tree::new(kind, order), named, lineage: TreeLineage::new() };
         for (rank, element) in packed.iter().enumerate() {
             match kind.shape() {
-                ElementShape::Items => large.ranked.insert(rank, element),
-                _ => _ = large.put(element, &mut |_| {}),
+                ElementShape::Items => large.ranked.insert(rank, element, &mut ReadyMemory::default()),
+                _ => _ = large.put(element, &mut |_| {}, &mut ReadyMemory::default()),
             }
         }
         large
     }
 
-    fn put(&mut self, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> PutOutcome {
+    fn put(&mut self, element: Element<'_>, old: OldElement<'_>, ready: &mut ReadyMemory) -> PutOutcome {
         match &mut self.named {
-            Some(named) => named.put(&mut self.ranked, element, old),
-            None => self.ranked.put(element, old),
+            Some(named) => named.put(&mut self.ranked, element, old, ready),
+            None => self.ranked.put(element, old, ready),
         }
     }
 

@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use super::tree::{Tree, TreeOrder};
 use super::{CollectionKind, DroppedNodes, Element, Elements, PutOutcome};
+use crate::buffer::ReadyMemory;
 
 /// The names of a cut of at most so many members are removed at once.
 const SHORT_CUT: usize = 32;
@@ -55,14 +56,15 @@ impl MemberNames {
         ranked: &mut Tree,
         element: Element<'_>,
         old: &mut dyn FnMut(Element<'_>),
+        ready: &mut ReadyMemory,
     ) -> PutOutcome {
         let mut was_member = false;
-        if self.tree.put(element, &mut |replaced| was_member = ranked.remove(replaced, old)) == PutOutcome::Same
+        if self.tree.put(element, &mut |replaced| was_member = ranked.remove(replaced, old), ready) == PutOutcome::Same
             && self.counts(ranked, element)
         {
             return PutOutcome::Same;
         }
-        ranked.put(element, old);
+        ranked.put(element, old, ready);
         if self.has_stale() {
             self.remove_stale(ranked, REMOVED_BY_PUT);
         }

@@ -19,8 +19,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::leaf::{
     ARC_HEAD, LEAF_OVERHEAD, Leaf, LeafEntry, LeafMemory, LeafSpot, LeafView, bytes_for, is_long, tightest_prefix,
 };
-use super::{Collection, CollectionKind, CollectionShape, Element, PutOutcome, Relocation};
+use super::{Collection, CollectionKind, CollectionShape, Element, OldElement, PutOutcome, Relocation};
 use crate::Millis;
+use crate::buffer::ReadyMemory;
 use crate::kind::ElementShape;
 
 /// Most branches of a node. Tests get deep trees.
@@ -625,7 +626,7 @@ impl Tree {
         }
     }
 
-    pub(super) fn put(&mut self, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> PutOutcome {
+    pub(super) fn put(&mut self, element: Element<'_>, old: OldElement<'_>, ready: &mut ReadyMemory) -> PutOutcome {
         if self.rules.kind.shape() == ElementShape::SortedFields && !is_long(element) && self.append(element) {
             return PutOutcome::Added;
         }
@@ -637,7 +638,7 @@ impl Tree {
                 return (at, None);
             }
             outcome = if leaf.remove(place, old) { PutOutcome::Replaced } else { PutOutcome::Added };
-            (at, Some(leaf.sibling_with(element)))
+            (at, Some(leaf.sibling_with(element, ready)))
         });
         outcome
     }
@@ -652,7 +653,7 @@ impl Tree {
         was_there
     }
 
-    pub(super) fn insert(&mut self, rank: usize, element: Element<'_>) {
+    pub(super) fn insert(&mut self, rank: usize, element: Element<'_>, ready: &mut ReadyMemory) {
         if let Some(end) = self.end_of(&(rank..rank)).filter(|_| !is_long(element))
             && self.change_end(end, |leaf| {
                 leaf.insert(if end == TreeEnd::First { 0 } else { leaf.view().len() }, element);
@@ -663,7 +664,7 @@ impl Tree {
         }
         self.change(TreePlace::Rank(rank), |leaf, at| {
             if is_long(element) || leaf.has_long_element() {
-                return (at, Some(leaf.sibling_with(element)));
+                return (at, Some(leaf.sibling_with(element, ready)));
             }
             leaf.insert(at, element);
             (at, None)

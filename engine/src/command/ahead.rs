@@ -17,7 +17,7 @@ use super::failure::CommandFailure;
 use super::number::parse_i64;
 use super::{CommandContext, Property, Route, Spec, resolve};
 use crate::Millis;
-use crate::buffer::{LONG_TABLE, ReadyBuffer, reserve_ahead};
+use crate::buffer::{LONG_TABLE, ReadyMemory, reserve_ahead};
 use crate::collection::CollectionDraft;
 use crate::reply::{Discard, Reply, ReplyEncoder, ReplyParts};
 use crate::store::{ComputedString, LeftWork, PreparedResult, Store, WriteComputation};
@@ -144,11 +144,12 @@ fn encoding(work: WriteComputation, encoder: ReplyEncoder) -> WriteComputation {
             reserve_ahead(&mut bytes);
             WorkMeter::pause().await;
         }
-        let mut ready = ReadyBuffer::in_slices(bytes.len()).await;
+        let mut ready = ReadyMemory::in_slices(bytes.len()).await;
         let whole: ReplyParts = Box::new(move |out| {
             // The parts keep the room of the result.
             let _kept = &parts;
-            ReadyBuffer::offer_during(ready.take(), || out.encoded(&bytes));
+            out.buffer().into_iter().for_each(|reply| ready.supply(reply, bytes.len()));
+            out.encoded(&bytes);
             false
         });
         Ok((drafts, whole))

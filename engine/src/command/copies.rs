@@ -82,6 +82,25 @@ impl Spec {
                 (None, 0, (logs - usize::from(has_undo) + if is_named { 0 } else { passes }, given))
             }
         };
-        store.prepare_copies(hash, LongCopies { taken, record, buffers, logged, shows_taken, element })
+        let is_unlogged = matches!(effect, Nothing | Expire(_) | Remove);
+        store.prepare_copies(hash, LongCopies { taken, record, buffers, is_unlogged, logged, shows_taken, element })
+    }
+
+    /// Moves a reply into the buffer that was touched for the string which this command is about to show.
+    #[inline(always)]
+    pub fn reserve_reply<'a>(&self, args: &[&[u8]], store: &mut Store, out: impl FnOnce() -> Option<&'a mut Vec<u8>>) {
+        if !store.ready_memory().is_empty()
+            && let Some((len, reply)) = self.shown_len(args, store).zip(out())
+        {
+            store.ready_memory().supply(reply, len);
+        }
+    }
+
+    #[cold]
+    fn shown_len(&self, args: &[&[u8]], store: &mut Store) -> Option<usize> {
+        let key = args[self.keys(args).next()?];
+        let hash = Some(store.locate(key)).filter(|hash| store.entries().owns(*hash))?;
+        let (held, _) = store.string_in_memory(hash, key)?;
+        Some(held.min(self.forecast(args, &mut |_| held).shown)).filter(|len| *len >= LONG)
     }
 }

@@ -1,6 +1,6 @@
 //! Commands on long strings, with and without the work that is done ahead.
 
-use crate::buffer::{LONG, SLICE, withdraw_offers};
+use crate::buffer::{LONG, SLICE};
 use crate::command::resolve;
 use crate::command::testing::Console;
 use crate::hash::ShardId;
@@ -78,10 +78,12 @@ fn each_long_copy_is_prepared_in_slices_and_the_result_and_its_undo_are_the_same
             let (used, steps) = (ahead.store.memory_bytes(), prepare(&mut ahead, &args));
             assert_eq!(steps / (LEN / SLICE), blocks, "{line} as {role:?}: {steps} steps");
             assert_eq!(ahead.store.memory_bytes(), used, "{line}: pages that are only touched refuse no write");
+            let mut out = Vec::new();
+            resolve(&args).unwrap().reserve_reply(&args, &mut ahead.store, || Some(&mut out));
             assert!(ahead.run_args(&args) == reply && contents(&mut ahead) == contents(&mut plain), "{line}");
-            // The console's reply is no buffer of bytes.
-            let shows = usize::from(line.contains("GET") && blocks > 0);
-            assert_eq!(withdraw_offers(), shows, "{line} as {role:?}: buffers that no copy has taken");
+            let shows = line.contains("GET") && blocks > 0;
+            assert_eq!(out.capacity() >= LEN, shows, "{line} as {role:?}: the buffer of the reply");
+            assert!(ahead.store.ready_memory().is_empty(), "{line} as {role:?}: buffers that no copy has taken");
             assert!(!ahead.store.entries().has_touched_record(), "{line}: the record has got other pages");
             ahead.store.step_prepared(ahead.now);
             ahead.store.take_unblocked();
@@ -131,7 +133,7 @@ fn the_log_takes_over_the_copy_that_was_made_ahead_for_a_request_with_a_name() {
             ahead.store.step_prepared(ahead.now);
         }
         let reply = ahead.run_args(&args);
-        assert_eq!(withdraw_offers(), 0, "{line}: buffers that no copy has taken");
+        assert!(ahead.store.ready_memory().is_empty(), "{line}: buffers that no copy has taken");
         assert_eq!(reply, plain.run_args(&args), "{line}");
         let [ours, theirs] = [&ahead, &plain].map(|console| console.store.recorder().untaken_changes(shard));
         assert!(ours == theirs, "{line}: another record");
@@ -268,6 +270,20 @@ fn a_replica_touches_the_pages_of_a_long_record_in_slices() {
         }
         replica.store.replay(shard, &changes, None).unwrap();
         assert!(steps >= LEN / SLICE && !replica.store.entries().has_touched_record(), "{line}: {steps} steps");
-        assert!(withdraw_offers() == 0 && contents(&mut replica) == contents(&mut primary), "{line}");
+        assert!(replica.store.ready_memory().is_empty() && contents(&mut replica) == contents(&mut primary), "{line}");
     }
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn a_rehearsal_gets_the_block_of_a_long_element() {
+    let ((mut primary, shard), (mut replica, _)) = (filled(ShardRole::Open), filled(ShardRole::Closed));
+    primary.run_args(&words("RPUSH {a}to $", &value(1)));
+    let changes = primary.store.recorder().untaken_changes(shard);
+    while !replica.store.is_ready_to_replay(changes) {
+        replica.store.step_prepared(replica.now);
+    }
+    assert!(!replica.store.ready_memory().is_empty());
+    assert!(replica.store.rehearse(&mut Default::default(), changes, SLICE));
+    assert!(replica.store.ready_memory().is_empty());
 }

@@ -10,10 +10,9 @@ use super::ahead;
 use super::elements::bulk_or_null;
 use super::failure::CommandFailure;
 use super::long::{self, ELEMENT_BYTES, ReplyParts, STEP, STEP_BYTES, WorkMeter};
-use crate::buffer;
 use crate::collection::{CollectionDraft, CollectionEditor, CollectionKind, CollectionView, Element};
 use crate::reply::Reply;
-use crate::store::{Growth, InstallTerms};
+use crate::store::{Growth, InstallTerms, Store};
 use crate::work::MANY_ITEMS;
 
 /// Most bytes of a write's reply beyond the size of its keys. Such a reply is never refused once it has begun, and only
@@ -42,9 +41,9 @@ pub(crate) struct CopiedArguments {
 impl CopiedArguments {
     const BORDER: usize = size_of::<u32>();
 
-    pub(crate) fn of(args: &[&[u8]]) -> CopiedArguments {
+    pub(crate) fn of(args: &[&[u8]], store: &mut Store) -> CopiedArguments {
         let (mut bytes, borders) = (Vec::new(), (args.len() + 1) * Self::BORDER);
-        buffer::reserve(&mut bytes, borders + args.iter().map(|arg| arg.len()).sum::<usize>());
+        store.reserve_request(&mut bytes, borders + args.iter().map(|arg| arg.len()).sum::<usize>());
         bytes.resize(borders, 0);
         for (nth, arg) in args.iter().chain([&&[][..]]).enumerate() {
             let border = u32::try_from(bytes.len()).expect("requests are bounded");
@@ -78,7 +77,7 @@ pub(crate) fn reply_each(
         names.iter().for_each(|name| write(view.and_then(|view| view.get(name)), ctx.out));
         return Ok(());
     }
-    let (frozen, copy) = (view.map(|view| view.freeze()), CopiedArguments::of(names));
+    let (frozen, copy) = (view.map(|view| view.freeze()), CopiedArguments::of(names, ctx.store));
     let weight = names.len() + copy.bytes.len() / ELEMENT_BYTES;
     let parts = array_parts(names.len(), move |nth, out| {
         let found = frozen.as_ref().and_then(|frozen| frozen.view().get(copy.at(nth)));
@@ -244,7 +243,7 @@ impl ItemsWrite<'_> {
             && let Some(room) = ctx.store.room_for_items(key, edits, growth)
         {
             let draft = known.unwrap_or_else(|| ctx.store.new_draft(key, self.kind));
-            let work = work(draft, CopiedArguments::of(self.args));
+            let work = work(draft, CopiedArguments::of(self.args, ctx.store));
             ahead::leave(ctx, async move { work.await.map(|(draft, parts)| (draft, long::keeping(room, parts))) });
         }
         Some(Ok(()))

@@ -12,7 +12,7 @@ use std::pin::{Pin, pin};
 use super::failure::CommandFailure;
 use super::{CommandContext, ahead};
 use crate::Millis;
-use crate::buffer::ReadyBuffer;
+use crate::buffer::ReadyMemory;
 use crate::collection::{Collection, CollectionDraft, CollectionView, Element};
 pub(crate) use crate::reply::ReplyParts;
 use crate::reply::{LongReply, Reply, ReplyPressure, TOO_MANY_STEPS};
@@ -42,9 +42,9 @@ pub(crate) fn ok() -> ReplyParts {
 
 /// A reply that is one string, which may be long.
 pub(crate) async fn bulk(bytes: Vec<u8>) -> ReplyParts {
-    let mut ready = ReadyBuffer::in_slices(bytes.len()).await;
+    let mut ready = ReadyMemory::in_slices(bytes.len()).await;
     Box::new(move |out| {
-        ReadyBuffer::offer_during(ready.take(), || out.bulk(&bytes));
+        ready.reply_with(&bytes, out);
         false
     })
 }

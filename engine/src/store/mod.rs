@@ -558,7 +558,7 @@ impl Store {
             self.write(hash, key, value, meta)?;
         }
         if is_recorded {
-            self.recorder.note_change(shard, JournalChange::Put { key, value, meta });
+            self.recorder.note_change(shard, JournalChange::Put { key, value, meta }, &mut self.ahead.ready);
         }
         self.observers.name_event(key, ["set", if meta.expires_at == 0 { "" } else { "expire" }]);
         Ok(meta.version)
@@ -590,7 +590,7 @@ impl Store {
         }
         self.entries.set_meta(shard, hash, key, meta)?;
         if self.recorder.is_recorded(shard) {
-            self.recorder.note_change(shard, JournalChange::Meta { key, meta });
+            self.recorder.note_change(shard, JournalChange::Meta { key, meta }, &mut self.ahead.ready);
         }
         self.after_write(shard, hash, key, false, meta);
         Ok(true)
@@ -643,7 +643,7 @@ impl Store {
             if self.entries.edit(hash, key, edited, meta, change) {
                 self.after_write(shard, hash, key, false, meta);
                 if self.recorder.is_recorded(shard) {
-                    self.recorder.note_part(&mut self.entries, shard, hash, key, (part, given));
+                    self.recorder.note_part(&mut self.entries, shard, hash, key, (part, given), &mut self.ahead.ready);
                 }
                 return Ok(whole);
             }

@@ -52,13 +52,14 @@ pub(crate) fn append(draft: &mut CollectionDraft, id: EntryId, pairs: &[&[u8]]) 
     let is_one_long_part = most >= LONG && pairs.iter().filter(|part| part.len() >= LONG).count() == 1;
     let mut heap = HeadedBuffer::default();
     if most > STACK_BYTES && !is_one_long_part {
+        draft.ready_memory().supply(heap.end(), most);
         buffer::reserve(heap.end(), most);
     }
     let mut len = 0;
     let mut push = |bytes: &[u8]| {
         match most {
             ..=STACK_BYTES => stack[len..][..bytes.len()].copy_from_slice(bytes),
-            _ => heap.append(bytes),
+            _ => heap.append(bytes, draft.ready_memory()),
         }
         len += bytes.len();
     };

@@ -123,6 +123,10 @@ pub fn encode_command(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
 }
 
 impl Reply for Writer<'_> {
+    fn buffer(&mut self) -> Option<&mut Vec<u8>> {
+        Some(self.out)
+    }
+
     fn encoded(&mut self, bytes: &[u8]) -> bool {
         buffer::reserve(self.out, bytes.len());
         self.out.extend_from_slice(bytes);
@@ -153,14 +157,9 @@ impl Reply for Writer<'_> {
 
     #[inline(always)]
     fn bulk(&mut self, value: &[u8]) {
-        if value.len() < buffer::LONG {
-            self.out.reserve(value.len() + 16);
-            self.header(b'$', value.len());
-            self.out.extend_from_slice(value);
-        } else {
-            self.header(b'$', value.len());
-            buffer::append_to_reply(self.out, value);
-        }
+        buffer::reserve(self.out, value.len() + 16);
+        self.header(b'$', value.len());
+        self.out.extend_from_slice(value);
         self.out.extend_from_slice(b"\r\n");
     }
 

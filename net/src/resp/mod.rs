@@ -9,6 +9,8 @@
 
 pub mod decode;
 pub mod encode;
+#[cfg(test)]
+mod long_tests;
 mod skip;
 
 pub use decode::{ArgumentSpan, DecodeLimits, Decoder, ParsedInput, ProtocolError, Short};

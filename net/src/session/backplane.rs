@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use gridkv_engine::Millis;
-use gridkv_engine::buffer::ArgumentNeed;
+use gridkv_engine::buffer::{ArgumentNeed, KeptTables};
 use gridkv_engine::command::{CommandId, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
@@ -213,6 +213,8 @@ pub trait ReplyMemory {
     fn awaits_buffer(&mut self, to: CoreId, hash: KeyHash, len: usize) -> bool;
     /// The same for the tables and the copy of very many arguments.
     fn awaits_tables(&mut self, need: ArgumentNeed) -> bool;
+    /// Those tables.
+    fn kept_tables(&self) -> &KeptTables;
     /// Whether a request may still wait for these, which has first asked at that time. Others may take what was made.
     fn has_patience(&self, since: &mut Option<Millis>) -> bool;
     /// Says which long request is handled from now on; `None` after that.

@@ -64,7 +64,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gridkv_engine::Millis;
-use gridkv_engine::buffer::{ArgumentTable, LONG, LONG_TABLE};
+use gridkv_engine::buffer::{LONG, LONG_TABLE};
 use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, Spec};
 use gridkv_engine::database::{Database, KeyMark};
 use gridkv_engine::hash::{KeyHash, ShardId};
@@ -848,7 +848,7 @@ impl Session {
         } else if let Some(step) = self.lacks_tables(spans.len(), back, out) {
             step
         } else {
-            let mut args = ArgumentTable::for_count(spans.len());
+            let mut args = back.kept_tables().lend(spans.len());
             args.extend(spans.iter().map(|span| span.of(bytes)));
             self.command(&args, back, out)
         }
@@ -1020,7 +1020,7 @@ impl Session {
         if back.paused().is_some_and(|paused| self.meets_pause(spec, paused)) {
             return CommandOutcome::Later;
         }
-        let list = &mut ArgumentTable::for_count(args.len());
+        let list = &mut back.kept_tables().lend(args.len());
         match self.listening.is_any() | back.is_monitored() {
             true => self.observed(spec, call.args(list), back, out),
             false => self.queue_or_route(spec, call.args(list), back, out),

@@ -4,7 +4,7 @@
 //! Compiled only for tests and, with the feature `testing`, for the fuzz targets.
 
 use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
-use gridkv_engine::buffer::ArgumentNeed;
+use gridkv_engine::buffer::{ArgumentNeed, KeptTables};
 use gridkv_engine::command::rights::Rights;
 use gridkv_engine::command::{CommandContext, CommandId, Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount};
@@ -449,6 +449,9 @@ impl ReplyMemory for Cores {
     }
     fn awaits_tables(&mut self, _: ArgumentNeed) -> bool {
         false
+    }
+    fn kept_tables(&self) -> &KeptTables {
+        self.stores[0].kept_tables()
     }
     fn has_patience(&self, _: &mut Option<gridkv_engine::Millis>) -> bool {
         true

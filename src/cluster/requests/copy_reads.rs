@@ -57,7 +57,7 @@ pub(super) struct OneKeyRead {
 impl OneKeyRead {
     pub(super) fn with_request<T>(&self, payload: &[u8], then: impl FnOnce(Request<'_>) -> T) -> T {
         let frame = Frame { kind: self.kind, head: self.head, payload, payload_at: HEAD_LEN };
-        encoding::with_request_of(&frame, |request| then(request.expect("this core has written it")))
+        encoding::with_request_of(&frame, None, |request| then(request.expect("this core has written it")))
     }
 }
 

@@ -21,7 +21,6 @@ use gridkv_cluster::ids::{NodeNo, Now};
 use gridkv_cluster::log::{CacheableRead, LogRequest, LogShards, LogWireError, RequestError, RequestKind};
 use gridkv_cluster::outbox::{Failure, Outbox};
 use gridkv_cluster::quorum::Level;
-use gridkv_engine::buffer;
 use gridkv_engine::coding::push_field;
 use gridkv_engine::command::{CommandRefusal, Merge, Route, Spec, blocking};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
@@ -441,7 +440,7 @@ impl DirectRequests {
         (pending.prefix, pending.entered) = (prefix.bytes().len() as u8, (self.serial, kind, level));
         match split {
             None => self.held.begin((log, lent.now), (keyspace.shard(whole.hash), whole), marks, |bytes| {
-                buffer::reserve(bytes, prefix.bytes().len() + pending.head.len as usize);
+                lent.store.reserve_request(bytes, prefix.bytes().len() + pending.head.len as usize);
                 bytes.extend_from_slice(prefix.bytes());
                 request.write_payload(bytes);
             }),
@@ -654,9 +653,9 @@ impl DirectRequests {
         let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
         let ending =
             RequestEnding { since: *since, accounts: accounts.lend(), budget, replies, here, keyspace, reads: (0, 0) };
-        let (requests, read) = (self, None);
+        let (requests, read, tables) = (self, None, Some(&store.kept_tables().clone()));
         let mut runner =
-            LogRunner { requests, ending, messages, shelf, tools, map, is_quarantined, started, until, read };
+            LogRunner { requests, ending, messages, shelf, tools, map, is_quarantined, started, until, read, tables };
         let result = input(log, store, &mut runner, out);
         let (hits, misses) = runner.ending.reads;
         store.count_reads(hits, misses);

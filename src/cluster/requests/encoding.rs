@@ -19,7 +19,7 @@
 //! because it is known last. Whatever is read may come from another node.
 
 use gridkv_engine::Millis;
-use gridkv_engine::buffer::{ArgumentNeed, ArgumentTable, LONG_TABLE};
+use gridkv_engine::buffer::{ArgumentNeed, ArgumentTable, KeptTables, LONG_TABLE};
 use gridkv_engine::coding::take_field;
 use gridkv_engine::command::{self, CommandId, Spec};
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, OF_PRIMARY, ReplyStatus};
@@ -162,15 +162,17 @@ pub(super) fn need_of_arguments(request: &[u8]) -> Option<ArgumentNeed> {
     Some(ArgumentNeed { count, tables: 1, bytes: payload.len() })
 }
 
-/// Calls `then` with the arguments of a command; with `None` if there are none, or a length is wrong.
-#[inline]
-pub(super) fn with_arguments<'a, T>(payload: &'a [u8], then: impl FnOnce(Option<&[&'a [u8]]>) -> T) -> T {
-    with_first_arguments(payload, usize::MAX, then)
-}
+/// Where very many arguments get a touched table.
+pub(super) type Tables<'a> = Option<&'a KeptTables>;
 
-/// The same for so many at most, which are more than a few.
+/// Calls `then` with at `most` so many arguments of a command, which are more than a few; with `None` if there are
+/// none, or a length is wrong.
 #[inline]
-fn with_first_arguments<'a, T>(payload: &'a [u8], most: usize, then: impl FnOnce(Option<&[&'a [u8]]>) -> T) -> T {
+pub(super) fn with_arguments<'a, T>(
+    payload: &'a [u8],
+    (most, kept): (usize, Tables<'_>),
+    then: impl FnOnce(Option<&[&'a [u8]]>) -> T,
+) -> T {
     let (mut few, mut count, mut rest) = ([&[][..]; FEW_ARGS], 0, payload);
     while count < FEW_ARGS
         && let Some(argument) = take_field(&mut rest)
@@ -181,7 +183,7 @@ fn with_first_arguments<'a, T>(payload: &'a [u8], most: usize, then: impl FnOnce
     if count == FEW_ARGS && !rest.is_empty() {
         // To double the table would copy it again and again.
         let expected = most.min(if payload.len() < 4 * LONG_TABLE { 2 * FEW_ARGS } else { count_of(payload) });
-        many = ArgumentTable::for_count(expected);
+        many = kept.map(|kept| kept.lend(expected)).unwrap_or_default();
         many.reserve(expected);
         many.extend(few);
         many.extend(std::iter::from_fn(|| take_field(&mut rest)).take(most - FEW_ARGS));
@@ -192,12 +194,18 @@ fn with_first_arguments<'a, T>(payload: &'a [u8], most: usize, then: impl FnOnce
 
 /// Calls `then` with the request of a frame of this node; with `None` if it is no single request.
 #[inline]
-pub(super) fn with_request_of<T>(frame: &Frame<'_>, then: impl FnOnce(Option<Request<'_>>) -> T) -> T {
+pub(super) fn with_request_of<T>(
+    frame: &Frame<'_>,
+    kept: Tables<'_>,
+    then: impl FnOnce(Option<Request<'_>>) -> T,
+) -> T {
     let Some(spec) = command::by_id(CommandId(frame.head.spec)).filter(|_| frame.kind == FrameKind::Command) else {
         return then(Request::read(frame, &mut Vec::new()).ok());
     };
     let protocol = (frame.head.flag != 0).then(|| Protocol::from_flag(frame.head.flag));
-    with_arguments(frame.payload, |args| then(args.map(|args| Request::Command(spec, args, protocol))))
+    with_arguments(frame.payload, (usize::MAX, kept), |args| {
+        then(args.map(|args| Request::Command(spec, args, protocol)))
+    })
 }
 
 /// A request that was read from the log's bytes.
@@ -215,24 +223,33 @@ pub(super) enum LoggedRequest<'a> {
 /// Calls `then` with a request, or with the error for its sender. A command is found by its name, and has the right
 /// number of arguments.
 #[inline]
-pub(super) fn with_request<T>(bytes: &[u8], then: impl FnOnce(Result<LoggedRequest<'_>, &str>) -> T) -> T {
-    with_request_up_to(bytes, |_| usize::MAX, then)
+pub(super) fn with_request<T>(
+    bytes: &[u8],
+    kept: Tables<'_>,
+    then: impl FnOnce(Result<LoggedRequest<'_>, &str>) -> T,
+) -> T {
+    with_request_up_to(bytes, kept, |_| usize::MAX, then)
 }
 
 /// The same with only those arguments that [tell its keys](Spec::telling_arguments). It must not be run.
 #[inline]
-pub(super) fn with_start<T>(bytes: &[u8], then: impl FnOnce(Result<LoggedRequest<'_>, &str>) -> T) -> T {
+pub(super) fn with_start<T>(
+    bytes: &[u8],
+    kept: Tables<'_>,
+    then: impl FnOnce(Result<LoggedRequest<'_>, &str>) -> T,
+) -> T {
     let most = |mut payload: &[u8]| {
         let name = take_field(&mut payload).filter(|_| bytes.len() >= 4 * LONG_TABLE);
         name.and_then(command::lookup).map_or(usize::MAX, Spec::telling_arguments)
     };
-    with_request_up_to(bytes, most, then)
+    with_request_up_to(bytes, kept, most, then)
 }
 
 /// `most` says how many arguments to read of the payload of a command.
 #[inline(always)]
 fn with_request_up_to<T>(
     bytes: &[u8],
+    kept: Tables<'_>,
     most: impl FnOnce(&[u8]) -> usize,
     then: impl FnOnce(Result<LoggedRequest<'_>, &str>) -> T,
 ) -> T {
@@ -252,7 +269,7 @@ fn with_request_up_to<T>(
         SHARE_FORM => return then(ShareRequest::read(rest).map(LoggedRequest::Share).ok_or(MALFORMED)),
         COMMAND => {
             let protocol = (flag != 0).then(|| Protocol::from_flag(flag));
-            return with_first_arguments(rest, most(rest), |args| {
+            return with_arguments(rest, (most(rest), kept), |args| {
                 match args.map(|args| (command::resolve(args), args)) {
                     Some((Ok(spec), args)) => {
                         then(Ok(LoggedRequest::Keyed(Request::Command(spec, args, protocol), is_client)))
@@ -392,7 +409,7 @@ mod tests {
             Request::Exec(b"packed", Protocol::Resp3),
         ];
         for (request, is_client) in requests.into_iter().flat_map(|request| [(request, false), (request, true)]) {
-            let read = with_request(&encoded(request, is_client), |read| format!("{:?}", read.unwrap()));
+            let read = with_request(&encoded(request, is_client), None, |read| format!("{:?}", read.unwrap()));
             assert_eq!(read, format!("{:?}", LoggedRequest::Keyed(request, is_client)));
         }
     }
@@ -407,8 +424,8 @@ mod tests {
                 Ok(LoggedRequest::Keyed(Request::Command(_, args, _), _)) => args.len(),
                 _ => 0,
             };
-            assert_eq!([with_start(&bytes, count), with_request(&bytes, count)], [seen, args.len()]);
-            assert_eq!(with_request(&bytes[..bytes.len() - 1], count), 0);
+            assert_eq!([with_start(&bytes, None, count), with_request(&bytes, None, count)], [seen, args.len()]);
+            assert_eq!(with_request(&bytes[..bytes.len() - 1], None, count), 0);
             assert_eq!(need_of_arguments(&bytes).unwrap().count / 100, args.len() / 100);
         }
         assert!(need_of_arguments(&encoded(Request::Set(b"key", &vec![0; 8 * LONG_TABLE], 0), true)).is_none());
@@ -442,7 +459,7 @@ mod tests {
         });
         let forms = [8, 9, 10, 12].map(|form| [form]);
         let kind = |form: &[u8; 1]| {
-            with_request(form, |request| match request.unwrap() {
+            with_request(form, None, |request| match request.unwrap() {
                 LoggedRequest::Keyed(..) => "keyed",
                 LoggedRequest::Order(_) => "order",
                 LoggedRequest::Scan(_) => "scan",
@@ -510,7 +527,7 @@ mod tests {
 
         #[test]
         fn no_reply_looks_like_a_returned_request_or_a_group(bytes in prop::collection::vec(any::<u8>(), 0..24)) {
-            with_request(&bytes, |_| ());
+            with_request(&bytes, None, |_| ());
             if let Some((read, _)) = read_reply(&bytes) {
                 prop_assert!(read.status != ReplyStatus::Values);
                 prop_assert!(read.status != ReplyStatus::Nil || read.bytes.is_empty());

@@ -45,7 +45,7 @@ pub(crate) struct HeldRequest {
 impl HeldRequest {
     /// Calls `then` with the request, and whether it is a client's.
     pub(crate) fn with<T>(&self, then: impl FnOnce(Request<'_>, bool) -> T) -> T {
-        encoding::with_request(&self.bytes, |request| match request {
+        encoding::with_request(&self.bytes, None, |request| match request {
             Ok(LoggedRequest::Keyed(request, is_client)) => then(request, is_client),
             _ => unreachable!("this core has written it"),
         })

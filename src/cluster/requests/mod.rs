@@ -229,7 +229,7 @@ impl Requests {
             return Ok(());
         }
         match lent.shards.log() {
-            Some(_) => encoding::with_request_of(frame, |request| {
+            Some(_) => encoding::with_request_of(frame, Some(&lent.store.kept_tables().clone()), |request| {
                 self.direct.begin(lent, frame.head, request.ok_or(origin)?, origin)
             }),
             None => self.scratch.begin(lent, frame, origin),

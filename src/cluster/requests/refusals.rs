@@ -31,7 +31,7 @@ fn disk_text(map: &Map, node: NodeNo) -> String {
 #[cold]
 pub(super) fn refuse_for_disk(map: &Map, request: &[u8], shortage: DiskShortage, reply: &mut Vec<u8>) -> bool {
     let adds = |spec: &Spec, _: &[&[u8]]| spec.flags.contains(Flags::DENYOOM);
-    let (adds, is_transaction) = encoding::with_request(request, |request| match request {
+    let (adds, is_transaction) = encoding::with_request(request, None, |request| match request {
         Ok(LoggedRequest::Keyed(Request::Set(..), _)) => (true, false),
         Ok(LoggedRequest::Keyed(Request::Command(spec, args, _), _)) => (adds(spec, args), false),
         Ok(LoggedRequest::Keyed(Request::Exec(packed, _), _)) => {
@@ -65,7 +65,7 @@ pub(super) fn name_full_node(map: &Map, request: &[u8], [memory, disk]: [NodeNo;
         return name_in_share(ShareRequest::read(share), reply, with_name);
     }
     let Some((RemoteAnswer { status, aux, bytes }, reads)) = encoding::read_reply(reply) else { return };
-    let is_work = || encoding::with_request(request, |request| matches!(request, Ok(LoggedRequest::Work(_))));
+    let is_work = || encoding::with_request(request, None, |request| matches!(request, Ok(LoggedRequest::Work(_))));
     let is_error = match (status, bytes) {
         (ReplyStatus::Error, _) | (ReplyStatus::Encoded, [b'-', ..]) => true,
         (ReplyStatus::Value, [0, b'-', ..]) => is_work(),

@@ -206,7 +206,7 @@ fn shown(request: AskedRequest<'_>, spec: &Spec) -> Vec<Vec<u8>> {
         }
         FrameKind::Command if (1..head.len as usize).contains(&payload.len()) => {
             let copy = |words: Option<&[&[u8]]>| words.unwrap_or(&args).iter().map(|word| word.to_vec()).collect();
-            return encoding::with_arguments(payload, copy);
+            return encoding::with_arguments(payload, (usize::MAX, None), copy);
         }
         FrameKind::Command => {
             // If a request ends while `run` uses its arguments, they are missing here.

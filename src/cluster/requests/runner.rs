@@ -69,13 +69,14 @@ pub(super) struct LogRunner<'a> {
     pub(super) started: Instant,
     /// When the turn should end, counted from then.
     pub(super) until: Duration,
+    pub(super) tables: encoding::Tables<'a>,
     /// The read that is running.
     pub(super) read: Option<ReadName>,
 }
 
 impl RequestRunner for LogRunner<'_> {
     fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
-        encoding::with_start(request, |request| match request {
+        encoding::with_start(request, self.tables, |request| match request {
             Ok(LoggedRequest::Keyed(request, _)) => each_key(&request, each),
             Ok(LoggedRequest::Share(request)) => Self::each_key_of_share(request, each),
             _ => {}
@@ -83,7 +84,7 @@ impl RequestRunner for LogRunner<'_> {
     }
 
     fn sees_all_keys(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {
-        encoding::with_start(request, |request| match request {
+        encoding::with_start(request, self.tables, |request| match request {
             // It tells its reader to come back instead.
             Ok(LoggedRequest::Feed(_)) => !has_old_lock(store, shard, wall),
             request => matches!(request, Ok(LoggedRequest::Scan(_) | LoggedRequest::Order(_))),
@@ -94,7 +95,7 @@ impl RequestRunner for LogRunner<'_> {
     fn run(&mut self, mut run: RequestRun<'_>, reply: &mut Vec<u8>) {
         run.wall = encoding::time_of(run.request, run.wall);
         let signed = KeyAuthor::split_from(run.request).0.map(|author| (author, run.store.observers().event_mark()));
-        encoding::with_request(run.request, |request| {
+        encoding::with_request(run.request, self.tables, |request| {
             let floor = run.store.layout_floor(run.shard);
             if floor > 0 && request.is_ok_and(|request| is_below(floor, &run, request)) {
                 return encoding::push_moved(reply, floor);
@@ -153,7 +154,7 @@ impl RequestRunner for LogRunner<'_> {
             return false;
         }
         let (wall, mut is_free) = (encoding::time_of(request, wall), true);
-        encoding::with_request(request, |request| {
+        encoding::with_request(request, self.tables, |request| {
             let work;
             let request = match request {
                 Ok(LoggedRequest::Keyed(request, _)) => request,
@@ -188,14 +189,14 @@ impl RequestRunner for LogRunner<'_> {
     }
 
     fn may_be_prepared(&mut self, request: &[u8]) -> bool {
-        encoding::with_start(request, |request| match request {
+        encoding::with_start(request, self.tables, |request| match request {
             Ok(LoggedRequest::Keyed(Request::Command(spec, args, _), _)) => spec.may_be_sliced(args),
             _ => false,
         })
     }
 
     fn may_take_long(&mut self, request: &[u8]) -> bool {
-        encoding::with_start(request, |request| match request {
+        encoding::with_start(request, self.tables, |request| match request {
             Ok(LoggedRequest::Keyed(Request::Command(spec, args, _), _)) => may_take_long(spec, args),
             Ok(LoggedRequest::Keyed(Request::Exec(..), _) | LoggedRequest::Work(_)) => true,
             Ok(LoggedRequest::Share(ShareRequest::Works(_) | ShareRequest::Distant(_))) => true,
@@ -394,7 +395,7 @@ fn awaits_table(store: &mut Store, shard: ShardId, request: &[u8]) -> bool {
 /// Whether a read has to wait for its long copies.
 #[cold]
 fn awaits_copies(store: &mut Store, request: &[u8]) -> bool {
-    encoding::with_start(request, |request| match request {
+    encoding::with_start(request, Some(&store.kept_tables().clone()), |request| match request {
         Ok(LoggedRequest::Keyed(request, _)) => copies::prepare(store, &request) == Some(false),
         _ => false,
     })

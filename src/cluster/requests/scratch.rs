@@ -244,7 +244,7 @@ impl ScratchRequests {
             }
             let token = self.insert(request(RequestStage::Reading, frame.payload));
             let asks_uses = frame.kind == FrameKind::Command && spec.is_some_and(|spec| spec.name == "object|freq");
-            match asks_uses.then(|| with_request_of(frame, |request| own_uses(lent, request?))).flatten() {
+            match asks_uses.then(|| with_request_of(frame, None, |request| own_uses(lent, request?))).flatten() {
                 Some(reply) => self.reply(token, ReplyStatus::Encoded, 0, reply, lent),
                 None => {
                     self.run(lent, token, spec.is_none_or(|spec| frame.kind == FrameKind::Exec || spec.uses_keys()))
@@ -303,7 +303,7 @@ impl ScratchRequests {
         let version = lent.shards.view().map.version;
         let is_known = match kind {
             FrameKind::Command | FrameKind::Exec if version < LOG_2_VERSION => {
-                with_request_of(&frame, |it| it.map_or(Ok(()), |request| novelties::check(version, request)))
+                with_request_of(&frame, None, |it| it.map_or(Ok(()), |request| novelties::check(version, request)))
             }
             _ => Ok(()),
         };

@@ -156,6 +156,7 @@ impl Runner<'_> {
         let ((), panicked) = match request {
             Request::Get(key) => guarded(answer, |answer| {
                 inject_fault(&[key]);
+                CommandId::GET.spec().reserve_reply(&[b"get", key], store, || answer.buffer());
                 store.value(hash, key, now).map(|value| answer.put_value(value))
             }),
             Request::Set(key, value, expires_at) => guarded(answer, |answer| {
@@ -267,6 +268,7 @@ impl Runner<'_> {
             }
             let now = self.now;
             let mut call = |store: &mut Store, out: &mut dyn Reply| {
+                spec.reserve_reply(args, store, || out.buffer());
                 let mut context = CommandContext { store, args, now, out, aux: 0 };
                 function(&mut context);
                 context.aux

@@ -25,6 +25,7 @@ impl<'a> ShortRunner<'a> {
     /// Reads a key.
     #[inline(always)]
     pub(crate) fn get(self, hash: KeyHash, key: &[u8], answer: &mut impl ReplySink) {
+        CommandId::GET.spec().reserve_reply(&[b"get", key], self.store, || answer.buffer());
         self.get_if(hash, key, answer, |_| true);
     }
 

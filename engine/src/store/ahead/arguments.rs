@@ -5,7 +5,7 @@
 
 use super::{AheadClock, AheadStage, WorkAhead};
 use crate::Millis;
-use crate::buffer::{ArgumentMemory, ArgumentNeed};
+use crate::buffer::{ArgumentMemory, ArgumentNeed, KeptTables, LONG, reserve};
 use crate::hash::ShardId;
 use crate::store::{ResultRoom, Store};
 
@@ -13,15 +13,8 @@ use crate::store::{ResultRoom, Store};
 #[derive(Debug)]
 pub(super) struct ArgumentsAhead {
     clock: AheadClock,
-    /// The part that is being touched.
-    missing: ArgumentMemory,
+    pub(super) memory: ArgumentMemory,
     room: ResultRoom,
-}
-
-impl Drop for ArgumentsAhead {
-    fn drop(&mut self) {
-        ArgumentMemory::free_kept();
-    }
 }
 
 impl Store {
@@ -32,32 +25,53 @@ impl Store {
         // It must leave room for the result, which is worth more.
         let (is_roomy, room) =
             (self.result_room().hold(4 * need.bytes + need.memory_bytes()).is_ok(), self.result_room());
-        let (clock, missing) = (AheadClock { stage: AheadStage::Kept, since: None }, ArgumentMemory::default());
-        let ahead = self.ahead.arguments.get_or_insert_with(|| ArgumentsAhead { clock, missing, room });
+        let (clock, memory) = (AheadClock { stage: AheadStage::Kept, since: None }, ArgumentMemory::default());
+        let ahead = self.ahead.arguments.get_or_insert_with(|| ArgumentsAhead { clock, memory, room });
         match ahead.clock.stage {
             AheadStage::Working => {}
             AheadStage::Ready | AheadStage::Given => ahead.clock.enter(AheadStage::Given, None),
             AheadStage::Kept => {
                 let has_room = is_roomy && ahead.room.hold(need.memory_bytes()).is_ok();
-                let missing = has_room.then(|| ArgumentMemory::missing(need)).flatten();
-                ahead.clock.enter(if missing.is_some() { AheadStage::Working } else { AheadStage::Kept }, None);
-                ahead.missing = missing.unwrap_or_default();
+                let lacks = has_room && ahead.memory.add_missing(need, &self.ahead.tables);
+                ahead.clock.enter(if lacks { AheadStage::Working } else { AheadStage::Kept }, None);
             }
         }
         let waits = ahead.clock.is_working();
         shard.filter(|_| waits).into_iter().for_each(|shard| self.ahead.note_waiting(shard));
         !waits
     }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn kept_tables(&self) -> &KeptTables {
+        &self.ahead.tables
+    }
+
+    /// Makes room for a copy of a request or its arguments, with the pages that were touched for it.
+    #[inline]
+    #[doc(hidden)]
+    pub fn reserve_request(&mut self, buffer: &mut Vec<u8>, len: usize) {
+        if len >= LONG && buffer.capacity() - buffer.len() < len {
+            match self.ahead.arguments.as_mut().and_then(|it| it.memory.take_buffer(buffer.len() + len)) {
+                Some(ready) => {
+                    let before = std::mem::replace(buffer, ready);
+                    buffer.extend(before);
+                }
+                None => self.ahead.ready.supply(buffer, len),
+            }
+        }
+        reserve(buffer, len);
+    }
 }
 
 impl WorkAhead {
     /// Touches a slice, or frees memory that is not wanted. Returns whether it has worked.
     pub(super) fn step_arguments(&mut self, now: Millis) -> bool {
-        self.arguments.take_if(|ahead| ahead.clock.is_unwanted(now));
-        let Some(ArgumentsAhead { clock, missing, .. }) = &mut self.arguments else { return false };
+        self.arguments.take_if(|ahead| ahead.clock.is_unwanted(now)).inspect(|_| self.tables.free());
+        let Some(ArgumentsAhead { clock, memory, .. }) = &mut self.arguments else { return false };
         let is_working = clock.is_working();
-        if is_working && (clock.is_late(now) || missing.touch_slice()) {
-            std::mem::take(missing).keep();
+        if is_working && (clock.is_late(now) || memory.touch_slice()) {
+            memory.give_tables(&self.tables);
             clock.enter(AheadStage::Ready, None);
             self.has_news = true;
         } else if clock.stage == AheadStage::Given {
@@ -70,7 +84,7 @@ impl WorkAhead {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::buffer::{ArgumentTable, LONG, LONG_TABLE, SLICE, reserve};
+    use crate::buffer::{LONG_TABLE, SLICE};
     use crate::store::StoreConfig;
     use crate::store::ahead::KEPT_MS;
     use crate::store::testing::store;
@@ -88,14 +102,14 @@ mod tests {
         let store = &mut store(StoreConfig::default());
         assert_eq!(steps_until_ready(store), NEED.memory_bytes() / SLICE + 2);
         assert_eq!(store.take_unblocked(), [ShardId(3)]);
-        reserve(&mut Vec::new(), NEED.bytes);
+        store.reserve_request(&mut Vec::new(), NEED.bytes);
         assert!(store.prepare_arguments(None, NEED), "another request of the same turn goes on without a buffer");
         store.step_prepared(1);
         assert_eq!(steps_until_ready(store), NEED.bytes / SLICE + 2, "only the buffer is made again");
-        assert_eq!(ArgumentTable::for_count(NEED.count).capacity(), NEED.count);
+        assert_eq!(store.kept_tables().lend(NEED.count).capacity(), NEED.count);
         [1, 1, 2 + KEPT_MS].into_iter().for_each(|now| _ = store.step_prepared(now));
         store.take_unblocked();
-        assert!(!store.is_preparing() && ArgumentTable::for_count(NEED.count).capacity() == 0);
+        assert!(!store.is_preparing() && store.kept_tables().lend(NEED.count).capacity() == 0);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::{AheadClock, AheadStage, KEPT_MS, RequestName, WorkAhead};
 use crate::Millis;
-use crate::buffer::{self, ArgumentMemory, FilledCopy, LONG, ReadyBlock, ReadyBuffer, SLICE};
+use crate::buffer::{FilledCopy, LONG, ReadyBlock, ReadyBuffer, ReadyMemory, SLICE};
 use crate::collection::{CollectionChange, CollectionEdit};
 use crate::hash::KeyHash;
 use crate::hlc::Version;
@@ -56,6 +56,8 @@ pub(crate) struct LongCopies<'a> {
     pub(crate) record: usize,
     /// So many buffers get so many bytes.
     pub(crate) buffers: (usize, usize),
+    /// Whether they are only for a request or its reply. Otherwise the first is for the journal, if there is one.
+    pub(crate) is_unlogged: bool,
     /// What one further buffer gets. Only a request with a name may say so.
     pub(crate) logged: Option<LoggedBytes<'a>>,
     /// Whether its reply gets the taken string, besides. The same holds for this.
@@ -168,15 +170,15 @@ impl CopiesAhead {
     }
 
     /// Offers all that is ready to the request that runs next.
-    fn offer(&mut self, request: Option<RequestName>, sources: [Option<LoggedBytes<'_>>; 2]) {
+    fn offer(&mut self, request: Option<RequestName>, sources: [Option<LoggedBytes<'_>>; 2], to: &mut ReadyMemory) {
         self.clock.enter(AheadStage::Given, None);
-        self.buffers.drain(..).for_each(ReadyBuffer::offer);
-        self.block.take().into_iter().for_each(ReadyBlock::offer);
+        self.buffers.drain(..).for_each(|buffer| buffer.offer(to));
+        self.block.take().into_iter().for_each(|block| block.offer(to));
         for (copy, logged) in std::mem::take(&mut self.fed).into_iter().zip(sources) {
             if let Some(copy) = copy.filter(|copy| Some(copy.source) == name_of(request, logged))
                 && let Some(source) = source_of(logged, self.string.as_ref())
             {
-                copy.bytes.offer(source);
+                copy.bytes.offer(source, to);
             }
         }
     }
@@ -214,8 +216,8 @@ impl WorkAhead {
     pub(super) fn step_copies(&mut self, entries: &mut StoredEntries, now: Millis) -> bool {
         for ahead in self.copies.extract_if(.., |it| it.clock.stage == AheadStage::Given || it.clock.is_unwanted(now)) {
             ahead.record.into_iter().for_each(|bytes| entries.forget_touched_record(bytes));
-            buffer::withdraw_offers();
-            (entries.copied, self.has_news) = (None, true);
+            entries.journal().into_iter().for_each(|journal| journal.ready = ReadyMemory::default());
+            (self.ready, entries.copied, self.has_news) = (ReadyMemory::default(), None, true);
         }
         let mut has_worked = false;
         for ahead in self.copies.iter_mut().filter(|ahead| ahead.clock.is_working()) {
@@ -254,7 +256,10 @@ impl Store {
         match self.ahead.copies.iter_mut().find(|ahead| ahead.hash == hash) {
             Some(ahead) if ahead.clock.is_working() => ahead.feed(self.ahead.request, sources),
             Some(ahead) => {
-                ahead.offer(self.ahead.request, sources);
+                if let Some(journal) = self.entries.journal().filter(|_| !copies.is_unlogged) {
+                    ahead.buffers.pop().into_iter().for_each(|buffer| buffer.offer(&mut journal.ready));
+                }
+                ahead.offer(self.ahead.request, sources, &mut self.ahead.ready);
                 self.entries.copied = ahead.string.take().or(self.entries.copied.take());
                 return Some(true);
             }
@@ -294,9 +299,10 @@ impl Store {
 
     /// As [`Spec::prepare_copies`](crate::command::Spec::prepare_copies), for one copy of a request that is passed on.
     pub fn prepare_buffer(&mut self, hash: KeyHash, len: usize) -> Option<bool> {
-        (!ArgumentMemory::has_buffer(len)).then_some(())?;
+        self.ahead.arguments.as_ref().is_none_or(|it| !it.memory.has_buffer(len)).then_some(())?;
         // It may run on this core next, and needs other work then. A neighbouring hash has the same shard.
-        self.prepare_copies(KeyHash(hash.0 ^ 1), LongCopies { buffers: (1, len), ..LongCopies::default() })
+        let copies = LongCopies { buffers: (1, len), is_unlogged: true, ..LongCopies::default() };
+        self.prepare_copies(KeyHash(hash.0 ^ 1), copies)
     }
 
     /// Whether any string may be so long that a short request copies much.

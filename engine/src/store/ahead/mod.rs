@@ -12,7 +12,7 @@ mod writes;
 
 use super::Store;
 use crate::Millis;
-use crate::buffer::FilledCopy;
+use crate::buffer::{KeptTables, ReadyMemory};
 use crate::hash::ShardId;
 
 pub(crate) use copies::{CopiedString, LoggedBytes, LongCopies};
@@ -88,6 +88,9 @@ pub(super) struct WorkAhead {
     arguments: Option<arguments::ArgumentsAhead>,
     writes: Vec<writes::PreparedWrite>,
     copies: Vec<copies::CopiesAhead>,
+    tables: KeptTables,
+    /// What `copies` has offered, except to the journal. The store's draft has it while it edits a collection.
+    pub(super) ready: ReadyMemory,
     /// See [`Store::name_request`].
     request: Option<RequestName>,
     /// During a dry run: the computation that the command has left.
@@ -113,8 +116,13 @@ impl Store {
     #[doc(hidden)]
     pub fn name_request(&mut self, name: Option<RequestName>) {
         if std::mem::replace(&mut self.ahead.request, name).is_some() && !self.ahead.copies.is_empty() {
-            FilledCopy::withdraw();
+            self.ahead.ready.withdraw_copies();
         }
+    }
+
+    #[inline]
+    pub(crate) fn ready_memory(&mut self) -> &mut ReadyMemory {
+        &mut self.ahead.ready
     }
 
     #[inline]

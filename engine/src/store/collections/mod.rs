@@ -435,7 +435,7 @@ impl Store {
     fn note_edits(&mut self, shard: ShardId, change: JournalChange<'_>) {
         self.entries.journal().into_iter().for_each(|journal| journal.note_edits(change));
         if self.recorder.is_recorded(shard) {
-            self.recorder.note_change(shard, change);
+            self.recorder.note_change(shard, change, &mut self.ahead.ready);
         }
     }
 

@@ -41,7 +41,10 @@ impl Store {
                     }
                 }
                 let len = edits.len() - left.len();
-                match draft.apply(&edits[..len]) {
+                self.ahead.ready.pass_to(draft.ready_memory());
+                let applied = draft.apply(&edits[..len]);
+                draft.ready_memory().pass_to(&mut self.ahead.ready);
+                match applied {
                     Ok(()) if left.is_empty() => {
                         rehearsal.results.push(([change.base, change.meta.version], draft.into_collection()));
                     }

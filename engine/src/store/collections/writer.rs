@@ -153,12 +153,14 @@ impl Store {
             Some(found) => site = self.entries.tables().lend_collection(key, found, &mut draft.collection, may_stay),
             None => draft.collection.load(LeafView::new(&LeafView::empty(kind))),
         }
+        self.ahead.ready.pass_to(draft.ready_memory());
         LentDraft { draft, site }
     }
 
     #[inline]
     pub(super) fn return_draft(&mut self, mut draft: Box<CollectionDraft>) {
         draft.end();
+        draft.ready_memory().pass_to(&mut self.ahead.ready);
         self.entries.tables().large.dropped.append(&mut draft.dropped);
         self.collections.draft = Some(draft);
     }
@@ -189,6 +191,7 @@ impl OpenCollection<'_> {
             if self.old.is_none() && store.recorder.is_recorded(shard) {
                 store.recorder.save_entry(&mut store.entries, shard, hash, key);
             }
+            draft.ready_memory().pass_to(&mut store.ahead.ready);
             if let Some(change) = draft.take_long_change() {
                 store.note_long_edits(shard, key, change, meta);
             } else if let Some(change) = draft.change() {

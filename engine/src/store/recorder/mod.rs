@@ -23,7 +23,7 @@ use std::ops::Range;
 use slab::Slab;
 
 use crate::Millis;
-use crate::buffer::{HeadedBuffer, LONG};
+use crate::buffer::{HeadedBuffer, LONG, ReadyMemory};
 use crate::collection::{Collection, CollectionChange, CollectionDraft};
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::Version;
@@ -296,13 +296,13 @@ impl ChangeRecorder {
     }
 
     #[inline]
-    pub(super) fn note_change(&mut self, shard: ShardId, change: JournalChange<'_>) {
+    pub(super) fn note_change(&mut self, shard: ShardId, change: JournalChange<'_>, ready: &mut ReadyMemory) {
         if self.has_backlog() {
             return self.note_in_backlog(shard, change, RemovalCause::Deleted);
         }
         let redo = self.redo(shard);
         let value = change.write_head(redo.end());
-        redo.append(value);
+        redo.append(value, ready);
     }
 
     /// The same for the change of a collection, whose buffer it takes over.
@@ -325,10 +325,11 @@ impl ChangeRecorder {
         hash: KeyHash,
         key: &[u8],
         (part, given): (Range<usize>, Option<&[u8]>),
+        ready: &mut ReadyMemory,
     ) {
         let Some(entry) = entries.raw(hash, key) else { return };
         let (at, bytes) = (part.start as u32, given.unwrap_or(&entry.value[part]));
-        self.note_change(shard, JournalChange::Patch { key, at, bytes, meta: entry.meta() });
+        self.note_change(shard, JournalChange::Patch { key, at, bytes, meta: entry.meta() }, ready);
     }
 
     pub(super) fn note_removal(&mut self, shard: ShardId, key: &[u8], cause: RemovalCause) {

@@ -84,7 +84,7 @@ pub(super) fn set(ctx: &mut CommandContext<'_>) -> CommandResult {
         put(ctx, key, value, expires_at)?;
     }
     match (old, options.get || !wanted) {
-        (Some(old), _) => ctx.out.bulk(&old),
+        (Some(old), _) => ctx.store.ready_memory().reply_with(&old, ctx.out),
         (None, true) => ctx.out.null(),
         (None, false) => ctx.out.ok(),
     }
@@ -136,7 +136,10 @@ pub(super) fn getset(ctx: &mut CommandContext<'_>) -> CommandResult {
     let hash = ctx.store.locate(key);
     let old = ctx.store.copy_of(hash, key, ctx.now)?;
     ctx.store.set(hash, key, value, 0, ctx.now)?;
-    bulk_or_null(ctx.out, old.as_deref());
+    match old {
+        Some(old) => ctx.store.ready_memory().reply_with(&old, ctx.out),
+        None => ctx.out.null(),
+    }
     Ok(())
 }
 

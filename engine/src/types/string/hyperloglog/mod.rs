@@ -64,7 +64,7 @@ fn add_many(ctx: &mut CommandContext<'_>) -> Result<Option<bool>, CommandFailure
         }
         return Ok(Some(is_changed));
     }
-    let (mut new, copy) = (old.unwrap_or(EMPTY).to_vec(), CopiedArguments::of(&ctx.args[2..]));
+    let (mut new, copy) = (old.unwrap_or(EMPTY).to_vec(), CopiedArguments::of(&ctx.args[2..], ctx.store));
     let mut work = Box::pin(async move {
         let mut meter = WorkMeter::default();
         for [item] in copy.items() {
