@@ -977,7 +977,7 @@ fn error_text(error: RequestError, ShardId(shard): ShardId, settings: &Settings)
         RequestError::Failed(failure) => failure_text(failure, settings),
         RequestError::Unknown => format!(
             "UNKNOWN the primary and the replicas of shard {shard} did not confirm the write in time; \
-             it may have been done or not: read to find out"
+             it may have been done or not: repeat it only if that is safe"
         ),
         RequestError::ReplyLost => format!(
             "UNKNOWN the write has run, but its reply was lost with the primary of shard {shard} or a link to it; \

@@ -616,7 +616,7 @@ impl ScratchRequests {
                     }
                     _ => format!("{have} of {need} replicas have confirmed the write"),
                 };
-                let text = format!("UNKNOWN {who}; it may have been done or not: read to find out");
+                let text = format!("UNKNOWN {who}; it may have been done or not: repeat it only if that is safe");
                 (ReplyStatus::Error, 0, text.into_bytes())
             }
             (Outcome::Ready(_) | Outcome::Committed, _) => {

@@ -59,7 +59,7 @@ type ShardReplies<'a> = BTreeMap<ShardId, std::vec::IntoIter<&'a [u8]>>;
 
 /// Whether a reply may be as long as stored data.
 fn may_show_data(spec: &Spec, args: &[&[u8]]) -> bool {
-    !spec.flags.contains(Flags::WRITE) || spec.has(Property::SHOWS_ELEMENTS) || spec.shows_strings(args)
+    !spec.flags.contains(Flags::WRITE) || spec.has(Property::RETURNS_ELEMENTS) || spec.shows_strings(args)
 }
 
 /// What one shard gets.

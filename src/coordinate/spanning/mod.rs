@@ -65,7 +65,7 @@ const TIMEOUTS: u64 = 2;
 const MOST_FINISHED: usize = 1024;
 
 const UNKNOWN: &str = "UNKNOWN the shard that decides this transaction did not confirm it in time; all of it may have \
-    been done, or nothing: read to find out";
+    been done, or nothing: repeat it only if that is safe";
 const REPLY_LOST: &str = "UNKNOWN the transaction is committed, but the reply of one of its shards was lost; do not \
     send it again: read to find out its result";
 const PART_FAILED: &str = "UNKNOWN the transaction is committed, but one core could not make all its changes: ";
