@@ -35,7 +35,8 @@ use gridkv_engine::Millis;
 use gridkv_engine::backend::BackendError;
 use gridkv_engine::buffer::{LONG, LONG_TABLE};
 use gridkv_engine::cold::AwaitedValues;
-use gridkv_engine::command::{Flags, Property, Spec};
+use gridkv_engine::command::forecast::ValueEffect;
+use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, NumberMap};
 use gridkv_engine::store::{RequestName, Store, StoreError};
 #[cfg(test)]
@@ -512,7 +513,9 @@ impl ValueNeed {
     fn of(spec: &Spec, args: &[&[u8]]) -> ValueNeed {
         match spec.needs_values(args) {
             true => ValueNeed::Always,
-            false if spec.has(Property::EDITS_EXPIRY) => ValueNeed::IfCollection,
+            false if matches!(spec.forecast(args, &mut |_| 0).effect, ValueEffect::Expire(_)) => {
+                ValueNeed::IfCollection
+            }
             false => ValueNeed::Never,
         }
     }

@@ -84,6 +84,7 @@ impl<'k> Forecast<'_, 'k> {
     fn follow(&mut self, spec: &Spec, args: &[&'k [u8]]) -> usize {
         let forecast = spec.forecast(args, &mut |at| self.length(args[at]).most);
         let (mut work, mut made) = (forecast.work, forecast.made);
+        work += if self.store.entries().holds_collections() { 0 } else { forecast.span };
         match forecast.effect {
             Nothing => {}
             Expire(until) if until > self.now => {}
@@ -150,6 +151,13 @@ mod tests {
         ] {
             assert!(is_refused(first, repeated), "{repeated}");
         }
+    }
+
+    #[test]
+    fn the_span_that_a_custom_backend_edits_lies_between_the_written_fields() {
+        let line = "BITFIELD k GET u8 0 SET u8 #900 1 INCRBY u8 #100 1";
+        let args = Vec::from_iter(line.split(' ').map(str::as_bytes));
+        assert_eq!(command::resolve(&args).unwrap().forecast(&args, &mut |_| 0).span, 800);
     }
 
     #[test]

@@ -58,7 +58,8 @@ impl Spec {
                 _ if own.is_none() && !takes_elements => ["del", ""],
                 [name, ""] if class_of(name) == 'g' => [name, ""],
                 // The key has gone with its last element.
-                [name, ""] | [_, name] => [name, "del"],
+                [name, ""] => [name, "del"],
+                names => names,
             };
             store.add_event(event);
         }
@@ -70,7 +71,8 @@ impl KeyEvent {
     /// The names under which it is published, in order.
     pub fn names(&self, chosen: KeyspaceEvents) -> impl Iterator<Item = &'static str> {
         let new = (self.is_new && !self.names[0].is_empty()).then_some("new");
-        new.into_iter().chain(self.names).filter(move |name| !name.is_empty() && chosen.has(class_of(name)))
+        let gone = (self.is_gone && !matches!(self.names[1], "" | "del")).then_some("del");
+        new.into_iter().chain(self.names).chain(gone).filter(move |name| !name.is_empty() && chosen.has(class_of(name)))
     }
 }
 

@@ -37,6 +37,8 @@ pub struct CommandForecast {
     pub besides: usize,
     /// What it scans, besides what its effect copies or fills.
     pub work: usize,
+    /// From the first byte that it edits to the last, if it leaves gaps. A custom backend edits all of them.
+    pub span: usize,
     /// The length of a new value that is no argument.
     pub made: usize,
     /// Whether it has a condition on the value.
@@ -54,7 +56,7 @@ impl Spec {
     pub fn forecast(&self, args: &[&[u8]], length: KeyLengths<'_>) -> CommandForecast {
         let shown = if self.has(Property::SHOWS_VALUES) { usize::MAX } else { 0 };
         let mut forecast =
-            CommandForecast { effect: self.effect, shown, besides: 0, work: 0, made: 0, compares: false };
+            CommandForecast { effect: self.effect, shown, besides: 0, work: 0, span: 0, made: 0, compares: false };
         if let Some(correct) = self.forecaster.filter(|_| self.accepts(args.len())) {
             correct(&mut forecast, args, length);
         }

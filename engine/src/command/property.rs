@@ -45,8 +45,6 @@ properties! {
     EXPIRES "expires"
     /// It sets an expiry with `EX`, `PX`, `EXAT` or `PXAT`.
     EXPIRY_OPTION "expiry_option"
-    /// It changes only the expiry of a key, which is an edit of a collection.
-    EDITS_EXPIRY "edits_expiry"
     /// What it writes does not depend on the present values, unless an option asks for them.
     BLIND "blind"
     /// It deletes what it finds, and may run twice without harm.
@@ -82,7 +80,7 @@ properties! {
     /// Its forecast tells how long its reply may be.
     SIZED "sized"
     /// It is a write whose reply has elements of a collection.
-    SHOWS_ELEMENTS "shows_elements"
+    RETURNS_ELEMENTS "returns_elements"
     /// It is older than the collections, but writes its reply in parts as their commands do.
     IN_PARTS "in_parts"
     /// It may have a condition on the value; its forecast tells.

@@ -209,23 +209,23 @@ const ROWS: &[Spec] = &commands! {
     147 "randomkey" 1 "readonly" (0 0 0) "keyspace" [">all_shards <special varies"] {"all_shards"} Node, None; "generic" "1.0.0" "O(1)" "Some key of the database."
     148 "keys" 2 "readonly" (0 0 0) "keyspace dangerous" [">all_shards unordered"] {"all_shards scans"} Every(Concat), Some(keys::keys); "generic" "1.0.0" "O(N) with N keys" "All keys of the database that match a pattern."
     149 "scan" -2 "readonly" (0 0 0) "keyspace" ["varies >special <special"] {"all_shards"} Node, None; "generic" "2.8.0" "O(1) for a step; O(N) with N keys for all" "Keys of the database, step by step."
-    150 "expire" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values"} Key, Some(expire::set, "expire", Clause::Seconds),
+    150 "expire" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires no_values"} Key, Some(expire::set, "expire", Clause::Seconds),
         writes("g:expire", Expire(0), Rewritten(|it| expire::replay(it, Clause::Seconds)))
         costs(|it, args, _| expire::foresee(it, args, Clause::Seconds)); "generic" "1.0.0" "O(1)" "Sets a key's time to live in seconds."
-    151 "pexpire" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values"} Key, Some(expire::set, "pexpire", Clause::Millis),
+    151 "pexpire" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires no_values"} Key, Some(expire::set, "pexpire", Clause::Millis),
         writes("g:expire", Expire(0), Rewritten(|it| expire::replay(it, Clause::Millis)))
         costs(|it, args, _| expire::foresee(it, args, Clause::Millis)); "generic" "2.6.0" "O(1)" "Sets a key's time to live in milliseconds."
-    152 "expireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values timed"} Key, Some(expire::set, "expireat", Clause::AtSecond),
+    152 "expireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires no_values timed"} Key, Some(expire::set, "expireat", Clause::AtSecond),
         writes("g:expire", Expire(0), Rewritten(|it| expire::replay(it, Clause::AtSecond)))
         costs(|it, args, _| expire::foresee(it, args, Clause::AtSecond)); "generic" "1.2.0" "O(1)" "Sets when a key expires, in Unix seconds."
-    153 "pexpireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires edits_expiry no_values timed"} Key, Some(expire::set, "pexpireat", Clause::AtMilli),
+    153 "pexpireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires no_values timed"} Key, Some(expire::set, "pexpireat", Clause::AtMilli),
         writes("g:expire", Expire(0), Rewritten(|it| expire::replay(it, Clause::AtMilli)))
         costs(|it, args, _| expire::foresee(it, args, Clause::AtMilli)); "generic" "2.6.0" "O(1)" "Sets when a key expires, in Unix milliseconds."
     154 "ttl" 2 "readonly fast" (1 1 1 "RO access") "keyspace" ["varies"] {"no_values timed"} Key, Some(expire::ttl); "generic" "1.0.0" "O(1)" "Seconds that a key has left."
     155 "pttl" 2 "readonly fast" (1 1 1 "RO access") "keyspace" ["varies"] {"no_values timed"} Key, Some(expire::pttl); "generic" "2.6.0" "O(1)" "Milliseconds that a key has left."
     156 "expiretime" 2 "readonly fast" (1 1 1 "RO access") "keyspace" {"no_values timed"} Key, Some(expire::expiretime); "generic" "7.0.0" "O(1)" "When a key expires, in Unix seconds."
     157 "pexpiretime" 2 "readonly fast" (1 1 1 "RO access") "keyspace" {"no_values timed"} Key, Some(expire::pexpiretime); "generic" "7.0.0" "O(1)" "When a key expires, in Unix milliseconds."
-    158 "persist" 2 "write fast" (1 1 1 "RW update") "keyspace" {"edits_expiry no_values"} Key, Some(expire::persist), writes("g:persist", Expire(u64::MAX), Rewritten(expire::replay_persist)); "generic" "2.2.0" "O(1)" "Takes a key's time to live away."
+    158 "persist" 2 "write fast" (1 1 1 "RW update") "keyspace" {"no_values"} Key, Some(expire::persist), writes("g:persist", Expire(u64::MAX), Rewritten(expire::replay_persist)); "generic" "2.2.0" "O(1)" "Takes a key's time to live away."
     159 "object" -2 "" (0 0 0) "" Session, None; "generic" "2.2.3" "Depends on the subcommand." "Container of the commands about how values are kept."
     160 "object|encoding" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"inspects"} Key, Some(keys::object_encoding); "generic" "2.2.3" "O(1)" "How Redis would encode the value."
     161 "object|refcount" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"inspects"} Key, Some(keys::object_refcount); "generic" "2.2.3" "O(1)" "Always 1: values are not shared."
@@ -238,7 +238,7 @@ const ROWS: &[Spec] = &commands! {
     167 "delprefix" 2 "write noscript" (0 0 0) "keyspace dangerous" {"audited"} Node, None; "generic" "7.2.0" "O(N) with N keys in the database" "Removes all keys that begin with a prefix."
 
     // SORT.
-    277 "sort" -2 "write denyoom movablekeys" (1 1 1 "RO access" "OW update", Sort) "set sortedset list dangerous" {"sliced shows_elements"} Shard, Some(sort::sort), writes("l:sortstore", Update, Derived); "generic" "1.0.0" "O(N log N) with N elements" "Sorts a list, a set or a sorted set, and may store the result."
+    277 "sort" -2 "write denyoom movablekeys" (1 1 1 "RO access" "OW update", Sort) "set sortedset list dangerous" {"sliced returns_elements"} Shard, Some(sort::sort), writes("l:sortstore", Update, Derived); "generic" "1.0.0" "O(N log N) with N elements" "Sorts a list, a set or a sorted set, and may store the result."
     278 "sort_ro" -2 "readonly movablekeys" (1 1 1 "RO access", Sort) "set sortedset list dangerous" Key, Some(sort::sort_ro); "generic" "7.0.0" "O(N log N) with N elements" "Sorts a list, a set or a sorted set."
 
     // Values in parts.

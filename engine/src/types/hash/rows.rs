@@ -31,7 +31,7 @@ pub(crate) const ROWS: &[Spec] = &commands! {
     190 "hpttl" -5 "readonly fast" (1 1 1 "RO access") "" {"timed"} Key, Some(hash_expiry::hpttl); "hash" "7.4.0" "O(log N) for each field" "Milliseconds that fields have left."
     191 "hexpiretime" -5 "readonly fast" (1 1 1 "RO access") "" {"timed"} Key, Some(hash_expiry::hexpiretime); "hash" "7.4.0" "O(log N) for each field" "When fields expire, in Unix seconds."
     192 "hpexpiretime" -5 "readonly fast" (1 1 1 "RO access") "" {"timed"} Key, Some(hash_expiry::hpexpiretime); "hash" "7.4.0" "O(log N) for each field" "When fields expire, in Unix milliseconds."
-    193 "hgetdel" -5 "write fast" (1 1 1 "RW access delete") "" {"items shows_elements"} Key, Some(hash_expiry::hgetdel), writes("h:hdel", Update, Verbatim); "hash" "8.0.0" "O(log N) for each field" "Deletes fields and answers their values."
-    194 "hgetex" -5 "write fast" (1 1 1 "RW access") "" {"expiry_option items shows_elements"} Key, Some(hash_expiry::hgetex), writes("h:hexpire", Update, Unsent); "hash" "8.0.0" "O(log N) for each field" "Values of fields, their time to live changed."
+    193 "hgetdel" -5 "write fast" (1 1 1 "RW access delete") "" {"items returns_elements"} Key, Some(hash_expiry::hgetdel), writes("h:hdel", Update, Verbatim); "hash" "8.0.0" "O(log N) for each field" "Deletes fields and answers their values."
+    194 "hgetex" -5 "write fast" (1 1 1 "RW access") "" {"expiry_option items returns_elements"} Key, Some(hash_expiry::hgetex), writes("h:hexpire", Update, Unsent); "hash" "8.0.0" "O(log N) for each field" "Values of fields, their time to live changed."
     195 "hsetex" -6 "write denyoom fast" (1 1 1 "RW insert") "" {"expiry_option items"} Key, Some(hash_expiry::hsetex), writes("h:hset", Update, Verbatim); "hash" "8.0.0" "O(log N) for each field" "Sets fields, with conditions and a time to live if asked."
 };

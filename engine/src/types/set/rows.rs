@@ -13,7 +13,7 @@ pub(crate) const ROWS: &[Spec] = &commands! {
     218 "smismember" -3 "readonly fast" (1 1 1 "RO access") "" Key, Some(smismember); "set" "6.2.0" "O(log N) for each member" "Whether a set has each of several members."
     219 "smembers" 2 "readonly" (1 1 1 "RO access") "" ["unordered"] Key, Some(smembers); "set" "1.0.0" "O(N) with N members" "All members of a set."
     220 "srandmember" -2 "readonly" (1 1 1 "RO access") "" ["varies"] Key, Some(elements::random, Set, None); "set" "1.0.0" "O(log N) for each member" "Random members of a set."
-    221 "spop" -2 "write fast" (1 1 1 "RW access delete") "" ["varies"] {"varies pops shows_elements"} Key, Some(spop), writes("s:spop", Update, Unsent); "set" "1.0.0" "O(log N) for each member" "Takes random members from a set."
+    221 "spop" -2 "write fast" (1 1 1 "RW access delete") "" ["varies"] {"varies pops returns_elements"} Key, Some(spop), writes("s:spop", Update, Unsent); "set" "1.0.0" "O(log N) for each member" "Takes random members from a set."
     222 "sscan" -3 "readonly" (1 1 1 "RO access") "" ["varies"] Key, Some(elements::scan, Set, None); "set" "2.8.0" "O(log N) for a step; O(N) with N members for all" "Members of a set, step by step."
     223 "sunion" -2 "readonly" (1 -1 1 "RO access") "" ["unordered"] Shard, Some(combine, SetOperation::Union); "set" "1.0.0" "O(N log N) with N members of all sets" "The members that any of the sets has; the keys must share a shard."
     224 "sinter" -2 "readonly" (1 -1 1 "RO access") "" ["unordered"] Shard, Some(combine, SetOperation::Intersection); "set" "1.0.0" "O(M N log N) with M sets and N members of the smallest" "The members that all the sets have; the keys must share a shard."

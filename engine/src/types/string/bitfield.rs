@@ -224,7 +224,9 @@ fn reach(operations: &[FieldOperation]) -> Option<usize> {
 }
 
 pub(crate) fn costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLengths<'_>) {
-    let end = parse(&args[2..]).ok().and_then(|operations| reach(&operations));
+    let operations = parse(&args[2..]).unwrap_or_default();
+    let end = reach(&operations);
+    forecast.span = end.unwrap_or(0) - operations.chunks(1).filter_map(reach).min().unwrap_or(0);
     forecast.effect = end.map_or(ValueEffect::Nothing, |end| ValueEffect::Write(end - 1, 1));
 }
 
