@@ -10,12 +10,13 @@ mod together;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use gridkv_net::feed::FeedReply;
 use gridkv_net::line::{is_steering, json_line};
 use serde_json::{Value, json};
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess};
+use crate::flag::flag;
 use crate::refusal::Refusal;
 use crate::switch;
 use shutdown::ShutdownFlags;
@@ -115,24 +116,21 @@ pub(crate) struct Request {
 
 /// Defines the command line of `admin`.
 pub(crate) fn command() -> Command {
-    let json = Arg::new("json").long("json").help("Print the answer as JSON").action(ArgAction::SetTrue);
+    let json = flag("json", "Print the answer as JSON");
     let command = Command::new("admin")
         .about("Sends an admin command to a running node: status, drain, backup and more")
         .subcommand_required(true)
         .disable_help_subcommand(true)
         .args(client::options("node").into_iter().chain([json]).map(|option| option.global(true)));
     let command = WORDS.iter().fold(command, |command, &(word, about, help)| {
-        let dry_run = Arg::new(DRY_RUN).long(DRY_RUN).action(ArgAction::SetTrue);
-        let dry_run = dry_run.help("Only say what this would cost in copies and data");
-        let local = Arg::new(LOCAL).long(LOCAL).action(ArgAction::SetTrue);
-        let local = local.help("Back up only this node's copies, as when some shards of the cluster are not served");
+        let dry_run = flag(DRY_RUN, "Only say what this would cost in copies and data");
+        let local = flag(LOCAL, "Back up only this node's copies, as when some shards of the cluster are not served");
         let sub = Command::new(word).about(help).args(COSTLY.contains(&word).then_some(dry_run));
         let sub = sub.args((word == BACKUP).then_some(local));
         command.subcommand(match about {
-            None if word == SHARE => sub.args([
-                Arg::new(DRY_RUN).long(DRY_RUN).action(ArgAction::SetTrue).help("Only show the differences"),
-                Arg::new("yes").long("yes").action(ArgAction::SetTrue).help("Do not ask, even if nodes differ"),
-            ]),
+            None if word == SHARE => {
+                sub.args([flag(DRY_RUN, "Only show the differences"), flag("yes", "Do not ask, even if nodes differ")])
+            }
             None if word == SHUTDOWN => sub.args(ShutdownFlags::options()),
             Some(name) => sub.arg(Arg::new("about").value_name(name).required(true)),
             None if word == REPAIR => sub.arg(

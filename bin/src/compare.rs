@@ -10,10 +10,11 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command, value_parser};
 use gridkv_net::feed::shown_library;
 
 use crate::client::{self, NodeAccess, ServerRole};
+use crate::flag::flag;
 use crate::import::now;
 use crate::refusal::Refusal;
 use crate::server::{DatabaseKey, ServerFault, ServerLink};
@@ -37,7 +38,6 @@ pub(crate) struct ServerComparison {
 
 /// Defines the command line of `compare`.
 pub(crate) fn command() -> Command {
-    let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     let show = Arg::new("show").long("show").value_name("COUNT").value_parser(value_parser!(u64));
     Command::new("compare")
         .about("Says whether two servers have the same keys and functions; each is GridKV, Redis or Valkey")

@@ -15,7 +15,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command, value_parser};
 use gridkv::engine::Millis;
 use gridkv::engine::database::Database;
 use gridkv::engine::disk::sync_directory;
@@ -23,6 +23,7 @@ use gridkv::engine::rdb::{DumpPayload, RdbDialect, RdbWriter, WholeValue, join_p
 use gridkv_net::feed::{FeedReply, LibraryCodes, LoadCounts, random_seed, read_reply, shown_library};
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
+use crate::flag::flag;
 use crate::import::{UNWANTED, now};
 use crate::refusal::Refusal;
 use plain_lua::{LoadedBy, loaded_by};
@@ -67,12 +68,7 @@ pub(crate) fn command() -> Command {
             "The oldest server that loads the file. Every Valkey loads redis-7.0, in which hash fields do not expire. \
              A warning names streams that need the format of their server",
         ))
-        .arg(
-            Arg::new("no-functions")
-                .long("no-functions")
-                .action(ArgAction::SetTrue)
-                .help("Writes only the keys, and leaves out the function libraries"),
-        )
+        .arg(flag("no-functions", "Writes only the keys, and leaves out the function libraries"))
         .args(client::options("from"))
         .args(follow::options())
 }

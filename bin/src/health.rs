@@ -6,9 +6,10 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use gridkv_net::line::OneLine;
 
+use crate::flag::flag;
 use crate::refusal::Refusal;
 
 /// How long connecting may take, and how long the answer.
@@ -30,11 +31,10 @@ pub(crate) struct HealthCheck {
 /// Defines the command line of `health`.
 pub(crate) fn command() -> Command {
     let http = Arg::new("http").long("http").value_name("HOST:PORT").env("GRIDKV_HTTP").default_value("127.0.0.1:9379");
-    let live = Arg::new("live").long("live").action(ArgAction::SetTrue);
     Command::new("health")
         .about("Exits with 0 if a running node is ready (/readyz), and with 1 if not: a health check for containers")
         .arg(http.help("Address of the node's HTTP pages; 0.0.0.0 and [::] mean this machine"))
-        .arg(live.help("Only ask whether the process works (/healthz)"))
+        .arg(flag("live", "Only ask whether the process works (/healthz)"))
 }
 
 /// Reads the question from the command line of `health`.

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use gridkv::StoredCluster;
 use gridkv::engine::Millis;
 use gridkv::engine::database::Database;
@@ -32,6 +32,7 @@ use gridkv_net::feed::{
 };
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
+use crate::flag::flag;
 use crate::offline;
 use crate::offline::parts::{self, BackupParts};
 use crate::refusal::Refusal;
@@ -82,24 +83,15 @@ pub(crate) fn command() -> Command {
                 .value_parser(offline::parse_time)
                 .help("Imports a cluster's backup as of this point in time; in UTC, such as '2026-12-24 18:00:00'"),
         )
-        .arg(
-            Arg::new("keep-existing")
-                .long("keep-existing")
-                .action(ArgAction::SetTrue)
-                .help("Imports only keys and function libraries that the node does not have, so that newer ones stay"),
-        )
-        .arg(
-            Arg::new("no-functions")
-                .long("no-functions")
-                .action(ArgAction::SetTrue)
-                .help("Imports only the keys, and leaves out the function libraries"),
-        )
-        .arg(
-            Arg::new("no-users")
-                .long("no-users")
-                .action(ArgAction::SetTrue)
-                .help("Leaves out the users and settings of a backup, which a node without keys and users gets"),
-        )
+        .arg(flag(
+            "keep-existing",
+            "Imports only keys and function libraries that the node does not have, so that newer ones stay",
+        ))
+        .arg(flag("no-functions", "Imports only the keys, and leaves out the function libraries"))
+        .arg(flag(
+            "no-users",
+            "Leaves out the users and settings of a backup, which a node without keys and users gets",
+        ))
         .args(client::options("into"))
 }
 

@@ -20,6 +20,7 @@ mod allocator;
 mod client;
 mod compare;
 mod export;
+mod flag;
 mod health;
 mod import;
 mod logging;

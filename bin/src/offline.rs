@@ -7,13 +7,14 @@ pub(crate) mod parts;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use gridkv::engine::Millis;
 use gridkv::engine::backend::{FILE_BACKEND, TIERED_BACKEND};
 use gridkv::engine::disk::{self, BackupSummary, DiskError, FUNCTIONS_FILE, FileState, INCOMPLETE_FILE, USERS_FILE};
 
 use self::old_keys::KeyDecision;
 use self::parts::BackupParts;
+use crate::flag::flag;
 use crate::refusal::Refusal;
 
 /// The folder of the data in the directory of a node.
@@ -48,12 +49,10 @@ pub(crate) fn commands() -> [Command; 4] {
             .about("Saves what can be read of a damaged directory into a new one")
             .arg(path("DIR", "The --dir of the node; nothing in it is changed"))
             .arg(path("NEW", "The new directory, to start a node in"))
-            .arg(
-                Arg::new("beyond")
-                    .long("beyond-damage")
-                    .action(ArgAction::SetTrue)
-                    .help("Also use changes behind a damaged part; some keys may get values that are out of date"),
-            ),
+            .arg(flag(
+                "beyond-damage",
+                "Also use changes behind a damaged part; some keys may get values that are out of date",
+            )),
         Command::new("restore")
             .about("Restores a backup into a new directory, to start a node in")
             .arg(path("BACKUP", "The folder that `gridkv-node admin backup` named, or a copy of it"))
@@ -74,7 +73,7 @@ pub(crate) fn order(name: &str, matches: &ArgMatches) -> Option<DirectoryOrder> 
     let path = |name: &str| PathBuf::from(matches.get_one::<String>(name).expect("clap demands it"));
     match name {
         "check" => Some(DirectoryOrder::Check(path("DIR"))),
-        "salvage" => Some(DirectoryOrder::Salvage(path("DIR"), path("NEW"), matches.get_flag("beyond"))),
+        "salvage" => Some(DirectoryOrder::Salvage(path("DIR"), path("NEW"), matches.get_flag("beyond-damage"))),
         "restore" => {
             let until = matches.get_one::<SystemTime>("until").copied();
             Some(DirectoryOrder::Restore(path("BACKUP"), path("DIR"), until))

@@ -30,6 +30,7 @@ use crate::client::ADDRESS_OPTIONS;
 use crate::compare::{self, ServerComparison};
 use crate::export::follow::{self, FollowOrder};
 use crate::export::{self, Export};
+use crate::flag::flag;
 use crate::health::{self, HealthCheck};
 use crate::import::{self, Import};
 use crate::logging::{self, Format};
@@ -204,10 +205,7 @@ pub(crate) fn command() -> Command {
                 .help_heading("Configuration"),
         )
         .arg(
-            Arg::new("print-config")
-                .long("print-config")
-                .action(ArgAction::SetTrue)
-                .help("Print all settings as a TOML file, with the source of each value, and exit")
+            flag("print-config", "Print all settings as a TOML file, with the source of each value, and exit")
                 .help_heading("Configuration"),
         )
         .subcommand(admin::command())

@@ -4,10 +4,11 @@
 
 use std::io::{self, IsTerminal};
 
-use clap::{Arg, ArgAction, ArgMatches};
+use clap::{Arg, ArgMatches};
 use serde_json::Value;
 
 use super::{as_json, heads, plain, table};
+use crate::flag::flag;
 use crate::refusal::Refusal;
 
 /// What the command line agrees to.
@@ -19,10 +20,9 @@ pub(super) struct ShutdownFlags {
 
 impl ShutdownFlags {
     pub(super) fn options() -> [Arg; 2] {
-        let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
         [
-            flag("yes").help("Do not ask, even if data in memory is lost or applications lose their embedded nodes"),
-            flag("force").help("Stop the other nodes, even if some are unreachable or run an older program"),
+            flag("yes", "Do not ask, even if data in memory is lost or applications lose their embedded nodes"),
+            flag("force", "Stop the other nodes, even if some are unreachable or run an older program"),
         ]
     }
 

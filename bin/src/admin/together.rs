@@ -3,10 +3,11 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use serde_json::Value;
 
 use super::{PROGRESS, as_json, heads, plain, table};
+use crate::flag::flag;
 use crate::refusal::Refusal;
 
 pub(super) const WORD: &str = "together";
@@ -25,11 +26,10 @@ pub(super) struct TogetherOrder {
 pub(super) fn command() -> Command {
     let change = |name: &'static str, about: &'static str| {
         let rules = Arg::new("rules").value_name("RULE").required(true).num_args(1..);
-        let no_wait = Arg::new(NO_WAIT).long(NO_WAIT).action(ArgAction::SetTrue);
         Command::new(name)
             .about(about)
             .arg(rules.help("A prefix (`bull:`), a pattern (`app:*:`), or a database (`db:1`)"))
-            .arg(no_wait.help("Return at once; the keys move in the background"))
+            .arg(flag(NO_WAIT, "Return at once; the keys move in the background"))
     };
     Command::new(WORD)
         .about("Show or change the rules that keep keys in one shard, while clients are served")

@@ -5,12 +5,13 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use gridkv::engine::Millis;
 use gridkv::engine::database::Database;
 use gridkv::engine::disk::{self, KeyReport, OldKey};
 
 use super::{data_of, millis, parse_time, refused, written};
+use crate::flag::flag;
 use crate::refusal::Refusal;
 
 pub(super) const NAME: &str = "convert-keys";
@@ -36,7 +37,6 @@ impl KeyDecision {
 
 /// Defines the command line, but for the directory.
 pub(super) fn command() -> Command {
-    let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     let before = Arg::new("before").long("before").value_name("TIME").value_parser(parse_time);
     Command::new(NAME)
         .about("Shows or converts a stopped node's keys that the first release stored with the byte 0xFF in front")

@@ -21,10 +21,11 @@ mod writes;
 
 use std::sync::Arc;
 
-use clap::{Arg, ArgAction, ArgMatches};
+use clap::{Arg, ArgMatches};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::client::{self, NodeAccess};
+use crate::flag::flag;
 use crate::refusal::Refusal;
 
 /// The export into a server that the command line asks for.
@@ -48,9 +49,9 @@ pub(super) fn options() -> impl Iterator<Item = Arg> {
         ("allow-emptying", "Goes on after a reset of the feed even if the source lacks nearly all keys of the target"),
         ("no-field-expiry", "Leaves out the expiry times of hash fields, for a target that has none"),
     ];
-    let flags = flags.map(|(name, help)| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help));
     let [into, access @ ..] = client::second_options("into", "The Redis or Valkey to write to; it must be a primary");
-    let modes = flags.map(|flag| flag.requires("into")).into_iter().chain([into.requires("follow")]);
+    let modes =
+        flags.map(|(name, help)| flag(name, help).requires("into")).into_iter().chain([into.requires("follow")]);
     let modes = modes.map(|option| option.conflicts_with_all(["file", "format"]));
     modes.chain(access).map(|option| option.help_heading("Into a running Redis or Valkey"))
 }
