@@ -13,6 +13,7 @@ use gridkv::trust::client::{TlsStream, TrustedServers};
 use gridkv::trust::{TrustError, exposure, identity};
 use gridkv_net::feed::{FeedReply, read_reply};
 use gridkv_net::line::OneLine;
+use gridkv_net::resp::encode_command;
 use gridkv_net::text::{
     self,
     password::{self, PasswordFile},
@@ -390,11 +391,7 @@ impl Write for NodeStream {
 
 /// Sends one command.
 pub(crate) fn send(node: &mut BufReader<impl Read + Write>, words: &[impl AsRef<[u8]>]) -> io::Result<()> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words.iter().map(AsRef::as_ref) {
-        bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
-    }
-    node.get_mut().write_all(&bytes)?;
+    node.get_mut().write_all(&encode_command(words))?;
     node.get_mut().flush()
 }
 

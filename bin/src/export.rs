@@ -21,6 +21,7 @@ use gridkv::engine::database::Database;
 use gridkv::engine::disk::sync_directory;
 use gridkv::engine::rdb::{DumpPayload, RdbDialect, RdbWriter, WholeValue, join_parts};
 use gridkv_net::feed::{FeedReply, LibraryCodes, LoadCounts, random_seed, read_reply, shown_library};
+use gridkv_net::resp::encode_command;
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
 use crate::flag::flag;
@@ -299,13 +300,7 @@ impl ExportedNode<'_> {
     }
 
     fn send(&mut self, commands: &[&[&[u8]]]) -> Result<(), Refusal> {
-        let mut bytes = Vec::new();
-        for words in commands {
-            bytes.extend(format!("*{}\r\n", words.len()).bytes());
-            words
-                .iter()
-                .for_each(|word| bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat()));
-        }
+        let bytes = Vec::from_iter(commands.iter().copied().flat_map(encode_command));
         let stream = self.stream.get_mut();
         stream.write_all(&bytes).and_then(|()| stream.flush()).map_err(|error| self.access.unreachable(error))
     }

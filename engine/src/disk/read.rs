@@ -339,13 +339,8 @@ impl<'a> DiskReading<'a> {
 /// The shard of a change. Changes without a shard belong to no store.
 pub(super) fn shard_of(keyspace: Keyspace, change: &JournalChange<'_>) -> u16 {
     match change {
-        JournalChange::Put { key, .. }
-        | JournalChange::Meta { key, .. }
-        | JournalChange::Patch { key, .. }
-        | JournalChange::Cold { key, .. }
-        | JournalChange::Remove { key } => keyspace.shard(keyspace.locate(key)).0,
         JournalChange::Clear { shard } => shard.0,
-        JournalChange::End { .. } | JournalChange::After { .. } => u16::MAX,
+        _ => key_of(change).map_or(u16::MAX, |key| keyspace.shard(keyspace.locate(key)).0),
     }
 }
 
