@@ -35,7 +35,7 @@ use std::rc::Rc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::buffer::{LONG, ReadyMemory, reserve_long};
+use crate::buffer::{ReadyMemory, reserve_long};
 use crate::coding::{take_array, take_u16, take_u32, take_u64};
 use crate::cold::{ColdPlace, ColdShape};
 use crate::hash::ShardId;
@@ -536,8 +536,8 @@ impl Journal {
         if self.spill.is_none() {
             return;
         }
-        if changes.len() >= LONG {
-            self.ready.supply(&mut self.records, changes.len());
+        if !self.ready.is_empty() {
+            self.ready.supply(&mut self.records, parts.iter().fold(changes.len(), |len, part| len.max(part.len())));
         }
         write_note(shard, parts, &mut self.records);
         reserve_long(&mut self.records, changes.len());

@@ -181,7 +181,8 @@ pub trait Reply {
         false
     }
 
-    /// The vector to which it appends RESP, so that a long reply can go on in touched pages.
+    /// The vector to which it appends RESP, so that a long reply can go on in touched pages. It does not count what
+    /// is written there.
     #[doc(hidden)]
     fn buffer(&mut self) -> Option<&mut Vec<u8>> {
         None

@@ -10,7 +10,6 @@
 use std::ops::{Deref, Range};
 
 use super::{LONG, OfferedMemory, ROOM_BEHIND, ReadyMemory, SLICE};
-use crate::reply::Reply;
 
 /// Room for the longest key, twice, and the heads of a record.
 const ROOM_BEFORE: usize = ROOM_BEHIND;
@@ -39,20 +38,19 @@ impl ReadyMemory {
         self.0.retain(|it| !matches!(it, OfferedMemory::Copy(..)));
     }
 
-    /// As [`Reply::bulk`]. A copy that was made ahead becomes the reply, or at least gives its touched pages.
-    pub(crate) fn reply_with(&mut self, value: &[u8], out: &mut dyn Reply) {
-        if let Some(reply) = (value.len() >= LONG).then(|| out.buffer()).flatten() {
-            if let Some((mut copy, start)) = self.take_copy_of(value).map(HeadedBuffer::into_parts) {
-                if reply.is_empty() && copy[..start] == head_of_bulk(value.len()) {
-                    *reply = copy;
-                    return reply.extend_from_slice(b"\r\n");
-                }
-                copy.clear();
-                self.0.push(OfferedMemory::Buffer(copy));
-            }
-            self.supply(reply, value.len());
+    /// Returns whether a copy of the value has become the whole reply. Otherwise that gets its touched pages.
+    pub(crate) fn become_reply(&mut self, value: &[u8], reply: &mut Vec<u8>) -> bool {
+        let copy = (value.len() >= LONG).then(|| self.take_copy_of(value)).flatten();
+        let Some((mut copy, start)) = copy.map(HeadedBuffer::into_parts) else { return false };
+        if reply.is_empty() && copy[..start] == head_of_bulk(value.len()) {
+            copy.extend_from_slice(b"\r\n");
+            *reply = copy;
+            return true;
         }
-        out.bulk(value);
+        copy.clear();
+        self.0.push(OfferedMemory::Buffer(copy));
+        self.supply(reply, value.len());
+        false
     }
 }
 

@@ -64,7 +64,7 @@ impl ReadyMemory {
     #[inline]
     pub(crate) fn pass_to(&mut self, other: &mut ReadyMemory) {
         if !self.is_empty() {
-            std::mem::swap(self, other);
+            other.0.append(&mut self.0);
         }
     }
 

@@ -98,7 +98,7 @@ impl Spec {
 
     #[cold]
     fn shown_len(&self, args: &[&[u8]], store: &mut Store) -> Option<usize> {
-        let key = args[self.keys(args).next()?];
+        let key = args[self.keys(args).next().filter(|_| store.has_long_strings())?];
         let hash = Some(store.locate(key)).filter(|hash| store.entries().owns(*hash))?;
         let (held, _) = store.string_in_memory(hash, key)?;
         Some(held.min(self.forecast(args, &mut |_| held).shown)).filter(|len| *len >= LONG)

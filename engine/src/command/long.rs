@@ -44,7 +44,8 @@ pub(crate) fn ok() -> ReplyParts {
 pub(crate) async fn bulk(bytes: Vec<u8>) -> ReplyParts {
     let mut ready = ReadyMemory::in_slices(bytes.len()).await;
     Box::new(move |out| {
-        ready.reply_with(&bytes, out);
+        out.buffer().into_iter().for_each(|reply| ready.supply(reply, bytes.len()));
+        out.bulk(&bytes);
         false
     })
 }

@@ -84,11 +84,19 @@ pub(super) fn set(ctx: &mut CommandContext<'_>) -> CommandResult {
         put(ctx, key, value, expires_at)?;
     }
     match (old, options.get || !wanted) {
-        (Some(old), _) => ctx.store.ready_memory().reply_with(&old, ctx.out),
+        (Some(old), _) => show_replaced(ctx, &old),
         (None, true) => ctx.out.null(),
         (None, false) => ctx.out.ok(),
     }
     Ok(())
+}
+
+/// The forecast has counted the memory of this reply.
+fn show_replaced(ctx: &mut CommandContext<'_>, old: &[u8]) {
+    let ready = ctx.store.ready_memory();
+    if ready.is_empty() || !ctx.out.buffer().is_some_and(|reply| ready.become_reply(old, reply)) {
+        ctx.out.bulk(old);
+    }
 }
 
 #[inline]
@@ -137,7 +145,7 @@ pub(super) fn getset(ctx: &mut CommandContext<'_>) -> CommandResult {
     let old = ctx.store.copy_of(hash, key, ctx.now)?;
     ctx.store.set(hash, key, value, 0, ctx.now)?;
     match old {
-        Some(old) => ctx.store.ready_memory().reply_with(&old, ctx.out),
+        Some(old) => show_replaced(ctx, &old),
         None => ctx.out.null(),
     }
     Ok(())
