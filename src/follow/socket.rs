@@ -202,7 +202,11 @@ fn greet(primary: &mut PrimaryReader, settings: &LinkSettings, listens: u16) -> 
         return Err(LinkError::Refused(answer));
     }
     // Of the commands that tell, this one has a reply of one line.
-    if settings.shows_cluster && ask(primary, &[b"CLUSTER", b"KEYSLOT", b""])?.contains("cluster support disabled") {
+    let slot = ask(primary, &[b"CLUSTER", b"KEYSLOT", b""])?;
+    if slot.starts_with(':') {
+        let hint = "to move all keys, import a snapshot of each primary";
+        tracing::warn!(hint, "the primary is a node of a Redis Cluster: only the keys of its own slots are copied");
+    } else if settings.shows_cluster && slot.contains("cluster support disabled") {
         let hint = "unless you will use cluster clients, start the nodes with --server-mode standalone";
         tracing::warn!(hint, "the primary is no Redis Cluster, and this node looks like one: programs may miss keys");
     }

@@ -91,6 +91,16 @@ fn a_redis_migrates_keys_into_a_node_also_from_a_cluster() {
 }
 
 #[test]
+#[ignore = "needs Redis 8"]
+fn a_follower_of_a_cluster_node_warns_that_it_gets_only_a_part() {
+    let bus = crate::support::free_address().port().to_string();
+    let (server, node) = (redis_8(&["--cluster-enabled", "yes", "--cluster-port", &bus]), Node::with_cores(1));
+    let port = text(&ask(&mut server.connect(), "CONFIG GET port").elements()[1]);
+    assert_eq!(ask(&mut node.connect(), &format!("REPLICAOF 127.0.0.1 {port}")), Reply::ok());
+    until("the warning", || node.output().contains("only the keys of its own slots").then_some(()));
+}
+
+#[test]
 fn swapdb_moves_all_types_and_wakes_watchers_and_waiters() {
     let (node, cluster) =
         (Node::start(&["--cores", "2", "--oversubscribe", "--together", "db:2"]), Cluster::of_three());
