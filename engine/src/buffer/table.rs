@@ -5,6 +5,7 @@
 //! Not here: when they are made and freed (`store/ahead/arguments.rs`).
 
 use std::cell::RefCell;
+use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
 
@@ -22,10 +23,10 @@ impl KeptTables {
     #[inline]
     pub fn lend<'a>(&self, count: usize) -> ArgumentTable<'a> {
         let kept = (count >= LONG_TABLE).then(|| self.0.borrow_mut().pop()).flatten();
-        ArgumentTable { lender: kept.is_some().then(|| self.clone()), args: kept.unwrap_or_default() }
+        let lender = ManuallyDrop::new(kept.is_some().then(|| self.clone()));
+        ArgumentTable { lender, args: kept.unwrap_or_default() }
     }
 
-    #[cold]
     fn keep(&self, mut table: Vec<&[u8]>) {
         table.clear();
         // The standard library collects into the same memory.
@@ -41,7 +42,16 @@ impl KeptTables {
 #[derive(Debug, Default)]
 pub struct ArgumentTable<'a> {
     args: Vec<&'a [u8]>,
-    lender: Option<KeptTables>,
+    /// Only `give_back` drops it, so that the drop of a usual table is short enough to be inlined.
+    lender: ManuallyDrop<Option<KeptTables>>,
+}
+
+impl ArgumentTable<'_> {
+    #[cold]
+    #[inline(never)]
+    fn give_back(&mut self) {
+        self.lender.take().inspect(|lender| lender.keep(std::mem::take(&mut self.args)));
+    }
 }
 
 impl<'a> Deref for ArgumentTable<'a> {
@@ -63,8 +73,8 @@ impl DerefMut for ArgumentTable<'_> {
 impl Drop for ArgumentTable<'_> {
     #[inline]
     fn drop(&mut self) {
-        if let Some(lender) = &self.lender {
-            lender.keep(std::mem::take(&mut self.args));
+        if self.lender.is_some() {
+            self.give_back();
         }
     }
 }

@@ -89,18 +89,18 @@ impl Spec {
     /// Moves a reply into the buffer that was touched for the string which this command is about to show.
     #[inline(always)]
     pub fn reserve_reply<'a>(&self, args: &[&[u8]], store: &mut Store, out: impl FnOnce() -> Option<&'a mut Vec<u8>>) {
-        if !store.ready_memory().is_empty()
-            && let Some((len, reply)) = self.shown_len(args, store).zip(out())
-        {
-            store.ready_memory().supply(reply, len);
+        if !store.ready_memory().is_empty() {
+            self.supply_reply(args, store, out());
         }
     }
 
     #[cold]
-    fn shown_len(&self, args: &[&[u8]], store: &mut Store) -> Option<usize> {
+    #[inline(never)]
+    fn supply_reply(&self, args: &[&[u8]], store: &mut Store, reply: Option<&mut Vec<u8>>) -> Option<()> {
         let key = args[self.keys(args).next().filter(|_| store.has_long_strings())?];
         let hash = Some(store.locate(key)).filter(|hash| store.entries().owns(*hash))?;
         let (held, _) = store.string_in_memory(hash, key)?;
-        Some(held.min(self.forecast(args, &mut |_| held).shown)).filter(|len| *len >= LONG)
+        let len = held.min(self.forecast(args, &mut |_| held).shown);
+        reply.filter(|_| len >= LONG).map(|reply| store.ready_memory().supply(reply, len))
     }
 }

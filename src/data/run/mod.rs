@@ -268,16 +268,17 @@ impl Runner<'_> {
             }
             let now = self.now;
             let mut call = |store: &mut Store, out: &mut dyn Reply| {
-                spec.reserve_reply(args, store, || out.buffer());
                 let mut context = CommandContext { store, args, now, out, aux: 0 };
                 function(&mut context);
                 context.aux
             };
-            let mut run = |out: &mut dyn Reply| match self.store.observers().notes_events() {
-                false => call(self.store, out),
-                true => with_events(self.store, now, (spec, args), self.sender, &mut |store| call(store, out)),
-            };
             let written = answer.put_command(|out| {
+                spec.reserve_reply(args, self.store, || out.buffer());
+                let mut run = |out: &mut dyn Reply| match self.store.observers().notes_events() {
+                    false => call(self.store, out),
+                    true => with_events(self.store, now, (spec, args), self.sender, &mut |store| call(store, out)),
+                };
+
                 if !spec.shows_elements() {
                     return Ok(run(out));
                 }
