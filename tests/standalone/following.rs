@@ -250,6 +250,7 @@ fn each_attempt_logs_in_with_the_present_settings() {
     let mut link = talk(&[
         ("AUTH mover other", "+OK"),
         ("PING", "-NOPERM this user has no permissions to run the 'ping' command"),
+        ("CLUSTER KEYSLOT ", "-NOPERM this user has no permissions to run the 'cluster|keyslot' command"),
         (&format!("REPLCONF listening-port {}", node.resp.port()), "+OK"),
         ("REPLCONF capa eof capa psync2", "+OK"),
         ("REPLCONF version 9.1.0", "-ERR Unrecognized REPLCONF option: version"),
