@@ -1,8 +1,8 @@
 //! Buffers for long values: their room, and their pages.
 //!
 //! A copy into pages that the process has never touched takes several times as long as the copy itself. So a long copy
-//! is foreseen, and a [`ReadyBuffer`] is touched for it in slices. Just before the copy it is *offered* in a
-//! [`ReadyMemory`], which the copying code gets as an argument. An offer changes only how long the copy takes.
+//! is foreseen, and a `ReadyBuffer` is touched for it in slices. Just before the copy it is *offered* in a
+//! `ReadyMemory`, which the copying code gets as an argument. An offer changes only how long the copy takes.
 //!
 //! A request may copy its value more than once. Then the other copies are made ahead as a whole (`headed`). Long
 //! elements have blocks of their own (`block`), and many arguments have tables (`table`).
