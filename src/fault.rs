@@ -4,7 +4,8 @@
 use std::sync::Once;
 
 use gridkv_cluster::map::{Map, ReplicationMode};
-use rustix::process::{Signal, getpid, kill_process};
+use signal_hook::consts::SIGSTOP;
+use signal_hook::low_level::raise;
 
 /// An argument that begins with these bytes makes its request panic halfway.
 pub(crate) const PANIC: &[u8] = b"\0gridkv: panic here\0";
@@ -20,6 +21,7 @@ pub(crate) fn maybe_freeze(map: &Map) {
     let stage =
         map.switch.stage.map(|stage| stage.name()).or((map.replication == ReplicationMode::Log).then_some("log"));
     if stage.is_some() && std::env::var("FREEZE_IN_STAGE").ok().as_deref() == stage {
-        FREEZE.call_once(|| kill_process(getpid(), Signal::STOP).expect("a process may signal itself"));
+        // A signal to the process goes to its main thread, and this one would run on until that is scheduled.
+        FREEZE.call_once(|| raise(SIGSTOP).expect("a thread may signal itself"));
     }
 }
