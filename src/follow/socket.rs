@@ -1,7 +1,7 @@
 //! One connection to the primary: dialling, TLS, logging in, and reading with an eye on the order to stop.
 //!
 //! ```text
-//!   AUTH [user] password ─▶ PING ─▶ REPLCONF listening-port, capa, version ─▶ ready for PSYNC
+//!   AUTH [user] password ─▶ PING ─▶ is it a cluster? ─▶ REPLCONF listening-port, capa, version ─▶ ready for PSYNC
 //! ```
 //!
 //! Files of certificates are read for each connection, so renewed ones need no order.
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use gridkv_net::feed::{FeedReply, read_reply};
 use gridkv_net::resp::encode_command;
 use gridkv_net::text;
 use gridkv_net::trust::client::{TlsStream, TrustedServers};
@@ -201,12 +202,11 @@ fn greet(primary: &mut PrimaryReader, settings: &LinkSettings, listens: u16) -> 
     } else if answer.starts_with('-') && !answer.starts_with("-NOPERM") && !answer.starts_with("-ERR unknown") {
         return Err(LinkError::Refused(answer));
     }
-    // Of the commands that tell, this one has a reply of one line.
-    let slot = ask(primary, &[b"CLUSTER", b"KEYSLOT", b""])?;
-    if slot.starts_with(':') {
+    let is_cluster = is_cluster(primary)?;
+    if is_cluster == Some(true) {
         let hint = "to move all keys, import a snapshot of each primary";
         tracing::warn!(hint, "the primary is a node of a Redis Cluster: only the keys of its own slots are copied");
-    } else if settings.shows_cluster && slot.contains("cluster support disabled") {
+    } else if settings.shows_cluster && is_cluster == Some(false) {
         let hint = "unless you will use cluster clients, start the nodes with --server-mode standalone";
         tracing::warn!(hint, "the primary is no Redis Cluster, and this node looks like one: programs may miss keys");
     }
@@ -225,6 +225,31 @@ fn greet(primary: &mut PrimaryReader, settings: &LinkSettings, listens: u16) -> 
         }
     }
     Ok(())
+}
+
+/// Whether the primary is a node of a Redis Cluster; `None` if it does not tell.
+fn is_cluster(primary: &mut PrimaryReader) -> Result<Option<bool>, LinkError> {
+    let slot = ask(primary, &[b"CLUSTER", b"KEYSLOT", b""])?;
+    if !slot.starts_with("-NOPERM") {
+        return Ok(slot
+            .starts_with(':')
+            .then_some(true)
+            .or(slot.contains("cluster support disabled").then_some(false)));
+    }
+    // A server that has users also has HELLO, which needs no right. Its reply has lists within lists.
+    primary.get_mut().send(&[b"HELLO", b"2"])?;
+    let waiting = |error| LinkError::Io("waiting for an answer", error);
+    let (mut unread, mut follows_mode, mut found) = (1_u64, false, None);
+    while unread > 0 {
+        unread -= 1;
+        if primary.fill_buf().map_err(waiting)?.starts_with(b"*") {
+            unread = unread.saturating_add(line(primary)?[1..].parse().unwrap_or(0));
+        } else if let FeedReply::Value(Some(word)) = read_reply(primary).map_err(waiting)? {
+            found = found.or(follows_mode.then(|| word == b"cluster"));
+            follows_mode = word == b"mode";
+        }
+    }
+    Ok(found)
 }
 
 /// The error for a primary that has answered PSYNC with one.

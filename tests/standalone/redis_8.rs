@@ -94,10 +94,18 @@ fn a_redis_migrates_keys_into_a_node_also_from_a_cluster() {
 #[ignore = "needs Redis 8"]
 fn a_follower_of_a_cluster_node_warns_that_it_gets_only_a_part() {
     let bus = crate::support::free_address().port().to_string();
-    let (server, node) = (redis_8(&["--cluster-enabled", "yes", "--cluster-port", &bus]), Node::with_cores(1));
+    let server = redis_8(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
     let port = text(&ask(&mut server.connect(), "CONFIG GET port").elements()[1]);
-    assert_eq!(ask(&mut node.connect(), &format!("REPLICAOF 127.0.0.1 {port}")), Reply::ok());
-    until("the warning", || node.output().contains("only the keys of its own slots").then_some(()));
+    assert_eq!(ask(&mut server.connect(), "CONFIG SET repl-diskless-sync-delay 0"), Reply::ok());
+    for rights in ["+@all", "+psync +replconf +ping"] {
+        assert_eq!(ask(&mut server.connect(), &format!("ACL SETUSER mover reset on >sesame {rights}")), Reply::ok());
+        let node = Node::with_cores(1);
+        for line in ["CONFIG SET masteruser mover masterauth sesame", &format!("REPLICAOF 127.0.0.1 {port}")] {
+            assert_eq!(ask(&mut node.connect(), line), Reply::ok());
+        }
+        until("the copy", || node.output().contains("the data of the primary was copied").then_some(()));
+        assert!(node.output().contains("only the keys of its own slots"), "{rights}");
+    }
 }
 
 #[test]
