@@ -22,8 +22,8 @@ const DATA: &str = "data";
 /// What [`INCOMPLETE_FILE`] in it means.
 const IS_A_PART: &str = "the data is an incomplete copy of a primary: a node serves none of it until told to\n";
 
-const PART_BY_ITSELF: &str = "warning: this is one part of a cluster's backup, so it may have only a part of a \
-    transaction; `gridkv-node import FOLDER --until TIME` takes all parts at once, and keeps transactions whole\n";
+const PART_BY_ITSELF: &str = "warning: this is one part of a cluster's backup, so it may lack the last writes, and \
+    have only a part of a transaction; `gridkv-node import FOLDER [--until TIME]` takes all parts, as of one moment\n";
 
 /// An order about a directory.
 #[derive(Debug, PartialEq, Eq)]
@@ -199,7 +199,7 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
             };
             let doubt = until.and_then(|until| doubt_about(&restored, until));
             let mut warning = doubt.map(|doubt| format!("warning: {doubt}; --until is in UTC\n")).unwrap_or_default();
-            if until == Some(restored.made) && parts::has_siblings(backup) {
+            if parts::has_siblings(backup) {
                 warning += PART_BY_ITSELF;
             }
             match gridkv::stored_libraries(&[&restored.path]) {

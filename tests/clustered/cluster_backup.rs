@@ -256,7 +256,7 @@ fn parts_that_are_missing_mixed_or_damaged_are_refused_and_a_failed_backup_leave
     both_refuse(&other.at(""), "copy that part again");
     assert_eq!(target.connect().call(&["DBSIZE"]).integer(), 0);
 
-    succeeds(&["restore", &aside.at("2"), &aside.at("own")]);
+    assert!(succeeds(&["restore", &aside.at("2"), &aside.at("own")]).contains("may lack the last writes"));
     assert!(!Path::new(&aside.at("own/data/manifest")).exists());
     succeeds(&["import", &aside.at("own"), "--into", &into]);
 
