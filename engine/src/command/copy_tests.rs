@@ -1,10 +1,11 @@
 //! Commands on long strings, with and without the work that is done ahead.
 
+use crate::backend::{FILE_BACKEND, Registry};
 use crate::buffer::{LONG, SLICE};
 use crate::command::resolve;
 use crate::command::testing::Console;
 use crate::hash::ShardId;
-use crate::store::{RequestName, ShardRole};
+use crate::store::{RequestName, ShardRole, Store, StoreConfig};
 
 const LEN: usize = 4 * LONG;
 
@@ -94,6 +95,23 @@ fn each_long_copy_is_prepared_in_slices_and_the_result_and_its_undo_are_the_same
                 assert_eq!(ahead.store.recorder().undo_bytes(shard), 0, "{line}");
             }
         }
+    }
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn the_journal_writes_a_long_value_into_the_buffer_that_was_touched_for_it() {
+    let new = value(1);
+    for line in ["SET {a}to $", "APPEND {a}k $", "COPY {a}k {a}to", "RPUSH {a}to $"] {
+        let (args, config) = (words(line, &new), StoreConfig::default());
+        let backend = Registry::default().make(FILE_BACKEND, &config.backend()).unwrap();
+        let mut console = Console { store: Store::new(config, backend), ..Console::new() };
+        console.run_args(&[b"SET", b"{a}k", &value(0)]);
+        console.store.entries_mut().journal().unwrap().keep_with(Vec::clear);
+        prepare(&mut console, &args);
+        assert!(!console.store.entries_mut().journal().unwrap().ready.is_empty(), "{line}: no buffer is offered");
+        console.run_args(&args);
+        assert!(console.store.entries_mut().journal().unwrap().ready.is_empty(), "{line}: the buffer is not taken");
     }
 }
 
