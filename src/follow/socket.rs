@@ -229,14 +229,7 @@ fn greet(primary: &mut PrimaryReader, settings: &LinkSettings, listens: u16) -> 
 
 /// Whether the primary is a node of a Redis Cluster; `None` if it does not tell.
 fn is_cluster(primary: &mut PrimaryReader) -> Result<Option<bool>, LinkError> {
-    let slot = ask(primary, &[b"CLUSTER", b"KEYSLOT", b""])?;
-    if !slot.starts_with("-NOPERM") {
-        return Ok(slot
-            .starts_with(':')
-            .then_some(true)
-            .or(slot.contains("cluster support disabled").then_some(false)));
-    }
-    // A server that has users also has HELLO, which needs no right. Its reply has lists within lists.
+    // HELLO needs no right. Its reply has lists within lists.
     primary.get_mut().send(&[b"HELLO", b"2"])?;
     let waiting = |error| LinkError::Io("waiting for an answer", error);
     let (mut unread, mut follows_mode, mut found) = (1_u64, false, None);
@@ -249,7 +242,12 @@ fn is_cluster(primary: &mut PrimaryReader) -> Result<Option<bool>, LinkError> {
             follows_mode = word == b"mode";
         }
     }
-    Ok(found)
+    if found.is_some() {
+        return Ok(found);
+    }
+    // Before version 6, Redis has neither HELLO nor rights.
+    let slot = ask(primary, &[b"CLUSTER", b"KEYSLOT", b""])?;
+    Ok(slot.starts_with(':').then_some(true).or(slot.contains("cluster support disabled").then_some(false)))
 }
 
 /// The error for a primary that has answered PSYNC with one.

@@ -250,7 +250,6 @@ fn each_attempt_logs_in_with_the_present_settings() {
     let mut link = talk(&[
         ("AUTH mover other", "+OK"),
         ("PING", "-NOPERM this user has no permissions to run the 'ping' command"),
-        ("CLUSTER KEYSLOT ", "-NOPERM this user has no permissions to run the 'cluster|keyslot' command"),
         ("HELLO 2", "*4\r\n$4\r\nmode\r\n$10\r\nstandalone\r\n$7\r\nmodules\r\n*1\r\n*3\r\n$0\r\n\r\n:1\r\n*0"),
         (&format!("REPLCONF listening-port {}", node.resp.port()), "+OK"),
         ("REPLCONF capa eof capa psync2", "+OK"),

@@ -93,11 +93,12 @@ fn a_redis_migrates_keys_into_a_node_also_from_a_cluster() {
 #[test]
 #[ignore = "needs Redis 8"]
 fn a_follower_of_a_cluster_node_warns_that_it_gets_only_a_part() {
-    let bus = crate::support::free_address().port().to_string();
-    let server = redis_8(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
-    let port = text(&ask(&mut server.connect(), "CONFIG GET port").elements()[1]);
-    assert_eq!(ask(&mut server.connect(), "CONFIG SET repl-diskless-sync-delay 0"), Reply::ok());
-    for rights in ["+@all", "+psync +replconf +ping"] {
+    // The second server lacks HELLO, as those before version 6 do.
+    for (rights, more) in [("+psync +replconf +ping", &[][..]), ("+@all", &["--rename-command", "hello", "other"])] {
+        let bus = crate::support::free_address().port().to_string();
+        let server = redis_8(&[&["--cluster-enabled", "yes", "--cluster-port", &bus], more].concat());
+        let port = text(&ask(&mut server.connect(), "CONFIG GET port").elements()[1]);
+        assert_eq!(ask(&mut server.connect(), "CONFIG SET repl-diskless-sync-delay 0"), Reply::ok());
         assert_eq!(ask(&mut server.connect(), &format!("ACL SETUSER mover reset on >sesame {rights}")), Reply::ok());
         let node = Node::with_cores(1);
         for line in ["CONFIG SET masteruser mover masterauth sesame", &format!("REPLICAOF 127.0.0.1 {port}")] {
@@ -105,6 +106,7 @@ fn a_follower_of_a_cluster_node_warns_that_it_gets_only_a_part() {
         }
         until("the copy", || node.output().contains("the data of the primary was copied").then_some(()));
         assert!(node.output().contains("only the keys of its own slots"), "{rights}");
+        assert!(ask(&mut server.connect(), "ACL LOG").elements().is_empty(), "the primary has denied a command");
     }
 }
 
