@@ -23,7 +23,7 @@ const DATA: &str = "data";
 const IS_A_PART: &str = "the data is an incomplete copy of a primary: a node serves none of it until told to\n";
 
 const PART_BY_ITSELF: &str = "warning: this is one part of a cluster's backup, so it may lack the last writes, and \
-    have only a part of a transaction; `gridkv-node import FOLDER [--until TIME]` takes all parts, as of one moment\n";
+    have only a part of a transaction; `gridkv-node import FOLDER [--until TIME]` takes all parts at once\n";
 
 /// An order about a directory.
 #[derive(Debug, PartialEq, Eq)]
