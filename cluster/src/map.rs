@@ -59,7 +59,7 @@ pub(crate) use sizes::majority;
 #[cfg(test)]
 pub(crate) use switching::testing as switch_testing;
 pub use switching::{ModeSwitch, SwitchStage, SwitchStep};
-pub use version::{HIGHEST_VERSION, LEADERLESS_VERSION, LOG_2_VERSION, LOG_3_VERSION, LOG_VERSION};
+pub use version::{HIGHEST_VERSION, LEADERLESS_VERSION, LOG_2_VERSION, LOG_3_VERSION, LOG_4_VERSION, LOG_VERSION};
 
 // Deprecated names, which programs of a release may use.
 #[doc(hidden)]
