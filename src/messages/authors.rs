@@ -95,3 +95,16 @@ impl UsedKeys {
         Some(UsedKeys { read: keys(read)?, written: keys(written)?, is_partial: partial != [0], bytes: bytes.len() })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recorded::assert_recorded;
+
+    #[test]
+    fn a_signature_and_used_keys_have_their_recorded_bytes() {
+        let used = UsedKeys { read: [b"r".into()].into(), written: [b"w".into()].into(), is_partial: true, bytes: 0 };
+        let samples = [KeyAuthor(7).signature().to_vec(), used.to_bytes()];
+        assert_recorded("authors-9.txt", &samples, |bytes, to| to.extend(bytes));
+    }
+}

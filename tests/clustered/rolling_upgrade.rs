@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
+use crate::support::dialogue::flat;
 use crate::support::resp::{Client, Reply, ask, text};
 use crate::support::{Cluster, Member, Node, RaiseOnDrop, Scratch, node_binary, until};
 use gridkv_cluster::map::{HIGHEST_VERSION, Map};
@@ -18,7 +19,7 @@ use gridkv_cluster::register::slots::{self, Slot};
 use serde_json::Value;
 
 const KEYS: usize = 1000;
-const TOO_OLD: &str = "the cluster has version 9, and this node's program speaks only version";
+const TOO_OLD: &str = "the cluster has version 10, and this node's program speaks only version";
 
 /// Members whose seed is the first. They keep their ports and directories with either program.
 fn plan(cores: &[usize], flags: &[&str]) -> Vec<Member> {
@@ -347,6 +348,12 @@ fn a_bootstrap_with_1152e539_gives_version_7() {
 #[ignore = "needs the programs of the releases"]
 fn a_bootstrap_with_a99fcc0a_gives_version_8() {
     assert_eq!(bootstrap_with("a99fcc0a")[0].status()["version"], 8);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_bootstrap_with_34661fe2_gives_version_9() {
+    assert_eq!(bootstrap_with("34661fe2")[0].status()["version"], 9);
 }
 
 /// Three nodes that start together, of which the second runs a release.
@@ -683,10 +690,28 @@ fn assert_rules(nodes: &[Node], count: usize) {
     }
 }
 
-/// Three nodes of a99fcc0a get this program, go back, and get it again, all at version 8. With the log, each node stops
-/// right after a change of the rules, while transactions over several shards run.
-fn upgrade_from_a99fcc0a(flags: &[&str]) {
-    let (released, has_log, is_on_disk) = (program_of("a99fcc0a"), flags.contains(&"log"), flags.contains(&"file"));
+/// Asserts what version 9 adds, from each node to the next: a transaction's message follows its commit, a waiting
+/// `XREAD` gets its entry, and a client's id reaches its node.
+fn assert_version_9_works(nodes: &[Node]) {
+    for (writer, reader) in nodes.iter().zip(nodes.iter().cycle().skip(1)) {
+        let [mut writer, mut subscriber, mut reader] = [writer, reader, reader].map(Node::connect);
+        let id = ask(&mut reader, "CLIENT ID").integer();
+        ask(&mut subscriber, "SUBSCRIBE results");
+        reader.send_raw(b"XREAD BLOCK 0 STREAMS result:log 0\r\n");
+        for line in ["MULTI", "SET result done", "XADD result:log 1-1 a b", "PUBLISH results done", "EXEC"] {
+            assert!(!ask(&mut writer, line).is_error(), "{line}");
+        }
+        assert_eq!(subscriber.receive().elements()[2], Reply::bulk("done"));
+        assert_eq!(flat(&reader.receive()), "result:log 1-1 a b");
+        assert_eq!(ask(&mut reader, "DEL result result:log"), Reply::Integer(2));
+        assert_eq!(ask(&mut writer, &format!("CLIENT KILL ID {id}")), Reply::Integer(1));
+    }
+}
+
+/// Three nodes of a release get this program, go back, and get it again, all at its version, which is at least 8. With
+/// the log, each node stops right after a change of the rules, while transactions over several shards run.
+fn upgrade_from(release: &str, version: i64, flags: &[&str]) {
+    let (released, has_log, is_on_disk) = (program_of(release), flags.contains(&"log"), flags.contains(&"file"));
     // Learning would bring each counter and its twin into one shard.
     let members = plan(&[1, 2, 1], &[flags, &["--together-learning=false"]].concat());
     let (counters, is_over, mut elements, mut edition) = ([0; 3].map(AtomicI64::new), AtomicBool::new(false), 0, 1);
@@ -695,8 +720,10 @@ fn upgrade_from_a99fcc0a(flags: &[&str]) {
         let _cleanup = RaiseOnDrop(&is_over);
         until_whole(&nodes);
         if !has_log {
-            assert_eq!(ask(&mut nodes[0].connect(), "CLUSTER GRIDKV UPGRADE"), Reply::Integer(8));
-            until("each node has the version", || nodes.iter().all(|node| node.status()["version"] == 8).then_some(()));
+            assert_eq!(ask(&mut nodes[0].connect(), "CLUSTER GRIDKV UPGRADE"), Reply::Integer(version));
+            until("each node has the version", || {
+                nodes.iter().all(|node| node.status()["version"] == version).then_some(())
+            });
             admin(&nodes[0], &["share", "--yes"]).unwrap();
         }
         change_catalog(&nodes[0], edition);
@@ -713,12 +740,15 @@ fn upgrade_from_a99fcc0a(flags: &[&str]) {
             stop(&mut nodes[n]);
             nodes[n] = start(&members[n], program);
             assert_nothing_lost(&nodes, &counters);
-            assert_eq!(nodes[n].status()["version"], 8);
+            assert_eq!(nodes[n].status()["version"], version);
             assert_catalog_is_shared(&nodes, &mut edition);
             if has_log {
                 assert_rules(&nodes, rules);
                 assert_all_agree(&nodes, &mut elements);
                 assert_transactions_span(&nodes);
+            }
+            if has_log && version >= 9 {
+                assert_version_9_works(&nodes);
             }
             if is_on_disk {
                 admin(&nodes[n], &["backup", &format!("step-{step}")]).unwrap();
@@ -729,23 +759,45 @@ fn upgrade_from_a99fcc0a(flags: &[&str]) {
             until("each node has the version", || (node.status()["version"] == HIGHEST_VERSION).then_some(()));
         }
         assert_nothing_lost(&nodes, &counters);
+        if has_log {
+            assert_version_9_works(&nodes);
+        }
+        assert_refused(begin(&without_dir(&["--seed", &members[0].peer]), &released), TOO_OLD);
     });
 }
 
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn a_leaderless_cluster_of_a99fcc0a_upgrades_and_goes_back() {
-    upgrade_from_a99fcc0a(&["--replication", "leaderless"]);
+    upgrade_from("a99fcc0a", 8, &["--replication", "leaderless"]);
 }
 
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn a_cluster_of_a99fcc0a_with_the_log_in_memory_upgrades_and_goes_back() {
-    upgrade_from_a99fcc0a(&["--replication", "log"]);
+    upgrade_from("a99fcc0a", 8, &["--replication", "log"]);
 }
 
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn a_cluster_of_a99fcc0a_with_the_log_on_disk_upgrades_and_goes_back() {
-    upgrade_from_a99fcc0a(&["--replication", "log", "--backend", "file"]);
+    upgrade_from("a99fcc0a", 8, &["--replication", "log", "--backend", "file"]);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_leaderless_cluster_of_34661fe2_upgrades_and_goes_back() {
+    upgrade_from("34661fe2", 9, &["--replication", "leaderless"]);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_cluster_of_34661fe2_with_the_log_in_memory_upgrades_and_goes_back() {
+    upgrade_from("34661fe2", 9, &["--replication", "log", "--read-leases"]);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_cluster_of_34661fe2_with_the_log_on_disk_upgrades_and_goes_back() {
+    upgrade_from("34661fe2", 9, &["--replication", "log", "--backend", "file"]);
 }

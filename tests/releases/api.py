@@ -319,6 +319,9 @@ def refused(lines: list[Line], source: Path) -> dict[Line, str]:
 
 def main() -> None:
     lines = program(Release(Path(sys.argv[1])))
+    # The package does not look for tests by itself.
+    with Path(sys.argv[2], "Cargo.toml").open("a") as manifest:
+        manifest.write('\n[[test]]\nname = "api"\npath = "tests/api.rs"\n')
     # The compiler reports in phases.
     while reasons := refused(lines, Path(sys.argv[2])):
         for line, reason in reasons.items():

@@ -57,3 +57,11 @@ mod r1152e539 {
 mod a99fcc0a {
     mod api;
 }
+
+// Its other examples are those of 1152e539.
+#[rustfmt::skip]
+#[path = "34661fe2"]
+mod r34661fe2 {
+    mod api;
+    #[path = "examples/04_low_latency/main.rs"] mod low_latency;
+}

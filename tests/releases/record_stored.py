@@ -218,6 +218,8 @@ class Release:
         self.has_collections = b"--together" in self.run("--help")
         # With it came cluster version 8: rules that change, transactions over several shards, and the catalog.
         self.has_learning = b"--together-learning" in self.run("--help")
+        # With them came cluster version 9, and learned rules with groups of their own.
+        self.has_own_groups = b"--read-leases" in self.run("--help")
         self.databases = 1 if self.is_first else 16
 
     def run(self, *words: str | Path) -> bytes:
@@ -448,24 +450,49 @@ def record_tiered(release: Release, work: Path) -> None:
 
 RULES = ["--together", "db:2 app:*:"]
 ADDED_RULES = ["a:", "app:"]
+# A node that learns would drop a recorded rule, because nothing uses it any more.
+NO_LEARNING = "--together-learning=false"
 # The formats with changed rules. A node that is alone changes them by a joint write, which adds 8, and a member of a
-# cluster has notes, which add 1. So no node writes 17, 19, 21 or 23.
+# cluster has notes, which add 1. So no node writes 17, 19, 21 or 23. Groups of their own add 32 to each.
 LATER_FORMATS = [18, 20, 22, 24, *range(25, 33)]
 
 
-def inherit_rules(release: Release, directory: Path, flags: list[str]) -> None:
+def learn_own_groups(node: Node) -> None:
+    """Runs two queues, until one has a group of its own."""
+
+    def run_jobs() -> bool:
+        # A pipeline reaches the rate for learning on a busy machine, too.
+        jobs = list(product(range(12), (b"mail", b"post"))) * 2
+        for n, queue in jobs:
+            node.send("MULTI")
+            for key in (b"%s:last" % queue, b"%s:job:%d" % (queue, n)):
+                node.send("SET", key, b"job %d" % n)
+                node.keys[0, key] = (b"job %d" % n, 0)
+            node.send("EXEC")
+        for _ in range(4 * len(jobs)):
+            node.reply()
+        return any(rule.get("group") for rule in node.together("LIST")["rules"])
+
+    until("the node has learned both", run_jobs)
+    node.settled_rules()
+
+
+def inherit_rules(release: Release, directory: Path, flags: list[str], keys: Keys) -> None:
     """Makes a node the last member of a cluster whose rules have changed before it joined.
 
     So it has neither a joint write nor a ledger, which counts as a collection.
     """
-    seed = f"127.0.0.2:{PEER_PORT}"
-    with release.node(directory.with_suffix(".founder"), flags, {}, peer=seed) as founder:
+    seed, learning = f"127.0.0.2:{PEER_PORT}", [flag for flag in flags if flag != NO_LEARNING]
+    with release.node(directory.with_suffix(".founder"), learning, keys, cores=2, peer=seed) as founder:
+        if release.has_own_groups:
+            learn_own_groups(founder)
         founder.together("ADD", *ADDED_RULES)
         founder.settled_rules()
         with release.node(directory, [*flags, "--seed", seed], {}, peer=f"127.0.0.1:{PEER_PORT}") as node:
             until("the shards are spread", lambda: node.is_whole(2) and founder.is_whole(2))
             node.call("CLUSTER", "GRIDKV", "DRAIN", 1)
             until("it is drained", lambda: json.loads(node.call("CLUSTER", "GRIDKV", "MEMBERS"))[0]["shards"] == 0)
+            until("it has no vote", lambda: not json.loads(node.call("CLUSTER", "GRIDKV", "MEMBERS"))[0]["voter"])
             founder.end(signal.SIGTERM)
             until("it is removed", lambda: node.is_whole(1) or node.call("CLUSTER", "GRIDKV", "REMOVE", 1))
             until("the node is alone", lambda: node.is_whole(1))
@@ -479,12 +506,17 @@ def record_format(release: Release, work: Path, number: int) -> None:
     keys: Keys = {}
     about: dict[str, Any] = {"flags": flags, "functions": True}
     peer = f"127.0.0.1:{PEER_PORT}" if has_notes else "none"
+    if number > 32:
+        if has_joint:
+            with release.node(directory, flags, keys, cores=2, peer=peer) as node:
+                learn_own_groups(node)
+        flags.append(NO_LEARNING)
     if has_changes and not has_joint:
-        inherit_rules(release, directory, flags)
+        inherit_rules(release, directory, flags, keys)
     with release.node(directory, flags, keys, cores=1 + has_joint, peer=peer) as node:
         write_strings(node, b"a")
         if has_collections:
-            write_collections(node, b"a", 130 if number in (3, 27) else 4)
+            write_collections(node, b"a", 130 if number in (3, 27, 59) else 4)
         if has_joint:
             write_jointly(node, b"a")
         if has_changes:
@@ -499,10 +531,10 @@ def record_format(release: Release, work: Path, number: int) -> None:
         if has_joint:
             write_jointly(node, b"b")
         load_functions(node)
-        if number == 32:
+        if number in (32, 64):
             write_catalog(node)
             about["catalog"] = True
-        backup = node.back_up(release) if number in (5, 11, 32) else None
+        backup = node.back_up(release) if number in (5, 11, 32, 64) else None
         node.verify(release.databases)
         node.end(signal.SIGKILL)
     assert f"format = {number}\n" in (directory / "data/layout").read_text(), f"{name} has another format"
@@ -547,36 +579,12 @@ def record_learned(release: Release, work: Path) -> None:
 
         write_strings(node, b"a")
         until("the node has learned a rule", run_jobs)
-    keep_learned(release, "learned", directory, flags, keys)
-
-
-def keep_learned(release: Release, name: str, directory: Path, flags: list[str], keys: Keys) -> None:
-    """Keeps a directory with the rules that its node has learned."""
-    # A node that learns would drop the rule, because nothing uses it any more.
-    flags.append("--together-learning=false")
+    flags.append(NO_LEARNING)
     with release.node(directory, flags, keys) as node:
         about = {"kind": "node", "flags": flags, "rules": node.settled_rules()}
         node.snapshot()
         node.verify(release.databases)
-    release.keep(name, about, {"dir": directory}, keys=keys)
-
-
-def record_own_groups(release: Release, work: Path) -> None:
-    """Rules that the node has learned from two queues, of which one has a group of its own."""
-    directory, flags = work / "own-groups", ["--backend", "file", "--shards", "32"]
-    keys: Keys = {}
-    with release.node(directory, flags, keys, cores=2) as node:
-
-        def run_jobs() -> bool:
-            for queue, n in product((b"mail", b"shop"), range(12)):
-                node.call("MULTI")
-                for key in (b"%s:last" % queue, b"%s:job:%d" % (queue, n)):
-                    node.set(key, b"job %d" % n)
-                node.call("EXEC")
-            return any(rule["group"] for rule in node.together("LIST")["rules"])
-
-        until("the node has learned both", run_jobs)
-    keep_learned(release, "own-groups", directory, flags, keys)
+    release.keep("learned", about, {"dir": directory}, keys=keys)
 
 
 def kill_within_move(_: Release, nodes: list[Node]) -> dict[str, Any]:
@@ -851,14 +859,13 @@ def main() -> None:
         if release.has_collections:
             # The later formats have all kinds of records that the earlier ones have.
             for number in LATER_FORMATS if release.has_learning else range(1, 17):
-                record_format(release, work, number)
+                record_format(release, work, number + 32 * release.has_own_groups)
             record_cold_collections(release, work)
             replicated = ["--shards", "32", "--backend", "file", *RULES]
             record_cluster(release, work, "cluster-replicated", replicated, 3, fill_replicas)
             record_cluster(release, work, "cluster-leaderless", ["--shards", "32", "--replication", "leaderless"], 2)
         if release.has_learning:
             record_learned(release, work)
-            record_own_groups(release, work)
             until_caught(record_moving, release, work)
             until_caught(record_cluster, release, work, "cluster-moving", on_disk, 2, kill_within_move)
             until_caught(record_cluster, release, work, "cluster-transactions", on_disk, 2, kill_within_transactions)

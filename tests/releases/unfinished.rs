@@ -13,9 +13,11 @@ use gridkv_engine::together::layout::LAYOUT_SHARD;
 
 use crate::scratch::Scratch;
 
-/// The entries of a node of a99fcc0a as its files have them, without the recovery of any transaction.
-fn stored_in(recording: &str, node: &str) -> Store {
-    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("stored/a99fcc0a/{recording}/{node}/data"));
+const RELEASES: [&str; 2] = ["a99fcc0a", "34661fe2"];
+
+/// The entries of a node as its files have them, without the recovery of any transaction.
+fn stored_in(release: &str, recording: &str, node: &str) -> Store {
+    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("stored/{release}/{recording}/{node}/data"));
     // The reader makes a lock file.
     let copy = Scratch::new("unfinished");
     for file in fs::read_dir(data).unwrap().map(Result::unwrap) {
@@ -26,8 +28,12 @@ fn stored_in(recording: &str, node: &str) -> Store {
 
 #[test]
 fn the_recorded_moves_have_keys_under_old_and_new_names() {
+    RELEASES.into_iter().for_each(assert_moves_are_open);
+}
+
+fn assert_moves_are_open(release: &str) {
     for (name, nodes) in [("moving", &["dir"][..]), ("cluster-moving", &["node0", "node1"])] {
-        let mut stores = Vec::from_iter(nodes.iter().map(|node| stored_in(name, node)));
+        let mut stores = Vec::from_iter(nodes.iter().map(|node| stored_in(release, name, node)));
         let layout = stores.iter_mut().find_map(|store| store.layout_after(LAYOUT_SHARD, 0)).unwrap();
         let mut waiting = 0;
         for store in &mut stores {
@@ -43,7 +49,11 @@ fn the_recorded_moves_have_keys_under_old_and_new_names() {
 
 #[test]
 fn the_recorded_transactions_hold_locks_before_and_after_their_commits() {
-    let (mut store, mut fields) = (stored_in("cluster-transactions", "node1"), BTreeSet::new());
+    RELEASES.into_iter().for_each(assert_transactions_are_open);
+}
+
+fn assert_transactions_are_open(release: &str) {
+    let (mut store, mut fields) = (stored_in(release, "cluster-transactions", "node1"), BTreeSet::new());
     for shard in store.owned().map(ShardId) {
         if let Some(ledger) = store.ledger(shard) {
             fields.extend(ledger.iter().map(|field| field.name.to_vec()));
@@ -53,5 +63,5 @@ fn the_recorded_transactions_hold_locks_before_and_after_their_commits() {
     let tries = |kind: &[u8]| BTreeSet::from_iter(fields.iter().filter_map(|name| name.strip_prefix(kind)));
     let (locking, committed) = (tries(b"t"), tries(b"o"));
     let (undecided, half_done) = (locking.difference(&committed).count(), locking.intersection(&committed).count());
-    assert!(undecided >= 2 && half_done >= 2, "{undecided} are undecided, and {half_done} half done");
+    assert!(undecided >= 2 && half_done >= 2, "{release}: {undecided} are undecided, and {half_done} half done");
 }

@@ -283,17 +283,24 @@ fn no_recording_is_gone() {
     for name in later.split(' ') {
         Recording::named(&format!("1152e539/{name}"));
     }
-    let later = "file file-flushed file-backup tiered tiered-backup tiered-collections access format-32-backup learned \
-                 moving cluster-in-memory cluster-on-disk cluster-replicated cluster-leaderless cluster-backup \
+    let later = "file file-flushed file-backup tiered tiered-backup tiered-collections access learned moving \
+                 cluster-in-memory cluster-on-disk cluster-replicated cluster-leaderless cluster-backup \
                  cluster-moving cluster-transactions";
     for name in later.split(' ') {
         Recording::named(&format!("a99fcc0a/{name}"));
+        Recording::named(&format!("34661fe2/{name}"));
     }
+    Recording::named("a99fcc0a/format-32-backup");
+    Recording::named("34661fe2/format-64-backup");
     let layout = fs::read_to_string(Recording::named("0.1.1/own-groups").path.join("dir/data/layout")).unwrap();
     assert!(layout.lines().any(|line| line == "format = 57"), "{layout}");
-    // No node writes the odd formats from 17 to 23.
-    for format in (1..=16).chain([18, 20, 22, 24]).chain(25..=32) {
-        let release = if format <= 16 { "1152e539" } else { "a99fcc0a" };
+    // No node writes the odd formats from 17 to 23, or from 49 to 55.
+    for format in (1..=16).chain([18, 20, 22, 24]).chain(25..=32).chain([50, 52, 54, 56]).chain(57..=64) {
+        let release = match format {
+            ..=16 => "1152e539",
+            17..=32 => "a99fcc0a",
+            _ => "34661fe2",
+        };
         let layout = Recording::named(&format!("{release}/format-{format:02}")).path.join("dir/data/layout");
         assert!(fs::read_to_string(layout).unwrap().lines().any(|line| line == format!("format = {format}")));
     }

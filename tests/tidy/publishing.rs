@@ -8,7 +8,7 @@ use crate::code::{complain, files, read, root};
 /// These releases all call themselves 0.1.0.
 const FIRST_RELEASES: [&str; 4] = ["b5790df", "a327891", "1152e539", "a99fcc0a"];
 /// Each later release that `tests/releases` records, oldest first: its commit and its version.
-const LATER_RELEASES: &[(&str, &str)] = &[];
+const LATER_RELEASES: &[(&str, &str)] = &[("34661fe2", "0.1.1")];
 
 fn text_of(file: &str) -> String {
     read(&root().join(file))

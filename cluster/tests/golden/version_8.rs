@@ -1,6 +1,6 @@
-//! What the messages of cluster version 8 carry as plain bytes: maps, layouts of keys, lent entries and outcomes.
+//! What the messages of cluster version 8 and later carry as plain bytes: maps, layouts, lent entries and outcomes.
 
-use gridkv_cluster::map::{CatalogLog, CatalogRecord, LOG_2_VERSION, Map};
+use gridkv_cluster::map::{CatalogLog, CatalogRecord, HIGHEST_VERSION, LOG_2_VERSION, Map};
 use gridkv_cluster::spanning::step::{ShardShare, TxnTry};
 use gridkv_engine::backend::Registry;
 use gridkv_engine::collection::{CollectionKind, Element};
@@ -15,12 +15,14 @@ use crate::samples;
 #[test]
 fn maps_with_and_without_a_catalog_have_their_recorded_bytes() {
     let catalog = Some(CatalogLog { base: 3, records: vec![CatalogRecord { id: 4, bytes: b"change".into() }] });
-    let upgraded = Map { version: LOG_2_VERSION, ..samples::map() };
-    let logged = Map { version: LOG_2_VERSION, catalog, ..samples::map().with_log() };
-    assert_recorded("maps-8.txt", &[upgraded, logged], |map, to| {
-        *to = map.encode();
-        assert_eq!(Map::decode(to).as_ref(), Ok(map));
-    });
+    for version in LOG_2_VERSION..=HIGHEST_VERSION {
+        let upgraded = Map { version, ..samples::map() };
+        let logged = Map { version, catalog: catalog.clone(), ..samples::map().with_log() };
+        assert_recorded(&format!("maps-{version}.txt"), &[upgraded, logged], |map, to| {
+            *to = map.encode();
+            assert_eq!(Map::decode(to).as_ref(), Ok(map));
+        });
+    }
 }
 
 #[test]
@@ -28,7 +30,7 @@ fn a_copy_of_the_layout_has_its_recorded_bytes() {
     let rule = LearnedRule { database: Database::new(3).unwrap(), stem: b"jobs:".into() };
     let settled = RuleSet::of_named("db:2 app:*:".parse().unwrap());
     let rules = RuleSet { learned: vec![rule.clone()], ..settled.clone() };
-    let layout = GroupLayout {
+    let mut layout = GroupLayout {
         version: 400,
         epoch: 5,
         keyspace: Keyspace { seed: 6, shards: ShardCount::new(32).unwrap(), by_slots: true },
@@ -47,8 +49,13 @@ fn a_copy_of_the_layout_has_its_recorded_bytes() {
         }],
     };
     let copy = LentEntry::of_layout(ShardId(14), &layout, true);
-    assert_eq!(copy.layout(), Some(layout));
+    assert_eq!(copy.layout().as_ref(), Some(&layout));
     assert_recorded("layouts-8.txt", &[copy], LentEntry::write);
+
+    layout.moves[0].rules.apart = layout.moves[0].rules.learned.clone();
+    let copy = LentEntry::of_layout(ShardId(14), &layout, true);
+    assert_eq!(copy.layout(), Some(layout));
+    assert_recorded("layouts-9.txt", &[copy], LentEntry::write);
 }
 
 #[test]
