@@ -3,11 +3,11 @@
 //! The compiler is outside the budgets for time and memory, so the length of a source is limited. Its optimiser
 //! hashes or copies a constant string at each use, which is quadratic. So it is off for long sources and long strings.
 
-use memchr::memmem;
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Error, Function, Lua, Table};
 
-use crate::wording;
+use crate::tokens::{long_bracket, tokens};
+use crate::{implicit_arg, numbers, wording};
 
 /// The longest source of a script, of a library, and for `loadstring`.
 pub const MOST_SOURCE_BYTES: usize = 256 << 10;
@@ -19,6 +19,8 @@ const MOST_OPTIMISED_STRING_BYTES: usize = 4 << 10;
 const LOOKED_UP: [&str; 8] = ["KEYS", "ARGV", "bit32", "buffer", "integer", "rawlen", "typeof", "vector"];
 /// In a coroutine Luau goes straight to its own `pcall` and `xpcall`, unless the source assigns to these names.
 const PROLOGUE: &[u8] = b"if false then pcall, xpcall = nil end ";
+/// Luau takes a NUL for the end of the source, and would run the part before it. It refuses this byte.
+const REFUSED: u8 = 1;
 
 pub(crate) fn check_length(source: &[u8]) -> Result<(), String> {
     if source.len() > MOST_SOURCE_BYTES {
@@ -48,68 +50,85 @@ pub(crate) fn compile(lua: &Lua, name: &str, source: &[u8], globals: Table) -> R
 }
 
 /// Rewrites what Luau would read differently, and keeps the line numbers. Also says whether to optimise.
-fn translate(mut rest: &[u8]) -> (Vec<u8>, bool) {
-    let mut may_optimise = rest.len() <= MOST_OPTIMISED_SOURCE_BYTES;
-    let mut out = PROLOGUE.to_vec();
-    loop {
-        let used = match rest {
-            [] => return (out, may_optimise),
-            [b'"' | b'\'', ..] => translate_string(rest, &mut out),
-            [b'-', b'-', comment @ ..] => {
-                let line = || memchr::memchr2(b'\n', b'\r', comment).unwrap_or(comment.len());
-                let length = 2 + long_bracket(comment).unwrap_or_else(line);
-                // A comment that begins with `!` would set options of the compiler.
-                out.extend(rest[..length].iter().map(|&byte| if matches!(byte, 0 | b'!') { b' ' } else { byte }));
-                length
+fn translate(source: &[u8]) -> (Vec<u8>, bool) {
+    let mut may_optimise = source.len() <= MOST_OPTIMISED_SOURCE_BYTES;
+    let (mut out, declarations) = (PROLOGUE.to_vec(), implicit_arg::declarations(source));
+    let mut is_interpolated = false;
+    for (nth, token) in tokens(source).enumerate() {
+        match token {
+            [b'"' | b'\'', ..] => translate_string(token, &mut out),
+            [b'[', ..] if token.contains(&0) => translate_long_string(token, &mut out),
+            // A comment that begins with `!` would set options of the compiler.
+            [b'-', b'-', ..] => {
+                out.extend(token.iter().map(|&byte| if matches!(byte, 0 | b'!') { b' ' } else { byte }))
             }
-            // Luau takes a NUL for the end of the source, and would run the part before it. It refuses this byte.
-            [0, ..] => {
-                out.push(1);
-                1
+            [b'0', b'x' | b'X', ..] if !is_interpolated => translate_hexadecimal(token, &mut out),
+            b"`" => {
+                is_interpolated = !is_interpolated;
+                out.push(b'`');
             }
-            _ => {
-                let length = long_bracket(rest).unwrap_or(1);
-                out.extend_from_slice(&rest[..length]);
-                length
-            }
-        };
-        may_optimise &= match rest[0] {
-            b'"' | b'\'' | b'[' => used <= MOST_OPTIMISED_STRING_BYTES,
+            [0] => out.push(REFUSED),
+            _ => out.extend_from_slice(token),
+        }
+        if let Some(declaration) = declarations.get(&nth) {
+            out.extend_from_slice(declaration.as_bytes());
+        }
+        may_optimise &= match token[0] {
+            b'"' | b'\'' | b'[' => token.len() <= MOST_OPTIMISED_STRING_BYTES,
             // It begins an interpolated string of Luau, whose length is not known here.
             b'`' => false,
             _ => true,
         };
+    }
+    (out, may_optimise)
+}
+
+/// In Lua 5.1 `\x`, `\u` and `\z` are plain letters.
+fn translate_string(mut rest: &[u8], out: &mut Vec<u8>) {
+    while !rest.is_empty() {
+        let (text, used): (&[u8], _) = match rest {
+            [b'\\', b'x' | b'u' | b'z' | 0, ..] => (b"", 1),
+            [b'\\', _, ..] => (&rest[..2], 2),
+            [0, ..] => (b"\\000", 1),
+            _ => (&rest[..1], 1),
+        };
+        out.extend_from_slice(text);
         rest = &rest[used..];
     }
 }
 
-/// Translates the quoted string at the start, and returns its length. In Lua 5.1 `\x`, `\u` and `\z` are plain letters.
-fn translate_string(source: &[u8], out: &mut Vec<u8>) -> usize {
-    let quote = source[0];
-    out.push(quote);
-    let mut at = 1;
+/// Makes a quoted string of it, because only that can hold a NUL.
+fn translate_long_string(token: &[u8], out: &mut Vec<u8>) {
+    let Some((_, Some(inside))) = long_bracket(token) else { return out.push(REFUSED) };
+    let mut rest = inside;
+    out.push(b'"');
     loop {
-        let (text, used): (&[u8], _) = match source[at..] {
-            [] => return at,
-            [b'\\', b'x' | b'u' | b'z' | 0, ..] => (b"", 1),
-            [b'\\', _, ..] => (&source[at..at + 2], 2),
-            [0, ..] => (b"\\000", 1),
-            _ => (&source[at..=at], 1),
+        let (byte, used) = match *rest {
+            [] => break,
+            [b'\r', b'\n', ..] | [b'\n', b'\r', ..] => (b'\n', 2),
+            [b'\r', ..] => (b'\n', 1),
+            [byte, ..] => (byte, 1),
         };
-        out.extend_from_slice(text);
-        at += used;
-        if text == [quote] {
-            return at;
+        // A line end right behind the bracket is no part of the string.
+        if byte != b'\n' || rest.len() < inside.len() {
+            out.extend([b'\\', b'0' + byte / 100, b'0' + byte / 10 % 10, b'0' + byte % 10]);
         }
+        if byte == b'\n' {
+            out.extend_from_slice(b"\\z\n");
+        }
+        rest = &rest[used..];
     }
+    out.push(b'"');
 }
 
-/// The length of the `[==[ … ]==]` at the start. One that is not closed reaches to the end.
-fn long_bracket(source: &[u8]) -> Option<usize> {
-    let level = source.strip_prefix(b"[")?.iter().take_while(|&&byte| byte == b'=').count();
-    let inside = source[1 + level..].strip_prefix(b"[")?;
-    let close = [b"]", &source[1..1 + level], b"]"].concat();
-    Some(memmem::find(inside, &close).map_or(source.len(), |at| at + 2 * close.len()))
+/// Luau knows no exponent in a hexadecimal literal.
+fn translate_hexadecimal(token: &[u8], out: &mut Vec<u8>) {
+    let has_exponent = memchr::memchr2(b'p', b'P', token).is_some();
+    match numbers::hexadecimal(token).filter(|(_, length)| has_exponent && *length == token.len()) {
+        Some((f64::INFINITY, _)) => out.extend_from_slice(b"1e999 "),
+        Some((number, _)) => out.extend_from_slice(format!("{number:e} ").as_bytes()),
+        None => out.extend_from_slice(token),
+    }
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ mod errors;
 mod garbage;
 mod hash;
 mod host;
+mod implicit_arg;
 mod interpreter;
 mod library;
 mod numbers;
@@ -34,6 +35,7 @@ mod result;
 mod sandbox;
 mod shebang;
 mod state;
+mod tokens;
 mod wording;
 
 pub use compiler::MOST_SOURCE_BYTES;

@@ -1,4 +1,4 @@
-//! Prints and truncates numbers as Redis's Lua does. Every Lua number is a double.
+//! Reads, prints and truncates numbers as Redis's Lua does. Every Lua number is a double.
 
 use std::io::Write;
 
@@ -15,6 +15,30 @@ pub(crate) fn truncate(number: f64) -> i64 {
 /// The number as an integer, if it is one that fits.
 pub(crate) fn integer(number: f64) -> Option<i64> {
     Some(truncate(number)).filter(|whole| *whole as f64 == number)
+}
+
+/// The longest number such as `0x1f` or `0x1.8p-3` at the start of the text, and its length.
+pub(crate) fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
+    let [b'0', b'x' | b'X', ..] = text else { return None };
+    let digits = |from: usize, radix| text[from..].iter().map_while(move |&byte| char::from(byte).to_digit(radix));
+    let whole = digits(2, 16).count();
+    let point_end = 2 + whole + usize::from(text.get(2 + whole) == Some(&b'.'));
+    let fraction = digits(point_end, 16).count();
+    let (mut number, mut exponent, mut end) = (0.0, -4.0 * fraction as f64, point_end + fraction);
+    for digit in digits(2, 16).chain(digits(point_end, 16)) {
+        // Further digits are below the precision, and only scale the number.
+        if number < 1e20 { number = number * 16.0 + f64::from(digit) } else { exponent += 4.0 }
+    }
+    if let [b'p' | b'P', first @ b'0'..=b'9', ..] | [b'p' | b'P', first @ (b'+' | b'-'), b'0'..=b'9', ..] = text[end..]
+    {
+        end += if first.is_ascii_digit() { 1 } else { 2 };
+        let size = digits(end, 10).fold(0.0, |size, digit| size * 10.0 + f64::from(digit));
+        exponent += if first == b'-' { -size } else { size };
+        end += digits(end, 10).count();
+    }
+    // Two factors, because one could be infinite or zero where the product is not.
+    let exponent = exponent.clamp(-2000.0, 2000.0) as i32;
+    (whole + fraction > 0).then(|| (number * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2), end))
 }
 
 /// What `tostring` prints.

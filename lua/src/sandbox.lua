@@ -21,7 +21,9 @@ local function merge(source, own)
     return own
 end
 
-local strict = table.freeze({ __index = base.missing_global })
+-- The globals that only the translation uses: see `implicit_arg`.
+local unlisted = setmetatable({ __pack_implicit_arg = table.pack }, table.freeze({ __index = base.missing_global }))
+local strict = table.freeze({ __index = table.freeze(unlisted) })
 
 -- Whether the value is a number that Luau may print otherwise than Lua 5.1.
 local function prints_differently(value)
@@ -171,6 +173,23 @@ function coroutines.wrap(body)
     end
 end
 
+-- `cjson.new`: a copy of `cjson`, whose own settings are in force during each of its calls.
+local function new_json()
+    local copy, own = merge(builtins.cjson, { new = new_json }), nil
+    local function restored(others, ...)
+        own = base.swap_json_settings(others)
+        return unwrapped(...)
+    end
+    for name, member in builtins.cjson do
+        if type(member) == "function" then
+            copy[name] = function(...)
+                return restored(base.swap_json_settings(own), pcall(member, ...))
+            end
+        end
+    end
+    return copy
+end
+
 -- The globals that scripts and functions share.
 
 local shared = {
@@ -180,11 +199,13 @@ local shared = {
     math = table.freeze(maths),
     coroutine = table.freeze(coroutines),
     os = table.freeze({ clock = os.clock }),
+    cjson = table.freeze(merge(builtins.cjson, { new = new_json })),
+    cmsgpack = table.freeze(merge(builtins.cmsgpack, { _NAME = "cmsgpack", _VERSION = "lua-cmsgpack 0.4.0" })),
 }
 pick(_G, "gcinfo getmetatable ipairs next pairs rawequal rawget rawset", shared)
 pick(_G, "select tonumber type", shared)
 pick(base, "collectgarbage loadstring", shared)
-pick(builtins, "bit cjson cmsgpack struct", shared)
+pick(builtins, "bit struct", shared)
 
 -- Libraries probe for this limit of Redis, and Luau's own takes long to reach.
 function shared.unpack(items, first, last)

@@ -26,6 +26,7 @@ pub(super) const FUNCTIONS: &[Builtin] = &[
         Ok(())
     }),
     ("replacement", replacement_for_gsub),
+    ("swap_json_settings", super::json::swap_settings),
 ];
 
 fn name(call: &LuaCall, at: usize) -> Result<String> {

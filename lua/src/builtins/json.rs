@@ -4,6 +4,7 @@
 
 use std::ops::RangeInclusive;
 
+use gridkv_engine::coding::take_u32;
 use mlua::{Result, Table, Value};
 
 use super::{json_decode, json_encode};
@@ -36,6 +37,43 @@ pub(super) fn add_constants(cjson: &Table) -> Result<()> {
     cjson.raw_set("null", Value::NULL)?;
     cjson.raw_set("_NAME", "cjson")?;
     cjson.raw_set("_VERSION", "2.1.0")
+}
+
+/// For `cjson.new`: takes the settings from a string of an earlier call, or the defaults. Returns those before.
+pub(super) fn swap_settings(call: &mut LuaCall) -> Result<()> {
+    let given = call.given(0).map(|_| call.string(0)).transpose()?;
+    let new = given.and_then(|bytes| unpacked(&bytes)).unwrap_or_default();
+    let old = call.state().change(|settings| std::mem::replace(&mut settings.json, new));
+    call.push(LuaItem::String(packed(old).map(u32::to_le_bytes).as_flattened()))
+}
+
+fn packed(json: JsonSettings) -> [u32; 9] {
+    [
+        json.encode_max_depth,
+        json.decode_max_depth,
+        json.encode_number_precision,
+        json.encode_invalid_numbers.map_or(2, u32::from),
+        json.decode_invalid_numbers.into(),
+        json.encode_keep_buffer.into(),
+        json.sparse_convert.into(),
+        json.sparse_ratio,
+        json.sparse_safe,
+    ]
+}
+
+fn unpacked(mut bytes: &[u8]) -> Option<JsonSettings> {
+    let mut next = || take_u32(&mut bytes);
+    Some(JsonSettings {
+        encode_max_depth: next()?,
+        decode_max_depth: next()?,
+        encode_number_precision: next()?,
+        encode_invalid_numbers: [false, true].get(next()? as usize).copied(),
+        decode_invalid_numbers: next()? == 1,
+        encode_keep_buffer: next()? == 1,
+        sparse_convert: next()? == 1,
+        sparse_ratio: next()?,
+        sparse_safe: next()?,
+    })
 }
 
 fn count(

@@ -5,6 +5,7 @@ use mlua::{Error, Result};
 
 use crate::binding::{LuaCall, LuaItem};
 use crate::budget::ScriptBudget;
+use crate::numbers;
 use crate::state::{JsonSettings, MOST_NESTING};
 
 pub(super) fn decode(call: &mut LuaCall) -> Result<()> {
@@ -215,9 +216,8 @@ fn unsigned(text: &[u8]) -> Option<(f64, usize)> {
             return Some((number, word.len()));
         }
     }
-    if matches!(text, [b'0', b'x' | b'X', first, ..] if first.is_ascii_hexdigit()) {
-        let digits = text[2..].iter().map_while(|&byte| char::from(byte).to_digit(16));
-        return Some(digits.fold((0.0, 2), |(number, length), digit| (number * 16.0 + f64::from(digit), length + 1)));
+    if let Some(found) = numbers::hexadecimal(text) {
+        return Some(found);
     }
     if text.get(end) == Some(&b'.') {
         end = after_digits(end + 1);

@@ -33,7 +33,6 @@ fn the_documented_differences_hold() {
     let mut rig = Rig::new();
     for (source, part) in [
         ("return 0.1 + 0.2 .. ' ' .. 1e15 .. ' ' .. 1e-5", "|0.30000000000000004 1000000000000000 0.00001|"),
-        ("return (function(...) return arg end)()", "nonexistent global variable 'arg'"),
         ("local function f(n) if n == 0 then return 7 end return f(n - 1) end return f(15000)", ":7|"),
         ("local function f() return f() end f()", "stack overflow"),
         ("return #setmetatable({}, {__len = function() return 7 end})", ":7|"),
@@ -49,17 +48,45 @@ fn the_documented_differences_hold() {
         ("return ('abc'):match('%g+')", "|abc|"),
         ("local t = setmetatable({}, {__eq = function() return false end}) return t == t", "$-1|"),
         ("local t = {} for i = 1, 2 do t[i] = function() end end return t[1] == t[2]", ":1|"),
-        ("return 0x1p4", "Error compiling"),
         ("return tostring(0xffffffffffffffffff)", "|1.844674407371e+19|"),
         ("return tostring(-0)", "|-0|"),
         ("return coroutine.wrap(function() pcall(coroutine.yield, 7) end)()", ":7|"),
         ("return {server.SERVER_NAME, server.VALKEY_VERSION}", "*1|$6|gridkv|"),
-        ("return [[\0]]", "Error compiling"),
         ("return cmsgpack.unpack('\\207' .. ('\\255'):rep(8)) == 2^64", ":1|"),
         ("return server.REDIS_VERSION", "|7.2.0|"),
     ] {
         assert_has(&rig.eval(source), part, source);
     }
+}
+
+#[test]
+fn the_implicit_arg_hides_no_declared_one() {
+    let mut rig = Rig::new();
+    for source in [
+        "local arg = 7 return READ",
+        "local a, arg = 1, 7. do end return READ",
+        "local arg (function(...) arg = 7 end)() return arg",
+        "local arg; (function(...) arg = 7 end)() return arg",
+        "local function arg(...) return ... or arg(7) end return arg()",
+        "for _, arg in ipairs{7; 8} do return READ end",
+        "local n repeat local arg = 7 until (function() n = READ return 1 end)() return n",
+        "return (function(arg, ...) return arg end)(7)",
+        "return (function(...) local arg = 7 return READ end)()",
+        "local a: number, arg = 1, 7 return READ",
+        "local arg = if true then 7 else 8 return READ",
+        "do local arg = #`end 0x1p4` - 2 return READ end",
+    ] {
+        assert_eq!(rig.eval(&source.replace("READ", "(function(...) return arg end)()")), ":7|", "{source}");
+    }
+}
+
+#[test]
+fn a_library_has_the_implicit_arg_while_it_loads_and_later() {
+    let mut rig = Rig::new();
+    let body = "local function count(...) return arg.n end local early = count(nil, nil, nil)
+        redis.register_function('f', function(...) return {early, count(), arg[2]} end)";
+    let library = rig.load(body).unwrap();
+    assert_eq!(rig.fcall(library, "f"), "*3|:3|:0|*1|$2|a1|");
 }
 
 #[test]
