@@ -56,6 +56,7 @@ pub(crate) mod network_news;
 pub(crate) mod node_state;
 pub(crate) mod part;
 mod paused;
+pub(crate) mod promotion;
 pub(crate) mod public_view;
 pub(crate) mod requests;
 mod routes;

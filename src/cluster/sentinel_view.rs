@@ -2,11 +2,13 @@
 //!
 //! Not here: which node is the master, and the commands (`commands/sentinel/`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Instant;
 
 use gridkv_cluster::ids::NodeNo;
+
+use super::promotion::MasterPromotion;
 
 /// The only event that the port for data publishes, too.
 pub(crate) const SWITCH: &str = "+switch-master";
@@ -22,6 +24,8 @@ pub(crate) struct NamedMaster {
     pub(crate) ports: BTreeMap<NodeNo, Option<SocketAddr>>,
     /// Set by `SENTINEL FAILOVER`: this node is the master only if no other one can be.
     pub(crate) stands_back: bool,
+    /// Set while this node is the master, if it has reported the role of a replica before.
+    pub(crate) promotion: Option<MasterPromotion>,
     pub(crate) was_asked: bool,
     pub(crate) is_looking: bool,
 }
@@ -56,6 +60,12 @@ fn words(at: SocketAddr) -> String {
 impl SentinelView {
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &SeenNode> {
         std::iter::once(&self.master).chain(&self.replicas)
+    }
+
+    /// Whether the `old` view's master, or a replica that was up in it, is down or gone.
+    pub(crate) fn has_lost_node_since(&self, old: &SentinelView) -> bool {
+        let up = BTreeSet::from_iter(self.nodes().filter(|node| node.is_up).map(|node| node.at));
+        !up.contains(&old.master.at) || old.replicas.iter().any(|node| node.is_up && !up.contains(&node.at))
     }
 
     /// The other nodes as Sentinels. A client of a Sentinel port must be sent only to further such ports.

@@ -274,7 +274,7 @@ fn close(core: &CoreRc, filter: &Filter, now: Millis) -> i64 {
     killed as i64
 }
 
-fn views(core: &CoreRc) -> Vec<ClientView> {
+pub(super) fn views(core: &CoreRc) -> Vec<ClientView> {
     let mut views = core.connections.borrow().as_ref().map_or(Vec::new(), |all| all.views(core.id.index()));
     views.iter_mut().for_each(|view| view.listening.complete(&core.state.borrow().messages));
     views

@@ -20,6 +20,7 @@ use gridkv_engine::store::KeyCount;
 use gridkv_net::line::OneLine;
 use gridkv_net::session::REDIS_VERSION;
 
+use crate::clients::Caller;
 use crate::commands::Answered;
 use crate::commands::messages::{INFO_FIELDS, info_counts};
 use crate::commands::transports::{self, TransportUse};
@@ -182,14 +183,14 @@ static SECTIONS: [(&str, bool, Write); 14] = [
 ];
 
 /// `INFO [section …]`.
-pub(crate) async fn info(core: &CoreRc, is_at_core: bool, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+pub(crate) async fn info(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let wanted = wanted(&args[1..]);
     let settings = core.state.borrow().settings.clone();
     let (cores, readers) = each_core(core, |core| (core.metrics(), CoreReaders::of(core))).await.into_iter().unzip();
     let node = NodeMetrics { cores, uptime: settings.facts.started.elapsed() };
     let transports = transports::gather(core).await;
     let shows_role = wanted.iter().any(|place| SECTIONS[*place].0 == "Replication");
-    let master = if shows_role { super::sentinel::other_master(core).await } else { None };
+    let master = if shows_role { super::sentinel::other_master(core, caller).await } else { None };
     let host = Host {
         settings,
         transports,
@@ -204,7 +205,7 @@ pub(crate) async fn info(core: &CoreRc, is_at_core: bool, args: &[&[u8]], out: &
         replicas: if master.is_some() { Vec::new() } else { super::waiting::replicas(core) },
         master,
         users: core.state.borrow().users.all().len(),
-        at_core: is_at_core.then(|| core.id.index()),
+        at_core: caller.is_at_core.then(|| core.id.index()),
     };
     let page = render(&host, &node, &wanted);
     match str::from_utf8(&page) {

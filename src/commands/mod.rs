@@ -204,7 +204,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
     let out = &mut Writer::new(caller.protocol, out);
     match spec.name {
         "info" | "role" if caller.is_at_sentinel => sentinel::describe_port(core, spec, args, out).await,
-        "info" => info::info(core, caller.is_at_core, args, out).await,
+        "info" => info::info(core, caller, args, out).await,
         "config|get" => config::get(core, args, out),
         "config|set" => config::set(core, caller, args, out).await,
         "config|resetstat" => config::reset_statistics(core, out).await,
@@ -248,7 +248,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "save" => saving::save(core, out).await,
         "lastsave" => saving::last(core, out).await,
         "replicaof" | "slaveof" => replication::follow(core, caller, args, out).await,
-        "role" => replication::role(core, out).await,
+        "role" => replication::role(core, caller, out).await,
         "time" => {
             crate::clock::write_time(out);
             Ok(())

@@ -138,8 +138,8 @@ async fn tell_cores(core: &CoreRc, primary: Option<Arc<PrimaryLink>>) {
 }
 
 /// `ROLE`: a master with the nodes that have its other copies, or a replica with its master.
-pub(crate) async fn role(core: &CoreRc, out: &mut dyn Reply) -> Answered {
-    let master = super::sentinel::other_master(core).await;
+pub(crate) async fn role(core: &CoreRc, caller: &Caller, out: &mut dyn Reply) -> Answered {
+    let master = super::sentinel::other_master(core, caller).await;
     let Some(link) = core.state.borrow().following.link().cloned() else {
         if let Some(master) = master {
             let (state, offset) =

@@ -52,6 +52,9 @@ pub(super) async fn look(core: &CoreRc) -> Result<SentinelView, Refused> {
     });
     let is_replica = has_port(core) && !new.master.is_here;
     core.state.borrow().settings.facts.is_listed_replica.store(is_replica, Ordering::Relaxed);
+    if let Some(old) = old.as_ref().filter(|_| has_port(core)) {
+        super::promoted::on_look(core, old, &new).await;
+    }
     let events = old.map(|old| new.events_since(&old, &core.state.borrow().settings.config.sentinel_name));
     if let Some(events) = events.filter(|events| !events.is_empty()) {
         let tells_all = has_listeners(core);

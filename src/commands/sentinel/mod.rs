@@ -4,6 +4,7 @@
 //! that watches this node ([`gridkv_net::session::sentinel`]).
 
 mod master;
+mod promoted;
 
 use std::net::SocketAddr;
 
@@ -33,9 +34,15 @@ async fn seen(core: &CoreRc, is_at_sentinel: bool) -> Result<SentinelView, Refus
 }
 
 /// The master, if this node has a Sentinel port that lists the node itself as a replica.
-pub(super) async fn other_master(core: &CoreRc) -> Option<SocketAddr> {
+pub(super) async fn other_master(core: &CoreRc, caller: &Caller) -> Option<SocketAddr> {
     master::has_port(core).then_some(())?;
-    Some(seen(core, true).await.ok()?.master).filter(|master| !master.is_here).map(|master| master.at)
+    let client = caller.client.id;
+    let look = async move |core: &CoreRc| {
+        let master = master::look(core).await.ok()?.master;
+        with_control(core, |control| control.sentinel.promotion.iter_mut().for_each(|it| it.on_role_asked(client)));
+        (!master.is_here).then_some(master.at)
+    };
+    on_first_core(core, look).await?
 }
 
 fn own_id(view: &SentinelView) -> &str {

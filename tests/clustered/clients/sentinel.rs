@@ -99,6 +99,54 @@ fn roles_and_events_follow_the_master() {
     check(sentinel, "SENTINEL CKQUORUM mymaster =~ NOQUORUM");
 }
 
+/// StackExchange.Redis reads a node's role again only after a notice, or on a new connection.
+fn assert_new_master_corrects_clients(change: fn(&mut Cluster)) {
+    let plan = Cluster::plan(3, &[]).each_member(|_, it| it.with(&["--sentinel-listen", &free_address().to_string()]));
+    let mut cluster = plan.start();
+    cluster.until_whole();
+    let [mut deaf, mut listener, mut other] = ["SE.Redis", "SE.Redis", "redis-py"].map(|library| {
+        let mut client = cluster.nodes[1].connect();
+        check(&mut client, &format!("CLIENT SETINFO lib-name {library} => OK\nINFO replication =~ role:slave"));
+        client
+    });
+    ask(&mut listener, "SUBSCRIBE __Booksleeve_MasterChanged");
+    change(&mut cluster);
+    // The library may be too busy for the first notices.
+    for _ in 0..3 {
+        assert_eq!(flat(&listener.receive()), "message __Booksleeve_MasterChanged *");
+    }
+    assert_eq!(deaf.try_receive(), None);
+    check(&mut other, "INFO replication =~ role:master");
+}
+
+#[test]
+fn the_successor_of_a_killed_master_corrects_clients_that_keep_roles() {
+    assert_new_master_corrects_clients(|cluster| cluster.nodes[0].signal(libc::SIGKILL));
+}
+
+#[test]
+fn the_successor_of_a_frozen_master_corrects_clients_that_keep_roles() {
+    assert_new_master_corrects_clients(|cluster| cluster.nodes[0].signal(libc::SIGSTOP));
+}
+
+#[test]
+fn a_planned_failover_closes_only_unaware_clients_and_only_when_their_master_stops() {
+    assert_new_master_corrects_clients(|cluster| {
+        let [mut aware, mut deaf, mut listener] = [(); 3].map(|()| cluster.nodes[1].connect());
+        for client in [&mut aware, &mut deaf] {
+            check(client, "CLIENT SETNAME host(SE.Redis-v2.6) => OK");
+        }
+        ask(&mut listener, "SUBSCRIBE __Booksleeve_MasterChanged");
+        cluster.run(2, "SENTINEL FAILOVER mymaster");
+        (0..3).for_each(|_| _ = listener.receive());
+        check(&mut aware, "INFO replication =~ role:master");
+        check(&mut deaf, "PING => PONG");
+        cluster.nodes[0].signal(libc::SIGTERM);
+        assert_eq!(deaf.try_receive(), None);
+        check(&mut aware, "PING => PONG");
+    });
+}
+
 #[test]
 fn a_listed_replica_does_not_pass_for_the_follower_of_a_server() {
     let plan = Cluster::plan(2, &[]).each_member(|_, it| it.with(&["--sentinel-listen", &free_address().to_string()]));
