@@ -87,6 +87,15 @@ fn probe_messages() -> [Body; 2] {
     [Body::Probe { sent: 3, sightings: sightings.collect() }, Body::Echo { sent: 3, pace }]
 }
 
+fn lossy_links() -> Body {
+    Body::LossyLinks(vec![NodeNo(4), NodeNo(5)])
+}
+
+#[test]
+fn lossy_links_have_their_recorded_bytes() {
+    assert_recorded("probes-10.txt", &[lossy_links()], |body, to| to.extend(samples::envelope(body.clone()).encode()));
+}
+
 #[test]
 fn a_probe_has_its_recorded_bytes() {
     assert_recorded("probes-9.txt", &probe_messages(), |body, to| to.extend(samples::envelope(body.clone()).encode()));
@@ -124,7 +133,8 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
             .chain(newer_messages())
             .map(|(_, body)| body)
             .chain(survey_messages())
-            .chain(probe_messages()),
+            .chain(probe_messages())
+            .chain([lossy_links()]),
         Body::Register { message: RegisterMessage::Prepare { .. }, .. },
         Body::Register { message: RegisterMessage::Promise { .. }, .. },
         Body::Register { message: RegisterMessage::Accept { .. }, .. },
@@ -152,6 +162,7 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
         Body::HealthTold { .. },
         Body::Probe { .. },
         Body::Echo { .. },
+        Body::LossyLinks(_),
     );
     let Map { members, placements, .. } = samples::map();
     use {NodeStorage::*, Stage::*, Standing::*};

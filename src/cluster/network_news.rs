@@ -24,6 +24,12 @@ impl NetworkNews {
         for (one, other) in before.broken.difference(&found.broken) {
             tracing::info!(between = at(one), and = at(other), "a link no longer counts as broken");
         }
+        for (one, other) in found.lossy.difference(&before.lossy) {
+            tracing::warn!(between = at(one), and = at(other), "a link is lossy: other nodes take over the primaries");
+        }
+        for (one, other) in before.lossy.difference(&found.lossy) {
+            tracing::info!(between = at(one), and = at(other), "a link no longer counts as lossy");
+        }
         for (node, ms) in found.slow.iter().filter(|(node, _)| !before.slow.contains_key(node)) {
             tracing::warn!(at = at(node), ms, "a node is much slower than the others: they take over its primaries");
         }

@@ -75,6 +75,9 @@ pub(super) fn write_metrics(page: &mut MetricsPage, view: &NodeView) {
     family("link_broken", "1 while this node cannot reach a member that others can.", &|no| {
         Some(found.is_broken(view.me, no).into())
     });
+    family("link_lossy", "1 while the link to a member loses many packets, or flaps.", &|no| {
+        Some(found.is_lossy(view.me, no).into())
+    });
     family("slow", "1 while a member is much slower than the others.", &|no| Some(found.slow.contains_key(&no).into()));
 }
 
@@ -96,6 +99,14 @@ mod tests {
 
     fn to_do(view: &NodeView) -> String {
         next_steps(view, &view.verdict_by_map()).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_lossy_link_is_named_and_blocks_nothing() {
+        let view = with(NetworkFindings { lossy: [(NodeNo(1), NodeNo(2))].into(), ..Default::default() });
+        assert_eq!(to_do(&view), "check the network between 10.0.0.1:7380 and 10.0.0.2:7380, which loses packets");
+        assert_eq!(view.verdict_by_map().state, ClusterState::Degraded);
+        assert!(!view.facts().is_out_of_touch());
     }
 
     #[test]

@@ -27,7 +27,8 @@ pub(super) fn cures(view: &NodeView, verdict: &HealthVerdict) -> Vec<String> {
     let mut told = verdict.troubles.clone();
     told.retain(|&(trouble, no)| trouble != Fault(Stopping) && !is_told(trouble, no) && !is_effect(trouble, no));
     let mut steps = Vec::new();
-    let links = Vec::from_iter(told.extract_if(.., |(trouble, _)| matches!(trouble, BrokenLink { .. })));
+    let links =
+        Vec::from_iter(told.extract_if(.., |(trouble, _)| matches!(trouble, BrokenLink { .. } | LossyLink { .. })));
     steps.extend(links.iter().take(NAMED).map(|&(trouble, no)| cure(view, trouble, &[no])));
     for same in told.chunk_by(|a, b| name(a.0) == name(b.0)) {
         let nodes: Vec<NodeNo> = same.iter().map(|(_, no)| *no).collect();
@@ -56,6 +57,9 @@ fn cure(view: &NodeView, trouble: MemberTrouble, nodes: &[NodeNo]) -> String {
     let (at, is_here) = (addresses(view, nodes), nodes == [view.me]);
     match trouble {
         BrokenLink { to } => format!("check the network between {at} and {}, which is broken", addresses(view, &[to])),
+        LossyLink { to } => {
+            format!("check the network between {at} and {}, which loses packets", addresses(view, &[to]))
+        }
         Slow { ms } => format!("check the CPU, the disk and the network of {at}, which is slow: it answers in {ms} ms"),
         Silent => format!("check {at}, which gives no answer: it is frozen, cut off, or busy with a long command"),
         MemoryFull if is_here => format!("this node's memory is full, and it refuses writes: {MEMORY_CURE}"),
@@ -84,6 +88,7 @@ pub(super) fn describe(view: &NodeView, (trouble, no): (MemberTrouble, NodeNo)) 
     let at = addresses(view, &[no]);
     match trouble {
         BrokenLink { to } => format!("the link between {at} and {} is broken", addresses(view, &[to])),
+        LossyLink { to } => format!("the link between {at} and {} loses packets", addresses(view, &[to])),
         Slow { ms } => format!("{at} is slow, and answers in {ms} ms"),
         Silent => format!("{at} gives no answer"),
         MemoryFull => format!("the memory of {at} is full"),
@@ -104,6 +109,7 @@ fn name(trouble: MemberTrouble) -> &'static str {
     use {MemberTrouble::*, NodeFault::*};
     match trouble {
         BrokenLink { .. } => "broken link",
+        LossyLink { .. } => "lossy link",
         Slow { .. } => "slow",
         Silent => "silent",
         MemoryFull => "memory full",
@@ -122,7 +128,7 @@ fn name(trouble: MemberTrouble) -> &'static str {
 pub(super) fn as_json(view: &NodeView, verdict: &HealthVerdict) -> Value {
     let of = |trouble, no: NodeNo| {
         let mut entry = json!({ "no": no.0, "peer": addresses(view, &[no]), "trouble": name(trouble) });
-        if let MemberTrouble::BrokenLink { to } = trouble {
+        if let MemberTrouble::BrokenLink { to } | MemberTrouble::LossyLink { to } = trouble {
             entry["to"] = addresses(view, &[to]).into();
         }
         entry

@@ -75,6 +75,30 @@ fn both_ends_of_a_broken_link_serve_all_keys_and_every_status_names_it() {
 }
 
 #[test]
+fn every_status_names_a_flapping_link_and_its_ends_give_up_their_primaries() {
+    let ((cluster, network), is_over) = (networked(), AtomicBool::new(false));
+    thread::scope(|threads| {
+        let _end = RaiseOnDrop(&is_over);
+        threads.spawn(|| {
+            // Too short for the link to count as broken.
+            while !is_over.load(Ordering::Relaxed) {
+                network.cut(0, 1);
+                thread::sleep(Duration::from_millis(300));
+                network.heal();
+                thread::sleep(Duration::from_millis(400));
+            }
+        });
+        cluster.until_all("the link is named", |status| {
+            status["state"] == "degraded" && troubles(status, "lossy link").len() == 1
+        });
+        for node in &cluster.nodes {
+            until("the third node has all primaries", || (primaries(node)[..2] == [0, 0]).then_some(()));
+        }
+        (1..).zip(&cluster.nodes).for_each(|(count, node)| count_up(node, count));
+    });
+}
+
+#[test]
 fn a_slow_node_gives_up_its_primaries_and_gets_them_back() {
     let (cluster, is_over) = (networked().0, AtomicBool::new(false));
     thread::scope(|threads| {

@@ -120,6 +120,8 @@ pub enum Body {
     Probe { sent: u64, sightings: Vec<Sighting> },
     /// The answer to a probe. Version 9.
     Echo { sent: u64, pace: NodePace },
+    /// The members to which the sender has a lossy link. It goes with each probe while there are any. Version 10.
+    LossyLinks(Vec<NodeNo>),
 }
 
 /// What the round trip of a probe does not show about the node that answers it.

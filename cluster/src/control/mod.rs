@@ -30,6 +30,7 @@
 //! | `busy` | whose heartbeat is missing, or names a core |
 //! | `contact` | who is alive, and whether this node is cut off |
 //! | `probes` | how long each member is waited for; whether the link to it is broken |
+//! | `losses`, `pings` | whether that link is lossy; the datagrams that show it |
 //! | `clock_rounds`, [`clocks`] | when clocks are compared; which one is wrong |
 //! | `status`, `leading`, `joiners` | what a member reports; who leads and plans; who is silent in a move |
 //! | `failover` | which voter hears of a silent primary, and which replica takes over |
@@ -52,8 +53,10 @@ mod joiners;
 mod joining;
 mod leading;
 mod life;
+mod losses;
 mod maps;
 pub mod message;
+mod pings;
 mod probes;
 mod proposals;
 mod settings;
@@ -98,6 +101,7 @@ use leading::{Leading, PlannedProposal};
 use life::{OwnLife, SILENT_MS};
 use maps::MapSender;
 use message::{Body, Envelope, NodePace, Sender, SwitchReport};
+use pings::LinkPing;
 use probes::MemberProbes;
 pub use proposals::OUTCOME_UNKNOWN;
 use proposals::{MapOutcome, ProposalWaiter, Proposals, ProposerWork};
@@ -342,6 +346,9 @@ impl Control {
 impl Control {
     /// Handles a datagram.
     pub fn on_datagram(&mut self, now: Now, from: SocketAddr, bytes: &[u8], out: &mut ControlOutput) {
+        if let Some(ping) = LinkPing::decode(bytes) {
+            return self.probes.on_ping(now, &self.life, ping, out);
+        }
         let Some(notice) = BusyNotice::decode(bytes) else {
             return self.gossip(now, out, |membership, swim| membership.on_datagram(now, from, bytes, swim));
         };
@@ -463,6 +470,7 @@ impl Control {
             Body::HealthTold { round, report } => self.surveys.on_report(&self.life, &sender, round, &report, out),
             Body::Probe { sent, sightings } => self.on_probe(now, (&sender, sent, sightings), out),
             Body::Echo { sent, pace } => self.probes.on_echo(now, &self.life, &sender, sent, pace),
+            Body::LossyLinks(ends) => self.probes.on_lossy_links(now, &self.life, &sender, ends),
         }
         self.maps.on_heard(now, &self.life, &sender, out);
     }
@@ -536,6 +544,7 @@ impl Control {
     /// Call this when the core of the control plane was [late](crate::busy) by so much more, and its process ran.
     pub fn on_own_stall(&mut self, ms: Millis) {
         self.busy.own_ms += ms;
+        self.probes.on_own_stall(ms);
         self.contact.gossip(|membership, _| membership.on_own_stall(ms));
     }
 

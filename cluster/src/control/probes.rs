@@ -13,7 +13,8 @@
 //!   all, which is a matter of failover.
 //! - A stall gives one sample, however long it is; and none if either end has done long work meanwhile.
 //!
-//! Not here: what follows from the sightings of all ([`crate::health::NetworkFindings`]).
+//! Not here: when a link is lossy (`losses`), and what follows from the sightings of all
+//! ([`crate::health::NetworkFindings`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,10 +25,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::calls::is_member;
 use super::events::ControlOutput;
 use super::life::OwnLife;
+use super::losses::{FEW_PINGS, LATE_MS, LinkLosses};
 use super::message::{Body, NodePace, Sender};
+use super::pings::LinkPing;
 use crate::health::{NetworkFindings, NetworkJudge, ProbedLink, Sighting};
 use crate::ids::{NodeNo, Now};
-use crate::map::{LOG_3_VERSION, Map};
+use crate::map::{LOG_3_VERSION, LOG_4_VERSION, Map};
 use crate::planted::{Bug, Planted};
 
 /// The mean time between two rounds, and by how much it varies. Rounds in step with a limit of CPU time would always
@@ -43,6 +46,10 @@ const SAMPLES: usize = 11;
 const FEWEST_SAMPLES: usize = 7;
 /// A sample counts for so long.
 const SAMPLE_MS: Millis = 15_000;
+/// Most members that get many pings in one round. All answers must fit into the socket.
+const MOST_MEASURED: usize = 4;
+/// A member's word that a link is lossy holds for so long. It may come over that link.
+const LOSSY_MS: Millis = 5000;
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
@@ -60,7 +67,11 @@ struct ProbedMember {
     has_echoed: bool,
     /// The value of `unanswered` at which a third member has first vouched for it.
     vouched_at: Option<u8>,
-    is_broken: bool,
+    /// Since when the link is broken.
+    broken_at: Option<Millis>,
+    losses: LinkLosses,
+    /// The other ends of its lossy links, and when it has named them.
+    lossy_ends: (Vec<NodeNo>, Millis),
     /// The oldest first.
     samples: VecDeque<Sample>,
     /// Its last round trip without a queue of load.
@@ -80,7 +91,7 @@ impl ProbedMember {
 
     fn sighting(&self, node: NodeNo) -> Sighting {
         let link = match () {
-            () if self.is_broken => ProbedLink::Broken,
+            () if self.broken_at.is_some() => ProbedLink::Broken,
             () if self.has_echoed => ProbedLink::Answers,
             () => ProbedLink::Silent,
         };
@@ -89,10 +100,12 @@ impl ProbedMember {
     }
 
     /// A third member has got its echo. Returns whether that shows the link to be broken.
-    fn on_vouched(&mut self) -> bool {
+    fn on_vouched(&mut self, now: Millis) -> bool {
         let is_shown =
             self.unanswered + 1 >= SILENT && *self.vouched_at.get_or_insert(self.unanswered) < self.unanswered;
-        is_shown && !std::mem::replace(&mut self.is_broken, true)
+        let is_news = is_shown && self.broken_at.is_none();
+        self.broken_at = self.broken_at.or(is_news.then_some(now));
+        is_news
     }
 }
 
@@ -152,7 +165,7 @@ impl MemberProbes {
             |it: &&Sighting| it.link == ProbedLink::Answers || self.judge.planted.has(Bug::LinkBreaksUnvouched);
         for sighting in sightings.iter().filter(vouches) {
             if let Some(member) = self.members.get_mut(&sighting.node).filter(|member| member.unanswered > 1) {
-                self.has_news |= member.on_vouched();
+                self.has_news |= member.on_vouched(now.mono);
                 vouched.push(sighting.node);
             }
         }
@@ -165,7 +178,14 @@ impl MemberProbes {
 
     pub(super) fn on_echo(&mut self, now: Now, life: &OwnLife, sender: &Sender, sent: Millis, pace: NodePace) {
         let Some(member) = self.members.get_mut(&sender.no).filter(|_| is_member(life, sender)) else { return };
-        self.has_news |= std::mem::take(&mut member.is_broken) || member.unanswered >= SILENT;
+        self.has_news |= member.broken_at.is_some() || member.unanswered >= SILENT;
+        if let Some(broken_at) = member.broken_at.take() {
+            member.losses.on_mended(now.mono, broken_at);
+        }
+        let fastest = member.samples.iter().map(|sample| sample.round_trip_ms).min().unwrap_or(0);
+        if now.mono.saturating_sub(sent) >= fastest.saturating_add(LATE_MS).into() {
+            member.losses.on_doubt(now.mono);
+        }
         (member.unanswered, member.has_echoed, member.vouched_at) = (0, true, None);
         if sent > now.mono || member.timed.is_some_and(|(at, _)| sent < at) {
             return;
@@ -188,6 +208,54 @@ impl MemberProbes {
     pub(super) fn on_busy(&mut self, node: NodeNo) {
         if let Some(member) = self.members.get_mut(&node) {
             (member.unanswered, member.vouched_at) = (0, None);
+            member.losses.on_busy();
+        }
+    }
+
+    /// This node's first core was late by so much.
+    pub(super) fn on_own_stall(&mut self, ms: Millis) {
+        if ms >= ROUND_MS {
+            self.members.values_mut().for_each(|member| member.losses.on_busy());
+        }
+    }
+
+    pub(super) fn on_ping(&mut self, now: Now, life: &OwnLife, ping: LinkPing, out: &mut ControlOutput) {
+        let Some(map) = probed_map(life).filter(|map| map.cluster == ping.cluster) else { return };
+        if !ping.is_answer {
+            let answer = LinkPing { sender: life.me(), is_answer: true, ..ping };
+            out.datagrams.extend(map.member(ping.sender).map(|member| (member.about.peer, answer.encode())));
+        } else if let Some(member) = self.members.get_mut(&ping.sender) {
+            member.losses.on_answer(now.mono, ping.round, ping.number);
+        }
+    }
+
+    pub(super) fn on_lossy_links(&mut self, now: Now, life: &OwnLife, sender: &Sender, ends: Vec<NodeNo>) {
+        let is_sound = is_member(life, sender) && life.map().is_some_and(|map| ends.len() <= 2 * map.members.len());
+        if let Some(member) = self.members.get_mut(&sender.no).filter(|_| is_sound) {
+            member.lossy_ends = (ends, now.mono);
+        }
+    }
+
+    /// The members to which this node has a lossy link.
+    fn lossy_ends(&self, now: Now) -> impl Iterator<Item = NodeNo> {
+        self.members.iter().filter(move |(_, member)| member.losses.is_lossy(now.mono)).map(|(&node, _)| node)
+    }
+
+    /// Sends the pings of a round, and tells all members what the earlier ones have shown.
+    fn measure_losses(&mut self, now: Now, life: &OwnLife, map: &Map, out: &mut ControlOutput) {
+        let (ends, mut measured) = (Vec::from_iter(self.lossy_ends(now)), 0);
+        let ping = LinkPing { cluster: map.cluster, sender: life.me(), round: now.mono, number: 0, is_answer: false };
+        for other in map.present() {
+            let Some(member) = self.members.get_mut(&other.no) else { continue };
+            if member.unanswered > 0 {
+                member.losses.on_doubt(now.mono);
+            }
+            let pings = member.losses.begin_round(now.mono, measured < MOST_MEASURED);
+            measured += usize::from(pings > FEW_PINGS);
+            out.datagrams.extend((0..pings).map(|number| (other.about.peer, LinkPing { number, ..ping }.encode())));
+            if !ends.is_empty() {
+                life.send(other.about.peer, Body::LossyLinks(ends.clone()), out);
+            }
         }
     }
 
@@ -216,6 +284,9 @@ impl MemberProbes {
         if is_due {
             let jitter = xxh3_64_with_seed(&now.mono.to_le_bytes(), life.me().0.into()) % (2 * JITTER_MS);
             self.round_at = map.map(|_| now.mono + ROUND_MS - JITTER_MS + jitter);
+            if let Some(map) = map.filter(|map| map.version >= LOG_4_VERSION) {
+                self.measure_losses(now, life, map, out);
+            }
             for member in others() {
                 life.send(member.about.peer, Body::Probe { sent: now.mono, sightings: own.clone() }, out);
             }
@@ -226,8 +297,8 @@ impl MemberProbes {
         }
         let found = map.map(|map| self.find(now, (map, life.me()), alive, &own)).unwrap_or_default();
         let Self { findings: before, .. } = self;
-        let has_changed = (&found.broken, &found.hindered, found.lacks_voters)
-            != (&before.broken, &before.hindered, before.lacks_voters)
+        let has_changed = (&found.broken, &found.lossy, &found.hindered, found.lacks_voters)
+            != (&before.broken, &before.lossy, &before.hindered, before.lacks_voters)
             || !found.slow.keys().eq(before.slow.keys());
         self.findings = Arc::new(found);
         has_changed
@@ -242,6 +313,11 @@ impl MemberProbes {
     ) -> NetworkFindings {
         let fresh = self.members.iter().filter(|(_, member)| member.sightings.1 + FRESH_MS > now.mono);
         let all = Vec::from_iter(fresh.map(|(&by, member)| (by, &member.sightings.0[..])).chain([(me, own)]));
+        let told = self.members.iter().filter(|(_, member)| member.lossy_ends.1 + LOSSY_MS > now.mono);
+        let told = told.flat_map(|(&by, member)| member.lossy_ends.0.iter().map(move |&end| (by, end)));
+        let lossy = told.chain(self.lossy_ends(now).map(|end| (me, end)));
+        let lossy = lossy.filter(|(by, end)| by != end && alive.contains(end) && map.version >= LOG_4_VERSION);
+        let lossy = lossy.map(|(by, end)| (by.min(end), by.max(end))).collect();
         let answers = |node| node == me || self.members.get(&node).is_some_and(|member| member.unanswered < SILENT);
         let round_trip = |(&node, member): (&NodeNo, &ProbedMember)| {
             Some((node, Millis::from(member.median(1, |sample| sample.round_trip_ms)?)))
@@ -249,7 +325,7 @@ impl MemberProbes {
         NetworkFindings {
             lacks_voters: !map.is_majority(answers),
             round_trips: self.members.iter().filter_map(round_trip).collect(),
-            ..self.judge.judge(now.mono, alive, &all)
+            ..self.judge.judge(now.mono, alive, &all, lossy)
         }
     }
 }

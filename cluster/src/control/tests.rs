@@ -3,6 +3,7 @@
 mod abstention;
 mod failover;
 mod forks;
+mod losses;
 mod numbers;
 mod survey;
 
@@ -56,6 +57,8 @@ struct World {
     network: BinaryHeap<Arrival>,
     events: Vec<(NodeId, ClusterEvent)>,
     cut: Vec<(SocketAddr, SocketAddr)>,
+    /// The percentage of packets that are lost from one node to another. A message then comes late.
+    loss: BTreeMap<(SocketAddr, SocketAddr), u64>,
     /// No link between nodes stands.
     datagrams_only: bool,
     /// Nodes whose disks have failed, so that they do not vote.
@@ -117,7 +120,11 @@ impl World {
         let waits = self.datagrams_only && matches!(what, What::Message(_)) && from != to;
         if !self.cut.contains(&(from, to)) && !waits {
             self.seq += 1;
-            self.network.push(Arrival { at: self.now + 1, seq: self.seq, to, what });
+            let chance = xxhash_rust::xxh3::xxh3_64(&self.seq.to_le_bytes()) % 100;
+            let is_lost = self.loss.get(&(from, to)).is_some_and(|percent| chance < *percent);
+            if !is_lost || matches!(what, What::Message(_)) {
+                self.network.push(Arrival { at: self.now + if is_lost { 20 } else { 1 }, seq: self.seq, to, what });
+            }
         }
     }
 

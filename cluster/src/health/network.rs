@@ -1,4 +1,4 @@
-//! Which links are broken and which members are slow, going by what all members say of their probes.
+//! Which links are broken or lossy and which members are slow, going by what all members say of their probes.
 //!
 //! ```text
 //!   each member's sightings ──▶ NetworkJudge ──▶ NetworkFindings ──▶ the planner, the status, readiness
@@ -61,7 +61,7 @@ pub struct Sighting {
 pub enum Hindrance {
     /// It had one of the others a while ago. It keeps what it has, and gets no more.
     Probation,
-    /// It is slow.
+    /// It is slow, or an end of a lossy link.
     Slow,
     /// The clients of some member cannot reach it.
     BrokenLink,
@@ -74,9 +74,11 @@ pub enum Hindrance {
 pub struct NetworkFindings {
     /// The ends of each broken link, the lower number first.
     pub broken: BTreeSet<(NodeNo, NodeNo)>,
+    /// The same for each link that loses many packets, or flaps. It may be broken at times, too.
+    pub lossy: BTreeSet<(NodeNo, NodeNo)>,
     /// The slow members, and how long each is waited for.
     pub slow: BTreeMap<NodeNo, Millis>,
-    /// What follows from both.
+    /// What follows from these.
     pub hindered: BTreeMap<NodeNo, Hindrance>,
     /// Whether most voters have left this node's probes without an echo for two seconds.
     pub lacks_voters: bool,
@@ -88,6 +90,11 @@ impl NetworkFindings {
     /// Whether the link between two members is broken.
     pub fn is_broken(&self, one: NodeNo, other: NodeNo) -> bool {
         self.broken.contains(&(one.min(other), one.max(other)))
+    }
+
+    /// Whether the link between two members is lossy.
+    pub fn is_lossy(&self, one: NodeNo, other: NodeNo) -> bool {
+        self.lossy.contains(&(one.min(other), one.max(other)))
     }
 
     /// Whether a member is an end of any broken link.
@@ -120,8 +127,14 @@ pub(crate) struct NetworkJudge {
 pub(crate) type Sightings<'a> = [(NodeNo, &'a [Sighting])];
 
 impl NetworkJudge {
-    /// The findings that follow from the sightings.
-    pub(crate) fn judge(&mut self, now: Millis, alive: &BTreeSet<NodeNo>, all: &Sightings<'_>) -> NetworkFindings {
+    /// The findings that follow from the sightings, and from the links that an end calls lossy.
+    pub(crate) fn judge(
+        &mut self,
+        now: Millis,
+        alive: &BTreeSet<NodeNo>,
+        all: &Sightings<'_>,
+        lossy: BTreeSet<(NodeNo, NodeNo)>,
+    ) -> NetworkFindings {
         let seen = || {
             let of_alive = all.iter().flat_map(|(by, seen)| seen.iter().map(|sighting| (*by, sighting)));
             of_alive.filter(|(by, it)| *by != it.node && alive.contains(by) && alive.contains(&it.node))
@@ -138,10 +151,11 @@ impl NetworkJudge {
         let slow = self.find_slow(now, nearest.into_iter().map(|(node, (ms, _))| (node, ms)).collect(), &writers);
         let mut hindered: BTreeMap<_, _> = slow.keys().map(|&node| (node, Hindrance::Slow)).collect();
         if !self.planted.has(Bug::BrokenLinkIgnored) {
+            hindered.extend(blame(&lossy, alive.len()).into_keys().map(|node| (node, Hindrance::Slow)));
             hindered.extend(blame(&broken, alive.len()));
         }
         self.add_probations(now, &mut hindered);
-        NetworkFindings { broken, slow, hindered, ..NetworkFindings::default() }
+        NetworkFindings { broken, lossy, slow, hindered, ..NetworkFindings::default() }
     }
 
     fn find_slow(
@@ -221,7 +235,7 @@ mod tests {
         };
         let rows = Vec::from_iter((1..=size).map(|by| Vec::from_iter((1..=size).map(|of| sighting(by, of)))));
         let all = Vec::from_iter((1..).map(NodeNo).zip(rows.iter().map(Vec::as_slice)));
-        judge.judge(now, &(1..=size).map(NodeNo).collect(), &all)
+        judge.judge(now, &(1..=size).map(NodeNo).collect(), &all, BTreeSet::new())
     }
 
     fn hindered(size: u16, see: fn(u16, u16) -> Option<u16>) -> Vec<(u16, Hindrance)> {

@@ -109,6 +109,11 @@ pub enum MemberTrouble {
         /// The other member.
         to: NodeNo,
     },
+    /// Its link to another member loses many packets, or flaps.
+    LossyLink {
+        /// The other member.
+        to: NodeNo,
+    },
     /// It has not answered: it is frozen, cut off from this node, or busy with one long command.
     Silent,
     /// Writes are refused for its memory.
@@ -143,7 +148,7 @@ impl MemberTrouble {
     /// Whether no node should be restarted meanwhile. Full memory and slowness lose nothing, and a restart may be their
     /// cure.
     pub fn forbids_restart(self) -> bool {
-        !matches!(self, MemberTrouble::MemoryFull | MemberTrouble::Slow { .. })
+        !matches!(self, MemberTrouble::MemoryFull | MemberTrouble::Slow { .. } | MemberTrouble::LossyLink { .. })
     }
 }
 
@@ -225,7 +230,7 @@ impl HealthVerdict {
             () => ClusterState::Ok,
         };
         let is_only_slow = matches!(state, ClusterState::Ok | ClusterState::TooFewNodes)
-            && has(|trouble| matches!(trouble, MemberTrouble::Slow { .. }));
+            && has(|trouble| matches!(trouble, MemberTrouble::Slow { .. } | MemberTrouble::LossyLink { .. }));
         let state = if is_only_slow { ClusterState::Degraded } else { state };
         let is_settling = survey.reports.values().any(|report| report.is_settling);
         HealthVerdict { state, conditions, shards, troubles, is_settling, is_only_slow, stuck_locks }
@@ -309,6 +314,7 @@ fn troubles(
     // Of a link of its own, only this node is in reach.
     let links = network.broken.iter().map(|&(one, other)| if other == me { (other, one) } else { (one, other) });
     found.extend(links.map(|(node, to)| (MemberTrouble::BrokenLink { to }, node)));
+    found.extend(network.lossy.difference(&network.broken).map(|&(node, to)| (MemberTrouble::LossyLink { to }, node)));
     found.extend(network.slow.iter().map(|(&node, &ms)| (MemberTrouble::Slow { ms }, node)));
     for (&from, report) in &survey.reports {
         found.extend(report.faults.iter().map(|&fault| (MemberTrouble::Fault(fault), from)));

@@ -130,7 +130,11 @@ fn candidates<'a>(core: &CoreRc, view: &'a NodeView) -> Vec<&'a Member> {
         view.map.present().filter(|it| it.standing == Standing::Up && it.about.client.port() != 0 && runs(it)),
     );
     // The ends of a broken link could not agree on either of them.
-    members.sort_by_key(|member| view.network.has_broken_link(member.no));
+    // A lossy link is broken at times, and the master must not change with each of them.
+    let links = || view.network.broken.union(&view.network.lossy);
+    members.sort_by_key(|member| {
+        (view.network.has_broken_link(member.no), links().any(|&(one, other)| [one, other].contains(&member.no)))
+    });
     members
 }
 

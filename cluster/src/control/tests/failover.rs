@@ -13,12 +13,12 @@ const SILENT: DoubtReason = DoubtReason::Silent { last: LAST };
 /// The reports, and two round trips to the voters.
 const ONE_CHANGE_MS: Millis = 6;
 
-fn peer(n: u16) -> SocketAddr {
+pub(super) fn peer(n: u16) -> SocketAddr {
     candidate(n, 0).peer
 }
 
 /// A cluster at rest, in which node `n` has the number `n`.
-fn cluster(nodes: u16) -> World {
+pub(super) fn cluster(nodes: u16) -> World {
     let mut world = World::default();
     let new = NewCluster { cluster: 77, seed: 5, shards: 32, quorums: QUORUMS, replication: ReplicationMode::Log };
     for n in 1..=nodes {

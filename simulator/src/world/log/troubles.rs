@@ -194,7 +194,7 @@ impl World {
     pub(super) fn judge_blame(&mut self, node: usize, asked_at: u64, verdict: &HealthVerdict) {
         let Some((network, trouble)) = self.trouble().filter(|(it, _)| asked_at >= it.times.0 * MS) else { return };
         let named = verdict.troubles.iter().flat_map(|&(trouble, no)| match trouble {
-            MemberTrouble::BrokenLink { to } => vec![no, to],
+            MemberTrouble::BrokenLink { to } | MemberTrouble::LossyLink { to } => vec![no, to],
             MemberTrouble::Slow { .. } => vec![no],
             _ => Vec::new(),
         });
