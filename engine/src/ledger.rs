@@ -2,7 +2,7 @@
 //!
 //! It is a hash under an inner key that no client can name. So records, undo, digests, full syncs and snapshots carry
 //! it like any other entry. It is never counted, listed, evicted or announced, and it exists only while a transaction
-//! over several shards is open.
+//! over several shards is open, or a flush is unfinished (`store/flushing.rs`).
 //!
 //! The engine knows two kinds of fields, because a locked key must neither expire nor be evicted:
 //!

@@ -26,7 +26,7 @@ use crate::cores::gather::{STOPPING, all_logged, each_core};
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::CoreState;
 use crate::data::choice::KeyChoice;
-use crate::data::flush::{SLICE_OF_SHARD, SliceEnd, run_order, slice_order};
+use crate::data::flush::{SLICE_OF_SHARD, SliceEnd, run_order, slice_order, unfinished};
 
 /// Orders that a core has under way. Their primaries may run all in one turn.
 const AT_ONCE: usize = 8;
@@ -73,7 +73,7 @@ pub(crate) async fn delete(core: &CoreRc, choice: Option<KeyChoice>, level: Leve
     let pass = async || delete_once(core, choice.clone(), level).await.map(|keys| deleted += keys);
     match walks::at_rest(core, Level::Quorum, pass).await {
         Ok(()) => Ok(deleted),
-        Err(why) => Err(format!("UNKNOWN some keys may be left: repeat the command when this is over: {why}").into()),
+        Err(why) => Err(unfinished(&why).into()),
     }
 }
 

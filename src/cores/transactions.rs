@@ -22,7 +22,7 @@ use gridkv_cluster::spanning::step::{LockScope, StepReply};
 use gridkv_engine::Millis;
 use gridkv_engine::command::{Flags, Route};
 use gridkv_engine::database::Database;
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::budget::ClientBudget;
 use gridkv_net::request::packed::Transaction;
@@ -241,6 +241,12 @@ fn apply(
                 part.committed_commands(&packed, protocol, &mut reply);
                 before.into_iter().for_each(|before| part.runner.store.budget_mut().restore_limits(before));
             })
+        }
+        LocalShare::BeginFlush(database) => {
+            let CoreState { store, now, .. } = state;
+            store.keep_unsplit(true);
+            store.owned().for_each(|shard| store.begin_flush(ShardId(shard), database, *now));
+            store.keep_unsplit(false);
         }
         LocalShare::Changes(flushed, entries) => {
             with_part(state, (terms, 0, false), |part| {

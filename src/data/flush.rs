@@ -35,6 +35,11 @@ use super::choice::KeyChoice;
 /// Error text for FLUSHALL in a cluster.
 pub(crate) const NO_FLUSH: &str = "ERR FLUSHALL and FLUSHDB do not run on replicated data: one node cannot empty the copies of the others; delete keys instead, or switch the cluster to the replicated log";
 
+/// Error text for a deletion in all shards that some shard has not confirmed.
+pub(crate) fn unfinished(why: &str) -> String {
+    format!("UNKNOWN some keys may be left: repeat the command when this is over: {why}")
+}
+
 /// Whether a command is FLUSHALL, which empties the node on every core.
 #[inline]
 pub(crate) fn empties(spec: &Spec) -> bool {

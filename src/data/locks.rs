@@ -17,6 +17,7 @@ use futures_channel::oneshot;
 use gridkv_cluster::spanning::step::Seniority;
 use gridkv_cluster::spanning::tickets::TicketName;
 use gridkv_engine::Millis;
+use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, NumberMap};
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{LentEntry, Store};
@@ -147,6 +148,8 @@ pub(crate) enum LocalShare {
     Commands(Vec<u8>, Protocol, bool),
     /// It flushes the databases of a bit set, and then takes these changes over.
     Changes(u16, Vec<LentEntry>),
+    /// It gives its shards a flush mark.
+    BeginFlush(Database),
     /// As [`ShareRequest::Publishing`](super::share::ShareRequest::Publishing).
     Publishing(TicketName, Vec<u8>, Box<LocalShare>),
 }

@@ -97,6 +97,14 @@ pub(crate) fn stamped_page(store: &mut Store, shard: ShardId, question: &[u8], w
     Some(page(store, shard, question, wall, true)?.to_bytes())
 }
 
+/// Whether a question need not wait, because the shard's ledger has nothing but the flush mark of another database.
+pub(crate) fn passes_flush(store: &mut Store, shard: ShardId, mut question: &[u8]) -> bool {
+    let Some(flushed) = store.flushed_database(shard) else { return false };
+    let choice = take_numbers(&mut question).and_then(|[_, _, _, _]| KeyChoice::read(question));
+    choice.and_then(|choice| choice.database).is_some_and(|database| database != flushed)
+        && store.ledger(shard).is_some_and(|ledger| ledger.len() == 1)
+}
+
 fn page(store: &mut Store, shard: ShardId, mut question: &[u8], wall: Millis, stamps: bool) -> Option<KeyPage> {
     let [from, keys, entries, bytes] = take_numbers(&mut question)?;
     let (entries, bytes) = (PageLimits::MOST.entries.min(entries as usize), PageLimits::MOST.bytes.min(bytes as usize));

@@ -4,7 +4,7 @@
 //!   request   u8 kind │ by kind:  check              u8 flags │ u8 database │ packed transaction
 //!                                 commands, collect  u8 protocol │ u8 is limited │ packed transaction
 //!                                 changes            u16 flushed databases │ lent entries
-//!                                 flush              u8 database
+//!                                 flush, begin flush u8 database
 //!                                 lend               field: listings │ fields: inner keys
 //!                                 works              fields: atomic work
 //!                                 layout             u8 whether it waits for a lock
@@ -79,6 +79,10 @@ pub(crate) enum ShareRequest<'a> {
     LendSmall(&'a [u8]),
     /// From version 9 on: the bytes of [`DistantSteps`](super::atomic::distant::DistantSteps).
     Distant(&'a [u8]),
+    /// From version 10 on: gives the shard a flush mark, so that its primary deletes the keys of a database in slices.
+    BeginFlush(Database),
+    /// From version 10 on. The reply is the number of keys that a flush has yet to delete, or empty without a mark.
+    FlushRest,
 }
 
 /// A check that also finds what could go wrong after the commit, and tells the shard's time.
@@ -190,6 +194,8 @@ impl<'a> ShareRequest<'a> {
             }
             ShareRequest::LendSmall(wanted) => ([13, 0, 0], wanted),
             ShareRequest::Distant(steps) => ([14, 0, 0], steps),
+            ShareRequest::BeginFlush(database) => ([15, number(Some(database)), 0], &[]),
+            ShareRequest::FlushRest => ([16, 0, 0], &[]),
         };
         [&[SHARE_FORM][..], &head, &middle, rest].concat()
     }
@@ -237,6 +243,8 @@ impl<'a> ShareRequest<'a> {
             }
             13 => ShareRequest::LendSmall(rest),
             14 => ShareRequest::Distant(rest),
+            15 => ShareRequest::BeginFlush(Database::new(first.into())?),
+            16 => ShareRequest::FlushRest,
             _ => return None,
         })
     }
@@ -364,13 +372,18 @@ mod tests {
             LendSmall(b"keys"),
             Distant(b"steps"),
         ];
+        let of_flushes = [BeginFlush(third), FlushRest];
+        assert_recorded("flushes-10.txt", &of_flushes, |request, to| to.extend(request.to_bytes()));
+        of_flushes.iter().for_each(|it| assert_eq!(ShareRequest::read(&it.to_bytes()[1..]), Some(*it)));
         assert_each_variant!(
-            requests.into_iter().chain(later),
+            requests.into_iter().chain(later).chain(of_flushes),
             Check { .. },
             Commands { .. },
             Collect { .. },
             Changes { .. },
             Flush(_),
+            BeginFlush(_),
+            FlushRest,
             Lend(_),
             Works(_),
             Layout { .. },

@@ -24,6 +24,8 @@ pub(super) struct NodeFiles {
     pub(super) place: Option<Arc<DataDirectory>>,
     /// The cluster with the replicated log that it remembers, or 0.
     pub(super) logged_cluster: u64,
+    /// Whether the node remembers itself as the only member of its cluster.
+    pub(super) was_alone: bool,
 }
 
 impl NodeFiles {
@@ -37,7 +39,12 @@ impl NodeFiles {
         let open = |of: &ClusterConfig| patience.wait_for(|| open_own(config, of));
         let mut own = config.cluster.as_ref().map(open).transpose()?;
         let Some(data) = &config.data else {
-            return Ok(NodeFiles { member: own.map(|own| (own, NodeStorage::Memory)), place: None, logged_cluster: 0 });
+            return Ok(NodeFiles {
+                member: own.map(|own| (own, NodeStorage::Memory)),
+                place: None,
+                logged_cluster: 0,
+                was_alone: false,
+            });
         };
         let is_scratch = config.backend == SCRATCH_BACKEND;
         let mut forgotten_cluster = None;
@@ -89,9 +96,10 @@ impl NodeFiles {
                 );
             }
         }
+        let was_alone = known.as_ref().is_some_and(|map| map.present().count() == 1 && map.holders().len() == 1);
         let logged_cluster = known.filter(Map::has_log).map(|map| map.cluster);
         let logged_cluster = logged_cluster.or(forgotten_cluster.filter(|_| place.has_notes())).unwrap_or(0);
-        Ok(NodeFiles { member: own.map(|own| (own, storage)), place: Some(Arc::new(place)), logged_cluster })
+        Ok(NodeFiles { member: own.map(|own| (own, storage)), place: Some(Arc::new(place)), logged_cluster, was_alone })
     }
 }
 

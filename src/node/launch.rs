@@ -78,6 +78,8 @@ pub(crate) struct CoreStart {
     pub(crate) place: Option<Arc<DataDirectory>>,
     /// The cluster with the replicated log that the node remembers, or 0.
     pub(crate) logged_cluster: u64,
+    /// Whether the node remembers itself as the only member of its cluster.
+    pub(crate) was_alone: bool,
 }
 
 /// What a core needs to start in a cluster.
@@ -144,7 +146,12 @@ fn open_kept(
     if !restored.torn.is_empty() {
         recovery.on_torn_end();
     }
+    // The recovery closes the shards of a cluster, whose primaries finish a flush. An only copy needs no primary.
+    if start.was_alone {
+        store.finish_flushes(unix_ms())?;
+    }
     recovery.finish(store);
+    store.finish_flushes(unix_ms())?;
     let core = start.id.0;
     for (path, bytes) in &restored.torn {
         tracing::warn!(

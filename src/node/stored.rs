@@ -172,7 +172,7 @@ fn run(store: &mut Store, shard: ShardId, request: ShareRequest<'_>, now: Millis
             });
             result
         }
-        ShareRequest::Flush(database) => {
+        ShareRequest::Flush(database) | ShareRequest::BeginFlush(database) => {
             run(store, shard, ShareRequest::Changes { flushed: 1 << database.index(), entries: &[] }, now)
         }
         ShareRequest::Changes { flushed, entries } => {

@@ -50,7 +50,7 @@ impl ShardCopy {
     ) -> bool {
         let is_changing = self.awaits_change(Some(key))
             || store.recorder().undo_bytes(shard) > 0 && store.recorder().is_uncommitted(hash);
-        let is_locked = store.entries().has_ledger(shard) && store.lock_of(hash).is_some();
+        let is_locked = store.entries().has_ledger(shard) && store.is_barred(hash, key);
         let has_expired = store.entries().has_expiring(shard) && store.has_expired(hash, key, wall);
         (!is_changing || planted.has(Bug::ReadShowsUnsettled))
             && (!is_locked || planted.has(Bug::LeasedReadIgnoresLock))

@@ -105,6 +105,7 @@ macro_rules! lend {
 }
 
 mod copy_reads;
+mod flushing;
 #[cfg(test)]
 mod lease_tests;
 mod leases;

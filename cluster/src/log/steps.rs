@@ -36,7 +36,7 @@ fn is_locked(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request
     let mut is_locked = false;
     runner.keys(request, &mut |key| {
         let hash = cx.store.locate(key);
-        is_locked = is_locked || cx.view.shard(hash) == cx.shard && cx.store.lock_of(hash).is_some();
+        is_locked = is_locked || cx.view.shard(hash) == cx.shard && cx.store.is_barred(hash, key);
     });
     is_locked
 }

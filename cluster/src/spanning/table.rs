@@ -15,7 +15,7 @@
 //!
 //! Not here: making the record of a step, and holding plain requests back (`log/steps.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gridkv_engine::Millis;
 use gridkv_engine::coding::take_u64;
@@ -136,6 +136,8 @@ pub(crate) struct LockTables {
     pub(crate) overdue: Vec<OverdueTxn>,
     pub(crate) replies: KeptReplies,
     pub(crate) walks: WaitingWalks,
+    /// The shards with a flush mark that may be ready for their next slice.
+    pub(crate) flushing: BTreeSet<ShardId>,
     /// Until then no transaction gets its first lock in a shard.
     pub(crate) paused_until: Millis,
 }
@@ -220,6 +222,7 @@ impl LockTables {
 
     /// Looks for overdue transactions in a shard that this core serves in a term.
     pub(crate) fn on_tick(&mut self, store: &mut Store, (shard, term): (ShardId, u64), view: &View, now: Millis) {
+        self.flushing.extend(store.flushed_database(shard).map(|_| shard));
         let Some(ledger) = store.ledger(shard) else {
             return self.on_quiet(shard, now);
         };
@@ -266,9 +269,10 @@ impl LockTables {
         })
     }
 
-    /// Whether a shard has a lock.
+    /// Whether a shard has a lock, or a flush mark.
     pub(crate) fn has_locks(store: &mut Store, shard: ShardId) -> bool {
         store.ledger(shard).is_some_and(|ledger| tries_of(ledger, HOLDER).next().is_some())
+            || store.flushed_database(shard).is_some()
     }
 }
 
@@ -318,6 +322,12 @@ impl LockTable {
         let floor = store.layout_floor(place.shard);
         if txn.layout < floor && !wanted.is_empty() && !place.planted.has(Bug::LockIgnoresFloor) {
             return Err(StepReply::Moved.into());
+        }
+        // A flush is committed, so it is senior to all.
+        if store.flushed_database(place.shard).is_some()
+            && (scope.is_whole || scope.keys.iter().any(|key| store.is_being_flushed(place.shard, key)))
+        {
+            return Err(StepReply::Busy(Seniority::default()).into());
         }
         let ledger =
             store.ledger(place.shard).filter(|_| !(scope.is_whole && place.planted.has(Bug::WholeLockIgnoresKeys)));

@@ -2,6 +2,7 @@
 //!
 //! A transaction may be answered before a shard has its share. But that shard then has its lock. So such a read waits
 //! for the locks that it finds at first, and for no later one. It claims nothing, so it holds up no transaction.
+//! It also waits while the shard has a flush mark.
 //!
 //! Not here: reads of named keys, and writes (`log/steps.rs`).
 
@@ -30,14 +31,14 @@ pub(crate) struct WaitingWalks(BTreeMap<WalkName, (Millis, Vec<TryField>)>);
 impl WaitingWalks {
     /// Whether a read must wait. The store shows all that was committed before the read began.
     pub(crate) fn must_wait(&mut self, store: &mut Store, name: WalkName, now: Millis) -> bool {
-        let known = self.0.remove(&name);
+        let (known, is_flushing) = (self.0.remove(&name), store.flushed_database(name.0).is_some());
         let Some(ledger) = store.ledger(name.0) else { return false };
         let (until, mut locks) = known.unwrap_or_else(|| {
             let names = ledger.iter().filter_map(|field| TryField::try_from(field.name).ok());
             (now + KEPT_MS, names.filter(|name| name[0] == HOLDER).collect())
         });
         locks.retain(|lock| ledger.get(lock).is_some());
-        let waits = !locks.is_empty();
+        let waits = is_flushing || !locks.is_empty();
         if waits && self.0.len() < MOST_WALKS {
             self.0.insert(name, (until, locks));
         }
@@ -65,4 +66,5 @@ pub fn has_old_lock(store: &mut Store, shard: ShardId, wall: Millis) -> bool {
         TxnTry::take(&mut holder).and_then(|_| take_u64(&mut holder)).is_some_and(|at| at.abs_diff(wall) >= PATIENCE_MS)
     };
     store.ledger(shard).is_some_and(|all| all.iter().any(|it| it.name.first() == Some(&HOLDER) && is_old(it.value)))
+        || store.flushed_database(shard).is_some()
 }

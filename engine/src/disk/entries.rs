@@ -66,5 +66,9 @@ pub(super) fn read_wanted(
     })?;
     old_keys::migrate_in(place, &mut store)?;
     store.restored(Hlc::ZERO);
+    store
+        .finish_flushes(0)
+        .map_err(std::io::Error::other)
+        .map_err(DiskError::io("finishing a flush in", place.dir()))?;
     Ok(store)
 }

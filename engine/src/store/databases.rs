@@ -122,13 +122,25 @@ impl Store {
         shard: ShardId,
         is_chosen: &dyn Fn(&[u8]) -> bool,
         from: KeyHash,
+        slice: (usize, usize),
+        now: Millis,
+    ) -> Result<(u64, Option<KeyHash>), StoreError> {
+        self.delete_entries(shard, &|entry| is_chosen(entry.key), from, slice, now)
+    }
+
+    /// The same for chosen entries.
+    pub(super) fn delete_entries(
+        &mut self,
+        shard: ShardId,
+        is_chosen: &dyn Fn(&Entry<'_>) -> bool,
+        from: KeyHash,
         (entries, bytes): (usize, usize),
         now: Millis,
     ) -> Result<(u64, Option<KeyHash>), StoreError> {
         self.reads.doomed = None;
         let mut found: Vec<(KeyHash, Vec<u8>, usize, bool)> = Vec::new();
         let next = self.entries.list(shard, from, entries, &mut |hash, entry| {
-            if !entry.tombstone && !is_hidden(entry.key) && is_chosen(entry.key) {
+            if !entry.tombstone && !is_hidden(entry.key) && is_chosen(&entry) {
                 found.push((hash, entry.key.to_vec(), entry.value.len(), is_live(&entry, now)));
             }
         });

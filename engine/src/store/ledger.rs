@@ -34,6 +34,11 @@ impl Store {
         ledger.get(&key_lock(hash)).or_else(|| ledger.get(SHARD_LOCK)).map(|lock| lock.value)
     }
 
+    /// Whether requests for a key must wait: for a lock in the ledger, or for a flush of its database.
+    pub fn is_barred(&mut self, hash: KeyHash, key: &[u8]) -> bool {
+        self.lock_of(hash).is_some() || self.is_being_flushed(self.entries.shard_of(hash), key)
+    }
+
     /// Runs writes that other shards rely on: none is refused for lack of memory or disk, and nothing is evicted.
     pub fn without_limits<T>(&mut self, writes: impl FnOnce(&mut Store) -> T) -> T {
         let before = self.budget.lift_limits();

@@ -36,6 +36,7 @@
 //! | `merge.rs`, `tombstones.rs` | whether an entry from another replica replaces the local one; how long a tombstone stays |
 //! | `recording.rs`, `replay.rs`, `pages.rs` | commits and rollbacks; how replicas apply changes; full syncs |
 //! | `ledger.rs` | which keys a transaction over several shards has locked |
+//! | `flushing.rs` | which keys a flush that is decided has yet to delete |
 //! | `present.rs` | the copies of entries that the change feed gets |
 //! | `stamps.rs`, `uses.rs` | how long a read stays true in a cache, and how reads from there count |
 //! | `counters.rs` | what the statistics show |
@@ -58,6 +59,7 @@ mod databases;
 mod entries;
 mod eviction;
 mod expiry;
+mod flushing;
 mod groups;
 mod layout;
 mod ledger;

@@ -87,7 +87,8 @@ impl RequestRunner for LogRunner<'_> {
         encoding::with_start(request, self.tables, |request| match request {
             // It tells its reader to come back instead.
             Ok(LoggedRequest::Feed(_)) => !has_old_lock(store, shard, wall),
-            request => matches!(request, Ok(LoggedRequest::Scan(_) | LoggedRequest::Order(_))),
+            Ok(LoggedRequest::Scan(question)) => !scan::passes_flush(store, shard, question),
+            request => matches!(request, Ok(LoggedRequest::Order(_))),
         })
     }
 

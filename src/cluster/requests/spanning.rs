@@ -106,6 +106,12 @@ impl LogRunner<'_> {
                 take_over(run, entries);
             }
             ShareRequest::Flush(database) if may_write => flush(run, 1 << database.index()),
+            ShareRequest::BeginFlush(database) if may_write => run.store.begin_flush(run.shard, database, run.wall),
+            ShareRequest::FlushRest => {
+                if let Some(database) = run.store.flushed_database(run.shard) {
+                    reply.extend(run.store.count_in(run.shard, Some(database)).to_le_bytes());
+                }
+            }
             ShareRequest::Publishing { name, hashes, share } if may_write => {
                 note_publisher(self.messages, run.wall, (name, hashes), reply);
                 let share = ShareRequest::read(share).filter(|it| !matches!(it, ShareRequest::Publishing { .. }));

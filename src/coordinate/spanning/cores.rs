@@ -290,6 +290,10 @@ impl<'a> CoreTransaction<'a> {
                 *writers += 1;
                 LocalShare::Changes(flushed, self.state.borrow_mut().changes.remove(&to).unwrap_or_default())
             }
+            Some(ShareRequest::BeginFlush(database)) => {
+                *writers += 1;
+                LocalShare::BeginFlush(database)
+            }
             Some(ShareRequest::Publishing { name, hashes, share }) => {
                 LocalShare::Publishing(name, hashes.to_vec(), Box::new(self.local_share(to, share, writers)))
             }
@@ -322,7 +326,8 @@ impl<'a> CoreTransaction<'a> {
         *fate = TryFate::Decided;
         let (locked, joint) = (std::mem::take(&mut self.state.borrow_mut().locked), order.is_some().then_some(time));
         let mut told = Vec::new();
-        let cores = if joint.is_some() { (0..topology.cores()).collect() } else { locked.clone() };
+        let mut cores = if joint.is_some() { (0..topology.cores()).collect() } else { locked.clone() };
+        cores.extend(shares.keys());
         for &to in &cores {
             // A reply may show what a core has lent, so its log must have that.
             let is_awaited = shares.contains_key(&to) || is_kept && locked.contains(&to);

@@ -184,7 +184,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
             (KeySpan::Shard(shard, may_span), hash) => {
                 let first = self.first_key.get_or_insert_with(|| key.to_vec());
                 match store.keyspace().shard(hash) == *shard {
-                    true if store.lock_of(hash).is_some() => Err(WorkHalt::Locked),
+                    true if store.is_barred(hash, key) => Err(WorkHalt::Locked),
                     true => Ok(()),
                     false if *may_span => Err(WorkHalt::Beyond(key.to_vec())),
                     false => Err(WorkHalt::Error(together::apart(first, key))),

@@ -109,7 +109,7 @@ impl LogShards {
             || store.recorder().undo_bytes(id) > 0
                 && store.recorder().is_uncommitted(hash)
                 && !planted.has(Bug::UncommittedRead)
-            || store.entries().has_ledger(id) && heeds_lock(self) && store.lock_of(hash).is_some()
+            || store.entries().has_ledger(id) && heeds_lock(self) && store.is_barred(hash, key)
             || verdict == CopyVerdict::Ready && store.entries().has_expiring(id) && store.has_expired(hash, key, wall);
         if is_unfit {
             return CopyVerdict::Unfit;

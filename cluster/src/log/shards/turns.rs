@@ -32,6 +32,7 @@ impl LogShards {
         !self.due.is_empty()
             || !self.attended.is_empty()
             || !self.core.unfinished.is_empty()
+            || !self.core.locks.flushing.is_empty()
             || self.core.leases.is_due
             || self.core.links.has_output()
     }
@@ -59,6 +60,9 @@ impl LogShards {
                 break;
             }
             self.record_upkeep(driver);
+        }
+        if !self.core.locks.flushing.is_empty() {
+            self.continue_flushes(driver);
         }
         self.attends_first = !self.attends_first && !self.attended.is_empty();
         while let Some(at) = self.core.unfinished.pop().and_then(|shard| self.place(shard)) {
