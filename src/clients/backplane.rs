@@ -663,6 +663,9 @@ impl Listeners for CoreBackplane<'_> {
     }
 
     fn publish(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<Option<usize>, String> {
+        if self.state.messages.late_ticket_of(self.client.label.id).is_some() {
+            return Ok(None);
+        }
         self.state.messages.publish(TopicKind::of_command(spec.name), args[1], args[2])
     }
 

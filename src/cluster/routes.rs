@@ -120,6 +120,11 @@ impl Routes {
         self.shared.get(&(to, self.shards.core_of(shard, *self.cores.get(&to)?))).copied()
     }
 
+    /// The node that has dialled a link.
+    pub(crate) fn caller_of(&self, link: LinkId) -> Option<NodeNo> {
+        self.accepted.get(&link).map(|(node, _)| *node)
+    }
+
     /// The nodes that have a link to this core.
     pub(crate) fn callers(&self) -> impl Iterator<Item = NodeNo> {
         self.accepted.values().map(|(node, _)| *node).filter(|node| self.knows(*node))

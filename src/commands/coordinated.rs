@@ -21,7 +21,7 @@ use crate::clients::{Caller, WorkCall};
 use crate::coordinate::{self, PlacedWork, RoundResults, WorkRound, failed};
 use crate::cores::{CoreRc, Counted};
 use crate::data::atomic::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
-use crate::data::atomic::{MessageTurn, WorkHalt, WorkResult, in_database};
+use crate::data::atomic::{DeferredCommand, MessageTurn, WorkHalt, WorkResult, in_database};
 use crate::data::replies::error_reply;
 use crate::executor;
 use crate::users::address::OF_CLUSTER;
@@ -77,6 +77,9 @@ async fn finish(core: &CoreRc, caller: &Caller, placed: &PlacedWork, result: Res
     {
         return in_parts(core, caller, Transaction::read(&placed.work.packed).expect("this node has packed it")).await;
     }
+    if matches!(&result, Err(WorkHalt::Error(text)) if text.starts_with("UNKNOWN")) {
+        messages::on_unknown_result(core, &placed.work.packed);
+    }
     reply_of(core, caller, result, placed.work.is_limited).await
 }
 
@@ -116,7 +119,8 @@ async fn reply_of(core: &CoreRc, caller: &Caller, result: Result<WorkResult, Wor
         Err(halt) => return error_reply(&halt.into_text()),
     };
     if let MessageTurn::Ticket(ticket) = &turn {
-        Box::pin(messages::publish_in_turn(core, ticket, &deferred)).await;
+        let all = deferred.iter().filter_map(DeferredCommand::message).collect();
+        Box::pin(messages::publish_in_turn(core, caller, ticket, all)).await;
     }
     let (mut whole, mut copied) = (Vec::new(), 0);
     for command in deferred {

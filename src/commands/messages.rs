@@ -3,16 +3,19 @@
 //! Not here: `SUBSCRIBE` and the usual way of `PUBLISH`, which need no task (`clients/listening.rs`).
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
+use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::spanning::tickets::MessageTicket;
 use gridkv_engine::command::{Property, Spec};
 use gridkv_engine::events::KeyspaceEvents;
 use gridkv_engine::reply::Reply;
 use gridkv_net::request::CallEnd;
+use gridkv_net::request::packed::Transaction;
 
 use crate::clients::Caller;
+use crate::cluster::part::ClusterPart;
 use crate::commands::inquiries::{Inquiry, ask_about_clients};
 use crate::commands::{Answered, Refused, SYNTAX, integer, word};
 use crate::config::settings::SettingChange;
@@ -27,15 +30,35 @@ use crate::messages::tracking::{Tracker, TrackingMode};
 
 /// The pause of a publisher that finds no room.
 const PAUSE: Duration = Duration::from_millis(1);
+/// How long a starting node waits for a silent member.
+const LONGEST_MEETING: Duration = Duration::from_secs(3);
 /// The messages of one ticket leave in parts of about so many bytes.
 const PART_OF_TICKET: usize = 64 << 10;
 
 /// `PUBLISH`, `SPUBLISH` and `PUBSUB`.
-pub(super) async fn answer(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    match spec.has(Property::PUBLISHES) {
-        true => out.integer(publish(core, TopicKind::of_command(spec.name), args[1], args[2]).await? as i64),
-        false => core.state.borrow().messages.list(spec, args, out)?,
+pub(super) async fn answer(
+    core: &CoreRc,
+    caller: &Caller,
+    spec: &Spec,
+    args: &[&[u8]],
+    out: &mut dyn Reply,
+) -> Answered {
+    if !spec.has(Property::PUBLISHES) {
+        return Ok(core.state.borrow().messages.list(spec, args, out)?);
     }
+    let (kind, channel, body) = (TopicKind::of_command(spec.name), args[1], args[2]);
+    if core.state.borrow().messages.late_ticket_of(caller.client.id).is_none() {
+        out.integer(publish(core, kind, channel, body).await? as i64);
+        return Ok(());
+    }
+    let name = {
+        let messages = &mut core.state.borrow_mut().messages;
+        messages.check_size(channel.len() + body.len())?;
+        out.integer(messages.receivers(kind, channel) as i64);
+        messages.new_name()
+    };
+    Box::pin(publish_in_turn(core, caller, &MessageTicket { name, after: Vec::new() }, vec![(kind, channel, body)]))
+        .await;
     Ok(())
 }
 
@@ -51,12 +74,22 @@ pub(crate) async fn publish(core: &CoreRc, kind: TopicKind, channel: &[u8], body
     }
 }
 
-/// Publishes the messages among the deferred commands of some work, when the turn of its ticket has come.
-pub(super) async fn publish_in_turn(core: &CoreRc, ticket: &MessageTicket, deferred: &[DeferredCommand]) {
+/// Publishes the messages of committed work, when the turn of its ticket has come.
+pub(super) async fn publish_in_turn(
+    core: &CoreRc,
+    caller: &Caller,
+    ticket: &MessageTicket,
+    mut all: Vec<(TopicKind, &[u8], &[u8])>,
+) {
     let bytes_of = |(_, channel, text): &(TopicKind, &[u8], &[u8])| channel.len() + text.len();
-    let fits = |message: &_| core.state.borrow().messages.check_size(bytes_of(message)).is_ok();
-    let (all, mut after) = (deferred.iter().filter_map(DeferredCommand::message).filter(fits), ticket.after.clone());
-    let all = Vec::from_iter(all);
+    all.retain(|message| {
+        let messages = &core.state.borrow().messages;
+        messages.check_size(bytes_of(message)).is_ok() && messages.may_be_heard(message.0, message.1)
+    });
+    // The calls of an application share one id, and have no order while they run at once.
+    let client = (caller.writes.is_some() && !all.is_empty()).then_some(caller.client.id);
+    let mut after = ticket.after.clone();
+    after.extend(client.and_then(|client| core.state.borrow().messages.late_ticket_of(client)));
     let mut rest = &all[..];
     loop {
         while !core.state.borrow().messages.has_room() {
@@ -69,10 +102,14 @@ pub(super) async fn publish_in_turn(core: &CoreRc, ticket: &MessageTicket, defer
             // The first part waits for earlier work, and later work for the last.
             let messages = &mut core.state.borrow_mut().messages;
             let name = if rest.is_empty() { ticket.name } else { messages.new_name() };
-            messages.publish_in_turn(&MessageTicket { name, after: std::mem::take(&mut after) }, part)
+            messages.publish_in_turn(
+                &MessageTicket { name, after: std::mem::replace(&mut after, vec![name]) },
+                part,
+                client,
+            )
         };
         core.kick();
-        if released.await.is_err() || rest.is_empty() {
+        if part.is_empty() || released.await.is_err() || rest.is_empty() {
             return;
         }
     }
@@ -89,13 +126,41 @@ pub(super) fn reply_in_turn(
     state.messages.check_size(channel.len() + text.len()).ok()?;
     let receivers = match turn {
         MessageTurn::Any => return None,
-        MessageTurn::Unheard => 0,
+        MessageTurn::Unheard if state.solo => 0,
+        // The primary is an older program, which has looked for subscribers before the commit.
+        MessageTurn::Unheard => return None,
         MessageTurn::Ticket(_) => state.messages.receivers(kind, channel),
     };
     let (mut accounts, args) = (state.accounts(), [&command.args[0][..], channel, text]);
     let watch = accounts.begin(command.spec, &args);
     accounts.end(caller.sender(), command.spec, &args, watch, CallEnd::Done);
     Some(format!(":{receivers}\r\n").into_bytes())
+}
+
+/// Tells subscribers of the messages of a transaction whose result is unknown.
+pub(super) fn on_unknown_result(core: &CoreRc, packed: &[u8]) {
+    Transaction::each_command(packed, |spec, args| {
+        if spec.has(Property::PUBLISHES) {
+            core.state.borrow_mut().messages.lose(TopicKind::of_command(spec.name), args[1]);
+        }
+    });
+    core.kick();
+}
+
+/// Ends the start of a node that has its settings. Waits on the first core until the node has exchanged subscriptions
+/// with all members in reach, so that its first client is counted, and counts the others.
+pub(crate) async fn meet_members(core: &CoreRc) {
+    let has_met = |part: &ClusterPart| core.state.borrow().messages.has_met_members(|no| part.has_lost(NodeNo(no)));
+    let until = Instant::now() + LONGEST_MEETING;
+    while !core.cluster_part.borrow().as_ref().is_none_or(has_met) && Instant::now() < until && !core.stopping() {
+        executor::sleep(PAUSE).await;
+    }
+    let end_start = |core: &CoreRc| {
+        let state = &mut *core.state.borrow_mut();
+        state.messages.end_start(state.settings.config.notify_keyspace_events);
+    };
+    each_core(core, end_start).await;
+    core.kick();
 }
 
 /// Ends when all cores and nodes in reach know what this core has told them so far.

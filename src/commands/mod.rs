@@ -262,7 +262,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "cluster|gridkv" if word(args[2], "together") => together::answer(core, caller, spec, args, out).await,
         "cluster|gridkv" => admin::answer(core, caller, &args[2..], out).await,
         "client|tracking" => messages::tracking(core, caller, args, out).await,
-        _ if spec.group == "pubsub" => messages::answer(core, spec, args, out).await,
+        _ if spec.group == "pubsub" => messages::answer(core, caller, spec, args, out).await,
         name if name.starts_with("function|") => functions::answer(core, caller, spec, args, out).await,
         name if name.starts_with("script|") => scripts::answer(core, spec, args, out).await,
         name if name.starts_with("sentinel|") => sentinel::answer(core, caller, spec, args, out).await,

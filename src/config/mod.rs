@@ -199,6 +199,8 @@ pub struct Config {
     pub acllog_len: usize,
     /// Which changes of keys are published as keyspace notifications.
     pub notify_keyspace_events: gridkv_engine::events::KeyspaceEvents,
+    /// Whether subscribers are told when messages for them may have been lost between nodes. Default: true.
+    pub pubsub_disconnect_on_loss: bool,
     /// Most keys that each core remembers for `CLIENT TRACKING`; 0 = as many as fit.
     pub tracking_table_max_keys: usize,
     /// The CPU time after which a script is undone. Default: 5 s.
@@ -517,6 +519,7 @@ impl Default for Config {
             aclfile: None,
             acllog_len: 128,
             notify_keyspace_events: Default::default(),
+            pubsub_disconnect_on_loss: true,
             tracking_table_max_keys: 1_000_000,
             script_time_limit: Duration::from_secs(5),
             limits: RequestLimits::default(),

@@ -672,6 +672,13 @@ pub static SETTINGS: &[Setting] = &[
         more: "See [MESSAGES](MESSAGES.md#keyspace-notifications).",
     },
     Setting {
+        name: "pubsub_disconnect_on_loss",
+        group: LIMITS,
+        at: Running("pubsub-disconnect-on-loss", |c| YesNo(&mut c.pubsub_disconnect_on_loss)),
+        help: "Disconnect a subscriber when a failure between nodes may have lost a message for it",
+        more: "See [MESSAGES](MESSAGES.md#lost-messages).",
+    },
+    Setting {
         name: "tracking_table_max_keys",
         group: LIMITS,
         at: Running("tracking-table-max-keys", |c| Count(&mut c.tracking_table_max_keys)),

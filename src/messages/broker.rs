@@ -10,17 +10,20 @@
 //! tells its neighbours how many subscribers they reach through it, and sends a message only where there are any.
 //!
 //! A *round* of `Ask` and `Answer` shows that all cores in reach have the earlier letters. When a link comes up, both
-//! ends send all their counts, so nothing that was lost with the last link matters.
+//! ends send all their counts, and until then each takes the other for a subscriber of all channels (`members`).
 //!
 //! Not here: carrying letters (`post`, and the links), and giving a message to a subscriber (`delivery`).
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use gridkv_cluster::spanning::tickets::TicketName;
 use gridkv_engine::Millis;
 use gridkv_engine::events::KeyspaceEvents;
 
 use super::letter::{FRAME_HEAD, Letter};
+use super::members::{LinkEnding, MemberMail};
 use super::topics::{Neighbour, Subscriber, Topic, TopicKind, Topics};
 
 /// A parcel takes no further letter from this size on.
@@ -38,11 +41,16 @@ struct NeighbourState {
     answered: Option<u64>,
     /// The round behind this core's last greeting, until it is answered.
     greeting: Option<u64>,
+    /// Whether the program of a node knows the letters of cluster version 10.
+    knows_gaps: bool,
+    /// Whether it has said farewell. No round waits for it then.
+    has_left: bool,
 }
 
 impl NeighbourState {
     fn send(&mut self, to: Neighbour, letter: Letter<'_>) {
-        if to.is_node() && !letter.crosses_nodes() {
+        let is_new = matches!(letter, Letter::Farewell | Letter::Carried { .. });
+        if to.is_node() && (!letter.crosses_nodes() || is_new && !self.knows_gaps) {
             return;
         }
         if self.parcels.back().is_none_or(|last| last.len() >= PARCEL_BYTES) {
@@ -65,6 +73,12 @@ struct BrokerRound {
 pub(super) struct Broker {
     pub(super) topics: Topics,
     neighbours: BTreeMap<Neighbour, NeighbourState>,
+    /// On the first core: the number of this node's life, 0 before its admission; and the other members.
+    pub(super) me: u16,
+    pub(super) members: BTreeMap<Neighbour, MemberMail>,
+    last_notice: u64,
+    /// Whether some member may have subscribers of whom this node does not know. The first core decides that.
+    pub(super) wants_all: bool,
     rounds: Vec<BrokerRound>,
     last_round: u64,
     /// The last round of this core's own that has ended.
@@ -86,13 +100,18 @@ fn want<'a>(to: Neighbour, kind: TopicKind, name: &'a [u8], topic: Option<&Topic
 }
 
 impl Broker {
-    pub(super) fn new(here: u16, cores: u16) -> Broker {
+    pub(super) fn new(here: u16, cores: u16, is_clustered: bool) -> Broker {
         let sibling = |core| (Neighbour::Core(core), NeighbourState { answered: Some(0), ..Default::default() });
-        Broker { neighbours: (0..cores).filter(|core| *core != here).map(sibling).collect(), ..Broker::default() }
+        let neighbours = (0..cores).filter(|core| *core != here).map(sibling).collect();
+        Broker { neighbours, wants_all: is_clustered, ..Broker::default() }
     }
 
     pub(super) fn knows(&self, neighbour: Neighbour) -> bool {
         self.neighbours.contains_key(&neighbour)
+    }
+
+    pub(super) fn have_siblings_left(&self) -> bool {
+        self.neighbours.iter().all(|(to, state)| to.is_node() || state.has_left)
     }
 
     /// The parcels that wait for each neighbour. The first core comes last, so nothing that it passes on overtakes.
@@ -136,13 +155,22 @@ impl Broker {
                 state.answered = state.answered.max(Some(round));
                 // Only now do all its cores know what this node wants.
                 self.has_gap |= state.greeting.take_if(|asked| *asked <= round).is_some();
+                self.members.entry(from).and_modify(|member| member.on_answer(round));
             }
             (Letter::Greet { wants_yours }, Some(node)) => {
-                self.forget_counts(node);
                 self.neighbours.entry(node).and_modify(|state| state.answered = state.answered.max(Some(0)));
                 if wants_yours {
                     self.greet(node, false);
                 }
+                self.forget_counts(node);
+            }
+            (Letter::WantAll(is_on), _) => self.wants_all = is_on,
+            (Letter::Farewell, Some(from)) => {
+                self.neighbours.entry(from).and_modify(|state| state.has_left = true);
+                self.members.entry(from).and_modify(MemberMail::on_farewell);
+            }
+            (Letter::Carried { from, to, .. }, Some(sender)) if sender == Neighbour::Node(from) && to != self.me => {
+                self.send(Neighbour::Node(to), letter);
             }
             (Letter::Functions(bytes), _) => self.heard_functions.push(bytes.to_vec()),
             _ => {}
@@ -155,15 +183,86 @@ impl Broker {
         self.functions = Some(LazyCell::new(all));
     }
 
-    /// The link to a node has come up or gone down.
-    pub(super) fn on_link(&mut self, node: Neighbour, is_up: bool) {
-        if is_up {
-            self.greet(node, true);
-        } else {
-            self.neighbours.remove(&node);
-            self.forget_counts(node);
-            self.has_gap = true;
+    pub(super) fn on_members(&mut self, now: Millis, me: u16, others: &BTreeSet<u16>) {
+        self.me = me;
+        self.members.retain(|member, _| matches!(member, Neighbour::Node(no) if others.contains(no)));
+        for node in others.iter().copied().map(Neighbour::Node) {
+            if let Entry::Vacant(entry) = self.members.entry(node) {
+                entry.insert(MemberMail::new(now));
+                self.doubt(node);
+            }
         }
+        self.tell_want_of_all();
+    }
+
+    pub(super) fn on_link_up(&mut self, node: Neighbour, knows_gaps: bool) {
+        self.neighbours.entry(node).or_default().knows_gaps = knows_gaps;
+        self.greet(node, true);
+    }
+
+    pub(super) fn on_link_down(&mut self, now: Millis, node: Neighbour, ending: LinkEnding) {
+        self.neighbours.remove(&node);
+        self.members.entry(node).and_modify(|member| member.on_link_down(now, ending));
+        self.tell_want_of_all();
+        self.forget_counts(node);
+        self.has_gap = true;
+    }
+
+    /// Sends a node all messages until it has answered a new round, if it has a link.
+    pub(super) fn doubt(&mut self, node: Neighbour) {
+        let Some(state) = self.neighbours.get_mut(&node) else { return };
+        self.last_round += 1;
+        let kept = self.members.get_mut(&node).map(|member| member.on_doubt(self.last_round)).unwrap_or_default();
+        let mut kept = &kept[..];
+        while let Some(letter) = Letter::take(&mut kept) {
+            state.send(node, letter);
+        }
+        state.send(node, Letter::Ask(self.last_round));
+        self.tell_want_of_all();
+    }
+
+    /// Call it before the siblings hear that counts are forgotten.
+    fn tell_want_of_all(&mut self) {
+        let wants_all = self.members.values().any(MemberMail::is_unknown);
+        if self.me != 0 && std::mem::replace(&mut self.wants_all, wants_all) != wants_all {
+            self.tell_siblings(Letter::WantAll(wants_all));
+        }
+    }
+
+    /// Asks members whether messages have arrived, and tells them of lost ones. The letters for first links may take
+    /// `most_kept` bytes. Returns whether the passing of time may bring more work.
+    pub(super) fn attend_members(&mut self, now: Millis, most_kept: usize) -> bool {
+        let awaited = self.members.values().filter_map(MemberMail::kept_bytes).count();
+        let mut notices = Vec::new();
+        for (&node, member) in &mut self.members {
+            member.limit_wait(now, most_kept / awaited.max(1));
+            if let Some(round) = member.due_question(now, &mut self.last_round) {
+                self.neighbours.entry(node).and_modify(|state| state.send(node, Letter::Ask(round)));
+            }
+            if let Some(notice) = member.due_notice(now, &mut self.last_notice).map(Letter::to_bytes) {
+                match self.neighbours.get(&node) {
+                    Some(state) if !state.knows_gaps => member.on_noted(self.last_notice),
+                    _ => notices.push((node, notice)),
+                }
+            }
+        }
+        notices.into_iter().for_each(|(node, notice)| self.carry(node, &notice));
+        self.tell_want_of_all();
+        self.members.values().any(MemberMail::is_waiting)
+    }
+
+    /// Sends a letter to a member over its link, if it has one, and through a third node.
+    fn carry(&mut self, node: Neighbour, letter: &[u8]) {
+        let (Neighbour::Node(no), Some(member)) = (node, self.members.get(&node)) else { return };
+        let mut thirds =
+            self.neighbours.iter().filter(|(it, state)| **it != node && state.knows_gaps && !state.has_left);
+        let way = member.failed_ways.checked_rem(thirds.clone().count());
+        let third = way.and_then(|way| thirds.nth(way)).map(|(third, _)| *third);
+        third.into_iter().chain([node]).for_each(|carrier| self.send_through(carrier, no, letter));
+    }
+
+    pub(super) fn send_through(&mut self, carrier: Neighbour, to: u16, letter: &[u8]) {
+        self.send(carrier, Letter::Carried { from: self.me, to, letter });
     }
 
     /// Returns the number of the round.
@@ -177,8 +276,11 @@ impl Broker {
     /// Ends the rounds that are answered or overdue. Returns whether others remain.
     pub(super) fn end_rounds(&mut self, now: Millis) -> bool {
         self.rounds.retain(|round| {
-            let mut asked = self.neighbours.iter().filter(|(to, _)| to.hears(round.asker.map(|(asker, _)| asker)));
-            if now < round.ends_at && asked.any(|(_, state)| state.answered.is_some_and(|last| last < round.number)) {
+            let is_asked = |to: &Neighbour| to.hears(round.asker.map(|(asker, _)| asker));
+            let mut asked = self.neighbours.iter().filter(|(to, state)| is_asked(to) && !state.has_left);
+            let is_open = asked.any(|(_, state)| state.answered.is_some_and(|last| last < round.number))
+                || self.members.iter().any(|(to, member)| is_asked(to) && member.is_unaware(now));
+            if now < round.ends_at && is_open {
                 return true;
             }
             match round.asker {
@@ -196,16 +298,38 @@ impl Broker {
         self.neighbours.entry(to).and_modify(|state| state.send(to, letter));
     }
 
-    /// Gives all nodes a ticket, each with those of its messages that it has subscribers for.
+    /// Sends a letter that has messages, or orders them.
+    fn send_message(&mut self, to: Neighbour, letter: Letter<'_>) {
+        self.members.entry(to).and_modify(|member| member.on_letter(letter));
+        self.send(to, letter);
+    }
+
+    /// The other members, and the nodes that have left the map and still answer their last clients.
+    fn nodes(&self) -> Vec<Neighbour> {
+        let departed = self.neighbours.keys().filter(|to| to.is_node() && !self.members.contains_key(to));
+        self.members.keys().chain(departed).copied().collect()
+    }
+
+    pub(super) fn send_await(&mut self, name: TicketName) {
+        self.nodes().into_iter().for_each(|to| self.send_message(to, Letter::Await(name)));
+    }
+
+    /// Gives all nodes a ticket, each with those of its messages that it may have subscribers for.
     pub(super) fn send_ticket(&mut self, ticket: &[u8], letters: &[u8]) {
-        for (&to, state) in self.neighbours.iter_mut().filter(|(to, _)| to.is_node()) {
-            let (mut rest, mut wanted) = (letters, Vec::new());
+        for to in self.nodes() {
+            let (member, mut rest, mut wanted) = (self.members.get(&to), letters, Vec::new());
             while let Some(letter @ Letter::Publish { kind, name, .. }) = Letter::take(&mut rest) {
-                if self.topics.matching(kind, name).any(|(_, topic)| topic.counts.iter().any(|it| it.0 == to)) {
+                if member.is_some_and(MemberMail::is_unknown)
+                    || self.topics.matching(kind, name).any(|(_, topic)| topic.counts.iter().any(|it| it.0 == to))
+                {
                     letter.write(&mut wanted);
                 }
             }
-            state.send(to, Letter::Ordered { ticket, letters: &wanted });
+            // Its later messages must not wait for these.
+            if member.is_some_and(|member| member.broken_since().is_some()) {
+                self.carry(to, &Letter::Ordered { ticket, letters: b"" }.to_bytes());
+            }
+            self.send_message(to, Letter::Ordered { ticket, letters: &wanted });
         }
     }
 
@@ -213,11 +337,19 @@ impl Broker {
     pub(super) fn pass_on(&mut self, from: Option<Neighbour>, kind: TopicKind, name: &[u8], letter: Letter<'_>) {
         let counts = self.topics.matching(kind, name).flat_map(|(_, topic)| &topic.counts);
         self.targets.extend(counts.map(|(to, _)| *to).filter(|to| to.hears(from)));
+        if self.wants_all && kind.is_published() {
+            let unknown = self.members.iter().filter(|(_, member)| member.is_unknown()).map(|(to, _)| *to);
+            self.targets.extend(unknown.chain([Neighbour::Core(0)]).filter(|to| to.hears(from)));
+        }
         self.targets.sort_unstable();
         self.targets.dedup();
-        for to in self.targets.drain(..) {
-            self.neighbours.entry(to).and_modify(|state| state.send(to, letter));
+        while let Some(to) = self.targets.pop() {
+            self.send_message(to, letter);
         }
+    }
+
+    pub(super) fn tell_siblings(&mut self, letter: Letter<'_>) {
+        self.tell(Some(Neighbour::Node(0)), letter);
     }
 
     /// Sends a letter to all who hear of what comes `from` there.
@@ -245,9 +377,8 @@ impl Broker {
         if let Some((stamp, events)) = self.notify {
             state.send(node, Letter::Notify { stamp, letters: events.to_string().as_bytes() });
         }
-        self.last_round += 1;
-        state.greeting = Some(self.last_round);
-        state.send(node, Letter::Ask(self.last_round));
+        state.greeting = Some(self.last_round + 1);
+        self.doubt(node);
     }
 
     fn forget_counts(&mut self, node: Neighbour) {

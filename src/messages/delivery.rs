@@ -14,6 +14,8 @@ pub(crate) trait PushSink {
     fn push(&mut self, conn: u64, push: Push<'_>);
     /// Lets the replies behind a slot leave.
     fn confirm(&mut self, conn: u64, slot: u32);
+    /// Closes a connection that may have missed a message.
+    fn disconnect(&mut self, conn: u64);
 }
 
 impl CoreMessages {

@@ -56,11 +56,35 @@ pub(super) enum Letter<'a> {
     Passed(&'a [u8]),
     /// The first core has let these messages go.
     Released(TicketName),
+    /// The messages of this name wait for earlier ones that are overdue. Their client need not.
+    Late(TicketName),
+    /// Whether the first core needs all messages, because it does not know the subscriptions of some member.
+    WantAll(bool),
+    /// The sender stops, and has no subscriber any more. Only for programs that speak cluster version 10.
+    Farewell,
+    /// A letter between two nodes, which a third one may pass on. For the same programs.
+    Carried {
+        from: u16,
+        to: u16,
+        letter: &'a [u8],
+    },
+    /// The messages of this [tally](super::tally) may be lost. Between nodes it is carried, and its numbers rise.
+    Gap {
+        number: u64,
+        tally: &'a [u8],
+    },
+    /// The answer to a carried gap.
+    GapNoted(u64),
+    /// A primary on the sending core has given this name to the messages of this tally.
+    Expect(TicketName, &'a [u8]),
 }
 
 impl<'a> Letter<'a> {
     pub(super) fn write(self, out: &mut Vec<u8>) {
-        let origin = if let Letter::Await(name) | Letter::Released(name) = self { name.origin } else { 0 };
+        let origin = match self {
+            Letter::Await(name) | Letter::Released(name) | Letter::Late(name) | Letter::Expect(name, _) => name.origin,
+            _ => 0,
+        };
         let origin = &origin.to_le_bytes();
         let (tag, kind, number, name, body): (u8, u8, u64, &[u8], &[u8]) = match self {
             Letter::Publish { kind, name, body } => (0, kind as u8, 0, name, body),
@@ -75,11 +99,24 @@ impl<'a> Letter<'a> {
             Letter::Await(name) => (9, 0, name.number, origin, b""),
             Letter::Passed(runs) => (11, 0, 0, b"", runs),
             Letter::Released(name) => (10, 0, name.number, origin, b""),
+            Letter::Late(name) => (12, 0, name.number, origin, b""),
+            Letter::WantAll(is_on) => (13, 0, is_on.into(), b"", b""),
+            Letter::Farewell => (14, 0, 0, b"", b""),
+            Letter::Carried { from, to, letter } => (15, 0, u64::from(from) << 16 | u64::from(to), b"", letter),
+            Letter::Gap { number, tally } => (16, 0, number, b"", tally),
+            Letter::GapNoted(number) => (17, 0, number, b"", b""),
+            Letter::Expect(name, tally) => (18, 0, name.number, origin, tally),
         };
         out.extend_from_slice(&[tag, kind]);
         out.extend_from_slice(&number.to_le_bytes());
         push_field(out, name);
         push_field(out, body);
+    }
+
+    pub(super) fn to_bytes(self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.write(&mut bytes);
+        bytes
     }
 
     /// Takes the first letter. `None` at the end, or if it is malformed.
@@ -101,15 +138,24 @@ impl<'a> Letter<'a> {
             9 => Letter::Await(named()?),
             10 => Letter::Released(named()?),
             11 => Letter::Passed(body),
+            12 => Letter::Late(named()?),
+            13 => Letter::WantAll(number != 0),
+            14 => Letter::Farewell,
+            15 => Letter::Carried { from: (number >> 16).try_into().ok()?, to: number as u16, letter: body },
+            16 => Letter::Gap { number, tally: body },
+            17 => Letter::GapNoted(number),
+            18 => Letter::Expect(named()?, body),
             _ => return None,
         })
     }
 
-    /// Whether another node may send or get it.
+    /// Whether another node may send or get it, other than within a carried letter.
     pub(super) fn crosses_nodes(self) -> bool {
         match self {
             Letter::Publish { kind, .. } | Letter::Want { kind, .. } => kind.crosses_nodes(),
-            letter => !matches!(letter, Letter::EndStream(_) | Letter::Released(_)),
+            Letter::EndStream(_) | Letter::Released(_) | Letter::Late(_) | Letter::WantAll(_) => false,
+            Letter::Gap { .. } | Letter::GapNoted(_) | Letter::Expect(..) => false,
+            _ => true,
         }
     }
 }
@@ -117,6 +163,7 @@ impl<'a> Letter<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::messages::tally::{ChannelTally, TallyEntry};
     use crate::recorded::{assert_each_variant, assert_recorded};
 
     #[test]
@@ -146,13 +193,20 @@ mod tests {
         let name = TicketName { origin: 6, number: 7 };
         let later = [Ordered { ticket: b"ticket", letters: b"letters" }, Await(name), Released(name), Passed(b"runs")];
         assert_recorded("letters-9.txt", &later, |letter, to| letter.write(to));
-        for letter in later {
+        let mut tally = ChannelTally::default();
+        tally.note(TopicKind::Channel, b"a", 8);
+        tally.add(TallyEntry { kind: TopicKind::Sharded, name: b"b", is_prefix: true, messages: 9 });
+        let (tally, carried) = (&tally.take_bytes().unwrap(), Carried { from: 1, to: 2, letter: b"letter" });
+        let of_gaps =
+            [Late(name), WantAll(true), Farewell, carried, Gap { number: 3, tally }, GapNoted(4), Expect(name, tally)];
+        assert_recorded("letters-10.txt", &of_gaps, |letter, to| letter.write(to));
+        for letter in later.into_iter().chain(of_gaps) {
             let mut bytes = Vec::new();
             letter.write(&mut bytes);
             assert_eq!(Letter::take(&mut &bytes[..]), Some(letter));
         }
         assert_each_variant!(
-            letters.iter().chain(&later),
+            letters.iter().chain(&later).chain(&of_gaps),
             Publish { .. },
             Want { .. },
             Ask(_),
@@ -165,6 +219,13 @@ mod tests {
             Await(_),
             Released(_),
             Passed(_),
+            Late(_),
+            WantAll(_),
+            Farewell,
+            Carried { .. },
+            Gap { .. },
+            GapNoted(_),
+            Expect(..),
         );
         assert_recorded("letters-7.txt", &letters, |letter, to| {
             to.extend(FRAME_HEAD);

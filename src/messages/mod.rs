@@ -13,9 +13,13 @@
 pub(crate) mod authors;
 mod broker;
 mod delivery;
+mod expected;
+mod gaps;
 pub(crate) mod letter;
 mod listing;
+mod members;
 pub(crate) mod monitor;
+mod nodes;
 mod notifications;
 mod own_requests;
 pub(crate) mod post;
@@ -23,6 +27,9 @@ mod recent_changes;
 pub(crate) mod room;
 pub(crate) mod stream;
 mod subscriptions;
+mod tally;
+#[cfg(test)]
+mod tests;
 mod tickets;
 pub(crate) mod topics;
 pub(crate) mod tracking;
@@ -37,7 +44,11 @@ use gridkv_net::budget::{ClientBudget, Reservation};
 
 use broker::Broker;
 pub(crate) use delivery::PushSink;
+use gaps::FoundGaps;
 use letter::Letter;
+pub(crate) use members::LinkEnding;
+use members::MemberMail;
+use notifications::EarlyEvents;
 use post::{Parcel, PostOffice};
 use room::MessageRoom;
 use stream::StreamSender;
@@ -64,6 +75,11 @@ pub(crate) struct CoreMessages {
     broker: Broker,
     trackers: Trackers,
     tickets: TicketDesk,
+    gaps: FoundGaps,
+    is_clustered: bool,
+    /// Set until a starting node has the settings of its cluster.
+    early_events: Option<EarlyEvents>,
+    has_said_farewell: bool,
     streams: BTreeMap<u64, StreamSender>,
     last_stream: u64,
     /// Letters of this turn, and the output that its publishers cause.
@@ -89,22 +105,26 @@ pub(crate) struct CoreMessages {
     is_waiting: bool,
     /// Changes of keys were dropped, and the clients that track keys do not know yet.
     has_lost_changes: bool,
-    /// Messages, events and subscriptions of other nodes that found no room.
+    /// Messages, events and subscriptions of other nodes that found no room, or were lost between nodes.
     pub(crate) dropped: u64,
-    /// Connections that were closed because they did not read their messages.
+    /// Connections that were closed because they did not read their messages, or may have missed one.
     pub(crate) closed: u64,
 }
 
 impl CoreMessages {
-    pub(crate) fn new(here: u16, post: Arc<PostOffice>, budget: Arc<ClientBudget>) -> CoreMessages {
+    pub(crate) fn new(here: u16, post: Arc<PostOffice>, budget: Arc<ClientBudget>, is_clustered: bool) -> CoreMessages {
         CoreMessages {
             here,
-            broker: Broker::new(here, post.cores() as u16),
+            broker: Broker::new(here, post.cores() as u16, is_clustered),
             post,
             budget,
             counted: Reservation::default(),
             trackers: Trackers::default(),
             tickets: TicketDesk::default(),
+            gaps: FoundGaps::default(),
+            is_clustered,
+            early_events: is_clustered.then(EarlyEvents::default),
+            has_said_farewell: false,
             streams: BTreeMap::new(),
             last_stream: 0,
             staged: Vec::new(),
@@ -140,6 +160,11 @@ impl CoreMessages {
         self.topics().matching(kind, channel).map(|(_, topic)| topic.count(|_| true)).sum()
     }
 
+    /// Whether a message has receivers, or may have unknown ones.
+    pub(crate) fn may_be_heard(&self, kind: TopicKind, channel: &[u8]) -> bool {
+        self.broker.wants_all && kind.is_published() || self.topics().matching(kind, channel).next().is_some()
+    }
+
     /// Publishes a message, and returns its [`CoreMessages::receivers`]. `None`: try again in a later turn.
     ///
     /// # Errors
@@ -148,13 +173,13 @@ impl CoreMessages {
         let (room, bytes) = (self.room(), channel.len() + body.len());
         self.check_size(bytes)?;
         let receivers = self.receivers(kind, channel);
-        if receivers > 0 {
+        if receivers > 0 || self.broker.wants_all {
             let stays = || self.topics().matching(kind, channel).all(|(_, topic)| topic.counts.is_empty());
             let own = self.staged_output + self.gated.front().map_or(0, |_| self.queued_bytes);
-            if own > room.turn || !self.post.has_room(self.here, room.wait_at) && !stays() {
+            if own > room.turn || !self.post.has_room(self.here, room.wait_at) && (self.broker.wants_all || !stays()) {
                 return Ok(None);
             }
-            self.staged_output += (bytes + PER_MESSAGE) * receivers;
+            self.staged_output += (bytes + PER_MESSAGE) * receivers.max(1);
             self.stage(kind, channel, body);
         }
         Ok(Some(receivers))
@@ -190,8 +215,13 @@ impl CoreMessages {
 
     /// Publishes a message whose source cannot wait.
     fn offer(&mut self, kind: TopicKind, name: &[u8], body: &[u8]) {
-        if self.receivers(kind, name) > 0 && self.admits(kind) {
+        if !self.may_be_heard(kind, name) {
+            return;
+        }
+        if self.admits(kind) {
             self.stage(kind, name, body);
+        } else if self.is_clustered {
+            self.gaps.everywhere.note(kind, name, 0);
         }
     }
 
@@ -210,15 +240,17 @@ impl CoreMessages {
         !is_flooded
     }
 
-    pub(crate) fn confirm(&mut self, confirmation: Confirmation) {
-        self.unasked.push(confirmation);
-        self.is_due = true;
+    /// The same for a message of another node.
+    fn admits_foreign(&mut self, kind: TopicKind, name: &[u8]) -> bool {
+        let has_room = self.admits(kind);
+        if !has_room {
+            self.gaps.here.note(kind, name, 0);
+        }
+        has_room
     }
 
-    /// The link to the first core of a node has come up or gone down.
-    pub(crate) fn on_link(&mut self, node: u16, is_up: bool) {
-        self.broker.on_link(Neighbour::Node(node), is_up);
-        self.on_link_of_tickets(Neighbour::Node(node), is_up);
+    pub(crate) fn confirm(&mut self, confirmation: Confirmation) {
+        self.unasked.push(confirmation);
         self.is_due = true;
     }
 
@@ -309,19 +341,27 @@ impl CoreMessages {
             self.on_letters(now, None, &letters, sink);
         }
         let (has_tickets, has_rounds) = (self.attend_tickets(now, sink), self.attend_rounds(now, sink));
+        let has_doubts =
+            self.is_clustered && self.attend_gaps(now, sink) | self.broker.attend_members(now, self.room().message);
         self.hand_over();
         if self.report_released(now) {
             self.hand_over();
         }
-        self.is_waiting =
-            has_tickets || has_rounds || self.queued_bytes + self.unsent_bytes > 0 || self.has_lost_changes;
+        self.is_waiting = has_tickets
+            || has_rounds
+            || has_doubts
+            || self.queued_bytes + self.unsent_bytes > 0
+            || self.has_lost_changes;
         std::mem::take(&mut self.is_due) || has_worked
     }
 
     /// Charges the clients' memory for all that this core holds, with so many bytes of events in its store.
     pub(crate) fn count(&mut self, event_bytes: usize) {
         let tables = self.topics().subscription_bytes() + self.topics().key_bytes();
-        let bytes = tables + self.queued_bytes + self.unsent_bytes + event_bytes;
+        let kept: usize = self.broker.members.values().filter_map(MemberMail::kept_bytes).sum();
+        let early = self.early_events.as_ref().map_or(0, |early| early.bytes);
+        let bytes =
+            tables + kept + early + self.gaps.expected.bytes + self.queued_bytes + self.unsent_bytes + event_bytes;
         if bytes != self.counted.bytes() {
             self.budget.count(&mut self.counted, bytes);
         }
@@ -356,6 +396,11 @@ impl CoreMessages {
                 self.encoded = buffer;
             }
             Letter::EndStream(id) => self.leave(Subscriber::Stream(id)),
+            Letter::Expect(name, tally) => self.gaps.expected.expect(now, name, tally),
+            Letter::Gap { tally, .. } => self.on_own_gap(tally, sink),
+            Letter::Carried { from, to, letter } if to == self.broker.me => {
+                node.into_iter().for_each(|carrier| self.on_carried(now, (from, carrier), letter, sink));
+            }
             letter => self.on_ticket(now, from, letter),
         }
         true
@@ -365,8 +410,9 @@ impl CoreMessages {
     fn accepts(&mut self, letter: Letter<'_>, is_known: bool) -> bool {
         match letter {
             _ if !letter.crosses_nodes() => false,
-            Letter::Publish { kind, .. } => self.admits(kind),
-            Letter::Ordered { .. } | Letter::Passed(_) => true,
+            Letter::Publish { kind, name, .. } => self.admits_foreign(kind, name),
+            Letter::Carried { .. } => !self.is_flooded(),
+            Letter::Ordered { .. } | Letter::Passed(_) | Letter::Farewell => true,
             Letter::Want { kind, name, count: 1.. } if is_known && self.topics().count(kind, name) == 0 => {
                 // Its node has checked the same table against its own limit, which may be higher.
                 let fits = self.topics().subscription_bytes() + kind.bytes_of(name) <= 2 * self.room().subscriptions;

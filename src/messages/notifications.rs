@@ -4,25 +4,61 @@
 
 use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
-use gridkv_engine::events::KeyspaceEvents;
+use gridkv_engine::events::{KeyEvent, KeyspaceEvents};
 use gridkv_engine::store::TakenEvents;
 
 use super::CoreMessages;
 use super::letter::Letter;
 use super::topics::TopicKind;
 
+/// The events of a node that leads shards before it knows which events its cluster has chosen.
+#[derive(Debug, Default)]
+pub(super) struct EarlyEvents {
+    events: Vec<KeyEvent>,
+    pub(super) bytes: usize,
+}
+
 impl CoreMessages {
     /// The room for the store's events; `None` if nobody would hear of them.
     pub(crate) fn room_for_events(&self, chosen: KeyspaceEvents) -> Option<usize> {
-        let has = |kind| !self.topics().of_kind(kind).is_empty();
-        let is_heard =
-            has(TopicKind::Changes) || (has(TopicKind::Channel) || has(TopicKind::Pattern)) && chosen.is_on();
+        // In a cluster, the first subscriber may come between a change and its commit.
+        let is_heard = chosen.is_on() && (self.is_clustered || self.has_channels())
+            || self.early_events.is_some()
+            || !self.topics().of_kind(TopicKind::Changes).is_empty();
         is_heard.then(|| self.room().events)
     }
 
-    pub(crate) fn on_events(&mut self, taken: &TakenEvents, chosen: KeyspaceEvents) {
+    pub(crate) fn on_events(&mut self, taken: TakenEvents, chosen: KeyspaceEvents) {
         self.dropped += taken.dropped;
-        for event in &taken.events {
+        if self.early_events.is_none() {
+            self.notify(&taken.events, chosen);
+        }
+        if taken.is_cleared || taken.dropped > 0 {
+            self.outdate_all()
+        } else {
+            self.outdate(&taken.events)
+        }
+        if let Some(early) = &mut self.early_events {
+            early.bytes += taken.events.iter().map(|event| size_of::<KeyEvent>() + event.key.len()).sum::<usize>();
+            early.events.extend(taken.events);
+            if early.bytes > self.room().events / 2 {
+                self.end_start(chosen);
+            }
+        }
+    }
+
+    /// The node has the settings of its cluster.
+    pub(crate) fn end_start(&mut self, chosen: KeyspaceEvents) {
+        let early = self.early_events.take().unwrap_or_default();
+        self.notify(&early.events, chosen);
+        self.is_due = true;
+    }
+
+    fn notify(&mut self, events: &[KeyEvent], chosen: KeyspaceEvents) {
+        if !self.has_channels() && !self.broker.wants_all {
+            return;
+        }
+        for event in events {
             let (database, key) = Database::of(&event.key);
             for name in event.names(chosen).map(str::as_bytes) {
                 for (letter, space, subject, body) in [('K', "keyspace", key, name), ('E', "keyevent", name, key)] {
@@ -34,7 +70,6 @@ impl CoreMessages {
                 }
             }
         }
-        if taken.is_cleared || taken.dropped > 0 { self.outdate_all() } else { self.outdate(&taken.events) }
     }
 
     /// Sets the choice of events for the whole cluster.

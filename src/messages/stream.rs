@@ -38,9 +38,10 @@ impl ChannelMessage {
     }
 }
 
-/// So many messages were dropped, because the [`Subscription`] was read too slowly. It goes on with later ones.
+/// So many messages were dropped, because the [`Subscription`] was read too slowly. After a failure between nodes it is
+/// an estimate of the messages that were lost. The subscription goes on with later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0} messages were dropped: read the subscription faster")]
+#[error("{0} messages were dropped: read the subscription faster, or check the links between the nodes")]
 pub struct Lagged(pub u64);
 
 #[derive(Default)]
@@ -75,12 +76,17 @@ impl StreamSender {
         self.change(|queue| {
             let most = if queue.budget.ease() == 0 { TIGHT_BACKLOG } else { SLOW_BACKLOG };
             while queue.counted.bytes() > most && queue.pop().is_some() {
-                queue.dropped += 1;
+                queue.dropped = queue.dropped.saturating_add(1);
             }
             let bytes = queue.counted.bytes() + message.bytes();
             queue.budget.count(&mut queue.counted, bytes);
             queue.messages.push_back(message);
         });
+    }
+
+    /// So many messages may not have reached this node.
+    pub(super) fn miss(&self, messages: u64) {
+        self.change(|queue| queue.dropped = queue.dropped.saturating_add(messages));
     }
 
     fn change(&self, change: impl FnOnce(&mut StreamQueue)) {

@@ -101,9 +101,9 @@ impl CoreMessages {
         TopicKind::OF_CHANNELS.iter().flat_map(|kind| self.topics().subscribers(*kind)).collect::<BTreeSet<_>>().len()
     }
 
-    /// Whether a message that was published on this core has not left it.
+    /// Whether a message that was published on this core has not left it, or has an order that only this core knows.
     pub(crate) fn has_unsent(&self) -> bool {
-        !self.staged.is_empty() || !self.gated.is_empty()
+        !self.staged.is_empty() || !self.gated.is_empty() || self.has_late_clients()
     }
 
     /// Whether anything would be delivered to a connection.

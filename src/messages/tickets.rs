@@ -9,8 +9,11 @@
 //! The client gets its reply after `Released`, so its next message comes later on this node. `Await` does the same for
 //! the others: they hold the further messages of this node back until they have let that name go. Nothing that this
 //! name waits for can stand behind an `Await`, because all of that was sent before.
+//!
+//! An earlier name may never come. So a ticket that has waited for a while is `Late`, and so is each one behind it.
+//! Its client gets the reply then, and the further messages of that connection get tickets that name the late one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures_channel::oneshot;
 use gridkv_cluster::spanning::tickets::{LastPublishers, MessageTicket, TicketLine, TicketName};
@@ -21,6 +24,9 @@ use super::letter::Letter;
 use super::topics::{Neighbour, TopicKind};
 use super::{CoreMessages, PER_MESSAGE, PushSink};
 
+/// How long a reply waits for the messages of earlier work.
+const LATE_MS: Millis = 250;
+
 /// What waits at a first core.
 #[derive(Debug)]
 enum HeldMail {
@@ -28,6 +34,8 @@ enum HeldMail {
     Letters(TicketName, Vec<u8>, Option<Neighbour>, bool),
     /// The end of a node's `Await`.
     Resume(Neighbour),
+    /// A name that was sent before the link to a node came up.
+    Missed(Neighbour, TicketName),
 }
 
 /// What a core knows of tickets.
@@ -35,17 +43,22 @@ enum HeldMail {
 pub(super) struct TicketDesk {
     last_number: u64,
     publishers: LastPublishers,
-    /// The tasks of this core that wait for `Released`.
-    tasks: BTreeMap<TicketName, oneshot::Sender<()>>,
+    /// The tasks of this core that wait for `Released` or `Late`, each with the id of its client.
+    tasks: BTreeMap<TicketName, (oneshot::Sender<()>, Option<u64>)>,
+    /// The clients of this core that have the reply to a late ticket, each with its last such name; and the reverse.
+    late_by_client: BTreeMap<u64, TicketName>,
+    late_clients: BTreeMap<TicketName, u64>,
+    /// The tickets of this node that have had to wait: since when, and the core of their client.
+    waiting: VecDeque<(Millis, Option<Neighbour>, TicketName)>,
+    /// Those that are late, and still wait.
+    late: BTreeSet<TicketName>,
     line: TicketLine<HeldMail>,
     /// The letters behind an `Await`, by node.
     paused: BTreeMap<Neighbour, VecDeque<Vec<u8>>>,
-    /// The names that were let go in this turn, each with the core of its client.
-    released: Vec<(Option<Neighbour>, TicketName)>,
+    /// The `Released` and `Late` of this turn, each with the core of its client.
+    released: Vec<(Option<Neighbour>, Letter<'static>)>,
     /// Whether all nodes know these letters.
     is_shared: bool,
-    /// A link has ended, so names may have been lost.
-    has_doubts: bool,
 }
 
 /// The messages of one ticket.
@@ -90,19 +103,31 @@ impl CoreMessages {
         own <= room.turn && self.post.has_room(self.here, room.wait_at)
     }
 
-    /// Publishes messages in their turn. The result ends when all subscribers of this node are about to get them.
+    pub(super) fn has_late_clients(&self) -> bool {
+        !self.tickets.late_by_client.is_empty()
+    }
+
+    /// The ticket that the next message of a client must name.
+    #[inline]
+    pub(crate) fn late_ticket_of(&self, client: u64) -> Option<TicketName> {
+        self.tickets.late_by_client.get(&client).copied()
+    }
+
+    /// Publishes messages in their turn. The result ends when all subscribers of this node are about to get them, or
+    /// when they are late.
     pub(crate) fn publish_in_turn(
         &mut self,
         ticket: &MessageTicket,
         messages: &TicketMessages<'_>,
+        client: Option<u64>,
     ) -> oneshot::Receiver<()> {
         let (mut letters, (tell, told)) = (Vec::new(), oneshot::channel());
         for &(kind, name, body) in messages {
-            self.staged_output += (name.len() + body.len() + PER_MESSAGE) * self.receivers(kind, name);
+            self.staged_output += (name.len() + body.len() + PER_MESSAGE) * self.receivers(kind, name).max(1);
             Letter::Publish { kind, name, body }.write(&mut letters);
         }
         Letter::Ordered { ticket: &ticket.to_bytes(), letters: &letters }.write(&mut self.staged);
-        self.tickets.tasks.insert(ticket.name, tell);
+        self.tickets.tasks.insert(ticket.name, (tell, client));
         self.is_due = true;
         told
     }
@@ -130,30 +155,67 @@ impl CoreMessages {
             (Letter::Ordered { .. }, _) if self.here != 0 => self.broker.send(Neighbour::Core(0), letter),
             (Letter::Ordered { ticket: bytes, letters }, _) => {
                 let Some(MessageTicket { name, after }) = MessageTicket::read(bytes) else { return };
+                self.gaps.expected.take(name);
                 if !is_foreign && self.tickets.is_shared {
                     self.broker.send_ticket(bytes, letters);
                 }
-                let is_dropped = is_foreign && !letters.is_empty() && !self.admits(TopicKind::Channel);
-                let letters = if is_dropped { Vec::new() } else { letters.to_vec() };
+                let mut letters = letters;
+                if is_foreign && self.is_flooded() {
+                    while let Some(Letter::Publish { kind, name, .. }) = Letter::take(&mut letters) {
+                        self.admits_foreign(kind, name);
+                    }
+                }
+                let is_late = after.iter().any(|earlier| self.tickets.late.contains(earlier));
                 self.queued_bytes += letters.len() + size_of::<HeldMail>();
-                let mail = HeldMail::Letters(name, letters, from, !after.is_empty());
+                let mail = HeldMail::Letters(name, letters.to_vec(), from, !after.is_empty() && !letters.is_empty());
                 self.tickets.line.add(now, Some(name), after, mail);
+                match is_foreign || self.tickets.line.has_passed(name) {
+                    true => {}
+                    false if is_late => self.note_late(from, name),
+                    false => self.tickets.waiting.push_back((now, from, name)),
+                }
             }
             (Letter::Await(name), Some(node)) if is_foreign && !self.tickets.line.has_passed(name) => {
                 self.tickets.paused.insert(node, VecDeque::new());
                 self.tickets.line.add(now, None, vec![name], HeldMail::Resume(node));
             }
             (Letter::Passed(runs), _) if is_foreign => self.tickets.line.on_passed_runs(now, runs),
-            (Letter::Released(name), _) => _ = self.tickets.tasks.remove(&name).map(|task| task.send(())),
+            (Letter::Released(name), _) => {
+                self.tickets.tasks.remove(&name).into_iter().for_each(|(task, _)| _ = task.send(()));
+                self.tickets
+                    .late_clients
+                    .remove(&name)
+                    .inspect(|client| _ = self.tickets.late_by_client.remove(client));
+            }
+            (Letter::Late(name), _) => {
+                let Some((task, client)) = self.tickets.tasks.remove(&name) else { return };
+                if let Some(client) = client {
+                    let before = self.tickets.late_by_client.insert(client, name);
+                    before.inspect(|before| _ = self.tickets.late_clients.remove(before));
+                    self.tickets.late_clients.insert(name, client);
+                }
+                let _ = task.send(());
+            }
             _ => {}
         }
     }
 
-    /// The link to a node has come up or gone down. That node must not wait for names that it has missed.
-    pub(super) fn on_link_of_tickets(&mut self, node: Neighbour, is_up: bool) {
-        self.tickets.has_doubts |= !is_up;
-        if is_up && self.tickets.is_shared {
-            self.broker.send(node, Letter::Passed(&self.tickets.line.passed_runs()));
+    fn note_late(&mut self, core: Option<Neighbour>, name: TicketName) {
+        self.tickets.late.insert(name);
+        self.tickets.released.push((core, Letter::Late(name)));
+    }
+
+    /// A link has ended, so names may have been lost.
+    pub(super) fn doubt_tickets(&mut self, now: Millis) {
+        self.tickets.line.lose_patience(now);
+    }
+
+    /// The link to a node has come up. That node must not wait for names that it has missed.
+    pub(super) fn tell_passed(&mut self, now: Millis, node: Neighbour) {
+        let TicketDesk { is_shared: true, line, waiting, late, .. } = &mut self.tickets else { return };
+        self.broker.send(node, Letter::Passed(&line.passed_runs()));
+        for &name in waiting.iter().map(|(_, _, name)| name).chain(&*late) {
+            line.add(now, None, vec![name], HeldMail::Missed(node, name));
         }
     }
 
@@ -166,9 +228,15 @@ impl CoreMessages {
                     let is_own = !from.is_some_and(Neighbour::is_node);
                     self.spread(&letters, is_own && !self.tickets.is_shared, sink);
                     if is_own && has_waited && self.tickets.is_shared {
-                        self.broker.tell(Some(Neighbour::Core(0)), Letter::Await(name));
+                        self.broker.send_await(name);
                     }
-                    self.tickets.released.extend(is_own.then_some((from, name)));
+                    self.tickets.late.remove(&name);
+                    self.tickets.released.extend(is_own.then_some((from, Letter::Released(name))));
+                }
+                HeldMail::Missed(node, name) => {
+                    let mut run = Vec::new();
+                    [name; 2].into_iter().for_each(|end| end.write(&mut run));
+                    self.broker.send(node, Letter::Passed(&run));
                 }
                 HeldMail::Resume(node) => {
                     let mut letters = self.tickets.paused.remove(&node).unwrap_or_default();
@@ -200,12 +268,17 @@ impl CoreMessages {
 
     /// Ends the waits that are overdue. Returns whether others remain.
     pub(super) fn attend_tickets(&mut self, now: Millis, sink: &mut impl PushSink) -> bool {
-        if std::mem::take(&mut self.tickets.has_doubts) {
-            self.tickets.line.lose_patience(now);
-        }
         let is_flooded = self.tickets.line.is_waiting() && self.is_flooded();
         self.tickets.line.give_up(now, is_flooded);
         self.let_go(now, sink);
+        while let Some(&(since, core, name)) = self.tickets.waiting.front() {
+            match self.tickets.line.has_passed(name) {
+                true => {}
+                false if now.abs_diff(since) >= LATE_MS => self.note_late(core, name),
+                false => break,
+            }
+            self.tickets.waiting.pop_front();
+        }
         self.encoded = Vec::new();
         self.tickets.line.is_waiting()
     }
@@ -213,10 +286,10 @@ impl CoreMessages {
     /// Tells the cores of clients. Call it when their messages are posted. Returns whether there were any.
     pub(super) fn report_released(&mut self, now: Millis) -> bool {
         let released = std::mem::take(&mut self.tickets.released);
-        for &(core, name) in &released {
+        for &(core, letter) in &released {
             match core {
-                Some(core) => self.broker.send(core, Letter::Released(name)),
-                None => self.on_ticket(now, None, Letter::Released(name)),
+                Some(core) => self.broker.send(core, letter),
+                None => self.on_ticket(now, None, letter),
             }
         }
         !released.is_empty()

@@ -45,6 +45,11 @@ impl TopicKind {
     /// Those of publish and subscribe.
     pub(crate) const OF_CHANNELS: [TopicKind; 3] = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Sharded];
 
+    /// Whether clients publish to topics of this kind.
+    pub(super) fn is_published(self) -> bool {
+        matches!(self, TopicKind::Channel | TopicKind::Sharded)
+    }
+
     /// The kind that a command of publish and subscribe is about.
     pub(crate) fn of_command(name: &str) -> TopicKind {
         match name {

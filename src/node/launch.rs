@@ -232,7 +232,12 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         is_log_closed: Cell::new(false),
         state: RefCell::new(CoreState {
             store,
-            messages: CoreMessages::new(start.id.0, start.topology.post_office.clone(), start.mesh.budget().clone()),
+            messages: CoreMessages::new(
+                start.id.0,
+                start.topology.post_office.clone(),
+                start.mesh.budget().clone(),
+                clustered,
+            ),
             mesh: start.mesh,
             gate: if kept.is_some() { Gate::default() } else { Gate::open() },
             kept,

@@ -33,7 +33,7 @@ use crate::clients::{ClientAddresses, Clients};
 use crate::clock;
 use crate::cluster::public_view::ViewPublisher;
 use crate::cluster::start_stage::StartStage;
-use crate::commands::catalog;
+use crate::commands::{catalog, messages};
 use crate::config::LinkProtection;
 use crate::config::settings::Facts;
 use crate::cores::CoreRc;
@@ -344,11 +344,17 @@ pub(crate) fn start_once(
     Ok(running)
 }
 
-/// Waits until the cores have the users and settings of the cluster, so that no client meets older ones.
+/// Waits until the cores have the users, settings and subscriptions of the cluster, so that no client meets older ones.
 fn get_catalog(topology: &Topology) -> Result<(), Error> {
     let (done, result) = flume::bounded(1);
     let get = move |core: &CoreRc| {
-        drop(cores::spawn_counted(core, async move |core| done.send(catalog::follow::start(core).await)))
+        drop(cores::spawn_counted(core, async move |core| {
+            let got = catalog::follow::start(core).await;
+            if got.is_ok() && core.clustered {
+                messages::meet_members(core).await;
+            }
+            done.send(got)
+        }))
     };
     topology.inboxes[0].send_blocking(CoreMessage::Run(Box::new(get)), None);
     let stopped = || StartError::Cluster { why: "the node stopped before it had its users".into(), hint: None };

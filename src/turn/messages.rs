@@ -2,11 +2,16 @@
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use crate::clients::connections::Connections;
 use crate::commands::functions::keeping;
 use crate::cores::Core;
 use crate::data::CoreState;
+use crate::executor;
+
+/// How long a stopping core waits for its last messages to arrive.
+const LAST_MESSAGES: Duration = Duration::from_secs(2);
 
 impl Core {
     /// Returns whether there was work.
@@ -22,6 +27,17 @@ impl Core {
         has_worked
     }
 
+    /// Runs turns until the other nodes have the messages of this stopping core.
+    pub(super) async fn deliver_the_last(self: &Rc<Self>) {
+        let until = Instant::now() + LAST_MESSAGES;
+        while self.clustered && !self.state.borrow_mut().messages.say_farewell() && Instant::now() < until {
+            match self.turn(true) {
+                true => futures_lite::future::yield_now().await,
+                false => executor::sleep(super::NAP).await,
+            }
+        }
+    }
+
     #[inline(never)]
     fn route_messages(&self, state: &mut CoreState) -> bool {
         let CoreState { messages, store, settings, gate, now, mesh, .. } = state;
@@ -32,7 +48,8 @@ impl Core {
             mesh.budget().set_limit(config.limits.maxmemory_clients, 0);
         }
         messages.limit_tracked_keys(config.tracking_table_max_keys);
-        messages.on_events(&store.take_events(), config.notify_keyspace_events);
+        messages.report_gaps(config.pubsub_disconnect_on_loss);
+        messages.on_events(store.take_events(), config.notify_keyspace_events);
         let has_worked = Connections::deliver(connections.as_mut(), messages, *now, (gate.position(), gate.safe()));
         if let Some(chosen) = messages.chosen_events().filter(|_| !self.topology.shares_catalog.load(Ordering::Acquire))
         {

@@ -370,6 +370,7 @@ impl Core {
             futures_lite::future::yield_now().await;
         }
         self.answer_the_last().await;
+        self.deliver_the_last().await;
         if self.clustered && self.id.0 == 0 {
             // Tell the other nodes, as far as a few turns allow.
             control::leave(&self);

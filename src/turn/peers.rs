@@ -18,6 +18,7 @@ use crate::cluster::requests::EndedRequests;
 use crate::commands;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::{Core, CoreRc};
+use crate::messages::LinkEnding;
 use crate::turn::{control, detours};
 
 /// Passes events on the links of a core to the rest of the core.
@@ -69,7 +70,9 @@ impl Peers for PeerEvents<'_> {
         };
         if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
             part.on_link(&mut self.core.state.borrow_mut(), link, up);
-            part.follow_brokers(&mut self.core.state.borrow_mut(), links, Some(link).filter(|_| !up));
+            let is_silent = matches!(event, LinkEvent::Down { reason: Reason::Silent, .. });
+            let ended = (!up).then_some((link, if is_silent { LinkEnding::Silent } else { LinkEnding::Closed }));
+            part.follow_brokers(&mut self.core.state.borrow_mut(), links, ended);
         }
     }
 

@@ -8,6 +8,7 @@ mod counts;
 mod flushes;
 mod founding;
 mod half_alive;
+mod lost_messages;
 mod mixed_transactions;
 mod network;
 mod one_server;

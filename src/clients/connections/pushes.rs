@@ -8,7 +8,7 @@ use gridkv_net::ring::{ConnId, RingPort};
 use gridkv_net::session::{Push, Session};
 
 use super::limits::settle;
-use super::{ConnectionKind, ConnectionTable, Connections, MadeAnswer, live, mark};
+use super::{ClientConnection, ConnectionKind, ConnectionTable, Connections, MadeAnswer, live, mark};
 use crate::clients::CoreParts;
 use crate::messages::room::{MOST_BACKLOG, SLOW_BACKLOG, SLOW_MS};
 use crate::messages::topics::Subscriber;
@@ -19,7 +19,7 @@ struct ConnectionSink<'a> {
     table: Option<&'a mut ConnectionTable>,
     now: Millis,
     /// To be closed.
-    slow: Vec<ConnId>,
+    ended: Vec<ConnId>,
 }
 
 impl PushSink for ConnectionSink<'_> {
@@ -40,13 +40,22 @@ impl PushSink for ConnectionSink<'_> {
                     (&conn.client.label.addr, "let it read faster; below 8 MiB, raise maxmemory_clients");
                 tracing::warn!(%client, backlog, hint, left_out, "closed a subscriber whose messages have no room");
             }
-            (conn.kind, conn.stalled) = (ConnectionKind::Refused, false);
-            (conn.out, conn.gated) = Default::default();
-            self.slow.push(id);
+            self.ended.push(drop_session(conn));
         } else {
             session.push(push, &mut conn.out);
             mark(&mut table.marked, conn);
         }
+        settle(&mut table.held, conn);
+    }
+
+    fn disconnect(&mut self, conn: u64) {
+        let (Some(table), id) = (&mut self.table, ConnId::from_bits(conn)) else { return };
+        let Some(conn) = live(&mut table.conns, id).filter(|conn| conn.session().is_some()) else { return };
+        if let Some(left_out) = table.greedy.due(self.now) {
+            let (client, hint) = (&conn.client.label.addr, "see `gridkv-node admin status`, and docs/MESSAGES.md");
+            tracing::warn!(%client, hint, left_out, "closed a subscriber whose messages were lost between nodes");
+        }
+        self.ended.push(drop_session(conn));
         settle(&mut table.held, conn);
     }
 
@@ -58,9 +67,16 @@ impl PushSink for ConnectionSink<'_> {
     }
 }
 
+/// Drops the session and the output of a connection that is about to be closed.
+fn drop_session(conn: &mut ClientConnection) -> ConnId {
+    (conn.kind, conn.stalled) = (ConnectionKind::Refused, false);
+    (conn.out, conn.gated) = Default::default();
+    conn.id
+}
+
 impl ConnectionSink<'_> {
-    fn close_slow(self, port: &mut RingPort<'_>, messages: &mut CoreMessages) {
-        for id in self.slow {
+    fn close_ended(self, port: &mut RingPort<'_>, messages: &mut CoreMessages) {
+        for id in self.ended {
             messages.leave(Subscriber::Connection(id.to_bits()));
             messages.closed += 1;
             port.close(id);
@@ -74,9 +90,9 @@ impl ConnectionTable {
     pub(super) fn collect_messages(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>) {
         let state = &mut *core.state.borrow_mut();
         if state.messages.has_mail() {
-            let mut sink = ConnectionSink { table: Some(self), now: state.now, slow: Vec::new() };
+            let mut sink = ConnectionSink { table: Some(self), now: state.now, ended: Vec::new() };
             state.messages.collect(state.now, &mut sink);
-            sink.close_slow(port, &mut state.messages);
+            sink.close_ended(port, &mut state.messages);
         }
     }
 }
@@ -90,10 +106,10 @@ impl Connections {
     /// Runs [`CoreMessages::turn`].
     pub(crate) fn deliver(all: Option<&mut Self>, messages: &mut CoreMessages, now: Millis, gate: (u64, u64)) -> bool {
         let (ring, table) = all.map(|all| (&mut all.ring, &mut all.table)).unzip();
-        let mut sink = ConnectionSink { table, now, slow: Vec::new() };
+        let mut sink = ConnectionSink { table, now, ended: Vec::new() };
         let has_worked = messages.turn(now, gate, &mut sink);
         if let Some(ring) = ring {
-            sink.close_slow(&mut ring.port(), messages);
+            sink.close_ended(&mut ring.port(), messages);
         }
         has_worked
     }

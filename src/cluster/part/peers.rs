@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::wire::{Ask, Message, Why};
 use gridkv_cluster::log::{is_log_message, shard_of_message};
-use gridkv_cluster::map::{LOG_3_VERSION, LOG_VERSION, Member};
+use gridkv_cluster::map::{LOG_3_VERSION, LOG_4_VERSION, LOG_VERSION, Member};
 use gridkv_cluster::outbox::{Class, Send};
 use gridkv_engine::hash::ShardId;
 use gridkv_net::peer::{Hello, LinkId, Links, PeerIdentity, Priority, SendError};
@@ -14,6 +14,7 @@ use gridkv_net::peer::{Hello, LinkId, Links, PeerIdentity, Priority, SendError};
 use super::{ClusterPart, CopyCounts};
 use crate::data::CoreState;
 use crate::data::gate::Gate;
+use crate::messages::LinkEnding;
 use crate::messages::letter::FRAME_HEAD;
 
 impl ClusterPart {
@@ -145,6 +146,9 @@ impl ClusterPart {
 
     /// A link to a peer has come up or gone down.
     pub(crate) fn on_link(&mut self, state: &mut CoreState, link: LinkId, up: bool) {
+        if let Some(node) = self.routes.caller_of(link).filter(|_| !up) {
+            state.messages.on_caller_down(node.0);
+        }
         if self.routes.on_link(link, up) {
             self.tell_alive(state);
         }
@@ -152,27 +156,48 @@ impl ClusterPart {
 
     /// On the first core: tells the broker which nodes it reaches, after a change of the map or of a link. The program
     /// of a release knows no letters, and gets none.
-    pub(crate) fn follow_brokers(&mut self, state: &mut CoreState, links: &Links, ended: Option<LinkId>) {
+    pub(crate) fn follow_brokers(&mut self, state: &mut CoreState, links: &Links, ended: Option<(LinkId, LinkEnding)>) {
         if state.mesh.here().0 != 0 {
             return;
         }
-        let carries = |link| {
-            Some(link) != ended && links.is_up(link) && links.peer(link).is_some_and(|it| it.highest >= LOG_VERSION)
-        };
-        let dialled =
-            self.shards.view().map.present().filter_map(|it| Some((it.no, self.routes.link(it.no, ShardId(0))?)));
-        let reached: BTreeMap<NodeNo, LinkId> = dialled.filter(|(_, link)| carries(*link)).collect();
-        for (these, others, is_up) in [(&self.routes.brokers, &reached, false), (&reached, &self.routes.brokers, true)]
-        {
-            let changed = these.iter().filter(|(node, link)| others.get(node) != Some(link));
-            changed.for_each(|(node, _)| state.messages.on_link(node.0, is_up));
+        let (view, (ended, ending)) = (self.shards.view(), ended.unzip());
+        let (link_to, version) = (|node| self.routes.link(node, ShardId(0)), |link| Some(links.peer(link)?.highest));
+        let others = view.map.present().map(|member| member.no).filter(|no| *no != view.me);
+        let others =
+            Vec::from_iter(others.filter(|no| link_to(*no).and_then(version).is_none_or(|it| it >= LOG_VERSION)));
+        let mut reached = BTreeMap::from_iter(others.iter().filter_map(|no| Some((*no, link_to(*no)?))));
+        // A node that has left the map still publishes for its last clients.
+        for (&node, &link) in &self.routes.brokers {
+            if link_to(node) == Some(link) && !reached.values().any(|taken| *taken == link) {
+                reached.insert(node, link);
+            }
+        }
+        reached.retain(|_, link| Some(*link) != ended && links.is_up(*link));
+        let (messages, now) = (&mut state.messages, state.now);
+        messages.set_isolated(self.is_isolated);
+        messages.share_tickets(view.map.version >= LOG_3_VERSION);
+        if view.me != NodeNo(0) {
+            messages.on_members(now, view.me.0, &others.iter().map(|no| no.0).collect());
+        }
+        for (node, _) in self.routes.brokers.iter().filter(|(node, link)| reached.get(node) != Some(link)) {
+            messages.on_link_down(now, node.0, ending.unwrap_or(LinkEnding::Closed));
+        }
+        for (node, link) in reached.iter().filter(|(node, link)| self.routes.brokers.get(node) != Some(link)) {
+            messages.on_link_up(now, node.0, version(*link) >= Some(LOG_4_VERSION));
         }
         self.routes.brokers = reached;
     }
 
-    /// Passes the broker's letters to the links. They leave half of a link's queue to replication.
+    /// Hangs up on the nodes that have left, and passes the broker's letters to the other links. They leave half of a
+    /// link's queue to replication.
     #[inline]
-    pub(crate) fn send_letters(&self, state: &mut CoreState, links: &mut Links) {
+    pub(crate) fn send_letters(&mut self, state: &mut CoreState, links: &mut Links) {
+        if self.routes.has_departed() {
+            self.routes.leave_departed(self.mono(), links);
+            if self.routes.brokers.keys().any(|node| !self.routes.knows(*node)) {
+                self.follow_brokers(state, links, None);
+            }
+        }
         state.messages.share_tickets(self.shards.view().map.version >= LOG_3_VERSION);
         state.messages.send_frames(|node, frame| {
             let link = self.routes.brokers.get(&NodeNo(node));
@@ -182,9 +207,6 @@ impl ClusterPart {
 
     /// Passes messages to the links; answers as far as the gate lets them pass.
     pub(crate) fn send(&mut self, links: &mut Links, gate: &Gate) {
-        if self.routes.has_departed() {
-            self.routes.leave_departed(self.mono(), links);
-        }
         while let Some((send, bytes)) = self.unlogged.next_answer(gate) {
             self.send_one(links, send, &bytes);
         }

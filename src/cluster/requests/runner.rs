@@ -346,7 +346,7 @@ impl LogRunner<'_> {
             Err(WorkHalt::Locked) if !may_span => Err(NO_LOG.to_owned()),
             mut result => {
                 if let (Ok(result), LOG_3_VERSION..) = (&mut result, self.map.version) {
-                    result.take_turn(run.wall, self.messages);
+                    result.take_turn(run.wall, self.messages, false);
                 }
                 result.iter().for_each(|result| self.messages.show_script_lines(&result.shown));
                 atomic::write_result(result, may_span)

@@ -44,7 +44,6 @@ use crate::data::atomic::{AtomicWork, DeferredCommand, WorkHalt, WorkResult, in_
 use crate::data::run::CallSender;
 use crate::data::run::whole::{may_meet_limit, writes};
 use crate::data::share::{CheckReply, MOST_SHARED, PreparedShare, READ_DONE, ShareRequest, push_shared};
-use crate::messages::topics::TopicKind;
 
 /// Where the reply to a step comes from.
 enum ReplySource<'a> {
@@ -227,8 +226,7 @@ impl<'a> CommandShares<'a> {
                     AtomicRole::Deferred => {
                         may_go_on = false;
                         if spec.has(Property::PUBLISHES) {
-                            let kind = TopicKind::of_command(spec.name);
-                            self.ticket.on_message(self.core.state.borrow().messages.receivers(kind, args[1]) > 0);
+                            self.ticket.set_messages(true);
                             // Its place among the others follows from its locks.
                             self.only_reads &= !self.ticket.is_needed();
                         }

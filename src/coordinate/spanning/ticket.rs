@@ -1,6 +1,7 @@
 //! The [ticket](gridkv_cluster::spanning::tickets) of a transaction over several places that publishes messages.
 //!
 //! Each place notes the name while it still has the locks, and tells the names before it with the reply of its share.
+//! A message needs a ticket even if it has no subscriber yet: one may come before the commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +17,8 @@ use crate::data::share::ShareRequest;
 /// See the file's head.
 pub(super) struct SpanningTicket<'a> {
     places: TxnPlaces<'a>,
-    /// Whether any message has a subscriber; `None` without messages, or if the places know no tickets.
-    is_heard: Option<bool>,
+    /// Whether the work has messages, and the places know tickets.
+    is_needed: bool,
     /// One for all tries.
     name: Option<TicketName>,
     /// The places that were given it in the last try, and the names that they have told.
@@ -27,21 +28,16 @@ pub(super) struct SpanningTicket<'a> {
 
 impl<'a> SpanningTicket<'a> {
     pub(super) fn new(places: TxnPlaces<'a>) -> SpanningTicket<'a> {
-        SpanningTicket { places, is_heard: None, name: None, asked: BTreeSet::new(), after: BTreeSet::new() }
+        SpanningTicket { places, is_needed: false, name: None, asked: BTreeSet::new(), after: BTreeSet::new() }
     }
 
-    /// The work publishes a message.
-    pub(super) fn on_message(&mut self, is_heard: bool) {
-        self.is_heard = self.is_heard.max(self.places.prepare().then_some(is_heard));
-    }
-
-    /// Another run of the work may publish others.
-    pub(super) fn forget_messages(&mut self) {
-        self.is_heard = None;
+    /// Sets whether the last run of the work publishes.
+    pub(super) fn set_messages(&mut self, has_messages: bool) {
+        self.is_needed = has_messages && self.places.prepare();
     }
 
     pub(super) fn is_needed(&self) -> bool {
-        self.is_heard == Some(true)
+        self.is_needed
     }
 
     /// Has the shares of a try note its keys, if that is needed.
@@ -79,11 +75,11 @@ impl<'a> SpanningTicket<'a> {
 
     /// Gives the result of the work with the messages their turn.
     pub(super) fn give_to(&mut self, result: Option<&mut WorkResult>) {
-        let Some((result, is_heard)) = result.zip(self.is_heard) else { return };
-        result.turn = match self.name.take_if(|_| is_heard) {
-            Some(name) => MessageTurn::Ticket(MessageTicket { name, after: self.after.iter().copied().collect() }),
-            None => MessageTurn::Unheard,
-        };
+        if let Some(result) = result
+            && let Some(name) = self.name.take_if(|_| self.is_needed)
+        {
+            result.turn = MessageTurn::Ticket(MessageTicket { name, after: self.after.iter().copied().collect() });
+        }
     }
 }
 
@@ -93,7 +89,7 @@ impl Drop for SpanningTicket<'_> {
         let core = self.places.core();
         if let Some((name, mut state)) = self.name.zip(core.state.try_borrow_mut().ok()) {
             let ticket = MessageTicket { name, after: self.after.iter().copied().collect() };
-            drop(state.messages.publish_in_turn(&ticket, &[]));
+            drop(state.messages.publish_in_turn(&ticket, &[], None));
             drop(state);
             core.kick();
         }

@@ -195,6 +195,11 @@ impl<'a> LentWork<'a> {
                 self.results
             }
             end @ (TxnEnd::Unknown | TxnEnd::Incomplete(_), _) => {
+                // The caller knows the messages of a transaction, but not those of its scripts.
+                let of_scripts = self.results.iter().flatten().flat_map(|it| &it.deferred).filter(|it| it.at.is_none());
+                for (kind, channel, _) in of_scripts.filter_map(|command| command.message()) {
+                    places.core().state.borrow_mut().messages.lose(kind, channel);
+                }
                 let text = without_commit(round[0], end).map_or_else(WorkHalt::into_text, |_| String::new());
                 self.results.iter().map(|_| Err(WorkHalt::Error(text.clone()))).collect()
             }
@@ -461,9 +466,7 @@ impl<'a> LentWork<'a> {
             return Ok(WorkVerdict::Over);
         }
         let mut shares = self.shares(changed).await?;
-        let is_heard = self.results.iter().flatten().find_map(|it| it.is_heard(&self.core.state.borrow().messages));
-        self.ticket.forget_messages();
-        is_heard.into_iter().for_each(|is_heard| self.ticket.on_message(is_heard));
+        self.ticket.set_messages(self.results.iter().flatten().any(|result| result.messages().next().is_some()));
         self.ticket.add_to(&mut shares, self.lent.names().chain(&self.lent.bare).map(Vec::as_slice));
         self.places.sign(self.round[0], &mut shares);
         Ok(WorkVerdict::Ready { scope: LockScope::default(), shares })

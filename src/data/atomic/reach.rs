@@ -75,7 +75,12 @@ impl<'a, 'h> WorkReach<'a, 'h> {
     ) -> WorkReach<'a, 'h> {
         let (settings, began) = (own.runner.accounts.settings, Instant::now());
         let (used_answers, script_time, first_key, ended, last_error) = Default::default();
-        let has_tickets = !work.is_direct && !matches!(span, KeySpan::Lent(_)) && messages.has_channels();
+        let has_tickets = !work.is_direct
+            && match span {
+                KeySpan::Lent(_) => false,
+                KeySpan::Shard(..) => true,
+                KeySpan::Nothing | KeySpan::Core => messages.has_channels(),
+            };
         WorkReach {
             used: has_tickets.then(BTreeSet::new),
             together: own.runner.store.together().clone(),

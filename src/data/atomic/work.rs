@@ -105,7 +105,7 @@ pub(crate) struct WorkResult {
     pub(crate) shown: ScriptLines,
     /// The last `FLUSHALL` or `FLUSHDB`, for the log.
     pub(crate) flush: Option<&'static Spec>,
-    /// The keys that it has used in one place, if anybody has subscribed to a channel.
+    /// The keys that it has used in one place, if its messages may need a ticket from there.
     pub(crate) used: BTreeSet<KeyHash>,
     pub(crate) turn: MessageTurn,
     /// The keys that its scripts have used, if its client keeps a cache.
@@ -113,19 +113,23 @@ pub(crate) struct WorkResult {
 }
 
 impl WorkResult {
-    /// Whether any of its messages has a subscriber; `None` if it has no message.
-    pub(crate) fn is_heard(&self, messages: &CoreMessages) -> Option<bool> {
-        let all = self.deferred.iter().filter_map(DeferredCommand::message);
-        all.map(|(kind, channel, _)| messages.receivers(kind, channel) > 0).max()
+    pub(crate) fn messages(&self) -> impl Iterator<Item = (TopicKind, &[u8], &[u8])> {
+        self.deferred.iter().filter_map(DeferredCommand::message)
     }
 
-    /// Gives its messages their turn, on the core where it has just run.
-    pub(crate) fn take_turn(&mut self, now: Millis, messages: &mut CoreMessages) {
+    /// Gives its messages their turn, on the core where it has just run. Unless it `is_committed` by that, further
+    /// subscribers may still come in time.
+    pub(crate) fn take_turn(&mut self, now: Millis, messages: &mut CoreMessages, is_committed: bool) {
         let used = std::mem::take(&mut self.used);
-        self.turn = match self.is_heard(messages) {
+        let is_heard =
+            self.messages().map(|(kind, channel, _)| !is_committed || messages.may_be_heard(kind, channel)).max();
+        self.turn = match is_heard {
             Some(false) => MessageTurn::Unheard,
             Some(true) if !used.is_empty() => {
                 let name = messages.new_name();
+                if !is_committed {
+                    messages.expect_ticket(now, name, self.messages());
+                }
                 MessageTurn::Ticket(MessageTicket { name, after: messages.note_publisher(now, name, used.into_iter()) })
             }
             _ => MessageTurn::Any,

@@ -1,0 +1,56 @@
+//! Notices work that a primary has run, and whose messages nobody publishes. Pure.
+//!
+//! The client's node publishes them when it has the result. If that node dies, or its link to the primary breaks, only
+//! the primary's node knows their channels. So its first core expects each ticket that its cores have given out.
+//!
+//! Work that is undone, or runs again, leaves a ticket unused, too. So only a broken link makes a missing one a loss.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use gridkv_cluster::spanning::tickets::TicketName;
+use gridkv_engine::Millis;
+
+/// For how long a ticket is expected. A silent link ends sooner.
+const EXPECTED_MS: Millis = 5000;
+/// What a ticket takes here besides its tally.
+const PER_TICKET: usize = 96;
+
+/// See the file's head.
+#[derive(Debug, Default)]
+pub(super) struct ExpectedTickets {
+    /// The [tally](super::tally) of the messages of each ticket that has not come.
+    tallies: BTreeMap<TicketName, Vec<u8>>,
+    /// Since when each is expected; also some that have come.
+    order: VecDeque<(Millis, TicketName)>,
+    pub(super) bytes: usize,
+    /// When the link to a member has last broken.
+    pub(super) broken_at: Option<Millis>,
+}
+
+impl ExpectedTickets {
+    pub(super) fn expect(&mut self, now: Millis, name: TicketName, tally: &[u8]) {
+        self.bytes += PER_TICKET + tally.len();
+        self.tallies.insert(name, tally.to_vec());
+        self.order.push_back((now, name));
+    }
+
+    /// Ends the wait for a ticket, and returns its tally.
+    pub(super) fn take(&mut self, name: TicketName) -> Option<Vec<u8>> {
+        self.tallies.remove(&name).inspect(|tally| self.bytes -= tally.len())
+    }
+
+    /// The tally of the next ticket that is lost. Above `most_bytes`, the oldest are given up before their time.
+    pub(super) fn next_lost(&mut self, now: Millis, most_bytes: usize) -> Option<Vec<u8>> {
+        loop {
+            let &(since, name) = self.order.front()?;
+            if self.tallies.contains_key(&name) && now.abs_diff(since) < EXPECTED_MS && self.bytes <= most_bytes {
+                return None;
+            }
+            self.order.pop_front();
+            self.bytes -= PER_TICKET;
+            if let Some(tally) = self.take(name).filter(|_| self.broken_at.is_some_and(|at| at + EXPECTED_MS > since)) {
+                return Some(tally);
+            }
+        }
+    }
+}
