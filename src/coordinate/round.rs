@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use gridkv_net::mesh::CoreId;
 
 use super::work::PlacedWork;
-use crate::clock::unix_ms;
 use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
 use crate::data::CoreState;
@@ -30,7 +29,9 @@ pub(super) fn run_round(state: &mut CoreState, works: &[PlacedWork], reads_copie
     let (began, mut spent, mut bytes, mut results) =
         (Instant::now(), Duration::ZERO, 0, Vec::with_capacity(works.len()));
     for placed @ PlacedWork { work, level, .. } in works {
-        state.now = if reads_copies { state.now } else { unix_ms() };
+        if !reads_copies {
+            state.read_clock();
+        }
         let span = if state.solo || reads_copies { KeySpan::Core } else { KeySpan::Nothing };
         let (budget, answers) = (state.mesh.budget().clone(), placed.answers().clone());
         let (runner, messages, tools) = state.parts_for_work();
@@ -52,7 +53,7 @@ pub(super) fn run_round(state: &mut CoreState, works: &[PlacedWork], reads_copie
 pub(super) async fn on_one_core(core: &CoreRc, home: CoreId, round: &WorkRound, most: usize) -> RoundResults {
     let round = round.clone();
     let run = move |core: &CoreRc| {
-        core.catch_up();
+        core.catch_up_with_clock();
         core.follow_layout();
         let results = run_round(&mut core.state.borrow_mut(), &round[..most], false);
         core.kick();

@@ -11,6 +11,7 @@ use std::time::Instant;
 use gridkv_net::sequence::ALL_RUNS;
 
 use super::Core;
+use crate::clock::unix_ms;
 use crate::data::locks::DecidedShare;
 use crate::data::sequenced::{CoreSequence, HeldPart};
 
@@ -41,7 +42,7 @@ fn take_steps(
     for at in (0..shares.len()).rev() {
         // A lock holds other requests back, so a share needs no bell. A release has no place in the order.
         let number =
-            if shares[at].is_release() { Some(0) } else { lanes.sequencer.number(&shares[at].owner.ballot, || ()) };
+            if shares[at].is_release() { Some(0) } else { lanes.sequencer.number(&shares[at].owner.ballot, unix_ms) };
         steps.extend(number.filter(&mut is_due).map(|number| (number, NumberedStep::Share(shares.swap_remove(at)))));
     }
     for at in (0..held.len()).rev() {
@@ -63,7 +64,13 @@ impl Core {
         is_behind
     }
 
-    /// The same, and also runs the shares that have been decided for this core.
+    /// The same for work outside of a turn, which needs the present time.
+    pub(crate) fn catch_up_with_clock(&self) {
+        self.state.borrow_mut().now = unix_ms();
+        self.catch_up();
+    }
+
+    /// As [`Core::catch_up`], and also runs the shares that have been decided for this core.
     #[inline]
     pub(crate) fn take_shares(&self, new: NewParts) {
         let has_shares = self.topology.inboxes[self.id.index()].has_shares();
@@ -75,6 +82,7 @@ impl Core {
     /// A ballot that is complete at the beginning has its number after the first pass, and so runs in the second.
     #[inline(never)]
     pub(super) fn follow_sequence(&self, new: NewParts) {
+        let (now, mut has_unlocked) = (unix_ms(), false);
         let (state, rings) = (&mut *self.state.borrow_mut(), self.bell.rings());
         for _ in 0..2 {
             let last = state.sequence.lanes.sequencer.last();
@@ -82,6 +90,7 @@ impl Core {
             state.take_parts(new == NewParts::Welcome && !self.is_log_closed.get());
             let (steps, has_later) = take_steps(&mut state.sequence, &mut state.locks.shares, last);
             for (_, step) in steps {
+                has_unlocked |= matches!(step, NumberedStep::Share(_));
                 match step {
                     NumberedStep::Share(share) => self.run_share(state, share),
                     NumberedStep::Part(part) => state.run_sequenced(part, new == NewParts::Welcome),
@@ -92,6 +101,11 @@ impl Core {
             }
         }
         self.bell.answer(rings);
+        state.now = state.now.max(now);
+        if has_unlocked {
+            // The transaction may have found a key expired, by a later time.
+            state.read_clock();
+        }
         state.metrics.record_turn(true, 0, std::mem::take(&mut state.sequence.lanes.wakes));
         self.kick();
     }

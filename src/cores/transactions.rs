@@ -31,7 +31,6 @@ use gridkv_net::sequence::ALL_RUNS;
 use super::gather::each_core;
 use super::sequence::NewParts;
 use super::{Core, CoreRc};
-use crate::clock::unix_ms;
 use crate::data::CoreState;
 use crate::data::locks::{DecidedShare, LocalShare, LocalTerms, LocalTry};
 use crate::data::run::{CallSender, Runner, WorkPart, time_of};
@@ -110,9 +109,7 @@ impl Core {
         DecidedShare { owner, share, time, joint, done }: DecidedShare,
     ) {
         let locked_at = state.lock_place().release(&owner);
-        if !matches!(share, LocalShare::Nothing) {
-            state.now = unix_ms();
-        }
+        state.now = state.now.max(time);
         let mark = state.store.observers().event_mark();
         let run = AssertUnwindSafe(|| apply(state, &owner.terms, share, (locked_at, time)));
         let reply = catch_unwind(run).unwrap_or_else(|_| {

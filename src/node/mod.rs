@@ -221,7 +221,7 @@ pub(crate) fn start_once(
     let mut topology = Topology::new(keyspace, inboxes.into_boxed_slice(), member.is_some());
     topology.owners.together = together;
     topology.owners.set_splits(config.limits.split_commands);
-    let sequences = SequenceLanes::build(&signals);
+    let sequences = SequenceLanes::build(&signals, crate::clock::unix_ms);
     let read_cache = read_cache.unwrap_or_else(|| read_cache::default_bytes(config.max_memory));
     topology.read_cache = ReadCache::new(read_cache, cpus.len(), keyspace.shards).map(Arc::new);
     topology.bells = sequences.iter().map(|lanes| lanes.bell.clone()).collect();

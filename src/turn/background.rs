@@ -152,11 +152,12 @@ fn is_watchful(core: &Core) -> bool {
 fn slice(core: &CoreRc, queue: BackgroundQueue, defragmenter: &RefCell<Defragmenter>) -> bool {
     snapshots::attend(core, queue);
     core.attend_timeline();
+    core.catch_up_with_clock();
     let state = &mut *core.state.borrow_mut();
     state.metrics.note_traffic(Instant::now());
     let entries = state.store.entries_mut();
     let freeing = entries.reclaim(SLICE_ENTRIES) || entries.remove_stale_names(SLICE_ENTRIES / 2);
-    let sweeping = state.settings.active_expire && state.store.sweep(unix_ms(), SLICE_ENTRIES).more;
+    let sweeping = state.settings.active_expire && state.store.sweep(state.now, SLICE_ENTRIES).more;
     let tidying = !freeing
         && (state.store.entries_mut().tidy(SLICE_ENTRIES) || defragmenter.borrow_mut().step(state, SLICE_ENTRIES));
     let evicting = state.free_room();

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use gridkv_engine::Millis;
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use super::{SequenceBallot, SequenceBell, Sequencer};
@@ -45,17 +46,18 @@ pub struct SequenceLanes {
     pub bell: Arc<SequenceBell>,
     /// Wake-ups that it has caused; its owner takes them.
     pub wakes: u32,
+    clock: fn() -> Millis,
     outgoing: Vec<MemberLane>,
     incoming: Vec<Consumer<Arc<SequencedBatch>>>,
 }
 
 impl SequenceLanes {
-    /// The lanes of the cores that have these signals, in their order.
-    pub fn build(signals: &[Arc<Signal>]) -> Vec<SequenceLanes> {
+    /// The lanes of the cores that have these signals, in their order. The `clock` gives unix milliseconds.
+    pub fn build(signals: &[Arc<Signal>], clock: fn() -> Millis) -> Vec<SequenceLanes> {
         let sequencer = Sequencer::default();
         let end = |_| {
             let (bell, outgoing, incoming) = Default::default();
-            SequenceLanes { sequencer: sequencer.clone(), bell, wakes: 0, outgoing, incoming }
+            SequenceLanes { sequencer: sequencer.clone(), bell, wakes: 0, clock, outgoing, incoming }
         };
         let mut ends = Vec::from_iter(signals.iter().map(end));
         for from in 0..ends.len() {
@@ -94,6 +96,7 @@ impl SequenceLanes {
         let number = self.sequencer.number(&batch.ballot, || {
             batch.members.iter().for_each(|to| self.outgoing[to.index()].bell.ring());
             has_rung = true;
+            (self.clock)()
         });
         if has_rung {
             self.wake(batch);

@@ -15,6 +15,9 @@
 //! 3. Between the arrival of any other request and its run, a core looks at its bell, and catches up. A copy of a key
 //!    answers only if its core is not behind.
 //!
+//! A number also has the time of its step, so that times rise with the order. A core reads the clock, catches up, and
+//! only then removes keys by that time. So no key is gone that a part with an earlier time has yet to see.
+//!
 //! Not here: what a part does, and how a core votes (the crate `gridkv`).
 //!
 //! Reference: the independent transactions of Cowling and Liskov, "Granola" (USENIX ATC 2012).
@@ -32,6 +35,8 @@ pub use lanes::{SequenceLanes, SequencedBatch};
 /// Most runs that share a ballot. A *run* is one connection's commands in a row, which are refused together.
 pub const MOST_RUNS: u8 = 48;
 const VOTER_BITS: u32 = u64::BITS - MOST_RUNS as u32;
+/// A number is `unix milliseconds: 44 │ count: 20`.
+const COUNT_BITS: u32 = 20;
 
 /// Some runs of a ballot, as bits.
 pub type RunSet = u64;
@@ -84,9 +89,9 @@ impl SequenceBallot {
         self.votes.load(SeqCst) >> VOTER_BITS
     }
 
-    /// The time at which all parts run. The first of them reads the `clock`.
+    /// The time at which all parts run: that of its number, unless the `clock` has been set back.
     pub fn time(&self, clock: impl FnOnce() -> Millis) -> Millis {
-        set_once(&self.time, clock)
+        set_once(&self.time, || clock().min(self.number.load(SeqCst) >> COUNT_BITS))
     }
 }
 
@@ -139,10 +144,11 @@ impl Sequencer {
         self.0.0.load(SeqCst)
     }
 
-    /// The number of a ballot; `None` while votes are missing. `announce` is called before one is drawn.
-    pub fn number(&self, ballot: &SequenceBallot, announce: impl FnOnce()) -> Option<u64> {
+    /// The number of a ballot; `None` while votes are missing. `announce` is called before one is drawn, and
+    /// returns the time at its end.
+    pub fn number(&self, ballot: &SequenceBallot, announce: impl FnOnce() -> Millis) -> Option<u64> {
         let draw = || {
-            announce();
+            self.0.0.fetch_max(announce() << COUNT_BITS, SeqCst);
             self.0.0.fetch_add(1, SeqCst) + 1
         };
         (ballot.votes.load(SeqCst) as u16 == 0).then(|| set_once(&ballot.number, draw))
@@ -168,8 +174,20 @@ mod tests {
     #[test]
     fn two_that_draw_for_one_ballot_agree_on_its_number_and_its_time() {
         let (sequencer, ballot) = (Sequencer::default(), SequenceBallot::new(0));
-        let number = sequencer.number(&ballot, || assert_eq!(sequencer.number(&ballot, || ()), Some(1)));
-        assert_eq!((number, sequencer.last()), (Some(1), 2));
-        assert_eq!([7, 8].map(|now| ballot.time(|| now)), [7, 7]);
+        let of_member = Some(7 << COUNT_BITS | 1);
+        let number = sequencer.number(&ballot, || {
+            assert_eq!(sequencer.number(&ballot, || 7), of_member);
+            8
+        });
+        assert_eq!(number, of_member);
+        assert_eq!([9, 10].map(|now| ballot.time(|| now)), [7, 7]);
+    }
+
+    #[test]
+    fn times_rise_with_the_numbers_and_are_never_ahead_of_the_clock() {
+        let (sequencer, ballots) = (Sequencer::default(), [0; 3].map(SequenceBallot::new));
+        let numbers = Vec::from_iter(ballots.iter().zip([8, 7, 2]).map(|(it, now)| sequencer.number(it, || now)));
+        assert!(numbers.is_sorted_by(|earlier, later| earlier < later));
+        assert_eq!([ballots[1].time(|| 9), ballots[0].time(|| 10), ballots[2].time(|| 3)], [8, 8, 3]);
     }
 }

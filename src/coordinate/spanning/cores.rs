@@ -343,7 +343,7 @@ impl<'a> CoreTransaction<'a> {
             told.extend(is_done.map(|is_done| (to, is_done)));
         }
         owner.ballot.vote(0);
-        self.core.state.borrow().sequence.lanes.sequencer.number(&owner.ballot, || ());
+        self.core.state.borrow().sequence.lanes.sequencer.number(&owner.ballot, || time);
         self.state.borrow_mut().layout.take().into_iter().for_each(|layout| self.core.adopt_for_node(layout));
         drop((fate, order));
         cores.into_iter().filter(|to| *to != self.core.id.index()).for_each(|to| _ = topology.inboxes[to].post());

@@ -315,9 +315,12 @@ impl<'a> LentWork<'a> {
     async fn run_on_lent(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
         let (placed, limit) = (self.round[0], self.core.state.borrow().settings.script_time());
         loop {
+            let known = self.lent.keys();
             let (results, changed, took) = self.run_once().await?;
             (self.runs, self.spent) = (self.runs + 1, self.spent + took);
-            if !self.lent.is_doomed() {
+            // A key that the run has fetched may have been gone, while one with the same deadline was still there.
+            let is_torn = self.lent.keys() > known && self.lent.has_deadline_in(self.now + 1..=unix_us() / 1000);
+            if !self.lent.is_doomed() && !is_torn {
                 return Ok((results, changed, took));
             } else if self.runs > FIXED_FROM && self.spent >= limit {
                 return Err(WorkHalt::Error(refusal(placed, TOO_MANY_RUNS)));

@@ -33,6 +33,14 @@ fn refuse(frame: &Frame<'_>, done: usize, replies: &mut Batch) {
 }
 
 impl CoreState {
+    /// Advances the time of a core that cannot catch up now, unless a part with an earlier time may be waiting.
+    pub(crate) fn read_clock(&mut self) {
+        let now = unix_ms();
+        if !self.sequence.lanes.bell.is_behind() {
+            self.now = now;
+        }
+    }
+
     /// Runs a part that has its number. It refuses all reads unless it `may_read`.
     pub(crate) fn run_sequenced(&mut self, part: HeldPart, may_read: bool) {
         let (home, writes, ballot) = (part.batch.home, part.batch.writes, &part.batch.ballot);

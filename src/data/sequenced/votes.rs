@@ -110,14 +110,22 @@ impl CoreState {
     }
 
     /// Whether a key of a frame has moved, or has a lock that does not go with it. A transaction changes its keys only
-    /// at its own place in the sequence. So it minds no read, and a write only if it has read.
+    /// at its own place in the sequence. So it minds a write only if it has read, and a read only if the key has
+    /// expired: the transaction may have an earlier time, and prolong it.
     #[inline]
-    pub(super) fn is_in_the_way(&self, frame: &Frame<'_>, writes: bool) -> bool {
-        let (store, mut is_met) = (&self.store, false);
+    pub(super) fn is_in_the_way(&mut self, frame: &Frame<'_>, writes: bool) -> bool {
+        let (store, mut is_met) = (&mut self.store, false);
         if !store.pins().is_empty() || store.entries().may_have_layout() {
-            let minds = |holder| store.pins().whole.is_some() || writes && self.locks.holder(holder).has_read();
             each_key_of_frame(store.keyspace(), frame, &mut Vec::new(), &mut |hash, key, _| {
-                is_met |= store.pins().holder_of(hash, key).is_some_and(minds) || store.together().is_outdated(key);
+                is_met |= store.together().is_outdated(key)
+                    || store.pins().holder_of(hash, key).is_some_and(|holder| {
+                        store.pins().whole.is_some()
+                            || if writes {
+                                self.locks.holder(holder).has_read()
+                            } else {
+                                store.has_expired(hash, key, self.now)
+                            }
+                    });
             });
         }
         is_met

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::multi;
+use super::{multi, words};
 use crate::support::resp::{Client, Reply, ask};
 use crate::support::{Cluster, Node, RaiseOnDrop};
 
@@ -54,6 +54,42 @@ fn keys_with_one_deadline_end_together_on_four_cores() {
 #[test]
 fn keys_with_one_deadline_end_together_on_three_nodes() {
     assert_one_time(&mut Cluster::of_three_with(&["--together-learning=false"]).nodes[0].connect());
+}
+
+/// A group of keys ends in each millisecond. The reads of other clients remove the keys that they find expired.
+#[test]
+fn a_sequenced_command_finds_all_keys_with_one_deadline_or_none() {
+    const GROUPS: u128 = 16;
+    let node = with_cores("4");
+    let of_group = |group: u128, behind: &str| for_each_key(&format!("{group}:#{behind}")).join(" ");
+    let reads = Vec::from_iter((0..GROUPS).map(|group| words(&format!("MGET {}", of_group(group, "")))));
+    let is_over = &AtomicBool::new(false);
+    let has_any = &|client: &mut Client| {
+        let count = |reply: &Reply| reply.elements().iter().filter(|value| **value != Reply::Null).count();
+        let counts = Vec::from_iter(client.pipeline(&reads).iter().map(count));
+        assert!(counts.iter().all(|count| count.is_multiple_of(KEYS)), "{counts:?}");
+        counts.contains(&KEYS)
+    };
+    std::thread::scope(|threads| {
+        let (_ends, mut writer) = (RaiseOnDrop(is_over), node.connect());
+        let gets = Vec::from_iter(
+            (0..GROUPS).map(|group| words(&format!("EVAL return(redis.call('GET',KEYS[1])) 1 {group}:key0"))),
+        );
+        for nth in 0..4 {
+            let (mut client, gets) = (node.connect(), gets.clone());
+            threads.spawn(move || {
+                while !is_over.load(Ordering::Relaxed) {
+                    if nth < 2 { _ = has_any(&mut client) } else { _ = client.pipeline(&gets) }
+                }
+            });
+        }
+        for _ in 0..100 {
+            let first = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() + 10;
+            let write = |group| words(&format!("MSETEX {KEYS} {} PXAT {}", of_group(group, " 1"), first + group));
+            writer.pipeline(&Vec::from_iter((0..GROUPS).map(write)));
+            while has_any(&mut writer) {}
+        }
+    });
 }
 
 #[test]
