@@ -53,3 +53,62 @@ fn no_read_passes_one_that_awaits_its_echo() {
 fn no_read_under_a_lease_passes_one_without() {
     assert_counts_never_fall(&["--read-leases"]);
 }
+
+/// Each node raises a counter, and a script keeps locking its neighbour, for which only some of the reads wait.
+fn assert_no_way_goes_back(flags: &[&str], levels: &[&str]) {
+    const RENAME: &str = "EVAL redis.call('SET',KEYS[1],redis.call('INCR',KEYS[2])) 2 {u}name renames";
+    let cluster = Cluster::of_three_with(&[flags, &["--together-learning=false"]].concat());
+    let lines = ["MGET {u}count {u}name", "GET {u}count", "GET {u}count"].repeat(2);
+    let reads = Vec::from_iter(lines.iter().map(|line| line.split(' ').map(Vec::from).collect()));
+    let is_over = &AtomicBool::new(false);
+    cluster.nodes[0]
+        .connect()
+        .pipeline(&["CLIENT CONSISTENCY all", "SET {u}count 0"].map(|line| line.split(' ').map(Vec::from).collect()));
+    std::thread::scope(|scope| {
+        let _ends = RaiseOnDrop(is_over);
+        for (node, line) in cluster.nodes.iter().zip(["INCR {u}count", "INCR {u}count", RENAME]) {
+            let mut writer = node.connect();
+            scope.spawn(move || while !is_over.load(Relaxed) && !ask(&mut writer, line).is_error() {});
+        }
+        for node in &cluster.nodes {
+            let (mut reader, mut last) = (node.connect(), 0);
+            for level in levels.iter().cycle().take(45) {
+                ask(&mut reader, &format!("CLIENT CONSISTENCY {level}"));
+                let replies = reader.pipeline(&reads);
+                let counts = Vec::from_iter(replies.iter().filter_map(count_in));
+                assert_eq!(counts.len(), reads.len(), "{replies:?}");
+                assert!(last <= counts[0] && counts.is_sorted(), "at {level}: {last}, and then {counts:?}");
+                last = counts[reads.len() - 1];
+            }
+        }
+    });
+}
+
+#[test]
+fn no_read_passes_one_that_waits_for_a_lock() {
+    assert_no_way_goes_back(&[], &["quorum", "one", "all"]);
+}
+
+#[test]
+fn no_read_under_a_lease_passes_one_that_waits_for_a_lock() {
+    assert_no_way_goes_back(&["--read-leases"], &["quorum"]);
+}
+
+#[test]
+fn no_read_goes_back_on_a_node_without_a_copy_or_in_its_cache() {
+    assert_no_way_goes_back(&["--replicas", "2", "--hot-key-cache", "1mb"], &["one", "one", "quorum"]);
+}
+
+/// The values find no room, and are read when the client has taken the earlier ones. Their lengths need no room.
+#[test]
+fn no_read_passes_one_that_was_returned_for_lack_of_memory() {
+    let cluster = Cluster::of_three_with(&["--maxmemory-clients", "16mb"]);
+    let [mut writer, mut reader] = [(); 2].map(|()| cluster.nodes[0].connect());
+    ask(&mut writer, "SETRANGE growing 900000 x");
+    reader.send_raw(&b"GET growing\r\nSTRLEN growing\r\n".repeat(16));
+    let lengths = Vec::from_iter((0..16).flat_map(|_| {
+        ask(&mut writer, "APPEND growing x");
+        [reader.receive().bytes().len() as i64, reader.receive().integer()]
+    }));
+    assert!(lengths.is_sorted(), "{lengths:?}");
+}

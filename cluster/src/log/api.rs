@@ -16,7 +16,8 @@ use crate::quorum::Level;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RequestKind {
-    /// It changes nothing, and may run more than once. Reads are not ordered with other unfinished requests.
+    /// It changes nothing, and may run more than once. Reads are not ordered with other unfinished requests, except
+    /// [those of one reader](super::LogShards::order_last_read).
     Read = 0,
     /// A write whose reply tells nothing about the data. Below a majority it is answered before its commit.
     Blind = 1,
@@ -212,6 +213,12 @@ pub trait RequestRunner {
 
     /// Appends the reply to a request that has changed nothing, because its changes or its reply are too large.
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>);
+
+    /// If the last [read](RequestRunner::read) has given a reply that an earlier call began: the index of its shard's
+    /// history in that call.
+    fn take_frozen_index(&mut self) -> Option<u64> {
+        None
+    }
 
     /// Whether a linearizable read of this core must run at the primary, because only that has what it needs.
     fn needs_primary(&self, _token: u64) -> bool {

@@ -199,6 +199,13 @@ impl ShardCopy {
         Some(reply)
     }
 
+    /// The position that the last [read](ShardCopy::read) shows, if that has met no uncommitted change.
+    #[inline]
+    pub(super) fn position_of_read(&self, runner: &mut impl RequestRunner) -> LogPosition {
+        let index = runner.take_frozen_index().unwrap_or(self.applied).min(self.log.commit());
+        self.log.position(index).unwrap_or(LogPosition { term: 0, index })
+    }
+
     pub(super) fn invariants(&self) {
         self.log.invariants();
         assert!((self.log.base()..=self.log.last().index).contains(&self.applied), "what is applied is in the log");

@@ -14,6 +14,7 @@ use super::cold::is_at_hand;
 use super::context::{RETRY_MS, ShardContext};
 use super::copy::{ShardCopy, meets_tail};
 use super::origins::is_step;
+use super::parts::ReplyHead;
 use super::primary::{Primary, ServedRequest};
 use super::wire::{Demand, Forward, ReplyKind};
 use crate::ids::{LogPosition, NodeNo};
@@ -222,11 +223,14 @@ fn read_alone(
     let Some(reply) = copy.read(cx, runner, (from, request.id, None), (request.bytes, false)) else {
         return false;
     };
-    cx.reply(link, (request.id, 0, ReplyKind::Final), reply);
+    let LogPosition { term, index } = copy.position_of_read(runner);
+    let head = ReplyHead { shard: cx.shard, term, id: request.id, index, kind: ReplyKind::Final };
+    let spare = cx.core.links.reply(link, head, reply);
+    cx.core.recycle(spare);
     true
 }
 
-/// Whether this copy may answer reads that may be old, for a core whose last write is at `seen`.
+/// Whether this copy may answer reads that may be old, for a core whose replies have shown `seen`.
 #[inline]
 pub(super) fn can_read_alone(view: &View, shard: ShardId, copy: &ShardCopy, seen: LogPosition) -> bool {
     !view.isolated

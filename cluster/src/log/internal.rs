@@ -87,6 +87,10 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
     }
 
     #[inline]
+    fn take_frozen_index(&mut self) -> Option<u64> {
+        self.runner.take_frozen_index()
+    }
+
     fn writer(&mut self, token: u64) -> Option<u64> {
         self.runner.writer(token)
     }

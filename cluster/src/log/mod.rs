@@ -13,6 +13,7 @@
 //! | `requests`, `request_table` | in which order those of a shard go on; the one slot of each |
 //! | `incoming` | how long requests of peers wait for a shard that cannot run them yet |
 //! | `primary`, `waiters` | what a request does to the log, once; when its reply may leave |
+//! | `read_order`, `read_chain` | which read of a connection runs again, because it shows less than the last one |
 //! | `steps` | which requests wait for a lock; what a step of a transaction may take |
 //! | `origins` | which requests a log has had |
 //! | `followers` | what each replica is sent, and what is committed |
@@ -72,6 +73,8 @@ mod parts;
 mod primary;
 mod progress;
 mod promotion;
+mod read_chain;
+mod read_order;
 mod recent;
 mod record;
 mod recovery;

@@ -436,7 +436,7 @@ impl Primary {
             copy.read(cx, runner, (origin, request.id, token), (request.bytes, request.demand == Demand::Commit));
         record_upkeep(cx, copy);
         let Some(bytes) = bytes else { return ServedRequest::Later };
-        let index = if is_hasty { 0 } else { copy.applied };
+        let index = if is_hasty { 0 } else { runner.take_frozen_index().unwrap_or(copy.applied) };
         let is_leased =
             request.may_lease && (cx.core.leases.want(cx.shard) || cx.core.planted.has(Bug::ForwardTrustsLease));
         let confirms = request.demand == Demand::Commit && !is_leased || cx.view.isolated;

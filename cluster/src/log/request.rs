@@ -32,6 +32,7 @@ use super::incoming::can_read_alone;
 use super::links::LinkIndex;
 use super::origins::is_step;
 use super::primary::{Primary, ServedRequest};
+use super::read_chain::ChainLink;
 use super::steps::{may_miss_share, meets_lock, walk_waits};
 use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::ids::LogPosition;
@@ -103,6 +104,7 @@ pub(super) struct OwnRequest {
     retry_at: Millis,
     pub(super) bytes: Vec<u8>,
     pub(super) reply: Vec<u8>,
+    pub(super) chain: ChainLink,
 }
 
 /// What the shard is on this core, for its requests.
@@ -119,8 +121,8 @@ pub(super) struct RequestRoute<'a> {
     pub(super) reachable: usize,
 }
 
-/// The unfinished reads of a shard before the present one. A pipeline must not get a new value of a key and then an old
-/// one, so a read under a lease passes no read of its keys.
+/// The unfinished reads of a shard before the present one. A read under a lease passes no read of its keys: it might
+/// have to [run again](super::read_order).
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum EarlierReads {
     /// None of them will read a key that is clean now.
@@ -179,6 +181,7 @@ impl OwnRequest {
             retry_at: 0,
             bytes,
             reply: Vec::new(),
+            chain: ChainLink::default(),
         }
     }
 
@@ -272,6 +275,7 @@ impl OwnRequest {
     }
 
     /// A write that ends before this core's copy shows it takes its keys out of the caches, for its client's next read.
+    /// So does a read that shows more than the hot-key cache.
     pub(super) fn outdate_caches(
         &self,
         cx: &mut ShardContext<'_>,
@@ -279,12 +283,15 @@ impl OwnRequest {
         runner: &mut impl RequestRunner,
         seen: LogPosition,
     ) {
+        if self.kind == RequestKind::Read && !cx.core.hot.is_empty() {
+            runner.keys(&self.bytes, &mut |key| cx.core.hot.on_read(cx.store, (cx.shard, key), self.at, &self.reply));
+        }
         if !self.kind.may_change() || copy.shows(seen) || cx.core.planted.has(Bug::CacheMissesOwnWrite) {
             return;
         }
         let mut outdate = |key: Option<&[u8]>| {
             let hash = key.map(|key| cx.store.locate(key));
-            cx.core.hot.forget(cx.store, cx.shard, hash);
+            cx.core.hot.on_write(cx.store, (cx.shard, hash), seen);
             cx.store.observers_mut().outdate(hash);
         };
         let mut has_keys = false;
@@ -307,7 +314,7 @@ impl OwnRequest {
         }
     }
 
-    /// Takes it as far as it can go. `seen` is the last write of its shard that was answered.
+    /// Takes it as far as it can go. `seen` is the last position that a reply of its shard has shown.
     #[inline]
     pub(super) fn advance(
         &mut self,
@@ -498,6 +505,9 @@ impl OwnRequest {
             return;
         }
         if let Some(reply) = copy.read(cx, runner, (cx.view.me, self.id, Some(self.token)), (&self.bytes, is_present)) {
+            // Unless it was cleared some time ago, it has begun just now, and shows all that ended reads have shown.
+            let floor = if self.progress == RequestProgress::New { self.chain.floor } else { LogPosition::default() };
+            self.at = copy.position_of_read(runner).max(floor);
             (self.reply, self.progress) = (reply, RequestProgress::Ended(Ok(())));
         }
     }
@@ -579,7 +589,11 @@ impl OwnRequest {
             return;
         }
         if is_alone && !meets_tail(cx, runner, &self.bytes) {
-            return self.read_here(cx, route.copy, runner, false);
+            // No position tells by which time such a read has hidden expired keys, so it runs in its order.
+            if !self.chain.awaits_earlier {
+                self.read_here(cx, route.copy, runner, false);
+            }
+            return;
         }
         let may_stay = is_read && !runner.needs_primary(self.token);
         let may_lease =

@@ -13,6 +13,7 @@ use gridkv_engine::hash::ShardId;
 use super::api::RequestKind;
 use super::context::prefetch_whole;
 use super::origins::{OF_STEP, is_step};
+use super::read_chain::ChainEnds;
 use super::request::OwnRequest;
 
 /// The slots of an idle core.
@@ -47,6 +48,7 @@ pub(super) struct RequestTable {
     /// For each shard, the id of the last write that has begun.
     last_writes: Vec<u64>,
     pub(super) last_id: u64,
+    pub(super) chain_ends: ChainEnds,
     len: usize,
     bytes: usize,
     /// The most requests at once since [`RequestTable::rest`].
@@ -57,7 +59,17 @@ impl RequestTable {
     pub(super) fn new(shards: &std::ops::Range<u16>) -> RequestTable {
         let (slots, lists) = (vec![None; LEAST_SLOTS], vec![ListEnds::default(); LISTS * shards.len()]);
         let last_writes = vec![0; shards.len()];
-        RequestTable { slots, first_shard: shards.start, lists, last_writes, last_id: 0, len: 0, bytes: 0, peak: 0 }
+        RequestTable {
+            slots,
+            first_shard: shards.start,
+            lists,
+            last_writes,
+            last_id: 0,
+            chain_ends: ChainEnds::new(),
+            len: 0,
+            bytes: 0,
+            peak: 0,
+        }
     }
 
     #[inline]
@@ -105,6 +117,11 @@ impl RequestTable {
     #[inline]
     pub(super) fn oldest(&self, shard: ShardId) -> [u64; LISTS] {
         self.lists.as_chunks::<LISTS>().0[usize::from(shard.0 - self.first_shard)].map(|list| list.first)
+    }
+
+    /// The id of a shard's newest read; 0 if there is none.
+    pub(super) fn newest_read(&self, shard: ShardId) -> u64 {
+        self.lists[LISTS * usize::from(shard.0 - self.first_shard) + 1].last
     }
 
     /// The id of the next request in the same list; 0 if there is none.

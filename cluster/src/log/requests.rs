@@ -13,6 +13,7 @@ use super::context::ShardContext;
 use super::copy::ShardCopy;
 use super::early::EarlyWrites;
 use super::origins::{OF_STEP, is_step};
+use super::read_order::ChainVerdict;
 use super::request::{EarlierReads, OwnRequest, RequestPass, RequestProgress, RequestRoute};
 use super::request_table::{LISTS, RequestTable};
 use super::wire::ReplyKind;
@@ -31,7 +32,7 @@ pub(super) struct OwnRequests {
     /// The id of the last step with a share.
     pub(super) last_share: u64,
     pub(super) early: EarlyWrites,
-    /// The last write that was answered. Reads that may be old are not older.
+    /// The last position that a reply has shown. Reads that may be old are not older.
     pub(super) seen: LogPosition,
     /// The last round in which an attended request has sent a `Where`.
     asked_in: u64,
@@ -186,7 +187,11 @@ impl OwnRequests {
         }
         request.advance(cx, route, runner, pass, self.seen);
         match request.progress {
-            RequestProgress::Ended(result) => self.end(cx, (table, id), route.copy, runner, result),
+            RequestProgress::Ended(result) => {
+                if self.end(cx, (table, id), route.copy, runner, result) == ChainVerdict::RunsAgain {
+                    self.begin_again(cx, (table, id), route, runner, pass);
+                }
+            }
             _ => {
                 self.has_held |= request.is_held();
                 if request.may_read_clean_key() {
@@ -197,6 +202,20 @@ impl OwnRequests {
         }
     }
 
+    /// Lets a read that runs again leave before those behind it. The next turn sees what has become of it.
+    #[cold]
+    fn begin_again(
+        &self,
+        cx: &mut ShardContext<'_>,
+        (table, id): (&mut RequestTable, u64),
+        route: &mut RequestRoute<'_>,
+        runner: &mut impl RequestRunner,
+        pass: &mut RequestPass,
+    ) {
+        table.get_mut(id).expect("it has not ended").advance(cx, route, runner, pass, self.seen);
+    }
+
+    /// Gives the driver the result of a request, unless the order of its reader's reads forbids that.
     #[inline]
     fn end(
         &mut self,
@@ -205,9 +224,18 @@ impl OwnRequests {
         copy: &ShardCopy,
         runner: &mut impl RequestRunner,
         result: Result<(), RequestError>,
-    ) {
-        let request = table.get_mut(id).expect("a request ends once");
-        if request.kind != RequestKind::Read && result.is_ok() {
+    ) -> ChainVerdict {
+        let mut request = table.get_mut(id).expect("a request ends once");
+        if request.chain.is_linked {
+            request.progress = RequestProgress::Ended(result);
+            let verdict = table.judge_order(cx, id, self.has_held);
+            if verdict != ChainVerdict::Ends {
+                self.has_held |= verdict == ChainVerdict::RunsAgain;
+                return verdict;
+            }
+            request = table.get_mut(id).expect("it is seen above");
+        }
+        if result.is_ok() && (request.kind != RequestKind::Read || request.at.index > 0) {
             self.seen = self.seen.max(request.at);
         }
         match result {
@@ -234,6 +262,7 @@ impl OwnRequests {
         let [bytes, reply] = table.remove(id);
         cx.core.recycle(bytes);
         cx.core.recycle(reply);
+        ChainVerdict::Ends
     }
 
     #[cold]

@@ -271,7 +271,14 @@ impl LogShards {
         self.begin_in(0, now, request, write);
     }
 
-    /// The same in the sequence whose ids have these bits.
+    /// The read of this shard that has just begun shows no older state than the earlier ones of this `reader`, such as
+    /// a connection, and ends after them.
+    #[inline]
+    pub fn order_last_read(&mut self, shard: ShardId, reader: u64) {
+        self.requests.link_newest(shard, reader);
+    }
+
+    /// Begins a request in the sequence whose ids have these bits.
     #[inline(always)]
     fn begin_in(&mut self, sequence: u64, now: Now, request: LogRequest<'_>, write: impl FnOnce(&mut Vec<u8>)) {
         let (shard, mut bytes) = (self.view.shard(request.hash), self.core.buffer());
@@ -541,6 +548,13 @@ impl LogShards {
         }
         self.core.stats.hot_hits += 1;
         self.hot_entry(now, read.hash, read.key).map(|entry| &entry.reply[..])
+    }
+
+    /// Whether a hit in the hot-key cache would pass an unfinished read of this [reader](LogShards::order_last_read).
+    pub fn would_hit_pass(&mut self, now: Now, reader: u64, read: CacheableRead<'_>) -> bool {
+        let shard = self.view.shard(read.hash);
+        self.requests.last_of_reader(shard, reader, self.requests.newest_read(shard)).is_some()
+            && self.hot_entry(now, read.hash, read.key).is_some()
     }
 
     fn hot_entry(&self, now: Now, hash: KeyHash, key: &[u8]) -> Option<&HotEntry> {

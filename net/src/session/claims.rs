@@ -7,12 +7,14 @@
 //!
 //! | earlier | later | waits |
 //! |---|---|---|
-//! | read | read | no |
+//! | read | read | no: the log keeps them from going back |
 //! | ordered write | ordered write | no: the core keeps their order |
 //! | any other pair, of one key | | yes |
 //!
 //! Under the replicated log all writes are ordered: a core's writes enter the log of their shard in turn. Under
 //! leaderless replication only a SET without options is: the core gives those ascending versions.
+//!
+//! Nothing orders the reads of a leaderless cluster, nor a read that is split. Those claim their keys like a write.
 //!
 //! A command that waits may be [held](super::held). Then all later ones for its key wait, too.
 //!
@@ -34,6 +36,14 @@ pub(super) enum Touch {
     Write,
     /// It has not started.
     Held,
+}
+
+impl Touch {
+    /// The claim of a request that may run after a later read.
+    #[inline]
+    pub(super) fn unordered(self) -> Touch {
+        if self == Touch::Read { Touch::Write } else { self }
+    }
 }
 
 /// Number of pending requests for a key, by kind of use.
@@ -103,6 +113,8 @@ pub(super) struct Claims {
     /// Has all claims if `is_indexed`, and otherwise none.
     users: NumberMap<u64, Users>,
     is_indexed: bool,
+    /// A Bloom filter of the keys that were claimed since there was no claim.
+    filter: u64,
     /// The bytes of all lists of keys.
     listed_bytes: usize,
 }
@@ -127,6 +139,12 @@ impl Claims {
         if self.by_slot.is_empty() {
             *self = Claims::default();
         }
+    }
+
+    /// Whether any pending request may use this key.
+    #[inline]
+    pub(super) fn may_have(&self, key: KeyHash) -> bool {
+        !self.is_empty() && self.filter >> (key.0 % 64) & 1 == 1
     }
 
     /// Whether a request may have to wait, depending on its keys.
@@ -159,9 +177,14 @@ impl Claims {
     pub(super) fn hold(&mut self, slot: u32, keys: impl IntoIterator<Item = KeyHash>, touch: Touch) {
         let mut keys = keys.into_iter();
         let Some(first) = keys.next() else { return };
+        if self.by_slot.is_empty() {
+            (self.first_slot, self.filter) = (slot, 0);
+        }
+        self.filter |= 1 << (first.0 % 64);
         let keys = match keys.next() {
             None => Keys::One(first),
             Some(second) => {
+                self.filter = u64::MAX;
                 let listed = [first, second].into_iter().chain(&mut keys).take(MOST_KEYS).collect();
                 if keys.next().is_some() { Keys::All } else { Keys::Many(listed) }
             }
@@ -172,9 +195,6 @@ impl Claims {
         self.listed_bytes += claim.keys.listed_bytes();
         if self.is_indexed {
             claim.add_to(&mut self.users);
-        }
-        if self.by_slot.is_empty() {
-            self.first_slot = slot;
         }
         let at = slot.wrapping_sub(self.first_slot) as usize;
         debug_assert!(at >= self.by_slot.len(), "slots are claimed in their order, each once");

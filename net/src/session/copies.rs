@@ -12,10 +12,13 @@ use crate::frame::LEVEL_ONE;
 const MOST_ARGUMENTS: usize = 1024;
 
 impl Session {
-    /// Whether a GET may run here. Only the core knows whether one under a lease may pass earlier requests.
+    /// Whether a GET may run here. Only the core knows whether it may pass earlier requests under a lease, or
+    /// earlier reads of its key.
     #[inline]
     pub(super) fn may_read_copy(&self, key: (KeyHash, &[u8]), back: &mut impl Backplane) -> bool {
-        back.reads_copies() && (self.client.level == LEVEL_ONE || !self.is_waiting()) && back.shows([key].into_iter())
+        back.reads_copies()
+            && (self.client.level == LEVEL_ONE && !self.claims.may_have(key.0) || !self.is_waiting())
+            && back.shows([key].into_iter())
     }
 
     /// Runs a command here, if it is such a read.

@@ -78,6 +78,10 @@ impl Session {
             {
                 CommandOutcome::Later
             }
+            // Earlier commands may be admitted again, as those of the present user.
+            Ok(RequestPlan::Session) if spec.flags.contains(Flags::NO_AUTH) && self.is_waiting() => {
+                CommandOutcome::Later
+            }
             Ok(RequestPlan::Session) => self.own(spec, args, back, out),
             Ok(RequestPlan::Split(merge)) => {
                 let is_too_large = may_wait && back.placement().is_all_atomic(back.sharing());
@@ -167,7 +171,10 @@ impl Session {
             let slot = self.open_slot();
             // `hash` is that of the first key.
             let others = spec.keys(args).skip(1).map(|at| keyspace.locate(args[at]));
-            self.claim(slot, [hash].into_iter().chain(others), touch, back);
+            let is_split = touch == Touch::Read
+                && matches!(spec.route, Route::Split(_))
+                && hashes_of(spec, args, keyspace).any(|other| keyspace.shard(other) != keyspace.shard(hash));
+            self.claim(slot, [hash].into_iter().chain(others), if is_split { touch.unordered() } else { touch }, back);
             back.send(owner, hash, slot, 0, request);
         } else if back.awaits_copies(&request) {
             return CommandOutcome::Later;
@@ -204,7 +211,7 @@ impl Session {
             return step;
         }
         if let Some(slot) = self.in_parts(call, (&parts, own), split.gathering(merge), back, out) {
-            self.claim(slot, hashes_of(spec, args, keyspace), touch, back);
+            self.claim(slot, hashes_of(spec, args, keyspace), touch.unordered(), back);
         }
         CommandOutcome::Done
     }
@@ -299,9 +306,12 @@ impl Session {
         touch: Touch,
         back: &impl Backplane,
     ) {
-        if back.sharing() != ShardSharing::Alone {
-            self.claims.hold(slot, keys, touch);
-        }
+        let touch = match back.sharing() {
+            ShardSharing::Alone => return,
+            ShardSharing::Unordered => touch.unordered(),
+            ShardSharing::Logged => touch,
+        };
+        self.claims.hold(slot, keys, touch);
     }
 }
 

@@ -55,9 +55,15 @@ pub(super) struct OneKeyRead {
 }
 
 impl OneKeyRead {
+    #[inline]
+    pub(super) fn frame<'a>(&self, payload: &'a [u8]) -> Frame<'a> {
+        Frame { kind: self.kind, head: self.head, payload, payload_at: HEAD_LEN }
+    }
+
     pub(super) fn with_request<T>(&self, payload: &[u8], then: impl FnOnce(Request<'_>) -> T) -> T {
-        let frame = Frame { kind: self.kind, head: self.head, payload, payload_at: HEAD_LEN };
-        encoding::with_request_of(&frame, None, |request| then(request.expect("this core has written it")))
+        encoding::with_request_of(&self.frame(payload), None, |request| {
+            then(request.expect("this core has written it"))
+        })
     }
 }
 
@@ -253,7 +259,10 @@ impl CopyReads {
             load.add(origin, 1, payload.len());
             return true;
         }
-        let is_answered = verdict == CopyVerdict::Ready && answer(lent, &read, payload, &mut self.reply).is_some();
+        // An earlier read may have had another level.
+        let is_answered = verdict == CopyVerdict::Ready
+            && !self.readers.may_have(reader)
+            && answer(lent, &read, payload, &mut self.reply).is_some();
         self.payloads.truncate(start);
         is_answered
     }

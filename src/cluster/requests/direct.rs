@@ -7,8 +7,8 @@
 //!
 //! A client's request reserves memory for its reply when it begins, by the lengths of this node's own copies, or
 //! when a short value is read. Without
-//! memory it is returned to its connection ([`returns`]). Later writes of that connection may be under way, so they
-//! follow a returned write. A read asks again when its reply is there; no write of its keys is under way behind it.
+//! memory it is returned to its connection ([`returns`]). Later requests of that connection follow it. A read asks
+//! again when its reply is there; no write of its keys is under way behind it, and the reads that are follow it, too.
 //!
 //! The bytes of a request are written once, into its slot in the log. Only the way of its reply is kept here. The usual
 //! request allocates nothing.
@@ -32,7 +32,7 @@ use gridkv_net::frame::{Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, OF_PRIM
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{CommandPart, Gathering, PartIndex, RemoteAnswer, Request, SplitCommand};
 use gridkv_net::resp::Protocol;
-use gridkv_net::returns;
+use gridkv_net::returns::{self, Returning};
 use slab::Slab;
 
 use super::copy_reads::{CopyReads, UnfitReads};
@@ -43,6 +43,7 @@ use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
 use super::novelties;
 use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::replies::{AskedRequest, RequestReplies, abridged};
+use super::returned_reads::ReturnedReads;
 use super::runner::{LONGEST_TURN, LogRunner};
 use super::{
     LONG_COMMAND, MAX_BYTES, MAX_MESSAGE, Origin, RequestContext, RequestLoad, failure_text, give_back, level_of,
@@ -184,6 +185,32 @@ impl DirectRequest {
         Frame { kind: self.kind, head: self.head, payload, payload_at: HEAD_LEN }
     }
 
+    /// The connection, if this is a read of a client.
+    #[inline]
+    fn reader(&self, here: CoreId) -> Option<u64> {
+        // Nothing is under way beside a `WATCH`.
+        (self.is_read && self.kind != FrameKind::Version).then_some(())?;
+        self.origin.client_core(&self.head, here).map(|core| writer_of(core, self.head.conn))
+    }
+
+    /// As [`DirectRequest::make_room`], for the reply that a read has got from the shard of this hash.
+    #[inline]
+    fn accept_reply(
+        &mut self,
+        (ending, returned): (&RequestEnding<'_>, &ReturnedReads),
+        hash: KeyHash,
+        need: MemoryNeed,
+    ) -> Result<(), MissingRoom> {
+        if !returned.is_empty()
+            && returns::reserved_for(&self.head).is_none()
+            && let Some(reader) = self.reader(ending.here)
+            && returned.is_followed_by(reader, ending.keyspace.shard(hash), self.entered.0)
+        {
+            return Err(MissingRoom::Return);
+        }
+        self.make_room(ending.budget, ending.here, need)
+    }
+
     /// Holds memory for a reply of that size, if the request is a client's.
     #[inline]
     fn make_room(&mut self, budget: &Arc<ClientBudget>, here: CoreId, reply: MemoryNeed) -> Result<(), MissingRoom> {
@@ -228,6 +255,7 @@ pub(super) struct RequestEnding<'a> {
     pub(super) accounts: CoreAccounts<'a>,
     pub(super) budget: &'a Arc<ClientBudget>,
     replies: &'a mut RequestReplies,
+    returning: &'a mut Returning,
     pub(super) here: CoreId,
     pub(super) keyspace: Keyspace,
     /// Hits and misses of the requests that have ended.
@@ -239,7 +267,16 @@ impl<'a> RequestEnding<'a> {
     fn of(lent: &'a mut RequestContext<'_>) -> RequestEnding<'a> {
         let RequestContext { since, store, accounts, replies, room, .. } = lent;
         let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
-        RequestEnding { since: *since, accounts: accounts.lend(), budget, replies, here, keyspace, reads: (0, 0) }
+        RequestEnding {
+            since: *since,
+            accounts: accounts.lend(),
+            budget,
+            replies,
+            returning: room.returning,
+            here,
+            keyspace,
+            reads: (0, 0),
+        }
     }
 }
 
@@ -252,6 +289,7 @@ pub(crate) struct DirectRequests {
     pub(super) load: RequestLoad,
     held: HeldRequests,
     copy_reads: CopyReads,
+    returned_reads: ReturnedReads,
     /// That of the last request.
     serial: u64,
     /// A buffer for replies of the hot-key cache.
@@ -281,7 +319,8 @@ impl DirectRequests {
             }
             _ => false,
         };
-        if !(is_read && self.copy_reads.begin((lent, &mut self.load), (head, request, origin))) {
+        let may_copy = is_read && !self.held.has_line(lent.store, KeyHash(head.hash));
+        if !(may_copy && self.copy_reads.begin((lent, &mut self.load), (head, request, origin))) {
             // A write has waited in its session for the reads of its keys.
             let is_write = match request {
                 Request::Command(spec, ..) => writes(spec),
@@ -371,6 +410,11 @@ impl DirectRequests {
     fn begin_unfit(&mut self, lent: &mut RequestContext<'_>, reads: UnfitReads) {
         let since = lent.since;
         for (read, payload) in reads {
+            let client = read.origin.client_core(&read.head, lent.room.here);
+            if client.is_some_and(|core| lent.room.returning.returns(core.0, &read.head)) {
+                lent.give_back(read.origin, &read.frame(&payload), MemoryNeed::default());
+                continue;
+            }
             lent.since = read.begun;
             read.with_request(&payload, |request| self.begin_in_log(lent, read.head, request, read.origin));
         }
@@ -389,8 +433,12 @@ impl DirectRequests {
         let Some(stamp) = self.held.stamp(lent.store.keyspace().shard(hash), layout) else { return false };
         let read = CacheableRead { hash, key, bytes: &[stamp.bytes(), &[encoding::GET], key] };
         // A followed server's reads see expired keys.
-        let log = lent.shards.log_mut().filter(|_| head.level != OF_PRIMARY);
-        let cached = log.and_then(|log| log.read_cached(lent.now, level_of(head.level), read));
+        let Some(log) = lent.shards.log_mut().filter(|_| head.level != OF_PRIMARY) else { return false };
+        let client = origin.client_core(&head, lent.room.here);
+        if client.is_some_and(|core| log.would_hit_pass(lent.now, writer_of(core, head.conn), read)) {
+            return false;
+        }
+        let cached = log.read_cached(lent.now, level_of(head.level), read);
         let Some(cached) = cached.filter(|reply| encoding::moved_floor(reply).is_none()) else { return false };
         let mut reply = std::mem::take(&mut self.cached_reply);
         cached.clone_into(&mut reply);
@@ -419,7 +467,7 @@ impl DirectRequests {
             Ok(()) => {}
             Err(MissingRoom::Refuse(text)) => return Err(text),
             Err(MissingRoom::Return) => {
-                if let Some(client) = client.filter(|_| !pending.is_read) {
+                if let Some(client) = client {
                     lent.room.returning.begin(client.0, head.conn);
                 }
                 lent.give_back(origin, &pending.frame(&payload_of(request)), for_copies(need));
@@ -429,7 +477,14 @@ impl DirectRequests {
         let (token, log) = (self.requests.vacant_key() as u64, lent.shards.log_mut().expect("the caller has seen it"));
         self.serial += 1;
         let (whole, keyspace) = (
-            RequestTicket { serial: self.serial, token, hash: KeyHash(head.hash), kind, level },
+            RequestTicket {
+                serial: self.serial,
+                token,
+                hash: KeyHash(head.hash),
+                kind,
+                level,
+                reader: pending.reader(lent.room.here),
+            },
             lent.store.keyspace(),
         );
         let signer = client.filter(|_| lent.store.observers().notes_events() && !pending.is_read);
@@ -651,8 +706,16 @@ impl DirectRequests {
         let (map, is_quarantined) = (shards.view().map.clone(), shards.view().quarantined);
         let (log, until) = (shards.log_mut()?, *self.until.get_or_insert(*since + LONGEST_TURN));
         let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
-        let ending =
-            RequestEnding { since: *since, accounts: accounts.lend(), budget, replies, here, keyspace, reads: (0, 0) };
+        let ending = RequestEnding {
+            since: *since,
+            accounts: accounts.lend(),
+            budget,
+            replies,
+            returning: room.returning,
+            here,
+            keyspace,
+            reads: (0, 0),
+        };
         let (requests, read, tables) = (self, None, Some(&store.kept_tables().clone()));
         let mut runner =
             LogRunner { requests, ending, messages, shelf, tools, map, is_quarantined, started, until, read, tables };
@@ -724,7 +787,7 @@ impl DirectRequests {
     #[inline]
     pub(super) fn on_end<'b>(
         &mut self,
-        keyspace: Keyspace,
+        &RequestEnding { keyspace, here, .. }: &RequestEnding<'_>,
         token: u64,
         bytes: &'b [u8],
         reply: Option<&[u8]>,
@@ -737,7 +800,14 @@ impl DirectRequests {
         let hash = split.as_ref().map_or(KeyHash(head.hash), |split| split.hashes[(token >> 32) as usize]);
         self.held.on_answer(keyspace.shard(hash));
         let Some(floor) = reply.and_then(encoding::moved_floor) else { return Some(bytes) };
-        let ticket = RequestTicket { serial: *serial, token, hash, kind: *kind, level: *level };
+        let ticket = RequestTicket {
+            serial: *serial,
+            token,
+            hash,
+            kind: *kind,
+            level: *level,
+            reader: self.requests[token as u32 as usize].reader(here),
+        };
         self.held.on_refusal(keyspace.shard(hash), floor, HeldRequest { ticket, bytes: bytes.to_vec() });
         None
     }
@@ -799,13 +869,15 @@ impl DirectRequests {
         let need = MemoryNeed::of_value(dropped.unwrap_or(answer.bytes.len()));
         let room = match dropped {
             Some(_) => Err(MissingRoom::Return),
-            None if request.is_read => request.make_room(ending.budget, ending.here, need),
+            None if request.is_read => {
+                request.accept_reply((ending, &self.returned_reads), KeyHash(request.head.hash), need)
+            }
             None => Ok(()),
         };
         let (payload, request) = (&bytes[usize::from(request.prefix)..], self.take(number));
         match room {
             Ok(()) => ending.end_with_reads(request, payload, answer, reads),
-            Err(missing) => ending.end_without_room(request, payload, missing, need),
+            Err(missing) => self.end_without_room(ending, request, payload, missing, need),
         }
     }
 
@@ -832,13 +904,17 @@ impl DirectRequests {
             _ => return self.finish(ending, token, bytes, Ok(&reply)),
         };
         let need = MemoryNeed::of_value(len);
-        let room = if request.is_read { request.make_room(ending.budget, ending.here, need) } else { Ok(()) };
+        let room = if request.is_read {
+            request.accept_reply((ending, &self.returned_reads), KeyHash(request.head.hash), need)
+        } else {
+            Ok(())
+        };
         request.rest = Some(Box::new(LongReply::encoded(reply, start..len, end)));
         let (payload, request) = (&bytes[usize::from(request.prefix)..], self.take(number));
         let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux: HAS_REST, bytes: &head };
         match room {
             Ok(()) => ending.end_with_reads(request, payload, answer, reads),
-            Err(missing) => ending.end_without_room(request, payload, missing, need),
+            Err(missing) => self.end_without_room(ending, request, payload, missing, need),
         }
     }
 
@@ -858,7 +934,7 @@ impl DirectRequests {
             split.gathering = Err(MissingRoom::Refuse(Failure::TooLarge { mib: MOST_MERGED >> 20 }.to_string()));
         } else if request.is_read
             && split.gathering.is_ok()
-            && let Err(missing) = request.make_room(ending.budget, ending.here, split.need)
+            && let Err(missing) = request.accept_reply((ending, &self.returned_reads), split.hashes[part], split.need)
         {
             split.gathering = Err(missing);
         }
@@ -875,7 +951,7 @@ impl DirectRequests {
                 gathering.finish(Protocol::from_flag(request.head.flag), &mut bytes);
                 gathering.sum()
             }
-            Err(missing) => return ending.end_without_room(request, &split.payload, missing, split.need),
+            Err(missing) => return self.end_without_room(ending, request, &split.payload, missing, split.need),
         };
         let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux, bytes: &bytes };
         ending.end_with_reads(request, &split.payload, answer, split.reads);
@@ -928,19 +1004,29 @@ impl DirectRequests {
         self.load.remove(request.origin, request.parts as usize, request.head.len as usize);
         request
     }
+
+    #[cold]
+    fn end_without_room(
+        &mut self,
+        ending: &mut RequestEnding<'_>,
+        request: DirectRequest,
+        payload: &[u8],
+        missing: MissingRoom,
+        need: MemoryNeed,
+    ) {
+        if let MissingRoom::Refuse(text) = missing {
+            return ending.end(request, payload, error(&text));
+        }
+        let DirectRequest { origin, head, .. } = request;
+        if let Some(core) = origin.client_core(&head, ending.here) {
+            ending.returning.begin(core.0, head.conn);
+            self.returned_reads.add(writer_of(core, head.conn), ending.keyspace.shard(KeyHash(head.hash)), self.serial);
+        }
+        give_back(ending.replies, ending.here, origin, &request.frame(payload), for_copies(need));
+    }
 }
 
 impl RequestEnding<'_> {
-    #[cold]
-    fn end_without_room(&mut self, request: DirectRequest, payload: &[u8], missing: MissingRoom, need: MemoryNeed) {
-        match missing {
-            MissingRoom::Refuse(text) => self.end(request, payload, error(&text)),
-            MissingRoom::Return => {
-                give_back(self.replies, self.here, request.origin, &request.frame(payload), for_copies(need))
-            }
-        }
-    }
-
     #[inline]
     fn end_with_reads(
         &mut self,

@@ -32,6 +32,8 @@ pub(super) struct RequestTicket {
     pub(super) hash: KeyHash,
     pub(super) kind: RequestKind,
     pub(super) level: Level,
+    /// The connection, if the request is a read of a client.
+    pub(super) reader: Option<u64>,
 }
 
 /// A request in a line.
@@ -112,6 +114,12 @@ impl HeldRequests {
         self.lines.is_empty()
     }
 
+    /// Whether requests wait in the line of a key's shard.
+    #[inline]
+    pub(super) fn has_line(&self, store: &Store, hash: KeyHash) -> bool {
+        !self.is_empty() && self.lines.contains_key(&store.keyspace().shard(hash))
+    }
+
     #[inline]
     fn traffic(&mut self, shard: ShardId) -> &mut ShardTraffic {
         if self.traffic.len() <= shard.index() {
@@ -149,6 +157,7 @@ impl HeldRequests {
             bytes.extend_from_slice(stamp.bytes());
             write(bytes);
         });
+        ticket.reader.into_iter().for_each(|reader| log.order_last_read(shard, reader));
     }
 
     #[cold]
@@ -183,8 +192,10 @@ impl HeldRequests {
                 if store.together().version() < traffic.floor {
                     errand = Some(LineErrand::Layout);
                 } else if first.get().with(|request, _| layout_of(store, &request).is_some()) {
-                    let HeldRequest { ticket: RequestTicket { token, hash, kind, level, .. }, bytes } = first.remove();
+                    let HeldRequest { ticket: RequestTicket { token, hash, kind, level, reader, .. }, bytes } =
+                        first.remove();
                     log.begin(now, LogRequest { token, hash, kind, level, bytes: &[stamp.bytes(), &bytes] });
+                    reader.into_iter().for_each(|reader| log.order_last_read(*shard, reader));
                     traffic.in_log += 1;
                 } else if traffic.in_log == 0 {
                     errand = Some(LineErrand::Detour(first.remove()));
@@ -217,8 +228,14 @@ mod tests {
         let stamp =
             |all: &mut HeldRequests, layout| all.stamp(shard, layout).map(|stamp| encoding::unstamped(stamp.bytes()).0);
         assert_eq!([Some(9), None].map(|layout| stamp(&mut all, layout)), [Some(0), None]);
-        let ticket =
-            RequestTicket { serial: 1, token: 0, hash: KeyHash(0), kind: RequestKind::Blind, level: Level::Quorum };
+        let ticket = RequestTicket {
+            serial: 1,
+            token: 0,
+            hash: KeyHash(0),
+            kind: RequestKind::Blind,
+            level: Level::Quorum,
+            reader: None,
+        };
         all.on_refusal(shard, 7, HeldRequest { ticket, bytes: Vec::new() });
         assert_eq!(stamp(&mut all, Some(9)), None, "it would overtake the refused one");
         assert_eq!(all.end_errand(shard, true).len(), 1);

@@ -30,6 +30,8 @@ pub(super) struct LongRead {
     pub(super) name: ReadName,
     pub(super) shard: ShardId,
     pub(super) reply: WholeReply,
+    /// The index of the shard's history that the reply shows.
+    pub(super) index: u64,
     /// Its hits and its misses.
     pub(super) reads: (u64, u64),
     /// Writing ends beyond so many bytes, where the log refuses the reply.
@@ -50,6 +52,8 @@ pub(super) struct LongReads {
     kept: Vec<KeptRead>,
     /// Shards with reads that have found no place.
     waiting: Vec<ShardId>,
+    /// The index of the reply that [`LongReads::take`] has just given, until the log has taken that, too.
+    pub(super) taken_index: Option<u64>,
 }
 
 impl LongReads {
@@ -80,6 +84,7 @@ impl LongReads {
         if !self.kept[at].is_whole {
             return Some(false);
         }
+        self.taken_index = Some(self.kept[at].read.index);
         *reply = self.kept.remove(at).read.reply.bytes;
         Some(true)
     }

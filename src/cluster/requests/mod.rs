@@ -37,6 +37,7 @@ mod plan;
 mod polls;
 mod refusals;
 mod replies;
+mod returned_reads;
 mod runner;
 mod scratch;
 mod spanning;

@@ -146,6 +146,10 @@ impl RequestRunner for LogRunner<'_> {
         self.read.take().is_some()
     }
 
+    fn take_frozen_index(&mut self) -> Option<u64> {
+        self.requests.long_reads.taken_index.take()
+    }
+
     fn has_long_reads(&self) -> bool {
         !self.requests.long_reads.is_empty()
     }
@@ -234,13 +238,13 @@ impl RequestRunner for LogRunner<'_> {
 
     #[inline]
     fn finish(&mut self, token: u64, request: &[u8], result: Result<&[u8], RequestError>) {
-        if let Some(request) = self.requests.on_end(self.ending.keyspace, token, request, result.ok()) {
+        if let Some(request) = self.requests.on_end(&self.ending, token, request, result.ok()) {
             self.requests.finish(&mut self.ending, token, request, result);
         }
     }
 
     fn finish_long(&mut self, token: u64, request: &[u8], reply: Vec<u8>) {
-        if let Some(request) = self.requests.on_end(self.ending.keyspace, token, request, Some(&reply)) {
+        if let Some(request) = self.requests.on_end(&self.ending, token, request, Some(&reply)) {
             self.requests.finish_long(&mut self.ending, token, request, reply);
         }
     }
@@ -293,7 +297,14 @@ impl LogRunner<'_> {
         {
             let reply = WholeReply::new(reply.split_off(start), protocol, rest, is_client);
             let most_bytes = if run.token.is_some() { usize::MAX } else { MAX_MESSAGE };
-            self.requests.long_reads.begin(LongRead { name, shard: run.shard, reply, reads, most_bytes });
+            self.requests.long_reads.begin(LongRead {
+                name,
+                shard: run.shard,
+                reply,
+                index: run.history.index(),
+                reads,
+                most_bytes,
+            });
             return Ok(());
         }
         if let Some((token, rest)) = own_read.zip(terms.rest) {

@@ -8,7 +8,8 @@
 //!
 //! Invariant: each entry of a shard is true at that shard's position, which has every write that was acknowledged
 //! before the last answered refresh began. Entries answer until [`MOST_AGE_MS`] after that beginning. A write of this
-//! core removes its keys before it ends. The primary keeps nothing for a cache, so no writer waits for one.
+//! core removes its keys before it ends, and so does a read that may show a newer state.
+//! The primary keeps nothing for a cache, so no writer waits for one.
 //!
 //! An entry goes after [`LIFETIME_MS`]. A key that is still hot comes back, and its primary sees that it is in use.
 //!
@@ -17,6 +18,7 @@
 pub(super) mod refresh;
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
@@ -71,6 +73,12 @@ struct WantedKey {
     hash: KeyHash,
     key: Box<[u8]>,
     request: Vec<u8>,
+    /// The position and the digest of the newest reply that a read of the key has got meanwhile.
+    shown: (LogPosition, u64),
+}
+
+fn digest_of(reply: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(reply)
 }
 
 impl WantedKey {
@@ -84,6 +92,8 @@ struct HotShard {
     entries: BTreeMap<KeyHash, HotEntry>,
     wanted: Vec<WantedKey>,
     at: LogPosition,
+    /// No write of this core that has ended is later.
+    written: LogPosition,
     valid_until: Millis,
     /// When the last refresh began, and while it is under way, how many of `wanted` it asks for.
     asked_at: Millis,
@@ -151,10 +161,33 @@ impl HotKeyCache {
         }
         let wanted = &mut self.shards.entry(shard.0).or_default().wanted;
         if wanted.len() < MOST_WANTED && wanted.iter().all(|wanted| wanted.hash != read.hash) {
-            let key = WantedKey { hash: read.hash, key: read.key.into(), request: read.bytes.concat() };
+            let key = WantedKey {
+                hash: read.hash,
+                key: read.key.into(),
+                request: read.bytes.concat(),
+                shown: Default::default(),
+            };
             self.bytes += key.weight();
             wanted.push(key);
         }
+    }
+
+    /// A read of a key has ended with a reply that shows this position. No hit may show less from now on.
+    pub(super) fn on_read(&mut self, store: &mut Store, (shard, key): (ShardId, &[u8]), at: LogPosition, reply: &[u8]) {
+        let Some(shard) = self.shards.get_mut(&shard.0).filter(|shard| at > shard.at) else { return };
+        let hash = store.locate(key);
+        if shard.entries.get(&hash).is_some_and(|entry| *entry.reply != *reply) {
+            self.bytes -= shard.remove(store, hash);
+        }
+        if let Some(wanted) = shard.wanted.iter_mut().find(|wanted| wanted.hash == hash && wanted.shown.0 < at) {
+            wanted.shown = (at, digest_of(reply));
+        }
+    }
+
+    /// A write of this core has ended, at this position or before.
+    pub(super) fn on_write(&mut self, store: &mut Store, (shard, hash): (ShardId, Option<KeyHash>), at: LogPosition) {
+        self.shards.entry(shard.0).and_modify(|shard| shard.written = at);
+        self.forget(store, shard, hash);
     }
 
     /// Removes the entry of a key, or all of a shard.
@@ -185,12 +218,12 @@ impl HotKeyCache {
         questions
     }
 
-    /// A refresh has ended; with no bytes if it has failed. `seen` is this core's last write on that shard.
+    /// A refresh has ended; with no bytes if it has failed.
     pub(super) fn on_answer(
         &mut self,
         store: &mut Store,
         (limits, planted): (&LogLimits, Planted),
-        (shard, seen): (ShardId, LogPosition),
+        shard: ShardId,
         answer: &[u8],
     ) {
         let shard = self.shards.get_mut(&shard.0).expect("a shard stays while its refresh is under way");
@@ -206,13 +239,14 @@ impl HotKeyCache {
         };
         (shard.at, shard.valid_until) = (at, shard.asked_at + MOST_AGE_MS);
         // A later write of this core has ended already, and found no entry to remove.
-        if at < seen && !planted.has(Bug::CacheFillOvertaken) {
+        if at < shard.written && !planted.has(Bug::CacheFillOvertaken) {
             return;
         }
-        for (WantedKey { hash, key, .. }, (expires_at, reply)) in asked.into_iter().zip(replies) {
+        for (WantedKey { hash, key, shown, .. }, (expires_at, reply)) in asked.into_iter().zip(replies) {
             let entry = HotEntry { key, reply: reply.into(), expires_at, ends_at: shard.asked_at + LIFETIME_MS };
             self.bytes -= shard.remove(store, hash);
-            if !reply.is_empty() && self.bytes + entry.weight() <= limits.hot_bytes {
+            let is_overtaken = at < shown.0 && digest_of(reply) != shown.1;
+            if !reply.is_empty() && !is_overtaken && self.bytes + entry.weight() <= limits.hot_bytes {
                 self.bytes += entry.weight();
                 shard.entries.insert(hash, entry);
             }

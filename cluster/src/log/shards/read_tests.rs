@@ -102,3 +102,24 @@ fn no_read_passes_an_owed_share_however_long_that_takes() {
         assert_eq!((world.runner.found, world.nodes[0].0.under_way()), (found, 0));
     }
 }
+
+/// A write comes while the first reads await their echo. The second ones could run at once, and would miss it.
+#[test]
+fn no_read_shows_less_than_an_earlier_one_of_its_reader() {
+    // So many readers are found through the index.
+    for (second_readers, found) in [(0..20, 40), (20..40, 20)] {
+        let world = &mut TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+        let key = key_of(world, 1);
+        let shard = world.nodes[0].0.view().shard(world.nodes[0].1.locate(&key));
+        for (level, readers) in [(Level::All, 0..20), (Level::One, second_readers)] {
+            for reader in readers {
+                begin(world, 0, (RequestKind::Read, level), &key);
+                world.nodes[0].0.order_last_read(shard, reader);
+            }
+        }
+        begin(world, 1, (RequestKind::Blind, Level::Quorum), &key);
+        world.run(10, 0);
+        assert_eq!((world.runner.ended, world.runner.found), (41, found));
+        assert!(world.nodes[0].0.requests.chain_ends.is_empty());
+    }
+}

@@ -141,7 +141,7 @@ impl LogShards {
         if let Some(answer) = &runner.refreshed {
             let answer = if cx.placement().names(cx.view.me) { &[] } else { &answer[..] };
             let LogCommons { hot, limits, planted, .. } = cx.core;
-            hot.on_answer(cx.store, (limits, *planted), (shard.id, shard.requests.seen), answer);
+            hot.on_answer(cx.store, (limits, *planted), shard.id, answer);
         }
         if let Some(key) = cx.core.cold.damaged.take() {
             shard.on_damaged(&mut cx, &mut self.requests, &key);
