@@ -13,21 +13,17 @@ use futures_lite::future::yield_now;
 use gridkv_engine::command::CommandId;
 use gridkv_net::budget::Reservation;
 use gridkv_net::frame::OF_PRIMARY;
-use gridkv_net::request::packed::Transaction;
-use gridkv_net::request::{CallEnd, CallRefusal, ClientAccess, RefusalContext};
+use gridkv_net::request::{CallEnd, CallRefusal, RefusalContext, Request, StartObstacle};
 use gridkv_net::ring::ConnId;
 
 use super::{coordinated, give};
 use crate::clients::{Caller, WorkCall};
 use crate::cores::{CoreRc, Counted};
-use crate::data::atomic::in_database;
 use crate::data::replies::error_reply;
 use crate::executor;
 
 /// The shortest and the longest time between two looks at a connection that must wait.
 const PAUSES: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(100));
-
-const CLOSING: &str = "TRYAGAIN this connection is being closed; nothing was done";
 
 pub(super) fn answer(core: &CoreRc, conn: ConnId, caller: Caller, calls: Vec<WorkCall>) {
     let (core, counted) = (core.clone(), Counted::new(core));
@@ -60,13 +56,10 @@ async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[WorkC
         }
         // The session counts them only until its first reply.
         core.state.borrow().mesh.budget().count(&mut reserved, left.iter().map(WorkCall::bytes).sum());
-        let is_open = may_go_on(core, conn).await && follow_user(core, &mut caller);
-        let access = core.state.borrow().following.access();
-        let why_not = |call: &WorkCall| match is_open {
-            true => refusal_of(&caller, access, call),
-            false => Some(CLOSING.into()),
-        };
-        while let Some(refusal) = left.first().and_then(why_not) {
+        let is_open = may_go_on(core, conn, &mut caller, &left[0]).await;
+        let why_not =
+            |call: &WorkCall| if is_open { obstacle_of(core, &caller, call) } else { Some(StartObstacle::closing()) };
+        while let Some(StartObstacle::Refused(refusal)) = left.first().and_then(why_not) {
             let call = left.split_off_first().expect("it is seen above");
             if let CallRefusal::Denied(denial) = &refusal {
                 core.state
@@ -80,33 +73,37 @@ async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[WorkC
     }
 }
 
-/// Why a call may not run any more, if so.
-fn refusal_of(caller: &Caller, access: ClientAccess, call: &WorkCall) -> Option<CallRefusal> {
-    let (args, mut refusal) = (call.args(), None);
-    if call.spec.id != CommandId::EXEC {
-        return caller.requester().admit_again(access, call.spec, &args).err();
-    }
-    Transaction::each_command(args[1], |spec, args| {
-        let (args, _) = in_database(spec, args).expect("this node has packed it");
-        refusal = refusal.take().or_else(|| caller.requester().admit_again(access, spec, args).err());
-    });
-    refusal
+/// Why a call may not start now, if so.
+fn obstacle_of(core: &CoreRc, caller: &Caller, call: &WorkCall) -> Option<StartObstacle> {
+    let (args, state) = (call.args(), core.state.borrow());
+    let request = match call.spec.id {
+        CommandId::EXEC => Request::Exec(args[1], caller.protocol),
+        _ => Request::Command(call.spec, &args, None),
+    };
+    let node = (state.following.access(), state.blocked.pause.map(|pause| pause.commands));
+    caller.requester().admit_request_again(node, request).err()
 }
 
 /// Takes over the present rights. False if the user is deleted.
 fn follow_user(core: &CoreRc, caller: &mut Caller) -> bool {
-    let Some(user) = caller.user.as_mut().filter(|_| caller.level != OF_PRIMARY) else { return true };
-    core.state.borrow().users.present(Some(user)).map(|present| user.clone_from(present)).is_some()
+    if caller.level == OF_PRIMARY {
+        return true;
+    }
+    let present = core.state.borrow().users.present(caller.user.as_deref()).cloned();
+    present.map(|present| caller.user = Some(present)).is_some()
 }
 
-/// Waits until further work may run. False if the connection ends.
-async fn may_go_on(core: &CoreRc, conn: ConnId) -> bool {
+/// Waits until the `next` call may run, or is refused. False if the connection ends.
+async fn may_go_on(core: &CoreRc, conn: ConnId, caller: &mut Caller, next: &WorkCall) -> bool {
     yield_now().await;
     let mut pause = PAUSES.0;
     loop {
         let is_behind = core.connections.borrow_mut().as_mut().and_then(|all| all.waits_for_client(conn));
-        let Some(is_behind) = is_behind else { return false };
-        if !is_behind && core.state.borrow().blocked.pause.is_none() {
+        let Some(is_behind) = is_behind.filter(|_| follow_user(core, caller)) else { return false };
+        let is_paused = core.state.borrow().blocked.pause.is_some();
+        let waits = is_behind || is_paused && matches!(obstacle_of(core, caller, next), Some(StartObstacle::Paused));
+        core.connections.borrow_mut().iter_mut().for_each(|all| all.set_batch_waiting(conn, waits));
+        if !waits {
             return true;
         }
         executor::sleep(pause).await;

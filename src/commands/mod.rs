@@ -18,6 +18,7 @@
 //! | `info` | `INFO` |
 //! | `acl` | `ACL`: users and their rights |
 //! | `coordinated`, `scripts` | scripts, and transactions or commands over several cores; `SCRIPT` |
+//! | `new_rules` | the wait of `CLIENT PAUSE` and `ACL` for requests that are under way |
 //! | `batch` | the coordinated work of a pipeline |
 //! | `functions`, `function_file` | `FUNCTION`; the file of the libraries |
 //! | `catalog` | the users, settings and functions that all nodes of a cluster share |
@@ -84,6 +85,7 @@ pub(crate) mod lag;
 pub(crate) mod memory;
 pub(crate) mod messages;
 mod network;
+mod new_rules;
 pub(crate) mod pages;
 mod process_metrics;
 pub(crate) mod readiness;

@@ -20,7 +20,14 @@ pub(crate) fn answer(core: &CoreRc, question: Question) {
     let Question { conn, slot, about } = question;
     match about {
         About::Command { caller, spec, args } => {
-            answer_in_turn(core, conn, slot, commands::answer(core.clone(), caller, spec, args));
+            let own = core.clone();
+            answer_in_turn(core, conn, slot, async move {
+                let reply = commands::answer(own.clone(), caller, spec, args).await;
+                if !reply.starts_with(b"-") {
+                    super::new_rules::await_earlier_requests(&own, spec).await;
+                }
+                reply
+            });
         }
         About::Batch(caller, calls) => batch::answer(core, conn, caller, calls),
         About::RefusedLogin(text) => answer_later(core, conn, slot, refused_login(text)),

@@ -1,7 +1,7 @@
 //! The first step of every command: whether it may run at all, and with which inner keys.
 //!
-//! Sessions, scripts and the application all ask here. A command that runs later than it came, at `EXEC` or in a batch
-//! of scripts, is admitted again. Admitting changes nothing, and counts nothing.
+//! Sessions, scripts and the application all ask here. A command that runs later than it came is admitted
+//! [again](super::again). Admitting changes nothing, and counts nothing.
 //!
 //! Not here: the short path of GET and SET, which a session takes only where nothing here could refuse them.
 
@@ -144,17 +144,6 @@ impl Requester<'_> {
         Ok(AdmittedCall { sent: args, inner })
     }
 
-    /// Admits a command again, by the node's present state and the user's present rights. Its keys are inner keys.
-    ///
-    /// # Errors
-    /// Why it may no longer run.
-    #[inline]
-    pub fn admit_again(&self, access: ClientAccess, spec: &Spec, args: &[impl AsRef<[u8]>]) -> Result<(), CallRefusal> {
-        self.may_ask(access, spec)?;
-        let denial = self.user.and_then(|user| user.denial_of_admitted(self.database, spec, args));
-        denial.map_or(Ok(()), |denial| Err(self.denied(denial)))
-    }
-
     /// The part of admission that depends on neither the user nor the arguments.
     ///
     /// # Errors
@@ -177,7 +166,7 @@ impl Requester<'_> {
     }
 
     #[cold]
-    fn denied(&self, denial: CommandDenial) -> CallRefusal {
+    pub(super) fn denied(&self, denial: CommandDenial) -> CallRefusal {
         let is_script = matches!(self.source, RequestSource::Script { .. });
         CallRefusal::Denied(Box::new(if is_script { denial.in_script() } else { denial }))
     }

@@ -15,6 +15,7 @@
 //! reply, and how many replicas must answer.
 
 mod admit;
+mod again;
 mod gather;
 mod keys;
 pub mod packed;
@@ -30,6 +31,7 @@ use crate::frame::{Batch, Frame, FrameError, FrameHead, FrameKind};
 use crate::resp::Protocol;
 
 pub use admit::{AdmittedCall, CallRefusal, ClientAccess, NodeRules, RequestSource, Requester};
+pub use again::{PausedCommands, StartObstacle};
 pub use gather::{CallEnd, Gathering, PART_WRITTEN, PartedCall, RemoteAnswer};
 pub use keys::numbered;
 pub use placement::{CoreId, KeyPlacement, KeysByOwner, PresentRules, shards_of};

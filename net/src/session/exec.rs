@@ -17,7 +17,8 @@ use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::mesh::CoreId;
 use crate::request::packed::{Packer, QueuedCommand, USUAL_ARGUMENTS, Watched, WatchedState, discarded};
 use crate::request::{
-    CallEnd, CallRefusal, ClientAccess, NOT_IN_PARTS, Request, ShardSharing, TransactionPlan, numbered,
+    CallEnd, CallRefusal, ClientAccess, NOT_IN_PARTS, PausedCommands, Request, ShardSharing, StartObstacle,
+    TransactionPlan, numbered,
 };
 
 /// Most bytes of replies to the session's own commands in a transaction.
@@ -230,6 +231,7 @@ impl Session {
                 }
                 let Multi { queue, bytes, .. } = self.end_multi().expect("it is planned");
                 self.say(out, |w| w.array(queue.len()));
+                self.is_pausing = queue.iter().any(|step| step.spec.name == "client|pause");
                 (self.running, self.running_bytes) = (queue.into(), bytes);
                 back.end(CommandId::EXEC.spec(), &[], CallEnd::Done);
                 Ok(CommandOutcome::Done)
@@ -331,15 +333,21 @@ impl Session {
         Ok(CommandOutcome::Done)
     }
 
-    /// Admits a queued command again when it is to run: rights may have changed, or the user. Returns the error.
+    /// Admits a queued command again when it is to run: rights may have changed, or the user. Accounts a refusal.
     #[inline]
-    fn refusal_at_exec(&self, step: &QueuedCommand, back: &mut impl Backplane) -> Option<String> {
-        let refusal = self.requester().admit_again(back.access(), step.spec, &step.args).err()?;
+    fn obstacle_at_exec(
+        &self,
+        step: &QueuedCommand,
+        paused: Option<PausedCommands>,
+        back: &mut impl Backplane,
+    ) -> Option<StartObstacle> {
+        let obstacle = self.requester().admit_again((back.access(), paused), step.spec, &step.args).err()?;
+        let StartObstacle::Refused(refusal) = obstacle else { return Some(obstacle) };
         self.log_denial(&refusal, true, back);
         let text =
             if let CallRefusal::Denied(denial) = &refusal { denial.text_at_exec() } else { refusal.text().into() };
         back.refuse(Some(step.spec.id), text.as_bytes());
-        Some(text)
+        Some(StartObstacle::Refused(text.into()))
     }
 
     /// Runs the session's own commands now, and packs the others for the shard's owner. `None` if the replies are
@@ -348,8 +356,9 @@ impl Session {
         let mut packer = Packer::new(watched);
         let mut answered = 0;
         for step in queue {
-            if let Some(text) = self.refusal_at_exec(&step, back) {
-                packer.raw(format!("-{text}\r\n").as_bytes());
+            // The EXEC has passed any pause just now.
+            if let Some(StartObstacle::Refused(refusal)) = self.obstacle_at_exec(&step, None, back) {
+                packer.raw(format!("-{}\r\n", refusal.text()).as_bytes());
             } else if step.spec.route == Route::Session {
                 let args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
                 let before =
@@ -378,9 +387,13 @@ impl Session {
         let Some(step) = self.running.pop_front() else { return CommandOutcome::Done };
         let args = without_waiting(&step);
         self.asked = Some(step.spec.id);
-        let done = match self.refusal_at_exec(&step, back) {
-            Some(text) => {
-                self.say_error(&text, back, out);
+        let done = match self.obstacle_at_exec(&step, back.paused().filter(|_| !self.is_pausing), back) {
+            Some(StartObstacle::Paused) => {
+                self.is_paused = true;
+                CommandOutcome::Later
+            }
+            Some(StartObstacle::Refused(refusal)) => {
+                self.say_error(refusal.text(), back, out);
                 CommandOutcome::Done
             }
             None if step.spec.scans() && !back.has_time(step.spec, &args) => CommandOutcome::Later,

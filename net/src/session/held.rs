@@ -9,7 +9,8 @@
 //! wait stalls the session.
 //!
 //! Only answers start held commands, so no stall of the session can keep them. The oldest outstanding command never
-//! stays held, even if its core has no room. So while any is held, an answer will come.
+//! stays held, even if its core has no room. So while any is held, an answer will come, or clients are paused.
+//! Then the driver calls [`Session::retry_paused`].
 
 use std::collections::VecDeque;
 
@@ -20,12 +21,12 @@ use gridkv_engine::reply::Reply;
 use super::claims::Touch;
 use super::{Backplane, CommandOutcome, Session, SessionNote};
 use crate::frame::{Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
-use crate::request::{CallEnd, RemoteAnswer, Request, ShardSharing};
+use crate::request::{CallEnd, CallRefusal, RemoteAnswer, Request, ShardSharing, StartObstacle};
 use crate::resp::{Protocol, Writer};
 
 /// Most bytes of a command that is held.
 const LONGEST: usize = 1 << 10;
-/// Most commands in the line of a key. They are admitted already, so no pause or change of rights stops them.
+/// Most commands in the line of a key.
 const LONGEST_LINE: usize = 4;
 
 #[derive(Debug)]
@@ -56,6 +57,8 @@ pub(super) struct HeldCommands {
     messages: VecDeque<HeldCommand>,
     /// Of all commands.
     bytes: usize,
+    /// Whether a pause has kept one from starting.
+    pub(super) is_paused: bool,
 }
 
 impl HeldCommands {
@@ -68,6 +71,11 @@ impl HeldCommands {
     #[inline]
     pub(super) fn may_concern(&self, spec: &Spec) -> bool {
         !self.is_empty() && spec.has_patterns()
+    }
+
+    /// Whether the request of that slot is a held message.
+    pub(super) fn has_message(&self, slot: u32) -> bool {
+        self.messages.binary_search_by(|message| message.head.slot.wrapping_sub(slot).cast_signed().cmp(&0)).is_ok()
     }
 
     /// Bytes of its commands and tables, about.
@@ -138,44 +146,96 @@ impl Session {
         Some(command)
     }
 
-    /// Starts what has waited for the answer in this slot.
+    /// Whether a held command waits for the end of a pause.
+    #[inline]
+    pub fn holds_paused(&self) -> bool {
+        self.held.is_paused
+    }
+
+    /// Starts those commands if the pause is over, and refuses them if the connection is being closed.
+    #[cold]
+    pub fn retry_paused(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        if back.paused().is_none() || self.closing {
+            self.held.is_paused = false;
+            self.start_held(None, back, out);
+            self.window = self.window.max((!self.is_waiting()).into());
+        }
+    }
+
+    /// Starts what has waited for the answer in this slot, or for the end of a pause.
     #[inline(never)]
-    pub(super) fn start_held(&mut self, answered: u32, back: &mut impl Backplane, out: &mut Vec<u8>) {
-        if let Some(keys) = self.claims.release(answered) {
-            keys.as_slice().iter().for_each(|key| self.start_line(*key, back));
+    pub(super) fn start_held(&mut self, answered: Option<u32>, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        if let Some(keys) = answered.and_then(|slot| self.claims.release(slot)) {
+            keys.as_slice().iter().for_each(|key| self.start_line(*key, back, out));
         }
-        while self.held.messages.front().is_some_and(|first| Some(first.head.slot) == self.first_open()) {
-            let message = self.held.messages.pop_front().expect("it is seen above");
-            self.held.bytes -= message.bytes();
-            message.with(|request| self.publish_held(message.head.slot, request, back, out));
-        }
-        // Lines have lacked room, or have waited for a request with too many keys to list.
-        if self.first_open().is_some_and(|first| self.claims.is_held(first)) {
-            Vec::from_iter(self.held.lines.keys().copied())
-                .into_iter()
-                .for_each(|key| self.start_line(KeyHash(key), back));
+        // A message and a refused command end at once, and another command is the oldest then.
+        let mut tried = None;
+        while let Some(first) = self.first_open().filter(|first| tried.replace(*first) != Some(*first)) {
+            if self.held.messages.front().is_some_and(|message| message.head.slot == first) {
+                self.start_message(back, out);
+            } else if self.claims.is_held(first) {
+                // Lines have lacked room, or have waited for a request with too many keys to list.
+                for key in Vec::from_iter(self.held.lines.keys().copied()) {
+                    self.start_line(KeyHash(key), back, out);
+                }
+            }
         }
         back.set_level(self.client.level);
     }
 
     /// Starts the first commands for a key, as far as they depend on none that is under way.
-    fn start_line(&mut self, key: KeyHash, back: &mut impl Backplane) {
-        let Some(line) = self.held.lines.get_mut(&key.0) else { return };
+    fn start_line(&mut self, key: KeyHash, back: &mut impl Backplane, out: &mut Vec<u8>) {
         let owner = back.placement().owner_of(key);
-        while let Some(&HeldCommand { head, touch, .. }) = line.front() {
-            let keeps_order = touch != Touch::OrderedWrite || back.sharing() == ShardSharing::Logged;
-            let touch = if keeps_order { touch } else { Touch::Write };
+        while let Some(first @ &HeldCommand { head, touch, .. }) = self.held.lines.get(&key.0).and_then(VecDeque::front)
+        {
+            let touch = if back.sharing() == ShardSharing::Logged { touch } else { Touch::Write };
             // While the session drains, a write could overtake one that has come back.
-            let has_room = self.window > 0 && back.has_room(owner) || self.replies.first_open() == Some(head.slot);
-            if !has_room || !self.claims.start(head.slot, key, touch) {
+            if !(self.window > 0 && back.has_room(owner) || self.replies.first_open() == Some(head.slot)) {
                 return;
             }
-            let command = line.pop_front().expect("it is seen above");
+            let refusal = match first.with(|request| self.admit_again(request, back)) {
+                Ok(()) if self.claims.start(head.slot, key, touch) => None,
+                Ok(()) => return,
+                Err(StartObstacle::Paused) => return self.held.is_paused = true,
+                Err(StartObstacle::Refused(refusal)) => Some(refusal),
+            };
+            let command = self.held.lines.get_mut(&key.0).and_then(VecDeque::pop_front).expect("it is seen above");
             self.held.bytes -= command.bytes();
             back.set_level(head.level);
-            command.with(|request| back.send_beyond(owner, key, head.slot, request));
+            match refusal {
+                None => command.with(|request| back.send_beyond(owner, key, head.slot, request)),
+                Some(refusal) => self.refuse_held(&command, &refusal, back, out),
+            }
         }
         self.held.lines.remove(&key.0);
+    }
+
+    /// Starts the first message, which has the oldest slot.
+    fn start_message(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        let message = self.held.messages.pop_front().expect("the caller has seen it");
+        match message.with(|request| self.admit_again(request, back)) {
+            Ok(()) => message.with(|request| self.publish_held(message.head.slot, request, back, out)),
+            Err(StartObstacle::Refused(refusal)) => self.refuse_held(&message, &refusal, back, out),
+            Err(StartObstacle::Paused) => {
+                self.held.is_paused = true;
+                return self.held.messages.push_front(message);
+            }
+        }
+        self.held.bytes -= message.bytes();
+    }
+
+    #[cold]
+    fn refuse_held(
+        &mut self,
+        command: &HeldCommand,
+        refusal: &CallRefusal,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) {
+        command.with(|request| self.account_refusal(request, refusal, back));
+        self.claims.release(command.head.slot);
+        let answer = RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: refusal.text().as_bytes() };
+        self.replies.answer(command.head.slot, 0, &answer, out, |_, _| {});
     }
 
     fn publish_held(&mut self, slot: u32, request: Request<'_>, back: &mut impl Backplane, out: &mut Vec<u8>) {

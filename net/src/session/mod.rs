@@ -58,6 +58,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod user;
+mod waited;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -79,6 +80,7 @@ use crate::resp::{
     Writer,
 };
 
+pub use crate::request::PausedCommands;
 pub use backplane::{
     Backplane, CallAccounts, CoreFacts, DirectScripts, Dispatch, Listeners, NodeAppearance, NodeLogins, OwnCopies,
     OwnData, ReplyMemory, SessionNote,
@@ -86,7 +88,6 @@ pub use backplane::{
 pub use commands::REDIS_VERSION;
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
-pub use pause::PausedCommands;
 pub use scripts::{ScriptHome, ScriptTry};
 pub use stateless::{answer_stateless, is_stateless};
 
@@ -97,6 +98,7 @@ use replies::{Loudness, ReplyQueue};
 use scripts::ScriptRun;
 use sequenced::SequencedRun;
 use user::{UserChecks, rules_of};
+use waited::WithdrawnRequest;
 
 /// Limits of a connection. Each has its own error, or stops the reading.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -270,6 +272,8 @@ pub struct Session {
     /// Keys of pending requests that may be overtaken.
     claims: Claims,
     held: HeldCommands,
+    /// Empty unless the session drains.
+    withdrawn: Vec<WithdrawnRequest>,
     /// In an ordered pipeline: the shard to which all pending requests write, if so.
     written_shard: Option<ShardId>,
     /// Most outstanding replies at the moment. It grows with small replies, and shrinks with large ones. 0 while
@@ -296,10 +300,14 @@ pub struct Session {
     /// The remaining commands of an EXEC that runs them one by one.
     running: VecDeque<QueuedCommand>,
     running_bytes: usize,
+    /// Whether that transaction has a `CLIENT PAUSE`, and so would wait for itself.
+    is_pausing: bool,
     /// The slot that must be answered before reading continues.
     barrier: Option<u32>,
     /// The same slot, if further work may join what it waits for.
     batch: Option<u32>,
+    /// Whether the task of that batch waits for the client, or for the end of a pause.
+    is_batch_waiting: bool,
     /// Set while a plain command is dispatched that joins it.
     is_between_works: bool,
     /// Set while that work is in a lane.
@@ -339,6 +347,7 @@ impl Session {
             layout_version: 0,
             claims: Claims::default(),
             held: HeldCommands::default(),
+            withdrawn: Vec::new(),
             written_shard: None,
             window: FIRST_WINDOW,
             scans: 0,
@@ -355,8 +364,10 @@ impl Session {
             before_exec: None,
             running: VecDeque::new(),
             running_bytes: 0,
+            is_pausing: false,
             barrier: None,
             batch: None,
+            is_batch_waiting: false,
             is_between_works: false,
             run: None,
             sequenced: None,
@@ -551,6 +562,9 @@ impl Session {
         }
         if self.window == 0 {
             // It drains.
+            if self.answer_withdrawn((slot, index), back, out) {
+                return;
+            }
         } else if answer.bytes.len() <= SMALL_ANSWER {
             self.window = (self.window + 1).min(back.limits().max_pending);
         } else {
@@ -586,7 +600,7 @@ impl Session {
             if self.held.is_empty() {
                 self.claims.release(slot);
             } else {
-                self.start_held(slot, back, out);
+                self.start_held(Some(slot), back, out);
             }
             if self.window == 0 && self.replies.open() == 0 {
                 self.window = 1;

@@ -94,6 +94,12 @@ impl ReplyQueue {
         (self.open > 0).then_some(self.first)
     }
 
+    /// The numbers of all outstanding replies.
+    pub(super) fn open_slots(&self) -> impl Iterator<Item = u32> {
+        let open = (0..).zip(&self.slots).filter(|(_, slot)| !matches!(slot, ReplySlot::Ready(_)));
+        open.map(|(nth, _)| self.first.wrapping_add(nth))
+    }
+
     /// The protocol of the front slot, if it waits for one reply that its client wants.
     pub(super) fn first_heard(&self) -> Option<Protocol> {
         if let Some(ReplySlot::One(protocol, Loudness::Heard)) = self.slots.front() { Some(*protocol) } else { None }

@@ -79,7 +79,9 @@ impl Session {
                 CommandOutcome::Later
             }
             // Earlier commands may be admitted again, as those of the present user.
-            Ok(RequestPlan::Session) if spec.flags.contains(Flags::NO_AUTH) && self.is_waiting() => {
+            Ok(RequestPlan::Session)
+                if spec.flags.contains(Flags::NO_AUTH) && self.is_waiting() && spec.name != "quit" =>
+            {
                 CommandOutcome::Later
             }
             Ok(RequestPlan::Session) => self.own(spec, args, back, out),

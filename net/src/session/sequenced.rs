@@ -17,9 +17,7 @@ use super::{Backplane, CommandOutcome, SMALL_ANSWER, ScriptTry, Session};
 use crate::frame::{Frame, FrameHead, ReplyStatus};
 use crate::mesh::CoreId;
 use crate::request::packed::fields;
-use crate::request::{
-    CallEnd, ClientAccess, Gathering, PartIndex, PartedCall, RemoteAnswer, Request, ShardSharing, SplitCommand,
-};
+use crate::request::{CallEnd, Gathering, PartIndex, PartedCall, RemoteAnswer, Request, ShardSharing, SplitCommand};
 use crate::resp::{Protocol, Writer};
 
 /// The `slot` of the frames with keys to read. The others have the number of their command in the run.
@@ -205,9 +203,14 @@ impl Session {
         let Some(mut run) = self.sequenced.take_if(|run| run.missing == 0) else { return };
         let (protocol, mut needs_task) = (self.client.protocol, false);
         back.set_level(self.client.level);
-        let may_write = back.paused().is_none() && back.access() == ClientAccess::Full;
+        let is_admitted = |command: &SequencedCommand| {
+            let args = fields(&run.bytes[command.args.clone()]).expect("they are whole");
+            self.admit_again(Request::Command(command.call.spec, &args, None), back).is_ok()
+        };
+        // The task waits for the end of a pause, and gives the errors.
+        let is_late = !run.commands.iter().skip_while(|command| !command.is_refused).all(is_admitted);
         let may_retry = run.commands[0].is_refused && run.writes() && run.retries < MOST_RETRIES;
-        if may_retry && back.sharing() == ShardSharing::Alone && may_write && back.has_room_in_sequence() {
+        if may_retry && back.sharing() == ShardSharing::Alone && !is_late && back.has_room_in_sequence() {
             run.retry(protocol, back);
             self.sequenced = Some(run);
             return;
@@ -216,7 +219,6 @@ impl Session {
             needs_task |= is_refused;
             if needs_task {
                 self.promise(args.len());
-                let is_late = !may_write && call.spec.flags.contains(Flags::WRITE);
                 let args = fields(&run.bytes[args]).expect("they are whole");
                 back.retry_script(slot, &self.client, call.spec, &args, ScriptTry { is_late, ..ScriptTry::default() });
                 continue;

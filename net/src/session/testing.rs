@@ -41,6 +41,8 @@ enum Sent {
 pub struct Cores {
     placement: KeyPlacement,
     stores: Vec<Store>,
+    /// The commands that are paused.
+    pub paused: Option<PausedCommands>,
     /// Limits of the session.
     pub limits: SessionLimits,
     /// Requests in flight to each core. Those for the node are with the session's own core.
@@ -97,6 +99,7 @@ impl Cores {
             lanes: (0..cores).map(|_| VecDeque::new()).collect(),
             room: 8,
             overtaking: None,
+            paused: None,
             sharing: ShardSharing::Unordered,
             password: None,
             user: (0, None),
@@ -278,7 +281,7 @@ impl CoreFacts for Cores {
         ClientAccess::Full
     }
     fn paused(&self) -> Option<PausedCommands> {
-        None
+        self.paused
     }
     fn has_time(&mut self, _: &'static Spec, _: &[&[u8]]) -> bool {
         true

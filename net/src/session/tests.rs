@@ -449,6 +449,40 @@ fn a_session_that_drains_starts_only_its_oldest_held_command() {
     assert_eq!((&out[..], session.window), (&b"$-1\r\n:1\r\n:2\r\n"[..], 1));
 }
 
+#[test]
+fn held_commands_and_messages_wait_for_a_pause_and_need_their_rights_when_they_start() {
+    let denied = |name| format!("to run the '{name}' command");
+    for (rules, ends) in [
+        ("+@all ~* &*", [":1", ":0", ":1"].map(String::from)),
+        ("+@read ~* &*", [denied("incr"), denied("publish"), ":0".into()]),
+    ] {
+        let (mut cores, mut session, mut out) = (Cores::new(1), Session::new(1, false), Vec::new());
+        (cores.sharing, cores.overtaking) = (Logged, Some(1));
+        session.feed(&encode("GET k\nINCR k\nPUBLISH news k\nEXISTS k"), &mut cores, &mut out);
+        assert_eq!(session.slots_under_way().count(), 1);
+        cores.paused = Some(super::PausedCommands::Writes);
+        cores.serve_round(&mut session, &mut out);
+        session.retry_paused(&mut cores, &mut out);
+        assert!(cores.in_flight() == 0 && session.is_paused() && out == b"$-1\r\n");
+        cores.paused = None;
+        cores.act_as(Some(rules));
+        session.retry_paused(&mut cores, &mut out);
+        cores.settle(&mut session, &mut out, &mut || 0);
+        let replies = Vec::from_iter(str::from_utf8(&out).unwrap().lines().skip(1));
+        assert!(replies.len() == 3 && replies.iter().zip(ends).all(|(it, end)| it.ends_with(&end)), "{replies:?}");
+    }
+}
+
+#[test]
+fn reads_of_one_key_are_under_way_together_only_where_they_keep_their_order() {
+    for (sharing, sent) in [(Unordered, 2), (Logged, 4)] {
+        let (mut cores, mut session) = (Cores::new(1), Session::new(1, false));
+        (cores.overtaking, cores.sharing) = (Some(1), sharing);
+        session.feed(&encode("GET a\nGET b\nGET a\nTTL a"), &mut cores, &mut Vec::new());
+        assert_eq!(cores.in_flight(), sent);
+    }
+}
+
 fn word() -> impl Strategy<Value = String> {
     prop_oneof![Just("a".to_owned()), Just("b".to_owned()), Just("{a}c".to_owned()), "[d-h]", "[0-9]{1,2}"]
 }

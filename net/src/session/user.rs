@@ -40,9 +40,15 @@ impl Session {
     /// Looks the user up again if users have changed.
     #[inline]
     pub(super) fn follow_users(&mut self, back: &impl Backplane) {
-        if back.users_version() != self.checks.seen && !self.client.is_primary {
+        if self.has_old_user(back) {
             self.look_up_user(back);
         }
+    }
+
+    /// Whether users have changed since it has looked its own up.
+    #[inline]
+    pub(super) fn has_old_user(&self, back: &impl Backplane) -> bool {
+        back.users_version() != self.checks.seen && !self.client.is_primary
     }
 
     /// Logs in the user whom the client's certificate names. Called before the first input.

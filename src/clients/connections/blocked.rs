@@ -13,6 +13,12 @@ use gridkv_net::session::Session;
 use super::{ClientConnection, ConnectionKind, Connections, live};
 
 impl ClientConnection {
+    /// Whether a held command waits for the end of a pause.
+    #[inline]
+    pub(super) fn holds_paused(&self) -> bool {
+        self.session().is_some_and(Session::holds_paused)
+    }
+
     pub(super) fn session(&self) -> Option<&Session> {
         if let ConnectionKind::Resp(session) = &self.kind { Some(session) } else { None }
     }

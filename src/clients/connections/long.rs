@@ -31,8 +31,8 @@ const FREE_LOOKS: u8 = 10;
 
 /// A reply that is not written to its end.
 pub(crate) struct UnfinishedReply {
-    conn: ConnId,
-    slot: u32,
+    pub(super) conn: ConnId,
+    pub(super) slot: u32,
     /// What the owner of the key has written of it.
     head: Vec<u8>,
     rest: LongReply,

@@ -27,6 +27,7 @@ mod moves;
 mod pushes;
 mod returned;
 mod rights;
+mod under_way;
 
 use std::collections::VecDeque;
 use std::iter::Peekable;
@@ -789,8 +790,8 @@ impl ConnectionTable {
                 mark(&mut self.marked, conn);
             }
             RingEvent::Closed { conn, error } => {
+                self.abandon_returned(core, conn);
                 if let Some(conn) = live(&mut self.conns, conn) {
-                    conn.returned.iter().for_each(|returned| returned::abandon(core, returned));
                     self.clients.note_names(&mut conn.names, 0);
                 }
                 core.state.borrow_mut().blocked.on_closing(conn);
@@ -868,7 +869,10 @@ impl ConnectionTable {
     /// Lets a stalled session continue if it can.
     #[inline(always)]
     fn try_again(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId) {
-        if live(&mut self.conns, id).is_some_and(|conn| (conn.stalled || !conn.returned.is_empty()) && !conn.listed) {
+        let waits = |conn: &ClientConnection| {
+            conn.stalled || conn.open > 0 && (!conn.returned.is_empty() || conn.holds_paused())
+        };
+        if live(&mut self.conns, id).is_some_and(|conn| waits(conn) && !conn.listed) {
             self.resume_stalled(core, port, id);
         }
     }
@@ -877,14 +881,29 @@ impl ConnectionTable {
     fn resume_stalled(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId) {
         let Some(conn) = live(&mut self.conns, id) else { return };
         let now = core.state.borrow().now;
+        if conn.holds_paused() {
+            let (shared, open) =
+                ((&mut self.questions, &mut self.unfinished, &*self.clients, &self.limits.usual), conn.open);
+            conn.with_session(
+                core,
+                &mut core.state.borrow_mut(),
+                shared,
+                &mut self.times,
+                |session, backplane, out| {
+                    session.retry_paused(backplane, out);
+                },
+            );
+            if conn.open != open {
+                mark(&mut self.marked, conn);
+            }
+        }
         let is_ahead = conn.has_output() || conn.open > 0 && conn.returned.is_empty();
         let may_retry = conn.memory.may_retry(is_ahead, now);
         if !may_retry || !conn.returned.is_empty() {
-            if may_retry {
-                returned::send_again(core, conn);
-                settle(&mut self.held, conn);
-            }
-            if conn.memory.waits_for_others() {
+            let is_paused = may_retry && self.send_again(core, id);
+            let Some(conn) = live(&mut self.conns, id) else { return };
+            settle(&mut self.held, conn);
+            if is_paused || conn.holds_paused() || conn.memory.waits_for_others() {
                 conn.listed = true;
                 self.stalled.push(id);
             }
@@ -907,8 +926,10 @@ impl ConnectionTable {
         if conn.pace.pause() {
             self.out_of_time.push(id);
         }
-        if conn.stalled && if conn.memory.lacks() { conn.memory.waits_for_others() } else { waits_for_lane } {
-            // No event will wake it: it waits for room that others use.
+        if conn.holds_paused()
+            || conn.stalled && if conn.memory.lacks() { conn.memory.waits_for_others() } else { waits_for_lane }
+        {
+            // No event will wake it: it waits for room that others use, or for the end of a pause.
             conn.listed = true;
             self.stalled.push(id);
         }

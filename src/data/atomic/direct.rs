@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use gridkv_engine::command::{self, CommandId, Flags, Spec, script_keys};
+use gridkv_engine::command::{self, CommandId, Spec, script_keys};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
@@ -28,7 +28,6 @@ use gridkv_net::session::{Client, ScriptHome, ScriptTry};
 
 use super::sources::{KnownScripts, ScriptSource};
 use super::{AtomicWork, KeySpan, ROUND_BYTES, WorkHalt, WorkPart, WorkReach, WorkResult, script};
-use crate::clock::unix_ms;
 use crate::data::CoreState;
 use crate::data::pace::{SLICE, TurnPace};
 use crate::data::progress::note_progress;
@@ -167,15 +166,14 @@ impl CoreState {
         let (took, accounted) = (began.elapsed(), *work.accounted.get_mut() as u32);
         if took > SLICE {
             // Other requests of this turn follow.
-            self.now = unix_ms();
+            self.read_clock();
         }
         match ran {
             Ok(Ok(())) => {}
             Ok(Err(halt)) => {
                 out.truncate(start);
                 let has_strayed = matches!(halt, WorkHalt::Beyond(_) | WorkHalt::AllShards(_) | WorkHalt::Locked);
-                // A pause of writes does not hold one that only reads.
-                return Err(ScriptTry { accounted, has_strayed, is_late: !spec.flags.contains(Flags::READONLY) });
+                return Err(ScriptTry { accounted, has_strayed, is_late: true });
             }
             Err(_) => {
                 out.truncate(start);

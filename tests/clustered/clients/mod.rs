@@ -6,6 +6,7 @@ mod ids;
 mod leaving;
 mod readers;
 mod sentinel;
+mod waited;
 
 use crate::support::dialogue::flat;
 use crate::support::resp::{Client, ask, encode};
