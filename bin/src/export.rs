@@ -5,6 +5,7 @@
 //!
 //! Not here: the export into a running server (`follow`).
 
+mod fatal_library;
 pub(crate) mod follow;
 mod plain_lua;
 
@@ -27,6 +28,7 @@ use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
 use crate::flag::flag;
 use crate::import::{UNWANTED, now};
 use crate::refusal::Refusal;
+use fatal_library::{FATAL_CALL, is_fatal};
 use plain_lua::{LoadedBy, loaded_by};
 
 /// Most keys that are asked for at once, and their bytes. The requests must fit the sockets while replies wait.
@@ -182,7 +184,14 @@ impl Export {
                         "warning: the library {shown} uses `server`; write `redis` there, or give --format valkey-9\n"
                     );
                 }
+                _ if self.dialect == RdbDialect::Valkey9 && is_fatal(code) => {
+                    leave_out("function libraries that crash Valkey");
+                    warnings += &format!("warning: the library {shown} {FATAL_CALL}; remove that call\n");
+                }
                 _ => {
+                    if matches!(self.dialect, RdbDialect::Redis70 | RdbDialect::Valkey90) && is_fatal(code) {
+                        warnings += &format!("warning: the library {shown} {FATAL_CALL}; --format valkey-9 omits it\n");
+                    }
                     writer.add_library(code);
                     counts.libraries += 1;
                 }

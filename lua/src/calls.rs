@@ -51,6 +51,7 @@ fn may_call(call: &mut LuaCall) -> Result<()> {
 /// The body of a library has no host, and logs nothing.
 fn log(call: &mut LuaCall) -> Result<()> {
     if call.with_host(|_| ()).is_none() {
+        call.state().has_load_logged.set(true);
         return Ok(());
     }
     let (budget, mut line) = (&call.state().budget, call.state().scratch());

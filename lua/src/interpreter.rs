@@ -136,6 +136,14 @@ impl Interpreter {
         }
     }
 
+    /// Whether the body of a library calls `redis.log`. It runs in an interpreter of its own.
+    pub fn logs_while_loading(source: &[u8]) -> bool {
+        Self::new(MOST_MEMORY_BYTES, Rc::new(|| false)).is_ok_and(|mut lua| {
+            _ = lua.load_library(ScriptHash::of(source), source);
+            lua.state.has_load_logged.get()
+        })
+    }
+
     /// Runs a function of a loaded library and appends its reply to `out`. The case of `name` does not matter.
     pub fn run_function(
         &mut self,

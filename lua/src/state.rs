@@ -19,6 +19,8 @@ pub(crate) struct ScriptState {
     pub(crate) random: Cell<u64>,
     /// The source of the code that runs, for the texts of errors.
     pub(crate) source: RefCell<Rc<[u8]>>,
+    /// Whether the body of a library has called `redis.log`.
+    pub(crate) has_load_logged: Cell<bool>,
     /// Builtins run no Lua code, so only one at a time needs these.
     scratch: RefCell<Vec<u8>>,
     reply: RefCell<Vec<u8>>,
@@ -26,9 +28,9 @@ pub(crate) struct ScriptState {
 
 impl ScriptState {
     pub(crate) fn new(budget: ScriptBudget) -> Self {
-        let (settings, source, scratch, reply) = Default::default();
+        let (settings, source, has_load_logged, scratch, reply) = Default::default();
         let pace = CollectionPace::new(budget.memory_bytes);
-        Self { budget, pace, settings, random: Cell::new(0x1234_abcd_330e), source, scratch, reply }
+        Self { budget, pace, settings, random: Cell::new(0x1234_abcd_330e), source, has_load_logged, scratch, reply }
     }
 
     /// An empty buffer that is reused from call to call.

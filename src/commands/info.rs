@@ -128,6 +128,8 @@ pub(crate) struct Host {
     pub(crate) at_core: Option<usize>,
     pub(crate) transports: Option<TransportUse>,
     readers: Vec<CoreReaders>,
+    /// How often a shard of the cluster has lost data.
+    losses: u64,
 }
 
 /// A core's readers of the change feed, and its hot-key cache.
@@ -195,6 +197,9 @@ pub(crate) async fn info(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
         settings,
         transports,
         readers,
+        losses: core
+            .replicated_log()
+            .map_or(0, |log| log.view().map.placements.iter().map(|it| u64::from(it.losses)).sum()),
         process: Process::read(),
         machine: Machine::read(),
         scripts: core.topology.scripts.clone(),
@@ -444,6 +449,8 @@ fn stats(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetr
     to.line("spanning_usec", total.spanning_microseconds);
     to.line("spanning_retries", total.spanning_retries);
     to.line("spanning_waits", total.spanning_waits);
+    to.line("feed_data_id", host.settings.facts.data_id);
+    to.line("feed_shard_losses", host.losses);
     to.line("feed_readers", host.readers.iter().map(|core| core.of_feed).sum::<usize>());
     to.line("feed_changes", total.feed_changes);
     to.line("feed_resets", total.feed_resets);
@@ -657,6 +664,7 @@ mod tests {
             users: 1,
             at_core: None,
             transports: None,
+            losses: 0,
             readers: vec![CoreReaders { of_feed: 2, blocked: 1, hot: [3, 4, 5], messages: Default::default() }; 2],
         };
         let node = NodeMetrics { cores: vec![core(4), core(6)], uptime: Duration::from_secs(90_000) };

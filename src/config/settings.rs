@@ -37,6 +37,8 @@ pub(crate) struct Facts {
     pub(crate) started: Instant,
     /// Identifies this run of the node: 40 hexadecimal digits.
     pub(crate) run_id: String,
+    /// Identifies the node's data directory, or without one this run.
+    pub(crate) data_id: u64,
     /// Where RESP clients connect.
     pub(crate) listen: Option<SocketAddr>,
     pub(crate) cores: usize,
@@ -85,6 +87,7 @@ impl Facts {
             io: IoChoice { io: config.io, reason: String::new() },
             started: Instant::now(),
             run_id: digits[..40].to_owned(),
+            data_id: clock::random_seed(),
             listen,
             cores,
             first: config.clone(),
@@ -101,6 +104,11 @@ impl Facts {
     /// The same, for a node whose cores have that driver.
     pub(crate) fn with_io(self, io: IoChoice) -> Facts {
         Facts { io, ..self }
+    }
+
+    /// The same, for a node whose data directory may have an identity.
+    pub(crate) fn with_data_id(self, data_id: Option<u64>) -> Facts {
+        Facts { data_id: data_id.unwrap_or(self.data_id), ..self }
     }
 
     /// The serial number of the next change; higher than all before.

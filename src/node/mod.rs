@@ -230,7 +230,8 @@ pub(crate) fn start_once(
     let keys = NodeKeys::open(&config, resp)?;
     let mut seal = keys.seal()?;
     let clients = Arc::new(Clients::new(cpus.len()));
-    let facts = Arc::new(Facts::new(&config, resp, cpus.len()).with_io(io));
+    let data_id = place.as_ref().and_then(|place| place.identity());
+    let facts = Arc::new(Facts::new(&config, resp, cpus.len()).with_io(io).with_data_id(data_id));
     facts.secret.store(keys.secret().map(Arc::new));
     let (ready, verdicts) = flume::bounded(cpus.len());
     let (alive, ended) = flume::bounded(0);

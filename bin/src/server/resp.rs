@@ -154,6 +154,11 @@ impl ServerCommand {
         ServerCommand { database: Some(key.database), bytes }
     }
 
+    /// Whether it has this name.
+    pub(crate) fn is(&self, name: &str) -> bool {
+        self.bytes.split(|byte| *byte == b'\n').nth(2).is_some_and(|word| word.trim_ascii_end() == name.as_bytes())
+    }
+
     #[cfg(test)]
     pub(crate) fn line(&self) -> String {
         let words = ServerReply::read(&mut &self.bytes[..]).unwrap();

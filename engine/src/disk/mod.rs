@@ -346,6 +346,16 @@ impl DataDirectory {
         &self.dir
     }
 
+    /// A number that outlasts restarts, and that no copy or restored backup of the directory has. No content could be
+    /// such a number, so it is the file system's name of the lock file.
+    #[doc(hidden)]
+    pub fn identity(&self) -> Option<u64> {
+        let lock = fs::metadata(self.dir.join("LOCK")).ok().filter(|_| !self.is_scratch)?;
+        let born = lock.created().ok().and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()).unwrap_or_default();
+        let inode = std::os::unix::fs::MetadataExt::ino(&lock);
+        Some(xxh3_64_with_seed(&born.as_nanos().to_le_bytes(), inode))
+    }
+
     /// Whether a node has ever opened a data directory at `dir`.
     pub fn exists(dir: &Path) -> bool {
         dir.join("layout").exists()

@@ -110,6 +110,8 @@ pub struct ChangeBatch {
     pub cursor: ChangeCursor,
     /// How far the reader is with them.
     pub state: FeedState,
+    /// The places of the changes after which a collection lacks further pieces of its copy, in rising order.
+    pub(crate) unfinished: Vec<usize>,
 }
 
 /// The changes in a shard's answer, which share its bytes. `slots` are the shard's. `None` if they are malformed.

@@ -1,4 +1,4 @@
-//! `CHANGES cursor [BLOCK milliseconds] [BYTES bytes] [STRINGS PATCHED]`: the change feed for Redis clients.
+//! `CHANGES cursor [BLOCK milliseconds] [BYTES bytes] [STRINGS PATCHED] [PIECES MARKED]`: the feed for Redis clients.
 //!
 //! ```text
 //!   [cursor, "copying" | "behind" | "current", [change, …]]
@@ -8,6 +8,8 @@
 //!   ["patch", database, key, offset, bytes, unix ms of the expiry or 0]
 //!   ["new" | "edit", database, key, type, version, unix ms of the expiry or 0, [edit, …]]
 //! ```
+//!
+//! With `PIECES MARKED`, a `new` or `edit` ends with "whole" or "partial".
 
 use std::time::Duration;
 
@@ -26,7 +28,8 @@ use crate::cores::CoreRc;
 use crate::data::feed::cursor::ChangeCursor;
 
 const MOST_BYTES: usize = 16 << 20;
-const USAGE: &str = "ERR syntax error: CHANGES cursor [BLOCK milliseconds] [BYTES bytes] [STRINGS PATCHED]";
+const USAGE: &str =
+    "ERR syntax error: CHANGES cursor [BLOCK milliseconds] [BYTES bytes] [STRINGS PATCHED] [PIECES MARKED]";
 const NOT_ALL_KEYS: &str = "NOPERM CHANGES shows every key of every database: the user needs the rule %R~*";
 
 /// Runs the command; `args` is its whole line.
@@ -40,7 +43,8 @@ pub(crate) async fn answer(
     let check = || check_rights(core, caller, spec, args);
     check()?;
     let mut reserved = Reservation::default();
-    let batch = read(core, parse(&args[1..])?, Some(&mut reserved), check).await?;
+    let (asked, marks_pieces) = parse(&args[1..])?;
+    let batch = read(core, asked, Some(&mut reserved), check).await?;
     out.array(3);
     out.bulk(batch.cursor.to_string().as_bytes());
     out.bulk(match batch.state {
@@ -49,7 +53,9 @@ pub(crate) async fn answer(
         FeedState::Current => b"current",
     });
     out.array(batch.changes.len());
-    batch.changes.iter().for_each(|change| write(change, out));
+    for (nth, change) in batch.changes.iter().enumerate() {
+        write(change, marks_pieces.then(|| batch.unfinished.binary_search(&nth).is_err()), out);
+    }
     Ok(())
 }
 
@@ -67,9 +73,11 @@ fn check_rights(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]]) -> 
     Err(denial.text)
 }
 
-fn parse(args: &[&[u8]]) -> Result<FeedRead, Refused> {
+/// The read, and whether pieces are marked.
+fn parse(args: &[&[u8]]) -> Result<(FeedRead, bool), Refused> {
     let cursor = ChangeCursor::parse(args[0])?;
     let mut read = FeedRead { cursor, bytes: BATCH_BYTES, patience: Duration::ZERO, wants_patches: false };
+    let mut marks_pieces = false;
     for option in args[1..].chunks(2) {
         match *option {
             [name, ms] if word(name, "block") => {
@@ -81,10 +89,11 @@ fn parse(args: &[&[u8]]) -> Result<FeedRead, Refused> {
                 read.bytes = bytes.ok_or_else(|| format!("ERR BYTES must be from {LEAST_BYTES} to {MOST_BYTES}"))?;
             }
             [name, form] if word(name, "strings") && word(form, "patched") => read.wants_patches = true,
+            [name, form] if word(name, "pieces") && word(form, "marked") => marks_pieces = true,
             _ => return Err(USAGE.into()),
         }
     }
-    Ok(read)
+    Ok((read, marks_pieces))
 }
 
 fn write_edit(kind: CollectionKind, edit: CollectionEdit<'_>, out: &mut dyn Reply) {
@@ -107,7 +116,7 @@ fn write_edit(kind: CollectionKind, edit: CollectionEdit<'_>, out: &mut dyn Repl
     }
 }
 
-fn write(change: &Change, out: &mut dyn Reply) {
+fn write(change: &Change, is_whole: Option<bool>, out: &mut dyn Reply) {
     let mut begin = |len, kind: &str, number: u16| {
         out.array(len);
         out.bulk(kind.as_bytes());
@@ -128,7 +137,7 @@ fn write(change: &Change, out: &mut dyn Reply) {
             out.integer(expiry_ms(*expires_at) as i64);
         }
         Change::Edit { database, key, replaces, version, edits, expires_at } => {
-            begin(7, if *replaces { "new" } else { "edit" }, (*database).into());
+            begin(7 + usize::from(is_whole.is_some()), if *replaces { "new" } else { "edit" }, (*database).into());
             out.bulk(key);
             out.bulk(edits.kind().name().as_bytes());
             // As text: some clients round such numbers.
@@ -136,6 +145,7 @@ fn write(change: &Change, out: &mut dyn Reply) {
             out.integer(expiry_ms(*expires_at) as i64);
             out.array(edits.iter().count());
             edits.iter().for_each(|edit| write_edit(edits.kind(), edit, out));
+            is_whole.into_iter().for_each(|is_whole| out.bulk(if is_whole { b"whole" } else { b"partial" }));
         }
         Change::Remove { database, key, cause } => {
             begin(4, "remove", (*database).into());

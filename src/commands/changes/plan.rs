@@ -62,6 +62,8 @@ pub(super) struct FeedPlan {
     /// All marks were dropped, so the answers that are under way mean nothing.
     has_restarted: bool,
     changes: Vec<Change>,
+    /// See [`ChangeBatch::unfinished`].
+    unfinished: Vec<usize>,
     failure: Option<String>,
     /// Whether a shard of the last round waits for its disk.
     pub(super) awaits_disk: bool,
@@ -102,6 +104,7 @@ impl FeedPlan {
             has_passed: false,
             has_restarted: false,
             changes,
+            unfinished: Vec::new(),
             failure: None,
             awaits_disk: false,
         }
@@ -178,6 +181,10 @@ impl FeedPlan {
                 return Some(());
             }
         }
+        // A piece is the last change of its answer.
+        if !changes.is_empty() && mark.pieces.is_some_and(|place| place.elements > 0 || place.scan > 0) {
+            self.unfinished.push(self.changes.len().checked_sub(1)?);
+        }
         if self.lacks_mark[shard.index()] {
             self.marks[shard.index()] = Some(ShardMark { copy: Some(KeyHash::MIN), ..mark });
             return Some(());
@@ -251,7 +258,7 @@ impl FeedPlan {
         }
         let state = self.state();
         let cursor = ChangeCursor(FeedPlace::Within { source: self.source, marks: self.marks });
-        Ok(ChangeBatch { changes: self.changes, cursor, state })
+        Ok(ChangeBatch { changes: self.changes, cursor, state, unfinished: self.unfinished })
     }
 }
 

@@ -80,6 +80,13 @@ impl ChangeCursor {
         ChangeCursor(FeedPlace::Now)
     }
 
+    /// A number for its cluster; 0 for a node that is in none.
+    #[doc(hidden)]
+    pub fn cluster(&self) -> u64 {
+        // The lowest bit says whether shards are ranges of slots, which a rule of `together` changes.
+        if let FeedPlace::Within { source, .. } = self.0 { source & !(PATCHED_SOURCE | 1) } else { 0 }
+    }
+
     /// Reads its text.
     pub(crate) fn parse(text: &[u8]) -> Result<ChangeCursor, &'static str> {
         match text.trim_ascii() {

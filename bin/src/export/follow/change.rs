@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use gridkv::FeedState;
 use gridkv::engine::collection::{CollectionEdit, CollectionKind, Element};
 
+use super::commands::is_draft;
 use crate::server::{DatabaseKey, ServerReply};
 
 /// Edits of one collection.
@@ -12,6 +13,8 @@ pub(super) struct FedEdits<'a> {
     pub(super) kind: CollectionKind,
     /// Whether they begin at an empty collection.
     pub(super) is_new: bool,
+    /// False if further pieces of its copy must follow. Nodes before 0.1.2 do not tell.
+    pub(super) is_whole: Option<bool>,
     pub(super) version: u64,
     pub(super) expires_at: u64,
     pub(super) edits: Vec<CollectionEdit<'a>>,
@@ -51,7 +54,7 @@ impl FedBatch<'_> {
             _ => return None,
         };
         let mut changes: Vec<_> = changes.items()?.iter().map(change).collect::<Option<_>>()?;
-        changes.retain(|change| !matches!(change, FedChange::Key(key, _) if key.is_of_export()));
+        changes.retain(|change| !matches!(change, FedChange::Key(key, _) if key.is_of_export() || is_draft(key)));
         Some(FedBatch { cursor: cursor.parse()?, state, changes })
     }
 
@@ -75,10 +78,15 @@ fn change(reply: &ServerReply) -> Option<FedChange<'_>> {
             FedValue::Patch { offset: offset.number()?, bytes: bytes.text()?, expires_at: expiry.number()? }
         }
         (b"remove", [cause]) => FedValue::Gone { has_expired: cause.text()? == b"expired" },
-        (name @ (b"new" | b"edit"), [kind, version, expiry, edits]) => {
+        (name @ (b"new" | b"edit"), [kind, version, expiry, edits, mark @ ..]) => {
+            let is_whole = match mark {
+                [] => None,
+                [mark] => Some(mark.text()? == b"whole"),
+                _ => return None,
+            };
             let (kind, version, expires_at) = (kind_named(kind)?, version.parse()?, expiry.number()?);
             let edits = edits.items()?.iter().map(|it| edit(kind, it)).collect::<Option<_>>()?;
-            FedValue::Edits(FedEdits { kind, is_new: name == b"new", version, expires_at, edits })
+            FedValue::Edits(FedEdits { kind, is_new: name == b"new", is_whole, version, expires_at, edits })
         }
         _ => return None,
     };

@@ -1,13 +1,30 @@
 //! The commands for one key, as they are gathered. Pure. Elements that follow each other share a command of bounded
 //! size.
+//!
+//! A collection that takes several transactions is built as a *draft*, under another name. The old value stays until
+//! the draft is renamed.
 
 use crate::server::{CommandWord, DatabaseKey, ServerCommand};
 
 /// A command takes no further element beyond so many bytes.
 const COMMAND_BYTES: usize = 32 << 10;
 
+const DRAFT_PREFIX: &[u8] = b"gridkv:export:draft:";
+
+pub(super) fn draft_of(key: &DatabaseKey) -> DatabaseKey {
+    DatabaseKey { database: key.database, name: [DRAFT_PREFIX, &key.name].concat() }
+}
+
+pub(super) fn is_draft(key: &DatabaseKey) -> bool {
+    key.name.starts_with(DRAFT_PREFIX)
+}
+
 pub(super) struct KeyCommands {
     pub(super) key: DatabaseKey,
+    /// If there is one, the commands write to it instead.
+    pub(super) draft: Option<DatabaseKey>,
+    /// The commands that follow all others, in one transaction. They write to the key itself.
+    pub(super) closing: Vec<ServerCommand>,
     done: Vec<ServerCommand>,
     /// The command that may take more elements, with the number and the bytes of its words behind the key.
     open: Option<(&'static str, usize, Vec<u8>)>,
@@ -18,12 +35,32 @@ pub(super) struct KeyCommands {
 
 impl KeyCommands {
     pub(super) fn new(key: &DatabaseKey) -> KeyCommands {
-        KeyCommands { key: key.clone(), done: Vec::new(), open: None, wanted: Vec::new() }
+        KeyCommands {
+            key: key.clone(),
+            draft: None,
+            closing: Vec::new(),
+            done: Vec::new(),
+            open: None,
+            wanted: Vec::new(),
+        }
+    }
+
+    fn place(&self) -> &DatabaseKey {
+        self.draft.as_ref().unwrap_or(&self.key)
+    }
+
+    /// Puts the draft, if there is one, in the place of the key.
+    pub(super) fn publish(&mut self) {
+        if let Some(draft) = &self.draft {
+            // `RENAME` would free the old value while all clients wait.
+            self.closing.push(ServerCommand::on(&self.key, "UNLINK", &[]));
+            self.closing.push(ServerCommand::on(draft, "RENAME", &[&self.key.name]));
+        }
     }
 
     pub(super) fn push(&mut self, name: &str, rest: &[&dyn CommandWord]) {
         self.close();
-        self.done.push(ServerCommand::on(&self.key, name, rest));
+        self.done.push(ServerCommand::on(self.place(), name, rest));
     }
 
     /// Adds an element to a command that takes any number of them.
@@ -40,7 +77,7 @@ impl KeyCommands {
         let Some((name, count, words)) = self.open.take() else { return };
         let mut bytes = format!("*{}\r\n", 2 + count).into_bytes();
         name.write(&mut bytes);
-        self.key.name.write(&mut bytes);
+        self.place().name.write(&mut bytes);
         bytes.extend(words);
         self.done.push(ServerCommand { database: Some(self.key.database), bytes });
     }
@@ -53,15 +90,15 @@ impl KeyCommands {
 
     /// The reads whose replies [`KeyCommands::finish`] needs.
     pub(super) fn questions(&self) -> impl Iterator<Item = ServerCommand> {
-        self.wanted.iter().map(|(.., old_rank)| ServerCommand::on(&self.key, "LINDEX", &[old_rank]))
+        self.wanted.iter().map(|(.., old_rank)| ServerCommand::on(self.place(), "LINDEX", &[old_rank]))
     }
 
     /// An `LSET` without an answer stays malformed, so that the target refuses its whole transaction.
     pub(super) fn finish<'a>(&mut self, answers: &mut impl Iterator<Item = Option<&'a [u8]>>) -> Vec<ServerCommand> {
         self.close();
-        for (place, rank, _) in self.wanted.drain(..) {
+        for (place, rank, _) in std::mem::take(&mut self.wanted) {
             if let Some(item) = answers.next().flatten() {
-                self.done[place] = ServerCommand::on(&self.key, "LSET", &[&rank, &item]);
+                self.done[place] = ServerCommand::on(self.place(), "LSET", &[&rank, &item]);
             }
         }
         std::mem::take(&mut self.done)

@@ -12,6 +12,7 @@ use gridkv::FeedState;
 use super::FollowOrder;
 use super::change::{FedBatch, FedChange};
 use super::libraries::ExportedLibraries;
+use super::origin::SourceOrigin;
 use super::progress::{ExportProgress, ExportStage};
 use super::source::ExportSource;
 use super::sweep::{TargetSweep, refuse_emptying};
@@ -34,8 +35,6 @@ const DUE_TIME: Duration = Duration::from_millis(50);
 const STUCK: Duration = Duration::from_secs(30);
 /// A round that takes longer leaves it open whether switching is safe.
 const SILENCE: Duration = Duration::from_secs(2);
-/// The characters of a cursor that name its cluster, whether it takes patches or not.
-const CLUSTER_NAME: usize = 10;
 
 pub(super) struct FollowingExporter<'a> {
     order: &'a FollowOrder,
@@ -43,8 +42,8 @@ pub(super) struct FollowingExporter<'a> {
     nodes: Vec<String>,
     given: usize,
     node: usize,
-    /// The cluster that a given address has led to.
-    cluster: Option<String>,
+    /// Whether `--replace` still counts. It is about the source that the process meets first.
+    may_replace: bool,
     /// See [`ExportTarget::claim`].
     number: Option<u64>,
     /// Until the target is claimed, a fault is most likely a mistake of the command line.
@@ -67,6 +66,13 @@ pub(super) struct FollowingExporter<'a> {
 fn say(line: &str) {
     // The export goes on without a reader.
     _ = writeln!(std::io::stdout(), "{line}");
+}
+
+fn check_target(target: &mut ExportTarget) -> Result<(), ServerFault> {
+    if target.check()? {
+        say("a full sync begins, because a restart, a failover or a RESETSTAT of the target may hide evictions");
+    }
+    Ok(())
 }
 
 /// Takes `safe to switch` back while the loop waits for a server. It is told in each round whether that was said.
@@ -96,7 +102,7 @@ impl<'a> FollowingExporter<'a> {
             given: nodes.len(),
             nodes,
             node: 0,
-            cluster: None,
+            may_replace: order.replaces && !order.finishes,
             number: None,
             has_begun: false,
             is_releasing: false,
@@ -160,6 +166,10 @@ impl<'a> FollowingExporter<'a> {
             if let Some(error) = reply.error().filter(|error| error.starts_with("ERR") || error.starts_with("NOPERM")) {
                 return Err(source.link.refused(error));
             }
+            // Nor must a wrong source take over from a running export.
+            if let Some(batch) = FedBatch::of(&reply) {
+                self.admit_source(&source, &batch.cursor, target.stored.as_ref().and_then(|it| it.origin))?;
+            }
         }
         target.claim(self.order, &mut self.number)?;
         if !std::mem::replace(&mut self.has_begun, true) {
@@ -169,6 +179,7 @@ impl<'a> FollowingExporter<'a> {
                 say("to switch: stop the writers, run this command with --finish, and then move the clients");
             }
         }
+        check_target(&mut target)?;
         self.sweep.on_connection(&target);
         let end = self.follow(&mut source, &mut target);
         if target.was_overtaken {
@@ -193,7 +204,7 @@ impl<'a> FollowingExporter<'a> {
                 source.check()?;
                 let unknown = Vec::from_iter(source.link.facts.other_nodes().filter(|node| !self.nodes.contains(node)));
                 self.nodes.extend(unknown);
-                target.check()?;
+                check_target(target)?;
                 if !self.order.skips_functions && libraries.copy(source.link.libraries()?, target)? {
                     self.progress.on_write(Instant::now());
                 }
@@ -243,11 +254,15 @@ impl<'a> FollowingExporter<'a> {
         }
         self.too_long = None;
         let batch = FedBatch::of(&reply).ok_or_else(|| source.link.garbled())?;
-        // From here, an address that a node has named may lead elsewhere.
-        if self.node >= self.given && self.cluster.as_deref() != batch.cursor.get(..CLUSTER_NAME) {
-            return Err(self.leave_node(Refusal::new(format!("{} is of another cluster", source.link.address))));
+        if batch.has_reset() {
+            // A loss may be its cause.
+            source.check()?;
         }
-        self.cluster = batch.cursor.get(..CLUSTER_NAME).map(str::to_owned);
+        let (origin, is_other) = self.admit_source(source, &batch.cursor, target.ledger.position.origin)?;
+        target.ledger.position.origin = Some(origin);
+        if is_other {
+            say("the source is another one, or has lost data: the target becomes equal to it");
+        }
         if batch.has_reset() && (cursor.is_some() || target.ledger.position.has_been_whole) {
             if !self.order.allows_emptying {
                 refuse_emptying(source, target)?;
@@ -286,11 +301,35 @@ impl<'a> FollowingExporter<'a> {
         if let Some(failure) = target.write(commands, false)? {
             say(&format!("warning: {failure}; the key is copied again"));
         }
+        self.may_replace = false;
         self.progress.changes += batch.changes.len();
         if batch.state == FeedState::Current {
             self.progress.on_current(asked_at);
         }
         Ok(batch.state)
+    }
+
+    /// Checks that the source of a cursor may change the target. Returns the origin to store, and whether it is new.
+    fn admit_source(
+        &mut self,
+        source: &ExportSource,
+        cursor: &str,
+        stored: Option<SourceOrigin>,
+    ) -> Result<(SourceOrigin, bool), ServerFault> {
+        let origin = SourceOrigin::of(cursor, &source.link.facts).ok_or_else(|| source.link.garbled())?;
+        let (address, target) = (&source.link.address, &self.order.into.node);
+        // From here, an address that a node has named may lead elsewhere.
+        if self.node >= self.given && stored.is_none_or(|stored| stored.cluster != origin.cluster) {
+            return Err(self.leave_node(Refusal::new(format!("{address} is of another cluster"))));
+        }
+        match stored.map_or(Ok(origin), |stored| origin.after(stored)) {
+            Ok(origin) => Ok((origin, false)),
+            Err(_) if self.may_replace || self.order.allows_emptying => Ok((origin, true)),
+            Err(why) => Err(ServerFault::lasting(
+                format!("{address} {why}, so {target} may have the only copy of newer data, which it keeps"),
+                "check --from; if the target is to lose that data, run the export once with --allow-emptying",
+            )),
+        }
     }
 
     /// Copies some due keys, in turns. It takes at most half of the time, so that the feed is not lost.

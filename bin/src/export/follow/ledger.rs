@@ -6,7 +6,10 @@
 //!   v<db>:<key>     the version of a collection that may be ahead of the feed
 //!   s<db>:<key>     JSON of the outline of a stream
 //!   d<db>:<key>     the key is due: it must be copied by itself
+//!   b<db>:<key>     the key comes in pieces, and is being built in a draft
 //! ```
+//!
+//! This hash outlasts an upgrade, so a new form needs a new [`FORMAT`], and a sample in `tests/releases/export/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -14,11 +17,15 @@ use std::ops::RangeInclusive;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::commands::KeyCommands;
+use super::commands::{KeyCommands, draft_of};
+use super::evictions::CountingPeriod;
+use super::origin::SourceOrigin;
 use super::stream::StreamOutline;
-use crate::server::{DatabaseKey, ServerCommand};
+use crate::server::{DatabaseKey, ServerCommand, ServerFacts};
 
 pub(super) const POSITION: &str = "position";
+/// The first format has no number, no origin, no period and no drafts.
+pub(super) const FORMAT: u32 = 2;
 
 pub(super) fn ledger_key() -> DatabaseKey {
     DatabaseKey { database: 0, name: DatabaseKey::OF_EXPORT.into() }
@@ -27,6 +34,7 @@ pub(super) fn ledger_key() -> DatabaseKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ExportPosition {
+    pub(super) format: Option<u32>,
     /// Each process takes the next number, and gives way to a higher one.
     pub(super) exporter: u64,
     /// Random, and new in each transaction.
@@ -39,8 +47,20 @@ pub(super) struct ExportPosition {
     pub(super) unswept: Option<RangeInclusive<u16>>,
     /// Whether the first full sync has ended, so that the target's keys are worth keeping.
     pub(super) has_been_whole: bool,
-    /// The target's `evicted_keys`.
+    /// The target's `evicted_keys`, and the period that it counts.
     pub(super) evicted: u64,
+    pub(super) period: Option<CountingPeriod>,
+    /// Whose data the target has; `None` before the first batch.
+    pub(super) origin: Option<SourceOrigin>,
+}
+
+impl ExportPosition {
+    /// `None` if its format is unknown.
+    pub(super) fn read(json: &[u8]) -> Option<ExportPosition> {
+        let read = serde_json::from_slice::<ExportPosition>(json).ok().filter(|it| it.format <= Some(FORMAT))?;
+        let origin = read.origin.or_else(|| SourceOrigin::of(read.cursor.as_ref()?, &ServerFacts::default()));
+        Some(ExportPosition { origin, ..read })
+    }
 }
 
 /// One kind of field.
@@ -100,6 +120,7 @@ pub(super) struct ExportLedger {
     pub(super) versions: KeyNotes<u64>,
     pub(super) streams: KeyNotes<StreamOutline>,
     pub(super) due: KeyNotes<()>,
+    pub(super) drafts: KeyNotes<()>,
 }
 
 impl ExportLedger {
@@ -109,29 +130,43 @@ impl ExportLedger {
             [b'v', key @ ..] => self.versions.load(key, value),
             [b's', key @ ..] => self.streams.load(key, value),
             [b'd', key @ ..] => self.due.load(key, value),
-            _ if field == POSITION.as_bytes() => serde_json::from_slice(value).ok().map(|it| self.position = it),
+            [b'b', key @ ..] => self.drafts.load(key, value),
+            _ if field == POSITION.as_bytes() => ExportPosition::read(value).map(|it| self.position = it),
             _ => None,
         }
     }
 
     pub(super) fn has_unsaved_notes(&self) -> bool {
-        !(self.versions.unsaved.is_empty() && self.streams.unsaved.is_empty() && self.due.unsaved.is_empty())
+        [&self.versions.unsaved, &self.streams.unsaved, &self.due.unsaved, &self.drafts.unsaved]
+            .iter()
+            .any(|keys| !keys.is_empty())
     }
 
-    /// The commands that store what has changed.
+    /// The commands that store what has changed, and remove the drafts that were given up.
     pub(super) fn save(&mut self) -> Vec<ServerCommand> {
+        // An attempt to copy a due key may have left a draft, too.
+        let ended = self.drafts.unsaved.union(&self.due.unsaved).filter(|key| !self.drafts.notes.contains_key(key));
+        let mut commands = Vec::from_iter(ended.map(|key| ServerCommand::on(&draft_of(key), "UNLINK", &[])));
         let mut out = KeyCommands::new(&ledger_key());
         self.versions.save('v', &mut out);
         self.streams.save('s', &mut out);
         self.due.save('d', &mut out);
+        self.drafts.save('b', &mut out);
         out.gather("HSET", &[&POSITION, &json(&self.position)]);
-        out.finish(&mut std::iter::empty())
+        commands.extend(out.finish(&mut std::iter::empty()));
+        commands
+    }
+
+    /// The draft that takes the edits of a key, if it has one.
+    pub(super) fn draft_of(&self, key: &DatabaseKey) -> Option<DatabaseKey> {
+        self.drafts.notes.contains_key(key).then(|| draft_of(key))
     }
 
     pub(super) fn forget(&mut self, key: &DatabaseKey) {
         self.versions.remove(key);
         self.streams.remove(key);
         self.due.remove(key);
+        self.drafts.remove(key);
     }
 
     /// Forgets the keys of some slots, and notes that the target must be swept.
@@ -139,6 +174,7 @@ impl ExportLedger {
         self.versions.remove_slots(slots);
         self.streams.remove_slots(slots);
         self.due.remove_slots(slots);
+        self.drafts.remove_slots(slots);
         let before = self.position.unswept.as_ref().unwrap_or(slots);
         self.position.unswept = Some(*before.start().min(slots.start())..=*before.end().max(slots.end()));
     }

@@ -4,6 +4,7 @@ use gridkv_net::feed::shown_library;
 use gridkv_net::line::OneLine;
 
 use super::target::ExportTarget;
+use crate::export::fatal_library::{FATAL_CALL, is_affected, is_fatal};
 use crate::server::{ServerCommand, ServerFault, ServerLibraries};
 
 #[derive(Default)]
@@ -21,17 +22,25 @@ impl ExportedLibraries {
             return Ok(false);
         }
         let present = target.link.libraries()?;
-        // All deletions come first, because a function may have moved to another library.
-        let old = present.iter().filter(|(name, code)| wanted.get(*name) != Some(code));
+        let may_crash = target.link.facts.get("valkey_version").is_some_and(is_affected);
         let new = wanted.iter().filter(|(name, code)| present.get(*name) != Some(code));
-        let (names, commands): (Vec<_>, Vec<_>) = old
-            .map(|(name, _)| (name, ServerCommand::new(&[&"FUNCTION", &"DELETE", name])))
-            .chain(new.map(|(name, code)| (name, ServerCommand::new(&[&"FUNCTION", &"LOAD", code]))))
+        let (fatal, new): (Vec<_>, Vec<_>) = new.partition(|(_, code)| may_crash && is_fatal(code));
+        let old = present.keys().filter(|name| !wanted.contains_key(*name) || new.iter().any(|it| it.0 == *name));
+        let load = |code: &Vec<u8>| ServerCommand::new(&[&"FUNCTION", &"LOAD", code]);
+        // All deletions come first, because a function may have moved to another library.
+        let (names, mut commands): (Vec<_>, Vec<_>) = old
+            .map(|name| (name, ServerCommand::new(&[&"FUNCTION", &"DELETE", name])))
+            .chain(new.iter().map(|&(name, code)| (name, load(code))))
             .unzip();
-        self.refusal = names.iter().zip(target.commit(commands)?).find_map(|(name, reply)| {
+        // This brings an old version back if the new one is refused, and otherwise fails.
+        commands.extend(new.iter().filter_map(|(name, _)| present.get(*name)).map(load));
+        let refused = names.iter().zip(target.commit(commands)?).find_map(|(name, reply)| {
             let (name, why) = (shown_library(name), OneLine(reply.error()?));
-            Some(format!("the target refuses the function library {name} ({why}); change it, or give --no-functions"))
+            Some(format!("the target refuses the function library {name} ({why})"))
         });
+        let withheld =
+            fatal.first().map(|(name, _)| format!("the function library {} {FATAL_CALL}", shown_library(name)));
+        self.refusal = withheld.or(refused).map(|why| format!("{why}; change it, or give --no-functions"));
         self.known = wanted;
         Ok(present != self.known)
     }

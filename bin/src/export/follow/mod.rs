@@ -8,10 +8,12 @@
 
 mod change;
 mod commands;
+mod evictions;
 mod exporter;
 mod ledger;
 mod libraries;
 mod list;
+mod origin;
 mod progress;
 mod source;
 mod stream;
@@ -46,7 +48,7 @@ pub(super) fn options() -> impl Iterator<Item = Arg> {
         ("follow", "Keeps the server of --into equal to the source; --from may name several nodes, with commas"),
         ("replace", "Accepts a target that has data: overwrites it, and deletes all that the source lacks"),
         ("finish", "Ends when switching is safe, and removes the key gridkv:export from the target"),
-        ("allow-emptying", "Goes on after a reset of the feed even if the source lacks nearly all keys of the target"),
+        ("allow-emptying", "Goes on even if the source is another one, has lost data, or lacks nearly all keys"),
         ("no-field-expiry", "Leaves out the expiry times of hash fields, for a target that has none"),
     ];
     let [into, access @ ..] = client::second_options("into", "The Redis or Valkey to write to; it must be a primary");

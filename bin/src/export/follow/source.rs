@@ -13,7 +13,7 @@ use crate::client::{NodeAccess, ServerRole};
 use crate::server::{CommandWord, DatabaseKey, ServerCommand, ServerFault, ServerLink, ServerReply};
 
 /// The versions of a cluster are at most so far from the clock of one node.
-const CLOCK_SLACK_MS: u64 = 60_000;
+pub(super) const CLOCK_SLACK_MS: u64 = 60_000;
 /// The elements of a full part of `DUMPPART`, and the most parts that are asked for in one transaction.
 const PART_ELEMENTS: usize = 512;
 const MOST_PARTS: usize = 256;
@@ -32,7 +32,14 @@ impl SourceValue {
             return FedValue::String { value: value.string().unwrap_or_default(), expires_at };
         };
         let edits = view.iter().map(CollectionEdit::Put).collect();
-        FedValue::Edits(FedEdits { kind: view.kind(), is_new: true, version: self.version, expires_at, edits })
+        FedValue::Edits(FedEdits {
+            kind: view.kind(),
+            is_new: true,
+            is_whole: Some(true),
+            version: self.version,
+            expires_at,
+            edits,
+        })
     }
 }
 
@@ -52,14 +59,15 @@ pub(super) struct ExportSource {
     pub(super) link: ServerLink,
     /// When its facts were asked for.
     asked_at: Instant,
-    /// False once it has refused that option, as older releases do.
-    has_patches: bool,
+    /// The options of `CHANGES`, the newest last, without those that an older release has refused.
+    options: &'static [[&'static str; 2]],
 }
 
 impl ExportSource {
     pub(super) fn open(access: &NodeAccess) -> Result<ExportSource, ServerFault> {
         let link = ServerLink::open(access, ServerRole::Node)?;
-        let mut source = ExportSource { link, asked_at: Instant::now(), has_patches: true };
+        let mut source =
+            ExportSource { link, asked_at: Instant::now(), options: &[["STRINGS", "PATCHED"], ["PIECES", "MARKED"]] };
         source.check().map(|()| source)
     }
 
@@ -91,11 +99,16 @@ impl ExportSource {
     pub(super) fn changes(&mut self, cursor: Option<&str>, may_wait: bool) -> Result<ServerReply, ServerFault> {
         let wait: &[&dyn CommandWord] = if may_wait { &[&"BLOCK", &"200"] } else { &[] };
         let cursor = cursor.unwrap_or("0");
-        let words = [&[&"CHANGES" as &dyn CommandWord, &cursor][..], wait, &[&"STRINGS", &"PATCHED"]].concat();
-        let reply = if self.has_patches { Some(self.link.attempt(&words)?) } else { None };
-        let reply = reply.filter(|reply| !reply.error().is_some_and(|error| error.starts_with("ERR syntax")));
-        self.has_patches = reply.is_some();
-        reply.map_or_else(|| self.link.attempt(&words[..words.len() - 2]), Ok)
+        loop {
+            let mut words = [&[&"CHANGES" as &dyn CommandWord, &cursor][..], wait].concat();
+            words.extend(self.options.as_flattened().iter().map(|word| word as &dyn CommandWord));
+            let reply = self.link.attempt(&words)?;
+            if !reply.error().is_some_and(|error| error.starts_with("ERR syntax"))
+                || self.options.split_off_last().is_none()
+            {
+                return Ok(reply);
+            }
+        }
     }
 
     /// Those of the keys that it does not have now.

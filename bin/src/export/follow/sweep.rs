@@ -3,6 +3,7 @@
 //! It runs between batches, when no copy is under way. The source is asked as it is now, which is later than the
 //! cursor. That is enough: the feed will replace a key that the source has made since, and remove one that it has lost.
 
+use super::commands::is_draft;
 use super::progress::ExportProgress;
 use super::source::ExportSource;
 use super::target::ExportTarget;
@@ -68,8 +69,10 @@ pub(super) fn refuse_emptying(source: &mut ExportSource, target: &mut ExportTarg
         while keys.is_empty() && cursor != 0 {
             (cursor, keys) = target.link.scan(database, cursor)?;
         }
+        let listed = keys.len();
+        keys.retain(|key| !is_draft(key));
         // Each sample stands for its whole database.
-        let (all, asked) = (target.link.facts.keys_of(database).max(keys.len()), keys.len());
+        let (all, asked) = (target.link.facts.keys_of(database).max(listed), keys.len());
         if let Some(missing) = (source.lacking(keys)?.len() * all).checked_div(asked) {
             (known, lacking) = (known + all, lacking + missing);
         }

@@ -3,7 +3,7 @@
 //! Each transaction watches the ledger, and runs only if that is as this connection has left it. So of two exporters,
 //! or of a lost connection and its successor, only one applies a batch.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gridkv::engine::collection::{CollectionEdit, CollectionKind};
 use gridkv_net::feed::random_seed;
@@ -12,7 +12,8 @@ use gridkv_net::line::OneLine;
 use super::FollowOrder;
 use super::change::{FedChange, FedValue, kind_named};
 use super::commands::KeyCommands;
-use super::ledger::{ExportLedger, ExportPosition, POSITION, ledger_key};
+use super::evictions::CountingPeriod;
+use super::ledger::{ExportLedger, ExportPosition, FORMAT, POSITION, ledger_key};
 use super::writes::{TargetValue, WriteTerms};
 use crate::client::ServerRole;
 use crate::refusal::Refusal;
@@ -78,6 +79,7 @@ impl ExportTarget {
                 None => self.first_position(order, order.replaces && !order.finishes && number.is_none())?,
             };
             self.ledger.position.exporter = number.unwrap_or(self.ledger.position.exporter + 1);
+            self.ledger.position.format = Some(FORMAT);
             match self.commit_watched(Vec::new()) {
                 Err(_) if std::mem::take(&mut self.was_overtaken) => self.stored = self.watch_position()?,
                 done => break done.map(drop)?,
@@ -109,7 +111,12 @@ impl ExportTarget {
                 },
             ));
         }
-        Ok(ExportPosition { evicted: self.link.facts.number("evicted_keys").unwrap_or(0), ..Default::default() })
+        let period = Some(CountingPeriod::of(&self.link.facts));
+        Ok(ExportPosition {
+            period,
+            evicted: self.link.facts.number("evicted_keys").unwrap_or(0),
+            ..Default::default()
+        })
     }
 
     fn watch_position(&mut self) -> Result<Option<ExportPosition>, ServerFault> {
@@ -119,7 +126,9 @@ impl ExportTarget {
         match replies.iter().find_map(ServerReply::error) {
             Some(error) if error.starts_with("WRONGTYPE") => Err(self.unreadable()),
             Some(error) => Err(self.link.refused(error)),
-            None => replies[1].text().map(serde_json::from_slice).transpose().map_err(|_| self.unreadable()),
+            None => {
+                replies[1].text().map(|json| ExportPosition::read(json).ok_or_else(|| self.unreadable())).transpose()
+            }
         }
     }
 
@@ -146,18 +155,28 @@ impl ExportTarget {
     }
 
     /// Checks that the target is still a primary, and has evicted no keys. That ends the export, and the next one
-    /// begins with a full sync.
-    pub(super) fn check(&mut self) -> Result<(), ServerFault> {
+    /// begins with a full sync. Returns true if evictions cannot be ruled out, so that a full sync begins at once.
+    pub(super) fn check(&mut self) -> Result<bool, ServerFault> {
         self.link.read_facts()?;
         if self.link.facts.get("role") == Some("slave") {
             return Err(ServerFault::Passing(Refusal::new(format!("{} has become a replica", self.link.address))));
         }
         let evicted = self.link.facts.number("evicted_keys").unwrap_or(0);
-        if std::mem::replace(&mut self.ledger.position.evicted, evicted) >= evicted {
-            return Ok(());
+        let (period, position) = (CountingPeriod::of(&self.link.facts), &mut self.ledger.position);
+        let is_unbroken = evicted >= position.evicted
+            && match &position.period {
+                Some(earlier) => period.continues(earlier),
+                None => CountingPeriod::reaches_back(&self.link.facts, position.horizon),
+            };
+        position.period = Some(period);
+        if std::mem::replace(&mut position.evicted, evicted) == evicted && is_unbroken {
+            return Ok(false);
         }
-        self.ledger.position.cursor = None;
+        position.cursor = None;
         self.commit(Vec::new())?;
+        if !is_unbroken {
+            return Ok(true);
+        }
         let hint = "raise its maxmemory, and start the export again: it then makes a full sync";
         Err(ServerFault::lasting(format!("{} has evicted keys, so it lacks data", self.link.address), hint))
     }
@@ -187,16 +206,17 @@ impl ExportTarget {
         keys: &[&'a DatabaseKey],
         least_ttl_ms: i64,
     ) -> Result<Vec<(&'a DatabaseKey, TargetValue)>, ServerFault> {
-        let asked = keys.iter().flat_map(|key| ["TYPE", "PTTL"].map(|name| ServerCommand::on(key, name, &[])));
+        let places = Vec::from_iter(keys.iter().map(|&key| self.ledger.draft_of(key).unwrap_or_else(|| key.clone())));
+        let asked = places.iter().flat_map(|key| ["TYPE", "PTTL"].map(|name| ServerCommand::on(key, name, &[])));
         let (replies, mut found, mut asked) = (self.link.run_all(&Vec::from_iter(asked))?, Vec::new(), Vec::new());
-        for (&key, replies) in keys.iter().zip(replies.chunks(2)) {
+        for ((&key, place), replies) in keys.iter().zip(&places).zip(replies.chunks(2)) {
             let ttl = replies[1].number().filter(|ttl: &i64| *ttl == -1 || *ttl >= least_ttl_ms);
             let (kind, is_string) = (kind_named(&replies[0]), replies[0].text() == Some(b"string"));
             let Some(expires) = ttl.filter(|_| is_string || kind.is_some()).map(|ttl| ttl >= 0) else { continue };
             let is_list = kind == Some(CollectionKind::List);
-            asked.extend(expires.then(|| ServerCommand::on(key, "WATCH", &[])));
+            asked.extend(expires.then(|| ServerCommand::on(place, "WATCH", &[])));
             asked.extend(
-                (expires || is_list).then(|| ServerCommand::on(key, if is_list { "LLEN" } else { "EXISTS" }, &[])),
+                (expires || is_list).then(|| ServerCommand::on(place, if is_list { "LLEN" } else { "EXISTS" }, &[])),
             );
             found.push((key, TargetValue { kind, list_len: 0, expires }));
         }
@@ -237,44 +257,60 @@ impl ExportTarget {
     pub(super) fn write(&mut self, mut keys: Vec<KeyCommands>, in_parts: bool) -> Result<Option<String>, ServerFault> {
         let answers = self.link.run_all(&Vec::from_iter(keys.iter().flat_map(KeyCommands::questions)))?;
         let mut answers = answers.iter().map(ServerReply::text);
-        let (mut commands, mut bytes, mut owners, mut replies) = (Vec::new(), 0, Vec::new(), Vec::new());
+        // Each command has the number of its key.
+        let (mut early, mut last, mut failures) = (Vec::new(), Vec::new(), BTreeMap::new());
         for (nth, key) in keys.iter_mut().enumerate() {
-            for command in key.finish(&mut answers) {
-                if in_parts && bytes > PART_BYTES {
-                    self.fence()?;
-                    replies.extend(self.transact(&std::mem::take(&mut commands))?);
-                    bytes = 0;
-                }
-                bytes += command.bytes.len();
-                commands.push(command);
-                owners.push(nth);
-            }
+            let to = if in_parts && key.draft.is_some() { &mut early } else { &mut last };
+            to.extend(key.finish(&mut answers).into_iter().map(|command| (nth, command)));
+            last.extend(key.closing.drain(..).map(|command| (nth, command)));
         }
-        replies.extend(self.commit(commands)?);
-        let mut failure = None;
-        for (reply, key) in replies.iter().zip(owners.into_iter().map(|nth| &keys[nth].key)) {
+        let mut early = early.into_iter().peekable();
+        while early.peek().is_some() {
+            let mut bytes = 0;
+            let next = || early.next_if(|_| bytes <= PART_BYTES).inspect(|it| bytes += it.1.bytes.len());
+            let (owners, part): (Vec<_>, Vec<_>) = std::iter::from_fn(next).unzip();
+            self.fence()?;
+            let replies = self.transact(&part)?;
+            self.note_failures(owners.into_iter().map(|nth| &keys[nth].key).zip(replies), &mut failures);
+        }
+        last.retain(|(nth, _)| !failures.contains_key(&keys[*nth].key));
+        // A draft is gone if all its fields have expired. Then its key is right to be gone, too.
+        let owners = Vec::from_iter(last.iter().map(|(nth, it)| (!it.is("RENAME")).then_some(&keys[*nth].key)));
+        let replies = self.commit(last.into_iter().map(|it| it.1).collect())?;
+        self.note_failures(
+            owners.into_iter().zip(replies).filter_map(|(key, reply)| Some((key?, reply))),
+            &mut failures,
+        );
+        if !failures.is_empty() {
+            self.commit(Vec::new())?;
+        }
+        Ok(failures.into_values().next())
+    }
+
+    /// Makes the keys of failed commands due, and keeps the first reason for each.
+    fn note_failures<'a>(
+        &mut self,
+        replies: impl Iterator<Item = (&'a DatabaseKey, ServerReply)>,
+        failures: &mut BTreeMap<&'a DatabaseKey, String>,
+    ) {
+        for (key, reply) in replies {
             // Only `XCLAIM` answers with an empty array.
             if let Some(why) = reply.error().or((reply.items() == Some(&[])).then_some("an entry is missing")) {
-                failure.get_or_insert_with(|| {
-                    format!("{} has refused a write of {key}: {}", self.link.address, OneLine(why))
-                });
+                let text = || format!("{} has refused a write of {key}: {}", self.link.address, OneLine(why));
+                failures.entry(key).or_insert_with(text);
                 self.ledger.forget(key);
                 self.ledger.due.insert(key, ());
             }
         }
-        if failure.is_some() {
-            self.commit(Vec::new())?;
-        }
-        Ok(failure)
     }
 
     /// Runs commands and stores the ledger, in one transaction. Returns the replies, those to the commands first.
     pub(super) fn commit(&mut self, commands: Vec<ServerCommand>) -> Result<Vec<ServerReply>, ServerFault> {
         self.fence()?;
-        if commands.is_empty()
-            && !self.ledger.has_unsaved_notes()
-            && self.stored.as_ref() == Some(&self.ledger.position)
-        {
+        // The counts of the period rise all the time, and are not worth a write.
+        let is_present =
+            |it: &ExportPosition| *it == ExportPosition { period: it.period.clone(), ..self.ledger.position.clone() };
+        if commands.is_empty() && !self.ledger.has_unsaved_notes() && self.stored.as_ref().is_some_and(is_present) {
             return self.link.ask(&[&"UNWATCH"]).map(|_| Vec::new());
         }
         self.commit_watched(commands)

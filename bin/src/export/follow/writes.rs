@@ -3,6 +3,7 @@
 //! - A collection may come whole as it was later, before the edits that led there. Those are skipped by their version.
 //! - An edit needs the value that it continues. If the target has let that expire, or no commands do the same as
 //!   the edit, the key becomes *due*: its edits are skipped until it comes whole.
+//! - A collection that comes in pieces, or is due, goes to a draft until it is whole.
 //! - A key gets its expiry last: an earlier one may have passed, and would delete it.
 //!
 //! Keys do not depend on each other, so the commands are ordered by database and key.
@@ -13,11 +14,11 @@ use gridkv::FeedState;
 use gridkv::engine::collection::{CollectionEdit, CollectionKind};
 
 use super::change::{FedChange, FedEdits, FedValue};
-use super::commands::KeyCommands;
+use super::commands::{KeyCommands, draft_of};
 use super::ledger::ExportLedger;
 use super::list::TargetList;
 use super::stream::StreamOutline;
-use crate::server::DatabaseKey;
+use crate::server::{DatabaseKey, ServerCommand};
 
 /// A longer change of a collection makes its key due, because a due key is written in several transactions.
 const LONGEST_CHANGE: usize = 32 << 20;
@@ -46,6 +47,8 @@ struct WrittenKey<'a> {
     /// `None` unless it is a collection.
     kind: Option<CollectionKind>,
     is_string: bool,
+    /// As in its last [`FedEdits`].
+    is_whole: Option<bool>,
     list: TargetList<'a>,
     had_expiry: bool,
     expires_at: Option<u64>,
@@ -59,6 +62,7 @@ impl WrittenKey<'_> {
             is_string: found.is_some_and(|it| it.kind.is_none()),
             list: TargetList::of_length(found.map_or(0, |it| it.list_len)),
             had_expiry: found.is_some_and(|it| it.expires),
+            is_whole: None,
             expires_at: None,
         }
     }
@@ -91,7 +95,9 @@ impl<'a> TargetWrites<'a> {
         terms: &'a WriteTerms,
         found: &[(&DatabaseKey, TargetValue)],
     ) -> Self {
-        let keys = found.iter().map(|&(key, it)| (key.clone(), WrittenKey::new(key, Some(it)))).collect();
+        let mut keys =
+            BTreeMap::from_iter(found.iter().map(|&(key, it)| (key.clone(), WrittenKey::new(key, Some(it)))));
+        keys.iter_mut().for_each(|(key, written)| written.out.draft = ledger.draft_of(key));
         TargetWrites { ledger, terms, keys }
     }
 
@@ -126,19 +132,27 @@ impl<'a> TargetWrites<'a> {
             FedValue::Gone { .. } => self.replace(key).out.push("UNLINK", &[]),
             FedValue::Edits(edits) => {
                 if edits.is_new {
+                    let needs_draft = edits.is_whole == Some(false) || self.ledger.due.all().contains_key(key);
                     let written = self.replace(key);
+                    written.out.draft = needs_draft.then(|| draft_of(key));
                     written.out.push("UNLINK", &[]);
                     written.kind = Some(edits.kind);
+                    if needs_draft {
+                        self.ledger.drafts.insert(key, ());
+                    }
                     if edits.version > self.ledger.position.horizon {
                         self.ledger.versions.insert(key, edits.version);
                     }
                 } else if self.ledger.due.all().contains_key(key)
                     || self.ledger.versions.all().get(key).is_some_and(|version| edits.version <= *version)
+                        && !self.ledger.drafts.all().contains_key(key)
                 {
                     return;
                 }
                 if self.edit(key, edits).is_none() {
                     self.make_due(key);
+                } else if edits.is_whole != Some(false) {
+                    self.ledger.drafts.remove(key);
                 }
             }
         }
@@ -157,9 +171,9 @@ impl<'a> TargetWrites<'a> {
     }
 
     fn edit(&mut self, key: &DatabaseKey, change: &FedEdits<'a>) -> Option<()> {
-        let WrittenKey { out, list, expires_at, .. } =
+        let WrittenKey { out, list, expires_at, is_whole, .. } =
             self.keys.get_mut(key).filter(|it| it.kind == Some(change.kind))?;
-        *expires_at = Some(change.expires_at);
+        (*expires_at, *is_whole) = (Some(change.expires_at), change.is_whole);
         match change.kind {
             CollectionKind::List => list.apply(&change.edits, &self.terms.mark, out),
             CollectionKind::Stream if change.is_new => {
@@ -173,12 +187,18 @@ impl<'a> TargetWrites<'a> {
     /// Seals the streams that were left open, when no copy is under way any more.
     pub(super) fn on_end_of_copy(&mut self) {
         for (key, _) in self.ledger.streams.all().iter().filter(|(_, outline)| outline.may_need_low_id()) {
-            self.keys.entry(key.clone()).or_insert_with(|| WrittenKey::new(key, None));
+            if !self.ledger.drafts.all().contains_key(key) {
+                self.keys.entry(key.clone()).or_insert_with(|| WrittenKey::new(key, None));
+            }
         }
     }
 
     /// The commands of each key. `state` is that of the feed after the changes.
-    pub(super) fn finish(self, state: FeedState) -> Vec<KeyCommands> {
+    pub(super) fn finish(mut self, state: FeedState) -> Vec<KeyCommands> {
+        if state == FeedState::Current {
+            // No further piece will come.
+            Vec::from_iter(self.ledger.drafts.all().keys().cloned()).iter().for_each(|key| self.make_due(key));
+        }
         let TargetWrites { ledger, keys, .. } = self;
         if state == FeedState::Current {
             // The feed has passed what was read before this batch was asked for.
@@ -186,15 +206,19 @@ impl<'a> TargetWrites<'a> {
             let passed = Vec::from_iter(passed.take(MOST_FORGOTTEN + keys.len()).cloned());
             passed.iter().for_each(|key| ledger.versions.remove(key));
         }
-        let finish = |(key, WrittenKey { mut out, had_expiry, expires_at, .. })| {
+        let finish = |(key, WrittenKey { mut out, had_expiry, expires_at, is_whole, .. })| {
+            if out.draft.is_some() && (is_whole == Some(false) || expires_at.is_none()) {
+                return out;
+            }
             if let Some(outline) = ledger.streams.edit(&key)
-                && !(state == FeedState::Copying && outline.may_need_low_id())
+                && !(state == FeedState::Copying && is_whole != Some(true) && outline.may_need_low_id())
             {
                 outline.seal(&mut out);
             }
+            out.publish();
             match expires_at {
-                Some(at @ 1..) => out.push("PEXPIREAT", &[&at]),
-                Some(0) if had_expiry => out.push("PERSIST", &[]),
+                Some(at @ 1..) => out.closing.push(ServerCommand::on(&key, "PEXPIREAT", &[&at])),
+                Some(0) if had_expiry => out.closing.push(ServerCommand::on(&key, "PERSIST", &[])),
                 _ => {}
             }
             out
@@ -242,7 +266,10 @@ mod tests {
 
     fn push(item: &str, is_new: bool, version: u64, expires_at: u64) -> FedChange<'_> {
         let (kind, edits) = (CollectionKind::List, vec![CollectionEdit::Put(Element::plain(item.as_bytes()))]);
-        FedChange::Key(key(), FedValue::Edits(FedEdits { kind, is_new, version, expires_at, edits }))
+        FedChange::Key(
+            key(),
+            FedValue::Edits(FedEdits { kind, is_new, is_whole: Some(true), version, expires_at, edits }),
+        )
     }
 
     fn lines(ledger: &mut ExportLedger, is_there: bool, changes: &[FedChange<'_>]) -> Vec<String> {
@@ -251,8 +278,10 @@ mod tests {
             is_there.then_some((&key, TargetValue { kind: Some(CollectionKind::List), list_len: 1, expires: true }));
         let mut writes = TargetWrites::new(ledger, &terms, found.as_slice());
         changes.iter().for_each(|change| writes.on_change(change));
-        let commands =
-            writes.finish(FeedState::Current).into_iter().flat_map(|mut it| it.finish(&mut std::iter::empty()));
+        let commands = writes
+            .finish(FeedState::Current)
+            .into_iter()
+            .flat_map(|mut it| [it.finish(&mut std::iter::empty()), it.closing].concat());
         commands.map(|command| command.line()).collect()
     }
 
@@ -292,6 +321,19 @@ mod tests {
         let ledger = &mut ExportLedger::default();
         assert!(lines(ledger, false, &[patch()]).is_empty() && ledger.due.all().contains_key(&key()));
         assert_eq!(lines(ledger, false, &[whole, patch()]), ["SET k a", "SETRANGE k 1 b", "PEXPIREAT k 9"]);
+    }
+
+    #[test]
+    fn a_draft_replaces_its_key_only_with_its_last_piece() {
+        let first = || {
+            let FedChange::Key(key, FedValue::Edits(edits)) = push("a", true, 7, 9) else { unreachable!() };
+            FedChange::Key(key, FedValue::Edits(FedEdits { is_whole: Some(false), ..edits }))
+        };
+        let ledger = &mut ExportLedger::default();
+        let mut sent = |last| lines(ledger, true, &[first(), last]).join("|").replace("gridkv:export:draft:k", "d");
+        assert_eq!(sent(push("b", false, 7, 9)), "UNLINK d|RPUSH d a b|UNLINK k|RENAME d k|PEXPIREAT k 9");
+        assert_eq!(sent(FedChange::Slots { slots: 0..=16383, is_reset: true }), "UNLINK d|RPUSH d a");
+        assert_eq!(ledger.save()[0].line(), "UNLINK gridkv:export:draft:k");
     }
 
     #[test]
