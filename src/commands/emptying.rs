@@ -161,6 +161,7 @@ async fn scan_and_delete(
     choice: &KeyChoice,
     level: Level,
 ) -> Result<SliceEnd, String> {
+    core.state.borrow_mut().store.revoke_permits_in(shard, &choice.matcher());
     let (scan, mut page) = (ShardScan::new(core, choice, Level::Quorum).only(shard), None);
     let keep = |first| {
         page = Some(first);

@@ -152,6 +152,7 @@ impl SliceEnd {
 pub(crate) fn run_order(store: &mut Store, shard: ShardId, mut bytes: &[u8], wall: Millis) -> Result<Vec<u8>, String> {
     let order = take_numbers(&mut bytes).zip(KeyChoice::read(bytes));
     let ([from], choice) = order.ok_or("ERR the order to delete keys is malformed")?;
+    store.revoke_permits_in(shard, &choice.matcher());
     if store.count_in(shard, choice.database) == 0 {
         return Ok(Vec::new());
     }

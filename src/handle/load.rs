@@ -7,6 +7,9 @@
 //!                   └ a load runs ─▶ the old value, or wait
 //! ```
 //!
+//! A write or a delete of the key outdates a load (`permit.rs`). Its value then goes only to the requests that began
+//! before, and the next request begins another load.
+//!
 //! Each process decides by itself who loads. A value is stored unchanged, so other nodes and Redis clients can
 //! read it; its remaining TTL tells its age.
 //!
@@ -15,6 +18,7 @@
 use std::collections::HashMap;
 use std::fmt::Display;
 use std::future::Future;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -22,6 +26,7 @@ use bytes::Bytes;
 
 use crate::clock::unix_ms;
 use crate::cores::lanes::hold;
+use crate::handle::permit::RightToStore;
 use crate::metrics::seldom::Seldom;
 use crate::{Error, GridKv, SetOptions};
 
@@ -76,14 +81,18 @@ impl From<Duration> for LoadOptions {
 /// The running loads of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Loads {
-    /// Locked only for a short lookup or change.
+    /// The loads that may be joined. Locked only for a short lookup or change.
     under_way: Mutex<HashMap<Box<[u8]>, Arc<Load>>>,
+    /// The number of all loads, outdated ones included.
+    running: AtomicUsize,
     troubles: Mutex<Seldom>,
 }
 
 /// One load, as seen by the requests that wait for it.
 #[derive(Debug)]
 struct Load {
+    /// Set before the application's code runs.
+    right: OnceLock<Result<RightToStore, Error>>,
     /// The value, or the error as text; empty if the load was dropped.
     outcome: OnceLock<Result<Bytes, String>>,
     /// Nothing is ever sent: the channel disconnects when the load is over.
@@ -100,7 +109,8 @@ struct Loading<'a> {
 
 impl Drop for Loading<'_> {
     fn drop(&mut self) {
-        hold(&self.loads.under_way).remove(self.key);
+        self.loads.retire(self.key, &self.load);
+        self.loads.running.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -117,13 +127,22 @@ impl Loads {
         if let Some(load) = under_way.get(key) {
             return Ok(Loader::Other(load.clone()));
         }
-        if under_way.len() >= MOST_LOADS {
+        if self.running.load(Ordering::Relaxed) >= MOST_LOADS {
             return Err(Error::TooManyLoads { most: MOST_LOADS });
         }
+        self.running.fetch_add(1, Ordering::Relaxed);
         let (sender, over) = flume::bounded(0);
-        let load = Arc::new(Load { outcome: OnceLock::new(), over });
+        let load = Arc::new(Load { right: OnceLock::new(), outcome: OnceLock::new(), over });
         under_way.insert(key.into(), load.clone());
         Ok(Loader::Me(Loading { loads: self, key, load, _over: sender }))
+    }
+
+    /// Lets no further request join a load.
+    fn retire(&self, key: &[u8], load: &Arc<Load>) {
+        let mut under_way = hold(&self.under_way);
+        if under_way.get(key).is_some_and(|known| Arc::ptr_eq(known, load)) {
+            under_way.remove(key);
+        }
     }
 
     /// Logs an error that the caller does not get, at a limited rate.
@@ -141,6 +160,10 @@ impl GridKv {
     /// [`LoadOptions::stale`] they use the old value instead. If a load fails or its future is dropped, the next
     /// waiting request loads. A request that has waited for two failed loads ends with [`Error::LoadFailed`], so
     /// that a thousand waiting requests do not try one after the other. Each node of a cluster loads for itself.
+    ///
+    /// If any node or client writes or deletes the key during a load, even a key that is absent, the loaded value is
+    /// not stored, and no later request gets it. So change your database first, and then set or delete the key.
+    /// `docs/EMBEDDING.md` has the limits of a leaderless cluster.
     ///
     /// A value that cannot be stored is still returned, with a warning in the log.
     ///
@@ -172,46 +195,86 @@ impl GridKv {
         E: From<Error> + Display,
         F: Future<Output = Result<V, E>>,
     {
-        let (key, options, mut failed) = (key.as_ref(), options.into(), 0);
+        self.read_or_load(key.as_ref(), options.into(), Ok, load).await
+    }
+
+    /// As [`GridKv::get_or_load`]. A value that `decode` refuses counts as absent, unless `load` has made it.
+    pub(super) async fn read_or_load<T, V, E, F>(
+        &self,
+        key: &[u8],
+        options: LoadOptions,
+        decode: impl Fn(Bytes) -> Result<T, Error>,
+        load: impl FnOnce() -> F,
+    ) -> Result<T, E>
+    where
+        V: Into<Bytes>,
+        E: From<Error> + Display,
+        F: Future<Output = Result<V, E>>,
+    {
+        let (loads, mut failed, mut has_met_load) = (&self.handles.loads, 0, false);
+        let usable = |value: Option<Bytes>| decode(value?).ok();
         let loading = loop {
-            let (known, is_fresh) = self.known(key, options).await?;
-            if let Some(value) = known.clone().filter(|_| is_fresh) {
+            let (fresh, stale) = self.known(key, options).await?;
+            if let Some(value) = usable(fresh) {
                 return Ok(value);
             }
-            let other = match self.handles.loads.begin(key)? {
+            let other = match loads.begin(key)? {
                 Loader::Me(loading) => break loading,
                 Loader::Other(load) => load,
             };
-            if let Some(old) = known {
+            if let Some(old) = usable(stale) {
                 return Ok(old);
             }
+            // A load that began after this request is new enough, whatever is written meanwhile.
+            let may_be_older = !std::mem::replace(&mut has_met_load, true);
+            let is_current = match other.right.get().filter(|_| may_be_older) {
+                Some(Ok(right)) => Box::pin(right.holds(self, key)).await.ok(),
+                Some(Err(_)) => None,
+                None => Some(true),
+            };
+            if is_current == Some(false) {
+                loads.retire(key, &other);
+                continue;
+            }
+            // In doubt it waits too, so that a cluster in trouble does not multiply the loads.
             let _ = other.over.recv_async().await;
             match other.outcome.get() {
-                Some(Ok(value)) => return Ok(value.clone()),
+                Some(Ok(value)) => {
+                    if let Some(value) = usable(is_current.map(|_| value.clone())) {
+                        return Ok(value);
+                    }
+                }
                 Some(Err(why)) if failed + 1 == MOST_FAILED => return Err(Error::LoadFailed(why.clone()).into()),
                 Some(Err(_)) => failed += 1,
                 None => {}
             }
         };
-        // Another request may have loaded it since the first check.
-        let (known, is_fresh) = self.known(key, options).await?;
-        if let Some(value) = known.clone().filter(|_| is_fresh) {
+        // Boxed, so that a hit has a small future.
+        let right = Box::pin(RightToStore::acquire(self, key)).await;
+        let right = loading.load.right.get_or_init(|| right);
+        // The key may have been written before the right began.
+        let (fresh, stale) = self.known(key, options).await?;
+        if let Some(value) = usable(fresh) {
             return Ok(value);
         }
         let error = match load().await {
             Ok(value) => {
-                let value = value.into();
-                if let Err(error) = self.set_with(key, &value, SetOptions::new().or_ttl(options.lifetime())).await {
-                    self.handles.loads.warn(key, "a loaded value cannot be stored", &error);
+                let (value, options): (Bytes, _) = (value.into(), SetOptions::new().or_ttl(options.lifetime()));
+                let stored = match right {
+                    Ok(right) => Box::pin(right.store(self, key, &value, options)).await,
+                    Err(error) => Err(error.clone()),
+                };
+                if let Err(error) = stored {
+                    loads.warn(key, "a loaded value cannot be stored", &error);
                 }
                 let _ = loading.load.outcome.set(Ok(value.clone()));
-                return Ok(value);
+                return Ok(decode(value)?);
             }
             Err(error) => error,
         };
-        match known {
+        match usable(stale) {
             Some(old) => {
-                self.handles.loads.warn(key, "a load failed; the old value is used", &error);
+                loads.warn(key, "a load failed; the old value is used", &error);
                 Ok(old)
             }
             None => {
@@ -221,13 +284,13 @@ impl GridKv {
         }
     }
 
-    /// The value of a key, and whether it is fresh.
-    async fn known(&self, key: &[u8], options: LoadOptions) -> Result<(Option<Bytes>, bool), Error> {
+    /// The value of a key: as the first if it is fresh, and as the second if it is stale.
+    async fn known(&self, key: &[u8], options: LoadOptions) -> Result<(Option<Bytes>, Option<Bytes>), Error> {
         if options.stale.is_zero() {
-            return Ok((self.get(key).await?, true));
+            return Ok((self.get(key).await?, None));
         }
-        let Some((value, left)) = self.read_with_ttl(key).await? else { return Ok((None, true)) };
-        Ok((Some(value), options.is_fresh(left)))
+        let Some((value, left)) = self.read_with_ttl(key).await? else { return Ok((None, None)) };
+        Ok(if options.is_fresh(left) { (Some(value), None) } else { (None, Some(value)) })
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::handle::json::{decode, encode};
 use crate::handle::load::LoadOptions;
 use crate::{Error, GridKv, SetOptions};
 
@@ -100,7 +101,7 @@ impl<V: Serialize + DeserializeOwned> TypedMap<V> {
     /// Writes a value with the TTL of the map.
     ///
     /// # Errors
-    /// As [`GridKv::set`], and [`Error::Json`] when the value cannot be written as JSON.
+    /// As [`GridKv::set`], and [`Error::Json`] when JSON cannot hold the value, as with a NaN or an infinity.
     pub async fn set(&self, key: impl AsRef<[u8]>, value: &V) -> Result<(), Error> {
         self.set_with(key, value, SetOptions::new()).await.map(drop)
     }
@@ -146,26 +147,8 @@ impl<V: Serialize + DeserializeOwned> TypedMap<V> {
         E: From<Error> + Display,
         F: Future<Output = Result<V, E>>,
     {
-        let (key, mut load) = (self.key(key), Some(load));
-        loop {
-            let json = self.db.get_or_load(&key, self.options, || {
-                let load = load.take().expect("a value that was just encoded can be decoded");
-                let key = &key;
-                async move { encode(key, &load().await?).map_err(E::from) }
-            });
-            let value = decode(&key, &json.await?);
-            if value.is_ok() || load.is_none() {
-                return Ok(value?);
-            }
-            self.db.delete(&key).await?;
-        }
+        let key = &self.key(key)[..];
+        let load = || async move { encode(key, &load().await?).map_err(E::from) };
+        self.db.read_or_load(key, self.options, |json| decode(key, &json), load).await
     }
-}
-
-fn encode<V: Serialize>(key: &[u8], value: &V) -> Result<Vec<u8>, Error> {
-    serde_json::to_vec(value).map_err(|error| Error::json(key, &error))
-}
-
-fn decode<V: DeserializeOwned>(key: &[u8], json: &[u8]) -> Result<V, Error> {
-    serde_json::from_slice(json).map_err(|error| Error::json(key, &error))
 }

@@ -22,11 +22,13 @@ pub mod collections;
 #[cfg(all(test, feature = "fault-injection"))]
 mod doors;
 mod hop;
+mod json;
 pub(crate) mod load;
 pub(crate) mod lock;
 pub(crate) mod map;
 mod names;
 pub(crate) mod on_core;
+mod permit;
 pub(crate) mod scan;
 pub(crate) mod transaction;
 mod waiting;

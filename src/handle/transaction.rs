@@ -41,7 +41,7 @@ pub struct TransactionBuilder {
     db: GridKv,
     /// Its address tells the replies of one transaction from those of another.
     identity: Arc<()>,
-    watched: Vec<Watched>,
+    pub(super) watched: Vec<Watched>,
     commands: Vec<Result<Vec<Vec<u8>>, Error>>,
     level: Level,
 }

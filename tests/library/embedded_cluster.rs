@@ -67,7 +67,7 @@ pub(crate) fn three() -> Vec<GridKv> {
     three_founded_by(builder())
 }
 
-fn three_leaderless() -> Vec<GridKv> {
+pub(crate) fn three_leaderless() -> Vec<GridKv> {
     three_founded_by(builder().replication(ReplicationMode::Leaderless))
 }
 

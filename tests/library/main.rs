@@ -10,6 +10,7 @@ mod following;
 mod handles;
 mod hot_keys;
 mod kept;
+mod loads;
 mod loan_model;
 mod messages;
 mod read_cache;
@@ -22,6 +23,7 @@ mod shutdown;
 mod switch;
 mod together;
 mod transports;
+mod typed_floats;
 mod ways;
 
 use gridkv_tests as support;

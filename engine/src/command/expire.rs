@@ -59,7 +59,8 @@ pub(super) fn set(ctx: &mut CommandContext<'_>, name: &'static str, clause: Clau
     let hash = ctx.store.locate(key);
     let present = ctx.store.describe(hash, key, ctx.now).map(|entry| entry.meta.expires_at);
     let done = match present {
-        None => false,
+        // The delete of an absent key ends its loads.
+        None => when <= ctx.now as i64 && ctx.store.delete(hash, key, ctx.now)?,
         Some(present) if !condition.allows((present != 0).then_some(present as i64), when) => false,
         Some(_) if when <= ctx.now as i64 => ctx.store.delete(hash, key, ctx.now)?,
         Some(_) => ctx.store.set_expiry(hash, key, when as u64, ctx.now)?,

@@ -80,6 +80,7 @@ impl Store {
         let mut from = from;
         let mut shard = ShardId(self.config.keyspace.shard(from).0.max(self.config.owned.start));
         while shard.0 < self.config.owned.end {
+            self.revoke_permits_in(shard, &|key| Database::of(key).0 == database);
             let mut next = None;
             if self.entries.books(shard).count(database).keys > 0 {
                 next = self.entries.list(shard, from, budget - looked, &mut |hash, entry| {

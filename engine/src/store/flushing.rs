@@ -51,6 +51,7 @@ impl Store {
 
     /// Marks a shard, if it has keys of the database. The store must allow collections, and the shard be locked whole.
     pub fn begin_flush(&mut self, shard: ShardId, database: Database, now: Millis) {
+        self.revoke_permits_in(shard, &|key| Database::of(key).0 == database);
         if self.count_in(shard, Some(database)) > 0 {
             let (until, next) = (self.entries.last_hlc(), self.keyspace().first_hash(shard));
             self.put_flush_mark(shard, FlushMark { database, until, next }, now);

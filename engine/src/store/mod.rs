@@ -37,6 +37,7 @@
 //! | `recording.rs`, `replay.rs`, `pages.rs` | commits and rollbacks; how replicas apply changes; full syncs |
 //! | `ledger.rs` | which keys a transaction over several shards has locked |
 //! | `flushing.rs` | which keys a flush that is decided has yet to delete |
+//! | `permits.rs` | whether a value that an application is loading may still be stored |
 //! | `present.rs` | the copies of entries that the change feed gets |
 //! | `stamps.rs`, `uses.rs` | how long a read stays true in a cache, and how reads from there count |
 //! | `counters.rs` | what the statistics show |
@@ -67,6 +68,7 @@ mod limit;
 mod merge;
 pub(crate) mod observers;
 mod pages;
+mod permits;
 mod pins;
 mod pool;
 mod present;
@@ -124,6 +126,8 @@ pub use layout::{GroupSize, MovingKeys};
 pub use merge::Merged;
 pub use observers::{EventMark, KeyListener, KeyObservers, TakenEvents};
 pub use pages::{CommittedPage, HashRange, PageObstacle};
+#[doc(hidden)]
+pub use permits::PermitStep;
 pub use pins::KeyPins;
 pub use pool::MemoryPool;
 pub use present::{CopyEnd, CopyRoom};
@@ -292,6 +296,7 @@ pub struct Store {
     pins: KeyPins,
     /// `None` until an absent key is watched.
     absent: Option<Box<absent::WatchedAbsences>>,
+    permits: permits::LoadPermits,
     /// See [`Store::set_leaderless`].
     is_leaderless: bool,
 }
@@ -317,6 +322,7 @@ impl Store {
             reads: ReadCounts::default(),
             pins: KeyPins::default(),
             absent: None,
+            permits: Default::default(),
             writes: 0,
             expired: 0,
             expiry: ExpiryState::new(),
@@ -719,6 +725,7 @@ impl Store {
     /// [`StoreError::Backend`].
     pub fn delete(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<bool, StoreError> {
         self.settle(now);
+        self.revoke_permits(hash);
         let shard = self.entries.shard_of(hash);
         let Some(entry) = self.entries.facts(hash, key).filter(|entry| !entry.meta.tombstone) else {
             return Ok(false);
@@ -768,6 +775,7 @@ impl Store {
         let meta = Meta { version: self.entries.mint(now), expires_at, tombstone: false };
         self.write_recorded(to.0, to.1, &value, meta)?;
         let shard = self.entries.shard_of(from.0);
+        self.revoke_permits(from.0);
         self.bury(shard, from.0, from.1, now)?;
         Ok(true)
     }
@@ -862,6 +870,7 @@ impl Store {
         if let Some(old) = old {
             self.observers.changed(hash);
             self.observers.note_event(&self.recorder, shard, key, false, None);
+            self.permits.on_removal(hash, old.version);
             if let Some(absent) = &mut self.absent {
                 absent.on_removal(hash, old.version.hlc);
             }
@@ -876,6 +885,7 @@ impl Store {
     /// [`StoreError::Backend`].
     pub fn drop_shard(&mut self, shard: ShardId, budget: usize) -> Result<bool, StoreError> {
         self.reads.doomed = None;
+        self.revoke_permits_in(shard, &|_| true);
         let books = self.entries.books(shard);
         if books.digest.count > 0 || books.floor > Version::ZERO {
             self.observers.changed_all();
@@ -903,6 +913,7 @@ impl Store {
         self.observers.changed_all();
         self.observers.note_clearing();
         self.note_watched_before_clearing();
+        self.permits = Default::default();
         let all_at_once = !self.config.keep_tombstones && self.entries.clear_all()?;
         for shard in self.config.owned.clone().map(ShardId) {
             if self.config.keep_tombstones {

@@ -7,6 +7,7 @@
 //!
 //! All integers are little endian. A raw step is a reply that the session has already made (PING and the like).
 //! The state of a watched key is a [`WatchedState`]: 0 absent, 1 present, 2 absent at that index and count of losses.
+//! 3 to 5 are the steps of a permit, with its token in the place of the hlc.
 //! Reading checks every length, and reserves no memory for announced numbers.
 
 use gridkv_engine::coding::{push_field, take_array, take_field, take_u16, take_u32, take_u64};
@@ -14,6 +15,7 @@ use gridkv_engine::command::{self, CommandId, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::{Hlc, Version};
+use gridkv_engine::store::PermitStep;
 use gridkv_engine::together::TogetherRules;
 
 const RAW: u16 = u16::MAX;
@@ -36,6 +38,9 @@ pub enum WatchedState {
         /// How often the shard had lost its data, in 16 bits.
         losses: u16,
     },
+    /// The key counts as unchanged if the permit with this token holds. A program before 0.1.2 reads this as a version
+    /// that no key has, and so answers that the key has changed.
+    Permit(PermitStep, u64),
 }
 
 impl From<Option<Version>> for WatchedState {
@@ -51,6 +56,7 @@ impl WatchedState {
             WatchedState::Absent => (Version::default(), 0),
             WatchedState::Present(version) => (version, 1),
             WatchedState::AbsentAt { index, losses } => (Version { hlc: Hlc(index), node: losses }, 2),
+            WatchedState::Permit(step, token) => (Version { hlc: Hlc(token), node: u16::MAX }, 3 + step as u8),
         };
         let mut bytes = [state; 11];
         bytes[..10].copy_from_slice(&version_bytes(version));
@@ -62,6 +68,9 @@ impl WatchedState {
         match (bytes.get(..10).and_then(version_of), bytes.get(10)) {
             (None, _) | (_, Some(0)) => WatchedState::Absent,
             (Some(at), Some(2)) => WatchedState::AbsentAt { index: at.hlc.0, losses: at.node },
+            (Some(token), Some(3)) => WatchedState::Permit(PermitStep::Grant, token.hlc.0),
+            (Some(token), Some(4)) => WatchedState::Permit(PermitStep::Check, token.hlc.0),
+            (Some(token), Some(5)) => WatchedState::Permit(PermitStep::Spend, token.hlc.0),
             (Some(version), _) => WatchedState::Present(version),
         }
     }
@@ -379,7 +388,10 @@ mod tests {
     fn a_transaction_has_its_recorded_bytes() {
         use WatchedState::*;
         let states = [Absent, Present(Version { hlc: Hlc(1), node: 2 }), AbsentAt { index: 3, losses: 4 }];
-        assert_each_variant!(states, Absent, Present(_), AbsentAt { .. });
+        let permits = [PermitStep::Grant, PermitStep::Check, PermitStep::Spend].map(|step| Permit(step, 7));
+        assert_each_variant!([states, permits].concat(), Absent, Present(_), AbsentAt { .. }, Permit(..));
+        assert_recorded("permits-10.txt", &permits, |state, to| to.extend(state.to_bytes()));
+        assert_eq!(permits.map(|state| WatchedState::from_bytes(&state.to_bytes())), permits);
         assert_recorded("transactions-7.txt", &states, |state, to| {
             let mut packer = Packer::new(&[Watched { key: b"w".to_vec(), hash: KeyHash(5), state: *state }]);
             for words in [&[&b"hset"[..], b"k", b"f", b"v"][..], &[b"dbsize"]] {

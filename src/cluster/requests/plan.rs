@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use gridkv_engine::command::{self, CommandId, Flags, Property, Spec};
 use gridkv_net::frame::{Frame, FrameKind};
 use gridkv_net::request::Request;
-use gridkv_net::request::packed::Transaction;
+use gridkv_net::request::packed::{Transaction, WatchedState};
 
 /// Most keys of one request in a leaderless cluster.
 const MAX_KEYS: usize = gridkv_cluster::leaderless::coordinator::MAX_JOINED;
@@ -87,6 +87,8 @@ pub(super) fn transaction(payload: &[u8]) -> Result<(CommandClass, Vec<&[u8]>), 
     })?;
     let class = match () {
         _ if !only_reads => CommandClass::Ordered,
+        // Only the primary has permits.
+        _ if packed.watched().any(|it| matches!(it.state, WatchedState::Permit(..))) => CommandClass::Ordered,
         _ if watches => CommandClass::Loose,
         _ => CommandClass::Read,
     };

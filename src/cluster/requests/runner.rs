@@ -277,8 +277,7 @@ impl LogRunner<'_> {
             }
             _ => (None, false, MemoryNeed::default()),
         };
-        let losses = self.map.placement(run.shard).losses;
-        let past = ShardPast { history: run.history, losses, is_read: run.kind == RequestKind::Read };
+        let past = self.past_of(run);
         let (start, (hits, misses)) = (reply.len(), run.store.take_reads());
         let mut answer = AppendedReply::new(protocol, reply);
         let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
@@ -338,7 +337,7 @@ impl LogRunner<'_> {
             return Err(wrong_clock(run.shard));
         }
         let work = AtomicWork::read(work).ok_or(encoding::MALFORMED)?;
-        let past = ShardPast { history: run.history, losses: self.map.placement(run.shard).losses, is_read: false };
+        let past = ShardPast { is_read: false, ..self.past_of(run) };
         let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
         let runner = Runner { store: run.store, role, now: run.wall, sender: CallSender::Known(&OF_CLUSTER), accounts };
         let own = work.part(runner, self.ending.budget);

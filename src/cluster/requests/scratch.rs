@@ -275,6 +275,7 @@ impl ScratchRequests {
                 );
             }
             Ok(Request::Delete(key)) => {
+                lent.store.revoke_permits(hash);
                 lent.store.heat().note(hash, key, KeyUse::Write);
                 let token = u64::from(self.insert(request(RequestStage::Delete, key)));
                 lent.start(token, Operation::Delete { key: (hash, key), level });
@@ -313,6 +314,9 @@ impl ScratchRequests {
         });
         if let Ok((class, keys)) = &plan {
             request.class = *class;
+            if kind == FrameKind::Command && *class != CommandClass::Read {
+                keys.iter().for_each(|(hash, _)| lent.store.revoke_permits(*hash));
+            }
             if heats {
                 let kind = if *class == CommandClass::Read { KeyUse::Read } else { KeyUse::Write };
                 lent.store.heat().note_many(keys.len(), |nth| Some((keys[nth].0, keys[nth].1, kind)));

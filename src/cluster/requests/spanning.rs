@@ -164,9 +164,10 @@ impl LogRunner<'_> {
         }
     }
 
-    fn past_of<'a>(&self, run: &RequestRun<'a>) -> ShardPast<'a> {
-        let (losses, is_read) = (self.map.placement(run.shard).losses, run.kind == RequestKind::Read);
-        ShardPast { history: run.history, losses, is_read }
+    #[inline]
+    pub(super) fn past_of<'a>(&self, run: &RequestRun<'a>) -> ShardPast<'a> {
+        let (placement, is_read) = (self.map.placement(run.shard), run.kind == RequestKind::Read);
+        ShardPast { history: run.history, losses: placement.losses, primary_epoch: placement.primary_epoch, is_read }
     }
 
     fn with_part<T>(
@@ -219,6 +220,9 @@ impl LogRunner<'_> {
         all: Transaction<'_>,
         Preparation { keys, rehearsed, protocol, is_limited, time, before, at, tells, .. }: Preparation<'_>,
     ) -> Result<PreparedShare, CheckReply> {
+        if all.steps_left() == 0 {
+            revoke_lent_permits(run, keys);
+        }
         let (now, mut first_end) = (run.wall, Millis::MAX);
         if run.store.entries().has_expiring(run.shard) {
             let named = keys.and_then(fields).filter(|keys| keys.iter().all(|key| is_in_shard(run, key)));
@@ -320,11 +324,19 @@ impl LogRunner<'_> {
 
 fn flush(run: &mut RequestRun<'_>, databases: u16) {
     let (is_chosen, all) = (|key: &[u8]| databases >> Database::of(key).0.index() & 1 == 1, (usize::MAX, usize::MAX));
+    run.store.revoke_permits_in(run.shard, &is_chosen);
     if databases != 0
         && let Err(error) = run.store.delete_in(run.shard, &is_chosen, KeyHash::MIN, all, run.wall)
     {
         tracing::error!(%error, shard = run.shard.0, "a shard could not do its part of a FLUSHDB");
     }
+}
+
+/// Work without steps of its own here may borrow these keys from any replica. If it deletes one that is absent, the
+/// primary hears nothing.
+fn revoke_lent_permits(run: &mut RequestRun<'_>, keys: Option<&[u8]>) {
+    let Some(keys) = keys.and_then(fields) else { return run.store.revoke_permits_in(run.shard, &|_| true) };
+    keys.into_iter().for_each(|key| run.store.revoke_permits(run.store.locate(key)));
 }
 
 fn take_over(run: &mut RequestRun<'_>, entries: &[u8]) {

@@ -142,6 +142,10 @@ impl TxnWork for ShardFlushes {
                 return WorkVerdict::Over;
             };
             let share = match self.database {
+                // It leaves no mark, and only ends the loads of absent keys.
+                Some(it) if own == 0 && self.may_mark => {
+                    ShardShare::Run(ShareRequest::BeginFlush(it).to_bytes().into())
+                }
                 Some(_) if own == 0 => continue,
                 Some(database) if own < all && all > MOST_KEYS && self.may_mark => {
                     self.marked.push(shard);

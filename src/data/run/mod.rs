@@ -91,6 +91,8 @@ pub(crate) struct ShardPast<'a> {
     pub(crate) history: &'a dyn ShardHistory,
     /// How often the shard has lost its data. After a loss, other records may get the indexes of committed ones.
     pub(crate) losses: u32,
+    /// The epoch in which the shard has got its primary.
+    pub(crate) primary_epoch: u64,
     /// Whether the request must change nothing.
     pub(crate) is_read: bool,
 }

@@ -414,6 +414,11 @@ fn is_unchanged(
     let past = if let StoreRole::Logged(past) = role { Some(past) } else { None };
     match (watched, past) {
         (WatchedState::Present(watched), _) => version == Some(watched),
+        (WatchedState::Permit(step, token), _) => {
+            let sees_all_deletes =
+                matches!(role, StoreRole::Own { solo: true, .. } | StoreRole::Logged(ShardPast { is_read: false, .. }));
+            sees_all_deletes && store.use_permit((hash, key), step, token, past.map_or(0, |past| past.primary_epoch))
+        }
         (WatchedState::Absent, None) => version.is_none(),
         (WatchedState::AbsentAt { index, losses: WITHOUT_LOG }, None) => {
             version.is_none() && store.has_stayed_absent(hash, key, Hlc(index))

@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::Error;
+use crate::handle::json;
 
 /// Values are bytes.
 #[derive(Debug)]
@@ -44,7 +45,7 @@ impl<T: DeserializeOwned + Send + 'static> Decode for Json<T> {
     type Value = T;
 
     fn decode(key: &[u8], bytes: Bytes) -> Result<T, Error> {
-        serde_json::from_slice(&bytes).map_err(|error| Error::json(key, &error))
+        json::decode(key, &bytes)
     }
 }
 
@@ -56,6 +57,6 @@ impl<T: AsRef<[u8]>> Encode<Raw> for T {
 
 impl<T: Serialize> Encode<Json<T>> for &T {
     fn encode(self, key: &[u8]) -> Result<Vec<u8>, Error> {
-        serde_json::to_vec(self).map_err(|error| Error::json(key, &error))
+        json::encode(key, self)
     }
 }

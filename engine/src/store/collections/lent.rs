@@ -147,6 +147,8 @@ impl Store {
     pub fn lend(&mut self, key: Vec<u8>, needs_value: bool, now: Millis) -> Result<LentEntry, StoreError> {
         let hash = self.locate(&key);
         let Some(meta) = self.describe(hash, &key, now).map(|known| known.meta) else {
+            // If the borrower deletes the key, no change comes back.
+            self.revoke_permits(hash);
             return Ok(LentEntry::new(key, LentValue::Absent, Meta::default()));
         };
         if !needs_value {

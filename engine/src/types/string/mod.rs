@@ -156,9 +156,8 @@ fn get_and_delete(ctx: &mut CommandContext<'_>) -> CommandResult {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
     let old = ctx.store.copy_of(hash, key, ctx.now)?;
-    if old.is_some() {
-        ctx.store.delete(hash, key, ctx.now)?;
-    }
+    // Also an absent key, whose loads must end.
+    ctx.store.delete(hash, key, ctx.now)?;
     bulk_or_null(ctx.out, old.as_deref());
     Ok(())
 }
