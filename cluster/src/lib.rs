@@ -44,6 +44,7 @@
 pub mod busy;
 pub mod control;
 pub mod founding;
+pub mod hand_over;
 pub mod health;
 pub mod ids;
 pub mod leaderless;

@@ -7,6 +7,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
 
+use crate::hand_over::HandOverReport;
 use crate::ids::{LogPosition, NodeNo};
 
 /// A message must start at a multiple of this address to be read.
@@ -235,6 +236,7 @@ pub struct Outbox {
     filled: Vec<(ShardId, u64)>,
     wanted_epoch: u64,
     doubts: Vec<PrimaryDoubt>,
+    hand_over: Option<(NodeNo, HandOverReport)>,
 }
 
 impl Outbox {
@@ -291,6 +293,16 @@ impl Outbox {
         std::mem::take(&mut self.doubts)
     }
 
+    /// Tells a leader how far this core's primaries are. A report replaces the one before.
+    pub(crate) fn report_hand_over(&mut self, leader: NodeNo, report: HandOverReport) {
+        self.hand_over = Some((leader, report));
+    }
+
+    /// Takes the last report of a hand-over, and the leader that it is for.
+    pub fn take_hand_over(&mut self) -> Option<(NodeNo, HandOverReport)> {
+        self.hand_over.take()
+    }
+
     /// A peer has a newer map.
     pub(crate) fn want_map(&mut self, epoch: u64) {
         self.wanted_epoch = self.wanted_epoch.max(epoch);
@@ -303,6 +315,7 @@ impl Outbox {
             && self.filled.is_empty()
             && self.wanted_epoch == 0
             && self.doubts.is_empty()
+            && self.hand_over.is_none()
     }
 
     /// Bytes of all messages.

@@ -12,6 +12,7 @@ mod samples;
 mod version_8;
 
 use gridkv_cluster::control::message::{Body, Envelope, NodePace, ShardDoubt, SwitchReport};
+use gridkv_cluster::hand_over::{EndingTerm, HandOverOrder, HandOverReport};
 use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault, ProbedLink, Sighting, StuckLock};
 use gridkv_cluster::ids::{LogPosition, NodeId, NodeNo};
 use gridkv_cluster::map::{ClusterFollowing, LOG_VERSION, Map, NodeStorage, Stage, Standing, SwitchStage};
@@ -134,7 +135,8 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
             .map(|(_, body)| body)
             .chain(survey_messages())
             .chain(probe_messages())
-            .chain([lossy_links()]),
+            .chain([lossy_links()])
+            .chain(hand_over_messages()),
         Body::Register { message: RegisterMessage::Prepare { .. }, .. },
         Body::Register { message: RegisterMessage::Promise { .. }, .. },
         Body::Register { message: RegisterMessage::Accept { .. }, .. },
@@ -163,12 +165,32 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
         Body::Probe { .. },
         Body::Echo { .. },
         Body::LossyLinks(_),
+        Body::HandOver(_),
+        Body::HandedOver(_),
+        Body::Relieved { .. },
+        Body::Answered,
     );
     let Map { members, placements, .. } = samples::map();
     use {NodeStorage::*, Stage::*, Standing::*};
     assert_each_variant!(members.iter().map(|member| member.standing), Up, Draining, Lost, Away);
     assert_each_variant!(members.iter().map(|member| member.about.storage), Memory, Scratch, EmptyDisk, UsedDisk);
     assert_each_variant!(placements.iter().map(|placement| placement.stage), Normal, WriteBoth, ReadNew);
+}
+
+fn hand_over_messages() -> [Body; 4] {
+    [
+        Body::HandOver(HandOverOrder { sent: 1, terms: vec![EndingTerm { shard: 2, term: 3, successor: NodeNo(4) }] }),
+        Body::HandedOver(HandOverReport { sent: 1, shards: vec![2, 3] }),
+        Body::Relieved { boot: 5 },
+        Body::Answered,
+    ]
+}
+
+#[test]
+fn a_hand_over_has_its_recorded_bytes() {
+    assert_recorded("hand-over-10.txt", &hand_over_messages(), |it, to| {
+        to.extend(samples::envelope(it.clone()).encode())
+    });
 }
 
 #[test]

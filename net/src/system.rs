@@ -7,7 +7,9 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 
 use rustix::time::ClockId;
 pub use this::alarm;
-pub(crate) use this::{TakenName, keep_alarm_working, limit_tcp_unsent, set_tcp_min_rto, take_name, tcp_acknowledged};
+pub(crate) use this::{
+    TakenName, keep_alarm_working, limit_tcp_unsent, set_tcp_min_rto, take_name, tcp_acknowledged, unacknowledged,
+};
 
 #[cfg(target_os = "linux")]
 use linux as this;
@@ -94,6 +96,14 @@ mod linux {
         (status == 0 && bytes > 0).then_some(bytes)
     }
 
+    /// The bytes that the kernel has taken to send, and the peer has not acknowledged.
+    pub(crate) fn unacknowledged(socket: &socket2::Socket) -> usize {
+        let mut bytes: libc::c_int = 0;
+        // SAFETY: the socket is borrowed, so it is open; for this request the kernel writes one int, in the call.
+        let status = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+        if status == 0 { bytes.max(0) as usize } else { 0 }
+    }
+
     pub(crate) type TakenName = UnixDatagram;
 
     /// Abstract names belong to a network namespace, as ports do, and vanish with their process.
@@ -136,6 +146,11 @@ mod portable {
     #[cfg(not(target_os = "linux"))]
     pub(crate) fn set_tcp_min_rto(_: &socket2::Socket, _: std::time::Duration) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn unacknowledged(_: &socket2::Socket) -> usize {
+        0
     }
 
     #[cfg(not(target_os = "linux"))]

@@ -357,6 +357,8 @@ pub struct Options {
     pub is_on_disk: bool,
     /// The first epoch, and the number of the second life, if the cluster begins as an old one.
     pub age: Option<(u64, u16)>,
+    /// The version at which the control planes found a cluster with the log, if not at the highest.
+    pub version: Option<u16>,
     /// Whether the history of each key must be linearizable. The clients then never ask for level `one`.
     pub linearizable: bool,
     /// Set if the cluster is founded with the replicated log.
@@ -454,6 +456,7 @@ impl Options {
             is_week: false,
             is_on_disk: false,
             age: None,
+            version: None,
             linearizable: false,
             log: None,
             switches: false,
@@ -481,6 +484,12 @@ impl Options {
     pub fn aged(self) -> Options {
         let epoch = if self.log.is_some() { (1 << 16) - 20 - self.seed % 61 } else { 1 };
         Options { age: Some((epoch, u16::MAX - (self.seed % 7) as u16)), ..self }
+    }
+
+    /// The same world without the messages of later cluster versions. They would change the course of a chosen seed.
+    #[must_use]
+    pub fn at_version(self, version: u16) -> Options {
+        Options { version: Some(version), ..self }
     }
 
     /// The same world with control planes instead of the authority.

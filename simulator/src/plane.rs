@@ -198,6 +198,7 @@ impl Plane {
         };
         let mut control = Control::new(settings, disk.remembered(planted), seed);
         control.plant(planted);
+        control.found_at(options.version);
         if let Some((epoch, next_no)) = options.age {
             control.found_aged(epoch, next_no);
         }

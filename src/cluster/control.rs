@@ -19,6 +19,7 @@ use gridkv_cluster::control::{
     ClusterEvent, Control, ControlOutput, ControlSettings, CoreReady, Disk as Vote, NewCluster, Remembered, Start,
     SwitchEnd,
 };
+use gridkv_cluster::hand_over::{HandOverOrder, HandOverReport};
 use gridkv_cluster::health::{HealthReport, HealthSurvey, NodeFault};
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::map::{Candidate, CatalogLog, Map, MapProposal};
@@ -113,6 +114,8 @@ pub(crate) enum ControlNews {
     Busy(Arc<BusyNotice>),
     /// The heartbeat of this node is missing. This news is repeated, and may be lost.
     Unheard(NodeNo),
+    /// A leader is about to name other primaries. This news is repeated, and may be lost.
+    HandOver(Arc<(NodeNo, HandOverOrder)>),
 }
 
 /// Input for the control plane from the rest of its node.
@@ -123,6 +126,8 @@ pub(crate) enum ControlInput {
     Filled(ShardId, u64),
     /// Shards of a core need other primaries.
     Doubts(Vec<PrimaryDoubt>),
+    /// How far a core is with the hand-over of that leader.
+    HandedOver(NodeNo, HandOverReport),
     /// A complete replica of a core is in a full sync.
     Syncing,
     /// A core has done its part of a stage of the switch to the replicated log.
@@ -143,6 +148,8 @@ pub(crate) enum ControlInput {
     Health(HealthReport),
     /// The disk has what this message promises, so it may leave.
     Durable(SocketAddr, Vec<u8>),
+    /// After [`ControlOrders::ends_clients`]: no request of a client is under way.
+    Answered,
     /// The node must stop.
     Stop,
 }
@@ -158,6 +165,8 @@ pub(crate) struct ControlOrders {
     pub(crate) end_if_empty: Option<&'static str>,
     /// The node is stopping, and is the last one. If it holds no key, it need not wait for another.
     pub(crate) stop_if_empty: bool,
+    /// The node is about to leave. It must answer the requests that it has begun, and begin no more.
+    pub(crate) ends_clients: bool,
     /// A backup in which the node must take part: its conductor and its id.
     pub(crate) backup: Option<(NodeNo, u64)>,
     /// A member wants to know what a shutdown would end here.
@@ -468,7 +477,9 @@ impl ControlDriver {
         if now < stopping.tell_at.min(stopping.until) || lifecycle.is_stopping() {
             return;
         }
-        let shards = self.control.needing(|no| part.has_lost(no));
+        // Copies on disk outlast the process.
+        let shards =
+            if self.control.about().storage.lasts() { 0 } else { self.control.needing(|no| part.has_lost(no)) };
         if now < stopping.until {
             stopping.tell_at = now + TELL;
             orders.news.push(ControlNews::Stopping((shards > 0).then(|| stopping.until - now)));
@@ -580,6 +591,7 @@ impl ControlDriver {
             let survey = Arc::new(survey);
             self.surveys.remove(&round).into_iter().flatten().for_each(|to| drop(to.send(survey.clone())));
         }
+        orders.ends_clients |= out.ends_clients;
         orders.health_report |= out.wants_health;
         for (from, bytes) in out.calls {
             if let Ok(call) = serde_json::from_slice(&bytes) {
@@ -651,6 +663,7 @@ impl ControlDriver {
         let alive = out.alive.map(|(alive, isolated)| ControlNews::Alive { alive, isolated });
         let clock = out.quarantined.map(|(quarantined, behind)| ControlNews::Clock { quarantined, behind });
         orders.news.extend(alive.into_iter().chain(clock));
+        orders.news.extend(out.hand_over.map(Arc::new).map(ControlNews::HandOver));
         again
     }
 
@@ -763,6 +776,7 @@ impl ControlDriver {
             ControlInput::Doubts(doubts) => {
                 doubts.into_iter().for_each(|doubt| self.control.on_doubt(now, doubt, &mut self.out));
             }
+            ControlInput::HandedOver(leader, report) => self.control.on_handed_over(leader, report, &mut self.out),
             ControlInput::Syncing => self.control.on_syncing(now),
             ControlInput::SwitchReady(ready) => self.control.on_core_ready(now, ready),
             ControlInput::Full => {
@@ -791,6 +805,7 @@ impl ControlDriver {
                 self.control.on_health(report, &mut self.out);
             }
             ControlInput::Durable(to, bytes) => self.say(to, bytes),
+            ControlInput::Answered => self.control.on_answered(&mut self.out),
             ControlInput::Stop => self.stop(now, lifecycle),
         }
     }

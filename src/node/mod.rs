@@ -61,6 +61,8 @@ pub(crate) struct Alive {
 impl Drop for Alive {
     fn drop(&mut self) {
         self.topology.lifecycle.stop();
+        // A core that has failed answers no more, so its siblings must not wait for that.
+        self.topology.lifecycle.note_answered();
         self.topology.inboxes[self.core.index()].close();
         self.topology.read_cache.iter().for_each(|cache| cache.table(self.core).close());
     }

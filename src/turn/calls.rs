@@ -71,6 +71,10 @@ impl Core {
         let state = &mut *self.state.borrow_mut();
         state.metrics.record_foreign(call.requests().len());
         if !state.solo {
+            if self.stopping() {
+                // Its caller gets `Error::Closed`, so that those under way can end.
+                return None;
+            }
             let mut part = self.cluster_part.borrow_mut();
             let part = part.as_mut().expect("a core that is not solo has a part in a cluster");
             call.stamp_read(|hash, key| part.stamp(state, hash, key));

@@ -1,8 +1,9 @@
 //! The control plane's part in the turns of core 0: sends its news to every core and its promises to the disk.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use crate::clients::connections::{Connections, OwedToClients};
 use crate::cluster::control::{ControlInput, ControlNews};
 use crate::commands::{backup_part, catalog, findings, health, scripts, shutdown};
 use crate::cores::gather::each_core;
@@ -14,6 +15,10 @@ use crate::executor;
 
 /// How long the disk thread waits for room in the inbox of core 0.
 const DELIVERY: Duration = Duration::from_secs(1);
+/// The time between two looks at the clients of a stopping node.
+const LOOK: Duration = Duration::from_millis(5);
+/// A node that has answered its last clients is released within this time, if at all.
+const LEAVING: Duration = Duration::from_secs(2);
 
 /// The control plane's part of a turn. Returns whether there was any work.
 pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
@@ -42,6 +47,9 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     if let Some((conductor, id)) = orders.backup {
         executor::spawn_later(backup_part::take_part(core.clone(), conductor, id));
     }
+    if orders.ends_clients {
+        executor::spawn_later(answer_before_leaving(core.clone()));
+    }
     if orders.shutdown_report {
         executor::spawn_later(shutdown::report(core.clone()));
     }
@@ -58,12 +66,36 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
             let message = CoreMessage::News(news.clone());
             match news {
                 // They must not fill the inbox of a core that is busy itself.
-                ControlNews::Busy(_) | ControlNews::Unheard(_) => inbox.offer(message),
+                ControlNews::Busy(_) | ControlNews::Unheard(_) | ControlNews::HandOver(_) => inbox.offer(message),
                 _ => topology.post(to, message),
             }
         }
     }
     work
+}
+
+/// Goes on with ending the connections of a core.
+pub(super) fn end_clients(core: &CoreRc) -> OwedToClients {
+    core.kick();
+    core.connections.borrow_mut().as_mut().map_or(OwedToClients::Nothing, |all| all.end_all(Instant::now()))
+}
+
+/// Ends the connections of all cores while the node is still a member, and says when no request is under way.
+async fn answer_before_leaving(core: CoreRc) {
+    while each_core(&core, end_clients).await.contains(&OwedToClients::Replies) {
+        executor::sleep(LOOK).await;
+    }
+    core.topology.tell_control(ControlInput::Answered);
+    let until = Instant::now() + LEAVING;
+    while Instant::now() < until && !core.stopping() {
+        each_core(&core, end_clients).await;
+        executor::sleep(LOOK).await;
+    }
+    // Another node has failed meanwhile, so this one is needed, and operators must reach it.
+    let stay = |core: &CoreRc| {
+        core.connections.borrow_mut().iter_mut().filter(|_| !core.stopping()).for_each(Connections::call_off_ending);
+    };
+    each_core(&core, stay).await;
 }
 
 /// Asks all cores, and ends the node in that way if none has a key.

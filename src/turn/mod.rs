@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 use gridkv_net::frame::{Batch, Mark};
 use gridkv_net::mesh::WakeWhen;
 
-use crate::clients::connections::Connections;
+use crate::clients::connections::{Connections, OwedToClients};
 use crate::clock::unix_ms;
 use crate::cluster::requests::Origin;
 use crate::commands::{self, pages};
@@ -62,8 +62,8 @@ const LONG_SERVICE: Duration = Duration::from_micros(20);
 
 /// Turns in which a stopping node tells the others.
 const FAREWELL_TURNS: usize = 4;
-/// How long a stopping core answers what it has read, at most: as long as an operation in a cluster may take.
-const LAST_ANSWERS: Duration = Duration::from_millis(1500);
+/// How long a stopping core waits for its siblings, at most. They give up their clients a little sooner.
+const LAST_ANSWERS: Duration = Duration::from_millis(8500);
 /// Idle turns between two readings of the clock.
 const IDLE_TURNS_PER_LOOK: u32 = 16;
 /// The length of a nap if nobody knows when other tasks want to run. Their timers may be late by it.
@@ -392,8 +392,10 @@ impl Core {
     /// need each other.
     async fn answer_the_last(self: &Rc<Self>) {
         let (until, mut is_through) = (Instant::now() + LAST_ANSWERS, false);
+        self.connections.borrow_mut().iter_mut().for_each(Connections::close_doors);
         while !self.topology.lifecycle.have_all_answered() && Instant::now() < until {
-            let waits = self.connections.borrow_mut().as_mut().is_some_and(Connections::end_all);
+            let waits = control::end_clients(self) != OwedToClients::Nothing
+                || self.cluster_part.borrow().as_ref().is_some_and(|part| part.has_calls());
             if !waits && !std::mem::replace(&mut is_through, true) {
                 self.topology.lifecycle.note_answered();
             }

@@ -12,6 +12,7 @@ mod lost_messages;
 mod mixed_transactions;
 mod network;
 mod one_server;
+mod planned_changes;
 mod read_leases;
 mod read_order;
 mod replicated_cache;

@@ -482,3 +482,19 @@ fn commands_on_replicated_data_are_counted_timed_and_remembered_when_slow() {
     says(&mut c, &[("CONFIG RESETSTAT", "+OK")]);
     assert!(!ask(&mut c, "INFO commandstats").iter().any(|line| line.starts_with("cmdstat_set:")));
 }
+
+#[test]
+fn a_closing_node_answers_each_write_that_it_has_begun() {
+    let nodes = three();
+    wait_for("all nodes vote", || (status(&nodes[0]).map.voters.len() == 3, ()));
+    let count = |db: &GridKv| block_on(db.incr("count", 0)).unwrap();
+    let answered: usize = std::thread::scope(|scope| {
+        let write = || std::iter::from_fn(|| block_on(nodes[2].incr("count", 1)).ok()).count();
+        let writers = [(); 8].map(|()| scope.spawn(write));
+        wait_for("the writers have begun", || (count(&nodes[0]) > 200, ()));
+        block_on(nodes[2].close()).unwrap();
+        writers.into_iter().map(|writer| writer.join().unwrap()).sum()
+    });
+    wait_for("the shard has a primary", || (block_on(nodes[0].incr("count", 0)).is_ok(), ()));
+    assert_eq!(count(&nodes[0]), answered as i64);
+}

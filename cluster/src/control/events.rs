@@ -12,6 +12,7 @@ use gridkv_engine::Millis;
 use super::Control;
 use super::watch::{self, Moved};
 use crate::busy::BusyNotice;
+use crate::hand_over::HandOverOrder;
 use crate::health::HealthSurvey;
 use crate::ids::{NodeId, NodeNo};
 use crate::map::Map;
@@ -106,6 +107,9 @@ pub struct ControlOutput {
     pub busy: Vec<BusyNotice>,
     /// For all cores: members whose heartbeat is missing. They are repeated, and may be lost.
     pub unheard: Vec<NodeNo>,
+    /// For all cores: the last order of a leader. It is repeated, and may be lost. Pass the cores' reports to
+    /// [`Control::on_handed_over`].
+    pub hand_over: Option<(NodeNo, HandOverOrder)>,
     /// Whether [`Control::network`] has changed, apart from its figures.
     pub has_network_news: bool,
     /// Events.
@@ -120,6 +124,9 @@ pub struct ControlOutput {
     pub surveys: Vec<(u64, HealthSurvey)>,
     /// A member asks for this node's health: gather it from now on, and call [`Control::on_health`].
     pub wants_health: bool,
+    /// This node is about to leave: begin no further request of a client, and call [`Control::on_answered`] when none
+    /// is under way.
+    pub ends_clients: bool,
 }
 
 /// A step of the voter: first write to disk, then send the answer.

@@ -15,6 +15,7 @@ use gridkv_engine::hash::ShardId;
 
 use super::contact::{Contact, ContactChanges};
 use super::events::ControlOutput;
+use super::hand_over::HandOverLeader;
 use super::joiners::JoinerWatch;
 use super::life::OwnLife;
 use super::message::Body;
@@ -22,7 +23,7 @@ use super::proposals::{MapOutcome, ProposalWaiter};
 use super::status::MemberStatus;
 use crate::health::{Hindrance, NetworkFindings};
 use crate::ids::{NodeNo, Now};
-use crate::map::{Map, MapChange};
+use crate::map::{LOG_4_VERSION, Map, MapChange};
 use crate::planner::{Planner, PlannerSettings, PlannerView};
 use crate::planted::{Bug, Planted};
 
@@ -51,10 +52,13 @@ pub(super) enum PlannedProposal {
 /// See the file's head.
 pub(super) struct Leading {
     planner: Planner,
+    pub(super) hand_over: HandOverLeader,
     /// The latest report of each member, and when it came.
     statuses: BTreeMap<NodeNo, (MemberStatus, Millis)>,
     /// When each member has last sent [`Body::Syncing`].
     syncing: BTreeMap<NodeNo, Millis>,
+    /// The members that have sent [`Body::Answered`].
+    answered: BTreeSet<NodeNo>,
     joiners: JoinerWatch,
     /// As of their last change, apart from their figures.
     network: Arc<NetworkFindings>,
@@ -75,8 +79,10 @@ impl Leading {
     pub(super) fn new(settings: PlannerSettings) -> Leading {
         Leading {
             planner: Planner::new(settings),
+            hand_over: HandOverLeader::default(),
             statuses: BTreeMap::new(),
             syncing: BTreeMap::new(),
+            answered: BTreeSet::new(),
             joiners: JoinerWatch::default(),
             network: Arc::default(),
             plan_at: Millis::MAX,
@@ -152,6 +158,12 @@ impl Leading {
         }
     }
 
+    pub(super) fn on_answered(&mut self, now: Now, from: NodeNo) {
+        if self.statuses.contains_key(&from) && self.answered.insert(from) {
+            self.plan_soon(now);
+        }
+    }
+
     /// Tells the leader that this node is in a full sync.
     pub(super) fn report_syncing(
         &mut self,
@@ -188,6 +200,7 @@ impl Leading {
     /// Forgets the reports of lives that are gone.
     pub(super) fn on_map(&mut self, map: &Map) {
         self.statuses.retain(|no, _| map.member(*no).is_some());
+        self.answered.retain(|no| map.member(*no).is_some());
         self.syncing.retain(|no, _| map.member(*no).is_some());
     }
 
@@ -206,6 +219,9 @@ impl Leading {
     pub(super) fn on_outcome(&mut self, now: Now, waiter: &ProposalWaiter, outcome: &MapOutcome) {
         let failed_to_read = *waiter == ProposalWaiter::Reading && *outcome == MapOutcome::Unavailable;
         self.must_read |= *outcome == MapOutcome::Unknown || failed_to_read;
+        if *waiter != ProposalWaiter::Voters {
+            self.hand_over.on_outcome(now.mono, outcome);
+        }
         if *waiter == ProposalWaiter::Voters && matches!(outcome, MapOutcome::Unavailable | MapOutcome::Unknown) {
             // A node that should vote is alive but does not answer, perhaps because its disk has failed.
             // Everything else continues.
@@ -244,6 +260,11 @@ impl Leading {
         }
     }
 
+    /// Call it before a change that has waited for its primaries is proposed.
+    pub(super) fn check_hand_over(&mut self, alive: &BTreeSet<NodeNo>) {
+        self.hand_over.drop_if_outdated(|no| alive.contains(&no) && !self.joiners.is_silent(no));
+    }
+
     /// Plans no more: this life is over.
     pub(super) fn on_over(&mut self) {
         self.plan_at = Millis::MAX;
@@ -276,6 +297,7 @@ impl Leading {
         life: &OwnLife,
         contact: &Contact,
         is_busy: bool,
+        out: &mut ControlOutput,
     ) -> Option<PlannedProposal> {
         self.plan_at = now.mono + PLAN_MS;
         let map = life.map()?;
@@ -289,11 +311,15 @@ impl Leading {
             (self.must_read, self.read_at) = (false, now.mono + READ_MS);
             return Some(PlannedProposal::Read);
         }
-        if !leads || is_busy {
+        self.check_hand_over(contact.alive());
+        if !leads || is_busy || self.hand_over.holds_change() {
             return None;
         }
         let view = self.view(now, life, map, contact);
         let change = self.planner.plan(now.mono, map, &view);
+        for member in self.planner.relieved(now.mono, map, &view) {
+            life.send(member.about.peer, Body::Relieved { boot: member.about.boot }, out);
+        }
         if let Some(at) = self.planner.next_deadline() {
             self.plan_at = self.plan_at.min(at.max(now.mono + PLAN_SOON_MS));
         }
@@ -305,6 +331,7 @@ impl Leading {
             }
             _ => ProposalWaiter::Nobody,
         };
+        let (change, waiter) = self.hand_over.on_planned(now.mono, map, (change, waiter), &view)?;
         Some(PlannedProposal::Change(change, waiter))
     }
 
@@ -320,6 +347,7 @@ impl Leading {
         };
         // Whoever leads since a moment ago has no report of the others yet: it has never heard them.
         let heard_at = |no| self.statuses.get(&no).map_or(0, |(_, at)| *at);
+        let stopping = || self.statuses().filter_map(|(no, status)| Some((no, status.leaving?)));
         PlannerView {
             alive: alive.iter().copied().filter(|no| self.answers(alive, *no)).collect(),
             adopted,
@@ -327,7 +355,12 @@ impl Leading {
             heard: alive.iter().filter(|&&no| no != life.me()).map(|&no| (no, heard_at(no))).collect(),
             down_since: contact.away_since().clone(),
             fresh: contact.fresh(now).collect(),
-            leaving: self.statuses().filter_map(|(no, status)| Some((no, status.leaving?))).collect(),
+            leaving: stopping().filter(|_| !map.is_on_disk()).collect(),
+            answering: stopping()
+                .map(|(no, _)| no)
+                .filter(|no| map.version >= LOG_4_VERSION && alive.contains(no) && !self.answered.contains(no))
+                .collect(),
+            restarting: stopping().filter(|_| map.is_on_disk()).map(|(no, _)| no).collect(),
             quarantined: self.statuses().filter(|(_, status)| status.quarantined).map(|(no, _)| no).collect(),
             full: self.full_members().collect(),
             syncing: self

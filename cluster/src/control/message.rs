@@ -18,6 +18,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::founding::FoundingHello;
+use crate::hand_over::{HandOverOrder, HandOverReport};
 use crate::health::{HealthReport, Sighting};
 use crate::ids::{LogPosition, NodeId, NodeNo};
 use crate::map::Candidate;
@@ -122,6 +123,14 @@ pub enum Body {
     Echo { sent: u64, pace: NodePace },
     /// The members to which the sender has a lossy link. It goes with each probe while there are any. Version 10.
     LossyLinks(Vec<NodeNo>),
+    /// From the leader to all members: some shards are about to get other primaries. Version 10.
+    HandOver(HandOverOrder),
+    /// The answer of a core that has such a primary. Version 10.
+    HandedOver(HandOverReport),
+    /// From the leader to the life `boot`, which is stopping: the others need it no more. Version 10.
+    Relieved { boot: u64 },
+    /// The answer of a node in memory, once its clients have no request under way. Version 10.
+    Answered,
 }
 
 /// What the round trip of a probe does not show about the node that answers it.

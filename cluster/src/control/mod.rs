@@ -34,6 +34,7 @@
 //! | `clock_rounds`, [`clocks`] | when clocks are compared; which one is wrong |
 //! | `status`, `leading`, `joiners` | what a member reports; who leads and plans; who is silent in a move |
 //! | `failover` | which voter hears of a silent primary, and which replica takes over |
+//! | `hand_over` | when a planned change of primaries is proposed |
 //! | `stopping` | when a stopping node may end |
 //! | `events`, [`watch`] | what the driver is told |
 //!
@@ -49,6 +50,7 @@ mod contact;
 mod events;
 mod failover;
 mod forks;
+mod hand_over;
 mod joiners;
 mod joining;
 mod leading;
@@ -79,6 +81,7 @@ use gridkv_engine::hash::ShardId;
 
 use crate::busy::BusyNotice;
 use crate::founding::DoubtfulSeeds;
+use crate::hand_over::HandOverReport;
 use crate::health::{HealthReport, Hindrance, NetworkFindings, NodeFault, Sighting};
 use crate::ids::{NodeId, NodeNo, Now};
 use crate::map::{Candidate, CatalogLog, HIGHEST_VERSION, Map, MapChange, MapProposal};
@@ -221,6 +224,12 @@ impl Control {
         self.versions.age = Some((epoch, next_no));
     }
 
+    /// For tests: a cluster with the log that this node founds has this version, if one is given.
+    #[doc(hidden)]
+    pub fn found_at(&mut self, version: Option<u16>) {
+        self.versions.first_version = version;
+    }
+
     /// Sets the current addresses of the seeds.
     pub fn set_seeds(&mut self, now: Now, addresses: Vec<SocketAddr>) {
         self.joining.set_seeds(now, addresses);
@@ -353,6 +362,9 @@ impl Control {
             return self.gossip(now, out, |membership, swim| membership.on_datagram(now, from, bytes, swim));
         };
         let sender = notice.life;
+        if notice.has_busy_core() {
+            self.leading.hand_over.on_busy(now.mono, sender);
+        }
         if let Some(id) = self.busy.on_notice(now.mono, &self.life, notice, out) {
             self.leading.on_heard(now, sender);
             self.probes.on_busy(sender);
@@ -464,6 +476,13 @@ impl Control {
             Body::ClockTold { sent, wall } => self.on_clock(now, &sender, sent, wall, out),
             Body::Switch(report) => self.switching.on_report(now, &self.life, &sender, report),
             Body::Doubts { doubts, is_unfit } => self.failover.on_doubts(now, &self.life, sender.no, &doubts, is_unfit),
+            Body::HandOver(order) => out.hand_over = self.life.address_of(sender.no).map(|_| (sender.no, order)),
+            Body::HandedOver(report) => {
+                self.life.map().inspect(|map| self.leading.hand_over.on_report(now.mono, map, sender.no, &report));
+                self.hand_over(now, out);
+            }
+            Body::Relieved { boot } => self.departure.on_relieved(&self.life, (sender.peer, boot), out),
+            Body::Answered => self.leading.on_answered(now, sender.no),
             Body::Syncing => self.leading.on_syncing(now, &self.life, sender.no),
             Body::Call(bytes) => calls::on_call(&self.life, &sender, bytes, out),
             Body::HealthAsked { round } => self.survey_answers.on_asked(&self.life, &sender, round, out),
@@ -534,6 +553,13 @@ impl Control {
         self.doubts.on_doubt(now, &self.life, doubt);
     }
 
+    /// Call this when a core reports on a hand-over of that leader.
+    pub fn on_handed_over(&self, leader: NodeNo, report: HandOverReport, out: &mut ControlOutput) {
+        if let Some(peer) = self.life.address_of(leader) {
+            self.life.send(peer, Body::HandedOver(report), out);
+        }
+    }
+
     /// Call this a few times a second while a replica that is complete in the map is in a full sync of its log.
     pub fn on_syncing(&mut self, now: Now) {
         if self.life.map_as_member().is_some_and(|map| map.has_log()) {
@@ -581,9 +607,14 @@ impl Control {
     /// Begins to stop this node. It takes part until [`ClusterEvent::Released`]: then its data is on other nodes,
     /// and the driver may end it. `returns`: the node will run again with the same directory.
     pub fn stop(&mut self, now: Now, returns: bool, out: &mut ControlOutput) {
-        if self.departure.begin(&self.life, returns, self.joining.expects_others(), out) {
+        if self.departure.begin(now.mono, &self.life, returns, self.joining.expects_others(), out) {
             self.status.report_now(now);
         }
+    }
+
+    /// Call this after [`ControlOutput::ends_clients`], when no request of a client is under way.
+    pub fn on_answered(&mut self, out: &mut ControlOutput) {
+        self.departure.on_answered(&self.life, out);
     }
 
     /// Tells the others that this node leaves.
@@ -603,6 +634,7 @@ impl Control {
             self.status.next_deadline(),
             self.clock_rounds.next_deadline(),
             self.leading.next_deadline(),
+            self.leading.hand_over.next_deadline(),
             self.doubts.next_deadline(),
             self.failover.next_deadline(),
             self.surveys.next_deadline(),
@@ -659,6 +691,7 @@ impl Control {
         if self.leading.is_due(now) {
             self.plan(now, out);
         }
+        self.hand_over(now, out);
         self.next_proposal(now, out);
     }
 }
@@ -727,6 +760,14 @@ impl Control {
         }
     }
 
+    /// Proposes the change that has waited for its primaries, if they are through.
+    fn hand_over(&mut self, now: Now, out: &mut ControlOutput) {
+        self.leading.check_hand_over(self.contact.alive());
+        if let Some((change, waiter)) = self.leading.hand_over.advance(now.mono, &self.life, out) {
+            self.ask(now, change, waiter, out);
+        }
+    }
+
     fn plan(&mut self, now: Now, out: &mut ControlOutput) {
         let busy_ms = std::mem::take(&mut self.busy.own_ms);
         if self.leading.stood_still(now.mono) {
@@ -736,7 +777,8 @@ impl Control {
         if let Some(map) = self.life.map_as_member() {
             self.warnings.look_for_voter(map, |no| self.contact.is_missed(now, no), out);
         }
-        match self.leading.plan(now, &self.life, &self.contact, self.proposals.is_busy()) {
+        self.departure.on_time(now.mono, self.contact.is_isolated(&self.life), out);
+        match self.leading.plan(now, &self.life, &self.contact, self.proposals.is_busy(), out) {
             Some(PlannedProposal::Read) => {
                 let work = self.proposals.read(now);
                 self.follow(now, work, out);

@@ -1,20 +1,33 @@
 //! When a node that was told to stop may end.
 //!
-//! A stopping node says so, and continues to serve until the map has released it, so that no data is lost. See
+//! A stopping node says so, and continues to serve until the map has released it, so that no data is lost.
+//! Before that the leader *relieves* it, and it answers its last clients as a member. A node on disk stays in the map,
+//! and ends as soon as it is relieved. See
 //! `docs/internals/protocols/leaving.md`. Not here: when the leader releases it ([`crate::planner`]).
 
 use std::net::SocketAddr;
+
+use gridkv_engine::Millis;
 
 use super::events::{ClusterEvent, ControlOutput};
 use super::life::OwnLife;
 use super::message::Body;
 use super::proposals::MapOutcome;
+use crate::map::{LOG_4_VERSION, Map};
+
+/// How long a node on disk waits to be relieved. A hand-over takes milliseconds, unless a node has failed.
+const RELIEF_MS: Millis = 5000;
 
 /// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct Departure {
     /// Set if this node is stopping: whether it will return.
     leaving: Option<bool>,
+    /// Set while a node on disk waits to be relieved: when it ends in any case.
+    relief_until: Option<Millis>,
+    /// The leader that has last relieved a node in memory, and whether that node has answered its clients since.
+    relieved_by: Option<SocketAddr>,
+    has_answered: bool,
 }
 
 impl Departure {
@@ -25,6 +38,7 @@ impl Departure {
     /// Begins to stop, and releases a node at once that nobody needs. Returns whether the leader must be told.
     pub(super) fn begin(
         &mut self,
+        now: Millis,
         life: &OwnLife,
         returns: bool,
         expects_others: bool,
@@ -34,6 +48,11 @@ impl Departure {
             return false;
         }
         if life.about().storage.lasts() {
+            let shares = |map: &Map| map.placements.iter().any(|p| p.names(life.me()) && p.replicas.len() > 1);
+            if life.map_as_member().is_some_and(|map| map.has_log() && map.version >= LOG_4_VERSION && shares(map)) {
+                (self.leaving, self.relief_until) = (Some(true), Some(now + RELIEF_MS));
+                return true;
+            }
             // Its shards wait for it on its disk.
             out.events.push(ClusterEvent::Released);
             return false;
@@ -44,6 +63,31 @@ impl Departure {
             out.events.push(ClusterEvent::Released);
         }
         true
+    }
+
+    /// The leader at an address has relieved the life `boot`. It repeats that until the life has answered, or ended.
+    pub(super) fn on_relieved(&mut self, life: &OwnLife, (leader, boot): (SocketAddr, u64), out: &mut ControlOutput) {
+        if boot != life.about().boot || self.leaving.is_none() {
+            return;
+        } else if life.about().storage.lasts() {
+            return out.events.extend(self.relief_until.take().map(|_| ClusterEvent::Released));
+        }
+        out.ends_clients |= self.relieved_by.replace(leader).is_none();
+        if self.has_answered {
+            self.on_answered(life, out);
+        }
+    }
+
+    /// No request of this node's clients is under way, and none will begin.
+    pub(super) fn on_answered(&mut self, life: &OwnLife, out: &mut ControlOutput) {
+        self.has_answered = true;
+        self.relieved_by.into_iter().for_each(|leader| life.send(leader, Body::Answered, out));
+    }
+
+    /// Releases a node on disk that no leader will relieve.
+    pub(super) fn on_time(&mut self, now: Millis, is_isolated: bool, out: &mut ControlOutput) {
+        let is_due = |until: &mut Millis| is_isolated || *until <= now;
+        out.events.extend(self.relief_until.take_if(is_due).map(|_| ClusterEvent::Released));
     }
 }
 

@@ -166,6 +166,16 @@ impl World {
                 control.on_filled(now, shard as u16, placement.epoch);
             }
         }
+        if let Some((leader, order)) = out.hand_over.take() {
+            let (shards, mut out) = (order.terms.iter().map(|it| it.shard).collect(), ControlOutput::default());
+            self.nodes[&at].on_handed_over(leader, HandOverReport { sent: order.sent, shards }, &mut out);
+            self.act(at, out);
+        }
+        if out.ends_clients {
+            let mut out = ControlOutput::default();
+            self.nodes.get_mut(&at).unwrap().on_answered(&mut out);
+            self.act(at, out);
+        }
         self.nodes[&at].invariants();
     }
 

@@ -47,6 +47,8 @@ pub(super) struct PeerVersions {
     upgrade: Option<UpgradeRound>,
     /// See [`super::Control::found_aged`].
     pub(super) age: Option<(u64, u16)>,
+    /// See [`super::Control::found_at`].
+    pub(super) first_version: Option<u16>,
     /// The catalog of a cluster that this node founds.
     pub(super) first_catalog: Option<CatalogLog>,
 }
@@ -72,7 +74,7 @@ impl PeerVersions {
     pub(super) fn first_map(&self, life: &OwnLife, new: NewCluster) -> Map {
         let mut map = Map::create(new.cluster, new.seed, new.shards, new.quorums, life.about().clone());
         (map.epoch, map.next_no) = self.age.unwrap_or((map.epoch, map.next_no));
-        let version = self.old_instances.values().copied().min().unwrap_or(HIGHEST_VERSION);
+        let version = self.old_instances.values().copied().chain(self.first_version).min().unwrap_or(HIGHEST_VERSION);
         match new.replication {
             ReplicationMode::Log if version >= LOG_VERSION => {
                 let catalog = self.first_catalog.clone().filter(|_| version >= LOG_2_VERSION);

@@ -153,6 +153,16 @@ impl LogFollower {
         self.is_pair && self.is_whole && self.next.is_some() && takes_records
     }
 
+    /// Whether it takes records and answers, as far as a hand-over can tell.
+    pub(super) fn is_responsive(&self, links: &CoreLinks) -> bool {
+        self.is_whole && links[self.link].is_responsive() && links[self.link].disk.room == DiskRoom::Plenty
+    }
+
+    /// Whether it has the records up to this commit, and has been sent all that it needs to commit them.
+    pub(super) fn knows_commit(&self, commit: u64) -> bool {
+        self.holds >= commit && (!self.needs_commit() || self.told_commit >= commit)
+    }
+
     /// `echo_round` is the last round that the replica had heard of.
     pub(super) fn on_standing(
         &mut self,

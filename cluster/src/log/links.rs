@@ -176,6 +176,8 @@ pub(super) struct CoreLink {
     silent_ms: Millis,
     /// This core has rested since it last heard the peer, so the silence is longer than that.
     has_rested: bool,
+    /// The round and the bytes that it had echoed at the last tick, and for how long it has echoed no more.
+    last_echo: ((u64, u64), Millis),
     closed_at: Option<Millis>,
     /// Set when its life has ended.
     gone_at: Option<Millis>,
@@ -202,6 +204,21 @@ impl CoreLink {
     #[inline]
     pub(super) fn is_answering(&self, id: u64) -> bool {
         self.payloads.as_ref().is_some_and(|payloads| payloads.has_reply(id))
+    }
+
+    /// Whether some request of the peer to this shard has such a reply.
+    pub(super) fn is_answering_for(&self, shard: ShardId) -> bool {
+        self.payloads.as_ref().is_some_and(|payloads| payloads.has_reply_of(shard))
+    }
+
+    /// From now on the peer is asked for an echo at each tick.
+    pub(super) fn expect_echoes(&mut self) {
+        self.last_echo.1 = 0;
+    }
+
+    /// Whether it has kept giving them since, or is only busy.
+    pub(super) fn is_responsive(&self) -> bool {
+        self.is_alive && self.last_echo.1 < SILENT_MS + 2 * self.distance.ms()
     }
 
     #[cold]
@@ -614,6 +631,11 @@ impl CoreLinks {
         (0..self.links.len() as u32).for_each(|link| self.offer(LinkIndex(link), section));
     }
 
+    /// Has the next batches ask all peers in reach for an echo.
+    pub(super) fn ask_all_for_echo(&mut self) {
+        self.links.iter_mut().for_each(|link| link.wants_echo |= link.is_alive);
+    }
+
     /// The links to cores with a copy of a shard that this core holds, too.
     pub(super) fn sharing(&self) -> impl Iterator<Item = LinkIndex> {
         (0..self.links.len() as u32).map(LinkIndex).filter(|&link| self[link].shares)
@@ -643,6 +665,9 @@ impl CoreLinks {
             link.busy_ms = link.busy_ms.saturating_sub(ran_ms);
             link.outgoing.rest();
             let waited_ms = if link.is_busy() { 0 } else { ran_ms };
+            let echo = (link.echoed_round, link.echoed_bytes);
+            let is_quiet = echo == link.last_echo.0 && !link.is_busy() && !link.is_receiving();
+            link.last_echo = (echo, if is_quiet { link.last_echo.1 + ran_ms } else { 0 });
             link.payloads.take_if(|payloads| !payloads.on_tick(waited_ms));
             if now >= link.sent_at + HEARTBEAT_MS / 2 && link.gone_at.is_none() {
                 link.owes_echo |= link.leads && !rests;

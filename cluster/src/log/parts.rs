@@ -128,6 +128,11 @@ impl LinkPayloads {
         self.replies.iter().any(|(sent, ..)| sent.id == id)
     }
 
+    /// Whether a reply of this shard is on its way.
+    pub(super) fn has_reply_of(&self, shard: ShardId) -> bool {
+        self.replies.iter().any(|(_, head, _)| head.shard == shard)
+    }
+
     /// Sends a further part of the first reply, if there is one.
     pub(super) fn send_reply(&mut self, most: usize, send: impl FnOnce(ShardId, u64, &LogSection<'_>)) {
         let Some((sent, head, bytes)) = self.replies.front_mut() else { return };

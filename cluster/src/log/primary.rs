@@ -55,6 +55,8 @@ pub(super) struct Primary {
     sent: u64,
     /// Bytes of the tail that the core's usage counts.
     pub(super) counted_tail: usize,
+    /// It [hands over](crate::hand_over), and so runs no further request.
+    pub(super) is_closed: bool,
     pub(super) followers: Followers,
     pub(super) waiters: WaitingReplies,
     /// The last requests of this term, committed or not.
@@ -85,6 +87,7 @@ impl Primary {
             waiters: WaitingReplies::default(),
             origins: OriginTable::default(),
             counted_tail: 0,
+            is_closed: false,
             comparisons: DigestComparisons::default(),
             echo_at: 0,
             grants_from: 0,
@@ -177,6 +180,7 @@ impl Primary {
         }
         let role = match () {
             _ if cx.core.is_solo => ShardRole::Unlogged,
+            _ if self.is_closed => ShardRole::Closed,
             _ if self.is_serving(copy) && copy.is_whole() && self.has_room(cx, copy) => ShardRole::Open,
             _ => ShardRole::Closed,
         };
@@ -219,7 +223,8 @@ impl Primary {
             self.echo_at = now + RETRY_MS / 2;
             self.followers.ask_for_echo(&mut cx.core.links);
         }
-        if !self.waiters.is_empty() {
+        // During a hand-over their senders wait beyond their deadlines.
+        if !self.waiters.is_empty() && (!self.is_closed || copy.log.commit() == copy.log.last().index) {
             self.waiters.expire(cx, now);
             is_due = true;
         }
@@ -409,7 +414,7 @@ impl Primary {
         let passes = room != DiskRoom::Plenty
             && self.is_stuck(cx, copy, room)
             && stuck::may_pass(cx, copy, runner, request.bytes);
-        if !self.is_serving(copy) && !is_hasty && !passes {
+        if self.is_closed || !self.is_serving(copy) && !is_hasty && !passes {
             return ServedRequest::Later;
         }
         let link = if token.is_none() { cx.core.links.find(origin, cx.shard) } else { None };

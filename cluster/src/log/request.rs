@@ -185,10 +185,14 @@ impl OwnRequest {
         }
     }
 
-    /// Another primary was named. What the former one has said but not finished does not hold.
-    pub(super) fn on_term(&mut self) {
-        if !matches!(self.progress, RequestProgress::Ended(_)) {
-            (self.progress, self.forwards, self.holds_at) = (RequestProgress::New, false, None);
+    /// This core's role in the shard has ended at that commit. A reply that is not committed by then holds only if
+    /// its primary goes on, which is the one of the `lasting` term.
+    pub(super) fn on_role(&mut self, lasting: Option<u64>, commit: u64) {
+        if self.kind != RequestKind::Read && self.is_committed(commit) {
+            self.progress = RequestProgress::Ended(Ok(()));
+        } else if !matches!(self.progress, RequestProgress::Ended(_)) {
+            self.holds_at.take_if(|_| lasting != Some(self.at.term));
+            (self.progress, self.forwards) = (RequestProgress::New, false);
         }
     }
 
@@ -217,8 +221,10 @@ impl OwnRequest {
                 progress
             }
             (_, ReplyKind::Final) => RequestProgress::Ended(Ok(())),
-            // This core has got the reply that the record could not keep.
-            (_, ReplyKind::Lost) if is_current && self.holds_at.is_some() => {
+            // This core has got the reply that the record could not keep, or whose record is trimmed.
+            (_, ReplyKind::Lost | ReplyKind::Unknown)
+                if is_current && self.holds_at.is_some_and(|index| index.get() <= at.index) =>
+            {
                 return self.progress = RequestProgress::Ended(Ok(()));
             }
             (_, ReplyKind::Lost) => RequestProgress::Ended(Err(RequestError::ReplyLost)),

@@ -24,7 +24,7 @@ use super::origins::OriginTable;
 use super::primary::{Primary, record_upkeep};
 use super::promotion::Promotion;
 use super::replica::LogReplica;
-use super::request::{OwnRequest, RequestRoute};
+use super::request::RequestRoute;
 use super::request_table::{LISTS, RequestTable};
 use super::requests::OwnRequests;
 use super::sync::WantedPage;
@@ -164,6 +164,13 @@ impl LoggedShard {
         }
     }
 
+    /// Closes its primary for a [hand-over](crate::hand_over), or opens it again. The store follows in its next turn.
+    pub(super) fn set_closed(&mut self, is_closed: bool) {
+        if let LogRole::Primary(primary) = &mut self.role {
+            primary.is_closed = is_closed;
+        }
+    }
+
     pub(super) fn link_to_primary(&self) -> Option<LinkIndex> {
         self.link
     }
@@ -209,6 +216,7 @@ impl LoggedShard {
 
     /// Ends the present role. The copy stays.
     fn end_role(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
+        let (commit, lasting) = (self.copy.log.commit(), self.as_primary().is_none().then_some(cx.term));
         if let LogRole::Primary(mut primary) = std::mem::replace(&mut self.role, LogRole::Outside) {
             primary.waiters.expire(cx, u64::MAX);
             primary.followers.all.iter_mut().for_each(|follower| follower.end(cx));
@@ -216,7 +224,7 @@ impl LoggedShard {
         }
         self.copy.log.drop_part();
         self.copy.sync.iter_mut().for_each(|sync| sync.abandon_page(cx));
-        table.for_each(self.id, OwnRequest::on_term);
+        table.for_each(self.id, |request| request.on_role(lasting, commit));
     }
 
     /// This node's life has ended, or its copy has left the set.

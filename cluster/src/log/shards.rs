@@ -11,6 +11,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::{KeyStamp, ShardRole, Store};
 
 pub use self::copy_reads::{CopyRead, CopyVerdict, ReadTicket};
+use self::hand_over::ClosingPrimaries;
 pub use self::leases::LeasedRead;
 use self::rest::CoreRest;
 pub use self::rest::REST_MS;
@@ -91,6 +92,7 @@ pub struct LogShards {
     tombstones: TombstoneRemoval,
     own_awaits: OwnAwaits,
     peer_awaits: PeerAwaits,
+    closing: ClosingPrimaries,
 }
 
 /// The shard at a place, and what it is lent.
@@ -106,6 +108,7 @@ macro_rules! lend {
 
 mod copy_reads;
 mod flushing;
+mod hand_over;
 #[cfg(test)]
 mod lease_tests;
 mod leases;
@@ -172,6 +175,7 @@ impl LogShards {
             tombstones: TombstoneRemoval::default(),
             own_awaits: OwnAwaits::default(),
             peer_awaits: PeerAwaits::default(),
+            closing: ClosingPrimaries::default(),
         }
     }
 
@@ -412,7 +416,7 @@ impl LogShards {
                 cx.out.doubt(doubt);
                 (self.doubt_at, self.is_busy) = (now.mono + DOUBT_MS, true);
             }
-            let is_serving = shard.as_primary().is_some_and(|primary| primary.is_serving(&shard.copy));
+            let is_serving = shard.as_primary().is_some_and(|it| it.is_serving(&shard.copy) && !it.is_closed);
             self.is_busy |= steps::on_tick(&mut cx, is_serving) | shard.is_waiting(&self.requests);
             let (id, needs_barrier) = (shard.id, shard.requests.early.on_tick(now.mono));
             if shard.on_tick(&mut cx, &self.requests) {

@@ -95,6 +95,11 @@ impl WaitingReplies {
         !self.passing.is_empty() || !self.others.is_empty()
     }
 
+    /// Whether a reply waits that needs no more than a commit, as that of a write does.
+    pub(super) fn has_committing(&self) -> bool {
+        self.committing.iter().any(|(round, _)| *round == 0)
+    }
+
     /// Whether the reply to that request waits.
     pub(super) fn has(&self, origin: NodeNo, id: u64) -> bool {
         let replies = self.committing.iter().map(|waiter| &waiter.1).chain(self.others.iter().map(|waiter| &waiter.1));

@@ -27,6 +27,7 @@
 //! | `Horizon` | the keys that I evict were written so long ago (version 9) | |
 //! | `LeftBehind` | my disk has no room for the records of these shards (version 8) | |
 //! | `Await` | tell me when this key has another stamp | `Changed` |
+//! | `Arrivals` | you are the next primary, and these readers wait at streams (version 10) | |
 //!
 //! Any message may be lost, doubled or late. Every section names the term that its sender has adopted.
 
@@ -383,6 +384,10 @@ pub(super) enum LogSection<'a> {
     LeftBehind {
         shards: &'a [u8],
     },
+    /// From [`Store::pack_arrivals`](gridkv_engine::store::Store::pack_arrivals).
+    Arrivals {
+        bytes: &'a [u8],
+    },
     Part(PayloadPart<'a>),
     /// The shards of which the sender wants grants, in two bytes each.
     LeaseWanted {
@@ -496,6 +501,10 @@ impl<'a> LogSection<'a> {
             LogSection::Changed { hash, stamp } => {
                 head(to, 17, 0, 0);
                 return put(to, [hash.0, stamp]);
+            }
+            LogSection::Arrivals { bytes } => {
+                head(to, 33, 0, bytes.len());
+                bytes
             }
             LogSection::LeftBehind { shards } => {
                 head(to, 24, 0, shards.len());
@@ -655,6 +664,7 @@ impl<'a> LogSection<'a> {
             }
             16 => take(message).map(|[hash, stamp]| LogSection::Await { hash: KeyHash(hash), stamp })?,
             17 => take(message).map(|[hash, stamp]| LogSection::Changed { hash: KeyHash(hash), stamp })?,
+            33 => LogSection::Arrivals { bytes: payload(message)? },
             24 => LogSection::LeftBehind { shards: payload(message)? },
             RECORD => {
                 let [index, hash] = take(message)?;
@@ -866,6 +876,15 @@ mod tests {
         assert_recorded("log-9.txt", &sections_of_version_9(), |it, to| it.write(ShardId(200), 6, to));
     }
 
+    fn sections_of_version_10() -> Vec<LogSection<'static>> {
+        vec![LogSection::Arrivals { bytes: b"bytes" }]
+    }
+
+    #[test]
+    fn version_10_has_its_recorded_bytes() {
+        assert_recorded("log-10.txt", &sections_of_version_10(), |it, to| it.write(ShardId(200), 6, to));
+    }
+
     fn sections_of_streams() -> Vec<LogSection<'static>> {
         let (commits, promises, answers) = (false, false, false);
         let record =
@@ -901,7 +920,7 @@ mod tests {
     #[test]
     fn version_7_has_its_recorded_bytes() {
         assert_each_variant!(
-            [sections(), sections_of_streams(), sections_of_version_9()].concat(),
+            [sections(), sections_of_streams(), sections_of_version_9(), sections_of_version_10()].concat(),
             LogSection::Record(_),
             LogSection::Pause,
             LogSection::Receipt { .. },
@@ -928,6 +947,7 @@ mod tests {
             LogSection::LeaseWanted { .. },
             LogSection::Lease { .. },
             LogSection::Commit { .. },
+            LogSection::Arrivals { .. },
         );
         let (to, shard, [round, echo_round, bytes, echo_bytes, term]) = (NodeNo(1), ShardId(2), [3, 4, 5, 6, 7]);
         let (disk, place) = (DiskRoom::Plenty, StreamPlace::Unnumbered);
@@ -959,7 +979,7 @@ mod tests {
 
     #[test]
     fn every_section_is_read_as_it_was_written_and_refused_when_cut() {
-        for section in [sections(), sections_of_streams(), sections_of_version_9()].concat() {
+        for section in [sections(), sections_of_streams(), sections_of_version_9(), sections_of_version_10()].concat() {
             let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
             section.write(ShardId(200), 6, &mut written);
             aligned.extend_from_slice(&written);

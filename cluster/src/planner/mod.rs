@@ -107,6 +107,10 @@ pub struct PlannerView {
     pub down_since: BTreeMap<NodeNo, Millis>,
     /// Lives whose nodes are stopping, and whether each will return.
     pub leaving: BTreeMap<NodeNo, bool>,
+    /// Lives on disk whose nodes are stopping. They keep their copies and votes, and give up only their primaries.
+    pub restarting: BTreeSet<NodeNo>,
+    /// Stopping lives that may have requests of clients under way, and will end them when they are relieved.
+    pub answering: BTreeSet<NodeNo>,
     /// Lives that were admitted only a moment ago.
     pub fresh: BTreeSet<NodeNo>,
     /// Lives whose clock is wrong: they order nothing if another one can.
@@ -141,7 +145,14 @@ impl PlannerView {
 
     /// Whether a life can order conditional commands.
     fn can_order(&self, node: NodeNo) -> bool {
-        self.stays(node) && !self.quarantined.contains(&node)
+        self.stays(node) && !self.quarantined.contains(&node) && !self.restarting.contains(&node)
+    }
+
+    /// Whether a primary on this life can end its open work before another one is named.
+    pub(crate) fn can_hand_over(&self, map: &Map, node: NodeNo) -> bool {
+        stopping::is_there(map, self, node)
+            && !primaries::has_bad_disk(map, self, node)
+            && self.hindered.get(&node) < Some(&Hindrance::BrokenLink)
     }
 }
 
@@ -160,6 +171,8 @@ pub struct Planner {
     departures: Departures,
     farewells: Farewells,
     primaries: Primaries,
+    /// The life that would have left with the last plan, but is still [answering](PlannerView::answering).
+    next_to_leave: Option<NodeNo>,
     deadline: Option<Millis>,
 }
 
@@ -178,15 +191,20 @@ impl Planner {
     /// [`Planner::next_deadline`].
     pub fn plan(&mut self, now: Millis, map: &Map, view: &PlannerView) -> Option<MapChange> {
         self.deadline = if map.has_log() { self.primaries.look(now, map, view) } else { None };
+        let relieved = self.next_to_leave.take();
         if view.isolated {
             return None;
         }
         let spared = self.spared(now, map, view);
-        let release = |&life: &NodeNo| MapChange::Leave { life, returns: view.leaving[&life] };
+        let release = |life: NodeNo| MapChange::Leave { life, returns: view.leaving[&life] };
         Some(view)
             .filter(|view| !view.voters_silent)
             .and_then(|view| voters(now, map, view, &spared))
-            .or_else(|| spared.iter().find(|&&no| decides_without(map, view, no)).map(release))
+            .or_else(|| {
+                let free = spared.iter().copied().filter(|&no| decides_without(map, view, no));
+                self.next_to_leave = free.min_by_key(|no| (view.answering.contains(no), relieved != Some(*no)));
+                self.next_to_leave.take_if(|no| !view.answering.contains(no)).map(release)
+            })
             .or_else(|| self.lose(now, map, view).map(|life| MapChange::GiveUp { life, epoch: map.epoch }))
             .or_else(|| Some(self.steps(now, map, view)).filter(|steps| !steps.is_empty()).map(MapChange::Steps))
     }
@@ -194,6 +212,19 @@ impl Planner {
     /// When a node will have been down for long enough to be given up.
     pub fn next_deadline(&self) -> Option<Millis> {
         self.deadline
+    }
+
+    /// The members that need not serve on after the last plan: the next one to leave, and those on disk that lead no
+    /// shard which another node could take, and know that.
+    pub(crate) fn relieved<'a>(&self, now: Millis, map: &'a Map, view: &PlannerView) -> Vec<&'a Member> {
+        let has_successor = |shard| self.primaries.successor(now, map, view, shard, |_| 0).is_some();
+        let is_needed = |no| {
+            (0..).zip(&map.placements).any(|(shard, placement)| {
+                placement.primary == no && has_successor(shard) || !view.has_adopted(no, placement.primary_epoch)
+            })
+        };
+        let on_disk = view.restarting.iter().copied().filter(|no| view.alive.contains(no) && !is_needed(*no));
+        on_disk.chain(self.next_to_leave).filter_map(|no| map.member(no)).collect()
     }
 
     /// Call this while another node plans.

@@ -45,7 +45,7 @@ enum Fitness {
     Unreachable,
 }
 
-fn has_bad_disk(map: &Map, view: &PlannerView, no: NodeNo) -> bool {
+pub(super) fn has_bad_disk(map: &Map, view: &PlannerView, no: NodeNo) -> bool {
     map.is_on_disk() && view.full.contains(&no)
 }
 
@@ -58,6 +58,7 @@ fn fitness(map: &Map, view: &PlannerView, placement: &Placement, no: NodeNo) -> 
         () if view.leaving.contains_key(&no) => {
             Fitness::Stopping(if map.answers_early(placement.replicas.len()) { no } else { NodeNo(0) })
         }
+        () if view.restarting.contains(&no) => Fitness::Stopping(NodeNo(0)),
         () if view.quarantined.contains(&no) => Fitness::WrongClock,
         () if has_bad_disk(map, view, no) => Fitness::BadDisk,
         () if hindrance == Hindrance::Slow => Fitness::Slow,

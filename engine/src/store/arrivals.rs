@@ -4,6 +4,7 @@ use super::Store;
 use super::observers::arrivals::ArrivedEntry;
 use crate::Millis;
 use crate::collection::CollectionKind;
+use crate::hash::ShardId;
 use crate::stream::{EntryId, StreamView};
 
 impl Store {
@@ -45,6 +46,18 @@ impl Store {
         self.observers.arrivals.since(self.locate(key), key, mark, after, now)
     }
 
+    /// What the next primary of a shard must know of its waiting readers. No bytes if there is nothing.
+    #[doc(hidden)]
+    pub fn pack_arrivals(&self, shard: ShardId, now: Millis) -> Vec<u8> {
+        self.observers.arrivals.pack(self.keyspace(), shard, now)
+    }
+
+    /// Takes such bytes of the present primary. `None` if they are malformed.
+    #[doc(hidden)]
+    pub fn unpack_arrivals(&mut self, shard: ShardId, bytes: &[u8], now: Millis) -> Option<()> {
+        self.observers.arrivals.unpack(self.keyspace(), shard, bytes, now)
+    }
+
     pub(crate) fn deliver_arrival(&mut self, key: &[u8], group: &[u8]) -> Option<u64> {
         self.observers.arrivals.deliver(self.keyspace(), key, group)
     }
@@ -55,6 +68,30 @@ mod tests {
     use crate::command::testing::Console;
     use crate::store::ShardRole;
     use crate::stream::EntryId;
+
+    #[test]
+    fn the_marks_of_readers_hold_at_the_store_that_takes_their_shard() {
+        let (mut old, mut new) = (Console::new(), Console::new());
+        let (shard, now) = (old.store.keyspace().shard(old.store.locate(b"{s}woken")), old.now);
+        assert_eq!(old.store.pack_arrivals(shard, now), b"");
+        let woken = old.store.expect_arrival(b"{s}woken", EntryId::ZERO);
+        old.run("xadd {s}woken 5 f v");
+        old.store.keep_arrivals(now);
+        let waiting = old.store.expect_arrival(b"{s}quiet", EntryId::ZERO);
+        let bytes = old.store.pack_arrivals(shard, now);
+        // Cluster version 10 fixes these bytes. Those between them are the hash of the quiet stream.
+        let id = (5u128 << 64).to_le_bytes();
+        let end = [&[0; 16], &b"\x01\x08\0\0\0{s}woken\x01\0\0\x01"[..], &id, b"\x02\x01\0\0\0f\x01\0\0\0v"];
+        assert!(bytes.starts_with(&[1, 1]) && bytes.ends_with(&end.concat()), "{bytes:?}");
+        assert!((0..bytes.len()).all(|cut| new.store.unpack_arrivals(shard, &bytes[..cut], now).is_none()));
+        new.store.unpack_arrivals(shard, &bytes, now).unwrap();
+        new.run("xadd {s}quiet 6 f v");
+        new.store.keep_arrivals(now);
+        for (key, mark, time) in [(b"{s}woken", woken, 5), (b"{s}quiet", waiting, 6)] {
+            let entries = new.store.arrival_since(key, (mark, false), EntryId::ZERO, now).unwrap();
+            assert_eq!(entries[0].0, EntryId::new(time, 0));
+        }
+    }
 
     #[test]
     fn a_kept_entry_outlives_the_closing_of_its_shard_but_no_roll_back() {

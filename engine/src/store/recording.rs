@@ -19,7 +19,6 @@ impl Store {
     pub fn set_role(&mut self, shard: ShardId, role: ShardRole) {
         // A primary also closes its shard for a moment, as for FLUSHALL. One that steps down rolls it back.
         if (self.recorder.role(shard) == ShardRole::Unlogged) != (role == ShardRole::Unlogged) {
-            self.observers.on_role(shard);
             self.revoke_permits_in(shard, &|_| true);
         }
         self.recorder.set_role(shard, role);

@@ -93,7 +93,7 @@ use kernel::{Completion, Kernel, KernelOperation, Operands, ReceiveBuffers, Rece
 use listen::{Listener, WatchedDescriptor};
 use tls::TlsFault;
 
-use crate::system::{set_tcp_min_rto, tcp_acknowledged};
+use crate::system::{set_tcp_min_rto, tcp_acknowledged, unacknowledged};
 use crate::trust::TlsKeys;
 
 /// Size of a ring.
@@ -813,6 +813,15 @@ impl RingPort<'_> {
     /// third of its buffer is free, which may be more than a megabyte.
     pub fn delivered(&self, conn: ConnId) -> Option<u64> {
         tcp_acknowledged(&SockRef::from(self.inner.places.get(conn)?.fd.as_ref()?))
+    }
+
+    /// Bytes that the kernel has taken and that have not reached the peer, if the system tells. It takes a system call.
+    pub fn undelivered(&self, conn: ConnId) -> usize {
+        self.inner
+            .places
+            .get(conn)
+            .and_then(|place| place.fd.as_ref())
+            .map_or(0, |fd| unacknowledged(&SockRef::from(fd)))
     }
 
     /// Reads a part of a file. [`RingEvent::FileRead`] returns it with the `tag`. The caller limits how many reads are

@@ -498,13 +498,18 @@ impl Session {
     /// Whether it only waits for a reply that its client cannot get, and should end now. Further commands keep it, but
     /// not behind a wait that may never end. `has_all`: no more input will come.
     pub fn waits_in_vain(&self, has_all: bool) -> bool {
-        let may_never_end = |spec: &Spec| spec.categories.contains("blocking") && !spec.awaits_keys();
         self.is_unheard
             && self.barrier.is_some()
             && self.replies.open() == 1
             && self.batch.is_none()
             && self.running.is_empty()
-            && (has_all && self.input_bytes() == 0 || self.client.last.is_some_and(|last| may_never_end(last.spec())))
+            && (has_all && self.input_bytes() == 0 || self.may_wait_for_ever())
+    }
+
+    /// Whether its last command is a wait that need not end, and takes nothing: one like `WAIT`.
+    pub fn may_wait_for_ever(&self) -> bool {
+        let may_never_end = |spec: &Spec| spec.categories.contains("blocking") && !spec.awaits_keys();
+        self.client.last.is_some_and(|last| may_never_end(last.spec()))
     }
 
     /// Takes received bytes. Replies are appended to `out`, which may still contain earlier ones.

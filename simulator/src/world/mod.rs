@@ -605,7 +605,7 @@ impl World {
             }
             state.out.clear_sends();
             let (done, filled, wanted) = (state.out.take_done(), state.out.take_filled(), state.out.take_wanted());
-            let doubts = state.out.take_doubts();
+            let (doubts, hand_over) = (state.out.take_doubts(), state.out.take_hand_over());
             let (no, boot) = (self.number(node, core), self.nodes[node].boot);
             for (Send { to, shard, class, .. }, bytes) in sends {
                 // As in the node, a request to a primary waits for no disk.
@@ -616,6 +616,9 @@ impl World {
             }
             let filled = self.hold_filled(node, core, filled);
             self.pass_doubts(node, doubts);
+            if let Some((leader, report)) = hand_over {
+                self.note(node, MS / 2, planes::Note::HandedOver(leader, report));
+            }
             let filled = match self.has_planes() {
                 true => self.tell_plane(node, filled, wanted),
                 false => filled,

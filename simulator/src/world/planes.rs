@@ -28,6 +28,7 @@ use crate::history::Rule;
 use crate::node::Core;
 use crate::plane::{Disk, Job, Plane, address, index_of, no_map};
 use gridkv_cluster::control::{ClusterEvent, Control, ControlOutput, CoreReady};
+use gridkv_cluster::hand_over::{HandOverOrder, HandOverReport};
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::map::{Map, MapChange, Member, Standing};
 use gridkv_cluster::membership;
@@ -78,6 +79,12 @@ pub(super) enum Note {
     Full,
     /// A core doubts these primaries.
     Doubts(Vec<PrimaryDoubt>),
+    /// The last clients of a stopping node have their replies.
+    Answered,
+    /// The order of a leader, for a core.
+    HandOver(usize, NodeNo, HandOverOrder),
+    /// The report of a core, for that leader.
+    HandedOver(NodeNo, HandOverReport),
 }
 
 /// The data on the voters' disks.
@@ -227,6 +234,14 @@ impl World {
             Note::Full => _ = plane.control.on_full(now),
             Note::Syncing => plane.control.on_syncing(now),
             Note::Doubts(doubts) => doubts.into_iter().for_each(|d| plane.control.on_doubt(now, d, &mut plane.out)),
+            Note::Answered => plane.control.on_answered(&mut plane.out),
+            Note::HandedOver(leader, report) => plane.control.on_handed_over(leader, report, &mut plane.out),
+            Note::HandOver(core, leader, order) => {
+                self.log.renewed_at.insert(node, time);
+                let Core { shards, out, .. } = &mut self.nodes[node].cores[core];
+                shards.log_mut().into_iter().for_each(|log| log.on_hand_over(now.mono, leader, &order, out));
+                return self.drain(node, core);
+            }
             Note::Adopt(core, map, me) => return self.adopt_as(node, core, &map, me),
             Note::Alive(core, mut alive, isolated) => {
                 let Core { shards, store, out, driver, .. } = &mut self.nodes[node].cores[core];
@@ -293,6 +308,9 @@ impl World {
         for job in out.disk {
             self.write(node, Job::Voter(job));
         }
+        if out.ends_clients {
+            self.note(node, MS, Note::Answered);
+        }
         if out.wants_health {
             let after = self.random.within(1, MS);
             self.note(node, after, Note::Health);
@@ -314,6 +332,9 @@ impl World {
             }
             if let Some((alive, isolated)) = &out.alive {
                 self.post(node, core, Note::Alive(core, alive.clone(), *isolated));
+            }
+            if let Some((leader, order)) = &out.hand_over {
+                self.post(node, core, Note::HandOver(core, *leader, order.clone()));
             }
             if let Some((quarantined, behind)) = out.quarantined {
                 self.post(node, core, Note::Quarantined(core, quarantined, behind));

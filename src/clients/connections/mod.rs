@@ -21,6 +21,7 @@
 
 mod admission;
 mod blocked;
+mod ending;
 mod limits;
 mod long;
 mod moves;
@@ -74,6 +75,8 @@ use crate::{Error, config};
 
 use admission::ClientListener;
 pub(crate) use admission::{MOST_PAGES, ring_config};
+use ending::EndingProgress;
+pub(crate) use ending::OwedToClients;
 use limits::{ClientLimits, buffer_bytes, limits_of, settle};
 pub(crate) use long::UnfinishedReply;
 use moves::{ConnectionMove, SpreadCount};
@@ -260,6 +263,8 @@ struct ConnectionTable {
     full: Vec<ConnId>,
     /// Connections to close when their clients have sent the rest of a refused request, or their first bytes.
     refusing: Vec<ConnId>,
+    /// Set while the node stops.
+    ending: Option<EndingProgress>,
     made: VecDeque<MadeAnswer>,
     unfinished: VecDeque<UnfinishedReply>,
     /// To be answered by tasks of the core.
@@ -461,29 +466,6 @@ impl Connections {
             }
         }
         table.early = early;
-    }
-
-    /// Takes no further clients and reads no further requests. Each connection ends when its client has the replies to
-    /// what was read. Returns whether some still wait.
-    pub(crate) fn end_all(&mut self) -> bool {
-        let Connections { ring, table, .. } = self;
-        table.resp.iter().for_each(|door| ring.unlisten(door.id));
-        table.held_back.clear();
-        let mut waits = false;
-        for conn in table.conns.iter_mut().flatten() {
-            match &mut conn.kind {
-                ConnectionKind::Resp(session) => {
-                    session.close();
-                    waits |= session.is_waiting();
-                }
-                ConnectionKind::Http(page) => page.last = true,
-                ConnectionKind::Surplus | ConnectionKind::Refused => {}
-            }
-            waits |= conn.sending > 0 || !conn.out.is_empty();
-            ring.port().pause_reads(conn.id);
-            mark(&mut table.marked, conn);
-        }
-        waits
     }
 
     /// Submits queued output to the kernel when no turn follows. Events of the sockets are lost.
@@ -1048,7 +1030,7 @@ impl ConnectionTable {
                     self.refusing.push(id);
                 }
                 (
-                    session.is_finished() && !refusing || session.waits_in_vain(conn.eof),
+                    session.is_finished() && !refusing && self.ending.is_none() || session.waits_in_vain(conn.eof),
                     session.is_stalled() || session.is_waiting(),
                 )
             }
@@ -1070,7 +1052,10 @@ impl ConnectionTable {
         }
     }
 
-    fn insert(&mut self, id: ConnId, kind: ConnectionKind, client: ConnectedClient, page: bool) {
+    fn insert(&mut self, id: ConnId, mut kind: ConnectionKind, client: ConnectedClient, page: bool) {
+        if let (ConnectionKind::Resp(session), Some(_)) = (&mut kind, &self.ending) {
+            session.close();
+        }
         let is_primary = matches!(&kind, ConnectionKind::Resp(session) if session.client().is_primary);
         let conn = ClientConnection {
             id,

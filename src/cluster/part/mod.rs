@@ -414,6 +414,11 @@ impl ClusterPart {
         }
     }
 
+    /// Whether requests of foreign threads are under way.
+    pub(crate) fn has_calls(&self) -> bool {
+        self.replies.has_groups()
+    }
+
     /// Whether a session of this core may send one more request.
     pub(crate) fn has_room(&self) -> bool {
         self.requests.has_room() && !self.is_disk_behind && self.paused.has_room()

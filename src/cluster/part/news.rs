@@ -106,6 +106,10 @@ impl ClusterPart {
                 let now = self.mono();
                 self.shards.log_mut().into_iter().for_each(|log| log.on_unheard(now, node));
             }
+            ControlNews::HandOver(news) => {
+                let (now, (leader, order)) = (self.mono(), &*news);
+                self.shards.log_mut().into_iter().for_each(|log| log.on_hand_over(now, *leader, order, &mut self.out));
+            }
             ControlNews::Stopping(left) => {
                 self.shards.set_ends_at(left.map(|left| self.mono() + left.as_millis() as Millis));
             }
@@ -203,6 +207,9 @@ impl ClusterPart {
         }
         if !doubts.is_empty() {
             reports.push(ControlInput::Doubts(doubts));
+        }
+        if let Some((leader, report)) = self.out.take_hand_over() {
+            reports.push(ControlInput::HandedOver(leader, report));
         }
         if is_syncing {
             reports.push(ControlInput::Syncing);

@@ -92,6 +92,11 @@ impl RequestReplies {
         self.groups.insert(ReplyGroup { requests, replies: buffers::take(), positions: Vec::new(), to }) as u32
     }
 
+    /// Whether a foreign thread waits for replies.
+    pub(crate) fn has_groups(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
     /// Writes the reply to a request of this node. `took` is the time of a part of a command, and otherwise zero.
     #[inline]
     pub(crate) fn put(

@@ -70,6 +70,9 @@ impl LogShards {
         if confirms || self.core.links[link].incoming.echoed_round > echoed {
             self.on_echo(driver, link, confirms);
         }
+        if !self.closing.is_empty() {
+            self.go_on_closing(driver.store, now.wall, driver.out);
+        }
         self.look_for_freed_room();
         Ok(())
     }
@@ -175,6 +178,7 @@ impl LogShards {
             LogSection::Reads { .. }
             | LogSection::Horizon { .. }
             | LogSection::LeftBehind { .. }
+            | LogSection::Arrivals { .. }
             | LogSection::Await { .. }
             | LogSection::Changed { .. } => {
                 return self.on_hint(driver.now, driver.store, &source, (at, term), section);
@@ -228,6 +232,9 @@ impl LogShards {
             LogSection::Reads { hashes } => memory::on_reads(store, hashes),
             LogSection::Horizon { age } => links[source.link].horizon = Some(now.wall.saturating_sub(age)),
             LogSection::LeftBehind { shards } => links[source.link].disk.on_left_behind(shards),
+            LogSection::Arrivals { bytes } if term == shard.term => {
+                store.unpack_arrivals(shard.id, bytes, now.wall).ok_or(LogWireError)?;
+            }
             LogSection::Await { hash, .. } | LogSection::Changed { hash, .. } if view.shard(hash) != shard.id => {
                 return Err(LogWireError);
             }

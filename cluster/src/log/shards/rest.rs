@@ -95,6 +95,7 @@ impl LogShards {
         self.wait_for_busy_peers(ran_ms);
         self.core.links.on_tick(now, ran_ms, may_rest, rests);
         self.is_busy = self.core.links.iter().any(|link| link.follows && (!link.is_alive || link.holds_up()));
+        self.on_hand_over_tick(ran_ms);
         if rests && now < self.rest.walked_at + WALK_MS {
             return 0;
         }

@@ -35,7 +35,7 @@ impl LogShards {
         }
     }
 
-    /// For how long any core that this one has a link to has been busy, in all.
+    /// For how long any core that this one has a link to has been busy or handing over, in all.
     pub fn busy_ms(&self) -> Millis {
         self.busy_ms
     }

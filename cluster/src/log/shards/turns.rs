@@ -74,6 +74,9 @@ impl LogShards {
             self.peer_awaits.on_changes(store, &mut self.core.links, &self.view);
         }
         self.trim(store);
+        if !self.closing.is_empty() {
+            self.go_on_closing(store, now.wall, out);
+        }
         if self.core.leases.is_due {
             self.ask_for_leases(store);
         }

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::Millis;
+use crate::coding::{push_field, push_varint, take_array, take_field, take_varint};
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::stream::{ConsumerGroup, EntryId, StreamView};
 
@@ -63,7 +64,7 @@ impl StreamArrivals {
         self.kept.retain(|_, arrival| arrival.shard != shard);
     }
 
-    fn keep(&mut self, hash: KeyHash, arrival: StreamArrival, bytes: usize, now: Millis) {
+    fn keep(&mut self, name: (KeyHash, u64), arrival: StreamArrival, bytes: usize, now: Millis) {
         while let Some(&(name, at, size)) = self.order.front()
             && (at + KEPT_MS < now || self.bytes + bytes > MOST_BYTES)
         {
@@ -71,10 +72,9 @@ impl StreamArrivals {
             self.order.pop_front();
             self.bytes -= size;
         }
-        (self.count, self.bytes) = (self.count + 1, self.bytes + bytes);
-        self.kept.insert((hash, self.count), arrival);
-        self.order.push_back(((hash, self.count), now, bytes));
-        self.wanted.iter_mut().for_each(|streams| _ = streams.remove(&hash));
+        (self.count, self.bytes) = (self.count.max(name.1), self.bytes + bytes);
+        self.kept.insert(name, arrival);
+        self.order.push_back((name, now, bytes));
     }
 
     fn wanted_after(&self, hash: KeyHash) -> Option<EntryId> {
@@ -126,7 +126,9 @@ impl StreamArrivals {
             let groups = stream.0.range(stream.groups()).take(MOST_GROUPS).map(ConsumerGroup::of);
             let groups =
                 groups.filter(|(_, group)| group.last < first).map(|(name, _)| keyspace.locate(name)).collect();
-            self.keep(hash, StreamArrival { key, shard, at: now, entries, groups, is_moved: false }, bytes, now);
+            let arrival = StreamArrival { key, shard, at: now, entries, groups, is_moved: false };
+            self.keep((hash, self.count + 1), arrival, bytes, now);
+            self.wanted.iter_mut().for_each(|streams| _ = streams.remove(&hash));
         }
     }
 
@@ -160,4 +162,81 @@ impl StreamArrivals {
         last.groups.swap_remove(last.groups.iter().position(|known| *known == group)?);
         Some(mark)
     }
+}
+
+/// A primary that hands its shard over passes these notes on. Numbers are varints, and a list begins with its length.
+///
+/// ```text
+///   count [hash id:u128] [key:field mark is_moved [group] [id:u128 [word:field]]]
+/// ```
+impl StreamArrivals {
+    /// The notes of a shard; no bytes if it has none.
+    pub(crate) fn pack(&self, keyspace: Keyspace, shard: ShardId, now: Millis) -> Vec<u8> {
+        let from_shard = self.wanted.iter().map(|streams| streams.range(keyspace.first_hash(shard)..));
+        let wanted =
+            Vec::from_iter(from_shard.flat_map(|it| it.take_while(|(hash, _)| keyspace.shard(**hash) == shard)));
+        let kept = self.kept.range((keyspace.first_hash(shard), 0)..).take_while(|(_, arrival)| arrival.shard == shard);
+        let (kept, mut bytes) = (Vec::from_iter(kept.filter(|(_, arrival)| now <= arrival.at + KEPT_MS)), Vec::new());
+        if wanted.is_empty() && kept.is_empty() {
+            return bytes;
+        }
+        push_varint(&mut bytes, self.count);
+        push_list(&mut bytes, &wanted, |to, (hash, after)| {
+            push_varint(to, hash.0);
+            to.extend(after.0.to_le_bytes());
+        });
+        push_list(&mut bytes, &kept, |to, ((_, mark), arrival)| {
+            push_field(to, &arrival.key);
+            [*mark, arrival.is_moved.into()].into_iter().for_each(|number| push_varint(to, number));
+            push_list(to, &arrival.groups, |to, group| push_varint(to, group.0));
+            push_list(to, &arrival.entries, |to, (id, words)| {
+                to.extend(id.0.to_le_bytes());
+                push_list(to, words, |to, word| push_field(to, word));
+            });
+        });
+        bytes
+    }
+
+    /// Takes the notes of another store, so that the marks of its readers hold here. `None` if they are malformed.
+    pub(crate) fn unpack(&mut self, keyspace: Keyspace, shard: ShardId, mut bytes: &[u8], now: Millis) -> Option<()> {
+        let from = &mut bytes;
+        let take_id = |from: &mut &[u8]| take_array(from).map(u128::from_le_bytes).map(EntryId);
+        let count = take_varint(from).filter(|count| *count <= u64::MAX / 4)?;
+        self.count = self.count.max(count);
+        self.forget(shard);
+        for _ in 0..take_varint(from)? {
+            self.expect(KeyHash(take_varint(from)?), take_id(from)?);
+        }
+        for _ in 0..take_varint(from)? {
+            let (key, mark, is_moved) = (take_field(from)?, take_varint(from)?, take_varint(from)? > 0);
+            let (hash, mut size) = (keyspace.locate(key), PER_ARRIVAL + key.len());
+            let mut grow = |bytes: usize| {
+                size += PER_WORD + bytes;
+                (size <= LONGEST).then_some(())
+            };
+            let groups = take_list(from, MOST_GROUPS, |from| take_varint(from).map(KeyHash))?;
+            let entries = take_list(from, LONGEST, |from| {
+                let id = grow(0).and(take_id(from))?;
+                let word = |from: &mut &[u8]| take_field(from).and_then(|word| grow(word.len()).map(|()| word.into()));
+                Some((id, take_list(from, LONGEST, word)?))
+            })?;
+            (keyspace.shard(hash) == shard && mark <= count).then_some(())?;
+            self.keep(
+                (hash, mark),
+                StreamArrival { key: key.into(), shard, at: now, entries, groups, is_moved },
+                size,
+                now,
+            );
+        }
+        from.is_empty().then_some(())
+    }
+}
+
+fn push_list<T>(to: &mut Vec<u8>, items: &[T], push: impl Fn(&mut Vec<u8>, &T)) {
+    push_varint(to, items.len() as u64);
+    items.iter().for_each(|item| push(to, item));
+}
+
+fn take_list<T>(from: &mut &[u8], most: usize, mut take: impl FnMut(&mut &[u8]) -> Option<T>) -> Option<Vec<T>> {
+    (0..take_varint(from).filter(|len| *len <= most as u64)?).map(|_| take(from)).collect()
 }

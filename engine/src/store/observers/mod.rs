@@ -77,10 +77,6 @@ impl KeyObservers {
         }
     }
 
-    pub(super) fn on_role(&mut self, shard: crate::hash::ShardId) {
-        self.arrivals.forget(shard);
-    }
-
     pub(super) fn changed_all(&mut self) {
         if let Some(changes) = &mut self.changes {
             changes.on_change_of_all();

@@ -262,7 +262,8 @@ impl World {
         let text = || error.map_or(format!("end {number}: {told:?}"), |error| format!("end {number}: {error:?}"));
         self.trace.note(self.time, node, Some(op.shard), text);
         let allowed = (self.options.timeout_ms + self.log.allowance_ms + 250) * MS + self.excused_since(node, op.call);
-        if self.time - op.call > allowed && self.nodes[node].stood_until <= op.call {
+        let began = self.log.renewed_at.get(&node).map_or(op.call, |at| op.call.max(*at));
+        if self.time - began > allowed && self.nodes[node].stood_until <= op.call {
             return self.violate(Rule::Liveness, format!("past its deadline: {op}"));
         }
         if op.client == LAST {
