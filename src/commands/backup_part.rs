@@ -206,7 +206,7 @@ type HeldCore = (LogCut, Vec<(u16, u64, u64)>);
 fn hold_core(core: &CoreRc, epoch: u64, until: Instant) -> Result<HeldCore, &'static str> {
     core.keep();
     if pause_transactions(core, HOLD) {
-        return Err("a transaction over several shards does not end");
+        return Err("a flush or a transaction over several shards does not end");
     }
     let (part, state) = (core.cluster_part.borrow(), &mut *core.state.borrow_mut());
     let log = part.as_ref().and_then(|part| part.log()).filter(|log| log.view().map.epoch == epoch).ok_or(NEW_MAP)?;

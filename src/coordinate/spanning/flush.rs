@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use gridkv_cluster::log::DiskRoom;
 use gridkv_cluster::map::LOG_4_VERSION;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Level;
@@ -103,7 +104,9 @@ fn refuses_parts(core: &CoreRc) -> bool {
 async fn lacks_disk(core: &CoreRc) -> bool {
     let look = |core: &CoreRc| {
         let mut shards = core.state.borrow().store.owned().map(ShardId);
-        core.replicated_log().is_some_and(|log| shards.any(|shard| log.disk_shortage(shard).is_some()))
+        core.replicated_log().is_some_and(|log| {
+            shards.any(|shard| log.disk_shortage(shard).is_some_and(|it| it.room > DiskRoom::Removals))
+        })
     };
     each_core(core, look).await.contains(&true)
 }
