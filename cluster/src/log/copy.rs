@@ -203,7 +203,9 @@ impl ShardCopy {
     #[inline]
     pub(super) fn position_of_read(&self, runner: &mut impl RequestRunner) -> LogPosition {
         let index = runner.take_frozen_index().unwrap_or(self.applied).min(self.log.commit());
-        self.log.position(index).unwrap_or(LogPosition { term: 0, index })
+        // The log may have been trimmed while a long reply was written.
+        let term = self.log.position(index.max(self.log.base())).map_or(0, |at| at.term);
+        LogPosition { term, index }
     }
 
     pub(super) fn invariants(&self) {

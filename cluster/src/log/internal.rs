@@ -91,6 +91,7 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
         self.runner.take_frozen_index()
     }
 
+    #[inline]
     fn writer(&mut self, token: u64) -> Option<u64> {
         self.runner.writer(token)
     }

@@ -596,7 +596,10 @@ impl OwnRequest {
         }
         if is_alone && !meets_tail(cx, runner, &self.bytes) {
             // No position tells by which time such a read has hidden expired keys, so it runs in its order.
-            if !self.chain.awaits_earlier {
+            if self.chain.awaits_earlier {
+                // The earlier read has a deadline of its own, which may be later.
+                self.deadline = self.deadline.max(cx.now.mono + cx.core.limits.timeout_ms);
+            } else {
                 self.read_here(cx, route.copy, runner, false);
             }
             return;
