@@ -348,6 +348,7 @@ impl<'a> FollowingExporter<'a> {
             }
         }
         if !values.is_empty() {
+            source.confirm_reads()?;
             let changes = Vec::from_iter(values.iter().map(|(key, value)| (key, value.as_change())));
             changes.iter().try_for_each(|(key, value)| target.admit(key, value))?;
             let mut writes = TargetWrites::new(&mut target.ledger, &target.terms, &[]);

@@ -10,6 +10,7 @@ use gridkv_net::feed::random_seed;
 
 use super::change::{FedEdits, FedValue};
 use crate::client::{NodeAccess, ServerRole};
+use crate::refusal::Refusal;
 use crate::server::{CommandWord, DatabaseKey, ServerCommand, ServerFault, ServerLink, ServerReply};
 
 /// The versions of a cluster are at most so far from the clock of one node.
@@ -82,6 +83,18 @@ impl ExportSource {
         if facts.get("slave_left_out").or(facts.get("cluster_following")).is_some() {
             let hint = "send REPLICAOF NO ONE first: if that server is the target, each write would go round for ever";
             return Err(ServerFault::lasting(format!("{address} follows another server"), hint));
+        }
+        Ok(())
+    }
+
+    /// Fails if a shard has lost data since the last check, so that a lost key does not pass for a deleted one. The
+    /// next connection then judges the origin.
+    pub(super) fn confirm_reads(&mut self) -> Result<(), ServerFault> {
+        let before: Option<u64> = self.link.facts.number("feed_shard_losses");
+        self.check()?;
+        let now: Option<u64> = self.link.facts.number("feed_shard_losses");
+        if now > before {
+            return Err(ServerFault::Passing(Refusal::new(format!("a shard of {} has lost data", self.link.address))));
         }
         Ok(())
     }

@@ -50,6 +50,9 @@ impl TargetSweep {
         progress.swept += keys.len();
         keys.retain(|key| slots.contains(&gridkv::slot_of(&key.name)));
         let surplus = source.lacking(keys)?;
+        if !surplus.is_empty() {
+            source.confirm_reads()?;
+        }
         surplus.iter().for_each(|key| target.ledger.forget(key));
         target.commit(surplus.iter().map(|key| ServerCommand::on(key, "UNLINK", &[])).collect())?;
         progress.removed += surplus.len();
