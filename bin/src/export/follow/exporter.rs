@@ -42,8 +42,6 @@ pub(super) struct FollowingExporter<'a> {
     nodes: Vec<String>,
     given: usize,
     node: usize,
-    /// Whether `--replace` still counts. It is about the source that the process meets first.
-    may_replace: bool,
     /// See [`ExportTarget::claim`].
     number: Option<u64>,
     /// Until the target is claimed, a fault is most likely a mistake of the command line.
@@ -102,7 +100,6 @@ impl<'a> FollowingExporter<'a> {
             given: nodes.len(),
             nodes,
             node: 0,
-            may_replace: order.replaces && !order.finishes,
             number: None,
             has_begun: false,
             is_releasing: false,
@@ -301,7 +298,6 @@ impl<'a> FollowingExporter<'a> {
         if let Some(failure) = target.write(commands, false)? {
             say(&format!("warning: {failure}; the key is copied again"));
         }
-        self.may_replace = false;
         self.progress.changes += batch.changes.len();
         if batch.state == FeedState::Current {
             self.progress.on_current(asked_at);
@@ -324,7 +320,7 @@ impl<'a> FollowingExporter<'a> {
         }
         match stored.map_or(Ok(origin), |stored| origin.after(stored)) {
             Ok(origin) => Ok((origin, false)),
-            Err(_) if self.may_replace || self.order.allows_emptying => Ok((origin, true)),
+            Err(_) if self.order.allows_emptying => Ok((origin, true)),
             Err(why) => Err(ServerFault::lasting(
                 format!("{address} {why}, so {target} may have the only copy of newer data, which it keeps"),
                 "check --from; if the target is to lose that data, run the export once with --allow-emptying",

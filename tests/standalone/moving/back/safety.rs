@@ -28,10 +28,11 @@ fn another_source_with_most_of_the_keys_changes_the_target_only_on_demand() {
         let running = exporter(node.resp, server.address, &[]);
         until_said(&running, "following");
         assert_ends(exporter(other.resp, server.address, &["--replace", "--finish"]), 1, "only copy");
+        assert_ends(exporter(other.resp, server.address, &["--replace"]), 1, "only copy");
         assert_compared([node.resp, server.address], &[], 0, &["equal"]);
         run_all(&mut node.connect(), "SET order 2");
         until_reply(&mut server.connect(), "GET order", Reply::bulk("2"));
-        let _forced = exporter(other.resp, server.address, &[if is_member { "--replace" } else { "--allow-emptying" }]);
+        let _forced = exporter(other.resp, server.address, &["--allow-emptying"]);
         until_reply(&mut server.connect(), "GET order", Reply::Null);
     }
 }
