@@ -56,11 +56,13 @@ impl<'a> TallyEntry<'a> {
     }
 }
 
+type TalliedNames = BTreeMap<Box<[u8]>, (bool, u64)>;
+
 /// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct ChannelTally {
     /// For each of [`KINDS`]: whether a name is a beginning, and its messages.
-    names: [BTreeMap<Box<[u8]>, (bool, u64)>; 2],
+    names: [TalliedNames; 2],
     /// By so many bytes its names are shorter than [`LONGEST_NAME`], at least.
     shortened: usize,
 }
