@@ -26,6 +26,10 @@ pub(crate) struct NamedMaster {
     pub(crate) stands_back: bool,
     /// Set while this node is the master, if it has reported the role of a replica before.
     pub(crate) promotion: Option<MasterPromotion>,
+    /// When this node has last ceased to be the master.
+    pub(crate) demoted_at: Option<Instant>,
+    /// When a look has last found a node newly down or gone.
+    pub(crate) lost_node_at: Option<Instant>,
     pub(crate) was_asked: bool,
     pub(crate) is_looking: bool,
 }
@@ -62,10 +66,10 @@ impl SentinelView {
         std::iter::once(&self.master).chain(&self.replicas)
     }
 
-    /// Whether the `old` view's master, or a replica that was up in it, is down or gone.
+    /// Whether a node that is up in the `old` view is down or gone.
     pub(crate) fn has_lost_node_since(&self, old: &SentinelView) -> bool {
         let up = BTreeSet::from_iter(self.nodes().filter(|node| node.is_up).map(|node| node.at));
-        !up.contains(&old.master.at) || old.replicas.iter().any(|node| node.is_up && !up.contains(&node.at))
+        old.nodes().any(|node| node.is_up && !up.contains(&node.at))
     }
 
     /// The other nodes as Sentinels. A client of a Sentinel port must be sent only to further such ports.

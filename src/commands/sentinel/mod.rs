@@ -39,7 +39,7 @@ pub(super) async fn other_master(core: &CoreRc, caller: &Caller) -> Option<Socke
     let client = caller.client.id;
     let look = async move |core: &CoreRc| {
         let master = master::look(core).await.ok()?.master;
-        with_control(core, |control| control.sentinel.promotion.iter_mut().for_each(|it| it.on_role_asked(client)));
+        promoted::on_role_asked(core, client, master.is_here).await;
         (!master.is_here).then_some(master.at)
     };
     on_first_core(core, look).await?
