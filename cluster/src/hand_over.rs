@@ -7,8 +7,8 @@
 //!   leader ── the change ──▶ the map
 //! ```
 //!
-//! A long reply, a keyspace event and the entry that wakes a reader exist only at the primary. No rule of safety depends
-//! on a hand-over: if one of its waits runs out, the change is a failover.
+//! A long reply, a keyspace event and the entry that wakes a reader exist only at the primary. No rule of safety
+//! depends on a hand-over: if one of its waits runs out, the change is a failover.
 //!
 //! Not here: the leader's part (`control/hand_over.rs`), and a core's (`log/shards/hand_over.rs`).
 

@@ -77,7 +77,8 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
 /// Goes on with ending the connections of a core.
 pub(super) fn end_clients(core: &CoreRc) -> OwedToClients {
     core.kick();
-    core.connections.borrow_mut().as_mut().map_or(OwedToClients::Nothing, |all| all.end_all(Instant::now()))
+    let is_cut_off = core.replicated_log().is_some_and(|log| log.view().isolated);
+    core.connections.borrow_mut().as_mut().map_or(OwedToClients::Nothing, |all| all.end_all(Instant::now(), is_cut_off))
 }
 
 /// Ends the connections of all cores while the node is still a member, and says when no request is under way.

@@ -46,7 +46,8 @@ impl Connections {
     }
 
     /// Takes no further requests, and closes the connections that are through. Call it until nothing is owed.
-    pub(crate) fn end_all(&mut self, now: Instant) -> OwedToClients {
+    /// If the node `is_cut_off`, its requests may never end, and count as a standstill.
+    pub(crate) fn end_all(&mut self, now: Instant, is_cut_off: bool) -> OwedToClients {
         let Connections { ring, table, .. } = self;
         table.held_back.clear();
         let (mut port, mut owed, mut output) = (ring.port(), OwedToClients::Nothing, 0);
@@ -75,7 +76,7 @@ impl Connections {
             mark(&mut table.marked, conn);
         }
         let progress = table.ending.get_or_insert(EndingProgress { began: now, output: (output, now) });
-        if progress.output.0 != output || owed == OwedToClients::Replies {
+        if progress.output.0 != output || owed == OwedToClients::Replies && !is_cut_off {
             progress.output = (output, now);
         }
         match now < (progress.began + PATIENCE).min(progress.output.1 + STANDSTILL) {
