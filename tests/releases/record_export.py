@@ -20,25 +20,25 @@ BEFORE += ["XREADGROUP GROUP g ann COUNT 1 STREAMS log >"]
 DUE, NEW = "RPUSH due a", "RPUSH new a"
 
 
-def ask(port, line):
+def ask(port: str, line: str) -> list[str]:
     command = ["redis-cli", "-p", port, *line.split()]
     return subprocess.run(command, capture_output=True, text=True, check=False).stdout.splitlines()
 
 
-def until(port, line, reply):
+def until(port: str, line: str, reply: str) -> None:
     deadline = time.monotonic() + 60
     while ask(port, line) != [reply]:
         assert time.monotonic() < deadline, line
         time.sleep(0.05)
 
 
-def start(stack, *command):
+def start(stack: ExitStack, *command: str) -> subprocess.Popen[bytes]:
     process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
     stack.callback(process.kill)
     return process
 
 
-def record(stack, name, node):
+def record(stack: ExitStack, name: str, node: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
         source, target = (str(it.getsockname()[1]) for it in (one, other))
     start(stack, node, "--listen", f"127.0.0.1:{source}", "--peer-listen", "none", "--http", "none", "--cores", "1")
