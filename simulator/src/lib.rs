@@ -217,7 +217,8 @@ mod tests {
     #[test]
     fn a_few_seeds_with_leases() {
         let mut leased = [0; 2];
-        for options in [Options::of_log(1, 6), Options::of_log_on_disk(5, 6).with_transactions()] {
+        for options in [Options::of_log(1, 6), Options::of_log(3, 6), Options::of_log_on_disk(5, 6).with_transactions()]
+        {
             let run = run(&options.with_leases(), Planted::default());
             assert_eq!(run.violation, None);
             leased = [0, 1].map(|at| leased[at] + run.stats.leased[at]);
