@@ -21,12 +21,14 @@ use crate::planner::PlannerView;
 
 /// The time between two orders.
 const REPEAT_MS: Millis = 100;
-/// A primary that sends no report for so long is not waited for. An older report says nothing: its shards may be open.
+/// A primary that sends no report for so long is not waited for. A failover replaces a dead one much sooner.
+const SILENT_MS: Millis = 3000;
+/// An older report says nothing: its shards may be open again.
 const REPORT_MS: Millis = 1000;
 /// The longest wait for primaries that do report.
 const PATIENCE_MS: Millis = 10_000;
 /// For how long the shards stay closed while the change is proposed.
-const PROPOSAL_MS: Millis = 1000;
+const PROPOSAL_MS: Millis = 3000;
 /// For so long after the voters have not answered, changes close no shards: each further try would stop them in vain.
 const UNORDERED_MS: Millis = 10_000;
 
@@ -127,9 +129,10 @@ impl HandOverLeader {
             // This node has stood still, so the silence of the others says nothing.
             open.heard_at.values_mut().for_each(|at| *at = now);
         }
-        let is_recent = |at: Option<&Millis>| at.is_some_and(|at| now < at + REPORT_MS);
+        let is_recent = |at: Option<&Millis>, ms: Millis| at.is_some_and(|at| now < at + ms);
         let is_awaited = |ending: &EndingTerm| {
-            is_recent(open.heard_at.get(&placement(ending).primary)) && !is_recent(open.through_at.get(&ending.shard))
+            is_recent(open.heard_at.get(&placement(ending).primary), SILENT_MS)
+                && !is_recent(open.through_at.get(&ending.shard), REPORT_MS)
         };
         let change = open.change.take_if(|_| open.until <= now || !open.terms.iter().any(is_awaited));
         if change.is_some() {

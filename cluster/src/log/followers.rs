@@ -155,7 +155,7 @@ impl LogFollower {
 
     /// Whether it takes records and answers, as far as a hand-over can tell.
     pub(super) fn is_responsive(&self, links: &CoreLinks) -> bool {
-        self.is_whole && links[self.link].is_responsive() && links[self.link].disk.room == DiskRoom::Plenty
+        self.next.is_some() && links[self.link].is_responsive() && links[self.link].disk.room == DiskRoom::Plenty
     }
 
     /// Whether it has the records up to this commit, and has been sent all that it needs to commit them.

@@ -223,8 +223,7 @@ impl Primary {
             self.echo_at = now + RETRY_MS / 2;
             self.followers.ask_for_echo(&mut cx.core.links);
         }
-        // During a hand-over their senders wait beyond their deadlines.
-        if !self.waiters.is_empty() && (!self.is_closed || copy.log.commit() == copy.log.last().index) {
+        if !self.waiters.is_empty() {
             self.waiters.expire(cx, now);
             is_due = true;
         }
@@ -384,7 +383,7 @@ impl Primary {
         let demand =
             if answer == WaiterAnswer::Reply(ReplyKind::Skipped) { Demand::Commit } else { demand_here(cx, request) };
         // The first answer may still wait, with the reply that the record could not keep.
-        if !self.waiters.has(origin, request.id) {
+        if !self.waiters.renew(cx, origin, request.id) {
             let bytes = cx.core.copy_of(note);
             self.waiters.add_write(cx, demand, waiting(cx, (origin, request.id), index, answer, bytes));
         }

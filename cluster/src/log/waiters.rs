@@ -12,12 +12,16 @@ use std::collections::VecDeque;
 
 use gridkv_engine::Millis;
 
+use super::api::KEPT_REPLY;
 use super::context::ShardContext;
 use super::followers::Followers;
 use super::wire::{Demand, LogSection, ReplyKind};
 use crate::ids::NodeNo;
 use crate::map::majority;
 use crate::planted::Bug;
+
+/// The long reply of a write waits for so many timeouts after its sender has last asked.
+const TIMEOUTS_OF_LONG_REPLY: Millis = 3;
 
 /// What is said when the wait is over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +64,14 @@ impl WaitingReply {
         cx.core.recycle(bytes);
     }
 
+    /// No record has the long reply of a write, and long messages or a hand-over put its sender's deadline off.
+    #[inline]
+    fn keep_if_long(&mut self, cx: &ShardContext<'_>) {
+        if self.bytes.len() > KEPT_REPLY {
+            self.expires_at = cx.now.mono + TIMEOUTS_OF_LONG_REPLY * cx.core.limits.timeout_ms;
+        }
+    }
+
     /// Counts it on its link, or ends that.
     #[inline]
     fn reserve(&self, cx: &mut ShardContext<'_>, begins: bool) {
@@ -100,10 +112,12 @@ impl WaitingReplies {
         self.committing.iter().any(|(round, _)| *round == 0)
     }
 
-    /// Whether the reply to that request waits.
-    pub(super) fn has(&self, origin: NodeNo, id: u64) -> bool {
-        let replies = self.committing.iter().map(|waiter| &waiter.1).chain(self.others.iter().map(|waiter| &waiter.1));
-        replies.filter(|reply| reply.answer != WaiterAnswer::At).any(|reply| (reply.origin, reply.id) == (origin, id))
+    /// Keeps the reply to that request, whose sender has asked again. Returns false if it does not wait here.
+    pub(super) fn renew(&mut self, cx: &ShardContext<'_>, origin: NodeNo, id: u64) -> bool {
+        let mut replies =
+            self.committing.iter_mut().map(|it| &mut it.1).chain(self.others.iter_mut().map(|it| &mut it.1));
+        let reply = replies.find(|reply| reply.answer != WaiterAnswer::At && (reply.origin, reply.id) == (origin, id));
+        reply.map(|reply| reply.keep_if_long(cx)).is_some()
     }
 
     /// Whether a reply waits for replicas to apply its record.
@@ -119,7 +133,8 @@ impl WaitingReplies {
     }
 
     #[inline]
-    pub(super) fn add_write(&mut self, cx: &mut ShardContext<'_>, demand: Demand, reply: WaitingReply) {
+    pub(super) fn add_write(&mut self, cx: &mut ShardContext<'_>, demand: Demand, mut reply: WaitingReply) {
+        reply.keep_if_long(cx);
         reply.reserve(cx, true);
         match demand {
             Demand::Commit => self.committing.push_back((0, reply)),

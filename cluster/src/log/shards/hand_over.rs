@@ -72,7 +72,7 @@ fn has_said_all(shard: &LoggedShard, store: &Store, links: &CoreLinks) -> bool {
     // One that is still being promoted has run nothing.
     let Some(primary) = shard.as_primary() else { return true };
     let (log, followers) = (&shard.copy.log, &primary.followers);
-    let may_commit = followers.reached(|follower| follower.is_responsive(links).into()) > 0;
+    let may_commit = followers.reached(|follower| (follower.is_whole && follower.is_responsive(links)).into()) > 0;
     let mut awaited = followers.all.iter().filter(|follower| follower.counts() && follower.is_responsive(links));
     store.recorder().role(shard.id) != ShardRole::Open
         && store.recorder().untaken_changes(shard.id).is_empty()
@@ -81,7 +81,7 @@ fn has_said_all(shard: &LoggedShard, store: &Store, links: &CoreLinks) -> bool {
             || log.commit() == log.last().index
                 && !primary.waiters.has_committing()
                 && !(primary.waiters.has_unusual()
-                    && followers.all.iter().all(|it| !it.counts() || it.is_responsive(links)))
+                    && followers.all.iter().all(|it| !it.counts() || it.is_whole && it.is_responsive(links)))
                 && awaited.all(|follower| follower.knows_commit(log.commit())))
 }
 
@@ -176,7 +176,9 @@ mod tests {
 
     use super::*;
     use crate::log::testing::TrioWorld;
+    use crate::log::{LogRequest, RequestKind};
     use crate::map::{Map, MapChange, ShardStep, Transition};
+    use crate::quorum::Level;
 
     fn world_with_replies_of(bytes: usize) -> TrioWorld {
         let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
@@ -235,6 +237,24 @@ mod tests {
         assert!(world.nodes[0].0.under_way() > 20);
         world.run(1400, 0);
         assert_eq!((world.runner.ended as u64, world.runner.refused), (world.written, 0));
+    }
+
+    /// With the level `all` the primary keeps the reply until the distant third node has confirmed.
+    #[test]
+    fn a_long_reply_waits_as_long_as_its_sender() {
+        let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+        (world.runner.padding, world.delays) = (2000, [1, 1, 6000]);
+        let (log, store) = &mut world.nodes[0];
+        let mut keys = (0u64..).map(u64::to_le_bytes);
+        let key = keys.find(|key| log.view().placement_of(store.locate(key)).primary == NodeNo(2)).unwrap();
+        let (hash, kind, level) = (store.locate(&key), RequestKind::Conditional, Level::All);
+        log.begin(world.now, LogRequest { token: 0, hash, kind, level, bytes: &[&key] });
+        for _ in 0..65 {
+            let of_other_shards = HandOverOrder { sent: 0, terms: Vec::new() };
+            world.nodes[0].0.on_hand_over(world.now.mono, NodeNo(1), &of_other_shards, &mut Outbox::new());
+            world.run(100, 0);
+        }
+        assert_eq!(world.runner.last, Some(Ok(2001)));
     }
 
     #[test]
