@@ -111,6 +111,17 @@ fn a_join_and_a_drain_lose_nothing_with_one_copy_or_three() {
     }
 }
 
+/// The requests that have waited for a new primary run all at once, as those of this pipeline do.
+#[test]
+fn a_burst_of_pops_loses_no_reply_to_a_full_link() {
+    let cluster = Cluster::of_three_with(&FLAGS);
+    let (mut client, job) = (cluster.nodes[2].connect(), "j".repeat(1_000_000));
+    (0..32).for_each(|queue| assert_eq!(client.call(&["RPUSH", &format!("q{queue}"), &job]), Reply::Integer(1)));
+    for reply in pipeline(&mut client, (0..32).map(|queue| format!("LPOP q{queue}"))) {
+        assert!(reply == Reply::bulk(&job), "{:.200}", flat(&reply));
+    }
+}
+
 /// The client reads late and sends on, which makes the kernel drop the output of a socket that is closed.
 #[test]
 fn a_stopping_node_delivers_each_element_that_it_has_popped() {

@@ -13,7 +13,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::buffer::reserve_long;
 use gridkv_engine::hash::{ShardCount, ShardId};
 
-use super::api::DiskRoom;
+use super::api::{DiskRoom, KEPT_REPLY};
 use super::distance::LinkDistance;
 use super::parts::{LinkPayloads, ReplyHead};
 use super::stream::{IncomingStream, OutgoingStream, SentRecord};
@@ -41,6 +41,9 @@ const MESSAGE_BYTES: usize = 256 << 10;
 /// A [part](super::parts) has this share of the window. If that is fewer bytes than so many, payloads go whole.
 const PARTS_OF_WINDOW: usize = 16;
 const LEAST_PART: usize = 64;
+
+/// While so many bytes of replies wait for a link, its peer's conditional writes wait, too.
+const MOST_REPLY_BYTES: usize = 32 << 20;
 
 /// Few records in a stream have fewer bytes.
 const LEAST_RECORD: usize = 64;
@@ -204,6 +207,13 @@ impl CoreLink {
     #[inline]
     pub(super) fn is_answering(&self, id: u64) -> bool {
         self.payloads.as_ref().is_some_and(|payloads| payloads.has_reply(id))
+    }
+
+    /// Whether so many replies wait for it that no write may add a long one.
+    #[inline]
+    pub(super) fn is_flooded(&self) -> bool {
+        // One long reply holds up no writes.
+        self.payloads.as_ref().is_some_and(|it| it.replies() > 1 && self.reserved + it.reply_bytes() > MOST_REPLY_BYTES)
     }
 
     /// Whether some request of the peer to this shard has such a reply.
@@ -580,18 +590,18 @@ impl CoreLinks {
 
     /// Adds a reply. Returns its buffer, unless the link keeps that to send it in parts.
     #[inline]
-    pub(super) fn reply(&mut self, link: LinkIndex, head: ReplyHead, mut bytes: Vec<u8>) -> Vec<u8> {
+    pub(super) fn reply(&mut self, link: LinkIndex, head: ReplyHead, bytes: Vec<u8>) -> Vec<u8> {
         // This one answers a repetition of the request, and may only say that the reply is lost.
         if self[link].is_answering(head.id) {
             return bytes;
         }
-        if self.is_long(bytes.len()) {
+        // A full queue would drop the reply, which no record has.
+        let beyond_slack = || (self[link].unechoed() + bytes.len()).saturating_sub(self.window / 2);
+        if self.is_long(bytes.len()) || bytes.len() > KEPT_REPLY && self.is_long(beyond_slack()) {
             self.last_payload += 1;
             let number = self.last_payload;
-            match self[link].payloads.get_or_insert_default().add_reply(number, head, bytes) {
-                Ok(()) => return Vec::new(),
-                Err(refused) => bytes = refused,
-            }
+            self[link].payloads.get_or_insert_default().add_reply(number, head, bytes);
+            return Vec::new();
         }
         self.send(link, head.shard, head.term, &head.with(&bytes));
         bytes

@@ -1,4 +1,5 @@
 //! A request or a reply that is longer than the window of its link goes in parts, over several turns (version 8).
+//! So does a reply that no record keeps, if it finds the window full.
 //!
 //! ```text
 //!   Part at 0 ─ Part ─ … ─ Part at the end, which holds the `Forward` or the `Reply` without its bytes
@@ -17,8 +18,6 @@ use gridkv_engine::hash::ShardId;
 
 use super::wire::{LogSection, PayloadPart, ReplyKind};
 
-/// Further replies go whole.
-const MOST_REPLIES: usize = 4;
 /// A request that has not tried to go on for so long has ended, and the next may begin.
 const REQUEST_MS: Millis = 200;
 /// Replies and arriving payloads are dropped if they get no further in this time.
@@ -110,13 +109,13 @@ impl LinkPayloads {
         self.request.take_if(|sent| sent.send_next(bytes, whole, send)).is_some()
     }
 
-    /// Takes a reply, or gives its bytes back if too many wait.
-    pub(super) fn add_reply(&mut self, number: u64, head: ReplyHead, bytes: Vec<u8>) -> Result<(), Vec<u8>> {
-        if self.replies.len() >= MOST_REPLIES {
-            return Err(bytes);
-        }
+    /// Takes a reply. The peer's further requests wait while there are many.
+    pub(super) fn add_reply(&mut self, number: u64, head: ReplyHead, bytes: Vec<u8>) {
         self.replies.push_back((SentPayload { number, id: head.id, offset: 0, idle_ms: 0 }, head, bytes));
-        Ok(())
+    }
+
+    pub(super) fn reply_bytes(&self) -> usize {
+        self.replies.iter().map(|(.., bytes)| bytes.len()).sum()
     }
 
     pub(super) fn replies(&self) -> usize {
@@ -227,6 +226,16 @@ mod tests {
             assert_eq!(world.runner.last, Some(Ok(1 + reply)));
             assert!(most < LogLimits::default().window_bytes && all < request + reply + (1 << 20), "{most}, {all}");
         }
+    }
+
+    /// The driver drops what exceeds two windows, and no record has these replies.
+    #[test]
+    fn the_replies_to_a_burst_of_writes_wait_for_the_window() {
+        let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+        world.runner.padding = 1 << 20;
+        (0..50).for_each(|nth| begin(&mut world, nth % 5, 0));
+        let (most, _) = run_until(&mut world, 50);
+        assert!(most < 2 * LogLimits::default().window_bytes && world.runner.refused == 0, "{most}");
     }
 
     #[test]

@@ -297,6 +297,12 @@ impl Primary {
             return ServedRequest::Later;
         }
         let is_step = is_step(request.id);
+        if request.kind == RequestKind::Conditional
+            && token.is_none()
+            && cx.core.links.find(origin, cx.shard).is_some_and(|link| cx.core.links[link].is_flooded())
+        {
+            return ServedRequest::Later;
+        }
         if !is_step && steps::awaits_lock(cx, runner, request)
             || request.kind == RequestKind::Conditional && !is_at_hand(cx, runner, request.bytes)
         {
