@@ -26,6 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 pub const FREE_BYTES: usize = 4 << 10;
 /// How the error of [`ClientBudget::refusal`] begins.
 pub const NO_ROOM: &str = "OOM the request and its reply need";
+const HELD_BY_OTHERS: &str = "and other clients hold too much";
 /// A holder of up to this much may use the whole budget.
 const LITTLE: usize = 128 << 10;
 
@@ -267,11 +268,18 @@ impl ClientBudget {
         if is_beyond { &self.beyond } else { &self.used }
     }
 
+    /// Whether an encoded reply is a [`ClientBudget::refusal`] that may pass when other clients hold less.
+    pub fn blames_others(reply: &[u8]) -> bool {
+        reply.strip_prefix(b"-").is_some_and(|text| {
+            text.starts_with(NO_ROOM.as_bytes()) && memchr::memmem::find(text, HELD_BY_OTHERS.as_bytes()).is_some()
+        })
+    }
+
     /// The error for a request that gets no room.
     pub fn refusal(&self, holder: &Reservation, need: MemoryNeed) -> String {
         let (total, limit) = (holder.bytes.saturating_add(need.bytes), self.limit());
         let (why, cure) = match self.could_grant(holder, need) {
-            true => ("and other clients hold too much", "try again later"),
+            true => (HELD_BY_OTHERS, "try again later"),
             false => ("copies included, and one client may have only three quarters", "send or ask for less at once"),
         };
         format!(

@@ -15,7 +15,7 @@ use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Reservation, Room
 use gridkv_net::session::MemoryVerdict;
 
 /// How long a request waits for the memory of other clients.
-const LONGEST_WAIT_MS: Millis = 3000;
+pub(crate) const LONGEST_WAIT_MS: Millis = 3000;
 
 /// See the file's head.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ mod balance;
 pub(crate) mod connections;
 pub(crate) mod http;
 mod listening;
-mod memory;
+pub(crate) mod memory;
 mod revocation;
 mod scripts;
 mod strangers;

@@ -16,6 +16,7 @@ use gridkv_net::frame::OF_PRIMARY;
 use gridkv_net::request::{CallEnd, CallRefusal, RefusalContext, Request, StartObstacle};
 use gridkv_net::ring::ConnId;
 
+use super::room_wait::RoomWait;
 use super::{coordinated, give};
 use crate::clients::{Caller, WorkCall};
 use crate::cores::{CoreRc, Counted};
@@ -40,11 +41,18 @@ pub(super) fn answer(core: &CoreRc, conn: ConnId, caller: Caller, calls: Vec<Wor
 async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[WorkCall]) {
     let is_late = left[0].tried.get().is_late;
     let (mut reserved, mut admitted) = (Reservation::default(), if is_late { 0 } else { left.len() });
+    let mut room_wait = RoomWait::default();
     loop {
-        let replies = match admitted {
+        let mut replies = match admitted {
             0 => Vec::new(),
             _ => coordinated::first_of(core, (conn, &caller), &left[..admitted]).await,
         };
+        // A call cannot run again when later ones have run.
+        let only_reply: &[u8] = if let [(reply, _)] = &replies[..] { reply } else { b"" };
+        if let Some(pause) = room_wait.pause_after(core, left[0].spec, only_reply) {
+            replies.clear();
+            executor::sleep(pause).await;
+        }
         for (reply, took) in replies {
             let call = left.split_off_first().expect("each reply has its call");
             let (shown, end) = (|| super::shown(call.spec, &call.args()), CallEnd::of_reply(&reply));

@@ -91,6 +91,7 @@ mod process_metrics;
 pub(crate) mod readiness;
 mod replication;
 mod restart;
+mod room_wait;
 pub(crate) mod saving;
 pub(crate) mod scans;
 pub(crate) mod scripts;

@@ -24,7 +24,7 @@ use gridkv_engine::command::{Flags, Route};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::{Store, StoreError};
-use gridkv_net::budget::ClientBudget;
+use gridkv_net::budget::{ClientBudget, FREE_BYTES, Reservation};
 use gridkv_net::request::packed::Transaction;
 use gridkv_net::sequence::ALL_RUNS;
 
@@ -111,7 +111,8 @@ impl Core {
         let locked_at = state.lock_place().release(&owner);
         state.now = state.now.max(time);
         let mark = state.store.observers().event_mark();
-        let run = AssertUnwindSafe(|| apply(state, &owner.terms, share, (locked_at, time)));
+        let mut memory = Reservation::default();
+        let run = AssertUnwindSafe(|| apply(state, &owner.terms, share, (locked_at, time), &mut memory));
         let reply = catch_unwind(run).unwrap_or_else(|_| {
             state.metrics.panics += 1;
             Err(PANIC_REPLY.into())
@@ -129,7 +130,7 @@ impl Core {
         if let Some(done) = done {
             let (tell, logged) = state.kept.is_some().then(oneshot::channel).unzip();
             tell.into_iter().for_each(|tell| state.logging.push(tell));
-            self.answer_task(owner.terms.home, done, (reply, logged));
+            self.answer_task(owner.terms.home, done, (reply, memory, logged));
         }
         state.cold.on_unlocked();
         state.locks.take_hints(&owner).for_each(|(home, tell)| self.answer_task(home, tell, ()));
@@ -220,13 +221,14 @@ fn apply(
     terms: &LocalTerms,
     share: LocalShare,
     (locked_at, time): (Option<Millis>, Millis),
+    memory: &mut Reservation,
 ) -> Result<Vec<u8>, String> {
     let mut reply = Vec::new();
     match share {
         LocalShare::Nothing => {}
         LocalShare::Publishing(name, hashes, share) => {
             note_publisher(&mut state.messages, state.now, (name, &hashes), &mut reply);
-            reply.append(&mut apply(state, terms, *share, (locked_at, time))?);
+            reply.append(&mut apply(state, terms, *share, (locked_at, time), memory)?);
         }
         LocalShare::Commands(packed, protocol, is_limited) => {
             with_part(state, (terms, packed.len(), is_limited), |part| {
@@ -237,7 +239,11 @@ fn apply(
                 part.runner.now = time_of(terms.level, time);
                 part.committed_commands(&packed, protocol, &mut reply);
                 before.into_iter().for_each(|before| part.runner.store.budget_mut().restore_limits(before));
-            })
+            });
+            // The grant has ended with the run, and the next share would get the same room.
+            if is_limited && reply.len() > FREE_BYTES {
+                state.mesh.budget().count(memory, reply.len());
+            }
         }
         LocalShare::BeginFlush(database) => {
             let CoreState { store, now, .. } = state;

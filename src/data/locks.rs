@@ -21,6 +21,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, NumberMap};
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{LentEntry, Store};
+use gridkv_net::budget::Reservation;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::resp::Protocol;
 use gridkv_net::sequence::SequenceBallot;
@@ -154,8 +155,8 @@ pub(crate) enum LocalShare {
     Publishing(TicketName, Vec<u8>, Box<LocalShare>),
 }
 
-/// The reply of a share or the reason why it has failed, and who tells when the log has it.
-pub(crate) type ShareDone = (Result<Vec<u8>, String>, Option<oneshot::Receiver<()>>);
+/// The reply of a share or the reason why it has failed, its memory, and who tells when the log has it.
+pub(crate) type ShareDone = (Result<Vec<u8>, String>, Reservation, Option<oneshot::Receiver<()>>);
 
 /// A share on its way to its core.
 pub(crate) struct DecidedShare {

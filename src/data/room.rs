@@ -158,6 +158,11 @@ impl<'a> TransactionRoom<'a> {
         TransactionRoom { budget, left: granted + FREE_BYTES, more: Reservation::default() }
     }
 
+    /// The memory that was granted after its beginning.
+    pub(crate) fn into_reservation(self) -> Reservation {
+        self.more
+    }
+
     /// Takes the memory for the reply to one command.
     ///
     /// # Errors

@@ -346,6 +346,37 @@ fn clients_that_read_while_they_send_are_slowed_and_not_closed() {
     until_all_is_back(&node);
 }
 
+/// The reply of one core counts while it waits for that of the other. All requests come in the same turn.
+#[test]
+fn simultaneous_reads_over_two_cores_do_not_share_one_grant() {
+    let node = limited(2, &[]);
+    let mut clients = Vec::from_iter((0..40).map(|_| node.connect()));
+    for (n, client) in clients.iter_mut().enumerate() {
+        for key in words(&format!("{{a}}{n} {{b}}{n}")) {
+            assert_eq!(client.call(&[b"SET".to_vec(), key, value(n, MIB / 4)]), Reply::ok());
+        }
+    }
+    let (before, sent) = (node.peak_memory(), std::time::Instant::now());
+    node.signal(libc::SIGSTOP);
+    for (n, client) in clients.iter_mut().enumerate() {
+        client.send_raw(&encode(&words(&format!("MGET{}", format!(" {{a}}{n} {{b}}{n}").repeat(8)))));
+    }
+    node.signal(libc::SIGCONT);
+    std::thread::scope(|scope| {
+        for mut client in clients {
+            scope.spawn(move || match client.receive() {
+                reply if reply.is_error() => {
+                    assert_refused(&reply);
+                    assert!(sent.elapsed() >= Duration::from_secs(3), "it has not waited for the others");
+                }
+                reply => assert_eq!(reply.elements().len(), 16),
+            });
+        }
+    });
+    assert_bounded(&node, before);
+    until_all_is_back(&node);
+}
+
 /// Longer than a client above its share may stall.
 const LONG_STALL: Duration = Duration::from_secs(12);
 

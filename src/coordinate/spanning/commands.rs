@@ -364,14 +364,18 @@ impl<'a> CommandShares<'a> {
         if self.only_reads && self.works.len() > 1 && replies.values().flat_map(|it| it.as_slice()).any(lacks_room) {
             return Err(Err(WorkHalt::TooLarge));
         }
-        let results = self.works.iter().zip(self.sources).map(|(placed, sources)| {
-            let mut result = CommandShares::merged(core, &placed.work, sources, &mut replies)?;
+        let merge =
+            |(placed, sources): (&&PlacedWork, _)| CommandShares::merged(core, &placed.work, sources, &mut replies);
+        let mut results =
+            self.works.iter().zip(self.sources).map(merge).collect::<Option<Vec<_>>>().ok_or_else(lost)?;
+        if let TxnPlaces::Cores(cores) = self.places {
+            cores.release_replies();
+        }
+        for (placed, result) in self.works.iter().zip(&mut results) {
             if placed.work.is_limited && result.reply.len() > FREE_BYTES {
                 budget.count(&mut result.counted, result.reply.len());
             }
-            Some(result)
-        });
-        let mut results = results.collect::<Option<Vec<_>>>().ok_or_else(lost)?;
+        }
         self.ticket.give_to(results.last_mut());
         Ok(results)
     }

@@ -23,7 +23,7 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{LentEntry, StoreError};
 use gridkv_engine::together::layout::GroupLayout;
-use gridkv_net::budget::MemoryNeed;
+use gridkv_net::budget::{MemoryNeed, Reservation};
 use gridkv_net::request::packed::Transaction;
 
 use super::checks::FullPlace;
@@ -72,6 +72,7 @@ struct PresentTry {
     /// The layout of keys that its commit makes known.
     layout: Option<GroupLayout>,
     replies: BTreeMap<usize, Vec<u8>>,
+    reply_memory: Vec<Reservation>,
     /// Why a share has failed, or the transaction could not begin.
     error: Option<String>,
 }
@@ -108,11 +109,17 @@ impl<'a> CoreTransaction<'a> {
         self.state.borrow().owner.clone().expect("a try has begun")
     }
 
+    /// Stops counting the replies of the shares. The caller counts the reply that it has made of them.
+    pub(super) fn release_replies(&self) {
+        self.state.borrow_mut().reply_memory.clear();
+    }
+
     pub(super) fn take_error(&self) -> Option<String> {
         self.state.borrow_mut().error.take()
     }
 
-    /// Has the cores lend keys that are locked, with and without their values, and listings.
+    /// Has the cores lend keys that are locked, with and without their values, and listings. Each loan counts as
+    /// memory for clients until all have come.
     pub(super) async fn lend(
         &self,
         keys: BTreeMap<ShardId, [Vec<Vec<u8>>; 2]>,
@@ -129,7 +136,8 @@ impl<'a> CoreTransaction<'a> {
                     room.as_mut().map_or(Ok(()), |room| room.take(need)).map_err(LoanRefusal::Failed)
                 };
                 let place = (state.store.owned(), time_of(terms.level, state.now));
-                KeysOnLoan::of(&mut state.store, place, (keys, &listings), allowed)
+                let loan = KeysOnLoan::of(&mut state.store, place, (keys, &listings), allowed);
+                loan.map(|loan| (loan, room.map(TransactionRoom::into_reservation)))
             })
         };
         let mut loans = Vec::new();
@@ -140,7 +148,7 @@ impl<'a> CoreTransaction<'a> {
                 _ => return Err(STOPS.into()),
             }
         }
-        Ok(loans)
+        Ok(loans.into_iter().map(|(loan, _)| loan).collect())
     }
 
     /// Locks and lends a key in the middle of a run, with what its core lacks if it is full. This core's own keys cost
@@ -262,7 +270,8 @@ impl<'a> CoreTransaction<'a> {
         self.core.take_shares(NewParts::Welcome);
         let mut is_known = true;
         for (from, told) in told {
-            let Ok((reply, logged)) = told.await else { return Err(StepError::Unknown) };
+            let Ok((reply, memory, logged)) = told.await else { return Err(StepError::Unknown) };
+            self.state.borrow_mut().reply_memory.extend(Some(memory).filter(|it| it.bytes() > 0));
             if let Some(logged) = logged {
                 is_known &= logged.await.is_ok();
             }
