@@ -446,6 +446,8 @@ pub struct Journal {
     pub(crate) has_layout: Rc<Cell<bool>>,
     /// The same for one in which learned keys have groups of their own.
     pub(crate) has_own_groups: Rc<Cell<bool>>,
+    /// The same for a flush mark that this store has made.
+    pub(crate) has_flush_marks: Rc<Cell<bool>>,
 }
 
 /// Receives collected records in the middle of a turn.
@@ -470,6 +472,7 @@ impl Journal {
             has_collections: self.has_collections.clone(),
             has_layout: self.has_layout.clone(),
             has_own_groups: self.has_own_groups.clone(),
+            has_flush_marks: self.has_flush_marks.clone(),
             ..Journal::default()
         };
     }

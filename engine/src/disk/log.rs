@@ -74,6 +74,7 @@ pub struct Log {
     /// The same for a changed layout of keys.
     has_layout: Option<Rc<Cell<bool>>>,
     has_own_groups: Option<Rc<Cell<bool>>>,
+    has_flush_marks: Option<Rc<Cell<bool>>>,
 }
 
 /// The file that is appended to.
@@ -170,6 +171,7 @@ impl Log {
             has_collections: store.entries_mut().journal().map(|journal| journal.has_collections.clone()),
             has_own_groups: store.entries_mut().journal().map(|journal| journal.has_own_groups.clone()),
             has_layout: store.entries_mut().journal().map(|journal| journal.has_layout.clone()),
+            has_flush_marks: store.entries_mut().journal().map(|journal| journal.has_flush_marks.clone()),
         };
         log.look_for_room();
         log.wait_for_appends();
@@ -216,6 +218,9 @@ impl Log {
         }
         if self.has_own_groups.take_if(|has| has.get()).is_some() {
             self.writers.allow(FormatFeature::OwnGroups);
+        }
+        if self.has_flush_marks.take_if(|has| has.get()).is_some() {
+            self.writers.allow(FormatFeature::FlushMarks);
         }
         self.latest = self.latest.max(hlc);
         let (position, grown) = (self.file.position, (FRAME_HEAD + records.len()) as u64);

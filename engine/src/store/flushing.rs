@@ -27,7 +27,7 @@ const SLICE: (usize, usize) = (1024, 256 << 10);
 #[derive(Clone, Copy)]
 struct FlushMark {
     database: Database,
-    /// Newer entries stay. A program that knows no marks may have written them.
+    /// Newer entries stay.
     until: Hlc,
     next: KeyHash,
 }
@@ -45,6 +45,7 @@ impl Store {
     }
 
     fn put_flush_mark(&mut self, shard: ShardId, FlushMark { database, until, next }: FlushMark, now: Millis) {
+        self.entries.journal().into_iter().for_each(|journal| journal.has_flush_marks.set(true));
         let value = [database.index() as u64, until.0, next.0].map(u64::to_le_bytes);
         self.edit_ledger(shard, now, |ledger| _ = ledger.put(Element::pair(FLUSH_MARK, value.as_flattened())));
     }
