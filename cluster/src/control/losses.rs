@@ -28,8 +28,11 @@ const ROUNDS: usize = 20;
 /// A link becomes lossy with so many lost pings, which is 7.5 % at least, in so many of those rounds.
 const MANY_LOST: u32 = 24;
 const LOSSY_ROUNDS: usize = 5;
-/// It stays lossy until it has lost less than this share for so long. A ping and its answer are two packets.
+/// A greater share of lost pings is a sign of loss. A ping and its answer are two packets.
 const SOME_PERCENT: u32 = 3;
+/// A link stays lossy until it has lost no more than this share for so long. The share is far below the one that makes
+/// a link lossy, or a steady loss between the two would change the verdict by chance.
+const RECOVERED_PERCENT: u32 = 1;
 const RECOVERY_MS: Millis = 10_000;
 /// Silence is no recovery: it also stays lossy for so long after rounds without an answer.
 const UNHEARD_MS: Millis = 2000;
@@ -101,7 +104,7 @@ impl LinkLosses {
         }
         // Pings must not fill the socket of a member that does not read it.
         let is_reading = self.open.iter().rev().take(2).any(|round| round.answered != 0);
-        let pings = if may_send_many && is_reading && self.loses_some() { MANY_PINGS } else { FEW_PINGS };
+        let pings = if may_send_many && is_reading && self.loses_some(now) { MANY_PINGS } else { FEW_PINGS };
         if self.is_lossy(now) && !is_reading {
             self.lossy_until = self.lossy_until.max(now + UNHEARD_MS);
         }
@@ -138,7 +141,7 @@ impl LinkLosses {
     fn judge(&mut self, now: Millis, pings: u32, lost: u32) {
         self.judged.drain(..self.judged.len().saturating_sub(ROUNDS - 1));
         self.judged.push_back((pings, lost));
-        if lost == 0 || !self.loses_some() {
+        if lost == 0 || !self.loses_some(now) {
             return;
         }
         self.on_doubt(now);
@@ -152,8 +155,9 @@ impl LinkLosses {
         self.judged.iter().map(|(_, lost)| lost).sum()
     }
 
-    fn loses_some(&self) -> bool {
-        100 * self.lost() > SOME_PERCENT * self.judged.iter().map(|(pings, _)| pings).sum::<u32>()
+    fn loses_some(&self, now: Millis) -> bool {
+        let percent = if self.is_lossy(now) { RECOVERED_PERCENT } else { SOME_PERCENT };
+        100 * self.lost() > percent * self.judged.iter().map(|(pings, _)| pings).sum::<u32>()
     }
 }
 
@@ -184,6 +188,14 @@ mod tests {
         for percent in [10, 20, 50, 75, 90] {
             let changes = changes(1, |now| if now < 600_000 { percent } else { 0 });
             assert!(matches!(changes[..], [..30_000, 600_000..630_000]), "{percent} %: {changes:?}");
+        }
+    }
+
+    #[test]
+    fn a_steady_loss_near_the_threshold_changes_the_verdict_once_at_most() {
+        for percent in 3..10 {
+            let changes = changes(1, |_| percent);
+            assert!(changes.len() <= 1, "{percent} %: {changes:?}");
         }
     }
 
