@@ -321,7 +321,7 @@ impl OwnRequest {
     }
 
     /// Takes it as far as it can go. `seen` is the last position that a reply of its shard has shown.
-    #[inline]
+    #[inline(always)]
     pub(super) fn advance(
         &mut self,
         cx: &mut ShardContext<'_>,

@@ -204,6 +204,7 @@ impl OwnRequests {
 
     /// Lets a read that runs again leave before those behind it. The next turn sees what has become of it.
     #[cold]
+    #[inline(never)]
     fn begin_again(
         &self,
         cx: &mut ShardContext<'_>,
