@@ -597,7 +597,8 @@ impl CoreLinks {
         }
         // A full queue would drop the reply, which no record has.
         let beyond_slack = || (self[link].unechoed() + bytes.len()).saturating_sub(self.window / 2);
-        if self.is_long(bytes.len()) || bytes.len() > KEPT_REPLY && self.is_long(beyond_slack()) {
+        let is_backed_up = || self[link].payloads.as_ref().is_some_and(|payloads| payloads.is_backed_up());
+        if self.is_long(bytes.len()) || bytes.len() > KEPT_REPLY && (self.is_long(beyond_slack()) || is_backed_up()) {
             self.last_payload += 1;
             let number = self.last_payload;
             self[link].payloads.get_or_insert_default().add_reply(number, head, bytes);

@@ -11,7 +11,7 @@
 //!
 //! Not here: long records, whose parts are `Append`s (`backlog`), and the window (`links`).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
@@ -22,6 +22,8 @@ use super::wire::{LogSection, PayloadPart, ReplyKind};
 const REQUEST_MS: Millis = 200;
 /// Replies and arriving payloads are dropped if they get no further in this time.
 const KEPT_MS: Millis = 2500;
+/// A reply that gets no further for so long has lost its share of the window to others.
+const STARVED_MS: Millis = 200;
 
 /// How far a payload is sent.
 #[derive(Clone, Copy, Debug)]
@@ -85,6 +87,9 @@ pub(super) struct LinkPayloads {
     /// Its bytes stay with the request.
     request: Option<SentPayload>,
     replies: VecDeque<(SentPayload, ReplyHead, Vec<u8>)>,
+    /// The ids of those replies, which may be thousands, and the sum of their lengths.
+    reply_ids: BTreeSet<u64>,
+    reply_bytes: usize,
     /// A request, and a reply.
     arriving: [ArrivingPayload; 2],
 }
@@ -111,11 +116,18 @@ impl LinkPayloads {
 
     /// Takes a reply. The peer's further requests wait while there are many.
     pub(super) fn add_reply(&mut self, number: u64, head: ReplyHead, bytes: Vec<u8>) {
+        self.reply_ids.insert(head.id);
+        self.reply_bytes += bytes.len();
         self.replies.push_back((SentPayload { number, id: head.id, offset: 0, idle_ms: 0 }, head, bytes));
     }
 
     pub(super) fn reply_bytes(&self) -> usize {
-        self.replies.iter().map(|(.., bytes)| bytes.len()).sum()
+        self.reply_bytes
+    }
+
+    /// Whether a further reply must queue. Replies that go whole would keep the window too full for any part.
+    pub(super) fn is_backed_up(&self) -> bool {
+        self.replies.len() > 1 || self.replies.front().is_some_and(|(sent, ..)| sent.idle_ms > STARVED_MS)
     }
 
     pub(super) fn replies(&self) -> usize {
@@ -124,7 +136,7 @@ impl LinkPayloads {
 
     /// Whether the reply to the peer's request with this id is on its way.
     pub(super) fn has_reply(&self, id: u64) -> bool {
-        self.replies.iter().any(|(sent, ..)| sent.id == id)
+        self.reply_ids.contains(&id)
     }
 
     /// Whether a reply of this shard is on its way.
@@ -137,6 +149,8 @@ impl LinkPayloads {
         let Some((sent, head, bytes)) = self.replies.front_mut() else { return };
         let (shard, term) = (head.shard, head.term);
         if sent.send_next((bytes, most), (shard, term, &head.with(&[])), |part| send(shard, term, part)) {
+            self.reply_ids.remove(&head.id);
+            self.reply_bytes -= bytes.len();
             self.replies.pop_front();
         }
     }
@@ -167,7 +181,7 @@ impl LinkPayloads {
         };
         self.request.take_if(|sent| is_over(&mut sent.idle_ms, REQUEST_MS));
         if self.replies.front_mut().is_some_and(|(sent, ..)| is_over(&mut sent.idle_ms, KEPT_MS)) {
-            self.replies.clear();
+            (self.replies, self.reply_ids, self.reply_bytes) = Default::default();
         }
         for arriving in &mut self.arriving {
             if is_over(&mut arriving.idle_ms, KEPT_MS) {
@@ -214,6 +228,22 @@ mod tests {
             (most, all) = (most.max(bytes), all + bytes);
         }
         panic!("{} of {ended} have ended", world.runner.ended);
+    }
+
+    /// Each client sends its next write when it has its reply, so the link's window is always full.
+    #[test]
+    fn replies_that_go_whole_do_not_starve_those_that_wait() {
+        let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+        (world.runner.padding, world.delays) = (100_000, [20, 20, 1]);
+        let mut begun = 0;
+        for _ in 0..3000 {
+            if begun < world.runner.ended + 50 {
+                begin(&mut world, begun as u16 % 8, 0);
+                begun += 1;
+            }
+            world.run(1, 0);
+        }
+        assert!(world.runner.ended > 500 && world.runner.refused == 0, "{} are refused", world.runner.refused);
     }
 
     #[test]
