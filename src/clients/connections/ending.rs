@@ -31,6 +31,8 @@ pub(super) struct EndingProgress {
     began: Instant,
     /// The bytes of output at the last look, and since when there are so many and no request is under way.
     output: (usize, Instant),
+    /// Whether requests could end at the last look. A core that has only stood still since also takes itself for cut off.
+    had_hope: bool,
 }
 
 impl Connections {
@@ -75,8 +77,10 @@ impl Connections {
             output += bytes;
             mark(&mut table.marked, conn);
         }
-        let progress = table.ending.get_or_insert(EndingProgress { began: now, output: (output, now) });
-        if progress.output.0 != output || owed == OwedToClients::Replies && !is_cut_off {
+        let progress =
+            table.ending.get_or_insert(EndingProgress { began: now, output: (output, now), had_hope: false });
+        let has_hope = owed == OwedToClients::Replies && !is_cut_off;
+        if std::mem::replace(&mut progress.had_hope, has_hope) || has_hope || progress.output.0 != output {
             progress.output = (output, now);
         }
         match now < (progress.began + PATIENCE).min(progress.output.1 + STANDSTILL) {
