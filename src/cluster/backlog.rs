@@ -30,13 +30,14 @@ pub(crate) struct WaitingPeerRead {
     ask: Ask,
     hash: KeyHash,
     key: Box<[u8]>,
+    deletes: bool,
     /// When its asker gives up.
     until: Millis,
 }
 
 impl WaitingPeerRead {
     pub(crate) fn message(&self) -> Message<'_> {
-        Message::Read(self.ask, self.hash, &self.key, true)
+        Message::Read(self.ask, self.hash, &self.key, true, self.deletes)
     }
 }
 
@@ -66,11 +67,12 @@ impl Backlog {
             Message::Stream(ask, at, busy) if self.pages.len() < MOST_PAGES => {
                 self.pages.push_back((from, Message::Stream(ask, at, busy)));
             }
-            Message::Read(ask, hash, key, true) if self.reads.contains_key(&from) || !has_room(ask.shard) => {
+            Message::Read(ask, hash, key, true, deletes) if self.reads.contains_key(&from) || !has_room(ask.shard) => {
                 let fits = self.known.len() < MOST_READS && self.key_bytes < MOST_KEY_BYTES;
                 if fits && self.known.insert((from, ask.op, ask.epoch)) {
                     self.key_bytes += key.len();
-                    let read = WaitingPeerRead { ask, hash, key: key.into(), until: now + Millis::from(ask.left_ms) };
+                    let read =
+                        WaitingPeerRead { ask, hash, key: key.into(), deletes, until: now + Millis::from(ask.left_ms) };
                     self.reads.entry(from).or_default().push_back(read);
                 }
             }
@@ -121,7 +123,7 @@ mod tests {
     const FAST: NodeNo = NodeNo(2);
 
     fn read(op: u64, whole: bool) -> Message<'static> {
-        Message::Read(Ask { op, shard: ShardId(3), epoch: 1, left_ms: 1000 }, KeyHash(op), b"key", whole)
+        Message::Read(Ask { op, shard: ShardId(3), epoch: 1, left_ms: 1000 }, KeyHash(op), b"key", whole, false)
     }
 
     fn drain(backlog: &mut Backlog, now: Millis, has_room: fn(NodeNo) -> bool) -> Vec<u64> {

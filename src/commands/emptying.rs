@@ -161,7 +161,10 @@ async fn scan_and_delete(
     choice: &KeyChoice,
     level: Level,
 ) -> Result<SliceEnd, String> {
-    core.state.borrow_mut().store.revoke_permits_in(shard, &choice.matcher());
+    if from == KeyHash::MIN {
+        // Deletes go on without an orderer. Its successor has none of its permits.
+        _ = core.order_shard(shard, ShardOrder::Revoke(&choice.to_bytes()), level).await;
+    }
     let (scan, mut page) = (ShardScan::new(core, choice, Level::Quorum).only(shard), None);
     let keep = |first| {
         page = Some(first);

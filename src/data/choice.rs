@@ -68,7 +68,7 @@ impl KeyChoice {
         bytes
     }
 
-    pub(super) fn read(mut bytes: &[u8]) -> Option<KeyChoice> {
+    pub(crate) fn read(mut bytes: &[u8]) -> Option<KeyChoice> {
         let database = match *bytes.split_off_first()? {
             ALL_DATABASES => None,
             number => Some(Database::new(number.into())?),

@@ -3,8 +3,8 @@
 //! The store that orders the key's writes keeps a permit (`engine/src/store/permits.rs`). Each step is a transaction
 //! that watches this permit, so it takes the way of all writes, and waits for the same locks.
 //!
-//! A leaderless cluster has no such store, and the primary of an older release grants nothing. There a load watches its
-//! key, and has a permit of this node for the deletes that a watch misses.
+//! The primary of an older release grants nothing. There a load watches its key, and has a permit of this node for the
+//! deletes that a watch misses.
 
 use gridkv_engine::store::PermitStep;
 use gridkv_net::request::packed::{Watched, WatchedState};

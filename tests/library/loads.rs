@@ -92,11 +92,11 @@ fn another_node_outdates_a_load() {
 }
 
 #[test]
-fn a_leaderless_load_is_outdated_by_all_writes_and_by_the_deletes_of_its_node() {
+fn each_node_outdates_a_leaderless_load() {
     let nodes = three_leaderless();
     for at in 0..3 {
-        assert_outdates(&nodes[at], &nodes[(at + 1) % 3], &[&WRITES]);
-        assert_outdates(&nodes[at], &nodes[at], &[&DELETES]);
+        let others = ["MULTI|DEL key|EXEC", "CLIENT CONSISTENCY one|DEL key"];
+        assert_outdates(&nodes[at], &nodes[(at + 1) % 3], &[&WRITES, &DELETES, &others]);
     }
 }
 

@@ -12,6 +12,10 @@
 //! never a failure: it may be there. Whatever is sent again carries the same version, so it cannot overtake what came
 //! later.
 //!
+//! A read may ask *extra* replicas, which its level does not need. It waits for them only a while, and never fails for
+//! them. A delete asks the orderer, which has the permits of loads. A read below a majority asks all while its shard is
+//! in doubt (`read_sources`).
+//!
 //! Contract: every operation ends, at its deadline at the latest. An operation counts answers of one shard epoch only;
 //! when the map changes the shard under way, it starts again with the same version.
 //!
@@ -29,6 +33,7 @@ use gridkv_engine::store::{Merged, StoreError};
 use crate::ids::NodeNo;
 use crate::leaderless::cold::DiskWaiter;
 use crate::leaderless::context::Context;
+use crate::leaderless::read_sources::ReadSources;
 use crate::leaderless::replica;
 use crate::leaderless::wire::{Ask, Message, Stored, Why};
 use crate::map::{Placement, Stage};
@@ -141,11 +146,49 @@ struct Op {
     ordered: bool,
     /// Who orders now, if that has changed since an ordered command wrote this.
     heir: Option<Heir>,
+    /// Whether it reads for a delete.
+    deletes: bool,
+    /// Until when a read waits for extra replicas.
+    extras_until: Millis,
     /// What it counts among the bytes of all: its weight when that was looked at last.
     bytes: usize,
 }
 
 impl Op {
+    /// Whether a read asks all replicas.
+    fn is_in_doubt(&self, cx: &Context<'_>, sources: &ReadSources) -> bool {
+        sources.is_in_doubt(cx.now.mono, cx.view.shard(self.hash))
+            && 2 * self.tally.need() <= cx.view.placement_of(self.hash).replicas.len()
+    }
+
+    /// Whether a read that has the answers of its level waits for an extra replica.
+    fn awaits_extras(&self, cx: &Context<'_>, sources: &ReadSources) -> bool {
+        let Phase::Collect { versions, best, .. } = &self.phase else { return false };
+        let is_newest = |best: &Held| versions.iter().all(|(_, version)| *version <= best.version);
+        // The orderer notices a tombstone by itself.
+        let leaves_no_trace = self.deletes && !best.as_ref().is_some_and(|it| it.is_live(cx.now.wall) && is_newest(it));
+        let orderer = leaves_no_trace.then(|| cx.view.placement_of(self.hash).orderer()).flatten();
+        let asks_all = self.is_in_doubt(cx, sources);
+        let is_awaited =
+            |node| (asks_all || orderer == Some(node)) && !self.tally.has(node) && !self.tally.has_failed(node);
+        cx.now.mono < self.extras_until
+            && (asks_all || leaves_no_trace)
+            && self.tally.counted().into_iter().any(is_awaited)
+    }
+
+    /// Gives what a read has found to the replicas that have answered with less, and waits for none of them. The next
+    /// read may ask only one of these.
+    fn share_newest(&self, cx: &mut Context<'_>, number: u64, versions: &[(NodeNo, Version)], best: &Held) {
+        for &(node, _) in versions.iter().filter(|(_, version)| *version < best.version) {
+            let (entry, left_ms) = (best.entry(&self.key), self.deadline.saturating_sub(cx.now.mono).max(1) as u32);
+            let ask = Ask { op: number, shard: cx.view.shard(self.hash), epoch: self.epoch, left_ms };
+            match node == cx.view.me {
+                true => _ = replica::store(cx, entry),
+                false => cx.out.send(&[node], Class::Request, &Message::Write(ask, Stored { hash: self.hash, entry })),
+            }
+        }
+    }
+
     /// Keeps the write for replicas that are away, once somebody has it: what nobody has must not appear later.
     fn keep_hints(&self, cx: &mut Context<'_>) {
         let Phase::Write { held, .. } = &self.phase else { return };
@@ -212,6 +255,11 @@ struct Place {
     op: Option<Op>,
 }
 
+fn op_in(places: &mut [Place], number: u64) -> Option<&mut Op> {
+    let place = places.get_mut(number as u32 as usize)?;
+    if place.generation == (number >> 32) as u32 { place.op.as_mut() } else { None }
+}
+
 /// Counters of a coordinator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CoordinatorStats {
@@ -238,6 +286,7 @@ pub(crate) struct Coordinator {
     places: Vec<Place>,
     free: Vec<u32>,
     joined: BTreeMap<u64, Joined>,
+    sources: ReadSources,
     bytes: usize,
     stats: CoordinatorStats,
 }
@@ -261,6 +310,7 @@ struct Reading {
     level: Level,
     deadline: Millis,
     then: Then,
+    deletes: bool,
 }
 
 impl Coordinator {
@@ -270,6 +320,7 @@ impl Coordinator {
             places: Vec::new(),
             free: Vec::new(),
             joined: BTreeMap::new(),
+            sources: ReadSources::default(),
             bytes: 0,
             stats: CoordinatorStats::default(),
         }
@@ -311,8 +362,7 @@ impl Coordinator {
     }
 
     fn place(&mut self, number: u64) -> Option<&mut Op> {
-        let place = self.places.get_mut(number as u32 as usize)?;
-        if place.generation == (number >> 32) as u32 { place.op.as_mut() } else { None }
+        op_in(&mut self.places, number)
     }
 
     fn remove(&mut self, number: u64) -> Option<Op> {
@@ -446,6 +496,8 @@ impl Coordinator {
             sent: 0,
             ordered,
             heir: None,
+            deletes: false,
+            extras_until: 0,
             bytes,
         };
         let number = self.insert(op);
@@ -576,7 +628,12 @@ impl Coordinator {
         };
         if admitted {
             let deadline = cx.now.mono + self.limits.timeout_ms;
-            self.begin_read(cx, hash, key.into(), Reading { token, level, deadline, then });
+            self.begin_read(
+                cx,
+                hash,
+                key.into(),
+                Reading { token, level, deadline, then, deletes: then == Then::Delete },
+            );
         }
     }
 
@@ -587,7 +644,7 @@ impl Coordinator {
         token: u64,
         keys: &[(KeyHash, &[u8])],
         payload: usize,
-        level: Level,
+        (level, deletes): (Level, bool),
         deadline: Millis,
     ) {
         let bytes = keys.iter().map(|(_, key)| key.len()).sum::<usize>();
@@ -610,7 +667,7 @@ impl Coordinator {
                 continue;
             }
             let then = Then::Join(number as u32);
-            self.begin_read(cx, *hash, (*key).into(), Reading { token, level, deadline, then });
+            self.begin_read(cx, *hash, (*key).into(), Reading { token, level, deadline, then, deletes });
         }
         self.join(cx, token, None);
     }
@@ -686,6 +743,8 @@ impl Coordinator {
             sent: 0,
             ordered: false,
             heir: None,
+            deletes: reading.deletes,
+            extras_until: cx.now.mono + EXTRAS_MS.min(reading.deadline.saturating_sub(cx.now.mono) / 3),
             bytes,
         };
         let number = self.insert(op);
@@ -694,15 +753,23 @@ impl Coordinator {
 
     /// Looks here if a readable copy is here, and asks as many others as are needed; all others when `more`.
     fn send_read(&mut self, cx: &mut Context<'_>, number: u64, more: bool) {
-        let Some(op) = self.place(number) else { return };
+        let Some(op) = op_in(&mut self.places, number) else { return };
         if let Some(failure) = cut_off(cx, op) {
             return self.end(cx, number, Outcome::Failed(failure));
         }
+        let (me, counted) = (cx.view.me, op.tally.counted());
+        let in_reach = counted.iter().filter(|&&node| node == me || cx.view.is_alive(node));
+        if let Some(&source) = in_reach.min_by_key(|&&node| node != me) {
+            self.sources.on_read(cx.now.mono, cx.view.shard(op.hash), source, more && !op.tally.has(source));
+        }
+        let more = more || op.is_in_doubt(cx, &self.sources);
+        let orderer = op.deletes.then(|| cx.view.placement_of(op.hash).orderer()).flatten();
+        if op.deletes {
+            cx.store.revoke_permits(op.hash);
+        }
         let Phase::Collect { versions, best, .. } = &mut op.phase else { return };
-        let me = cx.view.me;
         let mut asked = op.tally.answered().len();
         let mut to = Vec::new();
-        let counted = op.tally.counted();
         if counted.contains(&me) && !op.tally.has(me) {
             match replica::is_at_hand(cx, op.hash, &op.key, || DiskWaiter::Operation(number)) {
                 Ok(true) => {}
@@ -725,7 +792,7 @@ impl Coordinator {
             }
             if !cx.view.is_alive(node) {
                 op.tally.fail(node);
-            } else if more || asked < need {
+            } else if more || asked < need || orderer == Some(node) {
                 to.push(node);
                 asked += 1;
             }
@@ -740,8 +807,8 @@ impl Coordinator {
         let holds = best.is_some();
         let (whole, bare) = to.split_at(whole.min(to.len()));
         let (hash, key) = (op.hash, &op.key);
-        cx.out.send(whole, Class::Request, &Message::Read(ask, hash, key, true));
-        cx.out.send(bare, Class::Request, &Message::Read(ask, hash, key, false));
+        cx.out.send(whole, Class::Request, &Message::Read(ask, hash, key, true, op.deletes));
+        cx.out.send(bare, Class::Request, &Message::Read(ask, hash, key, false, op.deletes));
         self.judge(cx, number);
         if holds {
             // It goes on: the value is kept until others have answered.
@@ -789,6 +856,8 @@ impl Coordinator {
             sent: 0,
             ordered: false,
             heir: None,
+            deletes: false,
+            extras_until: 0,
             bytes: request.len(),
         };
         let epoch = op.epoch;
@@ -924,8 +993,13 @@ impl Coordinator {
     /// Looks whether an operation has enough answers, or cannot get them any more.
     fn judge(&mut self, cx: &mut Context<'_>, number: u64) {
         self.follow_own(cx, number);
-        let Some(op) = self.place(number) else { return };
-        match (op.tally.standing(), &mut op.phase) {
+        let Some(op) = op_in(&mut self.places, number) else { return };
+        let standing = op.tally.standing();
+        if standing == QuorumStanding::Reached && op.awaits_extras(cx, &self.sources) {
+            op.again = op.again.min(op.extras_until);
+            return;
+        }
+        match (standing, &mut op.phase) {
             (QuorumStanding::Open, _) => {}
             (QuorumStanding::Impossible, Phase::Write { .. }) if op.begun => {
                 // It may be on some replicas and come back with the next read. Those that are silent may still answer,
@@ -964,7 +1038,7 @@ impl Coordinator {
             let from = from.expect("the newest is of one of them");
             let left_ms = op.deadline.saturating_sub(cx.now.mono) as u32;
             let ask = Ask { op: number, shard: cx.view.shard(op.hash), epoch: op.epoch, left_ms };
-            cx.out.send(&[from], Class::Request, &Message::Read(ask, op.hash, &op.key, true));
+            cx.out.send(&[from], Class::Request, &Message::Read(ask, op.hash, &op.key, true, op.deletes));
             op.phase = Phase::Fetch { versions, from, then };
             return self.weigh(number);
         }
@@ -973,12 +1047,14 @@ impl Coordinator {
         let equal = versions.iter().all(|(_, version)| *version == newest);
         // A quorum that agrees is enough as long as the next read asks the same replicas. While the shard moves, the
         // next one may ask the new set, of which one alone may have what was found.
-        if op.level == Level::One || equal && placement.stage == Stage::Normal || !repairs {
+        if equal && placement.stage == Stage::Normal || !repairs {
             return self.read_done(cx, number, Some(best), then);
         }
         let mut tally = of_write(cx, placement, Level::Quorum);
         versions.iter().filter(|(_, version)| *version == newest).for_each(|(node, _)| tally.answer(*node));
-        if tally.standing() == QuorumStanding::Reached {
+        let needs_one = op.level == Level::One || op.tally.need() == 1 && placement.stage == Stage::Normal;
+        if needs_one || tally.standing() == QuorumStanding::Reached {
+            op.share_newest(cx, number, &versions, &best);
             return self.read_done(cx, number, Some(best), then);
         }
         // Write it back until as many have it as would acknowledge a write, then answer.
@@ -1324,6 +1400,8 @@ const SENT_PER_MS: Millis = 32_000;
 const GENERATIONS: u32 = 1 << 28;
 /// When a replica that had not adopted the map yet is asked again.
 const BEHIND_MS: Millis = 20;
+/// The longest wait of a read for extra replicas.
+pub const EXTRAS_MS: Millis = 300;
 /// When a repair or a restarted operation asks the silent again.
 const AGAIN_REPAIR_MS: Millis = 100;
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`shards`] | the hub of a core: which machine gets which input |
 //! | [`coordinator`] | one client operation from its first message to its answer, with its deadline |
+//! | `read_sources` | when a read asks more replicas than its level needs |
 //! | [`replica`] | how a replica answers requests |
 //! | [`fill`], [`repair`], [`purge`] | how a replica is filled; how replicas become equal; when tombstones are purged |
 //! | [`sync`] | one exchange that makes a shard equal to a peer's copy |
@@ -23,6 +24,7 @@ pub mod coordinator;
 pub mod fill;
 pub mod hints;
 pub mod purge;
+mod read_sources;
 pub mod repair;
 pub mod replica;
 mod seal;

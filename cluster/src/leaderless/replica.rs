@@ -71,7 +71,7 @@ pub(crate) fn serve(
         return true;
     }
     match *message {
-        Message::Read(_, hash, key, _) => match is_at_hand(cx, hash, key, || DiskWaiter::peer(from, message)) {
+        Message::Read(_, hash, key, ..) => match is_at_hand(cx, hash, key, || DiskWaiter::peer(from, message)) {
             Ok(true) => answer(cx, stats, fences, from, message),
             Ok(false) => {}
             Err(_) => refuse(cx, from, ask, Why::Unreadable, ask.epoch),
@@ -149,8 +149,11 @@ fn answer(cx: &mut Context<'_>, stats: &mut ReplicaStats, fences: &mut Fences, f
                 Err(error) => refuse(cx, from, ask, why_not(&error), ask.epoch),
             }
         }
-        Message::Read(_, hash, key, whole) => {
+        Message::Read(_, hash, key, whole, deletes) => {
             stats.reads += 1;
+            if deletes {
+                cx.store.revoke_permits(hash);
+            }
             let found = cx.store.entries_mut().raw_used(hash, key).map(|entry| {
                 let value = if whole { entry.value } else { &[] };
                 Stored { hash, entry: Entry { key: &[], value, ..entry } }

@@ -100,6 +100,8 @@ pub enum Operation<'a> {
         keys: &'a [(KeyHash, &'a [u8])],
         /// Bytes of the command, which the driver holds meanwhile.
         payload: usize,
+        /// Whether the command deletes the keys, and does not run at their orderer.
+        deletes: bool,
         /// From how many replicas: [`Level::ordered`] if the command's outcome depends on what is found.
         level: Level,
         /// When it ends at the latest: a command is several operations, which share its time.
@@ -332,8 +334,8 @@ impl Shards {
             }
             Operation::Read { key: (hash, key), level } => self.coordinator.read(cx, token, hash, key, level),
             Operation::Delete { key: (hash, key), level } => self.coordinator.delete(cx, token, hash, key, level),
-            Operation::Prepare { keys, payload, level, deadline } => {
-                self.coordinator.prepare(cx, token, keys, payload, level, deadline);
+            Operation::Prepare { keys, payload, deletes, level, deadline } => {
+                self.coordinator.prepare(cx, token, keys, payload, (level, deletes), deadline);
             }
             Operation::Commit { changes, level, ordered, deadline } => {
                 self.coordinator.commit(cx, token, changes, level, ordered, deadline);

@@ -293,7 +293,8 @@ pub enum Message<'a> {
     /// The replica holds that version, or a newer one.
     Wrote(Ask),
     /// What is stored under this key? With its value, or its version only.
-    Read(Ask, KeyHash, &'a [u8], bool),
+    /// The last flag says that a delete asks, which ends the key's permits. Programs before 0.1.2 ignore it.
+    Read(Ask, KeyHash, &'a [u8], bool, bool),
     /// That is stored; `None` when nothing is. The key is left out, and the value unless it was asked for.
     Found(Ask, Option<Stored<'a>>, bool),
     /// Run this request as the orderer of the shard. What the bytes mean is between the drivers.
@@ -407,7 +408,7 @@ impl<'a> Message<'a> {
                 head = PayloadHead::of(&stored);
                 (stored.entry.key, stored.entry.value)
             }
-            Message::Read(_, hash, key, _) => {
+            Message::Read(_, hash, key, ..) => {
                 head.hash = hash.0;
                 (key, &[])
             }
@@ -458,7 +459,8 @@ impl<'a> Message<'a> {
         let bit = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
         match *self {
             Message::Write(_, stored) | Message::Inherit(_, stored) => bit(stored.entry.tombstone, TOMBSTONE),
-            Message::Read(.., whole) | Message::Fence(.., whole) => bit(whole, WHOLE),
+            Message::Read(.., whole, deletes) => bit(whole, WHOLE) | bit(deletes, TOMBSTONE),
+            Message::Fence(.., whole) => bit(whole, WHOLE),
             Message::Found(_, found, whole) => {
                 bit(whole, WHOLE) | found.map_or(0, |stored| PRESENT | bit(stored.entry.tombstone, TOMBSTONE))
             }
@@ -519,7 +521,7 @@ impl<'a> Message<'a> {
         Ok(match kind {
             1 | 17 if tombstone && !rest.is_empty() => return Err(field),
             1 => Message::Write(ask, stored),
-            3 => Message::Read(ask, KeyHash(head.hash), key, flag & WHOLE != 0),
+            3 => Message::Read(ask, KeyHash(head.hash), key, flag & WHOLE != 0, tombstone),
             4 => Message::Found(ask, (flag & PRESENT != 0).then_some(stored), flag & WHOLE != 0),
             5 => Message::Order(ask, KeyHash(head.hash), rest),
             6 => Message::Ordered(ask, rest),
@@ -669,8 +671,8 @@ mod tests {
             Message::Write(ask, stored),
             Message::Write(ask, Stored { entry: grave, ..stored }),
             Message::Wrote(ask),
-            Message::Read(ask, KeyHash(4), b"key", true),
-            Message::Read(ask, KeyHash(4), b"", false),
+            Message::Read(ask, KeyHash(4), b"key", true, false),
+            Message::Read(ask, KeyHash(4), b"", false, false),
             Message::Found(ask, None, true),
             Message::Found(ask, Some(Stored { entry: bare, ..stored }), false),
             Message::Order(ask, KeyHash(8), b"INCR"),
@@ -749,6 +751,13 @@ mod tests {
                 prop_assert!(packed.iter().count() <= bytes.len());
             }
         }
+    }
+
+    #[test]
+    fn the_read_of_a_delete_has_its_recorded_bytes() {
+        let read = Message::Read(Ask { op: 1, shard: ShardId(2), epoch: 3, left_ms: 4 }, KeyHash(5), b"k", false, true);
+        assert_eq!(Message::read(&read.to_aligned()), Ok(read));
+        assert_recorded("deletes-10.txt", &[read], |read, to| to.extend_from_slice(&read.to_aligned()));
     }
 
     #[test]

@@ -40,6 +40,8 @@ struct LoadPermit {
     /// The term of the shard's primary. Only a primary sees the delete of an absent key.
     term: u64,
     serial: u64,
+    /// Without a log, the version that the loaded value gets.
+    reserved: Option<Version>,
 }
 
 impl LoadPermit {
@@ -91,11 +93,12 @@ impl LoadPermits {
 
 #[doc(hidden)]
 impl Store {
-    /// Takes a step of the load with this token. Returns whether its permit holds. `term` is 0 without a log.
+    /// Takes a step of the load with this token. Returns whether its permit holds. `term` is 0 on a lone node.
     pub fn use_permit(&mut self, (hash, key): (KeyHash, &[u8]), step: PermitStep, token: u64, term: u64) -> bool {
         let (name, version, permits) = ((hash, token), self.entries.newest(hash, key), &mut self.permits);
         if step == PermitStep::Grant {
-            permits.insert(name, LoadPermit { key: key.into(), version, term, serial: permits.granted });
+            permits
+                .insert(name, LoadPermit { key: key.into(), version, term, serial: permits.granted, reserved: None });
         }
         let is_valid = |permit: &LoadPermit| permit.term == term && [permit.version, Version::ZERO].contains(&version);
         let holds = permits.held.get(&name).is_some_and(is_valid);
@@ -103,6 +106,11 @@ impl Store {
             permits.remove(name);
         }
         holds
+    }
+
+    /// The place for the version that the value of a load will get, if it has a permit.
+    pub fn reserved_version(&mut self, hash: KeyHash, token: u64) -> Option<&mut Option<Version>> {
+        self.permits.held.get_mut(&(hash, token)).map(|permit| &mut permit.reserved)
     }
 
     /// Ends the permits of a key.

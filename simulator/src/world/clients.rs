@@ -115,7 +115,7 @@ impl World {
         let hash = store.locate(&name);
         let deadline = now.mono + self.options.timeout_ms;
         let level = Level::Quorum.ordered_in(shards.view().placement_of(hash), self.options.quorums);
-        let prepare = Operation::Prepare { keys: &[(hash, &name)], payload: 0, level, deadline };
+        let prepare = Operation::Prepare { keys: &[(hash, &name)], payload: 0, deletes: false, level, deadline };
         shards.begin(now, store, token, prepare, out);
     }
 

@@ -87,6 +87,8 @@ pub(crate) enum ShardOrder<'a> {
     Scan(&'a [u8]),
     /// Deletes one inner key, under leaderless replication only. The reply is one byte: whether it existed.
     Delete(&'a [u8]),
+    /// Ends the permits of a choice of keys if the orderer is in reach, under leaderless replication only.
+    Revoke(&'a [u8]),
     /// Reads a part of its changes: [`crate::data::feed`].
     Feed(&'a [u8]),
     /// Waits until the level's replicas hold this core's earlier writes, with `syncs` on their disks.
@@ -562,7 +564,7 @@ impl DirectRequests {
             ShardOrder::Write(bytes) => (RequestKind::Conditional, &[&[encoding::ORDER], bytes]),
             ShardOrder::Work(bytes, _) => (RequestKind::Conditional, &[stamp.bytes(), &[encoding::WORK], bytes]),
             ShardOrder::Scan(bytes) => (RequestKind::Read, &[&[encoding::SCAN], bytes]),
-            ShardOrder::Delete(_) => return,
+            ShardOrder::Delete(_) | ShardOrder::Revoke(_) => return,
             ShardOrder::Feed(bytes) => (RequestKind::Read, &[&[encoding::FEED], bytes]),
         };
         let (token, hash) =

@@ -33,6 +33,7 @@ mod held;
 mod long_reads;
 mod memory;
 mod novelties;
+mod permits;
 mod plan;
 mod polls;
 mod refusals;

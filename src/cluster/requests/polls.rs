@@ -8,6 +8,7 @@
 
 use futures_channel::oneshot;
 use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::leaderless::coordinator::EXTRAS_MS;
 use gridkv_cluster::leaderless::shards::{FOR_ANY_REPLICA, Operation};
 use gridkv_cluster::leaderless::wire::{Ask, Why};
 use gridkv_cluster::outbox::Outcome;
@@ -17,7 +18,7 @@ use gridkv_engine::hash::ShardId;
 use gridkv_net::frame::HEAD_LEN;
 use slab::Slab;
 
-use super::{OrderReply, Origin, RequestContext, RequestLoad, ShardOrder, failure_text};
+use super::{OrderReply, Origin, RequestContext, RequestLoad, ShardOrder, failure_text, permits};
 use crate::data::scan;
 
 /// A token is this bit, the replica's number from bit 32 on, and the index of the order.
@@ -35,7 +36,8 @@ struct ReplicaPoll {
 
 enum PendingOrder {
     Poll(ReplicaPoll),
-    Delete(oneshot::Sender<OrderReply>),
+    /// A delete or a revocation.
+    Single(oneshot::Sender<OrderReply>),
 }
 
 /// The orders of one core.
@@ -67,7 +69,20 @@ impl ReplicaPolls {
             }
             ShardOrder::Delete(key) if lent.store.keyspace().shard(lent.store.locate(key)) == shard => {
                 lent.start(token, Operation::Delete { key: (lent.store.locate(key), key), level });
-                PendingOrder::Delete(reply)
+                PendingOrder::Single(reply)
+            }
+            ShardOrder::Revoke(choice) => {
+                permits::revoke(lent.store, shard, choice);
+                let view = lent.shards.view();
+                let Some(to) = view.map.placement(shard).orderer().filter(|&it| it != view.me && view.is_alive(it))
+                else {
+                    return drop(reply.send(Ok(Vec::new())));
+                };
+                let (hash, request) =
+                    (lent.store.keyspace().first_hash(shard), &[permits::REVOCATION, choice].concat());
+                let deadline = deadline.min(lent.now.mono + EXTRAS_MS);
+                lent.start(token, Operation::Forward { hash, request, to, deadline });
+                PendingOrder::Single(reply)
             }
             _ => return,
         };
@@ -89,9 +104,10 @@ impl ReplicaPolls {
                 return;
             }
             self.0.remove(index);
-        } else if let PendingOrder::Delete(reply) = self.0.remove(index) {
+        } else if let PendingOrder::Single(reply) = self.0.remove(index) {
             let _ = reply.send(match outcome {
                 Outcome::Deleted(existed) => Ok(vec![existed.into()]),
+                Outcome::Ordered(answer) => Ok(answer),
                 Outcome::Failed(failure) => Err(failure_text(failure, lent.accounts.settings)),
                 _ => Err("UNKNOWN too few replicas have confirmed a deletion".to_owned()),
             });

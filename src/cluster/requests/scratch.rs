@@ -47,7 +47,6 @@ use slab::Slab;
 
 use super::encoding::with_request_of;
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
-use super::novelties;
 use super::plan::{CROSS_SLOT, CommandClass, plan};
 use super::polls::{self, OF_POLL, ReplicaPolls};
 use super::replies::AskedRequest;
@@ -55,6 +54,7 @@ use super::{
     LONG_ANSWER, LONG_COMMAND, MAX_MESSAGE, OrderReply, Origin, RequestContext, RequestLoad, ShardOrder, failure_text,
     level_of, own_uses,
 };
+use super::{novelties, permits};
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::data::replies::{AppendedReply, ReplySink};
 use crate::data::room;
@@ -275,7 +275,6 @@ impl ScratchRequests {
                 );
             }
             Ok(Request::Delete(key)) => {
-                lent.store.revoke_permits(hash);
                 lent.store.heat().note(hash, key, KeyUse::Write);
                 let token = u64::from(self.insert(request(RequestStage::Delete, key)));
                 lent.start(token, Operation::Delete { key: (hash, key), level });
@@ -314,7 +313,7 @@ impl ScratchRequests {
         });
         if let Ok((class, keys)) = &plan {
             request.class = *class;
-            if kind == FrameKind::Command && *class != CommandClass::Read {
+            if matches!(class, CommandClass::Blind | CommandClass::Ordered) && permits::step_of(&frame).is_none() {
                 keys.iter().for_each(|(hash, _)| lent.store.revoke_permits(*hash));
             }
             if heats {
@@ -387,7 +386,8 @@ impl ScratchRequests {
                             CommandClass::Blind | CommandClass::Loose => level.at_least(quorums(lent, &head).1),
                         };
                         let (keys, payload) = (&keys, payload.len());
-                        lent.start(number, Operation::Prepare { keys, payload, level, deadline: patience });
+                        let deletes = class == CommandClass::Loose && kind == FrameKind::Command;
+                        lent.start(number, Operation::Prepare { keys, payload, deletes, level, deadline: patience });
                     }
                 }
             }
@@ -429,6 +429,7 @@ impl ScratchRequests {
         if class != CommandClass::Blind && !self.make_room(lent, token, &payload, need) {
             return self.tidy(&found, wall);
         }
+        permits::take_step(lent, &mut self.scratch, &frame, &mut found);
         self.scratch.take_reads();
         self.scratch.budget_mut().refuse_as(lent.store.budget());
         if self.scratch.config().eviction != lent.store.config().eviction {
@@ -521,6 +522,9 @@ impl ScratchRequests {
     pub(crate) fn order(&mut self, lent: &mut RequestContext<'_>, from: NodeNo, ask: Ask, bytes: &[u8]) {
         if let Some(question) = bytes.strip_prefix(FOR_ANY_REPLICA) {
             return polls::answer(lent, from, ask, question);
+        } else if let Some(choice) = bytes.strip_prefix(permits::REVOCATION) {
+            permits::revoke(lent.store, ask.shard, choice);
+            return lent.shards.answer_order(from, ask, Ok(b""), lent.out);
         }
         let batch = Batch::from_bytes(bytes).unwrap_or_default();
         let shard = lent.shards.view().keyspace();

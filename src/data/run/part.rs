@@ -7,7 +7,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::command::{Flags, PatternKey, PatternReader, PatternValueSink, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Hlc;
-use gridkv_engine::store::{Store, StoreError};
+use gridkv_engine::store::{PermitStep, Store, StoreError};
 use gridkv_engine::uses::UseSample;
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Urgency};
 use gridkv_net::request::packed::{Transaction, WatchedState, discarded};
@@ -414,6 +414,10 @@ fn is_unchanged(
     let past = if let StoreRole::Logged(past) = role { Some(past) } else { None };
     match (watched, past) {
         (WatchedState::Present(watched), _) => version == Some(watched),
+        // The orderer has taken the step in its own store.
+        (WatchedState::Permit(_, token), _) if matches!(role, StoreRole::Scratch) => {
+            store.use_permit((hash, key), PermitStep::Spend, token, 0)
+        }
         (WatchedState::Permit(step, token), _) => {
             let sees_all_deletes =
                 matches!(role, StoreRole::Own { solo: true, .. } | StoreRole::Logged(ShardPast { is_read: false, .. }));

@@ -341,8 +341,13 @@ fn a_node_that_is_cut_off_answers_no_read_that_one_copy_is_enough_for() {
             assert_eq!(matches!(outcome, Outcome::Failed(Failure::NoQuorum { .. })), refused, "{level:?}");
         }
         let keys = [(node.locate(b"k"), b"k".as_slice())];
-        let prepare =
-            Operation::Prepare { keys: &keys, payload: 0, level: Level::Quorum, deadline: node.now.mono + 1000 };
+        let prepare = Operation::Prepare {
+            keys: &keys,
+            payload: 0,
+            deletes: false,
+            level: Level::Quorum,
+            deadline: node.now.mono + 1000,
+        };
         node.shards.begin(node.now, &mut node.store, TOKEN, prepare, &mut node.out);
         assert_eq!(matches!(node.outcome(), Some(Outcome::Failed(Failure::NoQuorum { .. }))), refused);
     }
@@ -491,7 +496,13 @@ fn values_that_reads_hold_and_commands_that_wait_are_counted() {
     };
     let keys = [(node.locate(b"k"), b"k".as_slice())];
     let prepare = |node: &mut Node, payload| {
-        let prepare = Operation::Prepare { keys: &keys, payload, level: Level::Quorum, deadline: node.now.mono + 1000 };
+        let prepare = Operation::Prepare {
+            keys: &keys,
+            payload,
+            deletes: false,
+            level: Level::Quorum,
+            deadline: node.now.mono + 1000,
+        };
         node.shards.begin(node.now, &mut node.store, TOKEN + 1, prepare, &mut node.out);
     };
     let busy = Some(Outcome::Failed(Failure::Busy));
@@ -533,7 +544,13 @@ fn values_found_for_a_command_are_counted_as_they_come() {
     }
     let keys = [b"j", b"k"].map(|key| (node.locate(key), key.as_slice()));
     let prepare = |node: &mut Node| {
-        let prepare = Operation::Prepare { keys: &keys, payload: 0, level: Level::One, deadline: node.now.mono + 1000 };
+        let prepare = Operation::Prepare {
+            keys: &keys,
+            payload: 0,
+            deletes: false,
+            level: Level::One,
+            deadline: node.now.mono + 1000,
+        };
         node.shards.begin(node.now, &mut node.store, TOKEN + 1, prepare, &mut node.out);
         node.shards.invariants();
         node.out.take_done().pop().map(|(_, outcome)| outcome)
@@ -559,7 +576,8 @@ fn one_command_reads_a_bounded_number_of_bytes() {
                 .unwrap();
         }
         let keys = names.map(|key| (node.locate(key), key.as_slice()));
-        let prepare = Operation::Prepare { keys: &keys, payload: 0, level, deadline: node.now.mono + 1000 };
+        let prepare =
+            Operation::Prepare { keys: &keys, payload: 0, deletes: false, level, deadline: node.now.mono + 1000 };
         node.shards.begin(node.now, &mut node.store, TOKEN, prepare, &mut node.out);
         let asked = node.reads();
         assert!(asked.len() <= 2, "the other keys are not read: {asked:?}");
@@ -583,7 +601,13 @@ fn a_read_that_wrote_back_reads_again_when_its_shard_has_changed() {
     let entry = Entry { key: b"k", value: b"v", version, expires_at: 0, tombstone: false };
     node.store.merge(entry, node.now.wall).unwrap();
     let keys = [(node.locate(b"k"), b"k".as_slice())];
-    let prepare = Operation::Prepare { keys: &keys, payload: 0, level: Level::Quorum, deadline: node.now.mono + 1000 };
+    let prepare = Operation::Prepare {
+        keys: &keys,
+        payload: 0,
+        deletes: false,
+        level: Level::Quorum,
+        deadline: node.now.mono + 1000,
+    };
     node.shards.begin(node.now, &mut node.store, TOKEN, prepare, &mut node.out);
     let (to, ask) = node.reads()[0];
     node.hear(to, &Message::Found(ask, None, false));
@@ -767,4 +791,79 @@ fn a_command_that_did_not_leave_for_its_orderer_has_not_run() {
     node.shards.on_unsent(node.now, &mut node.store, ask.op, &mut node.out);
     node.wait(BEHIND_MS);
     assert_eq!(node.writes().len(), 2, "what was written is sent again soon");
+}
+
+/// Node 1, whose shards the nodes 4, 2 and 3 have.
+fn without_a_copy() -> Node {
+    let map = three().apply(&MapChange::Admit(candidate(4, 1))).unwrap();
+    let leave = Transition::Begin { joining: Some(NodeNo(4)), leaving: Some(NodeNo(1)) };
+    let steps = [leave, Transition::ReadNew, Transition::Finish];
+    let mut node = Node::with(steps.into_iter().fold(map, |map, step| step_all(&map, step)));
+    node.alive(&[1, 2, 3, 4]);
+    node
+}
+
+/// Reads a counter, of which the replicas that answer have these values. Returns its value, and how many were asked.
+fn read_counter(node: &mut Node, level: Level, values: &[(u16, u8)]) -> (u8, usize) {
+    node.out.clear_sends();
+    node.read(b"k", level);
+    let mut asked = 0;
+    loop {
+        for (to, ask) in node.reads() {
+            asked += 1;
+            let Some(&(_, value)) = values.iter().find(|(no, _)| *no == to.0) else { continue };
+            let version = Version { hlc: gridkv_engine::hlc::Hlc::at(999_999_000 + u64::from(value)), node: 2 };
+            let entry = Entry { key: b"", value: &[value], version, expires_at: 0, tombstone: false };
+            node.hear(to, &Message::Found(ask, Some(Stored { hash: node.locate(b"k"), entry }), true));
+        }
+        match node.outcome() {
+            Some(Outcome::Found(found)) => return (found.map_or(0, |found| found.bytes[0]), asked),
+            Some(other) => panic!("{other:?}"),
+            None => node.wait(10),
+        }
+    }
+}
+
+#[test]
+fn a_read_at_one_does_not_go_back_when_its_replica_fails() {
+    for alive in [&[1, 2, 3][..], &[1, 2, 3, 4]] {
+        let node = &mut without_a_copy();
+        assert_eq!(read_counter(node, Level::One, &[(4, 11), (2, 5), (3, 11)]), (11, 1));
+        node.alive(alive);
+        assert_eq!(read_counter(node, Level::One, &[(2, 5), (3, 11)]).0, 11);
+        assert_eq!(read_counter(node, Level::One, &[(2, 12), (3, 12)]).0, 12);
+        node.alive(&[1, 2, 3, 4]);
+        assert_eq!(read_counter(node, Level::One, &[(4, 11), (2, 12), (3, 12)]), (12, 3));
+        node.wait(crate::leaderless::read_sources::DOUBT_MS);
+        assert_eq!(read_counter(node, Level::One, &[(4, 12)]), (12, 1));
+    }
+}
+
+#[test]
+fn a_read_at_one_does_not_go_back_behind_a_read_at_all() {
+    let node = &mut Node::new();
+    assert_eq!(read_counter(node, Level::All, &[(2, 11), (3, 11)]), (11, 2));
+    assert_eq!(read_counter(node, Level::One, &[]), (11, 0));
+
+    let node = &mut without_a_copy();
+    assert_eq!(read_counter(node, Level::All, &[(4, 5), (2, 11), (3, 11)]), (11, 3));
+    assert!(matches!(node.writes()[..], [(NodeNo(4), _)]));
+}
+
+#[test]
+fn the_delete_of_an_absent_key_tells_the_orderer_and_does_not_depend_on_it() {
+    for answers in [true, false] {
+        let mut map = three();
+        map.placements.iter_mut().for_each(|placement| placement.replicas.reverse());
+        let mut node = Node::with(map);
+        let delete = Operation::Delete { key: (node.locate(b"k"), b"k"), level: Level::One };
+        node.shards.begin(node.now, &mut node.store, TOKEN, delete, &mut node.out);
+        let sent = node.sent(|message| matches!(message, Message::Read(.., true)));
+        assert_eq!((sent.len(), sent[0].0, node.outcome()), (1, NodeNo(3), None));
+        match answers {
+            true => node.hear(NodeNo(3), &Message::Found(sent[0].1, None, false)),
+            false => node.wait(EXTRAS_MS),
+        }
+        assert_eq!(node.outcome(), Some(Outcome::Deleted(false)));
+    }
 }

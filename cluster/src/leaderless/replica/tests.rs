@@ -79,7 +79,7 @@ fn an_honest_peer_is_served() {
     let ask = core.ask(core.shards.view().shard(hash));
     assert_eq!(core.refusal(&Message::Write(ask, Stored { hash, entry: entry(&key) })), None);
     assert_eq!(core.store.entries_mut().raw(hash, &key).unwrap().value, b"value");
-    assert_eq!(core.refusal(&Message::Read(ask, hash, &key, true)), None);
+    assert_eq!(core.refusal(&Message::Read(ask, hash, &key, true, false)), None);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_hash_of_another_cores_shard_is_refused() {
     let (other, key) = core.key_in(16..32);
     let ask = core.ask(core.shards.view().shard(mine));
     assert_eq!(core.refusal(&Message::Write(ask, Stored { hash: other, entry: entry(&key) })), Some(Why::Broken));
-    assert_eq!(core.refusal(&Message::Read(ask, other, &key, true)), Some(Why::Broken));
+    assert_eq!(core.refusal(&Message::Read(ask, other, &key, true, false)), Some(Why::Broken));
     let shard =
         ShardId(core.shards.view().map.placements.iter().position(|p| p.orderer() == Some(NodeNo(1))).unwrap() as u16);
     assert!(shard.0 < 16);
