@@ -31,7 +31,7 @@ pub(super) struct EndingProgress {
     began: Instant,
     /// The bytes of output at the last look, and since when there are so many and no request is under way.
     output: (usize, Instant),
-    /// Whether requests could end at the last look. A core that has only stood still since also takes itself for cut off.
+    /// Whether requests could end at the last look. A core that has stood still since takes itself for cut off.
     had_hope: bool,
 }
 
