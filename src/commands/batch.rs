@@ -42,14 +42,14 @@ async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[WorkC
     let is_late = left[0].tried.get().is_late;
     let (mut reserved, mut admitted) = (Reservation::default(), if is_late { 0 } else { left.len() });
     let mut room_wait = RoomWait::default();
-    loop {
+    while let Some(first) = left.first() {
         let mut replies = match admitted {
             0 => Vec::new(),
             _ => coordinated::first_of(core, (conn, &caller), &left[..admitted]).await,
         };
         // A call cannot run again when later ones have run.
         let only_reply: &[u8] = if let [(reply, _)] = &replies[..] { reply } else { b"" };
-        if let Some(pause) = room_wait.pause_after(core, left[0].spec, only_reply) {
+        if let Some(pause) = room_wait.pause_after((core, conn), first.spec, only_reply) {
             replies.clear();
             executor::sleep(pause).await;
         }

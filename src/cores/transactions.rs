@@ -31,11 +31,11 @@ use gridkv_net::sequence::ALL_RUNS;
 use super::gather::each_core;
 use super::sequence::NewParts;
 use super::{Core, CoreRc};
-use crate::data::CoreState;
 use crate::data::locks::{DecidedShare, LocalShare, LocalTerms, LocalTry};
 use crate::data::run::{CallSender, Runner, WorkPart, time_of};
 use crate::data::share::{CheckReply, Preparation, PreparedShare, ShareRequest, note_publisher};
 use crate::data::terms::ReplyTerms;
+use crate::data::{CoreState, room};
 use crate::error::PANIC_REPLY;
 
 /// When joint changes may be decided.
@@ -198,6 +198,12 @@ fn prepare(
             }
         });
         room.map_err(|error| CheckReply::Refused(error.to_string()))?;
+    } else if owner.terms.is_command && is_limited {
+        // Parts that never fit together would blame other clients, and wait for them.
+        let need = owner.add_reply_need(room::of_transaction(&mut state.store, state.now, packed));
+        if !state.mesh.budget().could_grant(&Reservation::default(), need) {
+            return Err(CheckReply::Refused(state.mesh.budget().refusal(&Reservation::default(), need)));
+        }
     }
     with_part(state, (&owner.terms, packed.len(), is_limited), |part| {
         if !part.check_with_room(packed, takes_memory).map_err(CheckReply::Refused)? {

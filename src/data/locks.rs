@@ -21,7 +21,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, NumberMap};
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{LentEntry, Store};
-use gridkv_net::budget::Reservation;
+use gridkv_net::budget::{MemoryNeed, Reservation};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::resp::Protocol;
 use gridkv_net::sequence::SequenceBallot;
@@ -82,6 +82,8 @@ pub(crate) struct LocalTry {
     pub(crate) valid_until: AtomicU64,
     /// The bytes that its `MSET` adds on the cores that have checked their parts.
     pub(crate) growth: AtomicUsize,
+    /// The same for the reply to its `MGET`.
+    reply_need: Mutex<MemoryNeed>,
     /// Its place in the node's sequence. The decision is its only vote.
     pub(crate) ballot: SequenceBallot,
 }
@@ -115,8 +117,15 @@ impl Drop for PutOff {
 impl LocalTry {
     pub(crate) fn new(terms: Arc<LocalTerms>, seniority: Seniority) -> Arc<LocalTry> {
         let (fate, valid_until) = (Mutex::new(TryFate::Open), Millis::MAX.into());
-        let ((put_off, growth), ballot) = (Default::default(), SequenceBallot::new(1));
-        Arc::new(LocalTry { terms, seniority, fate, put_off, valid_until, growth, ballot })
+        let ((put_off, growth, reply_need), ballot) = (Default::default(), SequenceBallot::new(1));
+        Arc::new(LocalTry { terms, seniority, fate, put_off, valid_until, growth, reply_need, ballot })
+    }
+
+    /// Adds the need of one core's reply. Returns that of all cores so far.
+    pub(crate) fn add_reply_need(&self, need: MemoryNeed) -> MemoryNeed {
+        let mut sum = self.reply_need.lock().unwrap_or_else(PoisonError::into_inner);
+        *sum = sum.and(need);
+        *sum
     }
 
     /// See [`LocalTerms::has_read`].

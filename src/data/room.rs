@@ -77,7 +77,7 @@ pub(crate) fn of_command(store: &mut Store, now: Millis, spec: &Spec, args: &[&[
     need.with(need.bytes.saturating_sub(replaced))
 }
 
-pub(super) fn of_transaction(store: &mut Store, now: Millis, packed: &[u8]) -> MemoryNeed {
+pub(crate) fn of_transaction(store: &mut Store, now: Millis, packed: &[u8]) -> MemoryNeed {
     // A malformed transaction gets its error when it runs.
     let (Ok(mut steps), mut args) = (Transaction::read(packed), Vec::new()) else { return MemoryNeed::default() };
     let needs = std::iter::from_fn(|| match steps.next_step(&mut args).ok()?? {

@@ -377,6 +377,22 @@ fn simultaneous_reads_over_two_cores_do_not_share_one_grant() {
     until_all_is_back(&node);
 }
 
+#[test]
+fn reads_over_two_cores_are_told_if_they_never_fit_and_end_with_their_client() {
+    let node = limited(2, &["--together-learning=false"]);
+    let (mut client, mut leaving) = (node.connect(), node.connect());
+    for key in words("a b") {
+        assert_eq!(client.call(&[b"SET".to_vec(), key, value(0, MIB)]), Reply::ok());
+    }
+    leaving.send_raw(&encode(&words("MGET a b a b a b a b")).repeat(60));
+    assert_eq!(leaving.receive().elements().len(), 8);
+    drop(leaving);
+    until_all_is_back(&node);
+    let refusal = text(&client.call(&words(&format!("MGET{}", " a b".repeat(7)))));
+    assert_eq!(info_number(&mut client, "everything", "panics"), 0);
+    assert!(refusal.starts_with("OOM") && refusal.contains("ask for less at once"), "{refusal}");
+}
+
 /// Longer than a client above its share may stall.
 const LONG_STALL: Duration = Duration::from_secs(12);
 

@@ -490,6 +490,11 @@ impl Connections {
             .then(|| session.waits_for_client(conn.out.len(), high_water.max(session.input_bytes())))
     }
 
+    /// Whether a client has replies to read.
+    pub(crate) fn has_output(&mut self, id: ConnId) -> bool {
+        live(&mut self.table.conns, id).is_some_and(|conn| conn.has_output())
+    }
+
     /// Stores the answer to a question, for the next turn.
     pub(crate) fn made(&mut self, conn: ConnId, slot: u32, bytes: Vec<u8>) {
         let mut counted = Reservation::default();
