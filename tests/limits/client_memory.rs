@@ -351,15 +351,16 @@ fn clients_that_read_while_they_send_are_slowed_and_not_closed() {
 fn simultaneous_reads_over_two_cores_do_not_share_one_grant() {
     let node = limited(2, &[]);
     let mut clients = Vec::from_iter((0..40).map(|_| node.connect()));
+    let keys_of = |client| Vec::from_iter((0..8).map(|n| format!("k{client}x{n}"))).join(" ");
     for (n, client) in clients.iter_mut().enumerate() {
-        for key in words(&format!("{{a}}{n} {{b}}{n}")) {
-            assert_eq!(client.call(&[b"SET".to_vec(), key, value(n, MIB / 4)]), Reply::ok());
+        for key in words(&keys_of(n)) {
+            assert_eq!(client.call(&[b"SET".to_vec(), key, value(n, MIB / 16)]), Reply::ok());
         }
     }
     let (before, sent) = (node.peak_memory(), std::time::Instant::now());
     node.signal(libc::SIGSTOP);
     for (n, client) in clients.iter_mut().enumerate() {
-        client.send_raw(&encode(&words(&format!("MGET{}", format!(" {{a}}{n} {{b}}{n}").repeat(8)))));
+        client.send_raw(&encode(&words(&format!("MGET {}", vec![keys_of(n); 8].join(" ")))));
     }
     node.signal(libc::SIGCONT);
     std::thread::scope(|scope| {
@@ -369,7 +370,7 @@ fn simultaneous_reads_over_two_cores_do_not_share_one_grant() {
                     assert_refused(&reply);
                     assert!(sent.elapsed() >= Duration::from_secs(3), "it has not waited for the others");
                 }
-                reply => assert_eq!(reply.elements().len(), 16),
+                reply => assert_eq!(reply.elements().len(), 64),
             });
         }
     });
@@ -379,16 +380,17 @@ fn simultaneous_reads_over_two_cores_do_not_share_one_grant() {
 
 #[test]
 fn reads_over_two_cores_are_told_if_they_never_fit_and_end_with_their_client() {
-    let node = limited(2, &["--together-learning=false"]);
+    let node = limited(2, &[]);
     let (mut client, mut leaving) = (node.connect(), node.connect());
-    for key in words("a b") {
-        assert_eq!(client.call(&[b"SET".to_vec(), key, value(0, MIB)]), Reply::ok());
-    }
-    leaving.send_raw(&encode(&words("MGET a b a b a b a b")).repeat(60));
-    assert_eq!(leaving.receive().elements().len(), 8);
+    fill(&mut client, 56, MIB / 4);
+    let read = |keys| words(&format!("MGET{}", String::from_iter((0..keys).map(|n| format!(" big{n}")))));
+    leaving.send_raw(&encode(&read(24)).repeat(20));
+    assert_eq!(leaving.receive().elements().len(), 24);
+    assert_eq!(client.call(&words("CLIENT KILL TYPE normal")), Reply::Integer(1));
     drop(leaving);
+    until("the client is gone", || (info_number(&mut client, "clients", "connected_clients") == 1).then_some(()));
     until_all_is_back(&node);
-    let refusal = text(&client.call(&words(&format!("MGET{}", " a b".repeat(7)))));
+    let refusal = text(&client.call(&read(56)));
     assert_eq!(info_number(&mut client, "everything", "panics"), 0);
     assert!(refusal.starts_with("OOM") && refusal.contains("ask for less at once"), "{refusal}");
 }
