@@ -15,6 +15,7 @@
 //! | `search` | whether an order exists |
 //! | `unknown` | which writes of unknown outcome can explain an answer |
 //! | [`lists`] | whether transactions over several keys are strictly serializable |
+//! | [`list_requests`] | which such transactions a client sends |
 //! | `excerpt` | which few operations show a violation |
 //!
 //! Why no library: `porcupine-rs` keeps a bit for each operation of the history in each state that it visits. Its
@@ -23,6 +24,7 @@
 #![forbid(unsafe_code)]
 
 mod excerpt;
+pub mod list_requests;
 pub mod lists;
 mod operation;
 mod search;

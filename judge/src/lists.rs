@@ -100,6 +100,30 @@ pub fn check_lists_after_loss(
     lists: &BTreeMap<u64, Vec<u64>>,
     is_excused: impl Fn(u64) -> bool,
 ) -> Result<(), ListViolation> {
+    check_with(history, lists, is_excused, &[])
+}
+
+/// As [`check_lists`], and the first id of each pair must also come before the second, as in an ordered pipeline.
+///
+/// # Errors
+/// As [`check_lists`].
+///
+/// # Panics
+/// If the history lacks an id of a pair.
+pub fn check_lists_in_order(
+    history: &[ListTransaction],
+    lists: &BTreeMap<u64, Vec<u64>>,
+    pairs: &[(u64, u64)],
+) -> Result<(), ListViolation> {
+    check_with(history, lists, |_| false, pairs)
+}
+
+fn check_with(
+    history: &[ListTransaction],
+    lists: &BTreeMap<u64, Vec<u64>>,
+    is_excused: impl Fn(u64) -> bool,
+    pairs: &[(u64, u64)],
+) -> Result<(), ListViolation> {
     let places: BTreeMap<u64, usize> = history.iter().enumerate().map(|(at, it)| (it.id, at)).collect();
     let (mut edges, mut seen_in) = (Vec::new(), vec![(0, None); history.len()]);
     for (&key, list) in lists {
@@ -136,6 +160,7 @@ pub fn check_lists_after_loss(
             return Err(ListViolation::HalfApplied { id, lists: count, of });
         }
     }
+    edges.extend(pairs.iter().map(|(first, second)| (places[first], places[second])));
     let nodes = add_real_time(history, &mut edges);
     let ids = |cycle: Vec<usize>| cycle.into_iter().filter_map(|at| Some(history.get(at)?.id)).collect();
     cycle_in(nodes, edges).map_or(Ok(()), |cycle| Err(ListViolation::Cycle(ids(cycle))))
@@ -229,6 +254,14 @@ mod tests {
         assert_eq!(check([&[1, 2], &[1]], &[2]), Ok(()));
         assert_eq!(check([&[1, 2], &[1]], &[1]), Err(ListViolation::Lost { id: 2, key: 1 }));
         assert!(matches!(check([&[1, 2], &[2, 1]], &[1, 2]), Err(ListViolation::Cycle(_))));
+    }
+
+    #[test]
+    fn a_reader_of_ordered_writes_cannot_see_only_the_second() {
+        let reader = done(3, (0, 9), &[(0, 0, false), (1, 1, false)]);
+        let history = [done(1, (0, 9), &[(0, 0, true)]), done(2, (0, 9), &[(1, 0, true)]), reader];
+        let check = |pair| check_lists_in_order(&history, &[(0, vec![1]), (1, vec![2])].into(), &[pair]);
+        assert!(matches!([(2, 1), (1, 2)].map(check), [Ok(()), Err(ListViolation::Cycle(_))]));
     }
 
     #[test]

@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use gridkv_judge::lists::{ListAccess, ListOutcome, ListTransaction, ListViolation, check_lists};
+use gridkv_judge::list_requests::{ListKey, ListRequest};
+use gridkv_judge::lists::{ListOutcome, ListTransaction, ListViolation, check_lists};
 use rand::RngExt;
 
 use super::verdict::Verdict;
@@ -33,9 +34,6 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// The pause after a failure, and the time limit for a final read.
 const PAUSE: Duration = Duration::from_millis(5);
 const READ_PATIENCE: Duration = Duration::from_secs(20);
-/// Its arguments are the id, and then a list and whether to append, in turn. It has no space.
-const SCRIPT: &str = "local\tlengths={}for\ti=2,#ARGV,2\tdo\tlengths[i/2]=ARGV[i+1]=='true'and\t\
-    redis.call('rpush',ARGV[i],ARGV[1])or\tredis.call('llen',ARGV[i])end\treturn\tlengths";
 
 #[derive(Debug)]
 struct SharedByTransactions {
@@ -103,14 +101,13 @@ fn run_until_stopped(client: u64, seed: u64, nodes: &[SocketAddr], shared: &Shar
             continue;
         };
         let id = shared.next_id.fetch_add(1, Ordering::Relaxed);
-        let mut steps = BTreeMap::new();
-        for _ in 0..if random.random_ratio(1, 8) { 1 } else { random.random_range(2..=3) } {
-            steps.insert(id / PER_LIST + random.random_range(..LISTS), random.random_ratio(3, 5));
-        }
-        let (call, reply) = (now(), send(link, &requests(id, &steps, random.random_ratio(1, 3))));
-        let outcome = record.outcome(&steps, reply.as_ref().ok(), now());
+        let lists = id / PER_LIST..id / PER_LIST + LISTS;
+        let request = ListRequest::draw(id, lists, key_of, |range| random.random_range(range));
+        let lines = if random.random_ratio(1, 3) { vec![request.as_script(1)] } else { request.as_transaction() };
+        let (call, reply) = (now(), send(link, &lines));
+        let outcome = record.outcome(&request, reply.as_ref().ok(), now());
         let is_done = matches!(outcome, ListOutcome::Done(..));
-        shared.committed.fetch_add(u64::from(is_done && steps.len() > 1), Ordering::Relaxed);
+        shared.committed.fetch_add(u64::from(is_done && request.steps.len() > 1), Ordering::Relaxed);
         record.history.push(ListTransaction { id, call, outcome });
         if reply.is_err() || id.is_multiple_of(8) && record.use_pair(link, id, random.random_range(..PAIRS)).is_err() {
             (*slot, *avoided_until) = (None, Instant::now() + PATIENCE);
@@ -121,24 +118,10 @@ fn run_until_stopped(client: u64, seed: u64, nodes: &[SocketAddr], shared: &Shar
     record
 }
 
-/// For each list of a transaction, whether it appends.
-type ListSteps = BTreeMap<u64, bool>;
 pub(super) type LastReply = (ReplyOutline, Vec<String>);
 
-fn requests(id: u64, steps: &ListSteps, is_script: bool) -> Vec<String> {
-    let command = |(list, appends): (&u64, &bool)| match appends {
-        true => format!("RPUSH txn:{list} {id}"),
-        false => format!("LLEN txn:{list}"),
-    };
-    if is_script {
-        // Only the first list is declared.
-        let (first, args) = (steps.keys().take(1), steps.iter().map(|(list, it)| format!(" txn:{list} {it}")));
-        return first
-            .map(|first| format!("EVAL {SCRIPT} 1 txn:{first} {id}{}", String::from_iter(args.clone())))
-            .collect();
-    }
-    let around = |word: &str| (steps.len() > 1).then(|| word.to_owned());
-    around("MULTI").into_iter().chain(steps.iter().map(command)).chain(around("EXEC")).collect()
+fn key_of(list: u64) -> ListKey {
+    ListKey { name: format!("txn:{list}"), is_string: false }
 }
 
 pub(super) fn send(link: &mut PipelinedLink, lines: &[String]) -> io::Result<LastReply> {
@@ -163,7 +146,7 @@ pub(super) struct TransactionRecord {
 }
 
 impl TransactionRecord {
-    fn outcome(&mut self, steps: &ListSteps, reply: Option<&LastReply>, now: u64) -> ListOutcome {
+    fn outcome(&mut self, request: &ListRequest, reply: Option<&LastReply>, now: u64) -> ListOutcome {
         let lengths: Vec<usize> = match reply {
             Some((ReplyOutline::Error(text), _)) if !text.starts_with("UNKNOWN") => {
                 self.refusal = Some(text.clone());
@@ -173,16 +156,7 @@ impl TransactionRecord {
             Some((_, strings)) => strings.iter().filter_map(|len| len.parse().ok()).collect(),
             None => Vec::new(),
         };
-        let access = |((&key, &appends), len): ((&u64, &bool), usize)| ListAccess {
-            key,
-            len: len.saturating_sub(appends.into()),
-            last: None,
-            appends,
-        };
-        match lengths.len() == steps.len() {
-            true => ListOutcome::Done(now, steps.iter().zip(lengths).map(access).collect()),
-            false => ListOutcome::Unknown(steps.values().filter(|appends| **appends).count()),
-        }
+        request.outcome(&lengths, now)
     }
 
     fn use_pair(&mut self, link: &mut PipelinedLink, id: u64, pair: u64) -> io::Result<()> {
@@ -239,15 +213,18 @@ impl TransactionRecord {
 
 #[cfg(test)]
 mod tests {
+    use gridkv_judge::lists::ListAccess;
+
     use super::*;
 
     #[test]
     fn a_reply_gives_the_lengths_before_the_transaction() {
-        let (steps, mut record) = (ListSteps::from([(4, true), (7, false)]), TransactionRecord::default());
-        assert_eq!(requests(9, &steps, false), ["MULTI", "RPUSH txn:4 9", "LLEN txn:7", "EXEC"]);
-        assert!(requests(9, &steps, true)[0].ends_with("lengths 1 txn:4 9 txn:4 true txn:7 false"));
+        let request = ListRequest { id: 9, steps: [(4, true), (7, false)].into(), key_of };
+        let mut record = TransactionRecord::default();
+        assert_eq!(request.as_transaction(), ["MULTI", "RPUSH txn:4 9", "LLEN txn:7", "EXEC"]);
+        assert!(request.as_script(1).ends_with("lengths 1 txn:4 RPUSH txn:4 9 LLEN txn:7 -"));
         let mut outcome = |outline, strings: &[&str]| {
-            record.outcome(&steps, Some(&(outline, strings.iter().map(ToString::to_string).collect())), 5)
+            record.outcome(&request, Some(&(outline, strings.iter().map(ToString::to_string).collect())), 5)
         };
         let accesses =
             [(4, 2, true), (7, 3, false)].map(|(key, len, appends)| ListAccess { key, len, last: None, appends });
