@@ -8,8 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Folders with Rust source.
-const SOURCE: [&str; 11] =
-    ["src", "engine", "net", "cluster", "lua", "judge", "simulator", "bin", "bench", "examples", "tests"];
+const SOURCE: [&str; 12] =
+    ["src", "engine", "net", "cluster", "lua", "judge", "simulator", "lockstep", "bin", "bench", "examples", "tests"];
 /// Folders that are never read.
 const NOT_OURS: [&str; 6] = ["target", "node_modules", ".git", ".venv", "corpus", "artifacts"];
 
@@ -328,6 +328,8 @@ fn few_files_name_an_operating_system() {
         "net/src/sleeper/mod.rs",
         "net/src/system.rs",
         "net/tests/ring_in_executor.rs",
+        "lockstep/src/lib.rs",
+        "lockstep/src/main.rs",
         "bin/src/system.rs",
         "bin/src/systemd.rs",
     ];

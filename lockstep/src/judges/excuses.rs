@@ -1,0 +1,80 @@
+//! Decides which errors and closed connections the manual allows, given what was done to the nodes.
+//!
+//! Without a fault there is no excuse, except for the clients of a node that stops (OPERATIONS, "What clients
+//! notice"). During faults, only the errors in CONNECT's table "Errors and retries" are allowed.
+
+use std::ops::Range;
+
+use super::Fate;
+use crate::model::time::{Nanos, SECOND};
+
+const ERRORS_OF_FAULTS: [&str; 7] = ["TRYAGAIN", "TIMEOUT", "OVERLOADED", "CLUSTERDOWN", "LOADING", "CLOCK", "UNKNOWN"];
+/// A node holds a message for less than this: the longest fault, and the wait for an earlier message.
+const LONGEST_HOLD: Nanos = 16 * SECOND;
+
+/// The periods that are still open end at `NEVER`.
+#[derive(Debug, Default)]
+pub(crate) struct Excuses {
+    /// From the first fault until the cluster has recovered from the last one.
+    pub(crate) trouble: Range<Nanos>,
+    /// Nodes that were stopped as planned, from the signal to the exit.
+    pub(crate) stops: Vec<(usize, Range<Nanos>)>,
+    /// When a node has ended without a hand-over.
+    pub(crate) deaths: Vec<Nanos>,
+    /// Until then the cluster had the version of the last release, and made only the promises of that version.
+    pub(crate) old_until: Nanos,
+    /// Whether the settings leave so little memory that `OOM` is a proper reply.
+    pub(crate) is_memory_short: bool,
+}
+
+fn overlap(one: &Range<Nanos>, other: &Range<Nanos>) -> bool {
+    one.start <= other.end && other.start < one.end
+}
+
+pub(crate) fn fate_of_error(text: &str) -> Fate {
+    if text.starts_with("UNKNOWN") { Fate::Unknown } else { Fate::Refused }
+}
+
+impl Excuses {
+    pub(crate) fn is_troubled(&self, time: Range<Nanos>) -> bool {
+        overlap(&self.trouble, &time)
+    }
+
+    pub(crate) fn is_stopping(&self, node: usize, time: Range<Nanos>) -> bool {
+        self.stops.iter().any(|(stopped, period)| *stopped == node && overlap(period, &time))
+    }
+
+    /// Whether a node may have died with a message that was published then.
+    pub(crate) fn is_before_death(&self, time: Range<Nanos>) -> bool {
+        self.deaths.iter().any(|death| (time.start..time.end + LONGEST_HOLD).contains(death))
+    }
+
+    pub(crate) fn allow_error(&self, node: usize, time: Range<Nanos>, text: &str) -> bool {
+        // `EXECABORT` and the error of a script quote their cause.
+        let has = |code: &str| text.split([' ', ':']).any(|word| word == code);
+        let is_disturbed = self.is_troubled(time.clone()) || self.is_stopping(node, time);
+        self.is_memory_short && has("OOM") || is_disturbed && ERRORS_OF_FAULTS.into_iter().any(has)
+    }
+
+    /// The fate of the unanswered requests of a connection that has ended in this time, if it was allowed to end.
+    pub(crate) fn allow_close(&self, node: usize, time: Range<Nanos>) -> Option<Fate> {
+        if self.is_troubled(time.clone()) {
+            return Some(Fate::Unknown);
+        }
+        self.is_stopping(node, time).then_some(Fate::Refused)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_excuses_only_its_own_node_and_a_fault_only_the_listed_errors() {
+        let excuses = Excuses { trouble: 50..60, stops: vec![(1, 10..20)], ..Excuses::default() };
+        assert_eq!([0, 1].map(|node| excuses.allow_error(node, 12..13, "TRYAGAIN later")), [false, true]);
+        assert_eq!([0, 1].map(|node| excuses.allow_close(node, 12..13)), [None, Some(Fate::Refused)]);
+        assert_eq!(["UNKNOWN x", "ERR x", "OOM x"].map(|it| excuses.allow_error(0, 45..55, it)), [true, false, false]);
+        assert!(!excuses.allow_error(0, 60..61, "UNKNOWN x"));
+    }
+}

@@ -1,0 +1,106 @@
+//! The course of a run: the nodes start, things happen to them, they recover, and the clients work once more.
+//!
+//! ```text
+//!   start ─ calm ─┬─ changes and outages, one at a time ─┬─ recovery ─ the last rush, in which nothing may fail
+//!                 └─ disturbances, one at a time ────────┘
+//! ```
+
+mod changes;
+mod disturbances;
+mod fleet;
+mod outages;
+mod votes;
+
+use std::rc::Rc;
+
+use changes::PlannedChange;
+use disturbances::Disturbance;
+pub(crate) use fleet::Fleet;
+use outages::Outage;
+
+use crate::model::chance::Chance;
+use crate::model::time::{MILLI, NEVER, Nanos, SECOND};
+use crate::options::Events;
+
+/// How long clients may still notice a fault after every node has reported the state `ok`.
+const AFTERMATH: Nanos = 3 * SECOND;
+
+pub(crate) async fn start_nodes(fleet: &Fleet) {
+    let (stage, chance) = (&fleet.stage, &mut fleet.stage.chance("start"));
+    if stage.options.old_program.is_some() && stage.scenario.nodes > 2 {
+        // More than half, so that one of them takes part in the bootstrap.
+        let (nodes, mut old) = (stage.scenario.nodes, fleet.old.borrow_mut());
+        while old.len() <= nodes / 2 || chance.one_in(2) {
+            old.insert(chance.below(nodes));
+        }
+        stage.excuses.borrow_mut().old_until = NEVER;
+    }
+    fleet.start(&fleet.members(), chance).await;
+    fleet.await_health().await;
+}
+
+/// Returns when the last rush has begun.
+pub(crate) async fn direct(fleet: &Rc<Fleet>) {
+    let (stage, chance) = (&fleet.stage, &mut fleet.stage.chance("course"));
+    let (events, is_mixed) = (stage.scenario.events, !fleet.old.borrow().is_empty());
+    fleet.rush(chance, false).await;
+    stage.simulation.sleep(SECOND).await;
+
+    // The clients of the last release may notice planned changes, too.
+    let is_troubled = events == Events::Faults || is_mixed;
+    if is_troubled {
+        stage.excuses.borrow_mut().trouble = stage.now()..NEVER;
+        // The messages of the calm time leave before the first fault.
+        stage.simulation.sleep(300 * MILLI).await;
+    }
+    drop(stage.simulation.spawn(votes::rush_at_votes(stage.clone())));
+    let disturbances = stage.simulation.spawn(disturb(fleet.clone()));
+    // Where requests cost less CPU time, more happens.
+    let is_cheap = events == Events::None || !stage.scenario.is_cluster();
+    for _ in 0..chance.between(2, 4) * if is_cheap { 2 } else { 1 } {
+        fleet.await_safety().await;
+        fleet.rush(chance, false).await;
+        match (events, Outage::draw(fleet, chance)) {
+            (Events::None, _) => {}
+            (Events::Faults, Some(outage)) if !chance.one_in(3) => outage.cause(fleet, chance).await,
+            _ => PlannedChange::draw(fleet, chance).make(fleet, chance).await,
+        }
+        stage.simulation.sleep(chance.between(50 * MILLI, SECOND)).await;
+    }
+    disturbances.await;
+    if is_mixed {
+        upgrade(fleet, chance).await;
+    }
+
+    fleet.await_health().await;
+    if is_troubled {
+        stage.simulation.sleep(AFTERMATH).await;
+        stage.note("the cluster has recovered");
+        let mut excuses = stage.excuses.borrow_mut();
+        (excuses.trouble.end, excuses.old_until) = (stage.now(), excuses.old_until.min(stage.now()));
+    }
+    fleet.rush(chance, true).await;
+}
+
+async fn disturb(fleet: Rc<Fleet>) {
+    let chance = &mut fleet.stage.chance("disturbances");
+    let count = if fleet.stage.scenario.events == Events::Faults { chance.between(1, 4) } else { 0 };
+    for _ in 0..count {
+        fleet.stage.simulation.sleep(chance.magnitude(10 * MILLI, 2 * SECOND)).await;
+        if chance.one_in(2) || !votes::await_vote(&fleet.stage, 2 * SECOND).await {
+            fleet.rush(chance, false).await;
+        }
+        Disturbance::draw(&fleet, chance).cause(&fleet, chance).await;
+    }
+}
+
+async fn upgrade(fleet: &Fleet, chance: &mut Chance) {
+    let old = fleet.old.borrow().clone();
+    for node in old {
+        fleet.await_safety().await;
+        fleet.rush(chance, false).await;
+        changes::restart(fleet, node, chance).await;
+    }
+    fleet.rush(chance, false).await;
+    fleet.order(0, "CLUSTER GRIDKV UPGRADE", &["already"]).await;
+}

@@ -1,0 +1,157 @@
+//! What a seed draws before its run begins: the machines, the nodes' settings, and the kinds of clients.
+//!
+//! Each seed leaves many features out, because one feature often hides the faults of another.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use clap::ValueEnum;
+
+use crate::model::chance::Chance;
+use crate::model::network::LinkHabits;
+use crate::model::time::{MICRO, MILLI, Nanos};
+use crate::options::{Demand, Events, Options, Workload};
+use crate::world::TurnHabits;
+
+pub(crate) const MACHINES: usize = 6;
+pub(crate) const MOST_CORES: usize = 20;
+pub(crate) const CLIENT_PORT: u16 = 7379;
+pub(crate) const PEER_PORT: u16 = 7380;
+pub(crate) const HTTP_PORT: u16 = 9379;
+pub(crate) const CLIENT_HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
+pub(crate) const SECRET_FILE: &str = "/cluster.secret";
+
+/// Node 0 has the address 192.0.2.10, in the simulated network.
+pub(crate) fn host(node: usize) -> Ipv4Addr {
+    Ipv4Addr::new(192, 0, 2, 10 + node as u8)
+}
+
+/// Settings that one seed in so many gives, with their values.
+const OPTIONAL_SETTINGS: &[(u64, &str, &[&str])] = &[
+    (5, "ordered-pipelines", &["yes"]),
+    (3, "together-learning", &["no"]),
+    (4, "pin-connections", &["yes"]),
+    (4, "refuse-parts", &["yes"]),
+    (4, "read-leases", &["yes"]),
+    (2, "notify-keyspace-events", &["Kl", "KEA"]),
+    (4, "max-pending", &["1", "2", "7"]),
+    (4, "output-high-water", &["16kb"]),
+    (4, "backlog-size", &["64kb", "256kb"]),
+    (4, "tracking-table-max-keys", &["1", "4"]),
+    (8, "maxmemory-clients", &["1mb", "4mb"]),
+    (8, "spin", &["5us"]),
+    (8, "shards", &["64", "256"]),
+];
+
+#[derive(Debug)]
+pub(crate) struct Scenario {
+    /// So many machines have a node at first. A single node is standalone.
+    pub(crate) nodes: usize,
+    pub(crate) cores: [usize; MACHINES],
+    pub(crate) events: Events,
+    pub(crate) workloads: Vec<Workload>,
+    pub(crate) settings: BTreeMap<&'static str, &'static str>,
+    pub(crate) turns: TurnHabits,
+    pub(crate) links: LinkHabits,
+    pub(crate) sync_time: Nanos,
+}
+
+impl Scenario {
+    pub(crate) fn draw(seed: u64, options: &Options) -> Scenario {
+        let chance = &mut Chance::new(seed, "scenario");
+        let nodes = chance.pick(&[1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6]);
+        let nodes = usize::from(options.nodes.unwrap_or(nodes));
+        let cores = [(); MACHINES].map(|()| {
+            let most = if chance.one_in(32) || nodes == 1 { MOST_CORES as u64 } else { 3 };
+            usize::from(options.cores.unwrap_or(chance.magnitude(1, most) as u8))
+        });
+        let events = chance.pick(&[Events::None, Events::Planned, Events::Planned, Events::Faults, Events::Faults]);
+        let (all, certain) = (Workload::value_variants(), chance.pick(Workload::value_variants()));
+        let mut workloads: Vec<Workload> =
+            all.iter().copied().filter(|it| chance.one_in(6) || *it == certain).collect();
+        if !options.workloads.is_empty() {
+            workloads = all.iter().copied().filter(|it| options.workloads.contains(it)).collect();
+        }
+        if !options.demand.is_empty() && !workloads.contains(&Workload::Lists) {
+            workloads.push(Workload::Lists);
+        }
+        let turns = TurnHabits {
+            streak: chance.pick(&[1, 3, 30]),
+            preempt_one_in: chance.pick(&[0, 2, 10]),
+            stall_one_in: chance.pick(&[0, 50, 500]),
+        };
+        let delay = chance.magnitude(10 * MICRO, 4 * MILLI);
+        let links = LinkHabits {
+            delay,
+            // No server can keep others out of a pipeline that has not arrived whole.
+            split_one_in: chance.pick(&[0, 3, 20]) * u64::from(!options.demand.contains(&Demand::NoGaps)),
+            // A link carries at least 30 MB a second.
+            window: chance.pick(&[8 << 10, 64 << 10, 1 << 20]).max(delay as usize / 32),
+        };
+        let (settings, sync_time) = (draw_settings(nodes, chance), chance.magnitude(20 * MICRO, 4 * MILLI));
+        Scenario {
+            nodes,
+            cores,
+            events: options.events.unwrap_or(events),
+            workloads,
+            settings,
+            turns,
+            links,
+            sync_time,
+        }
+    }
+
+    pub(crate) fn is_cluster(&self) -> bool {
+        self.nodes > 1
+    }
+
+    pub(crate) fn sets(&self, name: &str) -> bool {
+        self.settings.contains_key(name)
+    }
+
+    pub(crate) fn is_on_disk(&self) -> bool {
+        self.sets("fsync")
+    }
+
+    pub(crate) fn syncs_always(&self) -> bool {
+        self.settings.get("fsync") == Some(&"always")
+    }
+
+    /// The arguments of a node. `overrides` have the form `name=value`.
+    pub(crate) fn arguments(&self, node: usize, cores: usize, overrides: &[String]) -> Vec<String> {
+        let address = |node, port| format!("{}:{port}", host(node));
+        let mut flags = BTreeMap::from([
+            ("listen", address(node, CLIENT_PORT)),
+            ("http", address(node, HTTP_PORT)),
+            ("peer-listen", "none".into()),
+            ("cores", cores.to_string()),
+        ]);
+        if self.is_cluster() {
+            let seeds = Vec::from_iter((0..self.nodes).map(|other| address(other, PEER_PORT))).join(",");
+            flags.extend([("peer-listen", address(node, PEER_PORT)), ("seed", seeds)]);
+            flags.insert("expect-nodes", self.nodes.to_string());
+        }
+        let folder = (self.is_cluster() || self.is_on_disk()).then_some(("dir", "/node"));
+        let fixed = [("io", "poll"), ("insecure", "yes"), ("spin", "0"), ("shards", "32")].into_iter().chain(folder);
+        let given = overrides.iter().map(|it| it.split_once('=').unwrap_or((it, "yes")));
+        flags.extend(fixed.chain(self.settings.clone()).map(|(name, value)| (name, value.to_owned())));
+        flags.extend(given.map(|(name, value)| (name, value.to_owned())));
+        flags.iter().map(|(name, value)| format!("--{name}={value}")).collect()
+    }
+}
+
+fn draw_settings(nodes: usize, chance: &mut Chance) -> BTreeMap<&'static str, &'static str> {
+    let mut settings = BTreeMap::new();
+    for (one_in, name, values) in OPTIONAL_SETTINGS {
+        settings.extend(chance.one_in(*one_in).then(|| (*name, chance.pick(values))));
+    }
+    let fsync = ("fsync", chance.pick(&["always", "always", "1s", "never"]));
+    match chance.below(8) {
+        0 | 1 => settings.extend([("backend", "file"), fsync]),
+        2 => settings.extend([("backend", "tiered"), ("maxmemory", chance.pick(&["2mb", "16mb"])), fsync]),
+        3 => settings.extend([("backend", "memory")]),
+        _ => {}
+    }
+    settings.extend((chance.one_in(5) && nodes > 1).then_some(("secret-file", SECRET_FILE)));
+    settings
+}

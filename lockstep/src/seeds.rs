@@ -1,0 +1,119 @@
+//! Runs the seeds of a command line, one on each CPU, and prints their failures and a summary.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc;
+use std::time::Instant;
+use std::{fs, io, thread};
+
+use clap::Parser;
+
+use crate::judges::Violation;
+use crate::model::time::SECOND;
+use crate::options::Options;
+use crate::run::{RunReport, run};
+use crate::scenario::Scenario;
+use crate::trace::{TracedProgram, stay_on_cpu};
+
+const SKIPPED: u8 = 77;
+
+/// Runs the command line of this process.
+pub fn main() -> ExitCode {
+    let options = Options::parse();
+    if let Some(path) = options.old_program.iter().chain([&options.program]).find(|path| !path.is_file()) {
+        eprintln!("error: there is no program at {}", path.display());
+        return ExitCode::from(2);
+    }
+    // The trial uses this program, so that a broken node cannot pass for a machine without `ptrace`.
+    if let Err(error) = TracedProgram::start(Path::new("/proc/self/exe"), &[], 0) {
+        println!("skipped: this machine cannot trace a program with ptrace and seccomp: {error}");
+        return ExitCode::from(SKIPPED);
+    }
+    if let Some(seed) = options.seed {
+        println!("{:?}", Scenario::draw(seed, &options));
+    }
+
+    let (first, count) = options.seed.map_or((options.start, options.seeds), |seed| (seed, 1));
+    let jobs = options.jobs.or(thread::available_parallelism().ok()).map_or(1, usize::from);
+    let (taken, (sender, reports), began) = (AtomicU64::new(0), mpsc::channel(), Instant::now());
+    let mut summary = Summary::default();
+    thread::scope(|scope| {
+        for (job, sender) in vec![sender; jobs].into_iter().enumerate() {
+            let (taken, options) = (&taken, &options);
+            scope.spawn(move || {
+                stay_on_cpu(job);
+                let offsets = std::iter::repeat_with(|| taken.fetch_add(1, Ordering::Relaxed));
+                let mut seeds = offsets.take_while(|offset| *offset < count).map(|offset| first.wrapping_add(offset));
+                seeds.all(|seed| {
+                    let report = run_as_asked(seed, options);
+                    if report.history.violations.iter().any(|it| Some(it.rule) == options.expect.as_deref()) {
+                        taken.store(count, Ordering::Relaxed);
+                    }
+                    sender.send((seed, report)).is_ok()
+                })
+            });
+        }
+        reports.into_iter().for_each(|(seed, report)| summary.add(seed, &report, &options));
+    });
+    let counts = Vec::from_iter(summary.counts.iter().map(|(kind, count)| format!("{kind} {count}")));
+    println!("Requests and events: {}", counts.join(", "));
+    summary.failures.iter().for_each(|(rule, seeds)| println!("The rule `{rule}` is broken in the seeds {seeds:?}"));
+    if let Some(rule) = options.expect.as_deref() {
+        let is_broken = summary.failures.contains_key(rule);
+        println!("The rule `{rule}` was expected to break, and {}", if is_broken { "did" } else { "did NOT" });
+        return ExitCode::from(u8::from(!is_broken));
+    }
+    let (passed, virtual_seconds, seconds) = (summary.passed, summary.virtual_seconds, began.elapsed().as_secs());
+    println!("{passed} of {count} seeds have passed: {virtual_seconds} virtual seconds in {seconds} s");
+    ExitCode::from(u8::from(passed < count))
+}
+
+fn run_as_asked(seed: u64, options: &Options) -> RunReport {
+    let mut report = run(seed, options);
+    let second = options.twice.then(|| run(seed, options));
+    if second.as_ref().is_some_and(|second| second.fingerprint != report.fingerprint) {
+        report.history.violations.push(Violation::new("repeat", "the second run differs from the first", []));
+    }
+    for (report, name) in [&report].into_iter().chain(&second).zip(["", "second"]) {
+        if let Some(Err(error)) = options.keep.as_ref().map(|folder| keep(report, &folder.join(name))) {
+            eprintln!("error: the history cannot be kept: {error}");
+        }
+    }
+    report
+}
+
+fn keep(report: &RunReport, folder: &Path) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
+    fs::write(folder.join("history"), report.history.whole())?;
+    report.logs.iter().enumerate().try_for_each(|(node, log)| fs::write(folder.join(format!("node-{node}.log")), log))
+}
+
+#[derive(Default)]
+struct Summary {
+    passed: u64,
+    virtual_seconds: u64,
+    counts: BTreeMap<String, u64>,
+    /// The seeds that break each rule.
+    failures: BTreeMap<&'static str, Vec<u64>>,
+}
+
+impl Summary {
+    fn add(&mut self, seed: u64, report: &RunReport, options: &Options) {
+        let RunReport { history, fingerprint, turns, virtual_time, .. } = report;
+        let (has_passed, seconds) = (history.violations.is_empty(), virtual_time / SECOND);
+        let verdict = if has_passed { "ok" } else { "FAILED" };
+        println!("seed {seed}: {verdict}, {seconds} virtual seconds, {turns} turns, fingerprint {fingerprint:016x}");
+        for violation in &history.violations {
+            print!("  {}: {}\n{}", violation.rule, violation.text, history.excerpt(violation));
+            self.failures.entry(violation.rule).or_default().push(seed);
+        }
+        if !has_passed {
+            println!("  again: {}", options.command_for(seed));
+        }
+        self.passed += u64::from(has_passed);
+        self.virtual_seconds += seconds;
+        history.counts.iter().for_each(|(kind, count)| *self.counts.entry(kind.clone()).or_default() += count);
+    }
+}

@@ -1,0 +1,249 @@
+//! The machines of a run with their processes, and one turn of one thread.
+//!
+//! A turn answers the thread's system call, and runs the thread up to its next one. The turn takes virtual time for
+//! the call and for each reading of a clock, but none for computing.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::kernel::{CallContext, Hardware, NoResult, ProcessState, ThreadState, reads_program};
+use crate::model::chance::Chance;
+use crate::model::network::{LinkHabits, Network, SocketId};
+use crate::model::scheduler::{ActorId, Scheduler};
+use crate::model::time::{MICRO, MILLI, NEVER, Nanos};
+use crate::trace::{RealThread, SystemCall, TICK, TracedProgram, TurnEnd};
+
+const CALL_TIME: Nanos = MICRO;
+/// More than a tick, so that even a slow clock never goes back from one turn to the next.
+const READING_TIME: Nanos = TICK + TICK / 8;
+
+/// How threads take turns without a fault.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TurnHabits {
+    /// A thread that does not wait gets about so many turns in a row.
+    pub(crate) streak: u64,
+    /// One turn in so many ends early, at a reading of a clock.
+    pub(crate) preempt_one_in: u64,
+    /// After one turn in so many, the thread loses its CPU for up to 5 ms.
+    pub(crate) stall_one_in: u64,
+}
+
+/// How a process has ended by itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ProcessEnd {
+    Exit(i32),
+    /// The text says what the process did.
+    Crash(String),
+}
+
+struct Process {
+    program: TracedProgram,
+    state: ProcessState,
+}
+
+pub(crate) struct Machine {
+    pub(crate) hardware: Hardware,
+    /// Of the last process, unless that was killed.
+    pub(crate) end: Option<ProcessEnd>,
+    process: Option<Process>,
+}
+
+impl Machine {
+    pub(crate) fn new(hardware: Hardware) -> Machine {
+        Machine { hardware, end: None, process: None }
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.process.is_some()
+    }
+}
+
+struct Thread {
+    machine: usize,
+    real: RealThread,
+    state: ThreadState,
+    /// The call at which the thread stands. A new thread and its parent have none.
+    call: Option<SystemCall>,
+}
+
+/// All simulated state.
+pub(crate) struct World {
+    pub(crate) now: Nanos,
+    pub(crate) network: Network,
+    pub(crate) scheduler: Scheduler,
+    pub(crate) machines: Vec<Machine>,
+    pub(crate) turns: u64,
+    /// A hash of all turns: their times, threads, calls and results.
+    pub(crate) fingerprint: Xxh3,
+    /// The tasks that wait for a socket.
+    pub(super) listeners: BTreeMap<SocketId, ActorId>,
+    threads: BTreeMap<ActorId, Thread>,
+    habits: TurnHabits,
+    chance: Chance,
+}
+
+impl World {
+    pub(crate) fn new(seed: u64, habits: TurnHabits, links: LinkHabits, machines: Vec<Machine>) -> World {
+        World {
+            now: 0,
+            network: Network::new(links, Chance::new(seed, "network")),
+            scheduler: Scheduler::new(habits.streak, Chance::new(seed, "scheduler")),
+            machines,
+            turns: 0,
+            fingerprint: Xxh3::new(),
+            listeners: BTreeMap::new(),
+            threads: BTreeMap::new(),
+            habits,
+            chance: Chance::new(seed, "kernel"),
+        }
+    }
+
+    pub(crate) fn start(&mut self, machine: usize, path: &Path, args: &[String]) {
+        assert!(!self.machines[machine].is_running(), "a machine has one process");
+        match TracedProgram::start(path, args, u128::from(self.chance.any())) {
+            Ok(program) => {
+                self.add_thread(machine, program.main_thread());
+                self.machines[machine].process = Some(Process { program, state: ProcessState::default() });
+                self.machines[machine].end = None;
+                self.move_wall_clock(machine, 0);
+            }
+            Err(error) => self.on_lost_trace(machine, &error),
+        }
+    }
+
+    fn add_thread(&mut self, machine: usize, real: RealThread) {
+        self.threads.insert(self.scheduler.add(), Thread { machine, real, state: ThreadState::default(), call: None });
+    }
+
+    /// The main thread comes first.
+    pub(crate) fn threads_of(&self, machine: usize) -> Vec<ActorId> {
+        self.threads.iter().filter(|(_, thread)| thread.machine == machine).map(|(id, _)| *id).collect()
+    }
+
+    pub(crate) fn move_wall_clock(&mut self, machine: usize, nanos: i64) {
+        let Machine { hardware, process, .. } = &mut self.machines[machine];
+        hardware.clock.error += nanos;
+        if let Some(Err(error)) = process.as_ref().map(|it| it.program.set_wall_lead(hardware.clock.wall_lead())) {
+            self.on_lost_trace(machine, &error);
+        }
+    }
+
+    /// Sends `SIGTERM`.
+    pub(crate) fn terminate(&mut self, machine: usize) {
+        if let Some(Err(error)) = self.machines[machine].process.as_ref().map(|it| it.program.terminate()) {
+            self.on_lost_trace(machine, &error);
+        }
+        if let Some((id, main)) = self.threads.iter_mut().find(|(_, thread)| thread.machine == machine) {
+            main.state.is_signalled = true;
+            self.scheduler.wake(*id);
+        }
+    }
+
+    pub(crate) fn kill(&mut self, machine: usize) {
+        for id in self.threads_of(machine) {
+            self.threads.remove(&id);
+            self.scheduler.hold(id, NEVER);
+        }
+        if let Some(process) = self.machines[machine].process.take() {
+            process.state.descriptors.sockets().for_each(|socket| self.network.close(self.now, socket));
+        }
+    }
+
+    fn on_end(&mut self, machine: usize, end: ProcessEnd) {
+        self.kill(machine);
+        self.machines[machine].end = Some(end);
+    }
+
+    fn on_lost_trace(&mut self, machine: usize, error: &io::Error) {
+        self.on_end(machine, ProcessEnd::Crash(format!("cannot be traced: {error}")));
+    }
+
+    /// Runs threads and lets time pass, until it is the turn of a task. Some task must have an alarm.
+    pub(super) fn run_threads(&mut self) -> ActorId {
+        loop {
+            self.network.on_deadline(self.now);
+            for (socket, events) in self.network.changes.drain(..) {
+                self.listeners.remove(&socket).into_iter().for_each(|task| self.scheduler.wake(task));
+                for process in self.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
+                    process.state.descriptors.on_socket_change(socket, events, &mut self.scheduler);
+                }
+            }
+            let Some(id) = self.scheduler.choose(self.now) else {
+                self.now = self.scheduler.next_deadline().min(self.network.next_deadline());
+                assert_ne!(self.now, NEVER, "some task has an alarm");
+                continue;
+            };
+            let Some(&Thread { machine, .. }) = self.threads.get(&id) else {
+                // No two turns share a time, so that the judges can tell which came first.
+                self.now += 1;
+                return id;
+            };
+            match self.turn(id) {
+                Ok(None) => {}
+                Ok(Some(end)) => self.on_end(machine, end),
+                Err(error) => self.on_lost_trace(machine, &error),
+            }
+        }
+    }
+
+    fn turn(&mut self, id: ActorId) -> io::Result<Option<ProcessEnd>> {
+        let World { now, network, scheduler, chance, habits, .. } = self;
+        let Thread { machine, real, state: thread, call } = self.threads.get_mut(&id).expect("the actor is a thread");
+        let (machine, real) = (*machine, *real);
+        let Machine { hardware, process, .. } = &mut self.machines[machine];
+        let Process { program, state: process } = process.as_mut().expect("a thread ends with its process");
+        let (memory, crash) = (program.memory(), |text: String| Ok(Some(ProcessEnd::Crash(text))));
+
+        if let Some(call) = *call {
+            let mut context =
+                CallContext { now: *now, caller: id, memory, thread, process, hardware, network, scheduler, chance };
+            let result = match context.answer(call) {
+                Ok(result) => Some(result),
+                Err(NoResult::Fails(errno)) => Some(-i64::from(errno)),
+                Err(NoResult::EndsThread) => None,
+                Err(NoResult::Waits) => return Ok(None),
+                Err(NoResult::Exits(code)) => return Ok(Some(ProcessEnd::Exit(code))),
+                Err(NoResult::Aborts) => return crash("has aborted".into()),
+                Err(NoResult::Unknown) => {
+                    return crash(format!("needs a call that lockstep/src/kernel lacks: {call:?}"));
+                }
+            };
+            result.into_iter().for_each(|result| program.answer(real, result));
+            let facts = [*now as i64, id.0 as i64, call.number, result.unwrap_or(0)];
+            self.fingerprint.update(facts.map(i64::to_le_bytes).as_flattened());
+        }
+
+        let readings = if chance.one_in(habits.preempt_one_in) { chance.magnitude(1, 32) as u8 - 1 } else { u8::MAX };
+        program.set_clock(real, hardware.clock.monotonic(*now), readings);
+        let mut end = program.run(real)?;
+        while matches!(end, TurnEnd::Calls(call) if reads_program(call, memory)) {
+            end = program.run(real)?;
+        }
+        let took = CALL_TIME + READING_TIME * program.readings_left(real).map_or(0, |left| u64::from(readings - left));
+        for time in [&mut *now, &mut thread.cpu_time, &mut process.cpu_time] {
+            *time += took;
+        }
+        self.turns += 1;
+        scheduler.wake(id);
+        if chance.one_in(habits.stall_one_in) {
+            scheduler.hold(id, *now + chance.magnitude(10 * MICRO, 5 * MILLI));
+        }
+
+        *call = None;
+        match end {
+            TurnEnd::Calls(next) => *call = Some(next),
+            TurnEnd::Started(child) => self.add_thread(machine, child),
+            TurnEnd::Crashed(libc::SIGXCPU) => return crash("has used up its CPU time".into()),
+            TurnEnd::Crashed(signal) => return crash(format!("has got the signal {signal}")),
+            TurnEnd::Ended => {
+                process.on_thread_end(scheduler);
+                scheduler.hold(id, NEVER);
+                self.threads.remove(&id);
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,7 @@
+//! Runs the threads of all nodes and the tasks of the tool, one at a time.
+
+mod machines;
+mod tasks;
+
+pub(crate) use machines::{Machine, ProcessEnd, TurnHabits, World};
+pub(crate) use tasks::Simulation;
