@@ -47,8 +47,8 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          # The step `upgrade` builds the earlier releases, so it needs the whole history.
-          fetch-depth: ${{ matrix.step == 'upgrade' && '0' || '1' }}
+          # Two steps build earlier releases, so they need the whole history.
+          fetch-depth: ${{ (matrix.step == 'upgrade' || matrix.step == 'lockstep-releases') && '0' || '1' }}
       - uses: ./.github/actions/prepare
       - run: scripts/test-long "$STEP"
         env:
