@@ -246,7 +246,7 @@ fn an_increment_that_a_planned_restart_interrupts_is_done_once() {
         let connect = || {
             until("a node takes clients", || {
                 let address = addresses.lock().expect("nobody panics with it")[at];
-                TcpStream::connect(address).is_ok().then(|| Client::connect(address))
+                Client::try_connect(address).ok()
             })
         };
         for number in 1.. {
