@@ -38,7 +38,7 @@ const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
 /// Time between two snapshots on a full disk while deletes or expiries go on.
 const BETWEEN_RESCUES_MS: Millis = 30_000;
 
-const NOT_KEPT: &str = "its data cannot be written to disk; the log has the error";
+pub(crate) const NOT_KEPT: &str = "its data cannot be written to disk; the log has the error";
 
 /// A core's data on disk.
 pub(crate) struct CoreLog {

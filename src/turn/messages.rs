@@ -29,8 +29,11 @@ impl Core {
 
     /// Runs turns until the other nodes have the messages of this stopping core.
     pub(super) async fn deliver_the_last(self: &Rc<Self>) {
-        let until = Instant::now() + LAST_MESSAGES;
-        while self.clustered && !self.state.borrow_mut().messages.say_farewell() && Instant::now() < until {
+        let began = Instant::now();
+        while self.clustered
+            && !self.state.borrow_mut().messages.say_farewell()
+            && self.may_delay_stop(began, LAST_MESSAGES)
+        {
             match self.turn(true) {
                 true => futures_lite::future::yield_now().await,
                 false => executor::sleep(super::NAP).await,

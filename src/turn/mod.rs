@@ -49,6 +49,7 @@ use crate::commands::{self, pages};
 use crate::cores::Core;
 use crate::cores::inbox::CoreMessage;
 use crate::data::cold::ReplyWay;
+use crate::data::keep::NOT_KEPT;
 use crate::data::pace::LONG_WORK_SLICE;
 use crate::data::serve::Serving;
 use crate::data::{buffers, serve};
@@ -64,6 +65,8 @@ const LONG_SERVICE: Duration = Duration::from_micros(20);
 const FAREWELL_TURNS: usize = 4;
 /// How long a stopping core waits for its siblings, at most. They give up their clients a little sooner.
 const LAST_ANSWERS: Duration = Duration::from_millis(8500);
+/// The longest wait of a stopping core after a disk has failed. What waits for that disk can never leave.
+const AFTER_DISK_FAILURE: Duration = Duration::from_millis(10);
 /// Idle turns between two readings of the clock.
 const IDLE_TURNS_PER_LOOK: u32 = 16;
 /// The length of a nap if nobody knows when other tasks want to run. Their timers may be late by it.
@@ -391,9 +394,9 @@ impl Core {
     /// send its request again elsewhere, and it is done once. Goes on until all cores are through, because they may
     /// need each other.
     async fn answer_the_last(self: &Rc<Self>) {
-        let (until, mut is_through) = (Instant::now() + LAST_ANSWERS, false);
+        let (began, mut is_through) = (Instant::now(), false);
         self.connections.borrow_mut().iter_mut().for_each(Connections::close_doors);
-        while !self.topology.lifecycle.have_all_answered() && Instant::now() < until {
+        while !self.topology.lifecycle.have_all_answered() && self.may_delay_stop(began, LAST_ANSWERS) {
             let waits = control::end_clients(self) != OwedToClients::Nothing
                 || self.cluster_part.borrow().as_ref().is_some_and(|part| part.has_calls());
             if !waits && !std::mem::replace(&mut is_through, true) {
@@ -404,6 +407,11 @@ impl Core {
                 false => executor::sleep(NAP / 10).await,
             }
         }
+    }
+
+    /// Whether a wait of a stopping core, which usually may take that long, goes on.
+    fn may_delay_stop(&self, began: Instant, usual: Duration) -> bool {
+        began.elapsed() < if self.topology.lifecycle.failure() == Some(NOT_KEPT) { AFTER_DISK_FAILURE } else { usual }
     }
 
     /// Waits with one system call until the `deadline`, as long as no other task of this core wants to run.
