@@ -3,7 +3,6 @@
 //!
 //! Longer and under load: `gridkv-bench chaos`.
 
-use std::net::TcpStream;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::process::Stdio;
