@@ -27,6 +27,7 @@ pub(crate) struct RunReport {
     pub(crate) fingerprint: u64,
     pub(crate) turns: u64,
     pub(crate) virtual_time: Nanos,
+    pub(crate) spinning_time: Nanos,
 }
 
 /// Even without a fault, clocks are some milliseconds apart, and drift.
@@ -60,7 +61,14 @@ pub(crate) fn run(seed: u64, options: &Options) -> RunReport {
     }
     let history = stage.history.take();
     logs.iter().chain([&history.whole()]).for_each(|text| world.fingerprint.update(text.as_bytes()));
-    RunReport { history, logs, fingerprint: world.fingerprint.digest(), turns: world.turns, virtual_time: world.now }
+    RunReport {
+        history,
+        logs,
+        fingerprint: world.fingerprint.digest(),
+        turns: world.turns,
+        virtual_time: world.now,
+        spinning_time: world.spinning_time,
+    }
 }
 
 async fn play(stage: Rc<Stage>, fleet: Rc<Fleet>) {

@@ -11,7 +11,7 @@ use std::{fs, io, thread};
 use clap::Parser;
 
 use crate::judges::Violation;
-use crate::model::time::SECOND;
+use crate::model::time::{MILLI, SECOND};
 use crate::options::Options;
 use crate::run::{RunReport, run};
 use crate::scenario::Scenario;
@@ -105,6 +105,9 @@ impl Summary {
         let (has_passed, seconds) = (history.violations.is_empty(), virtual_time / SECOND);
         let verdict = if has_passed { "ok" } else { "FAILED" };
         println!("seed {seed}: {verdict}, {seconds} virtual seconds, {turns} turns, fingerprint {fingerprint:016x}");
+        if report.spinning_time >= 100 * MILLI {
+            println!("  note: threads have spun for {} ms without sending or writing", report.spinning_time / MILLI);
+        }
         for violation in &history.violations {
             print!("  {}: {}\n{}", violation.rule, violation.text, history.excerpt(violation));
             self.failures.entry(violation.rule).or_default().push(seed);

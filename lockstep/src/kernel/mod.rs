@@ -50,6 +50,14 @@ pub(crate) fn reads_program(SystemCall { number, args }: SystemCall, memory: Pro
     }
 }
 
+/// Whether the call passes bytes or a wake-up to a socket, a file or another core.
+pub(crate) fn moves_bytes(call: SystemCall) -> bool {
+    matches!(
+        call.number,
+        libc::SYS_write | libc::SYS_writev | libc::SYS_pwrite64 | libc::SYS_sendto | libc::SYS_sendmsg
+    )
+}
+
 impl CallContext<'_> {
     pub(crate) fn answer(&mut self, call: SystemCall) -> CallResult {
         let result = self.route(call);

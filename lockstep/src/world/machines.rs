@@ -9,7 +9,7 @@ use std::path::Path;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::kernel::{CallContext, Hardware, NoResult, ProcessState, ThreadState, reads_program};
+use crate::kernel::{CallContext, Hardware, NoResult, ProcessState, ThreadState, moves_bytes, reads_program};
 use crate::model::chance::Chance;
 use crate::model::network::{LinkHabits, Network, SocketId};
 use crate::model::scheduler::{ActorId, Scheduler};
@@ -19,6 +19,11 @@ use crate::trace::{RealThread, SystemCall, TICK, TracedProgram, TurnEnd};
 const CALL_TIME: Nanos = MICRO;
 /// More than a tick, so that even a slow clock never goes back from one turn to the next.
 const READING_TIME: Nanos = TICK + TICK / 8;
+
+/// Threads spin if so many turns in a row only look for work, and no time passes in which all sleep.
+const SPINNING_AFTER: u64 = 5_000;
+/// A spinning thread's call takes this long, so that a spin of seconds does not cost minutes of CPU time.
+const SPINNING_CALL_TIME: Nanos = 200 * MICRO;
 
 /// How threads take turns without a fault.
 #[derive(Clone, Copy, Debug)]
@@ -76,11 +81,15 @@ pub(crate) struct World {
     pub(crate) scheduler: Scheduler,
     pub(crate) machines: Vec<Machine>,
     pub(crate) turns: u64,
+    /// For how long threads have spun.
+    pub(crate) spinning_time: Nanos,
     /// A hash of all turns: their times, threads, calls and results.
     pub(crate) fingerprint: Xxh3,
     /// The tasks that wait for a socket.
     pub(super) listeners: BTreeMap<SocketId, ActorId>,
     threads: BTreeMap<ActorId, Thread>,
+    /// Counts toward [`SPINNING_AFTER`].
+    idle_turns: u64,
     habits: TurnHabits,
     chance: Chance,
 }
@@ -93,6 +102,8 @@ impl World {
             scheduler: Scheduler::new(habits.streak, Chance::new(seed, "scheduler")),
             machines,
             turns: 0,
+            spinning_time: 0,
+            idle_turns: 0,
             fingerprint: Xxh3::new(),
             listeners: BTreeMap::new(),
             threads: BTreeMap::new(),
@@ -174,6 +185,7 @@ impl World {
             let Some(id) = self.scheduler.choose(self.now) else {
                 self.now = self.scheduler.next_deadline().min(self.network.next_deadline());
                 assert_ne!(self.now, NEVER, "some task has an alarm");
+                self.idle_turns = 0;
                 continue;
             };
             let Some(&Thread { machine, .. }) = self.threads.get(&id) else {
@@ -222,7 +234,11 @@ impl World {
         while matches!(end, TurnEnd::Calls(call) if reads_program(call, memory)) {
             end = program.run(real)?;
         }
-        let took = CALL_TIME + READING_TIME * program.readings_left(real).map_or(0, |left| u64::from(readings - left));
+        self.idle_turns = if call.is_some_and(moves_bytes) { 0 } else { self.idle_turns + 1 };
+        let spin = if self.idle_turns > SPINNING_AFTER { SPINNING_CALL_TIME } else { 0 };
+        self.spinning_time += spin;
+        let took =
+            CALL_TIME + spin + READING_TIME * program.readings_left(real).map_or(0, |left| u64::from(readings - left));
         for time in [&mut *now, &mut thread.cpu_time, &mut process.cpu_time] {
             *time += took;
         }
