@@ -16,7 +16,7 @@ use crate::world::{Machine, Simulation, World};
 /// Only simulated clusters have this secret.
 const SECRET: &str = "gridkv-secret-1 53ZEPOZR3BNLY3HZP4TWJGHSUUSE7FA446YQ66E7VBFZWD2PE2OB6W42\n";
 const LONGEST_RUN: Nanos = 900 * SECOND;
-/// About twenty times as many as a large seed takes. Threads that wake each other without end get there.
+/// About ten times as many as a large seed takes. Threads that wake each other without end get there.
 const MOST_TURNS: u64 = 20_000_000;
 
 pub(crate) struct RunReport {
@@ -40,7 +40,16 @@ fn machine(node: usize, scenario: &Scenario, chance: &mut Chance) -> Machine {
     let (address, cpus, sync_time) = (host(node), MOST_CORES, scenario.sync_time);
     let mut disk = system_disk(cpus);
     disk.install(SECRET_FILE, SECRET);
-    Machine::new(Hardware { address, cpus, clock, disk, sync_time, syncs_fail: false, log: Vec::new() })
+    Machine::new(Hardware {
+        address,
+        cpus,
+        clock,
+        disk,
+        sync_time,
+        syncs_fail: false,
+        log_sync_failed: None,
+        log: Vec::new(),
+    })
 }
 
 pub(crate) fn run(seed: u64, options: &Options) -> RunReport {

@@ -21,6 +21,8 @@ pub(crate) struct Hardware {
     /// A sync takes between a quarter of this time and all of it.
     pub(crate) sync_time: Nanos,
     pub(crate) syncs_fail: bool,
+    /// When the first sync of a `.log` file has failed.
+    pub(crate) log_sync_failed: Option<Nanos>,
     /// All that its processes have printed.
     pub(crate) log: Vec<u8>,
 }

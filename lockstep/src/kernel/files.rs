@@ -118,6 +118,9 @@ impl CallContext<'_> {
             Ok(call.now + call.chance.between(call.hardware.sync_time / 4, call.hardware.sync_time))
         })?;
         if self.hardware.syncs_fail {
+            if self.path_of(descriptor).is_ok_and(|path| path.ends_with(".log")) {
+                self.hardware.log_sync_failed.get_or_insert(self.now);
+            }
             return Err(libc::EIO.into());
         }
         self.hardware.disk.sync(id, self.thread.sync_begun);

@@ -68,6 +68,11 @@ impl Disturbance {
                 format!("{links:?}")
             }
         };
+        if matches!(self, Self::Freeze | Self::StarvedThreads | Self::SlowSyncs) {
+            // A slow sync may begin at the last moment.
+            let last_sync = world().machines[node].hardware.sync_time;
+            fleet.slowed_until.update(|until| until.max(now + time + last_sync));
+        }
         stage.history.borrow_mut().count(self);
         stage.note(format!("{self:?} until {}: {details}", seconds(now + time)));
         stage.simulation.sleep(time).await;

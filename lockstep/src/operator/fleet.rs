@@ -24,14 +24,23 @@ pub(crate) struct Fleet {
     pub(super) used: Cell<usize>,
     /// The machines that run the last release.
     pub(super) old: RefCell<BTreeSet<usize>>,
+    /// The end of the latest disturbance that holds up threads or syncs.
+    pub(super) slowed_until: Cell<Nanos>,
     /// The exit code with which each node may end now.
     pub(super) allowed_exits: [Cell<Option<i32>>; MACHINES],
 }
 
 impl Fleet {
     pub(crate) fn new(stage: Rc<Stage>) -> Fleet {
-        let (nodes, (old, allowed_exits)) = (stage.scenario.nodes, Default::default());
-        Fleet { stage, members: RefCell::new((0..nodes).collect()), used: nodes.into(), old, allowed_exits }
+        let (nodes, (old, slowed_until, allowed_exits)) = (stage.scenario.nodes, Default::default());
+        Fleet {
+            stage,
+            members: RefCell::new((0..nodes).collect()),
+            used: nodes.into(),
+            old,
+            slowed_until,
+            allowed_exits,
+        }
     }
 
     pub(super) fn members(&self) -> Vec<usize> {

@@ -1,9 +1,18 @@
 //! The faults that end nodes. Each is drawn only where STORAGE and CONSISTENCY promise that it loses no write.
 
+use std::rc::Rc;
+
 use super::fleet::Fleet;
+use crate::judges::Violation;
 use crate::model::chance::Chance;
-use crate::model::time::{MILLI, SECOND};
+use crate::model::time::{MILLI, Nanos, SECOND};
 use crate::scenario::host;
+use crate::stage::{Rush, Stage};
+
+/// A node exits so soon after a sync in the background has failed (DURABILITY, "Disk failure").
+const EXIT_TIME: Nanos = 100 * MILLI;
+/// Room for the stalls that the scheduler adds to the threads of an exiting node.
+const STALLS: Nanos = 100 * MILLI;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outage {
@@ -11,7 +20,7 @@ pub(super) enum Outage {
     KillOfAll,
     PowerCut,
     PowerCutOfAll,
-    /// The node must exit with 1. Its disk then loses the writes that were not synced.
+    /// The node must exit with 1. With `fsync always`, its disk then loses the writes that were not synced.
     FailingSyncs,
     /// `admin shutdown`, and a power cut after it.
     Shutdown,
@@ -25,7 +34,7 @@ impl Outage {
             (Self::KillOfAll, 1, scenario.is_on_disk()),
             (Self::PowerCut, 3, has_spare || scenario.syncs_always()),
             (Self::PowerCutOfAll, 3, scenario.syncs_always()),
-            (Self::FailingSyncs, 2, scenario.syncs_always()),
+            (Self::FailingSyncs, 2, scenario.settings.get("fsync").is_some_and(|it| *it != "never")),
             (Self::Shutdown, 1, scenario.is_on_disk() && scenario.is_cluster()),
         ];
         weights[0].2.then(|| chance.weighted(&weights))
@@ -43,10 +52,15 @@ impl Outage {
             _ => nodes.iter().for_each(|node| fleet.withdraw(*node, None)),
         }
         stage.excuses.borrow_mut().deaths.push(stage.now());
+        let loses_power = match self {
+            Self::Kill | Self::KillOfAll => false,
+            Self::FailingSyncs => stage.scenario.syncs_always(),
+            Self::PowerCut | Self::PowerCutOfAll | Self::Shutdown => true,
+        };
         for &node in &nodes {
             let mut world = stage.simulation.world();
             world.kill(node);
-            if !matches!(self, Self::Kill | Self::KillOfAll) {
+            if loses_power {
                 world.machines[node].hardware.disk.lose_power(chance);
                 world.network.lose_flights(host(node));
                 world.network.unplugged.insert(host(node));
@@ -64,13 +78,33 @@ impl Outage {
 async fn fail_syncs(fleet: &Fleet, node: usize) {
     fleet.withdraw(node, Some(1));
     fleet.stage.simulation.world().machines[node].hardware.syncs_fail = true;
+    if !fleet.stage.scenario.syncs_always() {
+        drop(fleet.stage.simulation.spawn(rush_at_failure(fleet.stage.clone(), node)));
+    }
     // The clients may write to none of this node's shards.
     let provoke = async || {
         let reply = fleet.ask(node, &format!("SET probe:{} 1", fleet.stage.next_id())).await;
         if fleet.is_running(node) { Err(format!("it answers {reply:?}")) } else { Ok(()) }
     };
     fleet.until(&format!("the end of node {node}, whose syncs fail"), provoke).await;
-    fleet.stage.simulation.world().machines[node].hardware.syncs_fail = false;
+    let machine = &mut fleet.stage.simulation.world().machines[node];
+    machine.hardware.syncs_fail = false;
+    let is_promised = |failed: &Nanos| !fleet.stage.scenario.syncs_always() && fleet.slowed_until.get() < *failed;
+    let took = machine.hardware.log_sync_failed.take().filter(is_promised).map(|failed| machine.ended - failed);
+    if let Some(took) = took.filter(|took| *took > EXIT_TIME + STALLS) {
+        let text = format!("node {node} has exited {} ms after a sync in the background had failed", took / MILLI);
+        fleet.stage.report([Violation::new("late-exit", text, [])]);
+    }
+}
+
+/// A sync in the background comes at a time of its own, and writes must meet its failure.
+async fn rush_at_failure(stage: Rc<Stage>, node: usize) {
+    while stage.simulation.world().machines[node].is_running() {
+        if stage.simulation.world().machines[node].hardware.log_sync_failed.is_some() {
+            return stage.begin(Rush { began: stage.now(), pipelines: 2, pause: 0, is_last: false });
+        }
+        stage.simulation.sleep(MILLI / 10).await;
+    }
 }
 
 /// The nodes that the command has not reached get an order of their own.

@@ -53,12 +53,14 @@ pub(crate) struct Machine {
     pub(crate) hardware: Hardware,
     /// Of the last process, unless that was killed.
     pub(crate) end: Option<ProcessEnd>,
+    /// The time of that end.
+    pub(crate) ended: Nanos,
     process: Option<Process>,
 }
 
 impl Machine {
     pub(crate) fn new(hardware: Hardware) -> Machine {
-        Machine { hardware, end: None, process: None }
+        Machine { hardware, end: None, ended: 0, process: None }
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -166,6 +168,7 @@ impl World {
     fn on_end(&mut self, machine: usize, end: ProcessEnd) {
         self.kill(machine);
         self.machines[machine].end = Some(end);
+        self.machines[machine].ended = self.now;
     }
 
     fn on_lost_trace(&mut self, machine: usize, error: &io::Error) {
