@@ -43,7 +43,7 @@ pub(crate) struct Options {
     /// The gridkv-node to test
     #[arg(long, value_name = "PATH")]
     pub(crate) program: PathBuf,
-    /// The gridkv-node of the last release; some nodes of each cluster run it until they restart
+    /// The gridkv-node of the last release; in a cluster of three or more, some nodes run it until they restart
     #[arg(long, value_name = "PATH")]
     pub(crate) old_program: Option<PathBuf>,
     /// Run only this seed, and print what it draws

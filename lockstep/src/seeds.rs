@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Instant;
@@ -22,8 +22,10 @@ const SKIPPED: u8 = 77;
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     let options = Options::parse();
-    if let Some(path) = options.old_program.iter().chain([&options.program]).find(|path| !path.is_file()) {
-        eprintln!("error: there is no program at {}", path.display());
+    // Under the filter, a child could not report that its program does not start.
+    let runs = |path: &Path| path.canonicalize().and_then(|it| Command::new(it).arg("--version").output()).is_ok();
+    if let Some(path) = options.old_program.iter().chain([&options.program]).find(|path| !runs(path)) {
+        eprintln!("error: there is no executable program at {}", path.display());
         return ExitCode::from(2);
     }
     // The trial uses this program, so that a broken node cannot pass for a machine without `ptrace`.

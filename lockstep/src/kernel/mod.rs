@@ -1,6 +1,6 @@
 //! Answers the system calls of a node in the place of Linux. This file routes each call by its number.
 //!
-//! The real kernel only manages memory, starts threads, and reads the program and its libraries. A call that is not
+//! The real kernel only manages memory, starts threads, and reads files of the system. A call that is not
 //! listed here fails the run, so nothing of the real machine can slip into it. A call that must wait is tried again
 //! whenever its thread wakes.
 

@@ -87,6 +87,8 @@ impl TracedProgram {
         let mut command = Command::new(format!("{:/>1024}", path.canonicalize()?.display().to_string()));
         command.arg0("gridkv-node").args(args).env_clear().env("RUST_BACKTRACE", "1");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        // A traced thread stops at every signal, also at that of a terminal which changes its size.
+        command.process_group(0);
         let id = sys::spawn(command, filter())?;
         if sys::wait(id)?.stopped_signal() != Some(libc::SIGTRAP) {
             return Err(io::Error::other("the program cannot be executed"));
