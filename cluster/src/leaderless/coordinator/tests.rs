@@ -72,6 +72,11 @@ impl Node {
         self.shards.begin(self.now, &mut self.store, TOKEN, read, &mut self.out);
     }
 
+    fn prepare(&mut self, token: u64, keys: &[(KeyHash, &[u8])], payload: usize, level: Level) {
+        let prepare = Operation::Prepare { keys, payload, deletes: false, level, deadline: self.now.mono + 1000 };
+        self.shards.begin(self.now, &mut self.store, token, prepare, &mut self.out);
+    }
+
     /// Hints that wait.
     fn hints(&self) -> u64 {
         self.shards.stats().hints.waiting
@@ -119,11 +124,7 @@ impl Node {
 
 #[test]
 fn a_write_at_a_node_without_a_copy_is_acknowledged_when_w_replicas_have_stored_it() {
-    let map = three().apply(&MapChange::Admit(candidate(4, 1))).unwrap();
-    let leave = Transition::Begin { joining: Some(NodeNo(4)), leaving: Some(NodeNo(1)) };
-    let map = [leave, Transition::ReadNew, Transition::Finish].into_iter().fold(map, |map, step| step_all(&map, step));
-    let mut node = Node::with(map);
-    node.alive(&[1, 2, 3, 4]);
+    let mut node = without_a_copy();
     node.set(b"k", b"v");
     let sent = node.writes();
     assert_eq!(sent.iter().map(|(to, _)| to.0).collect::<Vec<_>>(), [4, 2, 3]);
@@ -341,14 +342,7 @@ fn a_node_that_is_cut_off_answers_no_read_that_one_copy_is_enough_for() {
             assert_eq!(matches!(outcome, Outcome::Failed(Failure::NoQuorum { .. })), refused, "{level:?}");
         }
         let keys = [(node.locate(b"k"), b"k".as_slice())];
-        let prepare = Operation::Prepare {
-            keys: &keys,
-            payload: 0,
-            deletes: false,
-            level: Level::Quorum,
-            deadline: node.now.mono + 1000,
-        };
-        node.shards.begin(node.now, &mut node.store, TOKEN, prepare, &mut node.out);
+        node.prepare(TOKEN, &keys, 0, Level::Quorum);
         assert_eq!(matches!(node.outcome(), Some(Outcome::Failed(Failure::NoQuorum { .. }))), refused);
     }
     node.read(b"k", Level::Exactly(2));
@@ -496,14 +490,7 @@ fn values_that_reads_hold_and_commands_that_wait_are_counted() {
     };
     let keys = [(node.locate(b"k"), b"k".as_slice())];
     let prepare = |node: &mut Node, payload| {
-        let prepare = Operation::Prepare {
-            keys: &keys,
-            payload,
-            deletes: false,
-            level: Level::Quorum,
-            deadline: node.now.mono + 1000,
-        };
-        node.shards.begin(node.now, &mut node.store, TOKEN + 1, prepare, &mut node.out);
+        node.prepare(TOKEN + 1, &keys, payload, Level::Quorum);
     };
     let busy = Some(Outcome::Failed(Failure::Busy));
     // While a replica is slow, each read holds its copy of the value.
@@ -544,14 +531,7 @@ fn values_found_for_a_command_are_counted_as_they_come() {
     }
     let keys = [b"j", b"k"].map(|key| (node.locate(key), key.as_slice()));
     let prepare = |node: &mut Node| {
-        let prepare = Operation::Prepare {
-            keys: &keys,
-            payload: 0,
-            deletes: false,
-            level: Level::One,
-            deadline: node.now.mono + 1000,
-        };
-        node.shards.begin(node.now, &mut node.store, TOKEN + 1, prepare, &mut node.out);
+        node.prepare(TOKEN + 1, &keys, 0, Level::One);
         node.shards.invariants();
         node.out.take_done().pop().map(|(_, outcome)| outcome)
     };
@@ -576,9 +556,7 @@ fn one_command_reads_a_bounded_number_of_bytes() {
                 .unwrap();
         }
         let keys = names.map(|key| (node.locate(key), key.as_slice()));
-        let prepare =
-            Operation::Prepare { keys: &keys, payload: 0, deletes: false, level, deadline: node.now.mono + 1000 };
-        node.shards.begin(node.now, &mut node.store, TOKEN, prepare, &mut node.out);
+        node.prepare(TOKEN, &keys, 0, level);
         let asked = node.reads();
         assert!(asked.len() <= 2, "the other keys are not read: {asked:?}");
         for (to, ask) in asked {
@@ -601,14 +579,7 @@ fn a_read_that_wrote_back_reads_again_when_its_shard_has_changed() {
     let entry = Entry { key: b"k", value: b"v", version, expires_at: 0, tombstone: false };
     node.store.merge(entry, node.now.wall).unwrap();
     let keys = [(node.locate(b"k"), b"k".as_slice())];
-    let prepare = Operation::Prepare {
-        keys: &keys,
-        payload: 0,
-        deletes: false,
-        level: Level::Quorum,
-        deadline: node.now.mono + 1000,
-    };
-    node.shards.begin(node.now, &mut node.store, TOKEN, prepare, &mut node.out);
+    node.prepare(TOKEN, &keys, 0, Level::Quorum);
     let (to, ask) = node.reads()[0];
     node.hear(to, &Message::Found(ask, None, false));
     assert_eq!(node.sent(|message| matches!(message, Message::Write(..))).len(), 2, "it writes back");
