@@ -595,6 +595,7 @@ impl Session {
                     back.refuse(None, text);
                     // A key without a known version cannot be watched, so the whole WATCH fails.
                     self.watched.truncate(known);
+                    self.watched_bytes = self.watched.iter().map(|key| exec::bytes_of(&[&key.key])).sum();
                 }
                 let answer = RemoteAnswer { status, aux: 0, bytes: &failed.unwrap_or_default() };
                 self.replies.answer(slot, 0, &answer, out, |_, _| {})

@@ -227,6 +227,17 @@ fn each_database_has_its_own_keys() {
 }
 
 #[test]
+fn a_watch_that_fails_keeps_no_memory() {
+    // Only watched keys count as a client's memory. Here another core cannot read its keys, so none is watched.
+    let (mut cores, mut session, mut out) = (Cores::new(2), Session::new(1, false), Vec::new());
+    cores.hides = |_| true;
+    session.feed(&encode("WATCH a b c d e f"), &mut cores, &mut out);
+    cores.settle(&mut session, &mut out, &mut || 0);
+    session.trim();
+    assert_eq!((session.watched(), session.held_bytes()), (0, 0));
+}
+
+#[test]
 fn a_key_that_cannot_be_read_is_not_watched() {
     let mut cores = Cores::new(2);
     cores.hides = |key| key.ends_with(b"no");
