@@ -135,6 +135,14 @@ impl ConnectionMemory {
     }
 }
 
+#[cfg(debug_assertions)]
+impl ConnectionMemory {
+    /// Holds between two turns.
+    pub(crate) fn invariants(&self) {
+        assert_eq!(self.reserved.bytes(), self.counted, "a count replaces each grant within its turn");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -166,5 +174,14 @@ mod tests {
         assert!(good.may_retry(false, 9001));
         assert_eq!(good.reserve(need, false, 9001), Granted);
         assert!(!budget.is_wanted());
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "a count replaces each grant")]
+    fn a_reservation_that_outlives_its_request_is_found() {
+        let mut memory = ConnectionMemory::new(Arc::default(), false);
+        assert_eq!(memory.reserve(MemoryNeed::of(MIB), false, 0), Granted);
+        memory.invariants();
     }
 }

@@ -545,6 +545,20 @@ pub(crate) fn bring_values(store: &mut Store, spec: &Spec, args: &[&[u8]]) -> Re
     Ok(())
 }
 
+#[cfg(debug_assertions)]
+impl ColdRequests {
+    pub(super) fn invariants(&self, store: &Store) {
+        let bytes: usize = self.waiting.values().map(|request| request.bytes).sum();
+        assert_eq!(self.bytes, bytes, "the waiting requests are counted");
+        assert_eq!(self.is_empty(), self.waiting.len() + self.detours == 0, "a place in a queue ends with its request");
+        let (locked_out, is_due) = &self.locked_out;
+        assert!(
+            locked_out.is_empty() || *is_due || !store.pins().is_empty(),
+            "a request waits only for a lock that exists"
+        );
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;

@@ -312,6 +312,25 @@ impl CoreLockTable {
     }
 }
 
+#[cfg(debug_assertions)]
+impl CoreLockTable {
+    /// `has_shares` tells whether the core's inbox has any.
+    pub(super) fn invariants(&self, store: &Store, has_shares: impl Fn() -> bool) {
+        for LockHolder { owner, .. } in self.holders.values() {
+            // A transaction shares its terms with its tries, and sends its releases before it drops them.
+            if Arc::strong_count(&owner.terms) == 1 {
+                std::sync::atomic::fence(Ordering::Acquire);
+                let is_released = has_shares() || self.shares.iter().any(|share| Arc::ptr_eq(&share.owner, owner));
+                assert!(is_released, "a lock ends with its transaction");
+            }
+        }
+        match store.pins().is_empty() {
+            true => assert!(self.unlocked_work.is_empty(), "work waits only for a lock that exists"),
+            false => assert!(!self.holders.is_empty(), "a locked key has a holder"),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use gridkv_cluster::ids::NodeNo;
@@ -381,6 +400,16 @@ mod tests {
             let late = try_of_age(1);
             *late.fate() = TryFate::Ended;
             assert!(!place.lock(&late, KEYS.into(), false) && place.store.pins().is_empty());
+        });
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "a lock ends with its transaction")]
+    fn a_lock_that_outlives_its_request_is_found() {
+        with_place(|place| {
+            place.lock(&try_of_age(1), KEYS.into(), false);
+            place.locks.invariants(place.store, || false);
         });
     }
 }

@@ -14,6 +14,8 @@ pub(crate) mod fresh_values;
 pub(crate) mod gate;
 pub(crate) mod gathered;
 pub(crate) mod hot_copies;
+#[cfg(debug_assertions)]
+pub(crate) mod invariants;
 pub(crate) mod keep;
 pub(crate) mod layout;
 pub(crate) mod lease;

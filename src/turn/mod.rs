@@ -25,6 +25,8 @@ mod defragment;
 mod detours;
 mod grouping;
 mod inbox;
+#[cfg(debug_assertions)]
+mod invariants;
 mod messages;
 mod pace;
 pub(crate) mod peers;
@@ -372,6 +374,8 @@ impl Core {
             }
             futures_lite::future::yield_now().await;
         }
+        #[cfg(debug_assertions)]
+        self.invariants();
         self.answer_the_last().await;
         self.deliver_the_last().await;
         if self.clustered && self.id.0 == 0 {

@@ -70,6 +70,8 @@ impl CoreTimer {
             self.attend_siblings(core, now);
         }
         if self.background.next_deadline(core) <= now {
+            #[cfg(debug_assertions)]
+            core.invariants();
             self.background.on_deadline(core, now);
         }
     }

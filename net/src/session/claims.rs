@@ -250,6 +250,25 @@ impl Claims {
     }
 }
 
+#[cfg(debug_assertions)]
+impl Claims {
+    pub(super) fn invariants(&self, is_open: impl Fn(u32) -> bool) {
+        let (mut slot, mut of_any, mut of_all, mut bytes) = (self.first_slot, [0; 4], [0; 4], 0);
+        for claim in &self.by_slot {
+            if let Some(Claim { keys, touch }) = claim {
+                assert!(is_open(slot), "a claim ends with its request");
+                of_any[*touch as usize] += 1;
+                of_all[*touch as usize] += u32::from(matches!(keys, Keys::All));
+                bytes += keys.listed_bytes();
+            }
+            slot = slot.wrapping_add(1);
+        }
+        let counted = (self.users_of_any.0, self.users_of_all.0, self.listed_bytes);
+        assert_eq!(counted, (of_any, of_all, bytes), "the claims are counted");
+        assert!(!self.is_empty() || self.users.is_empty(), "a key is claimed only by a request");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -256,3 +256,15 @@ impl Session {
         self.replies.answer(slot, 0, &answer, out, |_, _| {});
     }
 }
+
+#[cfg(debug_assertions)]
+impl HeldCommands {
+    pub(super) fn invariants(&self, is_open: impl Fn(u32) -> bool) {
+        let mut bytes = 0;
+        for command in self.lines.values().flatten().chain(&self.messages) {
+            assert!(is_open(command.head.slot), "a held command has no reply yet");
+            bytes += command.bytes();
+        }
+        assert_eq!(self.bytes, bytes, "the held commands are counted");
+    }
+}

@@ -39,6 +39,8 @@ mod copies;
 mod exec;
 mod held;
 mod input;
+#[cfg(debug_assertions)]
+mod invariants;
 mod layout;
 mod listening;
 mod long;

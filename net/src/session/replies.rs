@@ -323,6 +323,31 @@ impl ReplyQueue {
     }
 }
 
+#[cfg(debug_assertions)]
+impl ReplyQueue {
+    /// Whether this slot waits for its reply.
+    pub(super) fn is_open(&self, number: u32) -> bool {
+        !matches!(self.slots.get(number.wrapping_sub(self.first) as usize), None | Some(ReplySlot::Ready(_)))
+    }
+
+    pub(super) fn invariants(&self) {
+        let (mut open, mut parked, mut gathers) = (0, 0, false);
+        for slot in &self.slots {
+            match slot {
+                ReplySlot::Ready(bytes) => parked += bytes.len(),
+                ReplySlot::One(..) => open += 1,
+                ReplySlot::Gather(..) => (open, gathers) = (open + 1, true),
+            }
+            assert!(open > 0, "a reply waits only for an earlier one");
+        }
+        assert_eq!((self.open, self.parked), (open, parked), "the open slots and the parked bytes are counted");
+        assert!(
+            (open > 0 || self.promised == 0) && (gathers || self.gathered == 0),
+            "memory for a reply ends with its slot"
+        );
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use gridkv_engine::command::{self, Merge};

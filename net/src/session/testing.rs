@@ -230,6 +230,8 @@ impl Cores {
             }
         }
         session.answer(slot, index, &RemoteAnswer { status, aux, bytes: &bytes }, self, out);
+        #[cfg(debug_assertions)]
+        session.invariants(true);
     }
 
     /// Serves all requests, choosing cores by `order`, and resumes the session until it is done, or until `out`
@@ -239,6 +241,8 @@ impl Cores {
     /// If the session waits for something that never comes.
     pub fn settle(&mut self, session: &mut Session, out: &mut Vec<u8>, order: &mut impl FnMut() -> usize) {
         loop {
+            #[cfg(debug_assertions)]
+            session.invariants(self.in_flight() > 0);
             let busy: Vec<usize> = (0..self.lanes.len()).filter(|&core| !self.lanes[core].is_empty()).collect();
             if busy.is_empty() {
                 let before = (out.len(), session.input_bytes());

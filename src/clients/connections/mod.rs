@@ -22,6 +22,8 @@
 mod admission;
 mod blocked;
 mod ending;
+#[cfg(debug_assertions)]
+mod invariants;
 mod limits;
 mod long;
 mod moves;
@@ -290,6 +292,9 @@ struct ConnectionTable {
     departures: Vec<(CoreId, Box<MovedConnection>)>,
     /// The last one for which a core was chosen.
     last_placed: Option<ConnId>,
+    /// The place in `conns` at which the next check of the invariants begins.
+    #[cfg(debug_assertions)]
+    next_checked: usize,
 }
 
 impl Connections {
@@ -712,6 +717,10 @@ impl ClientConnection {
             return None;
         };
         let (begun, open) = (session.client().commands - begun, session.open_replies());
+        #[cfg(debug_assertions)]
+        if open == 0 {
+            crate::data::invariants::enforce(|| session.invariants(false));
+        }
         times.note(self, begun, open);
         Some(result)
     }

@@ -8,6 +8,8 @@ mod copies;
 mod copy_reads;
 mod deadlines;
 mod disk;
+#[cfg(debug_assertions)]
+mod invariants;
 mod limits;
 mod news;
 mod peers;

@@ -220,7 +220,7 @@ fn answer(lent: &mut RequestContext<'_>, read: &OneKeyRead, payload: &[u8], repl
 
 impl CopyReads {
     #[inline]
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.tasks.is_empty()
     }
 

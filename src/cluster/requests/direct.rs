@@ -1073,3 +1073,14 @@ fn error_text(error: RequestError, ShardId(shard): ShardId, settings: &Settings)
         ),
     }
 }
+
+#[cfg(debug_assertions)]
+impl DirectRequests {
+    pub(crate) fn invariants(&self) {
+        assert!(!self.requests.is_empty() || !self.held.has_requests(), "a place at a shard ends with its request");
+        if self.requests.len() + self.orders.len() + self.shares.len() == 0 && self.copy_reads.is_empty() {
+            let RequestLoad { requests, bytes, foreign } = self.load;
+            assert_eq!([requests, bytes, foreign], [0; 3], "the load ends with its requests");
+        }
+    }
+}

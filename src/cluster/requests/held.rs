@@ -218,6 +218,14 @@ impl HeldRequests {
     }
 }
 
+#[cfg(debug_assertions)]
+impl HeldRequests {
+    /// Whether any request counts as in the log, or stands in a line.
+    pub(super) fn has_requests(&self) -> bool {
+        self.traffic.iter().any(|traffic| traffic.in_log > 0) || self.lines.values().any(|line| !line.held.is_empty())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -226,6 +226,18 @@ fn shown(request: AskedRequest<'_>, spec: &Spec) -> Vec<Vec<u8>> {
     slowlog::shown(&args)
 }
 
+#[cfg(debug_assertions)]
+impl RequestReplies {
+    pub(crate) fn invariants(&self) {
+        assert!(self.has_any || self.reserved.is_empty(), "the memory of a request leaves with its reply");
+    }
+
+    /// Whether replies wait for this core's sessions or futures.
+    pub(crate) fn has_own(&self) -> bool {
+        !self.here.is_empty()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use gridkv_engine::command;

@@ -152,3 +152,11 @@ impl CoreState {
         }
     }
 }
+
+#[cfg(debug_assertions)]
+impl BlockedCallers {
+    pub(crate) fn invariants(&self) {
+        let indexed = self.of_connections.len().max(self.deadlines.len());
+        assert!(indexed <= self.all.len(), "a deadline and a connection's entry end with their call");
+    }
+}

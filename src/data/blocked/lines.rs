@@ -135,3 +135,16 @@ impl WaitingLines {
         self.look(call, turn.key);
     }
 }
+
+#[cfg(debug_assertions)]
+impl WaitingLines {
+    /// Whether one of the first calls is known to its line alone, so that nobody will take it out.
+    pub(crate) fn has_orphan(&self) -> bool {
+        const MOST_CHECKED: usize = 64;
+        let mut calls = self.lines.values().flat_map(|line| line.calls.values()).take(MOST_CHECKED);
+        let has_orphan = calls.any(|(call, _)| Arc::strong_count(call) == 1);
+        // The caller then sees all that the last other holder has seen.
+        std::sync::atomic::fence(std::sync::atomic::Ordering::Acquire);
+        has_orphan
+    }
+}

@@ -77,3 +77,11 @@ impl CoreSequence {
         self.lanes.bell.is_behind() || !self.drafts.is_empty() || !self.own_replies.is_empty()
     }
 }
+
+#[cfg(debug_assertions)]
+impl CoreSequence {
+    pub(super) fn invariants(&self) {
+        let promised: usize = self.held.iter().map(|part| part.promised).sum();
+        assert_eq!(self.promised, promised, "a promise of room ends with its part");
+    }
+}

@@ -1,0 +1,74 @@
+//! What holds for a session between two inputs. Compiled into test builds only.
+//!
+//! A request is open as long as its reply slot is. All that a session keeps for a request ends with that slot, and each
+//! count equals what it counts.
+//!
+//! Not here: where an open request is. Only the session's core knows that.
+
+use super::Session;
+
+impl Session {
+    /// Checks the invariants. It takes time for each reply slot, and allocates nothing. The core `may_owe` it replies,
+    /// or else has none of its requests.
+    ///
+    /// # Panics
+    /// If one is broken.
+    pub fn invariants(&self, may_owe: bool) {
+        assert!(may_owe || !self.is_waiting() || self.holds_paused(), "a reply slot ends with its request");
+        let is_open = |slot| self.replies.is_open(slot);
+        self.replies.invariants();
+        self.claims.invariants(is_open);
+        self.held.invariants(is_open);
+        match self.barrier {
+            Some(slot) => assert!(is_open(slot), "a barrier ends with its request"),
+            None => assert!(
+                matches!((self.batch, &self.run, &self.watching, &self.before_exec), (None, None, None, None))
+                    && !self.is_sequenced(),
+                "work that nothing may overtake ends with its barrier"
+            ),
+        }
+        assert!(self.is_waiting() || self.window > 0 && self.withdrawn.is_empty(), "a drain ends with the last reply");
+        assert!(self.watched_bytes == 0 || !self.watched.is_empty(), "memory for watched keys ends with them");
+        assert!(
+            !self.running.is_empty() || self.running_bytes == 0 && self.replies.deferred.is_empty(),
+            "memory for a transaction ends with its last command"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gridkv_engine::hash::KeyHash;
+
+    use super::*;
+    use crate::session::claims::Touch;
+
+    /// Ends a request behind the back of its session, which has kept something for it.
+    fn leak(keep: impl FnOnce(&mut Session, u32)) {
+        let mut session = Session::new(1, false);
+        let [_, slot] = [session.open_slot(), session.open_slot()];
+        keep(&mut session, slot);
+        session.replies.answer_value(slot, None, &mut Vec::new());
+        session.invariants(true);
+    }
+
+    #[test]
+    #[should_panic(expected = "a claim ends with its request")]
+    fn a_claim_that_outlives_its_request_is_found() {
+        leak(|session, slot| session.claims.hold(slot, [KeyHash(1)], Touch::Write));
+    }
+
+    #[test]
+    #[should_panic(expected = "a barrier ends with its request")]
+    fn a_barrier_that_outlives_its_request_is_found() {
+        leak(|session, slot| session.barrier = Some(slot));
+    }
+
+    #[test]
+    #[should_panic(expected = "a reply slot ends with its request")]
+    fn a_slot_that_outlives_its_request_is_found() {
+        let mut session = Session::new(1, false);
+        session.open_slot();
+        session.invariants(false);
+    }
+}
