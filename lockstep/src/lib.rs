@@ -7,6 +7,7 @@
 //! | module | job |
 //! |---|---|
 //! | `seeds` | runs many seeds, and reports |
+//! | `test_program` | runs an ordinary test under one seed |
 //! | `run` | runs one seed |
 //! | `operator` | starts the nodes, and causes planned changes and faults |
 //! | `clients` | the workloads |
@@ -31,6 +32,7 @@ mod run;
 mod scenario;
 mod seeds;
 mod stage;
+mod test_program;
 mod trace;
 mod world;
 

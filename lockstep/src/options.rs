@@ -85,6 +85,9 @@ pub(crate) struct Options {
     /// Give each node this setting without telling the judges, such as `log-level=debug`
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) set: Vec<String>,
+    /// A test program with its arguments, which runs in place of the clients and faults, and starts its own nodes
+    #[arg(last = true, conflicts_with_all = ["old_program", "nodes", "cores", "events", "workloads", "demand", "set"])]
+    pub(crate) test: Vec<String>,
 }
 
 fn names<'a, T: ValueEnum + 'a>(values: impl IntoIterator<Item = &'a T>) -> Vec<String> {
@@ -105,11 +108,9 @@ impl Options {
             ("set", self.set.clone()),
         ];
         let flags = flags.iter().flat_map(|(name, values)| values.iter().map(move |it| format!(" --{name} {it}")));
-        format!(
-            "scripts/lockstep --seed {seed}{}{}",
-            String::from_iter(flags),
-            if self.twice { " --twice" } else { "" }
-        )
+        let twice = if self.twice { " --twice" } else { "" };
+        let test = if self.test.is_empty() { String::new() } else { format!(" -- {}", self.test.join(" ")) };
+        format!("scripts/lockstep --seed {seed}{}{twice}{test}", String::from_iter(flags))
     }
 }
 

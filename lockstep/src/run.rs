@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use crate::clients;
 use crate::judges::Violation;
-use crate::kernel::{Hardware, system_disk};
+use crate::kernel::Hardware;
 use crate::model::chance::Chance;
 use crate::model::time::{MILLI, MachineClock, Nanos, SECOND};
 use crate::operator::{self, Fleet};
@@ -30,6 +30,23 @@ pub(crate) struct RunReport {
     pub(crate) spinning_time: Nanos,
 }
 
+impl RunReport {
+    pub(crate) fn new(world: &mut World, history: History) -> RunReport {
+        let logs = logs(world);
+        logs.iter().chain([&history.whole()]).for_each(|text| world.fingerprint.update(text.as_bytes()));
+        let World { turns, now: virtual_time, spinning_time, .. } = *world;
+        RunReport { history, logs, fingerprint: world.fingerprint.digest(), turns, virtual_time, spinning_time }
+    }
+}
+
+fn logs(world: &World) -> Vec<String> {
+    world.machines.iter().map(|it| String::from_utf8_lossy(&it.hardware.log).into_owned()).collect()
+}
+
+pub(crate) fn is_overdue(world: &World) -> bool {
+    world.now >= LONGEST_RUN || world.turns >= MOST_TURNS
+}
+
 /// Even without a fault, clocks are some milliseconds apart, and drift.
 fn machine(node: usize, scenario: &Scenario, chance: &mut Chance) -> Machine {
     let clock = MachineClock {
@@ -37,19 +54,9 @@ fn machine(node: usize, scenario: &Scenario, chance: &mut Chance) -> Machine {
         rate: chance.between(999_950, 1_000_050),
         error: chance.magnitude(1, 20 * MILLI) as i64 * chance.pick(&[1, -1]),
     };
-    let (address, cpus, sync_time) = (host(node), MOST_CORES, scenario.sync_time);
-    let mut disk = system_disk(cpus);
-    disk.install(SECRET_FILE, SECRET);
-    Machine::new(Hardware {
-        address,
-        cpus,
-        clock,
-        disk,
-        sync_time,
-        syncs_fail: false,
-        log_sync_failed: None,
-        log: Vec::new(),
-    })
+    let mut hardware = Hardware::new(host(node), MOST_CORES, clock, scenario.sync_time);
+    hardware.disk.install(SECRET_FILE, SECRET);
+    Machine::new(hardware)
 }
 
 pub(crate) fn run(seed: u64, options: &Options) -> RunReport {
@@ -63,21 +70,11 @@ pub(crate) fn run(seed: u64, options: &Options) -> RunReport {
     stage.simulation.run();
 
     let mut world = stage.simulation.world();
-    let logs = Vec::from_iter(world.machines.iter().map(|it| String::from_utf8_lossy(&it.hardware.log).into_owned()));
-    for (node, log) in logs.iter().enumerate() {
+    for (node, log) in logs(&world).iter().enumerate() {
         let panic = Vec::from_iter(log.lines().skip_while(|line| !line.contains("panicked")).take(2)).join(" ");
         stage.report((!panic.is_empty()).then(|| Violation::new("panic", format!("node {node}: {panic}"), [])));
     }
-    let history = stage.history.take();
-    logs.iter().chain([&history.whole()]).for_each(|text| world.fingerprint.update(text.as_bytes()));
-    RunReport {
-        history,
-        logs,
-        fingerprint: world.fingerprint.digest(),
-        turns: world.turns,
-        virtual_time: world.now,
-        spinning_time: world.spinning_time,
-    }
+    RunReport::new(&mut world, stage.history.take())
 }
 
 async fn play(stage: Rc<Stage>, fleet: Rc<Fleet>) {
@@ -93,7 +90,7 @@ async fn play(stage: Rc<Stage>, fleet: Rc<Fleet>) {
 }
 
 async fn supervise(stage: Rc<Stage>, fleet: Rc<Fleet>) {
-    while stage.now() < LONGEST_RUN && stage.simulation.world().turns < MOST_TURNS {
+    while !is_overdue(&stage.simulation.world()) {
         stage.simulation.sleep(50 * MILLI).await;
         fleet.check_exits().await;
     }

@@ -1,6 +1,7 @@
 //! Runs the seeds of a command line, one on each CPU, and prints their failures and a summary.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +16,8 @@ use crate::model::time::{MILLI, SECOND};
 use crate::options::Options;
 use crate::run::{RunReport, run};
 use crate::scenario::Scenario;
-use crate::trace::{TracedProgram, stay_on_cpu};
+use crate::test_program::run_test;
+use crate::trace::{TracedProgram, current_cpu, stay_on_cpu};
 
 const SKIPPED: u8 = 77;
 
@@ -24,28 +26,33 @@ pub fn main() -> ExitCode {
     let options = Options::parse();
     // Under the filter, a child could not report that its program does not start.
     let runs = |path: &Path| path.canonicalize().and_then(|it| Command::new(it).arg("--version").output()).is_ok();
-    if let Some(path) = options.old_program.iter().chain([&options.program]).find(|path| !runs(path)) {
+    let programs = [options.old_program.as_deref(), Some(&options.program), options.test.first().map(Path::new)];
+    if let Some(path) = programs.into_iter().flatten().find(|path| !runs(path)) {
         eprintln!("error: there is no executable program at {}", path.display());
         return ExitCode::from(2);
     }
     // The trial uses this program, so that a broken node cannot pass for a machine without `ptrace`.
-    if let Err(error) = TracedProgram::start(Path::new("/proc/self/exe"), &[], 0) {
+    if let Err(error) = TracedProgram::start(Command::new("/proc/self/exe"), 0) {
+        if !matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Unsupported | ErrorKind::InvalidInput) {
+            eprintln!("error: the trial of ptrace has failed: {error}");
+            return ExitCode::from(2);
+        }
         println!("skipped: this machine cannot trace a program with ptrace and seccomp: {error}");
         return ExitCode::from(SKIPPED);
     }
-    if let Some(seed) = options.seed {
+    if let Some(seed) = options.seed.filter(|_| options.test.is_empty()) {
         println!("{:?}", Scenario::draw(seed, &options));
     }
 
     let (first, count) = options.seed.map_or((options.start, options.seeds), |seed| (seed, 1));
-    let jobs = options.jobs.or(thread::available_parallelism().ok()).map_or(1, usize::from);
+    let jobs = options.jobs.or(thread::available_parallelism().ok()).map_or(1, usize::from).min(count as usize);
     let (taken, (sender, reports), began) = (AtomicU64::new(0), mpsc::channel(), Instant::now());
-    let mut summary = Summary::default();
+    let (mut summary, cpu) = (Summary::default(), current_cpu());
     thread::scope(|scope| {
         for (job, sender) in vec![sender; jobs].into_iter().enumerate() {
             let (taken, options) = (&taken, &options);
             scope.spawn(move || {
-                stay_on_cpu(job);
+                stay_on_cpu(cpu, job);
                 let offsets = std::iter::repeat_with(|| taken.fetch_add(1, Ordering::Relaxed));
                 let mut seeds = offsets.take_while(|offset| *offset < count).map(|offset| first.wrapping_add(offset));
                 seeds.all(|seed| {
@@ -60,7 +67,9 @@ pub fn main() -> ExitCode {
         reports.into_iter().for_each(|(seed, report)| summary.add(seed, &report, &options));
     });
     let counts = Vec::from_iter(summary.counts.iter().map(|(kind, count)| format!("{kind} {count}")));
-    println!("Requests and events: {}", counts.join(", "));
+    if !counts.is_empty() {
+        println!("Requests and events: {}", counts.join(", "));
+    }
     summary.failures.iter().for_each(|(rule, seeds)| println!("The rule `{rule}` is broken in the seeds {seeds:?}"));
     if let Some(rule) = options.expect.as_deref() {
         let is_broken = summary.failures.contains_key(rule);
@@ -73,8 +82,11 @@ pub fn main() -> ExitCode {
 }
 
 fn run_as_asked(seed: u64, options: &Options) -> RunReport {
-    let mut report = run(seed, options);
-    let second = options.twice.then(|| run(seed, options));
+    let once = || match options.test.split_first() {
+        Some((test, arguments)) => run_test(seed, &options.program, Path::new(test), arguments),
+        None => run(seed, options),
+    };
+    let (mut report, second) = (once(), options.twice.then(once));
     if second.as_ref().is_some_and(|second| second.fingerprint != report.fingerprint) {
         report.history.violations.push(Violation::new("repeat", "the second run differs from the first", []));
     }

@@ -1,15 +1,18 @@
 //! One try to answer a system call: the state that it may use, its possible ends, and the caller's memory.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::descriptors::Descriptors;
+use super::descriptors::{Descriptors, Direction, OpenFile};
 use crate::model::Errno;
 use crate::model::chance::Chance;
-use crate::model::disk::{Disk, DiskMark};
+use crate::model::disk::{Disk, DiskMark, FileId};
 use crate::model::network::Network;
 use crate::model::scheduler::{ActorId, Scheduler};
 use crate::model::time::{MachineClock, Nanos, SECOND};
 use crate::trace::ProgramMemory;
+
+pub(super) const MEMORY_BYTES: u64 = 64 << 30;
 
 /// The part of a machine that outlives its processes.
 #[derive(Debug)]
@@ -23,8 +26,20 @@ pub(crate) struct Hardware {
     pub(crate) syncs_fail: bool,
     /// When the first sync of a `.log` file has failed.
     pub(crate) log_sync_failed: Option<Nanos>,
-    /// All that its processes have printed.
+    /// All that its processes have printed, unless that went to a file.
     pub(crate) log: Vec<u8>,
+}
+
+impl Hardware {
+    /// Its disk holds only the files from which a program learns about its machine.
+    pub(crate) fn new(address: Ipv4Addr, cpus: usize, clock: MachineClock, sync_time: Nanos) -> Hardware {
+        let mut disk = Disk::new();
+        disk.install("/proc/meminfo", &format!("MemTotal: {} kB\n", MEMORY_BYTES >> 10));
+        disk.install("/proc/thread-self/stat", "0 (thread) S ");
+        disk.install("/sys/devices/system/cpu/online", &format!("0-{}\n", cpus - 1));
+        disk.install("/dev/null", "");
+        Hardware { address, cpus, clock, disk, sync_time, syncs_fail: false, log_sync_failed: None, log: Vec::new() }
+    }
 }
 
 /// A thread that waits in `futex`.
@@ -39,6 +54,12 @@ pub(crate) struct FutexSleeper {
 /// What the simulated kernel keeps for one process.
 #[derive(Debug, Default)]
 pub(crate) struct ProcessState {
+    /// The result of `getpid`.
+    pub(crate) pid: i64,
+    /// The files of the standard output and error.
+    pub(super) outputs: [Option<FileId>; 2],
+    /// By their real ids, each with its status for `wait4` once it has ended.
+    pub(crate) children: BTreeMap<i32, Option<i32>>,
     pub(crate) descriptors: Descriptors,
     pub(crate) cpu_time: Nanos,
     pub(super) futex_sleepers: Vec<FutexSleeper>,
@@ -64,6 +85,11 @@ pub(crate) enum NoResult {
     EndsThread,
     Exits(i32),
     Aborts,
+    /// The call succeeds once this child has got this signal.
+    Signals {
+        child: i32,
+        signal: i32,
+    },
     /// The call is not simulated. The run fails, because the real kernel's answer would not follow the seed.
     Unknown,
 }
@@ -149,12 +175,19 @@ impl CallContext<'_> {
     }
 
     /// Turns `EAGAIN` into a wait, unless the descriptor or the flags of a `send` or `recv` forbid that.
-    pub(super) fn or_wait<T>(&mut self, descriptor: u64, flags: u64, result: Result<T, Errno>) -> CallResult<T> {
+    pub(super) fn or_wait<T>(
+        &mut self,
+        descriptor: u64,
+        direction: Direction,
+        flags: u64,
+        result: Result<T, Errno>,
+    ) -> CallResult<T> {
         let descriptors = &mut self.process.descriptors;
-        let may_wait = descriptors.get(descriptor)?.flags & libc::O_NONBLOCK == 0;
+        let OpenFile { flags: mode, timeouts, .. } = *descriptors.get(descriptor)?;
+        let may_wait = mode & libc::O_NONBLOCK == 0;
         if matches!(result, Err(libc::EAGAIN)) && may_wait && flags as i32 & libc::MSG_DONTWAIT == 0 {
             descriptors.sleep_on(descriptors.find(descriptor)?, self.caller);
-            return Err(NoResult::Waits);
+            self.wait_until(|call| Ok(call.now.saturating_add(timeouts[direction as usize])))?;
         }
         Ok(result?)
     }

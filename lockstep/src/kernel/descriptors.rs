@@ -6,6 +6,7 @@ use crate::model::Errno;
 use crate::model::disk::FileId;
 use crate::model::network::{BROKEN, Network, READABLE, Readiness, SocketId, WRITABLE};
 use crate::model::scheduler::{ActorId, Scheduler};
+use crate::model::time::{NEVER, Nanos};
 
 /// Lower numbers are left to the real kernel, which opens the program's libraries.
 pub(super) const FIRST_DESCRIPTOR: i32 = 256;
@@ -22,6 +23,12 @@ pub(super) enum OpenKind {
     Poller,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Direction {
+    In,
+    Out,
+}
+
 /// What an `epoll` instance wants to know about one descriptor.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Interest {
@@ -35,6 +42,8 @@ pub(super) struct Interest {
 pub(super) struct OpenFile {
     pub(super) kind: OpenKind,
     pub(super) flags: i32,
+    /// Of a socket: how long a call may wait, by [`Direction`].
+    pub(super) timeouts: [Nanos; 2],
     pub(super) interests: Vec<Interest>,
     /// Of a folder: the last name that was listed.
     pub(super) listed: String,
@@ -53,7 +62,7 @@ pub(crate) struct Descriptors {
 impl Descriptors {
     pub(super) fn add(&mut self, kind: OpenKind, flags: i32) -> i64 {
         let (id, (interests, listed, changed, sleepers)) = (OpenId(self.open.len()), Default::default());
-        self.open.push(OpenFile { kind, flags, interests, listed, changed, sleepers });
+        self.open.push(OpenFile { kind, flags, timeouts: [NEVER; 2], interests, listed, changed, sleepers });
         if let OpenKind::Socket(socket) = kind {
             self.sockets.insert(socket, id);
         }

@@ -5,6 +5,7 @@
 //! whenever its thread wakes.
 
 mod call;
+mod children;
 mod descriptors;
 mod files;
 mod sockets;
@@ -12,24 +13,14 @@ mod streams;
 mod waits;
 
 pub(crate) use call::{CallContext, Hardware, NoResult, ProcessState, ThreadState};
-use call::{CallResult, load_text};
+use call::{CallResult, MEMORY_BYTES, load_text};
 use descriptors::{FIRST_DESCRIPTOR, OpenKind};
 use files::HERE;
 use waits::Timeout;
 
-use crate::model::disk::{Disk, FileEdit};
+use crate::model::disk::FileEdit;
 use crate::model::time::{MICRO, SECOND};
 use crate::trace::{ProgramMemory, SystemCall};
-
-const MEMORY_BYTES: u64 = 64 << 30;
-
-/// A disk that holds only the files from which a node learns about its machine.
-pub(crate) fn system_disk(cpus: usize) -> Disk {
-    let mut disk = Disk::new();
-    disk.install("/proc/meminfo", &format!("MemTotal: {} kB\n", MEMORY_BYTES >> 10));
-    disk.install("/sys/devices/system/cpu/online", &format!("0-{}\n", cpus - 1));
-    disk
-}
 
 /// Whether the call reads the program or a library, for the loader or a backtrace. The real kernel runs such a call.
 pub(crate) fn reads_program(SystemCall { number, args }: SystemCall, memory: ProgramMemory) -> bool {
@@ -101,6 +92,7 @@ impl CallContext<'_> {
             libc::SYS_getsockname => self.socket_name(a, b, c, false),
             libc::SYS_getpeername => self.socket_name(a, b, c, true),
             libc::SYS_getsockopt => self.socket_option(a, (b as i32, c as i32), d, e),
+            libc::SYS_setsockopt => self.set_socket_option(a, (b as i32, c as i32), d),
             libc::SYS_sendto => self.send(a, self.load(b, c)?, d, e),
             libc::SYS_sendmsg => self.send_message(a, b, c),
             libc::SYS_recvfrom => self.receive(args),
@@ -133,7 +125,7 @@ impl CallContext<'_> {
                 let bytes = Vec::from_iter((0..b).map(|_| self.chance.any() as u8));
                 self.store(a, &bytes)
             }
-            libc::SYS_getpid | libc::SYS_gettid => Ok(2),
+            libc::SYS_getpid | libc::SYS_gettid => Ok(self.process.pid),
             libc::SYS_sched_getaffinity => self.store(c, &((1_u64 << self.hardware.cpus) - 1).to_le_bytes()),
             libc::SYS_getcpu => self.store(a, &[0; 4]).and(self.store(b, &[0; 4])).and(Ok(0)),
             libc::SYS_prlimit64 => {
@@ -146,13 +138,15 @@ impl CallContext<'_> {
                 self.store(a, fields.concat().as_bytes()).and(Ok(0))
             }
 
-            // These change nothing on a machine with one process, one user and enough room.
+            // These change nothing on a machine with one user, enough room, and a folder for each node.
             libc::SYS_fallocate if b as i32 == libc::FALLOC_FL_KEEP_SIZE => Ok(0),
-            libc::SYS_flock | libc::SYS_fchmod | libc::SYS_fchown | libc::SYS_fadvise64 | libc::SYS_setsockopt => Ok(0),
+            libc::SYS_flock | libc::SYS_fchmod | libc::SYS_fchown | libc::SYS_fadvise64 => Ok(0),
             libc::SYS_getuid | libc::SYS_geteuid | libc::SYS_sched_setaffinity | libc::SYS_sched_yield => Ok(0),
             // Programs have another way for these.
             libc::SYS_copy_file_range | libc::SYS_sendfile | libc::SYS_io_uring_setup => Err(libc::ENOSYS.into()),
 
+            libc::SYS_kill => self.signal_child(a as i32, b as i32),
+            libc::SYS_wait4 => self.wait_for_child(a as i32, b, c as i32),
             libc::SYS_exit => Err(NoResult::EndsThread),
             libc::SYS_exit_group => Err(NoResult::Exits(a as i32)),
             libc::SYS_tgkill if c as i32 == libc::SIGABRT => Err(NoResult::Aborts),

@@ -3,8 +3,9 @@
 use std::net::SocketAddrV4;
 
 use super::call::{CallContext, CallResult, NoResult};
-use super::descriptors::OpenKind;
+use super::descriptors::{Direction, OpenKind};
 use crate::model::network::SocketId;
+use crate::model::time::{MICRO, NEVER, SECOND};
 
 impl CallContext<'_> {
     pub(super) fn socket(&mut self, descriptor: u64) -> CallResult<SocketId> {
@@ -52,10 +53,10 @@ impl CallContext<'_> {
         self.store_words(target, &[(first | second << 32) as u64])
     }
 
-    /// A node binds Unix names only to keep other processes off its ports, and it has its machine to itself.
+    /// Nodes and tests bind Unix names only to keep strangers off their ports, and a simulated machine has none.
     pub(super) fn bind(&mut self, id: SocketId, address: u64) -> CallResult {
         if let Some(address) = self.load_address(address)? {
-            self.network.bind(id, address.port());
+            self.network.bind(id, address);
         }
         Ok(0)
     }
@@ -63,7 +64,7 @@ impl CallContext<'_> {
     pub(super) fn connect(&mut self, descriptor: u64, address: u64) -> CallResult {
         let (id, to) = (self.socket(descriptor)?, self.load_address(address)?.ok_or(libc::ENOENT)?);
         let progress = self.network.connect(self.now, id, to);
-        match self.or_wait(descriptor, 0, progress) {
+        match self.or_wait(descriptor, Direction::Out, 0, progress) {
             Err(NoResult::Fails(libc::EAGAIN)) => Err(libc::EINPROGRESS.into()),
             other => other.and(Ok(0)),
         }
@@ -71,7 +72,7 @@ impl CallContext<'_> {
 
     pub(super) fn accept(&mut self, descriptor: u64, address: u64, len: u64, flags: u64) -> CallResult {
         let accepted = self.socket(descriptor).map(|id| self.network.accept(id))?;
-        let id = self.or_wait(descriptor, 0, accepted)?;
+        let id = self.or_wait(descriptor, Direction::In, 0, accepted)?;
         self.store_address(address, len, self.network.remote(id).unwrap_or(self.network.local(id)))?;
         Ok(self.add_socket(id, flags))
     }
@@ -95,6 +96,18 @@ impl CallContext<'_> {
         self.store_sized(target, len, &value)
     }
 
+    /// Only the timeouts have an effect.
+    pub(super) fn set_socket_option(&mut self, descriptor: u64, option: (i32, i32), value: u64) -> CallResult {
+        let direction = match option {
+            (libc::SOL_SOCKET, libc::SO_RCVTIMEO) => Direction::In,
+            (libc::SOL_SOCKET, libc::SO_SNDTIMEO) => Direction::Out,
+            _ => return Ok(0),
+        };
+        let time = self.load_words(value, 2).map(|it| it[0].saturating_mul(SECOND).saturating_add(it[1] * MICRO))?;
+        self.process.descriptors.get(descriptor)?.timeouts[direction as usize] = if time == 0 { NEVER } else { time };
+        Ok(0)
+    }
+
     pub(super) fn send(&mut self, descriptor: u64, bytes: Vec<u8>, flags: u64, address: u64) -> CallResult {
         let (id, len) = (self.socket(descriptor)?, bytes.len());
         if address != 0 {
@@ -103,7 +116,7 @@ impl CallContext<'_> {
             return Ok(len as i64);
         }
         let sent = self.network.send(self.now, id, &bytes);
-        Ok(self.or_wait(descriptor, flags, sent)? as i64)
+        Ok(self.or_wait(descriptor, Direction::Out, flags, sent)? as i64)
     }
 
     pub(super) fn send_message(&mut self, descriptor: u64, header: u64, flags: u64) -> CallResult {
@@ -119,7 +132,7 @@ impl CallContext<'_> {
             0 => self.network.receive(id, most as usize),
             _ => self.network.peek(id, most as usize).map(|bytes| (bytes, None)),
         };
-        let (bytes, sender) = self.or_wait(descriptor, flags, received)?;
+        let (bytes, sender) = self.or_wait(descriptor, Direction::In, flags, received)?;
         if let Some(sender) = sender {
             self.store_address(address, len, sender)?;
         }

@@ -1,7 +1,7 @@
 //! The calls that take any kind of descriptor: `read`, `write`, `close`, `fcntl` and `ioctl`.
 
 use super::call::{CallContext, CallResult, NoResult};
-use super::descriptors::OpenKind;
+use super::descriptors::{Direction, OpenKind};
 use crate::model::disk::FileEdit;
 use crate::model::network::READABLE;
 
@@ -11,7 +11,7 @@ impl CallContext<'_> {
         match file.kind {
             OpenKind::Socket(_) => self.receive([descriptor, target, most, 0, 0, 0]),
             OpenKind::Poller => Err(libc::EINVAL.into()),
-            OpenKind::Counter(0) => self.or_wait(descriptor, 0, Err(libc::EAGAIN)),
+            OpenKind::Counter(0) => self.or_wait(descriptor, Direction::In, 0, Err(libc::EAGAIN)),
             OpenKind::Counter(count) => {
                 file.kind = OpenKind::Counter(0);
                 self.store(target, &count.to_le_bytes())
@@ -26,7 +26,13 @@ impl CallContext<'_> {
     pub(super) fn write(&mut self, descriptor: u64, bytes: Vec<u8>) -> CallResult {
         let (descriptors, len) = (&mut self.process.descriptors, bytes.len() as i64);
         if matches!(descriptor as i32, libc::STDOUT_FILENO | libc::STDERR_FILENO) {
-            self.hardware.log.extend(bytes);
+            match self.process.outputs[descriptor as u32 as usize - 1] {
+                Some(id) => {
+                    let at = self.hardware.disk.file(id).content.len();
+                    self.hardware.disk.edit(self.hardware.clock.wall(self.now), id, FileEdit::Write { at, bytes });
+                }
+                None => self.hardware.log.extend(bytes),
+            }
             return Ok(len);
         }
         let file = descriptors.get(descriptor)?;

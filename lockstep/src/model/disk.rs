@@ -63,10 +63,19 @@ impl Disk {
         Disk { files: vec![root], names: [(mark, [(String::new(), FileId(0))].into())].into(), mark }
     }
 
-    /// Adds a saved file, whose folder need not exist.
+    /// Adds or replaces a saved file, and adds its missing folders.
     pub(crate) fn install(&mut self, path: &str, text: &str) {
+        self.add_saved(path, StoredFile { content: text.into(), saved: text.into(), ..StoredFile::default() });
+        for (end, _) in path.match_indices('/') {
+            if self.find(&path[..end]).is_err() {
+                self.add_saved(&path[..end], StoredFile { is_folder: true, ..StoredFile::default() });
+            }
+        }
+    }
+
+    fn add_saved(&mut self, path: &str, file: StoredFile) {
         let id = FileId(self.files.len());
-        self.files.push(StoredFile { content: text.into(), saved: text.into(), ..StoredFile::default() });
+        self.files.push(file);
         self.names.iter_mut().for_each(|(_, names)| names.extend([(path.to_owned(), id)]));
     }
 

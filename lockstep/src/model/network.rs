@@ -153,6 +153,11 @@ impl Network {
         self.sockets[id.0].error.take()
     }
 
+    /// Whether the peer's close or reset has arrived, even behind unread bytes.
+    pub(crate) fn has_got_end(&self, id: SocketId) -> bool {
+        self.sockets[id.0].has_got_end
+    }
+
     pub(crate) fn bytes_delivered(&self, id: SocketId) -> u64 {
         self.sockets[id.0].delivered
     }
@@ -163,10 +168,10 @@ impl Network {
     }
 
     /// Sockets may share a port. The seed then chooses the one that gets a connection.
-    pub(crate) fn bind(&mut self, id: SocketId, port: u16) {
-        if port != 0 {
-            self.sockets[id.0].local = Some(SocketAddrV4::new(*self.local(id).ip(), port));
-        }
+    pub(crate) fn bind(&mut self, id: SocketId, wanted: SocketAddrV4) {
+        let host = if wanted.ip().is_unspecified() { *self.local(id).ip() } else { *wanted.ip() };
+        let port = if wanted.port() == 0 { self.local(id).port() } else { wanted.port() };
+        self.sockets[id.0].local = Some(SocketAddrV4::new(host, port));
         self.bound.push(id);
     }
 
@@ -428,7 +433,7 @@ mod tests {
     fn connected() -> (Network, SocketId, SocketId) {
         let mut network = Network::new(LinkHabits { delay: MILLI, split_one_in: 1, window: 8 }, Chance::new(1, ""));
         let [client, listener] = HOSTS.map(|host| network.open(host, true));
-        network.bind(listener, 7);
+        network.bind(listener, SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 7));
         network.listen(listener);
         assert_eq!(network.connect(0, client, network.local(listener)), Err(EAGAIN));
         run_until(&mut network, SECOND);

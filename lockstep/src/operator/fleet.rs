@@ -11,6 +11,7 @@ use crate::model::chance::Chance;
 use crate::model::time::{MICRO, MILLI, NEVER, Nanos, SECOND};
 use crate::scenario::{HTTP_PORT, MACHINES};
 use crate::stage::{Connection, Exchange, Rush, Stage, Wire};
+use crate::trace::bare_command;
 use crate::world::ProcessEnd;
 
 /// Covers the faults that run beside a change, and a link's half minute of bad repute after them.
@@ -98,11 +99,8 @@ impl Fleet {
             self.stage
                 .note(format!("node {node} starts on {cores} cores{}", old.map_or("", |_| ", as the last release")));
             self.allowed_exits[node].set(None);
-            simulation.world().start(
-                node,
-                old.unwrap_or(&options.program),
-                &scenario.arguments(node, cores, &options.set),
-            );
+            let arguments = scenario.arguments(node, cores, &options.set);
+            simulation.world().start(node, bare_command(old.unwrap_or(&options.program), "gridkv-node", &arguments));
             simulation.sleep(chance.magnitude(MICRO, 100 * MILLI)).await;
         }
         for &node in nodes {

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use libc::{pid_t, sock_filter, user_regs_struct};
-pub(crate) use sys::stay_on_cpu;
+pub(crate) use sys::{current_cpu, stay_on_cpu};
 pub(crate) use vdso::TICK;
 
 #[rustfmt::skip]
@@ -36,6 +36,19 @@ fn filter() -> Vec<sock_filter> {
     steps
 }
 
+/// A name for a program's file that has the same length in every folder. The kernel puts that name on the stack, so its
+/// length moves all addresses there.
+pub(crate) fn padded_path(path: &Path) -> String {
+    format!("{:/>1024}", std::path::absolute(path).as_deref().unwrap_or(path).display().to_string())
+}
+
+/// A command that inherits nothing from the environment of this process.
+pub(crate) fn bare_command(path: &Path, name: &str, args: &[String]) -> Command {
+    let mut command = Command::new(padded_path(path));
+    command.arg0(name).args(args).env_clear().env("RUST_BACKTRACE", "1");
+    command
+}
+
 /// A system call that a thread is about to make.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SystemCall {
@@ -52,6 +65,8 @@ pub(crate) struct RealThread(pid_t);
 pub(crate) enum TurnEnd {
     Calls(SystemCall),
     Started(RealThread),
+    /// It has called `posix_spawn`. [`TracedProgram::adopt`] must come before its next turn.
+    Spawned(RealThread),
     Ended,
     /// It got this signal, which the program does not survive.
     Crashed(i32),
@@ -82,10 +97,7 @@ pub(crate) struct TracedProgram {
 
 impl TracedProgram {
     /// Starts a program, and holds it before its first instruction. `random` replaces the kernel's `AT_RANDOM`.
-    pub(crate) fn start(path: &Path, args: &[String], random: u128) -> io::Result<TracedProgram> {
-        // The kernel puts the path on the stack, so its length would move all addresses there.
-        let mut command = Command::new(format!("{:/>1024}", path.canonicalize()?.display().to_string()));
-        command.arg0("gridkv-node").args(args).env_clear().env("RUST_BACKTRACE", "1");
+    pub(crate) fn start(mut command: Command, random: u128) -> io::Result<TracedProgram> {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         // A traced thread stops at every signal, also at that of a terminal which changes its size.
         command.process_group(0);
@@ -94,6 +106,32 @@ impl TracedProgram {
             return Err(io::Error::other("the program cannot be executed"));
         }
         sys::follow(id)?;
+        TracedProgram::prepare(id, random)
+    }
+
+    /// Runs the child of a `posix_spawn` until it has loaded its program. Also returns the descriptors of its parent
+    /// that it has taken as its standard output and error.
+    pub(crate) fn adopt(RealThread(id): RealThread, random: u128) -> io::Result<(TracedProgram, [Option<u64>; 2])> {
+        let mut outputs = [None; 2];
+        sys::wait(id)?;
+        loop {
+            sys::resume(id, 0)?;
+            let status = sys::wait(id)?;
+            if status.into_raw() >> 8 == libc::SIGTRAP {
+                return Ok((TracedProgram::prepare(id, random)?, outputs));
+            }
+            let registers = sys::registers(id)?;
+            match (registers.orig_rax as i64, registers.rsi) {
+                (libc::SYS_dup2, 0) => {}
+                (libc::SYS_dup2, target @ (1 | 2)) => outputs[target as usize - 1] = Some(registers.rdi),
+                (libc::SYS_exit_group, _) => return Err(io::Error::other("its child cannot be executed")),
+                (number, _) => return Err(io::Error::other(format!("its child makes the system call {number}"))),
+            }
+            sys::set_registers(id, &user_regs_struct { orig_rax: u64::MAX, rax: registers.rsi, ..registers })?;
+        }
+    }
+
+    fn prepare(id: pid_t, random: u128) -> io::Result<TracedProgram> {
         let memory_file = File::options().read(true).write(true).open(format!("/proc/{id}/mem"))?;
         let threads = BTreeMap::from([(id, sys::registers(id)?)]);
         let mut program = TracedProgram { id, threads, memory_file, wall_lead_address: 0 };
@@ -103,11 +141,16 @@ impl TracedProgram {
         let auxiliary = |key| words.chunks(2).find(|pair| pair[0] == key).map_or(0, |pair| pair[1]);
         const HWCAP2_FSGSBASE: u64 = 2;
         if auxiliary(libc::AT_HWCAP2) & HWCAP2_FSGSBASE == 0 {
-            return Err(io::Error::other("the processor or the kernel lacks FSGSBASE"));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "the processor or the kernel lacks FSGSBASE"));
         }
         program.memory_file.write_all_at(&random.to_le_bytes(), auxiliary(libc::AT_RANDOM))?;
         program.wall_lead_address = vdso::replace(&program.memory_file, auxiliary(libc::AT_SYSINFO_EHDR))?;
         Ok(program)
+    }
+
+    /// The id by which its parent knows the process. It differs from run to run.
+    pub(crate) fn real_id(&self) -> i32 {
+        self.id
     }
 
     pub(crate) fn main_thread(&self) -> RealThread {
@@ -152,8 +195,8 @@ impl TracedProgram {
         sys::set_registers(thread.0, self.registers(thread))?;
         sys::resume(thread.0, 0)?;
         let mut status = sys::wait(thread.0)?;
-        while status.stopped_signal() == Some(libc::SIGTERM) {
-            sys::resume(thread.0, libc::SIGTERM)?;
+        while let Some(signal @ (libc::SIGTERM | libc::SIGCHLD)) = status.stopped_signal() {
+            sys::resume(thread.0, if signal == libc::SIGTERM { signal } else { 0 })?;
             status = sys::wait(thread.0)?;
         }
         let Some(signal) = status.stopped_signal() else {
@@ -173,6 +216,8 @@ impl TracedProgram {
                 self.threads.insert(child, sys::registers(child)?);
                 TurnEnd::Started(RealThread(child))
             }
+            libc::PTRACE_EVENT_VFORK => TurnEnd::Spawned(RealThread(sys::new_thread(thread.0)?)),
+            libc::PTRACE_EVENT_FORK => return Err(io::Error::other("it forks, and only posix_spawn is simulated")),
             _ => TurnEnd::Crashed(signal),
         })
     }

@@ -43,9 +43,10 @@ pub(super) fn spawn(mut command: Command, mut filter: Vec<sock_filter>) -> io::R
     Ok(command.spawn()?.id() as pid_t)
 }
 
-/// Asks for stops at filtered calls and new threads, and for the program's death when its tracer ends.
+/// Asks for stops at filtered calls, new threads and new processes, and for their death when their tracer ends.
 pub(super) fn follow(thread: pid_t) -> io::Result<()> {
-    let options = libc::PTRACE_O_TRACESECCOMP | libc::PTRACE_O_TRACECLONE | libc::PTRACE_O_EXITKILL;
+    let children = libc::PTRACE_O_TRACECLONE | libc::PTRACE_O_TRACEVFORK | libc::PTRACE_O_TRACEFORK;
+    let options = libc::PTRACE_O_TRACESECCOMP | libc::PTRACE_O_EXITKILL | children;
     // SAFETY: this request takes no pointer.
     checked(unsafe { libc::ptrace(libc::PTRACE_SETOPTIONS, thread, 0_usize, options as usize) }).map(drop)
 }
@@ -76,7 +77,7 @@ pub(super) fn set_registers(thread: pid_t, registers: &user_regs_struct) -> io::
     checked(unsafe { libc::ptrace(libc::PTRACE_SETREGS, thread, 0_usize, std::ptr::from_ref(registers)) }).map(drop)
 }
 
-/// The thread that `parent` has just started.
+/// The thread or process that `parent` has just started.
 pub(super) fn new_thread(parent: pid_t) -> io::Result<pid_t> {
     let mut id: libc::c_ulong = 0;
     // SAFETY: the kernel writes one unsigned long to `id`.
@@ -107,13 +108,20 @@ pub(super) fn write(process: pid_t, address: u64, bytes: &[u8]) -> bool {
     unsafe { libc::process_vm_writev(process, &here, 1, &there, 1, 0) == bytes.len() as isize }
 }
 
-/// Keeps this thread and its future children on one allowed CPU, because a wake-up across CPUs is much slower.
-pub(crate) fn stay_on_cpu(nth: usize) {
+pub(crate) fn current_cpu() -> usize {
+    // SAFETY: this call takes no pointer.
+    unsafe { libc::sched_getcpu() }.max(0) as usize
+}
+
+/// Keeps this thread and its future children on one CPU, because a wake-up across CPUs is much slower. That is the
+/// `nth` allowed one, counted from the CPU `first`.
+pub(crate) fn stay_on_cpu(first: usize, nth: usize) {
     // SAFETY: the set holds only integers, each index is below its size, and both calls get its true length.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         libc::sched_getaffinity(0, size_of_val(&set), &raw mut set);
-        let allowed = (0..libc::CPU_SETSIZE as usize).rev().filter(|cpu| libc::CPU_ISSET(*cpu, &set));
+        let cpus = (0..libc::CPU_SETSIZE as usize).map(|cpu| (first + cpu) % libc::CPU_SETSIZE as usize);
+        let allowed = cpus.filter(|cpu| libc::CPU_ISSET(*cpu, &set));
         let Some(cpu) = allowed.cycle().nth(nth) else { return };
         libc::CPU_ZERO(&mut set);
         libc::CPU_SET(cpu, &mut set);

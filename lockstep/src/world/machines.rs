@@ -1,20 +1,20 @@
-//! The machines of a run with their processes, and one turn of one thread.
+//! The machines of a run, and one turn of one thread. `processes.rs` starts and ends their processes.
 //!
 //! A turn answers the thread's system call, and runs the thread up to its next one. The turn takes virtual time for
 //! the call and for each reading of a clock, but none for computing.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::kernel::{CallContext, Hardware, NoResult, ProcessState, ThreadState, moves_bytes, reads_program};
+use super::processes::{Process, ProcessEnd, ProcessId, Thread};
+use crate::kernel::{CallContext, Hardware, NoResult, moves_bytes, reads_program};
 use crate::model::chance::Chance;
 use crate::model::network::{LinkHabits, Network, SocketId};
 use crate::model::scheduler::{ActorId, Scheduler};
 use crate::model::time::{MICRO, MILLI, NEVER, Nanos};
-use crate::trace::{RealThread, SystemCall, TICK, TracedProgram, TurnEnd};
+use crate::trace::{TICK, TurnEnd};
 
 const CALL_TIME: Nanos = MICRO;
 /// More than a tick, so that even a slow clock never goes back from one turn to the next.
@@ -36,26 +36,14 @@ pub(crate) struct TurnHabits {
     pub(crate) stall_one_in: u64,
 }
 
-/// How a process has ended by itself.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ProcessEnd {
-    Exit(i32),
-    /// The text says what the process did.
-    Crash(String),
-}
-
-struct Process {
-    program: TracedProgram,
-    state: ProcessState,
-}
-
 pub(crate) struct Machine {
     pub(crate) hardware: Hardware,
-    /// Of the last process, unless that was killed.
+    /// Of the last process that the tool has started, unless it has killed that one.
     pub(crate) end: Option<ProcessEnd>,
     /// The time of that end.
     pub(crate) ended: Nanos,
-    process: Option<Process>,
+    /// The process that the tool has started. Any other one on the machine is a child of it.
+    pub(super) process: Option<ProcessId>,
 }
 
 impl Machine {
@@ -66,14 +54,6 @@ impl Machine {
     pub(crate) fn is_running(&self) -> bool {
         self.process.is_some()
     }
-}
-
-struct Thread {
-    machine: usize,
-    real: RealThread,
-    state: ThreadState,
-    /// The call at which the thread stands. A new thread and its parent have none.
-    call: Option<SystemCall>,
 }
 
 /// All simulated state.
@@ -89,11 +69,12 @@ pub(crate) struct World {
     pub(crate) fingerprint: Xxh3,
     /// The tasks that wait for a socket.
     pub(super) listeners: BTreeMap<SocketId, ActorId>,
-    threads: BTreeMap<ActorId, Thread>,
+    pub(super) processes: BTreeMap<ProcessId, Process>,
+    pub(super) threads: BTreeMap<ActorId, Thread>,
     /// Counts toward [`SPINNING_AFTER`].
     idle_turns: u64,
     habits: TurnHabits,
-    chance: Chance,
+    pub(super) chance: Chance,
 }
 
 impl World {
@@ -108,71 +89,11 @@ impl World {
             idle_turns: 0,
             fingerprint: Xxh3::new(),
             listeners: BTreeMap::new(),
+            processes: BTreeMap::new(),
             threads: BTreeMap::new(),
             habits,
             chance: Chance::new(seed, "kernel"),
         }
-    }
-
-    pub(crate) fn start(&mut self, machine: usize, path: &Path, args: &[String]) {
-        assert!(!self.machines[machine].is_running(), "a machine has one process");
-        match TracedProgram::start(path, args, u128::from(self.chance.any())) {
-            Ok(program) => {
-                self.add_thread(machine, program.main_thread());
-                self.machines[machine].process = Some(Process { program, state: ProcessState::default() });
-                self.machines[machine].end = None;
-                self.move_wall_clock(machine, 0);
-            }
-            Err(error) => self.on_lost_trace(machine, &error),
-        }
-    }
-
-    fn add_thread(&mut self, machine: usize, real: RealThread) {
-        self.threads.insert(self.scheduler.add(), Thread { machine, real, state: ThreadState::default(), call: None });
-    }
-
-    /// The main thread comes first.
-    pub(crate) fn threads_of(&self, machine: usize) -> Vec<ActorId> {
-        self.threads.iter().filter(|(_, thread)| thread.machine == machine).map(|(id, _)| *id).collect()
-    }
-
-    pub(crate) fn move_wall_clock(&mut self, machine: usize, nanos: i64) {
-        let Machine { hardware, process, .. } = &mut self.machines[machine];
-        hardware.clock.error += nanos;
-        if let Some(Err(error)) = process.as_ref().map(|it| it.program.set_wall_lead(hardware.clock.wall_lead())) {
-            self.on_lost_trace(machine, &error);
-        }
-    }
-
-    /// Sends `SIGTERM`.
-    pub(crate) fn terminate(&mut self, machine: usize) {
-        if let Some(Err(error)) = self.machines[machine].process.as_ref().map(|it| it.program.terminate()) {
-            self.on_lost_trace(machine, &error);
-        }
-        if let Some((id, main)) = self.threads.iter_mut().find(|(_, thread)| thread.machine == machine) {
-            main.state.is_signalled = true;
-            self.scheduler.wake(*id);
-        }
-    }
-
-    pub(crate) fn kill(&mut self, machine: usize) {
-        for id in self.threads_of(machine) {
-            self.threads.remove(&id);
-            self.scheduler.hold(id, NEVER);
-        }
-        if let Some(process) = self.machines[machine].process.take() {
-            process.state.descriptors.sockets().for_each(|socket| self.network.close(self.now, socket));
-        }
-    }
-
-    fn on_end(&mut self, machine: usize, end: ProcessEnd) {
-        self.kill(machine);
-        self.machines[machine].end = Some(end);
-        self.machines[machine].ended = self.now;
-    }
-
-    fn on_lost_trace(&mut self, machine: usize, error: &io::Error) {
-        self.on_end(machine, ProcessEnd::Crash(format!("cannot be traced: {error}")));
     }
 
     /// Runs threads and lets time pass, until it is the turn of a task. Some task must have an alarm.
@@ -181,7 +102,7 @@ impl World {
             self.network.on_deadline(self.now);
             for (socket, events) in self.network.changes.drain(..) {
                 self.listeners.remove(&socket).into_iter().for_each(|task| self.scheduler.wake(task));
-                for process in self.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
+                for process in self.processes.values_mut() {
                     process.state.descriptors.on_socket_change(socket, events, &mut self.scheduler);
                 }
             }
@@ -191,25 +112,29 @@ impl World {
                 self.idle_turns = 0;
                 continue;
             };
-            let Some(&Thread { machine, .. }) = self.threads.get(&id) else {
+            let Some(&Thread { owner, .. }) = self.threads.get(&id) else {
                 // No two turns share a time, so that the judges can tell which came first.
                 self.now += 1;
                 return id;
             };
             match self.turn(id) {
                 Ok(None) => {}
-                Ok(Some(end)) => self.on_end(machine, end),
-                Err(error) => self.on_lost_trace(machine, &error),
+                Ok(Some(end)) => self.on_end(owner, end),
+                Err(error) => self.on_lost_trace(owner, &error),
             }
         }
     }
 
     fn turn(&mut self, id: ActorId) -> io::Result<Option<ProcessEnd>> {
         let World { now, network, scheduler, chance, habits, .. } = self;
-        let Thread { machine, real, state: thread, call } = self.threads.get_mut(&id).expect("the actor is a thread");
-        let (machine, real) = (*machine, *real);
-        let Machine { hardware, process, .. } = &mut self.machines[machine];
-        let Process { program, state: process } = process.as_mut().expect("a thread ends with its process");
+        let Thread { owner, real, state: thread, call } = self.threads.get_mut(&id).expect("the actor is a thread");
+        let (owner, real, mut sent_signal) = (*owner, *real, None);
+        let Process { machine, program, state: process, is_stopped, .. } =
+            self.processes.get_mut(&owner).expect("a thread ends with its process");
+        if *is_stopped {
+            return Ok(None);
+        }
+        let hardware = &mut self.machines[*machine].hardware;
         let (memory, crash) = (program.memory(), |text: String| Ok(Some(ProcessEnd::Crash(text))));
 
         if let Some(call) = *call {
@@ -218,6 +143,10 @@ impl World {
             let result = match context.answer(call) {
                 Ok(result) => Some(result),
                 Err(NoResult::Fails(errno)) => Some(-i64::from(errno)),
+                Err(NoResult::Signals { child, signal }) => {
+                    sent_signal = Some((child, signal));
+                    Some(0)
+                }
                 Err(NoResult::EndsThread) => None,
                 Err(NoResult::Waits) => return Ok(None),
                 Err(NoResult::Exits(code)) => return Ok(Some(ProcessEnd::Exit(code))),
@@ -227,6 +156,8 @@ impl World {
                 }
             };
             result.into_iter().for_each(|result| program.answer(real, result));
+            // `wait4` returns a real id.
+            let result = result.filter(|_| call.number != libc::SYS_wait4);
             let facts = [*now as i64, id.0 as i64, call.number, result.unwrap_or(0)];
             self.fingerprint.update(facts.map(i64::to_le_bytes).as_flattened());
         }
@@ -254,7 +185,8 @@ impl World {
         *call = None;
         match end {
             TurnEnd::Calls(next) => *call = Some(next),
-            TurnEnd::Started(child) => self.add_thread(machine, child),
+            TurnEnd::Started(real) => drop(self.threads.insert(scheduler.add(), Thread::new(owner, real))),
+            TurnEnd::Spawned(child) => self.adopt(owner, child)?,
             TurnEnd::Crashed(libc::SIGXCPU) => return crash("has used up its CPU time".into()),
             TurnEnd::Crashed(signal) => return crash(format!("has got the signal {signal}")),
             TurnEnd::Ended => {
@@ -262,6 +194,9 @@ impl World {
                 scheduler.hold(id, NEVER);
                 self.threads.remove(&id);
             }
+        }
+        if let Some((child, signal)) = sent_signal {
+            self.signal_child(child, signal);
         }
         Ok(None)
     }
