@@ -23,6 +23,7 @@ pub(crate) enum Workload {
     Queues,
     Messages,
     Caches,
+    Scans,
 }
 
 /// A property of pipelines that the manual does not promise for every connection.

@@ -85,6 +85,7 @@ async fn play(stage: Rc<Stage>, fleet: Rc<Fleet>) {
     for workload in workloads {
         workload.await;
     }
+    operator::clear_up(&fleet).await;
     fleet.check_exits().await;
     stage.simulation.halt();
 }

@@ -140,11 +140,27 @@ impl Client {
         exchanges
     }
 
+    /// Judges the replies up to the first request that fails. Returns whether all were the expected ones.
+    pub(super) async fn send_predicted(&mut self, requests: &[Request], expected: &[Reply]) -> bool {
+        let exchanges = self.send(requests).await;
+        let Some(at) = exchanges.iter().zip(expected).position(|(it, due)| it.reply.as_ref() != Some(due)) else {
+            return true;
+        };
+        if exchanges[at].reply.is_some() {
+            let text = format!("the reply to {} should be {}", requests[at].id, expected[at]);
+            self.stage.report([Violation::new("model", text, requests[at.saturating_sub(8)..].iter().map(|it| it.id))]);
+        }
+        false
+    }
+
     /// A transaction or a script with these commands. Both reply with a list.
     pub(super) fn atomically(&mut self, id: u64, commands: Vec<String>) -> Request {
         match self.chance.one_in(2) {
             true => Request::multi(id, commands),
-            false => Request::script(id, &commands, self.chance.pick(&[0, 1, usize::MAX, usize::MAX])),
+            false => {
+                let declared = self.chance.pick(&[0, 1, usize::MAX, usize::MAX]);
+                Request::script(id, &commands, declared, self.chance.one_in(10))
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! The workloads. Each runs some clients on keys of its own, reads these keys at the end, and calls its judges.
 
+mod bulky;
 mod caches;
 mod client;
 mod groups;
@@ -8,6 +9,7 @@ mod messages;
 mod private;
 mod queues;
 mod registers;
+mod scans;
 
 use std::rc::Rc;
 
@@ -24,6 +26,7 @@ pub(crate) fn prefix(workload: Workload) -> &'static str {
         Workload::Queues => "queue:",
         Workload::Messages => "log:",
         Workload::Caches => "cached:",
+        Workload::Scans => "scanned:",
     }
 }
 
@@ -36,5 +39,6 @@ pub(crate) async fn run(stage: Rc<Stage>, workload: Workload) {
         Workload::Queues => queues::run(&stage).await,
         Workload::Messages => messages::run(&stage).await,
         Workload::Caches => caches::run(&stage).await,
+        Workload::Scans => scans::run(&stage).await,
     }
 }

@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
+use super::bulky;
 use super::client::{self, Client};
-use crate::judges::Violation;
 use crate::model::chance::Chance;
 use crate::stage::{Reply, Request, Stage};
 
@@ -25,20 +25,13 @@ async fn work(mut client: Client, _: &RefCell<()>) {
             requests.push(if count == 1 { Request { id, commands } } else { client.atomically(id, commands) });
             expected.push(if count == 1 { replies.remove(0) } else { Reply::List(replies) });
         }
-        let exchanges = client.send(&requests).await;
-        let Some(at) = exchanges.iter().zip(&expected).position(|(it, due)| it.reply.as_ref() != Some(due)) else {
-            continue;
-        };
-        if exchanges[at].reply.is_some() {
-            let text = format!("the reply to {} should be {}", requests[at].id, expected[at]);
-            client.stage.report([Violation::new(
-                "model",
-                text,
-                requests[at.saturating_sub(8)..].iter().map(|it| it.id),
-            )]);
+        if !client.send_predicted(&requests, &expected).await {
+            // The model no longer knows the old keys.
+            keys = PrivateKeys::new(&mut client);
         }
-        // The model no longer knows the old keys.
-        keys = PrivateKeys::new(&mut client);
+        if client.chance.one_in(40) {
+            bulky::send_one(&mut client).await;
+        }
     }
 }
 

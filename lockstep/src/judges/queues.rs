@@ -1,16 +1,19 @@
 //! Accounts for every job of one queue. A job has the id of the request that has pushed it.
 //!
 //! A pushed job is taken once, or is still there. Each pop of unknown fate may take one job with it (BLOCKING, "When
-//! an element can be lost"). A pop may find nothing only if no job was there all the time.
+//! an element can be lost"), but none that came after it was over. A pop may find nothing only if no job was there all
+//! the time.
 
 use std::collections::BTreeMap;
 
 use super::excuses::Excuses;
 use super::{Attempt, Fate, Violation};
-use crate::model::time::{MILLI, NEVER, Nanos};
+use crate::model::time::{MILLI, Nanos, SECOND};
 
 /// Without a fault, a push wakes a waiting client within this time.
 const WAKING: Nanos = 700 * MILLI;
+/// Without a fault, the pop of a client that has hung up is over within this time.
+const LINGERING: Nanos = 2 * SECOND;
 
 #[derive(Debug)]
 pub(crate) struct Pop {
@@ -28,6 +31,12 @@ impl Pop {
         let Attempt { sent, ended, fate, .. } = self.attempt;
         fate == Fate::Unknown && (!self.has_error || excuses.is_troubled(sent..ended))
     }
+}
+
+/// Until when a pop of unknown fate may still take a job, or hold one.
+fn end_of_doubt(pop: &Attempt, excuses: &Excuses) -> Nanos {
+    let is_troubled = excuses.is_troubled(pop.sent..pop.ended + LINGERING);
+    pop.ended.max(if is_troubled { excuses.trouble.end } else { 0 }).saturating_add(LINGERING)
 }
 
 #[derive(Debug, Default)]
@@ -54,11 +63,15 @@ impl QueueHistory {
         }
         let pushed = self.pushes.values().filter(|push| push.fate == Fate::Done);
         let unknown = self.pops.iter().filter(|pop| pop.attempt.fate == Fate::Unknown).map(|pop| pop.attempt);
-        let missing: Vec<u64> = pushed.clone().map(|push| push.id).filter(|job| !takers.contains_key(job)).collect();
-        let excused = self.pops.iter().filter(|pop| pop.may_lose_job(excuses)).count();
-        if missing.len() > excused {
-            let text = format!("the jobs {missing:?} are gone, and {excused} pops may have lost one");
-            return Err(Violation::new("lost-job", text, missing.into_iter().chain(unknown.map(|pop| pop.id))));
+        let gone = pushed.clone().filter(|push| !takers.contains_key(&push.id));
+        for since in gone.clone().map(|push| push.sent) {
+            let missing = Vec::from_iter(gone.clone().filter(|push| push.sent >= since).map(|push| push.id));
+            let is_excuse = |pop: &&Pop| pop.may_lose_job(excuses) && end_of_doubt(&pop.attempt, excuses) > since;
+            let excused = self.pops.iter().filter(is_excuse).count();
+            if missing.len() > excused {
+                let text = format!("the jobs {missing:?} are gone, and {excused} pops may have lost one");
+                return Err(Violation::new("lost-job", text, missing.into_iter().chain(unknown.map(|pop| pop.id))));
+            }
         }
         let places = |kept: &[u64], job| kept.iter().chain(&self.left).filter(|it| **it == job).count();
         if let Some(push) = self.kept.as_ref().and_then(|kept| pushed.clone().find(|push| places(kept, push.id) != 1)) {
@@ -66,14 +79,15 @@ impl QueueHistory {
         }
 
         // The pop of a client that has left may hold a job for a while, and put it back.
-        let first_doubt = unknown.map(|pop| pop.sent).min().unwrap_or(NEVER);
+        let is_in_doubt =
+            |it: &Attempt| unknown.clone().any(|pop| pop.sent < it.ended && it.sent < end_of_doubt(&pop, excuses));
         for Pop { attempt, wait, .. } in self.pops.iter().filter(|it| it.attempt.fate == Fate::Done && it.job.is_none())
         {
             let is_troubled = excuses.is_troubled(attempt.sent..attempt.ended);
             let last_look = attempt.sent + if is_troubled { 0 } else { wait.saturating_sub(WAKING) };
             let stays = |job| takers.get(&job).is_some_and(|taker| taker.is_none_or(|it| it.sent > attempt.ended));
             let overlooked = pushed.clone().find(|push| push.ended < last_look && stays(push.id));
-            if let Some(push) = overlooked.filter(|_| attempt.ended < first_doubt) {
+            if let Some(push) = overlooked.filter(|_| !is_in_doubt(attempt)) {
                 let text = format!("{} has found nothing while job {} was waiting", attempt.id, push.id);
                 return Err(Violation::new("overlooked-job", text, [push.id, attempt.id]));
             }
@@ -100,6 +114,17 @@ mod tests {
         assert_eq!(broken(Refused, Done, Some(1), &[], None), Some("extra-job"));
         assert_eq!(broken(Done, Refused, None, &[], None), Some("lost-job"));
         assert_eq!(broken(Done, Done, None, &[1], None), Some("overlooked-job"));
+    }
+
+    #[test]
+    fn an_unknown_pop_excuses_nothing_after_it_is_over() {
+        let pop = |id, fate| Pop { attempt: Attempt::example(id, fate), wait: 0, job: None, has_error: false };
+        for (left, rule) in [(vec![], "lost-job"), (vec![7], "overlooked-job")] {
+            let (pushes, pops) = ([(7, Attempt::example(7, Done))].into(), vec![pop(1, Unknown), pop(9, Done)]);
+            let history = QueueHistory { pushes, pops, left, kept: None };
+            assert_eq!(history.judge(&Excuses::default()).unwrap_err().rule, rule);
+            assert_eq!(history.judge(&Excuses { trouble: 0..8 * SECOND, ..Excuses::default() }), Ok(()));
+        }
     }
 
     #[test]

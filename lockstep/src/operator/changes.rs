@@ -1,6 +1,7 @@
 //! The planned changes, each done as OPERATIONS describes it.
 
 use super::fleet::Fleet;
+use super::pauses::pause;
 use crate::clients::prefix;
 use crate::model::chance::Chance;
 use crate::model::time::{MILLI, SECOND};
@@ -37,7 +38,7 @@ impl PlannedChange {
             (Self::Repair, 1, scenario.is_cluster()),
             (Self::Snapshot, 2, scenario.is_on_disk()),
             (Self::Backup, 1, scenario.is_on_disk()),
-            (Self::Pause, 1, true),
+            (Self::Pause, 2, true),
         ];
         chance.weighted(&weights)
     }
@@ -50,12 +51,12 @@ impl PlannedChange {
             Self::Join => return join(fleet, chance).await,
             Self::Drain => return drain(fleet, node, chance).await,
             Self::Together => return regroup(fleet, node, chance).await,
+            Self::Pause => return pause(fleet, node, chance).await,
             Self::Replicas => format!("CLUSTER GRIDKV REPLICAS {}", chance.between(3, fleet.members().len() as u64)),
             Self::Leases => format!("CONFIG SET read-leases {}", chance.pick(&["yes", "yes", "no"])),
             Self::Repair => "CLUSTER GRIDKV REPAIR".into(),
             Self::Snapshot => "BGREWRITEAOF".into(),
             Self::Backup => format!("CLUSTER GRIDKV BACKUP b{}", stage.next_id()),
-            Self::Pause => format!("CLIENT PAUSE {} {}", chance.magnitude(1, 200), chance.pick(&["WRITE", "ALL"])),
         };
         fleet.order(node, &command, &["already", "exists"]).await;
     }

@@ -9,6 +9,7 @@ mod changes;
 mod disturbances;
 mod fleet;
 mod outages;
+mod pauses;
 mod votes;
 
 use std::rc::Rc;
@@ -24,6 +25,8 @@ use crate::options::Events;
 
 /// How long clients may still notice a fault after every node has reported the state `ok`.
 const AFTERMATH: Nanos = 3 * SECOND;
+/// Lines of `INFO` at a node whose only client is the one that asks.
+const DESERTED: [&str; 4] = ["connected_clients:1", "blocked_clients:0", "tracking_clients:0", "pubsub_channels:0"];
 
 pub(crate) async fn start_nodes(fleet: &Fleet) {
     let (stage, chance) = (&fleet.stage, &mut fleet.stage.chance("start"));
@@ -79,7 +82,25 @@ pub(crate) async fn direct(fleet: &Rc<Fleet>) {
         let mut excuses = stage.excuses.borrow_mut();
         (excuses.trouble.end, excuses.old_until) = (stage.now(), excuses.old_until.min(stage.now()));
     }
+    // A close that a fault excuses reaches its client before the last rush.
+    stage.simulation.sleep(stage.scenario.links.delay).await;
     fleet.rush(chance, true).await;
+}
+
+/// When the clients have left, no node keeps anything of them. So a flush gets all locks, and then a write has room.
+pub(crate) async fn clear_up(fleet: &Fleet) {
+    for node in fleet.members() {
+        let is_deserted = async || {
+            let info = fleet.ask(node, "INFO").await?;
+            let lacks = |line: &&&str| !info.lines().any(|it| it == **line);
+            DESERTED.iter().find(lacks).map_or(Ok(()), |line| Err(format!("its INFO lacks {line}")))
+        };
+        fleet.until(&format!("node {node} to forget its clients"), is_deserted).await;
+    }
+    fleet.order(0, "FLUSHALL", &[]).await;
+    for node in fleet.members() {
+        fleet.order(node, &format!("SET last:{node} 1"), &[]).await;
+    }
 }
 
 async fn disturb(fleet: Rc<Fleet>) {

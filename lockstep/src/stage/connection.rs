@@ -13,6 +13,8 @@ use crate::scenario::CLIENT_PORT;
 
 /// Far longer than any fault, and than the timeouts of a node.
 const PATIENCE: Nanos = 60 * SECOND;
+/// The history has so many words of a command.
+const WORDS_SHOWN: usize = 64;
 
 /// One command, or those from `MULTI` to `EXEC`.
 #[derive(Clone, Debug)]
@@ -31,14 +33,15 @@ impl Request {
     }
 
     /// A script that runs the commands, and returns their replies. The first argument of each must be a key, and the
-    /// script declares so many of those.
-    pub(crate) fn script(id: u64, commands: &[String], declared: usize) -> Request {
+    /// script declares so many of those. If it then `asks` about the node, the node may have to run it twice.
+    pub(crate) fn script(id: u64, commands: &[String], declared: usize, asks: bool) -> Request {
         const SCRIPT: &str = "local\tall,at={},1\twhile\tARGV[at]\tdo\tlocal\tlast=at+ARGV[at]\t\
-            all[#all+1]=redis.call(unpack(ARGV,at+1,last))at=last+1\tend\treturn\tall";
+            all[#all+1]=redis.call(unpack(ARGV,at+1,last))at=last+1\tend\t";
+        let question = if asks { "redis.call('INFO','server')" } else { "" };
         let keys = commands.iter().take(declared).filter_map(|it| it.split(' ').nth(1)).map(str::to_owned);
         let calls = commands.iter().map(|it| format!("{} {it}", it.split(' ').count()));
         let (count, arguments) = (keys.clone().count(), Vec::from_iter(keys.chain(calls)).join(" "));
-        Request::single(id, format!("EVAL {SCRIPT} {count} {arguments}"))
+        Request::single(id, format!("EVAL {SCRIPT}{question}return\tall {count} {arguments}"))
     }
 }
 
@@ -93,6 +96,9 @@ impl Connection {
     pub(crate) async fn send(&mut self, requests: &[Request]) -> Vec<Exchange> {
         let sent = self.stage.now();
         if let Ok(wire) = &mut self.wire {
+            if !wire.has_got_end() {
+                self.last_open = self.last_open.max(sent.saturating_sub(self.stage.scenario.links.delay));
+            }
             requests.iter().flat_map(|it| &it.commands).for_each(|it| wire.output.extend(encode(it).as_bytes()));
             wire.flush();
         }
@@ -193,7 +199,8 @@ impl Connection {
             self.stage.report([Violation::new("error", format!("nothing excuses {text}"), [id])]);
         }
 
-        let commands = request.commands.iter().map(|it| Vec::from_iter(it.split(' ').map(shortened)).join(" "));
+        let commands =
+            request.commands.iter().map(|it| Vec::from_iter(it.split(' ').take(WORDS_SHOWN).map(shortened)).join(" "));
         let (commands, result) =
             (Vec::from_iter(commands).join("; "), last.map_or("no reply".into(), Reply::to_string));
         let text =

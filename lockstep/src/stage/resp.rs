@@ -29,7 +29,7 @@ pub(super) fn encode(command: &str) -> String {
 /// Reads one reply, and moves `input` behind it.
 pub(super) fn decode(input: &mut &[u8]) -> Result<Reply, NoReply> {
     let line = take_line(input, input.iter().position(|byte| *byte == b'\r').ok_or(NoReply::Incomplete)?)?;
-    let (kind, rest) = line.split_at_checked(1).ok_or(NoReply::Malformed)?;
+    let (kind, rest) = str::from_utf8(line).ok().and_then(|line| line.split_at_checked(1)).ok_or(NoReply::Malformed)?;
     let len = rest.parse::<u32>().map(|len| len as usize).or(Err(NoReply::Malformed));
     let mut items = |count| (0..count).map(|_| decode(input)).collect::<Result<Vec<_>, _>>();
     Ok(match (kind, rest) {
@@ -40,14 +40,14 @@ pub(super) fn decode(input: &mut &[u8]) -> Result<Reply, NoReply> {
         ("*" | "~", _) => Reply::List(items(len?)?),
         ("%", _) => Reply::List(items(2 * len?)?),
         (">", _) => Reply::Push(items(len?)?),
-        ("$" | "=", _) => Reply::Text(take_line(input, len?)?.into()),
+        ("$" | "=", _) => Reply::Text(String::from_utf8_lossy(take_line(input, len?)?).into()),
         _ => return Err(NoReply::Malformed),
     })
 }
 
-fn take_line<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a str, NoReply> {
+fn take_line<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8], NoReply> {
     let line = input.split_off(..len + 2).ok_or(NoReply::Incomplete)?;
-    line.strip_suffix(b"\r\n").and_then(|line| str::from_utf8(line).ok()).ok_or(NoReply::Malformed)
+    line.strip_suffix(b"\r\n").ok_or(NoReply::Malformed)
 }
 
 impl Reply {
@@ -79,7 +79,8 @@ impl Reply {
 
 /// Cuts a long value or script short, for the history.
 pub(super) fn shortened(word: &str) -> String {
-    if word.len() <= 32 { word.into() } else { format!("{word:.12}…({} bytes)", word.len()).replace('\t', " ") }
+    let short = if word.len() <= 32 { word.into() } else { format!("{word:.12}…({} bytes)", word.len()) };
+    short.replace(char::is_control, " ")
 }
 
 impl fmt::Display for Reply {

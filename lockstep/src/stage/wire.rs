@@ -31,6 +31,10 @@ impl Wire {
         }
     }
 
+    pub(super) fn has_got_end(&self) -> bool {
+        self.stage.simulation.world().network.has_got_end(self.socket)
+    }
+
     /// Sends as much output as the window takes. An error shows when the input ends.
     pub(super) fn flush(&mut self) {
         let now = self.stage.now();

@@ -1,0 +1,52 @@
+//! `SCAN` and `KEYS` over keys that exist throughout the run. Each walk must find them all, through any nodes.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use super::client::{self, Client};
+use crate::judges::Violation;
+use crate::stage::{Reply, Request, Stage};
+
+const KEYS: usize = 24;
+
+pub(super) async fn run(stage: &Rc<Stage>) {
+    let keys = Vec::from_iter((0..KEYS).map(|nth| format!("scanned:{nth}")));
+    let writes = Vec::from_iter(keys.iter().map(|key| Request::single(stage.next_id(), format!("SET {key} 1"))));
+    let exchanges = Client::new(stage, "scanned keys").connected().await.send(&writes).await;
+    let stored = keys.into_iter().zip(exchanges).filter_map(|(key, exchange)| exchange.reply.and(Some(key)));
+    client::start(stage, "scans", &Rc::new(RefCell::new(stored.collect())), work).await;
+}
+
+fn names(keys: &Reply) -> impl Iterator<Item = String> {
+    keys.items().iter().filter_map(Reply::text).map(str::to_owned)
+}
+
+async fn work(mut client: Client, stored: &RefCell<BTreeSet<String>>) {
+    let (mut cursor, mut found, mut steps) = (0, BTreeSet::new(), Vec::new());
+    while client.goes_on().await {
+        // A step asks many shards, which costs much CPU time.
+        if !client.chance.one_in(3) {
+            continue;
+        }
+        let (id, takes_all) = (client.stage.next_id(), cursor == 0 && client.chance.one_in(4));
+        let scan = format!("SCAN {cursor} MATCH scanned:* COUNT {}", client.chance.magnitude(2, 200));
+        let exchange =
+            client.send(&[Request::single(id, if takes_all { "KEYS scanned:*" } else { &scan })]).await.remove(0);
+        let Some(reply) = &exchange.reply else { continue };
+        let step = match reply.items() {
+            all if takes_all => Some((0, reply)).filter(|_| BTreeSet::from_iter(names(reply)).len() == all.len()),
+            [next, keys] => next.number().zip(Some(keys)),
+            _ => None,
+        };
+        let Some((next, keys)) = step else { return client.reject(&exchange) };
+        found.extend(names(keys));
+        steps.push(id);
+        cursor = next;
+        if cursor == 0 {
+            let missed = stored.borrow().difference(&found).next().map(|key| format!("a walk has missed {key}"));
+            client.stage.report(missed.map(|text| Violation::new("scan", text, steps)));
+            (found, steps) = Default::default();
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! `CLIENT PAUSE`, and its judge: while the writes of all nodes are paused, no key changes.
+
+use std::rc::Rc;
+
+use super::fleet::Fleet;
+use crate::clients::prefix;
+use crate::judges::{Fate, Violation};
+use crate::model::chance::Chance;
+use crate::model::time::MILLI;
+use crate::options::Workload;
+use crate::stage::{Connection, Exchange, Reply, Request, Stage};
+
+const MOST_KEYS: usize = 40;
+
+pub(super) async fn pause(fleet: &Fleet, node: usize, chance: &mut Chance) {
+    if chance.one_in(4) {
+        return fleet.order(node, &format!("CLIENT PAUSE {} ALL", chance.magnitude(1, 200)), &[]).await;
+    }
+    let stage = &fleet.stage;
+    let Some(mut reader) = Connection::open(stage, node).await else { return };
+    let all = reader.call("KEYS *").await.reply.unwrap_or(Reply::Nil);
+    // Registers may expire.
+    let mut keys = Vec::from_iter(all.items().iter().filter_map(Reply::text));
+    keys.retain(|key| !key.starts_with(prefix(Workload::Registers)));
+    while keys.len() > MOST_KEYS {
+        keys.swap_remove(chance.below(keys.len()));
+    }
+
+    fleet.rush(chance, false).await;
+    let (began, millis, mut are_all_paused) = (stage.now(), chance.between(100, 300), true);
+    stage.note(format!("all nodes pause their writes for {millis} ms"));
+    let begin = |node| stage.simulation.spawn(pause_writes(stage.clone(), node, millis));
+    for paused in Vec::from_iter(fleet.members().into_iter().map(begin)) {
+        are_all_paused &= paused.await;
+    }
+    let before = dump(stage, &mut reader, &keys).await;
+    stage.simulation.sleep(millis * MILLI / 2).await;
+    let after = dump(stage, &mut reader, &keys).await;
+
+    // During faults, a write whose client got `UNKNOWN` may still take effect.
+    if !are_all_paused || stage.excuses.borrow().is_troubled(began..stage.now()) {
+        return;
+    }
+    for (first, second) in before.iter().zip(&after).filter(|(_, it)| it.attempt.ended < began + (millis - 1) * MILLI) {
+        if first.reply.as_ref().zip(second.reply.as_ref()).is_some_and(|(first, second)| first != second) {
+            let requests = [first.attempt.id, second.attempt.id];
+            stage.report([Violation::new("pause", "a key has changed while all writes were paused", requests)]);
+        }
+    }
+}
+
+async fn pause_writes(stage: Rc<Stage>, node: usize, millis: u64) -> bool {
+    let Some(mut connection) = Connection::open(&stage, node).await else { return false };
+    connection.call(format!("CLIENT PAUSE {millis} WRITE")).await.attempt.fate == Fate::Done
+}
+
+async fn dump(stage: &Stage, reader: &mut Connection, keys: &[&str]) -> Vec<Exchange> {
+    reader.send(&Vec::from_iter(keys.iter().map(|key| Request::single(stage.next_id(), format!("DUMP {key}"))))).await
+}
