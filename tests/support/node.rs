@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
@@ -176,13 +177,15 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
+        let mut has_aborted = false;
         if !self.ended {
             let _ = self.child.kill();
-            let _ = self.child.wait();
+            has_aborted = self.child.wait().is_ok_and(|status| status.signal() == Some(libc::SIGABRT));
         }
-        if std::thread::panicking() {
+        if has_aborted || std::thread::panicking() {
             eprintln!("--- output of the node on {} ---\n{}--- end of output ---", self.resp, self.output());
         }
         let _ = std::fs::remove_file(&self.log);
+        assert!(!has_aborted || std::thread::panicking(), "a node has aborted, as it does at a broken invariant");
     }
 }
