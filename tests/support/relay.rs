@@ -2,11 +2,12 @@
 //!
 //! While it counts, bytes cross only in steps: when the nodes and the client sleep, all that they have sent is passed
 //! on. Two steps are a round trip. Heartbeats and a busy machine can add steps, but no step can be missed. So a test
-//! that counts runs alone (`.config/nextest.toml`).
+//! that counts runs under virtual time (`.config/nextest.toml`).
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -91,6 +92,14 @@ impl RelayedTraffic {
         }
     }
 
+    /// The events after which it has something to do.
+    fn awaited(&self) -> Vec<libc::pollfd> {
+        let doors = self.doors.iter().flat_map(|door| [door.listener.as_raw_fd(), door.gossip.as_raw_fd()]);
+        let inputs = doors.chain(self.streams.iter().map(|it| it.from.as_raw_fd())).map(|fd| (fd, libc::POLLIN));
+        let outputs = self.streams.iter().filter(|it| !it.held.is_empty()).map(|it| (it.to.as_raw_fd(), libc::POLLOUT));
+        inputs.chain(outputs).map(|(fd, events)| libc::pollfd { fd, events, revents: 0 }).collect()
+    }
+
     /// Passes on what it holds. Returns whether there was anything.
     fn pass_on(&mut self) -> bool {
         let mut any = false;
@@ -163,10 +172,14 @@ impl Relay {
 
 fn carry(shared: &Weak<Mutex<RelayedTraffic>>) {
     while let Some(traffic) = shared.upgrade() {
-        if let Ok(mut traffic) = traffic.lock() {
-            traffic.gather();
-            traffic.pass_on();
-        }
+        let Ok(mut traffic) = traffic.lock() else { return };
+        traffic.gather();
+        traffic.pass_on();
+        let mut awaited = traffic.awaited();
+        drop(traffic);
+        // A count may change the list meanwhile, so the wait ends after 10 ms.
+        // SAFETY: the kernel uses only the entries of `awaited`, and only during this call.
+        unsafe { libc::poll(awaited.as_mut_ptr(), awaited.len() as _, 10) };
         std::thread::sleep(LOOK);
     }
 }

@@ -8,13 +8,14 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` returns a value. Panics with `what` after [`PATIENCE`].
 pub fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let began = Instant::now();
     loop {
         if let Some(value) = condition() {
             return value;
         }
-        assert!(Instant::now() < deadline, "still not so after {PATIENCE:?}: {what}");
-        std::thread::sleep(Duration::from_millis(5));
+        assert!(began.elapsed() < PATIENCE, "still not so after {PATIENCE:?}: {what}");
+        // Each look costs the nodes CPU time, so a long wait has fewer.
+        std::thread::sleep((began.elapsed() / 16).clamp(Duration::from_millis(5), Duration::from_millis(25)));
     }
 }
 
