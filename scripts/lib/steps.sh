@@ -41,43 +41,73 @@ run_steps() {
     run_each "${chosen[@]}"
 }
 
-# run_each STEP...: runs them, and prints the summary.
+# run_step STEP: prints its output, and leaves its exit code, its seconds and its CPU seconds in STEP.result.
+run_step() {
+    local files=$TARGET/test-logs/$1 code TIMEFORMAT='%0R %0U %0S' seconds user system
+    SKIPPED_PARTS=$files.skipped
+    : >"$SKIPPED_PARTS"
+    # What a step installs or exports ends with its shell.
+    choose_rust
+    # In a shell of its own with -e: a step stops at its first failure, the run does not. (Not inside an `if`,
+    # where bash would ignore -e.)
+    set +e
+    {
+        time (
+            set -e
+            "step_$1"
+        ) 2>&1 </dev/null | tee "$files.log"
+        code=${PIPESTATUS[0]}
+    } 2>"$files.time"
+    set -e
+    # A tool may end with the same codes, and mean something else.
+    if [ "$code" = "${SKIPPED:?common.sh sets it}" ] && ! grep -q 'skipped: ' "$files.log"; then code=1; fi
+    if [ "$code" = "$FAILED_AND_LISTED" ] && [ ! -s "${FAILED_TESTS:-}" ]; then code=1; fi
+    read -r seconds user system < <(tail -n 1 "$files.time")
+    say "$code $seconds $((user + system))" >"$files.result"
+}
+
+# run_beside STEP OTHER...: runs the others one after another beside the step, whose output alone is printed.
+run_beside() {
+    local other
+    # A pipeline, because Ctrl-C would not end a job in the background.
+    for other in "${@:2}"; do run_step "$other" >/dev/null; done | run_step "$1"
+}
+
+# The rest of this step gets only the CPU time that no other process wants, where the system allows that.
+yield_cpu() {
+    local shell=$BASHPID
+    chrt --idle --pid 0 "$shell" 2>/dev/null || renice -n 19 -p "$shell" >/dev/null || true
+}
+
+# run_each GROUP...: runs them, and prints the summary. A group is a step, or several with blanks, for run_beside.
 run_each() {
-    local step started code passed=0 failed=() skipped=() result part summary=()
+    local group steps step files code seconds cpu passed=0 failed=() skipped=() result part summary=()
     if [ $# = 0 ]; then say "Nothing is left to repeat." && return; fi
     mkdir -p "$TARGET/test-logs"
-    printf '%s\n' "$@" >>"$UNFINISHED_STEPS"
-    for step; do
-        started=$SECONDS SKIPPED_PARTS=$TARGET/test-logs/$step.skipped
-        : >"$SKIPPED_PARTS"
-        # What a step installs or exports ends with its shell.
-        choose_rust
-        printf '\n==== %s\n' "$step"
-        # In a shell of its own with -e: a step stops at its first failure, the run does not. (Not inside an `if`,
-        # where bash would ignore -e.)
-        set +e
-        (
-            set -e
-            "step_$step"
-        ) 2>&1 </dev/null | tee "$TARGET/test-logs/$step.log"
-        code=${PIPESTATUS[0]}
-        set -e
-        # A tool may end with the same codes, and mean something else.
-        if [ "$code" = "${SKIPPED:?common.sh sets it}" ] && ! grep -q 'skipped: ' "$TARGET/test-logs/$step.log"; then code=1; fi
-        if [ "$code" = "$FAILED_AND_LISTED" ] && [ ! -s "${FAILED_TESTS:-}" ]; then code=1; fi
-        if [ "$code" = 0 ]; then
-            passed=$((passed + 1)) result=passed
-        elif [ "$code" = "$SKIPPED" ]; then
-            skipped+=("$step, $(tail -n 1 "$TARGET/test-logs/$step.log")") result=SKIPPED
-        else
-            failed+=("$step") result=FAILED
-        fi
-        if [ "$result" != FAILED ] || [ "$code" = "$FAILED_AND_LISTED" ]; then sed -i "/^$step\$/d" "$UNFINISHED_STEPS"; fi
-        while read -r part; do skipped+=("$step, $part"); done <"$SKIPPED_PARTS"
-        printf '==== %s: %s in %d s\n' "$step" "$result" $((SECONDS - started))
-        summary+=("$(printf '%-14s %-8s %5d s' "$step" "$result" $((SECONDS - started)))")
+    tr ' ' '\n' <<<"$*" >>"$UNFINISHED_STEPS"
+    for group; do
+        read -r -a steps <<<"$group"
+        printf '\n==== %s\n' "${group/ /, and beside it: }"
+        run_beside "${steps[@]}"
+        for step in "${steps[@]}"; do
+            files=$TARGET/test-logs/$step
+            if [ "$step" != "${steps[0]}" ]; then printf '\n==== %s\n' "$step" && cat "$files.log"; fi
+            read -r code seconds cpu <"$files.result"
+            rm "$files.result" "$files.time"
+            if [ "$code" = 0 ]; then
+                passed=$((passed + 1)) result=passed
+            elif [ "$code" = "$SKIPPED" ]; then
+                skipped+=("$step, $(tail -n 1 "$files.log")") result=SKIPPED
+            else
+                failed+=("$step") result=FAILED
+            fi
+            if [ "$result" != FAILED ] || [ "$code" = "$FAILED_AND_LISTED" ]; then sed -i "/^$step\$/d" "$UNFINISHED_STEPS"; fi
+            while read -r part; do skipped+=("$step, $part"); done <"$files.skipped"
+            printf '==== %s: %s in %d s\n' "$step" "$result" "$seconds"
+            summary+=("$(printf '%-14s %-8s %5d s %5d s of CPU time' "$step" "$result" "$seconds" "$cpu")")
+        done
         # Later steps would fail for the same reason, or try an old program.
-        if [[ $result = FAILED && $step =~ ^(tools|build|build-rest)$ ]]; then break; fi
+        if [[ " ${failed[*]} " =~ \ (tools|build|build-rest)\  ]]; then break; fi
     done
 
     printf '\n'
