@@ -83,6 +83,7 @@ impl Scenario {
         let delay = chance.magnitude(10 * MICRO, 4 * MILLI);
         let links = LinkHabits {
             delay,
+            has_bursts: !chance.one_in(4),
             // No server can keep others out of a pipeline that has not arrived whole.
             split_one_in: chance.pick(&[0, 3, 20]) * u64::from(!options.demand.contains(&Demand::NoGaps)),
             // A link carries at least 30 MB a second.

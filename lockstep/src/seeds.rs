@@ -17,13 +17,16 @@ use crate::options::Options;
 use crate::run::{RunReport, run};
 use crate::scenario::Scenario;
 use crate::test_program::run_test;
-use crate::trace::{TracedProgram, current_cpu, stay_on_cpu};
+use crate::trace::{TracedProgram, current_cpu, reaping_orphans, stay_on_cpu};
 
 const SKIPPED: u8 = 77;
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    let options = Options::parse();
+    reaping_orphans(|| run_seeds(Options::parse()))
+}
+
+fn run_seeds(options: Options) -> ExitCode {
     // Under the filter, a child could not report that its program does not start.
     let runs = |path: &Path| path.canonicalize().and_then(|it| Command::new(it).arg("--version").output()).is_ok();
     let programs = [options.old_program.as_deref(), Some(&options.program), options.test.first().map(Path::new)];

@@ -19,7 +19,7 @@ use crate::world::{Machine, ProcessEnd, Simulation, TurnHabits, World};
 const CPUS: usize = 2;
 const CLOCK: MachineClock = MachineClock { uptime: 10_000 * SECOND, rate: 1_000_000, error: 0 };
 const TURNS: TurnHabits = TurnHabits { streak: 30, preempt_one_in: 0, stall_one_in: 0 };
-const LOOPBACK: LinkHabits = LinkHabits { delay: 0, split_one_in: 0, window: 2 << 20 };
+const LOOPBACK: LinkHabits = LinkHabits { delay: 0, has_bursts: false, split_one_in: 0, window: 2 << 20 };
 
 pub(crate) fn run_test(seed: u64, node: &Path, test: &Path, arguments: &[String]) -> RunReport {
     let machine = Machine::new(Hardware::new(Ipv4Addr::LOCALHOST, CPUS, CLOCK, 500 * MICRO));

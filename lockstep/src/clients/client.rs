@@ -25,7 +25,7 @@ pub(super) struct Client {
     rush: Rush,
 }
 
-/// Starts two to four clients that share a record. The result of the future is what each has returned.
+/// Starts a few clients that share a record. The result of the future is what each has returned.
 pub(super) fn start<R: 'static, T: 'static, W: AsyncFn(Client, &RefCell<R>) -> T + Copy + 'static>(
     stage: &Rc<Stage>,
     name: &str,
@@ -36,7 +36,9 @@ pub(super) fn start<R: 'static, T: 'static, W: AsyncFn(Client, &RefCell<R>) -> T
         let (client, record) = (Client::new(stage, &format!("{name} {nth}")), record.clone());
         stage.simulation.spawn(async move { work(client, &record).await })
     };
-    let tasks = Vec::from_iter((0..stage.chance(name).between(2, 4)).map(spawn));
+    // Where requests cost less CPU time, there are more.
+    let most = if stage.scenario.is_cluster() { 4 } else { 7 };
+    let tasks = Vec::from_iter((0..stage.chance(name).between(2, most)).map(spawn));
     async move {
         let mut results = Vec::new();
         for task in tasks {
@@ -85,7 +87,9 @@ impl Client {
             }
             if self.rush.pipelines > 0 {
                 self.rush.pipelines -= 1;
-                self.stage.simulation.sleep(self.chance.between(0, self.rush.pause)).await;
+                let (now, Rush { pause, is_in_step, .. }) = (self.stage.now(), self.rush);
+                let pause = if is_in_step { now.next_multiple_of(pause) - now } else { self.chance.between(0, pause) };
+                self.stage.simulation.sleep(pause).await;
                 return true;
             }
             if self.rush.is_last || self.stage.now() >= deadline {

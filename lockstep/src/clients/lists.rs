@@ -63,6 +63,7 @@ async fn work(mut client: Client, record: &RefCell<ListRecord>, only_reads: bool
     let asks_for_order = client.chance.one_in(5);
     client.greeting.extend(asks_for_order.then(|| "CLIENT ORDERED on".into()));
     let is_ordered = asks_for_order || client.stage.scenario.sets("ordered-pipelines");
+    let watch_one_in = client.chance.pick(&[8, 8, 1]);
     while client.goes_on().await {
         let plain_one_in = client.chance.pick(&[1, 2, 2, 0]);
         // Requests for one shard run side by side, while those over several shards wait for each other.
@@ -81,7 +82,7 @@ async fn work(mut client: Client, record: &RefCell<ListRecord>, only_reads: bool
             plan.steps.values_mut().for_each(|appends| *appends &= !only_reads);
             plans.push(plan);
         }
-        let exchanges = if client.chance.one_in(8) {
+        let exchanges = if client.chance.one_in(watch_one_in) {
             Vec::from_iter(send_watched(&mut client, &plans[0]).await)
         } else {
             let requests = Vec::from_iter(plans.iter().map(|plan| request(&mut client, plan)));

@@ -10,6 +10,9 @@ use super::client::{self, Client};
 use crate::model::chance::Chance;
 use crate::stage::{Reply, Request, Stage};
 
+/// The kinds of keys, and how many there are of each. The strings `c` are seldom used, so `tiered` moves them to disk.
+const KINDS: [(char, usize); 8] = [('s', 3), ('s', 3), ('c', 60), ('c', 60), ('l', 2), ('t', 3), ('h', 2), ('z', 1)];
+
 pub(super) async fn run(stage: &Rc<Stage>) {
     client::start(stage, "private", &Rc::default(), work).await;
 }
@@ -18,10 +21,12 @@ async fn work(mut client: Client, _: &RefCell<()>) {
     let mut keys = PrivateKeys::new(&mut client);
     while client.goes_on().await {
         let (mut requests, mut expected) = (Vec::new(), Vec::new());
+        // Commands for the same two keys must wait for each other.
+        let focus = client.chance.one_in(3).then(|| (client.chance.pick(&['s', 'c', 'l', 't']), 2));
         for id in client.next_ids() {
             let count = if client.chance.one_in(5) { client.chance.between(2, 4) } else { 1 };
             let (commands, mut replies): (Vec<_>, Vec<_>) =
-                (0..count).map(|_| keys.step(id, &mut client.chance)).unzip();
+                (0..count).map(|_| keys.step(id, focus, &mut client.chance)).unzip();
             requests.push(if count == 1 { Request { id, commands } } else { client.atomically(id, commands) });
             expected.push(if count == 1 { replies.remove(0) } else { Reply::List(replies) });
         }
@@ -70,11 +75,9 @@ impl PrivateKeys {
     }
 
     /// Draws a command, and applies it to the model.
-    fn step(&mut self, id: u64, chance: &mut Chance) -> ModelStep {
+    fn step(&mut self, id: u64, focus: Option<(char, usize)>, chance: &mut Chance) -> ModelStep {
         let value = format!("{id}.").repeat(1 + chance.between(0, self.longest_value) as usize / 5);
-        // The many strings of the kind `c` are seldom used, so `tiered` moves them to disk.
-        let (kind, keys) =
-            chance.pick(&[('s', 3), ('s', 3), ('c', 60), ('c', 60), ('l', 2), ('t', 3), ('h', 2), ('z', 1)]);
+        let (kind, keys) = focus.unwrap_or_else(|| chance.pick(&KINDS));
         let first = chance.below(keys);
         let [key, other] = [first, (first + 1) % keys].map(|nth| format!("{}{kind}{nth}", self.prefix));
         let (choice, member) = (chance.below(60), chance.between(1, 6));

@@ -32,8 +32,10 @@ pub(crate) struct SocketId(usize);
 /// How all links behave without a fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkHabits {
-    /// A packet takes between a quarter of this time and all of it.
+    /// A packet takes at most this time.
     pub(crate) delay: Nanos,
+    /// Whether most packets arrive at multiples of that time. Otherwise two requests seldom meet inside a node.
+    pub(crate) has_bursts: bool,
     /// One write in so many arrives in pieces.
     pub(crate) split_one_in: u64,
     /// A stream takes no more bytes while so many are unread.
@@ -218,7 +220,7 @@ impl Network {
     pub(crate) fn send_datagram(&mut self, now: Nanos, id: SocketId, to: SocketAddrV4, bytes: Vec<u8>) {
         let from = self.local(id);
         if !self.chance.one_in(self.fault(from, to).loss_one_in) {
-            let time = now + self.delay(from, to);
+            let time = self.arrival_time(now, from, to);
             self.expect(time, Arrival::Datagram { from, to, bytes });
         }
     }
@@ -323,14 +325,16 @@ impl Network {
         self.faults.get(&(*from.ip(), *to.ip())).copied().unwrap_or_default()
     }
 
-    fn delay(&mut self, from: SocketAddrV4, to: SocketAddrV4) -> Nanos {
+    fn arrival_time(&mut self, now: Nanos, from: SocketAddrV4, to: SocketAddrV4) -> Nanos {
         let most = if from.ip() == to.ip() { 0 } else { self.habits.delay };
-        self.chance.between(most / 4, most) + self.fault(from, to).delay
+        let is_in_burst = self.habits.has_bursts && most > 0 && !self.chance.one_in(8);
+        let time = if is_in_burst { now.next_multiple_of(most) } else { now + self.chance.between(most / 4, most) };
+        time + self.fault(from, to).delay
     }
 
     fn post(&mut self, now: Nanos, id: SocketId, segment: Segment) {
         let Some(remote) = self.sockets[id.0].remote else { return };
-        let time = now + self.delay(self.local(id), remote);
+        let time = self.arrival_time(now, self.local(id), remote);
         if self.sockets[id.0].flight.is_empty() {
             self.expect(time, Arrival::Segment(id));
         }
@@ -431,7 +435,10 @@ mod tests {
     }
 
     fn connected() -> (Network, SocketId, SocketId) {
-        let mut network = Network::new(LinkHabits { delay: MILLI, split_one_in: 1, window: 8 }, Chance::new(1, ""));
+        let mut network = Network::new(
+            LinkHabits { delay: MILLI, has_bursts: false, split_one_in: 1, window: 8 },
+            Chance::new(1, ""),
+        );
         let [client, listener] = HOSTS.map(|host| network.open(host, true));
         network.bind(listener, SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 7));
         network.listen(listener);

@@ -7,6 +7,7 @@ use crate::model::chance::Chance;
 use crate::model::time::{MILLI, SECOND};
 use crate::options::Events;
 use crate::scenario::{MACHINES, PEER_PORT, host};
+use crate::stage::Rush;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PlannedChange {
@@ -108,8 +109,11 @@ async fn drain(fleet: &Fleet, node: usize, chance: &mut Chance) {
 /// Moves the keys of a workload to one shard, and spreads them again.
 async fn regroup(fleet: &Fleet, node: usize, chance: &mut Chance) {
     let rule = prefix(chance.pick(&fleet.stage.scenario.workloads));
+    // A move of so few keys is short, so the clients send without pauses.
+    let hurry = || fleet.stage.begin(Rush { began: fleet.stage.now(), pipelines: 8, ..Rush::default() });
+    hurry();
     fleet.order(node, &format!("CLUSTER GRIDKV TOGETHER ADD {rule}"), &["already"]).await;
     fleet.stage.simulation.sleep(chance.magnitude(10 * MILLI, 2 * SECOND)).await;
-    fleet.rush(chance, false).await;
+    hurry();
     fleet.order(node, &format!("CLUSTER GRIDKV TOGETHER REMOVE {rule}"), &["no rule"]).await;
 }

@@ -72,7 +72,8 @@ impl Fleet {
     /// Makes all clients busy, and returns in the middle of that.
     pub(super) async fn rush(&self, chance: &mut Chance, is_last: bool) {
         let pause = chance.magnitude(20 * MICRO, 16 * MILLI);
-        self.stage.begin(Rush { began: self.stage.now(), pipelines: chance.between(3, 10), pause, is_last });
+        let (pipelines, is_in_step) = (chance.between(3, 10), !chance.one_in(3));
+        self.stage.begin(Rush { began: self.stage.now(), pipelines, pause, is_in_step, is_last });
         self.stage.simulation.sleep(chance.between(0, 2 * pause + 4 * self.stage.scenario.links.delay)).await;
     }
 

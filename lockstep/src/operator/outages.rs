@@ -101,7 +101,7 @@ async fn fail_syncs(fleet: &Fleet, node: usize) {
 async fn rush_at_failure(stage: Rc<Stage>, node: usize) {
     while stage.simulation.world().machines[node].is_running() {
         if stage.simulation.world().machines[node].hardware.log_sync_failed.is_some() {
-            return stage.begin(Rush { began: stage.now(), pipelines: 2, pause: 0, is_last: false });
+            return stage.begin(Rush { began: stage.now(), pipelines: 2, ..Rush::default() });
         }
         stage.simulation.sleep(MILLI / 10).await;
     }

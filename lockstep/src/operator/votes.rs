@@ -32,7 +32,7 @@ pub(super) async fn rush_at_votes(stage: Rc<Stage>) {
     while rushes < MOST_RUSHES && stage.scenario.is_cluster() && !stage.rush.get().is_last {
         if await_vote(&stage, SECOND).await && !stage.rush.get().is_last {
             if chance.one_in(2) {
-                stage.begin(Rush { began: stage.now(), pipelines: 4, pause: round, is_last: false });
+                stage.begin(Rush { began: stage.now(), pipelines: 4, pause: round, ..Rush::default() });
                 rushes += 1;
             }
             stage.simulation.sleep(4 * round).await;

@@ -19,6 +19,8 @@ pub(crate) struct Rush {
     pub(crate) pipelines: u64,
     /// The longest pause before each.
     pub(crate) pause: Nanos,
+    /// Whether the pauses of all clients end together.
+    pub(crate) is_in_step: bool,
     /// Whether the clients stop after it. All faults have ended before.
     pub(crate) is_last: bool,
 }

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use libc::{pid_t, sock_filter, user_regs_struct};
-pub(crate) use sys::{current_cpu, stay_on_cpu};
+pub(crate) use sys::{current_cpu, reaping_orphans, stay_on_cpu};
 pub(crate) use vdso::TICK;
 
 #[rustfmt::skip]

@@ -108,6 +108,16 @@ pub(super) fn write(process: pid_t, address: u64, bytes: &[u8]) -> bool {
     unsafe { libc::process_vm_writev(process, &here, 1, &there, 1, 0) == bytes.len() as isize }
 }
 
+/// Runs `work`, and then reaps the children of the programs that it has traced. So their CPU time counts as ours.
+pub(crate) fn reaping_orphans<T>(work: impl FnOnce() -> T) -> T {
+    // SAFETY: this request takes no pointer.
+    unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1_usize, 0_usize, 0_usize, 0_usize) };
+    let result = work();
+    // SAFETY: with a null pointer the kernel writes no status.
+    while unsafe { libc::waitpid(-1, std::ptr::null_mut(), libc::WNOHANG) } > 0 {}
+    result
+}
+
 pub(crate) fn current_cpu() -> usize {
     // SAFETY: this call takes no pointer.
     unsafe { libc::sched_getcpu() }.max(0) as usize
