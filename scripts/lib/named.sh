@@ -110,7 +110,10 @@ build_programs() {
         others+=(--package "${program%%::*}")
     done
     BUILT=("${SAME_FEATURES[@]}" "${libraries[@]}" "${others[@]}")
-    [ -z "$starts_nodes" ] || build_node
+    if [ -n "$starts_nodes" ]; then
+        build_node
+        use_virtual_time
+    fi
     "$CARGO" test --no-run "${BUILT[@]}"
 }
 

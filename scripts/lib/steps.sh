@@ -44,7 +44,8 @@ run_steps() {
 # run_step STEP: prints its output, and leaves its exit code, its seconds and its CPU seconds in STEP.result.
 run_step() {
     local files=$TARGET/test-logs/$1 code TIMEFORMAT='%0R %0U %0S' seconds user system
-    SKIPPED_PARTS=$files.skipped
+    # shellcheck disable=SC2034 # tests.sh reads it.
+    STEP_FILES=$files SKIPPED_PARTS=$files.skipped
     : >"$SKIPPED_PARTS"
     # What a step installs or exports ends with its shell.
     choose_rust
@@ -57,12 +58,12 @@ run_step() {
             "step_$1"
         ) 2>&1 </dev/null | tee "$files.log"
         code=${PIPESTATUS[0]}
-    } 2>"$files.time"
+    } 2>"$files.clock"
     set -e
     # A tool may end with the same codes, and mean something else.
     if [ "$code" = "${SKIPPED:?common.sh sets it}" ] && ! grep -q 'skipped: ' "$files.log"; then code=1; fi
     if [ "$code" = "$FAILED_AND_LISTED" ] && [ ! -s "${FAILED_TESTS:-}" ]; then code=1; fi
-    read -r seconds user system < <(tail -n 1 "$files.time")
+    read -r seconds user system < <(tail -n 1 "$files.clock")
     say "$code $seconds $((user + system))" >"$files.result"
 }
 
@@ -93,7 +94,7 @@ run_each() {
             files=$TARGET/test-logs/$step
             if [ "$step" != "${steps[0]}" ]; then printf '\n==== %s\n' "$step" && cat "$files.log"; fi
             read -r code seconds cpu <"$files.result"
-            rm "$files.result" "$files.time"
+            rm "$files.result" "$files.clock"
             if [ "$code" = 0 ]; then
                 passed=$((passed + 1)) result=passed
             elif [ "$code" = "$SKIPPED" ]; then
@@ -107,7 +108,7 @@ run_each() {
             summary+=("$(printf '%-14s %-8s %5d s %5d s of CPU time' "$step" "$result" "$seconds" "$cpu")")
         done
         # Later steps would fail for the same reason, or try an old program.
-        if [[ " ${failed[*]} " =~ \ (tools|build|build-rest)\  ]]; then break; fi
+        if [[ " ${failed[*]} " =~ \ (tools|build|build-rest|optimise)\  ]]; then break; fi
     done
 
     printf '\n'

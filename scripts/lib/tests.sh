@@ -15,6 +15,28 @@ build_node() {
     "$CARGO" build --workspace --bin gridkv-node --test tidy "$@"
 }
 
+# use_virtual_time: lets run_nextest run the group `virtual-time` in lockstep, if that works here.
+use_virtual_time() {
+    local program=$TARGET/debug/gridkv-lockstep said code=0
+    build_node --quiet --bin gridkv-lockstep
+    said=$("$program" --program "$GRIDKV_NODE" --seed 1 -- "$GRIDKV_NODE" --version) || code=$?
+    case $code in
+    0) export LOCKSTEP=$program ;;
+    "$SKIPPED") skip_part "virtual time, so its tests run alone in real time (${said#skipped: })" ;;
+    *) die "lockstep cannot run the node: $said" ;;
+    esac
+}
+
+# report_times FILE: makes a table of the lines of run-test, with the most CPU time first, and prints its head.
+report_times() {
+    local table
+    table=$(LC_ALL=C awk '$4 ~ /^(real|virtual)$/ { gsub(",", "."); printf "%8.2f %8.2f  %-7s  %s %s\n", $2 + $3, $1, $4, $5, $6 }' "$1" |
+        LC_ALL=C sort -rn)
+    printf '%8s %8s  %-7s  %s\n%s\n' "CPU time" duration clock test "$table" >"$1"
+    head -n 6 "$1"
+    say "The seconds of all tests are in $1."
+}
+
 nextest() {
     local executor=()
     ensure_nextest >/dev/null
@@ -50,9 +72,17 @@ list_tests() {
 
 # run_nextest FLAGS...: runs tests, and keeps the list of the failed ones for `scripts/test --failed`.
 run_nextest() {
-    local report=$ROOT/target/nextest/quick/junit.xml code=0
+    local report=$ROOT/target/nextest/quick/junit.xml code=0 config=.config/nextest.toml
+    local -x TEST_TIMES=${STEP_FILES:?run_step sets it}.times
     rm -f "$report"
-    nextest run --profile quick --ignore-default-filter --test-threads "${TEST_THREADS:-$((2 * $(nproc)))}" "$@" || code=$?
+    : >"$TEST_TIMES"
+    if [ -n "${LOCKSTEP:-}" ]; then
+        sed '/# only in real time$/d' "$config" >"$TARGET/nextest.toml"
+        config=$TARGET/nextest.toml
+    fi
+    nextest run --profile quick --ignore-default-filter --test-threads "${TEST_THREADS:-$((2 * $(nproc)))}" \
+        --config-file "$config" --config 'target."cfg(unix)".runner = "scripts/lib/run-test"' "$@" || code=$?
+    report_times "$TEST_TIMES"
     [ "$code" != 0 ] || [ -f "$report" ] || die "cargo-nextest has ended without its report, $report"
     if [ -n "${FAILED_TESTS:-}" ] && [ -f "$report" ]; then
         touch "$FAILED_TESTS"
