@@ -9,10 +9,25 @@
 # The exit code of nextest if tests have failed.
 TESTS_HAVE_FAILED=100
 
+# Outside CI the programs then name no commit. So a commit alone compiles nothing again, and changes no seeded run.
+leave_out_commit() {
+    [ -n "${CI:-}" ] || export GRIDKV_COMMIT=${GRIDKV_COMMIT-}
+}
+
 # build_node [CARGO_FLAGS...]: the node that tests start. The test among the targets gives it their features.
 # shellcheck disable=SC2120 # Most callers need no more.
 build_node() {
     "$CARGO" build --workspace --bin gridkv-node --test tidy "$@"
+}
+
+OPTIMISED_NODE=$TARGET/optimised/gridkv-node
+
+# Builds OPTIMISED_NODE. It keeps its assertions, and needs a fraction of the other node's CPU time.
+build_optimised_node() {
+    build_node --config .config/optimised.toml
+    install -D "$TARGET/debug/gridkv-node" "$OPTIMISED_NODE"
+    # Cargo puts the unoptimised node back.
+    build_node --quiet
 }
 
 # use_virtual_time: lets run_nextest run the group `virtual-time` in lockstep, if that works here.

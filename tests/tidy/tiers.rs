@@ -36,7 +36,7 @@ fn each_listed_test_exists() {
     complain(".config/nextest.toml names tests that do not exist", &gone);
 }
 
-/// A file is excused if each of its tests needs something, or runs alone.
+/// A file is excused if each of its tests needs something, runs alone, or runs under virtual time.
 #[test]
 fn the_first_tier_has_a_test_of_each_file_that_starts_nodes() {
     let configuration = configuration();
