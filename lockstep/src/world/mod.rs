@@ -3,7 +3,7 @@
 mod machines;
 mod processes;
 mod tasks;
+mod turns;
 
-pub(crate) use machines::{Machine, TurnHabits, World};
-pub(crate) use processes::ProcessEnd;
+pub(crate) use machines::{Machine, ProcessEnd, TurnHabits, World};
 pub(crate) use tasks::Simulation;

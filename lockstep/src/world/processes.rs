@@ -3,46 +3,11 @@
 use std::io;
 use std::process::Command;
 
-use super::machines::World;
-use crate::kernel::{ProcessState, ThreadState};
+use super::machines::{Process, ProcessEnd, ProcessId, Thread, World};
+use crate::kernel::ProcessState;
 use crate::model::scheduler::ActorId;
 use crate::model::time::NEVER;
-use crate::trace::{RealThread, SystemCall, TracedProgram};
-
-/// Holds the id of the process's main thread.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ProcessId(ActorId);
-
-/// How a process has ended by itself.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ProcessEnd {
-    Exit(i32),
-    /// The text says what the process did.
-    Crash(String),
-}
-
-pub(super) struct Process {
-    pub(super) machine: usize,
-    pub(super) program: TracedProgram,
-    pub(super) state: ProcessState,
-    /// From `SIGSTOP` to `SIGCONT`, its threads get no turn.
-    pub(super) is_stopped: bool,
-    parent: Option<ProcessId>,
-}
-
-pub(super) struct Thread {
-    pub(super) owner: ProcessId,
-    pub(super) real: RealThread,
-    pub(super) state: ThreadState,
-    /// The call at which the thread stands. A new thread and its parent have none.
-    pub(super) call: Option<SystemCall>,
-}
-
-impl Thread {
-    pub(super) fn new(owner: ProcessId, real: RealThread) -> Thread {
-        Thread { owner, real, state: ThreadState::default(), call: None }
-    }
-}
+use crate::trace::{RealThread, TracedProgram};
 
 fn lost_trace(error: &io::Error) -> ProcessEnd {
     ProcessEnd::Crash(format!("cannot be traced: {error}"))
