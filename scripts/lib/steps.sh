@@ -82,17 +82,17 @@ yield_cpu() {
 
 # run_each GROUP...: runs them, and prints the summary. A group is a step, or several with blanks, for run_beside.
 run_each() {
-    local group steps step files code seconds cpu passed=0 failed=() skipped=() result part summary=()
+    local group members step files code seconds cpu passed=0 failed=() skipped=() result part summary=()
     if [ $# = 0 ]; then say "Nothing is left to repeat." && return; fi
     mkdir -p "$TARGET/test-logs"
     tr ' ' '\n' <<<"$*" >>"$UNFINISHED_STEPS"
     for group; do
-        read -r -a steps <<<"$group"
+        read -r -a members <<<"$group"
         printf '\n==== %s\n' "${group/ /, and beside it: }"
-        run_beside "${steps[@]}"
-        for step in "${steps[@]}"; do
+        run_beside "${members[@]}"
+        for step in "${members[@]}"; do
             files=$TARGET/test-logs/$step
-            if [ "$step" != "${steps[0]}" ]; then printf '\n==== %s\n' "$step" && cat "$files.log"; fi
+            if [ "$step" != "${members[0]}" ]; then printf '\n==== %s\n' "$step" && cat "$files.log"; fi
             read -r code seconds cpu <"$files.result"
             rm "$files.result" "$files.clock"
             if [ "$code" = 0 ]; then

@@ -9,6 +9,10 @@
 # The exit code of nextest if tests have failed.
 TESTS_HAVE_FAILED=100
 
+# The filter of the profile `slow`. No filter of nextest can name another profile.
+# shellcheck disable=SC2034 # The steps read it.
+SLOW_TESTS="($(sed -n '/^\[profile.slow\]/,/^"""$/{/^test(/p}' "$ROOT/.config/nextest.toml" | tr '\n' ' '))"
+
 # Outside CI the programs then name no commit. So a commit alone compiles nothing again, and changes no seeded run.
 leave_out_commit() {
     [ -n "${CI:-}" ] || export GRIDKV_COMMIT=${GRIDKV_COMMIT-}
@@ -115,11 +119,11 @@ run_nextest() {
 }
 
 # run_tests FILTER CARGO_FLAGS...: the tests of the filter that need nothing, and all whose needs can be met here.
-# `default()` means the tests of the first tier.
+# `default()` means the tests of the first tier. The filter AMONG, if it is set, limits both kinds.
 run_tests() {
-    local plain=$1 ignored
+    local plain="($1) & (${AMONG:-all()})" ignored
     shift
-    ignored=$(ignored_tests "$@")
+    ignored=$(ignored_tests "$@" --filterset "${AMONG:-all()}")
     meet_needs "$ignored"
     filters_of "$ignored"
     plain="($plain)$(printf ' - (%s)' "${FILTERS[@]#--filterset=}")"

@@ -30,13 +30,25 @@ fn named(text: &str) -> BTreeSet<String> {
 
 #[test]
 fn each_listed_test_exists() {
-    let all = rust_files(&["src", "engine", "net", "cluster", "lua", "bin", "bench", "examples", "tests"]);
+    let all = rust_files(&[
+        "src",
+        "engine",
+        "net",
+        "cluster",
+        "lua",
+        "judge",
+        "simulator",
+        "bin",
+        "bench",
+        "examples",
+        "tests",
+    ]);
     let tests: BTreeSet<String> = all.iter().flat_map(|path| tests_in(path)).map(|(name, _)| name).collect();
     let gone: Vec<String> = named(&configuration()).difference(&tests).cloned().collect();
     complain(".config/nextest.toml names tests that do not exist", &gone);
 }
 
-/// A file is excused if each of its tests needs something, runs alone, or runs under virtual time.
+/// A file is excused if each of its tests needs something, is slow, runs alone, or runs under virtual time.
 #[test]
 fn the_first_tier_has_a_test_of_each_file_that_starts_nodes() {
     let configuration = configuration();
