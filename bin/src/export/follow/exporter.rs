@@ -147,6 +147,11 @@ impl<'a> FollowingExporter<'a> {
         Err(first_fault.expect("there is an address"))
     }
 
+    fn learn_nodes(&mut self, source: &ExportSource) {
+        let unknown = Vec::from_iter(source.link.facts.other_nodes().filter(|node| !self.nodes.contains(node)));
+        self.nodes.extend(unknown);
+    }
+
     fn leave_node(&mut self, why: Refusal) -> ServerFault {
         self.node = (self.node + 1) % self.nodes.len();
         ServerFault::Passing(why)
@@ -170,6 +175,8 @@ impl<'a> FollowingExporter<'a> {
         }
         target.claim(self.order, &mut self.number)?;
         if !std::mem::replace(&mut self.has_begun, true) {
+            // The node may die before the first check.
+            self.learn_nodes(&source);
             let verb = if target.ledger.position.cursor.is_some() { "resuming" } else { "beginning" };
             say(&format!("{verb} the export from {} into {}", source.link.address, target.link.address));
             if !self.order.finishes {
@@ -199,8 +206,7 @@ impl<'a> FollowingExporter<'a> {
             let looks_safe = self.stage(state, target, &libraries) == ExportStage::Safe;
             if Instant::now() >= check_at || looks_safe && !self.progress.has_said_safe() {
                 source.check()?;
-                let unknown = Vec::from_iter(source.link.facts.other_nodes().filter(|node| !self.nodes.contains(node)));
-                self.nodes.extend(unknown);
+                self.learn_nodes(source);
                 check_target(target)?;
                 if !self.order.skips_functions && libraries.copy(source.link.libraries()?, target)? {
                     self.progress.on_write(Instant::now());
