@@ -120,9 +120,11 @@ fn a_worker_drains_a_queue_that_has_filled_the_memory_and_no_script_gets_far_bey
     everywhere(&["--maxmemory", "4mb"], |client, prefix| {
         let [queue, reserved] = ["queue", "reserved"].map(|name| format!("{prefix}{name}"));
         let job = |n: usize| format!("{n:020000}");
-        until("the last keys are freed", || (!client.call(&["RPUSH", &queue, &job(0)]).is_error()).then_some(()));
-        let pushed = (1..1000).take_while(|n| !client.call(&["RPUSH", &queue, &job(*n)]).is_error()).count();
-        assert!((20..999).contains(&pushed), "{pushed}");
+        // The memory of the flushed keys returns in steps, so the first job that fits does not prove room for more.
+        for n in 0..=20 {
+            until("the last keys are freed", || (!client.call(&["RPUSH", &queue, &job(n)]).is_error()).then_some(()));
+        }
+        assert!((21..1000).any(|n| client.call(&["RPUSH", &queue, &job(n)]).is_error()), "the memory has a limit");
         let take = "local job = redis.call('LPOP', KEYS[1]) redis.call('ZADD', KEYS[2], 1, job) return job";
         assert_eq!(text(&eval(client, take, &[&queue, &reserved])), job(0));
         let greedy = "redis.call('DEL', KEYS[1]) redis.call('RPUSH', KEYS[2], string.rep('x', 100000))";
