@@ -31,13 +31,14 @@ pub(crate) fn run_test(seed: u64, node: &Path, test: &Path, arguments: &[String]
     simulation.run();
 
     let world = &mut simulation.world();
+    let mut report = RunReport::new(world, History::default());
     let deed = match &world.machines[0].end {
+        Some(ProcessEnd::Exit(0)) if report.logs[0].contains("ok. 0 passed") => Some("was not run".into()),
         Some(ProcessEnd::Exit(0)) => None,
         Some(ProcessEnd::Exit(code)) => Some(format!("has exited with {code}")),
         Some(ProcessEnd::Crash(deed)) => Some(deed.clone()),
         None => Some("does not end".into()),
     };
-    let mut report = RunReport::new(world, History::default());
     let text = deed.map(|deed| format!("the test {deed}; its output is:\n{}", report.logs[0]));
     report.history.violations.extend(text.map(|text| Violation::new("test", text, [])));
     report

@@ -11,6 +11,8 @@ use std::time::Duration;
 use crate::program::{log_file, wait_for_exit};
 use crate::{cpus, free_address, free_port_pair, node_command, resp, until};
 
+const ABORTED: &str = "a node has aborted, as it does at a broken invariant";
+
 /// A running node.
 pub struct Node {
     child: Child,
@@ -161,6 +163,7 @@ impl Node {
     pub fn wait(&mut self) -> ExitStatus {
         let status = wait_for_exit(&mut self.child, "the node ends");
         self.ended = true;
+        assert_ne!(status.signal(), Some(libc::SIGABRT), "{ABORTED}");
         status
     }
 
@@ -186,6 +189,6 @@ impl Drop for Node {
             eprintln!("--- output of the node on {} ---\n{}--- end of output ---", self.resp, self.output());
         }
         let _ = std::fs::remove_file(&self.log);
-        assert!(!has_aborted || std::thread::panicking(), "a node has aborted, as it does at a broken invariant");
+        assert!(!has_aborted || std::thread::panicking(), "{ABORTED}");
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! While it counts, bytes cross only in steps: when the nodes and the client sleep, all that they have sent is passed
 //! on. Two steps are a round trip. Heartbeats and a busy machine can add steps, but no step can be missed. So a test
-//! that counts runs under virtual time (`.config/nextest.toml`).
+//! that counts runs under virtual time, or else alone (`.config/nextest.toml`).
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
