@@ -71,12 +71,13 @@ run_step() {
 run_beside() {
     local other
     # A pipeline, because Ctrl-C would not end a job in the background.
-    for other in "${@:2}"; do run_step "$other" >/dev/null; done | run_step "$1"
+    for other in "${@:2}"; do IS_BESIDE=1 run_step "$other" >/dev/null; done | run_step "$1"
 }
 
-# The rest of this step gets only the CPU time that no other process wants, where the system allows that.
+# If this step runs beside another, its rest gets only the CPU time that no other process wants.
 yield_cpu() {
     local shell=$BASHPID
+    [ -n "${IS_BESIDE:-}" ] || return 0
     chrt --idle --pid 0 "$shell" 2>/dev/null || renice -n 19 -p "$shell" >/dev/null || true
 }
 

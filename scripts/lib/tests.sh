@@ -9,13 +9,22 @@
 # The exit code of nextest if tests have failed.
 TESTS_HAVE_FAILED=100
 
-# The filter of the profile `slow`. No filter of nextest can name another profile.
-# shellcheck disable=SC2034 # The steps read it.
-SLOW_TESTS="($(sed -n '/^\[profile.slow\]/,/^"""$/{/^test(/p}' "$ROOT/.config/nextest.toml" | tr '\n' ' '))"
+# filter_behind PATTERN: the list of tests that follows this line of .config/nextest.toml, as a filter.
+filter_behind() {
+    say "($(sed -n "/$1/"',/^"""$/{/^test(/p}' "$ROOT/.config/nextest.toml" | tr '\n' ' '))"
+}
 
-# Outside CI the programs then name no commit. So a commit alone compiles nothing again, and changes no seeded run.
-leave_out_commit() {
-    [ -n "${CI:-}" ] || export GRIDKV_COMMIT=${GRIDKV_COMMIT-}
+# shellcheck disable=SC2034 # The steps read it.
+SLOW_TESTS=$(filter_behind '^\[profile.slow\]')
+
+# CI builds once, so it needs no incremental build. Elsewhere the programs name no commit, so that a commit alone
+# compiles nothing again.
+fit_build() {
+    if [ -n "${CI:-}" ]; then
+        export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+    else
+        export GRIDKV_COMMIT=${GRIDKV_COMMIT-}
+    fi
 }
 
 # build_node [CARGO_FLAGS...]: the node that tests start. The test among the targets gives it their features.
