@@ -56,8 +56,9 @@ fn the_first_tier_has_a_test_of_each_file_that_starts_nodes() {
     let (alone, first) = (named(alone), named(first));
     let is_left_out = |path: &&PathBuf| {
         let mut tests = tests_in(path);
-        tests.retain(|(name, is_ignored)| !is_ignored && !alone.contains(name));
-        !tests.is_empty() && tests.iter().all(|(name, _)| !first.contains(name))
+        tests.retain(|(_, is_ignored)| !is_ignored);
+        // A file that is compiled once for each replication mode can have one name in both lists.
+        tests.iter().any(|(name, _)| !alone.contains(name)) && tests.iter().all(|(name, _)| !first.contains(name))
     };
     let all = rust_files(&["tests/standalone", "tests/clustered", "tests/limits", "tests/library"]);
     let left_out: Vec<String> = all.iter().filter(is_left_out).map(|path| path.display().to_string()).collect();
