@@ -231,6 +231,11 @@ impl CoreLink {
         self.is_alive && self.last_echo.1 < SILENT_MS + 2 * self.distance.ms()
     }
 
+    /// Whether the peer has got a batch of this round or a later one, and knows the term that began in this epoch.
+    pub(super) fn has_echoed(&self, round: u64, epoch: u64) -> bool {
+        self.echoed_round >= round && self.echoed_term >= epoch
+    }
+
     #[cold]
     fn send_long_replies(&mut self, window: usize) {
         while self.long_replies() > 0 && self.has_room_for_part(window) {

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   an order ─▶ Committing ── all is committed and answered ─▶ Delivering ── each peer's echo ─▶ Through
+//!                   └─ the same, and readers wait ─▶ CallingSuccessor ─┘ its echo
 //! ```
 //!
 //! A closed primary runs no request, and lets no key expire. It opens again if the orders cease. A peer that has
@@ -25,11 +26,19 @@ use crate::outbox::Outbox;
 
 /// For how long an order holds, in the time in which this core listens.
 const ORDER_MS: Millis = 1000;
+/// For how long the notes on waiting readers are kept back for a successor that gives no echo.
+const SUCCESSOR_MS: Millis = 1000;
 
 /// See the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClosingStage {
     Committing,
+    /// The notes on waiting readers are sent only once. So the successor must first show that it is connected and knows
+    /// the term, which a node that has just started may not.
+    CallingSuccessor {
+        round: u64,
+        waited_ms: Millis,
+    },
     /// The last replies have left in this round, or before.
     Delivering(u64),
     Through,
@@ -118,7 +127,10 @@ impl LogShards {
 
     /// This core has listened for so long since its last tick.
     pub(super) fn on_hand_over_tick(&mut self, ran_ms: Millis) {
-        for (at, closing) in std::mem::take(&mut self.closing.all) {
+        for (at, mut closing) in std::mem::take(&mut self.closing.all) {
+            if let ClosingStage::CallingSuccessor { waited_ms, .. } = &mut closing.stage {
+                *waited_ms += ran_ms;
+            }
             match closing.left_ms.checked_sub(ran_ms) {
                 Some(left_ms) => _ = self.closing.all.insert(at, ClosingPrimary { left_ms, ..closing }),
                 None => self.shards[at].set_closed(false),
@@ -142,12 +154,23 @@ impl LogShards {
             shard.set_closed(true);
             match *stage {
                 ClosingStage::Committing if has_said_all(shard, store, links) => {
-                    let bytes = &store.pack_arrivals(shard.id, wall);
-                    if let Some(link) = links.find(ending.successor, shard.id).filter(|_| !bytes.is_empty()) {
-                        links.send(link, shard.id, shard.term, &LogSection::Arrivals { bytes });
-                    }
                     links.ask_all_for_echo();
-                    *stage = ClosingStage::Delivering(links.round());
+                    *stage = match store.pack_arrivals(shard.id, wall).is_empty() {
+                        true => ClosingStage::Delivering(links.round()),
+                        false => ClosingStage::CallingSuccessor { round: links.round(), waited_ms: 0 },
+                    };
+                }
+                ClosingStage::CallingSuccessor { round, waited_ms } => {
+                    let link = links.find(ending.successor, shard.id);
+                    let epoch = self.view.map.placement(shard.id).primary_epoch;
+                    if waited_ms >= SUCCESSOR_MS || link.is_some_and(|link| links[link].has_echoed(round, epoch)) {
+                        let bytes = &store.pack_arrivals(shard.id, wall);
+                        if let Some(link) = link.filter(|_| !bytes.is_empty()) {
+                            links.send(link, shard.id, shard.term, &LogSection::Arrivals { bytes });
+                        }
+                        links.ask_all_for_echo();
+                        *stage = ClosingStage::Delivering(links.round());
+                    }
                 }
                 // A batch may be several messages, so only the echo of a later one covers all of it.
                 ClosingStage::Delivering(round) => {
@@ -255,6 +278,32 @@ mod tests {
             world.run(100, 0);
         }
         assert_eq!(world.runner.last, Some(Ok(2001)));
+    }
+
+    /// A node that has just started is not connected yet, and misses what is sent to it.
+    #[test]
+    fn the_notes_on_waiting_readers_reach_a_successor_that_is_connected_late() {
+        for (unconnected_ms, has_notes) in [(0, true), (50, true), (700, true), (60_000, false)] {
+            let mut world = world_with_replies_of(0);
+            // As in every new cluster, a term is more than its epoch.
+            let mut map = Map::clone(&world.nodes[0].0.view.map);
+            map.placements.iter_mut().for_each(|placement| placement.term_tag = 1);
+            world.adopt(Map { epoch: map.epoch + 1, ..map });
+            world.run(500, 0);
+            let (shard, wall) = (ShardId(planned(&world).0[0].shard), world.now.wall);
+            // One stream has readers, and no entry is kept.
+            let mut notes = vec![1, 1];
+            gridkv_engine::coding::push_varint(&mut notes, world.nodes[1].1.keyspace().first_hash(shard).0);
+            notes.extend([0; 17]);
+            world.nodes[1].1.unpack_arrivals(shard, &notes, wall).unwrap();
+            let took = (0..2000).find(|ms| {
+                world.run(1, 0);
+                world.messages.retain(|(_, to, ..)| *to != 2 || *ms >= unconnected_ms);
+                order(&mut world)
+            });
+            assert!(took.is_some_and(|ms| ms < unconnected_ms.min(SUCCESSOR_MS) + 200), "{took:?}");
+            assert_eq!(world.nodes[2].1.pack_arrivals(shard, wall) == notes, has_notes, "{unconnected_ms} ms");
+        }
     }
 
     #[test]
