@@ -24,6 +24,7 @@ pub(crate) enum Workload {
     Messages,
     Caches,
     Scans,
+    Readers,
 }
 
 /// A property of pipelines that the manual does not promise for every connection.

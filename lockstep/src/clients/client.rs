@@ -31,7 +31,7 @@ pub(super) fn start<R: 'static, T: 'static, W: AsyncFn(Client, &RefCell<R>) -> T
     name: &str,
     record: &Rc<RefCell<R>>,
     work: W,
-) -> impl Future<Output = Vec<T>> {
+) -> impl Future<Output = Vec<T>> + use<R, T, W> {
     let spawn = |nth| {
         let (client, record) = (Client::new(stage, &format!("{name} {nth}")), record.clone());
         stage.simulation.spawn(async move { work(client, &record).await })

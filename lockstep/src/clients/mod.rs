@@ -8,6 +8,7 @@ mod lists;
 mod messages;
 mod private;
 mod queues;
+mod readers;
 mod registers;
 mod scans;
 
@@ -27,6 +28,7 @@ pub(crate) fn prefix(workload: Workload) -> &'static str {
         Workload::Messages => "log:",
         Workload::Caches => "cached:",
         Workload::Scans => "scanned:",
+        Workload::Readers => "woken:",
     }
 }
 
@@ -40,5 +42,6 @@ pub(crate) async fn run(stage: Rc<Stage>, workload: Workload) {
         Workload::Messages => messages::run(&stage).await,
         Workload::Caches => caches::run(&stage).await,
         Workload::Scans => scans::run(&stage).await,
+        Workload::Readers => readers::run(&stage).await,
     }
 }

@@ -41,6 +41,14 @@ pub(crate) fn reads_program(SystemCall { number, args }: SystemCall, memory: Pro
     }
 }
 
+/// The bytes of a write to the standard output, unless that is a file. Such a call ends no turn, so a `println!` that
+/// is added to a node leaves its run as it is.
+pub(crate) fn printed_text(call: SystemCall, memory: ProgramMemory, process: &ProcessState) -> Option<Vec<u8>> {
+    let is_print = call.number == libc::SYS_write && call.args[0] == 1 && process.outputs[0].is_none();
+    let mut text = is_print.then(|| vec![0; call.args[2] as usize])?;
+    memory.read(call.args[1], &mut text).then_some(text)
+}
+
 /// Whether the call passes bytes or a wake-up to a socket, a file or another core.
 pub(crate) fn moves_bytes(call: SystemCall) -> bool {
     matches!(

@@ -80,6 +80,10 @@ impl Connection {
         Some(Connection { id, pushes, read_pause, hangs_up_after, expects_errors, stage, node, wire, last_open })
     }
 
+    pub(crate) fn node(&self) -> usize {
+        self.node
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.wire.is_ok()
     }

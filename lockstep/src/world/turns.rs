@@ -6,9 +6,9 @@
 use std::io;
 
 use super::machines::{Process, ProcessEnd, Thread, World};
-use crate::kernel::{CallContext, NoResult, moves_bytes, reads_program};
+use crate::kernel::{CallContext, NoResult, moves_bytes, printed_text, reads_program};
 use crate::model::scheduler::ActorId;
-use crate::model::time::{MICRO, MILLI, NEVER, Nanos};
+use crate::model::time::{MICRO, MILLI, NEVER, Nanos, seconds};
 use crate::trace::{TICK, TurnEnd};
 
 const CALL_TIME: Nanos = MICRO;
@@ -90,7 +90,13 @@ impl World {
         let readings = if chance.one_in(habits.preempt_one_in) { chance.magnitude(1, 32) as u8 - 1 } else { u8::MAX };
         program.set_clock(real, hardware.clock.monotonic(*now), readings);
         let mut end = program.run(real)?;
-        while matches!(end, TurnEnd::Calls(call) if reads_program(call, memory)) {
+        while let TurnEnd::Calls(call) = end {
+            if let Some(text) = printed_text(call, memory, process) {
+                hardware.log.extend(format!("{} ", seconds(*now)).bytes().chain(text.iter().copied()));
+                program.answer(real, text.len() as i64);
+            } else if !reads_program(call, memory) {
+                break;
+            }
             end = program.run(real)?;
         }
         self.idle_turns = if call.is_some_and(moves_bytes) { 0 } else { self.idle_turns + 1 };
