@@ -28,14 +28,6 @@ pub(crate) mod room;
 pub(crate) mod stream;
 mod subscriptions;
 mod tally;
-#[cfg(debug_assertions)]
-impl CoreMessages {
-    /// Whether a [`Confirmation`] is yet to come.
-    pub(crate) fn owes_confirmations(&self) -> bool {
-        !self.unasked.is_empty() || !self.asked.is_empty()
-    }
-}
-
 #[cfg(test)]
 mod tests;
 mod tickets;
@@ -463,5 +455,13 @@ impl CoreMessages {
             }
         }
         self.post.recount(before, self.unsent_bytes);
+    }
+}
+
+#[cfg(debug_assertions)]
+impl CoreMessages {
+    /// Whether a [`Confirmation`] is yet to come.
+    pub(crate) fn owes_confirmations(&self) -> bool {
+        !self.unasked.is_empty() || !self.asked.is_empty()
     }
 }

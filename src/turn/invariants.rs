@@ -1,4 +1,4 @@
-//! No slot, claim, lock or reservation outlives its request. Compiled into test builds only.
+//! No slot, claim, lock or reservation outlives its request. Compiled only with `debug_assertions`.
 //!
 //! A core checks this before each round of background work, and when it begins to stop. Each rule holds between any
 //! two turns, whatever the other cores do, and none depends on time. The checks allocate nothing.

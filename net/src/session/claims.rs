@@ -250,7 +250,6 @@ impl Claims {
     }
 }
 
-#[cfg(debug_assertions)]
 impl Claims {
     pub(super) fn invariants(&self, is_open: impl Fn(u32) -> bool) {
         let (mut slot, mut of_any, mut of_all, mut bytes) = (self.first_slot, [0; 4], [0; 4], 0);

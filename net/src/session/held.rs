@@ -257,7 +257,6 @@ impl Session {
     }
 }
 
-#[cfg(debug_assertions)]
 impl HeldCommands {
     pub(super) fn invariants(&self, is_open: impl Fn(u32) -> bool) {
         let mut bytes = 0;

@@ -1,4 +1,4 @@
-//! What holds for a session between two inputs. Compiled into test builds only.
+//! What holds for a session between two inputs. A core asks only if it has `debug_assertions`.
 //!
 //! A request is open as long as its reply slot is. All that a session keeps for a request ends with that slot, and each
 //! count equals what it counts.

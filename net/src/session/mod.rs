@@ -39,7 +39,6 @@ mod copies;
 mod exec;
 mod held;
 mod input;
-#[cfg(debug_assertions)]
 mod invariants;
 mod layout;
 mod listening;

@@ -323,7 +323,6 @@ impl ReplyQueue {
     }
 }
 
-#[cfg(debug_assertions)]
 impl ReplyQueue {
     /// Whether this slot waits for its reply.
     pub(super) fn is_open(&self, number: u32) -> bool {

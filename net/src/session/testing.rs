@@ -230,7 +230,6 @@ impl Cores {
             }
         }
         session.answer(slot, index, &RemoteAnswer { status, aux, bytes: &bytes }, self, out);
-        #[cfg(debug_assertions)]
         session.invariants(true);
     }
 
@@ -241,7 +240,6 @@ impl Cores {
     /// If the session waits for something that never comes.
     pub fn settle(&mut self, session: &mut Session, out: &mut Vec<u8>, order: &mut impl FnMut() -> usize) {
         loop {
-            #[cfg(debug_assertions)]
             session.invariants(self.in_flight() > 0);
             let busy: Vec<usize> = (0..self.lanes.len()).filter(|&core| !self.lanes[core].is_empty()).collect();
             if busy.is_empty() {

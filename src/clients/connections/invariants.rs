@@ -1,4 +1,4 @@
-//! What holds for the connections of a core between two turns. Compiled into test builds only.
+//! What holds for the connections of a core between two turns. Compiled only with `debug_assertions`.
 //!
 //! Not here: the rules within a session ([`gridkv_net::session::Session::invariants`]).
 

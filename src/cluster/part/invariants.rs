@@ -1,4 +1,4 @@
-//! What holds for a core's requests on replicated data between two turns. Compiled into test builds only.
+//! What holds for a core's requests on replicated data between two turns. Compiled only with `debug_assertions`.
 //!
 //! Not here: the invariants of the machines. They walk through all shards and records, so only the simulator checks
 //! them.
