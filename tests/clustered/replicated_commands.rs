@@ -183,8 +183,9 @@ fn wait_speaks_about_the_writes_of_its_connection_and_fails_if_a_failover_has_un
     let signal = |nodes: &[usize], signal| nodes.iter().for_each(|&at| members.nodes[at].signal(signal));
     let [loser, filler, keeper, idle] = &mut [(); 4].map(|()| members.nodes[0].connect());
     [&mut *loser, &mut *filler, &mut *keeper].into_iter().for_each(|it| says(it, "CLIENT CONSISTENCY one", "OK"));
-    // The planner may move a primary at any time, and with it a write may survive.
     let key = until("a failover undoes a write", || {
+        // Until the primaries are spread, the planner may move one of these keys to a node that is then frozen.
+        members.nodes.iter().all(|node| node.metric("gridkv_cluster_log_primaries") >= 10.0).then_some(())?;
         let [tag, other] = two_keys_led_by(&members.nodes[0]);
         let key = format!("{tag}{:?}", SystemTime::now().duration_since(UNIX_EPOCH).unwrap());
         says(keeper, &format!("SET {key}kept v"), "OK");
