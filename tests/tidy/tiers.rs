@@ -48,16 +48,16 @@ fn each_listed_test_exists() {
     complain(".config/nextest.toml names tests that do not exist", &gone);
 }
 
-/// A file is excused if each of its tests needs something, is slow, runs alone, or runs under virtual time.
+/// A file is excused if each of its tests needs something or runs alone. So each has a test in real time.
 #[test]
 fn the_first_tier_has_a_test_of_each_file_that_starts_nodes() {
     let configuration = configuration();
-    let (alone, first) = configuration.split_once("[profile.quick]").expect("the profile of the first tier");
+    let (alone, rest) = configuration.split_once("test-group = ").expect("groups follow the tests that run alone");
+    let (_, first) = rest.split_once("[profile.quick]").expect("the profile of the first tier");
     let (alone, first) = (named(alone), named(first));
     let is_left_out = |path: &&PathBuf| {
         let mut tests = tests_in(path);
         tests.retain(|(_, is_ignored)| !is_ignored);
-        // A file that is compiled once for each replication mode can have one name in both lists.
         tests.iter().any(|(name, _)| !alone.contains(name)) && tests.iter().all(|(name, _)| !first.contains(name))
     };
     let all = rust_files(&["tests/standalone", "tests/clustered", "tests/limits", "tests/library"]);
