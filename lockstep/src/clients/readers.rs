@@ -1,5 +1,5 @@
 //! Readers that wait at streams for seconds. Each must get the entry that wakes it, although the next command trims
-//! that entry away (BLOCKING, "Order"). Only a fault excuses a miss.
+//! that entry away (BLOCKING, "Order"). A fault excuses a miss, and so does a rule that moves the stream.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -61,7 +61,8 @@ async fn wake_one_reader(writer: &mut Client) -> Option<()> {
     let is_due = is_waiting
         && adds[0].attempt.fate == Fate::Done
         && adds[0].attempt.ended < began + (BLOCK_MS - 1_000) * MILLI
-        && !stage.excuses.borrow().is_troubled(attempt.sent..attempt.ended);
+        && !stage.excuses.borrow().is_troubled(attempt.sent..attempt.ended)
+        && !stage.excuses.borrow().may_move(&key, adds[0].attempt.sent..attempt.ended);
     let first = reply?.leaves().get(1).and_then(|id| id.text()).map(str::to_owned);
     if is_due && first.as_deref() != Some("5-0") {
         let requests = adds.iter().map(|add| add.attempt.id).chain([attempt.id]);

@@ -9,6 +9,8 @@ use crate::judges::Violation;
 use crate::stage::{Reply, Request, Stage};
 
 const KEYS: usize = 24;
+/// A walk that is open when the clients stop must end within so many steps: a few for each shard.
+const MOST_LATE_STEPS: usize = 1024;
 
 pub(super) async fn run(stage: &Rc<Stage>) {
     let keys = Vec::from_iter((0..KEYS).map(|nth| format!("scanned:{nth}")));
@@ -24,13 +26,19 @@ fn names(keys: &Reply) -> impl Iterator<Item = String> {
 
 async fn work(mut client: Client, stored: &RefCell<BTreeSet<String>>) {
     let (mut cursor, mut found, mut steps) = (0, BTreeSet::new(), Vec::new());
-    while client.goes_on().await {
-        // A step asks many shards, which costs much CPU time.
-        if !client.chance.one_in(3) {
-            continue;
+    let mut late_steps = 0;
+    loop {
+        match client.goes_on().await {
+            // A step asks many shards, which costs much CPU time.
+            true if !client.chance.one_in(3) => continue,
+            true => {}
+            false if cursor == 0 => return,
+            false if late_steps < MOST_LATE_STEPS => late_steps += 1,
+            false => return client.stage.report([Violation::new("scan", "a walk does not end", steps)]),
         }
         let (id, takes_all) = (client.stage.next_id(), cursor == 0 && client.chance.one_in(4));
-        let scan = format!("SCAN {cursor} MATCH scanned:* COUNT {}", client.chance.magnitude(2, 200));
+        let count = if late_steps > 0 { 1000 } else { client.chance.magnitude(2, 200) };
+        let scan = format!("SCAN {cursor} MATCH scanned:* COUNT {count}");
         let exchange =
             client.send(&[Request::single(id, if takes_all { "KEYS scanned:*" } else { &scan })]).await.remove(0);
         let Some(reply) = &exchange.reply else { continue };

@@ -19,6 +19,8 @@ pub(crate) struct Excuses {
     pub(crate) trouble: Range<Nanos>,
     /// Nodes that were stopped as planned, from the signal to the exit.
     pub(crate) stops: Vec<(usize, Range<Nanos>)>,
+    /// From a new rule until its keys have been spread again, with the prefix of the rule.
+    pub(crate) key_moves: Vec<(&'static str, Range<Nanos>)>,
     /// When a node has ended without a hand-over.
     pub(crate) deaths: Vec<Nanos>,
     /// Until then the cluster had the version of the last release, and made only the promises of that version.
@@ -42,6 +44,10 @@ impl Excuses {
 
     pub(crate) fn is_stopping(&self, node: usize, time: Range<Nanos>) -> bool {
         self.stops.iter().any(|(stopped, period)| *stopped == node && overlap(period, &time))
+    }
+
+    pub(crate) fn may_move(&self, key: &str, time: Range<Nanos>) -> bool {
+        self.key_moves.iter().any(|(prefix, period)| key.starts_with(prefix) && overlap(period, &time))
     }
 
     /// Whether a node may have died with a message that was published then.

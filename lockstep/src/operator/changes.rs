@@ -4,10 +4,13 @@ use super::fleet::Fleet;
 use super::pauses::pause;
 use crate::clients::prefix;
 use crate::model::chance::Chance;
-use crate::model::time::{MILLI, SECOND};
+use crate::model::time::{MILLI, NEVER, Nanos, SECOND};
 use crate::options::Events;
 use crate::scenario::{MACHINES, PEER_PORT, host};
 use crate::stage::Rush;
+
+/// Without a fault, the keys of a workload have moved so soon after the order.
+const LONGEST_MOVE: Nanos = 3 * SECOND;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PlannedChange {
@@ -112,8 +115,12 @@ async fn regroup(fleet: &Fleet, node: usize, chance: &mut Chance) {
     // A move of so few keys is short, so the clients send without pauses.
     let hurry = || fleet.stage.begin(Rush { began: fleet.stage.now(), pipelines: 8, ..Rush::default() });
     hurry();
+    let period = fleet.stage.now()..NEVER;
+    fleet.stage.excuses.borrow_mut().key_moves.push((rule, period));
     fleet.order(node, &format!("CLUSTER GRIDKV TOGETHER ADD {rule}"), &["already"]).await;
     fleet.stage.simulation.sleep(chance.magnitude(10 * MILLI, 2 * SECOND)).await;
     hurry();
     fleet.order(node, &format!("CLUSTER GRIDKV TOGETHER REMOVE {rule}"), &["no rule"]).await;
+    let end = fleet.stage.now() + LONGEST_MOVE;
+    fleet.stage.excuses.borrow_mut().key_moves.last_mut().expect("it was added above").1.end = end;
 }

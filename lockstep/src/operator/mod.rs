@@ -19,6 +19,7 @@ use disturbances::Disturbance;
 pub(crate) use fleet::Fleet;
 use outages::Outage;
 
+use crate::judges::Violation;
 use crate::model::chance::Chance;
 use crate::model::time::{MILLI, NEVER, Nanos, SECOND};
 use crate::options::Events;
@@ -97,7 +98,9 @@ pub(crate) async fn clear_up(fleet: &Fleet) {
         };
         fleet.until(&format!("node {node} to forget its clients"), is_deserted).await;
     }
-    fleet.order(0, "FLUSHALL", &[]).await;
+    if let Err(error) = fleet.ask(0, "FLUSHALL").await {
+        fleet.stage.report([Violation::new("error", format!("the last FLUSHALL has failed: {error}"), [])]);
+    }
     for node in fleet.members() {
         fleet.order(node, &format!("SET last:{node} 1"), &[]).await;
     }

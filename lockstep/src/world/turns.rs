@@ -92,7 +92,10 @@ impl World {
         let mut end = program.run(real)?;
         while let TurnEnd::Calls(call) = end {
             if let Some(text) = printed_text(call, memory, process) {
-                hardware.log.extend(format!("{} ", seconds(*now)).bytes().chain(text.iter().copied()));
+                if hardware.log.last().is_none_or(|last| *last == b'\n') {
+                    hardware.log.extend(format!("{} ", seconds(*now)).bytes());
+                }
+                hardware.log.extend(&text);
                 program.answer(real, text.len() as i64);
             } else if !reads_program(call, memory) {
                 break;

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A closed primary runs no request, and lets no key expire. It opens again if the orders cease. A peer that has
-//! stopped echoing is not waited for: that is a fault, and the other shards should not pay for it.
+//! stopped echoing is waited for only briefly: that is a fault, and the other shards should not pay for it.
 //!
 //! Not here: when terms end (`control/hand_over.rs`), and how the next primary begins (`promotion`).
 
