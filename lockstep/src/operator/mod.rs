@@ -22,10 +22,12 @@ use outages::Outage;
 use crate::judges::Violation;
 use crate::model::chance::Chance;
 use crate::model::time::{MILLI, NEVER, Nanos, SECOND};
-use crate::options::Events;
+use crate::options::{Events, Workload};
 
 /// How long clients may still notice a fault after every node has reported the state `ok`.
 const AFTERMATH: Nanos = 3 * SECOND;
+/// The same for subscribers. They learn of a lost message when later ones have waited 5 s for it (MESSAGES).
+const AFTERMATH_OF_MESSAGES: Nanos = 6 * SECOND;
 /// Lines of `INFO` at a node whose only client is the one that asks.
 const DESERTED: [&str; 4] = ["connected_clients:1", "blocked_clients:0", "tracking_clients:0", "pubsub_channels:0"];
 
@@ -78,7 +80,8 @@ pub(crate) async fn direct(fleet: &Rc<Fleet>) {
 
     fleet.await_health().await;
     if is_troubled {
-        stage.simulation.sleep(AFTERMATH).await;
+        let has_subscribers = stage.scenario.workloads.contains(&Workload::Messages);
+        stage.simulation.sleep(if has_subscribers { AFTERMATH_OF_MESSAGES } else { AFTERMATH }).await;
         stage.note("the cluster has recovered");
         let mut excuses = stage.excuses.borrow_mut();
         (excuses.trouble.end, excuses.old_until) = (stage.now(), excuses.old_until.min(stage.now()));
