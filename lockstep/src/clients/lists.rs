@@ -65,10 +65,12 @@ async fn work(mut client: Client, record: &RefCell<ListRecord>, only_reads: bool
     let is_ordered = asks_for_order || client.stage.scenario.sets("ordered-pipelines");
     let watch_one_in = client.chance.pick(&[8, 8, 1]);
     while client.goes_on().await {
-        let plain_one_in = client.chance.pick(&[1, 2, 2, 0]);
+        // Plain commands for several cores are the first to overtake each other.
+        let provokes = !client.stage.options.demand.is_empty() && !client.chance.one_in(4);
+        let plain_one_in = if provokes { 1 } else { client.chance.pick(&[1, 2, 2, 0]) };
         // Requests for one shard run side by side, while those over several shards wait for each other.
         let mut lists = record.borrow().lists_in_use();
-        if client.chance.one_in(2) {
+        if !provokes && client.chance.one_in(2) {
             let first = client.chance.between(lists.start, lists.end - 1) / GROUP * GROUP;
             lists = first..first + TAGGED;
         }
@@ -82,7 +84,7 @@ async fn work(mut client: Client, record: &RefCell<ListRecord>, only_reads: bool
             plan.steps.values_mut().for_each(|appends| *appends &= !only_reads);
             plans.push(plan);
         }
-        let exchanges = if client.chance.one_in(watch_one_in) {
+        let exchanges = if !provokes && client.chance.one_in(watch_one_in) {
             Vec::from_iter(send_watched(&mut client, &plans[0]).await)
         } else {
             let requests = Vec::from_iter(plans.iter().map(|plan| request(&mut client, plan)));
