@@ -42,7 +42,7 @@ pub(crate) enum Demand {
 #[derive(Clone, Debug, Parser)]
 #[command(name = "scripts/lockstep")]
 pub(crate) struct Options {
-    /// The gridkv-node to test
+    /// The gridkv-node to test; without this flag, scripts/lockstep builds one
     #[arg(long, value_name = "PATH")]
     pub(crate) program: PathBuf,
     /// The gridkv-node of the last release; in a cluster of three or more, some nodes run it until they restart
@@ -67,7 +67,7 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(crate) jobs: Option<std::num::NonZeroUsize>,
     /// Write the whole history and the logs of the nodes into this folder
-    #[arg(long, value_name = "FOLDER", requires = "seed")]
+    #[arg(long, value_name = "FOLDER", requires = "seed", conflicts_with_all = ["seeds", "start"])]
     pub(crate) keep: Option<PathBuf>,
     /// Number of nodes at the start [default: by the seed]
     #[arg(long, value_parser = value_parser!(u8).range(1..=6))]
@@ -81,7 +81,7 @@ pub(crate) struct Options {
     /// Kinds of clients [default: by the seed]
     #[arg(long, value_delimiter = ',')]
     pub(crate) workloads: Vec<Workload>,
-    /// Demand more of pipelines than the manual promises
+    /// Demand more of pipelines than the manual promises; this adds the workload `lists`
     #[arg(long, value_delimiter = ',')]
     pub(crate) demand: Vec<Demand>,
     /// Give each node this setting without telling the judges, such as `log-level=debug`

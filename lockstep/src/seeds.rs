@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Instant;
@@ -28,10 +28,13 @@ pub fn main() -> ExitCode {
 
 fn run_seeds(options: Options) -> ExitCode {
     // Under the filter, a child could not report that its program does not start.
-    let runs = |path: &Path| path.canonicalize().and_then(|it| Command::new(it).arg("--version").output()).is_ok();
     let programs = [options.old_program.as_deref(), Some(&options.program), options.test.first().map(Path::new)];
-    if let Some(path) = programs.into_iter().flatten().find(|path| !runs(path)) {
-        eprintln!("error: there is no executable program at {}", path.display());
+    if let Some((path, error)) = programs.into_iter().flatten().find_map(|it| Some((it, try_start(it).err()?))) {
+        eprintln!("error: there is no executable program at {}: {error}", path.display());
+        return ExitCode::from(2);
+    }
+    if options.old_program.is_some() && options.nodes.is_some_and(|nodes| nodes < 3) {
+        eprintln!("error: only a cluster of three or more nodes runs --old-program; raise --nodes");
         return ExitCode::from(2);
     }
     // The trial uses this program, so that a broken node cannot pass for a machine without `ptrace`.
@@ -77,11 +80,20 @@ fn run_seeds(options: Options) -> ExitCode {
     if let Some(rule) = options.expect.as_deref() {
         let is_broken = summary.failures.contains_key(rule);
         println!("The rule `{rule}` was expected to break, and {}", if is_broken { "did" } else { "did NOT" });
+        if !is_broken {
+            println!("Check its spelling in docs/internals/TESTING.md, or try more seeds.");
+        }
         return ExitCode::from(u8::from(!is_broken));
     }
     let (passed, virtual_seconds, seconds) = (summary.passed, summary.virtual_seconds, began.elapsed().as_secs());
     println!("{passed} of {count} seeds have passed: {virtual_seconds} virtual seconds in {seconds} s");
     ExitCode::from(u8::from(passed < count))
+}
+
+fn try_start(program: &Path) -> io::Result<()> {
+    let mut command = Command::new(program.canonicalize()?);
+    let mut child = command.arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    child.kill().and_then(|()| child.wait()).map(drop)
 }
 
 fn run_as_asked(seed: u64, options: &Options) -> RunReport {
@@ -93,9 +105,12 @@ fn run_as_asked(seed: u64, options: &Options) -> RunReport {
     if second.as_ref().is_some_and(|second| second.fingerprint != report.fingerprint) {
         report.history.violations.push(Violation::new("repeat", "the second run differs from the first", []));
     }
-    for (report, name) in [&report].into_iter().chain(&second).zip(["", "second"]) {
-        if let Some(Err(error)) = options.keep.as_ref().map(|folder| keep(report, &folder.join(name))) {
-            eprintln!("error: the history cannot be kept: {error}");
+    if let Some(folder) = &options.keep {
+        let runs = [&report].into_iter().chain(&second);
+        let kept = runs.zip(["", "second"]).try_for_each(|(report, name)| keep(report, &folder.join(name)));
+        if let Err(error) = kept {
+            let text = format!("the history cannot be written to {}: {error}", folder.display());
+            report.history.violations.push(Violation::new("keep", text, []));
         }
     }
     report

@@ -16,6 +16,8 @@ use crate::world::ProcessEnd;
 
 /// Covers the faults that run beside a change, and a link's half minute of bad repute after them.
 const PATIENCE: Nanos = 150 * SECOND;
+/// A crash shows so many lines of the node's log.
+const LINES_SHOWN: usize = 3;
 
 pub(crate) struct Fleet {
     pub(super) stage: Rc<Stage>,
@@ -64,7 +66,9 @@ impl Fleet {
                 _ => continue,
             };
             let log = String::from_utf8_lossy(&self.stage.simulation.world().machines[node].hardware.log).into_owned();
-            let text = format!("node {node} {deed}; its log ends with: {}", log.lines().last().unwrap_or_default());
+            let lines = Vec::from_iter(log.lines().map(|line| format!("{line:.300}")));
+            let end = lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n    ");
+            let text = format!("node {node} {deed}; its log ends with:\n    {end}");
             self.stage.give_up::<()>(Violation::new("crash", text, [])).await;
         }
     }

@@ -12,11 +12,15 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use libc::{pid_t, sock_filter, user_regs_struct};
 pub(crate) use sys::{current_cpu, reaping_orphans, stay_on_cpu};
 pub(crate) use vdso::TICK;
+
+/// The longest time between two looks at a running main thread.
+const LONGEST_PAUSE: Duration = Duration::from_millis(5);
 
 #[rustfmt::skip]
 const UNWATCHED: &[i64] = &[
@@ -143,7 +147,10 @@ impl TracedProgram {
         if auxiliary(libc::AT_HWCAP2) & HWCAP2_FSGSBASE == 0 {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "the processor or the kernel lacks FSGSBASE"));
         }
-        program.memory_file.write_all_at(&random.to_le_bytes(), auxiliary(libc::AT_RANDOM))?;
+        let (memory, address) = (program.memory(), auxiliary(libc::AT_RANDOM));
+        if !memory.read(address, &mut [0]) || !memory.write(address, &random.to_le_bytes()) {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the memory of a child is out of reach"));
+        }
         program.wall_lead_address = vdso::replace(&program.memory_file, auxiliary(libc::AT_SYSINFO_EHDR))?;
         Ok(program)
     }
@@ -190,14 +197,31 @@ impl TracedProgram {
         self.threads.get(&thread.0).map(|registers| registers.gs_base as u8)
     }
 
+    /// Waits for the running thread. If the process is killed from outside, the kernel reports its main thread only
+    /// after all others have been reaped. So that wait must not block.
+    fn wait(&mut self, thread: pid_t) -> io::Result<ExitStatus> {
+        let mut pause = Duration::from_micros(20);
+        while thread == self.id && self.threads.len() > 1 {
+            if let Some(status) = sys::try_wait(thread)? {
+                return Ok(status);
+            }
+            if pause == LONGEST_PAUSE {
+                self.threads.retain(|other, _| *other == thread || matches!(sys::try_wait(*other), Ok(None)));
+            }
+            std::thread::sleep(pause);
+            pause = LONGEST_PAUSE.min(2 * pause);
+        }
+        sys::wait(thread)
+    }
+
     /// Runs one thread until it stops again.
     pub(crate) fn run(&mut self, thread: RealThread) -> io::Result<TurnEnd> {
         sys::set_registers(thread.0, self.registers(thread))?;
         sys::resume(thread.0, 0)?;
-        let mut status = sys::wait(thread.0)?;
+        let mut status = self.wait(thread.0)?;
         while let Some(signal @ (libc::SIGTERM | libc::SIGCHLD)) = status.stopped_signal() {
             sys::resume(thread.0, if signal == libc::SIGTERM { signal } else { 0 })?;
-            status = sys::wait(thread.0)?;
+            status = self.wait(thread.0)?;
         }
         let Some(signal) = status.stopped_signal() else {
             self.threads.remove(&thread.0);

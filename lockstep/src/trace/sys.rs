@@ -58,10 +58,19 @@ pub(super) fn resume(thread: pid_t, signal: i32) -> io::Result<()> {
 }
 
 pub(super) fn wait(thread: pid_t) -> io::Result<ExitStatus> {
+    wait_with(thread, 0).map(|status| status.expect("a blocking wait ends with a status"))
+}
+
+/// `None` if the thread has neither stopped nor ended since the last wait.
+pub(super) fn try_wait(thread: pid_t) -> io::Result<Option<ExitStatus>> {
+    wait_with(thread, libc::WNOHANG)
+}
+
+fn wait_with(thread: pid_t, flags: i32) -> io::Result<Option<ExitStatus>> {
     let mut status = 0;
     // SAFETY: the kernel writes one int to `status`.
-    checked(unsafe { libc::waitpid(thread, &raw mut status, libc::__WALL) })?;
-    Ok(ExitStatus::from_raw(status))
+    let found = checked(unsafe { libc::waitpid(thread, &raw mut status, libc::__WALL | flags) })?;
+    Ok((found != 0).then(|| ExitStatus::from_raw(status)))
 }
 
 pub(super) fn registers(thread: pid_t) -> io::Result<user_regs_struct> {

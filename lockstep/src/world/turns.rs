@@ -15,6 +15,8 @@ const CALL_TIME: Nanos = MICRO;
 /// More than a tick, so that even a slow clock never goes back from one turn to the next.
 const READING_TIME: Nanos = TICK + TICK / 8;
 
+const MOST_LOG_BYTES: usize = 128 << 20;
+
 /// Threads spin if so many turns in a row only look for work, and no time passes in which all sleep.
 const SPINNING_AFTER: u64 = 5_000;
 /// A spinning thread's call takes this long, so that a spin of seconds does not cost minutes of CPU time.
@@ -72,6 +74,7 @@ impl World {
                     sent_signal = Some((child, signal));
                     Some(0)
                 }
+                Err(NoResult::EndsThread) if id == owner.0 => return crash("has ended its main thread".into()),
                 Err(NoResult::EndsThread) => None,
                 Err(NoResult::Waits) => return Ok(None),
                 Err(NoResult::Exits(code)) => return Ok(Some(ProcessEnd::Exit(code))),
@@ -91,7 +94,9 @@ impl World {
         program.set_clock(real, hardware.clock.monotonic(*now), readings);
         let mut end = program.run(real)?;
         while let TurnEnd::Calls(call) = end {
-            if let Some(text) = printed_text(call, memory, process) {
+            if hardware.log.len() > MOST_LOG_BYTES {
+                return crash("prints without end".into());
+            } else if let Some(text) = printed_text(call, memory, process) {
                 if hardware.log.last().is_none_or(|last| *last == b'\n') {
                     hardware.log.extend(format!("{} ", seconds(*now)).bytes());
                 }
