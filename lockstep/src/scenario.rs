@@ -89,7 +89,11 @@ impl Scenario {
             // A link carries at least 30 MB a second.
             window: chance.pick(&[8 << 10, 64 << 10, 1 << 20]).max(delay as usize / 32),
         };
-        let (settings, sync_time) = (draw_settings(nodes, chance), chance.magnitude(20 * MICRO, 4 * MILLI));
+        let (mut settings, sync_time) = (draw_settings(nodes, chance), chance.magnitude(20 * MICRO, 4 * MILLI));
+        // Only this workload has replies that are long enough to meet the limit.
+        if workloads.contains(&Workload::Private) && chance.one_in(3) {
+            settings.insert("maxmemory-clients", "1mb");
+        }
         Scenario {
             nodes,
             cores,

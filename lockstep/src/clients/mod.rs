@@ -11,6 +11,7 @@ mod queues;
 mod readers;
 mod registers;
 mod scans;
+mod wake_ups;
 
 use std::rc::Rc;
 

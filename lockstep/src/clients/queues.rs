@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::client::{self, Client, final_reads};
+use super::wake_ups;
 use crate::judges::queues::{Pop, QueueHistory};
 use crate::model::time::{MILLI, Nanos, seconds};
 use crate::stage::{Exchange, Reply, Request, Stage};
@@ -41,8 +42,10 @@ pub(super) async fn run(stage: &Rc<Stage>) {
         Client::new(stage, "groups").connected().await.send(&Vec::from_iter((0..count).map(create))).await;
     }
     let workers = client::start(stage, "workers", &record, wait_for_jobs);
+    let quiet_queues = client::start(stage, "quiet queues", &Rc::default(), wake_ups::work);
     client::start(stage, "producers", &record, push_and_pop).await;
     workers.await;
+    quiet_queues.await;
 
     let reads = (0..count).flat_map(|queue| match kind {
         List | Moved => [format!("LRANGE queue:{queue}:taken 0 -1"), format!("LRANGE queue:{queue} 0 -1")],

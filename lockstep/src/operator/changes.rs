@@ -117,10 +117,13 @@ async fn regroup(fleet: &Fleet, node: usize, chance: &mut Chance) {
     hurry();
     let period = fleet.stage.now()..NEVER;
     fleet.stage.excuses.borrow_mut().key_moves.push((rule, period));
-    fleet.order(node, &format!("CLUSTER GRIDKV TOGETHER ADD {rule}"), &["already"]).await;
+    // A move rests while a shard has no room, and further changes of the rules are then refused (TROUBLESHOOTING).
+    let may_rest = fleet.stage.scenario.sets("maxmemory");
+    let accepted = |done| Vec::from_iter([done].into_iter().chain(may_rest.then_some("earlier changes")));
+    fleet.order(node, &format!("CLUSTER GRIDKV TOGETHER ADD {rule}"), &accepted("already")).await;
     fleet.stage.simulation.sleep(chance.magnitude(10 * MILLI, 2 * SECOND)).await;
     hurry();
-    fleet.order(node, &format!("CLUSTER GRIDKV TOGETHER REMOVE {rule}"), &["no rule"]).await;
-    let end = fleet.stage.now() + LONGEST_MOVE;
+    fleet.order(node, &format!("CLUSTER GRIDKV TOGETHER REMOVE {rule}"), &accepted("no rule")).await;
+    let end = if may_rest { NEVER } else { fleet.stage.now() + LONGEST_MOVE };
     fleet.stage.excuses.borrow_mut().key_moves.last_mut().expect("it was added above").1.end = end;
 }

@@ -6,7 +6,7 @@ use super::fleet::Fleet;
 use crate::clients::prefix;
 use crate::judges::{Fate, Violation};
 use crate::model::chance::Chance;
-use crate::model::time::MILLI;
+use crate::model::time::{MILLI, Nanos};
 use crate::options::Workload;
 use crate::stage::{Connection, Exchange, Reply, Request, Stage};
 
@@ -25,17 +25,20 @@ pub(super) async fn pause(fleet: &Fleet, node: usize, chance: &mut Chance) {
     while keys.len() > MOST_KEYS {
         keys.swap_remove(chance.below(keys.len()));
     }
+    let mut looks = Vec::from_iter(keys.iter().map(|key| format!("DUMP {key}")));
 
+    let millis = chance.between(200, 300);
+    looks.extend(begin_late_write(stage, node, chance, millis * MILLI / 3).await);
     fleet.rush(chance, false).await;
-    let (began, millis, mut are_all_paused) = (stage.now(), chance.between(100, 300), true);
+    let (began, mut are_all_paused) = (stage.now(), true);
     stage.note(format!("all nodes pause their writes for {millis} ms"));
     let begin = |node| stage.simulation.spawn(pause_writes(stage.clone(), node, millis));
     for paused in Vec::from_iter(fleet.members().into_iter().map(begin)) {
         are_all_paused &= paused.await;
     }
-    let before = dump(stage, &mut reader, &keys).await;
-    stage.simulation.sleep(millis * MILLI / 2).await;
-    let after = dump(stage, &mut reader, &keys).await;
+    let before = look(stage, &mut reader, &looks).await;
+    stage.simulation.sleep(millis * MILLI * 2 / 3).await;
+    let after = look(stage, &mut reader, &looks).await;
 
     // During faults, a write whose client got `UNKNOWN` may still take effect.
     if !are_all_paused || stage.excuses.borrow().is_troubled(began..stage.now()) {
@@ -54,6 +57,28 @@ async fn pause_writes(stage: Rc<Stage>, node: usize, millis: u64) -> bool {
     connection.call(format!("CLIENT PAUSE {millis} WRITE")).await.attempt.fate == Fate::Done
 }
 
-async fn dump(stage: &Stage, reader: &mut Connection, keys: &[&str]) -> Vec<Exchange> {
-    reader.send(&Vec::from_iter(keys.iter().map(|key| Request::single(stage.next_id(), format!("DUMP {key}"))))).await
+/// Has the node admit a write that could run only after `delay`, when the pause has begun. It is queued in a
+/// transaction, or held behind a long reply that its client does not read yet. Returns the read that would show it.
+async fn begin_late_write(stage: &Rc<Stage>, node: usize, chance: &mut Chance, delay: Nanos) -> Option<String> {
+    let (mut writer, key) = (Connection::open(stage, node).await?, format!("late:{}", stage.next_id()));
+    let (write, stage_of_task) = (format!("RPUSH {key} late"), stage.clone());
+    if chance.one_in(2) {
+        writer.call("MULTI").await.reply?;
+        writer.call(write).await.reply?;
+        drop(stage.simulation.spawn(async move {
+            stage_of_task.simulation.sleep(delay).await;
+            writer.call("EXEC").await
+        }));
+    } else {
+        writer.call(format!("RPUSH {key}{}", format!(" {}", "x".repeat(2_000)).repeat(300))).await.reply?;
+        let commands = [format!("LRANGE {key} 0 -1"), write, format!("DEL {key}")];
+        let requests = commands.map(|command| Request::single(stage.next_id(), command));
+        writer.read_pause = delay;
+        drop(stage.simulation.spawn(async move { writer.send(&requests).await }));
+    }
+    Some(format!("LLEN {key}"))
+}
+
+async fn look(stage: &Stage, reader: &mut Connection, commands: &[String]) -> Vec<Exchange> {
+    reader.send(&Vec::from_iter(commands.iter().map(|command| Request::single(stage.next_id(), command)))).await
 }
