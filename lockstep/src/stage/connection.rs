@@ -113,7 +113,8 @@ impl Connection {
             for _ in &request.commands {
                 replies.extend(self.next_reply(request.id).await);
             }
-            exchanges.push(self.conclude(request, sent, &replies));
+            let follows_failure = exchanges.iter().any(|it: &Exchange| it.attempt.fate != Fate::Done);
+            exchanges.push(self.conclude(request, sent, &replies, follows_failure));
         }
         exchanges
     }
@@ -184,7 +185,7 @@ impl Connection {
         self.wire = Err(Fate::Unknown);
     }
 
-    fn conclude(&mut self, request: &Request, sent: Nanos, replies: &[Reply]) -> Exchange {
+    fn conclude(&mut self, request: &Request, sent: Nanos, replies: &[Reply], follows_failure: bool) -> Exchange {
         let (id, ended, last) = (request.id, self.stage.now(), replies.get(request.commands.len() - 1));
         let mut leaves = replies.iter().flat_map(Reply::leaves);
         let error = leaves.find_map(|it| if let Reply::Error(text) = it { Some(text.clone()) } else { None });
@@ -197,7 +198,9 @@ impl Connection {
         if last.is_some() {
             self.last_open = sent;
         }
-        if let Some(text) = error.as_ref().filter(|_| !self.expects_errors)
+        // The request that has failed may have been the one to make the key.
+        let is_consequence = |text: &str| follows_failure && text.contains("no such key");
+        if let Some(text) = error.as_ref().filter(|text| !self.expects_errors && !is_consequence(text))
             && !self.stage.excuses.borrow().allow_error(self.node, sent..ended, text)
         {
             self.stage.report([Violation::new("error", format!("nothing excuses {text}"), [id])]);
