@@ -109,11 +109,14 @@ impl Connection {
         self.stage.simulation.sleep(self.read_pause).await;
         let mut exchanges = Vec::new();
         for request in requests {
-            let mut replies = Vec::new();
-            for _ in &request.commands {
-                replies.extend(self.next_reply(request.id).await);
-            }
             let follows_failure = exchanges.iter().any(|it: &Exchange| it.attempt.fate != Fate::Done);
+            let mut replies = Vec::new();
+            for command in &request.commands {
+                // The request that has failed may have been the push that this pop counts on.
+                let may_block = follows_failure && command.starts_with("BLPOP ") && command.ends_with(" 0");
+                let patience = self.hangs_up_after.or(may_block.then_some(PATIENCE));
+                replies.extend(self.next_reply(request.id, patience).await);
+            }
             exchanges.push(self.conclude(request, sent, &replies, follows_failure));
         }
         exchanges
@@ -131,15 +134,15 @@ impl Connection {
         }
     }
 
-    async fn next_reply(&mut self, request: u64) -> Option<Reply> {
-        let deadline = self.stage.now() + self.hangs_up_after.unwrap_or(PATIENCE);
+    async fn next_reply(&mut self, request: u64, hangs_up_after: Option<Nanos>) -> Option<Reply> {
+        let deadline = self.stage.now() + hangs_up_after.unwrap_or(PATIENCE);
         while let Some(reply) = self.receive(deadline, Some(request)).await {
             if !is_push(&reply) {
                 return Some(reply);
             }
             self.pushes.push(reply);
         }
-        match self.hangs_up_after {
+        match hangs_up_after {
             _ if !self.is_open() => {}
             Some(_) => self.hang_up(),
             None => self.blame("progress", "has not replied for a minute", Some(request)),
