@@ -222,9 +222,10 @@ fn the_keys_of_a_queue_are_learned_and_those_of_a_cache_are_not() {
         let client = &mut node.connect();
         until("its keys have moved", || together(client, "PROGRESS")["moving"].is_null().then_some(()));
         let (rule, jobs) = (&together(client, "LIST")["rules"][0], ask(client, "LLEN jobs:mail:wait").integer());
+        // Each call of `run_jobs` writes the same 1,000 hashes again, and a fast node takes many calls to learn.
         assert!(
             rule["hot_key"].as_str().unwrap().starts_with("jobs:mail:")
-                && rule["bytes"].as_u64() > Some(50 * jobs as u64),
+                && rule["bytes"].as_u64() > Some(50 * jobs.min(1000) as u64),
             "{rule}"
         );
         assert_eq!(ask(client, "GET jobs:mail:id"), Reply::bulk(jobs.to_string()));
