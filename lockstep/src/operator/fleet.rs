@@ -142,13 +142,15 @@ impl Fleet {
         }
     }
 
-    /// Waits until each member is ready, and has the state `ok`.
+    /// Waits until each member is ready, and has the state `ok`. The clients may have filled a tiny memory.
     pub(super) async fn await_health(&self) {
         self.await_safety().await;
         for node in self.members().into_iter().filter(|_| self.stage.scenario.is_cluster()) {
             let is_well = async || {
                 let status = self.report(node, "STATUS").await?;
-                let is_ok = status["state"] == "ok" || self.members().len() < 3 && status["troubles"][0].is_null();
+                let is_ok = status["state"] == "ok"
+                    || self.members().len() < 3 && status["troubles"][0].is_null()
+                    || self.stage.scenario.sets("maxmemory") && status["state"] == "full";
                 if is_ok {
                     self.get(node, "/readyz").await
                 } else {
