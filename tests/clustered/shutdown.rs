@@ -8,9 +8,12 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use crate::support::resp::{Reply, ask};
 use crate::support::{Cluster, Node, Seeds, until};
+use gridkv_cluster::map::Map;
 use serde_json::Value;
 
 const KEYS: usize = 200;
+/// The bytes before the map in its file.
+const MAP_HEADER: usize = 16;
 
 /// Three members that expect each other. Every second one has two cores.
 fn plan(flags: &str) -> Cluster {
@@ -178,7 +181,12 @@ fn a_member_that_is_still_starting_ends_with_success_too() {
     nodes[2].signal(libc::SIGKILL);
     nodes[2].wait();
     let library = format!("#!lua name=long\nredis.register_function('f', function() end) --{}", "x".repeat(100_000));
-    assert!(!nodes[0].connect().call(&["FUNCTION", "LOAD", &library]).is_error());
+    // A node reads that file only for what its map lacks. If another change of the map defeats a trim, the next load trims.
+    until("the library has left the map", || {
+        assert!(!nodes[0].connect().call(&["FUNCTION", "LOAD", "REPLACE", &library]).is_error());
+        let map = Map::decode(&std::fs::read(site.folder.join("0/map")).unwrap()[MAP_HEADER..]).unwrap();
+        map.catalog.filter(|log| log.base != 0)
+    });
     let catalog = site.folder.join("2/catalog");
     _ = std::fs::remove_file(&catalog);
     assert!(std::process::Command::new("mkfifo").arg(catalog).status().unwrap().success());
