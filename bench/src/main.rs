@@ -17,6 +17,7 @@
 //! | `hitrate` | the hit rate of a full node, compared with other caches |
 //! | `cluster` | quorum operations of a cluster on this machine, through its facade and through RESP |
 //! | `requests` | round trips, bytes, packets and CPU time of what applications send to a cluster |
+//! | `pipelines` | what ordered pipelines cost a single node: rate, p99 and CPU time beside a reference |
 //! | `counts` | messages, batches, wake-ups and allocations per request; what idle nodes cost |
 //! | `refill` | how fast an idle cluster fills a node, compared with plain TCP |
 //! | `secure` | what TLS, secured links and users' rights cost |
@@ -42,8 +43,8 @@ use clap::{Parser, Subcommand};
 
 use crate::figures::interrupt;
 use crate::measure::{
-    cluster, compare, counts, echo, growth, hostile, idle, long_commands, refill, requests, resp, secure, storage,
-    transports,
+    cluster, compare, counts, echo, growth, hostile, idle, long_commands, pipelines, refill, requests, resp, secure,
+    storage, transports,
 };
 #[cfg(feature = "embedded")]
 use crate::measure::{embed, hitrate, memory, scale};
@@ -69,6 +70,7 @@ enum Command {
     Stalls(long_commands::StallsArgs),
     Cluster(cluster::ClusterArgs),
     Requests(requests::RequestsArgs),
+    Pipelines(pipelines::PipelinesArgs),
     Counts(counts::CountsArgs),
     Refill(refill::RefillArgs),
     Storage(storage::StorageArgs),
@@ -105,6 +107,7 @@ fn main() -> ExitCode {
         Command::Stalls(args) => long_commands::run(args),
         Command::Cluster(args) => cluster::run(args),
         Command::Requests(args) => requests::run(args),
+        Command::Pipelines(args) => pipelines::run(args),
         Command::Counts(args) => counts::run(args),
         Command::Refill(args) => refill::run(args),
         Command::Storage(args) => storage::run(args),

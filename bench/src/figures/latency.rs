@@ -81,6 +81,12 @@ pub(crate) fn median(figures: &[f64]) -> f64 {
     }
 }
 
+/// The median of the ratios of two servers' figures, round by round; `None` if no round has both.
+pub(crate) fn median_ratio(ours: &[f64], theirs: &[f64]) -> Option<f64> {
+    let ratios = Vec::from_iter(ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs));
+    (!ratios.is_empty()).then(|| median(&ratios))
+}
+
 /// The lowest and the highest value.
 pub(crate) fn spread(figures: &[f64]) -> (f64, f64) {
     figures.iter().fold((f64::INFINITY, 0.0), |(low, high), &x| (x.min(low), x.max(high)))
@@ -106,6 +112,8 @@ mod tests {
         assert_eq!(median(&[]), 0.0);
         assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(&[4.0, 1.0, 2.0, 3.0]), 2.5);
+        assert_eq!(median_ratio(&[2.0, 9.0, 4.0], &[1.0, 3.0, 8.0]), Some(2.0));
+        assert_eq!(median_ratio(&[2.0], &[]), None);
         assert_eq!(spread(&[2.0, 1.0, 3.0]), (1.0, 3.0));
     }
 }

@@ -84,6 +84,11 @@ pub(crate) struct HandArgs {
     pub(crate) threads: usize,
 }
 
+/// Whether `--only` chooses a name: it is empty, or has a beginning of the name, in any case.
+pub(crate) fn is_chosen(only: &[String], name: &str) -> bool {
+    only.is_empty() || only.iter().any(|start| name.to_lowercase().starts_with(&start.to_lowercase()))
+}
+
 /// A number that is not 0.
 pub(crate) fn count(text: &str) -> Result<usize, String> {
     match units::number(text)? {

@@ -15,6 +15,7 @@ pub(crate) mod idle;
 pub(crate) mod long_commands;
 #[cfg(feature = "embedded")]
 pub(crate) mod memory;
+pub(crate) mod pipelines;
 pub(crate) mod refill;
 pub(crate) mod requests;
 pub(crate) mod resp;

@@ -105,6 +105,11 @@ impl NodeArgs {
         NodeArgs { part: Some(name), ..self.clone() }
     }
 
+    /// The same settings for another `program`, if there is one.
+    pub(crate) fn with_program(self, program: Option<PathBuf>) -> NodeArgs {
+        NodeArgs { node: program.or(self.node), ..self }
+    }
+
     /// Shards of the cluster.
     pub(crate) fn shards(&self) -> u32 {
         self.shards

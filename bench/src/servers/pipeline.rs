@@ -14,6 +14,15 @@ pub(crate) enum ReplyOutline {
     Error(String),
 }
 
+/// Connects a socket that sends at once, and waits for no longer than `patience` at a time.
+pub(crate) fn patient_stream(addr: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&addr, patience)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(patience))?;
+    stream.set_write_timeout(Some(patience))?;
+    Ok(stream)
+}
+
 /// A connection. It cannot be used after an error.
 #[derive(Debug)]
 pub(crate) struct PipelinedLink {
@@ -24,10 +33,7 @@ pub(crate) struct PipelinedLink {
 impl PipelinedLink {
     /// Connects. The server may be silent for up to `patience` at a time.
     pub(crate) fn connect(addr: SocketAddr, patience: Duration) -> io::Result<PipelinedLink> {
-        let stream = TcpStream::connect_timeout(&addr, patience)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))?;
+        let stream = patient_stream(addr, patience)?;
         Ok(PipelinedLink { socket: BufReader::new(PatientSocket { stream, patience }), scratch: Vec::new() })
     }
 

@@ -74,6 +74,8 @@ pub(crate) struct ReplyReader {
     skip: usize,
     /// Missing elements of the current aggregate, including those of aggregates inside it; 0 outside of one.
     open: u64,
+    /// The first error inside an aggregate that nobody has taken yet.
+    inner_error: Option<String>,
 }
 
 /// The beginning of some bytes.
@@ -92,7 +94,12 @@ enum ReplyFront<'a> {
 impl ReplyReader {
     /// `bodies`: whether values must be collected, to check them.
     pub(crate) fn new(protocol: ServerProtocol, bodies: bool) -> ReplyReader {
-        ReplyReader { protocol, bodies, held: Vec::new(), skip: 0, open: 0 }
+        ReplyReader { protocol, bodies, held: Vec::new(), skip: 0, open: 0, inner_error: None }
+    }
+
+    /// The first error inside an aggregate since the last call, such as that of a command in a transaction.
+    pub(crate) fn take_inner_error(&mut self) -> Option<String> {
+        self.inner_error.take()
     }
 
     /// Takes bytes from the server, and passes each reply that is now complete to `on`.
@@ -175,6 +182,9 @@ impl ReplyReader {
     #[inline]
     fn report(&mut self, reply: ServerReply<'_>, on: &mut impl FnMut(ServerReply<'_>)) {
         if self.open > 0 {
+            if let ServerReply::Error(text) = reply {
+                self.inner_error.get_or_insert_with(|| String::from_utf8_lossy(text).into_owned());
+            }
             self.open -= 1;
             if self.open == 0 {
                 on(ServerReply::Aggregate);
@@ -349,5 +359,13 @@ mod tests {
             assert!(seen(ServerProtocol::Resp, true, bytes, 64).is_err(), "{}", String::from_utf8_lossy(bytes));
         }
         assert!(seen(ServerProtocol::Resp, true, &[b'+'; 200_000], 4096).is_err(), "a line without end");
+    }
+
+    #[test]
+    fn an_error_inside_an_aggregate_can_be_taken_once() {
+        let mut reader = ReplyReader::new(ServerProtocol::Resp, false);
+        reader.feed(b"*2\r\n:1\r\n-OOM full\r\n", &mut |reply| assert_eq!(reply, ServerReply::Aggregate)).unwrap();
+        assert_eq!(reader.take_inner_error().as_deref(), Some("OOM full"));
+        assert_eq!(reader.take_inner_error(), None);
     }
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::figures::failure::RunFailure;
-use crate::servers::child::{ChildServer, ServerRecipe};
+use crate::servers::child::{ChildServer, ServerRecipe, find};
 use crate::servers::link::{ServerAnswer, ServerLink};
 use crate::servers::pin;
 use crate::servers::scratch::ScratchFolder;
@@ -16,6 +16,13 @@ pub(crate) struct ValkeyServers {
 }
 
 impl ValkeyServers {
+    /// Whether there is a program to start. If not, it tells the user that the comparison is skipped.
+    pub(crate) fn is_installed() -> bool {
+        let tell =
+            |_: &RunFailure| eprintln!("gridkv-bench: skipped: valkey-server is not in PATH; install it to compare");
+        find("valkey-server").inspect_err(tell).is_ok()
+    }
+
     /// Starts so many, with an append-only file if there is an `fsync`. The kernel places them: the primary has most of
     /// the work.
     pub(crate) fn start(copies: u8, fsync: Option<&str>) -> Result<ValkeyServers, RunFailure> {

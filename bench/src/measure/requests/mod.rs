@@ -19,12 +19,11 @@ use serde::Serialize;
 use self::loads::{FILLS, LOADS, LoadClient, RequestLoad, crowd};
 use self::stepped::SteppedRelay;
 use crate::figures::failure::RunFailure;
-use crate::figures::latency::median;
+use crate::figures::latency::{median, median_ratio};
 use crate::figures::table::TextTable;
 use crate::figures::{interrupt, units};
-use crate::load::options::count;
+use crate::load::options::{count, is_chosen};
 use crate::measure::rounds::{each_us, in_turn};
-use crate::servers::child::find;
 use crate::servers::nodes::{NodeArgs, NodeProcesses, loopback};
 use crate::servers::valkey::ValkeyServers;
 
@@ -126,9 +125,7 @@ impl RequestsArgs {
     }
 
     fn loads(&self) -> impl Iterator<Item = RequestLoad> {
-        LOADS.into_iter().filter(|load| {
-            self.only.is_empty() || self.only.iter().any(|it| load.name.to_lowercase().starts_with(&it.to_lowercase()))
-        })
+        LOADS.into_iter().filter(|load| is_chosen(&self.only, load.name))
     }
 
     fn count_trips(&self, cases: &mut [RequestCase]) -> Result<(), RunFailure> {
@@ -185,9 +182,7 @@ impl RequestsArgs {
         cases: &mut [RequestCase],
     ) -> Result<(), RunFailure> {
         eprintln!("gridkv-bench: measuring CPU time");
-        let tell =
-            |_: &RunFailure| eprintln!("gridkv-bench: skipped: valkey-server is not in PATH; install it to compare");
-        let rival = find("valkey-server").inspect_err(tell).ok().map(|_| ValkeyServers::start(3, None)).transpose()?;
+        let rival = ValkeyServers::is_installed().then(|| ValkeyServers::start(3, None)).transpose()?;
         clients.extend(rival.as_ref().map(|rival| self.connect(&[rival.primary()], true)).transpose()?);
         let cpu_time = |server: usize| match rival.as_ref().filter(|_| server == 1) {
             Some(rival) => rival.cpu_time(),
@@ -205,8 +200,7 @@ impl RequestsArgs {
                 packets[server].push((sent_packets()? - sent) / requests as f64);
             }
             let middle = |figures: &[f64]| (!figures.is_empty()).then(|| median(figures));
-            let ratios = Vec::from_iter(cpu[0].iter().zip(&cpu[1]).map(|(ours, theirs)| ours / theirs));
-            (row.cpu_us, row.cpu_to_valkey) = (middle(&cpu[0]), middle(&ratios));
+            (row.cpu_us, row.cpu_to_valkey) = (middle(&cpu[0]), median_ratio(&cpu[0], &cpu[1]));
             (row.packets, row.valkey_packets) = (middle(&packets[0]), middle(&packets[1]));
         }
         Ok(())
