@@ -131,7 +131,7 @@ mod scratch;
 pub use bytes::Bytes;
 pub use cluster::Level;
 pub use commands::changes::batch::{Change, ChangeBatch, CollectionEdits, FeedState};
-pub use config::{Config, Io, ReplicationMode, ScanScope, ServerMode};
+pub use config::{Config, Io, PipelineOrder, ReplicationMode, ScanScope, ServerMode};
 pub use data::feed::cursor::ChangeCursor;
 pub use data::values::Values;
 pub use error::{ConfigError, Error, StartError};

@@ -207,6 +207,8 @@ struct ArenaState {
     records: usize,
     /// Bytes of the newest one.
     last_size: usize,
+    /// About the bytes of the longest one so far.
+    longest: usize,
     /// Pages held.
     held: usize,
     /// Bytes held, minus the idle memory that is tolerated.
@@ -252,6 +254,7 @@ impl Arena {
             live: 0,
             records: 0,
             last_size: 0,
+            longest: 0,
             held: 0,
             counted: 0,
             uncounted,
@@ -296,7 +299,13 @@ impl Arena {
         self.state().long_runs > 0
     }
 
-    /// The same for [`buffer::LONG`] bytes.
+    /// No record has many more bytes.
+    #[inline]
+    pub(crate) fn longest_record(&self) -> usize {
+        if self.has_long_records() { self.state().longest } else { self.state().longest.min(LONG) }
+    }
+
+    /// Whether any record has about [`buffer::LONG`] bytes or more.
     #[inline]
     pub(crate) fn has_sliced_records(&self) -> bool {
         self.state().sliced_runs > 0
@@ -482,6 +491,7 @@ impl ArenaState {
     #[cold]
     fn open_slab(&mut self, class: usize, arena: NonNull<ArenaState>) -> *mut Slab {
         let slab = self.vacant(1, false, arena);
+        self.longest = self.longest.max(self.last_size.min(BLOCK));
         // SAFETY: the slab is mapped, and vacant until now.
         unsafe {
             slab.write(Slab { next: slab, before: slab, free: NONE, made: 0, pages: 0, used: 0, class: class as u8 })
@@ -556,6 +566,7 @@ impl ArenaState {
 
     fn run_at(&mut self, size: usize, arena: NonNull<ArenaState>) -> *mut Slab {
         let (slabs, pages) = (slabs_of_run(size), size.div_ceil(self.page));
+        self.longest = self.longest.max(size);
         // SAFETY: spare runs are mapped; `vacant` gives as many slabs as asked for.
         unsafe {
             let same = self.spare.iter().rposition(|&spare| (*spare).made as usize == slabs * SLAB);

@@ -26,6 +26,7 @@ fn cores(number: usize, password: bool) -> Cores {
         max_pending: 5,
         multi_queue: 6,
         are_pipelines_ordered: false,
+        are_runs_ordered: false,
     };
     cores.room = 2;
     cores.password = password.then_some(b"sesame");

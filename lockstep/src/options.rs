@@ -32,9 +32,9 @@ pub(crate) enum Workload {
 pub(crate) enum Demand {
     /// The commands of a pipeline take effect in their order, also on different keys
     Order,
-    /// No other client writes a key between two commands of a pipeline for that key
+    /// No other request comes between plain commands that follow each other in a pipeline
     NoGaps,
-    /// If a write of a pipeline has no effect, neither have the later ones
+    /// If a write of a pipeline is lost, so are the later ones
     Prefix,
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn host(node: usize) -> Ipv4Addr {
 
 /// Settings that one seed in so many gives, with their values.
 const OPTIONAL_SETTINGS: &[(u64, &str, &[&str])] = &[
-    (5, "ordered-pipelines", &["yes"]),
+    (4, "ordered-pipelines", &["yes", "no"]),
     (3, "together-learning", &["no"]),
     (4, "pin-connections", &["yes"]),
     (4, "refuse-parts", &["yes"]),
@@ -85,7 +85,8 @@ impl Scenario {
             delay,
             has_bursts: !chance.one_in(4),
             // No server can keep others out of a pipeline that has not arrived whole.
-            split_one_in: chance.pick(&[0, 3, 20]) * u64::from(!options.demand.contains(&Demand::NoGaps)),
+            split_one_in: chance.pick(if nodes == 1 { &[0, 0, 0, 3, 20] } else { &[0, 3, 20] })
+                * u64::from(!options.demand.contains(&Demand::NoGaps)),
             // A link carries at least 30 MB a second.
             window: chance.pick(&[8 << 10, 64 << 10, 1 << 20]).max(delay as usize / 32),
         };
@@ -112,6 +113,18 @@ impl Scenario {
 
     pub(crate) fn sets(&self, name: &str) -> bool {
         self.settings.contains_key(name)
+    }
+
+    /// What the manual promises for the pipelines of a client, which may have sent `CLIENT ORDERED on`.
+    pub(crate) fn promises(&self, asks_for_order: bool) -> Vec<Demand> {
+        let by_setting = self.settings.get("ordered-pipelines").map_or(!self.is_cluster(), |value| *value == "yes");
+        let has_runs = !self.is_cluster();
+        let arrives_whole = self.links.split_one_in == 0;
+        let has_budget = !self.sets("maxmemory-clients") && !self.sets("output-high-water");
+        [(Demand::Order, true), (Demand::Prefix, has_runs), (Demand::NoGaps, has_runs && arrives_whole && has_budget)]
+            .into_iter()
+            .filter_map(|(rule, holds)| (holds && (asks_for_order || by_setting)).then_some(rule))
+            .collect()
     }
 
     pub(crate) fn is_on_disk(&self) -> bool {
@@ -155,6 +168,7 @@ fn draw_settings(nodes: usize, chance: &mut Chance) -> BTreeMap<&'static str, &'
         0 | 1 => settings.extend([("backend", "file"), fsync]),
         2 => settings.extend([("backend", "tiered"), ("maxmemory", chance.pick(&["2mb", "16mb"])), fsync]),
         3 => settings.extend([("backend", "memory")]),
+        4 if nodes == 1 => settings.extend([("maxmemory", "2mb")]),
         _ => {}
     }
     settings.extend((chance.one_in(5) && nodes > 1).then_some(("secret-file", SECRET_FILE)));

@@ -16,7 +16,7 @@ use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::{EventMark, PREPARATION_MS, RequestName};
 use gridkv_engine::together::TogetherRules;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
-use gridkv_net::frame::{Batch, FrameHead, GroupKey};
+use gridkv_net::frame::{FrameHead, GroupKey};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::WatchedState;
 use gridkv_net::request::{
@@ -478,24 +478,6 @@ impl Dispatch for CoreBackplane<'_> {
         self.state.mesh.keys(to, &head, [GroupKey { hash: hash.0, index: head.index, bytes: key }].into_iter());
     }
 
-    fn has_room_in_sequence(&self) -> bool {
-        self.state.sequence.drafts.has_room(self.state.mesh.budget())
-    }
-
-    fn join_sequence(&mut self, writes: bool, follows: bool) -> FrameHead {
-        let drafts = &mut self.state.sequence.drafts;
-        if !follows {
-            drafts.begin_run(writes, self.core.id, self.core.owners.cores());
-        }
-        FrameHead { conn: self.conn.to_bits(), aux: drafts.run().into(), level: self.level, ..FrameHead::default() }
-    }
-
-    #[inline]
-    fn sequenced_part(&mut self, to: CoreId) -> &mut Batch {
-        self.affinity.note(to, self.core.id);
-        self.state.sequence.drafts.part(to)
-    }
-
     fn start_task(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
         self.note_command(spec, args);
         let is_work = WorkCall::is_for(spec);
@@ -666,6 +648,7 @@ impl Listeners for CoreBackplane<'_> {
         if self.state.messages.late_ticket_of(self.client.label.id).is_some() {
             return Ok(None);
         }
+        self.state.stage_events();
         self.state.messages.publish(TopicKind::of_command(spec.name), args[1], args[2])
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod http;
 mod listening;
 pub(crate) mod memory;
 mod revocation;
+mod runs;
 mod scripts;
 mod strangers;
 pub(crate) mod writes;

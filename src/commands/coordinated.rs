@@ -21,7 +21,7 @@ use crate::clients::{Caller, WorkCall};
 use crate::coordinate::{self, PlacedWork, RoundResults, WorkRound, failed};
 use crate::cores::{CoreRc, Counted};
 use crate::data::atomic::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
-use crate::data::atomic::{DeferredCommand, MessageTurn, WorkHalt, WorkResult, in_database};
+use crate::data::atomic::{DeferredCommand, MessageTurn, WorkError, WorkHalt, WorkResult, in_database};
 use crate::data::replies::error_reply;
 use crate::executor;
 use crate::users::address::OF_CLUSTER;
@@ -77,7 +77,7 @@ async fn finish(core: &CoreRc, caller: &Caller, placed: &PlacedWork, result: Res
     {
         return in_parts(core, caller, Transaction::read(&placed.work.packed).expect("this node has packed it")).await;
     }
-    if matches!(&result, Err(WorkHalt::Error(text)) if text.starts_with("UNKNOWN")) {
+    if matches!(&result, Err(WorkHalt::Error(WorkError::Unknown(_)))) {
         messages::on_unknown_result(core, &placed.work.packed);
     }
     reply_of(core, caller, result, placed.work.is_limited).await
@@ -154,7 +154,7 @@ async fn with_answers(core: &CoreRc, caller: &Caller, round: &WorkRound) -> Roun
         match results.pop_if(|(last, _)| matches!(last, Err(WorkHalt::Asks(_)))) {
             Some((Err(WorkHalt::Asks(open)), _)) if results.is_empty() => {
                 if round[0].answers().len() == MOST_ANSWERS {
-                    return failed(1, TOO_MANY_QUESTIONS);
+                    return failed(1, &WorkError::Refused(TOO_MANY_QUESTIONS.into()));
                 }
                 let answer = ask_node(core, caller, open.question).await;
                 round[0].answers().push(answer);

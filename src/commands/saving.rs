@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_engine::command::Spec;
-use gridkv_engine::disk::{BackupSummary, LogCut, is_backup_name};
+use gridkv_engine::disk::{BackupSummary, JointCut, LogCut, is_backup_name};
 use gridkv_engine::reply::Reply;
 use serde_json::json;
 
@@ -202,9 +202,8 @@ pub(super) async fn write_metrics(core: &CoreRc, page: &mut MetricsPage) {
 
 /// The length of each core's log at one moment.
 async fn cut_all(core: &CoreRc) -> Option<Vec<LogCut>> {
-    for moment in 1..=MOMENTS as u32 {
+    for _ in 0..MOMENTS {
         let (after, (answer, answers)) = (Instant::now() + AHEAD, flume::bounded(core.topology.cores()));
-        core.topology.joint_turns.take().quiet = Some(after - AHEAD / 8 * moment.min(8)..after);
         let ask = move |core: &CoreRc| {
             let kept = &mut core.state.borrow_mut().kept;
             kept.as_mut().is_some_and(|kept| kept.cut_after(after, answer.clone()))
@@ -214,10 +213,7 @@ async fn cut_all(core: &CoreRc) -> Option<Vec<LogCut>> {
             while cuts.len() < core.topology.cores() {
                 cuts.push(answers.recv_async().await.ok()?);
             }
-            // Otherwise a change of several cores was under way.
-            if cuts.iter().all(|(_, joint_changes)| *joint_changes == cuts[0].1) {
-                return Some(cuts.into_iter().map(|(cut, _)| cut).collect());
-            }
+            return Some(JointCut::whole(cuts));
         }
     }
     None

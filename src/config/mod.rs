@@ -391,7 +391,10 @@ pub struct RequestLimits {
     pub max_connections: u32,
     /// How long a client may be idle before it is disconnected; 0 means no limit. Default: 0.
     pub timeout: Duration,
-    /// Whether each request of a connection takes effect only after all earlier ones, whatever its keys. Default: no.
+    /// Whether each request of a connection takes effect only after all earlier ones, whatever its keys.
+    /// Default: [`PipelineOrder::Auto`].
+    pub pipeline_order: PipelineOrder,
+    /// True means [`PipelineOrder::On`], whatever `pipeline_order` says. Default: no.
     pub ordered_pipelines: bool,
     /// Whether a request that cannot run as one step is refused, instead of running in parts. Default: no.
     pub refuse_parts: bool,
@@ -400,6 +403,31 @@ pub struct RequestLimits {
     pub split_commands: bool,
     /// Whether a connection stays on the core that has accepted it. Default: no.
     pub pin_connections: bool,
+}
+
+impl RequestLimits {
+    /// What its two fields about the order say together.
+    pub(crate) fn order(&self) -> PipelineOrder {
+        if self.ordered_pipelines { PipelineOrder::On } else { self.pipeline_order }
+    }
+
+    pub(crate) fn set_order(&mut self, order: PipelineOrder) {
+        (self.pipeline_order, self.ordered_pipelines) = (order, order == PipelineOrder::On);
+    }
+}
+
+/// Whether the commands of a Redis client take effect in the order in which it has sent them, whatever their keys.
+/// `CLIENT ORDERED` chooses for one connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PipelineOrder {
+    /// `On` while the node is alone, unless it has core ports, `split_commands`, or the rule `loose`. Otherwise `Off`.
+    #[default]
+    Auto,
+    /// They do. On a node that is alone, the plain commands that arrive together also run without a gap.
+    On,
+    /// Only the commands for one key do.
+    Off,
 }
 
 /// The former name of [`RequestLimits`].
@@ -420,6 +448,7 @@ impl Default for RequestLimits {
             multi_queue: 1 << 16,
             max_connections: 10_000,
             timeout: Duration::ZERO,
+            pipeline_order: PipelineOrder::Auto,
             ordered_pipelines: false,
             refuse_parts: false,
             split_commands: false,

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock;
 use crate::config::table::{SETTINGS, SettingPlace, SettingValue, instead_of, meant};
 use crate::config::{Config, Fsync, REQUEST_OVERHEAD};
-use crate::config::{ScanScope, ServerMode};
+use crate::config::{PipelineOrder, ScanScope, ServerMode};
 
 /// Facts that are fixed when a node starts; shared by its cores.
 #[derive(Debug)]
@@ -200,6 +200,15 @@ impl Settings {
     pub(crate) fn is_slow(&self, took: Duration) -> bool {
         self.config.slowlog_threshold.is_some_and(|least| took >= least)
             || self.config.latency_threshold().is_some_and(|least| took >= least)
+    }
+
+    /// Whether pipelines are ordered while the node is alone.
+    pub(crate) fn orders_runs(&self) -> bool {
+        let Config { limits, core_ports, .. } = &self.config;
+        match limits.order() {
+            PipelineOrder::Auto => *core_ports == 0 && !limits.split_commands && !self.together.is_loose(),
+            order => order == PipelineOrder::On,
+        }
     }
 
     /// Checks changes one after the other without applying them.
@@ -568,6 +577,31 @@ pub(crate) mod tests {
             settings.apply(1, &same);
             assert_eq!(parameter.get(&settings), before, "{}", parameter.name());
         }
+    }
+
+    #[test]
+    fn pipelines_are_ordered_unless_a_setting_asks_for_speed() {
+        for (changes, is_ordered, shown) in [
+            ("", true, "auto no"),
+            ("split-commands=yes", false, "auto no"),
+            ("split-commands=yes pipeline-order=on", true, "on yes"),
+            ("split-commands=yes ordered-pipelines=yes", true, "on yes"),
+            ("ordered-pipelines=no", false, "off no"),
+            ("ordered-pipelines=yes pipeline-order=off", false, "off no"),
+            ("ordered-pipelines=no pipeline-order=auto", true, "auto no"),
+        ] {
+            let mut settings = settings();
+            for (stamp, (name, value)) in (1..).zip(changes.split(' ').filter_map(|it| it.split_once('='))) {
+                settings.apply(stamp, &[change(name, value)]);
+            }
+            let found = ["pipeline-order", "ordered-pipelines"].map(|name| get(&settings, name)).join(" ");
+            assert_eq!((settings.orders_runs(), &*found), (is_ordered, shown), "{changes}");
+        }
+        let mut settings = settings();
+        settings.config.core_ports = 7000;
+        assert!(!settings.orders_runs());
+        settings.config.limits.ordered_pipelines = true;
+        assert!(settings.orders_runs());
     }
 
     #[test]

@@ -35,9 +35,9 @@ use crate::error::ConfigError;
 
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{
-    Address, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers,
-    Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size, SocketPath, Text, Threshold,
-    Time, TlsUse, YesNo,
+    Address, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OrderSwitch, OtherAddress,
+    Password, Path, Peers, Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size,
+    SocketPath, Text, Threshold, Time, TlsUse, YesNo,
 };
 
 /// The configuration of a program that runs one node. The program completes `node` from the other fields: cluster,
@@ -317,9 +317,17 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "ordered_pipelines",
         group: DATA,
-        at: Running("ordered-pipelines", |c| YesNo(&mut c.limits.ordered_pipelines)),
-        help: "Let each command of a pipeline take effect after all earlier ones, not only after those for its keys",
-        more: "`CLIENT ORDERED` chooses for one connection. See [CONSISTENCY](CONSISTENCY.md#the-order-of-a-pipeline).",
+        at: Running("ordered-pipelines", |c| OrderSwitch(&mut c.limits)),
+        help: "Another way to set `pipeline_order`: `yes` is `on`, and `no` is `off`",
+        more: "",
+    },
+    Setting {
+        name: "pipeline_order",
+        group: DATA,
+        at: Running("pipeline-order", |c| Order(&mut c.limits)),
+        help: "Whether the commands of a pipeline take effect in their order, even if their keys differ",
+        more: "`auto` is `on` while a node is alone, unless it has `core_ports`, `split_commands` or the rule `loose`. \
+               `CLIENT ORDERED` chooses for one connection. See [CONSISTENCY](CONSISTENCY.md#the-order-of-a-pipeline).",
     },
     Setting {
         name: "refuse_parts",
@@ -742,7 +750,7 @@ pub static SETTINGS: &[Setting] = &[
         group: LIMITS,
         at: Node(|c| Count(&mut c.limits.max_pending)),
         help: "Maximum number of requests of one connection that other cores work on at a time; further ones wait",
-        more: "",
+        more: "The plain commands of an [ordered pipeline](CONSISTENCY.md#the-order-of-a-pipeline) count as one.",
     },
     Setting {
         name: "multi_queue",
@@ -893,7 +901,8 @@ impl Setting {
             Text(_) => "NAME",
             Millis(_) | Seconds(_) | Threshold(_) | Time(_) => "TIME",
             TlsUse(_) => "off|optional|required",
-            YesNo(_) => "yes|no",
+            Order(_) => "auto|on|off",
+            OrderSwitch(_) | YesNo(_) => "yes|no",
         }
     }
 
@@ -904,7 +913,7 @@ impl Setting {
 
     /// Whether the flag may stand without a value, which then is `yes`.
     pub fn is_switch(&self) -> bool {
-        matches!(self.value(&mut ProcessConfig::default()), YesNo(_))
+        matches!(self.value(&mut ProcessConfig::default()), OrderSwitch(_) | YesNo(_))
     }
 
     /// Whether its digits are octal. A file must have them as text: a number there may be written in any base.

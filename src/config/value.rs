@@ -13,14 +13,15 @@ use gridkv_net::text::{bare, is_blank};
 
 use super::units::{digits, format_size, parse_size, parse_time};
 use super::{
-    Config, CoreSet, Fsync, Io, LinkProtection, ReplicationMode, ScanScope, Secret, ServerMode, TlsMode, parse_path,
+    Config, CoreSet, Fsync, Io, LinkProtection, PipelineOrder, ReplicationMode, RequestLimits, ScanScope, Secret,
+    ServerMode, TlsMode, parse_path,
 };
 use crate::error::ConfigError;
 
 use SettingValue::{
-    Address, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers,
-    Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size, SocketPath, Text, Threshold,
-    Time, TlsUse, YesNo,
+    Address, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OrderSwitch, OtherAddress,
+    Password, Path, Peers, Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size,
+    SocketPath, Text, Threshold, Time, TlsUse, YesNo,
 };
 
 /// A reference to a field. The variant says how people write the value, and how Redis does if that differs.
@@ -53,6 +54,10 @@ pub(crate) enum SettingValue<'a> {
     Peers(&'a mut LinkProtection),
     /// Of a file, in octal: `770`.
     Permissions(&'a mut u32),
+    /// `auto`, `on`, `off`.
+    Order(&'a mut RequestLimits),
+    /// The same as `yes` or `no`. It has no value for `auto`, which `CONFIG GET` shows as `no`.
+    OrderSwitch(&'a mut RequestLimits),
     /// An eviction policy, by its Redis name.
     Policy(&'a mut EvictionPolicy),
     /// The number of a port.
@@ -115,8 +120,10 @@ impl SettingValue<'_> {
             Err(ConfigError::new(name, format!("{text:?} is none of the choices"))
                 .with_hint(format!("write {choices}")))
         };
-        let may_be_empty =
-            matches!(self, Events(_) | Names(_) | Nodes(_) | Password(_) | SocketPath(_) | Text(_) | YesNo(_));
+        let may_be_empty = matches!(
+            self,
+            Events(_) | Names(_) | Nodes(_) | OrderSwitch(_) | Password(_) | SocketPath(_) | Text(_) | YesNo(_)
+        );
         if text.is_empty() && !may_be_empty {
             let hint = "give a value, or leave the setting out; a variable that is not set is empty in a script";
             return Err(ConfigError::new(name, "the value is empty").with_hint(hint));
@@ -190,6 +197,18 @@ impl SettingValue<'_> {
                     _ => return none_of("`auto` or `standalone`"),
                 };
             }
+            Order(place) => place.set_order(match word.as_str() {
+                "auto" => PipelineOrder::Auto,
+                "on" => PipelineOrder::On,
+                "off" => PipelineOrder::Off,
+                _ => return none_of("`auto`, `on` or `off`"),
+            }),
+            OrderSwitch(place) if text.is_empty() => place.set_order(PipelineOrder::Auto),
+            OrderSwitch(place) => {
+                let mut is_on = false;
+                YesNo(&mut is_on).read(name, written)?;
+                place.set_order(if is_on { PipelineOrder::On } else { PipelineOrder::Off });
+            }
             Scope(place) => {
                 *place = match word.as_str() {
                     "auto" => ScanScope::Auto,
@@ -260,6 +279,9 @@ impl SettingValue<'_> {
             }),
             IoDriver(place) => Some(place.to_string()),
             Names(place) | Nodes(place) => (!place.is_empty()).then(|| place.join(",")),
+            Order(place) => Some(format!("{:?}", place.order()).to_ascii_lowercase()),
+            OrderSwitch(place) if place.order() == PipelineOrder::Auto => None,
+            OrderSwitch(place) => YesNo(&mut (place.order() == PipelineOrder::On)).write(),
             OtherAddress(place) => place.map(|address| address.to_string()),
             Password(_) => None,
             Path(place) | SocketPath(place) => place.as_ref().map(|path| path.display().to_string()),
@@ -286,6 +308,7 @@ impl SettingValue<'_> {
         match self {
             // Rounded up, as are seconds, because 0 has another meaning.
             Millis(place) => place.as_micros().div_ceil(1000).to_string(),
+            OrderSwitch(place) => YesNo(&mut (place.order() == PipelineOrder::On)).write_for_redis(),
             Password(place) => place.as_ref().map_or("", |_| HIDDEN).to_owned(),
             Seconds(place) => place.as_millis().div_ceil(1000).to_string(),
             Size(place) => place.get().to_string(),

@@ -67,7 +67,7 @@ impl Detour {
             return DetourReply::new(ReplyStatus::Value, 0, &version_bytes(Version::ZERO));
         };
         let results = AssertUnwindSafe(super::run(core, &WorkRound::from([work]))).catch_unwind().await;
-        match results.map_or(Err(WorkHalt::Error(PANIC_REPLY.into())), |mut all| all.swap_remove(0).0) {
+        match results.map_or(Err(WorkHalt::refused(PANIC_REPLY)), |mut all| all.swap_remove(0).0) {
             Ok(result) if self.is_encoded => {
                 // The replies of a command's parts are merged by this number.
                 let aux = if result.reply.starts_with(b":") { DetourReply::scalar(&result.reply).aux } else { 0 };
@@ -75,8 +75,11 @@ impl Detour {
             }
             Ok(result) => DetourReply::scalar(&result.reply),
             Err(halt) => {
+                let has_failed = match &halt {
+                    WorkHalt::Error(error) => error.is_outage(),
+                    halt => !matches!(halt, WorkHalt::AllShards(_) | WorkHalt::TooLarge),
+                };
                 let text = halt.into_text();
-                let has_failed = ["TRYAGAIN", "UNKNOWN", "CLUSTERDOWN"].iter().any(|code| text.starts_with(code));
                 DetourReply { has_failed, ..DetourReply::new(ReplyStatus::Error, 0, text.as_bytes()) }
             }
         }

@@ -42,10 +42,9 @@ pub(crate) use round::{RoundResults, WorkRound, failed};
 pub(crate) use spanning::{finish_overdue, first_round, flush, flush_cores, layout};
 pub(crate) use work::{PlacedWork, source_of};
 
-use crate::cluster::requests::NO_LOG;
 use crate::cores::CoreRc;
-use crate::data::atomic::WorkHalt;
-use crate::data::moved::{MOVED, STILL_MOVING};
+use crate::data::atomic::{WorkError, WorkHalt};
+use crate::data::moved::STILL_MOVING;
 use crate::executor;
 use work::KeySet;
 
@@ -84,7 +83,7 @@ pub(crate) async fn run(core: &CoreRc, round: &WorkRound) -> RoundResults {
         };
         match tried {
             Ok(mut results) => {
-                results.pop_if(|(last, _)| matches!(last, Err(WorkHalt::Error(text)) if text == MOVED));
+                results.pop_if(|(last, _)| matches!(last, Err(WorkHalt::Error(WorkError::Moved))));
                 if !results.is_empty() {
                     return results;
                 }
@@ -99,7 +98,7 @@ pub(crate) async fn run(core: &CoreRc, round: &WorkRound) -> RoundResults {
             Err(WorkRetry::Moved) => executor::sleep(TRIES.1).await,
         }
     }
-    failed(1, if names > 0 { STILL_MOVING } else { NO_LOG })
+    failed(1, &if names > 0 { WorkError::Unavailable(STILL_MOVING.into()) } else { WorkError::NoLog })
 }
 
 /// Waits for a newer layout than that of work which has been refused so many times.

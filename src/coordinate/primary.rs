@@ -13,10 +13,10 @@ use super::leased::LeasedWork;
 use super::round::{RoundResults, WorkRound, failed, on_one_core};
 use super::work::{KeySet, PlacedWork};
 use super::{Coordination, WorkRetry, copies, spanning};
-use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, NO_LOG, ShardOrder, ShareKind, error_in, level_of};
+use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, ShardOrder, ShareKind, error_in, level_of};
 use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
-use crate::data::atomic::{CORE_LOST, WorkHalt, WorkResult, read_result};
+use crate::data::atomic::{WorkError, WorkHalt, WorkResult, read_result};
 use crate::data::share::ShareRequest;
 
 const LEADERLESS: &str = "ERR a leaderless cluster runs no script that uses keys: switch it to the replicated log with \
@@ -53,7 +53,7 @@ impl OnPrimary<'_> {
                 let results = spanning::run(core, round, false).await;
                 return match results.first() {
                     None => Err(WorkRetry::Apart),
-                    Some((Err(WorkHalt::Error(text)), _)) if text == NO_LOG => Err(WorkRetry::Moved),
+                    Some((Err(WorkHalt::Error(WorkError::NoLog)), _)) => Err(WorkRetry::Moved),
                     Some(_) => Ok(results),
                 };
             }
@@ -73,16 +73,16 @@ impl OnPrimary<'_> {
             && keys.shard(keyspace).is_none()
             && Transaction::read(&placed.work.packed).is_ok_and(splits)
         {
-            return Ok(failed(1, NOW_SHARED));
+            return Ok(failed(1, &WorkError::Unavailable(NOW_SHARED.into())));
         } else if core.state.borrow().settings.is_leaderless {
-            return Ok(failed(1, LEADERLESS));
+            return Ok(failed(1, &WorkError::Refused(LEADERLESS.into())));
         }
         let result = match at_primary(core, hash, placed, placed.work.to_bytes(false)).await {
             Err(WorkHalt::NoSource) => at_primary(core, hash, placed, placed.work.to_bytes(true)).await,
             result => result,
         };
         match result {
-            Err(WorkHalt::Error(text)) if text == NO_LOG => Err(WorkRetry::Moved),
+            Err(WorkHalt::Error(WorkError::NoLog)) => Err(WorkRetry::Moved),
             result => Ok(vec![(result, began.elapsed())]),
         }
     }
@@ -101,20 +101,20 @@ async fn in_one_shard(
         let works = round.iter().enumerate().map(|(nth, placed)| placed.work.to_bytes(has_sources && nth == 0));
         let request = ShareRequest::Works(&joined(works)).to_bytes();
         if request.len() >= MAX_MESSAGE {
-            return Ok(failed(1, LONG_COMMAND));
+            return Ok(failed(1, &WorkError::Refused(LONG_COMMAND.into())));
         }
         results = match host.request(ShareKind::Write, vec![(shard, request)]).await.swap_remove(0) {
             Ok(reply) => read_results(&reply.bytes, round.len()),
             // Any of them may have run.
-            Err(text) if text.starts_with("UNKNOWN") => return Ok(failed(round.len(), &text)),
-            Err(text) => vec![Err(WorkHalt::Error(text))],
+            Err(error @ WorkError::Unknown(_)) => return Ok(failed(round.len(), &error)),
+            Err(error) => vec![Err(error.into())],
         };
         if !matches!(results[0], Err(WorkHalt::NoSource)) {
             break;
         }
     }
     // A work that has halted behind others begins the next round.
-    let is_final = |halt: &WorkHalt| matches!(halt, WorkHalt::Error(text) if text != NO_LOG);
+    let is_final = |halt: &WorkHalt| matches!(halt, WorkHalt::Error(error) if *error != WorkError::NoLog);
     match results.pop_if(|last| last.as_ref().is_err_and(|halt| !is_final(halt))) {
         Some(Err(WorkHalt::Beyond(_) | WorkHalt::Locked)) | None => {}
         Some(_) if results.is_empty() => return Err(WorkRetry::Moved),
@@ -129,22 +129,22 @@ async fn in_one_shard(
 /// The results in the reply to a request with so many works; at least one.
 fn read_results(reply: &[u8], works: usize) -> Vec<Result<WorkResult, WorkHalt>> {
     let read = |field: &[u8]| match field {
-        [1, text @ ..] => Err(WorkHalt::Error(String::from_utf8_lossy(text).into_owned())),
+        [1, text @ ..] => Err(WorkError::decode(String::from_utf8_lossy(text)).into()),
         _ => read_result(field.get(1..).unwrap_or_default()),
     };
     match fields(reply).filter(|all| (1..=works).contains(&all.len())) {
         Some(all) => all.into_iter().map(read).collect(),
-        None => (0..works).map(|_| Err(WorkHalt::Error(error_in(reply)))).collect(),
+        None => (0..works).map(|_| Err(WorkError::decode(error_in(reply)).into())).collect(),
     }
 }
 
 async fn at_primary(core: &CoreRc, hash: KeyHash, placed: &PlacedWork, work: Vec<u8>) -> Result<WorkResult, WorkHalt> {
     if work.len() >= MAX_MESSAGE {
-        return Err(WorkHalt::Error(LONG_COMMAND.into()));
+        return Err(WorkHalt::refused(LONG_COMMAND));
     }
     let (shard, owner) = (core.topology.owners.keyspace().shard(hash), core.topology.owners.owner_of(hash));
     let (level, layout) = (level_of(placed.level), placed.layout);
     let order = move |core: &CoreRc| core.order_shard(shard, ShardOrder::Work(&work, layout), level);
-    let ordered = on_core(core, owner.index(), order).await.ok_or_else(|| WorkHalt::Error(CORE_LOST.into()))?;
-    read_result(&ordered.await.map_err(WorkHalt::Error)?)
+    let ordered = on_core(core, owner.index(), order).await.ok_or_else(WorkError::core_lost)?;
+    read_result(&ordered.await.map_err(WorkError::decode)?)
 }

@@ -9,7 +9,7 @@ use super::work::PlacedWork;
 use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
 use crate::data::CoreState;
-use crate::data::atomic::{self, CORE_LOST, KeySpan, ROUND_BYTES, ROUND_SLICE, WorkHalt, WorkReach, WorkResult};
+use crate::data::atomic::{self, KeySpan, ROUND_BYTES, ROUND_SLICE, WorkError, WorkHalt, WorkReach, WorkResult};
 use crate::data::pace::SLICE;
 use crate::data::run::{Runner, time_of};
 
@@ -19,8 +19,8 @@ pub(crate) type WorkRound = Arc<[PlacedWork]>;
 /// The results of the first works of a round, at least one, each with its time.
 pub(crate) type RoundResults = Vec<(Result<WorkResult, WorkHalt>, Duration)>;
 
-pub(crate) fn failed(works: usize, text: &str) -> RoundResults {
-    (0..works).map(|_| (Err(WorkHalt::Error(text.into())), Duration::ZERO)).collect()
+pub(crate) fn failed(works: usize, error: &WorkError) -> RoundResults {
+    (0..works).map(|_| (Err(error.clone().into()), Duration::ZERO)).collect()
 }
 
 /// Runs works until one halts or defers commands, or they have used their time or bytes. If it `reads_copies`, they
@@ -28,6 +28,7 @@ pub(crate) fn failed(works: usize, text: &str) -> RoundResults {
 pub(super) fn run_round(state: &mut CoreState, works: &[PlacedWork], reads_copies: bool) -> RoundResults {
     let (began, mut spent, mut bytes, mut results) =
         (Instant::now(), Duration::ZERO, 0, Vec::with_capacity(works.len()));
+    state.before_script();
     for placed @ PlacedWork { work, level, .. } in works {
         if !reads_copies {
             state.read_clock();
@@ -60,7 +61,7 @@ pub(super) async fn on_one_core(core: &CoreRc, home: CoreId, round: &WorkRound, 
         (results, core.logged())
     };
     let Some((results, logged)) = on_core(core, home.index(), run).await else {
-        return failed(most, CORE_LOST);
+        return failed(most, &WorkError::core_lost());
     };
-    if results[0].0.is_err() || logged.await { results } else { failed(results.len(), CORE_LOST) }
+    if results[0].0.is_err() || logged.await { results } else { failed(results.len(), &WorkError::core_lost()) }
 }

@@ -5,7 +5,8 @@
 //! end, and a write makes a transaction that has read its keys begin again. The task then gives way at its next
 //! `await`, so that it cannot hinder the transaction for ever.
 //!
-//! A sequenced write of the key runs first if it has all its votes. Otherwise it is refused, and takes locks.
+//! A run that writes the key comes first if it has all its votes. Otherwise it is refused, and comes again. So a core
+//! on which such code has ever run votes on all runs that write.
 //!
 //! Not here: locks and shares ([`super::transactions`]).
 
@@ -29,6 +30,13 @@ const LONGEST_GIVING_WAY: Duration = Duration::from_secs(10);
 pub(crate) const BETWEEN_LOOKS: Duration = Duration::from_micros(100);
 
 impl Core {
+    /// Call it before code of the application gets the means to use keys in place.
+    pub(crate) fn before_work_in_place(&self) {
+        if !std::mem::replace(&mut self.state.borrow_mut().sequence.has_code_in_place, true) {
+            self.guard_keys(NewParts::Refused);
+        }
+    }
+
     /// Call it before code of the application uses an inner key in place.
     #[cold]
     #[inline(never)]

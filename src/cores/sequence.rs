@@ -6,10 +6,6 @@
 //!
 //! Not here: what a share does ([`super::transactions`]), and what a part does ([`crate::data::sequenced`]).
 
-use std::time::Instant;
-
-use gridkv_net::sequence::ALL_RUNS;
-
 use super::Core;
 use crate::clock::unix_ms;
 use crate::data::locks::DecidedShare;
@@ -79,6 +75,14 @@ impl Core {
         }
     }
 
+    /// Has all runs that write here wait for this core's vote, for a while. Call it before keys are locked.
+    pub(crate) fn guard_keys(&self, new: NewParts) {
+        let was_down = self.state.borrow_mut().raise_guard();
+        if was_down {
+            self.follow_sequence(new);
+        }
+    }
+
     /// A ballot that is complete at the beginning has its number after the first pass, and so runs in the second.
     #[inline(never)]
     pub(super) fn follow_sequence(&self, new: NewParts) {
@@ -89,11 +93,11 @@ impl Core {
             state.locks.shares.extend(self.topology.inboxes[self.id.index()].take_shares());
             state.take_parts(new == NewParts::Welcome && !self.is_log_closed.get());
             let (steps, has_later) = take_steps(&mut state.sequence, &mut state.locks.shares, last);
-            for (_, step) in steps {
+            for (number, step) in steps {
                 has_unlocked |= matches!(step, NumberedStep::Share(_));
                 match step {
-                    NumberedStep::Share(share) => self.run_share(state, share),
-                    NumberedStep::Part(part) => state.run_sequenced(part, new == NewParts::Welcome),
+                    NumberedStep::Share(share) => self.run_share(state, number, share),
+                    NumberedStep::Part(part) => state.run_sequenced(number, part, new == NewParts::Welcome),
                 }
             }
             if !has_later {
@@ -113,19 +117,16 @@ impl Core {
     /// Sends the commands that the connections have begun in this turn.
     #[inline(never)]
     pub(crate) fn send_sequenced(&self) {
-        let refused = || {
-            let is_quiet =
-                self.topology.joint_turns.take().quiet.as_ref().is_some_and(|it| it.contains(&Instant::now()));
-            if is_quiet { ALL_RUNS } else { 0 }
-        };
         let state = &mut *self.state.borrow_mut();
-        while let Some(batch) = state.send_draft(refused) {
-            // With its own vote in, a single sibling decides at once.
-            let known = state.sequence.held.len();
-            state.take_parts(true);
-            let CoreSequence { lanes, held, .. } = &mut state.sequence;
-            held[known..].iter().for_each(|part| _ = lanes.number(&part.batch));
-            lanes.announce(&batch);
+        while let Some(batch) = state.send_draft() {
+            if batch.voters.contains(&self.id) {
+                // With its own vote in, a single sibling decides at once.
+                let known = state.sequence.held.len();
+                state.take_parts(true);
+                let CoreSequence { lanes, held, .. } = &mut state.sequence;
+                held[known..].iter().for_each(|part| _ = lanes.number(&part.batch));
+            }
+            state.sequence.lanes.announce(&batch);
         }
     }
 }

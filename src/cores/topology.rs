@@ -12,7 +12,7 @@ use crate::cluster::busy::BusyBoard;
 use crate::cluster::control::ControlInput;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::permits::TaskPermits;
-use crate::cores::transactions::JointTurns;
+use crate::cores::transactions::LogClosing;
 use crate::data::atomic::repeats::RecentOrders;
 use crate::data::atomic::sources::KnownScripts;
 use crate::data::flush::Flushes;
@@ -34,7 +34,7 @@ pub(crate) struct Topology {
     pub(crate) flushes: Arc<Flushes>,
     /// Lets one order about following run at a time, whichever cores they come to.
     pub(crate) following_orders: TaskPermits,
-    pub(crate) joint_turns: JointTurns,
+    pub(crate) log_closing: LogClosing,
     /// Lets one change of the layout of keys run at a time.
     pub(crate) layout_changes: TaskPermits,
     /// Whether a core has samples for learning which keys are used together.
@@ -82,7 +82,7 @@ impl Topology {
             following_orders: TaskPermits::new(1),
             function_changes: TaskPermits::new(1),
             unsaved_functions: AtomicU64::new(0),
-            joint_turns: JointTurns::default(),
+            log_closing: LogClosing::default(),
             shares_catalog: AtomicBool::new(false),
             catalog_changes: TaskPermits::new(1),
             catalog_updates: TaskPermits::new(1),

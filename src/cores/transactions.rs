@@ -5,17 +5,15 @@
 //!               ── decide: all shares enter the inboxes at once ──▶ each runs its share, and releases
 //! ```
 //!
-//! No core waits for another. On disk a change of several cores is a [joint](gridkv_engine::disk) one: all logs get
-//! its number. They get those numbers in one order, which is that of the node's [sequence](super::sequence).
+//! No core waits for another. On disk a change of several cores is a [joint](gridkv_engine::disk) one, with its number
+//! of the node's [sequence](super::sequence).
 //!
 //! Not here: who gets a lock ([`crate::data::locks`]), the course of a transaction (`coordinate/spanning/`), and code
 //! that cannot wait for a lock ([`super::in_place`]).
 
-use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
 
 use futures_channel::oneshot;
 use gridkv_cluster::spanning::step::{LockScope, StepReply};
@@ -23,6 +21,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::command::{Flags, Route};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, Reservation};
 use gridkv_net::request::packed::Transaction;
@@ -38,21 +37,12 @@ use crate::data::terms::ReplyTerms;
 use crate::data::{CoreState, room};
 use crate::error::PANIC_REPLY;
 
-/// When joint changes may be decided.
+/// Whether a log is about to end, and would lack its part of a joint change. A transaction holds it while it decides.
 #[derive(Default)]
-pub(crate) struct JointOrder {
-    /// A log is about to end, and would lack its part.
-    pub(crate) is_closed: bool,
-    /// A backup takes its moment at the end of this time, when no joint change should be under way.
-    pub(crate) quiet: Option<Range<Instant>>,
-}
+pub(crate) struct LogClosing(Mutex<bool>);
 
-/// The node's [`JointOrder`].
-#[derive(Default)]
-pub(crate) struct JointTurns(Mutex<JointOrder>);
-
-impl JointTurns {
-    pub(crate) fn take(&self) -> MutexGuard<'_, JointOrder> {
+impl LogClosing {
+    pub(crate) fn take(&self) -> MutexGuard<'_, bool> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -76,6 +66,7 @@ impl Core {
         scope: &LockScope<'_>,
     ) -> (Vec<u8>, Option<oneshot::Receiver<()>>) {
         // Their locks would only be in the way.
+        self.guard_keys(NewParts::Welcome);
         self.take_shares(NewParts::Welcome);
         self.follow_layout();
         let state = &mut *self.state.borrow_mut();
@@ -106,6 +97,7 @@ impl Core {
     pub(super) fn run_share(
         &self,
         state: &mut CoreState,
+        number: u64,
         DecidedShare { owner, share, time, joint, done }: DecidedShare,
     ) {
         let locked_at = state.lock_place().release(&owner);
@@ -119,8 +111,8 @@ impl Core {
         });
         owner.terms.author.into_iter().for_each(|author| author.sign(&mut state.store, mark));
         state.store.keep_arrivals(state.now);
-        if let Some((kept, time)) = state.kept.as_mut().zip(joint) {
-            kept.keep_joint(&mut state.store, time);
+        if let Some((kept, joint)) = state.kept.as_mut().zip(joint) {
+            kept.keep_joint(&mut state.store, (number, &joint), Hlc::at(time));
         }
         if state.store.entries().has_layout_news() {
             // The decision is whole only when all cores have their shares.
@@ -155,7 +147,7 @@ impl Core {
 
     /// Call it before the log ends, so that it has a part of each joint change.
     pub(crate) fn close_joint_changes(&self) {
-        self.topology.joint_turns.take().is_closed = true;
+        *self.topology.log_closing.take() = true;
         self.is_log_closed.set(true);
         self.state.borrow().sequence.held.iter().for_each(|part| _ = part.batch.ballot.veto(ALL_RUNS));
         self.follow_sequence(NewParts::Refused);

@@ -19,7 +19,7 @@ impl CoreState {
     pub(crate) fn invariants(&self, has_shares: impl Fn() -> bool, is_stopping: impl Fn() -> bool) {
         self.locks.invariants(&self.store, has_shares);
         self.cold.invariants(&self.store);
-        self.sequence.invariants();
+        self.sequence.invariants(!self.store.pins().is_empty() && self.solo);
         self.blocked.callers.invariants();
         // A core that has stopped drops its callers, and tells nobody.
         assert!(!self.blocked.lines.has_orphan() || is_stopping(), "a place at a key ends with its blocking command");
@@ -31,7 +31,7 @@ impl CoreState {
             || !self.cold.is_empty()
             || !self.blocked.is_empty()
             || self.sequence.is_active()
-            || self.sequence.has_work()
+            || self.sequence.has_work(u64::MAX)
             || self.messages.owes_confirmations()
     }
 }

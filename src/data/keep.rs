@@ -16,7 +16,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
-use gridkv_engine::disk::{DataDirectory, DiskSpace, DiskUpkeep, FileRead, Log, LogCut, NoteReader, Restored};
+use gridkv_engine::disk::{
+    DataDirectory, DiskSpace, DiskUpkeep, FileRead, JointChange, JointCut, Log, LogCut, NoteReader, Restored,
+};
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::Store;
 
@@ -91,15 +93,12 @@ pub(crate) struct CoreLog {
 /// Names of backups that a node makes by itself begin so.
 pub(crate) const SCHEDULED: &str = "auto-";
 
-/// A position in a log, and the number of joint changes before it.
-pub(crate) type CountedCut = (LogCut, u64);
-
 /// A moment, and who wants to know how long the log was then.
 struct WantedCut {
     after: Instant,
-    /// Where the log was at the end of the last turn before that moment.
-    last: CountedCut,
-    answer: flume::Sender<CountedCut>,
+    /// Where the log was at the end of the last turn, or joint change, before that moment.
+    last: JointCut,
+    answer: flume::Sender<JointCut>,
 }
 
 impl WantedCut {
@@ -107,13 +106,13 @@ impl WantedCut {
     #[cold]
     fn is_answered(&mut self, log: &Log) -> bool {
         if Instant::now() < self.after {
-            self.last = (log.cut(), log.joint_changes());
+            self.last = log.joint_cut();
             return false;
         }
-        let is_there = log.has_reached(&self.last.0);
+        let is_there = log.has_reached(self.last.end());
         if is_there {
             // The backup may have been given up.
-            let _ = self.answer.try_send(self.last);
+            let _ = self.answer.try_send(self.last.clone());
         }
         is_there
     }
@@ -199,6 +198,9 @@ impl CoreLog {
             self.cut = None;
         }
         gate.note(log.written());
+        if self.sync_upto == u64::MAX && self.fsync != Fsync::Always {
+            log.sync_joint_changes();
+        }
         self.sync_upto = self.sync_upto.min(log.written());
         self.hold.take_if(|(_, until)| *until <= Instant::now());
         let held = self.hold.map_or(u64::MAX, |(length, _)| length);
@@ -220,10 +222,20 @@ impl CoreLog {
     }
 
     /// Appends the changes since the last call as this core's part of a joint change.
-    pub(crate) fn keep_joint(&mut self, store: &mut Store, hlc: Hlc) {
+    pub(crate) fn keep_joint(&mut self, store: &mut Store, change: (u64, &Arc<JointChange>), hlc: Hlc) {
         let (log, mut part) = (&mut *self.log.borrow_mut(), Vec::new());
         store.entries_mut().journal().into_iter().for_each(|journal| journal.take(|records| part.append(records)));
-        log.append_joint(&mut part, hlc.max(store.entries().last_hlc()));
+        // Other cores may answer as soon as the frame is appended. If that is before a backup's moment, it needs it.
+        let wanted = self.cut.as_mut().filter(|cut| Instant::now() < cut.after);
+        log.append_joint(change, &mut part, hlc.max(store.entries().last_hlc()));
+        wanted.into_iter().for_each(|cut| cut.last = log.joint_cut());
+    }
+
+    /// Keeps other cores from waiting for this one, which may end no turn for long.
+    pub(crate) fn before_long_work(&mut self) {
+        if self.fsync == Fsync::Always {
+            self.log.borrow_mut().sync_own_parts();
+        }
     }
 
     /// Has further output wait for a sync of all changes up to the end of this turn.
@@ -299,8 +311,8 @@ impl CoreLog {
     /// Replies leave only after their changes were appended. So if all cores answer for one moment, what one of them
     /// has said before it is in its log, and nothing in the others' logs depends on what came later. A long turn
     /// appends a part of its changes early; it counts as a whole or not at all.
-    pub(crate) fn cut_after(&mut self, after: Instant, answer: flume::Sender<CountedCut>) -> bool {
-        let last = (self.log.borrow().cut(), self.log.borrow().joint_changes());
+    pub(crate) fn cut_after(&mut self, after: Instant, answer: flume::Sender<JointCut>) -> bool {
+        let last = self.log.borrow().joint_cut();
         self.cut = Some(WantedCut { after, last, answer });
         Instant::now() < after
     }

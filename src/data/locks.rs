@@ -18,8 +18,8 @@ use gridkv_cluster::spanning::step::Seniority;
 use gridkv_cluster::spanning::tickets::TicketName;
 use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
+use gridkv_engine::disk::JointChange;
 use gridkv_engine::hash::{KeyHash, NumberMap};
-use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{LentEntry, Store};
 use gridkv_net::budget::{MemoryNeed, Reservation};
 use gridkv_net::mesh::CoreId;
@@ -173,8 +173,8 @@ pub(crate) struct DecidedShare {
     pub(crate) share: LocalShare,
     /// The time of the decision, at which all commands run; 0 if the try has ended without one.
     pub(crate) time: Millis,
-    /// The time of the joint change of which it is a part.
-    pub(crate) joint: Option<Hlc>,
+    /// The joint change of which it is a part.
+    pub(crate) joint: Option<Arc<JointChange>>,
     pub(crate) done: Option<oneshot::Sender<ShareDone>>,
 }
 
@@ -213,20 +213,22 @@ pub(crate) struct LockPlace<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) locks: &'a mut CoreLockTable,
     pub(crate) cold: &'a ColdRequests,
-    pub(crate) sequenced: &'a [HeldPart],
+    /// `None` while runs need no vote of this core: then no key can be locked.
+    pub(crate) sequenced: Option<&'a [HeldPart]>,
     pub(crate) now: Millis,
 }
 
 impl CoreState {
     pub(crate) fn lock_place(&mut self) -> LockPlace<'_> {
         let CoreState { store, locks, cold, sequence, now, .. } = self;
-        LockPlace { store, locks, cold, sequenced: &sequence.held, now: *now }
+        LockPlace { store, locks, cold, sequenced: sequence.guarded_parts(), now: *now }
     }
 }
 
 impl LockPlace<'_> {
     /// The most senior of all that keep a try from these keys, or from all. If there is one, the try claims them.
     pub(crate) fn rival(&mut self, owner: &LocalTry, keys: &[KeyHash], is_whole: bool) -> Option<Seniority> {
+        let Some(sequenced) = self.sequenced else { return Some(Seniority::default()) };
         let CoreLockTable { holders, claims, unlocked_work, .. } = &mut *self.locks;
         let (own, pins) = (owner.number(), self.store.pins());
         let of_all = is_whole.then(|| holders.keys().copied()).into_iter().flatten();
@@ -242,10 +244,11 @@ impl LockPlace<'_> {
             let is_awaited = !unlocked_work.is_empty() || wanted().any(|key| self.cold.awaits_lock(key));
             rival = rival.into_iter().chain(seniors).chain(is_awaited.then(Seniority::default)).min();
         }
-        if rival.is_none() && !self.sequenced.is_empty() && (is_whole || owner.has_read()) {
+        if rival.is_none() && !sequenced.is_empty() && (is_whole || owner.has_read()) {
             let keys = BTreeSet::from_iter(keys);
-            let gives_way = |part: &HeldPart| part.veto(self.store.keyspace(), |key| is_whole || keys.contains(&key));
-            rival = (!self.sequenced.iter().all(gives_way)).then(Seniority::default);
+            let gives_way =
+                |part: &HeldPart| part.gives_way(self.store.keyspace(), |key| is_whole || keys.contains(&key));
+            rival = (!sequenced.iter().all(gives_way)).then(Seniority::default);
         }
         if rival.is_none() {
             claims.retain(|_, (claimant, _)| *claimant != owner.seniority);
@@ -363,7 +366,7 @@ mod tests {
         let config = StoreConfig::default();
         let backend = Registry::default().make("memory", &config.backend()).unwrap();
         let (store, locks) = (&mut Store::new(config, backend), &mut CoreLockTable::default());
-        test(&mut LockPlace { store, locks, cold: &ColdRequests::default(), sequenced: &[], now: 7 });
+        test(&mut LockPlace { store, locks, cold: &ColdRequests::default(), sequenced: Some(&[]), now: 7 });
     }
 
     #[test]

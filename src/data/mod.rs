@@ -178,6 +178,14 @@ impl CoreState {
         self.cold.is_full() || self.gate.is_congested() || !self.solo && self.store.is_disk_behind()
     }
 
+    /// The position at which the log has all changes so far; 0 without a log.
+    pub(crate) fn log_position(&mut self) -> u64 {
+        let Some(kept) = &self.kept else { return 0 };
+        // The log grows by whole frames, and the next one takes all these records.
+        let has_records = self.store.entries_mut().journal().is_some_and(|journal| journal.has_records());
+        kept.log.borrow().written() + u64::from(has_records)
+    }
+
     /// Keeps a request that [`CoreState::waits`]. Its reply comes like that of a sibling. A client's session has asked
     /// for its memory.
     pub(crate) fn wait_here(&mut self, head: FrameHead, request: Request<'_>) {
@@ -365,14 +373,26 @@ impl CoreState {
         }
     }
 
+    #[inline]
+    pub(crate) fn has_messages(&self) -> bool {
+        self.messages.has_work() || self.store.has_events()
+    }
+
+    /// Makes messages of the store's events now, so that they go before the next message.
+    #[inline]
+    pub(crate) fn stage_events(&mut self) {
+        if self.store.has_events() {
+            self.messages.on_events(self.store.take_events(), self.settings.config.notify_keyspace_events);
+        }
+    }
+
     pub(crate) fn has_work(&self) -> bool {
         let safe = self.gate.safe();
         self.mesh.has_work(safe)
-            || self.sequence.has_work()
+            || self.sequence.has_work(safe)
             || self.cold.has_work()
             || self.blocked.has_work(&self.store)
-            || self.messages.has_work()
-            || self.store.has_events()
+            || self.has_messages()
             || self.store.is_preparing()
             || self.taken.iter().any(|batch| !self.mesh.is_gated(batch.from, safe))
     }

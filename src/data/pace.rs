@@ -15,6 +15,8 @@ use crate::data::run::account::is_heavy;
 pub(crate) const SLICE: Duration = Duration::from_millis(1);
 /// How long a turn works on long replies, and how long on writes that are computed ahead.
 pub(crate) const LONG_WORK_SLICE: Duration = Duration::from_micros(250);
+/// Most bytes of values that the commands of a run go through on one core: some milliseconds.
+pub(crate) const MOST_RUN_WORK: usize = 16 << 20;
 /// Short commands between two readings of the clock.
 const UNSEEN: u8 = 16;
 
@@ -31,6 +33,8 @@ pub(crate) struct TurnPace {
     began: Option<Instant>,
     unseen: u8,
     is_over: bool,
+    /// Bytes of values that commands have worked on since then, so that their run has no gap.
+    overtime: usize,
 }
 
 impl TurnPace {
@@ -46,6 +50,12 @@ impl TurnPace {
             (self.unseen, self.is_over) = (0, now - *self.began.get_or_insert(now) > SLICE);
         }
         !self.is_over
+    }
+
+    /// Whether a command of a run may begin although the time is over. It works on so many bytes.
+    pub(crate) fn allows_overtime(&mut self, bytes: usize) -> bool {
+        self.overtime = self.overtime.saturating_add(bytes);
+        self.overtime <= MOST_RUN_WORK
     }
 
     /// The next command has to wait for the next turn, whatever the time.

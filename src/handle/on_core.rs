@@ -55,6 +55,7 @@ impl std::fmt::Debug for CoreHandle {
 
 impl CoreHandle {
     pub(crate) fn new(core: CoreRc) -> CoreHandle {
+        core.before_work_in_place();
         CoreHandle { core }
     }
 

@@ -6,8 +6,9 @@
 //! ```
 
 use gridkv_cluster::spanning::tickets::TicketName;
-use gridkv_engine::coding::{push_field, take_array, take_field, take_u64};
+use gridkv_engine::coding::{push_field, take_array, take_field, take_u16, take_u64};
 
+use super::merging::PartMark;
 use super::topics::TopicKind;
 
 /// What stands before the letters on a link.
@@ -77,6 +78,8 @@ pub(super) enum Letter<'a> {
     GapNoted(u64),
     /// A primary on the sending core has given this name to the messages of this tally.
     Expect(TicketName, &'a [u8]),
+    /// A mark for these cores, each of which has two bytes.
+    Part(PartMark, &'a [u8]),
 }
 
 impl<'a> Letter<'a> {
@@ -85,7 +88,7 @@ impl<'a> Letter<'a> {
             Letter::Await(name) | Letter::Released(name) | Letter::Late(name) | Letter::Expect(name, _) => name.origin,
             _ => 0,
         };
-        let origin = &origin.to_le_bytes();
+        let (origin, mut of_part) = (&origin.to_le_bytes(), [0; 10]);
         let (tag, kind, number, name, body): (u8, u8, u64, &[u8], &[u8]) = match self {
             Letter::Publish { kind, name, body } => (0, kind as u8, 0, name, body),
             Letter::Want { kind, name, count } => (1, kind as u8, count.into(), name, b""),
@@ -106,6 +109,11 @@ impl<'a> Letter<'a> {
             Letter::Gap { number, tally } => (16, 0, number, b"", tally),
             Letter::GapNoted(number) => (17, 0, number, b"", b""),
             Letter::Expect(name, tally) => (18, 0, name.number, origin, tally),
+            Letter::Part(PartMark { number, parts, place }, cores) => {
+                of_part[..2].copy_from_slice(&parts.to_le_bytes());
+                of_part[2..].copy_from_slice(&place.unwrap_or(0).to_le_bytes());
+                (19, 0, number, cores, &of_part[..if place.is_some() { 10 } else { 2 }])
+            }
         };
         out.extend_from_slice(&[tag, kind]);
         out.extend_from_slice(&number.to_le_bytes());
@@ -145,6 +153,10 @@ impl<'a> Letter<'a> {
             16 => Letter::Gap { number, tally: body },
             17 => Letter::GapNoted(number),
             18 => Letter::Expect(named()?, body),
+            19 => {
+                let body = &mut { body };
+                Letter::Part(PartMark { number, parts: take_u16(body)?, place: take_u64(body) }, name)
+            }
             _ => return None,
         })
     }
@@ -154,7 +166,7 @@ impl<'a> Letter<'a> {
         match self {
             Letter::Publish { kind, .. } | Letter::Want { kind, .. } => kind.crosses_nodes(),
             Letter::EndStream(_) | Letter::Released(_) | Letter::Late(_) | Letter::WantAll(_) => false,
-            Letter::Gap { .. } | Letter::GapNoted(_) | Letter::Expect(..) => false,
+            Letter::Gap { .. } | Letter::GapNoted(_) | Letter::Expect(..) | Letter::Part(..) => false,
             _ => true,
         }
     }
@@ -200,13 +212,14 @@ mod tests {
         let of_gaps =
             [Late(name), WantAll(true), Farewell, carried, Gap { number: 3, tally }, GapNoted(4), Expect(name, tally)];
         assert_recorded("letters-10.txt", &of_gaps, |letter, to| letter.write(to));
-        for letter in later.into_iter().chain(of_gaps) {
+        let of_cores = [Some(3), None].map(|place| Part(PartMark { number: 1, parts: 2, place }, b"\x04\0"));
+        for letter in later.into_iter().chain(of_gaps).chain(of_cores) {
             let mut bytes = Vec::new();
             letter.write(&mut bytes);
             assert_eq!(Letter::take(&mut &bytes[..]), Some(letter));
         }
         assert_each_variant!(
-            letters.iter().chain(&later).chain(&of_gaps),
+            letters.iter().chain(&later).chain(&of_gaps).chain(&of_cores),
             Publish { .. },
             Want { .. },
             Ask(_),
@@ -226,6 +239,7 @@ mod tests {
             Gap { .. },
             GapNoted(_),
             Expect(..),
+            Part(..),
         );
         assert_recorded("letters-7.txt", &letters, |letter, to| {
             to.extend(FRAME_HEAD);

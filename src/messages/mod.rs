@@ -18,6 +18,7 @@ mod gaps;
 pub(crate) mod letter;
 mod listing;
 mod members;
+mod merging;
 pub(crate) mod monitor;
 mod nodes;
 mod notifications;
@@ -48,6 +49,8 @@ use gaps::FoundGaps;
 use letter::Letter;
 pub(crate) use members::LinkEnding;
 use members::MemberMail;
+use merging::EventMerge;
+pub(crate) use merging::PartMark;
 use notifications::EarlyEvents;
 use post::{Parcel, PostOffice};
 use room::MessageRoom;
@@ -75,6 +78,7 @@ pub(crate) struct CoreMessages {
     broker: Broker,
     trackers: Trackers,
     tickets: TicketDesk,
+    merge: EventMerge,
     gaps: FoundGaps,
     is_clustered: bool,
     /// Set until a starting node has the settings of its cluster.
@@ -121,6 +125,7 @@ impl CoreMessages {
             counted: Reservation::default(),
             trackers: Trackers::default(),
             tickets: TicketDesk::default(),
+            merge: EventMerge::default(),
             gaps: FoundGaps::default(),
             is_clustered,
             early_events: is_clustered.then(EarlyEvents::default),
@@ -329,6 +334,7 @@ impl CoreMessages {
             self.deliver((kind, &channel, &body), &mut Vec::new(), sink);
         }
         self.attend_trackers(now, sink);
+        self.show_subscribers();
         let mut has_worked = false;
         loop {
             if !self.staged.is_empty() {
@@ -360,8 +366,8 @@ impl CoreMessages {
         let tables = self.topics().subscription_bytes() + self.topics().key_bytes();
         let kept: usize = self.broker.members.values().filter_map(MemberMail::kept_bytes).sum();
         let early = self.early_events.as_ref().map_or(0, |early| early.bytes);
-        let bytes =
-            tables + kept + early + self.gaps.expected.bytes + self.queued_bytes + self.unsent_bytes + event_bytes;
+        let waiting = self.merge.bytes + self.queued_bytes + self.unsent_bytes;
+        let bytes = tables + kept + early + self.gaps.expected.bytes + waiting + event_bytes;
         if bytes != self.counted.bytes() {
             self.budget.count(&mut self.counted, bytes);
         }
@@ -392,9 +398,10 @@ impl CoreMessages {
             Letter::Publish { kind: TopicKind::Changes, body, .. } => self.on_changes(body, sink),
             Letter::Publish { kind, name, body } => {
                 let mut buffer = std::mem::take(&mut self.encoded);
-                self.deliver((kind, name, body), &mut buffer, sink);
+                self.deliver_behind_runs(from, (kind, name, body), &mut buffer, sink);
                 self.encoded = buffer;
             }
+            Letter::Part(mark, cores) => self.on_part_mark(from, mark, cores, sink),
             Letter::EndStream(id) => self.leave(Subscriber::Stream(id)),
             Letter::Expect(name, tally) => self.gaps.expected.expect(now, name, tally),
             Letter::Gap { tally, .. } => self.on_own_gap(tally, sink),

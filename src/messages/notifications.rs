@@ -1,15 +1,15 @@
 //! Keyspace notifications: makes messages of a store's events, and keeps the choice of events equal on all nodes.
 //!
-//! Not here: which change has which name, and when it is committed (the engine).
+//! Not here: which change has which name, and when it is committed (the engine); the order of a run's (`merging`).
 
 use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
 use gridkv_engine::events::{KeyEvent, KeyspaceEvents};
 use gridkv_engine::store::TakenEvents;
 
-use super::CoreMessages;
 use super::letter::Letter;
-use super::topics::TopicKind;
+use super::topics::{Neighbour, TopicKind};
+use super::{CoreMessages, PartMark, PushSink};
 
 /// The events of a node that leads shards before it knows which events its cluster has chosen.
 #[derive(Debug, Default)]
@@ -68,6 +68,71 @@ impl CoreMessages {
                         self.offer(TopicKind::Channel, &channel, body);
                     }
                 }
+            }
+        }
+    }
+
+    /// Lets the other cores know whether this one may have a subscriber of events.
+    pub(super) fn show_subscribers(&self) {
+        let has_any = |kind| self.topics().subscribers(kind).next().is_some();
+        self.post.show_subscribers(self.here, has_any(TopicKind::Channel) || has_any(TopicKind::Pattern));
+    }
+
+    /// Whether the events of a run over several cores are to be merged.
+    #[inline]
+    pub(crate) fn merges_events(&self, chosen: KeyspaceEvents) -> bool {
+        chosen.is_on() && self.has_channels() && !self.is_flooded()
+    }
+
+    /// The cores that merge them, for [`CoreMessages::mark_part`].
+    pub(crate) fn merging_cores(&self) -> Vec<u8> {
+        self.post.cores_with_subscribers().flat_map(u16::to_le_bytes).collect()
+    }
+
+    /// Tells those cores what the next events belong to.
+    pub(crate) fn mark_part(&mut self, mark: PartMark, cores: &[u8]) {
+        Letter::Part(mark, cores).write(&mut self.staged);
+        self.is_due = true;
+    }
+
+    pub(super) fn on_part_mark(
+        &mut self,
+        from: Option<Neighbour>,
+        mark: PartMark,
+        cores: &[u8],
+        sink: &mut impl PushSink,
+    ) {
+        for core in cores.as_chunks().0.iter().map(|core| u16::from_le_bytes(*core)) {
+            if core == self.here {
+                self.merge.on_mark(from, mark);
+            } else {
+                self.broker.send(Neighbour::Core(core), Letter::Part(mark, &core.to_le_bytes()));
+            }
+        }
+        self.deliver_merged(sink);
+    }
+
+    /// Gives a message to the subscribers of this core, as soon as they have the events of earlier runs.
+    pub(super) fn deliver_behind_runs(
+        &mut self,
+        from: Option<Neighbour>,
+        message @ (kind, name, body): (TopicKind, &[u8], &[u8]),
+        buffer: &mut Vec<u8>,
+        sink: &mut impl PushSink,
+    ) {
+        if !self.merge.is_waiting() || !kind.is_published() {
+            self.deliver(message, buffer, sink);
+        } else if self.topics().matching(kind, name).any(|(_, topic)| !topic.subscribers.is_empty()) {
+            self.merge.on_message(from, Letter::Publish { kind, name, body }.to_bytes());
+            self.deliver_merged(sink);
+        }
+    }
+
+    fn deliver_merged(&mut self, sink: &mut impl PushSink) {
+        let mut buffer = Vec::new();
+        for letter in self.merge.take_ready(self.room().events) {
+            if let Some(Letter::Publish { kind, name, body }) = Letter::take(&mut &letter[..]) {
+                self.deliver((kind, name, body), &mut buffer, sink);
             }
         }
     }

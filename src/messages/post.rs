@@ -25,6 +25,7 @@ struct Mailbox {
     has_mail: AtomicBool,
     /// A publisher of this core waits until fewer bytes are on their way.
     wants_room: AtomicBool,
+    has_subscribers: AtomicBool,
     signal: Arc<Signal>,
 }
 
@@ -38,13 +39,26 @@ pub(crate) struct PostOffice {
 
 impl PostOffice {
     pub(crate) fn new(id: u64, signals: impl Iterator<Item = Arc<Signal>>) -> PostOffice {
-        let mailbox =
-            |signal| Mailbox { queue: flume::unbounded(), has_mail: false.into(), wants_room: false.into(), signal };
+        let mailbox = |signal| {
+            let (has_mail, wants_room, has_subscribers) = Default::default();
+            Mailbox { queue: flume::unbounded(), has_mail, wants_room, has_subscribers, signal }
+        };
         PostOffice { id, boxes: signals.map(mailbox).collect(), bytes: 0.into() }
     }
 
     pub(super) fn cores(&self) -> usize {
         self.boxes.len()
+    }
+
+    pub(super) fn show_subscribers(&self, core: u16, has_any: bool) {
+        let shown = &self.boxes[usize::from(core)].has_subscribers;
+        if shown.load(Relaxed) != has_any {
+            shown.store(has_any, SeqCst);
+        }
+    }
+
+    pub(super) fn cores_with_subscribers(&self) -> impl Iterator<Item = u16> {
+        (0..).zip(&self.boxes).filter(|(_, mailbox)| mailbox.has_subscribers.load(SeqCst)).map(|(core, _)| core)
     }
 
     /// Bytes that wait for a core, or for room on a link.

@@ -261,7 +261,7 @@ impl CoreMessages {
         while let Some(letter @ Letter::Publish { kind, name, body }) = Letter::take(&mut letters) {
             if TopicKind::OF_CHANNELS.contains(&kind) {
                 self.broker.pass_on((!to_nodes).then_some(Neighbour::Node(0)), kind, name, letter);
-                self.deliver((kind, name, body), &mut buffer, sink);
+                self.deliver_behind_runs(None, (kind, name, body), &mut buffer, sink);
             }
         }
     }

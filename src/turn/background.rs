@@ -79,6 +79,7 @@ impl BackgroundWork {
         let due = self.rests_until.unwrap_or(self.began + ROUND);
         close_clients(core, now.min(due).saturating_duration_since(self.began));
         core.state.borrow_mut().mesh.long_frame.free_unwanted();
+        core.state.borrow_mut().attend_guard();
         core.count_cached_reads();
         feed::tidy(&mut core.state.borrow_mut(), unix_ms());
         core.state.borrow_mut().store.count_views();

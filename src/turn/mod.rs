@@ -97,6 +97,9 @@ impl Core {
         if self.topology.cores() > 1 {
             work |= self.turn_siblings();
         }
+        if self.state.borrow().sequence.has_own_replies() {
+            work |= self.take_own_replies();
+        }
         if self.is_inbox_due() {
             self.serve_inbox(clock_due);
             work = true;
@@ -121,6 +124,11 @@ impl Core {
             work |= connections.resume(&self.parts());
         }
         if !self.state.borrow().sequence.drafts.is_empty() {
+            if self.state.borrow().has_messages() {
+                // The events of a run must not pass the messages of the commands before it.
+                self.keep();
+                self.pass_messages();
+            }
             self.send_sequenced();
             work |= self.catch_up();
         }
@@ -137,15 +145,14 @@ impl Core {
         while let Some((to, moved)) = self.connections.borrow_mut().as_mut().and_then(Connections::next_departure) {
             self.topology.post(to.index(), CoreMessage::TakeClient(moved));
         }
-        let mut work = self.take_replies() | self.serve_siblings();
+        let work = self.take_replies() | self.serve_siblings();
         if work && std::mem::take(&mut self.state.borrow_mut().scripts.served_for) > LONG_SERVICE {
             self.keep();
             self.pass_messages();
             self.answer_siblings();
         }
-        if !self.state.borrow().sequence.own_replies.is_empty() {
-            self.take_own_replies();
-            work = true;
+        if work {
+            self.state.borrow().show_outline();
         }
         work
     }
@@ -244,7 +251,7 @@ impl Core {
                 any = true;
                 if matches!(request.way, ReplyWay::Vote) {
                     state.cold.done(&mut state.store, id, &request);
-                    state.on_values_brought(id);
+                    state.on_part_ready(id);
                     continue;
                 }
                 if !state.solo

@@ -5,6 +5,8 @@
 //!
 //! Not here: the lanes ([`gridkv_net::mesh`]), and what a request does ([`crate::data::serve`]).
 
+use std::rc::Rc;
+
 use gridkv_net::frame::{Batch, Frames, Mark};
 use gridkv_net::mesh::{REPLIES_PER_TURN, WakeWhen};
 
@@ -60,7 +62,7 @@ impl Core {
             } else if let Some(connections) = &mut *connections {
                 match rest {
                     None => connections.answer(&self.parts(), frame, &mut frames),
-                    Some(rest) => connections.answer_in_part(frame.head.conn, frame.head.slot, frame.payload, rest),
+                    Some(rest) => connections.answer_long(&self.parts(), &frame, rest),
                 }
             }
         }
@@ -86,22 +88,24 @@ impl Core {
         true
     }
 
-    /// The same for this core's own parts of sequenced commands.
+    /// The same for this core's own parts of runs, as far as the log has them. Returns whether there were any.
     #[inline(never)]
-    pub(super) fn take_own_replies(&self) {
-        let mut replies = {
-            let state = &mut *self.state.borrow_mut();
-            std::mem::replace(&mut state.sequence.own_replies, state.mesh.spare())
-        };
-        self.give_from(0, &mut replies);
-        self.state.borrow_mut().mesh.recycle(replies);
+    pub(super) fn take_own_replies(&self) -> bool {
+        let mut any = false;
+        loop {
+            let Some(mut replies) = self.state.borrow_mut().next_own_replies() else { return any };
+            self.give(&mut replies);
+            self.state.borrow_mut().mesh.recycle(replies);
+            any = true;
+        }
     }
 
     /// Between two turns: serves siblings and sends them waiting batches. With many tasks, the next turn may come
     /// late, and two busy cores would keep waiting for each other.
-    pub(crate) fn attend_siblings(&self) {
+    pub(crate) fn attend_siblings(self: &Rc<Self>) {
         self.serve_siblings();
         self.keep();
+        self.pass_messages();
         self.answer_siblings();
     }
 

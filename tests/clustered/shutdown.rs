@@ -181,7 +181,7 @@ fn a_member_that_is_still_starting_ends_with_success_too() {
     nodes[2].signal(libc::SIGKILL);
     nodes[2].wait();
     let library = format!("#!lua name=long\nredis.register_function('f', function() end) --{}", "x".repeat(100_000));
-    // A node reads that file only for what its map lacks. If another change of the map defeats a trim, the next load trims.
+    // A node reads that file only for what its map lacks. If a change of the map defeats a trim, a later one works.
     until("the library has left the map", || {
         assert!(!nodes[0].connect().call(&["FUNCTION", "LOAD", "REPLACE", &library]).is_error());
         let map = Map::decode(&std::fs::read(site.folder.join("0/map")).unwrap()[MAP_HEADER..]).unwrap();

@@ -133,7 +133,7 @@ impl OwedShares {
 }
 
 /// How a transaction has ended.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnEnd {
     /// With the replies of its shares. One is missing if its shard has not answered, or has changed its primary.
     /// Work that [is foreseen](TxnWork::is_foreseen) gets only the anchor's.

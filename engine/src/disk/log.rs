@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::backup::LogCut;
 use super::cold::{ColdFiles, has_cold_files};
 use super::format::FormatFeature;
-use super::joint::JointParts;
+use super::joint::{JointChange, JointCut, JointParts};
 use super::names::{FileKind, Name};
 use super::read::{self, NoteReader, Restored};
 use super::space::{LogFile, LogSpace, is_full};
@@ -137,11 +137,11 @@ impl Log {
         notes: &mut NoteReader<'_>,
     ) -> Result<(Log, Restored), DiskError> {
         let (owned, wake): (_, Wake) = (store.owned(), Arc::new(wake));
-        place.joint.add(&owned, wake.clone());
         let space = LogSpace::new(place, owned.len());
         let cores = space.cores;
-        let writers = LogWriters::start(space, owned.start, &wake)
+        let writers = LogWriters::start(space, owned.start, &place.joint.waking_waiters(owned.start, wake.clone()))
             .map_err(DiskError::io("starting a thread for", place.dir()))?;
+        place.joint.add(owned.start, writers.shared.clone(), wake.clone());
         let mut cold = None;
         if store.entries().is_tiered() {
             let files = ColdFiles::open(place, owned.clone(), writers.shared.clone(), wake)?;
@@ -162,7 +162,7 @@ impl Log {
             file,
             last: Weak::new(),
             writers,
-            joint: JointParts::default(),
+            joint: JointParts::new(place.joint.clone(), owned.start),
             asked: 0,
             most_queued: MOST_QUEUED,
             latest: Hlc::ZERO,
@@ -314,6 +314,7 @@ impl Log {
             return Err(failure);
         }
         self.writers.shared.note_synced(self.stats.written);
+        self.place.joint.wake_waiters(self.file.name.first);
         Ok(())
     }
 
@@ -426,37 +427,48 @@ impl Log {
 
 #[doc(hidden)]
 impl Log {
-    /// Appends this core's part of the next joint change, which may be empty. Every core of the node must do so.
-    pub fn append_joint(&mut self, records: &mut Vec<u8>, hlc: Hlc) {
-        if self.joint.last == 0 {
+    /// Appends this core's part of a joint change, which may be empty. All its members must do so, with one number
+    /// that is above their earlier ones.
+    pub fn append_joint(&mut self, change: (u64, &Arc<JointChange>), records: &mut Vec<u8>, hlc: Hlc) {
+        if self.joint.last() == 0 {
+            self.writers.allow(FormatFeature::JointMembers);
             self.writers.allow(FormatFeature::JointChanges);
         }
-        let start = self.written();
-        self.joint.last += 1;
-        self.joint.write_last(records);
+        self.joint.add(change, records, self.cut());
         self.append(records, hlc);
-        self.joint.frames.push_back(start..self.written());
     }
 
-    /// The number of its last joint change.
-    pub fn joint_changes(&self) -> u64 {
-        self.joint.last
+    /// As [`Log::cut`], for a node whose cores make joint changes.
+    pub fn joint_cut(&self) -> JointCut {
+        self.joint.cut(self.cut())
     }
 
-    /// [`Log::synced`] or [`Log::appended`], but not beyond a joint change with which another log is not so far. It
-    /// also tells the other logs of this one, so call it after each wake-up.
+    /// [`Log::synced`] or [`Log::appended`], but not beyond a joint change that a start might cut. Call it after each
+    /// wake-up: other logs may need a sync of this one.
     #[inline]
     pub fn safe(&mut self, is_synced: bool) -> u64 {
         let own = if is_synced { self.synced() } else { self.appended() };
-        if self.joint.frames.is_empty() { own } else { own.min(self.first_unsafe_part(is_synced)) }
+        if self.joint.is_settled() { own } else { own.min(self.first_unsafe_part(is_synced)) }
     }
 
     fn first_unsafe_part(&mut self, is_synced: bool) -> u64 {
-        let reached = [self.appended(), self.synced()].map(|position| self.joint.reached(position));
-        if self.joint.needs_sync(&self.place.joint, reached[1]) {
+        if self.joint.needs_sync(self.synced()) {
             self.sync();
         }
-        self.joint.first_unsafe(&self.place.joint, self.next_name().first, reached, is_synced)
+        self.joint.first_unsafe(is_synced)
+    }
+
+    /// Has all logs sync what this one's joint changes so far depend on.
+    pub fn sync_joint_changes(&self) {
+        self.joint.require_synced(self.joint.last());
+    }
+
+    /// Starts a sync of its parts of joint changes, even if another sync runs. For a core that may be away for long.
+    pub fn sync_own_parts(&mut self) {
+        if self.joint.end() > self.asked && !self.has_failed() {
+            (self.asked, self.stats.syncs) = (self.stats.written, self.stats.syncs + 1);
+            self.writers.sync(self.file());
+        }
     }
 }
 

@@ -69,7 +69,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -86,6 +86,8 @@ pub use self::durable::{FileRole, create_file, make_directory, replace_file, syn
 pub use self::entries::read_entries;
 #[doc(hidden)]
 pub use self::entries::{read_shards, require_whole};
+#[doc(hidden)]
+pub use self::joint::{JointChange, JointCut};
 pub use self::log::{Log, LogStats};
 #[doc(hidden)]
 pub use self::manifest::BackupManifest;
@@ -255,7 +257,7 @@ pub struct DataDirectory {
     cold: ColdNumbers,
     history: FileHistory,
     reserve: DiskReserve,
-    joint: JointProgress,
+    joint: Arc<JointProgress>,
     /// Whether its files are removed at the end.
     is_scratch: bool,
     /// The CPUs of the thread that opened it.

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use super::backup::{self, BackupSummary, copy_small_files, listed_files};
 use super::checksum::read_checked;
 use super::history::{former_cold_files, step_of};
+use super::joint::JointNote;
 use super::names::{FileKind, Name, Newest};
 use super::read::{LogFrames, shard_of};
 use super::unfinished::UnfinishedDirectory;
@@ -209,12 +210,14 @@ fn cut_back(place: &DataDirectory, until: Millis) -> Result<u64, DiskError> {
     }
 }
 
-/// `too_late` has, for each start, the first joint change that is left out.
+/// The first joint change that a log leaves out, by its start and its first shard. `None` stands for all logs.
+type LateChanges = BTreeMap<(u64, Option<u16>), u64>;
+
 fn cut_logs(
     place: &DataDirectory,
     names: &[Name],
     until: Millis,
-    too_late: &mut BTreeMap<u64, u64>,
+    too_late: &mut LateChanges,
 ) -> Result<u64, DiskError> {
     let (mut removed, mut shortened) = (0, BTreeSet::new());
     for name in names {
@@ -224,12 +227,16 @@ fn cut_logs(
         let (mut end, mut newest) = (frames.position(), Hlc::ZERO);
         let mut is_later = is_log && shortened.contains(&(start, name.first));
         while let Some((frame, records)) = frames.next()? {
-            let part = super::joint::part_in(records).filter(|_| is_log);
+            let part = JointNote::of_part(records).filter(|_| is_log);
+            let late = [None, Some(name.first)].iter().filter_map(|log| too_late.get(&(start, *log))).min();
             is_later |=
-                frame.hlc.millis() > until || part.zip(too_late.get(&start)).is_some_and(|(it, late)| it >= *late);
+                frame.hlc.millis() > until || part.as_ref().zip(late).is_some_and(|(it, late)| it.number >= *late);
             newest = newest.max(frame.hlc);
             if let Some(part) = part.filter(|_| is_later) {
-                too_late.entry(start).and_modify(|first: &mut u64| *first = part.min(*first)).or_insert(part);
+                for log in part.members().map(Some).chain((part.members().len() == 0).then_some(None)) {
+                    let first = too_late.entry((start, log)).or_insert(part.number);
+                    *first = part.number.min(*first);
+                }
             }
             if !is_later && frame.hlc != Hlc::ZERO {
                 end = frames.position();

@@ -188,7 +188,7 @@ impl Snapshot {
                 (self.needs, self.confirmed) = (log.written(), log.written());
             }
             // The sync at the end covers only what the files have. It fails if the log has.
-            if (log.appended() < self.needs || !log.place.joint.require_synced(self.needs_joint)) && !log.has_failed() {
+            if (log.appended() < self.needs || !log.joint.require_synced(self.needs_joint)) && !log.has_failed() {
                 return Ok(SnapshotStep::Wait);
             }
             let cold = log.cold.as_ref().map(|cold| cold.borrow_mut().files_to_sync());
@@ -213,7 +213,7 @@ impl Snapshot {
                 self.entries += 1;
             }),
         }
-        (self.needs, self.needs_joint) = (log.written(), log.joint.last);
+        (self.needs, self.needs_joint) = (log.written(), log.joint.last());
         if records.is_empty() {
             return Ok(SnapshotStep::More);
         }

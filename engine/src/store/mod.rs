@@ -112,6 +112,8 @@ pub use ahead::{PATIENCE_MS as PREPARATION_MS, RequestName};
 pub(crate) use collections::{InstallTerms, ResultRoom};
 
 pub use backlog::ShardBacklog;
+#[doc(hidden)]
+pub use budget::LiftedLimits;
 pub use budget::MemoryBudget;
 pub use collections::{
     ChangeRehearsal, CollectionWriter, Growth, KeyLoan, LentEntry, MirroredChange, OpenCollection, PendingCollections,

@@ -11,14 +11,18 @@ use gridkv_judge::list_requests::{ID_DIGITS, ListKey, ListRequest};
 use gridkv_judge::lists::{ListOutcome, ListTransaction};
 
 use super::client::{self, Client, final_reads};
-use crate::judges::pipelines::{self, SentPipeline};
+use crate::judges::pipelines::{self, SentPipeline, SentRequest};
 use crate::judges::{Fate, Violation};
+use crate::options::Demand;
 use crate::stage::{Exchange, Reply, Request, Stage};
 
 /// Of each so many lists, the first ones share a hash tag, and all but the last are kept in strings.
 const GROUP: u64 = 5;
 const TAGGED: u64 = 3;
 const PIPELINES_PER_GROUP: u64 = 64;
+/// A pipeline of so many bytes fits the window of any link. A word takes at most so many more.
+const WHOLE_BYTES: usize = 7 << 10;
+const FRAMING: usize = 12;
 
 struct ListRecord {
     /// So many lists are in use at a time.
@@ -50,7 +54,7 @@ pub(super) async fn run(stage: &Rc<Stage>) {
     let count = record.borrow().lists_in_use().end;
     let replies = final_reads(stage, (0..count).map(key_of).map(read)).await;
     let lists = (0..).zip(replies.iter().map(ids_in)).collect();
-    stage.report(pipelines::judge(&record.borrow().pipelines, &lists, &stage.options.demand));
+    stage.report(pipelines::judge(&record.borrow().pipelines, &lists));
 }
 
 /// Anything but an id becomes 0, which no transaction has.
@@ -62,11 +66,13 @@ fn ids_in(reply: &Reply) -> Vec<u64> {
 async fn work(mut client: Client, record: &RefCell<ListRecord>, only_reads: bool) {
     let asks_for_order = client.chance.one_in(5);
     client.greeting.extend(asks_for_order.then(|| "CLIENT ORDERED on".into()));
-    let is_ordered = asks_for_order || client.stage.scenario.sets("ordered-pipelines");
+    let mut rules = client.stage.scenario.promises(asks_for_order);
+    rules.extend(&client.stage.options.demand);
+    let provokes_one_in = if client.stage.options.demand.is_empty() { 3 * u64::from(rules.len() > 1) } else { 1 };
     let watch_one_in = client.chance.pick(&[8, 8, 1]);
     while client.goes_on().await {
         // Plain commands for several cores are the first to overtake each other.
-        let provokes = !client.stage.options.demand.is_empty() && !client.chance.one_in(4);
+        let provokes = client.chance.one_in(provokes_one_in) && !client.chance.one_in(4);
         let plain_one_in = if provokes { 1 } else { client.chance.pick(&[1, 2, 2, 0]) };
         // Requests for one shard run side by side, while those over several shards wait for each other.
         let mut lists = record.borrow().lists_in_use();
@@ -84,15 +90,22 @@ async fn work(mut client: Client, record: &RefCell<ListRecord>, only_reads: bool
             plan.steps.values_mut().for_each(|appends| *appends &= !only_reads);
             plans.push(plan);
         }
+        let (mut rules, mut are_plain) = (rules.clone(), vec![false; plans.len()]);
         let exchanges = if !provokes && client.chance.one_in(watch_one_in) {
             Vec::from_iter(send_watched(&mut client, &plans[0]).await)
         } else {
             let requests = Vec::from_iter(plans.iter().map(|plan| request(&mut client, plan)));
+            are_plain =
+                requests.iter().map(|it| matches!(&it.commands[..], [one] if !one.starts_with("EVAL"))).collect();
+            let words = requests.iter().flat_map(|it| &it.commands).flat_map(|it| it.split(' '));
+            let is_whole = words.map(|word| word.len() + FRAMING).sum::<usize>() <= WHOLE_BYTES;
+            rules.retain(|rule| *rule != Demand::NoGaps || is_whole);
             client.send(&requests).await
         };
         let orders_reads = exchanges.iter().all(|it| it.attempt.sent >= client.stage.excuses.borrow().old_until);
-        let transactions = plans.iter().zip(&exchanges).map(|(plan, it)| transaction(&client, plan, it)).collect();
-        record.borrow_mut().pipelines.push(SentPipeline { is_ordered, orders_reads, transactions });
+        let sent = |((plan, exchange), is_plain)| sent_request(&client, plan, exchange, is_plain);
+        let requests = plans.iter().zip(&exchanges).zip(are_plain).map(sent).collect();
+        record.borrow_mut().pipelines.push(SentPipeline { rules, orders_reads, requests });
     }
 }
 
@@ -149,8 +162,8 @@ fn outcome(plan: &ListRequest, replies: &[Reply], now: u64) -> ListOutcome {
     outcome
 }
 
-fn transaction(client: &Client, plan: &ListRequest, exchange: &Exchange) -> (ListTransaction, bool) {
-    let Exchange { attempt, reply, .. } = exchange;
+fn sent_request(client: &Client, plan: &ListRequest, exchange: &Exchange, is_plain: bool) -> SentRequest {
+    let Exchange { attempt, reply, error } = exchange;
     let outcome = match attempt.fate {
         Fate::Refused => ListOutcome::Failed,
         _ => outcome(plan, reply.as_ref().map_or(&[], Reply::items), attempt.ended),
@@ -158,5 +171,8 @@ fn transaction(client: &Client, plan: &ListRequest, exchange: &Exchange) -> (Lis
     if reply.is_some() && !matches!(outcome, ListOutcome::Done(..)) {
         client.reject(exchange);
     }
-    (ListTransaction { id: plan.id, call: attempt.sent, outcome }, plan.steps.values().any(|appends| *appends))
+    // An error may have been lost with the connection.
+    let may_fail = error.is_some() || reply.is_none() && (!is_plain || client.stage.excuses.borrow().is_memory_short);
+    let transaction = ListTransaction { id: plan.id, call: attempt.sent, outcome };
+    SentRequest { transaction, appends: plan.steps.values().any(|appends| *appends), is_plain, may_fail }
 }

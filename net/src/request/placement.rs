@@ -17,7 +17,7 @@ use gridkv_engine::together::TogetherRules;
 use gridkv_engine::together::layout::GroupLayout;
 
 /// One pinned executor of a node, counted from 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CoreId(pub u16);
 
 impl CoreId {

@@ -3,30 +3,47 @@
 //! They have lanes of their own, because a core must always take them, while it may leave other requests in the
 //! [mesh](crate::mesh). Their replies take the mesh.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{Ordering, fence};
 
 use gridkv_engine::Millis;
+use gridkv_engine::disk::JointChange;
 use rtrb::{Consumer, Producer, RingBuffer};
 
-use super::{SequenceBallot, SequenceBell, Sequencer};
+use super::{BatchedRun, SequenceBallot, SequenceBell, Sequencer, VoteWishes};
 use crate::frame::Batch;
 use crate::mesh::{CoreId, LANE_BATCHES};
 use crate::signal::Signal;
 
-/// The runs that a core's connections have begun in one turn. Either all read, or all write.
-#[derive(Debug)]
+/// Runs that a core's connections have begun in one turn.
+#[derive(Debug, Default)]
 pub struct SequencedBatch {
     /// The sender has a vote, which it gives when all members have the batch.
     pub ballot: SequenceBallot,
     /// The sender.
     pub home: CoreId,
-    /// Whether its commands write.
+    /// Whether any of its runs writes.
     pub writes: bool,
-    /// Whether each member has a vote, too.
-    pub needs_votes: bool,
+    /// As [`RunTerms::is_insistent`](super::RunTerms::is_insistent).
+    pub is_insistent: bool,
+    /// Whether it keeps the node from sharing its shards, until each member has run its part.
+    pub keeps_alone: bool,
     /// The cores that get it.
     pub members: Vec<CoreId>,
-    /// For each core of the node. The `aux` of a frame is the number of its run.
+    /// The members that have a vote, too, in their order.
+    pub voters: Vec<CoreId>,
+    /// The members whose parts wait for each other: in their logs, or as keyspace notifications.
+    pub writers: Vec<CoreId>,
+    /// The change in those logs.
+    pub joint: Option<Arc<JointChange>>,
+    /// The cores that merge those notifications, each as two bytes.
+    pub merging_cores: Vec<u8>,
+    /// In the order of their frames.
+    pub runs: Vec<BatchedRun>,
+    /// See [`BatchedRun::wholes`].
+    pub wholes: Vec<Range<u32>>,
+    /// For each core of the node.
     pub parts: Vec<Batch>,
 }
 
@@ -75,18 +92,29 @@ impl SequenceLanes {
         !self.outgoing[to.index()].ring.is_full()
     }
 
-    /// Gives a batch to its members, which have room. Then vote, and [announce](SequenceLanes::announce) it.
-    pub fn send(&mut self, batch: &Arc<SequencedBatch>) {
+    /// What a core wants to vote on.
+    #[inline]
+    pub fn wishes_of(&self, core: CoreId) -> &VoteWishes {
+        &self.outgoing[core.index()].bell.wishes
+    }
+
+    /// Gives a batch to its members, which have room. Then vote, and [announce](SequenceLanes::announce) it. Returns
+    /// false if a member without a vote has begun to guard against keys of this `layout`: then refuse all runs.
+    #[must_use]
+    pub fn send(&mut self, batch: &Arc<SequencedBatch>, layout: u64) -> bool {
         for to in &batch.members {
             self.outgoing[to.index()].ring.push(batch.clone()).expect("room was seen, and there is one producer");
         }
+        let is_unasked = |to: &CoreId| self.wishes_of(*to).guards_against(layout) && !batch.voters.contains(to);
+        fence(Ordering::SeqCst);
+        !batch.writes || !batch.members.iter().any(is_unasked)
     }
 
-    /// Has the members of a batch look at it.
+    /// Has the members of a batch look at it, or its voters while it lacks votes.
     pub fn announce(&mut self, batch: &SequencedBatch) {
         if self.number(batch).is_none() {
-            batch.members.iter().for_each(|to| self.outgoing[to.index()].bell.ring());
-            self.wake(batch);
+            batch.voters.iter().for_each(|to| self.outgoing[to.index()].bell.ring());
+            self.wake(&batch.voters);
         }
     }
 
@@ -99,13 +127,13 @@ impl SequenceLanes {
             (self.clock)()
         });
         if has_rung {
-            self.wake(batch);
+            self.wake(&batch.members);
         }
         number
     }
 
-    fn wake(&mut self, batch: &SequencedBatch) {
-        for to in batch.members.iter().map(|to| &self.outgoing[to.index()]) {
+    fn wake(&mut self, cores: &[CoreId]) {
+        for to in cores.iter().map(|to| &self.outgoing[to.index()]) {
             self.wakes += u32::from(!Arc::ptr_eq(&to.bell, &self.bell) && to.signal.wake());
         }
     }

@@ -1,7 +1,7 @@
 //! One order for all steps that span several cores of a node, without a lock.
 //!
 //! ```text
-//!   sender      gives each member its part ─▶ votes
+//!   sender      gives each member its part ─▶ votes, usually as the only voter (`wishes`)
 //!   last voter  rings the members' bells ─▶ draws the next number
 //!   member      reads its bell ─▶ reads the last number ─▶ takes its parts ─▶ runs those up to that number, in order
 //! ```
@@ -23,6 +23,8 @@
 //! Reference: the independent transactions of Cowling and Liskov, "Granola" (USENIX ATC 2012).
 
 mod lanes;
+mod runs;
+mod wishes;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -31,8 +33,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use gridkv_engine::Millis;
 
 pub use lanes::{SequenceLanes, SequencedBatch};
+pub use runs::{BatchedRun, KEYS_OF_MGET, RunCosts, RunRefusal, RunTerms};
+pub use wishes::{DataOutline, VoteWishes};
 
-/// Most runs that share a ballot. A *run* is one connection's commands in a row, which are refused together.
+/// Most runs that share a ballot. A *run* is one connection's plain commands in a row.
 pub const MOST_RUNS: u8 = 48;
 const VOTER_BITS: u32 = u64::BITS - MOST_RUNS as u32;
 /// A number is `unix milliseconds: 44 │ count: 20`.
@@ -102,6 +106,8 @@ pub struct SequenceBell {
     rings: AtomicU64,
     /// The rings for which the core has done all.
     answered: AtomicU64,
+    /// The runs on which the core wants to vote.
+    pub wishes: VoteWishes,
 }
 
 impl SequenceBell {

@@ -10,6 +10,7 @@ use gridkv_engine::buffer::{ArgumentNeed, KeptTables};
 use gridkv_engine::command::{CommandId, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::EventMark;
 use gridkv_engine::store::RequestName;
 use gridkv_engine::together::TogetherRules;
@@ -25,15 +26,34 @@ use crate::request::{
     AccessRefusal, CallEnd, ClientAccess, KeyPlacement, PartedCall, Request, SessionUser, ShardSharing,
 };
 use crate::resp::Protocol;
+use crate::sequence::RunTerms;
 
 /// All that a session needs from its core.
 pub trait Backplane:
-    CoreFacts + OwnData + OwnCopies + Dispatch + DirectScripts + ReplyMemory + Listeners + NodeLogins + CallAccounts
+    CoreFacts
+    + OwnData
+    + OwnCopies
+    + Dispatch
+    + SequencedRuns
+    + DirectScripts
+    + ReplyMemory
+    + Listeners
+    + NodeLogins
+    + CallAccounts
 {
 }
 
 impl<
-    T: CoreFacts + OwnData + OwnCopies + Dispatch + DirectScripts + ReplyMemory + Listeners + NodeLogins + CallAccounts,
+    T: CoreFacts
+        + OwnData
+        + OwnCopies
+        + Dispatch
+        + SequencedRuns
+        + DirectScripts
+        + ReplyMemory
+        + Listeners
+        + NodeLogins
+        + CallAccounts,
 > Backplane for T
 {
 }
@@ -144,13 +164,6 @@ pub trait Dispatch {
     fn send_beyond(&mut self, to: CoreId, hash: KeyHash, slot: u32, request: Request<'_>);
     /// Sends a GET. Those of a pipeline may share one frame, and one question for room.
     fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]);
-    /// Whether a further run would be accepted.
-    fn has_room_in_sequence(&self) -> bool;
-    /// Begins a run of [sequenced](crate::sequence) commands, unless the command `follows` others of one. Returns the
-    /// head of its frames.
-    fn join_sequence(&mut self, writes: bool, follows: bool) -> FrameHead;
-    /// Where that run's frames for a core go. Pass each reply to [`Session::answer_sequenced`].
-    fn sequenced_part(&mut self, to: CoreId) -> &mut Batch;
     /// Starts the task of a command about the node, or of coordinated work. The one argument of an EXEC is its packed
     /// transaction. Scripts that follow each other run and answer in order.
     fn start_task(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]);
@@ -163,6 +176,26 @@ pub trait Dispatch {
     /// # Errors
     /// The error for the client.
     fn begin_every(&mut self, client: &Client, spec: &'static Spec) -> Result<(), &'static str>;
+}
+
+/// Plain commands that take one place in the node's [sequence](crate::sequence), and what keeps others in order.
+pub trait SequencedRuns {
+    /// Whether even a GET or a SET of this core may have to [wait](OwnData::waits).
+    fn may_hold(&self) -> bool;
+    /// Begins a run, if a further one is accepted now. Returns the head of its frames.
+    fn begin_run(&mut self) -> Option<FrameHead>;
+    /// Where its next frame for a core goes.
+    fn sequenced_part(&mut self, to: CoreId, writes: bool) -> &mut Batch;
+    /// Sends it. Pass each reply to [`Session::answer_sequenced`].
+    fn send_run(&mut self, terms: &RunTerms);
+    /// Leaves a slot to the core, with the beginning and the rest of a long reply.
+    fn finish_long(&mut self, slot: u32, reply: (Vec<u8>, LongReply));
+    /// Whether a command still goes on in place, behind others of its run, when their time is over.
+    fn has_time_in_run(&mut self, database: Database, spec: &'static Spec, args: &[&[u8]]) -> bool;
+    /// The position at which this core's log has all changes so far; 0 if no other log could get ahead of it.
+    fn log_position(&mut self) -> u64;
+    /// Whether the log is safe up to there. If not, the session is resumed when it has got further.
+    fn is_logged(&self, position: u64) -> bool;
 }
 
 /// Scripts that run without a task.
@@ -184,7 +217,7 @@ pub trait DirectScripts {
     /// Sends one to its home, which has room. `place` is its slot, and whether it follows others of a run. If it comes
     /// back, its reply has the status `Done`, a [`ScriptTry`] as its number, and the arguments as fields.
     fn send_script(&mut self, place: (u32, bool), client: &Client, home: &ScriptHome, spec: &Spec, args: &[&[u8]]);
-    /// As [`Dispatch::start_task`], for one that has come back, or a sequenced command that was refused.
+    /// As [`Dispatch::start_task`], for one that has come back.
     fn retry_script(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]], tried: ScriptTry);
 }
 

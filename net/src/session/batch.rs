@@ -6,7 +6,7 @@
 
 use gridkv_engine::command::{self, AtomicRole, CommandId, Route, Spec};
 
-use super::{Backplane, CommandOutcome, Session};
+use super::{Backplane, CommandOutcome, Session, SessionOrder};
 use crate::request::ShardSharing;
 use crate::resp::{ArgumentSpan, DecodeLimits, Decoder, ParsedInput};
 
@@ -78,14 +78,15 @@ impl Session {
     fn may_join_batch(&self, spec: &Spec, takes_all: bool) -> bool {
         let (role, is_queued) = (spec.atomic_role(), self.multi.is_some());
         match spec.route {
-            route if self.is_sequenced() => matches!(route, Route::Split(_)),
             _ if role == AtomicRole::Script => true,
             _ if !takes_all || self.run.is_some() => false,
             // The watched keys must be checked after the earlier work.
             Route::Session if spec.id == CommandId::EXEC => is_queued && self.watched.is_empty(),
             Route::Session => spec.name == "multi",
             _ if is_queued => matches!(role, AtomicRole::Keyed | AtomicRole::Deferred),
-            route => matches!(route, Route::Shard | Route::Split(_)),
+            // It begins a run, which the commands behind it join.
+            Route::Split(_) => self.order != SessionOrder::InRuns,
+            route => route == Route::Shard,
         }
     }
 }

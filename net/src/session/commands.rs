@@ -70,6 +70,7 @@ impl Session {
         };
         match result {
             Ok(CommandOutcome::Later) => return CommandOutcome::Later,
+            Ok(CommandOutcome::Done) if self.is_repeating() => {}
             Ok(CommandOutcome::Done) => back.end(spec, args, CallEnd::Done),
             Err(text) => {
                 back.end(spec, args, CallEnd::Failed(text.as_bytes()));

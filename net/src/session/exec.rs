@@ -216,7 +216,13 @@ impl Session {
 
     /// Handles EXEC. One that is passed on as a whole is accounted where it ends.
     pub(super) fn exec(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
-        let begun = self.plan_exec(back).and_then(|plan| match plan {
+        let plan = self.plan_exec(back);
+        if let Ok(plan) = plan
+            && let Some(outcome) = self.sequence_transaction(plan, back)
+        {
+            return outcome;
+        }
+        let begun = plan.and_then(|plan| match plan {
             TransactionPlan::Coordinated => self.exec_whole(true, None, back, out),
             // Otherwise every other transaction of two random keys on two cores would end the batch.
             TransactionPlan::Owner(Some(_)) if self.batch.is_some() && back.sharing() == ShardSharing::Alone => {
@@ -335,7 +341,7 @@ impl Session {
 
     /// Admits a queued command again when it is to run: rights may have changed, or the user. Accounts a refusal.
     #[inline]
-    fn obstacle_at_exec(
+    pub(super) fn obstacle_at_exec(
         &self,
         step: &QueuedCommand,
         paused: Option<PausedCommands>,
@@ -346,7 +352,9 @@ impl Session {
         self.log_denial(&refusal, true, back);
         let text =
             if let CallRefusal::Denied(denial) = &refusal { denial.text_at_exec() } else { refusal.text().into() };
-        back.refuse(Some(step.spec.id), text.as_bytes());
+        if !self.is_repeating() {
+            back.refuse(Some(step.spec.id), text.as_bytes());
+        }
         Some(StartObstacle::Refused(text.into()))
     }
 

@@ -30,7 +30,8 @@ impl Session {
         assert!(self.is_waiting() || self.window > 0 && self.withdrawn.is_empty(), "a drain ends with the last reply");
         assert!(self.watched_bytes == 0 || !self.watched.is_empty(), "memory for watched keys ends with them");
         assert!(
-            !self.running.is_empty() || self.running_bytes == 0 && self.replies.deferred.is_empty(),
+            !self.running.is_empty()
+                || self.running_bytes == 0 && (self.replies.deferred.is_empty() || self.is_sequenced()),
             "memory for a transaction ends with its last command"
         );
     }

@@ -38,7 +38,7 @@ impl Push<'_> {
     }
 
     #[inline]
-    fn write(self, protocol: Protocol, is_subscribed: bool, out: &mut Vec<u8>) {
+    pub(super) fn write(self, protocol: Protocol, is_subscribed: bool, out: &mut Vec<u8>) {
         let is_resp3 = protocol == Protocol::Resp3;
         match self {
             Push::Message(rest) => {
@@ -101,8 +101,9 @@ impl Session {
     #[inline]
     pub fn push(&mut self, push: Push<'_>, out: &mut Vec<u8>) {
         let (protocol, is_subscribed) = (self.client.protocol, self.listening.is_subscribed);
-        match self.running.is_empty() {
+        match self.running.is_empty() && !self.is_sequenced() {
             _ if self.closing => {}
+            _ if self.is_drafting() => self.push_in_run(push),
             true => self.replies.write(out, |out| push.write(protocol, is_subscribed, out)),
             false => push.write(protocol, is_subscribed, &mut self.replies.deferred),
         }
@@ -119,7 +120,15 @@ impl Session {
         if self.listening.is_tracking {
             back.end_tracked(since, false);
         }
-        if self.running.is_empty() && !self.replies.deferred.is_empty() {
+        if self.running.is_empty() {
+            self.write_deferred(out);
+        }
+    }
+
+    /// Writes the pushes that have waited for the end of a transaction or a run.
+    #[inline]
+    pub(super) fn write_deferred(&mut self, out: &mut Vec<u8>) {
+        if !self.replies.deferred.is_empty() {
             let pushes = std::mem::take(&mut self.replies.deferred);
             self.replies.write(out, |out| out.extend_from_slice(&pushes));
         }
@@ -159,14 +168,15 @@ impl Session {
         }
         if is_tracking {
             back.end_tracked(mark, self.multi.is_some() || spec.name.starts_with("client|"));
-            let is_vain = !self.is_waiting() && self.running.is_empty() && back.event_mark() == mark;
+            let is_vain =
+                !self.is_waiting() && !self.is_drafting() && self.running.is_empty() && back.event_mark() == mark;
             back.own_invalidations(is_vain).iter().for_each(|keys| self.push(Push::Invalidation(keys), out));
         }
         if ends {
             back.stop_listening();
             self.set_listening(Listening::default());
         }
-        if back.is_monitored() && !spec.flags.contains(Flags::ADMIN) {
+        if back.is_monitored() && !spec.flags.contains(Flags::ADMIN) && !self.is_repeating() {
             back.show_to_monitors(self.requester().database, args);
         }
         CommandOutcome::Done

@@ -207,6 +207,7 @@ impl Session {
         if self.input_at == self.input.len() || self.closing {
             self.input_at = 0;
             self.input.clear();
+            self.on_input_done();
             if self.input.room() > KEPT_INPUT {
                 self.input = InputBuffer::default();
             }

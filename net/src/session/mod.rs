@@ -4,7 +4,7 @@
 //!   bytes ─▶ decoder ─▶ command ─┬─▶ here: run at once, reply appended
 //!                                ├─▶ another core: a frame, and a slot that waits for its answer
 //!                                ├─▶ several cores: one frame each, and a slot that gathers the parts
-//!                                ├─▶ several cores as one step: a part each, in their sequence (`sequenced`)
+//!                                ├─▶ with its neighbours as one step: a part for each core, in their sequence (`runs`)
 //!                                └─▶ the node: a task; reading goes on when it has answered
 //! ```
 //!
@@ -14,7 +14,7 @@
 //! - Commands of one connection reach each core in the order in which they were sent. If that is not enough (a
 //!   command for the whole node, WATCH), reading pauses until everything before has been answered. If requests may
 //!   overtake each other ([`CoreFacts::sharing`]), a command waits for earlier ones that touch its keys
-//!   (`claims`), and the others go on (`held`). In an ordered pipeline it waits for all earlier ones (`order`).
+//!   (`claims`), and the others go on (`held`). In an ordered pipeline it follows all earlier ones (`order`).
 //! - All buffers are limited. If too much output is unread, too many replies are outstanding, or a sibling's lane is
 //!   full, [`Session::feed`] keeps the rest of the input and [`Session::is_stalled`] returns true. Then call
 //!   [`Session::resume`] when something has changed, and stop reading the socket when enough input is kept.
@@ -50,9 +50,9 @@ mod pause;
 mod reads;
 mod replies;
 mod route;
+mod runs;
 mod scripts;
 pub mod sentinel;
-mod sequenced;
 mod stateless;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -84,7 +84,7 @@ use crate::resp::{
 pub use crate::request::PausedCommands;
 pub use backplane::{
     Backplane, CallAccounts, CoreFacts, DirectScripts, Dispatch, Listeners, NodeAppearance, NodeLogins, OwnCopies,
-    OwnData, ReplyMemory, SessionNote,
+    OwnData, ReplyMemory, SequencedRuns, SessionNote,
 };
 pub use commands::REDIS_VERSION;
 pub use listening::{Listening, Push};
@@ -96,8 +96,8 @@ use claims::{Claims, Touch};
 use held::HeldCommands;
 use input::InputBuffer;
 use replies::{Loudness, ReplyQueue};
+use runs::{PipelineRun, RUN_BYTES, RunHistory};
 use scripts::ScriptRun;
-use sequenced::SequencedRun;
 use user::{UserChecks, rules_of};
 use waited::WithdrawnRequest;
 
@@ -119,6 +119,8 @@ pub struct SessionLimits {
     pub multi_queue: usize,
     /// Whether a request takes effect only after all earlier ones, unless its client has chosen otherwise.
     pub are_pipelines_ordered: bool,
+    /// The same while the node is alone.
+    pub are_runs_ordered: bool,
 }
 
 /// Data about a client.
@@ -161,8 +163,32 @@ pub struct Client {
     pub is_ordered: Option<bool>,
 }
 
+type CommandLine<'a> = (&'static Spec, &'a [&'a [u8]]);
+
+/// How a session keeps its commands in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SessionOrder {
+    PerKey,
+    InRuns,
+    OneByOne,
+}
+
+/// Whether this core's log has what a connection has done here. If not, a crash could leave a later command of
+/// another core without it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LogWait {
+    Done,
+    /// It has when the replies have left.
+    Heard,
+    /// Some command has no reply that would tell.
+    Unheard,
+    /// It has at this position.
+    Until(u64),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum ReplyMode {
+    #[default]
     On,
     Off,
     /// The next command is answered silently.
@@ -313,8 +339,15 @@ pub struct Session {
     is_between_works: bool,
     /// Set while that work is in a lane.
     run: Option<ScriptRun>,
-    /// Its commands over several cores, or the buffers for the next ones.
-    sequenced: Option<Box<SequencedRun>>,
+    /// Its run of plain commands, or the buffers for the next one.
+    sequenced: Option<Box<PipelineRun>>,
+    runs: RunHistory,
+    /// As of the last command.
+    order: SessionOrder,
+    /// Whether the present command is one of several in an ordered pipeline that run in place, and not their first.
+    is_in_place: bool,
+    follows_in_place: bool,
+    log_wait: LogWait,
     stalled: bool,
     /// It is stalled by `CLIENT PAUSE`.
     is_paused: bool,
@@ -372,6 +405,11 @@ impl Session {
             is_between_works: false,
             run: None,
             sequenced: None,
+            runs: RunHistory::default(),
+            order: SessionOrder::PerKey,
+            is_in_place: false,
+            follows_in_place: false,
+            log_wait: LogWait::Done,
             stalled: false,
             is_paused: false,
             closing: false,
@@ -440,7 +478,10 @@ impl Session {
     /// Number of replies that wait for tasks, other cores or other nodes.
     #[inline]
     pub fn open_replies(&self) -> usize {
-        self.replies.open()
+        match self.replies.open() {
+            1 if self.is_sequenced() => self.sequenced.as_ref().map_or(1, |run| run.commands()),
+            open => open,
+        }
     }
 
     /// Whether another core could go on with it now.
@@ -639,14 +680,26 @@ impl Session {
         // Commands of other clients are checked one by one while the node follows a primary, or is paused.
         let is_open = (back.access() == ClientAccess::Full && back.paused().is_none() || self.client.is_primary)
             & !(back.is_monitored() | back.logs_all());
-        let mut is_fast = is_open & !self.is_ordered(back);
+        // In an ordered pipeline: the commands that may begin without a further look.
+        let (mut free, mut chosen) = (self.choose_order(0, back), self.client.is_ordered);
+        let mut is_fast = is_open & (self.order != SessionOrder::OneByOne);
         loop {
             if self.closing {
                 break;
             }
             if ahead.is_empty() {
-                if !self.may_go_on(input.len() - at, back, out) {
+                if self.client.is_ordered != chosen {
+                    (free, chosen) = (self.choose_order(at, back), self.client.is_ordered);
+                    is_fast = is_open & (self.order != SessionOrder::OneByOne);
+                }
+                let has_more = at < input.len() || !self.running.is_empty();
+                if !self.may_go_on(input.len() - at, back, out)
+                    || at >= free.end && has_more && self.awaits_last(back, out)
+                {
                     self.stalled = true;
+                    break;
+                }
+                if !has_more && at >= free.end {
                     break;
                 }
                 if !self.running.is_empty() {
@@ -656,22 +709,37 @@ impl Session {
                         break;
                     }
                     self.after_queued(mark, back, out);
-                    is_fast &= !self.is_ordered(back);
                     continue;
                 }
             }
+            let (start, is_free) = (at, at < free.end);
             if is_fast && self.plain {
-                at = self.read_ahead(&mut ahead, input, at, back);
-                if ahead.len() == AHEAD {
+                let (end, most) =
+                    if is_free { (free.end.min(input.len()), AHEAD) } else { (input.len(), ahead.len() + 1) };
+                at = self.read_ahead(&mut ahead, (&input[..end], at), most, back);
+                if !is_free && at > start {
+                    if at < input.len() {
+                        ahead.clear();
+                        self.inner_keys.clear();
+                        at = start;
+                        let Some(next) = self.next_span((input, &mut at), (&mut spans, is_fast), back, out) else {
+                            break;
+                        };
+                        free = next;
+                        continue;
+                    }
+                    free = self.go_alone(start..at);
+                }
+                if ahead.len() == AHEAD || at == free.end && !ahead.is_empty() {
                     if let Some(start) = self.run_ahead(&mut ahead, input, back, out) {
                         at = start;
                         break;
                     }
-                    continue;
+                    if at == input.len() { break } else { continue }
                 }
             } else if is_open
                 && self.plain
-                && self.is_ordered(back)
+                && self.order == SessionOrder::OneByOne
                 && let Some(next) = self.run_short_in_order(&mut ahead, (input, at), back, out)
             {
                 at = next;
@@ -679,13 +747,29 @@ impl Session {
             }
             let wire = if self.authenticated { back.limits().wire } else { WireLimits::STRANGER };
             let parsed = self.decoder.parse(&input[at..], &wire, &mut spans);
+            if at >= free.end
+                && let Ok(ParsedInput::Command { consumed } | ParsedInput::Line { consumed }) = parsed
+            {
+                if at + consumed < input.len() && consumed <= RUN_BYTES {
+                    let Some(next) = self.next_span((input, &mut at), (&mut spans, is_fast), back, out) else { break };
+                    free = next;
+                    continue;
+                }
+                free = self.go_alone(at..at + consumed);
+            }
             if let Ok(ParsedInput::Command { consumed }) = parsed
                 && is_fast
                 && let Some(hot) = self.hot(&spans, &input[at..])
                 && (consumed < LONG || !self.must_prepare(hot, &input[at..], back))
             {
                 ahead.push(Ahead::new(input, at, hot, self.client.database, &mut self.inner_keys, back));
-                at += consumed;
+                (at, self.runs.goes_alone) = (at + consumed, false);
+                if at >= free.end
+                    && let Some(start) = self.run_ahead(&mut ahead, input, back, out)
+                {
+                    at = start;
+                    break;
+                }
                 continue;
             }
             if !ahead.is_empty() {
@@ -700,6 +784,8 @@ impl Session {
                     break;
                 }
             }
+            self.follows_in_place = self.is_in_place && (free.start + 1..free.start + RUN_BYTES).contains(&at);
+            let before = at;
             let step = match parsed {
                 Ok(ParsedInput::Command { consumed }) => {
                     self.look_ahead(input, at..at + consumed, back);
@@ -746,7 +832,10 @@ impl Session {
                 self.stalled = true;
                 break;
             }
-            is_fast &= !self.is_ordered(back);
+            self.runs.goes_alone = false;
+            if self.is_drafting() {
+                at = before + self.fill_run((&input[before..], at - before), (&mut spans, is_fast), back, out);
+            }
         }
         ahead.clear();
         self.inner_keys.clear();
@@ -769,10 +858,16 @@ impl Session {
     /// Parses GETs and SETs while they come in their usual form and there is room for them. Returns the offset of
     /// the next command.
     #[inline(never)]
-    fn read_ahead(&mut self, ahead: &mut Vec<Ahead>, input: &[u8], mut at: usize, back: &impl Backplane) -> usize {
+    fn read_ahead(
+        &mut self,
+        ahead: &mut Vec<Ahead>,
+        (input, mut at): (&[u8], usize),
+        most: usize,
+        back: &impl Backplane,
+    ) -> usize {
         let database = self.client.database;
         let limits = &back.limits().wire;
-        while ahead.len() < AHEAD
+        while ahead.len() < most
             && let Some(Short { key, value, consumed }) = self.decoder.short(&input[at..], limits)
             && self.may_run_short(key.of(&input[at..]), value.is_some())
         {
@@ -969,7 +1064,7 @@ impl Session {
             }
         };
         // Work that joins a batch does not run in this turn, and the batch has its own bounds.
-        if !back.has_time(spec, args) && self.batch.is_none() {
+        if !back.has_time(spec, args) && self.batch.is_none() && !self.keeps_core(spec, args, back) {
             return CommandOutcome::Later;
         }
         self.asked = Some(spec.id);
@@ -985,7 +1080,7 @@ impl Session {
 
     fn after_skip(&mut self, skipping: bool) {
         if skipping && self.reply_mode == ReplyMode::SkipNext {
-            self.reply_mode = ReplyMode::On;
+            (self.reply_mode, self.log_wait) = (ReplyMode::On, LogWait::Unheard);
             self.update_plain();
         }
     }
@@ -1090,7 +1185,9 @@ impl Session {
     #[cold]
     fn refuse(&mut self, text: &str, back: &mut impl Backplane, out: &mut Vec<u8>) {
         self.break_multi();
-        back.refuse(self.asked, text.as_bytes());
+        if !self.is_repeating() {
+            back.refuse(self.asked, text.as_bytes());
+        }
         self.say_error(text, back, out);
     }
 

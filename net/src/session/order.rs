@@ -1,22 +1,98 @@
 //! Ordered pipelines: each request of a connection takes effect after all earlier ones, whatever its keys.
 //!
 //! Without that, requests for different cores or shards run side by side, and only those for one key keep their order
-//! (`claims`). With it a request waits for the replies to all earlier ones. Only writes to one shard of the replicated
-//! log go on together, because they enter that log in their order.
+//! (`claims`). With it a request waits for the replies to all earlier ones. On a node that is alone, the plain commands
+//! that arrive together are one request (`runs`). In a cluster, only writes to one shard of the replicated log go on
+//! together, because they enter that log in their order.
 
-use gridkv_engine::command::{CommandId, Spec};
+use std::ops::Range;
+
+use gridkv_engine::command::{CommandId, Route, Spec};
 
 use super::claims::Touch;
 use super::route::touch_of;
-use super::{Ahead, Backplane, Session};
-use crate::request::RequestPlan;
-use crate::resp::Short;
+use super::runs::InputSpan;
+use super::{Ahead, Backplane, LogWait, ReplyMode, Session, SessionOrder};
+use crate::request::{RequestPlan, ShardSharing};
+use crate::resp::{ArgumentSpan, Short};
 
 impl Session {
-    /// Whether its pipelines are ordered, by its own choice or by that of the node.
+    /// Takes over its own choice, or that of the node. Returns the offsets of the input, from `at` on, at which
+    /// commands may begin without a further look.
     #[inline]
-    pub(super) fn is_ordered(&self, back: &impl Backplane) -> bool {
-        self.client.is_ordered.unwrap_or(back.limits().are_pipelines_ordered)
+    pub(super) fn choose_order(&mut self, at: usize, back: &impl Backplane) -> Range<usize> {
+        let (limits, chosen) = (back.limits(), self.client.is_ordered);
+        self.order = match back.sharing() {
+            ShardSharing::Alone if chosen.unwrap_or(limits.are_runs_ordered) => SessionOrder::InRuns,
+            _ if chosen.unwrap_or(limits.are_pipelines_ordered) => SessionOrder::OneByOne,
+            _ => SessionOrder::PerKey,
+        };
+        let has_all_keys = || back.placement().cores() == 1 && !back.may_hold() && !self.is_waiting();
+        self.is_in_place = self.order == SessionOrder::InRuns && has_all_keys();
+        at..if self.order != SessionOrder::InRuns || self.is_in_place { usize::MAX } else { at }
+    }
+
+    /// Whether the next command must wait for the end of the last one, or for its changes to be in the log.
+    #[inline]
+    pub(super) fn awaits_last(&mut self, back: &mut impl Backplane, out: &[u8]) -> bool {
+        let is_known = self.log_wait == LogWait::Done
+            || self.log_wait == LogWait::Heard && out.is_empty() && self.reply_mode == ReplyMode::On;
+        if self.is_waiting() {
+            // A subscriber only waits until other cores know its channels.
+            return !self.only_listens();
+        }
+        !is_known && self.awaits_log(back)
+    }
+
+    #[inline(never)]
+    fn awaits_log(&mut self, back: &mut impl Backplane) -> bool {
+        let position = if let LogWait::Until(position) = self.log_wait { position } else { back.log_position() };
+        let is_safe = back.is_logged(position);
+        self.log_wait = if is_safe { LogWait::Done } else { LogWait::Until(position) };
+        !is_safe
+    }
+
+    /// Lets the command at these offsets go by itself. Returns them.
+    #[inline]
+    pub(super) fn go_alone(&mut self, command: Range<usize>) -> Range<usize> {
+        (self.is_in_place, self.log_wait) = (false, LogWait::Heard);
+        command
+    }
+
+    /// Decides on the commands from an offset on, and moves it behind those that are done. Returns the offsets at which
+    /// commands may begin; `None` if the session has stalled.
+    pub(super) fn next_span(
+        &mut self,
+        (input, at): (&[u8], &mut usize),
+        tools: (&mut Vec<ArgumentSpan>, bool),
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> Option<Range<usize>> {
+        let (start, span) = (*at, self.begin_span(&input[*at..], tools, back, out));
+        let alone = self.go_alone(start..start + 1);
+        match span {
+            InputSpan::InPlace(len) => {
+                self.is_in_place = true;
+                Some(start..start + len)
+            }
+            InputSpan::Alone => Some(alone),
+            InputSpan::Done(len) => {
+                *at += len;
+                Some(*at..*at)
+            }
+            InputSpan::Waits => {
+                self.stalled = true;
+                None
+            }
+        }
+    }
+
+    /// Whether a command goes on although the time of its pipeline is over, because it belongs to a run.
+    #[cold]
+    pub(super) fn keeps_core(&self, spec: &'static Spec, args: &[&[u8]], back: &mut impl Backplane) -> bool {
+        let has_keys = matches!(spec.route, Route::Key | Route::Shard | Route::Split(_));
+        self.is_drafting()
+            || self.follows_in_place && has_keys && back.has_time_in_run(self.client.database, spec, args)
     }
 
     /// Runs the command at an offset on the short path, if it is a usual GET or SET. Returns where reading goes on;

@@ -68,8 +68,11 @@ impl Session {
     /// Takes the values of a group of GETs, if they need nothing but their places. Returns whether it has.
     #[inline]
     pub fn answer_values(&mut self, frame: &Frame<'_>, max_pending: usize, out: &mut Vec<u8>) -> bool {
-        let is_usual =
-            frame.payload.len() <= SMALL_ANSWER && self.window > 0 && self.claims.is_empty() && self.held.is_empty();
+        let is_usual = frame.payload.len() <= SMALL_ANSWER
+            && self.barrier.is_none()
+            && self.window > 0
+            && self.claims.is_empty()
+            && self.held.is_empty();
         if is_usual {
             for (slot, value) in frame.values().map_while(Result::ok) {
                 self.replies.answer_value(slot, value.map(|at| &frame.payload[at]), out);

@@ -53,7 +53,7 @@ pub(super) struct ReplyQueue {
     /// Bytes that are reserved for the reply of the front slot.
     promised: usize,
     scratch: Vec<u8>,
-    /// Pushes that wait until all parts of the reply to an EXEC have their places.
+    /// Pushes that wait until all replies of a run, or all parts of the reply to an EXEC, have their places.
     pub(super) deferred: Vec<u8>,
 }
 

@@ -7,7 +7,7 @@ use gridkv_engine::command::{AtomicRole, Flags, Merge, Property, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace};
 
 use super::claims::Touch;
-use super::{Backplane, CommandOutcome, Session, SessionNote};
+use super::{Backplane, CommandLine, CommandOutcome, Session, SessionNote, SessionOrder};
 use crate::budget::MemoryNeed;
 use crate::frame::ReplyStatus;
 use crate::mesh::CoreId;
@@ -18,8 +18,6 @@ use crate::request::{
 
 /// Most commands that scan, of one connection, on their way to other cores or nodes.
 const MOST_SCANS: u8 = 16;
-
-type CommandLine<'a> = (&'static Spec, &'a [&'a [u8]]);
 
 impl Session {
     /// Runs a command, or sends it to where it runs. One that blocks answers at once unless it `may_wait`.
@@ -38,18 +36,13 @@ impl Session {
             return outcome;
         }
         match plan {
-            Ok(_) if self.batch.is_some() && self.is_sequenced() => match spec.route_of(args) {
-                Route::Split(merge) => self.sequence(call, merge, back).unwrap_or(CommandOutcome::Later),
-                _ => CommandOutcome::Later,
-            },
+            Ok(plan) if self.is_drafting() => self.draft(call, plan, back, out),
             Ok(RequestPlan::Coordinated) => {
                 if let Route::Split(merge) = spec.route_of(args) {
                     // In a transaction that runs in parts, a further transaction for each command would only cost time.
                     if !may_wait {
                         return self.split(call, merge, back, out);
-                    } else if back.sharing() == ShardSharing::Alone
-                        && let Some(outcome) = self.sequence(call, merge, back)
-                    {
+                    } else if let Some(outcome) = self.sequence(call, merge, back) {
                         return outcome;
                     }
                 }
@@ -70,7 +63,9 @@ impl Session {
             }
             // Nothing else joins a batch.
             Ok(_) if self.batch.is_some() && spec.route != Route::Session => CommandOutcome::Later,
-            Ok(plan) if self.is_ordered(back) && self.awaits_earlier(spec, &plan, back) => CommandOutcome::Later,
+            Ok(plan) if self.order == SessionOrder::OneByOne && self.awaits_earlier(spec, &plan, back) => {
+                CommandOutcome::Later
+            }
             Ok(RequestPlan::Owner(hash)) => self.one(call, hash, back, out),
             // The client must not get a message that it has published before it has subscribed.
             Ok(RequestPlan::Session)
@@ -181,8 +176,12 @@ impl Session {
         } else if back.awaits_copies(&request) {
             return CommandOutcome::Later;
         } else if self.reply(out, |out| back.run(spec, args, protocol, out)) {
+            // The rest comes from a frozen view, so its neighbours can go on.
+            let may_go_on = self.is_in_place && !self.is_waiting();
             back.finish_later(self.open_slot());
-            self.drain();
+            if !may_go_on {
+                self.drain();
+            }
         }
         CommandOutcome::Done
     }
@@ -309,6 +308,7 @@ impl Session {
         back: &impl Backplane,
     ) {
         let touch = match back.sharing() {
+            ShardSharing::Alone if self.is_in_place => return self.barrier = Some(slot),
             ShardSharing::Alone => return,
             ShardSharing::Unordered => touch.unordered(),
             ShardSharing::Logged => touch,

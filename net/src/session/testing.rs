@@ -76,6 +76,7 @@ fn limits() -> SessionLimits {
         max_pending: 64,
         multi_queue: 16,
         are_pipelines_ordered: false,
+        are_runs_ordered: false,
     }
 }
 
@@ -393,15 +394,6 @@ impl Dispatch for Cores {
     fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]) {
         self.send(to, hash, slot, 0, Request::Get(key));
     }
-    fn has_room_in_sequence(&self) -> bool {
-        true
-    }
-    fn join_sequence(&mut self, _: bool, _: bool) -> FrameHead {
-        unreachable!("this node is loose, so it splits such commands")
-    }
-    fn sequenced_part(&mut self, _: CoreId) -> &mut Batch {
-        unreachable!("no run has begun")
-    }
     fn start_task(&mut self, slot: u32, _: &Client, _: &'static Spec, _: &[&[u8]]) {
         // Only a further script comes behind another task.
         let is_task = |(_, _, _, sent): &_| matches!(sent, Sent::Node);
@@ -416,6 +408,30 @@ impl Dispatch for Cores {
     }
     fn begin_every(&mut self, _: &Client, spec: &'static Spec) -> Result<(), &'static str> {
         if spec.flags.contains(Flags::WRITE) { self.whole } else { Ok(()) }
+    }
+}
+
+/// These cores have no sequence. The node is loose, so it splits the commands over several cores.
+impl SequencedRuns for Cores {
+    fn may_hold(&self) -> bool {
+        false
+    }
+    fn begin_run(&mut self) -> Option<FrameHead> {
+        unreachable!("this node forms no runs")
+    }
+    fn sequenced_part(&mut self, _: CoreId, _: bool) -> &mut Batch {
+        unreachable!("no run has begun")
+    }
+    fn send_run(&mut self, _: &crate::sequence::RunTerms) {}
+    fn finish_long(&mut self, _: u32, _: (Vec<u8>, gridkv_engine::reply::LongReply)) {}
+    fn has_time_in_run(&mut self, _: Database, _: &'static Spec, _: &[&[u8]]) -> bool {
+        true
+    }
+    fn log_position(&mut self) -> u64 {
+        0
+    }
+    fn is_logged(&self, _: u64) -> bool {
+        true
     }
 }
 

@@ -69,8 +69,7 @@ fn most_pending(cores: &mut Cores, script: &str) -> usize {
 fn an_ordered_pipeline_overlaps_only_writes_to_one_shard_of_a_log() {
     let lines = |line: &str| Vec::from_iter((0..8).map(|n| line.replace('#', &n.to_string()))).join("\n");
     for (sharing, line, overlap) in [
-        (Alone, "SET k# v", false),
-        (Alone, "SET k# v\nGET k0", false),
+        (Unordered, "SET k# v\nGET k0", false),
         (Logged, "SET k# v", false),
         (Logged, "SET {t}k# v\nGET {t}k0", false),
         (Logged, "EXISTS {t}k#", false),
@@ -79,7 +78,7 @@ fn an_ordered_pipeline_overlaps_only_writes_to_one_shard_of_a_log() {
         (Logged, "SET {t}k# v\nINCR {t}n#", true),
     ] {
         let mut cores = Cores::new(3);
-        (cores.sharing, cores.overtaking) = (sharing, (sharing != Alone).then_some(1));
+        (cores.sharing, cores.overtaking) = (sharing, Some(1));
         assert!(most_pending(&mut cores, &lines(line)) > 1, "{line}");
         let chosen = |word| format!("CLIENT ORDERED {word}\n{}", lines(line));
         assert_eq!(most_pending(&mut cores, &chosen("on")) > 1, overlap, "{line}");

@@ -122,7 +122,9 @@ impl Session {
     /// Adds a refusal to `ACL LOG` if its reason is the user's rights.
     #[cold]
     pub(super) fn log_denial(&self, refusal: &CallRefusal, in_transaction: bool, back: &mut impl Backplane) {
-        if let CallRefusal::Denied(denial) = refusal {
+        if let CallRefusal::Denied(denial) = refusal
+            && !self.is_repeating()
+        {
             let context = if in_transaction { RefusalContext::Transaction } else { RefusalContext::Alone };
             back.deny(&self.client, denial.refusal(self.client.user_name(), context));
         }

@@ -26,7 +26,7 @@ use gridkv_net::session::{Session, SessionLimits};
 use super::{ClientConnection, ConnectionKind, ConnectionTable, Connections, KEEP_BUFFER, live};
 use crate::clients::CoreParts;
 use crate::cluster::ClusterPart;
-use crate::config::{self, PATIENCE_MS};
+use crate::config::{self, PATIENCE_MS, PipelineOrder};
 use crate::data::CoreState;
 
 /// Input kept for a stalled session before its socket is no longer read.
@@ -59,7 +59,7 @@ pub(super) struct ClientLimits {
 }
 
 impl ClientLimits {
-    pub(super) fn of(limits: &config::RequestLimits) -> ClientLimits {
+    pub(super) fn of(limits: &config::RequestLimits, are_runs_ordered: bool) -> ClientLimits {
         let usual = SessionLimits {
             wire: WireLimits {
                 max_args: u32::try_from(limits.max_args).unwrap_or(u32::MAX),
@@ -71,7 +71,8 @@ impl ClientLimits {
             output_high_water: limits.output_high_water.min(limits.maxmemory_clients / 8),
             max_pending: limits.max_pending,
             multi_queue: limits.multi_queue,
-            are_pipelines_ordered: limits.ordered_pipelines,
+            are_pipelines_ordered: limits.order() == PipelineOrder::On,
+            are_runs_ordered,
         };
         let output_high_water = usual.output_high_water.min(TIGHT_OUTPUT);
         let tight = SessionLimits { output_high_water, max_pending: usual.max_pending.min(TIGHT_PENDING), ..usual };
@@ -97,7 +98,7 @@ fn is_saturated(core: &CoreParts<'_>) -> bool {
 
 impl Default for ClientLimits {
     fn default() -> ClientLimits {
-        ClientLimits::of(&config::RequestLimits::default())
+        ClientLimits::of(&config::RequestLimits::default(), false)
     }
 }
 
@@ -114,6 +115,7 @@ pub(super) fn limits_of<'a>(session: &Session, of_clients: &'a SessionLimits) ->
         max_pending: 1024,
         multi_queue: 0,
         are_pipelines_ordered: false,
+        are_runs_ordered: false,
     };
     // Anybody may be allowed to connect there.
     static AT_SENTINEL: SessionLimits = SessionLimits {
@@ -274,7 +276,8 @@ impl ConnectionTable {
         if config.limits == self.limits.set && Some(config.max_memory) == self.max_memory {
             return;
         }
-        (self.limits, self.max_memory) = (ClientLimits::of(&config.limits), Some(config.max_memory));
+        self.limits = ClientLimits::of(&config.limits, state.settings.orders_runs());
+        self.max_memory = Some(config.max_memory);
         self.budget = state.mesh.budget().clone();
         let passing = if config.max_memory == 0 { config.limits.max_value } else { 0 };
         self.budget.set_limit(config.limits.maxmemory_clients, passing);

@@ -11,13 +11,16 @@
 //! A long reply of the replicated log is encoded already. It only goes in pieces, and counts wholly from the start.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Instant;
 
 use gridkv_engine::Millis;
 use gridkv_engine::reply::LongReply;
 use gridkv_net::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
+use gridkv_net::frame::Frame;
 use gridkv_net::resp::Writer;
 use gridkv_net::ring::ConnId;
+use gridkv_net::session::Session;
 
 use super::limits::settle;
 use super::{ClientConnection, ConnectionKind, Connections, live, mark};
@@ -46,6 +49,20 @@ impl UnfinishedReply {
         UnfinishedReply { conn, slot, head: Vec::new(), rest, reserved: Reservation::default(), looks: 0 }
     }
 
+    /// One of which the owner of its key has written `head`.
+    pub(crate) fn behind(
+        conn: ConnId,
+        slot: u32,
+        (head, rest): (Vec<u8>, LongReply),
+        budget: &Arc<ClientBudget>,
+    ) -> Self {
+        let mut reply = UnfinishedReply { head, ..UnfinishedReply::new(conn, slot, rest) };
+        if reply.rest.is_encoded() {
+            budget.count(&mut reply.reserved, reply.rest.held_bytes());
+        }
+        reply
+    }
+
     /// The memory that it has not reserved.
     fn need(&self, budget: &ClientBudget) -> Option<MemoryNeed> {
         (self.reserved.bytes() == 0).then(|| MemoryNeed::of(self.rest.held_bytes().min(budget.limit() / 4)))
@@ -60,21 +77,28 @@ impl UnfinishedReply {
 }
 
 impl Connections {
-    /// Takes the answer of a key's owner, of which `head` is written.
-    pub(crate) fn answer_in_part(&mut self, conn: u64, slot: u32, head: &[u8], rest: LongReply) {
+    /// Takes the answer of a key's owner, of which the frame has the beginning.
+    pub(crate) fn answer_long(&mut self, core: &CoreParts<'_>, frame: &Frame<'_>, rest: LongReply) {
+        let id = ConnId::from_bits(frame.head.conn);
+        match live(&mut self.table.conns, id).and_then(|conn| conn.session()).is_some_and(Session::is_sequenced) {
+            true => self.table.answer_run(core, id, (frame, Some(rest))),
+            false => self.answer_in_part(frame.head.conn, frame.head.slot, frame.payload, rest),
+        }
+    }
+
+    /// The same for one that belongs to no run, of which `head` is written.
+    pub(super) fn answer_in_part(&mut self, conn: u64, slot: u32, head: &[u8], rest: LongReply) {
         let id = ConnId::from_bits(conn);
         let Some(conn) = live(&mut self.table.conns, id) else { return };
-        if let ConnectionKind::Resp(session) = &mut conn.kind {
-            session.drain();
-            let mut reply = UnfinishedReply { head: head.to_vec(), ..UnfinishedReply::new(id, slot, rest) };
-            if reply.rest.is_encoded() {
-                self.table.budget.count(&mut reply.reserved, reply.rest.held_bytes());
-                // Counted twice, a few such replies would leave no room for small requests.
-                session.redeem(slot, reply.reserved.bytes());
-                settle(&mut self.table.held, conn);
-            }
-            self.table.unfinished.push_back(reply);
+        let ConnectionKind::Resp(session) = &mut conn.kind else { return };
+        session.drain();
+        let reply = UnfinishedReply::behind(id, slot, (head.to_vec(), rest), &self.table.budget);
+        if reply.rest.is_encoded() {
+            // Counted twice, a few such replies would leave no room for small requests.
+            session.redeem(slot, reply.reserved.bytes());
+            settle(&mut self.table.held, conn);
         }
+        self.table.unfinished.push_back(reply);
     }
 
     pub(super) fn can_continue_replies(&mut self) -> bool {

@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use gridkv_engine::Millis;
-use gridkv_engine::reply::Reply;
+use gridkv_engine::reply::{LongReply, Reply};
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, Reservation};
 use gridkv_net::frame::{Batch, Frame, NO_SLOT, ReplyStatus};
 use gridkv_net::gossip::Gossip;
@@ -67,6 +67,7 @@ use crate::clients::strangers::Strangers;
 use crate::clients::{ClientView, Clients, ConnectionKeys, CoreParts, Question};
 use crate::config::TlsMode;
 use crate::data::CoreState;
+use crate::data::blocked::is_attempt;
 use crate::data::gate::{Gate, GatedOutput};
 use crate::data::keep::CoreLog;
 use crate::data::pace::TurnPace;
@@ -251,6 +252,8 @@ struct ConnectionTable {
     early_since: Millis,
     /// The gate's safe position when `waiting` was last checked.
     safe: u64,
+    /// The same for `stalled`.
+    resumed_at: u64,
     /// Bytes that this core holds for clients that do not read: replies, and the requests behind them.
     held: usize,
     /// The memory for all clients of the node.
@@ -306,7 +309,7 @@ impl Connections {
         keys: ConnectionKeys,
     ) -> Connections {
         let table = ConnectionTable {
-            limits: ClientLimits::of(limits),
+            limits: ClientLimits::of(limits, false),
             clients,
             tls_keys: keys.clients.clone(),
             pages_need_tls: keys.tls == TlsMode::Required,
@@ -430,6 +433,9 @@ impl Connections {
     pub(crate) fn flush(&mut self, core: &CoreParts<'_>) -> bool {
         let Connections { ring, table, .. } = self;
         let gate = core.state.borrow().gate;
+        // A session may wait for the log.
+        let may_resume =
+            !table.stalled.is_empty() && std::mem::replace(&mut table.resumed_at, gate.safe()) != gate.safe();
         table.look_at_gate(&gate);
         while !gate.is_congested()
             && let Some(id) = table.held_back.pop()
@@ -438,7 +444,7 @@ impl Connections {
                 ring.port().resume_reads(id);
             }
         }
-        let work = !table.marked.is_empty();
+        let work = may_resume || !table.marked.is_empty();
         let mut marked = std::mem::take(&mut table.marked);
         for conn in marked.drain(..) {
             table.send(core, ring, conn, &gate, true);
@@ -509,19 +515,21 @@ impl Connections {
         self.table.made.push_back(MadeAnswer { conn, slot, bytes, _counted: counted });
     }
 
-    /// Passes the first replies of a batch to their sessions, as long as they are usual values for GETs. Returns the
-    /// offset of the rest.
+    /// Passes the first replies of a batch to their sessions, as long as they are usual values for GETs, or short
+    /// replies for runs that go on. Returns the offset of the rest.
     #[inline]
     pub(crate) fn answer_values(&mut self, replies: &Batch) -> usize {
         let table = &mut self.table;
         for frame in replies.frames().map(|frame| frame.expect("batches inside a node are whole")) {
-            let conn = live(&mut table.conns, ConnId::from_bits(frame.head.conn));
-            let Some(conn) = conn.filter(|_| frame.head.slot == NO_SLOT && frame.status() == ReplyStatus::Values)
-            else {
-                return frame.at();
-            };
+            let Some(conn) = live(&mut table.conns, ConnId::from_bits(frame.head.conn)) else { return frame.at() };
             let (ConnectionKind::Resp(session), written) = (&mut conn.kind, conn.out.len()) else { return frame.at() };
-            if !session.answer_values(&frame, table.limits.usual.max_pending, &mut conn.out) {
+            if !is_attempt(&frame.head) && session.answer_quietly(&frame) {
+                continue;
+            }
+            if frame.head.slot != NO_SLOT
+                || frame.status() != ReplyStatus::Values
+                || !session.answer_values(&frame, table.limits.usual.max_pending, &mut conn.out)
+            {
                 return frame.at();
             }
             // A short value that waits for an earlier one is counted with that.
@@ -549,15 +557,20 @@ impl Connections {
             return table.on_returned(core, id, &first);
         }
         let Some(conn) = live(&mut table.conns, id) else { return };
+        if let ConnectionKind::Resp(session) = &mut conn.kind
+            && session.is_sequenced()
+        {
+            if !session.answer_quietly(&first) {
+                table.answer_run(core, id, (&first, None));
+            }
+            return;
+        }
         let is_alike =
             |next: &Frame<'_>| next.head.conn == id.to_bits() && !next.has_rest() && !ReturnedRequest::is(next);
         let shared = (&mut table.questions, &mut table.unfinished, &*table.clients, &table.limits.usual);
         conn.with_session(core, &mut core.state.borrow_mut(), shared, &mut table.times, |session, backplane, out| {
             for frame in std::iter::once(first).chain(std::iter::from_fn(|| more.next_if(is_alike))) {
-                if session.is_sequenced() {
-                    session.answer_sequenced(&frame, backplane, out);
-                    continue;
-                } else if frame.status() != ReplyStatus::Values {
+                if frame.status() != ReplyStatus::Values {
                     if frame.head.hash != 0 {
                         session.note_time(frame.head.slot, frame.took());
                     }
@@ -716,7 +729,7 @@ impl ClientConnection {
             (self.kind, self.stalled) = (ConnectionKind::Refused, false);
             return None;
         };
-        let (begun, open) = (session.client().commands - begun, session.open_replies());
+        let (begun, open) = (session.client().commands.saturating_sub(begun), session.open_replies());
         #[cfg(debug_assertions)]
         if open == 0 {
             crate::data::invariants::enforce(|| session.invariants(false));
@@ -936,6 +949,17 @@ impl ConnectionTable {
         if conn.stalled || conn.paused {
             self.regulate(port, id);
         }
+    }
+
+    /// Passes a reply to the run of a session.
+    fn answer_run(&mut self, core: &CoreParts<'_>, id: ConnId, reply: (&Frame<'_>, Option<LongReply>)) {
+        let Some(conn) = live(&mut self.conns, id) else { return };
+        let shared = (&mut self.questions, &mut self.unfinished, &*self.clients, &self.limits.usual);
+        conn.with_session(core, &mut core.state.borrow_mut(), shared, &mut self.times, |session, backplane, out| {
+            session.answer_sequenced(reply, backplane, out);
+        });
+        settle(&mut self.held, conn);
+        mark(&mut self.marked, conn);
     }
 
     fn on_made(&mut self, core: &CoreParts<'_>, id: ConnId, slot: u32, bytes: Vec<u8>) {

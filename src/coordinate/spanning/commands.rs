@@ -36,11 +36,11 @@ use gridkv_net::resp::Writer;
 use super::checks::{GrantedLock, LookAhead};
 use super::lines::{CoreLines, TurnInLines};
 use super::ticket::SpanningTicket;
-use super::{LATE, LineKeys, REPLY_LOST, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
+use super::{LineKeys, REPLY_LOST, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
 use crate::cluster::requests::{ShareAnswer, ShareKind, level_of};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
-use crate::data::atomic::{AtomicWork, DeferredCommand, WorkHalt, WorkResult, in_database};
+use crate::data::atomic::{AtomicWork, DeferredCommand, WorkError, WorkHalt, WorkResult, in_database};
 use crate::data::run::CallSender;
 use crate::data::run::whole::{may_meet_limit, writes};
 use crate::data::share::{CheckReply, MOST_SHARED, PreparedShare, READ_DONE, ShareRequest, push_shared};
@@ -321,8 +321,10 @@ impl<'a> CommandShares<'a> {
                 results.into_iter().map(Ok).collect()
             }
             // Any of them may have run, or each has waited as long as it may.
-            Err(Err(WorkHalt::Error(text))) if text.starts_with("UNKNOWN") || text == LATE && !works[0].is_joined => {
-                works.iter().map(|_| Err(WorkHalt::Error(text.clone()))).collect()
+            Err(Err(WorkHalt::Error(error)))
+                if matches!(error, WorkError::Unknown(_)) || error == WorkError::Late && !works[0].is_joined =>
+            {
+                works.iter().map(|_| Err(error.clone().into())).collect()
             }
             Err(_) if works[0].is_joined => Vec::new(),
             // Nothing was done, and that may not be the fault of the first work.
@@ -355,7 +357,7 @@ impl<'a> CommandShares<'a> {
             self.ticket.on_replies(&mut self.replies);
             self.add_foreseen();
         }
-        let lost = || Err(WorkHalt::Error(REPLY_LOST.into()));
+        let lost = || Err(WorkHalt::Error(WorkError::Unknown(REPLY_LOST.into())));
         let read = |(shard, bytes): (&ShardId, _)| Some((*shard, fields(bytes)?.into_iter()));
         let replies = self.replies.iter().map(|(shard, it)| read((shard, &it[..]))).collect::<Option<_>>();
         let mut replies: ShardReplies<'_> = replies.ok_or_else(lost)?;
@@ -602,7 +604,7 @@ impl TxnReads for CommandShares<'_> {
         let host = if age == ReadAge::MayBeOld { host.at(Level::One) } else { host };
         let keyspace = self.core.topology.owners.keyspace();
         for (shard, reply) in shards.iter().zip(host.request(ShareKind::Read, requests).await) {
-            let ShareAnswer { bytes: reply, memory, .. } = reply.map_err(WorkHalt::Error)?;
+            let ShareAnswer { bytes: reply, memory, .. } = reply?;
             self.memory.extend(memory.filter(|memory| memory.bytes() > 0).map(|memory| (*shard, memory)));
             let mut replies = reply.strip_prefix(&[READ_DONE]).ok_or(WorkHalt::TooLarge)?;
             let states = take_field(&mut replies).ok_or(WorkHalt::TooLarge)?;
@@ -630,7 +632,7 @@ impl TxnReads for CommandShares<'_> {
             shards.iter().map(|shard| (*shard, self.seen[shard].clone())).collect(),
         );
         for (shard, reply) in shards.iter().zip(host.request(ShareKind::Read, checks).await) {
-            if !matches!(CheckReply::read(&reply.map_err(WorkHalt::Error)?.bytes), CheckReply::Passed { .. }) {
+            if !matches!(CheckReply::read(&reply?.bytes), CheckReply::Passed { .. }) {
                 changed.push(*shard);
             }
         }

@@ -19,11 +19,12 @@ use gridkv_cluster::spanning::coordinator::{StepError, StepResult, TxnHost};
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, StepReply, TxnStep, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::command::Flags;
+use gridkv_engine::disk::JointChange;
 use gridkv_engine::hash::ShardId;
-use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{LentEntry, StoreError};
 use gridkv_engine::together::layout::GroupLayout;
 use gridkv_net::budget::{MemoryNeed, Reservation};
+use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::Transaction;
 
 use super::checks::FullPlace;
@@ -99,6 +100,8 @@ impl<'a> CoreTransaction<'a> {
     /// The work will rely on what its keys have when they are locked.
     pub(super) fn will_read(&self) {
         self.terms.has_read.store(true, Ordering::Relaxed);
+        // A run may lock keys of this core as it goes.
+        self.core.guard_keys(NewParts::Welcome);
     }
 
     fn core_of(&self, place: ShardId) -> usize {
@@ -179,6 +182,7 @@ impl<'a> CoreTransaction<'a> {
         }
         let (tell, told) = sync_channel(1);
         let ask = move |core: &CoreRc| {
+            core.guard_keys(NewParts::Welcome);
             core.take_shares(NewParts::Welcome);
             _ = tell.send(fetch(core.state.borrow_mut().lock_place()));
         };
@@ -253,14 +257,14 @@ impl<'a> CoreTransaction<'a> {
                 return Ok(reply);
             }
         }
-        let (mut writers, mut by_core) = (0, BTreeMap::new());
+        let (mut writers, mut by_core) = (BTreeSet::new(), BTreeMap::new());
         for (to, share) in shares.iter().map(|(place, share)| (self.core_of(*place), share)) {
             if let ShardShare::Run(bytes) = share {
                 by_core.insert(to, self.local_share(to, &bytes[1..], &mut writers));
             }
         }
         let told = loop {
-            match self.decide(&mut by_core, writers > 1) {
+            match self.decide(&mut by_core, &writers) {
                 Ok(told) => break told,
                 Err(Undecided::Until(then)) => executor::sleep(then.saturating_duration_since(Instant::now())).await,
                 Err(Undecided::Overruled) => return Ok(StepReply::Fenced.to_bytes()),
@@ -287,20 +291,20 @@ impl<'a> CoreTransaction<'a> {
         }
     }
 
-    /// What a core gets for the bytes of its share. Counts it if it writes.
-    fn local_share(&self, to: usize, bytes: &[u8], writers: &mut usize) -> LocalShare {
+    /// What a core gets for the bytes of its share. Adds it to the `writers` if it writes.
+    fn local_share(&self, to: usize, bytes: &[u8], writers: &mut BTreeSet<usize>) -> LocalShare {
         match ShareRequest::read(bytes) {
             Some(ShareRequest::Commands { packed, protocol, is_limited }) => {
                 let writes = |all: Transaction<'_>| all.any(|spec, _| spec.flags.contains(Flags::WRITE));
-                *writers += usize::from(Transaction::read(packed).is_ok_and(writes));
+                writers.extend(Transaction::read(packed).is_ok_and(writes).then_some(to));
                 LocalShare::Commands(packed.to_vec(), protocol, is_limited)
             }
             Some(ShareRequest::Changes { flushed, .. }) => {
-                *writers += 1;
+                writers.insert(to);
                 LocalShare::Changes(flushed, self.state.borrow_mut().changes.remove(&to).unwrap_or_default())
             }
             Some(ShareRequest::BeginFlush(database)) => {
-                *writers += 1;
+                writers.insert(to);
                 LocalShare::BeginFlush(database)
             }
             Some(ShareRequest::Publishing { name, hashes, share }) => {
@@ -314,17 +318,14 @@ impl<'a> CoreTransaction<'a> {
     fn decide(
         &self,
         shares: &mut BTreeMap<usize, LocalShare>,
-        has_several_writers: bool,
+        writers: &BTreeSet<usize>,
     ) -> Result<Vec<(usize, oneshot::Receiver<ShareDone>)>, Undecided> {
         let (topology, owner, is_kept) = (&self.core.topology, self.owner(), self.core.state.borrow().kept.is_some());
         // Any core may write under a new name from then on.
-        let has_several_writers = has_several_writers || self.state.borrow().layout.is_some();
-        let order = (is_kept && has_several_writers).then(|| topology.joint_turns.take());
-        if let Some(order) = &order {
-            let quiet = order.quiet.as_ref().filter(|quiet| quiet.contains(&Instant::now()));
-            quiet.map_or(Ok(()), |quiet| Err(Undecided::Until(quiet.end)))?;
-            (!order.is_closed).then_some(()).ok_or(Undecided::Stopping)?;
-        }
+        let all = self.state.borrow().layout.is_some().then(|| BTreeSet::from_iter(0..topology.cores()));
+        let members = all.as_ref().or(Some(writers).filter(|it| it.len() > 1)).filter(|_| is_kept);
+        let closing = members.map(|_| topology.log_closing.take());
+        (!closing.as_ref().is_some_and(|is_closing| **is_closing)).then_some(()).ok_or(Undecided::Stopping)?;
         let (mut fate, time) = (owner.fate(), unix_ms());
         let is_valid = *fate == TryFate::Open && time < owner.valid_until.load(Ordering::Relaxed);
         is_valid.then_some(()).ok_or(Undecided::Overruled)?;
@@ -333,10 +334,11 @@ impl<'a> CoreTransaction<'a> {
             return Err(Undecided::Until(Instant::now() + BETWEEN_LOOKS));
         }
         *fate = TryFate::Decided;
-        let (locked, joint) = (std::mem::take(&mut self.state.borrow_mut().locked), order.is_some().then_some(time));
-        let mut told = Vec::new();
-        let mut cores = if joint.is_some() { (0..topology.cores()).collect() } else { locked.clone() };
-        cores.extend(shares.keys());
+        let locked = std::mem::take(&mut self.state.borrow_mut().locked);
+        let first_shard = |core: &usize| topology.owners.first_shard(CoreId(*core as u16)).0;
+        let joint = members.map(|members| (members, JointChange::new(members.iter().map(first_shard))));
+        let (mut told, mut cores) = (Vec::new(), locked.clone());
+        cores.extend(shares.keys().chain(members.into_iter().flatten()));
         for &to in &cores {
             // A reply may show what a core has lent, so its log must have that.
             let is_awaited = shares.contains_key(&to) || is_kept && locked.contains(&to);
@@ -346,7 +348,7 @@ impl<'a> CoreTransaction<'a> {
                 owner: owner.clone(),
                 share,
                 time,
-                joint: joint.map(Hlc::at),
+                joint: joint.as_ref().filter(|(members, _)| members.contains(&to)).map(|(_, it)| it.clone()),
                 done,
             });
             told.extend(is_done.map(|is_done| (to, is_done)));
@@ -354,7 +356,7 @@ impl<'a> CoreTransaction<'a> {
         owner.ballot.vote(0);
         self.core.state.borrow().sequence.lanes.sequencer.number(&owner.ballot, || time);
         self.state.borrow_mut().layout.take().into_iter().for_each(|layout| self.core.adopt_for_node(layout));
-        drop((fate, order));
+        drop((fate, closing));
         cores.into_iter().filter(|to| *to != self.core.id.index()).for_each(|to| _ = topology.inboxes[to].post());
         Ok(told)
     }

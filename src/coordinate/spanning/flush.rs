@@ -20,13 +20,13 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::StoreError;
 use gridkv_net::request::packed::Packer;
 
-use super::{CoreTransaction, LATE, ShardHost, TxnPlaces, UNKNOWN, transact};
+use super::{CoreTransaction, ShardHost, TxnPlaces, UNKNOWN, transact};
 use crate::clock::random_seed;
 use crate::cluster::requests::ShareKind;
 use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::CoreState;
-use crate::data::atomic::CORE_LOST;
+use crate::data::atomic::WorkError;
 use crate::data::flush::unfinished;
 use crate::data::share::{CheckReply, ShareRequest};
 use crate::executor;
@@ -66,7 +66,7 @@ pub(crate) async fn flush(core: &CoreRc, database: Option<Database>, level: Leve
     let (end, last_error) = loop {
         match transact(core, ShardHost::new(core, level, TxnTry::ANY_LAYOUT), Default::default(), &mut flushes).await {
             (TxnEnd::Late | TxnEnd::Unreachable, _) if lacks_disk(core).await => {
-                break (TxnEnd::NoRoom(ShardId(0)), String::new());
+                break (TxnEnd::NoRoom(ShardId(0)), None);
             }
             // The slices of another flush may be in its way.
             (TxnEnd::Late, _) if tries < TRIES && may_mark => {
@@ -85,10 +85,12 @@ pub(crate) async fn flush(core: &CoreRc, database: Option<Database>, level: Leve
         TxnEnd::Unknown | TxnEnd::Incomplete(_) => Some(Err(UNKNOWN.into())),
         TxnEnd::Over if refuses_parts(core) => Some(Err(TOO_MIXED.into())),
         TxnEnd::NoRoom(_) if refuses_parts(core) => Some(Err(NO_ROOM.into())),
-        _ if refuses_parts(core) => Some(Err(LATE.into())),
+        _ if refuses_parts(core) => Some(Err(WorkError::Late.into())),
         // In parts it would empty only the shards that answer.
-        TxnEnd::Unreachable if !last_error.is_empty() => Some(Err(unfinished(&last_error))),
-        TxnEnd::Unreachable | TxnEnd::Late => Some(Err(unfinished(LATE))),
+        TxnEnd::Unreachable | TxnEnd::Late => {
+            let why = last_error.filter(|_| end == TxnEnd::Unreachable).unwrap_or(WorkError::Late);
+            Some(Err(unfinished(&String::from(why))))
+        }
         _ => {
             core.state.borrow_mut().note_parts(&"a flush");
             None
@@ -177,7 +179,7 @@ pub(crate) async fn flush_cores(core: &CoreRc, database: Option<Database>) -> Op
             core.state.borrow_mut().note_parts(&"a flush");
             None
         }
-        (_, why) => Some(Err(why.unwrap_or_else(|| CORE_LOST.into()))),
+        (_, why) => Some(Err(why.unwrap_or_else(|| WorkError::core_lost().into()))),
     }
 }
 
@@ -213,7 +215,7 @@ impl TxnWork for CoreFlushes<'_> {
         }
         if let Some(database) = database.filter(|_| looks.iter().any(|(_, is_long)| *is_long)) {
             if core.state.borrow().kept.is_some() && !mark_cores(core, database).await {
-                self.error = Some(CORE_LOST.into());
+                self.error = Some(WorkError::core_lost().into());
                 return WorkVerdict::Over;
             }
             let begin = move |core: &CoreRc| spawn_counted(core, async move |core| in_slices(core, database).await);

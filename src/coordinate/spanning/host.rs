@@ -15,19 +15,20 @@ use gridkv_cluster::spanning::coordinator::{OwedShares, StepError, StepResult, T
 use gridkv_cluster::spanning::step::{TxnStep, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
-use gridkv_net::budget::{NO_ROOM, Reservation};
+use gridkv_net::budget::Reservation;
 
 use super::lines::{CoreLines, OwedBytes, PlaceInLines};
 use crate::clock::random_seed;
-use crate::cluster::requests::{NO_LOG, ShareAnswer, ShareKind, ShareReply, ShareTerms, level_of};
+use crate::cluster::requests::{ShareAnswer, ShareKind, ShareReply, ShareTerms, level_of};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::gather::begin_on_core;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::{CoreRc, spawn_counted};
-use crate::data::atomic::CORE_LOST;
+use crate::data::atomic::WorkError;
 use crate::executor;
 
 type ShardRequests = Vec<(ShardId, Vec<u8>)>;
+type ShardReply = Result<ShareAnswer, WorkError>;
 
 /// Nothing waits for a `Forget`. So those of this time leave together, and share their packets and wake-ups.
 const FORGET_AFTER: Duration = Duration::from_millis(10);
@@ -57,7 +58,7 @@ pub(in crate::coordinate) struct ShardHost<'a> {
     /// Steps without a reply that have not left yet.
     told: ShardRequests,
     /// The error for a client about the last step that has not run.
-    pub(super) last_error: String,
+    pub(super) last_error: Option<WorkError>,
 }
 
 impl<'a> ShardHost<'a> {
@@ -80,8 +81,8 @@ impl<'a> ShardHost<'a> {
     }
 
     /// Runs requests of one kind in their shards. Returns the replies in the same order.
-    pub(in crate::coordinate) async fn request(&self, kind: ShareKind, requests: ShardRequests) -> Vec<ShareReply> {
-        let mut replies: Vec<ShareReply> = requests.iter().map(|_| Err(CORE_LOST.to_owned())).collect();
+    pub(in crate::coordinate) async fn request(&self, kind: ShareKind, requests: ShardRequests) -> Vec<ShardReply> {
+        let mut replies: Vec<ShardReply> = requests.iter().map(|_| Err(WorkError::core_lost())).collect();
         let (mut begun, mut own, has_client) = (Vec::new(), None, self.place.is_some());
         // The memory for the replies of prepared shares is taken before the commit.
         let is_limited = self.memory.is_some() && !(kind == ShareKind::Step && prepares(self.core));
@@ -103,7 +104,7 @@ impl<'a> ShardHost<'a> {
             self.core.topology.inboxes[owner].send(CoreMessage::Run(Box::new(answer))).await;
             begun.push((places, told));
         }
-        let mut fill = |places: Vec<usize>, got: Vec<ShareReply>| {
+        let mut fill = |places: Vec<usize>, got: Vec<ShardReply>| {
             places.into_iter().zip(got).for_each(|(at, it)| replies[at] = it)
         };
         if let Some((places, own)) = own {
@@ -199,7 +200,7 @@ fn begin(
     terms: ShareTerms,
     requests: ShardRequests,
     has_client: bool,
-) -> impl Future<Output = Vec<ShareReply>> + use<> {
+) -> impl Future<Output = Vec<ShardReply>> + use<> {
     let is_awaited = |step: &[u8]| has_client && terms.kind == ShareKind::Step && TxnStep::try_of_share(step).is_some();
     let begun =
         Vec::from_iter(requests.into_iter().map(|it| (begin_one(core, terms, &it), is_awaited(&it.1).then_some(it))));
@@ -207,7 +208,7 @@ fn begin(
     async move {
         let mut replies = Vec::with_capacity(begun.len());
         for (told, release) in begun {
-            let reply = told.await.unwrap_or_else(|_| Err(NO_LOG.to_owned()));
+            let reply = told.await.map_or(Err(WorkError::NoLog), |reply| reply.map_err(WorkError::decode));
             if let Some(release) = release.filter(|_| reply.is_err()) {
                 drop(begin_one(&core, ShareTerms { kind: ShareKind::OwedStep, level: Level::One, ..terms }, &release));
             }
@@ -268,19 +269,17 @@ impl TxnHost for ShardHost<'_> {
         if replies.iter().all(Result::is_ok) {
             self.delay += began.elapsed().saturating_sub(USUAL_DELAY);
         }
-        let mut result = |reply: ShareReply| match reply {
+        let mut result = |reply: ShardReply| match reply {
             Ok(ShareAnswer { bytes, memory, .. }) => {
                 if let Some((all, memory)) = self.memory.as_mut().zip(memory).filter(|(_, it)| it.bytes() > 0) {
                     all.push(memory);
                 }
                 Ok(bytes)
             }
-            // The step has run, and its reply is dropped.
-            Err(text) if text.starts_with(NO_ROOM) => Err(StepError::Unknown),
-            // A core that stops may have begun the step.
-            Err(text) if text.starts_with("UNKNOWN") || text == CORE_LOST || text == NO_LOG => Err(StepError::Unknown),
-            Err(text) => {
-                self.last_error = text;
+            // The reply of a step that has run may be dropped, and a core that stops may have begun the step.
+            Err(WorkError::NoRoom(_) | WorkError::Unknown(_) | WorkError::NoLog) => Err(StepError::Unknown),
+            Err(error) => {
+                self.last_error = Some(error);
                 Err(StepError::NotDone)
             }
         };

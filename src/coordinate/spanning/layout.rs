@@ -107,7 +107,11 @@ async fn read_copy(core: &CoreRc, shard: ShardId, level: Level, is_final: bool) 
 }
 
 async fn ask(core: &CoreRc, shard: ShardId, level: Level, request: ShareRequest<'_>) -> Result<ShareAnswer, String> {
-    ShardHost::new(core, level, 0).request(ShareKind::Read, vec![(shard, request.to_bytes())]).await.swap_remove(0)
+    ShardHost::new(core, level, 0)
+        .request(ShareKind::Read, vec![(shard, request.to_bytes())])
+        .await
+        .swap_remove(0)
+        .map_err(String::from)
 }
 
 /// Changes the rules or their notes. Returns the layout afterwards.
@@ -141,16 +145,14 @@ async fn change(core: &CoreRc, change: LayoutChange<'_>) -> Result<GroupLayout, 
     let places = alone.as_ref().map_or(TxnPlaces::Shards(core), |(_, cores)| TxnPlaces::Cores(cores));
     let mut work = LayoutWork::new(NodeLayout { places, has_lost_contact: false }, change, planted);
     let (end, last_error) = match places {
-        TxnPlaces::Cores(cores) => {
-            (TxnCoordinator::new(cores, 1, planted).run(&mut work).await, cores.take_error().unwrap_or_default())
-        }
+        TxnPlaces::Cores(cores) => (TxnCoordinator::new(cores, 1, planted).run(&mut work).await, cores.take_error()),
         TxnPlaces::Shards(_) => {
             let timeout = TIMEOUTS * core.replicated_log().map_or(0, |log| log.limits().timeout_ms);
             let mut coordinator =
                 TxnCoordinator::new(ShardHost::new(core, Level::Quorum, TxnTry::CHANGES_LAYOUT), timeout, planted);
             let end = coordinator.run(&mut work).await;
             coordinator.host.send_told().await;
-            (end, coordinator.host.last_error)
+            (end, coordinator.host.last_error.map(String::from))
         }
     };
     match (end, work.failure) {
@@ -162,7 +164,7 @@ async fn change(core: &CoreRc, change: LayoutChange<'_>) -> Result<GroupLayout, 
             return Err(LayoutFailure::Obstacle(format!("the disks of shard {} are full", shard.0)));
         }
         (TxnEnd::Unknown | TxnEnd::Incomplete(_), _) => return Err(LayoutFailure::Passing(UNKNOWN.into())),
-        _ => return Err(LayoutFailure::Passing(if last_error.is_empty() { LATE.into() } else { last_error })),
+        _ => return Err(LayoutFailure::Passing(last_error.unwrap_or_else(|| LATE.into()))),
     }
     Ok(known(core))
 }

@@ -12,9 +12,9 @@ use super::ShardHost;
 use crate::cluster::requests::{ShareAnswer, ShareKind};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
-use crate::data::atomic::WorkHalt;
 use crate::data::atomic::distant::DistantKeys;
 use crate::data::atomic::lending::{KeyListing, KeysOnLoan};
+use crate::data::atomic::{WorkError, WorkHalt};
 use crate::data::share::{READ_DONE, READ_REFUSED, ShareRequest};
 
 /// The answers of shards, each with the bytes behind its [`READ_DONE`]; `None` for one that is too large.
@@ -23,10 +23,10 @@ async fn read(
     placed: &PlacedWork,
     requests: Vec<(ShardId, Vec<u8>)>,
 ) -> Result<Vec<Option<ShareAnswer>>, WorkHalt> {
-    let checked = |reply: Result<ShareAnswer, String>| {
-        let answer = reply.map_err(WorkHalt::Error)?;
+    let checked = |reply: Result<ShareAnswer, WorkError>| {
+        let answer = reply?;
         match &answer.bytes[..] {
-            [READ_REFUSED, text @ ..] => Err(WorkHalt::Error(String::from_utf8_lossy(text).into_owned())),
+            [READ_REFUSED, text @ ..] => Err(WorkHalt::Error(WorkError::decode(String::from_utf8_lossy(text)))),
             bytes => Ok((bytes.first() == Some(&READ_DONE)).then_some(answer)),
         }
     };

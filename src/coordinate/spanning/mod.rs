@@ -50,8 +50,7 @@ use super::round::{RoundResults, WorkRound};
 use super::work::PlacedWork;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::CoreState;
-use crate::data::atomic::{CORE_LOST, WorkHalt, WorkResult, in_database};
-use crate::data::moved::MOVED;
+use crate::data::atomic::{WorkError, WorkHalt, WorkResult, in_database};
 use crate::data::share::CheckReply;
 use commands::CommandShares;
 use cores::CoreTransaction;
@@ -69,8 +68,9 @@ const UNKNOWN: &str = "UNKNOWN the shard that decides this transaction did not c
 const REPLY_LOST: &str = "UNKNOWN the transaction is committed, but the reply of one of its shards was lost; do not \
     send it again: read to find out its result";
 const PART_FAILED: &str = "UNKNOWN the transaction is committed, but one core could not make all its changes: ";
-const LATE: &str = "TRYAGAIN other transactions have kept the keys of this one locked for too long, or one of its \
-    shards is changing its primary; nothing was done";
+
+/// How a transaction has ended, and the error of its last step that has failed.
+type TxnOutcome = (TxnEnd, Option<WorkError>);
 
 type WorkResults = Vec<Result<WorkResult, WorkHalt>>;
 
@@ -132,15 +132,17 @@ impl<'a> TxnPlaces<'a> {
     }
 
     /// As [`transact`].
-    async fn transact(self, placed: &PlacedWork, turn: TurnInLines, work: &mut impl TxnWork) -> (TxnEnd, String) {
+    async fn transact(self, placed: &PlacedWork, turn: TurnInLines, work: &mut impl TxnWork) -> TxnOutcome {
         match self {
             TxnPlaces::Shards(core) => transact_in_turn(core, ShardHost::of(core, placed), turn, work).await,
             TxnPlaces::Cores(cores) => {
                 let _turn = turn;
                 match (TxnCoordinator::new(cores, 1, Planted::default()).run(work).await, cores.take_error()) {
-                    (TxnEnd::Unknown, Some(why)) => (TxnEnd::Unknown, format!("{PART_FAILED}{why}")),
-                    (TxnEnd::Unknown, None) => (TxnEnd::Unknown, CORE_LOST.into()),
-                    (end, why) => (end, why.unwrap_or_default()),
+                    (TxnEnd::Unknown, Some(why)) => {
+                        (TxnEnd::Unknown, Some(WorkError::Unknown(format!("{PART_FAILED}{why}"))))
+                    }
+                    (TxnEnd::Unknown, None) => (TxnEnd::Unknown, Some(WorkError::core_lost())),
+                    (end, why) => (end, why.map(WorkError::decode)),
                 }
             }
         }
@@ -257,14 +259,13 @@ fn note_use(core: &CoreRc, placed: &PlacedWork, undeclared: &mut dyn Iterator<It
     store.heat().uses.add_joint(sample);
 }
 
-/// Runs a transaction in its turn at the keys that it locks, and counts it. Also returns the error of the last step
-/// that has failed.
+/// Runs a transaction in its turn at the keys that it locks, and counts it.
 async fn transact(
     core: &CoreRc,
     host: ShardHost<'_>,
     (locked, shards): LineKeys,
     work: &mut impl TxnWork,
-) -> (TxnEnd, String) {
+) -> TxnOutcome {
     transact_in_turn(core, host, CoreLines::of(core).join(locked, shards, None).await, work).await
 }
 
@@ -273,7 +274,7 @@ async fn transact_in_turn(
     mut host: ShardHost<'_>,
     TurnInLines { place, began, is_stuck }: TurnInLines,
     work: &mut impl TxnWork,
-) -> (TxnEnd, String) {
+) -> TxnOutcome {
     let timeout = core.replicated_log().map_or(0, |log| log.limits().timeout_ms);
     // The time in a line that moves does not count, so nobody starves. Behind a stuck lock each waits only once.
     let EarlierTries { age, busy, took_ms } = place.earlier.get();
@@ -309,19 +310,21 @@ async fn transact_in_turn(
 }
 
 /// The result of work whose transaction has not ended with all its replies.
-fn without_commit(placed: &PlacedWork, (end, last_error): (TxnEnd, String)) -> Result<WorkResult, WorkHalt> {
+fn without_commit(placed: &PlacedWork, (end, last_error): TxnOutcome) -> Result<WorkResult, WorkHalt> {
     Err(WorkHalt::Error(match end {
         TxnEnd::Refused(reply) => return after_check(placed, CheckReply::read(&reply)),
         TxnEnd::TooLarge => return Err(WorkHalt::TooLarge),
-        TxnEnd::Moved => MOVED.into(),
-        TxnEnd::Committed(_) => REPLY_LOST.into(),
-        TxnEnd::Unknown if last_error.starts_with("UNKNOWN") => last_error,
-        TxnEnd::Unknown => UNKNOWN.into(),
-        TxnEnd::Incomplete(shard) => format!(
+        TxnEnd::Moved => WorkError::Moved,
+        TxnEnd::Committed(_) => WorkError::Unknown(REPLY_LOST.into()),
+        TxnEnd::Unknown => {
+            let cause = last_error.filter(|error| matches!(error, WorkError::Unknown(_)));
+            cause.unwrap_or_else(|| WorkError::Unknown(UNKNOWN.into()))
+        }
+        TxnEnd::Incomplete(shard) => WorkError::Unknown(format!(
             "UNKNOWN the transaction is committed, but its changes in shard {} exceed 256 MiB and were left out; read \
              to find out its result, and send such work in parts",
             shard.0
-        ),
+        )),
         TxnEnd::NoRoom(shard) => refusal(
             placed,
             &format!(
@@ -329,8 +332,8 @@ fn without_commit(placed: &PlacedWork, (end, last_error): (TxnEnd, String)) -> R
                 shard.0
             ),
         ),
-        TxnEnd::Unreachable if !last_error.is_empty() => last_error,
-        TxnEnd::Unreachable | TxnEnd::Late | TxnEnd::Over | TxnEnd::Company => LATE.into(),
+        TxnEnd::Unreachable => last_error.unwrap_or(WorkError::Late),
+        TxnEnd::Late | TxnEnd::Over | TxnEnd::Company => WorkError::Late,
     }))
 }
 
@@ -343,13 +346,13 @@ fn after_check(placed: &PlacedWork, reply: CheckReply) -> Result<WorkResult, Wor
         }
         CheckReply::TooLarge => Err(WorkHalt::TooLarge),
         CheckReply::Refused(text) => Err(WorkHalt::Error(refusal(placed, text.trim_start_matches(&discarded(""))))),
-        CheckReply::Passed { .. } | CheckReply::Outdated => Err(WorkHalt::Error(LATE.into())),
+        CheckReply::Passed { .. } | CheckReply::Outdated => Err(WorkError::Late.into()),
     }
 }
 
 /// The error for work that has not begun.
-fn refusal(placed: &PlacedWork, why: &str) -> String {
-    if placed.work.is_transaction { discarded(why) } else { why.to_owned() }
+fn refusal(placed: &PlacedWork, why: &str) -> WorkError {
+    if placed.work.is_transaction { WorkError::Refused(discarded(why)) } else { WorkError::decode(why) }
 }
 
 /// Starts the tasks that finish the transactions whose coordinators this core's primaries have waited for too long.

@@ -19,10 +19,10 @@ use std::time::Instant;
 
 use super::guests::{GuestNews, OpenRound, RoundTerms, tell_guests};
 use super::lines::{CoreLines, TurnInLines};
-use super::{LATE, SpanningWork, TxnPlaces, WorkResults};
+use super::{SpanningWork, TxnPlaces, WorkResults};
 use crate::coordinate::round::WorkRound;
 use crate::cores::CoreRc;
-use crate::data::atomic::{CORE_LOST, WorkHalt};
+use crate::data::atomic::{WorkError, WorkHalt};
 
 /// Runs the first works of a round in a cluster: at least one, unless they are [joined](super::joining).
 pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
@@ -42,7 +42,7 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
         Ok(GuestNews::Late) => {
             (TurnInLines { began, is_stuck: true, ..lines.join(keys, shards, None).await }, Vec::new())
         }
-        Err(_) => return own.iter().map(|_| Err(WorkHalt::Error(CORE_LOST.into()))).collect(),
+        Err(_) => return own.iter().map(|_| Err(WorkError::core_lost().into())).collect(),
     };
     let mut alone = Some(work);
     let mut results = loop {
@@ -61,7 +61,7 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
     };
     let of_guests = results.split_off(own.len().min(results.len()));
     match results.first() {
-        Some(Err(WorkHalt::Error(text))) if text == LATE => {
+        Some(Err(WorkHalt::Error(WorkError::Late))) => {
             guests.into_iter().for_each(|it| _ = it.1.send(GuestNews::Late));
         }
         _ => tell_guests(guests, of_guests),

@@ -37,13 +37,13 @@ use super::checks::{FullPlace, GrantedLock, LookAhead};
 use super::guesses::{elements_of, next_names};
 use super::lines::{CoreLines, TurnInLines};
 use super::ticket::SpanningTicket;
-use super::{LATE, LineKeys, TxnPlaces, WorkResults, joining, loans, note_use, refusal, without_commit};
+use super::{LineKeys, TxnPlaces, WorkResults, joining, loans, note_use, refusal, without_commit};
 use crate::clock::{random_seed, unix_us};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
 use crate::data::atomic::distant::StepTerms;
 use crate::data::atomic::lending::{KeyListing, KeysOnLoan, ListingExtent};
-use crate::data::atomic::{LentKeys, WorkHalt, in_database, is_blind};
+use crate::data::atomic::{LentKeys, WorkError, WorkHalt, in_database, is_blind};
 use crate::data::locks::LockPlace;
 use crate::data::run::time_of;
 use crate::data::share::{MOST_SHARED, ShareRequest};
@@ -200,12 +200,11 @@ impl<'a> LentWork<'a> {
                 for (kind, channel, _) in of_scripts.filter_map(|command| command.message()) {
                     places.core().state.borrow_mut().messages.lose(kind, channel);
                 }
-                let text = without_commit(round[0], end).map_or_else(WorkHalt::into_text, |_| String::new());
-                self.results.iter().map(|_| Err(WorkHalt::Error(text.clone()))).collect()
+                self.results.iter().map(|_| without_commit(round[0], end.clone())).collect()
             }
             (end, _) if end == TxnEnd::Company || round[0].is_joined => Vec::new(),
             // Each has waited as long as it may.
-            (TxnEnd::Late, _) => round.iter().map(|_| Err(WorkHalt::Error(LATE.into()))).collect(),
+            (TxnEnd::Late, _) => round.iter().map(|_| Err(WorkError::Late.into())).collect(),
             // The shard that cannot take part may be one that only a later work needs.
             (TxnEnd::Unreachable | TxnEnd::NoRoom(_) | TxnEnd::TooLarge, _) if self.round.len() > 1 => {
                 drop(self);

@@ -146,6 +146,7 @@ impl CoreState {
         if !self.solo || self.messages.is_monitored() {
             return Err(SKIPPED);
         }
+        self.before_script();
         let DirectCall { spec, args, name, database, protocol, user, sender } = call;
         let CoreState { store, metrics, settings, logs, flushes, messages, mesh, scripts, tools, .. } = self;
         let (work, start) = (&mut scripts.work, out.len());

@@ -147,7 +147,7 @@ impl<'h> WorkReach<'_, 'h> {
         if let Some(element) = member.filter(|_| taken == b":1\r\n").or_else(item)
             && let [b'-', text @ ..] = &run(push, args[2], Some(element))[..]
         {
-            return Err(WorkHalt::Error(String::from_utf8_lossy(text.trim_ascii_end()).into_owned()));
+            return Err(WorkHalt::refused(String::from_utf8_lossy(text.trim_ascii_end())));
         }
         out.extend_from_slice(&taken);
         Ok(())

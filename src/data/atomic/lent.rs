@@ -229,11 +229,13 @@ impl LentKeys {
         (self.missing, self.unlisted, self.flushed, self.may_finish, self.lists) = Default::default();
         self.used.clear();
         self.distant.begin_run();
+        state.before_script();
         let works = works.take(self.most_works.unwrap_or(usize::MAX));
         let (budget, began, mut results) = (state.mesh.budget().clone(), Instant::now(), Vec::new());
         let CoreState { store: own, locks, cold, sequence, metrics, logs, settings, messages, now: wall, .. } = state;
-        let lend =
-            &mut |key: &[u8]| lender(LockPlace { store: own, locks, cold, sequenced: &sequence.held, now: *wall }, key);
+        let lend = &mut |key: &[u8]| {
+            lender(LockPlace { store: own, locks, cold, sequenced: sequence.guarded_parts(), now: *wall }, key)
+        };
         let (work, doomed_uses, scripts, has_scanned, has_drawn) = Default::default();
         let counts = store.counts().map(|count| count.keys);
         let run = &mut LentRun {
@@ -405,7 +407,7 @@ impl WorkReach<'_, '_> {
         out: &mut Vec<u8>,
     ) -> Result<(), WorkHalt> {
         let KeySpan::Lent(lent) = &mut self.span else { unreachable!("the caller has seen it") };
-        let (part, failed) = (&mut self.own, |error: &dyn ToString| WorkHalt::Error(error.to_string()));
+        let (part, failed) = (&mut self.own, |error: &dyn ToString| WorkHalt::refused(error.to_string()));
         let (now, mut named) = (part.runner.now, Vec::new());
         for key in BTreeSet::from_iter(spec.keys(args).map(|at| args[at])) {
             lent.on_use(part.runner.store, key)?;

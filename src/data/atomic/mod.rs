@@ -11,6 +11,7 @@
 //! | file | decides |
 //! |---|---|
 //! | `work` | what is asked and answered, also as bytes for a primary |
+//! | `error` | what a failure says about the work |
 //! | `steps` | what is checked before the first step, and how each kind of step runs |
 //! | `direct` | how a script runs without a task, on the core of its keys |
 //! | `reach` | whether work may use a key |
@@ -33,6 +34,7 @@ mod calls;
 pub(crate) mod direct;
 pub(crate) mod distant;
 mod distant_commands;
+mod error;
 pub(crate) mod lending;
 mod lent;
 pub(crate) mod libraries;
@@ -48,13 +50,13 @@ mod swap;
 mod work;
 
 pub(crate) use crate::data::run::WorkPart;
+pub(crate) use error::{NO_LOG, WorkError};
 pub(crate) use lent::{LentKeys, ROUND_SLICE, is_blind};
 pub(crate) use reach::{KeySpan, WorkReach};
 pub(crate) use scratch::foresee;
 pub(crate) use steps::run;
 pub(crate) use work::{
-    AtomicWork, CORE_LOST, DeferredCommand, MessageTurn, ROUND_BYTES, WorkHalt, WorkResult, in_database, read_result,
-    write_result,
+    AtomicWork, DeferredCommand, MessageTurn, ROUND_BYTES, WorkHalt, WorkResult, in_database, read_result, write_result,
 };
 
 /// The scratch store and the interpreter of a core. Each is made at its first use, and is lost in a panic.

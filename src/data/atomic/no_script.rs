@@ -30,5 +30,5 @@ pub(super) fn run(
     _: &mut WorkResult,
     _: &mut Vec<u8>,
 ) -> Result<(), WorkHalt> {
-    Err(WorkHalt::Error(NO_LUA.into()))
+    Err(WorkHalt::refused(NO_LUA))
 }

@@ -12,11 +12,11 @@ use gridkv_net::request::CallEnd;
 use gridkv_net::resp::Protocol;
 
 use super::distant_commands::spares_value;
+use super::error::WorkError;
 use super::lent::LentRun;
 use super::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, OpenQuestion, TOO_MANY_QUESTIONS};
 use super::{AtomicWork, WorkHalt, WorkPart, WorkTools};
 use crate::config::settings::Settings;
-use crate::data::moved::MOVED;
 use crate::messages::CoreMessages;
 use crate::metrics::Watch;
 
@@ -141,7 +141,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
     pub(super) fn reply_to(&mut self, question: NodeQuestion) -> Result<&[u8], WorkHalt> {
         match self.answers.iter().position(|answer| answer.question == question) {
             Some(at) if at < self.used_answers => Ok(&self.answers[at].reply),
-            _ if self.used_answers == MOST_ANSWERS => Err(WorkHalt::Error(TOO_MANY_QUESTIONS.into())),
+            _ if self.used_answers == MOST_ANSWERS => Err(WorkHalt::refused(TOO_MANY_QUESTIONS)),
             Some(at) => {
                 self.answers.swap(at, self.used_answers);
                 self.used_answers += 1;
@@ -183,7 +183,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         match (&mut self.span, hash) {
             (KeySpan::Lent(lent), _) => lent.on_use(store, key),
             (KeySpan::Core, hash) if store.pins().holder_of(hash, key).is_some() => Err(WorkHalt::Locked),
-            (KeySpan::Core, _) if store.together().is_outdated(key) => Err(WorkHalt::Error(MOVED.into())),
+            (KeySpan::Core, _) if store.together().is_outdated(key) => Err(WorkError::Moved.into()),
             (KeySpan::Core, hash) if store.entries().owns(hash) => Ok(()),
             (KeySpan::Core | KeySpan::Nothing, _) => Err(WorkHalt::Beyond(key.to_vec())),
             (KeySpan::Shard(shard, may_span), hash) => {
@@ -192,7 +192,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
                     true if store.is_barred(hash, key) => Err(WorkHalt::Locked),
                     true => Ok(()),
                     false if *may_span => Err(WorkHalt::Beyond(key.to_vec())),
-                    false => Err(WorkHalt::Error(together::apart(first, key))),
+                    false => Err(WorkHalt::refused(together::apart(first, key))),
                 }
             }
         }

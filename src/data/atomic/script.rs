@@ -268,7 +268,7 @@ pub(super) fn run(
                 }
             }
             if ends_transaction {
-                return Err(WorkHalt::Error(discarded(&text)));
+                return Err(WorkHalt::refused(discarded(&text)));
             }
             out.truncate(start);
             Writer::new(work.protocol, out).error(&text);

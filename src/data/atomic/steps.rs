@@ -60,7 +60,7 @@ impl KeyReach for WorkSteps<'_, '_, '_> {
             AtomicRole::AllShards if !matches!(reach.span, KeySpan::Lent(_)) => Err(WorkHalt::AllShards(spec.name)),
             _ => Ok(()),
         })?;
-        reach.own.check_with_room(&keyed.into_bytes(), false).map_err(WorkHalt::Error)
+        reach.own.check_with_room(&keyed.into_bytes(), false).map_err(WorkHalt::refused)
     }
 
     fn guarded(
@@ -113,7 +113,7 @@ impl KeyReach for WorkSteps<'_, '_, '_> {
         }
         // A script can give any error as its own.
         let reply = if role == AtomicRole::Script { &[][..] } else { &out[start..] };
-        reach.own.after_step(spec, reply).map_err(WorkHalt::Error)
+        reach.own.after_step(spec, reply).map_err(WorkHalt::refused)
     }
 }
 

@@ -25,6 +25,7 @@ use gridkv_net::request::SessionUser;
 use gridkv_net::request::packed::{MalformedTransaction, Transaction, fields, joined};
 use gridkv_net::resp::Protocol;
 
+use super::error::WorkError;
 use super::questions::OpenQuestion;
 use super::sources::{KnownScripts, ScriptSource};
 use crate::data::run::{CallSender, Runner, WorkPart};
@@ -39,8 +40,6 @@ use crate::users::whole_rules;
 /// Works that run in a row stop when their replies have so many bytes.
 pub(crate) const ROUND_BYTES: usize = 32 << 10;
 
-pub(crate) const CORE_LOST: &str =
-    "UNKNOWN a core has stopped or failed during this command; a part may have been done: read to find out";
 const TOO_LARGE: &str = "ERR work over several shards may use 65,535 keys, move 48 MiB between nodes, get 64 MiB of \
     replies from a shard, and list a database of 200,000 keys; nothing was done: work in several calls";
 
@@ -137,7 +136,7 @@ impl WorkResult {
     }
 }
 
-/// Why work has no result. Nothing of it was done, unless the text says so.
+/// Why work has no result. Nothing of it was done, unless its error says so.
 #[derive(Debug)]
 pub(crate) enum WorkHalt {
     /// This inner key is beyond the span.
@@ -156,12 +155,18 @@ pub(crate) enum WorkHalt {
     /// A script needs the answer to this.
     Asks(Box<OpenQuestion>),
     /// The error for the client.
-    Error(String),
+    Error(WorkError),
+}
+
+impl From<WorkError> for WorkHalt {
+    fn from(error: WorkError) -> WorkHalt {
+        WorkHalt::Error(error)
+    }
 }
 
 impl From<MalformedTransaction> for WorkHalt {
     fn from(error: MalformedTransaction) -> WorkHalt {
-        WorkHalt::Error(error.into())
+        WorkHalt::refused(error)
     }
 }
 
@@ -243,10 +248,14 @@ impl AtomicWork {
 }
 
 impl WorkHalt {
+    pub(crate) fn refused(text: impl Into<String>) -> WorkHalt {
+        WorkHalt::Error(WorkError::Refused(text.into()))
+    }
+
     /// The error for the client, if there is no further try.
     pub(crate) fn into_text(self) -> String {
         match self {
-            WorkHalt::Error(text) => text,
+            WorkHalt::Error(error) => error.into(),
             WorkHalt::AllShards(name) => format!(
                 "CROSSSLOT '{name}' works on all shards, and a script in this cluster within one; nothing was done: send \
                  it outside the script, or run gridkv-node admin upgrade"
@@ -303,7 +312,8 @@ pub(crate) fn read_result(bytes: &[u8]) -> Result<WorkResult, WorkHalt> {
         [4] => return Err(WorkHalt::Locked),
         _ => None,
     };
-    result.ok_or_else(|| WorkHalt::Error("UNKNOWN the reply of another node cannot be read: read to find out".into()))
+    let unreadable = "UNKNOWN the reply of another node cannot be read: read to find out";
+    result.ok_or_else(|| WorkError::Unknown(unreadable.into()).into())
 }
 
 fn with_deferred(all: &[&[u8]]) -> Option<WorkResult> {

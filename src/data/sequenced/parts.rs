@@ -1,35 +1,97 @@
 //! Runs a core's part of a batch, at its place in the sequence.
 //!
-//! Writes have been promised, so no limit applies to them. A read has no effect, so a core may still refuse it here.
+//! A command meets the store's limits like any other, unless it belongs to a transaction or the like: those have a
+//! promise. A read that no write follows has no effect, so a core may still refuse it here.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
+use gridkv_engine::command::Flags;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Hlc;
-use gridkv_net::frame::{Batch, Frame, FrameKind, GroupKey, ReplyStatus};
-use gridkv_net::mesh::{CoreId, REPLIES_PER_TURN};
-use gridkv_net::request::Request;
-use gridkv_net::sequence::ALL_RUNS;
+use gridkv_engine::store::{LiftedLimits, StoreError};
+use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Reservation};
+use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, Frames, GroupKey, NO_SLOT, ReplyStatus};
+use gridkv_net::mesh::CoreId;
+use gridkv_net::request::{CallEnd, PartIndex, Request};
+use gridkv_net::sequence::{ALL_RUNS, RunRefusal};
 
-use super::HeldPart;
+use super::costs::{self, MOST_REPLY_BYTES, RunSpending};
+use super::{HeldPart, PartOfRun, first_of, frames_of};
 use crate::clock::unix_ms;
-use crate::data::run::{CallSender, inject_fault};
+use crate::data::replies::{FrameReply, ReplySink};
+use crate::data::run::{CallSender, ShortRunner, inject_fault};
 use crate::data::serve::{self, Serving};
 use crate::data::terms::ReplyTerms;
 use crate::data::{CoreState, room};
+use crate::messages::PartMark;
 
 /// Keys whose cache misses overlap.
 const WINDOW: usize = 16;
+/// Replies of up to this size are made without room.
+const SHORT_REPLY: usize = 256;
 
-/// Refuses the requests of a frame, but for the first keys of a group that are `done`.
-#[cold]
-fn refuse(frame: &Frame<'_>, done: usize, replies: &mut Batch) {
-    if frame.kind != FrameKind::Group {
-        return replies.push_reply(&frame.head, ReplyStatus::Done, 0, b"");
+/// How far this core has come with one run.
+struct RunProgress<'a> {
+    of: PartOfRun<'a>,
+    /// The first request that is refused; `u32::MAX` if there is none.
+    end: u32,
+    why: RunRefusal,
+    spent: RunSpending,
+}
+
+impl<'a> RunProgress<'a> {
+    fn new(of: PartOfRun<'a>, refused: Option<(u32, RunRefusal)>) -> RunProgress<'a> {
+        let (end, why) = refused.unwrap_or((u32::MAX, RunRefusal::Contended));
+        RunProgress { of, end, why, spent: RunSpending::default() }
     }
-    for key in frame.keys(done).map_while(Result::ok) {
-        replies.push_reply(&frame.head.of_key(key.index), ReplyStatus::Done, 0, b"");
+
+    #[inline]
+    fn is_firm(&self, request: u32) -> bool {
+        request < self.of.run.firm
     }
+
+    fn refuse_from(&mut self, request: u32, why: RunRefusal) {
+        if request < self.end {
+            (self.end, self.why) = (request, why);
+        }
+    }
+
+    /// Takes the memory for a reply of so many bytes, to a request with so much work. A request without room is refused
+    /// if it may be.
+    #[inline]
+    fn admit(&mut self, request: u32, (bytes, work): (usize, usize), to: (&mut Batch, &Arc<ClientBudget>)) -> RunRoom {
+        let ((replies, budget), fits) = (to, self.spent.add(bytes, work));
+        let has_room = |replies: &mut Batch| bytes <= SHORT_REPLY || replies.make_room(budget, bytes);
+        if (fits || self.is_firm(request)) && has_room(replies) {
+            return RunRoom::Granted;
+        }
+        self.without_room(request, MemoryNeed::of_value(bytes), (replies, budget))
+    }
+
+    #[cold]
+    fn without_room(&mut self, request: u32, need: MemoryNeed, to: (&mut Batch, &Arc<ClientBudget>)) -> RunRoom {
+        let (replies, budget) = to;
+        if !self.is_firm(request) {
+            self.refuse_from(request, RunRefusal::TooMuch);
+            return RunRoom::Refused;
+        }
+        // Its value has grown since the run was sent or voted on, or other clients have taken the memory.
+        let is_owed = need.bytes <= FREE_BYTES || self.of.whole_of(request).is_some() && need.bytes <= MOST_REPLY_BYTES;
+        if is_owed {
+            return RunRoom::Granted;
+        }
+        room::insist(budget, replies.reservation(), need, (0, 0)).map_or_else(RunRoom::Failed, |()| RunRoom::Granted)
+    }
+}
+
+/// Whether a request gets the memory for its reply.
+enum RunRoom {
+    Granted,
+    /// It is done by a later run.
+    Refused,
+    /// It is not done, and gets this error.
+    Failed(String),
 }
 
 impl CoreState {
@@ -41,92 +103,243 @@ impl CoreState {
         }
     }
 
-    /// Runs a part that has its number. It refuses all reads unless it `may_read`.
-    pub(crate) fn run_sequenced(&mut self, part: HeldPart, may_read: bool) {
-        let (home, writes, ballot) = (part.batch.home, part.batch.writes, &part.batch.ballot);
-        let mut refused = if writes || may_read && self.solo { ballot.refused() } else { ALL_RUNS };
-        let time = ballot.time(unix_ms);
+    /// Runs a part that has this number. It refuses all requests that it may, unless it `may_read`.
+    pub(crate) fn run_sequenced(&mut self, number: u64, part: HeldPart, may_read: bool) {
+        let HeldPart { batch, here, promised, ticket, reserved, .. } = part;
+        drop::<Reservation>(reserved);
+        let (home, vetoed, time) = (batch.home, batch.ballot.refused(), batch.ballot.time(unix_ms));
         let later = std::mem::replace(&mut self.now, time).max(time);
         let mut replies = std::mem::take(self.replies_to(home));
-        let limits = writes.then(|| self.store.budget_mut().lift_limits());
         self.store.keep_unsplit(true);
-        let (mut args, mut last_run, mut stop_at) = (Vec::new(), 0, 0);
-        for (run, frame) in part.frames() {
-            if std::mem::replace(&mut last_run, run) != run {
-                stop_at = replies.bytes().len() + REPLIES_PER_TURN;
+        let (mut args, mut progress, mut whole) = (Vec::new(), None::<RunProgress<'_>>, None);
+        let (requests, mut fetched) = (&batch.parts[here.index()], 0);
+        let is_merged = !batch.merging_cores.is_empty() && batch.writers.contains(&here);
+        let end_of_part = PartMark { number, parts: batch.writers.len() as u16, place: None };
+        if is_merged {
+            self.stage_events();
+        }
+        for (of, frame) in frames_of(&batch, here) {
+            if frame.kind != FrameKind::Group && frame.at() >= fetched {
+                fetched = self.prefetch_from(requests, frame.at());
             }
-            let before = replies.len();
-            let is_done = match frame.kind {
-                _ if refused & run != 0 || !writes && self.is_in_the_way(&frame, false) => false,
-                FrameKind::Group => self.read_group(&frame, stop_at, &mut replies),
-                _ => self.run_frame((home, &frame), &mut args, (!writes).then_some(stop_at), &mut replies),
-            };
-            if !is_done {
-                refused |= run;
-                refuse(&frame, replies.len() - before, &mut replies);
+            progress.take_if(|it| it.of.bit != of.bit);
+            let run = progress.get_or_insert_with(|| {
+                let mut run = RunProgress::new(of, of.refused(vetoed));
+                if !(may_read && self.solo) {
+                    run.refuse_from(of.run.firm, RunRefusal::Contended);
+                }
+                run
+            });
+            if frame.kind == FrameKind::Group {
+                self.read_group(run, &frame, &mut replies);
+            } else {
+                let step = of.whole_of(frame.head.slot).map(|whole| (of.bit, whole.start));
+                if whole.as_ref().map(|(step, _)| *step) != step {
+                    self.end_whole(whole.take().map(|(_, limits)| limits));
+                    whole = step.map(|step| (step, self.store.budget_mut().lift_limits()));
+                }
+                self.run_frame(run, (home, &frame), &mut args, &mut replies);
+            }
+            if is_merged && self.store.has_events() {
+                let place = Some(u64::from(of.bit.trailing_zeros()) << 32 | u64::from(first_of(&frame)));
+                self.messages.mark_part(PartMark { place, ..end_of_part }, &batch.merging_cores);
+                self.stage_events();
             }
         }
-        if let Some(kept) = self.kept.as_mut().filter(|_| writes && ballot.refused() != ALL_RUNS) {
-            kept.keep_joint(&mut self.store, Hlc::at(time));
+        if is_merged {
+            self.messages.mark_part(end_of_part, &batch.merging_cores);
+        }
+        self.end_whole(whole.map(|(_, limits)| limits));
+        let joint = batch.joint.as_ref().filter(|_| vetoed != ALL_RUNS && batch.writers.contains(&here));
+        if let Some((kept, joint)) = self.kept.as_mut().zip(joint) {
+            kept.keep_joint(&mut self.store, (number, joint), Hlc::at(time));
         }
         self.store.keep_unsplit(false);
-        limits.into_iter().for_each(|limits| self.store.budget_mut().restore_limits(limits));
         *self.replies_to(home) = replies;
-        (self.now, self.sequence.promised) = (later, self.sequence.promised - part.promised);
-        if home != part.here {
-            self.metrics.record_served(part.requests().len());
+        (self.now, self.sequence.promised) = (later, self.sequence.promised - promised);
+        if home != here {
+            self.metrics.record_served(requests.len());
         }
-        part.brought.iter().for_each(|(ticket, _)| self.store.release(*ticket));
-        drop(part.keeps_alone.then(|| self.flushes.part()));
+        ticket.inspect(|ticket| self.store.release(*ticket));
+        drop(batch.keeps_alone.then(|| self.flushes.part()));
+    }
+
+    /// Ends a transaction or the like, if one is running.
+    #[inline]
+    fn end_whole(&mut self, limits: Option<LiftedLimits>) {
+        if let Some(limits) = limits {
+            self.store.budget_mut().restore_limits(limits);
+            self.store.keep_arrivals(self.now);
+        }
+    }
+
+    /// Prefetches the keys of a window of frames. Returns the offset behind them.
+    fn prefetch_from(&self, requests: &Batch, at: usize) -> usize {
+        let (mut hashes, mut count) = ([KeyHash::MIN; WINDOW], 0);
+        let mut frames = Frames::from(requests.bytes(), at).flatten();
+        for (hash, frame) in hashes.iter_mut().zip(frames.by_ref().filter(|frame| frame.kind != FrameKind::Group)) {
+            (*hash, count) = (KeyHash(frame.head.hash), count + 1);
+            self.store.entries().prefetch_place(*hash);
+        }
+        hashes[..count].iter().for_each(|hash| self.store.entries().prefetch_entry(*hash));
+        frames.next().map_or(usize::MAX, |frame| frame.at())
     }
 
     fn replies_to(&mut self, home: CoreId) -> &mut Batch {
         if home == self.mesh.here() { &mut self.sequence.own_replies } else { self.mesh.replies(home) }
     }
 
-    /// Runs a command, unless it reads and its reply would end behind `stop_at`, or has no room.
     fn run_frame<'f>(
         &mut self,
+        run: &mut RunProgress<'_>,
         (home, frame): (CoreId, &Frame<'f>),
         args: &mut Vec<&'f [u8]>,
-        stop_at: Option<usize>,
         replies: &mut Batch,
-    ) -> bool {
-        let request = Request::read(frame, args).expect("a session has written it");
-        if let Some(stop_at) = stop_at {
-            let need = room::need_of(&mut self.store, self.now, KeyHash(frame.head.hash), &request).bytes;
-            if replies.bytes().len() + need > stop_at || !replies.make_room(self.mesh.budget(), need) {
-                return false;
+    ) {
+        let (head, hash) = (&frame.head, KeyHash(frame.head.hash));
+        if !run.is_firm(head.slot) && self.is_in_the_way(frame, false) {
+            run.refuse_from(head.slot, RunRefusal::Contended);
+        }
+        if head.slot >= run.end {
+            return run.why.reply(head.conn, head.slot, replies);
+        }
+        let (spec, args) = match Request::read(frame, args).expect("a session has written it") {
+            Request::Command(spec, args, _) => (spec, args),
+            Request::Set(key, value, at) => {
+                let CoreState { store, metrics, now, buffer, .. } = self;
+                let short = ShortRunner { store, metrics, now: *now };
+                return short.set(hash, key, value, at, &mut FrameReply::new(head, replies, buffer));
+            }
+            _ => unreachable!("a run has commands, SETs and groups"),
+        };
+        let need = room::of_command(&mut self.store, self.now, spec, args).bytes;
+        let work = if run.is_firm(head.slot) { 0 } else { costs::work_of(&mut self.store, self.now, spec, args) };
+        let room = run.admit(head.slot, (need, work), (replies, self.mesh.budget()));
+        let (is_whole, before) = (run.of.whole_of(head.slot).is_some(), replies.bytes().len());
+        let Serving { mut runner, buffer, room: memory, .. } = self.serving(Some(home));
+        runner.sender = CallSender::of(head, Some(home));
+        let is_part = PartIndex::is_timed(head).is_some();
+        let mut terms = ReplyTerms::new(memory.as_ref().map(|it| it.budget), !is_part).with_promise(need);
+        match room {
+            RunRoom::Refused => run.why.reply(head.conn, head.slot, replies),
+            RunRoom::Failed(text) => {
+                if !is_part {
+                    runner.accounts.end(runner.sender, spec, &[], None, CallEnd::Failed(text.as_bytes()));
+                }
+                replies.push_reply(head, ReplyStatus::Error, 0, text.as_bytes());
+            }
+            RunRoom::Granted if is_whole && !is_part => {
+                // Later commands may rely on what it reads. Waiting readers see only the end of a transaction.
+                terms.reserved = if spec.flags.contains(Flags::WRITE) { 0 } else { MOST_REPLY_BYTES };
+                let (watch, mut reply) = (runner.accounts.begin(spec, args), FrameReply::new(head, replies, buffer));
+                runner.call(spec, args, &mut terms, &mut reply);
+                runner.accounts.end(runner.sender, spec, args, watch, reply.end());
+                replies.rests().extend(terms.rest);
+            }
+            RunRoom::Granted => {
+                serve::answer(&mut runner, (head, Request::Command(spec, args, None)), terms, buffer, replies);
             }
         }
-        let Serving { mut runner, buffer, .. } = self.serving(None);
-        runner.sender = CallSender::of(&frame.head, Some(home));
-        serve::answer(&mut runner, (&frame.head, request), ReplyTerms::default(), buffer, replies);
-        true
+        run.spent.add((replies.bytes().len() - before).saturating_sub(need), 0);
     }
 
-    /// Reads strings under the same conditions. Returns whether it has read all; a task will report an error.
-    fn read_group(&mut self, frame: &Frame<'_>, stop_at: usize, replies: &mut Batch) -> bool {
-        let (store, budget, now) = (&mut self.store, self.mesh.budget(), self.now);
+    /// Reads the keys of GETs or of MGETs.
+    fn read_group(&mut self, run: &mut RunProgress<'_>, frame: &Frame<'_>, replies: &mut Batch) {
         let mut keys = frame.keys(0).map_while(Result::ok);
-        let (mut window, mut goes_on) = ([GroupKey { hash: 0, index: 0, bytes: b"" }; WINDOW], true);
-        let read = AssertUnwindSafe(|| {
-            while goes_on && let len @ 1.. = window.iter_mut().zip(&mut keys).map(|(place, key)| *place = key).count() {
-                window[..len].iter().for_each(|key| inject_fault(&[key.bytes]));
-                store.heat().note_reads(&window[..len], |key| (KeyHash(key.hash), key.bytes));
-                let put = |key: &GroupKey<'_>, value: Result<Option<&[u8]>, gridkv_engine::store::StoreError>| {
-                    goes_on = value.as_ref().err().is_none_or(|error| error.is_wrong_type());
-                    let value = value.unwrap_or(None);
-                    let len = value.map_or(0, <[u8]>::len);
-                    goes_on &= replies.bytes().len() + len <= stop_at && replies.make_room(budget, len);
-                    if goes_on {
-                        replies.push_value(&frame.head, key.index, value);
-                    }
-                    goes_on
+        let mut window = [GroupKey { hash: 0, index: 0, bytes: b"" }; WINDOW];
+        while let len @ 1.. = window.iter_mut().zip(&mut keys).map(|(place, key)| *place = key).count() {
+            if self.may_be_in_the_way() {
+                let is_met = |key: &&GroupKey<'_>| {
+                    !run.is_firm(key.index) && self.is_key_in_the_way((KeyHash(key.hash), key.bytes), false)
                 };
-                store.values(&window[..len], |key| (KeyHash(key.hash), key.bytes), now, put);
+                let met = window[..len].iter().find(is_met);
+                met.inspect(|key| run.refuse_from(key.index, RunRefusal::Contended));
             }
-        });
-        catch_unwind(read).is_ok() && goes_on
+            let (allowed, before) =
+                (&window[..window[..len].partition_point(|key| key.index < run.end)], replies.len());
+            match frame.head.slot {
+                _ if allowed.is_empty() => {}
+                NO_SLOT => self.read_gets(run, (&frame.head, allowed), replies),
+                _ => self.read_for_mget(run, (&frame.head, allowed), replies),
+            }
+            for key in &window[replies.len() - before..len] {
+                run.why.reply(frame.head.conn, key.index, replies);
+            }
+        }
     }
+
+    /// Answers the first keys, up to one that is refused.
+    #[inline]
+    fn read_gets(
+        &mut self,
+        run: &mut RunProgress<'_>,
+        (head, keys): (&FrameHead, &[GroupKey<'_>]),
+        replies: &mut Batch,
+    ) {
+        let (CoreState { store, metrics, now, mesh, .. }, mut is_refused) = (self, false);
+        ShortRunner { store, metrics, now: *now }.get_many(
+            keys,
+            |key| (KeyHash(key.hash), key.bytes),
+            #[inline(always)]
+            |key, value| {
+                is_refused = !put_value(run, (head, key.index), value, (replies, mesh.budget()));
+                !is_refused
+            },
+        );
+        if is_refused {
+            ShortRunner { store, metrics, now: *now }.take_back_get();
+        }
+    }
+
+    /// The same for keys that count as no commands, and have no value if they are of another type.
+    fn read_for_mget(
+        &mut self,
+        run: &mut RunProgress<'_>,
+        (head, keys): (&FrameHead, &[GroupKey<'_>]),
+        replies: &mut Batch,
+    ) {
+        let (store, budget, now, before) = (&mut self.store, self.mesh.budget(), self.now, replies.len());
+        let read = AssertUnwindSafe(|| {
+            keys.iter().for_each(|key| inject_fault(&[key.bytes]));
+            store.heat().note_reads(keys, |key| (KeyHash(key.hash), key.bytes));
+            let put = |key: &GroupKey<'_>, value: Result<Option<&[u8]>, StoreError>| match value {
+                Err(error) if !error.is_wrong_type() => false,
+                value => put_value(run, (head, key.index), Ok(value.unwrap_or(None)), (replies, budget)),
+            };
+            store.values(keys, |key| (KeyHash(key.hash), key.bytes), now, put);
+        });
+        _ = catch_unwind(read);
+        // A task reports the error for the whole command, unless writes follow.
+        for key in &keys[replies.len() - before..] {
+            if !run.is_firm(key.index) {
+                return run.refuse_from(key.index, RunRefusal::TooMuch);
+            }
+            put_value(run, (head, key.index), Err(UNREADABLE), (replies, budget));
+        }
+    }
+}
+
+const UNREADABLE: &str = "ERR this value cannot be read; GET tells why";
+
+/// Answers one key of a group. Returns false if it is refused instead.
+#[inline(always)]
+fn put_value(
+    run: &mut RunProgress<'_>,
+    (head, request): (&FrameHead, u32),
+    value: Result<Option<&[u8]>, &str>,
+    (replies, budget): (&mut Batch, &Arc<ClientBudget>),
+) -> bool {
+    let fail = |text: &str, replies: &mut Batch| {
+        replies.push_reply(&FrameHead { slot: request, ..*head }, ReplyStatus::Error, 0, text.as_bytes());
+    };
+    match value {
+        Ok(Some(bytes)) if bytes.len() > SHORT_REPLY => match run.admit(request, (bytes.len(), 0), (replies, budget)) {
+            RunRoom::Granted => replies.push_value(head, request, Some(bytes)),
+            RunRoom::Refused => return false,
+            RunRoom::Failed(text) => fail(&text, replies),
+        },
+        Ok(value) => replies.push_value(head, request, value),
+        Err(text) => fail(text, replies),
+    }
+    true
 }

@@ -1,26 +1,46 @@
-//! A core's vote on its part: the promise that nothing will refuse its writes, and that its values are in memory.
+//! A core's vote on its part: the promise that no lock, move or limit will stand in the way of its firm requests, and
+//! that its values are in memory. A single command may still meet the limit of memory, and fails alone.
 //!
-//! A vote locks nothing. Until the last one, whoever needs a key to stay as it is refuses the runs that write it.
+//! A vote locks nothing. Until the last one, whoever needs a key to stay as it is refuses the runs that use it.
 
-use gridkv_engine::command::Flags;
+use gridkv_engine::command::forecast::ValueEffect;
+use gridkv_engine::command::{Flags, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
-use gridkv_net::frame::Frame;
+use gridkv_net::frame::{Frame, FrameKind};
 use gridkv_net::request::Request;
-use gridkv_net::sequence::{ALL_RUNS, RunSet};
+use gridkv_net::sequence::{ALL_RUNS, RunRefusal, RunSet};
 
-use super::HeldPart;
+use super::costs::{self, MOST_REPLY_BYTES, RunSpending};
+use super::{HeldPart, PartOfRun, first_of, frames_of};
 use crate::data::cold::{ReplyWay, ValueNeed, each_key_of_frame};
-use crate::data::{CoreState, buffers};
+use crate::data::terms::PIECE;
+use crate::data::{CoreState, buffers, room};
+
+/// What a collection may take for an argument, besides its bytes.
+const PER_ELEMENT: usize = 64;
 
 impl HeldPart {
-    /// Refuses the runs that write a key which `is_meant`. Returns false if it is too late, and the part must run.
-    pub(crate) fn veto(&self, keyspace: Keyspace, is_meant: impl Fn(KeyHash) -> bool) -> bool {
+    /// The runs that write, and use a key which `is_meant`.
+    fn runs_at(&self, keyspace: Keyspace, is_meant: impl Fn(KeyHash) -> bool) -> RunSet {
         let (mut runs, args) = (0, &mut Vec::new());
-        for (run, frame) in self.frames().take_while(|_| self.batch.writes) {
-            each_key_of_frame(keyspace, &frame, args, &mut |hash, _, _| runs |= if is_meant(hash) { run } else { 0 });
+        for (run, frame) in frames_of(&self.batch, self.here).take_while(|_| self.batch.writes) {
+            let look = &mut |hash, _: &[u8], _| runs |= if run.run.firm > 0 && is_meant(hash) { run.bit } else { 0 };
+            each_key_of_frame(keyspace, &frame, args, look);
         }
-        self.batch.ballot.veto(runs)
+        runs
+    }
+
+    /// Refuses those runs. Returns false if it is too late, and the part must run.
+    pub(crate) fn veto(&self, keyspace: Keyspace, is_meant: impl Fn(KeyHash) -> bool) -> bool {
+        self.batch.ballot.veto(self.runs_at(keyspace, is_meant))
+    }
+
+    /// The same for a transaction, which must wait for a part that insists.
+    pub(crate) fn gives_way(&self, keyspace: Keyspace, is_meant: impl Fn(KeyHash) -> bool) -> bool {
+        let runs = self.runs_at(keyspace, is_meant) & !self.batch.ballot.refused();
+        // One that waits for a lock has promised nothing, and the holder may need further keys.
+        runs == 0 || self.is_waiting || !self.batch.is_insistent && self.batch.ballot.veto(runs)
     }
 }
 
@@ -30,13 +50,15 @@ impl CoreState {
         let (mut held, here) = (std::mem::take(&mut self.sequence.held), self.mesh.here());
         let known = held.len();
         self.sequence.lanes.take(|batch| {
-            held.push(HeldPart { batch, here, promised: 0, keeps_alone: false, brought: None });
+            let (promised, ticket, is_waiting, reserved) = Default::default();
+            held.push(HeldPart { batch, here, promised, ticket, is_waiting, reserved });
         });
-        for part in held[known..].iter_mut().filter(|part| part.batch.needs_votes) {
-            if !may_promise {
+        for part in held[known..].iter_mut().filter(|part| part.batch.voters.contains(&here)) {
+            let may_wait = self.store.entries().is_tiered() || part.batch.is_insistent;
+            if !may_promise || !self.solo {
                 part.batch.ballot.vote(ALL_RUNS);
-            } else if self.store.entries().is_tiered() && self.cold.must_any_wait(&mut self.store, part.requests()) {
-                self.bring_values(part);
+            } else if may_wait && self.cold.must_any_wait(&mut self.store, part.requests()) {
+                self.wait_before_vote(part);
             } else {
                 self.vote(part);
             }
@@ -44,90 +66,152 @@ impl CoreState {
         self.sequence.held = held;
     }
 
-    /// Lets a part wait for the disk like any request, before its vote.
+    /// Lets a part wait for the disk, or for locks, like any request.
     #[cold]
-    fn bring_values(&mut self, part: &mut HeldPart) {
+    fn wait_before_vote(&mut self, part: &mut HeldPart) {
         let (store, budget) = (&mut self.store, self.mesh.budget());
-        let (mut requests, mut reserved, mut refused) = (buffers::take(), Reservation::default(), 0);
-        for (run, frame) in part.frames() {
+        let (mut requests, mut reserved, mut full) = (buffers::take(), Reservation::default(), 0);
+        let (mut brought, args) = (0, &mut Vec::new());
+        for (run, frame) in frames_of(&part.batch, part.here) {
             let mut bytes = 0;
-            each_key_of_frame(store.keyspace(), &frame, &mut Vec::new(), &mut |hash, key, need| {
+            each_key_of_frame(store.keyspace(), &frame, args, &mut |hash, key, need| {
                 bytes += store.entries_mut().cold_len(hash, key).filter(|_| need == ValueNeed::Always).unwrap_or(0);
             });
-            let fits = reserved.bytes() + bytes <= store.tiers().most_brought();
-            if bytes <= FREE_BYTES || fits && budget.grant(&mut reserved, MemoryNeed::of(bytes), Urgency::Ahead) {
+            let mut fits = || {
+                brought + bytes <= store.tiers().most_brought()
+                    && budget.grant(&mut reserved, MemoryNeed::of(bytes), Urgency::Ahead)
+            };
+            if full & run.bit == 0 && (bytes <= FREE_BYTES || fits()) {
                 requests.push(frame.head, frame.kind, &[frame.payload]);
+                brought += bytes;
             } else {
-                refused |= run;
+                run.refuse_from(first_of(&frame), RunRefusal::TooMuch);
+                full |= run.bit;
             }
         }
-        part.batch.ballot.veto(refused);
         self.cold.keep_all(store, requests, ReplyWay::Vote);
-        part.brought = Some((self.cold.last(), reserved));
+        (part.ticket, part.is_waiting, part.reserved) = (Some(self.cold.last()), true, reserved);
     }
 
-    /// Votes on the part that has waited for the disk with this ticket.
-    pub(crate) fn on_values_brought(&mut self, ticket: u64) {
-        let is_meant = |part: &HeldPart| part.brought.as_ref().is_some_and(|(own, _)| *own == ticket);
-        let at = self.sequence.held.iter().position(is_meant).expect("no part runs before its vote");
-        let mut part = self.sequence.held.swap_remove(at);
+    /// Votes on the part that has waited with this ticket.
+    pub(crate) fn on_part_ready(&mut self, ticket: u64) {
+        let at = self.sequence.held.iter().position(|part| part.ticket == Some(ticket));
+        let mut part = self.sequence.held.swap_remove(at.expect("no part runs before its vote"));
+        part.is_waiting = false;
         self.vote(&mut part);
         self.sequence.lanes.number(&part.batch);
         self.sequence.held.push(part);
     }
 
     fn vote(&mut self, part: &mut HeldPart) {
-        let refused = if part.batch.writes { self.promise(part) } else { 0 };
-        part.batch.ballot.vote(refused);
-    }
-
-    /// Returns the runs whose writes it cannot promise.
-    fn promise(&mut self, part: &mut HeldPart) -> RunSet {
-        let may_share = self.settings.config.cluster.is_some();
-        part.keeps_alone = may_share && self.flushes.begin(1);
-        let is_alone = self.solo && part.keeps_alone == may_share;
-        if !is_alone || self.blocked.pause.is_some() || self.store.budget().is_disk_full() {
-            return ALL_RUNS;
-        }
-        let (mut refused, before) = (part.batch.ballot.refused(), self.sequence.promised);
-        let mut args = Vec::new();
-        for (run, frame) in part.frames() {
-            if refused & run == 0 && (self.is_in_the_way(&frame, true) || !self.promise_room(&frame, &mut args)) {
-                refused |= run;
+        let (before, vetoed) = (self.sequence.promised, part.batch.ballot.refused());
+        let (mut args, mut last, mut spent, mut shown) = (Vec::new(), 0, RunSpending::default(), 0);
+        for (run, frame) in frames_of(&part.batch, part.here).take_while(|_| part.batch.writes) {
+            if std::mem::replace(&mut last, run.bit) != run.bit {
+                (spent, shown) = (RunSpending::default(), 0);
             }
+            let end = run.refused(vetoed).map_or(run.run.firm, |(request, _)| request.min(run.run.firm));
+            if first_of(&frame) >= end {
+                continue;
+            } else if self.is_in_the_way(&frame, true) {
+                run.refuse_from(0, RunRefusal::Contended);
+                continue;
+            }
+            let budget = self.mesh.budget().clone();
+            let mut fits = |reply_bytes, work| {
+                // Short replies take their memory as they are written.
+                let is_free = spent.add(reply_bytes, work) && spent.reply_bytes - shown <= FREE_BYTES;
+                is_free
+                    || spent.add(0, 0) && {
+                        let need = MemoryNeed::of(spent.reply_bytes - std::mem::replace(&mut shown, spent.reply_bytes));
+                        budget.grant(&mut part.reserved, need, Urgency::Ahead)
+                    }
+            };
+            let too_much = match frame.kind {
+                FrameKind::Group => {
+                    let mut keys = frame.keys(0).map_while(Result::ok).take_while(|key| key.index < end);
+                    let (store, now) = (&mut self.store, self.now);
+                    keys.find(|key| !fits(room::length(store, now, KeyHash(key.hash), key.bytes), 0)).map(|it| it.index)
+                }
+                _ => (!self.promise_request((run, &frame), &mut args, fits)).then_some(frame.head.slot),
+            };
+            too_much.inspect(|request| run.refuse_from(*request, RunRefusal::TooMuch));
         }
         part.promised = self.sequence.promised - before;
-        refused
+        part.batch.ballot.vote(0);
     }
 
-    fn promise_room<'f>(&mut self, frame: &Frame<'f>, args: &mut Vec<&'f [u8]>) -> bool {
-        let Ok(Request::Command(spec, args, _)) = Request::read(frame, args) else { return false };
-        if !spec.flags.contains(Flags::DENYOOM) {
+    /// Whether a request can run. `fits` gets the bytes of its reply and of its work.
+    fn promise_request<'f>(
+        &mut self,
+        (run, frame): (PartOfRun<'_>, &Frame<'f>),
+        args: &mut Vec<&'f [u8]>,
+        mut fits: impl FnMut(usize, usize) -> bool,
+    ) -> bool {
+        let Ok(Request::Command(spec, args, _)) = Request::read(frame, args) else { return true };
+        let (store, now, is_whole) = (&mut self.store, self.now, run.whole_of(frame.head.slot).is_some());
+        let mut reply_bytes = room::of_command(store, now, spec, args).bytes;
+        let is_tight = self.mesh.budget().is_tight();
+        if spec.shows_elements() && (is_tight || is_whole && !spec.flags.contains(Flags::FAST)) {
+            let bytes = costs::value_bytes(store, now, spec.keys(args).map(|at| args[at]));
+            if is_whole && bytes > MOST_REPLY_BYTES && !spec.flags.contains(Flags::FAST) {
+                return false;
+            }
+            reply_bytes += if is_tight { bytes.min(PIECE) } else { 0 };
+        }
+        fits(reply_bytes, costs::work_of(store, now, spec, args))
+            && !(spec.may_be_prepared(args) && spec.is_prepared(args, store, now, None) == Some(false))
+            && (!is_whole || self.promise_room(spec, args))
+    }
+
+    /// Whether a command may later run without limits.
+    fn promise_room(&mut self, spec: &Spec, args: &[&[u8]]) -> bool {
+        if spec.flags.contains(Flags::WRITE) && self.store.budget().is_disk_full() {
+            return false;
+        } else if !spec.flags.contains(Flags::DENYOOM) {
             return true;
         }
-        let writes = spec.keys(args).map(|at| (args[at].len(), args[at + 1].len()));
-        self.store.promise_room(writes, &mut self.sequence.promised, self.now)
+        let (store, promised, now) = (&mut self.store, &mut self.sequence.promised, self.now);
+        if matches!(spec.route, Route::Split(_)) {
+            return store.promise_room(spec.keys(args).map(|at| (args[at].len(), args[at + 1].len())), promised, now);
+        }
+        let key = args[spec.first_key as usize];
+        let bytes = match spec.forecast(args, &mut |_| 0).effect {
+            ValueEffect::Write(offset, len) => offset.saturating_add(len),
+            _ => args[2..].iter().map(|arg| arg.len() + PER_ELEMENT).sum(),
+        };
+        store.promise_room([(key.len(), bytes)].into_iter(), promised, now)
     }
 
-    /// Whether a key of a frame has moved, or has a lock that does not go with it. A transaction changes its keys only
-    /// at its own place in the sequence. So it minds a write only if it has read, and a read only if the key has
-    /// expired: the transaction may have an earlier time, and prolong it.
+    /// Whether a key of a frame has moved, or has a lock that does not go with it.
     #[inline]
-    pub(super) fn is_in_the_way(&mut self, frame: &Frame<'_>, writes: bool) -> bool {
-        let (store, mut is_met) = (&mut self.store, false);
-        if !store.pins().is_empty() || store.entries().may_have_layout() {
-            each_key_of_frame(store.keyspace(), frame, &mut Vec::new(), &mut |hash, key, _| {
-                is_met |= store.together().is_outdated(key)
-                    || store.pins().holder_of(hash, key).is_some_and(|holder| {
-                        store.pins().whole.is_some()
-                            || if writes {
-                                self.locks.holder(holder).has_read()
-                            } else {
-                                store.has_expired(hash, key, self.now)
-                            }
-                    });
+    pub(super) fn is_in_the_way(&mut self, frame: &Frame<'_>, is_firm: bool) -> bool {
+        let mut is_met = false;
+        if self.may_be_in_the_way() {
+            each_key_of_frame(self.store.keyspace(), frame, &mut Vec::new(), &mut |hash, key, _| {
+                is_met |= self.is_key_in_the_way((hash, key), is_firm);
             });
         }
         is_met
+    }
+
+    #[inline]
+    pub(super) fn may_be_in_the_way(&self) -> bool {
+        !self.store.pins().is_empty() || self.store.entries().may_have_layout()
+    }
+
+    /// A transaction changes its keys only at its own place in the sequence. So it minds a firm request only if it has
+    /// read, and another read only if the key has expired: the transaction may have an earlier time, and prolong it.
+    pub(super) fn is_key_in_the_way(&mut self, (hash, key): (KeyHash, &[u8]), is_firm: bool) -> bool {
+        let store = &mut self.store;
+        store.together().is_outdated(key)
+            || store.pins().holder_of(hash, key).is_some_and(|holder| {
+                store.pins().whole.is_some()
+                    || if is_firm {
+                        self.locks.holder(holder).has_read()
+                    } else {
+                        store.has_expired(hash, key, self.now)
+                    }
+            })
     }
 }

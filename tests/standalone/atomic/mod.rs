@@ -4,6 +4,7 @@ mod batches;
 mod cores;
 mod limits;
 mod moments;
+mod runs;
 mod script_calls;
 mod scripts;
 mod sequenced;

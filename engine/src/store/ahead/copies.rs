@@ -311,6 +311,19 @@ impl Store {
         self.entries.in_memory().is_some_and(|tables| tables.arena().has_sliced_records())
     }
 
+    /// No string has many more bytes, as far as the backend tells.
+    #[inline]
+    #[doc(hidden)]
+    pub fn longest_string(&self) -> usize {
+        self.entries.in_memory().map_or(usize::MAX, |tables| tables.arena().longest_record())
+    }
+
+    /// The bytes of a key's value, also if it is a large collection; 0 if there is none.
+    #[doc(hidden)]
+    pub fn value_bytes(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> usize {
+        self.describe(hash, key, now).map_or(0, |entry| entry.value_len + self.entries.tree_bytes(hash, key))
+    }
+
     /// The length of the string under a key and whether it expires, if it is in memory.
     pub(crate) fn string_in_memory(&mut self, hash: KeyHash, key: &[u8]) -> Option<(usize, bool)> {
         let is_there = self.entries.typed_meta(hash, key)?.1.is_none() && !self.entries.is_cold(hash, key);

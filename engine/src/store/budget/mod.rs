@@ -31,6 +31,7 @@ use crate::store::{StoreConfig, StoreError, StoredEntries};
 use victims::Eviction;
 
 pub(super) use disk::BudgetBeforeDryRun;
+pub use disk::LiftedLimits;
 pub(super) use victims::BUCKET;
 
 /// Entries freed before a write that found memory full checks again.
