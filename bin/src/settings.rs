@@ -10,6 +10,7 @@
 //! Only the effective value is checked; a value that a higher layer overrides may be invalid. An unknown flag or key in
 //! the file is an error. An unknown variable only causes a line in the log, because other programs set variables too.
 
+use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::path::Path;
@@ -18,7 +19,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use gridkv::config::table::{ProcessConfig, RETIRED, SETTINGS, Setting};
 use gridkv::config::{
-    BackupSchedule, DataConfig, Fsync, SCRATCH_BACKEND, Secret, SystemMemory, format_size, is_on_disk,
+    BackupSchedule, DataConfig, Fsync, PipelineOrder, SCRATCH_BACKEND, Secret, SystemMemory, format_size, is_on_disk,
 };
 use gridkv::trust::exposure;
 use gridkv::{ConfigError, EvictionPolicy};
@@ -283,6 +284,7 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     }
     one_password(&mut given, ["requirepass", "requirepass_file"])?;
     one_password(&mut given, ["sentinel_password", "sentinel_password_file"])?;
+    one_order(&mut given)?;
     let origin = |name: &str| given.iter().find(|given| given.setting.name == name).map(Given::origin);
     let refuse = |error: ConfigError| Refusal {
         message: match origin(error.setting) {
@@ -486,6 +488,27 @@ fn one_password(given: &mut Vec<Given>, [of_word, of_file]: [&str; 2]) -> Result
         return Err(Refusal::new(format!("{of_word} and {of_file} are both given")).with_hint("leave one of them out"));
     }
     let loser = if word > file { of_file } else { of_word };
+    given.retain(|given| given.setting.name != loser);
+    Ok(())
+}
+
+/// Two names set the order of pipelines. The higher layer wins. In one layer `auto` gives way, and others must agree.
+fn one_order(given: &mut Vec<Given>) -> Result<(), Refusal> {
+    let [switch, order] = ["ordered_pipelines", "pipeline_order"].map(|name| {
+        let (found, mut alone) = (given.iter().find(|given| given.setting.name == name)?, ProcessConfig::default());
+        found.setting.set(&mut alone, &found.text).ok()?;
+        Some((found.source, alone.node.limits.pipeline_order))
+    });
+    let (Some(switch), Some(order)) = (switch, order) else { return Ok(()) };
+    let loser = match (switch.0.cmp(&order.0), switch.1, order.1) {
+        (Ordering::Less, ..) | (_, PipelineOrder::Auto, _) => "ordered_pipelines",
+        (Ordering::Greater, ..) | (_, _, PipelineOrder::Auto) => "pipeline_order",
+        (_, one, other) if one == other => return Ok(()),
+        _ => {
+            let refusal = Refusal::new("ordered_pipelines and pipeline_order contradict each other");
+            return Err(refusal.with_hint("leave ordered_pipelines out"));
+        }
+    };
     given.retain(|given| given.setting.name != loser);
     Ok(())
 }
@@ -760,6 +783,17 @@ mod tests {
         assert_eq!(config.requirepass, Some(Secret::new("from file")));
         let config = settings(&["--requirepass", "flag"], &[("GRIDKV_REQUIREPASS_FILE", "/nowhere")]).config;
         assert_eq!(config.requirepass, Some(Secret::new("flag")));
+    }
+
+    #[test]
+    fn of_the_two_names_for_the_order_of_pipelines_the_higher_layer_wins() {
+        let chosen = |flags: &[&str], variable| settings(flags, &[variable]).config.limits.pipeline_order;
+        assert_eq!(chosen(&["--ordered-pipelines"], ("GRIDKV_PIPELINE_ORDER", "off")), PipelineOrder::On);
+        assert_eq!(chosen(&["--pipeline-order=auto"], ("GRIDKV_ORDERED_PIPELINES", "no")), PipelineOrder::Auto);
+        let both = settings(&["--ordered-pipelines=no", "--pipeline-order=auto"], &[]);
+        assert_eq!(both.config.limits.pipeline_order, PipelineOrder::Off);
+        let refusal = order(&["--ordered-pipelines", "--pipeline-order=off"], &[]).unwrap_err();
+        assert!(refusal.to_string().contains("contradict"));
     }
 
     #[test]

@@ -675,8 +675,16 @@ impl Listeners for CoreBackplane<'_> {
     fn end_tracked(&mut self, since: EventMark, keeps_caching: bool) {
         self.state.store.observers_mut().credit_events(since, (self.core.id.0, self.conn.to_bits()));
         if !keeps_caching {
-            self.state.messages.end_exception(self.conn.to_bits());
+            self.state.messages.set_exception(self.conn.to_bits(), false);
         }
+    }
+
+    fn has_exception(&self) -> bool {
+        self.state.messages.tracker(self.conn.to_bits()).is_some_and(|tracker| tracker.has_exception)
+    }
+
+    fn renew_exception(&mut self) {
+        self.state.messages.set_exception(self.conn.to_bits(), true);
     }
 
     #[inline]

@@ -84,7 +84,7 @@ fn shared_change(core: &CoreRc, changes: &[SettingChange], all: &CatalogChange) 
     let state = core.state.borrow();
     let (mut settings, mut change) = (state.settings.clone(), CatalogChange::default());
     settings.apply(u64::MAX, changes);
-    for &(place, _) in changes {
+    for place in changes.iter().flat_map(|(place, _)| Parameter::with_same_value(*place)) {
         let parameter = Parameter::Changeable(place);
         let (name, value) = (parameter.name().to_owned(), Some(parameter.get(&settings)));
         if is_password(place) {

@@ -470,6 +470,12 @@ pub(crate) enum Parameter {
 }
 
 impl Parameter {
+    /// A place of the table, and that of the other name for its value, if it has one.
+    pub(crate) fn with_same_value(place: usize) -> impl Iterator<Item = usize> {
+        let is_order = |place: usize| matches!(SETTINGS[place].name, "ordered_pipelines" | "pipeline_order");
+        (0..SETTINGS.len()).filter(move |other| *other == place || is_order(place) && is_order(*other))
+    }
+
     pub(crate) fn all() -> impl Iterator<Item = Parameter> {
         let changeable = (0..SETTINGS.len()).filter(|place| matches!(SETTINGS[*place].at, SettingPlace::Running(..)));
         let sizes = ENCODING_SIZES.iter().map(|&(name, size)| Parameter::EncodingSize(name, size));

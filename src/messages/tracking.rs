@@ -134,8 +134,8 @@ impl CoreMessages {
         Ok(())
     }
 
-    pub(crate) fn end_exception(&mut self, conn: u64) {
-        self.trackers.by_connection.entry(conn).and_modify(|tracker| tracker.has_exception = false);
+    pub(crate) fn set_exception(&mut self, conn: u64, holds: bool) {
+        self.trackers.by_connection.entry(conn).and_modify(|tracker| tracker.has_exception = holds);
     }
 
     /// `CLIENT GETREDIR`.

@@ -292,10 +292,10 @@ fn no_recording_is_gone() {
     }
     Recording::named("a99fcc0a/format-32-backup");
     Recording::named("34661fe2/format-64-backup");
-    let layout = fs::read_to_string(Recording::named("0.1.1/own-groups").path.join("dir/data/layout")).unwrap();
-    assert!(layout.lines().any(|line| line == "format = 57"), "{layout}");
-    let layout = fs::read_to_string(Recording::named("0.1.2/flush-marks").path.join("dir/data/layout")).unwrap();
-    assert!(layout.lines().any(|line| line == "format = 67"), "{layout}");
+    for (name, format) in [("0.1.1/own-groups", 57), ("0.1.2/flush-marks", 67), ("0.1.2/named-members", 137)] {
+        let layout = fs::read_to_string(Recording::named(name).path.join("dir/data/layout")).unwrap();
+        assert!(layout.lines().any(|line| line == format!("format = {format}")), "{layout}");
+    }
     // No node writes the odd formats from 17 to 23, or from 49 to 55.
     for format in (1..=16).chain([18, 20, 22, 24]).chain(25..=32).chain([50, 52, 54, 56]).chain(57..=64) {
         let release = match format {

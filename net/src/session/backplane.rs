@@ -190,8 +190,9 @@ pub trait SequencedRuns {
     fn send_run(&mut self, terms: &RunTerms);
     /// Leaves a slot to the core, with the beginning and the rest of a long reply.
     fn finish_long(&mut self, slot: u32, reply: (Vec<u8>, LongReply));
-    /// Whether a command still goes on in place, behind others of its run, when their time is over.
-    fn has_time_in_run(&mut self, database: Database, spec: &'static Spec, args: &[&[u8]]) -> bool;
+    /// Whether a command still goes on in place, behind others of its run, when their time is over. Without a
+    /// database it has inner keys.
+    fn has_time_in_run(&mut self, database: Option<Database>, spec: &'static Spec, args: &[&[u8]]) -> bool;
     /// The position at which this core's log has all changes so far; 0 if no other log could get ahead of it.
     fn log_position(&mut self) -> u64;
     /// Whether the log is safe up to there. If not, the session is resumed when it has got further.
@@ -276,6 +277,10 @@ pub trait Listeners {
     fn event_mark(&self) -> EventMark;
     /// Called after such a command, which has caused the events `since` then. `keeps_caching`: CLIENT CACHING holds on.
     fn end_tracked(&mut self, since: EventMark, keeps_caching: bool);
+    /// Whether `CLIENT CACHING` holds for the next command.
+    fn has_exception(&self) -> bool;
+    /// Lets it hold again, for a command that is repeated.
+    fn renew_exception(&mut self);
     /// Called after it, too. Returns the invalidations for what it writes, as in [`super::Push::Invalidation`].
     /// `is_vain`: it has ended, and no single key has changed.
     fn own_invalidations(&mut self, is_vain: bool) -> Vec<Vec<u8>>;

@@ -216,6 +216,10 @@ impl Session {
 
     /// Handles EXEC. One that is passed on as a whole is accounted where it ends.
     pub(super) fn exec(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
+        if !self.watched.is_empty() && self.is_drafting() {
+            // Even an EXEC that fails would end the WATCH, and the run may be repeated.
+            return CommandOutcome::Later;
+        }
         let plan = self.plan_exec(back);
         if let Ok(plan) = plan
             && let Some(outcome) = self.sequence_transaction(plan, back)

@@ -344,8 +344,9 @@ pub struct Session {
     runs: RunHistory,
     /// As of the last command.
     order: SessionOrder,
-    /// Whether the present command is one of several in an ordered pipeline that run in place, and not their first.
+    /// Whether the present command is one of several in an ordered pipeline that run in place.
     is_in_place: bool,
+    /// The same, and it is not their first.
     follows_in_place: bool,
     log_wait: LogWait,
     stalled: bool,

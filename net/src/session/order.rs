@@ -11,8 +11,9 @@ use gridkv_engine::command::{CommandId, Route, Spec};
 
 use super::claims::Touch;
 use super::route::touch_of;
-use super::runs::InputSpan;
-use super::{Ahead, Backplane, LogWait, ReplyMode, Session, SessionOrder};
+use super::runs::{InputSpan, are_bounded, stays_in_run};
+use super::{Ahead, Backplane, LogWait, Multi, ReplyMode, Session, SessionOrder};
+use crate::request::packed::QueuedCommand;
 use crate::request::{RequestPlan, ShardSharing};
 use crate::resp::{ArgumentSpan, Short};
 
@@ -27,6 +28,10 @@ impl Session {
             _ if chosen.unwrap_or(limits.are_pipelines_ordered) => SessionOrder::OneByOne,
             _ => SessionOrder::PerKey,
         };
+        if self.order != SessionOrder::InRuns {
+            // It may move to a core with another log.
+            self.log_wait = LogWait::Done;
+        }
         let has_all_keys = || back.placement().cores() == 1 && !back.may_hold() && !self.is_waiting();
         self.is_in_place = self.order == SessionOrder::InRuns && has_all_keys();
         at..if self.order != SessionOrder::InRuns || self.is_in_place { usize::MAX } else { at }
@@ -90,9 +95,20 @@ impl Session {
     /// Whether a command goes on although the time of its pipeline is over, because it belongs to a run.
     #[cold]
     pub(super) fn keeps_core(&self, spec: &'static Spec, args: &[&[u8]], back: &mut impl Backplane) -> bool {
-        let has_keys = matches!(spec.route, Route::Key | Route::Shard | Route::Split(_));
-        self.is_drafting()
-            || self.follows_in_place && has_keys && back.has_time_in_run(self.client.database, spec, args)
+        match (spec.route, &self.multi) {
+            _ if self.is_drafting() => true,
+            _ if !self.follows_in_place => false,
+            (Route::Key | Route::Shard | Route::Split(_), _) => {
+                back.has_time_in_run(Some(self.client.database), spec, args)
+            }
+            (_, Some(Multi { queue, .. })) if spec.id == CommandId::EXEC => {
+                let has_time = |step: &QueuedCommand| {
+                    back.has_time_in_run(None, step.spec, &Vec::from_iter(step.args.iter().map(Vec::as_slice)))
+                };
+                are_bounded(queue) && queue.iter().all(has_time)
+            }
+            _ => stays_in_run(spec),
+        }
     }
 
     /// Runs the command at an offset on the short path, if it is a usual GET or SET. Returns where reading goes on;

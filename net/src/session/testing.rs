@@ -424,7 +424,7 @@ impl SequencedRuns for Cores {
     }
     fn send_run(&mut self, _: &crate::sequence::RunTerms) {}
     fn finish_long(&mut self, _: u32, _: (Vec<u8>, gridkv_engine::reply::LongReply)) {}
-    fn has_time_in_run(&mut self, _: Database, _: &'static Spec, _: &[&[u8]]) -> bool {
+    fn has_time_in_run(&mut self, _: Option<Database>, _: &'static Spec, _: &[&[u8]]) -> bool {
         true
     }
     fn log_position(&mut self) -> u64 {
@@ -513,6 +513,10 @@ impl Listeners for Cores {
         EventMark::default()
     }
     fn end_tracked(&mut self, _: EventMark, _: bool) {}
+    fn has_exception(&self) -> bool {
+        false
+    }
+    fn renew_exception(&mut self) {}
     fn own_invalidations(&mut self, _: bool) -> Vec<Vec<u8>> {
         Vec::new()
     }

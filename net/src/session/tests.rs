@@ -69,7 +69,6 @@ fn most_pending(cores: &mut Cores, script: &str) -> usize {
 fn an_ordered_pipeline_overlaps_only_writes_to_one_shard_of_a_log() {
     let lines = |line: &str| Vec::from_iter((0..8).map(|n| line.replace('#', &n.to_string()))).join("\n");
     for (sharing, line, overlap) in [
-        (Unordered, "SET k# v\nGET k0", false),
         (Logged, "SET k# v", false),
         (Logged, "SET {t}k# v\nGET {t}k0", false),
         (Logged, "EXISTS {t}k#", false),

@@ -88,7 +88,6 @@ const MAX_BATCHED: usize = 1024;
 pub(crate) const MAX_MESSAGE: usize = MAX_REPLICATED_VALUE + (128 << 10);
 pub(crate) const LONG_COMMAND: &str =
     "ERR the command is too long: another node of the cluster may run it, and takes at most 64 MiB; nothing was done";
-/// The nodes of all releases send a script again at this very text.
 const LONG_ANSWER: &str = "ERR the reply is too long: another node of the cluster may run the command, and sends at most 64 MiB; nothing was done";
 
 /// Where the reply must go.

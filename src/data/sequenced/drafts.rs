@@ -25,6 +25,8 @@ struct BatchDraft {
     bytes: usize,
     /// Whether it takes runs with any voters.
     is_common: bool,
+    /// Whether the lane to a member is full. Runs without such a member must not wait with it.
+    is_held_up: bool,
     /// The oldest rules by which its keys are named.
     layout: u64,
     /// The first shards of its writers.
@@ -95,10 +97,10 @@ impl SequenceDrafts {
     }
 
     /// The place in `open` of the batch for the run that is being written.
-    fn batch_for(&mut self, terms: &RunTerms, home: CoreId) -> usize {
+    fn batch_for(&mut self, terms: &RunTerms, home: CoreId, is_held_up: bool) -> usize {
         let is_common = !terms.is_ordered && !self.run.voters.is_empty();
-        let fits = |BatchDraft { batch, bytes, is_common: takes_any, .. }: &BatchDraft| {
-            (*takes_any, batch.is_insistent) == (is_common, terms.is_insistent)
+        let fits = |BatchDraft { batch, bytes, is_common: takes_any, is_held_up: waits, .. }: &BatchDraft| {
+            (*takes_any, *waits, batch.is_insistent) == (is_common, is_held_up, terms.is_insistent)
                 && (is_common || batch.voters == self.run.voters)
                 && batch.runs.len() < MOST_RUNS.into()
                 && *bytes < FULL_BYTES
@@ -106,7 +108,7 @@ impl SequenceDrafts {
         self.open.iter().rposition(fits).unwrap_or_else(|| {
             let batch =
                 SequencedBatch { home, is_insistent: terms.is_insistent, ..self.empty_batch(self.run.parts.len()) };
-            self.open.push(BatchDraft { batch, bytes: 0, is_common, layout: u64::MAX, logs: Vec::new() });
+            self.open.push(BatchDraft { batch, bytes: 0, is_common, is_held_up, layout: u64::MAX, logs: Vec::new() });
             self.open.len() - 1
         })
     }
@@ -130,7 +132,8 @@ impl CoreState {
         voters.extend(members.iter().filter(votes));
         voters.sort_unstable_by_key(|voter| voter.0);
 
-        let at = drafts.batch_for(terms, self.mesh.here());
+        let is_held_up = !members.iter().all(|to| lanes.has_room(*to));
+        let at = drafts.batch_for(terms, self.mesh.here(), is_held_up);
         let (draft, run) = (&mut drafts.open[at], &mut drafts.run);
         let (batch, keep) = (&mut draft.batch, 2 * FULL_BYTES / run.parts.len());
         batch.runs.push(BatchedRun::new(terms, &mut batch.wholes));
@@ -163,7 +166,10 @@ impl CoreState {
     /// Sends the next draft whose lanes have room, and votes for it.
     pub(crate) fn send_draft(&mut self) -> Option<Arc<SequencedBatch>> {
         let (drafts, lanes) = (&mut self.sequence.drafts, &mut self.sequence.lanes);
-        let at = drafts.open.iter().position(|draft| draft.batch.members.iter().all(|to| lanes.has_room(*to)))?;
+        let at = drafts.open.iter_mut().position(|draft| {
+            draft.is_held_up = !draft.batch.members.iter().all(|to| lanes.has_room(*to));
+            !draft.is_held_up
+        })?;
         let (BatchDraft { mut batch, bytes, layout, logs, .. }, mut siblings) = (drafts.open.remove(at), 0);
         batch.ballot = SequenceBallot::new(1 + batch.voters.len() as u16);
         batch.joint = (!logs.is_empty()).then(|| JointChange::new(logs.into_iter()));

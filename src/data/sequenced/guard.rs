@@ -1,6 +1,6 @@
 //! What this core [wants to vote on](gridkv_net::sequence::VoteWishes).
 //!
-//! Its guard is up while it has locks, and a while longer. It is also up while other nodes have copies of its shards,
+//! Its guard is up while it has locks, and a while longer. It stays up while other nodes have copies of its shards,
 //! and for good if code of the application uses keys in place.
 
 use gridkv_engine::Millis;

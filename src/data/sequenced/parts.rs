@@ -31,6 +31,9 @@ const WINDOW: usize = 16;
 /// Replies of up to this size are made without room.
 const SHORT_REPLY: usize = 256;
 
+/// No waiting request has this number.
+const NO_TICKET: u64 = 0;
+
 /// How far this core has come with one run.
 struct RunProgress<'a> {
     of: PartOfRun<'a>,
@@ -77,8 +80,8 @@ impl<'a> RunProgress<'a> {
             return RunRoom::Refused;
         }
         // Its value has grown since the run was sent or voted on, or other clients have taken the memory.
-        let is_owed = need.bytes <= FREE_BYTES || self.of.whole_of(request).is_some() && need.bytes <= MOST_REPLY_BYTES;
-        if is_owed {
+        let is_owed = self.of.whole_of(request).is_some() && self.spent.reply_bytes <= 2 * MOST_REPLY_BYTES;
+        if is_owed || need.bytes <= FREE_BYTES {
             return RunRoom::Granted;
         }
         room::insist(budget, replies.reservation(), need, (0, 0)).map_or_else(RunRoom::Failed, |()| RunRoom::Granted)
@@ -114,6 +117,7 @@ impl CoreState {
         let (mut args, mut progress, mut whole) = (Vec::new(), None::<RunProgress<'_>>, None);
         let (requests, mut fetched) = (&batch.parts[here.index()], 0);
         let is_merged = !batch.merging_cores.is_empty() && batch.writers.contains(&here);
+        let is_tiered = self.store.entries().is_tiered();
         let end_of_part = PartMark { number, parts: batch.writers.len() as u16, place: None };
         if is_merged {
             self.stage_events();
@@ -139,6 +143,10 @@ impl CoreState {
                     whole = step.map(|step| (step, self.store.budget_mut().lift_limits()));
                 }
                 self.run_frame(run, (home, &frame), &mut args, &mut replies);
+            }
+            if is_tiered {
+                // Values from disk give way now, so that the next write need not search for others.
+                self.store.release(NO_TICKET);
             }
             if is_merged && self.store.has_events() {
                 let place = Some(u64::from(of.bit.trailing_zeros()) << 32 | u64::from(first_of(&frame)));

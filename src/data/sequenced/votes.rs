@@ -6,6 +6,7 @@
 use gridkv_engine::command::forecast::ValueEffect;
 use gridkv_engine::command::{Flags, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace};
+use gridkv_engine::store::Store;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::{Frame, FrameKind};
 use gridkv_net::request::Request;
@@ -66,27 +67,50 @@ impl CoreState {
         self.sequence.held = held;
     }
 
-    /// Lets a part wait for the disk, or for locks, like any request.
+    /// Lets those requests of a part wait that have to, like any others: for the disk, or for locks. One that insists
+    /// waits with all, so that no lock comes meanwhile.
     #[cold]
     fn wait_before_vote(&mut self, part: &mut HeldPart) {
-        let (store, budget) = (&mut self.store, self.mesh.budget());
+        let (store, cold, budget) = (&mut self.store, &self.cold, self.mesh.budget());
         let (mut requests, mut reserved, mut full) = (buffers::take(), Reservation::default(), 0);
-        let (mut brought, args) = (0, &mut Vec::new());
-        for (run, frame) in frames_of(&part.batch, part.here) {
-            let mut bytes = 0;
-            each_key_of_frame(store.keyspace(), &frame, args, &mut |hash, key, need| {
-                bytes += store.entries_mut().cold_len(hash, key).filter(|_| need == ValueNeed::Always).unwrap_or(0);
-            });
+        let (mut brought, most_brought, args) = (0, store.tiers().most_brought(), &mut Vec::new());
+        let mut admit = |run: PartOfRun<'_>, request: u32, bytes: usize| {
             let mut fits = || {
-                brought + bytes <= store.tiers().most_brought()
-                    && budget.grant(&mut reserved, MemoryNeed::of(bytes), Urgency::Ahead)
+                brought + bytes <= most_brought && budget.grant(&mut reserved, MemoryNeed::of(bytes), Urgency::Ahead)
             };
-            if full & run.bit == 0 && (bytes <= FREE_BYTES || fits()) {
-                requests.push(frame.head, frame.kind, &[frame.payload]);
+            let is_admitted = full & run.bit == 0 && (bytes <= FREE_BYTES || fits());
+            if is_admitted {
                 brought += bytes;
             } else {
-                run.refuse_from(first_of(&frame), RunRefusal::TooMuch);
+                run.refuse_from(request, RunRefusal::TooMuch);
                 full |= run.bit;
+            }
+            is_admitted
+        };
+        let waits = |store: &mut Store, hash: u64, request: &Request<'_>| {
+            part.batch.is_insistent || cold.must_wait(store, KeyHash(hash), request)
+        };
+        for (run, frame) in frames_of(&part.batch, part.here) {
+            if frame.kind == FrameKind::Group {
+                for key in frame.keys(0).map_while(Result::ok) {
+                    if waits(store, key.hash, &Request::Get(key.bytes))
+                        && admit(
+                            run,
+                            key.index,
+                            store.entries_mut().cold_len(KeyHash(key.hash), key.bytes).unwrap_or(0),
+                        )
+                    {
+                        requests.push_keys(&frame.head, [key].into_iter());
+                    }
+                }
+            } else if Request::read_start(&frame, args).is_ok_and(|request| waits(store, frame.head.hash, &request)) {
+                let mut bytes = 0;
+                each_key_of_frame(store.keyspace(), &frame, args, &mut |hash, key, need| {
+                    bytes += store.entries_mut().cold_len(hash, key).filter(|_| need == ValueNeed::Always).unwrap_or(0);
+                });
+                if admit(run, frame.head.slot, bytes) {
+                    requests.push(frame.head, frame.kind, &[frame.payload]);
+                }
             }
         }
         self.cold.keep_all(store, requests, ReplyWay::Vote);

@@ -108,6 +108,38 @@ fn long_replies_end_a_run_early_and_each_command_runs_once_and_in_its_order() {
 }
 
 #[test]
+fn the_commands_behind_a_long_reply_have_no_gap() {
+    let node = start(&[]);
+    let client = &mut node.connect();
+    assert_eq!(client.call(&["SET", "long", &"v".repeat(1_100_000)]), Reply::ok());
+    let commands = [vec![words("GET long")], for_each(ACCOUNTS, "GET n#")].concat();
+    std::thread::scope(|threads| {
+        let counting = threads.spawn(|| assert_equal_counters(&node, &["INCR n#"; 2]));
+        while !counting.is_finished() {
+            let replies = client.pipeline(&commands);
+            assert!(replies[1..].iter().all(|reply| *reply == replies[1]), "{:?}", &replies[1..]);
+        }
+    });
+}
+
+/// The first try tracks the key, and ends that with its write. Then it is refused, because of its long reply.
+#[test]
+fn a_read_that_is_repeated_is_still_tracked() {
+    let node = start(&[]);
+    let (client, other) = (&mut node.connect(), &mut node.connect());
+    ["HELLO 3", "CLIENT TRACKING on OPTIN"].into_iter().for_each(|line| assert!(!ask(client, line).is_error()));
+    for n in 0..8 {
+        assert_eq!(other.call(&["SET", &format!("k{n}"), &"v".repeat(1_100_000)]), Reply::ok());
+        let line = format!("CLIENT CACHING yes;GET k{n};SET k{n} new;EXISTS a b c d");
+        client.send_raw(&for_each(1, &line).iter().flat_map(|it| encode(it)).collect::<Vec<_>>());
+        while !matches!(client.receive(), Reply::Bulk(_)) {}
+        client.send_raw(&encode(&["ECHO", "end"]));
+        let rest = std::iter::repeat_with(|| client.receive()).take_while(|reply| *reply != Reply::bulk("end"));
+        assert!(rest.filter(|reply| matches!(reply, Reply::Push(_))).count() > 0, "k{n} stays in the cache");
+    }
+}
+
+#[test]
 fn a_subscriber_hears_of_the_commands_of_each_connection_in_their_order() {
     let node = start(&["--notify-keyspace-events", "E$"]);
     let mut subscribers = [0; 2].map(|_| node.connect());
@@ -176,18 +208,21 @@ fn a_kill_leaves_a_prefix_of_each_pipeline() {
 
 #[test]
 fn a_pipeline_of_a_million_commands_takes_little_memory_and_lets_others_in() {
-    let node = start(&[]);
+    let node = start(&["--maxmemory-clients", "16mb"]);
     let (client, other) = (&mut node.connect(), &mut node.connect());
-    let packet: Vec<u8> = for_each(1000, "SET k# v;GET k#").iter().flat_map(|it| encode(it)).collect();
+    let value = "v".repeat(200);
+    let packet: Vec<u8> = for_each(1000, &format!("SET k# {value};GET k#")).iter().flat_map(|it| encode(it)).collect();
     let (before, mut socket) = (node.peak_memory(), client.socket().try_clone().unwrap());
     std::thread::scope(|threads| {
-        threads.spawn(move || socket.write_all(&packet.repeat(500)).unwrap());
+        threads.spawn(move || (0..500).for_each(|_| socket.write_all(&packet).unwrap()));
         for count in 1..=500 {
-            (0..1000).for_each(|_| assert_eq!([client.receive(), client.receive()], [Reply::ok(), Reply::bulk("v")]));
+            (0..1000)
+                .for_each(|_| assert_eq!([client.receive(), client.receive()], [Reply::ok(), Reply::bulk(&value)]));
             assert_eq!(ask(other, "INCR other"), Reply::Integer(count));
         }
     });
-    assert!(node.peak_memory() < before + (32 << 20), "{before} bytes at first, then {}", node.peak_memory());
+    // The requests have 125 MB, and so do the replies.
+    assert!(node.peak_memory() < before + (48 << 20), "{before} bytes at first, then {}", node.peak_memory());
 }
 
 fn core_of(client: &mut Client) -> String {
@@ -200,7 +235,7 @@ fn a_script_that_keeps_a_core_delays_no_run_of_the_other_cores() {
     for backend in ["memory", "file"] {
         let dir = Scratch::new("runs-script");
         let flags = ["--backend", backend, "--dir", dir.path(), "--script-time-limit", "10m", "--pin-connections"];
-        let node = start(&flags);
+        let node = start(&[&flags[..], &["--peer-listen", "127.0.0.1:0"]].concat());
         let mut clients = Vec::from_iter((0..8).map(|_| node.connect()));
         clients.retain_mut(|client| core_of(client) != "core=0");
         let mut busy = clients.pop().unwrap();

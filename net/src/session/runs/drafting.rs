@@ -24,15 +24,21 @@ fn writes(spec: &Spec) -> bool {
     spec.flags.contains(Flags::WRITE) || spec.has(Property::MAY_WRITE)
 }
 
+/// The bytes that a command makes or goes through by its numbers alone, such as an offset.
+#[inline]
+fn filled_by(spec: &Spec, args: &[&[u8]]) -> usize {
+    if !spec.has(Property::FILLS) {
+        return 0;
+    }
+    let forecast = spec.forecast(args, &mut |_| 0);
+    let end = if let ValueEffect::Write(offset, len) = forecast.effect { offset.saturating_add(len) } else { 0 };
+    end.max(forecast.made).max(forecast.besides).max(forecast.work)
+}
+
 /// Whether a command whose keys are on one core is plain.
 #[inline]
 fn is_plain(spec: &Spec, args: &[&[u8]]) -> bool {
-    let is_short = || {
-        let forecast = spec.forecast(args, &mut |_| 0);
-        let end = if let ValueEffect::Write(offset, len) = forecast.effect { offset.saturating_add(len) } else { 0 };
-        [end, forecast.made, forecast.besides, forecast.work].iter().all(|bytes| *bytes <= MOST_MADE)
-    };
-    spec.key_pattern(args).is_none() && (!spec.has(Property::FILLS) || is_short())
+    spec.key_pattern(args).is_none() && filled_by(spec, args) <= MOST_MADE
 }
 
 /// The same for one like `MSET`. Only the whole command knows what is wrong with it.
@@ -48,6 +54,24 @@ fn is_bounded(spec: &'static Spec, args: &[&[u8]]) -> bool {
         Route::Split(_) => is_plain_in_parts(spec, args),
         _ => false,
     }
+}
+
+/// The same for a transaction. Its cores know only the present values, so it may show little of what it makes itself.
+pub(in crate::session) fn are_bounded(queue: &[QueuedCommand]) -> bool {
+    let (mut args, mut made, mut shown) = (Vec::new(), 0, 0);
+    queue.iter().all(|step| {
+        let (spec, args) = (step.spec, borrowed(step, &mut args));
+        if !is_bounded(spec, args) {
+            return false;
+        }
+        if spec.has(Property::LONG_REPLY) || spec.shows_elements() {
+            shown += made * spec.keys(args).count();
+        }
+        if writes(spec) {
+            made += args.iter().map(|arg| arg.len()).sum::<usize>() + filled_by(spec, args);
+        }
+        shown <= MOST_MADE
+    })
 }
 
 impl PipelineRun {
@@ -139,6 +163,7 @@ impl Session {
         run.head = FrameHead { flag: self.client.protocol.flag(), ..head };
         (run.is_open, run.reply_mode) = (true, self.reply_mode);
         (run.terms.conn, run.terms.is_ordered) = (head.conn, self.order == SessionOrder::InRuns);
+        run.exception_until = (self.listening.is_tracking && back.has_exception()).then_some(0);
         run.terms.is_insistent = self.runs.refusals >= INSISTS_AFTER;
         true
     }
@@ -206,12 +231,11 @@ impl Session {
     ) -> Option<CommandOutcome> {
         let (multi, is_open) = (self.multi.as_ref()?, self.is_drafting());
         let is_meant = plan == TransactionPlan::Coordinated || is_open && matches!(plan, TransactionPlan::Owner(_));
-        let mut args = Vec::new();
         let is_plain = is_meant
             && back.sharing() == ShardSharing::Alone
             && self.watched.is_empty()
             && multi.bytes <= MOST_BYTES
-            && multi.queue.iter().all(|step| is_bounded(step.spec, borrowed(step, &mut args)));
+            && are_bounded(&multi.queue);
         if !is_plain || !is_open && !self.may_open_run(back) {
             return is_open.then_some(CommandOutcome::Later);
         } else if !is_open && !self.open_run(back) {
@@ -262,7 +286,7 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> usize {
         let begun = self.client.commands - u64::from(first > 0);
-        let (mut at, most) = (first, self.runs.most_requests.unwrap_or(usize::MAX));
+        let (mut at, most) = (first, self.runs.most_requests.filter(|_| self.is_repeating()).unwrap_or(usize::MAX));
         // The next command would be heard, unlike the first.
         let goes_on = self.sequenced.as_ref().is_some_and(|run| run.reply_mode != ReplyMode::SkipNext);
         let (input, mut said) = (&input[..input.len().min(2 * RUN_BYTES).max(first)], Vec::new());
@@ -271,6 +295,9 @@ impl Session {
             let mut run = self.sequenced.take().expect("a run is open");
             run.said.append(&mut said);
             run.end = run.mark(at, self.client.commands - begun);
+            if run.exception_until.is_some() && back.has_exception() {
+                run.exception_until = Some(run.end.input);
+            }
             if takes_short && self.plain && goes_on {
                 at = self.draft_short(&mut run, (input, at), most, back);
             }
@@ -377,7 +404,7 @@ impl PipelineRun {
 pub(super) const MOST_ARGUMENTS: usize = 4096;
 
 /// Whether a command of the session may stand between those of a run.
-pub(super) fn stays_in_run(spec: &Spec) -> bool {
+pub(in crate::session) fn stays_in_run(spec: &Spec) -> bool {
     spec.id == CommandId::EXEC
         || spec.has(Property::STATELESS) && spec.flags.contains(Flags::FAST)
         || spec.name == "multi"

@@ -38,6 +38,7 @@ use crate::request::{CallEnd, Gathering, PartIndex, PartedCall, RemoteAnswer};
 use crate::resp::{Protocol, Writer};
 use crate::sequence::{RunCosts, RunRefusal, RunTerms};
 
+pub(super) use drafting::{are_bounded, stays_in_run};
 pub(super) use survey::InputSpan;
 
 /// A run takes no further command if it has so many bytes. Then a packet of half that size is whole, even behind
@@ -45,8 +46,11 @@ pub(super) use survey::InputSpan;
 pub(super) const RUN_BYTES: usize = 32 << 10;
 /// After so many refusals in a row, a run waits for locks, and transactions give way to it.
 const INSISTS_AFTER: u8 = 2;
-/// Only code that uses keys in place can still refuse it then. After so many, its first command goes alone.
+/// Code that uses keys in place, moves of keys and scripts can still refuse it. After so many, its first command goes
+/// alone.
 const GIVES_UP_AFTER: u8 = 64;
+/// A run may always have so many requests, however long the replies before it were.
+const LEAST_REQUESTS: usize = 64;
 /// A session keeps the buffers of a run that are no larger.
 const KEPT_BYTES: usize = 64 << 10;
 
@@ -106,6 +110,8 @@ pub(super) struct PipelineRun {
     invalidations: Vec<(u32, Vec<u8>)>,
     /// That of the client at its beginning.
     reply_mode: ReplyMode,
+    /// The first byte of the last command for which the client's `CLIENT CACHING` has held.
+    exception_until: Option<u32>,
 }
 
 /// What a session has learned from its last runs.
@@ -115,7 +121,7 @@ pub(super) struct RunHistory {
     refusals: u8,
     /// Whether the next command with keys takes no run.
     pub(super) goes_alone: bool,
-    /// Most requests of a run, while a pipeline with long replies lasts.
+    /// Most requests of a run, while commands behind long replies are repeated. Most of a longer one would be in vain.
     most_requests: Option<usize>,
     /// While [`Client::commands`](super::Client::commands) is below this, the session reads commands again.
     repeats_until: u64,
@@ -281,11 +287,8 @@ impl Session {
             back.end(CommandId::EXEC.spec(), &[], CallEnd::Done);
         }
         match run.refused {
-            Some((_, why)) => self.go_back((run, end), why, out),
-            None => {
-                self.runs.refusals = 0;
-                self.runs.most_requests = self.runs.most_requests.map(|most| most + most.div_ceil(4));
-            }
+            Some((_, why)) => self.go_back((run, end), why, back, out),
+            None => (self.runs.refusals, self.runs.most_requests) = (0, None),
         }
         self.write_deferred(out);
         self.log_wait = LogWait::Done;
@@ -317,20 +320,29 @@ impl Session {
 
     /// Returns to the state before a refused command.
     #[cold]
-    fn go_back(&mut self, (run, to): (&mut PipelineRun, RunMark), why: RunRefusal, out: &mut Vec<u8>) {
+    fn go_back(
+        &mut self,
+        (run, to): (&mut PipelineRun, RunMark),
+        why: RunRefusal,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) {
         // The core tells of each only once.
         for (_, push) in run.invalidations.iter().filter(|(at, _)| *at >= to.input) {
             self.replies.write(out, |out| out.extend_from_slice(push));
         }
         self.multi = run.transactions.drain(..).find(|(at, _)| *at == to.input).map(|(_, multi)| multi);
+        if run.exception_until >= Some(to.input) {
+            back.renew_exception();
+        }
         self.reply_mode = run.reply_mode;
         self.update_plain();
         let history = &mut self.runs;
         history.repeats_until = history.repeats_until.max(self.client.commands);
         self.client.commands -= u64::from(run.end.commands - to.commands);
         history.refusals = if to.replies > 0 { 0 } else { history.refusals + 1 };
-        if why == RunRefusal::TooMuch {
-            history.most_requests = Some((to.replies as usize).max(1));
+        if why == RunRefusal::TooMuch && to.replies > 0 {
+            history.most_requests = Some((2 * to.replies as usize).max(LEAST_REQUESTS));
         }
         // Behind other commands it may fit into a run of its own.
         history.goes_alone = why == RunRefusal::TooMuch && to.replies == 0 || history.refusals >= GIVES_UP_AFTER;
