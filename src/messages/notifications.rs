@@ -81,7 +81,7 @@ impl CoreMessages {
     /// Whether the events of a run over several cores are to be merged.
     #[inline]
     pub(crate) fn merges_events(&self, chosen: KeyspaceEvents) -> bool {
-        chosen.is_on() && self.has_channels() && !self.is_flooded()
+        self.has_channels() && chosen.is_on() && !self.is_flooded()
     }
 
     /// The cores that merge them, for [`CoreMessages::mark_part`].

@@ -247,6 +247,12 @@ impl Decoder {
         Some(Short { key, value: Some(value), consumed })
     }
 
+    /// False if [`Decoder::short`] finds nothing, because the name has no three letters.
+    #[inline(always)]
+    pub(crate) fn may_be_short(input: &[u8]) -> bool {
+        input.get(5) == Some(&b'3')
+    }
+
     /// Parses a command at the beginning of `input`. Its arguments go into `spans`, which the caller must not
     /// change between calls.
     ///

@@ -346,8 +346,8 @@ pub struct Session {
     order: SessionOrder,
     /// Whether the present command is one of several in an ordered pipeline that run in place.
     is_in_place: bool,
-    /// The same, and it is not their first.
-    follows_in_place: bool,
+    /// The bytes of those commands before the present one.
+    bytes_in_span: usize,
     log_wait: LogWait,
     stalled: bool,
     /// It is stalled by `CLIENT PAUSE`.
@@ -409,7 +409,7 @@ impl Session {
             runs: RunHistory::default(),
             order: SessionOrder::PerKey,
             is_in_place: false,
-            follows_in_place: false,
+            bytes_in_span: 0,
             log_wait: LogWait::Done,
             stalled: false,
             is_paused: false,
@@ -700,7 +700,7 @@ impl Session {
                     self.stalled = true;
                     break;
                 }
-                if !has_more && at >= free.end {
+                if !has_more {
                     break;
                 }
                 if !self.running.is_empty() {
@@ -717,7 +717,9 @@ impl Session {
             if is_fast && self.plain {
                 let (end, most) =
                     if is_free { (free.end.min(input.len()), AHEAD) } else { (input.len(), ahead.len() + 1) };
-                at = self.read_ahead(&mut ahead, (&input[..end], at), most, back);
+                if Decoder::may_be_short(&input[at..]) {
+                    at = self.read_ahead(&mut ahead, (&input[..end], at), most, back);
+                }
                 if !is_free && at > start {
                     if at < input.len() {
                         ahead.clear();
@@ -785,7 +787,7 @@ impl Session {
                     break;
                 }
             }
-            self.follows_in_place = self.is_in_place && (free.start + 1..free.start + RUN_BYTES).contains(&at);
+            self.bytes_in_span = at.wrapping_sub(free.start);
             let before = at;
             let step = match parsed {
                 Ok(ParsedInput::Command { consumed }) => {

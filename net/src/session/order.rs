@@ -11,7 +11,7 @@ use gridkv_engine::command::{CommandId, Route, Spec};
 
 use super::claims::Touch;
 use super::route::touch_of;
-use super::runs::{InputSpan, are_bounded, stays_in_run};
+use super::runs::{InputSpan, RUN_BYTES, are_bounded, stays_in_run};
 use super::{Ahead, Backplane, LogWait, Multi, ReplyMode, Session, SessionOrder};
 use crate::request::packed::QueuedCommand;
 use crate::request::{RequestPlan, ShardSharing};
@@ -97,7 +97,7 @@ impl Session {
     pub(super) fn keeps_core(&self, spec: &'static Spec, args: &[&[u8]], back: &mut impl Backplane) -> bool {
         match (spec.route, &self.multi) {
             _ if self.is_drafting() => true,
-            _ if !self.follows_in_place => false,
+            _ if !self.is_in_place || !(1..RUN_BYTES).contains(&self.bytes_in_span) => false,
             (Route::Key | Route::Shard | Route::Split(_), _) => {
                 back.has_time_in_run(Some(self.client.database), spec, args)
             }

@@ -134,6 +134,7 @@ impl Session {
     }
 
     /// Handles a command whose keys are all on one core.
+    #[inline(always)]
     fn one(
         &mut self,
         (spec, args): CommandLine<'_>,

@@ -43,7 +43,10 @@ fn is_plain(spec: &Spec, args: &[&[u8]]) -> bool {
 
 /// The same for one like `MSET`. Only the whole command knows what is wrong with it.
 fn is_plain_in_parts(spec: &'static Spec, args: &[&[u8]]) -> bool {
-    let is_whole = spec.keys(args).last().is_some_and(|last| last + spec.step as usize <= args.len());
+    let is_whole = match spec.step {
+        1 => spec.keys(args).next().is_some(),
+        step => spec.keys(args).last().is_some_and(|last| last + step as usize <= args.len()),
+    };
     is_whole && args.len() < LONG_TABLE && args.iter().map(|arg| 4 + arg.len()).sum::<usize>() <= MOST_BYTES
 }
 
@@ -95,7 +98,7 @@ impl PipelineRun {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn add_key(&mut self, slot: u32, (hash, key): (KeyHash, &[u8]), back: &mut impl Backplane) {
         let (index, head) = (self.expect(hash, RunReply::Missing).slot, FrameHead { slot, flag: 0, ..self.head });
         let part = back.sequenced_part(back.placement().owner_of(hash), false);
@@ -103,7 +106,7 @@ impl PipelineRun {
         (self.missing, self.costs.strings) = (self.missing + 1, self.costs.strings + 1);
     }
 
-    #[inline]
+    #[inline(always)]
     fn add_request(&mut self, (hash, request): (KeyHash, Request<'_>), writes: bool, back: &mut impl Backplane) {
         let head = self.expect(hash, RunReply::Missing);
         request.write(head, back.sequenced_part(back.placement().owner_of(hash), writes));

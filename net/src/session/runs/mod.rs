@@ -179,6 +179,7 @@ impl PipelineRun {
     /// Writes the replies from a place on, up to a long one or to `end`. Moves the place behind them.
     fn write(&mut self, (from, end): (&mut RunMark, RunMark), back: &mut impl Backplane, out: &mut Vec<u8>) {
         let (protocol, is_heard) = (Protocol::from_flag(self.head.flag), self.reply_mode == ReplyMode::On);
+        let is_usual = is_heard && !self.has_errors;
         for (place, reply) in &mut self.replies[from.replies as usize..end.replies as usize] {
             if *place > from.said {
                 out.extend_from_slice(&self.said[from.said as usize..*place as usize]);
@@ -198,15 +199,17 @@ impl PipelineRun {
                 RunReply::Long(_) => {}
                 RunReply::Missing => unreachable!("each request before a refused one has its reply"),
             }
-            if self.has_errors
-                && let CallEnd::Failed(text) = CallEnd::of_reply(&out[start..])
+            from.replies += 1;
+            if is_usual {
+                continue;
+            } else if let CallEnd::Failed(text) = CallEnd::of_reply(&out[start..])
+                && self.has_errors
             {
                 back.note(SessionNote::Error(text));
             }
             if !is_heard {
                 out.truncate(start);
             }
-            from.replies += 1;
         }
         out.extend_from_slice(&self.said[from.said as usize..end.said as usize]);
         from.said = end.said;
