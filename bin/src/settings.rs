@@ -306,6 +306,11 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
             warnings.extend(warning);
         }
     }
+    if told.node.limits.pipeline_order == PipelineOrder::Off && origin("pipeline_order").is_none() {
+        let cure = "leave it out, or write pipeline_order = \"off\" if you mean that";
+        warnings
+            .push(format!("ordered_pipelines is false, so even a single node gives up the order of pipelines: {cure}"));
+    }
     let log_level = logging::check_level(&told.log_level).map_err(refuse)?;
     let log_format = told.log_format.parse().map_err(refuse)?;
     told.log_level.clone_from(&log_level);
@@ -354,7 +359,8 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
         ));
     }
     let unsaid = |name: &str| if fitted.contains(&name) { "control group" } else { "default" }.to_owned();
-    let source = |name: &str| origin(name).unwrap_or_else(|| unsaid(name));
+    let by_other_name = |name: &str| ORDER_NAMES.into_iter().filter(|_| ORDER_NAMES.contains(&name)).find_map(origin);
+    let source = |name: &str| origin(name).or_else(|| by_other_name(name)).unwrap_or_else(|| unsaid(name));
     let of_file =
         |name| if name == "requirepass" && told.requirepass_file.is_some() { "requirepass_file" } else { name };
     let shown =
@@ -492,9 +498,11 @@ fn one_password(given: &mut Vec<Given>, [of_word, of_file]: [&str; 2]) -> Result
     Ok(())
 }
 
+const ORDER_NAMES: [&str; 2] = ["ordered_pipelines", "pipeline_order"];
+
 /// Two names set the order of pipelines. The higher layer wins. In one layer `auto` gives way, and others must agree.
 fn one_order(given: &mut Vec<Given>) -> Result<(), Refusal> {
-    let [switch, order] = ["ordered_pipelines", "pipeline_order"].map(|name| {
+    let [switch, order] = ORDER_NAMES.map(|name| {
         let (found, mut alone) = (given.iter().find(|given| given.setting.name == name)?, ProcessConfig::default());
         found.setting.set(&mut alone, &found.text).ok()?;
         Some((found.source, alone.node.limits.pipeline_order))

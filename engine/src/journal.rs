@@ -483,12 +483,6 @@ impl Journal {
         self.records.is_empty()
     }
 
-    /// Whether [`Journal::take`] would find records.
-    #[doc(hidden)]
-    pub fn has_records(&self) -> bool {
-        !self.records.is_empty()
-    }
-
     /// Passes the records collected since the last call to `keep`, if there are any, and clears them. `keep`
     /// may exchange their buffer.
     pub fn take(&mut self, keep: impl FnOnce(&mut Vec<u8>)) {

@@ -182,7 +182,7 @@ impl CoreState {
     pub(crate) fn log_position(&mut self) -> u64 {
         let Some(kept) = &self.kept else { return 0 };
         // The log grows by whole frames, and the next one takes all these records.
-        let has_records = self.store.entries_mut().journal().is_some_and(|journal| journal.has_records());
+        let has_records = self.store.entries_mut().journal().is_some_and(|journal| !journal.is_empty());
         kept.log.borrow().written() + u64::from(has_records)
     }
 

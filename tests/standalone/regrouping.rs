@@ -197,6 +197,8 @@ fn run_jobs(node: &Node, most: usize) -> Vec<String> {
                 "HSET jobs:mail:_ payload 0123456789012345678901234567890123456789012345678901234567890123456789",
                 "RPUSH jobs:mail:wait _",
                 "INCR jobs:mail:id",
+                // Plain commands alone take no locks on a single node, which then needs no rule for them.
+                "PING",
                 "EXEC",
                 "SET cache:_ v",
                 "GET cache:_",

@@ -102,6 +102,8 @@ async fn work(mut client: Client, record: &RefCell<ListRecord>, only_reads: bool
             rules.retain(|rule| *rule != Demand::NoGaps || is_whole);
             client.send(&requests).await
         };
+        let is_paused = exchanges.iter().any(|it| it.attempt.sent < client.stage.excuses.borrow().paused_until);
+        rules.retain(|rule| *rule != Demand::NoGaps || !is_paused);
         let orders_reads = exchanges.iter().all(|it| it.attempt.sent >= client.stage.excuses.borrow().old_until);
         let sent = |((plan, exchange), is_plain)| sent_request(&client, plan, exchange, is_plain);
         let requests = plans.iter().zip(&exchanges).zip(are_plain).map(sent).collect();

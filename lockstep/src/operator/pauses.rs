@@ -32,10 +32,12 @@ pub(super) async fn pause(fleet: &Fleet, node: usize, chance: &mut Chance) {
     fleet.rush(chance, false).await;
     let (began, mut are_all_paused) = (stage.now(), true);
     stage.note(format!("all nodes pause their writes for {millis} ms"));
+    stage.excuses.borrow_mut().paused_until = Nanos::MAX;
     let begin = |node| stage.simulation.spawn(pause_writes(stage.clone(), node, millis));
     for paused in Vec::from_iter(fleet.members().into_iter().map(begin)) {
         are_all_paused &= paused.await;
     }
+    stage.excuses.borrow_mut().paused_until = stage.now() + (millis + 1) * MILLI;
     let before = look(stage, &mut reader, &looks).await;
     stage.simulation.sleep(millis * MILLI * 2 / 3).await;
     let after = look(stage, &mut reader, &looks).await;

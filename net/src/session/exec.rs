@@ -251,7 +251,9 @@ impl Session {
             if self.multi.is_some() {
                 self.end_multi();
             }
-            back.end(CommandId::EXEC.spec(), &[], CallEnd::Failed(text.as_bytes()));
+            if !self.is_repeating() {
+                back.end(CommandId::EXEC.spec(), &[], CallEnd::Failed(text.as_bytes()));
+            }
             self.say_error(&text, back, out);
             CommandOutcome::Done
         })

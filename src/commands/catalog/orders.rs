@@ -106,8 +106,10 @@ pub(in crate::commands) async fn unset(core: &CoreRc, caller: &Caller, name: &[u
         let mut change = CatalogChange::default();
         if name == "requirepass" && all.users.contains_key(DEFAULT_USER) {
             change.users.insert(DEFAULT_USER.to_owned(), None);
-        } else if all.settings.contains_key(name) {
-            change.settings.insert(name.to_owned(), None);
+        } else if let Parameter::Changeable(place) = parameter {
+            let names = Parameter::with_same_value(place).map(|place| Parameter::Changeable(place).name());
+            let stored = names.filter(|name| all.settings.contains_key(*name));
+            change.settings.extend(stored.map(|name| (name.to_owned(), None)));
         }
         Ok((change, ()))
     };

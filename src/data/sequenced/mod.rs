@@ -159,7 +159,8 @@ impl CoreState {
             let replies = std::mem::replace(&mut self.sequence.own_replies, self.mesh.spare());
             self.sequence.gated_replies.push_back((position, replies));
         }
-        self.sequence.gated_replies.pop_front_if(|(position, _)| self.gate.passes(*position)).map(|(_, it)| it)
+        self.sequence.gated_replies.front().filter(|(position, _)| self.gate.passes(*position))?;
+        self.sequence.gated_replies.pop_front().map(|(_, replies)| replies)
     }
 }
 

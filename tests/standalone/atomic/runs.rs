@@ -108,6 +108,33 @@ fn long_replies_end_a_run_early_and_each_command_runs_once_and_in_its_order() {
 }
 
 #[test]
+fn a_refused_transaction_counts_once_however_often_its_run_is_repeated() {
+    let node = start(&[]);
+    let client = &mut node.connect();
+    assert_eq!(client.call(&["SET", "long", &"v".repeat(1_100_000)]), Reply::ok());
+    client.pipeline(&[for_each(8, "GET long;INCR n#"), for_each(1, "MULTI;GET;EXEC")].concat());
+    let counts = text(&ask(client, "INFO errorstats"));
+    assert!(counts.lines().any(|line| line == "errorstat_EXECABORT:count=1"), "{counts}");
+}
+
+#[test]
+fn either_name_of_the_setting_takes_a_stored_order_back() {
+    let dir = Scratch::new("runs-setting");
+    let flags = ["--dir", dir.path(), "--backend", "file", "--shards", "32", "--peer-listen", "127.0.0.1:0"];
+    for name in ["pipeline-order", "ordered-pipelines"] {
+        let mut node = start(&flags);
+        let client = &mut node.connect();
+        assert_eq!(ask(client, "CONFIG GET pipeline-order").elements()[1], Reply::bulk("auto"));
+        for line in ["CONFIG SET pipeline-order off", &format!("CLUSTER GRIDKV UNSET {name}")] {
+            assert_eq!(ask(client, line), Reply::ok());
+        }
+        assert_eq!(ask(client, "CONFIG GET pipeline-order").elements()[1], Reply::bulk("auto"));
+        node.signal(libc::SIGTERM);
+        assert!(node.wait().success());
+    }
+}
+
+#[test]
 fn the_commands_behind_a_long_reply_have_no_gap() {
     let node = start(&[]);
     let client = &mut node.connect();

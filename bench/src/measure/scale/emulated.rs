@@ -7,12 +7,15 @@
 //! A sibling answers each key with the same value. For each batch that it gets, it sends the real core one of the same
 //! shape, with keys of that core. So the real core sends and serves as much as any core of such a node would. Real
 //! siblings on too few CPUs cannot show that: they sleep, and empty each other's caches.
+//!
+//! The siblings take no part in the node's sequence, so the pipelines are unordered.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use gridkv::config::{PipelineOrder, RequestLimits};
 use gridkv::{Builder, Config, CoreHandle, GridKv};
 use gridkv_engine::hash::Keyspace;
 use gridkv_net::frame::{FrameHead, GroupKey};
@@ -75,6 +78,7 @@ impl EmulatedNode {
             shards: keyspace.shards,
             oversubscribe: true,
             http: None,
+            limits: RequestLimits { pipeline_order: PipelineOrder::Off, ..RequestLimits::default() },
             ..Config::default()
         };
         let builder = Builder::from_config(config).cores(&cores.to_string())?.listen((Ipv4Addr::LOCALHOST, 0).into());

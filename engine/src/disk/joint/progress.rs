@@ -19,12 +19,15 @@ use crate::journal::FRAME_HEAD;
 /// A log remembers its parts until all members have synced theirs. So many force a sync, whatever `fsync` says.
 const MOST_UNSYNCED: usize = 16 << 10;
 
+/// Where a part ends in its log, and the change of that log's part before.
+type PartEnd = (u64, Weak<JointChange>);
+
 /// A change of which several logs get a part.
 #[derive(Debug)]
 pub struct JointChange {
     members: JointMembers,
-    /// For each member, once it has its part: where that ends, and the change of its part before.
-    parts: Box<[OnceLock<(u64, Weak<JointChange>)>]>,
+    /// For each member, once it has its part.
+    parts: Box<[OnceLock<PartEnd>]>,
     /// Against the end of the process, and against a power failure. A change that no log holds any more is both.
     is_safe: [AtomicBool; 2],
 }

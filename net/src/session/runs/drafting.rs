@@ -53,6 +53,8 @@ fn is_plain_in_parts(spec: &'static Spec, args: &[&[u8]]) -> bool {
 /// Whether the memory and the work of a queued command have a bound, so that a promise can cover it.
 fn is_bounded(spec: &'static Spec, args: &[&[u8]]) -> bool {
     match spec.route_of(args) {
+        // One like `HMGET` may ask for the same long element again and again.
+        Route::Key if args.len() > 3 && spec.shows_elements() && spec.flags.contains(Flags::FAST) => false,
         Route::Key => is_plain(spec, args) && !(writes(spec) && (spec.scans() || spec.may_be_prepared(args))),
         Route::Split(_) => is_plain_in_parts(spec, args),
         _ => false,
