@@ -123,6 +123,10 @@ impl CoreMessages {
         if !self.merge.is_waiting() || !kind.is_published() {
             self.deliver(message, buffer, sink);
         } else if self.topics().matching(kind, name).any(|(_, topic)| !topic.subscribers.is_empty()) {
+            // The first core also passes on the messages of transactions, which may follow any that have come earlier.
+            // So its messages keep their places, like those of another node. Only its events are surely its own.
+            let is_of_first = from.unwrap_or(Neighbour::Core(self.here)) == Neighbour::Core(0);
+            let from = if is_of_first && !name.starts_with(b"__key") { Some(Neighbour::Node(0)) } else { from };
             self.merge.on_message(from, Letter::Publish { kind, name, body }.to_bytes());
             self.deliver_merged(sink);
         }
