@@ -14,8 +14,9 @@ use crate::work::STEP_BYTES;
 
 /// The error for a command that may not [spend](Reply::spend) more.
 #[doc(hidden)]
-pub const TOO_MANY_STEPS: &str = "ERR this command, with those before it in its transaction, would work on more than 8 \
-     million elements while other clients wait; it has changed nothing: send it without MULTI, or ask for less";
+pub const TOO_MANY_STEPS: &str = "ERR this command, with those before it in its transaction or packet, would work on \
+     more than 8 million elements while other clients wait; it has changed nothing: send it without MULTI and alone, \
+     or ask for less";
 
 /// The error of an `LCS` whose table would be too large.
 #[doc(hidden)]

@@ -40,11 +40,7 @@ impl SequencedRuns for CoreBackplane<'_> {
     }
 
     fn has_time_in_run(&mut self, database: Option<Database>, spec: &'static Spec, args: &[&[u8]]) -> bool {
-        let rules = self.state.store.together();
-        let inner = |at: usize| database.map_or(args[at].into(), |database| rules.inner(database, args[at]));
-        let keys = Vec::from_iter(spec.keys(args).map(inner));
-        let keys = keys.iter().map(|key| &**key);
-        self.pace.allows_overtime(costs::overtime_of(&mut self.state.store, self.state.now, (spec, args), keys))
+        self.pace.allows_overtime(costs::overtime_of(&mut self.state.store, self.state.now, (spec, args), database))
     }
 
     fn log_position(&mut self) -> u64 {

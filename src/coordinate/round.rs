@@ -28,7 +28,6 @@ pub(crate) fn failed(works: usize, error: &WorkError) -> RoundResults {
 pub(super) fn run_round(state: &mut CoreState, works: &[PlacedWork], reads_copies: bool) -> RoundResults {
     let (began, mut spent, mut bytes, mut results) =
         (Instant::now(), Duration::ZERO, 0, Vec::with_capacity(works.len()));
-    state.before_script();
     for placed @ PlacedWork { work, level, .. } in works {
         if !reads_copies {
             state.read_clock();
@@ -55,6 +54,7 @@ pub(super) async fn on_one_core(core: &CoreRc, home: CoreId, round: &WorkRound, 
     let round = round.clone();
     let run = move |core: &CoreRc| {
         core.catch_up_with_clock();
+        core.before_scripts();
         core.follow_layout();
         let results = run_round(&mut core.state.borrow_mut(), &round[..most], false);
         core.kick();

@@ -66,6 +66,13 @@ impl Core {
         self.catch_up();
     }
 
+    /// Call it before work that may have scripts, so that no other core waits for this one meanwhile.
+    pub(crate) fn before_scripts(&self) {
+        while !self.state.borrow_mut().make_way_for_script() {
+            self.follow_sequence(NewParts::Welcome);
+        }
+    }
+
     /// As [`Core::catch_up`], and also runs the shares that have been decided for this core.
     #[inline]
     pub(crate) fn take_shares(&self, new: NewParts) {

@@ -412,7 +412,7 @@ fn one_of<'f>(
             let takes_rest = is_limited
                 || blocked::is_attempt(head)
                 || from.is_none() && matches!(request, Request::Command(.., Some(_)));
-            let terms = ReplyTerms::new(budget, takes_rest).with_promise(need.bytes);
+            let terms = &mut ReplyTerms::new(budget, takes_rest).with_promise(need.bytes);
             runner.sender = CallSender::of(head, *from);
             answer(runner, (head, request), terms, buffer, replies);
         }
@@ -424,7 +424,7 @@ fn one_of<'f>(
 pub(super) fn answer(
     runner: &mut Runner<'_>,
     (head, request): (&FrameHead, Request<'_>),
-    mut terms: ReplyTerms<'_>,
+    terms: &mut ReplyTerms<'_>,
     buffer: &mut Vec<u8>,
     replies: &mut Batch,
 ) {
@@ -432,16 +432,16 @@ pub(super) fn answer(
     match PartIndex::is_timed(head) {
         Some(is_timed) => {
             reply.watch = is_timed.then(Watch::each);
-            runner.run_for_sender(hash, request, &mut terms, &mut reply);
+            runner.run_for_sender(hash, request, terms, &mut reply);
         }
-        None if blocked::is_attempt(head) => runner.run_for_sender(hash, request, &mut terms, &mut reply),
+        None if blocked::is_attempt(head) => runner.run_for_sender(hash, request, terms, &mut reply),
         None => {
             // A session looks into the reply to a transaction.
             reply.takes_long = terms.budget.is_some() && matches!(request, Request::Command(..));
-            runner.run(hash, request, &mut terms, &mut reply);
+            runner.run(hash, request, terms, &mut reply);
         }
     }
-    if let Some(rest) = terms.rest {
+    if let Some(rest) = terms.rest.take() {
         replies.rests().push(rest);
     }
 }

@@ -4,7 +4,8 @@
 //! data that was stored, so it goes on. Where the client's connection can take it, the rest of a long reply is not
 //! written at all, but left as a [`LongReply`].
 //!
-//! Otherwise the work holds the core. The replies to a client's transaction, or a single one, get [`MOST_STEPS`] of it.
+//! Otherwise the work holds the core. The replies to a client's transaction or run, or a single one, get [`MOST_STEPS`]
+//! of it.
 //!
 //! Not here: replies about strings ([`crate::data::room`]), and sending the rest (`clients/connections/long.rs`).
 
@@ -33,7 +34,7 @@ pub(crate) struct ReplyTerms<'a> {
     pub(crate) reserved: usize,
     /// Of all replies under these terms.
     written: usize,
-    steps: usize,
+    pub(crate) steps: usize,
     granted: Reservation,
     pub(crate) rest: Option<LongReply>,
 }

@@ -58,6 +58,8 @@ impl Worker {
             Reply::Error(text) if text.starts_with("EXECABORT") || text.contains("nothing was done") => {
                 self.refused += 1
             }
+            // The first write of a script meets a node whose eviction is behind. The audits show that nothing was done.
+            Reply::Error(text) if text.starts_with("OOM command not allowed") => self.refused += 1,
             Reply::Array(all) if !all.iter().any(Reply::is_error) => return Some(all),
             Reply::Null => {}
             reply => panic!("seed {}: {reply:?}", self.seed),

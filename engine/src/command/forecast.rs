@@ -70,6 +70,17 @@ impl Spec {
             || self.has(Property::COMPARES) && self.forecast(args, &mut |_| 1).work > 0
     }
 
+    /// The bytes that it makes or goes through by its numbers alone, such as an offset.
+    #[inline]
+    pub fn filled_bytes(&self, args: &[&[u8]]) -> usize {
+        if !self.has(Property::FILLS) {
+            return 0;
+        }
+        let forecast = self.forecast(args, &mut |_| 0);
+        let end = if let ValueEffect::Write(offset, len) = forecast.effect { offset.saturating_add(len) } else { 0 };
+        end.max(forecast.made).max(forecast.besides).max(forecast.work)
+    }
+
     /// Whether its reply may have bytes of a stored string.
     pub fn shows_strings(&self, args: &[&[u8]]) -> bool {
         self.has(Property::LONG_REPLY) && self.forecast(args, &mut |_| 1).shown > 0

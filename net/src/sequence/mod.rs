@@ -55,6 +55,7 @@ pub struct SequenceBallot {
     /// These two are 0 until they are set, once.
     number: AtomicU64,
     time: AtomicU64,
+    withdrawals: AtomicU64,
 }
 
 fn set_once(word: &AtomicU64, value: impl FnOnce() -> u64) -> u64 {
@@ -86,6 +87,17 @@ impl SequenceBallot {
     /// Refuses further runs. Returns false if it is too late for that.
     pub fn veto(&self, runs: RunSet) -> bool {
         runs & !self.refused() == 0 || self.update(runs, 0)
+    }
+
+    /// Takes a vote back, which its voter must give again. Returns false if it is too late for that.
+    pub fn withdraw(&self) -> bool {
+        self.withdrawals.fetch_add(1, SeqCst);
+        self.votes.fetch_update(SeqCst, SeqCst, |word| (word as u16 > 0).then_some(word + 1)).is_ok()
+    }
+
+    /// How often votes were taken back.
+    pub fn withdrawals(&self) -> u64 {
+        self.withdrawals.load(SeqCst)
     }
 
     /// The runs of which no core does anything.
@@ -131,7 +143,8 @@ impl SequenceBell {
         }
     }
 
-    fn ring(&self) {
+    /// Has the core look at its parts.
+    pub fn ring(&self) {
         self.rings.fetch_add(1, SeqCst);
     }
 }
@@ -174,6 +187,18 @@ mod tests {
         ballot.vote(0);
         assert!(!ballot.veto(0b11) && ballot.veto(0b10));
         assert_eq!(ballot.refused(), 1 << (MOST_RUNS - 1) | 0b10);
+    }
+
+    #[test]
+    fn a_withdrawn_vote_holds_the_number_back_until_it_is_given_again() {
+        let (sequencer, ballot) = (Sequencer::default(), SequenceBallot::new(2));
+        ballot.vote(0b1);
+        assert!(ballot.withdraw());
+        ballot.vote(0);
+        assert_eq!(sequencer.number(&ballot, || unreachable!()), None);
+        ballot.vote(0);
+        assert!(!ballot.withdraw() && sequencer.number(&ballot, || 1).is_some());
+        assert_eq!(ballot.refused(), 0b1);
     }
 
     /// The last voter loses its CPU before it draws, and a member draws in its place.

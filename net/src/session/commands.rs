@@ -147,7 +147,8 @@ impl Session {
             "client|no-touch" => self.client.no_touch = is_on(args[2])?,
             "client|ordered" => {
                 let is_default = args[2].eq_ignore_ascii_case(b"default");
-                self.client.is_ordered = (!is_default).then(|| is_on(args[2])).transpose()?;
+                let choice = || is_on(args[2]).map_err(|_| "ERR syntax error: CLIENT ORDERED takes ON, OFF or DEFAULT");
+                self.client.is_ordered = (!is_default).then(choice).transpose()?;
                 // The requests that are pending now may be of any shards.
                 self.written_shard = None;
             }

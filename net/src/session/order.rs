@@ -13,7 +13,6 @@ use super::claims::Touch;
 use super::route::touch_of;
 use super::runs::{InputSpan, RUN_BYTES, are_bounded, stays_in_run};
 use super::{Ahead, Backplane, LogWait, Multi, ReplyMode, Session, SessionOrder};
-use crate::request::packed::QueuedCommand;
 use crate::request::{RequestPlan, ShardSharing};
 use crate::resp::{ArgumentSpan, Short};
 
@@ -102,10 +101,7 @@ impl Session {
                 back.has_time_in_run(Some(self.client.database), spec, args)
             }
             (_, Some(Multi { queue, .. })) if spec.id == CommandId::EXEC => {
-                let has_time = |step: &QueuedCommand| {
-                    back.has_time_in_run(None, step.spec, &Vec::from_iter(step.args.iter().map(Vec::as_slice)))
-                };
-                are_bounded(queue) && queue.iter().all(has_time)
+                are_bounded(queue, |spec, args| back.has_time_in_run(None, spec, args))
             }
             _ => stays_in_run(spec),
         }

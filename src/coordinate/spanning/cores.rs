@@ -37,6 +37,7 @@ use crate::cores::in_place::BETWEEN_LOOKS;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::sequence::NewParts;
 use crate::cores::transactions::with_part;
+use crate::data::atomic::WorkError;
 use crate::data::atomic::lending::{KeyListing, KeysOnLoan, LoanRefusal};
 use crate::data::locks::{DecidedShare, LocalShare, LocalTerms, LocalTry, LockPlace, ShareDone, TryFate};
 use crate::data::room::TransactionRoom;
@@ -52,7 +53,9 @@ const LONGEST_FETCH: Duration = Duration::from_millis(2);
 /// Changes of fewer bytes fit into what a store may take beyond its limit.
 const FEW_BYTES: usize = 32 << 10;
 
-const STOPS: &str = "TRYAGAIN this node is stopping; nothing was done";
+fn stopping() -> WorkError {
+    WorkError::Unavailable("TRYAGAIN this node is stopping; nothing was done".into())
+}
 
 /// One transaction over the cores of this node.
 pub(super) struct CoreTransaction<'a> {
@@ -75,7 +78,7 @@ struct PresentTry {
     replies: BTreeMap<usize, Vec<u8>>,
     reply_memory: Vec<Reservation>,
     /// Why a share has failed, or the transaction could not begin.
-    error: Option<String>,
+    error: Option<WorkError>,
 }
 
 impl<'a> CoreTransaction<'a> {
@@ -117,7 +120,7 @@ impl<'a> CoreTransaction<'a> {
         self.state.borrow_mut().reply_memory.clear();
     }
 
-    pub(super) fn take_error(&self) -> Option<String> {
+    pub(super) fn take_error(&self) -> Option<WorkError> {
         self.state.borrow_mut().error.take()
     }
 
@@ -127,7 +130,7 @@ impl<'a> CoreTransaction<'a> {
         &self,
         keys: BTreeMap<ShardId, [Vec<Vec<u8>>; 2]>,
         listings: &[KeyListing],
-    ) -> Result<Vec<KeysOnLoan>, String> {
+    ) -> Result<Vec<KeysOnLoan>, WorkError> {
         let begin = |(place, keys)| {
             let (listings, terms) = (listings.to_vec(), self.terms.clone());
             begin_on_core(self.core, self.core_of(place), move |core| {
@@ -147,8 +150,8 @@ impl<'a> CoreTransaction<'a> {
         for begun in Vec::from_iter(keys.into_iter().map(begin)) {
             match begun.await {
                 Ok(Ok(loan)) => loans.push(loan),
-                Ok(Err(LoanRefusal::Failed(text))) => return Err(text),
-                _ => return Err(STOPS.into()),
+                Ok(Err(LoanRefusal::Failed(text))) => return Err(WorkError::Refused(text)),
+                _ => return Err(stopping()),
             }
         }
         Ok(loans.into_iter().map(|(loan, _)| loan).collect())
@@ -239,7 +242,7 @@ impl<'a> CoreTransaction<'a> {
     }
 
     fn stop(&self) -> StepError {
-        self.state.borrow_mut().error = Some(STOPS.into());
+        self.state.borrow_mut().error = Some(stopping());
         StepError::NotDone
     }
 
@@ -281,7 +284,7 @@ impl<'a> CoreTransaction<'a> {
             }
             match reply {
                 Ok(reply) => _ = self.state.borrow_mut().replies.insert(from, reply),
-                Err(text) => self.state.borrow_mut().error = Some(text),
+                Err(text) => self.state.borrow_mut().error = Some(WorkError::Refused(text)),
             }
         }
         if is_known && self.state.borrow().error.is_none() {

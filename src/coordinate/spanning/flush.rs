@@ -179,7 +179,7 @@ pub(crate) async fn flush_cores(core: &CoreRc, database: Option<Database>) -> Op
             core.state.borrow_mut().note_parts(&"a flush");
             None
         }
-        (_, why) => Some(Err(why.unwrap_or_else(|| WorkError::core_lost().into()))),
+        (_, why) => Some(Err(why.unwrap_or_else(WorkError::core_lost).into())),
     }
 }
 

@@ -152,7 +152,7 @@ async fn change(core: &CoreRc, change: LayoutChange<'_>) -> Result<GroupLayout, 
                 TxnCoordinator::new(ShardHost::new(core, Level::Quorum, TxnTry::CHANGES_LAYOUT), timeout, planted);
             let end = coordinator.run(&mut work).await;
             coordinator.host.send_told().await;
-            (end, coordinator.host.last_error.map(String::from))
+            (end, coordinator.host.last_error)
         }
     };
     match (end, work.failure) {
@@ -164,7 +164,7 @@ async fn change(core: &CoreRc, change: LayoutChange<'_>) -> Result<GroupLayout, 
             return Err(LayoutFailure::Obstacle(format!("the disks of shard {} are full", shard.0)));
         }
         (TxnEnd::Unknown | TxnEnd::Incomplete(_), _) => return Err(LayoutFailure::Passing(UNKNOWN.into())),
-        _ => return Err(LayoutFailure::Passing(last_error.unwrap_or_else(|| LATE.into()))),
+        _ => return Err(LayoutFailure::Passing(last_error.map_or_else(|| LATE.into(), String::from))),
     }
     Ok(known(core))
 }

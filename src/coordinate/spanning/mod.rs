@@ -139,10 +139,10 @@ impl<'a> TxnPlaces<'a> {
                 let _turn = turn;
                 match (TxnCoordinator::new(cores, 1, Planted::default()).run(work).await, cores.take_error()) {
                     (TxnEnd::Unknown, Some(why)) => {
-                        (TxnEnd::Unknown, Some(WorkError::Unknown(format!("{PART_FAILED}{why}"))))
+                        (TxnEnd::Unknown, Some(WorkError::Unknown(format!("{PART_FAILED}{}", String::from(why)))))
                     }
                     (TxnEnd::Unknown, None) => (TxnEnd::Unknown, Some(WorkError::core_lost())),
-                    (end, why) => (end, why.map(WorkError::decode)),
+                    outcome => outcome,
                 }
             }
         }
@@ -345,14 +345,17 @@ fn after_check(placed: &PlacedWork, reply: CheckReply) -> Result<WorkResult, Wor
             Ok(result)
         }
         CheckReply::TooLarge => Err(WorkHalt::TooLarge),
-        CheckReply::Refused(text) => Err(WorkHalt::Error(refusal(placed, text.trim_start_matches(&discarded(""))))),
+        CheckReply::Refused(text) if placed.work.is_transaction => {
+            Err(WorkHalt::Error(refusal(placed, text.trim_start_matches(&discarded("")))))
+        }
+        CheckReply::Refused(text) => Err(WorkError::decode(text.trim_start_matches(&discarded(""))).into()),
         CheckReply::Passed { .. } | CheckReply::Outdated => Err(WorkError::Late.into()),
     }
 }
 
 /// The error for work that has not begun.
 fn refusal(placed: &PlacedWork, why: &str) -> WorkError {
-    if placed.work.is_transaction { WorkError::Refused(discarded(why)) } else { WorkError::decode(why) }
+    WorkError::Refused(if placed.work.is_transaction { discarded(why) } else { why.into() })
 }
 
 /// Starts the tasks that finish the transactions whose coordinators this core's primaries have waited for too long.

@@ -260,10 +260,10 @@ impl<'a> LentWork<'a> {
                 let needs_value = |key: &Vec<u8>| self.runs > 0 || !self.bare.contains(key);
                 let split = |keys: Vec<&[u8]>| keys.into_iter().map(<[u8]>::to_vec).partition(needs_value).into();
                 let keys = asked.into_iter().map(|(place, keys)| (place, split(keys)));
-                cores
-                    .lend(keys.collect(), listings)
-                    .await
-                    .map_err(|why| WorkHalt::Error(refusal(self.round[0], &why)))?
+                cores.lend(keys.collect(), listings).await.map_err(|why| match self.round[0].work.is_transaction {
+                    true => refusal(self.round[0], &String::from(why)),
+                    false => why,
+                })?
             }
             TxnPlaces::Shards(core) => {
                 let is_new = |keys: &[&[u8]]| !keys.iter().any(|key| self.lent.distant.has(key));
@@ -370,6 +370,7 @@ impl<'a> LentWork<'a> {
             self.full.extend(full.map(|full| (places.of(self.keyspace.locate(key)), full)));
             Some(entry)
         };
+        self.core.before_scripts();
         let (works, began) = (self.round.iter().map(|placed| (&placed.work, placed.answers().clone())), Instant::now());
         let (results, changed) = self.lent.run((&mut self.core.state.borrow_mut(), store), works, lender);
         self.take_memory(2 * fetched).map(|()| (results, changed, began.elapsed()))

@@ -143,10 +143,9 @@ impl CoreState {
 
     /// Runs and accounts a script, and appends its reply. Returns its time.
     pub(crate) fn run_script(&mut self, call: DirectCall<'_>, out: &mut Vec<u8>) -> Result<Duration, ScriptTry> {
-        if !self.solo || self.messages.is_monitored() {
+        if !self.solo || self.messages.is_monitored() || !self.make_way_for_script() {
             return Err(SKIPPED);
         }
-        self.before_script();
         let DirectCall { spec, args, name, database, protocol, user, sender } = call;
         let CoreState { store, metrics, settings, logs, flushes, messages, mesh, scripts, tools, .. } = self;
         let (work, start) = (&mut scripts.work, out.len());

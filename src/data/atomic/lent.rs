@@ -229,7 +229,6 @@ impl LentKeys {
         (self.missing, self.unlisted, self.flushed, self.may_finish, self.lists) = Default::default();
         self.used.clear();
         self.distant.begin_run();
-        state.before_script();
         let works = works.take(self.most_works.unwrap_or(usize::MAX));
         let (budget, began, mut results) = (state.mesh.budget().clone(), Instant::now(), Vec::new());
         let CoreState { store: own, locks, cold, sequence, metrics, logs, settings, messages, now: wall, .. } = state;

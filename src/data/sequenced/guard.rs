@@ -4,15 +4,16 @@
 //! and for good if code of the application uses keys in place.
 
 use gridkv_engine::Millis;
-use gridkv_net::sequence::{ALL_RUNS, DataOutline};
+use gridkv_net::sequence::DataOutline;
 
 use super::{CoreSequence, HeldPart};
 use crate::data::CoreState;
 
 /// How long the guard stays up for further locks. To raise it refuses the runs that are being sent.
 const GUARDED_MS: Millis = 200;
-/// A script is taken to be short if another one has begun so shortly before it.
-const BETWEEN_SHORT_SCRIPTS_MS: Millis = 10;
+/// A core keeps a vote that it and the other voters have each withdrawn so often. Otherwise cores that all run one
+/// script after another might never agree.
+const MOST_WITHDRAWALS: u64 = 4;
 
 impl CoreSequence {
     /// The parts that may come before a lock, unless others can come without this core's vote.
@@ -58,17 +59,23 @@ impl CoreState {
     }
 
     /// Call it before a script begins. Other cores would hold their replies or messages until this one has done its
-    /// part as a writer. So it refuses those that have no number yet, and has its log finish the others.
+    /// part as a writer. So it withdraws its votes until it catches up again, and has its log finish the parts that
+    /// have run. Returns false if such a part has its number: then the core must catch up first.
     #[inline]
-    pub(crate) fn before_script(&mut self) {
-        if self.kept.is_none() && !self.store.observers().notes_events() {
-            return;
-        }
-        if self.now.abs_diff(std::mem::replace(&mut self.sequence.script_at, self.now)) > BETWEEN_SHORT_SCRIPTS_MS {
-            self.kept.iter_mut().for_each(|kept| kept.before_long_work());
-            for part in self.sequence.held.iter().filter(|part| part.batch.writers.contains(&part.here)) {
-                part.batch.ballot.veto(ALL_RUNS);
+    #[must_use]
+    pub(crate) fn make_way_for_script(&mut self) -> bool {
+        self.kept.iter_mut().for_each(|kept| kept.before_long_work());
+        let CoreSequence { held, lanes, .. } = &mut self.sequence;
+        let is_promised =
+            |part: &&mut HeldPart| !part.is_waiting && !part.is_withdrawn && part.batch.writers.contains(&part.here);
+        held.iter_mut().filter(is_promised).all(|part| {
+            let of_others = part.batch.ballot.withdrawals() - part.withdrawals;
+            if part.withdrawals.min(of_others) >= MOST_WITHDRAWALS {
+                return lanes.number(&part.batch).is_none();
             }
-        }
+            lanes.bell.ring();
+            (part.is_withdrawn, part.withdrawals) = (part.batch.ballot.withdraw(), part.withdrawals + 1);
+            part.is_withdrawn
+        })
     }
 }

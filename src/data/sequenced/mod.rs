@@ -7,8 +7,8 @@
 //! | file | decides |
 //! |---|---|
 //! | `drafts` | which runs share a batch, and which cores get it and vote on it |
-//! | `guard` | what this core wants to vote on |
-//! | `votes` | whether a core can promise to run its part, and when it takes that back |
+//! | `guard` | what this core wants to vote on, and which votes it withdraws for a script |
+//! | `votes` | whether a core can promise to run its part, and when it refuses one later |
 //! | `costs` | how much a run may take of a core |
 //! | `parts` | how a part runs |
 //!
@@ -42,6 +42,9 @@ pub(crate) struct HeldPart {
     /// Its number among the requests that wait for values or locks, and whether it still does.
     ticket: Option<u64>,
     is_waiting: bool,
+    /// Whether this core has taken its vote back for a script, and how often it has.
+    is_withdrawn: bool,
+    withdrawals: u64,
     /// Memory for clients: for those values, and for its replies.
     reserved: Reservation,
 }
@@ -109,26 +112,14 @@ pub(crate) struct CoreSequence {
     gated_replies: VecDeque<(u64, Batch)>,
     /// The sum of [`HeldPart::promised`].
     promised: usize,
-    /// When a key was last about to be locked, and when a script has last begun.
+    /// When a key was last about to be locked.
     guarded_at: Millis,
-    script_at: Millis,
 }
 
 impl CoreSequence {
     pub(crate) fn new(lanes: SequenceLanes) -> CoreSequence {
         let (drafts, held, has_code_in_place, own_replies, gated_replies) = Default::default();
-        let (promised, guarded_at, script_at) = (0, 0, 0);
-        CoreSequence {
-            lanes,
-            drafts,
-            held,
-            has_code_in_place,
-            own_replies,
-            gated_replies,
-            promised,
-            guarded_at,
-            script_at,
-        }
+        CoreSequence { lanes, drafts, held, has_code_in_place, own_replies, gated_replies, promised: 0, guarded_at: 0 }
     }
 
     /// Whether a part may concern any key at present.

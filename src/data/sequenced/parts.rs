@@ -228,6 +228,7 @@ impl CoreState {
         runner.sender = CallSender::of(head, Some(home));
         let is_part = PartIndex::is_timed(head).is_some();
         let mut terms = ReplyTerms::new(memory.as_ref().map(|it| it.budget), !is_part).with_promise(need);
+        terms.steps = run.spent.steps;
         match room {
             RunRoom::Refused => run.why.reply(head.conn, head.slot, replies),
             RunRoom::Failed(text) => {
@@ -242,12 +243,13 @@ impl CoreState {
                 let (watch, mut reply) = (runner.accounts.begin(spec, args), FrameReply::new(head, replies, buffer));
                 runner.call(spec, args, &mut terms, &mut reply);
                 runner.accounts.end(runner.sender, spec, args, watch, reply.end());
-                replies.rests().extend(terms.rest);
+                replies.rests().extend(terms.rest.take());
             }
             RunRoom::Granted => {
-                serve::answer(&mut runner, (head, Request::Command(spec, args, None)), terms, buffer, replies);
+                serve::answer(&mut runner, (head, Request::Command(spec, args, None)), &mut terms, buffer, replies);
             }
         }
+        run.spent.steps = terms.steps;
         run.spent.add((replies.bytes().len() - before).saturating_sub(need), 0);
     }
 

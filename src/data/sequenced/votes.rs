@@ -50,9 +50,13 @@ impl CoreState {
     pub(crate) fn take_parts(&mut self, may_promise: bool) {
         let (mut held, here) = (std::mem::take(&mut self.sequence.held), self.mesh.here());
         let known = held.len();
+        for part in held.iter_mut().filter(|part| part.is_withdrawn) {
+            part.is_withdrawn = false;
+            part.batch.ballot.vote(if may_promise { 0 } else { ALL_RUNS });
+        }
         self.sequence.lanes.take(|batch| {
-            let (promised, ticket, is_waiting, reserved) = Default::default();
-            held.push(HeldPart { batch, here, promised, ticket, is_waiting, reserved });
+            let (promised, ticket, is_waiting, is_withdrawn, withdrawals, reserved) = Default::default();
+            held.push(HeldPart { batch, here, promised, ticket, is_waiting, is_withdrawn, withdrawals, reserved });
         });
         for part in held[known..].iter_mut().filter(|part| part.batch.voters.contains(&here)) {
             let may_wait = self.store.entries().is_tiered() || part.batch.is_insistent;

@@ -1,7 +1,7 @@
 //! On a node that is alone, a pipeline keeps its order, and nobody comes between the plain commands of a packet.
 
 use std::io::Write;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use super::{ACCOUNTS, assert_error, statistic, words};
 use crate::support::resp::{Client, Reply, ask, encode, text};
@@ -254,6 +254,65 @@ fn a_pipeline_of_a_million_commands_takes_little_memory_and_lets_others_in() {
 
 fn core_of(client: &mut Client) -> String {
     text(&ask(client, "CLIENT INFO")).split_whitespace().find(|it| it.starts_with("core=")).unwrap().into()
+}
+
+/// Each reply is refused after some megabytes. Commands that a write follows cannot be left for a later run.
+#[test]
+fn refused_replies_have_one_bound_for_their_whole_run() {
+    let node = start(&["--maxmemory-clients", "16mb"]);
+    let mut client = node.connect();
+    client.call(&["HSET", "{b}h", "f", &"v".repeat(1 << 20)]);
+    let mut commands = vec![words(&format!("HMGET {{b}}h{}", " f".repeat(20))); 150];
+    commands.extend(["INCR {b}n", "INCR {c}n"].map(words));
+    let replies = client.pipeline(&commands);
+    assert_error(replies[0].clone(), "OOM");
+    assert_error(replies[149].clone(), "without MULTI and alone");
+    assert_eq!(replies[150..], [Reply::Integer(1), Reply::Integer(1)]);
+}
+
+/// The first core gets short scripts and runs in turn, and then a script that runs until it is killed.
+#[test]
+fn a_long_script_behind_short_ones_holds_no_log_of_another_core() {
+    for fsync in ["never", "always"] {
+        let dir = Scratch::new("runs-scripts");
+        let flags = ["--backend", "file", "--dir", dir.path(), "--fsync", fsync, "--script-time-limit", "10m"];
+        let node = start(&[&flags[..], &["--pin-connections", "--peer-listen", "127.0.0.1:0"]].concat());
+        let mut clients = Vec::from_iter((0..12).map(|_| node.connect()));
+        clients.retain_mut(|client| core_of(client) != "core=0");
+        let (mut busy, mut other) = (clients.pop().unwrap(), clients.pop().unwrap());
+        let is_over = &AtomicBool::new(false);
+        std::thread::scope(|threads| {
+            for mut client in clients {
+                threads.spawn(move || {
+                    while !is_over.load(SeqCst) {
+                        client.pipeline(&["INCR {b}n", "INCR {c}n", "INCR {d}n", "INCR {a}n"].map(words));
+                    }
+                });
+            }
+            let rounds = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+                for _ in 0..20 {
+                    (0..5).for_each(|_| _ = busy.call(&["EVAL", "return 0", "1", "{b}"]));
+                    busy.send_raw(&encode(&["EVAL", "while true do end", "1", "{b}"]));
+                    for _ in 0..20 {
+                        let replies = other.pipeline(&["INCR {c}m", "INCR {d}m", "INCR {a}m"].map(words));
+                        assert!(replies.iter().all(|reply| *reply == replies[0]), "{replies:?}");
+                    }
+                    until("the script is killed", || (ask(&mut other, "SCRIPT KILL") == Reply::ok()).then_some(()));
+                    assert_error(busy.receive(), "ERR Script killed");
+                }
+            }));
+            is_over.store(true, SeqCst);
+            rounds.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        });
+    }
+}
+
+#[test]
+fn scripts_on_all_cores_starve_no_run_on_disk() {
+    let dir = Scratch::new("runs-among-scripts");
+    let node = start(&["--backend", "file", "--dir", dir.path()]);
+    let script = "EVAL for\tn=0,2000\tdo\tend\treturn\t0 1 s#";
+    assert_equal_counters(&node, &["INCR n#", "GET n#", script, script, script]);
 }
 
 /// The script runs until it is killed. Keys with the tag `b` are on the first core, and the others are not.

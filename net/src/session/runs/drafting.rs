@@ -1,7 +1,6 @@
 //! Which commands join a run, and what its cores are told about it.
 
 use gridkv_engine::buffer::LONG_TABLE;
-use gridkv_engine::command::forecast::ValueEffect;
 use gridkv_engine::command::{CommandId, Flags, Merge, Property, Route, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
@@ -24,21 +23,10 @@ fn writes(spec: &Spec) -> bool {
     spec.flags.contains(Flags::WRITE) || spec.has(Property::MAY_WRITE)
 }
 
-/// The bytes that a command makes or goes through by its numbers alone, such as an offset.
-#[inline]
-fn filled_by(spec: &Spec, args: &[&[u8]]) -> usize {
-    if !spec.has(Property::FILLS) {
-        return 0;
-    }
-    let forecast = spec.forecast(args, &mut |_| 0);
-    let end = if let ValueEffect::Write(offset, len) = forecast.effect { offset.saturating_add(len) } else { 0 };
-    end.max(forecast.made).max(forecast.besides).max(forecast.work)
-}
-
 /// Whether a command whose keys are on one core is plain.
 #[inline]
 fn is_plain(spec: &Spec, args: &[&[u8]]) -> bool {
-    spec.key_pattern(args).is_none() && filled_by(spec, args) <= MOST_MADE
+    spec.key_pattern(args).is_none() && spec.filled_bytes(args) <= MOST_MADE
 }
 
 /// The same for one like `MSET`. Only the whole command knows what is wrong with it.
@@ -62,18 +50,22 @@ fn is_bounded(spec: &'static Spec, args: &[&[u8]]) -> bool {
 }
 
 /// The same for a transaction. Its cores know only the present values, so it may show little of what it makes itself.
-pub(in crate::session) fn are_bounded(queue: &[QueuedCommand]) -> bool {
-    let (mut args, mut made, mut shown) = (Vec::new(), 0, 0);
+/// `fits` may refuse a command, too.
+pub(in crate::session) fn are_bounded(
+    queue: &[QueuedCommand],
+    mut fits: impl FnMut(&'static Spec, &[&[u8]]) -> bool,
+) -> bool {
+    let (mut args, mut made, mut shown) = (Vec::with_capacity(USUAL_ARGUMENTS), 0, 0);
     queue.iter().all(|step| {
         let (spec, args) = (step.spec, borrowed(step, &mut args));
-        if !is_bounded(spec, args) {
+        if !is_bounded(spec, args) || !fits(spec, args) {
             return false;
         }
         if spec.has(Property::LONG_REPLY) || spec.shows_elements() {
             shown += made * spec.keys(args).count();
         }
         if writes(spec) {
-            made += args.iter().map(|arg| arg.len()).sum::<usize>() + filled_by(spec, args);
+            made += args.iter().map(|arg| arg.len()).sum::<usize>() + spec.filled_bytes(args);
         }
         shown <= MOST_MADE
     })
@@ -139,7 +131,8 @@ impl PipelineRun {
         self.costs.add(spec, args);
         let split = SplitCommand::new(spec, args, keyspace, |hash| placement.owner_of(hash).0);
         let first = PartIndex::of(&call, 0);
-        let head = self.expect(KeyHash::MIN, RunReply::Parts(Box::new((split.gathering(merge), call))));
+        let head = self.expect(KeyHash::MIN, RunReply::Parts(self.parted.len()));
+        self.parted.push((split.gathering(merge), call));
         for (index, part) in (first..).zip(split.parts()) {
             let (head, request) = (FrameHead { hash: part.hash.0, index, ..head }, (spec, &part.args));
             Request::Command(request.0, request.1, Some(protocol))
@@ -240,7 +233,7 @@ impl Session {
             && back.sharing() == ShardSharing::Alone
             && self.watched.is_empty()
             && multi.bytes <= MOST_BYTES
-            && are_bounded(&multi.queue);
+            && are_bounded(&multi.queue, |_, _| true);
         if !is_plain || !is_open && !self.may_open_run(back) {
             return is_open.then_some(CommandOutcome::Later);
         } else if !is_open && !self.open_run(back) {
@@ -266,6 +259,7 @@ impl Session {
             }
         }
         run.hold_together(run.end.replies);
+        run.held_apart += multi.bytes;
         run.transactions.push((run.end.input, multi));
         self.sequenced = Some(run);
         Some(CommandOutcome::Done)

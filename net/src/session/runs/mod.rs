@@ -63,9 +63,10 @@ enum RunReply {
     /// These two are in [`PipelineRun::bytes`].
     Value(Range<usize>),
     Encoded(Range<usize>),
-    Parts(Box<(Gathering, PartedCall)>),
-    /// The beginning of a reply, and its rest.
-    Long(Box<(Vec<u8>, LongReply)>),
+    /// An index into [`PipelineRun::parted`].
+    Parts(usize),
+    /// The reply is in [`PipelineRun::long`].
+    Long,
 }
 
 /// A place between two commands of a run.
@@ -96,7 +97,10 @@ pub(super) struct PipelineRun {
     /// Each with its place in `said`.
     replies: Vec<(u32, RunReply)>,
     bytes: Vec<u8>,
-    /// Bytes that parts and long replies hold.
+    parted: Vec<(Gathering, PartedCall)>,
+    /// The request, the beginning and the rest of each long reply.
+    long: Vec<(u32, (Vec<u8>, LongReply))>,
+    /// Bytes that parts, long replies and transactions hold.
     held_apart: usize,
     /// Requests without a reply.
     missing: usize,
@@ -128,11 +132,12 @@ pub(super) struct RunHistory {
 }
 
 impl PipelineRun {
+    #[inline]
     pub(super) fn held_bytes(&self) -> usize {
         let tables =
             self.starts.capacity() * size_of::<RunMark>() + self.replies.capacity() * size_of::<(u32, RunReply)>();
-        let queued: usize = self.transactions.iter().map(|(_, multi)| multi.bytes).sum();
-        tables + self.said.capacity() + self.bytes.capacity() + self.held_apart + queued
+        let parted = self.parted.capacity() * size_of::<(Gathering, PartedCall)>();
+        tables + parted + self.said.capacity() + self.bytes.capacity() + self.held_apart
     }
 
     /// Commands that wait for it.
@@ -161,9 +166,10 @@ impl PipelineRun {
         } else {
             let answer = RemoteAnswer { status, aux, bytes: frame.payload };
             match &mut self.replies[slot as usize].1 {
-                RunReply::Parts(parts) => {
-                    parts.0.add(PartIndex::number(index), &answer);
-                    parts.1.took = parts.1.took.max(frame.took());
+                RunReply::Parts(at) => {
+                    let (gathering, call) = &mut self.parted[*at];
+                    gathering.add(PartIndex::number(index), &answer);
+                    call.took = call.took.max(frame.took());
                     self.held_apart += frame.payload.len();
                 }
                 reply if status == ReplyStatus::Done => *reply = RunReply::Done,
@@ -191,12 +197,13 @@ impl PipelineRun {
                 RunReply::Null => writer.null(),
                 RunReply::Done => writer.ok(),
                 RunReply::Encoded(at) => out.extend_from_slice(&self.bytes[at.clone()]),
-                RunReply::Parts(parts) => {
-                    parts.0.finish(protocol, out);
-                    back.end_parts(&parts.1, CallEnd::of_reply(&out[start..]));
+                RunReply::Parts(at) => {
+                    let (gathering, call) = &mut self.parted[*at];
+                    gathering.finish(protocol, out);
+                    back.end_parts(call, CallEnd::of_reply(&out[start..]));
                 }
-                RunReply::Long(_) if is_heard => return,
-                RunReply::Long(_) => {}
+                RunReply::Long if is_heard => return,
+                RunReply::Long => {}
                 RunReply::Missing => unreachable!("each request before a refused one has its reply"),
             }
             from.replies += 1;
@@ -221,6 +228,8 @@ impl PipelineRun {
         self.said.clear();
         self.replies.clear();
         self.bytes.clear();
+        self.parted.clear();
+        self.long.clear();
         self.reads.clear();
         self.transactions.clear();
         self.invalidations.clear();
@@ -269,7 +278,8 @@ impl Session {
             Some(rest) => {
                 run.missing -= 1;
                 run.held_apart += frame.payload.len() + if rest.is_encoded() { rest.held_bytes() } else { 0 };
-                run.replies[frame.head.slot as usize].1 = RunReply::Long(Box::new((frame.payload.to_vec(), rest)));
+                run.replies[frame.head.slot as usize].1 = RunReply::Long;
+                run.long.push((frame.head.slot, (frame.payload.to_vec(), rest)));
             }
         }
         if let Some(mut run) = self.sequenced.take_if(|run| run.missing == 0) {
@@ -307,9 +317,9 @@ impl Session {
         // Its slot is the first, so replies need not pass through it.
         run.write((&mut at, end), back, out);
         while at.replies < end.replies {
-            let reply = std::mem::replace(&mut run.replies[at.replies as usize].1, RunReply::Missing);
-            let RunReply::Long(long) = reply else { unreachable!("only a long reply interrupts the writing") };
-            back.finish_long(slot.take().unwrap_or_else(|| self.open_slot()), *long);
+            let long = run.long.iter().position(|(request, _)| *request == at.replies);
+            let (_, long) = run.long.swap_remove(long.expect("only a long reply interrupts the writing"));
+            back.finish_long(slot.take().unwrap_or_else(|| self.open_slot()), long);
             at.replies += 1;
             self.replies.write(out, |out| run.write((&mut at, end), back, out));
             self.drain();
