@@ -5,6 +5,8 @@
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 
+#[cfg(target_os = "linux")]
+pub use linux::{adopt_eventfd, eventfd_id};
 use rustix::time::ClockId;
 pub use this::alarm;
 pub(crate) use this::{
@@ -41,9 +43,12 @@ pub fn silence_alarm(heard: BorrowedFd<'_>) {
 
 #[cfg(target_os = "linux")]
 mod linux {
-    use std::os::fd::AsRawFd;
+    use std::fs;
+    use std::hash::{BuildHasher, RandomState};
+    use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
+    use std::task::Waker;
     use std::time::Duration;
 
     use rustix::event::{EventfdFlags, eventfd};
@@ -61,6 +66,53 @@ mod linux {
 
     /// An eventfd reports each write and never fills up, so nobody needs to read it.
     pub(crate) fn keep_alarm_working(_heard: BorrowedFd<'_>) {}
+
+    /// Tells the open eventfds apart: all descriptors of one have the same id. `None` for any other number, and
+    /// without `/proc`.
+    pub fn eventfd_id(number: RawFd) -> Option<u64> {
+        descriptor_field(number, "eventfd-id:", 10)
+    }
+
+    fn eventfd_count(number: RawFd) -> Option<u64> {
+        descriptor_field(number, "eventfd-count:", 16)
+    }
+
+    fn descriptor_field(number: RawFd, name: &str, radix: u32) -> Option<u64> {
+        let fields = fs::read_to_string(format!("/proc/self/fdinfo/{number}")).ok()?;
+        u64::from_str_radix(fields.lines().find_map(|line| line.strip_prefix(name))?.trim(), radix).ok()
+    }
+
+    /// Takes over the eventfd to which each wake-up of `writer` adds 1. It looks at `likely` first, and then at all
+    /// descriptors. `None` unless exactly one descriptor fits.
+    ///
+    /// Only for an eventfd that its owner has leaked: nothing else may ever close it, or use it after the result is
+    /// dropped.
+    pub fn adopt_eventfd(likely: Option<RawFd>, writer: &Waker) -> Option<OwnedFd> {
+        // A read that is pending takes this one.
+        writer.wake_by_ref();
+        let number = written_by(writer, likely.into_iter()).or_else(|| {
+            let listed = fs::read_dir("/proc/self/fd").ok()?;
+            written_by(writer, listed.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()))
+        })?;
+        // SAFETY: the descriptor is open, and is the writer's: another one passes the test with a chance of 2^-63.
+        // The caller knows that its owner has leaked it, so the result is the only one to close it.
+        Some(unsafe { OwnedFd::from_raw_fd(number) })
+    }
+
+    /// The only one of `numbers` whose count follows 64 random choices to wake `writer` or not. Other threads may
+    /// open, write and close descriptors meanwhile, and may run this test themselves.
+    fn written_by(writer: &Waker, numbers: impl Iterator<Item = RawFd>) -> Option<RawFd> {
+        let mut fitting: Vec<_> = numbers.filter_map(|number| Some((number, eventfd_count(number)?))).collect();
+        let (choices, mut written) = (RandomState::new().hash_one(()) | 1, 0);
+        for bit in 0..u64::BITS {
+            if choices >> bit & 1 == 1 {
+                writer.wake_by_ref();
+                written += 1;
+            }
+            fitting.retain(|&(number, first)| eventfd_count(number) == Some(first.wrapping_add(written)));
+        }
+        if let [(number, _)] = fitting[..] { Some(number) } else { None }
+    }
 
     pub(crate) fn limit_tcp_unsent(socket: &socket2::Socket, bytes: usize) -> io::Result<()> {
         socket.set_tcp_notsent_lowat(bytes.min(i32::MAX as usize) as u32)

@@ -5,14 +5,16 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::Poll;
 
 use slab::Slab;
 
 use super::BoxedWork;
+use super::wakers::FusedWork;
 
-type TaskCell = RefCell<Option<BoxedWork>>;
+type TaskCell = RefCell<Option<FusedWork>>;
 
 thread_local! {
     static TASKS: RefCell<Slab<Weak<TaskCell>>> = const { RefCell::new(Slab::new()) };
@@ -23,7 +25,7 @@ struct ListedTask(Rc<TaskCell>, usize);
 
 impl ListedTask {
     fn poll(&self, cx: &mut std::task::Context<'_>) -> Poll<()> {
-        self.0.borrow_mut().as_mut().map_or(Poll::Ready(()), |work| work.as_mut().poll(cx))
+        self.0.borrow_mut().as_mut().map_or(Poll::Ready(()), |work| Pin::new(work).poll(cx))
     }
 }
 
@@ -35,7 +37,7 @@ impl Drop for ListedTask {
 
 /// `work`, which [`drop_tasks`] can end.
 pub(super) fn listed(work: BoxedWork) -> impl Future<Output = ()> {
-    let cell: Rc<TaskCell> = Rc::new(RefCell::new(Some(work)));
+    let cell: Rc<TaskCell> = Rc::new(RefCell::new(Some(FusedWork::new(work))));
     let place = TASKS.with_borrow_mut(|tasks| tasks.insert(Rc::downgrade(&cell)));
     let task = ListedTask(cell, place);
     poll_fn(move |cx| task.poll(cx))

@@ -5,12 +5,16 @@
 //!
 //! **glommio may go to sleep although it has work**, if its thread loses its CPU at the wrong moment; decision 8
 //! explains it. [`crate::turn::watch`] wakes it; before its first task, `crate::node::threads` replaces it.
+//!
+//! An executor that is dropped leaves no descriptor open, with one exception that `uring` describes.
 
 mod agenda;
 mod leftovers;
 mod poll;
 #[cfg_attr(not(all(target_os = "linux", any(feature = "glommio", feature = "glommio-ng"))), path = "no_uring.rs")]
 mod uring;
+#[cfg_attr(not(all(target_os = "linux", any(feature = "glommio", feature = "glommio-ng"))), expect(dead_code))]
+mod wakers;
 
 use std::future::Future;
 use std::os::fd::{AsFd, OwnedFd};
@@ -83,11 +87,12 @@ fn spawn_boxed(work: BoxedWork) {
     }
 }
 
-/// As [`spawn`], for a task that does nothing when it is woken: [`quiet_until`] does not count it.
+/// As [`spawn`], for a task that does nothing when it is woken: [`quiet_until`] does not count it. It lives as
+/// long as the executor, also after [`drop_tasks`].
 pub(crate) fn spawn_inert(work: impl Future<Output = ()> + 'static) {
     match poll::current() {
         Some(scheduler) => scheduler.spawn(Box::pin(work), poll::TaskClass::Foreground),
-        None => uring::spawn(work),
+        None => uring::spawn_inert(Box::pin(work)),
     }
 }
 
@@ -150,6 +155,8 @@ pub(crate) struct CoreSleep {
     /// Set if the sleep itself watches the descriptor; otherwise the sleeper does.
     watched: Option<Rc<OwnedFd>>,
     is_alarm: bool,
+    /// Set if the sleeper watches the descriptor.
+    _reader: Option<uring::EventfdReader>,
 }
 
 impl CoreSleep {
@@ -158,8 +165,11 @@ impl CoreSleep {
         let is_alarm = matches!(woken_by, WokenBy::Alarm(_));
         let (WokenBy::Alarm(fd) | WokenBy::Ring(fd)) = woken_by;
         match poll::current() {
-            Some(_) => CoreSleep { sleeper: Sleeper::default(), watched: Some(Rc::new(fd)), is_alarm },
-            None => CoreSleep { sleeper: uring::sleeper(fd), watched: None, is_alarm },
+            Some(_) => CoreSleep { sleeper: Sleeper::default(), watched: Some(Rc::new(fd)), is_alarm, _reader: None },
+            None => {
+                let (sleeper, reader) = uring::sleeper(fd);
+                CoreSleep { sleeper, watched: None, is_alarm, _reader: Some(reader) }
+            }
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use gridkv_net::sleeper::Sleeper;
 
-pub(super) use {NoExecutor as UringExecutor, NoQueue as UringQueue};
+pub(super) use {NoExecutor as UringExecutor, NoQueue as UringQueue, NoReader as EventfdReader};
 
 const WHY: &str = "it needs Linux, and a build with the feature `glommio` or `glommio-ng`";
 /// Why this build cannot run on io_uring.
@@ -33,11 +33,17 @@ pub(super) fn spawn(_: impl Future<Output = ()>) {
     unreachable!("{NO_EXECUTOR}")
 }
 
+pub(super) fn spawn_inert(_: super::BoxedWork) {
+    unreachable!("{NO_EXECUTOR}")
+}
+
 pub(super) async fn sleep(_: Duration) {
     unreachable!("{NO_EXECUTOR}")
 }
 
-pub(super) fn sleeper(_: OwnedFd) -> Sleeper {
+pub(super) struct NoReader;
+
+pub(super) fn sleeper(_: OwnedFd) -> (Sleeper, NoReader) {
     unreachable!("{NO_EXECUTOR}")
 }
 

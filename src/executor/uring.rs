@@ -1,15 +1,32 @@
 //! The executor on io_uring: glommio, or with the feature `glommio-ng` its fork. The only file of this crate that
 //! calls it. How it waits for a descriptor: [`gridkv_net::sleeper`].
+//!
+//! Two descriptors would outlive an executor that is only dropped:
+//!
+//! - **The eventfd of the sleeper.** glommio never drops a task that waits for a read, and that task also holds the
+//!   executor's buffers. [`EventfdReader`] lets it end.
+//! - **The eventfd of glommio 0.9 itself.** Each task counts as an owner of it, and never gives that up. glommio does
+//!   not tell its number, so the executor finds it by waking itself, and closes it when no waker can write to it any
+//!   more ([`super::wakers`]). It stays open if code of the application has run on the core, or without `/proc`.
 
-use std::future::Future;
-use std::os::fd::OwnedFd;
+use std::cell::{OnceCell, RefCell};
+use std::future::{Future, poll_fn};
+use std::mem::ManuallyDrop;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use glommio::{Latency, LocalExecutor, LocalExecutorBuilder, Placement, Shares, TaskQueueHandle};
 #[cfg(feature = "glommio-ng")]
 use glommio_ng as glommio;
 use gridkv_net::sleeper::Sleeper;
+use gridkv_net::system::{adopt_eventfd, alarm, eventfd_id};
 use tracing::subscriber::NoSubscriber;
+
+use super::BoxedWork;
+use super::wakers::{self, FusedWork};
 
 /// This build has the executor.
 pub(crate) const WHY_ABSENT: Option<&str> = None;
@@ -21,8 +38,26 @@ const RING_DEPTH: usize = 64;
 /// How long the turn loop may run before the executor serves its timers and background queue. They do not need it
 /// that long, but it makes a sleep with work waiting rare (decision 8).
 const PREEMPT: Duration = Duration::from_millis(4);
+/// The pause between two looks at a reader that is ending, and the most looks. It usually takes two.
+const READER_PAUSE: Duration = Duration::from_micros(50);
+const READER_LOOKS: u32 = 1000;
 
-pub(crate) struct UringExecutor(LocalExecutor);
+thread_local! {
+    /// The work of the inert tasks, which is dropped with the executor.
+    static INERT: RefCell<Vec<Rc<RefCell<Option<FusedWork>>>>> = const { RefCell::new(Vec::new()) };
+    /// The readers whose sleepers are gone: the number that each reads, and another descriptor of that eventfd.
+    static IDLE_READERS: RefCell<Vec<(RawFd, OwnedFd)>> = const { RefCell::new(Vec::new()) };
+}
+
+pub(crate) struct UringExecutor {
+    /// `None` only while it is dropped.
+    executor: Option<LocalExecutor>,
+    /// The lowest free descriptor before glommio made its eventfd. Another thread may have taken it.
+    likely_eventfd: Option<RawFd>,
+    /// Adds 1 to glommio's eventfd at each wake-up from outside the executor. The first run makes it. It is never
+    /// dropped, because that may write, too.
+    writer: Rc<OnceCell<ManuallyDrop<Waker>>>,
+}
 
 impl UringExecutor {
     pub(super) fn new() -> Result<UringExecutor, String> {
@@ -34,25 +69,87 @@ impl UringExecutor {
     pub(super) fn preempted_after(time: Duration) -> Result<UringExecutor, String> {
         let builder = LocalExecutorBuilder::new(Placement::Unbound);
         let builder = builder.io_memory(IO_MEMORY).ring_depth(RING_DEPTH).preempt_timer(time);
+        let likely_eventfd = alarm().ok().map(|ends| ends.heard.as_raw_fd());
         let made = tracing::subscriber::with_default(NoSubscriber::default(), || builder.make());
-        made.map(UringExecutor).map_err(|error| error.to_string())
+        let executor = Some(made.map_err(|error| error.to_string())?);
+        Ok(UringExecutor { executor, likely_eventfd, writer: Rc::default() })
     }
 
-    pub(super) fn run(&self, main: super::BoxedWork) {
-        self.0.run(main);
+    pub(super) fn run(&self, main: BoxedWork) {
+        let writer = self.writer.clone();
+        self.executor.as_ref().expect("it is not being dropped").run(async move {
+            if wakers::LEAVES_EVENTFD && writer.get().is_none() {
+                let _ = writer.set(ManuallyDrop::new(urgent_waker().await));
+            }
+            FusedWork::new(main).await;
+            end_idle_readers().await;
+        });
     }
+}
+
+impl Drop for UringExecutor {
+    fn drop(&mut self) {
+        INERT.take().iter().for_each(|work| drop(work.take()));
+        wakers::blow_fuse();
+        let writer = self.writer.get().filter(|_| wakers::are_all_fused());
+        let eventfd = writer.and_then(|writer| adopt_eventfd(self.likely_eventfd, writer));
+        // glommio may still write to the eventfd while it drops its tasks.
+        drop(self.executor.take());
+        drop(eventfd);
+    }
+}
+
+/// The waker of a task that has ended, in a queue whose latency matters: glommio reports each of its wake-ups.
+async fn urgent_waker() -> Waker {
+    let queue = glommio::executor().create_task_queue(Shares::default(), Latency::Matters(PREEMPT), "urgent");
+    let own_waker = poll_fn(|cx| Poll::Ready(cx.waker().clone()));
+    glommio::spawn_local_into(own_waker, queue).expect("the queue is new").await
 }
 
 pub(super) fn spawn(work: impl Future<Output = ()> + 'static) {
     glommio::spawn_local(work).detach();
 }
 
+pub(super) fn spawn_inert(work: BoxedWork) {
+    let cell = Rc::new(RefCell::new(Some(FusedWork::new(work))));
+    INERT.with_borrow_mut(|inert| inert.push(cell.clone()));
+    spawn(poll_fn(move |cx| cell.borrow_mut().as_mut().map_or(Poll::Ready(()), |work| Pin::new(work).poll(cx))));
+}
+
 pub(super) async fn sleep(time: Duration) {
     glommio::timer::sleep(time).await;
 }
 
-pub(super) fn sleeper(eventfd: OwnedFd) -> Sleeper {
-    Sleeper::new(eventfd)
+/// The two must be dropped together.
+pub(super) fn sleeper(eventfd: OwnedFd) -> (Sleeper, EventfdReader) {
+    let reader = EventfdReader(eventfd.try_clone().ok().map(|copy| (eventfd.as_raw_fd(), copy)));
+    (Sleeper::new(eventfd), reader)
+}
+
+/// Stands for the task that reads a sleeper's eventfd. If this is dropped, that task ends before the executor's run
+/// does. It is empty if the process was out of descriptors; the task then stays.
+pub(super) struct EventfdReader(Option<(RawFd, OwnedFd)>);
+
+impl Drop for EventfdReader {
+    fn drop(&mut self) {
+        let _ = IDLE_READERS.try_with(|readers| readers.borrow_mut().extend(self.0.take()));
+    }
+}
+
+/// A reader ends at its first read without a sleeper. The read is completed, not cancelled: the kernel might write to
+/// the buffer of a cancelled one after glommio has freed it.
+async fn end_idle_readers() {
+    for (number, copy) in IDLE_READERS.take() {
+        let _ = rustix::io::write(&copy, &1u64.to_ne_bytes());
+        let id = eventfd_id(copy.as_raw_fd());
+        for look in 1..=READER_LOOKS {
+            sleep(READER_PAUSE).await;
+            // glommio closes the descriptor in the turn after the read. Without `/proc`, nothing tells when.
+            if id.map_or(look > 4, |id| eventfd_id(number) != Some(id)) {
+                break;
+            }
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
