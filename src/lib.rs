@@ -1,7 +1,7 @@
-//! A distributed in-memory key-value store that runs inside your service. On two CPUs, 100 tokio tasks read 10,000 keys
-//! 18 million times a second: from a [read cache](Builder::read_cache) in their threads that is never out of date.
-//! Other reads, and writes, take a short hop to the core that owns the key (2 million a second). Several services
-//! can form a cluster that keeps copies of the data.
+//! A distributed in-memory key-value store that runs inside your service. Repeated reads come from a
+//! [read cache](Builder::read_cache) in your own threads that is never out of date, and on a single node in memory short
+//! writes end there, too. Other calls take a short hop to the core that owns the key. Several services can form a
+//! cluster that keeps copies of the data.
 //!
 //! ```
 //! # futures_lite::future::block_on(async {
@@ -64,6 +64,9 @@
 //! |---|---|
 //! | [`GridKv`] | all calls; [`GridKv::command`] runs any other Redis command |
 //! | [`Builder`] | cores, memory, disk, cluster, and [`Builder::listen`] for Redis clients |
+//! | [`GridKv::update`] | change a value in one step |
+//! | [`GridKv::pipeline`] | many calls of one task under way at once |
+//! | [`GridKv::advance_clock`], [`Builder::never_park`] | time in your tests |
 //! | [`GridKv::on_core`] | your code beside the data, where a read is a function call |
 //! | [`Level`] | how many copies must answer, and what that guarantees |
 //! | [`GridKv::changes`] | the change feed: follow all writes, or keep a mirror |
@@ -143,10 +146,12 @@ pub use handle::channels::BlockingSubscription;
 pub use handle::collections;
 pub use handle::load::LoadOptions;
 pub use handle::lock::FencedLock;
-pub use handle::map::TypedMap;
+pub use handle::map::{BlockingMap, TypedMap};
 pub use handle::on_core::CoreHandle;
+pub use handle::pipeline::{Pipeline, PipelineCall};
 pub use handle::scan::{Scan, ScanKeys};
 pub use handle::transaction::{QueuedReply, TransactionBuilder, TransactionReplies};
+pub use handle::update::KeyLifetime;
 pub use handle::{GridKv, SetOptions, SetOutcome};
 pub use messages::stream::{ChannelMessage, Lagged, Subscription};
 pub use metrics::NodeMetrics as Stats;

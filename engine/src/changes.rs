@@ -18,12 +18,16 @@
 //! Contract: a change is counted before anybody can learn that it is done. Whoever learns that, and then checks a
 //! stamp from before the change, finds it outdated.
 //!
+//! A table may get a [board](crate::posts) for posted writes. Then no stamp is current while a write may wait there, and
+//! each change also removes the shared copy of its key.
+//!
 //! Not here: which operations are changes (`store/stamps.rs`), and the values that threads keep (the crate `gridkv`).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use crate::hash::KeyHash;
+use crate::posts::PostBoard;
 
 /// A word that one thread writes and others read. A model checker brings its own.
 pub trait SharedWord: Default {
@@ -60,6 +64,7 @@ const CLOSED: u32 = u32::MAX;
 struct ChangeSummary<W> {
     generation: W,
     eviction_round: W,
+    board: OnceLock<PostBoard>,
 }
 
 /// The counters of one core, which any thread may read. A clone shares them.
@@ -97,6 +102,13 @@ impl<W: SharedWord> ChangeTable<W> {
     /// A value is current if this equals the stamp that came with it.
     #[inline(always)]
     pub fn current(&self, hash: KeyHash) -> ChangeStamp {
+        if self.board().is_none_or(|board| board.is_settled(hash)) { self.counted(hash) } else { ChangeStamp(u64::MAX) }
+    }
+
+    /// The same, without regard to the writes that are posted.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn counted(&self, hash: KeyHash) -> ChangeStamp {
         // In this order: whoever sees a counter that has wrapped also sees the generation that began before.
         let count = self.counters[self.place(hash)].load(Ordering::Acquire);
         ChangeStamp(u64::from(self.summary.generation.load(Ordering::Acquire)) << 32 | u64::from(count))
@@ -109,8 +121,21 @@ impl<W: SharedWord> ChangeTable<W> {
         self.summary.eviction_round.load(Ordering::Relaxed)
     }
 
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn board(&self) -> Option<&PostBoard> {
+        self.summary.board.get()
+    }
+
+    /// Gives it a board, unless it has one.
+    #[doc(hidden)]
+    pub fn add_board(&self, make: impl FnOnce() -> PostBoard) -> &PostBoard {
+        self.summary.board.get_or_init(make)
+    }
+
     /// Outdates all stamps for good. Call it when the owner has ended.
     pub fn close(&self) {
+        self.board().into_iter().for_each(PostBoard::close);
         self.summary.generation.store(CLOSED, Ordering::Release);
     }
 }
@@ -140,10 +165,10 @@ impl<W: SharedWord> ChangeTracker<W> {
         let place = self.table.place(hash);
         self.watched.resize(self.table.counters.len().div_ceil(64), 0);
         self.watched[place / 64] |= 1 << (place % 64);
-        Some(self.table.current(hash)).filter(|stamp| stamp.0 >> 32 != u64::from(CLOSED))
+        Some(self.table.counted(hash)).filter(|stamp| stamp.0 >> 32 != u64::from(CLOSED))
     }
 
-    /// Whether any stamp may be current.
+    /// Whether any stamp may be current. Only then may a key have a shared copy.
     #[inline(always)]
     pub fn has_stamps(&self) -> bool {
         !self.watched.is_empty()
@@ -159,6 +184,7 @@ impl<W: SharedWord> ChangeTracker<W> {
 
     #[inline(never)]
     fn outdate_key(&mut self, hash: KeyHash) {
+        self.table.board().into_iter().for_each(|board| board.remove_copy(hash));
         let place = self.table.place(hash);
         let (bits, bit) = (&mut self.watched[place / 64], 1 << (place % 64));
         if *bits & bit == 0 {
@@ -176,6 +202,7 @@ impl<W: SharedWord> ChangeTracker<W> {
     pub fn on_change_of_all(&mut self) {
         if !self.watched.is_empty() {
             self.watched.clear();
+            self.table.board().into_iter().for_each(PostBoard::remove_copies);
             let generation = &self.table.summary.generation;
             generation.store(generation.load(Ordering::Relaxed).saturating_add(1), Ordering::Release);
         }

@@ -26,6 +26,7 @@
 //! | [`digest`] | what replicas compare |
 //! | [`evict`] | which entry is evicted when memory is full |
 //! | [`hot`] | which keys get most requests now |
+//! | `posts` | how other threads write and read short strings without asking the owner |
 //! | [`changes`] | how other threads learn that a key has changed |
 //! | [`store`] | what a write means: version, expiry, tombstone, limit |
 //! | [`disk`] | the files that keep the data of the backends `file` and `tiered` after their process has ended |
@@ -58,6 +59,8 @@ pub mod journal;
 mod kind;
 #[doc(hidden)]
 pub mod ledger;
+#[doc(hidden)]
+pub mod posts;
 pub mod rdb;
 pub mod record;
 pub mod reply;

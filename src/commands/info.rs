@@ -458,6 +458,7 @@ fn stats(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetr
     to.line("unleased_reads", total.unleased_reads);
     let leased = total.leased_reads as f64 / (total.leased_reads + total.unleased_reads).max(1) as f64;
     to.line("leased_reads_perc", format_args!("{:.2}%", 100.0 * leased));
+    to.line("posted_writes", total.posted);
     to.line("read_cache_hits", total.read_cache.hits);
     to.line("read_cache_misses", total.read_cache.misses);
     to.line("read_cache_bytes", total.read_cache.bytes);

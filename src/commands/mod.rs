@@ -253,7 +253,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "replicaof" | "slaveof" => replication::follow(core, caller, args, out).await,
         "role" => replication::role(core, caller, out).await,
         "time" => {
-            crate::clock::write_time(out);
+            crate::clock::write_micros(core.topology.clock.now_us(), out);
             Ok(())
         }
         "wait" => waiting::wait(core, caller, args, out).await,

@@ -19,6 +19,12 @@ impl Config {
         self.transports.get(&self.peer_transport).filter(|chosen| chosen.name() != Tcp::NAME && self.cluster.is_some())
     }
 
+    /// Whether the cores run a backend or a transport of the application.
+    pub(crate) fn has_outside_code(&self) -> bool {
+        !(super::BUILT_IN.contains(&self.backend.as_str()) || super::is_on_disk(&self.backend))
+            || self.chosen_transport().is_some_and(|chosen| !QUIC.contains(&chosen.name()))
+    }
+
     /// Whether the chosen transport shows to strangers what the secret should hide.
     pub(crate) fn is_transport_open(&self) -> bool {
         self.secret_file.is_some() && self.chosen_transport().is_some_and(|it| it.security() == TransportSecurity::Open)

@@ -21,7 +21,7 @@ use gridkv_net::request::packed::Transaction;
 
 use super::round::RoundResults;
 use super::work::{KeySet, PlacedWork};
-use crate::clock::{random_seed, unix_ms};
+use crate::clock::random_seed;
 use crate::cluster::Level;
 use crate::cluster::requests::level_of;
 use crate::cores::CoreRc;
@@ -137,7 +137,8 @@ impl<'a> LeasedWork<'a> {
             syncs.push(logged);
             lenders.push(lender);
         }
-        let now = lenders.iter().map(|(_, lender)| lender.lent_at).max().unwrap_or_else(unix_ms);
+        let now =
+            lenders.iter().map(|(_, lender)| lender.lent_at).max().unwrap_or_else(|| self.core.topology.clock.now_ms());
         if lenders.len() > 1 {
             let check =
                 |(at, mut lender): (_, LendingCore)| begin_on_core(self.core, at, move |core| lender.judge(core));

@@ -15,7 +15,7 @@ use crate::clients::ClientAddresses;
 use crate::clients::connections::MovedConnection;
 use crate::cluster::control::{ControlInput, ControlNews};
 use crate::cores::CoreRc;
-use crate::cores::lanes::{CallLanes, LaneWork, OverflowCall};
+use crate::cores::lanes::{CallLanes, LaneWork, OverflowCall, UnservedMark};
 use crate::data::blocked::BlockedWork;
 use crate::data::locks::DecidedShare;
 
@@ -100,8 +100,8 @@ impl CoreInbox {
 
     /// The same for work of an application's thread, which takes that thread's lane. A core that is gone drops it.
     #[inline]
-    pub(crate) fn try_call(&self, work: LaneWork) -> Result<bool, Box<OverflowCall>> {
-        self.lanes.push(work)?;
+    pub(crate) fn try_call(&self, work: LaneWork, mark: UnservedMark) -> Result<bool, Box<OverflowCall>> {
+        self.lanes.push(work, mark)?;
         let has_woken = self.signal.wake();
         self.drop_remains_if_closed();
         Ok(has_woken)
@@ -237,10 +237,10 @@ pub(crate) mod tests {
     #[test]
     fn the_end_of_a_core_fails_the_calls_in_its_lanes_and_later_ones() {
         let (inbox, [(early, first), (late, second)]) = (inbox(), [b"a", b"b"].map(|key| get(key)));
-        assert!(inbox.try_call(LaneWork::Group(first)).is_ok() && !early.is_over());
+        assert!(inbox.try_call(LaneWork::Group(first), None).is_ok() && !early.is_over());
         inbox.close();
         assert!(early.is_over());
-        drop(inbox.try_call(LaneWork::Group(second)));
+        drop(inbox.try_call(LaneWork::Group(second), None));
         assert!(late.is_over());
     }
 

@@ -37,6 +37,14 @@ pub(crate) fn hold<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
     lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// All callers read the cache line of these counts.
+#[inline]
+fn copy_if_changed(count: u64, to: &AtomicU64) {
+    if to.load(Ordering::Relaxed) != count {
+        to.store(count, Ordering::Release);
+    }
+}
+
 /// How many living threads have each number.
 static THREADS: Mutex<[usize; MOST_LANES]> = Mutex::new([0; MOST_LANES]);
 
@@ -87,7 +95,11 @@ pub(crate) struct LaneCall {
     pub(crate) work: LaneWork,
     /// [`CallLanes::dropped`] when it began.
     dropped: u64,
+    _unserved: UnservedMark,
 }
+
+/// A thread posts no write that may overtake a call while that call holds its mark.
+pub(crate) type UnservedMark = Option<Arc<()>>;
 
 /// What a core has between taking calls and answering them.
 #[derive(Default)]
@@ -126,6 +138,9 @@ pub(crate) struct CallLanes {
     overflow: (flume::Sender<Box<OverflowCall>>, flume::Receiver<Box<OverflowCall>>),
     /// Calls that their callers have dropped unanswered.
     dropped: AtomicU64,
+    /// That count at the core's last look, and at the last one whose calls have all run.
+    looked: AtomicU64,
+    served: AtomicU64,
     /// Threads that have given their CPU up for the core.
     giving_way: AtomicU64,
 }
@@ -133,21 +148,22 @@ pub(crate) struct CallLanes {
 impl CallLanes {
     pub(crate) fn new(cpus: usize) -> CallLanes {
         let producers = (0..MOST_LANES.min((2 * cpus).next_power_of_two())).map(|_| LaneEnd::default()).collect();
-        let (consumers, is_used, dropped, giving_way) = Default::default();
-        CallLanes { producers, consumers, is_used, overflow: flume::bounded(OVERFLOW_CALLS), dropped, giving_way }
+        let (consumers, is_used, dropped, looked, served, giving_way) = Default::default();
+        let overflow = flume::bounded(OVERFLOW_CALLS);
+        CallLanes { producers, consumers, is_used, overflow, dropped, looked, served, giving_way }
     }
 
     /// Appends work of this thread, or returns it for [`CallLanes::wait_for_room`].
     #[inline]
-    pub(crate) fn push(&self, work: LaneWork) -> Result<(), Box<OverflowCall>> {
-        self.push_to(LaneNumber::of_this_thread() & (self.producers.len() - 1), work)
+    pub(crate) fn push(&self, work: LaneWork, mark: UnservedMark) -> Result<(), Box<OverflowCall>> {
+        self.push_to(LaneNumber::of_this_thread() & (self.producers.len() - 1), work, mark)
     }
 
     #[inline]
-    fn push_to(&self, lane: usize, work: LaneWork) -> Result<(), Box<OverflowCall>> {
+    fn push_to(&self, lane: usize, work: LaneWork, mark: UnservedMark) -> Result<(), Box<OverflowCall>> {
         let mut end = hold(&self.producers[lane].0);
         let (ring, overflowed) = end.get_or_insert_with(|| self.open());
-        let mut call = LaneCall { work, dropped: self.dropped.load(Ordering::SeqCst) };
+        let mut call = LaneCall { work, dropped: self.dropped.load(Ordering::SeqCst), _unserved: mark };
         if Arc::strong_count(overflowed) == 1 {
             let Err(PushError::Full(refused)) = ring.push(call) else { return Ok(()) };
             call = refused;
@@ -172,6 +188,18 @@ impl CallLanes {
     /// A caller has dropped a call that may still be in its lane.
     pub(crate) fn on_dropped(&self) {
         self.dropped.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Whether a dropped call may not have run.
+    #[inline]
+    pub(crate) fn has_dropped(&self) -> bool {
+        self.dropped.load(Ordering::SeqCst) != self.served.load(Ordering::Acquire)
+    }
+
+    /// All calls that the core has taken have run.
+    #[inline]
+    pub(crate) fn on_served(&self) {
+        copy_if_changed(self.looked.load(Ordering::Relaxed), &self.served);
     }
 
     /// Lets the core run, if it waits for the CPU of this thread.
@@ -207,6 +235,7 @@ impl CallLanes {
     #[inline]
     pub(crate) fn take(&self, arrived: &mut Vec<LaneCall>) -> usize {
         let dropped = self.dropped.load(Ordering::SeqCst);
+        copy_if_changed(dropped, &self.looked);
         let mut consumers = hold(&self.consumers.0);
         // First, so that the lanes have all that was sent before these.
         let overflowed = self.overflowed(&consumers);
@@ -240,7 +269,7 @@ mod tests {
     }
 
     fn push(lanes: &CallLanes, lane: usize, name: u64) -> bool {
-        lanes.push_to(lane, named(name)).is_ok()
+        lanes.push_to(lane, named(name), None).is_ok()
     }
 
     fn taken(lanes: &CallLanes, arrived: &mut Vec<LaneCall>) -> Vec<u64> {
@@ -283,7 +312,7 @@ mod tests {
     fn a_thousand_threads_share_a_few_lanes_and_give_their_numbers_back() {
         let lanes = Arc::new(CallLanes::new(2));
         for (name, own) in (0..1000).zip(std::iter::repeat(lanes.clone())) {
-            assert!(std::thread::spawn(move || own.push(named(name)).is_ok()).join().unwrap());
+            assert!(std::thread::spawn(move || own.push(named(name), None).is_ok()).join().unwrap());
             assert_eq!(taken(&lanes, &mut Vec::new()), [name]);
         }
         assert!(hold(&lanes.consumers.0).len() <= 4 && THREADS.lock().unwrap().iter().sum::<usize>() < 500);

@@ -30,6 +30,7 @@ use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::LogShards;
 use gridkv_engine::changes::ChangeTable;
 use gridkv_engine::hash::ShardId;
+use gridkv_engine::posts::PostKeeper;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::KeysByOwner;
 use gridkv_net::sequence::SequenceBell;
@@ -49,8 +50,8 @@ use crate::data::atomic::NO_LOG;
 use crate::data::keep::CoreLog;
 use crate::data::locks::PutOff;
 use crate::executor::CoreSleep;
-use crate::metrics::CoreMetrics;
 use crate::metrics::timeline::CoreTotals;
+use crate::metrics::{CoreMetrics, ShutReason};
 use crate::{Error, executor};
 
 /// A core, shared by the tasks of its executor.
@@ -78,6 +79,8 @@ pub(crate) struct Core {
     pub(crate) bell: Arc<SequenceBell>,
     /// Its change counters, if threads or siblings may keep copies of its keys.
     pub(crate) changes: Option<ChangeTable>,
+    /// Its side of their board.
+    pub(crate) keeper: RefCell<PostKeeper>,
     /// Whether its log takes no further joint change.
     pub(crate) is_log_closed: Cell<bool>,
     /// A turn takes them out while it serves them, so that a panic leaves no caller waiting.
@@ -182,6 +185,9 @@ impl Core {
         let mut metrics = state.metrics.clone();
         metrics.set_store(state.store.stats());
         metrics.hot_keys = state.hot_keys();
+        let may_post = self.topology.read_cache.as_ref().is_some_and(|cache| cache.has_lanes());
+        let lasting = state.obstacle_to_posts().filter(|reason| *reason != ShutReason::Busy);
+        metrics.shut_for = lasting.or((!may_post).then_some(ShutReason::NoCache)).or(metrics.shut_for);
         metrics.max_memory = state.store.budget().max_memory();
         metrics.memory_overhead_bytes = state.store.budget().taken_bytes();
         metrics.table_bytes = state.store.entries().table_bytes() as u64;

@@ -7,7 +7,7 @@
 //! Not here: what a share does ([`super::transactions`]), and what a part does ([`crate::data::sequenced`]).
 
 use super::Core;
-use crate::clock::unix_ms;
+use crate::clock::NodeClock;
 use crate::data::locks::DecidedShare;
 use crate::data::sequenced::{CoreSequence, HeldPart};
 
@@ -28,7 +28,7 @@ enum NumberedStep {
 fn take_steps(
     CoreSequence { lanes, held, .. }: &mut CoreSequence,
     shares: &mut Vec<DecidedShare>,
-    last: u64,
+    (last, clock): (u64, &NodeClock),
 ) -> (Vec<(u64, NumberedStep)>, bool) {
     let (mut steps, mut has_later) = (Vec::new(), false);
     let mut is_due = |number: &u64| {
@@ -37,8 +37,11 @@ fn take_steps(
     };
     for at in (0..shares.len()).rev() {
         // A lock holds other requests back, so a share needs no bell. A release has no place in the order.
-        let number =
-            if shares[at].is_release() { Some(0) } else { lanes.sequencer.number(&shares[at].owner.ballot, unix_ms) };
+        let number = if shares[at].is_release() {
+            Some(0)
+        } else {
+            lanes.sequencer.number(&shares[at].owner.ballot, || clock.now_ms())
+        };
         steps.extend(number.filter(&mut is_due).map(|number| (number, NumberedStep::Share(shares.swap_remove(at)))));
     }
     for at in (0..held.len()).rev() {
@@ -62,7 +65,7 @@ impl Core {
 
     /// The same for work outside of a turn, which needs the present time.
     pub(crate) fn catch_up_with_clock(&self) {
-        self.state.borrow_mut().now = unix_ms();
+        self.state.borrow_mut().now = self.topology.clock.now_ms();
         self.catch_up();
     }
 
@@ -93,13 +96,13 @@ impl Core {
     /// A ballot that is complete at the beginning has its number after the first pass, and so runs in the second.
     #[inline(never)]
     pub(super) fn follow_sequence(&self, new: NewParts) {
-        let (now, mut has_unlocked) = (unix_ms(), false);
+        let (now, mut has_unlocked) = (self.topology.clock.now_ms(), false);
         let (state, rings) = (&mut *self.state.borrow_mut(), self.bell.rings());
         for _ in 0..2 {
             let last = state.sequence.lanes.sequencer.last();
             state.locks.shares.extend(self.topology.inboxes[self.id.index()].take_shares());
             state.take_parts(new == NewParts::Welcome && !self.is_log_closed.get());
-            let (steps, has_later) = take_steps(&mut state.sequence, &mut state.locks.shares, last);
+            let (steps, has_later) = take_steps(&mut state.sequence, &mut state.locks.shares, (last, &state.clock));
             for (number, step) in steps {
                 has_unlocked |= matches!(step, NumberedStep::Share(_));
                 match step {

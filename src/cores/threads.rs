@@ -1,14 +1,14 @@
 //! What a core does for the read caches of the application's threads: it gives stamps while it can count all changes,
-//! and counts the reads that never reach it.
+//! shares copies of keys, and counts the reads that never reach it.
 
 use gridkv_engine::command;
 use gridkv_engine::hash::KeyHash;
-use gridkv_net::frame::{Batch, Frame, FrameKind};
+use gridkv_engine::posts::{PostBoard, PostedEntry};
+use gridkv_net::frame::{Batch, Frame};
 
 use crate::cluster::part::ClusterPart;
 use crate::cores::Core;
 use crate::data::CoreState;
-use crate::data::fresh_values::{FreshValue, FreshValues};
 use crate::data::lease::CachedLevels;
 
 impl Core {
@@ -49,24 +49,41 @@ impl Core {
         }
     }
 
-    /// The table in which this core leaves new values for the threads, once one of them has wanted any.
+    /// The board for posted writes and shared copies, once a thread has wanted it.
     #[inline]
-    pub(crate) fn fresh_values(&self) -> Option<&FreshValues> {
-        self.topology.read_cache.as_ref()?.fresh_values(self.id)
+    pub(crate) fn board(&self) -> Option<&PostBoard> {
+        self.changes.as_ref()?.board()
     }
 
-    /// Leaves the value of a key there if it is wanted. A request for the key has just run.
-    #[inline]
-    pub(crate) fn refresh(&self, state: &mut CoreState, frame: &Frame<'_>) -> Option<()> {
-        let (hash, is_written) = (KeyHash(frame.head.hash), frame.kind == FrameKind::Set);
-        let table = self.fresh_values().filter(|table| table.is_wanted(hash, is_written))?;
-        let key = if is_written { frame.key_value().ok()?.0 } else { frame.payload };
-        let stamp = state.store.stamp(hash, key).filter(|_| !state.store.entries().is_tiered())?;
-        let value = state.store.peek_string(hash, key, state.now).ok()?.map(|entry| entry.value);
-        match FreshValue::new(stamp, key, value)? {
-            fresh if state.gate.may_shut() => state.fresh.push((hash, fresh)),
-            fresh => table.put(hash, fresh),
+    /// Gives the key of a request that has just run a shared copy, as soon as the log has its value.
+    pub(crate) fn share_key_of(&self, state: &mut CoreState, frame: &Frame<'_>) {
+        let hash = KeyHash(frame.head.hash);
+        state.with_key_of(frame, |state, key| {
+            if !state.gate.may_shut() {
+                self.share(state, hash, key);
+            } else if let Some(stamp) = state.store.stamp(hash, key) {
+                state.unshared.push((hash, key.into(), stamp.change));
+            }
+        });
+    }
+
+    /// Makes the copies that have waited for the log.
+    pub(crate) fn share_logged(&self, state: &mut CoreState) {
+        let gate = state.gate;
+        state.unshared.seal(gate.position());
+        while let Some((hash, key, stamp)) = state.unshared.pop(&gate) {
+            if self.changes.as_ref().is_some_and(|changes| changes.counted(hash) == stamp) {
+                self.share(state, hash, &key);
+            }
         }
+    }
+
+    fn share(&self, CoreState { store, now, solo, .. }: &mut CoreState, hash: KeyHash, key: &[u8]) -> Option<()> {
+        let board = self.board().filter(|_| *solo && !store.entries().is_tiered() && store.pins().is_empty())?;
+        // A store that has given a stamp tells of its changes.
+        let expires_at = store.stamp(hash, key)?.expires_at;
+        let value = store.peek_string(hash, key, *now).ok()?.map(|entry| entry.value);
+        self.keeper.borrow_mut().share(board, &PostedEntry { hash, key, value, expires_at, note: 0 });
         Some(())
     }
 

@@ -8,6 +8,7 @@ use gridkv_net::request::KeyPlacement;
 use gridkv_net::sequence::SequenceBell;
 
 use crate::clients::http::shared::WebShared;
+use crate::clock::NodeClock;
 use crate::cluster::busy::BusyBoard;
 use crate::cluster::control::ControlInput;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
@@ -29,6 +30,7 @@ const INQUIRIES: usize = 16;
 pub(crate) struct Topology {
     pub(crate) owners: KeyPlacement,
     pub(crate) lifecycle: Lifecycle,
+    pub(crate) clock: NodeClock,
     pub(crate) inboxes: Box<[CoreInbox]>,
     /// Whether FLUSHALL may run.
     pub(crate) flushes: Arc<Flushes>,
@@ -77,6 +79,7 @@ impl Topology {
             busy: Arc::new(BusyBoard::new(inboxes.len())),
             hot_copies: HotCopyBoard::new(inboxes.len()),
             bells: Box::default(),
+            clock: NodeClock::default(),
             inboxes,
             flushes: Arc::new(Flushes::new(clustered)),
             following_orders: TaskPermits::new(1),

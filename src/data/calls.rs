@@ -47,6 +47,20 @@ pub(crate) struct CallParcel {
     frames: Batch,
     stamp: CallStamp,
     lists: Option<Box<CallLists>>,
+    wants_copy: bool,
+}
+
+/// What the caller of a single request wants besides its reply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CallWishes {
+    /// A stamp of the key, for its read cache.
+    pub(crate) stamp: bool,
+    /// A shared copy of the key.
+    pub(crate) copy: bool,
+}
+
+impl CallWishes {
+    pub(crate) const NONE: CallWishes = CallWishes { stamp: false, copy: false };
 }
 
 /// The stamp for the read cache of a single `Get` or `Set`.
@@ -111,12 +125,17 @@ impl CallParcel {
         read
     }
 
-    /// A single request. `watched` is its key, if the read cache wants a stamp.
+    /// A single request for a key.
     #[inline]
-    pub(crate) fn single(head: FrameHead, request: &Request<'_>, watched: Option<&[u8]>) -> (ReplyTicket, ReplyTo) {
+    pub(crate) fn single(
+        head: FrameHead,
+        (key, request): (&[u8], &Request<'_>),
+        wishes: CallWishes,
+    ) -> (ReplyTicket, ReplyTo) {
         CallParcel::open(None, |parcel| {
             request.write(head, &mut parcel.frames);
-            match (watched, request) {
+            parcel.wants_copy = wishes.copy;
+            match (wishes.stamp.then_some(key), request) {
                 (None, _) => {}
                 (_, Request::Get(_)) => parcel.stamp = CallStamp::BeforeGet,
                 (_, Request::Set(..)) => parcel.stamp = CallStamp::AfterSet,
@@ -128,6 +147,7 @@ impl CallParcel {
     /// Requests that run together.
     pub(crate) fn group(requests: Batch, watched: &[(KeyHash, &[u8])], last: LastReply) -> (ReplyTicket, ReplyTo) {
         CallParcel::open(Some(last), |parcel| {
+            parcel.wants_copy = false;
             (parcel.frames, parcel.lists) = (requests, (!watched.is_empty()).then(|| CallLists::new(watched)));
         })
     }
@@ -187,6 +207,11 @@ impl ReplyTo {
     #[inline]
     pub(crate) fn requests(&self) -> &Batch {
         &self.parcel.frames
+    }
+
+    #[inline]
+    pub(crate) fn wants_copy(&self) -> bool {
+        self.parcel.wants_copy
     }
 
     pub(crate) fn take_frames(&mut self) -> Batch {
@@ -255,7 +280,7 @@ pub(crate) mod tests {
     use super::*;
 
     pub(crate) fn get(key: &[u8]) -> (ReplyTicket, ReplyTo) {
-        CallParcel::single(FrameHead::default(), &Request::Get(key), None)
+        CallParcel::single(FrameHead::default(), (key, &Request::Get(key)), CallWishes::NONE)
     }
 
     #[test]

@@ -23,6 +23,7 @@ use gridkv_net::sequence::SequenceBell;
 
 use super::CoreState;
 use super::read_cache::holds;
+use crate::clock::NodeClock;
 
 /// Most keys of one core that have copies, and the longest value of one.
 const MOST_KEYS: usize = 2;
@@ -42,13 +43,14 @@ struct HotCopy {
     /// Those of its owner.
     changes: ChangeTable,
     bell: Arc<SequenceBell>,
+    clock: NodeClock,
     /// Hits that the owner has not counted.
     hits: AtomicU32,
 }
 
 impl HotCopy {
     fn is_current(&self) -> bool {
-        holds(self.stamp, self.changes.current(self.hash))
+        holds(self.stamp, self.changes.current(self.hash), &self.clock)
     }
 }
 
@@ -160,6 +162,7 @@ impl CoreState {
             stamp,
             changes,
             bell,
+            clock: self.clock.clone(),
             hits: 0.into(),
         }))
     }

@@ -10,7 +10,6 @@ pub(crate) mod copies;
 mod due;
 pub(crate) mod feed;
 pub(crate) mod flush;
-pub(crate) mod fresh_values;
 pub(crate) mod gate;
 pub(crate) mod gathered;
 pub(crate) mod hot_copies;
@@ -23,6 +22,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod locks;
 pub(crate) mod moved;
 pub(crate) mod pace;
+pub(crate) mod posts;
 pub(crate) mod progress;
 pub(crate) mod read_cache;
 pub(crate) mod replies;
@@ -49,6 +49,7 @@ use futures_channel::oneshot;
 use gate::{Gate, GatedQueue};
 use gridkv_cluster::map::ClusterFollowing;
 use gridkv_engine::Millis;
+use gridkv_engine::changes::ChangeStamp;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hot::HotKey;
@@ -66,6 +67,7 @@ use run::{CallSender, CoreAccounts, Runner, ShortRunner, StoreRole, Way};
 use serve::Serving;
 use waiters::Waiters;
 
+use crate::clock::NodeClock;
 use crate::config::settings::Settings;
 use crate::follow::{CopyMark, Following, PrimaryLink};
 use crate::messages::CoreMessages;
@@ -117,10 +119,11 @@ pub(crate) struct CoreState {
     /// An empty list for their replies.
     pub(crate) replies: Vec<Batch>,
     pub(crate) hot: hot_copies::HotCopies,
-    /// Values for the caches of threads that the log does not have yet.
-    pub(crate) fresh: GatedQueue<(KeyHash, fresh_values::FreshValue)>,
-    /// Wall clock in unix milliseconds, read once per turn.
+    /// Keys that get shared copies when the log has their values, unless they change again.
+    pub(crate) unshared: GatedQueue<(KeyHash, Box<[u8]>, ChangeStamp)>,
+    /// The node's clock in unix milliseconds, read once per turn.
     pub(crate) now: Millis,
+    pub(crate) clock: NodeClock,
     /// This core's copy of the settings that may change.
     pub(crate) settings: Settings,
     pub(crate) logs: CallLogs,

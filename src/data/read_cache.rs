@@ -1,5 +1,5 @@
-//! What the read caches of an application's threads share: a budget of bytes, the change counters of the cores, and
-//! a list of their statistics.
+//! What the read caches of an application's threads share: a budget of bytes, the change counters and the boards of the
+//! cores, and a list of their statistics.
 //!
 //! Nobody can take the entries of a thread that sleeps. So a thread may hold only as many bytes as are still free, and
 //! `n` busy threads end up with `1 / (n + 1)` of the budget each. Each sleeper may halve what is free, so the last
@@ -8,16 +8,17 @@
 //! Not here: the cached values, which only their thread sees ([`crate::handle`]).
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use gridkv_engine::changes::{ChangeStamp, ChangeTable};
 use gridkv_engine::hash::ShardCount;
+use gridkv_engine::posts::{BoardShape, MOST_LANES, PostBoard};
 use gridkv_engine::store::KeyStamp;
 use gridkv_net::mesh::CoreId;
 
-use super::fresh_values::{FreshValues, SLOT_BYTES};
 use super::lease::CacheLease;
-use crate::clock::unix_ms;
+use crate::clock::NodeClock;
+use crate::config::Config;
 
 /// The budget unless the application sets one, and the largest part of `max_memory` that it may then be.
 const DEFAULT_BYTES: u64 = 64 << 20;
@@ -27,9 +28,19 @@ const BYTES_PER_COUNTER: usize = 1024;
 /// The part of the budget that is kept for small shares, and the part that one of them is.
 const RESERVED_PART: usize = 8;
 const SMALL_PART: usize = 256;
-/// The part of the budget for [`FreshValues`], and its bound.
-const FRESH_PART: usize = 8;
-const MOST_FRESH: usize = 32 << 20;
+/// The part of the budget for the stripes and copies of all boards, its bound, and the fewest stripes of one.
+const BOARDS_PART: usize = 7;
+const MOST_FOR_BOARDS: usize = 36 << 20;
+const FEWEST_STRIPES: usize = 8;
+/// The lanes for posted writes take at most these parts of the budget, and of `max_memory`.
+const LANES_PART: usize = 4;
+const LANES_PART_OF_MAX_MEMORY: u64 = 64;
+/// Lanes are smaller if a core could not have so many otherwise.
+const USUAL_LANES: usize = 32;
+/// Bounds of the bytes of a lane. A Redis client may wait until a core has applied all lanes, so it gets shorter ones.
+const SHORTEST_LANE: usize = 4 << 10;
+const LONGEST_LANE: usize = 256 << 10;
+const LONGEST_BESIDE_CLIENTS: usize = 64 << 10;
 /// Bounds of the counters of one core.
 const COUNTERS: (usize, usize) = (1024, 1 << 20);
 
@@ -38,10 +49,15 @@ pub(crate) fn default_bytes(max_memory: u64) -> u64 {
     if max_memory == 0 { DEFAULT_BYTES } else { DEFAULT_BYTES.min(max_memory / PART_OF_MAX_MEMORY) }
 }
 
+/// The largest power of two up to a number, or 0.
+fn power_below(number: usize) -> usize {
+    number.checked_ilog2().map_or(0, |bits| 1 << bits)
+}
+
 /// Whether what was read with this stamp is still true.
 #[inline(always)]
-pub(crate) fn holds(stamp: KeyStamp, current: ChangeStamp) -> bool {
-    current == stamp.change && (stamp.expires_at == 0 || unix_ms() < stamp.expires_at)
+pub(crate) fn holds(stamp: KeyStamp, current: ChangeStamp, clock: &NodeClock) -> bool {
+    current == stamp.change && (stamp.expires_at == 0 || clock.now_ms() < stamp.expires_at)
 }
 
 /// Reads of one core's keys by application threads.
@@ -122,7 +138,8 @@ pub(crate) struct ReadCache {
     used: AtomicUsize,
     tables: Box<[ChangeTable]>,
     leases: Box<[Arc<CacheLease>]>,
-    fresh: OnceLock<Box<[FreshValues]>>,
+    /// That of a board which gets all its bytes.
+    shape: BoardShape,
     /// Locked when a thread comes or goes, and for statistics.
     tallies: Mutex<ReadTallies>,
 }
@@ -136,14 +153,33 @@ impl ReadCache {
         let used: usize = tables.iter().map(|table| table.bytes()).sum();
         let tallies = Mutex::new(ReadTallies { threads: Vec::new(), ended: vec![CachedReads::default(); cores] });
         let leases = (0..cores).map(|_| Arc::new(CacheLease::new(shards))).collect();
+        let stripes = power_below((limit / BOARDS_PART).min(MOST_FOR_BOARDS) / cores / BoardShape::STRIPE_BYTES);
         (used <= limit / 4).then(|| ReadCache {
             limit,
             used: AtomicUsize::new(used),
             tables,
             leases,
-            fresh: OnceLock::new(),
+            shape: BoardShape { stripes, lanes: 0, lane_bytes: SHORTEST_LANE },
             tallies,
         })
+    }
+
+    /// Lets threads post writes, if a node with this configuration can ever take them.
+    pub(crate) fn with_lanes(mut self, config: &Config) -> ReadCache {
+        let of_memory = Some(config.max_memory / LANES_PART_OF_MAX_MEMORY).filter(|_| config.max_memory > 0);
+        let bytes = of_memory.unwrap_or(u64::MAX).min((self.limit / LANES_PART) as u64) as usize / self.tables.len();
+        let has_clients = config.listen.is_some() || config.unixsocket.is_some();
+        let longest = if has_clients { LONGEST_BESIDE_CLIENTS } else { LONGEST_LANE };
+        if config.data.is_none() && self.shape.stripes >= FEWEST_STRIPES {
+            self.shape.lane_bytes = power_below(bytes / USUAL_LANES).clamp(SHORTEST_LANE, longest);
+            self.shape.lanes = (bytes / self.shape.lane_bytes).min(MOST_LANES);
+        }
+        self
+    }
+
+    #[inline]
+    pub(crate) fn has_lanes(&self) -> bool {
+        self.shape.lanes > 0
     }
 
     pub(crate) fn limit(&self) -> usize {
@@ -159,20 +195,22 @@ impl ReadCache {
         &self.tables[core.index()]
     }
 
-    #[inline]
-    pub(crate) fn fresh_values(&self, core: CoreId) -> Option<&FreshValues> {
-        Some(&self.fresh.get()?[core.index()])
+    /// The board of a core. It is made when the first thread writes, or finds an entry outdated.
+    pub(crate) fn want_board(&self, core: CoreId) -> Option<&PostBoard> {
+        let (table, BoardShape { stripes, .. }) = (self.table(core), self.shape);
+        let make = || {
+            let granted = self.grant(0, stripes * BoardShape::STRIPE_BYTES);
+            let stripes = power_below(granted / BoardShape::STRIPE_BYTES).max(1);
+            PostBoard::new(BoardShape { stripes, ..self.shape })
+        };
+        let has_room = || FEWEST_STRIPES <= stripes.min(self.share(0, self.used()) / BoardShape::STRIPE_BYTES);
+        table.board().or_else(|| has_room().then(|| table.add_board(make)))
     }
 
-    /// The same for a thread. The tables are made when the first of several threads finds an entry outdated.
-    pub(crate) fn want_fresh_values(&self, core: CoreId) -> Option<&FreshValues> {
-        if self.fresh.get().is_none() && self.tallies().threads.len() > 1 {
-            self.fresh.get_or_init(|| {
-                let slots = self.grant(0, MOST_FRESH.min(self.limit / FRESH_PART)) / SLOT_BYTES / self.tables.len();
-                self.tables.iter().map(|_| FreshValues::new(slots)).collect()
-            });
-        }
-        self.fresh_values(core)
+    /// Takes so many bytes for good, or none.
+    pub(crate) fn grant_all(&self, bytes: usize) -> bool {
+        let add = |used: usize| (bytes <= self.share(0, used)).then_some(used + bytes);
+        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     pub(crate) fn lease(&self, core: CoreId) -> &Arc<CacheLease> {

@@ -42,11 +42,6 @@ pub(crate) fn note_application() {
     AGENDA.with(|agenda| agenda.has_application.set(true));
 }
 
-/// Whether code of the application has run on this thread.
-pub(super) fn has_application() -> bool {
-    AGENDA.with(|agenda| agenda.has_application.get())
-}
-
 /// `work`, counted as a task from now until it ends or is dropped.
 pub(super) fn counted(work: impl Future<Output = ()>) -> impl Future<Output = ()> {
     struct Count;

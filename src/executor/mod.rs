@@ -9,11 +9,11 @@
 //! An executor that is dropped leaves no descriptor open, with one exception that `uring` describes.
 
 mod agenda;
+#[cfg_attr(not(all(target_os = "linux", any(feature = "glommio", feature = "glommio-ng"))), expect(dead_code))]
 mod leftovers;
 mod poll;
 #[cfg_attr(not(all(target_os = "linux", any(feature = "glommio", feature = "glommio-ng"))), path = "no_uring.rs")]
 mod uring;
-#[cfg_attr(not(all(target_os = "linux", any(feature = "glommio", feature = "glommio-ng"))), expect(dead_code))]
 mod wakers;
 
 use std::future::Future;
@@ -28,7 +28,7 @@ use gridkv_net::sleeper::Sleeper;
 use gridkv_net::system::silence_alarm;
 
 pub(crate) use agenda::{is_alone, note_application, quiet_until};
-pub(crate) use leftovers::drop_tasks;
+pub(crate) use leftovers::{allow_plain_wakers, drop_tasks};
 pub(crate) use uring::WHY_ABSENT as NO_URING_EXECUTOR;
 
 /// Parts of a busy core that its background queue gets, and that the queue of all other tasks gets.
@@ -92,7 +92,7 @@ fn spawn_boxed(work: BoxedWork) {
 pub(crate) fn spawn_inert(work: impl Future<Output = ()> + 'static) {
     match poll::current() {
         Some(scheduler) => scheduler.spawn(Box::pin(work), poll::TaskClass::Foreground),
-        None => uring::spawn_inert(Box::pin(work)),
+        None => uring::spawn(leftovers::inert(Box::pin(work))),
     }
 }
 

@@ -33,10 +33,6 @@ pub(super) fn spawn(_: impl Future<Output = ()>) {
     unreachable!("{NO_EXECUTOR}")
 }
 
-pub(super) fn spawn_inert(_: super::BoxedWork) {
-    unreachable!("{NO_EXECUTOR}")
-}
-
 pub(super) async fn sleep(_: Duration) {
     unreachable!("{NO_EXECUTOR}")
 }

@@ -9,11 +9,10 @@
 //!   not tell its number, so the executor finds it by waking itself, and closes it when no waker can write to it any
 //!   more ([`super::wakers`]). It stays open if code of the application has run on the core, or without `/proc`.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::OnceCell;
 use std::future::{Future, poll_fn};
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -25,8 +24,7 @@ use gridkv_net::sleeper::Sleeper;
 use gridkv_net::system::{adopt_eventfd, alarm, eventfd_id};
 use tracing::subscriber::NoSubscriber;
 
-use super::BoxedWork;
-use super::wakers::{self, FusedWork};
+use super::{BoxedWork, leftovers, wakers};
 
 /// This build has the executor.
 pub(crate) const WHY_ABSENT: Option<&str> = None;
@@ -41,13 +39,6 @@ const PREEMPT: Duration = Duration::from_millis(4);
 /// The pause between two looks at a reader that is ending, and the most looks. It usually takes two.
 const READER_PAUSE: Duration = Duration::from_micros(50);
 const READER_LOOKS: u32 = 1000;
-
-thread_local! {
-    /// The work of the inert tasks, which is dropped with the executor.
-    static INERT: RefCell<Vec<Rc<RefCell<Option<FusedWork>>>>> = const { RefCell::new(Vec::new()) };
-    /// The readers whose sleepers are gone: the number that each reads, and another descriptor of that eventfd.
-    static IDLE_READERS: RefCell<Vec<(RawFd, OwnedFd)>> = const { RefCell::new(Vec::new()) };
-}
 
 pub(crate) struct UringExecutor {
     /// `None` only while it is dropped.
@@ -81,7 +72,7 @@ impl UringExecutor {
             if wakers::LEAVES_EVENTFD && writer.get().is_none() {
                 let _ = writer.set(ManuallyDrop::new(urgent_waker().await));
             }
-            FusedWork::new(main).await;
+            leftovers::fused(main).await;
             end_idle_readers().await;
         });
     }
@@ -89,9 +80,8 @@ impl UringExecutor {
 
 impl Drop for UringExecutor {
     fn drop(&mut self) {
-        INERT.take().iter().for_each(|work| drop(work.take()));
-        wakers::blow_fuse();
-        let writer = self.writer.get().filter(|_| wakers::are_all_fused());
+        let is_cut_off = leftovers::cut_off();
+        let writer = self.writer.get().filter(|_| is_cut_off);
         let eventfd = writer.and_then(|writer| adopt_eventfd(self.likely_eventfd, writer));
         // glommio may still write to the eventfd while it drops its tasks.
         drop(self.executor.take());
@@ -110,12 +100,6 @@ pub(super) fn spawn(work: impl Future<Output = ()> + 'static) {
     glommio::spawn_local(work).detach();
 }
 
-pub(super) fn spawn_inert(work: BoxedWork) {
-    let cell = Rc::new(RefCell::new(Some(FusedWork::new(work))));
-    INERT.with_borrow_mut(|inert| inert.push(cell.clone()));
-    spawn(poll_fn(move |cx| cell.borrow_mut().as_mut().map_or(Poll::Ready(()), |work| Pin::new(work).poll(cx))));
-}
-
 pub(super) async fn sleep(time: Duration) {
     glommio::timer::sleep(time).await;
 }
@@ -132,14 +116,14 @@ pub(super) struct EventfdReader(Option<(RawFd, OwnedFd)>);
 
 impl Drop for EventfdReader {
     fn drop(&mut self) {
-        let _ = IDLE_READERS.try_with(|readers| readers.borrow_mut().extend(self.0.take()));
+        self.0.take().into_iter().for_each(leftovers::add_idle_reader);
     }
 }
 
 /// A reader ends at its first read without a sleeper. The read is completed, not cancelled: the kernel might write to
 /// the buffer of a cancelled one after glommio has freed it.
 async fn end_idle_readers() {
-    for (number, copy) in IDLE_READERS.take() {
+    for (number, copy) in leftovers::take_idle_readers() {
         let _ = rustix::io::write(&copy, &1u64.to_ne_bytes());
         let id = eventfd_id(copy.as_raw_fd());
         for look in 1..=READER_LOOKS {

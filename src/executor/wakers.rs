@@ -7,39 +7,32 @@
 //!   any thread ── wake ──▶ FusedWaker ── fuse ──▶ glommio's waker ──▶ eventfd
 //! ```
 //!
-//! Wake-ups share the lock of the fuse, so a running core never waits for it. Only [`blow_fuse`] does.
+//! Wake-ups share the lock of the fuse, so a running core never waits for it. Only [`WakerFuse::blow`] does.
 
-use std::cell::RefCell;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::task::{Context, Poll, Wake, Waker};
 
-use super::{BoxedWork, agenda};
+use super::BoxedWork;
 
 /// Whether executors leave their eventfd open. The fork of glommio closes it, and needs no fuse.
 pub(super) const LEAVES_EVENTFD: bool = cfg!(not(feature = "glommio-ng"));
 
 /// Holds `true` once it is blown.
-type Fuse = Arc<RwLock<bool>>;
+#[derive(Clone, Default)]
+pub(super) struct WakerFuse(Arc<RwLock<bool>>);
 
-thread_local! {
-    static FUSE: RefCell<Fuse> = RefCell::default();
-}
-
-/// Whether all tasks of this thread have fused wakers. The application may spawn tasks with glommio directly.
-pub(super) fn are_all_fused() -> bool {
-    LEAVES_EVENTFD && !agenda::has_application()
-}
-
-/// Waits for the wake-ups that are under way. Afterwards, the fused wakers of this thread's tasks do nothing.
-pub(super) fn blow_fuse() {
-    *FUSE.take().write().unwrap_or_else(PoisonError::into_inner) = true;
+impl WakerFuse {
+    /// Waits for the wake-ups that are under way. Afterwards, the wakers behind this fuse do nothing.
+    pub(super) fn blow(self) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = true;
+    }
 }
 
 struct FusedWaker {
     inner: Waker,
-    fuse: Fuse,
+    fuse: WakerFuse,
 }
 
 impl Wake for FusedWaker {
@@ -48,7 +41,7 @@ impl Wake for FusedWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let is_blown = self.fuse.read().unwrap_or_else(PoisonError::into_inner);
+        let is_blown = self.fuse.0.read().unwrap_or_else(PoisonError::into_inner);
         if !*is_blown {
             self.inner.wake_by_ref();
         }
@@ -58,7 +51,7 @@ impl Wake for FusedWaker {
 impl Drop for FusedWaker {
     /// glommio wakes a task when its last waker is dropped.
     fn drop(&mut self) {
-        let is_blown = self.fuse.read().unwrap_or_else(PoisonError::into_inner);
+        let is_blown = self.fuse.0.read().unwrap_or_else(PoisonError::into_inner);
         let inner = std::mem::replace(&mut self.inner, Waker::noop().clone());
         if *is_blown {
             std::mem::forget(inner);
@@ -71,14 +64,15 @@ impl Drop for FusedWaker {
 /// The work of a task, with the waker that it sees. That waker keeps the task until the work ends or is dropped.
 pub(super) struct FusedWork {
     work: BoxedWork,
-    is_fused: bool,
+    /// `None` if the work sees the waker of the executor.
+    fuse: Option<WakerFuse>,
     /// Made at the first poll: a task of glommio has the same waker for its whole life.
     waker: Option<Waker>,
 }
 
 impl FusedWork {
-    pub(super) fn new(work: BoxedWork) -> FusedWork {
-        FusedWork { work, is_fused: are_all_fused(), waker: None }
+    pub(super) fn new(work: BoxedWork, fuse: Option<WakerFuse>) -> FusedWork {
+        FusedWork { work, fuse, waker: None }
     }
 }
 
@@ -86,11 +80,9 @@ impl Future for FusedWork {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let FusedWork { work, is_fused, waker } = self.get_mut();
-        if !*is_fused {
-            return work.as_mut().poll(cx);
-        }
-        let fused = || Arc::new(FusedWaker { inner: cx.waker().clone(), fuse: FUSE.with_borrow(Arc::clone) }).into();
+        let FusedWork { work, fuse, waker } = self.get_mut();
+        let Some(fuse) = fuse else { return work.as_mut().poll(cx) };
+        let fused = || Arc::new(FusedWaker { inner: cx.waker().clone(), fuse: fuse.clone() }).into();
         work.as_mut().poll(&mut Context::from_waker(waker.get_or_insert_with(fused)))
     }
 }

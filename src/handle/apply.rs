@@ -105,7 +105,7 @@ impl GridKv {
         let slots = slots.chunk_by(|a, b| a + 1 == *b).map(|run| run[0]..=run[run.len() - 1]).collect();
         let choice = Some(KeyChoice { slots, ..KeyChoice::default() });
         let wipe =
-            self.on_core(0, move |handle| async move { emptying::delete(handle.core(), choice, Level::Quorum).await });
+            self.task_on(0, move |handle| async move { emptying::delete(handle.core(), choice, Level::Quorum).await });
         wipe.await?.map(drop).map_err(|refused| Error::from_reply(refused.to_string().as_bytes()))
     }
 

@@ -12,7 +12,9 @@ use parking::Parker;
 
 use crate::cores::inbox::CoreInbox;
 use crate::cores::{ON_CORE, on_core};
-use crate::{Change, CoreHandle, Error, GridKv, Level, LoadOptions, SetOptions, SetOutcome, Stats, Values};
+use crate::{
+    Change, CoreHandle, Error, GridKv, KeyLifetime, Level, LoadOptions, SetOptions, SetOutcome, Stats, Values,
+};
 
 /// The operations of [`GridKv`] for threads that may block; see [`GridKv::blocking`].
 #[derive(Clone, Debug)]
@@ -44,6 +46,10 @@ impl Blocking {
         expire(key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, Error>;
         touch(key: impl AsRef<[u8]>) -> Result<bool, Error>;
         incr_with_ttl(key: impl AsRef<[u8]>, by: i64, ttl: Duration) -> Result<i64, Error>;
+        ttl(key: impl AsRef<[u8]>) -> Result<KeyLifetime, Error>;
+        compare_and_set(key: impl AsRef<[u8]>, expected: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<bool, Error>;
+        compare_and_delete(key: impl AsRef<[u8]>, expected: impl AsRef<[u8]>) -> Result<bool, Error>;
+        advance_clock(by: Duration) -> Result<(), Error>;
         ready() -> Result<(), Error>;
         incr(key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error>;
         decr(key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error>;
@@ -65,6 +71,18 @@ impl Blocking {
         load: impl FnOnce() -> Result<V, E>,
     ) -> Result<Bytes, E> {
         block_on(self.db.get_or_load(key, options, || async { load() }))
+    }
+
+    /// See [`GridKv::update`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn update<V: Into<Bytes>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        change: impl FnMut(Option<&[u8]>) -> Option<V>,
+    ) -> Result<Option<Bytes>, Error> {
+        block_on(self.db.update(key, change))
     }
 
     /// See [`GridKv::get_many`].

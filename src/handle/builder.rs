@@ -30,6 +30,7 @@ use crate::{Error, GridKv};
 pub struct Builder {
     config: Config,
     read_cache: Option<u64>,
+    may_park: bool,
 }
 
 impl Builder {
@@ -39,7 +40,7 @@ impl Builder {
 
     /// Starts from a complete configuration.
     pub fn from_config(config: Config) -> Builder {
-        Builder { config, read_cache: None }
+        Builder { config, read_cache: None, may_park: true }
     }
 
     /// The cores to run on, written as for the node's `--cores`: `half`, `all`, a count, or a list such as `0-3,6`.
@@ -248,6 +249,15 @@ impl Builder {
         self
     }
 
+    /// For tests under tokio's paused clock: a task that waits for a call stays ready, and keeps its thread busy.
+    /// Otherwise the runtime looks idle during a call, and its clock jumps to the next timeout.
+    ///
+    /// A call that waits for other callers still parks: a blocking pop, a subscription, or the change feed.
+    pub fn never_park(mut self) -> Builder {
+        self.may_park = false;
+        self
+    }
+
     /// Joins a cluster and listens at this address for other nodes: TCP and UDP on the same port; port 0 picks a
     /// free one. If other nodes cannot reach this address, also set [`Builder::advertise`].
     ///
@@ -367,7 +377,7 @@ impl Builder {
         if let Some(warning) = self.config.cluster.as_ref().and_then(ClusterConfig::warning) {
             tracing::warn!("{warning}");
         }
-        Ok(GridKv::new(Arc::new(crate::node::start(self.config, self.read_cache)?)))
+        Ok(GridKv::new(Arc::new(crate::node::start(self.config, self.read_cache)?), self.may_park))
     }
 
     /// Not for applications: starts only the first core, and returns the ends of the mesh for a benchmark that plays
@@ -377,6 +387,6 @@ impl Builder {
         let mut siblings = Vec::new();
         self.config.limits.pin_connections = true;
         let running = crate::node::start_once(self.config, Some(0), Some(&mut siblings))?;
-        Ok((GridKv::new(Arc::new(running)), siblings))
+        Ok((GridKv::new(Arc::new(running), self.may_park), siblings))
     }
 }

@@ -26,6 +26,7 @@ use crate::clients::Caller;
 use crate::cluster::requests::level_word;
 use crate::cores::CoreRc;
 use crate::cores::inbox::CoreMessage;
+use crate::data::calls::CallWishes;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::pace::SLICE;
 use crate::data::replies::OwnedReply;
@@ -117,7 +118,7 @@ pub(super) fn next(bytes: &Bytes, rest: &mut &[u8]) -> Option<Result<CommandRepl
 }
 
 /// Writes the rest of a long reply on the caller's thread, so that it holds no core.
-async fn with_rest(bytes: Vec<u8>, rest: LongReply) -> Result<Vec<u8>, Error> {
+pub(super) async fn with_rest(bytes: Vec<u8>, rest: LongReply) -> Result<Vec<u8>, Error> {
     let mut reply = WholeReply::new(bytes, PROTOCOL, rest, false);
     while reply.write_slice(None, Instant::now() + SLICE).map_err(|text| Error::from_reply(text.as_bytes()))? {
         futures_lite::future::yield_now().await;
@@ -206,7 +207,7 @@ impl GridKv {
         words: Vec<Vec<u8>>,
     ) -> Result<Vec<u8>, Error> {
         let caller = Caller::application(level_word(level));
-        self.on_core(core, move |core| commands::answer(core.core().clone(), caller, spec, words)).await
+        self.task_on(core, move |core| commands::answer(core.core().clone(), caller, spec, words)).await
     }
 }
 
@@ -245,7 +246,7 @@ impl<'a> CommandCall<'a> {
             Ok(RequestPlan::Owner(hash)) => {
                 let key = words[spec.keys(words).next().expect("it has an owner")];
                 let request = Request::Command(spec, words, Some(PROTOCOL));
-                match db.hop((owners.owner_of(hash), hash, key), level, &request, false).await?.0 {
+                match db.hop((owners.owner_of(hash), hash, key), level, &request, CallWishes::NONE).await?.0 {
                     OwnedReply { bytes, rest: Some(rest), .. } => with_rest(bytes.into(), *rest).await?,
                     reply => return CommandReply::of(reply),
                 }

@@ -92,7 +92,7 @@ impl std::fmt::Debug for ChangeFeed {
 
 async fn next_batch(db: GridKv, core: usize, cursor: ChangeCursor, last: Option<bool>) -> Result<ChangeBatch, Error> {
     let patience = if last == Some(true) { PATIENCE } else { Duration::ZERO };
-    let read = db.on_core(core, move |handle| async move {
+    let read = db.task_on(core, move |handle| async move {
         if last == Some(false) {
             executor::sleep(AFTER_ERROR).await;
         }

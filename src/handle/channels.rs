@@ -19,7 +19,7 @@ impl GridKv {
     pub async fn publish(&self, channel: impl AsRef<[u8]>, payload: impl AsRef<[u8]>) -> Result<usize, Error> {
         let (channel, payload) = (channel.as_ref().to_vec(), payload.as_ref().to_vec());
         // One core for all calls keeps their order.
-        let sent = self.on_core(0, move |handle| async move {
+        let sent = self.task_on(0, move |handle| async move {
             messages::publish(handle.core(), TopicKind::Channel, &channel, &payload).await
         });
         sent.await?.map_err(|why| Error::from_reply(why.as_bytes()))
@@ -62,7 +62,7 @@ impl GridKv {
     }
 
     async fn open_stream(&self, kind: TopicKind, names: Vec<Vec<u8>>) -> Result<Subscription, Error> {
-        let opened = self.on_core(clock::random_seed() as usize % self.cores(), move |handle| async move {
+        let opened = self.task_on(clock::random_seed() as usize % self.cores(), move |handle| async move {
             let stream = handle.core().state.borrow_mut().messages.open_stream(kind, &names);
             messages::confirmed(handle.core()).await;
             stream

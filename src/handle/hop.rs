@@ -3,21 +3,23 @@
 //! Not here: the order in which they arrive ([`crate::cores::lanes`]), and whether a caller yields, spins or parks
 //! ([`super::waiting`]).
 
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use gridkv_engine::command::Route;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::KeyStamp;
 use gridkv_net::frame::{Batch, FrameHead};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 
-use crate::cores::CoreRc;
-use crate::cores::inbox::CoreInbox;
+use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::lanes::LaneWork;
-use crate::data::calls::{CallParcel, CallPlace, ReplyTicket};
+use crate::cores::{CoreRc, spawn_counted};
+use crate::data::calls::{CallParcel, CallPlace, CallWishes, ReplyTicket};
 use crate::data::replies::OwnedReply;
 use crate::data::{LOCAL, buffers};
 use crate::handle::blocking::refuse_deadlock;
@@ -87,6 +89,7 @@ pub(super) struct Hop<'a> {
     number: CallNumber,
     place: CallPlace,
     spin: Duration,
+    may_park: bool,
     step: HopStep<'a>,
 }
 
@@ -94,10 +97,10 @@ impl Future for Hop<'_> {
     type Output = Result<(OwnedReply, Option<KeyStamp>), Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Hop { sent, number, place, spin, step } = &mut *self;
+        let Hop { sent, number, place, spin, may_park, step } = &mut *self;
         match step {
             HopStep::Fail(error) => return Poll::Ready(Err(Error::clone(error))),
-            HopStep::Send(sending) => ready!(sending.as_mut().poll(cx)),
+            HopStep::Send(sending) => ready!(waiting::keep_ready(sending.as_mut().poll(cx), *may_park, cx)),
             // A core that this call has woken may have run at once, on this CPU. Then the task does not park.
             HopStep::Begin(CallerWait::Park) if !sent.is_answered() => {}
             HopStep::Begin(CallerWait::Yield) => {
@@ -116,7 +119,7 @@ impl Future for Hop<'_> {
         *step = HopStep::Parked;
         let Poll::Ready(parcel) = Pin::new(&mut sent.ticket).poll(cx) else {
             waiting::on_park();
-            return Poll::Pending;
+            return waiting::keep_ready(Poll::Pending, *may_park, cx);
         };
         place.prefetch();
         waiting::on_reply(*number);
@@ -132,30 +135,36 @@ impl GridKv {
         (owners.owner_of(hash), hash, key)
     }
 
-    /// Sends one request about an inner key to its owner; poll the future at once. With `watch` it asks for a stamp.
+    /// Sends one request about an inner key to its owner; poll the future at once.
     pub(super) fn hop(
         &self,
         (core, hash, key): OwnedKey<'_>,
         level: u32,
         request: &Request<'_>,
-        watch: bool,
+        wishes: CallWishes,
     ) -> Hop<'_> {
         let (inbox, spin) = (&self.topology().inboxes[core.index()], self.running.spin.min(waiting::SPIN));
         refuse_deadlock(inbox);
-        let (number, wait) = waiting::on_call(!spin.is_zero());
+        let ((number, wait), may_park) = (waiting::on_call(!spin.is_zero()), self.handles.may_park);
         if let Err(error) = check_key(key) {
             let sent = SentCall { ticket: ReplyTicket::NONE, inbox };
-            return Hop { sent, number, place: CallPlace::NOWHERE, spin, step: HopStep::Fail(error.into()) };
+            return Hop { sent, number, place: CallPlace::NOWHERE, spin, may_park, step: HopStep::Fail(error.into()) };
         }
         let head = FrameHead { conn: LOCAL, hash: hash.0, level, ..FrameHead::default() };
-        let (ticket, call) = CallParcel::single(head, request, watch.then_some(key));
+        let (ticket, call) = CallParcel::single(head, (key, request), wishes);
         let place = call.place();
-        let step = match inbox.try_call(LaneWork::Single(call, hash, place)) {
+        let mark = match request {
+            Request::Get(_) => None,
+            Request::Set(..) | Request::Delete(_) => self.mark_call(core, Some(hash)),
+            Request::Command(spec, ..) if spec.route == Route::Key => self.mark_call(core, Some(hash)),
+            _ => self.mark_call(core, None),
+        };
+        let step = match inbox.try_call(LaneWork::Single(call, hash, place), mark) {
             Ok(false) => HopStep::Begin(wait),
             Ok(true) => HopStep::Begin(waiting::on_wake_up()),
             Err(unsent) => HopStep::Send(Box::pin(inbox.call_later(unsent))),
         };
-        Hop { sent: SentCall { ticket, inbox }, number, place, spin, step }
+        Hop { sent: SentCall { ticket, inbox }, number, place, spin, may_park, step }
     }
 
     /// Sends each part to its core and waits for the last reply, so the caller wakes up only once. Returns the replies
@@ -173,9 +182,9 @@ impl GridKv {
             let inbox = &self.topology().inboxes[core.index()];
             let (ticket, call) = CallParcel::group(requests, &watched, last.clone());
             calls.push(SentCall { ticket, inbox });
-            match inbox.try_call(LaneWork::Group(call)) {
+            match inbox.try_call(LaneWork::Group(call), self.mark_call(core, None)) {
                 Ok(has_woken) => may_spin &= !has_woken,
-                Err(unsent) => inbox.call_later(unsent).await,
+                Err(unsent) => self.answer(inbox.call_later(unsent)).await,
             }
         }
         drop(last);
@@ -188,7 +197,7 @@ impl GridKv {
         } else {
             waiting::on_park();
             // Nothing is ever sent here: the wait ends when all senders are dropped.
-            let _ = ended.await;
+            let _ = self.answer(ended).await;
         }
         waiting::on_reply(number);
         let mut replies = Vec::with_capacity(calls.len());
@@ -205,9 +214,21 @@ impl GridKv {
         if inbox.is_closed() {
             return Err(Error::Closed);
         }
-        if let Err(unsent) = inbox.try_call(LaneWork::Run(Box::new(run))) {
-            inbox.call_later(unsent).await;
+        if let Err(unsent) = inbox.try_call(LaneWork::Run(Box::new(run)), self.mark_call(CoreId(core as u16), None)) {
+            self.answer(inbox.call_later(unsent)).await;
         }
         Ok(())
+    }
+
+    /// Has the first core finish work that its caller has given up. It is lost if that core is overloaded, or gone.
+    pub(super) fn finish_alone(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let run = move |core: &CoreRc| drop(spawn_counted(core, async move |_| work.await));
+        let _ = self.topology().inboxes[0].try_send(CoreMessage::Run(Box::new(run)));
+    }
+
+    /// Waits for something that a thread of the node does.
+    pub(super) async fn answer<T>(&self, answer: impl Future<Output = T>) -> T {
+        let mut answer = pin!(answer);
+        poll_fn(|cx| waiting::keep_ready(answer.as_mut().poll(cx), self.handles.may_park, cx)).await
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Its key is a hash. The field `fence` has the last number; while the lock is held, a field that expires is named
 //! after it. So a holder can extend or release only its own lock. A number is at least the time in microseconds, so
-//! numbers go on rising after the key was lost.
+//! numbers go on rising after the key has gone. The field `fence` expires when all clocks have passed its number, but
+//! not before the lock ends. Eviction knows the shape of a held lock (`engine/src/store/budget/locks.rs`).
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +11,13 @@ use bytes::Bytes;
 
 use super::collections::CollectionCall;
 use super::milliseconds;
-use crate::clock::{random_seed, unix_us};
-use crate::{Blocking, CommandReply, Error, GridKv, executor};
+use crate::clock::random_seed;
+use crate::{Blocking, CommandReply, Error, GridKv, QueuedReply, TransactionBuilder, TransactionReplies, executor};
 
 /// The longest pause between two tries.
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
+/// How long the last number outlives its lock. A node whose clock differs by half a second takes no lock.
+const NUMBER_KEPT: Duration = Duration::from_secs(2);
 
 /// A lock that was taken by [`GridKv::lock`]. Dropping it releases nothing: the lock ends when its time is over.
 #[derive(Debug)]
@@ -27,7 +30,8 @@ pub struct FencedLock {
 
 impl GridKv {
     /// Takes the lock under a key for `ttl`. Tries for `patience`, and at least once; `None` if others hold it so long.
-    /// Those who wait are served in any order. The key stays, and must not be evicted.
+    /// Those who wait are served in any order. No held lock is evicted, and its key goes two seconds after its end. If
+    /// the call is dropped, it releases what it may have taken.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -45,12 +49,12 @@ impl GridKv {
         CollectionCall::of(async move {
             let began = Instant::now();
             loop {
-                if let Some(fence) = try_lock(&db, &key, ttl).await? {
-                    return Ok(Some(FencedLock { db, key, fence }));
+                if let Some(lock) = try_lock(&db, &key, ttl).await? {
+                    return Ok(Some(lock));
                 }
                 let Some(left) = patience.checked_sub(began.elapsed()) else { return Ok(None) };
                 let pause = began.elapsed().min(LONGEST_PAUSE) * (50 + (random_seed() % 50) as u32) / 100;
-                db.on_core(0, move |_| executor::sleep(pause.min(left))).await?;
+                db.task_on(0, move |_| executor::sleep(pause.min(left))).await?;
             }
         })
     }
@@ -63,7 +67,7 @@ impl Blocking {
     }
 }
 
-async fn try_lock(db: &GridKv, key: &[u8], ttl: Duration) -> Result<Option<u64>, Error> {
+async fn try_lock(db: &GridKv, key: &Bytes, ttl: Duration) -> Result<Option<FencedLock>, Error> {
     loop {
         let mut tx = db.transaction().watch(key).await?;
         let fields = db.command("HGETALL").arg(key).level(crate::Level::Quorum).await?;
@@ -75,14 +79,36 @@ async fn try_lock(db: &GridKv, key: &[u8], ttl: Duration) -> Result<Option<u64>,
             (Some(_), 2) => return Ok(None),
             _ => return Err(Error::WrongType),
         };
-        let fence = unix_us().max(last + 1);
-        let (number, ttl) = (fence.to_string(), milliseconds(ttl));
-        tx.command([b"HSET", key, b"fence", number.as_bytes()]);
-        tx.command([b"HSETEX", key, b"PX", ttl.as_bytes(), b"FIELDS", b"1", number.as_bytes(), b""]);
-        match tx.commit().await {
+        let lock = FencedLock { db: db.clone(), key: key.clone(), fence: db.topology().clock.now_us().max(last + 1) };
+        lock.write(&mut tx, Some(ttl), false);
+        match LockAttempt(Some((lock, tx.commit()))).end().await {
             Err(Error::Conflict) => {}
-            replies => return replies?.check().map(|()| Some(fence)),
+            taken => return taken.map(Some),
         }
+    }
+}
+
+/// A lock, and the commit that takes it. If it is dropped before its end, it releases the lock.
+struct LockAttempt(Option<(FencedLock, CollectionCall<TransactionReplies>)>);
+
+impl LockAttempt {
+    async fn end(mut self) -> Result<FencedLock, Error> {
+        const UNDER_WAY: &str = "only its end takes the lock out";
+        let replies = (&mut self.0.as_mut().expect(UNDER_WAY).1).await;
+        let (lock, _) = self.0.take().expect(UNDER_WAY);
+        replies?.check().map(|()| lock)
+    }
+}
+
+impl Drop for LockAttempt {
+    fn drop(&mut self) {
+        let Some((lock, commit)) = self.0.take() else { return };
+        lock.db.clone().finish_alone(async move {
+            // After an error, a rival may hold the lock under the same number. A lock that is not released expires.
+            if commit.await.is_ok() {
+                let _ = lock.release().await;
+            }
+        });
     }
 }
 
@@ -95,17 +121,43 @@ impl FencedLock {
 
     /// Lets the lock last for `ttl` from now on. False if it has expired.
     pub fn extend(&self, ttl: Duration) -> CollectionCall<bool> {
-        let (db, key, field) = (self.db.clone(), self.key.clone(), self.fence.to_string());
-        CollectionCall::of(async move {
-            let reply = db.command("HPEXPIRE").arg(key).args([&milliseconds(ttl), "FIELDS", "1", &field]).await?;
-            Ok(reply.as_list() == Some(&[CommandReply::Integer(1)]))
-        })
+        self.change(Some(ttl))
     }
 
     /// Releases the lock. False if it has expired before.
     pub fn release(self) -> CollectionCall<bool> {
+        self.change(None)
+    }
+
+    fn change(&self, ttl: Option<Duration>) -> CollectionCall<bool> {
+        let lock = FencedLock { db: self.db.clone(), key: self.key.clone(), fence: self.fence };
         CollectionCall::of(async move {
-            Ok(self.db.command("HDEL").arg(&self.key).arg(self.fence.to_string()).await?.as_i64() == Some(1))
+            let mut tx = lock.db.transaction();
+            let is_held = lock.write(&mut tx, ttl, true);
+            let replies = tx.commit().await?;
+            replies.check().and(replies.get(is_held)).map(|reply| reply == CommandReply::Integer(1))
         })
+    }
+
+    /// Adds the commands that let the lock last for a time, or end it; perhaps `only_if_held`. The reply says if they do.
+    fn write(
+        &self,
+        tx: &mut TransactionBuilder,
+        ttl: Option<Duration>,
+        only_if_held: bool,
+    ) -> QueuedReply<CommandReply> {
+        let ahead = Duration::from_micros(self.fence.saturating_sub(self.db.topology().clock.now_us()));
+        let kept = milliseconds(ttl.unwrap_or_default().max(ahead).saturating_add(NUMBER_KEPT));
+        let (key, number) = (&self.key[..], self.fence.to_string());
+        let (number, condition) = (number.as_bytes(), only_if_held.then_some(&b"FXX"[..]));
+        let fields = [b"PX", kept.as_bytes(), b"FIELDS", b"2", b"fence", number, number, b""];
+        let is_written = tx.command([b"HSETEX", key].into_iter().chain(condition).chain(fields));
+        match ttl {
+            Some(ttl) => {
+                tx.command([b"HSETEX", key, b"FXX", b"PX", milliseconds(ttl).as_bytes(), b"FIELDS", b"1", number, b""])
+            }
+            None => tx.command([b"HDEL", key, number]),
+        };
+        is_written
     }
 }

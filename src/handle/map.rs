@@ -10,12 +10,15 @@ use std::future::Future;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_lite::{Stream, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::handle::blocking::{block_on, items};
 use crate::handle::json::{decode, encode};
 use crate::handle::load::LoadOptions;
-use crate::{Error, GridKv, SetOptions};
+use crate::{Blocking, Error, GridKv, KeyLifetime, SetOptions};
 
 /// The keys under a prefix, with values of one type; made by [`GridKv::map`].
 ///
@@ -98,6 +101,68 @@ impl<V: Serialize + DeserializeOwned> TypedMap<V> {
         self.db.get(&key).await?.map(|json| decode(&key, &json)).transpose()
     }
 
+    /// Reads many values, as [`GridKv::get_many`] does. They come in the order of their keys.
+    ///
+    /// # Errors
+    /// As [`TypedMap::get`]; the first error of any key.
+    pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<V>>, Error> {
+        let keys = Vec::from_iter(keys.iter().map(|key| self.key(key)));
+        let values = self.db.get_many(&keys).await?;
+        let value = |(at, key): (usize, &Vec<u8>)| values.result(at)?.map(|json| decode(key, &json)).transpose();
+        keys.iter().enumerate().map(value).collect()
+    }
+
+    /// Streams all keys of the map, without its prefix, each with its value; see [`GridKv::scan`]. A value that does not
+    /// have this type gives [`Error::Json`], and the stream goes on. It includes any map whose prefix begins with this
+    /// one's and a colon.
+    pub fn iter(&self) -> impl Stream<Item = Result<(Bytes, V), Error>> + Send + Unpin + use<V> {
+        let len = self.prefix.len();
+        self.db.scan(&self.prefix).map(move |pair| {
+            let (key, json) = pair?;
+            Ok((key.slice(len..), decode(&key, &json)?))
+        })
+    }
+
+    /// How long a value will exist.
+    ///
+    /// # Errors
+    /// As [`GridKv::ttl`].
+    pub async fn lifetime(&self, key: impl AsRef<[u8]>) -> Result<KeyLifetime, Error> {
+        self.db.ttl(self.key(key)).await
+    }
+
+    /// Replaces a value by what `change` makes of it, as one step, and returns the new value; see [`GridKv::update`].
+    /// In a map with a TTL, that begins again.
+    ///
+    /// # Errors
+    /// As [`TypedMap::get`] and [`TypedMap::set`].
+    pub async fn update(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut change: impl FnMut(Option<V>) -> Option<V>,
+    ) -> Result<Option<V>, Error> {
+        let key = &self.key(key);
+        let change = |json: Option<&[u8]>| {
+            let new = change(json.map(|json| decode(key, json)).transpose()?);
+            Ok((new.as_ref().map(|new| encode(key, new)).transpose()?.map(Bytes::from), new))
+        };
+        self.db.update_with(key, self.options.lifetime(), change).await
+    }
+
+    /// Deletes all keys that begin with the prefix of the map and a colon, and returns their number; see
+    /// [`GridKv::delete_prefix`].
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn clear(&self) -> Result<u64, Error> {
+        self.db.delete_prefix(&self.prefix).await
+    }
+
+    /// The same calls for threads that may block.
+    pub fn blocking(&self) -> BlockingMap<V> {
+        BlockingMap(self.clone())
+    }
+
     /// Writes a value with the TTL of the map.
     ///
     /// # Errors
@@ -150,5 +215,78 @@ impl<V: Serialize + DeserializeOwned> TypedMap<V> {
         let key = &self.key(key)[..];
         let load = || async move { encode(key, &load().await?).map_err(E::from) };
         self.db.read_or_load(key, self.options, |json| decode(key, &json), load).await
+    }
+}
+
+/// The calls of a [`TypedMap`] for threads that may block; made by [`Blocking::map`] or [`TypedMap::blocking`].
+pub struct BlockingMap<V>(TypedMap<V>);
+
+impl<V> Clone for BlockingMap<V> {
+    fn clone(&self) -> BlockingMap<V> {
+        BlockingMap(self.0.clone())
+    }
+}
+
+impl<V> std::fmt::Debug for BlockingMap<V> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("BlockingMap").field(&self.0).finish()
+    }
+}
+
+impl Blocking {
+    /// See [`GridKv::map`].
+    pub fn map<V: Serialize + DeserializeOwned>(&self, prefix: impl AsRef<[u8]>) -> BlockingMap<V> {
+        BlockingMap(self.db.map(prefix))
+    }
+}
+
+/// Writes the methods that only wait for their namesakes in [`TypedMap`].
+macro_rules! blocking {
+    ($($name:ident($($arg:ident: $type:ty),*) -> $out:ty;)*) => {
+        $(#[doc = concat!("See [`TypedMap::", stringify!($name), "`].\n\n# Errors\nThe same.")]
+        pub fn $name(&self, $($arg: $type),*) -> Result<$out, Error> {
+            block_on(self.0.$name($($arg),*))
+        })*
+    };
+}
+
+impl<V: Serialize + DeserializeOwned> BlockingMap<V> {
+    /// See [`TypedMap::ttl`].
+    pub fn ttl(self, ttl: Duration) -> BlockingMap<V> {
+        BlockingMap(self.0.ttl(ttl))
+    }
+
+    /// See [`TypedMap::stale`].
+    pub fn stale(self, stale: Duration) -> BlockingMap<V> {
+        BlockingMap(self.0.stale(stale))
+    }
+
+    blocking! {
+        get(key: impl AsRef<[u8]>) -> Option<V>;
+        get_many(keys: &[impl AsRef<[u8]>]) -> Vec<Option<V>>;
+        lifetime(key: impl AsRef<[u8]>) -> KeyLifetime;
+        set(key: impl AsRef<[u8]>, value: &V) -> ();
+        set_with(key: impl AsRef<[u8]>, value: &V, options: SetOptions) -> bool;
+        update(key: impl AsRef<[u8]>, change: impl FnMut(Option<V>) -> Option<V>) -> Option<V>;
+        delete(key: impl AsRef<[u8]>) -> bool;
+        renew(key: impl AsRef<[u8]>) -> bool;
+        clear() -> u64;
+    }
+
+    /// See [`TypedMap::iter`].
+    pub fn iter(&self) -> impl Iterator<Item = Result<(Bytes, V), Error>> + use<V> {
+        items(self.0.iter())
+    }
+
+    /// See [`TypedMap::get_or_load`]. `load` may block as well.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn get_or_load<E: From<Error> + Display>(
+        &self,
+        key: impl AsRef<[u8]>,
+        load: impl FnOnce() -> Result<V, E>,
+    ) -> Result<V, E> {
+        block_on(self.0.get_or_load(key, || async { load() }))
     }
 }

@@ -1,8 +1,8 @@
 //! [`GridKv`], the handle of an embedded node: for any thread and any async runtime.
 //!
 //! The handle knows which core owns a key and sends the request straight to it (`hop.rs`), unless the thread's read
-//! cache has the answer (`cache/`). The core serves it in its next turn. The futures use only the waker that they are
-//! polled with, nothing else of a runtime.
+//! cache has the answer, or the thread can post the write (`cache/`). The core serves it in its next turn. The futures
+//! use only the waker that they are polled with, nothing else of a runtime.
 //!
 //! ```text
 //!   your thread                      core that owns the key
@@ -29,9 +29,13 @@ pub(crate) mod map;
 mod names;
 pub(crate) mod on_core;
 mod permit;
+pub(crate) mod pipeline;
 pub(crate) mod scan;
+mod testing;
 pub(crate) mod transaction;
+pub(crate) mod update;
 mod waiting;
+mod writes;
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -52,6 +56,7 @@ use crate::cluster::{ClusterEvent, ClusterView, Level};
 use crate::commands::{self, readiness};
 use crate::cores::topology::Topology;
 use crate::cores::{CoreRc, spawn_guarded};
+use crate::data::calls::CallWishes;
 use crate::data::replies::OwnedReply;
 use crate::data::values::Values;
 use crate::data::{LOCAL, buffers};
@@ -64,6 +69,7 @@ use crate::handle::load::Loads;
 use crate::handle::names::KeyNames;
 use crate::handle::on_core::CoreHandle;
 use crate::handle::scan::{Scan, ScanKeys};
+use crate::handle::writes::ShortWrite;
 use crate::node::RunningNode;
 use crate::{Builder, Error, Stats};
 
@@ -92,9 +98,10 @@ pub struct GridKv {
 }
 
 /// What the handles of a node share besides the node.
-#[derive(Default)]
 struct NodeHandles {
     loads: Loads,
+    /// See [`Builder::never_park`].
+    may_park: bool,
 }
 
 impl Drop for NodeHandles {
@@ -185,14 +192,22 @@ impl SetOptions {
     }
 }
 
+/// Code of the application for a core. It may call glommio directly.
+fn from_outside<Fut>(work: impl FnOnce(CoreHandle) -> Fut + Send) -> impl FnOnce(CoreHandle) -> Fut + Send {
+    move |handle| {
+        crate::executor::allow_plain_wakers();
+        work(handle)
+    }
+}
+
 impl GridKv {
     /// Configures a new node.
     pub fn builder() -> Builder {
         Builder::new()
     }
 
-    pub(crate) fn new(running: Arc<RunningNode>) -> GridKv {
-        GridKv { running, handles: Arc::default() }
+    pub(crate) fn new(running: Arc<RunningNode>, may_park: bool) -> GridKv {
+        GridKv { running, handles: Arc::new(NodeHandles { loads: Loads::default(), may_park }) }
     }
 
     fn topology(&self) -> &Topology {
@@ -236,7 +251,7 @@ impl GridKv {
             is_ready
         };
         // Each check is a task of its own, so a cancelled wait leaves nothing behind.
-        while !self.on_core(0, look).await? {}
+        while !self.task_on(0, look).await? {}
         Ok(())
     }
 
@@ -255,7 +270,7 @@ impl GridKv {
     /// # Errors
     /// [`Error::Closed`].
     pub async fn cluster_status(&self) -> Result<Option<ClusterView>, Error> {
-        let view = self.on_core(0, |handle| async move { commands::view::gather(handle.core()).await }).await?;
+        let view = self.task_on(0, |handle| async move { commands::view::gather(handle.core()).await }).await?;
         Ok(view.map(|view| self.running.views.publish(view)))
     }
 
@@ -292,7 +307,8 @@ impl GridKv {
         self.get_with(key, Level::Quorum)
     }
 
-    /// Writes a key without an expiry.
+    /// Writes a key without an expiry. On a node that is alone and has no disk, a short write is usually *posted*: it
+    /// takes effect in this thread, without waiting for the core.
     ///
     /// # Errors
     /// As [`GridKv::get`], and [`Error::OutOfMemory`], after which nothing was changed. After [`Error::Closed`],
@@ -300,7 +316,10 @@ impl GridKv {
     pub async fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
         let (key, value) = (key.as_ref(), value.as_ref());
         check_value(value)?;
-        self.write_value(key, value).await
+        match self.post(key, &ShortWrite::Set(value, &SetOptions::new())).await {
+            Ok(_) => Ok(()),
+            Err(_) => self.write_value(key, value).await,
+        }
     }
 
     /// Writes a key with options: a condition, a TTL, or returning the previous value.
@@ -315,9 +334,15 @@ impl GridKv {
     ) -> Result<SetOutcome, Error> {
         let (key, value) = (key.as_ref(), value.as_ref());
         check_value(value)?;
+        let posted =
+            if options.get { Err(CallWishes::NONE) } else { self.post(key, &ShortWrite::Set(value, &options)).await };
+        let wishes = match posted {
+            Ok(applied) => return Ok(SetOutcome { applied: applied != 0, previous: None }),
+            Err(wishes) => wishes,
+        };
         let level = level_word(options.level);
         let args = SetArgs::new(options);
-        let reply = self.run_at(key, &args.words(key, value), level).await?;
+        let reply = self.run_wishing(key, &args.words(key, value), level, wishes).await?;
         args.outcome(reply)
     }
 
@@ -327,7 +352,10 @@ impl GridKv {
     /// As [`GridKv::set`].
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let key = key.as_ref();
-        Ok(self.ask(key, 0, Request::Delete(key)).await?.integer()? != 0)
+        match self.post(key, &ShortWrite::Delete).await {
+            Ok(existed) => Ok(existed != 0),
+            Err(wishes) => Ok(self.ask(key, 0, Request::Delete(key), wishes).await?.integer()? != 0),
+        }
     }
 
     /// Reads a key from as many replicas as `level` says; `docs/CONSISTENCY.md` explains what each level promises.
@@ -343,7 +371,7 @@ impl GridKv {
         }
         match self.cached_value(key, level) {
             CacheLookup::Hit(value) => Ok(value),
-            CacheLookup::Miss { keep } => Box::pin(self.fetch_value(key, level_word(level), keep)).await,
+            CacheLookup::Miss(wishes) => Box::pin(self.fetch_value(key, level_word(level), wishes)).await,
         }
     }
 
@@ -380,7 +408,12 @@ impl GridKv {
     /// As [`GridKv::set`]; [`Error::Reply`] when the value is not a 64-bit integer or the sum does not fit.
     pub async fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error> {
         let key = key.as_ref();
-        self.run(key, &[b"INCRBY", key, by.to_string().as_bytes()]).await?.integer()
+        match self.post(key, &ShortWrite::Add(by, None)).await {
+            Ok(sum) => Ok(sum),
+            Err(wishes) => {
+                self.run_wishing(key, &[b"INCRBY", key, by.to_string().as_bytes()], 0, wishes).await?.integer()
+            }
+        }
     }
 
     /// Adds `by` to the number under the key and returns the sum. An absent counter starts at 0 and expires after
@@ -405,9 +438,13 @@ impl GridKv {
     /// As [`GridKv::incr`].
     pub async fn incr_with_ttl(&self, key: impl AsRef<[u8]>, by: i64, ttl: Duration) -> Result<i64, Error> {
         let key = key.as_ref();
+        let wishes = match self.post(key, &ShortWrite::Add(by, Some(ttl))).await {
+            Ok(sum) => return Ok(sum),
+            Err(wishes) => wishes,
+        };
         let key: &[u8] = &self.names().inner(key);
         let packed = counting(key, by, ttl);
-        counted(self.ask(key, 0, Request::Exec(&packed, Protocol::Resp2)).await?)
+        counted(self.ask(key, 0, Request::Exec(&packed, Protocol::Resp2), wishes).await?)
     }
 
     /// Subtracts `by`; see [`GridKv::incr`].
@@ -416,7 +453,12 @@ impl GridKv {
     /// As [`GridKv::incr`].
     pub async fn decr(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error> {
         let key = key.as_ref();
-        self.run(key, &[b"DECRBY", key, by.to_string().as_bytes()]).await?.integer()
+        match self.post(key, &ShortWrite::Subtract(by)).await {
+            Ok(sum) => Ok(sum),
+            Err(wishes) => {
+                self.run_wishing(key, &[b"DECRBY", key, by.to_string().as_bytes()], 0, wishes).await?.integer()
+            }
+        }
     }
 
     /// Reads many keys: those that the read cache lacks with one message per core, all cores in parallel.
@@ -500,7 +542,7 @@ impl GridKv {
                 core.yield_now().await;
                 core.metrics()
             };
-            cores.push(self.on_core(core, metrics).await?);
+            cores.push(self.task_on(core, metrics).await?);
         }
         Ok(Stats { cores, uptime: self.running.started.elapsed() })
     }
@@ -525,7 +567,7 @@ impl GridKv {
     /// [`Error::Closed`]. [`Error::Unknown`] if a shard has not confirmed it: some keys may be left. [`Error::Reply`]
     /// while other nodes of a leaderless cluster hold copies: nothing is deleted.
     pub async fn clear(&self) -> Result<(), Error> {
-        self.on_core(0, |handle| async move { handle.clear_all().await }).await?
+        self.task_on(0, |handle| async move { handle.clear_all().await }).await?
     }
 
     /// Stops the node: closes its connections and ends every thread. Other clones then return [`Error::Closed`].
@@ -543,9 +585,11 @@ impl GridKv {
         // Joining blocks, so a separate thread does it.
         let (done, ended) = oneshot::channel();
         std::thread::spawn(move || {
-            let _ = done.send(running.join());
+            let ended = running.join();
+            drop(running);
+            let _ = done.send(ended);
         });
-        let ended = ended.await;
+        let ended = self.answer(ended).await;
         cache::forget_stopped();
         ended.map_err(|_| Error::Closed)?
     }
@@ -575,10 +619,19 @@ impl GridKv {
         Fut: Future<Output = T> + 'static,
         T: Send + 'static,
     {
+        self.task_on(core, from_outside(work)).await
+    }
+
+    /// As [`GridKv::on_core`], for this crate's own code.
+    pub(crate) async fn task_on<Fut: Future<Output: Send> + 'static>(
+        &self,
+        core: usize,
+        work: impl FnOnce(CoreHandle) -> Fut + Send + 'static,
+    ) -> Result<Fut::Output, Error> {
         if core >= self.cores() {
             return Err(Error::NoSuchCore { core, cores: self.cores() });
         }
-        self.begin_on(core, work).await?.await.map_err(|_| Error::Closed)?
+        self.answer(self.begin_on(core, work).await?).await.map_err(|_| Error::Closed)?
     }
 
     /// Runs `work` on every core at once. Returns the results in core order.
@@ -593,11 +646,11 @@ impl GridKv {
     {
         let mut pending = Vec::new();
         for core in 0..self.cores() {
-            pending.push(self.begin_on(core, work.clone()).await?);
+            pending.push(self.begin_on(core, from_outside(work.clone())).await?);
         }
         let mut results = Vec::with_capacity(pending.len());
         for result in pending {
-            results.push(result.await.map_err(|_| Error::Closed)??);
+            results.push(self.answer(result).await.map_err(|_| Error::Closed)??);
         }
         Ok(results)
     }
@@ -622,22 +675,23 @@ impl GridKv {
         core: usize,
         f: impl FnOnce(&CoreHandle) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.on_core(core, move |handle| async move { f(&handle) }).await
+        self.task_on(core, move |handle| async move { f(&handle) }).await
     }
 
     /// Runs one command of the command table on the owner of `key`.
     fn run(&self, key: &[u8], args: &[&[u8]]) -> impl Future<Output = Result<OwnedReply, Error>> + use<'_> {
-        self.run_at(key, args, 0)
+        self.run_wishing(key, args, 0, CallWishes::NONE)
     }
 
     /// As [`GridKv::run`], with a consistency level in the encoding of a frame head.
-    fn run_at(
+    fn run_wishing(
         &self,
         key: &[u8],
         args: &[&[u8]],
         level: u32,
+        wishes: CallWishes,
     ) -> impl Future<Output = Result<OwnedReply, Error>> + use<'_> {
-        self.ask(key, level, Request::Command(spec_of(args), args, None))
+        self.ask(key, level, Request::Command(spec_of(args), args, None), wishes)
     }
 
     /// Sends one request to the core that owns `key`. The future waits for the reply; poll it at once.
@@ -647,21 +701,22 @@ impl GridKv {
         key: &[u8],
         level: u32,
         request: Request<'_>,
+        wishes: CallWishes,
     ) -> impl Future<Output = Result<OwnedReply, Error>> + use<'_> {
         let mut hop = match self.names().differ_in(key, &request) {
-            true => self.hop_renamed(key, level, request),
-            false => self.hop(self.locate(key), level, &request, false),
+            true => self.hop_renamed(key, level, request, wishes),
+            false => self.hop(self.locate(key), level, &request, wishes),
         };
         poll_fn(move |cx| Pin::new(&mut hop).poll(cx).map_ok(|(reply, _)| reply))
     }
 
     /// For keys whose inner key differs.
     #[cold]
-    fn hop_renamed(&self, key: &[u8], level: u32, request: Request<'_>) -> Hop<'_> {
+    fn hop_renamed(&self, key: &[u8], level: u32, request: Request<'_>, wishes: CallWishes) -> Hop<'_> {
         let names = self.names();
         let (key, args) = (names.inner(key), names.inner_arguments(&request));
         let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
-        self.hop(self.locate(&key), level, &renamed(request, &key, &args), false)
+        self.hop(self.locate(&key), level, &renamed(request, &key, &args), wishes)
     }
 
     fn group<'k>(

@@ -81,14 +81,14 @@ impl Scan {
             };
             let mut page = match db.call(core, own).await? {
                 Some(page) => page,
-                None => db.on_core(core, move |core| page_of_cluster(core, from, prefix, values)).await??,
+                None => db.task_on(core, move |core| page_of_cluster(core, from, prefix, values)).await??,
             };
             let (is_last, level) = (page.next.is_none(), if page.is_of_cluster { Level::Quorum } else { Level::One });
             let mut again = None;
             if is_last || db.topology().owners.layout_version() > 0 {
                 let after =
                     move |core: CoreHandle| async move { walks::after_step(core.core(), mark, is_last, level).await };
-                again = db.on_core(core, after).await?.map_err(|why| Error::from_reply(why.as_bytes()))?;
+                again = db.task_on(core, after).await?.map_err(|why| Error::from_reply(why.as_bytes()))?;
                 page.next = again.map_or(page.next, |_| Some(KeyHash::MIN));
             }
             Ok((if page.lacks_values { with_values(&db, page).await? } else { page }, again.unwrap_or(mark)))

@@ -15,6 +15,7 @@ use gridkv_net::resp::Protocol;
 use super::collections::{CollectionCall, ReplyReader};
 use super::{call, check_key};
 use crate::cluster::requests::level_word;
+use crate::data::calls::CallWishes;
 use crate::{Blocking, CommandReply, Error, GridKv, Level};
 
 /// As for a connection.
@@ -97,8 +98,12 @@ impl TransactionBuilder {
                 return Err(Error::Reply(format!("ERR a transaction may watch {MOST_WATCHED} keys")));
             }
             let located = self.db.locate(&key);
-            let version =
-                self.db.hop(located, level_word(self.level), &Request::Version(&key), false).await?.0.value()?;
+            let version = self
+                .db
+                .hop(located, level_word(self.level), &Request::Version(&key), CallWishes::NONE)
+                .await?
+                .0
+                .value()?;
             let (hash, state) = (located.1, WatchedState::from_bytes(&version.unwrap_or_default()));
             self.watched.push(Watched { key, hash, state });
             Ok(self)
@@ -166,7 +171,10 @@ impl TransactionBuilder {
             let reply = match (db.topology().owners.plan_transaction(db.sharing(), &queue, &watched, false), first) {
                 (Err(_), _) => return Err(Error::CrossShard),
                 (Ok(TransactionPlan::Owner(_)), Some(first)) => {
-                    db.hop(first, level_word(level), &Request::Exec(&packed, Protocol::Resp2), false).await?.0.bytes
+                    db.hop(first, level_word(level), &Request::Exec(&packed, Protocol::Resp2), CallWishes::NONE)
+                        .await?
+                        .0
+                        .bytes
                 }
                 _ => {
                     let home = first.map_or(0, |(core, ..)| core.index());

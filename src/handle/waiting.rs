@@ -152,6 +152,21 @@ pub(super) fn on_call(may_spin: bool) -> (CallNumber, CallerWait) {
     (number, if may_spin && !crate::cores::on_core() { wait } else { CallerWait::Park })
 }
 
+/// Whether this thread may sleep for a moment, in a node with this time to spin.
+pub(super) fn may_nap(spin: Duration) -> bool {
+    !spin.is_zero() && !crate::cores::on_core()
+}
+
+/// Passes a poll on. Unless tasks `may_park`, the task stays ready, so its runtime never looks idle.
+#[inline]
+pub(super) fn keep_ready<T>(polled: Poll<T>, may_park: bool, cx: &Context<'_>) -> Poll<T> {
+    if polled.is_ready() || may_park || crate::cores::on_core() {
+        return polled;
+    }
+    std::thread::yield_now();
+    yield_task(cx)
+}
+
 #[inline]
 pub(super) fn on_reply(call: CallNumber) {
     with_habit(|habit| habit.on_reply(call));

@@ -20,6 +20,7 @@
 pub(crate) mod commands;
 mod error_codes;
 pub(crate) mod latency;
+mod posts;
 pub(crate) mod rates;
 mod read_cache;
 mod report;
@@ -44,6 +45,7 @@ use commands::{Commands, place};
 pub use commands::{MEAN_INTERVAL, TIME_CLASSES};
 use error_codes::{ErrorCodes, LONGEST_CODE};
 pub use gridkv_engine::hot::HotKey;
+pub use posts::ShutReason;
 use rates::Rates;
 pub use rates::Traffic;
 pub use read_cache::ReadCacheStats;
@@ -122,6 +124,10 @@ pub struct CoreMetrics {
     pub hops_served: u64,
     /// Requests served for foreign threads.
     pub foreign: u64,
+    /// Writes that foreign threads have posted, instead of waiting for this core.
+    pub posted: u64,
+    /// Why the core takes no posted writes, or has not taken the last write that way. In a sum it is that of any core.
+    pub shut_for: Option<ShutReason>,
     /// Reads of this core's keys in the caches of foreign threads.
     pub read_cache: ReadCacheStats,
     /// The data on disk.
@@ -442,6 +448,7 @@ impl CoreMetrics {
         self.disk.log.longest_append = self.disk.log.longest_append.max(other.disk.log.longest_append);
         self.batch_sizes.add(&other.batch_sizes);
         self.table_bytes += other.table_bytes;
+        self.shut_for = self.shut_for.or(other.shut_for);
         self.spanning_microseconds += other.spanning_microseconds;
         for number in &NUMBERS {
             (number.add)(self, (number.get)(other));
@@ -616,7 +623,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 61] = [
+static NUMBERS: [Number<CoreMetrics>; 62] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -653,6 +660,7 @@ static NUMBERS: [Number<CoreMetrics>; 61] = [
     number!(Counter "hops_total" "Requests that other cores of this node answered.", hops),
     number!(Counter "hops_served_total" "Requests served for other cores of this node.", hops_served),
     number!(Counter "foreign_requests_total" "Requests served for threads of the application.", foreign),
+    number!(Counter "posted_writes_total" "Writes that threads of the application did without waiting for a core.", posted),
     number!(Counter "read_cache_hits_total" "Reads that threads of the application answered from their caches.",
         read_cache.hits),
     number!(Counter "read_cache_misses_total" "Reads that missed those caches.", read_cache.misses),
@@ -703,6 +711,12 @@ pub(crate) fn page(node: &NodeMetrics) -> MetricsPage {
     if let Some(oldest) = cores.iter().filter(|core| core.disk.kept).map(|core| core.disk.last_snapshot).min() {
         let help = "The last time at which every core had a snapshot; without one, the node's start.";
         page.single("gridkv_last_snapshot_timestamp_seconds", MetricKind::Gauge, help, oldest / 1000);
+    }
+    let help = "Cores that take no posted writes of the application, by reason.";
+    page.family("gridkv_shut_cores", "gauge", help);
+    for reason in ShutReason::ALL {
+        let shut = cores.iter().filter(|core| core.shut_for == Some(reason)).count();
+        page.sample("gridkv_shut_cores", &[("reason", reason.name())], shut);
     }
     let help = "Deprecated, always 0: there are no change logs.";
     page.both("change_log_entries", "gauge", help, cores, &total, |page, name, labels, _| page.sample(name, labels, 0));

@@ -181,6 +181,9 @@ fn open_transport(connections: &mut Connections, config: &Config, peer: SocketAd
 }
 
 fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
+    if start.config.is_whole_process || start.config.has_outside_code() {
+        crate::executor::allow_plain_wakers();
+    }
     let backend: Box<dyn Backend> = start.config.new_backend(&start.store)?;
     let mut store = Store::new(start.store.clone(), backend);
     store.set_together(start.topology.owners.together.clone());
@@ -259,7 +262,8 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
             unfinished: 0,
             replies: Vec::new(),
             hot: Default::default(),
-            fresh: GatedQueue::default(),
+            unshared: GatedQueue::default(),
+            clock: start.topology.clock.clone(),
             now: unix_ms(),
             settings: Settings::new(&start.config, start.facts),
             logs: CallLogs::new(start.id.index(), start.topology.cores()),
@@ -286,6 +290,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         inbox: start.inbox,
         signal: start.signal,
         calls: Cell::new(None),
+        keeper: RefCell::default(),
         sleeper: CoreSleep::new(woken_by),
         asleep: Cell::new(false),
         tasks: Cell::new(0),

@@ -89,8 +89,8 @@ pub(crate) struct RunningNode {
     pub(crate) ended: flume::Receiver<()>,
     /// The keys, if they come from files. No core locks them.
     keys: Option<Arc<Mutex<NodeKeys>>>,
-    /// Taken by the first caller that joins. Only the control path locks it, never a core.
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    /// The threads that nobody has joined, and whether another one has panicked. No core locks it.
+    threads: Mutex<(Vec<JoinHandle<()>>, bool)>,
     /// What keeps others from the node's addresses, until its cores have ended.
     addresses: Mutex<(Vec<PortClaim>, Option<Arc<LocalSocket>>)>,
 }
@@ -103,13 +103,10 @@ impl RunningNode {
 
     /// Waits until every core's thread has ended.
     pub(crate) fn join(&self) -> Result<(), Error> {
-        let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(|e| e.into_inner()));
-        let mut result = Ok(());
-        for thread in threads {
-            if thread.join().is_err() {
-                result = Err(Error::Panicked);
-            }
-        }
+        // A second caller waits for the lock.
+        let (threads, has_panicked) = &mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        threads.drain(..).for_each(|thread| *has_panicked |= thread.join().is_err());
+        let result = if *has_panicked { Err(Error::Panicked) } else { Ok(()) };
         *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = Default::default();
         match self.topology.lifecycle.failure() {
             Some(why) => result.and(Err(Error::Failed(why))),
@@ -223,9 +220,11 @@ pub(crate) fn start_once(
     let mut topology = Topology::new(keyspace, inboxes.into_boxed_slice(), member.is_some());
     topology.owners.together = together;
     topology.owners.set_splits(config.limits.split_commands);
-    let sequences = SequenceLanes::build(&signals, crate::clock::unix_ms);
+    let clock = topology.clock.clone();
+    let sequences = SequenceLanes::build(&signals, move || clock.now_ms());
     let read_cache = read_cache.unwrap_or_else(|| read_cache::default_bytes(config.max_memory));
-    topology.read_cache = ReadCache::new(read_cache, cpus.len(), keyspace.shards).map(Arc::new);
+    topology.read_cache =
+        ReadCache::new(read_cache, cpus.len(), keyspace.shards).map(|cache| Arc::new(cache.with_lanes(&config)));
     topology.bells = sequences.iter().map(|lanes| lanes.bell.clone()).collect();
     let topology = Arc::new(topology);
     let config = Arc::new(config);
@@ -251,7 +250,7 @@ pub(crate) fn start_once(
         views: ViewPublisher::default(),
         ended,
         keys: None,
-        threads: Mutex::new(Vec::new()),
+        threads: Mutex::default(),
         addresses: Mutex::new((patience.into_claims(), local.clone())),
     };
 
@@ -303,21 +302,21 @@ pub(crate) fn start_once(
         let alive = Alive { topology: topology.clone(), core: start.id, _alive: alive.clone() };
         pulses.push(thread.pulse.clone());
         let thread = launch::start_core(thread, start, ready.clone(), alive);
-        running.threads.get_mut().unwrap_or_else(|e| e.into_inner()).push(thread);
+        running.threads.get_mut().unwrap_or_else(|e| e.into_inner()).0.push(thread);
     }
     drop((ready, alive));
     let (ended, busy) = (running.ended.clone(), running.topology.busy.clone());
     let watch = thread::Builder::new().name(format!("{}-watch", config.thread_name));
     let watch =
         watch.spawn(move || watch::watch(&pulses, &busy, &ended)).map_err(|e| Error::os("starting a thread", e))?;
-    running.threads.get_mut().unwrap_or_else(PoisonError::into_inner).push(watch);
+    running.threads.get_mut().unwrap_or_else(PoisonError::into_inner).0.push(watch);
     if keys.has_files() {
         let (topology, ended) = (running.topology.clone(), running.ended.clone());
         let keys = running.keys.insert(Arc::new(Mutex::new(keys))).clone();
         let watch = thread::Builder::new().name(format!("{}-keys", config.thread_name));
         let watch = watch.spawn(move || NodeKeys::watch(&keys, &topology, &ended));
         let watch = watch.map_err(|e| Error::os("starting a thread", e))?;
-        running.threads.get_mut().unwrap_or_else(PoisonError::into_inner).push(watch);
+        running.threads.get_mut().unwrap_or_else(PoisonError::into_inner).0.push(watch);
     }
     for _ in &cpus {
         match verdicts.recv() {

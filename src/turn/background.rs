@@ -101,7 +101,7 @@ impl BackgroundWork {
         }
         let is_new = std::mem::replace(&mut self.activity, activity(core)) != self.activity;
         let state = &mut *core.state.borrow_mut();
-        let rests = !is_new && !state.store.may_expire_by(unix_ms() + REST_MS);
+        let rests = !is_new && !state.store.may_expire_by(state.clock.now_ms() + REST_MS);
         if rests && self.rests_until.is_some() {
             state.mesh.free_buffers();
         }
@@ -134,7 +134,7 @@ fn next_rest(started: Instant, now: Instant) -> Instant {
 /// A number that changes when a client, a sibling or a thread asks this core for anything.
 fn activity(core: &Core) -> u64 {
     let metrics = &core.state.borrow().metrics;
-    metrics.bytes_in + metrics.bytes_out + metrics.hops_served + metrics.foreign + core.visits.get()
+    metrics.bytes_in + metrics.bytes_out + metrics.hops_served + metrics.foreign + metrics.posted + core.visits.get()
 }
 
 /// Whether the core must not rest, although nobody asks it: tasks or other nodes may change its data, its disk has
@@ -276,12 +276,12 @@ fn close_clients(core: &CoreRc, served: Duration) {
     };
     let patience = (!timeout.is_zero()).then(|| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
     if let Some(connections) = &mut *core.connections.borrow_mut()
-        && connections.kill_idle(unix_ms(), patience)
-            | connections.close_refused(unix_ms())
-            | connections.close_greedy(unix_ms(), served.as_millis() as u64)
-            | connections.close_slow_readers(unix_ms())
+        && connections.kill_idle(core.topology.clock.now_ms(), patience)
+            | connections.close_refused(core.topology.clock.now_ms())
+            | connections.close_greedy(core.topology.clock.now_ms(), served.as_millis() as u64)
+            | connections.close_slow_readers(core.topology.clock.now_ms())
             | connections.close_revoked()
-            | connections.close_strangers(unix_ms(), need_login)
+            | connections.close_strangers(core.topology.clock.now_ms(), need_login)
     {
         core.kick();
     }

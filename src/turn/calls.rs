@@ -8,8 +8,9 @@
 use std::rc::Rc;
 
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::posts::{PostBoard, PostBug};
 use gridkv_engine::store::KeyStamp;
-use gridkv_net::frame::{Batch, FrameKind, Mark};
+use gridkv_net::frame::{Batch, Frame, FrameKind, Mark};
 
 use crate::cores::Core;
 use crate::cores::lanes::{LaneCall, LaneWork, TakenCalls};
@@ -46,8 +47,9 @@ fn prefetch(state: &CoreState, window: &[LaneCall]) {
 }
 
 impl Core {
-    /// Serves calls that are due, as many as a turn takes.
-    pub(super) fn serve_calls(self: &Rc<Self>, TakenCalls { arrived, due, answered, spare, .. }: &mut TakenCalls) {
+    /// Serves calls that are due, as many as a turn takes. While a board is `open`, each must be for one key.
+    pub(super) fn serve_calls(self: &Rc<Self>, taken: &mut TakenCalls, open: Option<&PostBoard>) {
+        let TakenCalls { arrived, due, answered, spare, .. } = taken;
         let mut calls = arrived.drain(..CALLS_PER_TURN.min(*due));
         *due -= calls.len();
         while let Some(window) = calls.as_slice().chunks(WINDOW).next() {
@@ -57,13 +59,35 @@ impl Core {
                 if !matches!(call.work, LaneWork::Single(..)) {
                     answered.drain(..).for_each(ReplyTo::send_loaded);
                 }
-                match call.work {
-                    LaneWork::Single(call, ..) | LaneWork::Group(call) => answered.extend(self.serve_call(call, spare)),
-                    LaneWork::Run(run) => self.visit(run),
+                match (call.work, open) {
+                    (LaneWork::Single(call, hash, _), Some(board)) => {
+                        answered.extend(self.with_stripe(board, hash, || self.serve_call(call, spare)));
+                    }
+                    (LaneWork::Single(call, ..) | LaneWork::Group(call), _) => {
+                        answered.extend(self.serve_call(call, spare));
+                    }
+                    (LaneWork::Run(run), _) => self.visit(run),
                 }
             }
             answered.drain(..).for_each(ReplyTo::send_loaded);
         }
+        drop(calls);
+        if arrived.is_empty() && self.state.borrow().cold.is_empty() {
+            self.topology.inboxes[self.id.index()].lanes.on_served();
+        }
+    }
+
+    /// Does work on one key of an open core, with all its posted writes applied, and none coming in between.
+    fn with_stripe<T>(&self, board: &PostBoard, hash: KeyHash, work: impl FnOnce() -> T) -> T {
+        self.keeper.borrow_mut().take(board, hash, &mut *self.state.borrow_mut());
+        if board.has(PostBug::CallOnlyDrains) {
+            self.keeper.borrow_mut().release(board, hash);
+            board.pause();
+            return work();
+        }
+        let done = work();
+        self.keeper.borrow_mut().release(board, hash);
+        done
     }
 
     /// Returns the call with its replies, unless it has to wait. `spare` is empty before and after.
@@ -89,10 +113,15 @@ impl Core {
             state.cold.keep_all(&mut state.store, call.take_frames(), ReplyWay::Thread(call));
             return None;
         }
-        match requests.frames().next() {
-            Some(Ok(frame)) if requests.len() == 1 && matches!(frame.kind, FrameKind::Get | FrameKind::Set) => {
-                serve::one(&mut state.serving(None), &frame, &mut Vec::new(), spare);
-                self.refresh(state, &frame);
+        let single = requests.frames().next().and_then(Result::ok).filter(|_| requests.len() == 1);
+        // A write removes the copy of its key, and threads would miss that.
+        let is_shared = |frame: &&Frame<'_>| {
+            self.board().is_some_and(|board| call.wants_copy() || board.has_copy(KeyHash(frame.head.hash)))
+        };
+        let shared = single.as_ref().filter(is_shared);
+        match &single {
+            Some(frame) if matches!(frame.kind, FrameKind::Get | FrameKind::Set) => {
+                serve::one(&mut state.serving(None), frame, &mut Vec::new(), spare);
             }
             _ => {
                 requests.prefetch(requests.bytes().len());
@@ -101,6 +130,7 @@ impl Core {
                 serve::batch(&mut state.serving(None), requests, Mark::default(), usize::MAX, spare);
             }
         }
+        shared.into_iter().for_each(|frame| self.share_key_of(state, frame));
         call.stamp_written(|hash, key, value| stamp_if_stored(state, hash, key, value));
         call.load(spare);
         if state.gate.may_shut() {

@@ -5,7 +5,6 @@
 use std::rc::Rc;
 
 use super::{control, peers};
-use crate::clock::unix_ms;
 use crate::cores::Core;
 use crate::cores::inbox::{CoreMessage, Listen};
 use crate::cores::lanes::TakenCalls;
@@ -55,7 +54,7 @@ impl Core {
         self.stopping.set(self.topology.lifecycle.is_stopping());
         if !has_read_clock {
             // A thread asks because its cached value has expired: an old time would bring that value back.
-            self.state.borrow_mut().now = unix_ms();
+            self.state.borrow_mut().now = self.topology.clock.now_ms();
         }
         // A task that was spawned with glommio directly has left them.
         self.met.borrow_mut().clear();
@@ -63,7 +62,7 @@ impl Core {
             self.state.borrow_mut().blocked.push(work);
         }
         self.take_shares(NewParts::Welcome);
-        self.serve_calls(&mut calls);
+        self.serve_calls(&mut calls, None);
         let messages = if calls.due == 0 { calls.messages.min(INBOX_PER_TURN) } else { 0 };
         calls.messages -= messages;
         if calls.messages > 0 || !calls.arrived.is_empty() {

@@ -10,6 +10,8 @@
 //!   └── 7  yield        other tasks run; after some idle turns the core sleeps until its next deadline
 //! ```
 //!
+//! Between two turns, an embedded node's core may be open for posted writes (`posts.rs`).
+//!
 //! Output never shows a change made after step 5. Replies leave only if the log is on disk
 //! ([`crate::data::gate`]); otherwise they wait for a later turn.
 //!
@@ -30,6 +32,7 @@ mod invariants;
 mod messages;
 mod pace;
 pub(crate) mod peers;
+mod posts;
 mod siblings;
 mod slices;
 pub(crate) mod snapshots;
@@ -45,7 +48,6 @@ use gridkv_net::frame::{Batch, Mark};
 use gridkv_net::mesh::WakeWhen;
 
 use crate::clients::connections::{Connections, OwedToClients};
-use crate::clock::unix_ms;
 use crate::cluster::requests::Origin;
 use crate::commands::{self, pages};
 use crate::cores::Core;
@@ -56,6 +58,7 @@ use crate::data::pace::LONG_WORK_SLICE;
 use crate::data::serve::Serving;
 use crate::data::{buffers, serve};
 use crate::executor;
+use crate::turn::posts::PostHistory;
 use crate::turn::spin::SpinHabit;
 use crate::turn::timer::CoreTimer;
 
@@ -83,7 +86,7 @@ impl Core {
     fn turn(self: &Rc<Self>, clock_due: bool) -> bool {
         let mut work = false;
         if clock_due {
-            self.state.borrow_mut().now = unix_ms();
+            self.state.borrow_mut().now = self.topology.clock.now_ms();
         }
         self.follow_layout();
         if let Some(connections) = &mut *self.connections.borrow_mut() {
@@ -191,9 +194,8 @@ impl Core {
         }
         let state = &mut *self.state.borrow_mut();
         let gate = state.gate;
-        if let Some(table) = self.fresh_values() {
-            state.fresh.seal(gate.position());
-            std::iter::from_fn(|| state.fresh.pop(&gate)).for_each(|(hash, fresh)| table.put(hash, fresh));
+        if self.board().is_some() {
+            self.share_logged(state);
         }
         state.foreign.seal(gate.position());
         while let Some((replies, to)) = state.foreign.pop(&gate) {
@@ -302,8 +304,12 @@ impl Core {
 
     /// Whether a turn would find work.
     fn has_work(&self) -> bool {
-        self.is_inbox_due()
-            || self.state.borrow().has_work()
+        self.is_inbox_due() || self.has_own_work()
+    }
+
+    /// The same, apart from its inbox.
+    fn has_own_work(&self) -> bool {
+        self.state.borrow().has_work()
             || self.clustered && self.cluster_part.borrow().as_ref().is_some_and(|it| it.has_work(&self.state.borrow()))
             || self
                 .connections
@@ -324,6 +330,7 @@ impl Core {
         // The reply of a sibling says nothing about the next request, so the wait for it has a habit of its own.
         let mut habits = [habit(self.spin), habit(self.spin)];
         let (mut spin, mut pause) = (self.spin, None::<usize>);
+        let mut posts = PostHistory::default();
         while !self.stopping.get() {
             if timer.is_due(last_look) {
                 timer.on_deadline(&self, last_look);
@@ -333,7 +340,14 @@ impl Core {
                 }
             }
             // Reading the clock costs as much as an idle turn, so idle turns read it only now and then.
-            if self.turn(idle_turns.is_multiple_of(IDLE_TURNS_PER_LOOK)) {
+            let has_worked = self.turn(idle_turns.is_multiple_of(IDLE_TURNS_PER_LOOK));
+            if is_embedded && self.attend_posts(&mut timer, (&mut posts, &mut habits[0]), (has_worked, last_look)) {
+                (idle_turns, worked, has_timed_out, pause, last_look) = (0, true, false, None, Instant::now());
+                last_work = last_look;
+                if executor::is_alone() {
+                    continue;
+                }
+            } else if has_worked {
                 if let Some(kind) = pause.take() {
                     habits[kind].on_pause(last_look.duration_since(last_work));
                 }

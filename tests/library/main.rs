@@ -1,5 +1,7 @@
 //! The crate `gridkv`: nodes in the process of the test.
 
+mod calls;
+mod closed_nodes;
 mod cluster_versions;
 mod command_statistics;
 mod drivers;
@@ -12,7 +14,9 @@ mod hot_keys;
 mod kept;
 mod loads;
 mod loan_model;
+mod locks;
 mod messages;
+mod posts;
 mod read_cache;
 mod read_cache_model;
 mod regrouping;

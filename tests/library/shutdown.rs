@@ -1,13 +1,29 @@
-//! `gridkv-node admin shutdown` in a cluster with an embedded node.
+//! The end of an embedded node: by `close`, or by `gridkv-node admin shutdown` in its cluster.
 
 use futures_lite::future::block_on;
+use gridkv::config::Fsync;
 use gridkv::{Error, GridKv};
 
-use crate::support::{Node, free_peer_address, until};
+use crate::support::{Node, Scratch, free_peer_address, until};
 
 #[track_caller]
 fn assert_says(text: &str, words: &str) {
     assert!(text.contains(words), "{words:?} is missing in:\n{text}");
+}
+
+#[test]
+fn the_directory_is_free_when_either_of_two_closes_has_returned() {
+    let folder = Scratch::new("two-closes");
+    let start = || GridKv::builder().cores("1").unwrap().data(&folder, Fsync::Always).start().unwrap().blocking();
+    for _ in 0..10 {
+        let (db, (tell, told)) = (start(), std::sync::mpsc::channel());
+        db.set_many(&Vec::from_iter((0..2000).map(|key| (key.to_string(), [0; 100])))).unwrap();
+        std::thread::scope(|threads| {
+            (0..2).for_each(|_| _ = threads.spawn(|| tell.send(db.close())));
+            told.recv().unwrap().unwrap();
+            drop(start());
+        });
+    }
 }
 
 #[test]

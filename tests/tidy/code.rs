@@ -239,7 +239,7 @@ const THREAD_LOCALS: &[(&str, &str, &str)] = &[
     ("src/data/calls.rs", "KEPT", "threads of the application reuse parcels without a lock"),
     ("src/data/progress.rs", "PROGRESS", "it tells whether a thread is stuck, whichever code that runs"),
     ("src/executor/agenda.rs", "AGENDA", "a timer gets no context from its executor"),
-    ("src/executor/leftovers.rs", "TASKS", "it drops the tasks that hold a core, so that core cannot own it"),
+    ("src/executor/leftovers.rs", "LEFTOVERS", "it drops the tasks that hold a core, so that core cannot own it"),
     ("src/executor/poll.rs", "CURRENT", "a future finds its executor by its thread"),
     ("src/handle/blocking.rs", "BLOCKS_CORE PARKER", "a blocking call parks the thread of its caller"),
     ("src/handle/cache/thread.rs", "CURRENT OTHERS", "threads share a handle, and each has a read cache"),

@@ -30,7 +30,7 @@ const COPIED_BY_WRITE: usize = 4 << 10;
 
 /// The place of a large collection.
 #[inline]
-pub(super) fn place_of(record: &Record) -> Option<usize> {
+pub(crate) fn place_of(record: &Record) -> Option<usize> {
     match *record.collection_value()? {
         [a, b, c, d, flags] if flags & LARGE != 0 => Some(u32::from_le_bytes([a, b, c, d]) as usize),
         _ => None,

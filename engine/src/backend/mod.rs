@@ -27,6 +27,7 @@ use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::journal::{Journal, JournalChange};
 use crate::record::{Entry, Meta, Record};
 
+pub(crate) use collections::place_of;
 pub(crate) use dispatch::BackendDispatch;
 pub(crate) use editing::{EditSite, FoundEntry};
 pub use memory::InMemory;

@@ -99,6 +99,12 @@ impl CommandId {
     pub const SET: CommandId = CommandId::of("set");
     pub const DEL: CommandId = CommandId::of("del");
     pub const EXEC: CommandId = CommandId::of("exec");
+    #[doc(hidden)]
+    pub const INCRBY: CommandId = CommandId::of("incrby");
+    #[doc(hidden)]
+    pub const DECRBY: CommandId = CommandId::of("decrby");
+    #[doc(hidden)]
+    pub const DELIFEQ: CommandId = CommandId::of("delifeq");
 
     const fn of(name: &str) -> CommandId {
         let mut at = 0;

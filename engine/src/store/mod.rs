@@ -38,6 +38,7 @@
 //! | `ledger.rs` | which keys a transaction over several shards has locked |
 //! | `flushing.rs` | which keys a flush that is decided has yet to delete |
 //! | `permits.rs` | whether a value that an application is loading may still be stored |
+//! | `posts.rs` | whether there is room for writes that other threads post |
 //! | `present.rs` | the copies of entries that the change feed gets |
 //! | `stamps.rs`, `uses.rs` | how long a read stays true in a cache, and how reads from there count |
 //! | `counters.rs` | what the statistics show |
@@ -71,6 +72,7 @@ mod pages;
 mod permits;
 mod pins;
 mod pool;
+mod posts;
 mod present;
 mod recorder;
 mod recording;

@@ -55,7 +55,6 @@ struct MemberLane {
 }
 
 /// One core's lanes to and from all cores, also itself.
-#[derive(Debug)]
 pub struct SequenceLanes {
     /// The node's counter.
     pub sequencer: Sequencer,
@@ -63,18 +62,24 @@ pub struct SequenceLanes {
     pub bell: Arc<SequenceBell>,
     /// Wake-ups that it has caused; its owner takes them.
     pub wakes: u32,
-    clock: fn() -> Millis,
+    clock: Arc<dyn Fn() -> Millis + Send + Sync>,
     outgoing: Vec<MemberLane>,
     incoming: Vec<Consumer<Arc<SequencedBatch>>>,
 }
 
+impl std::fmt::Debug for SequenceLanes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SequenceLanes").field("bell", &self.bell).finish_non_exhaustive()
+    }
+}
+
 impl SequenceLanes {
     /// The lanes of the cores that have these signals, in their order. The `clock` gives unix milliseconds.
-    pub fn build(signals: &[Arc<Signal>], clock: fn() -> Millis) -> Vec<SequenceLanes> {
-        let sequencer = Sequencer::default();
+    pub fn build(signals: &[Arc<Signal>], clock: impl Fn() -> Millis + Send + Sync + 'static) -> Vec<SequenceLanes> {
+        let (sequencer, clock) = (Sequencer::default(), Arc::new(clock));
         let end = |_| {
             let (bell, outgoing, incoming) = Default::default();
-            SequenceLanes { sequencer: sequencer.clone(), bell, wakes: 0, clock, outgoing, incoming }
+            SequenceLanes { sequencer: sequencer.clone(), bell, wakes: 0, clock: clock.clone(), outgoing, incoming }
         };
         let mut ends = Vec::from_iter(signals.iter().map(end));
         for from in 0..ends.len() {

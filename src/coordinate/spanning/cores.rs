@@ -29,7 +29,6 @@ use gridkv_net::request::packed::Transaction;
 
 use super::checks::FullPlace;
 use super::lines;
-use crate::clock::unix_ms;
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
 use crate::cores::gather::{STOPPING, begin_on_core, on_core};
@@ -329,7 +328,7 @@ impl<'a> CoreTransaction<'a> {
         let members = all.as_ref().or(Some(writers).filter(|it| it.len() > 1)).filter(|_| is_kept);
         let closing = members.map(|_| topology.log_closing.take());
         (!closing.as_ref().is_some_and(|is_closing| **is_closing)).then_some(()).ok_or(Undecided::Stopping)?;
-        let (mut fate, time) = (owner.fate(), unix_ms());
+        let (mut fate, time) = (owner.fate(), topology.clock.now_ms());
         let is_valid = *fate == TryFate::Open && time < owner.valid_until.load(Ordering::Relaxed);
         is_valid.then_some(()).ok_or(Undecided::Overruled)?;
         if owner.is_put_off() {

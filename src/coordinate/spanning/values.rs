@@ -38,7 +38,7 @@ use super::guesses::{elements_of, next_names};
 use super::lines::{CoreLines, TurnInLines};
 use super::ticket::SpanningTicket;
 use super::{LineKeys, TxnPlaces, WorkResults, joining, loans, note_use, refusal, without_commit};
-use crate::clock::{random_seed, unix_us};
+use crate::clock::random_seed;
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
 use crate::data::atomic::distant::StepTerms;
@@ -318,7 +318,8 @@ impl<'a> LentWork<'a> {
             let (results, changed, took) = self.run_once().await?;
             (self.runs, self.spent) = (self.runs + 1, self.spent + took);
             // A key that the run has fetched may have been gone, while one with the same deadline was still there.
-            let is_torn = self.lent.keys() > known && self.lent.has_deadline_in(self.now + 1..=unix_us() / 1000);
+            let is_torn =
+                self.lent.keys() > known && self.lent.has_deadline_in(self.now + 1..=self.core.topology.clock.now_ms());
             if !self.lent.is_doomed() && !is_torn {
                 return Ok((results, changed, took));
             } else if self.runs > FIXED_FROM && self.spent >= limit {
@@ -346,7 +347,7 @@ impl<'a> LentWork<'a> {
 
     /// Runs the works once. Returns their results, the changed keys, and the time of the run.
     async fn run_once(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
-        let now_us = unix_us();
+        let now_us = self.core.topology.clock.now_us();
         let now = self.clock.time().unwrap_or(now_us / 1000);
         // A key that is locked later may be gone, so one with the same deadline must end, too.
         let is_early = self.runs <= FIXED_FROM && !self.lent.distant.has_answers();

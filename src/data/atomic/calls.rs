@@ -244,7 +244,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             },
             "time" => match &self.reach.span {
                 KeySpan::Lent(lent) => clock::write_micros(lent.time_us(), out),
-                _ => clock::write_time(out),
+                _ => clock::write_micros(clock::unix_us().max(1000 * self.reach.own.runner.now), out),
             },
             "cluster|keyslot" => {
                 out.integer(slot_of_inner(&self.reach.together.inner(self.database, args[2])).into());

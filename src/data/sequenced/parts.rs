@@ -18,7 +18,6 @@ use gridkv_net::sequence::{ALL_RUNS, RunRefusal};
 
 use super::costs::{self, MOST_REPLY_BYTES, RunSpending};
 use super::{HeldPart, PartOfRun, first_of, frames_of};
-use crate::clock::unix_ms;
 use crate::data::replies::{FrameReply, ReplySink};
 use crate::data::run::{CallSender, ShortRunner, inject_fault};
 use crate::data::serve::{self, Serving};
@@ -100,7 +99,7 @@ enum RunRoom {
 impl CoreState {
     /// Advances the time of a core that cannot catch up now, unless a part with an earlier time may be waiting.
     pub(crate) fn read_clock(&mut self) {
-        let now = unix_ms();
+        let now = self.clock.now_ms();
         if !self.sequence.lanes.bell.is_behind() {
             self.now = now;
         }
@@ -110,7 +109,7 @@ impl CoreState {
     pub(crate) fn run_sequenced(&mut self, number: u64, part: HeldPart, may_read: bool) {
         let HeldPart { batch, here, promised, ticket, reserved, .. } = part;
         drop::<Reservation>(reserved);
-        let (home, vetoed, time) = (batch.home, batch.ballot.refused(), batch.ballot.time(unix_ms));
+        let (home, vetoed, time) = (batch.home, batch.ballot.refused(), batch.ballot.time(|| self.clock.now_ms()));
         let later = std::mem::replace(&mut self.now, time).max(time);
         let mut replies = std::mem::take(self.replies_to(home));
         self.store.keep_unsplit(true);

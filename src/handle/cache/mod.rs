@@ -13,40 +13,50 @@
 //! A thread that sets a key which it also reads keeps the value, and saves the miss that would follow. For that the
 //! owner stamps and reads the key after the write, as for a `get`, and gives the stamp only if it finds that value.
 //!
+//! Before all that, a thread looks at its core's [board](gridkv_engine::posts), which has the posted writes and the
+//! shared copies of keys that change.
+//!
 //! A core that cannot count all changes gives no stamps: its cluster is leaderless, or its backend may change by
 //! itself. Under the replicated log it counts them as they reach it, which serves only reads that may be old or have
 //! a read lease ([`crate::data::lease`]).
 
 mod entries;
+mod posts;
 mod thread;
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use gridkv_engine::hash::KeyHash;
+use gridkv_engine::posts::MOST_POSTED;
 use gridkv_engine::store::KeyStamp;
 use gridkv_net::frame::{Batch, FrameHead, Frames, ReplyStatus};
+use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 
-use crate::clock::{lease_ms, unix_ms};
+use crate::clock::lease_ms;
 use crate::cluster::Level;
+use crate::cores::lanes::UnservedMark;
+use crate::data::calls::CallWishes;
 use crate::data::read_cache::holds;
 use crate::data::replies::OwnedReply;
 use crate::data::values::Values;
 use crate::data::{LOCAL, buffers};
 use crate::handle::hop::{GroupPart, OwnedKey, batch_for};
+use crate::handle::writes::ShortWrite;
 use crate::handle::{check_key, spec_of, waiting};
 use crate::{Error, GridKv};
-use entries::{CachedEntry, KeyKnowledge, KeyRead};
-use thread::ReadNeed;
+use entries::{KeyKnowledge, KeyRead};
+use posts::PostTry;
 pub(super) use thread::{CacheLookup, forget_stopped};
+use thread::{CachedRead, LOOKS_AT_BOARD, ReadNeed, SPINS_PER_LOOK};
 
 /// A longer value is not kept when it is written: the owner would take too long to compare it.
 const LONGEST_WRITTEN: usize = 1024;
 
-#[inline(always)]
-fn value_of(entry: &CachedEntry) -> Option<Bytes> {
-    (entry.known() != KeyKnowledge::Absent).then(|| entry.value())
-}
+/// A thread whose lane is full sleeps so often at most, and then sends an ordinary call.
+const NAPS_FOR_ROOM: usize = 3;
+const NAP_FOR_ROOM: Duration = Duration::from_micros(100);
 
 fn knowledge(value: Option<&[u8]>) -> KeyKnowledge<&[u8]> {
     value.map_or(KeyKnowledge::Absent, KeyKnowledge::Value)
@@ -54,18 +64,18 @@ fn knowledge(value: Option<&[u8]>) -> KeyKnowledge<&[u8]> {
 
 impl GridKv {
     #[inline(always)]
-    fn look<T>(&self, key: &[u8], need: ReadNeed, take: impl FnOnce(&CachedEntry) -> T) -> CacheLookup<T> {
+    fn look<T>(&self, key: &[u8], need: ReadNeed, take: impl Fn(CachedRead<'_>) -> T) -> CacheLookup<T> {
         self.look_at(key, (need, Level::Quorum), take)
     }
 
     #[inline(always)]
-    fn look_at<T>(&self, key: &[u8], need: (ReadNeed, Level), take: impl FnOnce(&CachedEntry) -> T) -> CacheLookup<T> {
+    fn look_at<T>(&self, key: &[u8], need: (ReadNeed, Level), take: impl Fn(CachedRead<'_>) -> T) -> CacheLookup<T> {
         let found = thread::with(
             &self.running,
             #[inline(always)]
             |cache| cache.look(&self.running, key, need, take),
         );
-        found.unwrap_or(CacheLookup::Miss { keep: false })
+        found.unwrap_or(CacheLookup::Miss(CallWishes::NONE))
     }
 
     fn keep(&self, (core, hash, key): OwnedKey<'_>, stamp: Option<KeyStamp>, known: KeyKnowledge<&[u8]>) {
@@ -82,26 +92,78 @@ impl GridKv {
     /// The value of a key, if this thread has it. No future, so that a hit pays for none.
     #[inline]
     pub(super) fn cached_value(&self, key: &[u8], level: Level) -> CacheLookup<Option<Bytes>> {
-        self.look_at(&self.names().inner(key), (ReadNeed::Value, level), value_of)
+        self.look_at(
+            &self.names().inner(key),
+            (ReadNeed::Value, level),
+            #[inline(always)]
+            |read| read.value(),
+        )
     }
 
     /// Asks for a value after a miss, at a consistency level in the encoding of a frame head.
-    pub(super) async fn fetch_value(&self, key: &[u8], level: u32, keep: bool) -> Result<Option<Bytes>, Error> {
+    pub(super) async fn fetch_value(&self, key: &[u8], level: u32, wishes: CallWishes) -> Result<Option<Bytes>, Error> {
         let key = self.names().inner(key);
         let key = self.locate(&key);
-        let (reply, stamp) = self.hop(key, level, &Request::Get(key.2), keep).await?;
+        let (reply, stamp) = self.hop(key, level, &Request::Get(key.2), wishes).await?;
         let value = reply.value()?;
         self.keep(key, stamp, knowledge(value.as_deref()));
         Ok(value)
+    }
+
+    /// Posts a write, and returns its result. Otherwise it returns the wishes for the call that must do it.
+    #[inline(always)]
+    pub(super) async fn post(&self, key: &[u8], write: &ShortWrite<'_>) -> Result<i64, CallWishes> {
+        let result = self.try_to_post(key, write)?;
+        waiting::give_way(1).await;
+        Ok(result)
+    }
+
+    fn try_to_post(&self, key: &[u8], write: &ShortWrite<'_>) -> Result<i64, CallWishes> {
+        let is_short = key.len() + write.value().len() <= MOST_POSTED;
+        #[cfg(feature = "fault-injection")]
+        let is_short = is_short && ![key, write.value()].iter().any(|it| it.starts_with(crate::fault::PANIC));
+        let mut naps = 0;
+        for _ in 0..if is_short && self.may_post() { LOOKS_AT_BOARD } else { 0 } {
+            let key = self.names().inner(key);
+            match thread::with(
+                &self.running,
+                #[inline(always)]
+                |cache| cache.post(&self.running, &key, write),
+            ) {
+                Some(PostTry::Done(result)) => return Ok(result),
+                Some(PostTry::Again) => (0..SPINS_PER_LOOK).for_each(|_| std::hint::spin_loop()),
+                // Its core is the bottleneck. If all tasks of this thread sent it calls, it would have more to do.
+                Some(PostTry::Full(core)) if naps < NAPS_FOR_ROOM && waiting::may_nap(self.running.spin) => {
+                    self.topology().inboxes[core.index()].signal.wake();
+                    std::thread::sleep(NAP_FOR_ROOM);
+                    naps += 1;
+                }
+                Some(PostTry::Waits { wants_copy }) => return Err(CallWishes { stamp: false, copy: wants_copy }),
+                Some(PostTry::Full(_)) | None => break,
+            }
+        }
+        Err(CallWishes::NONE)
+    }
+
+    #[inline]
+    fn may_post(&self) -> bool {
+        self.topology().read_cache.as_ref().is_some_and(|cache| cache.has_lanes())
+    }
+
+    /// The mark for a call that may write a key, or any keys of a core.
+    #[inline]
+    pub(super) fn mark_call(&self, core: CoreId, hash: Option<KeyHash>) -> UnservedMark {
+        self.may_post().then(|| thread::with(&self.running, |cache| cache.on_call(core, hash))).flatten()
     }
 
     /// Sets a key, and keeps the value if this thread is likely to read it.
     pub(super) async fn write_value(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         let key = self.names().inner(key);
         let key @ (_, hash, bytes) = self.locate(&key);
-        let keep =
+        let stamp =
             value.len() <= LONGEST_WRITTEN && thread::with(&self.running, |cache| cache.on_write(hash)) == Some(true);
-        let (reply, stamp) = self.hop(key, 0, &Request::Set(bytes, value, 0), keep).await?;
+        let (reply, stamp) =
+            self.hop(key, 0, &Request::Set(bytes, value, 0), CallWishes { stamp, copy: false }).await?;
         reply.done()?;
         self.keep(key, stamp, KeyKnowledge::Value(value));
         Ok(())
@@ -109,15 +171,15 @@ impl GridKv {
 
     pub(super) async fn read_existence(&self, key: &[u8]) -> Result<bool, Error> {
         let key = self.names().inner(key);
-        match self.look(&key, ReadNeed::Existence, |entry| entry.known() != KeyKnowledge::Absent) {
+        match self.look(&key, ReadNeed::Existence, |read| read.exists()) {
             CacheLookup::Hit(exists) => {
                 waiting::give_way(1).await;
                 Ok(exists)
             }
-            CacheLookup::Miss { keep } => {
+            CacheLookup::Miss(wishes) => {
                 let key = self.locate(&key);
                 let args: [&[u8]; 2] = [b"EXISTS", key.2];
-                let (reply, stamp) = self.hop(key, 0, &Request::Command(spec_of(&args), &args, None), keep).await?;
+                let (reply, stamp) = self.hop(key, 0, &Request::Command(spec_of(&args), &args, None), wishes).await?;
                 let exists = reply.integer()? != 0;
                 self.keep(key, stamp, if exists { KeyKnowledge::Present } else { KeyKnowledge::Absent });
                 Ok(exists)
@@ -129,13 +191,14 @@ impl GridKv {
     pub(super) async fn read_with_ttl(&self, key: &[u8]) -> Result<Option<(Bytes, Option<Duration>)>, Error> {
         let key = self.names().inner(key);
         let key = self.locate(&key);
-        let keep = match self.look(key.2, ReadNeed::Value, |entry| (value_of(entry), entry.stamp.expires_at)) {
+        let keep = match self.look(key.2, ReadNeed::Value, |read| (read.value(), read.expires_at())) {
             CacheLookup::Hit((value, expires_at)) => {
-                let left = (expires_at != 0).then(|| Duration::from_millis(expires_at.saturating_sub(unix_ms())));
+                let left = (expires_at != 0)
+                    .then(|| Duration::from_millis(expires_at.saturating_sub(self.topology().clock.now_ms())));
                 waiting::give_way(1).await;
                 return Ok(value.map(|value| (value, left)));
             }
-            CacheLookup::Miss { keep } => keep,
+            CacheLookup::Miss(wishes) => wishes.stamp,
         };
         let (core, hash, bytes) = key;
         check_key(bytes)?;
@@ -176,13 +239,17 @@ impl GridKv {
         let mut part_of = vec![None; self.cores()];
         for (index, &key) in keys.iter().enumerate() {
             let (core, hash, bytes) = key;
-            let take = |entry: &CachedEntry| (value_of(entry), entry.stamp);
-            match if is_cached { self.look(key.2, ReadNeed::Value, take) } else { CacheLookup::Miss { keep: false } } {
+            let take = |read: CachedRead<'_>| (read.value(), read.stamp().expect("it was asked for"));
+            match if is_cached {
+                self.look(key.2, ReadNeed::Stamped, take)
+            } else {
+                CacheLookup::Miss(CallWishes::NONE)
+            } {
                 CacheLookup::Hit((value, stamp)) => {
                     value.into_iter().for_each(|value| values.place_whole(index, value));
                     hits.push((core, hash, stamp));
                 }
-                CacheLookup::Miss { keep } => {
+                CacheLookup::Miss(CallWishes { stamp: keep, .. }) => {
                     let at = *part_of[core.index()].get_or_insert_with(|| {
                         let requests = batch_for((keys.len() - index) / self.cores());
                         parts.push(GroupPart { core, requests, watched: Vec::new() });
@@ -203,11 +270,10 @@ impl GridKv {
             cache.is_some_and(|cache| {
                 let lease = cache.lease(core);
                 (lease.serves(Level::Quorum) || lease.ends.holds(keyspace.shard(hash), lease_ms))
-                    && holds(stamp, cache.table(core).current(hash))
+                    && holds(stamp, cache.table(core).current(hash), &self.topology().clock)
             })
         };
         if parts.is_empty() {
-            // A later key may have got a fresh value meanwhile.
             let values = hits.iter().all(is_current).then_some(values);
             waiting::give_way(keys.len()).await;
             return Ok(values);

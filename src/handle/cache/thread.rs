@@ -8,19 +8,25 @@ use std::cell::RefCell;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use gridkv_engine::Millis;
 use gridkv_engine::changes::ChangeTable;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
+use gridkv_engine::posts::{BoardLook, EntryBuffer, PostBug};
 use gridkv_engine::store::KeyStamp;
 use gridkv_net::frame::{Batch, FrameHead};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::sequence::SequenceBell;
 
 use super::entries::{CachedEntries, CachedEntry, KeyKnowledge, KeyRead, MOST_UNREPORTED, weight_of};
+use super::posts::ThreadPosts;
 use crate::cluster::Level;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::topology::Topology;
+use crate::data::calls::CallWishes;
 use crate::data::lease::CacheLease;
 use crate::data::read_cache::{ReadCache, ReadTally, holds};
+use crate::handle::hop::OwnedKey;
 use crate::node::RunningNode;
 
 /// Longer keys are not cached.
@@ -36,11 +42,15 @@ const REPORTS_PER_SECOND: f64 = 2000.0;
 /// Reports leave when they have so many bytes, or this long after the last ones. Each wakes its core.
 const REPORT_BYTES: usize = 12 << 10;
 const REPORT_PAUSE: Duration = Duration::from_millis(10);
+/// The owner gives a stripe back within a microsecond or two. A thread looks so often before it asks the owner.
+pub(super) const LOOKS_AT_BOARD: usize = 24;
+pub(super) const SPINS_PER_LOOK: usize = 4;
 
 thread_local! {
     /// The cache for the node that this thread has read last, and those for other nodes.
-    static CURRENT: RefCell<Option<ThreadCache>> = const { RefCell::new(None) };
-    static OTHERS: RefCell<Vec<ThreadCache>> = const { RefCell::new(Vec::new()) };
+    static CURRENT: RefCell<Option<Box<ThreadCache>>> = const { RefCell::new(None) };
+    #[expect(clippy::vec_box, reason = "each change of the node moves two of them")]
+    static OTHERS: RefCell<Vec<Box<ThreadCache>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Calls `work` with this thread's cache for a node. `None` if the node has no cache, or while the thread ends.
@@ -53,22 +63,22 @@ pub(super) fn with<T>(node: &Arc<RunningNode>, work: impl FnOnce(&mut ThreadCach
             if !current.as_ref().is_some_and(|cache| cache.is_for(node)) {
                 switch_to(node, current)?;
             }
-            current.as_mut().map(work)
+            current.as_deref_mut().map(work)
         },
     );
     done.ok().flatten()
 }
 
-#[cold]
-fn switch_to(node: &Arc<RunningNode>, current: &mut Option<ThreadCache>) -> Option<()> {
+#[inline(never)]
+fn switch_to(node: &Arc<RunningNode>, current: &mut Option<Box<ThreadCache>>) -> Option<()> {
     let shared = node.topology.read_cache.as_ref().filter(|_| !node.topology.lifecycle.is_stopping())?;
     let switched = OTHERS.try_with(|others| {
         let others = &mut *others.try_borrow_mut().ok()?;
         let known = others.iter().position(|cache| cache.is_for(node)).map(|at| others.swap_remove(at));
         let is_new = known.is_none();
-        others.extend(current.replace(known.unwrap_or_else(|| ThreadCache::new(node, shared))));
+        others.extend(current.replace(known.unwrap_or_else(|| ThreadCache::new(node, shared).into())));
         if is_new {
-            others.retain(ThreadCache::is_running);
+            others.retain(|cache| cache.is_running());
         }
         Some(())
     });
@@ -79,15 +89,17 @@ fn switch_to(node: &Arc<RunningNode>, current: &mut Option<ThreadCache>) -> Opti
 #[cold]
 pub(crate) fn forget_stopped() {
     let _ = CURRENT.try_with(|own| own.try_borrow_mut().map(|mut own| drop(own.take_if(|cache| !cache.is_running()))));
-    let _ = OTHERS.try_with(|others| others.try_borrow_mut().map(|mut others| others.retain(ThreadCache::is_running)));
+    let _ =
+        OTHERS.try_with(|others| others.try_borrow_mut().map(|mut others| others.retain(|cache| cache.is_running())));
 }
 
 /// What a thread has for one core.
 #[derive(Debug)]
-struct CachedCore {
-    table: ChangeTable,
-    lease: Arc<CacheLease>,
-    bell: Arc<SequenceBell>,
+pub(super) struct CachedCore {
+    pub(super) table: ChangeTable,
+    pub(super) lease: Arc<CacheLease>,
+    pub(super) bell: Arc<SequenceBell>,
+    pub(super) posts: ThreadPosts,
     /// Hits that were not sent yet, as groups of keys; the `index` of a key is its number of hits.
     reports: Batch,
     /// The core's eviction round when the last ones were sent.
@@ -99,15 +111,51 @@ struct CachedCore {
 pub(super) enum ReadNeed {
     Value,
     Existence,
+    /// The value, from an entry of this thread. Only that has a stamp.
+    Stamped,
+}
+
+/// What a hit has found.
+#[derive(Clone, Copy)]
+pub(super) enum CachedRead<'a> {
+    Entry(&'a CachedEntry),
+    /// A posted write or a shared copy, with its deadline.
+    Shared(Option<&'a [u8]>, Millis),
+}
+
+impl CachedRead<'_> {
+    #[inline(always)]
+    pub(super) fn exists(self) -> bool {
+        match self {
+            CachedRead::Entry(entry) => entry.known() != KeyKnowledge::Absent,
+            CachedRead::Shared(value, _) => value.is_some(),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn value(self) -> Option<Bytes> {
+        match self {
+            CachedRead::Entry(entry) => self.exists().then(|| entry.value()),
+            CachedRead::Shared(value, _) => value.map(Bytes::copy_from_slice),
+        }
+    }
+
+    pub(super) fn expires_at(self) -> Millis {
+        match self {
+            CachedRead::Entry(entry) => entry.stamp.expires_at,
+            CachedRead::Shared(_, expires_at) => expires_at,
+        }
+    }
+
+    pub(super) fn stamp(self) -> Option<KeyStamp> {
+        if let CachedRead::Entry(entry) = self { Some(entry.stamp) } else { None }
+    }
 }
 
 /// The result of a look into the cache.
 pub(crate) enum CacheLookup<T> {
     Hit(T),
-    /// `keep`: the cache wants the core's answer.
-    Miss {
-        keep: bool,
-    },
+    Miss(CallWishes),
 }
 
 /// See the file's head. It has its own copy of all that a hit needs, so that a hit follows few pointers.
@@ -115,22 +163,32 @@ pub(crate) enum CacheLookup<T> {
 pub(super) struct ThreadCache {
     /// Keeps another node from getting the same address.
     node: Weak<RunningNode>,
-    keyspace: Keyspace,
+    pub(super) keyspace: Keyspace,
     /// For each shard.
     owners: Box<[CoreId]>,
-    cores: Box<[CachedCore]>,
+    pub(super) cores: Box<[CachedCore]>,
     /// For each core.
     tally: Arc<[ReadTally]>,
     entries: CachedEntries,
     /// Bytes of the budget; at least those of `entries`.
     granted: usize,
-    shared: Arc<ReadCache>,
+    pub(super) shared: Arc<ReadCache>,
+    /// For what it reads from a board.
+    pub(super) buffer: Box<EntryBuffer>,
+    /// Hits there since the last one that it has reported.
+    shared_hits: u16,
     topology: Weak<Topology>,
     report_bytes: usize,
     /// When the last reports were sent, and the thread's hits until then.
     reported: Option<(Instant, u64)>,
     /// An entry reports at the latest when it has so many hits.
     report_at: u16,
+}
+
+#[inline(always)]
+fn count_hit(tally: &ReadTally, need: ReadNeed, exists: bool) {
+    (if exists { &tally.found } else { &tally.absent }).add_one();
+    (if need == ReadNeed::Existence { &tally.exists } else { &tally.gets }).add_one();
 }
 
 impl ThreadCache {
@@ -140,6 +198,7 @@ impl ThreadCache {
             table: shared.table(core).clone(),
             lease: shared.lease(core).clone(),
             bell: node.topology.bells[core.index()].clone(),
+            posts: ThreadPosts::default(),
             reports: Batch::new(),
             round: 0,
         };
@@ -152,6 +211,8 @@ impl ThreadCache {
             entries: CachedEntries::default(),
             granted: 0,
             shared: shared.clone(),
+            buffer: Box::default(),
+            shared_hits: 0,
             topology: Arc::downgrade(&node.topology),
             report_bytes: 0,
             reported: None,
@@ -168,6 +229,13 @@ impl ThreadCache {
         self.topology.upgrade().is_some_and(|topology| !topology.lifecycle.is_stopping())
     }
 
+    /// The hash and the owner of an inner key.
+    #[inline(always)]
+    pub(super) fn locate(&self, key: &[u8]) -> (KeyHash, CoreId) {
+        let hash = self.keyspace.locate(key);
+        (hash, self.owners[self.keyspace.shard(hash).index()])
+    }
+
     /// Looks for an inner key of `node`. A hit is passed to `take`.
     #[inline(always)]
     pub(super) fn look<T>(
@@ -175,59 +243,102 @@ impl ThreadCache {
         node: &RunningNode,
         key: &[u8],
         (need, level): (ReadNeed, Level),
-        take: impl FnOnce(&CachedEntry) -> T,
+        take: impl Fn(CachedRead<'_>) -> T,
     ) -> CacheLookup<T> {
-        let hash = self.keyspace.locate(key);
-        let core = self.owners[self.keyspace.shard(hash).index()];
+        let (hash, core) = self.locate(key);
         let CachedCore { table, lease, bell, .. } = &self.cores[core.index()];
         let is_leased = !lease.serves(level);
         if is_leased {
             // The slot arrives while the clock is read.
             self.entries.prefetch(hash);
             if !lease.serves_leased(level, self.keyspace.shard(hash)) {
-                return CacheLookup::Miss { keep: self.on_unserved(node, core, level) && self.admits(hash, key) };
+                let stamp = self.on_unserved(node, core, level) && self.admits(hash, key);
+                return CacheLookup::Miss(CallWishes { stamp, copy: false });
             }
         }
-        if bell.is_behind() {
-            return CacheLookup::Miss { keep: self.on_miss(node, core) && self.admits(hash, key) };
+        if bell.is_behind() && !table.board().is_some_and(|board| board.has(PostBug::CallerIgnoresBell)) {
+            return self.miss(node, (core, hash, key), false);
         }
+        if table.board().is_some_and(|board| !board.is_silent(hash))
+            && let Some(lookup) = self.look_at_board(node, (core, hash, key), need, &take)
+        {
+            return lookup;
+        }
+        let table = &self.cores[core.index()].table;
         // First, so that its cache miss overlaps those of the entry.
-        let (current, round) = (table.current(hash), table.eviction_round() as u8);
-        let tells = |entry: &CachedEntry| need != ReadNeed::Value || entry.known() != KeyKnowledge::Present;
+        let (current, round) = (table.counted(hash), table.eviction_round() as u8);
+        let tells = |entry: &CachedEntry| need == ReadNeed::Existence || entry.known() != KeyKnowledge::Present;
         let entry = match self.entries.get(hash, key) {
-            Some(entry) if holds(entry.stamp, current) && tells(entry) => entry,
-            outdated => {
-                let is_known = outdated.map(CachedEntry::on_use).is_some();
-                let keep = is_known || self.admits(hash, key);
-                let stamp = if keep { self.refresh(core, hash, key, is_known) } else { None };
-                match stamp.and_then(|stamp| self.entries.get(hash, key).filter(|it| it.stamp == stamp && tells(it))) {
-                    Some(entry) => entry,
-                    None => return CacheLookup::Miss { keep: self.on_miss(node, core) && keep },
+            Some(entry) if holds(entry.stamp, current, &node.topology.clock) && tells(entry) => entry,
+            known => {
+                let has_changed = known.as_ref().is_some_and(|entry| entry.stamp.change != current);
+                if known.map(CachedEntry::on_use).is_none() {
+                    return self.miss(node, (core, hash, key), false);
                 }
+                // A key that is read and written is worth a copy for all threads.
+                let stamp = self.on_miss(node, core);
+                let is_shared = stamp && has_changed && self.cores[core.index()].lease.serves(Level::All);
+                return CacheLookup::Miss(CallWishes {
+                    stamp,
+                    copy: is_shared && self.shared.want_board(core).is_some(),
+                });
             }
         };
-        let (tally, exists) = (&self.tally[core.index()], entry.known() != KeyKnowledge::Absent);
-        (if exists { &tally.found } else { &tally.absent }).add_one();
-        (if need == ReadNeed::Value { &tally.gets } else { &tally.exists }).add_one();
+        let tally = &self.tally[core.index()];
+        count_hit(tally, need, entry.known() != KeyKnowledge::Absent);
         if is_leased {
             tally.leased.add_one();
         }
         if let Some(hits) = entry.on_hit(round, self.report_at) {
-            let taken = take(entry);
+            let taken = take(CachedRead::Entry(entry));
             self.report(core, round, FrameHead { hash: hash.0, index: hits.into(), ..FrameHead::default() }, key);
             return CacheLookup::Hit(taken);
         }
-        CacheLookup::Hit(take(entry))
+        CacheLookup::Hit(take(CachedRead::Entry(entry)))
     }
 
-    /// Keeps the value that the owner has left for a key, if that is current. Returns its stamp.
+    /// Looks for a posted write or a shared copy. `None` if an entry of this thread may tell.
     #[inline(never)]
-    fn refresh(&mut self, core: CoreId, hash: KeyHash, key: &[u8], is_outdated: bool) -> Option<KeyStamp> {
-        let table = if is_outdated { self.shared.want_fresh_values(core) } else { self.shared.fresh_values(core) };
-        let fresh = table?.get(hash, key)?;
-        let stamp = Some(fresh.stamp).filter(|stamp| holds(*stamp, self.cores[core.index()].table.current(hash)))?;
-        self.keep(core, KeyRead { hash, key, stamp, known: super::knowledge(fresh.value()) });
-        Some(stamp)
+    fn look_at_board<T>(
+        &mut self,
+        node: &RunningNode,
+        (core, hash, key): OwnedKey<'_>,
+        need: ReadNeed,
+        take: &impl Fn(CachedRead<'_>) -> T,
+    ) -> Option<CacheLookup<T>> {
+        let table = &self.cores[core.index()].table;
+        let board = table.board()?;
+        if need == ReadNeed::Stamped {
+            return (!board.is_settled(hash)).then(|| self.miss(node, (core, hash, key), false));
+        }
+        for _ in 0..LOOKS_AT_BOARD {
+            match board.look(hash, key, &mut self.buffer) {
+                BoardLook::InStore => return None,
+                BoardLook::Busy => (0..SPINS_PER_LOOK).for_each(|_| std::hint::spin_loop()),
+                BoardLook::Known(_, value, ends) if ends == 0 || node.topology.clock.now_ms() < ends => {
+                    count_hit(&self.tally[core.index()], need, value.is_some());
+                    let (taken, round) = (take(CachedRead::Shared(value, ends)), table.eviction_round());
+                    // One hit stands for all since the last report. Eviction must learn of each key in each round.
+                    self.shared_hits += 1;
+                    let hits = match self.shared_hits >= self.report_at {
+                        true => std::mem::take(&mut self.shared_hits),
+                        false => (round != 0 && board.note_use(hash, round)).into(),
+                    };
+                    if hits > 0 {
+                        let head = FrameHead { hash: hash.0, index: hits.into(), ..FrameHead::default() };
+                        self.report(core, round as u8, head, key);
+                    }
+                    return Some(CacheLookup::Hit(taken));
+                }
+                BoardLook::Known(..) => return Some(self.miss(node, (core, hash, key), true)),
+            }
+        }
+        Some(self.miss(node, (core, hash, key), false))
+    }
+
+    /// Counts a miss of a key that has no entry.
+    fn miss<T>(&mut self, node: &RunningNode, (core, hash, key): OwnedKey<'_>, copy: bool) -> CacheLookup<T> {
+        CacheLookup::Miss(CallWishes { stamp: self.on_miss(node, core) && self.admits(hash, key), copy })
     }
 
     /// Counts a miss. Returns whether an answer of that core can be kept.
@@ -284,7 +395,7 @@ impl ThreadCache {
     pub(super) fn keep(&mut self, core: CoreId, read: KeyRead<'_>) {
         let len = if let KeyKnowledge::Value(value) = read.known { value.len() } else { 0 };
         let table = &self.cores[core.index()].table;
-        if len > self.shared.limit() / LARGEST_PART || table.current(read.hash) != read.stamp.change {
+        if len > self.shared.limit() / LARGEST_PART || table.counted(read.hash) != read.stamp.change {
             return;
         }
         let needed = self.entries.bytes_with(weight_of(read.key.len() + len));
@@ -328,6 +439,9 @@ impl ThreadCache {
 impl Drop for ThreadCache {
     fn drop(&mut self) {
         self.send_reports();
+        for CachedCore { table, posts, .. } in &self.cores {
+            table.board().zip(posts.lane).into_iter().for_each(|(board, lane)| board.free_lane(lane));
+        }
         self.entries = CachedEntries::default();
         self.shared.grant(self.granted, 0);
         self.shared.leave(&self.tally);

@@ -181,7 +181,7 @@ pub(crate) fn stress(builder: Builder, doors: &[WriterDoor]) -> Result<(), Strin
         readers.into_iter().map(|reader| reader.join().unwrap()).collect::<Vec<_>>()
     });
     let cache = db.blocking().stats().unwrap().read_cache();
-    // A fresh value saves the miss after a write.
+    // A shared copy saves the miss after a write.
     assert!(
         cache.hits > 100.max(cache.misses / 2) && cache.misses > 0,
         "the run says little about the cache: {cache:?}"

@@ -15,6 +15,7 @@
 
 mod disk;
 mod horizon;
+mod locks;
 mod shares;
 mod victims;
 

@@ -5,12 +5,13 @@
 //! [crowded](super::horizon) with new keys.
 //!
 //! Shards that have copies on other nodes are left alone, except by the primary of a replicated log: a copy that
-//! dropped an entry would differ from the others. Tombstones are never evicted. Entries that were read from disk may be
-//! spared, too: they are known by their versions, which are older than any made since.
+//! dropped an entry would differ from the others. Tombstones and held locks are never evicted. Entries that were read
+//! from disk may be spared, too: they are known by their versions, which are older than any made since.
 //!
 //! Not here: which entries of a sample go ([`crate::evict`]), and their removal (`store/eviction.rs`).
 
 use super::horizon::EvictionHorizon;
+use super::locks::is_held_lock;
 use crate::Millis;
 use crate::backend::{TableHand, can_leave};
 use crate::evict::{EvictableEntry, EvictionPolicy, GhostPrints, LEAVING, READS_OF_GHOST, SAMPLE};
@@ -95,10 +96,10 @@ enum Leaving {
 
 impl Leaving {
     #[inline]
-    fn takes(self, record: &Record) -> bool {
+    fn takes(self, record: &Record, now: Millis) -> bool {
         match self {
-            Leaving::Entries => true,
-            Leaving::EntriesAfter(time) => record.meta().version.hlc > time,
+            Leaving::Entries => !is_held_lock(record, now),
+            Leaving::EntriesAfter(time) => record.meta().version.hlc > time && !is_held_lock(record, now),
             Leaving::Values => can_leave(record),
             Leaving::CleanValues => can_leave(record) && record.place().is_some(),
         }
@@ -107,8 +108,8 @@ impl Leaving {
 
 /// The data of a record that the choice needs; `None` if it may not be evicted.
 #[inline]
-fn evictable(record: &Record, policy: EvictionPolicy, leaving: Leaving) -> Option<EvictableEntry> {
-    let entry = (leaving.takes(record) && !is_hidden(record.key())).then(|| record.meta())?;
+fn evictable(record: &Record, policy: EvictionPolicy, leaving: Leaving, now: Millis) -> Option<EvictableEntry> {
+    let entry = (leaving.takes(record, now) && !is_hidden(record.key())).then(|| record.meta())?;
     let seen = EvictableEntry { reads: record.uses(), written: entry.version, expires_at: entry.expires_at };
     (!entry.tombstone && policy.takes(&seen)).then_some(seen)
 }
@@ -337,7 +338,7 @@ impl MemoryBudget {
             let mut seen = 1;
             tables.look_into(hand, is_open, &mut |record| {
                 seen = BUCKET;
-                sample.extend(evictable(record, policy, kind));
+                sample.extend(evictable(record, policy, kind, now));
             });
             *search = search.saturating_sub(seen);
             steps += 1;
@@ -371,7 +372,7 @@ impl MemoryBudget {
                 break;
             }
             tables.look_into(&mut from, is_open, &mut |record| {
-                if evictable(record, policy, kind).is_none() {
+                if evictable(record, policy, kind, now).is_none() {
                     return;
                 }
                 if let Some(which) = leaving.iter().position(|leaves| *leaves == at) {

@@ -51,7 +51,6 @@ pub(super) struct CallerSpan {
 /// The result of one run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CallerOutcome {
-    #[cfg(test)]
     pub(super) requests: u64,
     pub(super) per_second: f64,
     /// CPU time of the whole process per request: of callers, runtime and node.
@@ -133,12 +132,7 @@ impl CallerCrew {
         assert_eq!(done.len(), loops, "a loop does not panic");
         let requests = done.into_iter().sum::<Result<u64, _>>()?;
         let done = requests as f64;
-        Ok(CallerOutcome {
-            #[cfg(test)]
-            requests,
-            per_second: done / elapsed.as_secs_f64(),
-            cpu_ns: cpu.as_nanos() as f64 / done,
-        })
+        Ok(CallerOutcome { requests, per_second: done / elapsed.as_secs_f64(), cpu_ns: cpu.as_nanos() as f64 / done })
     }
 }
 
@@ -160,6 +154,7 @@ async fn call(store: impl CalledStore, load: CallerLoad, stop: Arc<AtomicBool>) 
             }
             done += 1;
             if stop.load(Ordering::Relaxed) {
+                store.settle().await?;
                 return Ok(done);
             }
         }

@@ -41,6 +41,16 @@ pub(super) trait CalledStore: Clone + Send + Sync + 'static {
     fn read(&self, key: &Key) -> impl Future<Output = Result<Option<Self::Value>, Error>> + Send;
 
     fn write(&self, key: &Key, value: &[u8]) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Waits until the store has done all its work for the writes so far.
+    fn settle(&self) -> impl Future<Output = Result<(), Error>> + Send {
+        std::future::ready(Ok(()))
+    }
+}
+
+/// The number of keys of a node that is alone. Its cores apply all posted writes first.
+pub(super) async fn count_keys(db: &GridKv) -> Result<u64, Error> {
+    Ok(db.command("DBSIZE").await?.as_i64().unwrap_or_default() as u64)
 }
 
 /// A store that holds all keys.
@@ -151,6 +161,10 @@ impl CalledStore for GridKv {
     fn write(&self, key: &Key, value: &[u8]) -> impl Future<Output = Result<(), Error>> + Send {
         self.set(key, value)
     }
+
+    async fn settle(&self) -> Result<(), Error> {
+        count_keys(self).await.map(drop)
+    }
 }
 
 impl CalledStore for Blocking {
@@ -162,6 +176,10 @@ impl CalledStore for Blocking {
 
     async fn write(&self, key: &Key, value: &[u8]) -> Result<(), Error> {
         self.set(key, value)
+    }
+
+    async fn settle(&self) -> Result<(), Error> {
+        self.stats().map(drop)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The five workloads of the target, and the stores that they run on.
+//! The workloads of the target, and the stores that they run on.
 //!
 //! They follow the benchmarks of GridKV in Go (github.com/feellmoose/gridkv at b9920e4). As there, the time of a
 //! request includes formatting its key.
@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_lite::StreamExt;
 use futures_lite::future::block_on;
-use gridkv::{Error, GridKv};
+use gridkv::{CommandReply, Error, GridKv, PipelineCall};
 
 use super::super::cluster;
 use super::super::crew::{CallerCrew, CallerKind, CallerOutcome};
+use super::super::stores::count_keys;
 use crate::figures::failure::RunFailure;
 use crate::load::random::{reduce, scatter};
 use crate::measure::embed::maps::{Dash, Xxh3};
@@ -35,6 +37,10 @@ pub(super) enum TargetLoad {
     NewKeys,
     /// 60 % reads, 30 % writes of short values and 10 % deletes, of random keys.
     Mixed,
+    /// The same through a pipeline.
+    Pipelined,
+    /// 95 % reads and 5 % writes, of the same keys.
+    MostlyReads,
 }
 
 /// The stores of a row. The tasks are spread over them.
@@ -77,6 +83,49 @@ impl TargetStore {
         }
         Ok(())
     }
+
+    /// The number of keys, when the store has applied all writes. A cluster has done so with each reply.
+    async fn settle(&self) -> Result<Option<u64>, Error> {
+        Ok(match self {
+            TargetStore::Node(db) if db.peer_addr().is_some() => None,
+            TargetStore::Node(db) => Some(count_keys(db).await?),
+            TargetStore::Map(map) => Some(map.len() as u64),
+        })
+    }
+
+    /// The requests for which callers have waited for a core.
+    pub(super) fn round_trips(&self) -> Result<u64, Error> {
+        let TargetStore::Node(db) = self else { return Ok(0) };
+        Ok(db.blocking().stats()?.cores.iter().map(|core| core.foreign).sum())
+    }
+}
+
+/// The request of a task with this number, under the load `Mixed`.
+fn mixed_call(task: u64, number: u64) -> (String, PipelineCall) {
+    let draw = scatter(task << 40 | number);
+    let key = format!("key-{}", reduce(draw, MIXED_KEYS));
+    let call = match draw % 10 {
+        0..6 => PipelineCall::get(&key),
+        6..9 => PipelineCall::set(&key, &key),
+        _ => PipelineCall::delete(&key),
+    };
+    (key, call)
+}
+
+/// Makes such requests through one pipeline until `stop`, and returns their number.
+async fn call_in_pipeline(db: &GridKv, task: u64, stop: Arc<AtomicBool>) -> Result<u64, RunFailure> {
+    let numbers = (0..).take_while(move |number| *number == 0 || !stop.load(Ordering::Relaxed));
+    let (mut results, mut done) = (db.pipeline(numbers.map(move |number| mixed_call(task, number).1)), 0);
+    while let Some(result) = results.next().await {
+        if let CommandReply::Value(value) = result?
+            && let (key, _) = mixed_call(task, done)
+            && value != key
+        {
+            return Err(RunFailure::WrongValue(key));
+        }
+        done += 1;
+    }
+    Ok(done)
 }
 
 impl TargetLoad {
@@ -113,12 +162,19 @@ impl TargetLoad {
     ) -> Result<CallerOutcome, RunFailure> {
         let new_keys = Arc::new(AtomicU64::new(0));
         let has_enough = || new_keys.load(Ordering::Relaxed) >= MOST_NEW_KEYS;
-        crew.run_loops(CallerKind::Tasks(tasks), time, has_enough, |task, stop| {
+        let outcome = crew.run_loops(CallerKind::Tasks(tasks), time, has_enough, |task, stop| {
             self.call(stores[task % stores.len()].clone(), task as u64, stop, new_keys.clone())
-        })
+        })?;
+        match block_on(stores[0].settle())?.filter(|keys| self == TargetLoad::NewKeys && *keys != outcome.requests) {
+            None => Ok(outcome),
+            Some(keys) => {
+                let what = format!("has {keys} keys after {} were written", outcome.requests);
+                Err(RunFailure::Program { program: "the store".into(), what })
+            }
+        }
     }
 
-    /// Makes requests until `stop`, at least one, and returns their number.
+    /// Makes requests until `stop`, at least one, and returns their number when the store has applied them.
     async fn call(
         self,
         store: TargetStore,
@@ -126,6 +182,9 @@ impl TargetLoad {
         stop: Arc<AtomicBool>,
         new_keys: Arc<AtomicU64>,
     ) -> Result<u64, RunFailure> {
+        if let (TargetLoad::Pipelined, TargetStore::Node(db)) = (self, &store) {
+            return call_in_pipeline(db, task, stop).await;
+        }
         let (mut key, mut done) = (Vec::new(), 0);
         loop {
             let draw = scatter(task << 40 | done);
@@ -133,21 +192,25 @@ impl TargetLoad {
             let written = match self {
                 TargetLoad::Reads => write!(key, "key-{}", done % READ_KEYS),
                 TargetLoad::NewKeys => write!(key, "key-{task}-{done}"),
-                TargetLoad::Mixed => write!(key, "key-{}", reduce(draw, MIXED_KEYS)),
+                _ => write!(key, "key-{}", reduce(draw, MIXED_KEYS)),
             };
             written.expect("a vector takes all bytes");
             let is_right = match (self, draw % 10) {
                 (TargetLoad::Reads, _) => store.read(&key).await? == Some(true),
                 (TargetLoad::NewKeys, _) => store.write(&key, &[b'v'; VALUE_BYTES]).await.map(|()| true)?,
-                (TargetLoad::Mixed, 0..6) => store.read(&key).await? != Some(false),
-                (TargetLoad::Mixed, 6..9) => store.write(&key, &key).await.map(|()| true)?,
-                (TargetLoad::Mixed, _) => store.delete(&key).await.map(|()| true)?,
+                (TargetLoad::MostlyReads, _) if draw.is_multiple_of(20) => {
+                    store.write(&key, &key).await.map(|()| true)?
+                }
+                (TargetLoad::MostlyReads, _) | (_, 0..6) => store.read(&key).await? != Some(false),
+                (_, 6..9) => store.write(&key, &key).await.map(|()| true)?,
+                _ => store.delete(&key).await.map(|()| true)?,
             };
             if !is_right {
                 return Err(RunFailure::WrongValue(String::from_utf8_lossy(&key).into_owned()));
             }
             done += 1;
             if stop.load(Ordering::Relaxed) {
+                store.settle().await?;
                 return Ok(done);
             }
             if done.is_multiple_of(BLOCK) {

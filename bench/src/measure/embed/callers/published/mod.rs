@@ -24,10 +24,11 @@ use crate::load::options::count;
 use crate::measure::embed::nanoseconds;
 use crate::measure::rounds::in_turn;
 use crate::servers::pin;
-use loads::{TargetLoad, TargetSetup};
+use loads::{TargetLoad, TargetSetup, TargetStore};
 
 const LEGEND: &str = "published: by GridKV in Go, on all 20 CPUs of an Intel i7-12700H. Its cluster was five separate \
-    stores.\nThe last two rows have a real one. CPU: time of the whole process per request.";
+    stores.\nThe rows with nodes have a real one. CPU: time of the whole process per request.\n\
+    trips: of 1,000 requests, those that have waited for a core.";
 
 /// Measure the five workloads for which GridKV in Go has published rates, beside DashMap
 #[derive(Debug, clap::Args)]
@@ -60,8 +61,8 @@ struct TargetCase {
     setups: &'static [TargetSetup],
 }
 
-const CASES: [TargetCase; 7] = {
-    use TargetLoad::{Mixed, NewKeys, Reads};
+const CASES: [TargetCase; 9] = {
+    use TargetLoad::{Mixed, MostlyReads, NewKeys, Pipelined, Reads};
     use TargetSetup::{Cluster, Maps, Nodes};
     let (one, five) = (&[Nodes(1), Maps(1)], &[Nodes(5), Maps(5)]);
     [
@@ -72,6 +73,20 @@ const CASES: [TargetCase; 7] = {
         TargetCase { name: "5 separate stores", tasks: 20, published: Some(4.5e6), load: Mixed, setups: five },
         TargetCase { name: "5 nodes, 1 copy", tasks: 20, published: None, load: Mixed, setups: &[Cluster(1)] },
         TargetCase { name: "5 nodes, 3 copies", tasks: 20, published: None, load: Mixed, setups: &[Cluster(3)] },
+        TargetCase {
+            name: "5 nodes, 3 copies, pipelines",
+            tasks: 20,
+            published: None,
+            load: Pipelined,
+            setups: &[Cluster(3)],
+        },
+        TargetCase {
+            name: "5 nodes, 3 copies, 5 % writes",
+            tasks: 20,
+            published: None,
+            load: MostlyReads,
+            setups: &[Cluster(3)],
+        },
     ]
 };
 
@@ -82,6 +97,8 @@ struct TargetRow {
     #[serde(flatten)]
     case: TargetCase,
     stores: Vec<CalledStoreFigures>,
+    /// Of 1,000 requests to our store, in the last round.
+    round_trips: f64,
 }
 
 /// Measures and prints.
@@ -101,7 +118,7 @@ pub(crate) fn run(args: &TargetArgs) -> Result<(), RunFailure> {
             .open(path)
             .map_err(RunFailure::io(format!("writing {}", path.display())))?;
     }
-    // glommio keeps descriptors of each core that has ended, and a large machine starts thousands.
+    // Five nodes on a large machine have thousands of descriptors.
     let most = getrlimit(Resource::Nofile).maximum;
     let _ = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
     println!("Medians of {} rounds of {} s.\n{LEGEND}", args.rounds, args.seconds.as_secs_f64());
@@ -127,15 +144,25 @@ impl TargetArgs {
             let mut phase = progress.phase(format!("{}, tasks: {}", case.name, case.tasks));
             phase.show(rows.len() as f64 / cases.len() as f64, 0);
             let (mut kept, mut outcomes) = (vec![None; case.setups.len()], vec![Vec::new(); case.setups.len()]);
+            let mut round_trips = 0.0;
             for (round, at) in in_turn(1 + self.rounds, case.setups.len()) {
                 let stores = kept[at].take().map_or_else(|| case.load.start(case.setups[at]), Ok)?;
-                let outcome = case.load.run(&crew, &stores, (case.tasks, self.seconds))?;
+                let trips = || stores.iter().map(TargetStore::round_trips).sum::<Result<u64, _>>();
+                let (before, outcome) = (trips()?, case.load.run(&crew, &stores, (case.tasks, self.seconds))?);
+                if at == 0 {
+                    round_trips = 1000.0 * (trips()? - before) as f64 / outcome.requests as f64;
+                }
                 outcomes[at].extend((round > 0).then_some(outcome));
                 kept[at] = (case.load != TargetLoad::NewKeys).then_some(stores);
             }
             let names = [CalledStoreName::Gridkv, CalledStoreName::Dashmap];
             let stores = names.into_iter().zip(&outcomes).map(|(name, all)| CalledStoreFigures::of(name, all, None));
-            rows.extend((!interrupt::requested()).then(|| TargetRow { cpus, case, stores: stores.collect() }));
+            rows.extend((!interrupt::requested()).then(|| TargetRow {
+                cpus,
+                case,
+                stores: stores.collect(),
+                round_trips,
+            }));
         }
         Ok(rows)
     }
@@ -156,12 +183,22 @@ impl TargetArgs {
 }
 
 fn table(cpus: usize, rows: &[TargetRow]) -> TextTable {
-    let mut table =
-        TextTable::new([&format!("CPUs: {cpus}"), "tasks", "published", "gridkv", "range", "CPU", "dashmap", "CPU"]);
-    for TargetRow { case, stores, .. } in rows {
+    let mut table = TextTable::new([
+        &format!("CPUs: {cpus}"),
+        "tasks",
+        "published",
+        "gridkv",
+        "range",
+        "CPU",
+        "trips",
+        "dashmap",
+        "CPU",
+    ]);
+    for TargetRow { case, stores, round_trips, .. } in rows {
         let mut cells = vec![case.name.into(), case.tasks.to_string(), case.published.map_or("-".into(), units::rate)];
         cells.extend(stores.iter().flat_map(|store| [units::rate(store.per_second), nanoseconds(store.cpu_ns)]));
         cells.insert(4, format!("{}–{}", units::count(stores[0].lowest), units::count(stores[0].highest)));
+        cells.insert(6, format!("{round_trips:.1}"));
         table.row(cells);
     }
     table

@@ -1,0 +1,314 @@
+//! [`GridKv::pipeline`]: many calls of one task under way at once.
+//!
+//! ```text
+//!   calls ─▶ window ─▶ a batch for each core ─▶ results, in the order of the calls
+//! ```
+//!
+//! A batch leaves out the calls that must follow an earlier one, and the next batch takes them. In a cluster that is a
+//! call whose key an earlier call uses, unless both read. A command that is not for one key goes alone.
+
+use std::collections::{HashMap, VecDeque};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::{Stream, StreamExt, stream};
+use gridkv_engine::command::Flags;
+use gridkv_engine::hash::KeyHash;
+use gridkv_net::frame::{Batch, FrameHead};
+use gridkv_net::request::{Request, RequestPlan, ShardSharing};
+use gridkv_net::resp::Protocol;
+
+use super::{blocking, call, check_key, check_value, milliseconds};
+use crate::data::replies::OwnedReply;
+use crate::data::{LOCAL, buffers};
+use crate::{Blocking, CommandReply, Error, GridKv};
+
+/// The window takes no further call if it has so many, or so many bytes of requests and results.
+const MOST_CALLS: usize = 1024;
+const MOST_BYTES: usize = 1 << 20;
+/// The calls of the first batch. Later ones have more while their replies stay short.
+const FIRST_CALLS: usize = 16;
+
+/// One call of a [`Pipeline`].
+#[derive(Clone, Debug)]
+pub struct PipelineCall(PipelineWords);
+
+#[derive(Clone, Debug)]
+enum PipelineWords {
+    Get(Vec<u8>),
+    Set(Vec<u8>, Vec<u8>),
+    Delete(Vec<u8>),
+    Command(Vec<Vec<u8>>),
+}
+
+impl PipelineCall {
+    /// Reads a string. The result is [`CommandReply::Value`] or [`CommandReply::Nil`].
+    pub fn get(key: impl AsRef<[u8]>) -> PipelineCall {
+        PipelineCall(PipelineWords::Get(key.as_ref().into()))
+    }
+
+    /// Writes a string without an expiry.
+    pub fn set(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> PipelineCall {
+        PipelineCall(PipelineWords::Set(key.as_ref().into(), value.as_ref().into()))
+    }
+
+    /// Writes a string that expires after `ttl`.
+    pub fn set_with_ttl(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> PipelineCall {
+        PipelineCall::command([b"SET", key.as_ref(), value.as_ref(), b"PX", milliseconds(ttl).as_bytes()])
+    }
+
+    /// Deletes a key. The result is [`CommandReply::Integer`]: 1 if the key has existed, and otherwise 0.
+    pub fn delete(key: impl AsRef<[u8]>) -> PipelineCall {
+        PipelineCall(PipelineWords::Delete(key.as_ref().into()))
+    }
+
+    /// Adds to a counter. The result is its new value.
+    pub fn incr(key: impl AsRef<[u8]>, by: i64) -> PipelineCall {
+        PipelineCall::command([b"INCRBY", key.as_ref(), by.to_string().as_bytes()])
+    }
+
+    /// Any command that [`GridKv::command`] takes, with its name first.
+    pub fn command(words: impl IntoIterator<Item = impl AsRef<[u8]>>) -> PipelineCall {
+        let words = Vec::from_iter(words.into_iter().map(|word| word.as_ref().to_vec()));
+        PipelineCall(PipelineWords::Command(if words.is_empty() { vec![Vec::new()] } else { words }))
+    }
+
+    fn bytes(&self) -> usize {
+        match &self.0 {
+            PipelineWords::Get(key) | PipelineWords::Delete(key) => key.len(),
+            PipelineWords::Set(key, value) => key.len() + value.len(),
+            PipelineWords::Command(words) => words.iter().map(Vec::len).sum(),
+        }
+    }
+}
+
+/// The results of some calls, in the order of the calls; made by [`GridKv::pipeline`].
+///
+/// Use it as a stream, or await it for all results at once. A call that fails does not stop the others.
+#[must_use = "no call runs unless it is awaited or polled"]
+pub struct Pipeline(stream::Boxed<Result<CommandReply, Error>>);
+
+impl GridKv {
+    /// Runs many calls without waiting for each, so that one task keeps a disk or a cluster busy.
+    ///
+    /// Calls for the same key run in their order. Those for different keys run side by side, and other clients may come
+    /// in between. A command for several keys or none runs after all earlier calls, and before all later ones.
+    ///
+    /// The pipeline takes calls from the iterator as results are taken from it, up to 1,024 calls or 1 MiB ahead. So
+    /// the iterator may be endless. If the pipeline is dropped, the calls that it has taken may or may not have run.
+    ///
+    /// ```
+    /// # fn main() -> Result<(), gridkv::Error> {
+    /// use futures_lite::StreamExt;
+    /// use gridkv::PipelineCall;
+    ///
+    /// # let db = gridkv::GridKv::builder().cores("1")?.start()?;
+    /// # futures_lite::future::block_on(async {
+    /// let results = db.pipeline([PipelineCall::set("visits", "7"), PipelineCall::incr("visits", 1)]).await;
+    /// assert_eq!(results[1].clone()?.as_i64(), Some(8));
+    ///
+    /// let mut results = db.pipeline((0..10_000).map(|user| PipelineCall::set(format!("user:{user}"), "new")));
+    /// while let Some(result) = results.next().await {
+    ///     result?;
+    /// }
+    /// # Ok(())
+    /// # })
+    /// # }
+    /// ```
+    pub fn pipeline(&self, calls: impl IntoIterator<Item = PipelineCall, IntoIter: Send + 'static>) -> Pipeline {
+        let calls = Box::new(calls.into_iter().fuse());
+        let window = CallWindow { db: self.clone(), calls, slots: VecDeque::new(), bytes: 0, most_calls: FIRST_CALLS };
+        let batches = stream::unfold(Box::new(window), async |mut window| Some((window.step().await?, window)));
+        Pipeline(batches.flat_map(stream::iter).boxed())
+    }
+}
+
+impl Blocking {
+    /// See [`GridKv::pipeline`].
+    pub fn pipeline<C: IntoIterator<Item = PipelineCall, IntoIter: Send + 'static>>(
+        &self,
+        calls: C,
+    ) -> impl Iterator<Item = Result<CommandReply, Error>> + use<C> {
+        blocking::items(self.db.pipeline(calls))
+    }
+}
+
+impl Stream for Pipeline {
+    type Item = Result<CommandReply, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.as_mut().poll_next(cx)
+    }
+}
+
+impl IntoFuture for Pipeline {
+    type Output = Vec<Result<CommandReply, Error>>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.0.collect())
+    }
+}
+
+impl std::fmt::Debug for Pipeline {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Pipeline").finish_non_exhaustive()
+    }
+}
+
+enum CallSlot {
+    Unsent(PipelineCall),
+    Ended(Result<CommandReply, Error>),
+}
+
+/// The calls that were taken, and whose results were not.
+struct CallWindow {
+    db: GridKv,
+    calls: Box<dyn Iterator<Item = PipelineCall> + Send>,
+    /// Each with its bytes.
+    slots: VecDeque<(CallSlot, usize)>,
+    bytes: usize,
+    most_calls: usize,
+}
+
+/// A batch for each core, while it is written.
+struct PipelineBatches<'a> {
+    db: &'a GridKv,
+    batches: Vec<Batch>,
+    /// The keys of the calls so far, each with whether a further read must wait; `None` if the cores keep the order.
+    used: Option<HashMap<KeyHash, bool>>,
+    sent: Vec<usize>,
+}
+
+impl PipelineBatches<'_> {
+    /// Adds a call, unless it must wait. Returns false if it must go alone.
+    fn add(&mut self, at: usize, PipelineCall(words): &PipelineCall) -> Result<bool, Error> {
+        let names = self.db.names();
+        match words {
+            PipelineWords::Get(key) => {
+                let key = names.inner(key);
+                self.push(at, &key, Request::Get(&key), false)
+            }
+            PipelineWords::Set(key, value) => {
+                let key = names.inner(key);
+                check_value(value)?;
+                self.push(at, &key, Request::Set(&key, value, 0), true)
+            }
+            PipelineWords::Delete(key) => {
+                let key = names.inner(key);
+                self.push(at, &key, Request::Delete(&key), true)
+            }
+            PipelineWords::Command(words) => {
+                let (words, mut list) = (Vec::from_iter(words.iter().map(Vec::as_slice)), Vec::new());
+                let (spec, call) = self.db.admit(&words)?;
+                let words = call.args(&mut list);
+                let plan = self.db.topology().owners.plan(self.db.sharing(), spec, words, true);
+                let mut keys = spec.keys(words);
+                match (plan, keys.next(), keys.next()) {
+                    (Ok(RequestPlan::Owner(_)), Some(key), None) if spec.key_pattern(words).is_none() => {
+                        let request = Request::Command(spec, words, Some(Protocol::Resp2));
+                        self.push(at, words[key], request, !spec.flags.contains(Flags::READONLY))
+                    }
+                    _ => Ok(false),
+                }
+            }
+        }
+    }
+
+    fn push(&mut self, at: usize, key: &[u8], request: Request<'_>, writes: bool) -> Result<bool, Error> {
+        check_key(key)?;
+        let (core, hash, _) = self.db.locate(key);
+        let mut must_wait = false;
+        if let Some(used) = &mut self.used {
+            let hold_back = |blocks: &mut bool| (must_wait, *blocks) = (*blocks || writes, *blocks || writes);
+            used.entry(hash).and_modify(hold_back).or_insert(writes);
+        }
+        if !must_wait {
+            let head = FrameHead { conn: LOCAL, hash: hash.0, index: at as u32, ..FrameHead::default() };
+            request.write(head, &mut self.batches[core.index()]);
+            self.sent.push(at);
+        }
+        Ok(true)
+    }
+}
+
+impl CallWindow {
+    /// Runs one batch, or one command. Returns the next results, at least one; `None` after the last.
+    async fn step(&mut self) -> Option<Vec<Result<CommandReply, Error>>> {
+        while self.slots.len() < self.most_calls
+            && self.bytes < MOST_BYTES
+            && let Some(call) = self.calls.next()
+        {
+            let bytes = call.bytes();
+            self.bytes += bytes;
+            self.slots.push_back((CallSlot::Unsent(call), bytes));
+        }
+        self.slots.front()?;
+        let (batches, sent) = self.write_batches();
+        if !sent.is_empty() {
+            self.send(batches, sent).await;
+        } else if let (CallSlot::Unsent(PipelineCall(PipelineWords::Command(words))), _) = &mut self.slots[0] {
+            let result = self.db.command_of(std::mem::take(words)).await;
+            self.end(0, result, 0);
+        }
+        let ended = self.slots.iter().take_while(|(slot, _)| matches!(slot, CallSlot::Ended(_))).count();
+        let results = self.slots.drain(..ended).filter_map(|(slot, bytes)| {
+            self.bytes -= bytes;
+            if let CallSlot::Ended(result) = slot { Some(result) } else { None }
+        });
+        Some(results.collect())
+    }
+
+    /// Also returns the places of their calls.
+    fn write_batches(&mut self) -> (Vec<Batch>, Vec<usize>) {
+        let (db, mut refused) = (&self.db, Vec::new());
+        let keeps_order = db.sharing() == ShardSharing::Alone && db.topology().owners.layout_version() == 0;
+        let (batches, used) = ((0..db.cores()).map(|_| buffers::take()).collect(), (!keeps_order).then(HashMap::new));
+        let mut batches = PipelineBatches { db, batches, used, sent: Vec::new() };
+        for (at, (slot, _)) in self.slots.iter().enumerate().take(self.most_calls) {
+            let CallSlot::Unsent(call) = slot else { continue };
+            match batches.add(at, call) {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => refused.push((at, error)),
+            }
+        }
+        let PipelineBatches { batches, sent, .. } = batches;
+        refused.into_iter().for_each(|(at, error)| self.end(at, Err(error), 0));
+        (batches, sent)
+    }
+
+    async fn send(&mut self, batches: Vec<Batch>, sent: Vec<usize>) {
+        let replies = match self.db.ask_all(batches).await {
+            Ok(replies) => replies,
+            Err(error) => return sent.into_iter().for_each(|at| self.end(at, Err(error.clone()), 0)),
+        };
+        let mut all_bytes = 0;
+        for mut batch in replies {
+            let mut rests = std::mem::take(batch.rests()).into_iter();
+            for frame in batch.frames().map(|frame| frame.expect("batches inside a node are whole")) {
+                let mut reply = OwnedReply::copied(&frame);
+                let is_whole = match frame.has_rest().then(|| rests.next()).flatten() {
+                    None => Ok(()),
+                    Some(rest) => {
+                        let whole = call::with_rest(std::mem::take(&mut reply.bytes).into(), rest).await;
+                        whole.map(|bytes| reply.bytes = Bytes::from(bytes))
+                    }
+                };
+                let bytes = reply.bytes.len();
+                all_bytes += bytes;
+                self.end(frame.head.index as usize, is_whole.and_then(|()| CommandReply::of(reply)), bytes);
+            }
+            buffers::keep(batch);
+        }
+        let fitting = MOST_BYTES / (1 + all_bytes / sent.len());
+        self.most_calls = fitting.min(2 * self.most_calls).clamp(1, MOST_CALLS);
+    }
+
+    fn end(&mut self, at: usize, result: Result<CommandReply, Error>, bytes: usize) {
+        let (_, before) = std::mem::replace(&mut self.slots[at], (CallSlot::Ended(result), bytes));
+        self.bytes = self.bytes - before + bytes;
+    }
+}
