@@ -132,7 +132,8 @@ impl Error {
             Error::Start(error) => error.hint(),
             Error::OutOfMemory => Some("delete keys, let them expire, or raise `max_memory`".into()),
             Error::Json { .. } => Some(
-                "give new fields of the type a default (`#[serde(default)]`), or delete the values that an older version wrote"
+                "after a read, give new fields of the type a default (`#[serde(default)]`), or delete the values that an \
+                 older version wrote"
                     .into(),
             ),
             Error::TooManyLoads { .. } => {

@@ -1,6 +1,6 @@
 //! A distributed in-memory key-value store that runs inside your service. Repeated reads come from a
-//! [read cache](Builder::read_cache) in your own threads that is never out of date, and on a single node in memory short
-//! writes end there, too. Other calls take a short hop to the core that owns the key. Several services can form a
+//! [read cache](Builder::read_cache) in your own threads that is never out of date, and on a single node in memory
+//! short writes end there, too. Other calls take a short hop to the core that owns the key. Several services can form a
 //! cluster that keeps copies of the data.
 //!
 //! ```

@@ -18,8 +18,8 @@
 //! Contract: a change is counted before anybody can learn that it is done. Whoever learns that, and then checks a
 //! stamp from before the change, finds it outdated.
 //!
-//! A table may get a [board](crate::posts) for posted writes. Then no stamp is current while a write may wait there, and
-//! each change also removes the shared copy of its key.
+//! A table may get a [board](crate::posts) for posted writes. Then no stamp is current while a write may wait there,
+//! and each change also removes the shared copy of its key.
 //!
 //! Not here: which operations are changes (`store/stamps.rs`), and the values that threads keep (the crate `gridkv`).
 

@@ -48,6 +48,8 @@ pub(crate) struct CallParcel {
     stamp: CallStamp,
     lists: Option<Box<CallLists>>,
     wants_copy: bool,
+    /// A core that is alone may leave out the requests behind so many bytes of replies.
+    stop_at: Option<usize>,
 }
 
 /// What the caller of a single request wants besides its reply.
@@ -134,7 +136,7 @@ impl CallParcel {
     ) -> (ReplyTicket, ReplyTo) {
         CallParcel::open(None, |parcel| {
             request.write(head, &mut parcel.frames);
-            parcel.wants_copy = wishes.copy;
+            (parcel.wants_copy, parcel.stop_at) = (wishes.copy, None);
             match (wishes.stamp.then_some(key), request) {
                 (None, _) => {}
                 (_, Request::Get(_)) => parcel.stamp = CallStamp::BeforeGet,
@@ -145,9 +147,14 @@ impl CallParcel {
     }
 
     /// Requests that run together.
-    pub(crate) fn group(requests: Batch, watched: &[(KeyHash, &[u8])], last: LastReply) -> (ReplyTicket, ReplyTo) {
+    pub(crate) fn group(
+        requests: Batch,
+        watched: &[(KeyHash, &[u8])],
+        stop_at: Option<usize>,
+        last: LastReply,
+    ) -> (ReplyTicket, ReplyTo) {
         CallParcel::open(Some(last), |parcel| {
-            parcel.wants_copy = false;
+            (parcel.wants_copy, parcel.stop_at) = (false, stop_at);
             (parcel.frames, parcel.lists) = (requests, (!watched.is_empty()).then(|| CallLists::new(watched)));
         })
     }
@@ -212,6 +219,11 @@ impl ReplyTo {
     #[inline]
     pub(crate) fn wants_copy(&self) -> bool {
         self.parcel.wants_copy
+    }
+
+    /// The bytes of replies behind which its caller wants no further ones.
+    pub(crate) fn stop_at(&self) -> usize {
+        self.parcel.stop_at.unwrap_or(usize::MAX)
     }
 
     pub(crate) fn take_frames(&mut self) -> Batch {

@@ -80,10 +80,7 @@ impl CoreState {
             ShutReason::Backend
         } else if self.following.is_on() {
             ShutReason::Following
-        } else if store.notes_writes()
-            || self.messages.is_monitored()
-            || config.slowlog_threshold.is_some_and(|least| least.is_zero())
-        {
+        } else if store.notes_writes() || config.slowlog_threshold.is_some_and(|least| least.is_zero()) {
             ShutReason::Observed
         } else if store.together().is_changing() {
             ShutReason::Moving

@@ -29,8 +29,8 @@ const BYTES_PER_COUNTER: usize = 1024;
 const RESERVED_PART: usize = 8;
 const SMALL_PART: usize = 256;
 /// The part of the budget for the stripes and copies of all boards, its bound, and the fewest stripes of one.
-const BOARDS_PART: usize = 7;
-const MOST_FOR_BOARDS: usize = 36 << 20;
+const BOARDS_PART: usize = 6;
+const MOST_FOR_BOARDS: usize = 42 << 20;
 const FEWEST_STRIPES: usize = 8;
 /// The lanes for posted writes take at most these parts of the budget, and of `max_memory`.
 const LANES_PART: usize = 4;

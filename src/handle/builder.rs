@@ -1,7 +1,9 @@
 //! `Builder`: configures a node before it starts.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -12,6 +14,7 @@ use gridkv_engine::evict::EvictionPolicy;
 use gridkv_net::transport::TransportFactory;
 
 use crate::config::{ClusterConfig, Config, CoreSet, DataConfig, Fsync, Io, ReplicationMode, Secret};
+use crate::handle::waiting;
 use crate::{Error, GridKv};
 
 /// Configures an embedded node; made by [`GridKv::builder`].
@@ -252,7 +255,8 @@ impl Builder {
     /// For tests under tokio's paused clock: a task that waits for a call stays ready, and keeps its thread busy.
     /// Otherwise the runtime looks idle during a call, and its clock jumps to the next timeout.
     ///
-    /// A call that waits for other callers still parks: a blocking pop, a subscription, or the change feed.
+    /// A call that waits for other callers still parks: a lock that is held, a blocking pop, a subscription, or the
+    /// change feed.
     pub fn never_park(mut self) -> Builder {
         self.may_park = false;
         self
@@ -362,10 +366,11 @@ impl Builder {
     /// # Errors
     /// As [`Builder::start`].
     pub async fn start_async(self) -> Result<GridKv, Error> {
-        let (done, started) = oneshot::channel();
+        let ((done, mut started), may_park) = (oneshot::channel(), self.may_park);
         let start = thread::Builder::new().name(format!("{}-start", self.config.thread_name));
         // If nobody waits any more, the node is dropped here, which stops it.
         start.spawn(move || drop(done.send(self.start()))).map_err(|error| Error::os("starting a thread", error))?;
+        let started = poll_fn(|cx| waiting::keep_ready(Pin::new(&mut started).poll(cx), may_park, cx));
         started.await.unwrap_or(Err(Error::Panicked))
     }
 

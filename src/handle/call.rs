@@ -308,7 +308,7 @@ impl<'a> CommandCall<'a> {
             };
             Request::Command(spec, args, Some(PROTOCOL)).write(head, &mut batches[usize::from(*place)]);
         }
-        for batch in self.db.ask_all(batches).await? {
+        for batch in self.db.ask_all(batches, None).await? {
             for frame in batch.frames().map(|frame| frame.expect("batches inside a node are whole")) {
                 let answer = RemoteAnswer { status: frame.status(), aux: frame.head.aux, bytes: frame.payload };
                 gathering.add(PartIndex::number(frame.head.index), &answer);

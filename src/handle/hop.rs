@@ -168,10 +168,11 @@ impl GridKv {
     }
 
     /// Sends each part to its core and waits for the last reply, so the caller wakes up only once. Returns the replies
-    /// and the stamps of each part.
+    /// and the stamps of each part. A core may leave out the requests behind `stop_at` bytes of its replies.
     pub(super) async fn hop_all(
         &self,
         parts: Vec<GroupPart<'_>>,
+        stop_at: Option<usize>,
     ) -> Result<Vec<(Batch, Vec<Option<KeyStamp>>)>, Error> {
         parts.iter().for_each(|part| refuse_deadlock(&self.topology().inboxes[part.core.index()]));
         let (last, ended) = futures_channel::oneshot::channel();
@@ -180,7 +181,7 @@ impl GridKv {
         let mut may_spin = wait == CallerWait::Spin;
         for GroupPart { core, requests, watched } in parts {
             let inbox = &self.topology().inboxes[core.index()];
-            let (ticket, call) = CallParcel::group(requests, &watched, last.clone());
+            let (ticket, call) = CallParcel::group(requests, &watched, stop_at, last.clone());
             calls.push(SentCall { ticket, inbox });
             match inbox.try_call(LaneWork::Group(call), self.mark_call(core, None)) {
                 Ok(has_woken) => may_spin &= !has_woken,

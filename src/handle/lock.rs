@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::collections::CollectionCall;
 use super::milliseconds;
 use crate::clock::random_seed;
-use crate::{Blocking, CommandReply, Error, GridKv, QueuedReply, TransactionBuilder, TransactionReplies, executor};
+use crate::{Blocking, CommandReply, Error, GridKv, TransactionBuilder, TransactionReplies, executor};
 
 /// The longest pause between two tries.
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
@@ -54,7 +54,8 @@ impl GridKv {
                 }
                 let Some(left) = patience.checked_sub(began.elapsed()) else { return Ok(None) };
                 let pause = began.elapsed().min(LONGEST_PAUSE) * (50 + (random_seed() % 50) as u32) / 100;
-                db.task_on(0, move |_| executor::sleep(pause.min(left))).await?;
+                // It waits for another caller, so it parks even under a paused clock.
+                db.begin_on(0, move |_| executor::sleep(pause.min(left))).await?.await.map_err(|_| Error::Closed)??;
             }
         })
     }
@@ -80,7 +81,9 @@ async fn try_lock(db: &GridKv, key: &Bytes, ttl: Duration) -> Result<Option<Fenc
             _ => return Err(Error::WrongType),
         };
         let lock = FencedLock { db: db.clone(), key: key.clone(), fence: db.topology().clock.now_us().max(last + 1) };
-        lock.write(&mut tx, Some(ttl), false);
+        lock.write_number(&mut tx, ttl, &[]);
+        let (ttl, number) = (milliseconds(ttl), lock.fence.to_string());
+        tx.command([b"HPEXPIRE", &key[..], ttl.as_bytes(), b"FIELDS", b"1", number.as_bytes()]);
         match LockAttempt(Some((lock, tx.commit()))).end().await {
             Err(Error::Conflict) => {}
             taken => return taken.map(Some),
@@ -121,43 +124,42 @@ impl FencedLock {
 
     /// Lets the lock last for `ttl` from now on. False if it has expired.
     pub fn extend(&self, ttl: Duration) -> CollectionCall<bool> {
-        self.change(Some(ttl))
+        let (key, number, mut tx) = (&self.key[..], self.fence.to_string(), self.db.transaction());
+        tx.command([b"HPEXPIRE", key, self.number_kept(ttl).as_bytes(), b"GT", b"FIELDS", b"1", b"fence"]);
+        let is_held = tx.command([b"HPEXPIRE", key, milliseconds(ttl).as_bytes(), b"FIELDS", b"1", number.as_bytes()]);
+        CollectionCall::of(async move {
+            let replies = tx.commit().await?;
+            Ok(replies.check().and(replies.get(is_held))?.as_list() == Some(&[CommandReply::Integer(1)]))
+        })
     }
 
     /// Releases the lock. False if it has expired before.
     pub fn release(self) -> CollectionCall<bool> {
-        self.change(None)
-    }
-
-    fn change(&self, ttl: Option<Duration>) -> CollectionCall<bool> {
-        let lock = FencedLock { db: self.db.clone(), key: self.key.clone(), fence: self.fence };
         CollectionCall::of(async move {
-            let mut tx = lock.db.transaction();
-            let is_held = lock.write(&mut tx, ttl, true);
-            let replies = tx.commit().await?;
-            replies.check().and(replies.get(is_held)).map(|reply| reply == CommandReply::Integer(1))
+            let (number, mut tx) = (self.fence.to_string(), self.db.transaction());
+            let end = [b"HDEL", &self.key[..], number.as_bytes()];
+            self.write_number(&mut tx, Duration::ZERO, &[b"FXX"]);
+            let was_held = tx.command(end);
+            let reply = match tx.commit().await {
+                Ok(replies) => replies.get(was_held)?,
+                Err(error @ (Error::Unknown(_) | Error::Closed)) => return Err(error),
+                // A full node takes only removals. The number then stays until the lock would have expired.
+                Err(_) => self.db.command("HDEL").args(&end[1..]).await?,
+            };
+            Ok(reply == CommandReply::Integer(1))
         })
     }
 
-    /// Adds the commands that let the lock last for a time, or end it; perhaps `only_if_held`. The reply says if they do.
-    fn write(
-        &self,
-        tx: &mut TransactionBuilder,
-        ttl: Option<Duration>,
-        only_if_held: bool,
-    ) -> QueuedReply<CommandReply> {
+    /// The milliseconds for which the number must stay, if the lock lasts for `ttl`.
+    fn number_kept(&self, ttl: Duration) -> String {
         let ahead = Duration::from_micros(self.fence.saturating_sub(self.db.topology().clock.now_us()));
-        let kept = milliseconds(ttl.unwrap_or_default().max(ahead).saturating_add(NUMBER_KEPT));
-        let (key, number) = (&self.key[..], self.fence.to_string());
-        let (number, condition) = (number.as_bytes(), only_if_held.then_some(&b"FXX"[..]));
-        let fields = [b"PX", kept.as_bytes(), b"FIELDS", b"2", b"fence", number, number, b""];
-        let is_written = tx.command([b"HSETEX", key].into_iter().chain(condition).chain(fields));
-        match ttl {
-            Some(ttl) => {
-                tx.command([b"HSETEX", key, b"FXX", b"PX", milliseconds(ttl).as_bytes(), b"FIELDS", b"1", number, b""])
-            }
-            None => tx.command([b"HDEL", key, number]),
-        };
-        is_written
+        milliseconds(ttl.max(ahead).saturating_add(NUMBER_KEPT))
+    }
+
+    /// Adds the command that writes both fields for that time.
+    fn write_number(&self, tx: &mut TransactionBuilder, ttl: Duration, condition: &[&[u8]]) {
+        let (kept, number) = (self.number_kept(ttl), self.fence.to_string());
+        let fields = [b"PX", kept.as_bytes(), b"FIELDS", b"2", b"fence", number.as_bytes(), number.as_bytes(), b""];
+        tx.command([&[b"HSETEX", &self.key[..]], condition, &fields].concat());
     }
 }

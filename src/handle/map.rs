@@ -112,9 +112,9 @@ impl<V: Serialize + DeserializeOwned> TypedMap<V> {
         keys.iter().enumerate().map(value).collect()
     }
 
-    /// Streams all keys of the map, without its prefix, each with its value; see [`GridKv::scan`]. A value that does not
-    /// have this type gives [`Error::Json`], and the stream goes on. It includes any map whose prefix begins with this
-    /// one's and a colon.
+    /// Streams all keys of the map, without its prefix, each with its value; see [`GridKv::scan`]. A value that does
+    /// not have this type gives [`Error::Json`], and the stream goes on. It includes any map whose prefix begins with
+    /// this one's and a colon.
     pub fn iter(&self) -> impl Stream<Item = Result<(Bytes, V), Error>> + Send + Unpin + use<V> {
         let len = self.prefix.len();
         self.db.scan(&self.prefix).map(move |pair| {

@@ -102,6 +102,8 @@ struct NodeHandles {
     loads: Loads,
     /// See [`Builder::never_park`].
     may_park: bool,
+    /// Whether the node can ever take posted writes.
+    may_post: bool,
 }
 
 impl Drop for NodeHandles {
@@ -207,7 +209,8 @@ impl GridKv {
     }
 
     pub(crate) fn new(running: Arc<RunningNode>, may_park: bool) -> GridKv {
-        GridKv { running, handles: Arc::new(NodeHandles { loads: Loads::default(), may_park }) }
+        let may_post = running.topology.read_cache.as_ref().is_some_and(|cache| cache.has_lanes());
+        GridKv { running, handles: Arc::new(NodeHandles { loads: Loads::default(), may_park, may_post }) }
     }
 
     fn topology(&self) -> &Topology {
@@ -739,7 +742,7 @@ impl GridKv {
     }
 
     /// Sends each batch that is not empty to the core of its position, and returns the replies.
-    async fn ask_all(&self, batches: Vec<Batch>) -> Result<Vec<Batch>, Error> {
+    async fn ask_all(&self, batches: Vec<Batch>, stop_at: Option<usize>) -> Result<Vec<Batch>, Error> {
         let mut parts = Vec::with_capacity(batches.len());
         for (core, requests) in (0..).map(CoreId).zip(batches) {
             if requests.is_empty() {
@@ -748,7 +751,7 @@ impl GridKv {
                 parts.push(GroupPart { core, requests, watched: Vec::new() });
             }
         }
-        Ok(self.hop_all(parts).await?.into_iter().map(|(replies, _)| replies).collect())
+        Ok(self.hop_all(parts, stop_at).await?.into_iter().map(|(replies, _)| replies).collect())
     }
 
     async fn collect<T>(
@@ -758,7 +761,7 @@ impl GridKv {
         read: impl Fn(OwnedReply) -> Result<T, Error>,
     ) -> Result<Vec<Result<T, Error>>, Error> {
         let mut results: Vec<Result<T, Error>> = (0..keys).map(|_| Err(Error::Closed)).collect();
-        for batch in self.ask_all(batches).await? {
+        for batch in self.ask_all(batches, None).await? {
             for frame in batch.frames() {
                 let frame = frame.expect("batches inside a node are whole");
                 results[frame.head.index as usize] = read(OwnedReply::copied(&frame));

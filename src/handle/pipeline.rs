@@ -17,7 +17,7 @@ use futures_lite::{Stream, StreamExt, stream};
 use gridkv_engine::command::Flags;
 use gridkv_engine::hash::KeyHash;
 use gridkv_net::frame::{Batch, FrameHead};
-use gridkv_net::request::{Request, RequestPlan, ShardSharing};
+use gridkv_net::request::{Request, RequestPlan};
 use gridkv_net::resp::Protocol;
 
 use super::{blocking, call, check_key, check_value, milliseconds};
@@ -94,10 +94,12 @@ impl GridKv {
     /// Runs many calls without waiting for each, so that one task keeps a disk or a cluster busy.
     ///
     /// Calls for the same key run in their order. Those for different keys run side by side, and other clients may come
-    /// in between. A command for several keys or none runs after all earlier calls, and before all later ones.
+    /// in between. A command for several keys or none, and one that blocks, runs after all earlier calls, and before
+    /// all later ones.
     ///
-    /// The pipeline takes calls from the iterator as results are taken from it, up to 1,024 calls or 1 MiB ahead. So
-    /// the iterator may be endless. If the pipeline is dropped, the calls that it has taken may or may not have run.
+    /// The pipeline takes calls from the iterator as results are taken from it, up to 1,024 calls or 1 MiB ahead, and
+    /// fewer calls while their results are long. So the iterator may be endless, but must not block. If the pipeline is
+    /// dropped, the calls that it has taken may or may not have run.
     ///
     /// ```
     /// # fn main() -> Result<(), gridkv::Error> {
@@ -222,7 +224,11 @@ impl PipelineBatches<'_> {
         let (core, hash, _) = self.db.locate(key);
         let mut must_wait = false;
         if let Some(used) = &mut self.used {
-            let hold_back = |blocks: &mut bool| (must_wait, *blocks) = (*blocks || writes, *blocks || writes);
+            // Only reads go beside each other, and nothing passes a call that waits.
+            let hold_back = |blocks: &mut bool| {
+                *blocks |= writes;
+                must_wait = *blocks;
+            };
             used.entry(hash).and_modify(hold_back).or_insert(writes);
         }
         if !must_wait {
@@ -264,7 +270,7 @@ impl CallWindow {
     /// Also returns the places of their calls.
     fn write_batches(&mut self) -> (Vec<Batch>, Vec<usize>) {
         let (db, mut refused) = (&self.db, Vec::new());
-        let keeps_order = db.sharing() == ShardSharing::Alone && db.topology().owners.layout_version() == 0;
+        let keeps_order = db.peer_addr().is_none() && db.topology().owners.layout_version() == 0;
         let (batches, used) = ((0..db.cores()).map(|_| buffers::take()).collect(), (!keeps_order).then(HashMap::new));
         let mut batches = PipelineBatches { db, batches, used, sent: Vec::new() };
         for (at, (slot, _)) in self.slots.iter().enumerate().take(self.most_calls) {
@@ -281,11 +287,12 @@ impl CallWindow {
     }
 
     async fn send(&mut self, batches: Vec<Batch>, sent: Vec<usize>) {
-        let replies = match self.db.ask_all(batches).await {
+        let replies = match self.db.ask_all(batches, Some(MOST_BYTES)).await {
             Ok(replies) => replies,
             Err(error) => return sent.into_iter().for_each(|at| self.end(at, Err(error.clone()), 0)),
         };
-        let mut all_bytes = 0;
+        // A call without a reply has not run, and goes with the next batch.
+        let (mut all_bytes, mut answered) = (0, 0);
         for mut batch in replies {
             let mut rests = std::mem::take(batch.rests()).into_iter();
             for frame in batch.frames().map(|frame| frame.expect("batches inside a node are whole")) {
@@ -298,12 +305,12 @@ impl CallWindow {
                     }
                 };
                 let bytes = reply.bytes.len();
-                all_bytes += bytes;
+                (all_bytes, answered) = (all_bytes + bytes, answered + 1);
                 self.end(frame.head.index as usize, is_whole.and_then(|()| CommandReply::of(reply)), bytes);
             }
             buffers::keep(batch);
         }
-        let fitting = MOST_BYTES / (1 + all_bytes / sent.len());
+        let fitting = MOST_BYTES / (1 + all_bytes / answered.max(1));
         self.most_calls = fitting.min(2 * self.most_calls).clamp(1, MOST_CALLS);
     }
 

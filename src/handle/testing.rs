@@ -6,7 +6,8 @@ use crate::{CoreHandle, Error, GridKv};
 
 impl GridKv {
     /// For tests: moves the clock of this node forward, in whole milliseconds, so that keys and locks expire without a
-    /// wait. The clock goes on running from there. Other nodes of the process keep theirs, and timeouts are not affected.
+    /// wait. The clock goes on running from there. Other nodes of the process keep theirs. Calls that wait keep their
+    /// timeouts, but Redis clients count as idle for that time.
     ///
     /// ```
     /// # fn main() -> Result<(), gridkv::Error> {

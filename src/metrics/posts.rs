@@ -12,8 +12,8 @@ pub enum ShutReason {
     Backend,
     /// The node follows a Redis server.
     Following,
-    /// Somebody is told of each write in its order: the change feed, keyspace notifications, `CLIENT TRACKING`,
-    /// `MONITOR`, or a slow log with the threshold 0.
+    /// Somebody is told of each write in its order: the change feed, keyspace notifications, `CLIENT TRACKING`, or a
+    /// slow log with the threshold 0.
     Observed,
     /// Keys are moving between shards.
     Moving,

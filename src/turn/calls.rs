@@ -127,7 +127,7 @@ impl Core {
                 requests.prefetch(requests.bytes().len());
                 spare.reserve(requests.len().min(MOST_ROOM), EXPECTED_REPLY);
                 spare.prefetch(requests.len() * EXPECTED_REPLY * 3);
-                serve::batch(&mut state.serving(None), requests, Mark::default(), usize::MAX, spare);
+                serve::batch(&mut state.serving(None), requests, Mark::default(), call.stop_at(), spare);
             }
         }
         shared.into_iter().for_each(|frame| self.share_key_of(state, frame));

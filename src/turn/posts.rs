@@ -19,6 +19,7 @@ use gridkv_engine::posts::PostBoard;
 use super::spin::SpinHabit;
 use super::timer::CoreTimer;
 use super::{NAP, SHARED_NAP};
+use crate::clients::connections::Connections;
 use crate::cores::Core;
 use crate::cores::lanes::{LaneCall, LaneWork};
 use crate::executor;
@@ -38,6 +39,7 @@ pub(super) struct PostHistory {
     active: Option<(Instant, u64)>,
     /// The count of waiting calls at the last try to open.
     calls: u64,
+    has_failed: bool,
     full_at: Millis,
 }
 
@@ -52,7 +54,8 @@ enum OpenCalls {
 
 impl Core {
     /// Opens the core if threads want that and nothing is in the way, until a turn is due. Returns whether it has.
-    /// The last turn has begun at the `last_look`. If it `has_worked` it may have left more, so the core does not sleep.
+    /// The last turn has begun at the `last_look`. If it `has_worked` it may have left more, so the core does not
+    /// sleep.
     #[inline]
     pub(super) fn attend_posts(
         self: &Rc<Self>,
@@ -78,7 +81,7 @@ impl Core {
         history.active.take_if(|(_, posted)| *posted != metrics.posted);
         if now - history.active.get_or_insert((now, metrics.posted)).0 > WANTED_FOR {
             history.active = None;
-            board.set_wanted(false);
+            self.keeper.borrow_mut().rest(board);
         }
         true
     }
@@ -92,12 +95,19 @@ impl Core {
             (state.obstacle_to_posts().or(is_busy.then_some(ShutReason::Busy)), state.now)
         };
         let has_room = |history: &mut PostHistory| {
-            let may_search = now.abs_diff(history.full_at) >= BETWEEN_SEARCHES_MS;
-            may_search && (self.open_with_room(board, 0) || (history.full_at = now, false).1)
+            if now.abs_diff(history.full_at) < BETWEEN_SEARCHES_MS {
+                return false;
+            }
+            let has_room = self.open_with_room(board, 0);
+            history.full_at = if has_room { 0 } else { now };
+            has_room
         };
         let obstacle = obstacle.or_else(|| (!has_room(history)).then_some(ShutReason::Memory));
         let metrics = &mut self.state.borrow_mut().metrics;
-        if std::mem::replace(&mut history.calls, metrics.foreign) != metrics.foreign || obstacle.is_none() {
+        let has_served = std::mem::replace(&mut history.calls, metrics.foreign) != metrics.foreign;
+        let has_failed = std::mem::replace(&mut history.has_failed, obstacle.is_some());
+        // One busy turn tells nothing: it may be the one that is asked for this very reason.
+        if obstacle.is_none() || has_served && (has_failed || obstacle != Some(ShutReason::Busy)) {
             metrics.shut_for = obstacle;
         }
         obstacle.is_none()
@@ -129,7 +139,9 @@ impl Core {
     ) -> bool {
         let mut now = Instant::now();
         let until = match executor::quiet_until() {
-            _ if has_worked => Some(now + NAP),
+            _ if has_worked || self.connections.borrow().as_ref().is_some_and(Connections::has_early_replies) => {
+                Some(now + NAP)
+            }
             _ if executor::is_alone() => None,
             until => Some(until.map_or(now + SHARED_NAP, |until| until.clamp(now + NAP, now + SHARED_NAP))),
         };
@@ -177,7 +189,9 @@ impl Core {
 
     fn sleep_open(&self, board: &PostBoard, timer: &mut CoreTimer, (now, until): (Instant, Instant)) {
         self.signal.announce_sleep();
-        if !self.has_work() && !self.keeper.borrow().is_backlogged(board) {
+        if self.has_work() || self.keeper.borrow().is_backlogged(board) {
+            self.wait_for_sockets(Duration::ZERO);
+        } else {
             self.state.borrow_mut().metrics.sleeps += 1;
             timer.on_nap(self, now, until);
             if !self.wait_for_sockets(until - now) {

@@ -99,9 +99,9 @@ fn a_moved_clock_ends_keys_and_locks_for_every_way_to_read_and_only_on_its_node(
 
 #[test]
 fn no_call_meets_a_timeout_under_a_paused_clock() {
-    let db = GridKv::builder().cores("2").unwrap().spin(Duration::ZERO).never_park().start().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let calls = async {
+        let db = GridKv::builder().cores("2")?.spin(Duration::ZERO).never_park().start_async().await?;
         for round in 0..50 {
             db.set("long", [round; 5000]).await?;
             db.get_many(&["a", "b", "c", "long"]).await?;
@@ -111,6 +111,19 @@ fn no_call_meets_a_timeout_under_a_paused_clock() {
         db.close().await
     };
     assert_eq!(runtime.block_on(async { tokio::time::timeout(Duration::from_secs(30), calls).await }), Ok(Ok(())));
+}
+
+#[test]
+fn a_paused_clock_goes_on_while_a_task_waits_for_a_lock() -> Result<(), Error> {
+    let db = GridKv::builder().cores("1")?.never_park().start()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let held = db.lock("lock", HOUR, Duration::ZERO).wait()?.unwrap();
+    runtime.spawn(async move {
+        tokio::time::sleep(HOUR).await;
+        held.release().await
+    });
+    assert!(runtime.block_on(db.lock("lock", HOUR, Duration::from_secs(20)))?.is_some());
+    Ok(())
 }
 
 #[test]
@@ -163,6 +176,11 @@ fn an_endless_pipeline_takes_its_calls_only_a_little_ahead_and_fails_them_after_
             assert!(results.next().unwrap().is_ok() && taken.load(SeqCst) - before <= read + most_ahead);
         }
     }
+    let hits = || db.stats().unwrap().total().store.hits;
+    let (before, keys) = (hits(), (0..5000).map(|at| if at < 3000 { "absent" } else { "long" }));
+    let mut results = db.pipeline(keys.map(PipelineCall::get)).skip(3000);
+    assert!(results.next().unwrap().is_ok() && hits() - before <= 8, "long results have piled up");
+    assert_eq!(results.filter(|result| matches!(result, Ok(CommandReply::Value(_)))).count(), 1999);
     db.close().unwrap();
     assert_eq!(
         Vec::from_iter(db.pipeline([PipelineCall::get("k"), PipelineCall::command(["DBSIZE"])])),

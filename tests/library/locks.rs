@@ -65,3 +65,16 @@ fn the_key_of_a_lock_goes_soon_after_its_end_and_the_numbers_go_on_rising() -> R
     assert!(next.release().wait()? && extended.release().wait()?);
     Ok(())
 }
+
+#[test]
+fn a_full_node_extends_and_releases_a_lock() -> Result<(), Error> {
+    let node = one_core().max_memory(2 << 20).start()?;
+    let db = node.blocking();
+    let lock = db.lock("job", HOUR, Duration::ZERO).wait()?.unwrap();
+    (0..).map(|number: u32| db.set(number.to_string(), [b'x'; 100])).find(Result::is_err);
+    node.command("CONFIG").args(["SET", "maxmemory", "1mb"]).wait()?;
+    assert_eq!(db.set("k", "v"), Err(Error::OutOfMemory));
+    assert!(lock.extend(2 * HOUR).wait()? && lock.release().wait()?);
+    assert_eq!(db.hash("job").len().wait()?, 1);
+    Ok(())
+}

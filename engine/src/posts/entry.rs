@@ -22,7 +22,8 @@ pub const MOST_POSTED: usize = 1024;
 /// The same for a copy.
 pub const MOST_COPIED: usize = 8 * (COPY_WORDS - KEY - 1);
 pub(super) const RECORD_WORDS: usize = KEY + 1 + MOST_POSTED / 8;
-pub(super) const COPY_WORDS: usize = 32;
+/// An odd number of cache lines, so that the first lines of the copies spread over all sets of the CPU's cache.
+pub(super) const COPY_WORDS: usize = 40;
 
 /// Room for the key and the value of any record.
 #[derive(Debug)]

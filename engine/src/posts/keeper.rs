@@ -54,6 +54,7 @@ impl PostKeeper {
         }
         let gate = board.gate.0.load(Relaxed);
         if gate & 1 == 0 {
+            board.set_dormant(false);
             board.gate.0.store(gate + 1, SeqCst);
         }
     }
@@ -66,6 +67,12 @@ impl PostKeeper {
         W::fence(SeqCst);
         (0..self.heads.len()).for_each(|lane| self.drain_lane(board, (lane, u64::MAX), target));
         board.pause();
+    }
+
+    /// Lets readers pass the board over, until it is opened or gets a copy. The core must be shut.
+    pub fn rest<W: BoardWord>(&mut self, board: &PostBoard<W>) {
+        board.set_wanted(false);
+        board.set_dormant(true);
     }
 
     /// Whether a lane has records for a quarter of its room. Its thread asks for no further wake-up before it has
@@ -110,9 +117,10 @@ impl PostKeeper {
                     self.release(board, hash);
                 }
             }
-        }
-        if std::mem::replace(&mut self.heads[lane], head) != head {
-            own.limit.0.store(head + board.lane_words, Release);
+            if head >= end || head - self.heads[lane] >= board.lane_words / 16 {
+                self.heads[lane] = head;
+                own.limit.0.store(head + board.lane_words, Release);
+            }
         }
     }
 
@@ -151,6 +159,7 @@ impl PostKeeper {
         if entry.bytes() > MOST_COPIED {
             return;
         }
+        board.set_dormant(false);
         let word = board.seize(entry.hash);
         assert_eq!(word & POSTED, 0, "the store is current");
         let free = || ways_with(board.stripe(entry.hash).tags.load(Relaxed), 0).next();
@@ -164,6 +173,13 @@ impl PostKeeper {
 }
 
 impl<W: BoardWord> PostBoard<W> {
+    #[inline]
+    fn set_dormant(&self, is_dormant: bool) {
+        if self.is_dormant() != is_dormant {
+            self.is_dormant.store(is_dormant.into(), SeqCst);
+        }
+    }
+
     /// Takes a stripe. Returns its word.
     #[inline(always)]
     fn seize(&self, hash: KeyHash) -> u64 {

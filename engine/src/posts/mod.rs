@@ -119,9 +119,14 @@ struct KeyStripe<W> {
     tags: W,
 }
 
-#[derive(Default)]
 #[repr(align(64))]
 struct CopySlot<W>([W; COPY_WORDS]);
+
+impl<W: Default> Default for CopySlot<W> {
+    fn default() -> CopySlot<W> {
+        CopySlot(std::array::from_fn(|_| W::default()))
+    }
+}
 
 /// One thread at a time writes the ring and the tail. The owner writes the limit, which grants room and memory.
 #[derive(Default)]
@@ -161,6 +166,8 @@ pub struct PostBoard<W = AtomicU64> {
     claimed: LoneWord<W>,
     /// 1 if a thread has found the core shut, or has posted lately.
     is_wanted: W,
+    /// 1 if nothing has been posted or shared for a while. Readers then save their look at a stripe.
+    is_dormant: W,
     trial: OnceLock<PostTrial>,
 }
 
@@ -227,7 +234,7 @@ impl<W: BoardWord> PostBoard<W> {
     /// A board whose core is shut.
     pub fn new(BoardShape { stripes, lanes, lane_bytes }: BoardShape) -> PostBoard<W> {
         assert!(stripes.is_power_of_two() && lane_bytes.is_power_of_two() && lanes <= MOST_LANES);
-        let (gate, copies, claimed, is_wanted, trial) = Default::default();
+        let (gate, copies, claimed, is_wanted, is_dormant, trial) = Default::default();
         PostBoard {
             stripes: (0..stripes).map(|_| KeyStripe::default()).collect(),
             lanes: (0..lanes).map(|_| PostLane::default()).collect(),
@@ -236,6 +243,7 @@ impl<W: BoardWord> PostBoard<W> {
             copies,
             claimed,
             is_wanted,
+            is_dormant,
             trial,
         }
     }
@@ -274,10 +282,16 @@ impl<W: BoardWord> PostBoard<W> {
         self.stripe(hash).word.load(SeqCst) < TAKEN
     }
 
-    /// Whether a look would only say so.
+    #[inline(always)]
+    fn is_dormant(&self) -> bool {
+        self.is_dormant.load(SeqCst) != 0
+    }
+
+    /// Whether that is so, and a look is not worth it.
     #[inline(always)]
     pub fn is_silent(&self, hash: KeyHash) -> bool {
-        self.is_settled(hash) && ways_with(self.stripe(hash).tags.load(Relaxed), tag_of(hash)).next().is_none()
+        self.is_dormant()
+            || self.is_settled(hash) && ways_with(self.stripe(hash).tags.load(Relaxed), tag_of(hash)).next().is_none()
     }
 
     /// Whether a key has a copy.
@@ -455,6 +469,7 @@ impl<W: BoardWord> PostBoard<W> {
     /// Takes all stripes for good. Call it when the owner has ended.
     pub fn close(&self) {
         self.gate.0.store(u64::MAX - 1, SeqCst);
+        self.is_dormant.store(0, SeqCst);
         self.stripes.iter().for_each(|stripe| _ = stripe.word.swap(TAKEN));
     }
 }

@@ -4,6 +4,9 @@ use super::Store;
 use crate::Millis;
 use crate::posts::{MOST_POSTED, PostedEntry};
 
+/// At most this part of the limit is kept free for posts.
+const EVICTED_AHEAD_PART: u64 = 16;
+
 #[doc(hidden)]
 impl Store {
     /// Whether writes are noted in their order: for replicas, the change feed or keyspace events.
@@ -16,7 +19,7 @@ impl Store {
         self.budget.longest_value() >= MOST_POSTED
             && (self.budget.fits_with_pool(&mut self.entries, bytes)
                 || self.budget.evicts()
-                    && bytes as u64 <= self.budget.limit_in_force() / 4
+                    && bytes as u64 <= self.budget.limit_in_force() / EVICTED_AHEAD_PART
                     && self.evict_for(bytes as u64, None, now)
                     && self.budget.fits_headroom(&self.entries, bytes as u64))
     }

@@ -55,8 +55,9 @@ use thread::{CachedRead, LOOKS_AT_BOARD, ReadNeed, SPINS_PER_LOOK};
 const LONGEST_WRITTEN: usize = 1024;
 
 /// A thread whose lane is full sleeps so often at most, and then sends an ordinary call.
-const NAPS_FOR_ROOM: usize = 3;
-const NAP_FOR_ROOM: Duration = Duration::from_micros(100);
+const NAPS_FOR_ROOM: usize = 4;
+/// A nap lasts so long for each byte of the lane, in which a core applies about an eighth of it.
+const NAP_PER_BYTE: Duration = Duration::from_nanos(1);
 
 fn knowledge(value: Option<&[u8]>) -> KeyKnowledge<&[u8]> {
     value.map_or(KeyKnowledge::Absent, KeyKnowledge::Value)
@@ -123,7 +124,7 @@ impl GridKv {
         #[cfg(feature = "fault-injection")]
         let is_short = is_short && ![key, write.value()].iter().any(|it| it.starts_with(crate::fault::PANIC));
         let mut naps = 0;
-        for _ in 0..if is_short && self.may_post() { LOOKS_AT_BOARD } else { 0 } {
+        for _ in 0..if is_short && self.handles.may_post { LOOKS_AT_BOARD } else { 0 } {
             let key = self.names().inner(key);
             match thread::with(
                 &self.running,
@@ -133,27 +134,22 @@ impl GridKv {
                 Some(PostTry::Done(result)) => return Ok(result),
                 Some(PostTry::Again) => (0..SPINS_PER_LOOK).for_each(|_| std::hint::spin_loop()),
                 // Its core is the bottleneck. If all tasks of this thread sent it calls, it would have more to do.
-                Some(PostTry::Full(core)) if naps < NAPS_FOR_ROOM && waiting::may_nap(self.running.spin) => {
+                Some(PostTry::Full(core, bytes)) if naps < NAPS_FOR_ROOM && waiting::may_nap(self.running.spin) => {
                     self.topology().inboxes[core.index()].signal.wake();
-                    std::thread::sleep(NAP_FOR_ROOM);
+                    std::thread::sleep(NAP_PER_BYTE * bytes as u32);
                     naps += 1;
                 }
                 Some(PostTry::Waits { wants_copy }) => return Err(CallWishes { stamp: false, copy: wants_copy }),
-                Some(PostTry::Full(_)) | None => break,
+                Some(PostTry::Full(..)) | None => break,
             }
         }
         Err(CallWishes::NONE)
     }
 
-    #[inline]
-    fn may_post(&self) -> bool {
-        self.topology().read_cache.as_ref().is_some_and(|cache| cache.has_lanes())
-    }
-
     /// The mark for a call that may write a key, or any keys of a core.
     #[inline]
     pub(super) fn mark_call(&self, core: CoreId, hash: Option<KeyHash>) -> UnservedMark {
-        self.may_post().then(|| thread::with(&self.running, |cache| cache.on_call(core, hash))).flatten()
+        self.handles.may_post.then(|| thread::with(&self.running, |cache| cache.on_call(core, hash))).flatten()
     }
 
     /// Sets a key, and keeps the value if this thread is likely to read it.
@@ -208,7 +204,7 @@ impl GridKv {
         Request::Command(spec_of(&pttl), &pttl, None).write(head, &mut requests);
         Request::Get(bytes).write(head, &mut requests);
         let part = GroupPart { core, requests, watched: keep.then_some((hash, bytes)).into_iter().collect() };
-        let (replies, stamps) = self.hop_all(vec![part]).await?.pop().expect("each part is answered");
+        let (replies, stamps) = self.hop_all(vec![part], None).await?.pop().expect("each part is answered");
         let mut frames = replies.frames().map(|frame| frame.expect("batches inside a node are whole"));
         let mut next = || OwnedReply::copied(&frames.next().expect("each request is answered"));
         let (left, value) = (next().integer()?, next().value()?);
@@ -278,7 +274,7 @@ impl GridKv {
             waiting::give_way(keys.len()).await;
             return Ok(values);
         }
-        let (replies, stamps): (Vec<_>, Vec<_>) = self.hop_all(parts).await?.into_iter().unzip();
+        let (replies, stamps): (Vec<_>, Vec<_>) = self.hop_all(parts, None).await?.into_iter().unzip();
         replies.into_iter().for_each(|replies| place_all(&mut values, replies));
         for (index, part, watch) in kept.into_iter().filter(|(index, ..)| !values.has_failed(*index)) {
             self.keep(keys[index], stamps[part].get(watch).copied().flatten(), knowledge(values.get(index)));

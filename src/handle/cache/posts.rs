@@ -7,6 +7,7 @@
 //! | an earlier call of this thread may use the key, or a dropped call has not run | the write would overtake it |
 //! | its result depends on a key that has no record and no copy, or has expired | only the owner knows the value |
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
@@ -25,10 +26,8 @@ pub(super) struct ThreadPosts {
     pub(super) lane: Option<usize>,
     /// The last opening that it has seen. The keys that it names afterwards have the names which that opening knows.
     opening: Option<BoardOpening>,
-    /// Each of its writes that the core has not served has a clone.
-    unserved: Arc<()>,
-    /// A bit for the keys of each of them.
-    unserved_keys: u64,
+    /// Its latest calls that may write a key, or any keys. Each holds a clone of its mark until the core has served it.
+    unserved: VecDeque<(Option<KeyHash>, Arc<()>)>,
 }
 
 /// The end of one try to post a write.
@@ -37,8 +36,8 @@ pub(super) enum PostTry {
     /// With its result.
     Done(i64),
     Again,
-    /// The lane to that core is full.
-    Full(CoreId),
+    /// The lane to that core is full. It has so many bytes.
+    Full(CoreId, usize),
     /// The owner must do it. With a copy of the key, the next such write could be posted.
     Waits {
         wants_copy: bool,
@@ -47,31 +46,44 @@ pub(super) enum PostTry {
 
 const WAITS: PostTry = PostTry::Waits { wants_copy: false };
 
-fn bit_of(hash: KeyHash) -> u64 {
-    1 << (hash.0 >> 32 & 63)
-}
+/// Further calls share a mark, which stands for all keys.
+const MOST_MARKS: usize = 256;
 
 impl ThreadPosts {
-    #[inline(always)]
-    fn may_overtake(&mut self, hash: KeyHash) -> bool {
-        if self.unserved_keys & bit_of(hash) == 0 {
-            return false;
-        } else if Arc::strong_count(&self.unserved) > 1 {
-            return true;
-        }
+    /// Forgets the oldest calls, as far as they are served. Returns a mark that is free.
+    fn forget_served(&mut self) -> Option<Arc<()>> {
+        let served = self.unserved.iter().take_while(|(_, mark)| Arc::strong_count(mark) == 1).count();
         fence(Ordering::Acquire);
-        self.unserved_keys = 0;
-        false
+        self.unserved.drain(..served).next_back().map(|(_, mark)| mark)
+    }
+
+    #[inline(never)]
+    fn may_overtake(&mut self, hash: KeyHash) -> bool {
+        self.forget_served();
+        let mut for_key = self.unserved.iter().filter(|(key, _)| key.is_none_or(|key| key == hash));
+        let is_unserved = for_key.any(|(_, mark)| Arc::strong_count(mark) > 1);
+        fence(Ordering::Acquire);
+        is_unserved
+    }
+
+    fn mark(&mut self, hash: Option<KeyHash>) -> Arc<()> {
+        let free = self.forget_served();
+        if let Some((key, mark)) = self.unserved.get_mut(MOST_MARKS - 1) {
+            *key = None;
+            return mark.clone();
+        }
+        let mark = free.unwrap_or_default();
+        self.unserved.push_back((hash, mark.clone()));
+        mark
     }
 }
 
 impl ThreadCache {
-    /// This thread sends a core a call that may write a key, or any keys. The call must hold the result until it has run.
+    /// This thread sends a core a call that may write a key, or any keys. The call must hold the result until it has
+    /// run.
     #[inline]
     pub(super) fn on_call(&mut self, core: CoreId, hash: Option<KeyHash>) -> Arc<()> {
-        let posts = &mut self.cores[core.index()].posts;
-        posts.unserved_keys |= hash.map_or(u64::MAX, bit_of);
-        posts.unserved.clone()
+        self.cores[core.index()].posts.mark(hash)
     }
 
     /// Tries to post a write of an inner key.
@@ -89,7 +101,7 @@ impl ThreadCache {
         let inbox = &node.topology.inboxes[core.index()];
         if bell.is_behind() && !board.has(PostBug::CallerIgnoresBell)
             || inbox.lanes.has_dropped()
-            || posts.may_overtake(hash)
+            || !posts.unserved.is_empty() && posts.may_overtake(hash)
         {
             return PostTry::Waits { wants_copy: write.reads() };
         }
@@ -117,7 +129,7 @@ impl ThreadCache {
                 PostTry::Done(result)
             }
             PostOutcome::Raced => PostTry::Again,
-            PostOutcome::Full => PostTry::Full(core),
+            PostOutcome::Full => PostTry::Full(core, board.lane_bytes()),
             PostOutcome::Ungranted => PostTry::Waits { wants_copy: write.reads() },
         }
     }
@@ -139,5 +151,23 @@ impl ThreadCache {
             }
             (None, _) => WAITS,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_keys_of_unserved_calls_wait_until_there_are_too_many() {
+        let (mut posts, other) = (ThreadPosts::default(), KeyHash(u64::MAX));
+        let mut marks = Vec::from_iter((0..MOST_MARKS as u64).map(|key| Some(posts.mark(Some(KeyHash(key))))));
+        marks[5] = None;
+        assert_eq!([0, 5, 6, other.0].map(|key| posts.may_overtake(KeyHash(key))), [true, false, true, false]);
+        let further = posts.mark(Some(other));
+        marks.clear();
+        assert!(posts.may_overtake(other) && posts.unserved.len() == 1);
+        drop(further);
+        assert!(!posts.may_overtake(other) && posts.unserved.is_empty());
     }
 }

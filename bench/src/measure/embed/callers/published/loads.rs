@@ -93,6 +93,18 @@ impl TargetStore {
         })
     }
 
+    /// Makes one more write behind all others of a task, and finds it in the store itself.
+    async fn check_last_write(&self, task: u64, done: u64) -> Result<(), RunFailure> {
+        let TargetStore::Node(db) = self else { return Ok(()) };
+        let (key, value) = (format!("last-{task}"), done.to_string());
+        db.set(&key, &value).await?;
+        if db.command("GET").arg(&key).await?.as_str() == Some(&value) {
+            Ok(())
+        } else {
+            Err(RunFailure::WrongValue(key))
+        }
+    }
+
     /// The requests for which callers have waited for a core.
     pub(super) fn round_trips(&self) -> Result<u64, Error> {
         let TargetStore::Node(db) = self else { return Ok(0) };
@@ -150,6 +162,10 @@ impl TargetLoad {
                 block_on(store.write(key.as_bytes(), format!("{key:v<VALUE_BYTES$}").as_bytes()))?;
             }
         }
+        if let (TargetLoad::MostlyReads, TargetStore::Node(db)) = (self, &stores[0]) {
+            let keys = (0..MIXED_KEYS).map(|number| format!("key-{number}"));
+            db.blocking().pipeline(keys.map(|key| PipelineCall::set(&key, &key))).try_for_each(|set| set.map(drop))?;
+        }
         Ok(stores)
     }
 
@@ -201,7 +217,8 @@ impl TargetLoad {
                 (TargetLoad::MostlyReads, _) if draw.is_multiple_of(20) => {
                     store.write(&key, &key).await.map(|()| true)?
                 }
-                (TargetLoad::MostlyReads, _) | (_, 0..6) => store.read(&key).await? != Some(false),
+                (TargetLoad::MostlyReads, _) => store.read(&key).await? == Some(true),
+                (_, 0..6) => store.read(&key).await? != Some(false),
                 (_, 6..9) => store.write(&key, &key).await.map(|()| true)?,
                 _ => store.delete(&key).await.map(|()| true)?,
             };
@@ -210,6 +227,9 @@ impl TargetLoad {
             }
             done += 1;
             if stop.load(Ordering::Relaxed) {
+                if self == TargetLoad::Mixed {
+                    store.check_last_write(task, done).await?;
+                }
                 store.settle().await?;
                 return Ok(done);
             }
