@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use super::client::{self, Client};
 use crate::judges::Violation;
+use crate::model::time::{Nanos, SECOND};
 use crate::stage::{Reply, Request, Stage};
 
 pub(super) async fn run(stage: &Rc<Stage>) {
@@ -17,9 +18,15 @@ async fn work(mut client: Client, _: &RefCell<()>) {
     while client.goes_on().await {
         let (sizes, requests): (Vec<_>, Vec<_>) = client.next_ids().into_iter().map(|id| draw(&mut client, id)).unzip();
         for (size, exchange) in sizes.into_iter().zip(client.send(&requests).await) {
+            let (sent, ended) = (exchange.attempt.sent, exchange.attempt.ended);
+            let is_near = |setback: &Nanos| *setback <= ended && sent < setback + SECOND;
+            let may_lack = client.stage.excuses.borrow().clock_setbacks.iter().any(is_near);
             let is_whole = match &exchange.reply {
-                Some(Reply::Number(count)) => [0, size].contains(&(*count as usize)),
-                Some(Reply::List(items)) => items.len() == size && items.iter().all(|it| *it == items[0]),
+                Some(Reply::Number(count)) => may_lack || [0, size].contains(&(*count as usize)),
+                Some(Reply::List(items)) => {
+                    let judged = Vec::from_iter(items.iter().filter(|it| !may_lack || it.text().is_some()));
+                    items.len() == size && judged.windows(2).all(|pair| pair[0] == pair[1])
+                }
                 Some(other) => other.text() == Some("OK"),
                 None => true,
             };

@@ -23,6 +23,8 @@ pub(crate) struct Excuses {
     pub(crate) key_moves: Vec<(&'static str, Range<Nanos>)>,
     /// The end of the last pause of writes, which lets the reads of a pipeline go ahead, as in Redis.
     pub(crate) paused_until: Nanos,
+    /// When a wall clock was set back. A key that has just expired then returns unless it was removed, as in Redis.
+    pub(crate) clock_setbacks: Vec<Nanos>,
     /// When a node has ended without a hand-over.
     pub(crate) deaths: Vec<Nanos>,
     /// Until then the cluster had the version of the last release, and made only the promises of that version.

@@ -54,6 +54,7 @@ impl Disturbance {
             Self::WrongClock => {
                 clock_step = chance.magnitude(50 * MILLI, 3_600 * SECOND) as i64 * chance.pick(&[1, -1]);
                 world().move_wall_clock(node, clock_step);
+                stage.excuses.borrow_mut().clock_setbacks.push(if clock_step < 0 { now } else { now + time });
                 format!("node {node} by {} ms", clock_step / MILLI as i64)
             }
             Self::SlowSyncs => {

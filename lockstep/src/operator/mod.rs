@@ -97,7 +97,8 @@ pub(crate) async fn clear_up(fleet: &Fleet) {
         let is_deserted = async || {
             let info = fleet.ask(node, "INFO").await?;
             let lacks = |line: &&&str| !info.lines().any(|it| it == **line);
-            DESERTED.iter().find(lacks).map_or(Ok(()), |line| Err(format!("its INFO lacks {line}")))
+            let Some(line) = DESERTED.iter().find(lacks) else { return Ok(()) };
+            Err(format!("its INFO lacks {line}, and it lists\n{}", fleet.ask(node, "CLIENT LIST").await?))
         };
         fleet.until(&format!("node {node} to forget its clients"), is_deserted).await;
     }

@@ -139,10 +139,12 @@ impl CoreState {
                 (spent, shown) = (RunSpending::default(), 0);
             }
             let end = run.refused(vetoed).map_or(run.run.firm, |(request, _)| request.min(run.run.firm));
-            if first_of(&frame) >= end {
-                continue;
-            } else if self.is_in_the_way(&frame, true) {
+            // A read behind the last write could be refused later, but that would leave a gap.
+            let is_firm = first_of(&frame) < end;
+            if end > 0 && self.is_in_the_way(&frame, is_firm) {
                 run.refuse_from(0, RunRefusal::Contended);
+                continue;
+            } else if !is_firm {
                 continue;
             }
             let budget = self.mesh.budget().clone();

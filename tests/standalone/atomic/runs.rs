@@ -67,6 +67,13 @@ fn nor_does_a_script_that_locks_the_same_keys() {
 }
 
 #[test]
+fn nor_does_a_transaction_that_locks_all_keys() {
+    let (node, locking) = (start(&[]), "MULTI;GET none;DBSIZE;EXEC");
+    assert_equal_counters(&node, &["INCR n#", "GET n#", locking]);
+    assert_equal_counters(&node, &["INCR n#", "INCR n#;GET n#", locking]);
+}
+
+#[test]
 fn a_command_that_fails_undoes_no_neighbour() {
     let node = start(&["--maxmemory", "8mb"]);
     let client = &mut node.connect();

@@ -291,7 +291,12 @@ impl Session {
 
     fn end_run(&mut self, run: &mut PipelineRun, back: &mut impl Backplane, out: &mut Vec<u8>) {
         let start_of = |request: u32| run.starts[run.starts.partition_point(|it| it.replies <= request) - 1];
-        let end = run.refused.map_or(run.end, |(request, _)| start_of(request));
+        let end = match run.refused {
+            None => run.end,
+            // The reads behind the last write are all done again, so that nobody comes between them.
+            Some((request, RunRefusal::Contended)) => start_of(request.min(run.terms.firm)),
+            Some((request, _)) => start_of(request),
+        };
         self.write_replies((run, end), back, out);
         for (_, call) in run.reads.iter().filter(|(at, _)| *at < end.input) {
             back.end_parts(call, CallEnd::Done);
