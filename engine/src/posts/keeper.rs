@@ -61,11 +61,18 @@ impl PostKeeper {
 
     /// Ends the posts, and applies all that there are. Afterwards the store is current.
     pub fn shut<W: BoardWord>(&mut self, board: &PostBoard<W>, target: &mut impl PostTarget) {
+        let is_backlogged = self.is_backlogged(board);
+        if is_backlogged {
+            board.is_draining.store(1, Relaxed);
+        }
         if !board.has(PostBug::ShutOnlyDrains) {
             board.gate.0.store(board.gate.0.load(Relaxed).next_multiple_of(2), SeqCst);
         }
         W::fence(SeqCst);
         (0..self.heads.len()).for_each(|lane| self.drain_lane(board, (lane, u64::MAX), target));
+        if is_backlogged {
+            board.is_draining.store(0, Relaxed);
+        }
         board.pause();
     }
 

@@ -168,6 +168,8 @@ pub struct PostBoard<W = AtomicU64> {
     is_wanted: W,
     /// 1 if nothing has been posted or shared for a while. Readers then save their look at a stripe.
     is_dormant: W,
+    /// 1 while the owner applies a backlog before a turn.
+    is_draining: W,
     trial: OnceLock<PostTrial>,
 }
 
@@ -234,7 +236,7 @@ impl<W: BoardWord> PostBoard<W> {
     /// A board whose core is shut.
     pub fn new(BoardShape { stripes, lanes, lane_bytes }: BoardShape) -> PostBoard<W> {
         assert!(stripes.is_power_of_two() && lane_bytes.is_power_of_two() && lanes <= MOST_LANES);
-        let (gate, copies, claimed, is_wanted, is_dormant, trial) = Default::default();
+        let (gate, copies, claimed, is_wanted, is_dormant, is_draining, trial) = Default::default();
         PostBoard {
             stripes: (0..stripes).map(|_| KeyStripe::default()).collect(),
             lanes: (0..lanes).map(|_| PostLane::default()).collect(),
@@ -244,6 +246,7 @@ impl<W: BoardWord> PostBoard<W> {
             claimed,
             is_wanted,
             is_dormant,
+            is_draining,
             trial,
         }
     }
@@ -360,6 +363,13 @@ impl<W: BoardWord> PostBoard<W> {
     #[inline(always)]
     pub fn opening(&self) -> Option<BoardOpening> {
         Some(BoardOpening(self.gate.0.load(SeqCst))).filter(|opening| opening.0 & 1 == 1)
+    }
+
+    /// Whether the core is shut and still has many posts to apply, which a call would have to wait for, too. No result
+    /// depends on it.
+    #[inline]
+    pub fn is_draining(&self) -> bool {
+        self.is_draining.load(Relaxed) != 0
     }
 
     /// Whether the owner should open the core.

@@ -54,7 +54,7 @@ use thread::{CachedRead, LOOKS_AT_BOARD, ReadNeed, SPINS_PER_LOOK};
 /// A longer value is not kept when it is written: the owner would take too long to compare it.
 const LONGEST_WRITTEN: usize = 1024;
 
-/// A thread whose lane is full sleeps so often at most, and then sends an ordinary call.
+/// A thread whose core is behind sleeps so often at most, and then sends an ordinary call.
 const NAPS_FOR_ROOM: usize = 4;
 /// A nap lasts so long for each byte of the lane, in which a core applies about an eighth of it.
 const NAP_PER_BYTE: Duration = Duration::from_nanos(1);

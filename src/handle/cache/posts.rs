@@ -36,7 +36,7 @@ pub(super) enum PostTry {
     /// With its result.
     Done(i64),
     Again,
-    /// The lane to that core is full. It has so many bytes.
+    /// That core is behind with its lanes, which have so many bytes.
     Full(CoreId, usize),
     /// The owner must do it. With a copy of the key, the next such write could be posted.
     Waits {
@@ -145,6 +145,8 @@ impl ThreadCache {
         self.keyspace = node.topology.owners.keyspace();
         match (posts.lane, posts.opening) {
             (Some(_), Some(_)) => PostTry::Again,
+            // If all tasks sent calls now, the core would need another turn for them, and would hardly open again.
+            (Some(_), None) if board.is_draining() => PostTry::Full(core, board.lane_bytes()),
             (Some(_), None) => {
                 board.set_wanted(true);
                 PostTry::Waits { wants_copy: write.reads() }
