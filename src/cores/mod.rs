@@ -81,6 +81,8 @@ pub(crate) struct Core {
     pub(crate) changes: Option<ChangeTable>,
     /// Its side of their board.
     pub(crate) keeper: RefCell<PostKeeper>,
+    /// Whether the next turn may leave the calls of threads for the opening behind it.
+    pub(crate) will_reopen: Cell<bool>,
     /// Whether its log takes no further joint change.
     pub(crate) is_log_closed: Cell<bool>,
     /// A turn takes them out while it serves them, so that a panic leaves no caller waiting.

@@ -47,7 +47,8 @@ impl Blocking {
         touch(key: impl AsRef<[u8]>) -> Result<bool, Error>;
         incr_with_ttl(key: impl AsRef<[u8]>, by: i64, ttl: Duration) -> Result<i64, Error>;
         ttl(key: impl AsRef<[u8]>) -> Result<KeyLifetime, Error>;
-        compare_and_set(key: impl AsRef<[u8]>, expected: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<bool, Error>;
+        compare_and_set(key: impl AsRef<[u8]>, expected: impl AsRef<[u8]>, value: impl AsRef<[u8]>)
+            -> Result<bool, Error>;
         compare_and_delete(key: impl AsRef<[u8]>, expected: impl AsRef<[u8]>) -> Result<bool, Error>;
         advance_clock(by: Duration) -> Result<(), Error>;
         ready() -> Result<(), Error>;

@@ -291,6 +291,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         signal: start.signal,
         calls: Cell::new(None),
         keeper: RefCell::default(),
+        will_reopen: Cell::default(),
         sleeper: CoreSleep::new(woken_by),
         asleep: Cell::new(false),
         tasks: Cell::new(0),

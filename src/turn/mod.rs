@@ -103,7 +103,7 @@ impl Core {
         if self.state.borrow().sequence.has_own_replies() {
             work |= self.take_own_replies();
         }
-        if self.is_inbox_due() {
+        if self.is_inbox_due() && !self.leaves_calls() {
             self.serve_inbox(clock_due);
             work = true;
         }

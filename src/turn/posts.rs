@@ -64,6 +64,7 @@ impl Core {
         (has_worked, mut last_look): (bool, Instant),
     ) -> bool {
         let Some(board) = self.board().filter(|board| board.is_wanted()) else { return false };
+        self.will_reopen.set(false);
         if !self.try_to_open(board, history) {
             return false;
         }
@@ -84,6 +85,13 @@ impl Core {
             self.keeper.borrow_mut().rest(board);
         }
         true
+    }
+
+    /// Whether this turn leaves the calls that wait. Threads have sent them only because the core was shut. If it
+    /// served them, it would need another turn soon, and so would be shut again and again.
+    #[inline]
+    pub(super) fn leaves_calls(&self) -> bool {
+        self.will_reopen.take() && !self.signal.has_post()
     }
 
     #[inline(never)]
@@ -166,7 +174,9 @@ impl Core {
                 habit.on_pause(before.saturating_duration_since(std::mem::replace(&mut last_call, now)));
                 self.topology.inboxes[self.id.index()].lanes.return_cpu();
             }
-            if calls == OpenCalls::NeedTurn || !has_room || now >= deadline || self.needs_turn() {
+            let is_needed = calls == OpenCalls::NeedTurn || !has_room || self.needs_turn();
+            self.will_reopen.set(!is_needed);
+            if is_needed || now >= deadline {
                 return now >= deadline;
             }
             is_due = is_evicting || self.keeper.borrow().is_backlogged(board);

@@ -338,10 +338,10 @@ fn sync_all(jobs: &Receiver<SyncJob>, shared: &SyncState, wake: &dyn Fn()) {
     let mut next = None;
     while let Some(job) = next.take().or_else(|| jobs.recv().ok()) {
         next = jobs.try_recv().ok();
+        let is_next = |log| matches!(&next, Some(SyncJob::Sync { log: same, .. }) if Arc::ptr_eq(same, log));
         match job {
             // The later sync covers this one.
-            SyncJob::Sync { log, .. } if matches!(&next, Some(SyncJob::Sync { log: same, .. }) if Arc::ptr_eq(same, &log)) =>
-                {}
+            SyncJob::Sync { ref log, .. } if is_next(log) => {}
             SyncJob::Sync { log, .. } if shared.sync(&log.file).is_err() => return wake(),
             SyncJob::Sync { upto, .. } => {
                 shared.note_synced(upto);

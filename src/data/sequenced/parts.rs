@@ -53,6 +53,12 @@ impl<'a> RunProgress<'a> {
         request < self.of.run.firm
     }
 
+    /// Nobody has promised such a run that no lock or move is in its way.
+    #[inline]
+    fn only_reads(&self) -> bool {
+        self.of.run.firm == 0
+    }
+
     fn refuse_from(&mut self, request: u32, why: RunRefusal) {
         if request < self.end {
             (self.end, self.why) = (request, why);
@@ -204,7 +210,7 @@ impl CoreState {
         replies: &mut Batch,
     ) {
         let (head, hash) = (&frame.head, KeyHash(frame.head.hash));
-        if !run.is_firm(head.slot) && self.is_in_the_way(frame, false) {
+        if run.only_reads() && self.is_in_the_way(frame, false) {
             run.refuse_from(head.slot, RunRefusal::Contended);
         }
         if head.slot >= run.end {
@@ -257,10 +263,8 @@ impl CoreState {
         let mut keys = frame.keys(0).map_while(Result::ok);
         let mut window = [GroupKey { hash: 0, index: 0, bytes: b"" }; WINDOW];
         while let len @ 1.. = window.iter_mut().zip(&mut keys).map(|(place, key)| *place = key).count() {
-            if self.may_be_in_the_way() {
-                let is_met = |key: &&GroupKey<'_>| {
-                    !run.is_firm(key.index) && self.is_key_in_the_way((KeyHash(key.hash), key.bytes), false)
-                };
+            if self.may_be_in_the_way() && run.only_reads() {
+                let is_met = |key: &&GroupKey<'_>| self.is_key_in_the_way((KeyHash(key.hash), key.bytes), false);
                 let met = window[..len].iter().find(is_met);
                 met.inspect(|key| run.refuse_from(key.index, RunRefusal::Contended));
             }

@@ -139,12 +139,11 @@ impl CoreState {
                 (spent, shown) = (RunSpending::default(), 0);
             }
             let end = run.refused(vetoed).map_or(run.run.firm, |(request, _)| request.min(run.run.firm));
-            // A read behind the last write could be refused later, but that would leave a gap.
-            let is_firm = first_of(&frame) < end;
-            if end > 0 && self.is_in_the_way(&frame, is_firm) {
+            // The promise also covers the reads behind the last write: to refuse them later would leave a gap.
+            if end > 0 && self.is_in_the_way(&frame, true) {
                 run.refuse_from(0, RunRefusal::Contended);
                 continue;
-            } else if !is_firm {
+            } else if first_of(&frame) >= end {
                 continue;
             }
             let budget = self.mesh.budget().clone();
@@ -215,11 +214,11 @@ impl CoreState {
 
     /// Whether a key of a frame has moved, or has a lock that does not go with it.
     #[inline]
-    pub(super) fn is_in_the_way(&mut self, frame: &Frame<'_>, is_firm: bool) -> bool {
+    pub(super) fn is_in_the_way(&mut self, frame: &Frame<'_>, writes: bool) -> bool {
         let mut is_met = false;
         if self.may_be_in_the_way() {
             each_key_of_frame(self.store.keyspace(), frame, &mut Vec::new(), &mut |hash, key, _| {
-                is_met |= self.is_key_in_the_way((hash, key), is_firm);
+                is_met |= self.is_key_in_the_way((hash, key), writes);
             });
         }
         is_met
@@ -230,14 +229,14 @@ impl CoreState {
         !self.store.pins().is_empty() || self.store.entries().may_have_layout()
     }
 
-    /// A transaction changes its keys only at its own place in the sequence. So it minds a firm request only if it has
-    /// read, and another read only if the key has expired: the transaction may have an earlier time, and prolong it.
-    pub(super) fn is_key_in_the_way(&mut self, (hash, key): (KeyHash, &[u8]), is_firm: bool) -> bool {
+    /// A transaction changes its keys only at its own place in the sequence. So it minds a run that writes only if it
+    /// has read, and another run only if the key has expired: the transaction may have an earlier time, and prolong it.
+    pub(super) fn is_key_in_the_way(&mut self, (hash, key): (KeyHash, &[u8]), writes: bool) -> bool {
         let store = &mut self.store;
         store.together().is_outdated(key)
             || store.pins().holder_of(hash, key).is_some_and(|holder| {
                 store.pins().whole.is_some()
-                    || if is_firm {
+                    || if writes {
                         self.locks.holder(holder).has_read()
                     } else {
                         store.has_expired(hash, key, self.now)

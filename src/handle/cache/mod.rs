@@ -21,6 +21,7 @@
 //! a read lease ([`crate::data::lease`]).
 
 mod entries;
+mod poster;
 mod posts;
 mod thread;
 

@@ -7,28 +7,16 @@
 //! | an earlier call of this thread may use the key, or a dropped call has not run | the write would overtake it |
 //! | its result depends on a key that has no record and no copy, or has expired | only the owner knows the value |
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{Ordering, fence};
 
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::posts::{BoardLook, BoardOpening, MOST_POSTED, PostBug, PostOutcome, PostedEntry};
+use gridkv_engine::posts::{BoardLook, MOST_POSTED, PostBug, PostOutcome, PostedEntry};
 use gridkv_net::mesh::CoreId;
 
 use super::thread::{CachedCore, ThreadCache};
 use crate::cluster::Level;
 use crate::handle::writes::{KeyState, ShortWrite};
 use crate::node::RunningNode;
-
-/// What a thread has for its posts to one core.
-#[derive(Debug, Default)]
-pub(super) struct ThreadPosts {
-    pub(super) lane: Option<usize>,
-    /// The last opening that it has seen. The keys that it names afterwards have the names which that opening knows.
-    opening: Option<BoardOpening>,
-    /// Its latest calls that may write a key, or any keys. Each holds a clone of its mark until the core has served it.
-    unserved: VecDeque<(Option<KeyHash>, Arc<()>)>,
-}
 
 /// The end of one try to post a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,38 +33,6 @@ pub(super) enum PostTry {
 }
 
 const WAITS: PostTry = PostTry::Waits { wants_copy: false };
-
-/// Further calls share a mark, which stands for all keys.
-const MOST_MARKS: usize = 256;
-
-impl ThreadPosts {
-    /// Forgets the oldest calls, as far as they are served. Returns a mark that is free.
-    fn forget_served(&mut self) -> Option<Arc<()>> {
-        let served = self.unserved.iter().take_while(|(_, mark)| Arc::strong_count(mark) == 1).count();
-        fence(Ordering::Acquire);
-        self.unserved.drain(..served).next_back().map(|(_, mark)| mark)
-    }
-
-    #[inline(never)]
-    fn may_overtake(&mut self, hash: KeyHash) -> bool {
-        self.forget_served();
-        let mut for_key = self.unserved.iter().filter(|(key, _)| key.is_none_or(|key| key == hash));
-        let is_unserved = for_key.any(|(_, mark)| Arc::strong_count(mark) > 1);
-        fence(Ordering::Acquire);
-        is_unserved
-    }
-
-    fn mark(&mut self, hash: Option<KeyHash>) -> Arc<()> {
-        let free = self.forget_served();
-        if let Some((key, mark)) = self.unserved.get_mut(MOST_MARKS - 1) {
-            *key = None;
-            return mark.clone();
-        }
-        let mark = free.unwrap_or_default();
-        self.unserved.push_back((hash, mark.clone()));
-        mark
-    }
-}
 
 impl ThreadCache {
     /// This thread sends a core a call that may write a key, or any keys. The call must hold the result until it has
@@ -101,7 +57,7 @@ impl ThreadCache {
         let inbox = &node.topology.inboxes[core.index()];
         if bell.is_behind() && !board.has(PostBug::CallerIgnoresBell)
             || inbox.lanes.has_dropped()
-            || !posts.unserved.is_empty() && posts.may_overtake(hash)
+            || posts.may_overtake(hash)
         {
             return PostTry::Waits { wants_copy: write.reads() };
         }
@@ -153,23 +109,5 @@ impl ThreadCache {
             }
             (None, _) => WAITS,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_keys_of_unserved_calls_wait_until_there_are_too_many() {
-        let (mut posts, other) = (ThreadPosts::default(), KeyHash(u64::MAX));
-        let mut marks = Vec::from_iter((0..MOST_MARKS as u64).map(|key| Some(posts.mark(Some(KeyHash(key))))));
-        marks[5] = None;
-        assert_eq!([0, 5, 6, other.0].map(|key| posts.may_overtake(KeyHash(key))), [true, false, true, false]);
-        let further = posts.mark(Some(other));
-        marks.clear();
-        assert!(posts.may_overtake(other) && posts.unserved.len() == 1);
-        drop(further);
-        assert!(!posts.may_overtake(other) && posts.unserved.is_empty());
     }
 }

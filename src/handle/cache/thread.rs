@@ -19,7 +19,7 @@ use gridkv_net::mesh::CoreId;
 use gridkv_net::sequence::SequenceBell;
 
 use super::entries::{CachedEntries, CachedEntry, KeyKnowledge, KeyRead, MOST_UNREPORTED, weight_of};
-use super::posts::ThreadPosts;
+use super::poster::ThreadPosts;
 use crate::cluster::Level;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::topology::Topology;
