@@ -86,7 +86,7 @@ fn an_ordered_pipeline_overlaps_only_writes_to_one_shard_of_a_log() {
         assert_eq!(most_pending(&mut cores, &chosen("DEFAULT")) > 1, overlap, "{line}");
         assert!(most_pending(&mut cores, &chosen("off")) > 1, "{line}");
     }
-    assert_eq!(ask("CLIENT ORDERED maybe"), "-ERR syntax error ");
+    assert_eq!(ask("CLIENT ORDERED maybe"), "-ERR syntax error: CLIENT ORDERED takes ON, OFF or DEFAULT ");
 }
 
 /// GETs of this core run before those of the others are sent, and a limit may end them anywhere.
