@@ -1,7 +1,7 @@
 # GridKV and its libraries, nothing else: no shell, no package manager. docs/CONTAINERS.md explains it.
 #
 #   docker build -t gridkv .
-#   docker run -p 127.0.0.1:7379:7379 -e GRIDKV_REQUIREPASS gridkv
+#   docker run -p 127.0.0.1:7379:7379 -e GRIDKV_REQUIREPASS gridkv --server-mode standalone
 
 # Any image with Rust, gcc, g++, make, git and bash.
 ARG BUILDER=docker.io/library/rust:1-bookworm

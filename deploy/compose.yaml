@@ -1,6 +1,7 @@
 # Three nodes on one machine; each has a copy of every key, in memory. docs/CONTAINERS.md explains it.
 #
 #   export GRIDKV_PASSWORD=...                              # or a line of deploy/.env
+#   echo GRIDKV_SERVER_MODE=standalone >> deploy/.env       # once, for a new cluster without cluster clients
 #   docker compose -f deploy/compose.yaml up --build --wait
 #   REDISCLI_AUTH=$GRIDKV_PASSWORD redis-cli -p 7001        # or 7002, or 7003
 #
@@ -37,6 +38,8 @@ x-settings: &settings
   GRIDKV_SEED: node1:7380,node2:7380,node3:7380
   GRIDKV_EXPECT_NODES: "3"
   GRIDKV_CORES: ${GRIDKV_CORES:-1}
+  # The default is the node's, because a newer copy of this file must not change the mode of a cluster that exists.
+  GRIDKV_SERVER_MODE: ${GRIDKV_SERVER_MODE:-auto}
 
 services:
   # Makes the cluster's secret at the first start, and ends.

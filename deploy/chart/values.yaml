@@ -19,6 +19,8 @@ resources:
   limits: {memory: 1Gi}
 
 # Further settings of docs/CONFIGURATION.md, such as `maxmemory_policy: allkeys-lfu`.
+# Give a new cluster `server_mode: standalone`, unless it is for clients of Redis Cluster. That is no default here,
+# because an upgrade must not change the mode.
 settings: {}
 
 # How long a stopping pod waits while others need its copies. The grace period follows from it.

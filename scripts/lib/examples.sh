@@ -31,6 +31,7 @@ END
 test_examples() {
     local language installer said code chosen=test_
     ensure_python_client
+    ensure_redis_tools
     for language in node:ensure_node_client go:ensure_go_client java:ensure_jedis; do
         installer=${language#*:} language=${language%:*}
         # First in a shell of its own, which a failure ends; then here, for its variables.

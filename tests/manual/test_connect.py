@@ -68,6 +68,12 @@ class Cluster:
             assert time.monotonic() < deadline, said
             time.sleep(0.1)
 
+    def admit_cluster_clients(self):
+        command = block("CONNECT.md", "Programs that know all nodes", "sh")
+        command = command.replace("-h 10.0.0.1 -p 7379", f"-e -h 127.0.0.1 -p {self.ports['7001']}")
+        assert re.findall(r"\d+\.\d+\.\d+\.\d+", command) == ["127.0.0.1"]
+        self.run("bash", "-ec", command)
+
     def kill(self, n):
         self.nodes[n].kill()
         self.nodes[n].wait()
@@ -150,6 +156,8 @@ def test_an_example_survives_the_loss_of_its_first_node_and_starts_without_it(cl
     for n in (1, 2, 3):
         cluster.start(n)
     cluster.until_ok()
+    if build is not go:
+        cluster.admit_cluster_clients()
     expected, printed = [f"{i} hello\n" for i in range(100)], []
     for line in lines(cluster, command):
         printed.append(line)
