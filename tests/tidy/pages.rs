@@ -308,6 +308,20 @@ fn troubleshooting_explains_every_error_code_that_a_node_counts() {
     complain("docs/TROUBLESHOOTING.md does not explain", &missing.collect::<Vec<_>>());
 }
 
+/// These pages give settings as `name = value`, in inline code or as the lines of a file.
+#[test]
+fn the_checklist_and_the_table_for_redis_conf_name_only_settings_that_exist() {
+    let read = |path: &str| fs::read_to_string(root().join(path)).expect("a file of the repository");
+    let example = read("docs/gridkv.example.toml");
+    for path in ["docs/PRODUCTION.md", "docs/REDIS_CONF.md"] {
+        let page = read(path);
+        let names: Vec<&str> = page.split(['`', '\n']).filter_map(|part| Some(part.split_once(" = ")?.0)).collect();
+        assert!(names.contains(&"maxmemory"), "{path}: {names:?}");
+        let unknown = names.into_iter().filter(|name| !example.contains(&format!("\n#{name} = "))).map(str::to_owned);
+        complain(&format!("{path} names settings that do not exist"), &unknown.collect::<Vec<_>>());
+    }
+}
+
 #[test]
 fn history_is_told_from_examples_and_sources() {
     for (text, expected) in [
