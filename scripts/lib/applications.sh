@@ -27,9 +27,7 @@ ensure_clients_of_sid() {
     local into=$SENTINEL_CLIENTS/sid apt package
     if [ -d "$into/usr" ]; then return; fi
     have apt-get || return
-    private_apt "$into"
-    say "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main" \
-        >"$into/apt/sources/debian.list"
+    private_apt_of_sid "$into"
     "${apt[@]}" update && (cd "$into" && "${apt[@]}" download php-predis ruby-redis-client) || return
     for package in "$into"/*.deb; do dpkg-deb -x "$package" "$into"; done
     rm -r "$into/apt"

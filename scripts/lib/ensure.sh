@@ -16,16 +16,18 @@ as_root() {
     fi
 }
 
+# Fetches apt's lists of packages, once.
+update_apt() {
+    [ "$APT_UPDATED" = 1 ] || as_root env DEBIAN_FRONTEND=noninteractive apt-get update -q >/dev/null || return
+    APT_UPDATED=1
+}
+
 # install_packages WHY PACKAGE...
 install_packages() {
     local why=$1
     shift
     have apt-get || die "missing: $* ($why). There is no apt-get here; install it by hand and run this again"
-    if [ "$APT_UPDATED" = 0 ]; then
-        as_root env DEBIAN_FRONTEND=noninteractive apt-get update -q >/dev/null ||
-            die "apt-get update failed, so $* ($why) cannot be installed"
-        APT_UPDATED=1
-    fi
+    update_apt || die "apt-get update failed, so $* ($why) cannot be installed"
     as_root env DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "$@" >/dev/null ||
         die "apt-get install $* failed ($why)"
 }
@@ -330,11 +332,7 @@ ensure_go_client() {
     fi
     have apt-get || die "missing: go-redis. 'go mod download' in tests/clients/go could not fetch it; is there a proxy to set in GOPROXY?"
     say "  fetching  go-redis from Debian's archive, as Go's module proxy does not answer"
-    private_apt "$into"
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main" \
-        >"$into/apt/sources/debian.list"
-    [ -f /usr/share/keyrings/debian-archive-keyring.gpg ] ||
-        install_packages "checks what comes from Debian's archive" debian-archive-keyring
+    private_apt_of_sid "$into"
     local package
     if ! { "${apt[@]}" update && (cd "$into" && "${apt[@]}" download golang-github-redis-go-redis-dev \
         golang-github-cespare-xxhash-v2-dev golang-github-dgryski-go-rendezvous-dev); } >"$into/apt.log" 2>&1; then
@@ -358,10 +356,14 @@ ensure_go_client() {
 ensure_debian_root() {
     [ "$(id -u)" = 0 ] || skip "debootstrap needs root"
     if [ -d "$1" ]; then return; fi
+    local archive
+    archive=$(debian_archive)
+    # debootstrap cannot read apt's lists of mirrors. Without an address it takes its own default.
+    [[ $archive != mirror* ]] || archive=
     (need debootstrap "makes a Debian root" debootstrap) || skip "debootstrap is missing, and could not be installed"
     mkdir -p "$(dirname "$1")"
     rm -rf "$1.new"
-    unshare --mount debootstrap --variant=minbase --include="$3" "$2" "$1.new" >/dev/null ||
+    unshare --mount debootstrap --variant=minbase --include="$3" "$2" "$1.new" ${archive:+"$archive"} >/dev/null ||
         skip "debootstrap could not make a root of Debian $2"
     mv "$1.new" "$1"
 }
@@ -373,6 +375,29 @@ private_apt() {
     mkdir -p "$1"/apt/sources "$1"/apt/lists/partial "$1"/apt/archives/partial
     apt=(apt-get -qq -o Dir::Etc::sourcelist=/dev/null -o Dir::Etc::sourceparts="$1/apt/sources"
         -o Dir::State::lists="$1/apt/lists" -o Dir::Cache="$1/apt" -o APT::Sandbox::User="$(id -un)")
+}
+
+# Prints the address of Debian's archive: DEBIAN_MIRROR, or else the one among apt's sources, or nothing, as on Ubuntu.
+# The label tells it from the archives for security and backports. apt knows labels only when it has its lists.
+debian_archive() {
+    # shellcheck disable=SC2016 # apt expands it.
+    local found=${DEBIAN_MIRROR:-} ask=(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian')
+    if [ -z "$found" ] && have apt-get; then
+        found=$("${ask[@]}") || true
+        if [ -z "$found" ] && (update_apt); then found=$("${ask[@]}") || true; fi
+    fi
+    found=${found%%$'\n'*}
+    say "${found%/}"
+}
+
+# private_apt_of_sid DIR: a private_apt whose only source is Debian sid.
+private_apt_of_sid() {
+    local keys=/usr/share/keyrings/debian-archive-keyring.gpg archive
+    archive=$(debian_archive)
+    [ -n "$archive" ] || die "no source of apt is Debian's archive; set DEBIAN_MIRROR to the address of a mirror of it"
+    [ -f "$keys" ] || install_packages "checks what comes from Debian's archive" debian-archive-keyring
+    private_apt "$1"
+    say "deb [signed-by=$keys] $archive sid main" >"$1/apt/sources/debian.list"
 }
 
 # adjust_redis_suite DIR: changes the copy of Redis's test-suite in DIR; a second time changes nothing.
