@@ -1,4 +1,4 @@
-# Runs .ci/run for each change. The scripts decide what is tested.
+# For each change: runs .ci/run, builds with the oldest Rust, and checks advisories. The scripts decide what is tested.
 name: CI
 
 on:
@@ -33,3 +33,26 @@ jobs:
         with:
           name: test-logs
           path: target/test-logs
+
+  check:
+    name: ${{ matrix.step }}
+    strategy:
+      fail-fast: false
+      matrix:
+        step: [oldest-rust, advisories]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+      - run: scripts/test-long "$STEP"
+        env:
+          STEP: ${{ matrix.step }}
+      # This machine can fetch all that the step needs, so a skipped step has checked too little.
+      - run: "! grep '^skipped: ' \"target/test-logs/$STEP.log\""
+        env:
+          STEP: ${{ matrix.step }}

@@ -41,3 +41,25 @@ use_rust_for() {
     fi
     PATH=$own/bin:$PATH
 }
+
+# use_rust VERSION: makes cargo and rustc those of that release, such as 1.90. It is this machine's, or rustup's, or
+# else one of conda-forge. It needs ensure.sh.
+use_rust() {
+    local own=$TARGET/tools/rust-$1
+    if [[ $(rust_found) == "$1".* ]]; then return; fi
+    if [ ! -x "$own/bin/cargo" ] && have rustup &&
+        timeout 300 rustup toolchain install "$1" --profile minimal --no-self-update >/dev/null 2>&1; then
+        export RUSTUP_TOOLCHAIN=$1
+    else
+        if [ ! -x "$own/bin/cargo" ]; then
+            have micromamba || skip "rustup could not install Rust $1, and there is no micromamba"
+            micromamba create --yes --quiet --prefix "$own" --channel conda-forge "rust=$1" ||
+                skip "neither rustup nor conda-forge has Rust $1"
+        fi
+        # Only these programs: the package also brings a C compiler, which must not replace that of the machine.
+        mkdir -p "$own/only"
+        ln -sf "$own"/bin/{cargo,rustc,rustdoc} "$own/only"
+        PATH=$own/only:$PATH
+    fi
+    [[ $(rust_found) == "$1".* ]] || die "Rust $1 is installed, but rustc on the PATH is $(rust_found)"
+}
