@@ -37,6 +37,7 @@ mod proposal;
 mod queries;
 mod released;
 mod returns;
+mod sequence;
 mod sizes;
 mod switching;
 mod version;
@@ -55,6 +56,10 @@ pub use proposal::{ClusterFollowing, MapProposal};
 pub use released::{ReleasedMap, ReleasedPlacement};
 #[doc(hidden)]
 pub use returns::NodeReturns;
+#[cfg(test)]
+pub(crate) use sequence::testing as sequence_testing;
+#[doc(hidden)]
+pub use sequence::{ClusterSequence, EraStage, EraStep};
 pub(crate) use sizes::majority;
 #[cfg(test)]
 pub(crate) use switching::testing as switch_testing;
@@ -321,6 +326,9 @@ pub struct Map {
     /// The last changes of the users, settings and functions that all nodes share; `None` if each has its own.
     #[doc(hidden)]
     pub catalog: Option<CatalogLog>,
+    /// Whether one node numbers the requests over several shards.
+    #[doc(hidden)]
+    pub sequence: ClusterSequence,
 }
 
 /// A change of one shard's placement.
@@ -483,6 +491,7 @@ impl Map {
             lineage: MapLineage::default(),
             resting: Vec::new(),
             catalog: None,
+            sequence: ClusterSequence::default(),
         }
     }
 
@@ -581,6 +590,7 @@ impl Map {
         next.settle_primaries();
         next.forget_lost();
         next.rest_numbers(self);
+        next.settle_era(self);
         debug_assert_eq!(next.check(), Ok(()));
         Ok(next)
     }

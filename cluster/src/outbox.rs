@@ -7,6 +7,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
 
+use crate::era::EraReport;
 use crate::hand_over::HandOverReport;
 use crate::ids::{LogPosition, NodeNo};
 
@@ -237,6 +238,7 @@ pub struct Outbox {
     wanted_epoch: u64,
     doubts: Vec<PrimaryDoubt>,
     hand_over: Option<(NodeNo, HandOverReport)>,
+    era: Option<Box<EraReport>>,
 }
 
 impl Outbox {
@@ -303,6 +305,16 @@ impl Outbox {
         self.hand_over.take()
     }
 
+    /// Tells what this core's primaries hold of an era that is ending. A report replaces the one before.
+    pub(crate) fn report_era(&mut self, report: EraReport) {
+        self.era = Some(Box::new(report));
+    }
+
+    /// Takes the last report on an era.
+    pub fn take_era_report(&mut self) -> Option<Box<EraReport>> {
+        self.era.take()
+    }
+
     /// A peer has a newer map.
     pub(crate) fn want_map(&mut self, epoch: u64) {
         self.wanted_epoch = self.wanted_epoch.max(epoch);
@@ -316,6 +328,7 @@ impl Outbox {
             && self.wanted_epoch == 0
             && self.doubts.is_empty()
             && self.hand_over.is_none()
+            && self.era.is_none()
     }
 
     /// Bytes of all messages.

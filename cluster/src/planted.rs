@@ -333,6 +333,30 @@ pub enum Bug {
     LeasesBeforeUpgrade,
     /// A primary that evicts does not hear of the reads under leases.
     LeasedReadsUntold,
+    /// A primary commits a part as soon as it is held.
+    PrimaryIgnoresWatermark,
+    /// So does a replica.
+    ReplicaIgnoresWatermark,
+    /// A replica counts a part although it and the primary are no quorum.
+    CountsOnArrival,
+    /// The watermark rises to a whole batch behind one that lacks a part.
+    WatermarkSkipsGaps,
+    /// A shard that a batch has only read gets no part.
+    ReadShardGetsNoPart,
+    /// A replica tells the origin that a part is committed.
+    RelaysPart,
+    /// A primary reports parts that are on no quorum.
+    ReportsBeforeHeld,
+    /// The cut includes a batch that lacks a part.
+    CutKeepsIncomplete,
+    /// The cut is the highest whole batch.
+    CutSkipsGaps,
+    /// A full sync does not bring the number of the last committed batch.
+    SyncForgetsBatch,
+    /// A promotion keeps the parts above the cut.
+    PromotionKeepsParts,
+    /// An era ends before the drop of those parts is on a quorum.
+    EraEndsBeforeDrop,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -522,6 +546,22 @@ impl Bug {
         Bug::LayoutKeepsStamps,
         Bug::AnswersBeforeSync,
         Bug::OneCollect,
+    ];
+
+    /// Those of the sequence.
+    pub const OF_SEQUENCE: [Bug; 12] = [
+        Bug::PrimaryIgnoresWatermark,
+        Bug::ReplicaIgnoresWatermark,
+        Bug::CountsOnArrival,
+        Bug::WatermarkSkipsGaps,
+        Bug::ReadShardGetsNoPart,
+        Bug::RelaysPart,
+        Bug::ReportsBeforeHeld,
+        Bug::CutKeepsIncomplete,
+        Bug::CutSkipsGaps,
+        Bug::SyncForgetsBatch,
+        Bug::PromotionKeepsParts,
+        Bug::EraEndsBeforeDrop,
     ];
 
     /// Those of the switch from leaderless replication to the log.

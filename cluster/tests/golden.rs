@@ -12,10 +12,14 @@ mod samples;
 mod version_8;
 
 use gridkv_cluster::control::message::{Body, Envelope, NodePace, ShardDoubt, SwitchReport};
+use gridkv_cluster::era::EraReport;
 use gridkv_cluster::hand_over::{EndingTerm, HandOverOrder, HandOverReport};
 use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault, ProbedLink, Sighting, StuckLock};
 use gridkv_cluster::ids::{LogPosition, NodeId, NodeNo};
-use gridkv_cluster::map::{ClusterFollowing, LOG_VERSION, Map, NodeStorage, Stage, Standing, SwitchStage};
+use gridkv_cluster::map::{
+    ClusterFollowing, ClusterSequence, EraStage, LOG_4_VERSION, LOG_VERSION, Map, NodeStorage, Stage, Standing,
+    SwitchStage,
+};
 use gridkv_cluster::register::RegisterMessage;
 use gridkv_engine::cold::ColdPlace;
 use gridkv_engine::hash::ShardId;
@@ -136,7 +140,8 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
             .chain(survey_messages())
             .chain(probe_messages())
             .chain([lossy_links()])
-            .chain(hand_over_messages()),
+            .chain(hand_over_messages())
+            .chain([era_report()]),
         Body::Register { message: RegisterMessage::Prepare { .. }, .. },
         Body::Register { message: RegisterMessage::Promise { .. }, .. },
         Body::Register { message: RegisterMessage::Accept { .. }, .. },
@@ -169,6 +174,7 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
         Body::HandedOver(_),
         Body::Relieved { .. },
         Body::Answered,
+        Body::EraReport(_),
     );
     let Map { members, placements, .. } = samples::map();
     use {NodeStorage::*, Stage::*, Standing::*};
@@ -190,6 +196,24 @@ fn hand_over_messages() -> [Body; 4] {
 fn a_hand_over_has_its_recorded_bytes() {
     assert_recorded("hand-over-10.txt", &hand_over_messages(), |it, to| {
         to.extend(samples::envelope(it.clone()).encode())
+    });
+}
+
+fn era_report() -> Body {
+    let (open, ends) = (vec![(6, 7)], vec![(8, 9)]);
+    Body::EraReport(Box::new(EraReport { era: 1, epoch: 2, first_shard: 3, shards: 4, committed: 5, open, ends }))
+}
+
+#[test]
+fn eras_have_their_recorded_bytes() {
+    use EraStage::*;
+    assert_recorded("era-reports-10.txt", &[era_report()], |it, to| to.extend(samples::envelope(it.clone()).encode()));
+    let stages = [Over, Open, Closed, Cut(3)];
+    assert_each_variant!(stages, Over, Open, Closed, Cut(_));
+    assert_recorded("eras-10.txt", &stages, |&stage, to| {
+        let sequence = ClusterSequence { is_wanted: true, era: 2, stage };
+        let map = Map { version: LOG_4_VERSION, sequence, ..samples::map() };
+        to.extend(&map.encode()[samples::map().encode().len()..]);
     });
 }
 

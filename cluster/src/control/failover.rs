@@ -209,7 +209,9 @@ impl FailoverJudge {
                     *able
                         .min_by_key(|&(&no, report)| {
                             let is_unfit = report.is_unfit || is_draining(no);
-                            (placement.leaving == Some(no), Reverse(report.doubt.last), is_unfit, counts.load(map, no))
+                            // All shards must choose alike, and a promotion fetches what it lacks.
+                            let last = report.doubt.last.filter(|_| !map.gathers_primaries());
+                            (placement.leaving == Some(no), Reverse(last), is_unfit, counts.load(map, no))
                         })?
                         .0
                 }

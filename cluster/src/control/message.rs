@@ -17,6 +17,7 @@ use rkyv::rancor::Error as Failure;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::era::EraReport;
 use crate::founding::FoundingHello;
 use crate::hand_over::{HandOverOrder, HandOverReport};
 use crate::health::{HealthReport, Sighting};
@@ -131,6 +132,8 @@ pub enum Body {
     Relieved { boot: u64 },
     /// The answer of a node in memory, once its clients have no request under way. Version 10.
     Answered,
+    /// To the primary of the first shard: what the primaries of a core hold of an era that is ending. Version 10.
+    EraReport(Box<EraReport>),
 }
 
 /// What the round trip of a probe does not show about the node that answers it.

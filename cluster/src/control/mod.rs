@@ -35,6 +35,7 @@
 //! | `status`, `leading`, `joiners` | what a member reports; who leads and plans; who is silent in a move |
 //! | `failover` | which voter hears of a silent primary, and which replica takes over |
 //! | `hand_over` | when a planned change of primaries is proposed |
+//! | `eras` | when an era of the sequence gets its cut, and when it ends |
 //! | `stopping` | when a stopping node may end |
 //! | `events`, [`watch`] | what the driver is told |
 //!
@@ -47,6 +48,7 @@ mod calls;
 mod clock_rounds;
 pub mod clocks;
 mod contact;
+mod eras;
 mod events;
 mod failover;
 mod forks;
@@ -80,6 +82,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
 use crate::busy::BusyNotice;
+use crate::era::EraReport;
 use crate::founding::DoubtfulSeeds;
 use crate::hand_over::HandOverReport;
 use crate::health::{HealthReport, Hindrance, NetworkFindings, NodeFault, Sighting};
@@ -94,6 +97,7 @@ use admission::{Admission, JoinAnswer};
 use busy::BusyMembers;
 use clock_rounds::ClockRounds;
 use contact::Contact;
+use eras::EraReports;
 use events::ClusterWarnings;
 pub use events::{ClusterEvent, ControlOutput, Disk};
 use failover::{DoubtSender, FailoverJudge};
@@ -137,6 +141,7 @@ pub struct Control {
     leading: Leading,
     doubts: DoubtSender,
     failover: FailoverJudge,
+    era_reports: EraReports,
     departure: Departure,
     surveys: Surveys,
     survey_answers: SurveyAnswers,
@@ -184,6 +189,7 @@ impl Control {
             leading: Leading::new(settings.planner),
             doubts: DoubtSender::default(),
             failover: FailoverJudge::default(),
+            era_reports: EraReports::default(),
             departure: Departure::default(),
             surveys: Surveys::default(),
             survey_answers: SurveyAnswers::default(),
@@ -481,6 +487,11 @@ impl Control {
                 self.life.map().inspect(|map| self.leading.hand_over.on_report(now.mono, map, sender.no, &report));
                 self.hand_over(now, out);
             }
+            Body::EraReport(report) => {
+                if let Some(step) = self.era_reports.on_report(&self.life, (sender.no, *report), self.planted) {
+                    self.ask(now, step, ProposalWaiter::Era, out);
+                }
+            }
             Body::Relieved { boot } => self.departure.on_relieved(&self.life, (sender.peer, boot), out),
             Body::Answered => self.leading.on_answered(now, sender.no),
             Body::Syncing => self.leading.on_syncing(now, &self.life, sender.no),
@@ -558,6 +569,11 @@ impl Control {
         if let Some(peer) = self.life.address_of(leader) {
             self.life.send(peer, Body::HandedOver(report), out);
         }
+    }
+
+    /// Call this when a core reports on an era that is ending.
+    pub fn on_era_report(&self, report: EraReport, out: &mut ControlOutput) {
+        eras::send_report(&self.life, report, out);
     }
 
     /// Call this a few times a second while a replica that is complete in the map is in a full sync of its log.
@@ -848,7 +864,11 @@ impl Control {
             }
             ProposalWaiter::Failover(deposed) => self.failover.on_outcome(now, deposed, &outcome, out),
             ProposalWaiter::Leaver(peer) => stopping::tell_leaver(&self.life, peer, outcome, out),
-            ProposalWaiter::Reading | ProposalWaiter::Voters | ProposalWaiter::Fork | ProposalWaiter::Nobody => {}
+            ProposalWaiter::Reading
+            | ProposalWaiter::Voters
+            | ProposalWaiter::Fork
+            | ProposalWaiter::Era
+            | ProposalWaiter::Nobody => {}
         }
         self.leading.plan_soon(now);
         self.next_proposal(now, out);

@@ -95,6 +95,8 @@ pub(super) enum ProposalWaiter {
     Leaver(SocketAddr),
     /// This node, which has met a map of another branch.
     Fork,
+    /// The shards that wait for the end of an era.
+    Era,
     /// The planner, or nobody.
     Nobody,
 }
@@ -229,7 +231,7 @@ impl Proposals {
             return None;
         }
         let PendingChange { change, waiter, until } = self.waiting.pop_front()?;
-        let is_urgent = matches!(waiter, ProposalWaiter::Failover(_));
+        let is_urgent = matches!(waiter, ProposalWaiter::Failover(_) | ProposalWaiter::Era);
         let is_pointless = self.has_yielded && waiter != ProposalWaiter::Fork;
         (self.proposing, self.until) = (Some(waiter), until);
         if until < now.mono || is_pointless {

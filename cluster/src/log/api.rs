@@ -8,6 +8,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
 use super::feed::ShardRecords;
+use super::open_batch::UsedShards;
 use crate::ids::{LogPosition, NodeNo};
 use crate::outbox::Failure;
 use crate::quorum::Level;
@@ -32,12 +33,20 @@ pub enum RequestKind {
     Barrier = 5,
     /// A barrier that each replica confirms only when its disk has it.
     Sync = 6,
+    /// A conditional write that may use all shards, if its primary is the [sequencer](crate::era). Version 10.
+    Sequenced = 7,
 }
 
 impl RequestKind {
     #[inline]
     pub(super) fn may_change(self) -> bool {
-        matches!(self, RequestKind::Blind | RequestKind::Conditional | RequestKind::Clear)
+        matches!(self, RequestKind::Blind | RequestKind::Clear) || self.is_conditional()
+    }
+
+    /// Whether it is a write whose result may depend on the data.
+    #[inline]
+    pub(super) fn is_conditional(self) -> bool {
+        matches!(self, RequestKind::Conditional | RequestKind::Sequenced)
     }
 }
 
@@ -176,6 +185,13 @@ pub trait RequestRunner {
 
     /// Runs a request, and appends its reply. A reply of up to [`KEPT_REPLY`] bytes is stored in a write's record.
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>);
+
+    /// The same for a [`RequestKind::Sequenced`] on the sequencer. It may use any shard that it has added to `used`,
+    /// and must heed the locks and the floor there. Only one that [may take long](RequestRunner::may_take_long) is
+    /// undone if its changes or its reply are too large, so any other must bound them itself.
+    fn run_sequenced(&mut self, run: RequestRun<'_>, _used: &mut UsedShards, reply: &mut Vec<u8>) {
+        self.run(run, reply);
+    }
 
     /// The same for a read, whose reply may take several turns. Until it is whole, this returns false and appends
     /// nothing, and the driver calls [`LogShards::on_prepared`](super::LogShards::on_prepared) at its end. The reply
@@ -336,6 +352,10 @@ impl Default for LogLimits {
 pub struct ReplicationStats {
     /// Records written as a primary.
     pub records: u64,
+    /// Requests that this core has run as the sequencer.
+    pub sequenced: u64,
+    /// Batches that it has numbered, and that its watermark has not reached.
+    pub open_batches: u64,
     /// Terms that this core has begun as a primary.
     pub promotions: u64,
     /// Requests that this core has begun.

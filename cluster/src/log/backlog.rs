@@ -17,10 +17,13 @@
 //!
 //! Not here: what is committed (`followers`), and what the store shows (`copy`).
 
+use std::collections::VecDeque;
+
 use gridkv_engine::record::prefetch_to_write;
 
 use super::origins::OriginTable;
 use super::record::{LogRecord, RecordKind};
+use crate::era::PartTag;
 use crate::ids::{LogPosition, NodeNo};
 
 /// Bytes of one shard's records that a replica takes at most. Primaries stay far below.
@@ -48,6 +51,13 @@ struct LongChanges {
     sum: usize,
 }
 
+/// A [part](crate::era) of a batch that is not committed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OpenPart {
+    pub(super) index: u64,
+    pub(super) tag: PartTag,
+}
+
 /// See the file's head.
 #[derive(Clone, Debug, Default)]
 #[repr(C)]
@@ -66,6 +76,8 @@ pub(super) struct RecordLog {
     older: Vec<u8>,
     /// Sorted by index.
     long: Vec<LongChanges>,
+    /// The parts in the tail, oldest first.
+    open_parts: VecDeque<OpenPart>,
     pub(super) origins: OriginTable,
     // The usual request needs none of the following.
     /// The last record in `older`, unless that is empty.
@@ -176,6 +188,11 @@ impl RecordLog {
         self.bytes() - self.committed_bytes
     }
 
+    #[inline(always)]
+    pub(super) fn open_parts(&self) -> &VecDeque<OpenPart> {
+        &self.open_parts
+    }
+
     /// Begins to load what the next record changes.
     #[inline]
     pub(super) fn prefetch(&self) {
@@ -254,6 +271,7 @@ impl RecordLog {
         self.ends.push(self.bytes() as u32);
         let index = self.last().index;
         self.wants_sync |= record.kind == RecordKind::Sync;
+        self.note_part(record);
         if record.kind == RecordKind::Epoch {
             self.epoch = record.id;
             if record.word() != self.last_term {
@@ -266,13 +284,22 @@ impl RecordLog {
 
     /// Appends the bytes of a [usual](RecordKind::is_usual) record. Returns false if the log has no room.
     #[inline]
-    pub(super) fn push_usual(&mut self, bytes: &[u8]) -> bool {
+    pub(super) fn push_usual(&mut self, record: &LogRecord<'_>, bytes: &[u8]) -> bool {
         let has_room = self.bytes() <= MAX_BYTES;
         if has_room {
             self.bytes.extend_from_slice(bytes);
             self.ends.push(self.bytes() as u32);
+            self.note_part(record);
         }
         has_room
+    }
+
+    /// Notes the last record, if it is a part.
+    #[inline(always)]
+    fn note_part(&mut self, record: &LogRecord<'_>) {
+        if let Some(tag) = record.tag() {
+            self.open_parts.push_back(OpenPart { index: self.last().index, tag });
+        }
     }
 
     /// Commits the record after the commit without a look at it: it is that request, of so many bytes.
@@ -282,6 +309,10 @@ impl RecordLog {
             self.origins.note(origin, id);
         }
         (self.commit, self.committed_bytes) = (self.commit + 1, self.committed_bytes + bytes);
+        if let Some(&OpenPart { tag, .. }) = self.open_parts.front().filter(|part| part.index == self.commit) {
+            self.open_parts.pop_front();
+            self.origins.last_batch = self.origins.last_batch.max(tag.batch);
+        }
     }
 
     /// Drops the records after an index that is not below `commit`.
@@ -294,6 +325,7 @@ impl RecordLog {
         self.long.truncate(self.long_until(index).len());
         self.ends.truncate((index - self.base.index) as usize);
         self.terms.retain(|first| first.index <= index);
+        self.open_parts.retain(|part| part.index <= index);
         self.last_term = self.terms.last().map_or(self.base.term, |first| first.term);
     }
 
@@ -436,6 +468,8 @@ impl RecordLog {
         assert!((self.base.index..=self.last().index).contains(&self.commit), "the commit is in the log");
         assert_eq!(self.bytes_until(u64::MAX), self.bytes(), "records fill the bytes");
         assert_eq!(self.bytes_until(self.commit), self.committed_bytes, "the commit is at the end of its record");
+        let tail = self.commit + 1..=self.last().index;
+        assert!(self.open_parts.iter().all(|part| tail.contains(&part.index)), "open parts are in the tail");
         assert!(self.terms.is_sorted() && self.has(self.last()), "terms never sink");
     }
 }

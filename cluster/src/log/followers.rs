@@ -26,6 +26,7 @@ use super::copy::ShardCopy;
 use super::landmarks::RecordFate;
 use super::lease::LeaseHolders;
 use super::links::{CoreLinks, LinkIndex};
+use super::origins::OriginTable;
 use super::record::{LogRecord, RecordKind};
 use super::stream::SentRecord;
 use super::sync::WantedPage;
@@ -193,6 +194,10 @@ impl LogFollower {
             // right once it has applied the records that are committed now.
             let oldest = log.position(log.base()).filter(|_| standing.last == LogPosition::default());
             let (base, origins) = (oldest.unwrap_or(log.committed()), pack_origins(&log.origins));
+            let origins = match cx.core.planted.has(Bug::SyncForgetsBatch) {
+                true => pack_origins(&OriginTable { last_batch: Default::default(), ..log.origins.clone() }),
+                false => origins,
+            };
             // The record that begins the epoch may be among those that it never gets.
             let begun = (base.index + 1..=log.last().index).all(|index| !begins_epoch(log, index));
             let epoch = if begun { log.epoch } else { 0 };
@@ -201,6 +206,8 @@ impl LogFollower {
         };
         let is_hasty = cx.core.planted.has(Bug::StandingSkipsHolders) && self.is_pair && common.term == cx.term;
         log.commit_until(if is_hasty { common.index } else { standing.sure.index.min(common.index) });
+        // Those parts will not be counted any more.
+        cx.core.watermark.raise(log.origins.last_batch);
         (self.next, self.is_due) = (Some(LogCursor { after: common.index, offset: 0 }), true);
         (self.is_whole, self.holds) = (standing.claim.is_none(), common.index);
         if self.is_whole {
@@ -299,7 +306,8 @@ impl LogFollower {
             }
             return;
         };
-        let needs_commit = self.needs_commit();
+        // The receipt for a part does not say that it was applied.
+        let needs_commit = self.needs_commit() || asks && cx.core.watermark.is_open() && self.applied < log.commit();
         let (limits, mut sent) = (&cx.core.limits, 0);
         let most = (PAGES_AT_ONCE * limits.page_bytes).max(limits.window_bytes / PARTS_OF_WINDOW);
         while (next.after < log.last().index || self.is_due || needs_commit && self.told_commit < log.commit())
@@ -331,6 +339,13 @@ impl LogFollower {
         }
         self.transfer.send(cx, self.link);
     }
+}
+
+/// A follower may not be able to count the open parts of a log, so it must be told the watermark.
+#[inline]
+fn await_watermark(links: &mut CoreLinks, link: LinkIndex, log: &RecordLog) {
+    let last = log.open_parts().back().map_or(log.origins.last_batch, |part| part.tag.batch);
+    links[link].awaits_watermark = links[link].awaits_watermark.max(last);
 }
 
 #[inline(never)]
@@ -426,7 +441,10 @@ impl Followers {
                 continue;
             }
             let hash = cx.store.recorder().only_key_of(shard, index);
-            let may_relay = !self.holders.are_among(&[origin]) && self.all.iter().any(|it| it.node == origin);
+            let is_plain = log.open_parts().front().is_none_or(|part| part.index > index);
+            let may_relay = !self.holders.are_among(&[origin])
+                && self.all.iter().any(|it| it.node == origin)
+                && (is_plain || planted.has(Bug::RelaysPart));
             for follower in &mut self.all {
                 if !follower.has_been_sent(index - 1) || !follower.takes_stream(links) {
                     continue;
@@ -438,10 +456,13 @@ impl Followers {
                 let record = StreamedRecord { index, hash, commits, promises, answers, relays, bytes };
                 links.stream(
                     follower.link,
-                    SentRecord { shard, commits, term, index, origin, id, bytes: len as u32 },
+                    SentRecord { shard, commits: commits && is_plain, term, index, origin, id, bytes: len as u32 },
                     record,
                 );
                 follower.next = Some(LogCursor { after: index, offset: 0 });
+                if !is_plain && !commits {
+                    await_watermark(links, follower.link, log);
+                }
                 follower.is_promised |= record.promises;
                 has_answered |= answers;
             }
@@ -449,6 +470,7 @@ impl Followers {
         let mut have_all = true;
         for follower in self.all.iter_mut().filter(|follower| !follower.has_been_sent(last)) {
             follower.pause(cx);
+            await_watermark(&mut cx.core.links, follower.link, log);
             have_all &= !cx.core.links[follower.link].is_alive;
         }
         (have_all, has_answered)

@@ -8,6 +8,7 @@ use gridkv_engine::store::Store;
 
 use super::api::{CheckProgress, DiskShortage, ReadName, RequestError, RequestRun, RequestRunner};
 use super::hot::refresh::RefreshQuestion;
+use super::open_batch::UsedShards;
 use crate::ids::NodeNo;
 use crate::spanning::step::TxnStep;
 
@@ -44,6 +45,11 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
             None => self.runner.run(run, reply),
             Some(question) => question.answer(run, self.runner, reply),
         }
+    }
+
+    #[inline]
+    fn run_sequenced(&mut self, run: RequestRun<'_>, used: &mut UsedShards, reply: &mut Vec<u8>) {
+        self.runner.run_sequenced(run, used, reply);
     }
 
     #[inline]

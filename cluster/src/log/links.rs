@@ -19,6 +19,7 @@ use super::parts::{LinkPayloads, ReplyHead};
 use super::stream::{IncomingStream, OutgoingStream, SentRecord};
 use super::wire::{BatchHead, Forward, LogSection, StreamPlace, StreamedRecord, unpack_shards};
 use crate::busy::NOTICE_MS;
+use crate::era::BatchNumber;
 use crate::ids::NodeNo;
 use crate::map::{LOG_2_VERSION, Member};
 use crate::outbox::{Class, Outbox};
@@ -172,6 +173,9 @@ pub(super) struct CoreLink {
     pub(super) horizon: Option<Millis>,
     /// The last [`BatchHead::room`] that was sent.
     pub(super) told_room: i64,
+    /// The last watermark that was sent, and the last batch whose parts the peer cannot count.
+    told_watermark: BatchNumber,
+    pub(super) awaits_watermark: BatchNumber,
     /// What the peer has last said about its disk.
     pub(super) disk: DiskReport,
     pub(super) sent_at: Millis,
@@ -645,6 +649,19 @@ impl CoreLinks {
     /// The same for each peer.
     pub(super) fn send_to_all(&mut self, section: &LogSection<'_>) {
         (0..self.links.len() as u32).for_each(|link| self.offer(LinkIndex(link), section));
+    }
+
+    /// Tells a new watermark to each peer that waits for it, or gets a message anyway.
+    pub(super) fn tell_watermark(&mut self, watermark: BatchNumber) {
+        for index in (0..self.links.len() as u32).map(LinkIndex) {
+            let link = &mut self[index];
+            let is_due = link.has_batch() || link.awaits_watermark > link.told_watermark;
+            if is_due && link.is_alive && watermark.number > 0 && watermark > link.told_watermark {
+                link.told_watermark = watermark;
+                let shard = ShardId(link.shard);
+                self.send(index, shard, 0, &LogSection::Watermark(watermark));
+            }
+        }
     }
 
     /// Has the next batches ask all peers in reach for an echo.

@@ -15,6 +15,8 @@
 //! | `primary`, `waiters` | what a request does to the log, once; when its reply may leave |
 //! | `read_order`, `read_chain` | which read of a connection runs again, because it shows less than the last one |
 //! | `steps` | which requests wait for a lock; what a step of a transaction may take |
+//! | `open_batch` | which records the requests over several shards get, on the sequencer |
+//! | `watermark`, `held` | up to which batch all of those are on quorums; what a copy may commit meanwhile |
 //! | `origins` | which requests a log has had |
 //! | `followers` | what each replica is sent, and what is committed |
 //! | `replica`, `sync` | which records a replica takes; how it gets the entries of records that are gone |
@@ -60,6 +62,7 @@ mod early;
 mod feed;
 mod followers;
 mod health;
+mod held;
 mod hot;
 mod incoming;
 mod internal;
@@ -68,6 +71,7 @@ mod lease;
 mod links;
 mod memory;
 mod notes;
+mod open_batch;
 mod origins;
 mod parts;
 mod primary;
@@ -94,6 +98,7 @@ mod testing;
 mod tombstones;
 mod transfer;
 mod waiters;
+mod watermark;
 mod wire;
 mod worth;
 
@@ -101,6 +106,7 @@ pub use api::*;
 pub use feed::ShardRecords;
 pub use hot::{CacheableRead, MOST_AGE_MS};
 pub use lease::LeaseEnds;
+pub use open_batch::UsedShards;
 pub use recovery::LogRecovery;
 pub use shards::{CopyRead, CopyVerdict, LeasedRead, LogShards, REST_MS, ReadTicket};
 pub use wire::{LogWireError, is_log_message, shard_of_message};

@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::record::MAX_ID;
+use crate::era::BatchNumber;
 use crate::ids::NodeNo;
 use crate::map::{Candidate, Map};
 use crate::planted::{Bug, Planted};
@@ -51,6 +52,8 @@ pub(super) struct OriginTable {
     pub(super) last: SmallVec<[(NodeNo, u64); 3]>,
     /// The highest ended life that was dropped from it.
     pub(super) forgotten: NodeNo,
+    /// The last batch of which the log has committed a part. A cut needs that, also after a trim or a full sync.
+    pub(super) last_batch: BatchNumber,
 }
 
 impl OriginTable {

@@ -11,10 +11,11 @@
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::Spec;
+use gridkv_engine::hash::ShardId;
 use gridkv_engine::journal::JournalChange;
 use gridkv_engine::store::{RequestName, ShardRole};
 
-use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRunner};
+use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRun, RequestRunner};
 use super::clean::outdate_caches;
 use super::cold::is_at_hand;
 use super::comparison::DigestComparisons;
@@ -29,8 +30,9 @@ use super::stream::SentRecord;
 use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply};
 use super::wire::{Demand, Forward, LogSection, LogStanding, ReplyKind};
 use super::{steps, stuck};
+use crate::era::PartTag;
 use crate::ids::NodeNo;
-use crate::map::majority;
+use crate::map::{EraStage, majority};
 use crate::planted::Bug;
 
 /// What has become of a request at its primary.
@@ -77,6 +79,13 @@ impl Primary {
         if copy.log.is_void() {
             copy.skip(cx.term);
             copy.note_state(cx.store, cx.core, cx.shard);
+        }
+        let (is_cut, watermark) = (matches!(cx.view.map.sequence.stage, EraStage::Cut(_)), &cx.core.watermark);
+        // No copy has committed a part above the cut, nor anything behind it.
+        if let Some(first) = copy.log.open_parts().iter().find(|part| is_cut && !watermark.covers(part.tag.batch))
+            && !cx.core.planted.has(Bug::PromotionKeepsParts)
+        {
+            copy.log.cut(first.index - 1);
         }
         let term_start = copy.log.last().index + 1;
         let mut primary = Primary {
@@ -157,9 +166,9 @@ impl Primary {
         own < limits.shard_tail_bytes && (all < limits.core_tail_bytes || own == 0 && all < limits.record_bytes)
     }
 
-    /// Commits what a quorum has, and opens the store if requests may run. `confirmed` is a record of this term.
+    /// The last record that a quorum and all holders of leases have, if that is of this term.
     #[inline]
-    pub(super) fn commit(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, confirmed: Option<&SentRecord>) {
+    pub(super) fn held(&self, cx: &ShardContext<'_>) -> Option<u64> {
         let (mut held, planted) = (self.followers.reached(|follower| follower.confirmed), cx.core.planted);
         if !(planted.has(Bug::CommitSkipsHolders)
             || planted.has(Bug::LockSkipsHolders) && cx.store.entries().has_ledger(cx.shard))
@@ -167,7 +176,15 @@ impl Primary {
             held = held.min(self.followers.held_by_holders());
         }
         // A record of a former term may be on a quorum and still be replaced (Raft, figure 8).
-        if held >= self.term_start {
+        (held >= self.term_start).then_some(held)
+    }
+
+    /// Commits what is held, and opens the store if requests may run. `confirmed` is a record of this term.
+    #[inline]
+    pub(super) fn commit(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, confirmed: Option<&SentRecord>) {
+        if let Some(all) = self.held(cx) {
+            let held = copy.on_held(cx, all);
+            let held = if cx.core.planted.has(Bug::PrimaryIgnoresWatermark) { all } else { held };
             if let Some(next) = confirmed.filter(|record| record.index == copy.log.commit() + 1 && record.index <= held)
             {
                 copy.log.commit_next(next.origin, next.id, next.bytes as usize);
@@ -297,20 +314,21 @@ impl Primary {
             return ServedRequest::Later;
         }
         let is_step = is_step(request.id);
-        if request.kind == RequestKind::Conditional
+        if request.kind.is_conditional()
             && token.is_none()
             && cx.core.links.find(origin, cx.shard).is_some_and(|link| cx.core.links[link].is_flooded())
         {
             return ServedRequest::Later;
         }
         if !is_step && steps::awaits_lock(cx, runner, request)
-            || request.kind == RequestKind::Conditional && !is_at_hand(cx, runner, request.bytes)
+            || request.kind.is_conditional() && !is_at_hand(cx, runner, request.bytes)
+            || request.kind == RequestKind::Sequenced && awaits_sequence(cx, runner, request.bytes)
         {
             return ServedRequest::Later;
         }
         let is_long = request.bytes.len() > Spec::SHORT_PAYLOAD;
         if (cx.store.entries().has_large_values() || is_long || cx.store.is_preparing())
-            && matches!(request.kind, RequestKind::Blind | RequestKind::Conditional)
+            && (request.kind == RequestKind::Blind || request.kind.is_conditional())
             && !is_step
         {
             if self.unprepared.contains(&(origin, request.id)) {
@@ -336,8 +354,11 @@ impl Primary {
             RequestKind::Clear => {
                 (clear(cx, copy, (origin, request.id), &[]), WaiterAnswer::Reply(ReplyKind::Final), Vec::new())
             }
-            _ => {
-                let (index, reply) = write(cx, copy, runner, (origin, token), request);
+            kind => {
+                let (index, reply) = match kind == RequestKind::Sequenced && cx.core.watermark.is_open() {
+                    true => write_in_batch(cx, copy, runner, (origin, token), request),
+                    false => write(cx, copy, runner, (origin, token), request),
+                };
                 cx.store.name_request(None);
                 (index, WaiterAnswer::Reply(ReplyKind::Final), reply)
             }
@@ -377,7 +398,9 @@ impl Primary {
         let found = records.find(|(_, record)| record.origin == origin && is_before(record.id));
         let (index, answer, note) = match found {
             Some((index, record)) if record.id == request.id => match record.kind {
-                RecordKind::Request | RecordKind::Sync => (index, WaiterAnswer::Reply(ReplyKind::Final), record.note),
+                RecordKind::Request | RecordKind::Sync | RecordKind::Part => {
+                    (index, WaiterAnswer::Reply(ReplyKind::Final), record.reply())
+                }
                 RecordKind::Check => (index, WaiterAnswer::Check, &[][..]),
                 _ => (index, WaiterAnswer::Reply(ReplyKind::Lost), &[][..]),
             },
@@ -582,6 +605,69 @@ fn push_request(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, (origin, id): (
     let (kind, note) =
         if reply.len() <= KEPT_REPLY { (RecordKind::Request, reply) } else { (RecordKind::LongRequest, &[][..]) };
     push_changes(cx, copy, LogRecord { kind, origin, id, note, changes: &[] })
+}
+
+/// Whether a request that may use all shards must wait: for one of them, for the seal of a batch, or for the next era.
+#[inline(never)]
+fn awaits_sequence(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
+    let batch = &cx.core.batch;
+    if !cx.core.watermark.is_open() {
+        return cx.now.mono < batch.awaits_era_until;
+    } else if batch.is_open() && (batch.is_full || runner.may_take_long(request)) {
+        cx.core.unfinished.push(cx.shard);
+    } else if !cx.core.may_number(cx.store) {
+        cx.core.batch.waiting.add(cx.shard);
+    } else {
+        return false;
+    }
+    true
+}
+
+/// As [`write`], on the sequencer. The changes of other shards wait for the seal of the batch.
+#[inline(never)]
+fn write_in_batch(
+    cx: &mut ShardContext<'_>,
+    copy: &mut ShardCopy,
+    runner: &mut impl RequestRunner,
+    (origin, token): (NodeNo, Option<u64>),
+    request: &Forward<'_>,
+) -> (u64, Vec<u8>) {
+    let (is_alone, mut reply, shard) = (!cx.core.batch.is_open(), cx.core.buffer(), cx.shard);
+    let (kind, wall, batch) = (request.kind, cx.now.wall, &mut cx.core.batch);
+    let run = RequestRun { store: cx.store, shard, kind, request: request.bytes, wall, token, history: copy };
+    batch.used.add(shard);
+    runner.run_sequenced(run, &mut batch.used, &mut reply);
+    let changed = |shard: &ShardId| cx.store.recorder().untaken_changes(*shard).len();
+    if cx.core.planted.has(Bug::ReadShardGetsNoPart) {
+        let read = Vec::from_iter(batch.used.all().iter().copied().filter(|shard| changed(shard) == 0));
+        read.into_iter().for_each(|shard| batch.used.remove(shard));
+    }
+    let (bytes, limits) = (batch.used.all().iter().map(changed).sum::<usize>(), &cx.core.limits);
+    batch.is_undone =
+        is_alone && (bytes > limits.record_bytes || token.is_none() && reply.len() > limits.message_bytes);
+    batch.is_full |= batch.is_undone || bytes > limits.shard_tail_bytes;
+    if batch.is_undone {
+        copy.undo_request(cx);
+        reply = Vec::new();
+        runner.refuse_as_too_large(&mut reply);
+    }
+    cx.core.stats.sequenced += 1;
+    let Some(tag) = cx.core.batch.tag_of_request(cx.view.map.sequence.era, shard) else {
+        return (push_request(cx, copy, (origin, request.id), &reply), reply);
+    };
+    let (kind, kept) =
+        if reply.len() <= KEPT_REPLY { (RecordKind::Part, &reply[..]) } else { (RecordKind::LongPart, &[][..]) };
+    let mut note = cx.core.copy_of(&tag.to_bytes());
+    note.extend_from_slice(kept);
+    let index = push_changes(cx, copy, LogRecord { kind, origin, id: request.id, note: &note, changes: &[] });
+    cx.core.recycle(note);
+    (index, reply)
+}
+
+/// Appends the part of a shard in which no request of its batch has run last.
+#[inline]
+pub(super) fn record_part(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, tag: PartTag) {
+    push_changes(cx, copy, LogRecord::own(RecordKind::Part, 0, &tag.to_bytes(), &[]));
 }
 
 /// As [`write`], for a step of a transaction.

@@ -10,6 +10,7 @@
 //! `changes` are [journal records](gridkv_engine::journal), so a file can hold them as they are, and new kinds of them
 //! need nothing here. A record names neither its shard nor its position: its log does. Nor does it name a core.
 
+use crate::era::PartTag;
 use crate::ids::NodeNo;
 
 /// Bytes before the note.
@@ -33,13 +34,22 @@ pub(super) enum RecordKind {
     Check = 5,
     /// A request without changes, which a replica confirms only after a sync of its disk.
     Sync = 6,
+    /// A [part](crate::era) of a batch. The note is its tag, and then the reply if it is a request. Version 10.
+    Part = 7,
+    /// The same, with a reply that is too long to keep.
+    LongPart = 8,
 }
 
 impl RecordKind {
     /// Whether a replica does nothing with such a record but to keep it and to apply its changes.
     #[inline]
     pub(super) fn is_usual(self) -> bool {
-        matches!(self, RecordKind::Request | RecordKind::LongRequest | RecordKind::Upkeep)
+        matches!(self, RecordKind::Request | RecordKind::LongRequest | RecordKind::Upkeep) || self.is_part()
+    }
+
+    #[inline]
+    pub(super) fn is_part(self) -> bool {
+        matches!(self, RecordKind::Part | RecordKind::LongPart)
     }
 }
 
@@ -104,9 +114,23 @@ impl<'a> LogRecord<'a> {
             4 if note.len() == 8 => RecordKind::Epoch,
             5 if note.len() == 8 => RecordKind::Check,
             6 => RecordKind::Sync,
+            7 if note.len() >= PartTag::LEN => RecordKind::Part,
+            8 if note.len() == PartTag::LEN => RecordKind::LongPart,
             _ => return None,
         };
         Some(LogRecord { kind, origin: NodeNo((lengths >> 32) as u16), id: word & MAX_ID, note, changes })
+    }
+
+    /// Its tag, if it is a part.
+    #[inline]
+    pub(super) fn tag(&self) -> Option<PartTag> {
+        if self.kind.is_part() { PartTag::read(self.note) } else { None }
+    }
+
+    /// The reply that it keeps, if it is a request.
+    #[inline]
+    pub(super) fn reply(&self) -> &'a [u8] {
+        if self.kind.is_part() { &self.note[PartTag::LEN..] } else { self.note }
     }
 
     /// The note of an `Epoch` or a `Check`.
@@ -134,7 +158,23 @@ mod tests {
     fn each_kind_has_its_recorded_bytes() {
         use RecordKind::*;
         let kinds = [Request, LongRequest, Upkeep, Epoch, Check, Sync];
-        assert_each_variant!(kinds, Request, LongRequest, Upkeep, Epoch, Check, Sync);
+        let parts = [Part, LongPart];
+        assert_each_variant!(
+            [&kinds[..], &parts].concat(),
+            Request,
+            LongRequest,
+            Upkeep,
+            Epoch,
+            Check,
+            Sync,
+            Part,
+            LongPart
+        );
+        let tag = PartTag { batch: crate::era::BatchNumber { era: 2, number: 3 }, weight: 4 };
+        assert_recorded("log-records-10.txt", &parts, |kind, to| {
+            LogRecord::own(*kind, 1, &tag.to_bytes(), b"c").write(to);
+            assert_eq!(LogRecord::read(to).and_then(|(record, _)| record.tag()), Some(tag));
+        });
         assert_recorded("log-records-7.txt", &kinds, |kind, to| LogRecord::own(*kind, 1, b"one word", b"c").write(to));
     }
 }

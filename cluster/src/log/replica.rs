@@ -30,6 +30,8 @@ pub(super) struct LogReplica {
     verified: u64,
     /// Set while it has the primary's [promise](super::stream): how many gaps the stream had when that came.
     pub(super) promise: Option<u64>,
+    /// The last record that is held, if it has had to wait for the watermark.
+    held: u64,
     /// The highest index of a `Commit`.
     told_commit: u64,
     owes_ack: bool,
@@ -46,6 +48,7 @@ impl LogReplica {
         LogReplica {
             verified: 0,
             promise: None,
+            held: 0,
             told_commit: 0,
             owes_ack: false,
             owes_standing: true,
@@ -87,9 +90,10 @@ impl LogReplica {
         (streamed, record): (&StreamedRecord<'_>, &LogRecord<'_>),
     ) -> bool {
         let (before, len) = (LogPosition { term: cx.term, index: streamed.index - 1 }, streamed.bytes.len());
+        let commits = streamed.commits && copy.log.open_parts().is_empty() && !record.kind.is_part();
         let is_usual = copy.log.last() == before
             && self.verified == before.index
-            && (copy.applied == before.index || !streamed.commits)
+            && (copy.applied == before.index || !commits)
             && record.kind.is_usual()
             && copy.is_whole()
             && !self.is_refusing()
@@ -97,20 +101,45 @@ impl LogReplica {
             && len <= cx.core.limits.page_bytes
             && (len <= SHORT_EDITS || !cx.store.entries().has_large_collections())
             && (!cx.store.has_long_strings() || cx.store.is_ready_to_replay(record.changes));
-        if !is_usual || !copy.log.push_usual(streamed.bytes) {
+        if !is_usual || !copy.log.push_usual(record, streamed.bytes) {
             return false;
         }
         self.verified = streamed.index;
         if cx.core.leases.is_on {
             outdate_caches(cx, record);
         }
-        if streamed.commits {
+        if commits {
             copy.log.commit_next(record.origin, record.id, len);
             copy.apply_usual(cx, record.changes, streamed.hash);
             self.owes_ack |= !copy.is_whole();
+        } else if streamed.commits {
+            self.held = streamed.index;
+            self.on_watermark(cx, copy);
+        } else if cx.core.planted.has(Bug::CountsOnArrival) {
+            copy.on_held(cx, streamed.index);
         }
         copy.note_tail(cx);
         true
+    }
+
+    /// Commits the held records that the watermark allows.
+    #[inline]
+    fn commit_held(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
+        if self.held > copy.log.commit() && copy.is_whole() {
+            let is_hasty = cx.core.planted.has(Bug::ReplicaIgnoresWatermark);
+            let index = copy.on_held(cx, self.held);
+            copy.log.commit_until(if is_hasty { self.held } else { index });
+        }
+    }
+
+    /// The same, and applies them.
+    #[inline]
+    pub(super) fn on_watermark(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
+        if copy.is_whole() {
+            self.commit_held(cx, copy);
+            self.apply(cx, copy);
+            self.owes_ack |= !copy.is_whole();
+        }
     }
 
     /// Takes a `Commit`, and applies what it has of those records. Returns whether there were any. In an unusual state
@@ -155,7 +184,7 @@ impl LogReplica {
                 } else if answers == copy.log.committed() {
                     copy.begin_sync(cx, false);
                     (copy.log, copy.applied) = (RecordLog::after(base, unpack_origins(origins), epoch), base.index);
-                    self.verified = base.index;
+                    (self.verified, self.held) = (base.index, 0);
                     copy.on_new_base(cx);
                 }
                 self.owes_standing = true;
@@ -211,7 +240,12 @@ impl LogReplica {
         self.verified = self.verified.max(index);
         self.owes_ack |= append.asks || !append.bytes.is_empty();
         let commits = append.commits && (copy.is_whole() || cx.core.planted.has(Bug::SyncingCounts));
-        copy.log.commit_until(if commits { index } else { append.commit.min(index) });
+        let is_plain = copy.log.open_parts().is_empty();
+        copy.log.commit_until(if commits && is_plain { index } else { append.commit.min(index) });
+        if commits && !is_plain {
+            self.held = self.held.max(index);
+            self.commit_held(cx, copy);
+        }
         for index in before + 1..=copy.log.last().index {
             let first = Changes::new(copy.log.record(index).changes).next().and_then(Result::ok);
             if let Some(key) = first.as_ref().and_then(key_of) {
@@ -254,6 +288,7 @@ impl LogReplica {
     /// Applies what is committed, goes on with a full sync, and answers the primary.
     #[inline]
     pub(super) fn turn(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, primary: Option<LinkIndex>) {
+        self.commit_held(cx, copy);
         match copy.sync.is_some() {
             true => self.sync(cx, copy, primary),
             false => self.apply(cx, copy),

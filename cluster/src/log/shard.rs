@@ -21,7 +21,7 @@ use super::copy::ShardCopy;
 use super::incoming::IncomingRequests;
 use super::links::{CoreLinks, LinkIndex};
 use super::origins::OriginTable;
-use super::primary::{Primary, record_upkeep};
+use super::primary::{Primary, record_part, record_upkeep};
 use super::promotion::Promotion;
 use super::replica::LogReplica;
 use super::request::RequestRoute;
@@ -29,6 +29,7 @@ use super::request_table::{LISTS, RequestTable};
 use super::requests::OwnRequests;
 use super::sync::WantedPage;
 use super::wire::{LogSection, unpack_versions};
+use crate::era::PartTag;
 use crate::ids::{LogPosition, NodeNo};
 use crate::map::{Stage, majority};
 use crate::outbox::{DoubtReason, PrimaryDoubt};
@@ -435,6 +436,16 @@ impl LoggedShard {
     pub(super) fn on_upkeep(&mut self, cx: &mut ShardContext<'_>) {
         assert!(self.as_primary().is_some(), "only a primary opens its shard");
         record_upkeep(cx, &mut self.copy);
+    }
+
+    /// Makes a part of what the open batch has changed here. Without a tag, that is taken back.
+    #[inline]
+    pub(super) fn on_part(&mut self, cx: &mut ShardContext<'_>, tag: Option<PartTag>) {
+        assert!(self.as_primary().is_some(), "a batch is sealed before a role ends");
+        match tag {
+            Some(tag) => record_part(cx, &mut self.copy, tag),
+            None => self.copy.undo_request(cx),
+        }
     }
 
     /// Goes as far with its role as it can without running a request.

@@ -15,6 +15,7 @@ use self::hand_over::ClosingPrimaries;
 pub use self::leases::LeasedRead;
 use self::rest::CoreRest;
 pub use self::rest::REST_MS;
+use self::sequence::SequenceBooks;
 use super::api::{
     CheckProgress, CopyState, DiskRoom, DiskShortage, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestKind,
 };
@@ -30,6 +31,7 @@ use super::lease::{HeldLeases, LeaseBonds};
 use super::links::CoreLinks;
 use super::memory::SharedMemory;
 use super::notes;
+use super::open_batch::OpenBatch;
 use super::origins::first_id;
 use super::progress::SyncPace;
 use super::recent::RecentRecords;
@@ -40,6 +42,7 @@ use super::shard::LoggedShard;
 use super::steps;
 use super::stream::SentRecord;
 use super::tombstones::TombstoneRemoval;
+use super::watermark::Watermark;
 use crate::health::HealthReport;
 use crate::ids::{NodeNo, Now};
 use crate::map::{Map, Replica, Stage};
@@ -93,6 +96,7 @@ pub struct LogShards {
     own_awaits: OwnAwaits,
     peer_awaits: PeerAwaits,
     closing: ClosingPrimaries,
+    sequence: SequenceBooks,
 }
 
 /// The shard at a place, and what it is lent.
@@ -117,6 +121,7 @@ mod messages;
 #[cfg(test)]
 mod read_tests;
 mod rest;
+mod sequence;
 mod stalls;
 #[cfg(test)]
 mod tests;
@@ -148,6 +153,8 @@ impl LogShards {
             locks: LockTables::default(),
             leases: HeldLeases::new(&view.owned, limits.lease_ms),
             bonds: LeaseBonds::default(),
+            watermark: Watermark::new(&view.owned, planted),
+            batch: OpenBatch::default(),
             spare: Vec::new(),
         };
         LogShards {
@@ -176,6 +183,7 @@ impl LogShards {
             own_awaits: OwnAwaits::default(),
             peer_awaits: PeerAwaits::default(),
             closing: ClosingPrimaries::default(),
+            sequence: SequenceBooks::default(),
         }
     }
 
@@ -335,6 +343,7 @@ impl LogShards {
         // A copy that threads have read may get no further records.
         store.observers_mut().outdate(None);
         self.core.links.on_map(now.mono, &self.view);
+        self.follow_era(now.mono);
         self.end_leases_of_map(store);
         self.respect_predecessor(now.mono);
         self.attended.extend(self.core.echoes.drain(..).map(|echo| (echo.id, echo.hash)));
@@ -431,6 +440,7 @@ impl LogShards {
             let (hash, kind, level) = (store.keyspace().first_hash(shard), RequestKind::Read, Level::All);
             self.begin(now, LogRequest { token: REFRESH_TOKEN, hash, kind, level, bytes: &[&question] });
         }
+        self.report_era(now, store, out);
         self.is_busy |= !self.core.hot.is_empty();
         self.rest.is_alerted |= !self.due.is_empty();
         if self.view.map.switch.expired_until > 0 {
@@ -696,6 +706,7 @@ impl LogShards {
             backlog_bytes: self.core.usage.backlog_bytes as u64,
             hot_bytes: self.core.hot.bytes as u64,
             sections: self.core.links.sent_sections,
+            open_batches: self.open_batches(),
             ..self.core.stats
         };
         self.pace.add_to(&mut stats, &self.view, &self.shards);
@@ -750,6 +761,7 @@ impl LogShards {
     pub fn invariants(&self) {
         self.shards.iter().for_each(LoggedShard::invariants);
         self.requests.invariants();
+        assert!(!self.core.batch.is_open(), "a batch is sealed in the input that has begun it");
         self.core.hot.invariants(&self.core.limits);
         assert_eq!(self.due.len(), self.shards.iter().filter(|shard| shard.is_due).count(), "a shard is due once");
     }

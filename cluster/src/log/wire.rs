@@ -28,6 +28,7 @@
 //! | `LeftBehind` | my disk has no room for the records of these shards (version 8) | |
 //! | `Await` | tell me when this key has another stamp | `Changed` |
 //! | `Arrivals` | you are the next primary, and these readers wait at streams (version 10) | |
+//! | `Watermark` | all parts up to this batch are held (version 10) | |
 //!
 //! Any message may be lost, doubled or late. Every section names the term that its sender has adopted.
 
@@ -42,6 +43,7 @@ use super::api::{DiskRoom, RequestKind};
 use super::origins::OriginTable;
 use super::record::MAX_ID;
 use super::worth::CopyWorth;
+use crate::era::BatchNumber;
 use crate::ids::{LogPosition, NodeNo};
 
 const KIND_AT: usize = 22;
@@ -403,6 +405,7 @@ pub(super) enum LogSection<'a> {
     Commit {
         index: u64,
     },
+    Watermark(BatchNumber),
 }
 
 const APPLIED: u8 = 15;
@@ -530,6 +533,7 @@ impl<'a> LogSection<'a> {
                 grants
             }
             LogSection::Commit { index } => return put(to, [first_word(32, 0, 0), term, index]),
+            LogSection::Watermark(batch) => return put(to, [first_word(34, 0, 0), term, batch.era, batch.number]),
             LogSection::Where => return head(to, 11, 0, 0),
             LogSection::At { round, index, promises } => {
                 head(to, 12, promises.into(), 0);
@@ -554,6 +558,7 @@ impl<'a> LogSection<'a> {
                 | LogSection::LeftBehind { .. }
                 | LogSection::LeaseWanted { .. }
                 | LogSection::Lease { .. }
+                | LogSection::Watermark(_)
         )
     }
 
@@ -630,10 +635,10 @@ impl<'a> LogSection<'a> {
                 }
             }
             FORWARD => {
-                use RequestKind::{Barrier, Blind, Check, Clear, Conditional, Read, Sync};
+                use RequestKind::{Barrier, Blind, Check, Clear, Conditional, Read, Sequenced, Sync};
                 let [id, after, hash] = take(message)?;
-                let kind = [Read, Blind, Conditional, Clear, Check, Barrier, Sync].get(usize::from(flags & 7));
-                let kind = *kind.filter(|_| id <= MAX_ID).ok_or(LogWireError)?;
+                let kind = [Read, Blind, Conditional, Clear, Check, Barrier, Sync, Sequenced][usize::from(flags & 7)];
+                (id <= MAX_ID).then_some(()).ok_or(LogWireError)?;
                 let demand = match flags >> 4 {
                     0 => Demand::Commit,
                     APPLIED => Demand::Applied,
@@ -685,6 +690,10 @@ impl<'a> LogSection<'a> {
                 LogSection::Lease { question: LeaseQuestion { series, asked_at }, grants: payload(message)? }
             }
             32 => take(message).map(|[index]| LogSection::Commit { index })?,
+            34 => {
+                let [era, number] = take(message)?;
+                LogSection::Watermark(BatchNumber { era, number: bounded(number)? })
+            }
             26 => LogSection::Pause,
             27 => take(message).map(|[first, end]| LogSection::Receipt { first, end })?,
             28 => {
@@ -698,11 +707,15 @@ impl<'a> LogSection<'a> {
     }
 }
 
-/// The payload of a `Restart`: the highest forgotten life, then a life and an id for each origin.
+/// The payload of a `Restart`: the highest forgotten life, then a life and an id for each origin. Each of them is
+/// a pair of words. In a log that has had parts, two pairs without a life follow: the last batch's era and number.
 pub(super) fn pack_origins(origins: &OriginTable) -> Vec<u8> {
     let mut bytes = Vec::new();
     for &(origin, id) in std::iter::once(&(origins.forgotten, 0)).chain(&origins.last) {
         put(&mut bytes, [u64::from(origin.0), id]);
+    }
+    if origins.last_batch != BatchNumber::default() {
+        put(&mut bytes, [0, origins.last_batch.era, 0, origins.last_batch.number]);
     }
     bytes
 }
@@ -712,7 +725,13 @@ pub(super) fn unpack_origins(bytes: &[u8]) -> OriginTable {
     let words = bytes.as_chunks::<8>().0.as_chunks::<2>().0.iter().map(|pair| pair.map(u64::from_le_bytes));
     let mut pairs = words.map(|[origin, id]| (NodeNo(origin as u16), id));
     let mut origins = OriginTable { forgotten: pairs.next().unwrap_or_default().0, ..OriginTable::default() };
-    pairs.for_each(|(origin, id)| origins.note(origin, id));
+    for pair in pairs {
+        match pair {
+            (NodeNo(0), era) if origins.last_batch.era == 0 => origins.last_batch.era = era,
+            (NodeNo(0), number) => origins.last_batch.number = number,
+            (origin, id) => origins.note(origin, id),
+        }
+    }
     origins
 }
 
@@ -811,7 +830,17 @@ mod tests {
             [Demand::Commit, Demand::Applied, Demand::Copies(1)],
         );
         let (replies, worths) = ([Final, AtCommit, Lost, Unknown, Skipped], [Current, Intact, Torn, Short]);
-        assert_each_variant!(kinds, Read, Blind, Conditional, Clear, Check, Barrier, Sync);
+        assert_each_variant!(
+            [&kinds[..], &[Sequenced]].concat(),
+            Read,
+            Blind,
+            Conditional,
+            Clear,
+            Check,
+            Barrier,
+            Sync,
+            Sequenced
+        );
         assert_each_variant!(demands, Demand::Commit, Demand::Applied, Demand::Copies(_));
         assert_each_variant!(replies, Final, AtCommit, Lost, Unknown, Skipped);
         assert_each_variant!(worths, Current, Intact, Torn, Short);
@@ -877,12 +906,22 @@ mod tests {
     }
 
     fn sections_of_version_10() -> Vec<LogSection<'static>> {
-        vec![LogSection::Arrivals { bytes: b"bytes" }]
+        let (kind, demand, bytes) = (RequestKind::Sequenced, Demand::Commit, b"bytes");
+        vec![
+            LogSection::Arrivals { bytes },
+            LogSection::Watermark(BatchNumber { era: 1, number: 2 }),
+            LogSection::Forward(Forward { id: 1, after: 2, hash: KeyHash(3), kind, demand, may_lease: false, bytes }),
+        ]
     }
 
     #[test]
     fn version_10_has_its_recorded_bytes() {
         assert_recorded("log-10.txt", &sections_of_version_10(), |it, to| it.write(ShardId(200), 6, to));
+        let (last, last_batch) = (vec![(NodeNo(2), 3)].into(), BatchNumber { era: 4, number: 5 });
+        assert_recorded("log-payloads-10.txt", &[OriginTable { last, forgotten: NodeNo(1), last_batch }], |it, to| {
+            *to = pack_origins(it);
+            assert_eq!(&unpack_origins(to), it);
+        });
     }
 
     fn sections_of_streams() -> Vec<LogSection<'static>> {
@@ -948,6 +987,7 @@ mod tests {
             LogSection::Lease { .. },
             LogSection::Commit { .. },
             LogSection::Arrivals { .. },
+            LogSection::Watermark(_),
         );
         let (to, shard, [round, echo_round, bytes, echo_bytes, term]) = (NodeNo(1), ShardId(2), [3, 4, 5, 6, 7]);
         let (disk, place) = (DiskRoom::Plenty, StreamPlace::Unnumbered);
@@ -971,7 +1011,11 @@ mod tests {
             None => head.write(to),
             Some(section) => section.write(ShardId(200), 6, to),
         });
-        let origins = pack_origins(&OriginTable { last: vec![(NodeNo(2), 3)].into(), forgotten: NodeNo(1) });
+        let origins = pack_origins(&OriginTable {
+            last: vec![(NodeNo(2), 3)].into(),
+            forgotten: NodeNo(1),
+            ..OriginTable::default()
+        });
         let mut versions = Vec::new();
         pack_version(&mut versions, KeyHash(1), Version { hlc: Hlc(2), node: 3 });
         assert_recorded("log-payloads-7.txt", &[origins, versions], |payload, to| to.extend(payload));

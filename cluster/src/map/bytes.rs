@@ -3,7 +3,7 @@
 //! ```text
 //!   version 6   archive of a ReleasedMap
 //!   from 7 on   the same | archive of the additions | their length: u32 | version: u16 | 16 bytes of 0xFF
-//!   from 8 on   with further additions
+//!   8 and 10    each with further additions
 //! ```
 //!
 //! rkyv finds its root at the end. So a program of version 6 refuses the longer form, where it would ignore bytes in
@@ -15,8 +15,8 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::{
-    CatalogLog, ClusterFollowing, HIGHEST_VERSION, LEADERLESS_VERSION, LOG_2_VERSION, LOG_VERSION, Map, MapLineage,
-    ModeSwitch, NodeReturns, ReleasedMap, ReplicationMode,
+    CatalogLog, ClusterFollowing, ClusterSequence, HIGHEST_VERSION, LEADERLESS_VERSION, LOG_2_VERSION, LOG_4_VERSION,
+    LOG_VERSION, Map, MapLineage, ModeSwitch, NodeReturns, ReleasedMap, ReplicationMode,
 };
 use crate::ids::NodeNo;
 
@@ -41,6 +41,13 @@ struct MapAdditionsOf8 {
     lineage: MapLineage,
     resting: Vec<NodeNo>,
     catalog: Option<CatalogLog>,
+}
+
+/// The same from version 10 on.
+#[derive(Archive, Serialize, Deserialize)]
+struct MapAdditionsOf10 {
+    of_8: MapAdditionsOf8,
+    sequence: ClusterSequence,
 }
 
 impl MapAdditionsOf8 {
@@ -111,9 +118,13 @@ impl Map {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = rkyv::to_bytes::<Failure>(&self.fields_of_version_6()).expect("a map is plain data").to_vec();
         if self.version >= LOG_VERSION {
-            let additions = match self.version >= LOG_2_VERSION {
-                true => rkyv::to_bytes::<Failure>(&MapAdditionsOf8::of(self)),
-                false => rkyv::to_bytes::<Failure>(&MapAdditions::of(self)),
+            let additions = match self.version {
+                LOG_4_VERSION.. => rkyv::to_bytes::<Failure>(&MapAdditionsOf10 {
+                    of_8: MapAdditionsOf8::of(self),
+                    sequence: self.sequence,
+                }),
+                LOG_2_VERSION.. => rkyv::to_bytes::<Failure>(&MapAdditionsOf8::of(self)),
+                _ => rkyv::to_bytes::<Failure>(&MapAdditions::of(self)),
             };
             let additions = additions.expect("they are plain data");
             bytes.extend_from_slice(&additions);
@@ -142,6 +153,11 @@ impl Map {
         let mut map = Map::of_version_6(rkyv::from_bytes::<ReleasedMap, Failure>(&aligned(first)).map_err(wrong)?);
         map.version = Map::version_of(bytes);
         match additions.map(aligned) {
+            Some(bytes) if map.version >= LOG_4_VERSION => {
+                let additions = rkyv::from_bytes::<MapAdditionsOf10, Failure>(&bytes).map_err(wrong)?;
+                map.sequence = additions.sequence;
+                additions.of_8.add_to(&mut map)?
+            }
             Some(bytes) if map.version >= LOG_2_VERSION => {
                 rkyv::from_bytes::<MapAdditionsOf8, Failure>(&bytes).map_err(wrong)?.add_to(&mut map)?
             }

@@ -27,7 +27,9 @@ impl Map {
     /// The present primary, or else the first replica that can be one. A replica that leaves the set comes last.
     fn choose_primary(&self, placement: &Placement) -> Option<NodeNo> {
         let staying = placement.replicas.iter().map(|r| r.node).filter(|&node| placement.leaving != Some(node));
-        let mut all = std::iter::once(placement.primary).chain(staying).chain(placement.leaving);
+        // The sequence needs the same choice in all shards.
+        let lowest = staying.clone().filter(|&node| self.sequence.is_wanted && self.can_be_primary(placement, node));
+        let mut all = std::iter::once(placement.primary).chain(lowest.min()).chain(staying).chain(placement.leaving);
         all.find(|&node| self.can_be_primary(placement, node))
     }
 

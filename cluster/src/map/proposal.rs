@@ -5,7 +5,9 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{Candidate, CatalogStep, MAX_COPIES, Map, MapChange, MapRefusal, Quorums, SwitchStep, invalid, majority};
+use super::{
+    Candidate, CatalogStep, EraStep, MAX_COPIES, Map, MapChange, MapRefusal, Quorums, SwitchStep, invalid, majority,
+};
 use crate::ids::{NodeId, NodeNo};
 
 /// A cluster that copies a Redis or Valkey server. Only that server's changes are written, and no key ends by itself.
@@ -69,6 +71,17 @@ pub enum MapProposal {
         /// The life that it would have displaced when it asked.
         displaces: Option<NodeNo>,
     },
+    /// Sets whether the cluster wants [the sequence](crate::era). The planner then gathers or spreads the primaries.
+    #[doc(hidden)]
+    Sequence(bool),
+    /// Takes an era that is ending further. Stale if it is another one, or has taken that step.
+    #[doc(hidden)]
+    Era {
+        /// The era.
+        era: u64,
+        /// The step.
+        step: EraStep,
+    },
 }
 
 impl From<MapChange> for MapProposal {
@@ -103,6 +116,8 @@ impl Map {
                 self.admitting(candidate, *highest)
             }
             MapProposal::Upgrade { confirmed } => self.upgraded(confirmed),
+            &MapProposal::Sequence(is_wanted) => self.wanting_sequence(is_wanted),
+            MapProposal::Era { era, step } => self.after_era_step(*era, step),
             MapProposal::Replicas(_) | MapProposal::Following(_) if !self.has_log() => Err(invalid(
                 "this needs the replicated log: run `gridkv-node admin upgrade`, then `admin replication log`",
             )),
@@ -120,6 +135,7 @@ impl Map {
             &MapProposal::Following(following) => Ok(Map { epoch: self.epoch + 1, following, ..self.clone() }),
         }?;
         next.cancel_switch();
+        next.settle_era(self);
         Ok(next.stamped())
     }
 }

@@ -113,6 +113,7 @@ impl Map {
             lineage: Default::default(),
             resting: Vec::new(),
             catalog: None,
+            sequence: Default::default(),
         }
     }
 }

@@ -15,7 +15,7 @@ use gridkv_engine::hash::ShardId;
 
 use super::spread::spread_primaries;
 use super::stopping::is_there;
-use super::{PlannerView, is_lost};
+use super::{MAX_STEPS, PlannerView, is_lost};
 use crate::health::Hindrance;
 use crate::ids::NodeNo;
 use crate::map::{Map, Placement, ShardStep, Standing, Transition};
@@ -92,10 +92,34 @@ impl PrimaryCounts {
         *self.0.entry(no).or_default() += 1;
     }
 
-    /// A node's primaries in relation to its weight.
+    /// A node's primaries in relation to its weight. Where one node should have all, it is those that the node lacks.
     pub(crate) fn load(&self, map: &Map, no: NodeNo) -> usize {
+        if map.gathers_primaries() {
+            return usize::MAX - self.0.get(&no).copied().unwrap_or(0);
+        }
         let weight = map.member(no).map_or(1, |m| m.about.weight.max(1));
         (self.0.get(&no).copied().unwrap_or(0) << 16) / usize::from(weight)
+    }
+}
+
+/// Gives all primaries to the node that has most of them, among those that can have all.
+fn gather_primaries(
+    map: &Map,
+    view: &PlannerView,
+    takes: impl Fn(NodeNo) -> bool,
+    steps: &mut BTreeMap<u16, Transition>,
+) {
+    let is_gathered = map.placements.iter().all(|placement| placement.primary == map.placements[0].primary);
+    let is_fit = |no: NodeNo, placement: &Placement| {
+        complete(map, view, placement).any(|other| other == no)
+            && fitness(map, view, placement, no) == Fitness::Good
+            && (placement.primary == no || can_promote(map, view, placement))
+    };
+    let able = map.present().map(|member| member.no).filter(|&no| !is_gathered && takes(no));
+    let (able, counts) = (able.filter(|&no| map.placements.iter().all(|it| is_fit(no, it))), PrimaryCounts::of(map));
+    if let Some(node) = able.min_by_key(|&no| counts.load(map, no)) {
+        let others = (0..).zip(&map.placements).filter(|(_, placement)| placement.primary != node);
+        steps.extend(others.map(|(shard, _)| (shard, Transition::First { node })).take(MAX_STEPS));
     }
 }
 
@@ -244,12 +268,15 @@ impl Primaries {
         }
     }
 
-    /// Gives each node its share of the primaries. A node waits until all its copies are complete.
+    /// Gives each node its share of the primaries, or all to one. A node waits until all its copies are complete.
     pub(super) fn spread(&self, now: Millis, map: &Map, view: &PlannerView, steps: &mut BTreeMap<u16, Transition>) {
         let filling: BTreeSet<NodeNo> =
             map.placements.iter().flat_map(|p| &p.replicas).filter(|r| r.filling).map(|r| r.node).collect();
         let is_behind = |no| filling.contains(&no) || view.syncing.contains(&no) || has_bad_disk(map, view, no);
         let takes = |no| self.shunning(now, no).is_none() && !is_behind(no) && !view.hindered.contains_key(&no);
-        spread_primaries(map, view, &self.busy, takes, |placement| can_promote(map, view, placement), steps);
+        match map.gathers_primaries() {
+            true => gather_primaries(map, view, takes, steps),
+            false => spread_primaries(map, view, &self.busy, takes, |it| can_promote(map, view, it), steps),
+        }
     }
 }

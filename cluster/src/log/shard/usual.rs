@@ -18,7 +18,7 @@ use crate::log::wire::{Forward, LogSection, ReplyKind, StreamedRecord};
 /// Other requests need more of a turn: a sync, or a record that is not streamed.
 #[inline]
 fn is_usual(kind: RequestKind) -> bool {
-    matches!(kind, RequestKind::Read | RequestKind::Blind | RequestKind::Conditional)
+    matches!(kind, RequestKind::Read | RequestKind::Blind) || kind.is_conditional()
 }
 
 impl LoggedShard {
@@ -75,7 +75,7 @@ impl LoggedShard {
     ) -> (bool, bool) {
         let record = LogRecord::read(streamed.bytes).filter(|read| read.1 == streamed.bytes.len()).map(|read| read.0);
         let is_of_primary = (source.from, term) == (self.primary, self.term);
-        let mut is_taken = false;
+        let (mut is_taken, had_parts) = (false, !self.copy.log.open_parts().is_empty());
         if let (LogRole::Replica(replica), Some(record), true) = (&mut self.role, &record, is_of_primary) {
             is_taken = replica.take(cx, &mut self.copy, (streamed, record));
             replica.promise = source.gaps.filter(|_| is_taken && streamed.promises);
@@ -90,16 +90,21 @@ impl LoggedShard {
         }
         self.settle_early_writes(cx);
         let mut needs_turn = !is_taken || !self.is_calm();
-        if let Some(LogRecord { id, note, .. }) = record.filter(|it| it.origin == cx.view.me) {
+        if let Some(own @ LogRecord { id, .. }) = record.filter(|it| it.origin == cx.view.me) {
             if streamed.answers {
                 let at = LogPosition { term, index: streamed.index };
-                self.on_reply(cx, (table, id), (at, ReplyKind::AtCommit), note);
+                self.on_reply(cx, (table, id), (at, ReplyKind::AtCommit), own.reply());
             }
             // Otherwise its reply follows, or has come ahead of a record that found no room in the window.
             needs_turn = needs_turn
                 || !self.requests.end_if_committed(cx, (table, id), &self.copy, runner)
                     && streamed.answers
-                    && streamed.commits;
+                    && streamed.commits
+                    && self.copy.log.open_parts().is_empty();
+        }
+        if had_parts {
+            // This part may have let earlier records pass.
+            needs_turn |= !self.requests.on_commit(cx, table, &self.copy, runner);
         }
         if is_taken && !streamed.commits {
             // Its `Commit` may have come first, from another replica.
@@ -120,6 +125,24 @@ impl LoggedShard {
         if until.term != self.term || !replica.on_commit(cx, &mut self.copy, until.index) {
             return false;
         }
+        self.settle_early_writes(cx);
+        !self.requests.on_commit(cx, table, &self.copy, runner) || !self.is_calm() || self.copy.log.wants_sync
+    }
+
+    /// The watermark has reached the batch that its commit has waited for.
+    #[inline]
+    pub(in crate::log) fn on_watermark(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        table: &mut RequestTable,
+        runner: &mut impl RequestRunner,
+    ) -> bool {
+        let LogRole::Replica(replica) = &mut self.role else {
+            return self.commit(cx, table, None, runner)
+                || !self.is_calm()
+                || self.as_primary().is_some_and(|it| it.waiters.has_unusual());
+        };
+        replica.on_watermark(cx, &mut self.copy);
         self.settle_early_writes(cx);
         !self.requests.on_commit(cx, table, &self.copy, runner) || !self.is_calm() || self.copy.log.wants_sync
     }

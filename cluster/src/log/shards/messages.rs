@@ -64,12 +64,17 @@ impl LogShards {
         let source = SectionSource { from, link, round: head.round, echo_round: head.echo_round, gaps };
         let message = &mut OpenMessage { source, taken: first..first, is_numbered: first > 0, is_prepared: false };
         let driver = &mut LentDriver { now: self.time_for_requests(now), store, runner, out };
-        self.on_sections(driver, message, bytes)?;
+        let read = self.on_sections(driver, message, bytes);
+        if self.core.batch.is_open() {
+            self.record_upkeep(driver);
+        }
+        read?;
         self.core.links.on_message_end(link, &head, message.taken.end);
         self.send_receipt(message);
         if confirms || self.core.links[link].incoming.echoed_round > echoed {
             self.on_echo(driver, link, confirms);
         }
+        self.attend_sequence(driver);
         if !self.closing.is_empty() {
             self.go_on_closing(driver.store, now.wall, driver.out);
         }
@@ -92,6 +97,11 @@ impl LogShards {
                 // The head of the answer tells a sender that has missed a term.
                 let is_late = term < self.shards[at].term && section.names_term();
                 self.core.links[message.source.link].owes_echo |= is_late;
+                if self.core.batch.is_open()
+                    && !matches!(section, LogSection::Forward(it) if self.joins_batch(driver.runner, it.kind, it.bytes))
+                {
+                    self.record_upkeep(driver);
+                }
                 match section {
                     LogSection::Record(record) => self.on_record(driver, message, (at, term), &record),
                     LogSection::Forward(request) => self.on_forward(driver, message, (at, term), &request),
@@ -141,7 +151,7 @@ impl LogShards {
         self.step(at, driver, |shard, cx, requests, runner| {
             shard.on_forward(cx, requests, (&message.source, term, request), runner)
         });
-        self.record_upkeep(driver);
+        self.after_request(driver);
     }
 
     /// Handles any other section.
@@ -171,6 +181,7 @@ impl LogShards {
                 self.on_lease_wanted(driver, &source, (epoch, question, shards))?;
             }
             LogSection::Lease { question, grants } => self.on_lease(driver.store, &source, (question, grants))?,
+            LogSection::Watermark(batch) => self.core.watermark.raise(batch),
             LogSection::Pause => {
                 self.shards[at].on_pause();
                 message.taken.end += 1;

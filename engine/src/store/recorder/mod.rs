@@ -159,6 +159,8 @@ pub struct ChangeRecorder {
     shards: Vec<ShardRecording>,
     /// How many shards have a role, and one more each for a backlog and for events.
     logged: usize,
+    /// How many shards are closed.
+    closed: usize,
     /// Shards whose `redo` may have changes.
     changed: Vec<ShardId>,
     /// The buffer of the last `redo` that was sealed. The next one takes it, because it is in the CPU's cache.
@@ -180,6 +182,7 @@ impl ChangeRecorder {
             owned: config.owned.clone(),
             shards: Vec::new(),
             logged: 0,
+            closed: 0,
             changed: Vec::new(),
             spare_redo: HeadedBuffer::default(),
             attempts: Vec::new(),
@@ -359,6 +362,15 @@ impl ChangeRecorder {
         let before = std::mem::replace(&mut self.recording_mut(shard).expect("a shard of this store").role, role);
         self.logged += usize::from(role != ShardRole::Unlogged);
         self.logged -= usize::from(before != ShardRole::Unlogged);
+        self.closed += usize::from(role == ShardRole::Closed);
+        self.closed -= usize::from(before == ShardRole::Closed);
+    }
+
+    /// Whether some shard is [closed](ShardRole::Closed).
+    #[inline]
+    #[doc(hidden)]
+    pub fn has_closed_shards(&self) -> bool {
+        self.closed > 0
     }
 
     /// Begins to load what [`ChangeRecorder::prefetch_recording`] needs.

@@ -1,0 +1,135 @@
+//! The sequence of a cluster: one node numbers the requests that use several shards, and replication is their only
+//! commit (version 10).
+//!
+//! ```text
+//!   shard 3    │ 40 │ plain │ 42 │            the parts of batch 41 are in the shards 7 and 9
+//!   shard 7    │ 40 │ 41 │ plain │ 42 │       if that of 9 is on no quorum, the watermark stays at 40
+//!   shard 9    │ plain │ 41 │                 if it is lost in a failover, the cut is 40
+//! ```
+//!
+//! A *batch* has one or more such requests, and a *part* in the log of each shard that they have used. No copy commits
+//! a part, or anything behind it, before all parts up to its number are on quorums. An *era* is the time in which one
+//! sequencer numbers batches. At its end the primaries report their open parts, and the map gets the *cut*.
+//!
+//! Here are the tag of a part, the report, and the rule of the cut. `docs/internals/protocols/sequence.md` has the
+//! whole protocol.
+
+use std::collections::BTreeMap;
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::map::EraStep;
+use crate::planted::{Bug, Planted};
+
+/// The sum of the weights of a batch's parts. So nobody needs to know how many there will be.
+pub(crate) const WHOLE_WEIGHT: u32 = 1 << 31;
+
+/// Names a batch. A later one is higher.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BatchNumber {
+    pub(crate) era: u64,
+    /// From 1 on, without gaps.
+    pub(crate) number: u64,
+}
+
+/// What makes a record a part.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PartTag {
+    pub(crate) batch: BatchNumber,
+    pub(crate) weight: u32,
+}
+
+impl PartTag {
+    pub(crate) const LEN: usize = 20;
+
+    /// The era, the number and the weight, little-endian.
+    #[inline]
+    pub(crate) fn to_bytes(self) -> [u8; PartTag::LEN] {
+        let mut bytes = [0; PartTag::LEN];
+        bytes[..8].copy_from_slice(&self.batch.era.to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.batch.number.to_le_bytes());
+        bytes[16..].copy_from_slice(&self.weight.to_le_bytes());
+        bytes
+    }
+
+    /// Reads the tag that these bytes begin with.
+    #[inline]
+    pub(crate) fn read(bytes: &[u8]) -> Option<PartTag> {
+        let (era, rest) = bytes.split_first_chunk()?;
+        let (number, rest) = rest.split_first_chunk()?;
+        let batch = BatchNumber { era: u64::from_le_bytes(*era), number: u64::from_le_bytes(*number) };
+        Some(PartTag { batch, weight: u32::from_le_bytes(*rest.first_chunk()?) })
+    }
+}
+
+/// What the primaries of one core hold of an era that is ending. No failover changes that: all of it is on quorums.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct EraReport {
+    /// The era.
+    pub era: u64,
+    /// The epoch of the map that names these primaries. The reports of one epoch have each shard once.
+    pub epoch: u64,
+    /// The first of their shards.
+    pub first_shard: u16,
+    /// The number of their shards.
+    pub shards: u16,
+    /// The highest batch of which one of them has committed a part.
+    pub committed: u64,
+    /// Each batch with parts that are not committed, and the sum of their weights. Ascending.
+    pub open: Vec<(u64, u32)>,
+    /// Each shard with such parts, and the batch of its last one.
+    pub ends: Vec<(u16, u64)>,
+}
+
+/// The next step of an era, by the reports about all shards.
+///
+/// The cut is the highest committed batch, and each next one whose parts are all there. So it is at least as high as
+/// any watermark has been.
+pub(crate) fn next_step<'a>(reports: impl Iterator<Item = &'a EraReport> + Clone, planted: Planted) -> EraStep {
+    let mut weights = BTreeMap::<u64, u64>::new();
+    for &(number, weight) in reports.clone().flat_map(|report| &report.open) {
+        *weights.entry(number).or_default() += u64::from(weight);
+    }
+    if weights.is_empty() {
+        return EraStep::End;
+    }
+    let is_whole = |weight: &u64| *weight == u64::from(WHOLE_WEIGHT) || planted.has(Bug::CutKeepsIncomplete);
+    let mut number = reports.clone().map(|report| report.committed).max().unwrap_or(0);
+    while let Some(next) = number.checked_add(1).filter(|next| weights.get(next).is_some_and(is_whole)) {
+        number = next;
+    }
+    if planted.has(Bug::CutSkipsGaps) {
+        number = weights.iter().filter(|(_, weight)| is_whole(weight)).fold(number, |cut, (next, _)| cut.max(*next));
+    }
+    let ends = reports.flat_map(|report| &report.ends);
+    EraStep::Cut { number, shards: ends.filter(|(_, last)| *last > number).map(|(shard, _)| *shard).collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REST: u32 = WHOLE_WEIGHT - 1;
+
+    fn report(shard: u16, committed: u64, open: &[(u64, u32)]) -> EraReport {
+        let ends = open.last().map(|(number, _)| (shard, *number)).into_iter().collect();
+        EraReport { committed, open: open.to_vec(), ends, ..EraReport::default() }
+    }
+
+    #[test]
+    fn the_cut_is_the_last_batch_before_one_that_lacks_a_part() {
+        let cut = |number, shards: &[u16]| EraStep::Cut { number, shards: shards.to_vec() };
+        let cases = [
+            ([report(0, 4, &[]), report(1, 3, &[])], EraStep::End),
+            // The other part of batch 4 is committed, so it is not among the open ones.
+            ([report(0, 4, &[]), report(1, 3, &[(4, 1)])], cut(4, &[])),
+            ([report(0, 4, &[(5, 1), (6, 1)]), report(1, 0, &[(5, REST)])], cut(5, &[0])),
+            // Batch 6 is whole, and may have seen batch 5.
+            ([report(0, 4, &[(5, 1), (6, 1)]), report(1, 0, &[(6, REST)])], cut(4, &[0, 1])),
+            ([report(0, 0, &[(2, 1)]), report(1, 0, &[(2, REST)])], cut(0, &[0, 1])),
+        ];
+        for (reports, step) in cases {
+            assert_eq!(next_step(reports.iter(), Planted::default()), step, "{reports:?}");
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! How many of its held records a copy may commit: none at or behind a part above the [watermark](super::watermark).
+//!
+//! All commits that come of counting copies pass here. A commit that another copy tells has passed here on that copy.
+
+use super::context::ShardContext;
+use super::copy::ShardCopy;
+
+impl ShardCopy {
+    /// The records up to an index are held. Returns the index up to which they may be committed.
+    #[inline(always)]
+    pub(super) fn on_held(&self, cx: &mut ShardContext<'_>, held: u64) -> u64 {
+        if self.log.open_parts().is_empty() { held } else { self.count_parts(cx, held) }
+    }
+
+    #[inline(never)]
+    fn count_parts(&self, cx: &mut ShardContext<'_>, held: u64) -> u64 {
+        let (parts, watermark) = (self.log.open_parts(), &mut cx.core.watermark);
+        let counted = watermark.counted(cx.shard);
+        let new = parts.range(parts.partition_point(|part| part.index <= counted)..);
+        new.take_while(|part| part.index <= held).for_each(|part| watermark.count(cx.shard, part.index, part.tag));
+        let Some(first) = parts.iter().take_while(|part| part.index <= held).find(|it| !watermark.covers(it.tag.batch))
+        else {
+            return held;
+        };
+        watermark.await_batch(cx.shard, first.tag.batch);
+        first.index - 1
+    }
+}

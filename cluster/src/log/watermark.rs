@@ -1,0 +1,190 @@
+//! A core's *watermark*: the highest batch of [the sequence](crate::era) up to which all parts are held.
+//!
+//! A record is *held* when it would be committed without the sequence. The sequencer counts the parts that a quorum has
+//! confirmed. A replica that is a quorum with it counts those that it gets, so its clients wait for one round trip.
+//! Any other replica is told. So there are several watermarks, and each is right.
+//!
+//! Not here: which records a copy may commit (`held`), and who wakes the shards (`shards/sequence`).
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use gridkv_engine::hash::ShardId;
+
+use crate::era::{BatchNumber, PartTag, WHOLE_WEIGHT};
+use crate::map::{ClusterSequence, EraStage};
+use crate::planted::{Bug, Planted};
+
+/// The sequencer has at most so many batches above its watermark. A replica that is further behind stops counting.
+pub(super) const MOST_OPEN_BATCHES: u64 = 4096;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct ShardMark {
+    /// The index of the last part that was counted. A full sync may bring a part again, so no log can know that.
+    counted: u64,
+    /// The batch that its commit waits for; 0 if none.
+    awaits: u64,
+}
+
+/// See the file's head.
+#[derive(Clone, Debug)]
+pub(super) struct Watermark {
+    /// As in the map that the core has adopted.
+    pub(super) sequence: ClusterSequence,
+    number: u64,
+    /// The weights of the held parts of each later batch.
+    weights: VecDeque<u32>,
+    first_shard: u16,
+    shards: Vec<ShardMark>,
+    /// The shards that await a batch.
+    waiting: Vec<ShardId>,
+    /// Whether it has risen since the last [`Watermark::take_passed`].
+    pub(super) has_risen: bool,
+    planted: Planted,
+}
+
+impl Watermark {
+    pub(super) fn new(owned: &Range<u16>, planted: Planted) -> Watermark {
+        let (sequence, weights, waiting) = Default::default();
+        let (first_shard, shards) = (owned.start, vec![ShardMark::default(); owned.len()]);
+        Watermark { sequence, number: 0, weights, first_shard, shards, waiting, has_risen: false, planted }
+    }
+
+    #[inline]
+    pub(super) fn batch(&self) -> BatchNumber {
+        BatchNumber { era: self.sequence.era, number: self.number }
+    }
+
+    #[inline]
+    pub(super) fn is_open(&self) -> bool {
+        self.sequence.stage == EraStage::Open
+    }
+
+    /// The core adopts a map. All its shards get a turn afterwards.
+    pub(super) fn on_map(&mut self, sequence: ClusterSequence) {
+        if std::mem::replace(&mut self.sequence, sequence).era != sequence.era {
+            self.number = 0;
+            self.weights.clear();
+            self.waiting.clear();
+            self.shards.fill(ShardMark::default());
+        }
+        if let EraStage::Cut(number) = sequence.stage {
+            self.number = number;
+        }
+    }
+
+    /// Whether a part of this batch may be committed once it is held.
+    #[inline]
+    pub(super) fn covers(&self, batch: BatchNumber) -> bool {
+        batch <= self.batch() || batch.era == self.sequence.era && self.sequence.stage == EraStage::Over
+    }
+
+    /// The index behind which the parts of a shard have yet to be counted.
+    #[inline]
+    pub(super) fn counted(&self, shard: ShardId) -> u64 {
+        self.shards[usize::from(shard.0 - self.first_shard)].counted
+    }
+
+    /// The part at this index is held. Within an era no term changes, so an index names one record.
+    #[inline]
+    pub(super) fn count(&mut self, shard: ShardId, index: u64, PartTag { batch, weight }: PartTag) {
+        // A part of a later era is counted when the map has come.
+        if !self.is_open() || batch.era != self.sequence.era {
+            return;
+        }
+        self.shards[usize::from(shard.0 - self.first_shard)].counted = index;
+        let Some(at) = batch.number.checked_sub(self.number + 1).filter(|at| *at < MOST_OPEN_BATCHES) else { return };
+        let at = at as usize;
+        if self.weights.len() <= at {
+            self.weights.resize(at + 1, 0);
+        }
+        self.weights[at] = self.weights[at].saturating_add(weight);
+        if self.weights[at] == WHOLE_WEIGHT && (at == 0 || self.planted.has(Bug::WatermarkSkipsGaps)) {
+            self.raise(batch);
+        }
+    }
+
+    /// All parts up to this batch are held: the sequencer says so, or some copy has committed one of them.
+    pub(super) fn raise(&mut self, batch: BatchNumber) {
+        if !self.is_open() || batch.era != self.sequence.era || batch.number <= self.number {
+            return;
+        }
+        self.weights.drain(..(batch.number - self.number).min(self.weights.len() as u64) as usize);
+        (self.number, self.has_risen) = (batch.number, true);
+        while self.weights.front() == Some(&WHOLE_WEIGHT) {
+            self.weights.pop_front();
+            self.number += 1;
+        }
+    }
+
+    /// The commit of a shard waits for this batch.
+    #[inline]
+    pub(super) fn await_batch(&mut self, shard: ShardId, batch: BatchNumber) {
+        // Any other is covered only by a map.
+        if self.is_open() && batch.era == self.sequence.era {
+            let awaits = &mut self.shards[usize::from(shard.0 - self.first_shard)].awaits;
+            if std::mem::replace(awaits, batch.number) == 0 {
+                self.waiting.push(shard);
+            }
+        }
+    }
+
+    /// Moves the shards whose wait is over to `passed`.
+    pub(super) fn take_passed(&mut self, passed: &mut Vec<ShardId>) {
+        self.has_risen = false;
+        passed.extend(self.waiting.extract_if(.., |shard| {
+            let awaits = &mut self.shards[usize::from(shard.0 - self.first_shard)].awaits;
+            let is_passed = *awaits <= self.number;
+            *awaits = if is_passed { 0 } else { *awaits };
+            is_passed
+        }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REST: u32 = WHOLE_WEIGHT - 1;
+    const OPEN: ClusterSequence = ClusterSequence { is_wanted: true, era: 9, stage: EraStage::Open };
+
+    fn of(era: u64, number: u64) -> BatchNumber {
+        BatchNumber { era, number }
+    }
+
+    fn open() -> Watermark {
+        let mut watermark = Watermark::new(&(0..4), Planted::default());
+        watermark.on_map(OPEN);
+        watermark
+    }
+
+    #[test]
+    fn it_rises_only_over_whole_batches_and_wakes_their_shards() {
+        let (mut watermark, mut passed) = (open(), Vec::new());
+        for (shard, index, number, weight) in [(0, 1, 1, 1), (2, 1, 2, 1), (3, 1, 2, REST), (0, 2, 3, 1)] {
+            watermark.count(ShardId(shard), index, PartTag { batch: of(9, number), weight });
+        }
+        [(0, 1), (2, 2), (3, 3)].iter().for_each(|&(at, number)| watermark.await_batch(ShardId(at), of(9, number)));
+        assert_eq!((watermark.batch(), watermark.has_risen), (of(9, 0), false));
+        watermark.count(ShardId(1), 1, PartTag { batch: of(9, 1), weight: REST });
+        watermark.take_passed(&mut passed);
+        assert_eq!((watermark.batch(), passed), (of(9, 2), vec![ShardId(0), ShardId(2)]));
+    }
+
+    #[test]
+    fn only_the_map_covers_a_batch_of_another_era_or_of_a_closed_one() {
+        let mut watermark = open();
+        watermark.raise(of(9, 5));
+        watermark.raise(of(10, 8));
+        let covered =
+            |watermark: &Watermark| [of(8, 99), of(9, 5), of(9, 6), of(9, 8), of(10, 1)].map(|it| watermark.covers(it));
+        assert_eq!(covered(&watermark), [true, true, false, false, false]);
+        watermark.on_map(ClusterSequence { stage: EraStage::Closed, ..OPEN });
+        watermark.count(ShardId(0), 1, PartTag { batch: of(9, 6), weight: WHOLE_WEIGHT });
+        assert_eq!(covered(&watermark), [true, true, false, false, false]);
+        watermark.on_map(ClusterSequence { stage: EraStage::Cut(7), ..OPEN });
+        assert_eq!(covered(&watermark), [true, true, true, false, false]);
+        watermark.on_map(ClusterSequence { stage: EraStage::Over, ..OPEN });
+        assert_eq!(covered(&watermark), [true, true, true, true, false]);
+    }
+}
