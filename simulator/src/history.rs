@@ -208,6 +208,18 @@ impl Rule {
             | Bug::CopyReadIgnoresLock
             | Bug::CopyReadMissesChanges
             | Bug::OneCollect => &[Serializable],
+            Bug::PrimaryIgnoresWatermark
+            | Bug::ReplicaIgnoresWatermark
+            | Bug::CountsOnArrival
+            | Bug::WatermarkSkipsGaps
+            | Bug::ReadShardGetsNoPart
+            | Bug::RelaysPart
+            | Bug::ReportsBeforeHeld
+            | Bug::CutKeepsIncomplete
+            | Bug::CutSkipsGaps
+            | Bug::SyncForgetsBatch
+            | Bug::EraEndsBeforeDrop => &[Serializable],
+            Bug::PromotionKeepsParts => &[Liveness],
             Bug::ReplyNotKept => &[KeptReply],
             Bug::ReadPassesOwedShare | Bug::OwedShareGivesUp => &[OwnWrites],
             Bug::WholeLockIgnoresKeys | Bug::LockedKeyEvicted | Bug::TimeOfEachLock | Bug::TimeOfCoordinator => {

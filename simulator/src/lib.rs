@@ -198,6 +198,17 @@ mod tests {
     }
 
     #[test]
+    fn a_few_seeds_with_a_sequencer() {
+        let mut sum = [0; 3];
+        for seed in [1, 4, 5] {
+            let run = run(&Options::of_log(seed, 8).with_transactions().with_sequence(), Planted::default());
+            assert_eq!(run.violation, None, "seed {seed}");
+            sum = [0, 1, 2].map(|at| sum[at] + run.stats.sequenced[at]);
+        }
+        assert!(!sum.contains(&0), "transactions, eras and cuts: {sum:?}");
+    }
+
+    #[test]
     fn a_few_seeds_with_keys_that_move() {
         for options in [Options::of_log(3, 6), Options::of_log_on_disk(2, 6)] {
             let run = run(&options.with_transactions().with_moves(), Planted::default());

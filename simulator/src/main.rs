@@ -82,6 +82,9 @@ struct Args {
     /// With `--transactions`: keys move in every seed, not in each third one.
     #[arg(long, requires = "transactions")]
     moves: bool,
+    /// With `--transactions`: most of them go to a sequencer. Also with `--leases`.
+    #[arg(long, requires = "transactions", conflicts_with = "disks")]
+    sequence: bool,
     /// Under the log: cores are busy for seconds, or stuck. Also with `--disks` and `--collections`.
     #[arg(long, conflicts_with = "week")]
     busy: bool,
@@ -154,6 +157,9 @@ impl Args {
         match self.replication {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
+            Mode::Log if self.sequence => {
+                Bug::OF_SEQUENCE.into_iter().filter(|bug| self.leases == (*bug == Bug::RelaysPart)).collect()
+            }
             Mode::Log if self.leases => Bug::OF_LEASES.to_vec(),
             Mode::Log if self.transactions => {
                 let moves = Bug::OF_MOVES.into_iter().filter(|bug| self.disks || *bug != Bug::MoveNotSynced);
@@ -302,6 +308,7 @@ fn draw_world(seed: u64, args: &Args) -> Options {
     let options =
         if args.transactions || args.leases && seed / 8 % 2 == 1 { options.with_transactions() } else { options };
     let options = if args.moves { options.with_moves() } else { options };
+    let options = if args.sequence { options.with_sequence() } else { options };
     let options = if args.leases { options.with_leases() } else { options };
     if seed % 4 == 3 { options.aged() } else { options }
 }
@@ -310,7 +317,7 @@ fn draw_world_of_strings(seed: u64, args: &Args) -> Options {
     if args.cache {
         return Options::of_log_with_cache(seed, args.seconds());
     }
-    if args.replication == Mode::Log && args.disks || args.leases && seed / 16 % 3 == 2 {
+    if args.replication == Mode::Log && args.disks || args.leases && !args.sequence && seed / 16 % 3 == 2 {
         return Options::of_log_on_disk(seed, args.seconds());
     }
     if args.replication == Mode::Log {
@@ -392,6 +399,7 @@ struct Sum {
     checked: u64,
     ended: [u64; 3],
     transactions: [u64; 3],
+    sequenced: [u64; 3],
     moves: [u64; 3],
     leased: [u64; 2],
     losses: [u64; 2],
@@ -445,6 +453,9 @@ fn many(args: &Args, planted: Planted) -> usize {
     if let [done @ (1..), failed, unknown] = sum.transactions {
         println!("transactions: {done} done, {failed} failed, {unknown} unknown");
     }
+    if let [done @ (1..), eras, cuts] = sum.sequenced {
+        println!("sequence: {done} transactions done, {eras} eras, {cuts} cuts");
+    }
     if let [keys @ (1..), moves, walks] = sum.moves {
         println!("moves: {moves} ended, {keys} keys moved, {walks} walks checked");
     }
@@ -468,7 +479,8 @@ fn many(args: &Args, planted: Planted) -> usize {
     // A seed of the log is short, and may lose its data early. So only the average counts.
     let is_idle = sum.faults.values().sum::<u64>() < FAULTS * sum.runs
         || done < failed + unknown
-        || args.leases && sum.leased.contains(&0);
+        || args.leases && sum.leased.contains(&0)
+        || args.sequence && sum.sequenced.contains(&0);
     if args.replication == Mode::Log && args.is_full() && sum.runs >= 50 && is_idle {
         println!("too few faults happened, or too few requests were served");
         sum.failed.push((args.start, "too little happened".into()));
@@ -486,6 +498,7 @@ fn add(sum: &mut Sum, seed: u64, run: &Run, differs: bool, is_full: bool) {
     sum.checked += run.stats.checked;
     sum.ended.iter_mut().zip(run.stats.ended).for_each(|(sum, n)| *sum += n);
     sum.transactions.iter_mut().zip(run.stats.transactions).for_each(|(sum, n)| *sum += n);
+    sum.sequenced.iter_mut().zip(run.stats.sequenced).for_each(|(sum, n)| *sum += n);
     sum.moves.iter_mut().zip(run.stats.moves).for_each(|(sum, n)| *sum += n);
     sum.leased.iter_mut().zip(run.stats.leased).for_each(|(sum, n)| *sum += n);
     sum.losses.iter_mut().zip(run.stats.losses).for_each(|(sum, n)| *sum += n);

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use gridkv_cluster::log::{RequestError, RequestRun};
+use gridkv_cluster::log::{RequestError, RequestRun, UsedShards};
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::spanning::moving::is_below_floor;
 use gridkv_engine::database::Database;
@@ -25,6 +25,8 @@ const MARK: [u8; 8] = [253; 8];
 pub const LIST_TOKEN: u64 = 1 << 61;
 /// The reply to a request below the floor of its shard.
 pub const MOVED: &[u8] = b"M";
+/// The reply to a request over several shards that has found no era, or a lock.
+pub const UNSEQUENCED: &[u8] = b"U";
 /// The stamp of a request under a lock.
 pub const UNSTAMPED: u64 = u64::MAX;
 /// So many lists of a world with moves are absent at first, and come into use one after the other.
@@ -97,6 +99,8 @@ pub struct ListCells {
     pub split: BTreeSet<usize>,
     /// The first read that may be old and has missed a transaction of its node, which was answered before.
     pub missed: Option<String>,
+    /// The transactions that a sequencer has answered.
+    pub sequenced: u64,
     /// It has none if keys move.
     pub marks: ShardMarks,
     cells: Vec<ListCell>,
@@ -213,6 +217,23 @@ impl ListCells {
             self.note_use(&name, found, cell);
             store.set(store.locate(&name), &name, &cell.to_le_bytes(), 0, wall).expect("such a world has no limits");
         }
+    }
+
+    /// The same for a request over several shards. Only the sequencer has their list.
+    pub fn run_sequenced(&mut self, run: RequestRun<'_>, used: Option<&mut UsedShards>, reply: &mut Vec<u8>) {
+        let (Some(used), Some((stamp, actions))) = (used, ListCells::actions(run.request)) else {
+            return reply.extend(UNSEQUENCED);
+        };
+        let actions = Vec::from_iter(actions);
+        for (shard, name) in actions.iter().map(|(name, _)| &self.names[*name]) {
+            if is_below_floor(stamp, run.store.layout_floor(*shard), self.planted) {
+                return reply.extend(MOVED);
+            } else if run.store.is_barred(run.store.locate(name), name) {
+                return reply.extend(UNSEQUENCED);
+            }
+        }
+        actions.iter().for_each(|(name, _)| used.add(self.names[*name].0));
+        self.run(run, (stamp, actions.into_iter()), reply);
     }
 
     /// Somebody has found a cell under this inner key, and leaves one.

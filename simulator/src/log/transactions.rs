@@ -25,7 +25,7 @@ use gridkv_engine::together::layout::LAYOUT_SHARD;
 
 use super::history::LEASED;
 use super::layouts::{KnownLayouts, LayoutRequest};
-use super::lists::{AnsweredAppend, CellNo, ListAction, ListCells, MOVED, UNSTAMPED};
+use super::lists::{AnsweredAppend, CellNo, ListAction, ListCells, MOVED, UNSEQUENCED, UNSTAMPED};
 
 /// Most times that a transaction names its keys.
 const MOST_NAMES: usize = 30;
@@ -181,6 +181,8 @@ pub struct ListWish {
     pub is_quick: bool,
     /// Whether it first asks the copies on its node, if it only reads.
     pub asks_copies: bool,
+    /// Whether it first asks the sequencer, if it uses several shards.
+    pub is_sequenced: bool,
     /// Its keys were first named by the layout of so many versions ago, as if it had waited since.
     pub lag: u64,
 }
@@ -279,6 +281,9 @@ impl ListWork {
             }
             return ran.map_err(|it| if is_whole { it } else { ListFailure::Step(StepError::Unknown) });
         }
+        if self.wish.is_sequenced && self.run_sequenced().await? {
+            return Ok(());
+        }
         if only_reads && !self.wish.strays && read_without_locks(self, planted).await? {
             return Ok(());
         }
@@ -313,6 +318,25 @@ impl ListWork {
             TxnEnd::Moved => Err(ListFailure::Moved),
             TxnEnd::Unknown | TxnEnd::Incomplete(_) => Err(ListFailure::Step(StepError::Unknown)),
             _ => Err(ListFailure::Step(StepError::NotDone)),
+        }
+    }
+
+    /// Runs it as one request, in the shard of its first list. Returns false if nothing was done.
+    async fn run_sequenced(&mut self) -> Result<bool, ListFailure> {
+        let action = |at: usize| {
+            (self.name_of(at).1, if self.found[at].2 { ListAction::Append(self.wish.id) } else { ListAction::Read })
+        };
+        let actions = Vec::from_iter((0..self.found.len()).map(action));
+        let request = (self.name_of(0).0, ListCells::request(self.host.layout, actions));
+        let form = RequestForm::Plain(RequestKind::Sequenced, Level::Quorum);
+        match &self.host.request(form, vec![request]).await.swap_remove(0).map_err(ListFailure::Step)?[..] {
+            MOVED => Err(ListFailure::Moved),
+            UNSEQUENCED => Ok(false),
+            reply => {
+                self.found.iter_mut().zip(ListCells::found(reply)).for_each(|(found, cell)| found.1 = cell);
+                self.host.cells.borrow_mut().sequenced += 1;
+                Ok(true)
+            }
         }
     }
 

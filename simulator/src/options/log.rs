@@ -22,6 +22,7 @@ const CACHE: u64 = 40;
 const COLLECTIONS: u64 = 50;
 const LISTS: u64 = 57;
 const MOVES: u64 = 59;
+const SEQUENCE: u64 = 97;
 
 /// The transactions of a world.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +43,8 @@ pub struct ListOptions {
     pub has_lagging_reads: bool,
     /// The mean time between edits of the rules, walks and flushes; 0 if keys never move.
     pub errand_ms: Millis,
+    /// The share of transactions that ask the sequencer first, in 1/1000; 0 if the cluster wants no sequence.
+    pub sequenced: u64,
 }
 
 /// Time in which a cluster usually has its first copies.
@@ -168,8 +171,17 @@ impl Options {
         let stalls = if is_calm { 0 } else { *r.pick(&[0, 4, 20]) };
         let lists = r.within(2, 3) as usize;
         let has_lagging_reads = matches!(self.seed % 8, 5 | 6) && log.busy.is_none();
-        log.lists =
-            Some(ListOptions { shards, lists, clients, think_ms, stalls, is_calm, has_lagging_reads, errand_ms: 0 });
+        log.lists = Some(ListOptions {
+            shards,
+            lists,
+            clients,
+            think_ms,
+            stalls,
+            is_calm,
+            has_lagging_reads,
+            errand_ms: 0,
+            sequenced: 0,
+        });
         let LogLimits { message_bytes, record_bytes, .. } = LogLimits::default();
         (log.limits.message_bytes, log.limits.record_bytes, log.goes_solo) = (message_bytes, record_bytes, false);
         self.clients = 1;
@@ -181,6 +193,28 @@ impl Options {
             (self.faults, self.skew_ms, self.outlier, self.reorder) = (Vec::new(), 0, false, false);
         }
         if self.seed.is_multiple_of(3) { self.with_moves() } else { self }
+    }
+
+    /// The same world with transactions, most of which go to a sequencer. Its nodes have one core and every shard, but
+    /// for a further one that may join.
+    pub fn with_sequence(mut self) -> Options {
+        let r = &mut Random::new(self.seed, SEQUENCE);
+        let Some(log) = &mut self.log else { return self };
+        let Some(lists) = log.lists.take() else { return self };
+        let (clients, think_ms) = (r.within(4, 10) as usize, *r.pick(&[2, 10, 30]));
+        log.lists = Some(ListOptions { sequenced: *r.pick(&[700, 1000, 1000]), clients, think_ms, ..lists });
+        // The operator's choices of primaries leave little time for eras.
+        (log.cores, log.meddle_ms) = (vec![1], if log.meddle_ms > 0 { log.meddle_ms.max(500) } else { 0 });
+        let n = self.quorums.n.max(2);
+        if n != self.quorums.n {
+            self.quorums = Quorums { n, w: n, r: n };
+        }
+        self.nodes = self.nodes.min(n.into());
+        self.max_nodes = self.nodes + usize::from(r.chance(100));
+        if !self.faults.is_empty() {
+            self.faults = faults(r, &self);
+        }
+        self
     }
 
     /// Whether transactions write records much faster than its window lets a new copy fetch them.

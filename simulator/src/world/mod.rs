@@ -180,6 +180,8 @@ pub struct Stats {
     pub ended: [u64; 3],
     /// The same for transactions on lists.
     pub transactions: [u64; 3],
+    /// Transactions that a sequencer has answered, eras, and cuts.
+    pub sequenced: [u64; 3],
     /// Keys that have followed a rule to another name, moves that have ended, and walks that were judged.
     pub moves: [u64; 3],
     /// Reads right after an answer that a lease has served: on a core, and in the cache of a thread.
@@ -606,6 +608,7 @@ impl World {
             state.out.clear_sends();
             let (done, filled, wanted) = (state.out.take_done(), state.out.take_filled(), state.out.take_wanted());
             let (doubts, hand_over) = (state.out.take_doubts(), state.out.take_hand_over());
+            let era_report = state.out.take_era_report();
             let (no, boot) = (self.number(node, core), self.nodes[node].boot);
             for (Send { to, shard, class, .. }, bytes) in sends {
                 // As in the node, a request to a primary waits for no disk.
@@ -618,6 +621,9 @@ impl World {
             self.pass_doubts(node, doubts);
             if let Some((leader, report)) = hand_over {
                 self.note(node, MS / 2, planes::Note::HandedOver(leader, report));
+            }
+            if let Some(report) = era_report {
+                self.note(node, MS / 2, planes::Note::Era(report));
             }
             let filled = match self.has_planes() {
                 true => self.tell_plane(node, filled, wanted),

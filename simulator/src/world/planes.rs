@@ -28,9 +28,10 @@ use crate::history::Rule;
 use crate::node::Core;
 use crate::plane::{Disk, Job, Plane, address, index_of, no_map};
 use gridkv_cluster::control::{ClusterEvent, Control, ControlOutput, CoreReady};
+use gridkv_cluster::era::EraReport;
 use gridkv_cluster::hand_over::{HandOverOrder, HandOverReport};
 use gridkv_cluster::ids::{NodeId, NodeNo};
-use gridkv_cluster::map::{Map, MapChange, Member, Standing};
+use gridkv_cluster::map::{Map, MapChange, MapProposal, Member, Standing};
 use gridkv_cluster::membership;
 use gridkv_cluster::outbox::PrimaryDoubt;
 use gridkv_cluster::register::{Ballot, slots};
@@ -85,6 +86,8 @@ pub(super) enum Note {
     HandOver(usize, NodeNo, HandOverOrder),
     /// The report of a core, for that leader.
     HandedOver(NodeNo, HandOverReport),
+    /// The report of a core on an era that is ending.
+    Era(Box<EraReport>),
 }
 
 /// The data on the voters' disks.
@@ -236,6 +239,7 @@ impl World {
             Note::Doubts(doubts) => doubts.into_iter().for_each(|d| plane.control.on_doubt(now, d, &mut plane.out)),
             Note::Answered => plane.control.on_answered(&mut plane.out),
             Note::HandedOver(leader, report) => plane.control.on_handed_over(leader, report, &mut plane.out),
+            Note::Era(report) => plane.control.on_era_report(*report, &mut plane.out),
             Note::HandOver(core, leader, order) => {
                 self.log.renewed_at.insert(node, time);
                 let Core { shards, out, .. } = &mut self.nodes[node].cores[core];
@@ -607,7 +611,7 @@ impl World {
         (!shells.is_empty()).then(|| *self.random.pick(&shells))
     }
 
-    pub(super) fn propose(&mut self, change: MapChange) {
+    pub(super) fn propose(&mut self, change: impl Into<MapProposal> + std::fmt::Debug) {
         let Some(shell) = self.shell() else { return };
         self.trace.note(self.time, shell, None, || format!("the operator asks for {change:?}"));
         let now = self.nodes[shell].now(self.time);
@@ -648,6 +652,7 @@ impl World {
 
     pub(super) fn operate(&mut self) {
         self.note_missed();
+        self.choose_sequence();
         let map = self.newest.clone();
         for node in self.draining.clone() {
             let id = self.nodes[node].id;

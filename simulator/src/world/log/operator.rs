@@ -3,7 +3,7 @@
 //! The planner alone does so only after a fault, and always chooses well. The log must be safe with any choice that
 //! the map accepts, also with a primary that is far behind.
 
-use gridkv_cluster::map::{MapChange, Placement, Replica, ShardStep, Stage, Standing, Transition};
+use gridkv_cluster::map::{MapChange, MapProposal, Placement, Replica, ShardStep, Stage, Standing, Transition};
 use gridkv_engine::hash::ShardId;
 
 use super::LogEvent;
@@ -37,6 +37,17 @@ impl World {
             self.compare_replicas(shard);
         }
         self.push(after, What::Log(LogEvent::Meddle));
+    }
+
+    /// Turns the sequence on, in a world that has it. Now and then it turns it off for a moment.
+    pub(in crate::world) fn choose_sequence(&mut self) {
+        if self.list_options().is_none_or(|options| options.sequenced == 0) || !self.newest.has_log() {
+            return;
+        }
+        let is_wanted = self.healed || self.is_calm() || !self.random.chance(30);
+        if is_wanted != self.newest.sequence.is_wanted {
+            self.propose(MapProposal::Sequence(is_wanted));
+        }
     }
 
     /// `admin accept-loss all`, once the map has stood still for a while. A primary that still serves needs none.

@@ -4,12 +4,13 @@
 //! *calm* world has no fault at all. There each transaction must succeed, and none may need another node to finish it.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use gridkv_cluster::log::{CopyRead, CopyVerdict, LogRequest, RequestError};
+use gridkv_cluster::map::EraStage;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{self, StepError};
 use gridkv_engine::Millis;
@@ -125,6 +126,7 @@ impl ListWorld {
             watches: false,
             is_quick: false,
             asks_copies: true,
+            is_sequenced: false,
             lag: 0,
         });
     }
@@ -182,6 +184,7 @@ impl World {
 
     fn begin_transaction(&mut self, follows: Option<(usize, usize)>) {
         let (awake, has_moves) = (self.awake_nodes(), self.has_moves());
+        let sequenced = self.list_options().map_or(0, |options| options.sequenced);
         if self.healed || self.log.quiet.has_begun {
             return;
         } else if awake.is_empty() {
@@ -203,7 +206,8 @@ impl World {
             lists[0].0 = if lists.iter().any(|known| known.0 == list) { lists[0].0 } else { list };
         }
         let lag = if has_moves && r.chance(200) { r.within(1, 80) } else { 0 };
-        let (place, strays) = (self.log.lists.history.len(), !only_reads && r.chance(250));
+        let is_sequenced = sequenced > 0 && r.chance(sequenced);
+        let (place, strays) = (self.log.lists.history.len(), !only_reads && !is_sequenced && r.chance(250));
         let appends = lists.iter().filter(|list| list.1).count() + usize::from(strays);
         let (id, core) = (place as u32 + 1, r.below(self.nodes[node].cores.len() as u64) as usize);
         self.log.lists.history.push(ListTransaction {
@@ -212,7 +216,8 @@ impl World {
             outcome: ListOutcome::Unknown(appends),
         });
         let (watches, is_quick) = (!strays && !only_reads && id.is_multiple_of(3), !id.is_multiple_of(4));
-        let wish = ListWish { id, lists, strays, watches, is_quick, asks_copies: !id.is_multiple_of(3), lag };
+        let wish =
+            ListWish { id, lists, strays, watches, is_quick, asks_copies: !id.is_multiple_of(3), is_sequenced, lag };
         self.log.lists.wishes.push(wish.clone());
         self.trace.note(self.time, node, None, || format!("begins {wish:?}"));
         let (timeout, planted) = (self.options.timeout_ms, self.planted);
@@ -452,6 +457,7 @@ impl World {
             cores.flat_map(|core| core.store.owned().filter(|shard| core.store.entries().has_ledger(ShardId(*shard))));
         let open = self.log.lists.tasks.keys().next().map(|task| format!("task {task} has not ended"));
         open.or_else(|| shards.next().map(|shard| format!("shard {shard} has a lock or an outcome")))
+            .or_else(|| self.newest.sequence.is_ending().then(|| format!("{:?} does not end", self.newest.sequence)))
             .or_else(|| self.move_unrest())
     }
 
@@ -465,7 +471,10 @@ impl World {
             _ => u64::MAX,
         };
         let shard_of = |(list, _): &(usize, bool)| cells.keyspace.shard(cells.keyspace.locate(&cells.keys[*list])).0;
-        let is_used = |shard: u16| self.has_moves() || wish.strays || wish.lists.iter().any(|it| shard_of(it) == shard);
+        // A loss ends an era without a cut, so any batch that was open may lack a part.
+        let is_used = |shard: u16| {
+            self.has_moves() || wish.strays || wish.is_sequenced || wish.lists.iter().any(|it| shard_of(it) == shard)
+        };
         // A move takes all earlier appends along. A former primary may serve until it hears of the loss.
         let (began, end) =
             (transaction.call.saturating_sub(FORMER_PRIMARY), if self.has_moves() { u64::MAX } else { end });
@@ -479,6 +488,12 @@ impl World {
     /// applied. All others must be whole, and all appends in one order.
     pub(super) fn judge_lists(&mut self) -> Option<Violation> {
         self.stats.moves = self.log.lists.layouts.borrow().counts;
+        let eras = |is_meant: fn(EraStage) -> bool| {
+            let sequences = self.maps.values().map(|map| map.sequence).filter(|it| is_meant(it.stage));
+            BTreeSet::from_iter(sequences.map(|it| it.era)).len() as u64
+        };
+        let done = self.log.lists.cells.borrow().sequenced;
+        self.stats.sequenced = [done, eras(|it| it == EraStage::Open), eras(|it| matches!(it, EraStage::Cut(_)))];
         self.list_options().filter(|_| self.log.rests)?;
         let entries = self.list_entries()?;
         let misplaced = if self.has_moves() { self.judge_moves(&entries) } else { self.judge_marks() };
