@@ -16,7 +16,7 @@ use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::{EventMark, PREPARATION_MS, RequestName};
 use gridkv_engine::together::TogetherRules;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
-use gridkv_net::frame::{FrameHead, GroupKey};
+use gridkv_net::frame::{Frame, FrameHead, FrameKind, GroupKey};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::WatchedState;
 use gridkv_net::request::{
@@ -42,7 +42,7 @@ use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::pace::{TurnPace, may_take_long};
 use crate::data::replies::{ReplySink, RespReply};
 use crate::data::run::watch_absent;
-use crate::data::run::{CallSender, Way};
+use crate::data::run::{CallSender, Way, account};
 use crate::data::terms::ReplyTerms;
 use crate::data::{copies, room};
 use crate::messages::Confirmation;
@@ -158,6 +158,18 @@ impl CoreBackplane<'_> {
             Request::Command(spec, ..) if !spec.flags.contains(Flags::WRITE) => {}
             Request::Command(spec, args, _) if spec.route != Route::Key => self.note_command(spec, args),
             _ => self.note_write(Some(self.core.owners.keyspace().shard(hash))),
+        }
+    }
+
+    /// The same for a frame of a run, which tells only its first key.
+    pub(super) fn note_frame(&self, frame: &Frame<'_>) {
+        let shard = Some(self.core.owners.keyspace().shard(KeyHash(frame.head.hash)));
+        match account::command_of(frame.kind, &frame.head) {
+            Some(spec) if spec.flags.contains(Flags::WRITE) => {
+                self.note_write(shard.filter(|_| spec.route == Route::Key || frame.kind == FrameKind::Set))
+            }
+            Some(spec) if spec.id == CommandId::EXEC => self.note_write(None),
+            _ => {}
         }
     }
 

@@ -1,17 +1,19 @@
 //! What a session needs from its core for runs of plain commands.
 //!
-//! Not here: how runs are sent and run ([`crate::data::sequenced`]).
+//! Not here: how runs are sent and run ([`crate::data::sequenced`], and in a cluster `cluster/requests/runs`).
 
 use gridkv_engine::command::Spec;
 use gridkv_engine::database::Database;
 use gridkv_engine::reply::LongReply;
 use gridkv_net::frame::{Batch, FrameHead};
 use gridkv_net::mesh::CoreId;
-use gridkv_net::sequence::RunTerms;
-use gridkv_net::session::SequencedRuns;
+use gridkv_net::request::ShardSharing;
+use gridkv_net::sequence::{ClusterSequencer, RunTerms};
+use gridkv_net::session::{CoreFacts, Dispatch, SequencedRuns};
 
 use super::backplane::CoreBackplane;
 use super::connections::UnfinishedReply;
+use crate::cluster::ClusterPart;
 use crate::data::sequenced::costs;
 
 impl SequencedRuns for CoreBackplane<'_> {
@@ -20,7 +22,24 @@ impl SequencedRuns for CoreBackplane<'_> {
         self.state.may_hold_requests()
     }
 
+    #[inline]
+    fn sequencer(&self) -> ClusterSequencer {
+        let of_part = |part: &ClusterPart| part.sequencer(self.level);
+        match self.core.cluster_part.borrow().as_ref().map_or(ClusterSequencer::Unwanted, of_part) {
+            ClusterSequencer::Unwanted => ClusterSequencer::Unwanted,
+            _ if self.sharing() != ShardSharing::Logged || !self.core.owners.is_all_atomic(ShardSharing::Logged) => {
+                ClusterSequencer::Unwanted
+            }
+            // The map may not know yet how this node has started.
+            _ if self.core.owners.cores() > 1 => ClusterSequencer::Missing,
+            sequencer => sequencer,
+        }
+    }
+
     fn begin_run(&mut self) -> Option<FrameHead> {
+        if self.sharing() == ShardSharing::Logged && !self.has_room(self.core.id) {
+            return None;
+        }
         let head = FrameHead { conn: self.conn.to_bits(), level: self.level, ..FrameHead::default() };
         self.state.sequence.drafts.begin_run(self.state.mesh.budget(), self.core.owners.cores()).then_some(head)
     }
@@ -32,7 +51,14 @@ impl SequencedRuns for CoreBackplane<'_> {
     }
 
     fn send_run(&mut self, terms: &RunTerms) {
-        self.state.add_run(terms, self.core.owners);
+        if !terms.is_remote {
+            return self.state.add_run(terms, self.core.owners);
+        }
+        let frames = std::mem::take(self.state.sequence.drafts.only_part());
+        frames.frames().flatten().take_while(|_| terms.firm > 0).for_each(|frame| self.note_frame(&frame));
+        *self.state.sequence.drafts.only_part() = frames;
+        let mut part = self.core.cluster_part.borrow_mut();
+        part.as_mut().expect("it has named a sequencer").begin_run(self.state, terms.conn);
     }
 
     fn finish_long(&mut self, slot: u32, reply: (Vec<u8>, LongReply)) {

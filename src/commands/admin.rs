@@ -146,6 +146,10 @@ async fn run(core: &CoreRc, caller: &Caller, view: &NodeView, args: &[&[u8]], ou
             view::upgrade(core).await.map_err(|why| format!("ERR {why}"))?;
             out.integer(HIGHEST_VERSION.into());
         }
+        [what, choice] if word(what, "sequence") && (word(choice, "on") || word(choice, "off")) => {
+            propose(core, MapProposal::Sequence(word(choice, "on"))).await?;
+            out.ok();
+        }
         [what, count] if word(what, "replicas") => {
             propose(core, MapProposal::Replicas(replicas(&view.map, count)?)).await?;
             out.ok();
@@ -172,6 +176,12 @@ pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &Healt
     status["stuck_locks"] = troubles::stuck_locks(verdict);
     super::network::add_to_status(view, &mut status);
     status["read_leases"] = read_leases(core, &view.map).into();
+    if let map @ Map { sequence, .. } = &*view.map
+        && sequence.is_wanted
+    {
+        let sequencer = map.sequencer().map(|node| node.0);
+        status["sequence"] = json!({ "sequencer": sequencer, "era": sequence.era, "obstacle": map.obstacle_to_eras() });
+    }
     status["users"] = orders::status(core).await;
     lag::add_to_status(core, view, &mut status).await;
     let full = view::full_members(core).await;

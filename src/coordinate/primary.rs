@@ -1,6 +1,8 @@
 //! Coordination in a cluster. Work runs on the primary of its first key, within that shard. If it needs
 //! further shards and the cluster [spans](gridkv_net::request::KeyPlacement::spans), it is passed on to `spanning`.
 //!
+//! The primary that is a sequencer has all shards, so only locks and the like pass work on.
+//!
 //! Work that names no key is tried here first: it ends, or tells the first key that it uses.
 
 use std::time::Instant;
@@ -11,7 +13,7 @@ use gridkv_net::request::packed::{Transaction, fields, joined};
 
 use super::leased::LeasedWork;
 use super::round::{RoundResults, WorkRound, failed, on_one_core};
-use super::work::{KeySet, PlacedWork};
+use super::work::{KeySet, PlacedWork, has_sequencer};
 use super::{Coordination, WorkRetry, copies, spanning};
 use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, ShardOrder, ShareKind, error_in, level_of};
 use crate::cores::CoreRc;
@@ -43,9 +45,16 @@ impl OnPrimary<'_> {
     async fn ask_shards(&self, keys: &KeySet, round: &WorkRound) -> Result<RoundResults, WorkRetry> {
         let (core, placed, began) = (self.0, &round[0], Instant::now());
         let (keyspace, spans) = (core.topology.owners.keyspace(), core.topology.owners.spans());
+        let is_sequenced = spans && !keys.is_open && has_sequencer(core, placed.level);
+        if let Some(first) = keys.first.filter(|_| is_sequenced) {
+            if let Some(results) = copies::read(core, round).await {
+                return Ok(results);
+            }
+            return at_primary_of(core, (keyspace.shard(first), ShareKind::Sequenced), keys, round).await;
+        }
         // A read needs no record, and no room on the disks.
         match keys.shard(keyspace).filter(|_| !placed.is_joined && !placed.is_read) {
-            Some(shard) if spans => return in_one_shard(core, shard, keys, round).await,
+            Some(shard) if spans => return at_primary_of(core, (shard, ShareKind::Write), keys, round).await,
             None if spans && !keys.is_empty() => {
                 if let Some(results) = copies::read(core, round).await {
                     return Ok(results);
@@ -89,9 +98,9 @@ impl OnPrimary<'_> {
 }
 
 /// Runs the first works of a round as one request, so that they share its commit.
-async fn in_one_shard(
+async fn at_primary_of(
     core: &CoreRc,
-    shard: ShardId,
+    (shard, kind): (ShardId, ShareKind),
     keys: &KeySet,
     round: &WorkRound,
 ) -> Result<RoundResults, WorkRetry> {
@@ -103,7 +112,7 @@ async fn in_one_shard(
         if request.len() >= MAX_MESSAGE {
             return Ok(failed(1, &WorkError::Refused(LONG_COMMAND.into())));
         }
-        results = match host.request(ShareKind::Write, vec![(shard, request)]).await.swap_remove(0) {
+        results = match host.request(kind, vec![(shard, request)]).await.swap_remove(0) {
             Ok(reply) => read_results(&reply.bytes, round.len()),
             // Any of them may have run.
             Err(error @ WorkError::Unknown(_)) => return Ok(failed(round.len(), &error)),

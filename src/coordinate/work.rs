@@ -12,6 +12,7 @@ use gridkv_net::frame::OF_PRIMARY;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::{Packer, Transaction, TransactionStep, Watched};
 use gridkv_net::request::{CallEnd, ClientAccess, KeyPlacement};
+use gridkv_net::sequence::ClusterSequencer;
 use gridkv_net::session::ScriptTry;
 
 use crate::clients::Caller;
@@ -275,7 +276,7 @@ impl PlacedWork {
         owners.spans()
             && !own.is_empty()
             && !other.is_empty()
-            && own.shard(owners.keyspace()) == other.shard(owners.keyspace())
+            && (own.shard(owners.keyspace()) == other.shard(owners.keyspace()) || has_sequencer(core, self.level))
     }
 
     /// Whether it is a transaction whose commands may run one by one if it is too large.
@@ -292,6 +293,11 @@ impl PlacedWork {
     pub(crate) fn answers(&self) -> MutexGuard<'_, Vec<Arc<NodeAnswer>>> {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether work at this level goes to a sequencer first.
+pub(super) fn has_sequencer(core: &CoreRc, level: u32) -> bool {
+    core.cluster_part.borrow().as_ref().is_some_and(|part| part.sequencer(level) == ClusterSequencer::Present)
 }
 
 /// The script that this command names by its text or by its hash; or the library of a function.

@@ -22,6 +22,7 @@ mod replicated_log;
 mod rolling_upgrade;
 mod round_trips;
 mod scans;
+mod sequence;
 mod shutdown;
 mod status;
 mod transports;

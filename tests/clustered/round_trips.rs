@@ -35,12 +35,34 @@ fn at_most(most: f64, what: &str, (relay, cluster): &(Relay, Cluster), mut work:
 }
 
 fn check(rows: &[(usize, &str, f64)]) {
-    let nodes = three_nodes();
-    let client = &mut nodes.1.nodes[0].connect();
+    check_at(&three_nodes(), 0, rows);
+}
+
+fn check_at(nodes: &(Relay, Cluster), at: usize, rows: &[(usize, &str, f64)]) {
+    let client = &mut nodes.1.nodes[at].connect();
     for (times, lines, most) in rows {
         let commands = repeated(*times, lines);
-        at_most(*most, &format!("{times} times {lines:?}"), &nodes, || drop(send(client, &commands)));
+        at_most(*most, &format!("{times} times {lines:?}"), nodes, || drop(send(client, &commands)));
     }
+}
+
+#[test]
+fn with_a_sequencer_an_ordered_pipeline_takes_one_round_trip_through_any_node() {
+    let nodes = Relay::start(Cluster::plan(3, &["--shards", "256"]));
+    let sequencer = crate::sequence::switch_on(&nodes.1);
+    let rows = [
+        "SET k# 1",
+        "GET k#",
+        "MSET a# 1 b# 2 c# 3 d# 4 e# 5 f# 6",
+        "MGET a# b# c# absent",
+        "SET k# 1\nGET a#\nDEL a# b#",
+        "INCR k#\nEXPIRE k# 600\nTTL k#",
+        "MULTI\nDECR a#\nINCR b#\nEXEC",
+        "SET from# 1\nRENAME from# to#",
+        "EVAL redis.call('INCR',ARGV[1])return(redis.call('INCR',KEYS[1])) 1 k# undeclared#",
+    ];
+    let rows = Vec::from_iter(rows.iter().flat_map(|lines| [(1, *lines, 1.0), (16, *lines, 1.0)]));
+    [sequencer, (sequencer + 1) % 3].into_iter().for_each(|at| check_at(&nodes, at, &rows));
 }
 
 #[test]

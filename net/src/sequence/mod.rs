@@ -33,7 +33,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use gridkv_engine::Millis;
 
 pub use lanes::{SequenceLanes, SequencedBatch};
-pub use runs::{BatchedRun, KEYS_OF_MGET, RunCosts, RunRefusal, RunTerms};
+pub use runs::{BatchedRun, ClusterSequencer, KEYS_OF_MGET, RunCosts, RunRefusal, RunTerms};
 pub use wishes::{DataOutline, VoteWishes};
 
 /// Most runs that share a ballot. A *run* is one connection's plain commands in a row.

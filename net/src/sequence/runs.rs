@@ -26,7 +26,8 @@ pub enum RunRefusal {
 }
 
 impl RunRefusal {
-    fn from_number(number: i64) -> Option<RunRefusal> {
+    /// The refusal that has this number.
+    pub fn from_number(number: i64) -> Option<RunRefusal> {
         [RunRefusal::TooMuch, RunRefusal::Contended].into_iter().find(|why| *why as i64 == number)
     }
 
@@ -42,6 +43,18 @@ impl RunRefusal {
         let to = FrameHead { conn, slot: request, ..FrameHead::default() };
         replies.push_reply(&to, ReplyStatus::Done, self as i64, b"");
     }
+}
+
+/// Whether a node of a cluster numbers the runs of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ClusterSequencer {
+    /// Its pipelines are ordered only on request.
+    Unwanted,
+    /// None can at present, so its commands go one by one.
+    Missing,
+    /// One does.
+    Present,
 }
 
 /// What some commands may cost if their values are large.
@@ -84,6 +97,8 @@ pub struct RunTerms {
     pub is_ordered: bool,
     /// Whether it waits for locks, and transactions give way to it.
     pub is_insistent: bool,
+    /// Whether it goes to a cluster's sequencer, which has all keys. It has neither wholes nor parts of commands then.
+    pub is_remote: bool,
 }
 
 impl RunTerms {

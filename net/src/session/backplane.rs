@@ -26,7 +26,7 @@ use crate::request::{
     AccessRefusal, CallEnd, ClientAccess, KeyPlacement, PartedCall, Request, SessionUser, ShardSharing,
 };
 use crate::resp::Protocol;
-use crate::sequence::RunTerms;
+use crate::sequence::{ClusterSequencer, RunTerms};
 
 /// All that a session needs from its core.
 pub trait Backplane:
@@ -182,6 +182,10 @@ pub trait Dispatch {
 pub trait SequencedRuns {
     /// Whether even a GET or a SET of this core may have to [wait](OwnData::waits).
     fn may_hold(&self) -> bool;
+    /// Whether runs exist although the node is not alone.
+    fn sequencer(&self) -> ClusterSequencer {
+        ClusterSequencer::Unwanted
+    }
     /// Begins a run, if a further one is accepted now. Returns the head of its frames.
     fn begin_run(&mut self) -> Option<FrameHead>;
     /// Where its next frame for a core goes.

@@ -2,8 +2,8 @@
 //!
 //! Without that, requests for different cores or shards run side by side, and only those for one key keep their order
 //! (`claims`). With it a request waits for the replies to all earlier ones. On a node that is alone, the plain commands
-//! that arrive together are one request (`runs`). In a cluster, only writes to one shard of the replicated log go on
-//! together, because they enter that log in their order.
+//! that arrive together are one request (`runs`), and so they are in a cluster with a sequencer. In any other, only
+//! writes to one shard of the replicated log go on together, because they enter that log in their order.
 
 use std::ops::Range;
 
@@ -15,6 +15,7 @@ use super::runs::{InputSpan, RUN_BYTES, are_bounded, stays_in_run};
 use super::{Ahead, Backplane, LogWait, Multi, ReplyMode, Session, SessionOrder};
 use crate::request::{RequestPlan, ShardSharing};
 use crate::resp::{ArgumentSpan, Short};
+use crate::sequence::ClusterSequencer;
 
 impl Session {
     /// Takes over its own choice, or that of the node. Returns the offsets of the input, from `at` on, at which
@@ -22,8 +23,12 @@ impl Session {
     #[inline]
     pub(super) fn choose_order(&mut self, at: usize, back: &impl Backplane) -> Range<usize> {
         let (limits, chosen) = (back.limits(), self.client.is_ordered);
-        self.order = match back.sharing() {
-            ShardSharing::Alone if chosen.unwrap_or(limits.are_runs_ordered) => SessionOrder::InRuns,
+        let (sharing, wants_runs) = (back.sharing(), chosen.unwrap_or(limits.are_runs_ordered));
+        let sequencer = if sharing == ShardSharing::Logged { back.sequencer() } else { ClusterSequencer::Unwanted };
+        self.order = match sequencer {
+            _ if sharing == ShardSharing::Alone && wants_runs => SessionOrder::InRuns,
+            ClusterSequencer::Present if wants_runs => SessionOrder::InRuns,
+            ClusterSequencer::Missing if wants_runs => SessionOrder::OneByOne,
             _ if chosen.unwrap_or(limits.are_pipelines_ordered) => SessionOrder::OneByOne,
             _ => SessionOrder::PerKey,
         };
@@ -32,7 +37,7 @@ impl Session {
             self.log_wait = LogWait::Done;
         }
         let has_all_keys = || back.placement().cores() == 1 && !back.may_hold() && !self.is_waiting();
-        self.is_in_place = self.order == SessionOrder::InRuns && has_all_keys();
+        self.is_in_place = self.order == SessionOrder::InRuns && sharing == ShardSharing::Alone && has_all_keys();
         at..if self.order != SessionOrder::InRuns || self.is_in_place { usize::MAX } else { at }
     }
 

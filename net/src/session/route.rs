@@ -30,6 +30,7 @@ impl Session {
     ) -> CommandOutcome {
         let plan = back.placement().plan(back.sharing(), spec, args, may_wait);
         if back.reads_copies()
+            && !self.is_drafting()
             && matches!(plan, Ok(RequestPlan::Owner(_) | RequestPlan::Coordinated | RequestPlan::Split(_)))
             && let Some(outcome) = self.read_copies(call, back, out)
         {

@@ -24,7 +24,7 @@ use gridkv_cluster::health::HealthReport;
 use gridkv_cluster::ids::{NodeNo, Now};
 use gridkv_cluster::leaderless::repair::SweepStats;
 use gridkv_cluster::log::LogShards;
-use gridkv_cluster::map::{Placement, Replica, Stage};
+use gridkv_cluster::map::{EraStage, Placement, Replica, Stage};
 use gridkv_cluster::outbox::{Failure, Outbox};
 use gridkv_cluster::replication::Replication;
 use gridkv_engine::Millis;
@@ -33,9 +33,10 @@ use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::hlc::{Hlc, Version};
 use gridkv_engine::store::{KeyListener, Store, StoreConfig};
-use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, Mark, ReplyStatus};
+use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, LEVEL_ONE, Mark, OF_PRIMARY, ReplyStatus};
 use gridkv_net::peer::PeerIdentity;
 use gridkv_net::request::{RemoteAnswer, Request};
+use gridkv_net::sequence::ClusterSequencer;
 
 pub(crate) use self::copies::CopyCounts;
 pub(crate) use self::limits::{backlog_bytes, link_config};
@@ -377,6 +378,28 @@ impl ClusterPart {
             let (requests, mut lent) = self.lend(state);
             requests.direct.begin_share(&mut lent, (shard, terms, request), reply);
         }
+    }
+
+    /// What the sequence of the cluster is to a request at this level. Its watermark knows only quorums.
+    #[inline]
+    pub(crate) fn sequencer(&self, level: u32) -> ClusterSequencer {
+        let map = &self.shards.view().map;
+        match map.sequence.stage {
+            _ if !map.sequence.is_wanted || level == LEVEL_ONE || level == OF_PRIMARY => ClusterSequencer::Unwanted,
+            _ if level != 0 => ClusterSequencer::Missing,
+            EraStage::Open => ClusterSequencer::Present,
+            // Requests wait for the next era.
+            EraStage::Closed | EraStage::Cut(_) if map.gathers_primaries() => ClusterSequencer::Present,
+            _ => ClusterSequencer::Missing,
+        }
+    }
+
+    /// Begins the run that a session of this core has written.
+    pub(crate) fn begin_run(&mut self, state: &mut CoreState, conn: u64) {
+        let mut frames = std::mem::take(state.sequence.drafts.only_part());
+        let (requests, mut lent) = self.lend(state);
+        requests.direct.begin_run(&mut lent, conn, &mut frames);
+        state.sequence.drafts.end_run(frames);
     }
 
     /// Begins the requests of a foreign thread, behind those that wait. Refuses them if too many wait.

@@ -28,7 +28,7 @@ use gridkv_engine::hot::KeyUse;
 use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
-use gridkv_net::frame::{Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, OF_PRIMARY, ReplyStatus};
+use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, OF_PRIMARY, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{CommandPart, Gathering, PartIndex, RemoteAnswer, Request, SplitCommand};
 use gridkv_net::resp::Protocol;
@@ -45,6 +45,7 @@ use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::replies::{AskedRequest, RequestReplies, abridged};
 use super::returned_reads::ReturnedReads;
 use super::runner::{LONGEST_TURN, LogRunner};
+use super::runs::PendingRuns;
 use super::{
     LONG_COMMAND, MAX_BYTES, MAX_MESSAGE, Origin, RequestContext, RequestLoad, failure_text, give_back, level_of,
     own_uses, writer_of,
@@ -72,7 +73,10 @@ const OF_ORDER: u64 = 1 << 62;
 const OF_SHARE: u64 = 1 << 61;
 /// That of a [`ShareKind::OwedStep`] has both, and this one.
 const OF_OWED: u64 = 1 << 60;
-const UNREADABLE: &str = "UNKNOWN the reply of another node cannot be read; a write may have been done or not";
+/// That of a connection's run has these.
+pub(super) const OF_RUN: u64 = OF_ORDER | 1 << 59;
+pub(super) const UNREADABLE: &str =
+    "UNKNOWN the reply of another node cannot be read; a write may have been done or not";
 
 /// A request to a whole shard.
 #[derive(Clone, Copy, Debug)]
@@ -110,6 +114,8 @@ pub(crate) enum ShareKind {
     Read,
     /// One that writes, like any plain request.
     Write,
+    /// One that writes, and may use all shards if its primary is the sequencer.
+    Sequenced,
 }
 
 /// How such a part runs.
@@ -256,17 +262,17 @@ pub(super) struct RequestEnding<'a> {
     pub(super) since: Duration,
     pub(super) accounts: CoreAccounts<'a>,
     pub(super) budget: &'a Arc<ClientBudget>,
-    replies: &'a mut RequestReplies,
+    pub(super) replies: &'a mut RequestReplies,
     returning: &'a mut Returning,
     pub(super) here: CoreId,
     pub(super) keyspace: Keyspace,
     /// Hits and misses of the requests that have ended.
-    reads: (u64, u64),
+    pub(super) reads: (u64, u64),
 }
 
 impl<'a> RequestEnding<'a> {
     #[inline]
-    fn of(lent: &'a mut RequestContext<'_>) -> RequestEnding<'a> {
+    pub(super) fn of(lent: &'a mut RequestContext<'_>) -> RequestEnding<'a> {
         let RequestContext { since, store, accounts, replies, room, .. } = lent;
         let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
         RequestEnding {
@@ -291,6 +297,7 @@ pub(crate) struct DirectRequests {
     pub(super) load: RequestLoad,
     held: HeldRequests,
     copy_reads: CopyReads,
+    runs: PendingRuns,
     returned_reads: ReturnedReads,
     /// That of the last request.
     serial: u64,
@@ -399,13 +406,19 @@ impl DirectRequests {
     /// Whether [`DirectRequests::read_copies`] has something to do.
     #[inline]
     pub(crate) fn has_copy_news(&self, log: &LogShards) -> bool {
-        self.copy_reads.has_news(log)
+        self.copy_reads.has_news(log) || self.runs.has_news(log)
     }
 
     /// Goes on with the reads that await their echoes.
     pub(crate) fn read_copies(&mut self, lent: &mut RequestContext<'_>) {
         let unfit = self.copy_reads.go_on(lent, &mut self.load);
         self.begin_unfit(lent, unfit);
+        self.runs.go_on(lent, &mut self.load);
+    }
+
+    /// Begins a connection's run, and leaves an empty buffer in the place of its frames.
+    pub(crate) fn begin_run(&mut self, lent: &mut RequestContext<'_>, conn: u64, frames: &mut Batch) {
+        self.runs.begin(lent, &mut self.load, conn, frames);
     }
 
     #[inline(never)]
@@ -583,7 +596,7 @@ impl DirectRequests {
         let Some(log) = lent.shards.log_mut() else { return };
         let answer = ShareAnswer { memory: is_limited.then(Reservation::default), ..ShareAnswer::default() };
         let token = OF_ORDER | OF_SHARE | self.shares.insert((shard, answer, reply)) as u64;
-        let (hash, is_read) = (lent.store.keyspace().first_hash(shard), kind == ShareKind::Read);
+        let hash = lent.store.keyspace().first_hash(shard);
         if kind == ShareKind::OwedStep {
             return log.begin_owed_step(lent.now, lent.store, token | OF_OWED, (hash, level), bytes);
         }
@@ -591,7 +604,11 @@ impl DirectRequests {
         if kind == ShareKind::Step {
             return log.begin_step(lent.now, lent.store, token, (hash, level), bytes);
         }
-        let kind = if is_read { RequestKind::Read } else { RequestKind::Conditional };
+        let kind = match kind {
+            ShareKind::Read => RequestKind::Read,
+            ShareKind::Sequenced => RequestKind::Sequenced,
+            _ => RequestKind::Conditional,
+        };
         log.begin(lent.now, LogRequest { token, hash, kind, level, bytes: &[LayoutStamp::of(layout).bytes(), bytes] });
     }
 
@@ -851,6 +868,7 @@ impl DirectRequests {
         let number = token as u32 as usize;
         if token & OF_ORDER != 0 {
             return match token & OF_SHARE {
+                0 if token & OF_RUN == OF_RUN => self.runs.finish((ending, &mut self.load), number, result),
                 0 => self.finish_order(ending.accounts.settings, number, result),
                 _ => self.finish_share(ending, token, bytes.len(), result),
             };
@@ -1055,12 +1073,12 @@ impl RequestEnding<'_> {
     }
 }
 
-fn error(text: &str) -> RemoteAnswer<'_> {
+pub(super) fn error(text: &str) -> RemoteAnswer<'_> {
     RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: text.as_bytes() }
 }
 
 #[cold]
-fn error_text(error: RequestError, ShardId(shard): ShardId, settings: &Settings) -> String {
+pub(super) fn error_text(error: RequestError, ShardId(shard): ShardId, settings: &Settings) -> String {
     match error {
         RequestError::Failed(failure) => failure_text(failure, settings),
         RequestError::Unknown => format!(
@@ -1078,7 +1096,10 @@ fn error_text(error: RequestError, ShardId(shard): ShardId, settings: &Settings)
 impl DirectRequests {
     pub(crate) fn invariants(&self) {
         assert!(!self.requests.is_empty() || !self.held.has_requests(), "a place at a shard ends with its request");
-        if self.requests.len() + self.orders.len() + self.shares.len() == 0 && self.copy_reads.is_empty() {
+        if self.requests.len() + self.orders.len() + self.shares.len() == 0
+            && self.copy_reads.is_empty()
+            && self.runs.is_empty()
+        {
             let RequestLoad { requests, bytes, foreign } = self.load;
             assert_eq!([requests, bytes, foreign], [0; 3], "the load ends with its requests");
         }

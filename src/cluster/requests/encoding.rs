@@ -9,6 +9,7 @@
 //!               transaction            packed, as in a frame
 //!               order, scan, feed      the bytes of that `ShardOrder`
 //!               share                  a `ShareRequest`, whose reply has its own form
+//!               run                    as in `runs/bytes.rs`; from version 10 on
 //!               stamped                u64 version of the layout by which its keys are named, then any other request
 //!               signed                 u64 author, then any other request, also a stamped one; from version 9 on
 //!
@@ -40,6 +41,7 @@ const TRANSACTION: u8 = 7;
 pub(super) const ORDER: u8 = 8;
 pub(super) const SCAN: u8 = 9;
 pub(super) const FEED: u8 = 10;
+pub(super) const RUN: u8 = 11;
 pub(super) const WORK: u8 = 12;
 const STAMPED: u8 = 14;
 /// The bytes of a stamp.
@@ -218,6 +220,7 @@ pub(super) enum LoggedRequest<'a> {
     Scan(&'a [u8]),
     Feed(&'a [u8]),
     Share(ShareRequest<'a>),
+    Run(&'a [u8]),
 }
 
 /// Calls `then` with a request, or with the error for its sender. A command is found by its name, and has the right
@@ -263,6 +266,7 @@ fn with_request_up_to<T>(
         EXPIRING_SET => rest.split_first_chunk().and_then(|(at, rest)| read_set(rest, u64::from_le_bytes(*at))),
         TRANSACTION => Some(Request::Exec(rest, Protocol::from_flag(flag))),
         WORK => return then(Ok(LoggedRequest::Work(rest))),
+        RUN => return then(Ok(LoggedRequest::Run(rest))),
         ORDER => return then(Ok(LoggedRequest::Order(rest))),
         SCAN => return then(Ok(LoggedRequest::Scan(rest))),
         FEED => return then(Ok(LoggedRequest::Feed(rest))),

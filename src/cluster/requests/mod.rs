@@ -16,6 +16,7 @@
 //! | `held` | its order while keys move to other shards |
 //! | `runner` | how the node that the log chooses checks and runs it |
 //! | `spanning` | the same for a shard's part in a transaction over several shards |
+//! | `runs` | the whole course of a connection's run, in a cluster with a sequencer |
 //! | `long_reads` | writing a long reply in slices, where it must be whole |
 //! | `encoding` | its bytes and those of its reply, in the log |
 //! | `plan` | what a command does to the data |
@@ -40,6 +41,7 @@ mod refusals;
 mod replies;
 mod returned_reads;
 mod runner;
+mod runs;
 mod scratch;
 mod spanning;
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::log::{DiskShortage, ReadName, RequestError, RequestKind, RequestRun, RequestRunner};
+use gridkv_cluster::log::{DiskShortage, ReadName, RequestError, RequestKind, RequestRun, RequestRunner, UsedShards};
 use gridkv_cluster::map::{LOG_3_VERSION, Map};
 use gridkv_cluster::outbox::Failure;
 use gridkv_cluster::planted::Planted;
@@ -33,7 +33,7 @@ use super::plan::{self, CROSS_SLOT, CommandClass, each_key};
 use super::{LONG_ANSWER, MAX_MESSAGE, refusals};
 use crate::data::atomic::NO_LOG;
 use crate::data::atomic::questions::AnswerShelf;
-use crate::data::atomic::{self, AtomicWork, KeySpan, WorkHalt, WorkReach, WorkTools};
+use crate::data::atomic::{self, AtomicWork, FurtherShards, KeySpan, WorkHalt, WorkReach, WorkTools};
 use crate::data::pace::may_take_long;
 use crate::data::replies::AppendedReply;
 use crate::data::room;
@@ -94,41 +94,12 @@ impl RequestRunner for LogRunner<'_> {
     }
 
     #[inline]
-    fn run(&mut self, mut run: RequestRun<'_>, reply: &mut Vec<u8>) {
-        run.wall = encoding::time_of(run.request, run.wall);
-        let signed = KeyAuthor::split_from(run.request).0.map(|author| (author, run.store.observers().event_mark()));
-        encoding::with_request(run.request, self.tables, |request| {
-            let floor = run.store.layout_floor(run.shard);
-            if floor > 0 && request.is_ok_and(|request| is_below(floor, &run, request)) {
-                return encoding::push_moved(reply, floor);
-            }
-            let ran = match request {
-                Ok(LoggedRequest::Keyed(request, is_client)) => self.run_keyed(&mut run, request, is_client, reply),
-                Ok(LoggedRequest::Order(_) | LoggedRequest::Work(_)) if run.kind == RequestKind::Read => {
-                    Err(WRITING_READ.to_owned())
-                }
-                Ok(LoggedRequest::Work(bytes)) => {
-                    self.run_work(&mut run, bytes, false).map(|result| push_value(reply, &result))
-                }
-                Ok(LoggedRequest::Order(bytes)) => {
-                    flush::run_order(run.store, run.shard, bytes, run.wall).map(|next| push_value(reply, &next))
-                }
-                Ok(LoggedRequest::Scan(bytes)) => {
-                    scan::run_order(run.store, run.shard, bytes, run.wall).map(|found| push_value(reply, &found))
-                }
-                Ok(LoggedRequest::Feed(bytes)) => {
-                    feed::run_order(run.store, run.history.records(), run.shard, bytes, run.wall)
-                        .map(|step| push_value(reply, &step))
-                }
-                Ok(LoggedRequest::Share(request)) => return self.run_share(&mut run, request, reply),
-                Err(text) => Err(text.to_owned()),
-            };
-            if let Err(text) = ran {
-                encoding::push_error(reply, &text);
-            }
-        });
-        signed.into_iter().for_each(|(author, mark)| author.sign(run.store, mark));
-        run.store.keep_arrivals(run.wall);
+    fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>) {
+        self.run_request(run, None, reply);
+    }
+
+    fn run_sequenced(&mut self, run: RequestRun<'_>, used: &mut UsedShards, reply: &mut Vec<u8>) {
+        self.run_request(run, Some(used), reply);
     }
 
     #[inline]
@@ -252,6 +223,49 @@ impl RequestRunner for LogRunner<'_> {
 }
 
 impl LogRunner<'_> {
+    /// With `used` it runs on the sequencer, and may use further shards.
+    #[inline]
+    fn run_request(&mut self, mut run: RequestRun<'_>, used: Option<&mut UsedShards>, reply: &mut Vec<u8>) {
+        run.wall = encoding::time_of(run.request, run.wall);
+        let signed = KeyAuthor::split_from(run.request).0.map(|author| (author, run.store.observers().event_mark()));
+        encoding::with_request(run.request, self.tables, |request| {
+            let floor = run.store.layout_floor(run.shard);
+            if floor > 0 && request.is_ok_and(|request| is_below(floor, &run, request)) {
+                return encoding::push_moved(reply, floor);
+            }
+            let ran = match request {
+                Ok(LoggedRequest::Keyed(request, is_client)) => self.run_keyed(&mut run, request, is_client, reply),
+                Ok(LoggedRequest::Order(_) | LoggedRequest::Work(_)) if run.kind == RequestKind::Read => {
+                    Err(WRITING_READ.to_owned())
+                }
+                Ok(LoggedRequest::Work(bytes)) => {
+                    self.run_work(&mut run, bytes, false, None).map(|result| push_value(reply, &result))
+                }
+                Ok(LoggedRequest::Order(bytes)) => {
+                    flush::run_order(run.store, run.shard, bytes, run.wall).map(|next| push_value(reply, &next))
+                }
+                Ok(LoggedRequest::Scan(bytes)) => {
+                    scan::run_order(run.store, run.shard, bytes, run.wall).map(|found| push_value(reply, &found))
+                }
+                Ok(LoggedRequest::Feed(bytes)) => {
+                    feed::run_order(run.store, run.history.records(), run.shard, bytes, run.wall)
+                        .map(|step| push_value(reply, &step))
+                }
+                Ok(LoggedRequest::Share(ShareRequest::Works(works))) if used.is_some() => {
+                    return self.run_works(&mut run, works, used, reply);
+                }
+                Ok(LoggedRequest::Share(request)) => return self.run_share(&mut run, request, reply),
+                Ok(LoggedRequest::Run(bytes)) => self.run_connection_run((&mut run, bytes), used, reply),
+                Err(text) => Err(text.to_owned()),
+            };
+            if let Err(text) = ran {
+                encoding::push_error(reply, &text);
+            }
+        });
+        signed.into_iter().for_each(|(author, mark)| author.sign(run.store, mark));
+        run.store.keep_arrivals(run.wall);
+    }
+
     /// Appends the reply, or returns why the request must not run.
     #[inline]
     fn run_keyed(
@@ -333,17 +347,21 @@ impl LogRunner<'_> {
         run: &mut RequestRun<'_>,
         work: &[u8],
         may_span: bool,
+        used: Option<&mut UsedShards>,
     ) -> Result<Vec<u8>, String> {
         if self.is_quarantined {
             return Err(wrong_clock(run.shard));
         }
         let work = AtomicWork::read(work).ok_or(encoding::MALFORMED)?;
         let past = ShardPast { is_read: false, ..self.past_of(run) };
+        // This core names the keys of scripts.
+        let layout = encoding::unstamped(run.request).0.min(run.store.together().version());
         let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
         let runner = Runner { store: run.store, role, now: run.wall, sender: CallSender::Known(&OF_CLUSTER), accounts };
         let own = work.part(runner, self.ending.budget);
         let (span, answers) = (KeySpan::Shard(run.shard, may_span), self.shelf.answers(Instant::now()));
-        let reach = WorkReach::new(&work, own, span, self.messages, self.tools, answers);
+        let mut reach = WorkReach::new(&work, own, span, self.messages, self.tools, answers);
+        reach.further = used.map(|used| FurtherShards { used, layout });
         let result = catch_unwind(AssertUnwindSafe(|| atomic::run(reach)));
         self.ending.accounts.metrics.panics += u64::from(result.is_err());
         self.ending.since = self.started.elapsed();
@@ -463,7 +481,7 @@ fn check(request: &Request<'_>, kind: RequestKind, shard: ShardId, keyspace: Key
     }
 }
 
-fn sets_expiry(request: &Request<'_>) -> bool {
+pub(super) fn sets_expiry(request: &Request<'_>) -> bool {
     match *request {
         Request::Command(spec, args, _) => spec.sets_expiry(args),
         Request::Exec(packed, _) => Transaction::read(packed).is_ok_and(|all| all.any(Spec::sets_expiry)),

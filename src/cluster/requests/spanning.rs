@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use gridkv_cluster::log::{RequestKind, RequestRun};
+use gridkv_cluster::log::{RequestKind, RequestRun, UsedShards};
 use gridkv_cluster::spanning::moving::source_of;
 use gridkv_cluster::spanning::step::PASSED;
 use gridkv_engine::Millis;
@@ -24,7 +24,7 @@ use super::runner::{LogRunner, wrong_clock};
 use super::{MAX_MESSAGE, plan};
 use crate::data::atomic::distant::{self, DistantSteps};
 use crate::data::atomic::lending::{KeyListing, KeysOnLoan, LoanRefusal};
-use crate::data::atomic::{ROUND_BYTES, foresee};
+use crate::data::atomic::{ROUND_BYTES, ROUND_SLICE, foresee};
 use crate::data::layout::{ShardSurvey, is_too_large, sweep};
 use crate::data::pace::SLICE;
 use crate::data::run::{CallSender, Runner, ShardPast, StoreRole, WorkPart};
@@ -124,7 +124,7 @@ impl LogRunner<'_> {
                     steps.answer((run.store, self.tools, self.ending.accounts.lend()), self.ending.budget, reply);
                 }
             }
-            ShareRequest::Works(works) if may_write => self.run_works(run, &fields(works).unwrap_or_default(), reply),
+            ShareRequest::Works(works) if may_write => self.run_works(run, works, None, reply),
             ShareRequest::Layout { .. } => {
                 reply.extend(run.store.layout_after(run.shard, 0).iter().flat_map(GroupLayout::to_bytes))
             }
@@ -305,17 +305,24 @@ impl LogRunner<'_> {
     }
 
     /// Each field of the reply is a result behind a 0, or an error behind a 1.
-    fn run_works(&mut self, run: &mut RequestRun<'_>, works: &[&[u8]], reply: &mut Vec<u8>) {
-        let (began, start) = (Instant::now(), reply.len());
-        for work in works {
-            let result = self.run_work(run, work, true);
+    pub(super) fn run_works(
+        &mut self,
+        run: &mut RequestRun<'_>,
+        works: &[u8],
+        mut used: Option<&mut UsedShards>,
+        reply: &mut Vec<u8>,
+    ) {
+        // A round on the sequencer takes the place of one on lent keys, and has as much time.
+        let (began, start, slice) = (Instant::now(), reply.len(), if used.is_some() { ROUND_SLICE } else { SLICE });
+        for work in fields(works).unwrap_or_default() {
+            let result = self.run_work(run, work, true, used.as_deref_mut());
             // Any other result has halted the work, or defers commands that must run before the next one.
             let is_complete = result.as_ref().is_ok_and(|result| result.first() == Some(&0));
             match result {
                 Ok(result) => push_field(reply, &[&[0][..], &result].concat()),
                 Err(text) => push_field(reply, &[&[1], text.as_bytes()].concat()),
             }
-            if !is_complete || reply.len() - start > ROUND_BYTES || began.elapsed() > SLICE {
+            if !is_complete || reply.len() - start > ROUND_BYTES || began.elapsed() > slice {
                 break;
             }
         }

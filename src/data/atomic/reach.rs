@@ -5,10 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use gridkv_cluster::log::UsedShards;
+use gridkv_cluster::planted::Planted;
+use gridkv_cluster::spanning::moving::is_below_floor;
 use gridkv_engine::command::{Property, Spec};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::together::{self, TogetherRules};
 use gridkv_net::request::CallEnd;
+use gridkv_net::request::packed::{Watched, WatchedState};
 use gridkv_net::resp::Protocol;
 
 use super::distant_commands::spares_value;
@@ -32,6 +36,13 @@ pub(crate) enum KeySpan<'a, 'h> {
     Core,
 }
 
+/// What widens a [`KeySpan::Shard`] on the sequencer: it may use the keys of all shards that are not locked.
+pub(crate) struct FurtherShards<'a> {
+    pub(crate) used: &'a mut UsedShards,
+    /// The oldest version of the layout by which its keys are named.
+    pub(crate) layout: u64,
+}
+
 impl Settings {
     /// How long a script may run.
     pub(crate) fn script_time(&self) -> Duration {
@@ -44,6 +55,7 @@ pub(crate) struct WorkReach<'a, 'h> {
     pub(super) work: &'a AtomicWork,
     pub(super) own: WorkPart<'a>,
     pub(super) span: KeySpan<'a, 'h>,
+    pub(crate) further: Option<FurtherShards<'a>>,
     pub(super) settings: &'a Settings,
     pub(super) together: TogetherRules,
     pub(super) messages: &'a CoreMessages,
@@ -87,6 +99,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
             work,
             own,
             span,
+            further: None,
             settings,
             messages,
             tools,
@@ -187,6 +200,12 @@ impl<'a, 'h> WorkReach<'a, 'h> {
             (KeySpan::Core, hash) if store.entries().owns(hash) => Ok(()),
             (KeySpan::Core | KeySpan::Nothing, _) => Err(WorkHalt::Beyond(key.to_vec())),
             (KeySpan::Shard(shard, may_span), hash) => {
+                if let Some(FurtherShards { used, layout }) = &mut self.further {
+                    let shard = store.keyspace().shard(hash);
+                    used.add(shard);
+                    let has_moved = is_below_floor(*layout, store.layout_floor(shard), Planted::default());
+                    return if has_moved || store.is_barred(hash, key) { Err(WorkHalt::Locked) } else { Ok(()) };
+                }
                 let first = self.first_key.get_or_insert_with(|| key.to_vec());
                 match store.keyspace().shard(hash) == *shard {
                     true if store.is_barred(hash, key) => Err(WorkHalt::Locked),
@@ -198,7 +217,23 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         }
     }
 
-    /// The same for all keys of a command. Those of the patterns of `SORT` on lent keys show only when it runs.
+    /// The same for a watched key. Only a version can be checked without the history of its shard.
+    pub(super) fn admit_watched(&mut self, watched: &Watched<&[u8]>) -> Result<(), WorkHalt> {
+        if self.is_further(watched.key) && !matches!(watched.state, WatchedState::Present(_)) {
+            return Err(WorkHalt::Beyond(watched.key.to_vec()));
+        }
+        self.admit_key(watched.key)
+    }
+
+    /// Whether a key is in one of the [`FurtherShards`].
+    fn is_further(&self, key: &[u8]) -> bool {
+        let store = &self.own.runner.store;
+        self.further.is_some()
+            && !matches!(self.span, KeySpan::Shard(shard, _) if shard == store.keyspace().shard(store.locate(key)))
+    }
+
+    /// As [`WorkReach::admit_key`], for all keys of a command. Those of the patterns of `SORT` on lent keys show only
+    /// when it runs.
     pub(super) fn admit_keys(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), WorkHalt> {
         // A scratch store does not know how its keys were used.
         if matches!(&self.span, KeySpan::Lent(lent) if lent.is_leased) && spec.has(Property::INSPECTS) {
@@ -208,6 +243,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         if spec.key_pattern(args).is_some() {
             let may_leave = spec.may_leave_shard(args, store.keyspace(), &self.together);
             match self.span {
+                _ if spec.keys(args).any(|at| self.is_further(args[at])) => return Err(WorkHalt::AllShards(spec.name)),
                 KeySpan::Shard(shard, _) if store.entries().has_ledger(shard) => return Err(WorkHalt::Locked),
                 KeySpan::Core if !store.pins().is_empty() => return Err(WorkHalt::Locked),
                 KeySpan::Core | KeySpan::Shard(_, true) if may_leave => return Err(WorkHalt::AllShards(spec.name)),

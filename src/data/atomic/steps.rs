@@ -53,7 +53,7 @@ impl KeyReach for WorkSteps<'_, '_, '_> {
         let reach = &mut *self.reach;
         // The owners that have lent them have checked them.
         let watched = Vec::from_iter(transaction.watched().filter(|_| !matches!(reach.span, KeySpan::Lent(_))));
-        watched.iter().try_for_each(|watched| reach.admit_key(watched.key))?;
+        watched.iter().try_for_each(|watched| reach.admit_watched(watched))?;
         let mut keyed = Packer::new(&watched);
         transaction.try_each(|spec, args| match spec.atomic_role() {
             AtomicRole::Keyed => reach.admit_keys(spec, args).map(|()| keyed.command(spec, args)),

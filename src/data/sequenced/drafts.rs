@@ -83,6 +83,17 @@ impl SequenceDrafts {
         part
     }
 
+    /// The frames of that run, on a node with one core.
+    pub(crate) fn only_part(&mut self) -> &mut Batch {
+        &mut self.run.parts[0].0
+    }
+
+    /// Those have gone to a cluster's sequencer. The next run gets this empty buffer.
+    pub(crate) fn end_run(&mut self, buffer: Batch) {
+        self.run.members.clear();
+        self.run.parts[0] = (buffer, false);
+    }
+
     /// An empty batch, with the buffers of an earlier one.
     fn empty_batch(&mut self, cores: usize) -> SequencedBatch {
         let done = self.sent.iter().position(|batch| Arc::strong_count(batch) == 1);

@@ -8,10 +8,10 @@ use gridkv_engine::reply::Reply;
 use super::{INSISTS_AFTER, PipelineRun, RUN_BYTES, RunMark, RunReply};
 use crate::frame::{FrameHead, GroupKey, NO_SLOT};
 use crate::mesh::CoreId;
-use crate::request::packed::{QueuedCommand, USUAL_ARGUMENTS};
+use crate::request::packed::{Packer, QueuedCommand, USUAL_ARGUMENTS};
 use crate::request::{PartIndex, Request, RequestPlan, ShardSharing, SplitCommand, StartObstacle, TransactionPlan};
 use crate::resp::{ArgumentSpan, ParsedInput, Protocol, Short, Writer};
-use crate::sequence::KEYS_OF_MGET;
+use crate::sequence::{ClusterSequencer, KEYS_OF_MGET};
 use crate::session::{Ahead, Backplane, CommandLine, CommandOutcome, Push, ReplyMode, Session, SessionOrder};
 
 /// A longer command or transaction takes locks.
@@ -21,6 +21,11 @@ const MOST_MADE: usize = 1 << 20;
 
 fn writes(spec: &Spec) -> bool {
     spec.flags.contains(Flags::WRITE) || spec.has(Property::MAY_WRITE)
+}
+
+#[inline]
+pub(super) fn has_runs(back: &impl Backplane) -> bool {
+    back.sharing() == ShardSharing::Alone || back.sequencer() == ClusterSequencer::Present
 }
 
 /// Whether a command whose keys are on one core is plain.
@@ -116,8 +121,17 @@ impl PipelineRun {
         self.add_request((hash, request), writes(spec), back);
     }
 
+    /// Adds a command with several keys for a sequencer, which has them all.
+    fn add_whole(&mut self, (spec, args): CommandLine<'_>, back: &mut impl Backplane) {
+        let first = spec.keys(args).next().map_or(KeyHash::MIN, |at| back.placement().keyspace().locate(args[at]));
+        self.add_command((spec, args), first, back);
+    }
+
     /// Gives each core its part of a command.
     fn add_in_parts(&mut self, (spec, args): CommandLine<'_>, merge: Merge, back: &mut impl Backplane) {
+        if self.terms.is_remote {
+            return self.add_whole((spec, args), back);
+        }
         let mut call = back.begin_parts(spec, args);
         // A sample stays due until it has ended, so all commands of its run would be timed.
         call.is_sample.take_if(|is_sample| *is_sample && self.missing > 0);
@@ -146,7 +160,7 @@ impl PipelineRun {
 
     /// The requests from this one on are done all or none, if one of them writes.
     fn hold_together(&mut self, first: u32) {
-        if self.terms.firm > first {
+        if self.terms.firm > first && !self.terms.is_remote {
             self.on_write();
             self.terms.wholes.push(first..self.terms.firm);
         }
@@ -163,6 +177,7 @@ impl Session {
         (run.terms.conn, run.terms.is_ordered) = (head.conn, self.order == SessionOrder::InRuns);
         run.exception_until = (self.listening.is_tracking && back.has_exception()).then_some(0);
         run.terms.is_insistent = self.runs.refusals >= INSISTS_AFTER;
+        run.terms.is_remote = back.sharing() != ShardSharing::Alone;
         true
     }
 
@@ -175,7 +190,7 @@ impl Session {
 
     /// Whether a command over several cores may open a run.
     fn may_open_run(&mut self, back: &impl Backplane) -> bool {
-        back.sharing() == ShardSharing::Alone && !self.is_waiting() && !std::mem::take(&mut self.runs.goes_alone)
+        has_runs(back) && !self.is_waiting() && !std::mem::take(&mut self.runs.goes_alone)
     }
 
     /// Adds a command like `MSET` to the open run, or opens one. `None` if it needs a task.
@@ -216,6 +231,12 @@ impl Session {
             (RequestPlan::Coordinated | RequestPlan::Split(_), Route::Split(merge)) => {
                 self.sequence(call, merge, back).unwrap_or(CommandOutcome::Later)
             }
+            (RequestPlan::Coordinated, Route::Shard)
+                if is_ordered && back.sharing() != ShardSharing::Alone && is_plain(spec, args) =>
+            {
+                self.join_run().add_whole(call, back);
+                CommandOutcome::Done
+            }
             (RequestPlan::Session, _) if stays_in_run(spec) => self.own(spec, args, back, out),
             _ => CommandOutcome::Later,
         }
@@ -230,7 +251,7 @@ impl Session {
         let (multi, is_open) = (self.multi.as_ref()?, self.is_drafting());
         let is_meant = plan == TransactionPlan::Coordinated || is_open && matches!(plan, TransactionPlan::Owner(_));
         let is_plain = is_meant
-            && back.sharing() == ShardSharing::Alone
+            && has_runs(back)
             && self.watched.is_empty()
             && multi.bytes <= MOST_BYTES
             && are_bounded(&multi.queue, |_, _| true);
@@ -240,10 +261,41 @@ impl Session {
             return Some(CommandOutcome::Later);
         }
         let multi = self.end_multi()?;
-        self.join_run().add_array(multi.queue.len());
+        self.join_run();
         let mut run = self.sequenced.take()?;
+        match run.terms.is_remote && multi.queue.iter().any(|step| writes(step.spec)) {
+            true => self.add_packed(&mut run, &multi.queue, back),
+            false => self.add_steps(&mut run, &multi.queue, back),
+        }
+        run.held_apart += multi.bytes;
+        run.transactions.push((run.end.input, multi));
+        self.sequenced = Some(run);
+        Some(CommandOutcome::Done)
+    }
+
+    /// Adds a transaction as one request, so that a sequencer can undo it at a limit.
+    fn add_packed(&self, run: &mut PipelineRun, queue: &[QueuedCommand], back: &mut impl Backplane) {
+        let mut packer = Packer::default();
+        for step in queue {
+            match self.obstacle_at_exec(step, None, back) {
+                Some(StartObstacle::Refused(refusal)) => packer.raw(format!("-{}\r\n", refusal.text()).as_bytes()),
+                _ => packer.command(step.spec, &step.args),
+            }
+        }
+        let written = queue
+            .iter()
+            .filter(|step| writes(step.spec))
+            .flat_map(|step| QueuedCommand::keys(std::slice::from_ref(step), &[]))
+            .next();
+        let hash = written.map_or(KeyHash::MIN, |key| back.placement().keyspace().locate(key));
+        run.add_request((hash, Request::Exec(&packer.into_bytes(), self.client.protocol)), true, back);
+    }
+
+    /// Adds the commands of a transaction.
+    fn add_steps(&self, run: &mut PipelineRun, queue: &[QueuedCommand], back: &mut impl Backplane) {
+        run.add_array(queue.len());
         let mut args = Vec::with_capacity(USUAL_ARGUMENTS);
-        for step in &multi.queue {
+        for step in queue {
             // The EXEC has passed any pause just now.
             if let Some(StartObstacle::Refused(refusal)) = self.obstacle_at_exec(step, None, back) {
                 let (protocol, is_heard) = (self.client.protocol, run.reply_mode == ReplyMode::On);
@@ -259,10 +311,6 @@ impl Session {
             }
         }
         run.hold_together(run.end.replies);
-        run.held_apart += multi.bytes;
-        run.transactions.push((run.end.input, multi));
-        self.sequenced = Some(run);
-        Some(CommandOutcome::Done)
     }
 
     /// Takes a push for the client while a run is drafted: what its present command has invalidated.

@@ -5,7 +5,7 @@ use gridkv_engine::command::{self, CommandId, Flags, Route, blocking};
 use gridkv_engine::hash::KeyHash;
 
 use super::RUN_BYTES;
-use super::drafting::{MOST_ARGUMENTS, stays_in_run};
+use super::drafting::{MOST_ARGUMENTS, has_runs, stays_in_run};
 use crate::request::Request;
 use crate::resp::{ArgumentSpan, Decoder, ParsedInput, Short};
 use crate::session::{Backplane, MemoryVerdict, Session};
@@ -41,7 +41,7 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> InputSpan {
-        if self.runs.goes_alone || !self.authenticated || self.only_listens() {
+        if self.runs.goes_alone || !self.authenticated || self.only_listens() || !has_runs(back) {
             return InputSpan::Alone;
         }
         match self.survey(input, spans, back) {

@@ -1,0 +1,170 @@
+//! Runs the requests of a run on one store, as far as they fit.
+//!
+//! A run cannot be interrupted, and shares its batch with others. So it ends before a request whose work, changes or
+//! reply would be too much. If only running it can tell, the request is tried, and undone.
+
+use std::sync::Arc;
+
+use gridkv_engine::Millis;
+use gridkv_engine::command::{Flags, Route, Spec};
+use gridkv_engine::hash::KeyHash;
+use gridkv_engine::store::Store;
+use gridkv_net::budget::ClientBudget;
+use gridkv_net::request::Request;
+use gridkv_net::request::packed::Transaction;
+use gridkv_net::sequence::RunRefusal;
+
+use super::super::plan::each_key;
+use super::bytes;
+use crate::data::pace::MOST_RUN_WORK;
+use crate::data::replies::AppendedReply;
+use crate::data::room;
+use crate::data::run::Runner;
+use crate::data::run::whole::writes;
+use crate::data::terms::ReplyTerms;
+
+/// Most bytes of the replies of a run.
+pub(super) const MOST_REPLIED: usize = 16 << 20;
+/// It takes no further request when its changes have so many bytes.
+const MOST_CHANGED: usize = 16 << 20;
+/// A `GET` needs no look at its value if no string is longer.
+const SHORT_VALUE: usize = 512;
+/// A reply has at most so many bytes for each stored byte of the elements that it shows.
+const FRAMING: usize = 8;
+/// The changes of a shorter transaction are few, unless values are large.
+const SHORT_TRANSACTION: usize = 16 << 10;
+
+/// What a request may cost, by the present values.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RequestForecast {
+    /// The bytes of the strings in its reply.
+    strings: usize,
+    /// Those of the collections whose elements it may show.
+    collections: usize,
+    /// Those that it may go through.
+    work: usize,
+}
+
+impl RequestForecast {
+    pub(super) fn most_replied(self) -> usize {
+        self.strings.saturating_add(self.collections.saturating_mul(FRAMING))
+    }
+
+    #[inline]
+    fn add(&mut self, store: &mut Store, now: Millis, spec: &Spec, args: &[&[u8]]) {
+        self.strings += room::of_command(store, now, spec, args).bytes;
+        let works = spec.may_work(args) || spec.may_be_prepared(args) || spec.route == Route::Shard && writes(spec);
+        if works || spec.shows_elements() {
+            let bytes: usize = spec.keys(args).map(|at| store.value_bytes(store.locate(args[at]), args[at], now)).sum();
+            // One like `HMGET` may ask for the same element again and again.
+            let times = if spec.flags.contains(Flags::FAST) && !writes(spec) { args.len().max(3) - 2 } else { 1 };
+            self.work += if works { bytes + spec.filled_bytes(args) } else { 0 };
+            self.collections += if spec.shows_elements() { bytes.saturating_mul(times) } else { 0 };
+        }
+    }
+}
+
+#[inline]
+pub(super) fn foresee(store: &mut Store, now: Millis, hash: KeyHash, request: &Request<'_>) -> RequestForecast {
+    let mut forecast = RequestForecast::default();
+    match *request {
+        Request::Get(_) if store.longest_string() <= SHORT_VALUE => forecast.strings = store.longest_string(),
+        Request::Get(key) => forecast.strings = room::length(store, now, hash, key),
+        Request::Command(spec, args, _) => forecast.add(store, now, spec, args),
+        Request::Exec(packed, _) => {
+            Transaction::each_command(packed, |spec, args| forecast.add(store, now, spec, args))
+        }
+        Request::Set(..) | Request::Delete(_) | Request::Version(_) => {}
+    }
+    forecast
+}
+
+/// See the file's head.
+pub(super) struct RunProgress<'a> {
+    pub(super) runner: Runner<'a>,
+    budget: &'a Arc<ClientBudget>,
+    reply: &'a mut Vec<u8>,
+    /// The offsets of its first answer, and behind the last one that may be.
+    start: usize,
+    limit: usize,
+    work: usize,
+    changed: usize,
+    /// The store's hits and misses before the run, and the run's own.
+    earlier_reads: (u64, u64),
+    reads: (u64, u64),
+    pub(super) refusal: Option<RunRefusal>,
+}
+
+impl<'a> RunProgress<'a> {
+    pub(super) fn new(
+        runner: Runner<'a>,
+        (budget, most_replied): (&'a Arc<ClientBudget>, usize),
+        reply: &'a mut Vec<u8>,
+    ) -> RunProgress<'a> {
+        let (start, earlier_reads) = (reply.len(), runner.store.take_reads());
+        let (limit, (work, changed, reads, refusal)) = (start + most_replied.min(2 * MOST_REPLIED), Default::default());
+        RunProgress { runner, budget, reply, start, limit, work, changed, earlier_reads, reads, refusal }
+    }
+
+    /// Runs the next request, whose first key has this hash, unless it or an earlier one is refused.
+    #[inline]
+    pub(super) fn step(&mut self, hash: KeyHash, request: Request<'_>) {
+        if self.refusal.is_none() && !self.run(hash, request) {
+            self.refusal = Some(RunRefusal::TooMuch);
+        }
+    }
+
+    #[inline]
+    fn run(&mut self, hash: KeyHash, request: Request<'_>) -> bool {
+        let (store, now, before) = (&mut *self.runner.store, self.runner.now, self.reply.len());
+        let (forecast, left) = (foresee(store, now, hash, &request), self.limit.saturating_sub(before));
+        self.work += forecast.work;
+        if left <= forecast.strings || self.work > MOST_RUN_WORK || self.changed > MOST_CHANGED {
+            return false;
+        }
+        let is_doubtful = forecast.most_replied() > left;
+        let (protocol, is_read, is_tried) = match request {
+            Request::Command(spec, _, protocol) => (protocol, !writes(spec), is_doubtful && writes(spec)),
+            Request::Exec(packed, protocol) => {
+                let may_change_much = packed.len() > SHORT_TRANSACTION || store.entries().has_large_values();
+                (Some(protocol), false, is_doubtful || may_change_much)
+            }
+            _ => (None, matches!(request, Request::Get(_)), false),
+        };
+        if is_tried {
+            store.begin_attempt(now);
+            each_key(&request, &mut |key| store.attempt_on(store.locate(key)));
+        }
+        let shard = store.keyspace().shard(hash);
+        let changes = |store: &Store| if is_read { 0 } else { store.recorder().untaken_changes(shard).len() };
+        let (earlier_changes, start) = (changes(store), bytes::begin_answer(self.reply));
+
+        let budget = (is_doubtful || matches!(request, Request::Exec(..))).then_some(self.budget);
+        let mut terms = ReplyTerms::new(budget, is_read && forecast.collections > left).with_promise(forecast.strings);
+        let mut answer = AppendedReply::new(protocol, self.reply);
+        self.runner.run_for_sender(hash, request, &mut terms, &mut answer);
+        let (AppendedReply { status, aux, .. }, store) = (answer, &mut *self.runner.store);
+        let (hits, misses) = store.take_reads();
+
+        let attempted = if is_tried { store.recorder().attempted_bytes() } else { 0 };
+        let fits = terms.rest.is_none() && self.reply.len() <= self.limit && attempted <= MOST_CHANGED;
+        if is_tried && let Err(error) = store.end_attempt(fits) {
+            tracing::error!(%error, "the changes of a command could not all be undone");
+        }
+        if !fits && (is_read || is_tried) {
+            self.reply.truncate(before);
+            return false;
+        }
+        store.keep_arrivals(now);
+        self.changed += changes(store).saturating_sub(earlier_changes).max(attempted);
+        self.reads = (self.reads.0 + hits, self.reads.1 + misses);
+        bytes::end_answer(self.reply, start, status, aux);
+        true
+    }
+
+    /// Ends the reply.
+    pub(super) fn end(self) {
+        self.runner.store.count_reads(self.earlier_reads.0, self.earlier_reads.1);
+        bytes::end_reply(self.reply, self.start, self.refusal, self.reads);
+    }
+}

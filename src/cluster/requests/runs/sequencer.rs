@@ -1,0 +1,109 @@
+//! A run on the sequencer. The log has seen none of its keys, so they are checked here, all before the first request
+//! runs: a run that stopped at a lock would let other clients in between its commands.
+
+use gridkv_cluster::log::{RequestRun, UsedShards};
+use gridkv_cluster::planted::Planted;
+use gridkv_cluster::spanning::moving::is_below_floor;
+use gridkv_engine::command::{AtomicRole, Spec};
+use gridkv_engine::hash::KeyHash;
+use gridkv_engine::store::Store;
+use gridkv_net::request::Request;
+use gridkv_net::request::packed::Transaction;
+use gridkv_net::sequence::RunRefusal;
+
+use super::super::encoding::{self, LoggedRequest, MALFORMED};
+use super::super::plan::{self, each_key};
+use super::super::runner::{LogRunner, sets_expiry};
+use super::bytes;
+use super::progress::RunProgress;
+use crate::data::run::{CallSender, Runner, StoreRole};
+use crate::users::address::OF_CLUSTER;
+
+/// Calls `then` with a request of a run; with `None` if it is malformed.
+#[inline]
+fn with_request<T>(bytes: &[u8], then: impl FnOnce(Option<Request<'_>>) -> T) -> T {
+    encoding::with_request(bytes, None, |request| match request {
+        Ok(LoggedRequest::Keyed(request, _)) => then(Some(request)),
+        _ => then(None),
+    })
+}
+
+/// Whether a request uses only the keys that it names, and none of their history.
+#[inline]
+fn is_sound(request: &Request<'_>) -> bool {
+    let is_keyed = |spec: &'static Spec, args: &[&[u8]]| {
+        spec.atomic_role() == AtomicRole::Keyed && plan::fits(spec, args).is_ok() && spec.key_pattern(args).is_none()
+    };
+    match *request {
+        Request::Get(_) | Request::Set(..) => true,
+        Request::Command(spec, args, protocol) => protocol.is_some() && is_keyed(spec, args),
+        Request::Exec(packed, _) => Transaction::read(packed)
+            .is_ok_and(|all| all.watched().next().is_none() && !all.any(|spec, args| !is_keyed(spec, args))),
+        Request::Delete(_) | Request::Version(_) => false,
+    }
+}
+
+/// Whether a key is locked, or may have left its shard since the layout of this version.
+#[inline]
+fn is_in_the_way(store: &mut Store, layout: u64, key: &[u8]) -> bool {
+    let hash = store.locate(key);
+    let shard = store.keyspace().shard(hash);
+    store.entries().prefetch_place(hash);
+    is_below_floor(layout, store.layout_floor(shard), Planted::default())
+        || store.entries().has_ledger(shard) && store.is_barred(hash, key)
+}
+
+impl LogRunner<'_> {
+    /// Runs the run that has these bytes behind its form. Without `used` no era is open, and it is refused.
+    pub(in crate::cluster::requests) fn run_connection_run(
+        &mut self,
+        (run, bytes): (&mut RequestRun<'_>, &[u8]),
+        used: Option<&mut UsedShards>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), String> {
+        let (most_replied, requests) = bytes::read_run(bytes).ok_or(MALFORMED)?;
+        let (layout, mut is_contended) = (encoding::unstamped(run.request).0, false);
+        for request in requests.clone() {
+            with_request(request, |request| {
+                let request = request.filter(is_sound).ok_or(MALFORMED)?;
+                each_key(&request, &mut |key| is_contended |= is_in_the_way(run.store, layout, key));
+                Ok::<_, &str>(())
+            })?;
+        }
+        let Some(used) = used.filter(|_| !is_contended) else {
+            let why = if is_contended { RunRefusal::Contended } else { RunRefusal::TooMuch };
+            bytes::end_reply(reply, reply.len(), Some(why), (0, 0));
+            return Ok(());
+        };
+        let (past, now, is_quarantined) = (self.past_of(run), run.wall, self.is_quarantined);
+        let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
+        let runner = Runner { store: run.store, role, now, sender: CallSender::Known(&OF_CLUSTER), accounts };
+        let mut progress = RunProgress::new(runner, (self.ending.budget, most_replied), reply);
+        for request in requests {
+            with_request(request, |request| {
+                let (request, store, mut first) = (request.expect("seen above"), &mut *progress.runner.store, None);
+                // By itself it gets its error, or waits for the computation.
+                let mut goes_alone = is_quarantined && sets_expiry(&request);
+                each_key(&request, &mut |key| {
+                    let hash = store.locate(key);
+                    let shard = store.keyspace().shard(hash);
+                    first.get_or_insert(hash);
+                    used.add(shard);
+                    goes_alone |= store.is_preparing() && store.waits_for_prepared(hash);
+                    if store.entries().has_expiring(shard) && store.has_expired(hash, key, now) {
+                        // The next primary's clock may be behind.
+                        goes_alone |= store.remove_expired(hash, key, now).is_err();
+                    }
+                });
+                progress.refusal = goes_alone.then_some(RunRefusal::TooMuch);
+                progress.step(first.unwrap_or(KeyHash::MIN), request);
+            });
+            if progress.refusal.is_some() {
+                break;
+            }
+        }
+        progress.end();
+        self.ending.since = self.started.elapsed();
+        Ok(())
+    }
+}
