@@ -84,6 +84,9 @@ pub(crate) struct Options {
     /// Demand more of pipelines than the manual promises; this adds the workload `lists`
     #[arg(long, value_delimiter = ',')]
     pub(crate) demand: Vec<Demand>,
+    /// Switch the cluster to the sequence; by default it then has three nodes of one core, in memory
+    #[arg(long, conflicts_with = "old_program")]
+    pub(crate) sequence: bool,
     /// Give each node this setting without telling the judges, such as `log-level=debug`
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) set: Vec<String>,
@@ -111,8 +114,9 @@ impl Options {
         ];
         let flags = flags.iter().flat_map(|(name, values)| values.iter().map(move |it| format!(" --{name} {it}")));
         let twice = if self.twice { " --twice" } else { "" };
+        let sequence = if self.sequence { " --sequence" } else { "" };
         let test = if self.test.is_empty() { String::new() } else { format!(" -- {}", self.test.join(" ")) };
-        format!("scripts/lockstep --seed {seed}{}{twice}{test}", String::from_iter(flags))
+        format!("scripts/lockstep --seed {seed}{}{sequence}{twice}{test}", String::from_iter(flags))
     }
 }
 

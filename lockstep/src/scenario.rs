@@ -49,6 +49,7 @@ pub(crate) struct Scenario {
     pub(crate) nodes: usize,
     pub(crate) cores: [usize; MACHINES],
     pub(crate) events: Events,
+    pub(crate) wants_sequence: bool,
     pub(crate) workloads: Vec<Workload>,
     pub(crate) settings: BTreeMap<&'static str, &'static str>,
     pub(crate) turns: TurnHabits,
@@ -60,10 +61,11 @@ impl Scenario {
     pub(crate) fn draw(seed: u64, options: &Options) -> Scenario {
         let chance = &mut Chance::new(seed, "scenario");
         let nodes = chance.pick(&[1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6]);
-        let nodes = usize::from(options.nodes.unwrap_or(nodes));
+        let nodes = usize::from(options.nodes.unwrap_or(if options.sequence { 3 } else { nodes }));
         let cores = [(); MACHINES].map(|()| {
             let most = if chance.one_in(32) || nodes == 1 { MOST_CORES as u64 } else { 3 };
-            usize::from(options.cores.unwrap_or(chance.magnitude(1, most) as u8))
+            let cores = chance.magnitude(1, most) as u8;
+            usize::from(options.cores.unwrap_or(if options.sequence { 1 } else { cores }))
         });
         let events = chance.pick(&[Events::None, Events::Planned, Events::Planned, Events::Faults, Events::Faults]);
         let (all, certain) = (Workload::value_variants(), chance.pick(Workload::value_variants()));
@@ -95,7 +97,11 @@ impl Scenario {
         if workloads.contains(&Workload::Private) && chance.one_in(3) {
             settings.insert("maxmemory-clients", "1mb");
         }
+        if options.sequence {
+            settings.retain(|name, _| !["backend", "fsync", "maxmemory"].contains(name));
+        }
         Scenario {
+            wants_sequence: options.sequence && nodes > 1,
             nodes,
             cores,
             events: options.events.unwrap_or(events),
@@ -117,14 +123,21 @@ impl Scenario {
 
     /// What the manual promises for the pipelines of a client, which may have sent `CLIENT ORDERED on`.
     pub(crate) fn promises(&self, asks_for_order: bool) -> Vec<Demand> {
-        let by_setting = self.settings.get("ordered-pipelines").map_or(!self.is_cluster(), |value| *value == "yes");
+        let by_setting = self
+            .settings
+            .get("ordered-pipelines")
+            .map_or(!self.is_cluster() || self.wants_sequence, |value| *value == "yes");
         let has_runs = !self.is_cluster();
         let arrives_whole = self.links.split_one_in == 0;
         let has_budget = !self.sets("maxmemory-clients") && !self.sets("output-high-water");
-        [(Demand::Order, true), (Demand::Prefix, has_runs), (Demand::NoGaps, has_runs && arrives_whole && has_budget)]
-            .into_iter()
-            .filter_map(|(rule, holds)| (holds && (asks_for_order || by_setting)).then_some(rule))
-            .collect()
+        [
+            (Demand::Order, true),
+            (Demand::Prefix, has_runs || self.wants_sequence),
+            (Demand::NoGaps, has_runs && arrives_whole && has_budget),
+        ]
+        .into_iter()
+        .filter_map(|(rule, holds)| (holds && (asks_for_order || by_setting)).then_some(rule))
+        .collect()
     }
 
     pub(crate) fn is_on_disk(&self) -> bool {

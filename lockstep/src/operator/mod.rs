@@ -43,6 +43,23 @@ pub(crate) async fn start_nodes(fleet: &Fleet) {
     }
     fleet.start(&fleet.members(), chance).await;
     fleet.await_health().await;
+    if stage.scenario.wants_sequence {
+        begin_sequence(fleet).await;
+    }
+}
+
+/// Returns when each node knows the sequencer, or why there can be none.
+async fn begin_sequence(fleet: &Fleet) {
+    fleet.order(0, "CLUSTER GRIDKV SEQUENCE ON", &[]).await;
+    for node in fleet.members() {
+        let has_begun = async || {
+            let sequence = &fleet.report(node, "STATUS").await?["sequence"];
+            let is_known = !sequence["sequencer"].is_null() || !sequence["obstacle"].is_null();
+            if is_known { Ok(()) } else { Err(sequence.to_string()) }
+        };
+        fleet.until(&format!("a sequencer at node {node}"), has_begun).await;
+    }
+    fleet.await_health().await;
 }
 
 /// Returns when the last rush has begun.
