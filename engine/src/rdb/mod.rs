@@ -48,6 +48,8 @@ pub const LONG_VALUES: &str = "values that are longer than the node's max_value"
 
 /// What stands before the code of a library of functions.
 const LIBRARY: u8 = 245;
+/// What Redis writes before a key after `BLESS SET key NO-EVICT`. It has no content.
+const NO_EVICTION: u8 = 241;
 /// Most bytes of libraries of functions that are read at once. A node takes far less.
 pub const LONGEST_LIBRARY: usize = 16 << 20;
 
@@ -317,6 +319,7 @@ impl<R: Read> RdbReader<R> {
                     return keyless("notes of modules about keys");
                 }
                 [242] if !self.format.valkey => self.templates.read(input)?,
+                [NO_EVICTION] if !self.format.valkey => return keyless("marks that protect keys from eviction"),
                 [code] => {
                     let key = if code < 128 { input.short_string(MAX_VALUE_LEN)? } else { Some(Vec::new()) };
                     let (value, expires_at) = (self.read_value(code, seed)?, std::mem::take(&mut self.next_expiry));

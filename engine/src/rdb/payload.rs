@@ -9,13 +9,12 @@
 
 use std::borrow::Cow;
 
-use super::LIBRARY;
 use super::input::{StoredString, expanded};
 use super::packed::BackLength;
 use super::skip::{self, HashTemplates};
 use super::value::{CollectionDecoder, kind_of};
 use super::write::RdbOutput;
-use super::{RdbDialect, RdbError, RdbInput, STRING, WholeValue, crc64};
+use super::{LIBRARY, NO_EVICTION, RdbDialect, RdbError, RdbInput, STRING, WholeValue, crc64};
 use crate::collection::{Collection, CollectionDraft, CollectionKind, CollectionView};
 use crate::work::{STEP_BYTES, WorkMeter, without_pause};
 
@@ -93,6 +92,9 @@ impl<'a> DumpPayload<'a> {
         let (summed, _) = bytes.split_last_chunk().filter(|(summed, sum)| crc64(0, summed).to_le_bytes() == **sum)?;
         let (mut value, version) = summed.split_last_chunk()?;
         let mut code = value.split_off_first();
+        if code == Some(&NO_EVICTION) {
+            code = value.split_off_first();
+        }
         if code == Some(&243) {
             code = skip::key_notes(&mut RdbInput::checked(&mut value)).ok().and(value.split_off_first());
         }

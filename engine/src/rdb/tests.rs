@@ -169,6 +169,18 @@ fn the_newest_types_of_each_family_are_skipped() {
 }
 
 #[test]
+fn a_key_that_redis_protects_from_eviction_is_read_with_its_expiry() {
+    let marked: [&[u8]; 2] = [b"\xfc\x09\0\0\0\0\0\0\0\xf1\x00\x01a\x01v", b"\x00\x01b\x01w"];
+    let (strings, others, error) = read(&file(b"REDIS0017", &marked));
+    assert!(error.is_none(), "{error:?}");
+    assert_eq!(Vec::from_iter(strings.into_values()), [("v".into(), 9), ("w".into(), 0)]);
+    assert_eq!(Vec::from_iter(others), [("marks that protect keys from eviction", 1)]);
+    let summed = b"\xf1\x00\x01v\x11\0";
+    let payload = [&summed[..], &crc64(0, summed).to_le_bytes()].concat();
+    assert_eq!(DumpPayload::open(&payload).unwrap().value(0, 9).unwrap().string(), Some(&b"v"[..]));
+}
+
+#[test]
 fn a_reader_tells_what_is_not_in_an_item() {
     let parts: [&[u8]; 7] = [
         b"\xfa\x0erepl-stream-db\xc0\x05\xfa\x08aof-base\xc0\x01\xfe\x02",
