@@ -4,10 +4,13 @@
 //! It is a client that writes without waiting for replies, so it works with any node, alone or in a cluster, and with
 //! clients that use the node meanwhile. It waits only for `SELECT`, and between the parts of a large collection. What
 //! is left out is counted and named at the end, and so are bytes of the file that were not understood.
+//!
+//! Not here: the import from a running server (`live`).
 
 mod append_only;
 mod cluster;
 mod libraries;
+pub(crate) mod live;
 mod server_mode;
 mod users;
 
@@ -65,13 +68,13 @@ pub(crate) struct Import {
 /// Defines the command line of `import`.
 pub(crate) fn command() -> Command {
     Command::new("import")
-        .about("Sends the keys of a Redis or Valkey snapshot or append-only file, or a backup, to a running node")
+        .about("Sends the keys of a Redis or Valkey, of its snapshot or append-only file, or of a backup, to a node")
         .after_help(
-            "Keys keep their databases and expiries. Keys and function libraries replace those of the same name. \
-             Without a file:\n\n  \
+            "Keys keep their databases and expiries. Those of a file replace keys and function libraries of the same \
+             name; with --from, the node keeps its own. A snapshot needs no file:\n\n  \
              redis-cli -h OLD --rdb - | gridkv-node import -",
         )
-        .arg(Arg::new("file").value_name("FILE").required(true).help(
+        .arg(Arg::new("file").value_name("FILE").required_unless_present("from").help(
             "A file such as dump.rdb or appendonly.aof, `-` for standard input, an appendonlydir, a backup, a \
              folder with the parts of a cluster's backup, the --dir of a stopped node, or a folder with those of all \
              nodes of a cluster",
@@ -93,6 +96,7 @@ pub(crate) fn command() -> Command {
             "Leaves out the users and settings of a backup, which a node without keys and users gets",
         ))
         .args(client::options("into"))
+        .args(live::options())
 }
 
 /// Reads the command line of `import`.

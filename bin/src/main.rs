@@ -77,6 +77,7 @@ fn main() -> ExitCode {
         Ok(Order::Follow(order)) => export::follow::run(*order).map(|text| print!("{text}")),
         Ok(Order::Compare(order)) => compare::run(&order).map(|text| print!("{text}")),
         Ok(Order::Import(order)) => import::run(&order).map(|text| print!("{text}")),
+        Ok(Order::LiveImport(order)) => import::live::run(*order).map(|text| print!("{text}")),
         Ok(Order::Directory(order)) => offline::run(&order).map(|text| print!("{text}")),
         Ok(Order::Secret(request)) => secret::run(&request).map(|text| print!("{text}")),
         Ok(Order::Run(settings)) => run(*settings),

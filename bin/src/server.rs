@@ -6,6 +6,7 @@ mod resp;
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, ErrorKind, Write};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use gridkv_net::line::OneLine;
 
@@ -15,6 +16,8 @@ pub(crate) use resp::{CommandWord, DatabaseKey, ServerCommand, ServerReply};
 
 /// Bytes of requests that are sent before their replies are read. They must fit the sockets while replies wait.
 const WINDOW: usize = 32 << 10;
+/// Clocks that are so far apart are worth a warning.
+const CLOCKS_APART_S: u64 = 3;
 
 /// The code of function libraries, by their names.
 pub(crate) type ServerLibraries = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -62,6 +65,10 @@ impl ServerFacts {
         self.get("gridkv_version").is_some()
     }
 
+    pub(crate) fn is_redis_cluster(&self) -> bool {
+        !self.is_gridkv() && self.get("cluster_enabled") == Some("1")
+    }
+
     /// The databases that may have keys. A node's `INFO` covers only its own part of a cluster.
     pub(crate) fn databases(&self) -> Vec<u32> {
         if self.is_gridkv() {
@@ -85,29 +92,45 @@ impl ServerFacts {
     }
 }
 
-/// A connection to a server that has all keys.
+/// Prints a line of progress. The tool goes on if nobody reads it.
+pub(crate) fn say(line: &str) {
+    _ = writeln!(io::stdout(), "{line}");
+}
+
+/// A connection to a server.
 pub(crate) struct ServerLink {
     pub(crate) address: String,
     /// As of the last [`ServerLink::read_facts`].
     pub(crate) facts: ServerFacts,
+    /// How far its clock was then ahead of this machine's. Redis tells that from 6.2 on.
+    pub(crate) clock_ahead_ms: Option<i64>,
     role: ServerRole,
     stream: BufReader<NodeStream>,
     database: u32,
 }
 
 impl ServerLink {
+    /// Connects to a server that has all keys.
     pub(crate) fn open(access: &NodeAccess, role: ServerRole) -> Result<ServerLink, ServerFault> {
+        let link = ServerLink::open_any(access, role)?;
+        if link.facts.is_redis_cluster() {
+            let hint =
+                "name a Redis or Valkey without cluster mode; `redis-cli --cluster import` fills a cluster from one";
+            return Err(ServerFault::lasting(format!("{} is a node of a Redis Cluster", link.address), hint));
+        }
+        Ok(link)
+    }
+
+    /// The same, but it may be a node of a Redis Cluster.
+    pub(crate) fn open_any(access: &NodeAccess, role: ServerRole) -> Result<ServerLink, ServerFault> {
         let (address, stream) = (access.node.clone(), access.connect_as(role).map_err(ServerFault::Passing)?);
-        let mut link = ServerLink { address, facts: ServerFacts::default(), role, stream, database: 0 };
+        let mut link =
+            ServerLink { address, facts: ServerFacts::default(), clock_ahead_ms: None, role, stream, database: 0 };
         link.read_facts()?;
         if link.facts.is_gridkv() {
             link.ask(&[&"SCANCLUSTER"])?;
             // The node's default level may allow old values.
             link.ask(&[&"CLIENT", &"CONSISTENCY", &"quorum"])?;
-        } else if link.facts.get("cluster_enabled") == Some("1") {
-            let hint =
-                "name a Redis or Valkey without cluster mode; `redis-cli --cluster import` fills a cluster from one";
-            return Err(ServerFault::lasting(format!("{} is a node of a Redis Cluster", link.address), hint));
         } else if link.facts.get("sentinel_masters").is_some() {
             return Err(ServerFault::lasting(format!("{} is a Sentinel", link.address), "name the primary itself"));
         }
@@ -115,9 +138,51 @@ impl ServerLink {
     }
 
     pub(crate) fn read_facts(&mut self) -> Result<(), ServerFault> {
+        let asked_at = SystemTime::now();
         let reply = self.ask(&[&"INFO"])?;
         self.facts = ServerFacts(String::from_utf8_lossy(reply.text().ok_or_else(|| self.garbled())?).into_owned());
+        // The server has read its clock at some moment of the round trip. Only what that cannot explain counts.
+        let [first, last] =
+            [asked_at, SystemTime::now()].map(|at| at.duration_since(UNIX_EPOCH).map_or(0, |it| it.as_millis() as i64));
+        let told = self.facts.number("server_time_usec").map(|micros| (micros / 1000) as i64);
+        self.clock_ahead_ms = told.map(|told| told - told.max(first).min(last));
         Ok(())
+    }
+
+    /// The line to print if this server's clock is far from that of the server whose expiry times it gets.
+    pub(crate) fn clock_warning(&self, source: &ServerLink) -> Option<String> {
+        let ahead_ms = self.clock_ahead_ms?.saturating_sub(source.clock_ahead_ms?);
+        let (how, when) = if ahead_ms > 0 { ("ahead of", "earlier") } else { ("behind", "later") };
+        let (seconds, own, other) = ((ahead_ms.unsigned_abs() + 500) / 1000, &self.address, &source.address);
+        (seconds >= CLOCKS_APART_S).then(|| {
+            format!(
+                "warning: the clock of {own} is {seconds} s {how} that of {other}, so keys expire there that much \
+                 {when}; set both clocks right, and copy all keys again"
+            )
+        })
+    }
+
+    /// Whether both are known to be one server, or nodes of one GridKV cluster.
+    pub(crate) fn is_same_store(&mut self, other: &mut ServerLink) -> Result<bool, ServerFault> {
+        if self.is_same_process(other) {
+            return Ok(true);
+        }
+        let cluster = self.cluster()?;
+        Ok(cluster.is_some() && cluster == other.cluster()?)
+    }
+
+    pub(crate) fn is_same_process(&self, other: &ServerLink) -> bool {
+        self.facts.get("run_id").is_some_and(|id| other.facts.get("run_id") == Some(id))
+    }
+
+    /// The id of its GridKV cluster, if it has one and the user may know.
+    fn cluster(&mut self) -> Result<Option<String>, ServerFault> {
+        if !self.facts.is_gridkv() {
+            return Ok(None);
+        }
+        let reply = self.attempt(&[&"CLUSTER", &"GRIDKV", &"STATUS"])?;
+        let status = reply.text().and_then(|json| serde_json::from_slice::<serde_json::Value>(json).ok());
+        Ok(status.and_then(|status| Some(status["cluster"].as_str()?.to_owned())))
     }
 
     /// Sends one command, which must succeed.

@@ -33,6 +33,7 @@ use crate::export::follow::{self, FollowOrder};
 use crate::export::{self, Export};
 use crate::flag::flag;
 use crate::health::{self, HealthCheck};
+use crate::import::live::{self, LiveImport};
 use crate::import::{self, Import};
 use crate::logging::{self, Format};
 use crate::manual;
@@ -54,6 +55,8 @@ pub(crate) enum Order {
     Health(HealthCheck),
     /// Send the contents of a file to a running node.
     Import(Import),
+    /// Copy the keys of a running Redis or Valkey to a running node.
+    LiveImport(Box<LiveImport>),
     /// Write the keys of a running node to a file.
     Export(Export),
     /// Keep a Redis or Valkey equal to a running node.
@@ -126,7 +129,8 @@ pub(crate) fn from_process() -> Result<Order, Refusal> {
         return Ok(Order::Compare(Box::new(compare::comparison(below))));
     }
     if let Some(("import", below)) = matches.subcommand() {
-        return Ok(Order::Import(import::import(below)));
+        let from_server = live::order(below).map(|order| Order::LiveImport(Box::new(order)));
+        return Ok(from_server.unwrap_or_else(|| Order::Import(import::import(below))));
     }
     if let Some(order) = matches.subcommand().and_then(|(name, below)| offline::order(name, below)) {
         return Ok(Order::Directory(order));
@@ -413,11 +417,12 @@ fn complete(told: &mut ProcessConfig) -> Result<(), Refusal> {
 }
 
 /// Other variables with a purpose: here, for `gridkv-node admin`, for the tests, and for the build.
-const OTHER_VARIABLES: [&str; 6] = [
+const OTHER_VARIABLES: [&str; 7] = [
     "GRIDKV_COMMIT",
     "GRIDKV_CONFIG",
     "GRIDKV_NODE",
     "GRIDKV_PASSWORD",
+    "GRIDKV_FROM_PASSWORD",
     "GRIDKV_INTO_PASSWORD",
     "GRIDKV_WITH_PASSWORD",
 ];

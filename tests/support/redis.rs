@@ -26,17 +26,23 @@ impl RedisServer {
 
     /// A server of another version, or a Valkey.
     pub fn of_program(program: &str, flags: &[&str]) -> RedisServer {
-        RedisServer::with_file(program, "bind 127.0.0.1\n", &[&["--save", ""], flags].concat())
+        RedisServer::with_file(program, free_address(), "bind 127.0.0.1\n", &[&["--save", ""], flags].concat())
+    }
+
+    /// Kills the server, and starts one without data at its address.
+    pub fn restart_empty(self, flags: &[&str]) -> RedisServer {
+        let address = self.address;
+        drop(self);
+        RedisServer::with_file(&usual_program(), address, "bind 127.0.0.1\n", &[&["--save", ""], flags].concat())
     }
 
     /// A Sentinel that watches a server under the name `old`.
     pub fn sentinel(server: &RedisServer) -> RedisServer {
         let file = format!("bind 127.0.0.1\nsentinel monitor old 127.0.0.1 {} 1\n", server.address.port());
-        RedisServer::with_file(&usual_program(), &file, &["--sentinel"])
+        RedisServer::with_file(&usual_program(), free_address(), &file, &["--sentinel"])
     }
 
-    fn with_file(program: &str, configuration: &str, flags: &[&str]) -> RedisServer {
-        let address = free_address();
+    fn with_file(program: &str, address: SocketAddr, configuration: &str, flags: &[&str]) -> RedisServer {
         let directory = Scratch::new("redis");
         std::fs::write(directory.join("redis.conf"), configuration).expect("a file in target/tmp");
         let child = Command::new(program)

@@ -5,6 +5,7 @@ mod compare;
 mod edges;
 mod files;
 mod judge;
+mod live;
 mod stream;
 mod types;
 

@@ -2,7 +2,6 @@
 //!
 //! There is one way to recover from any fault: drop both connections, and resume from the ledger on the target.
 
-use std::io::Write;
 use std::ops::Bound;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
@@ -20,7 +19,7 @@ use super::target::ExportTarget;
 use super::writes::{TargetWrites, continued};
 use crate::client::NodeAccess;
 use crate::refusal::Refusal;
-use crate::server::{DatabaseKey, ServerFault};
+use crate::server::{DatabaseKey, ServerFault, say};
 
 /// The pause after a fault doubles from the first to the second.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
@@ -59,11 +58,6 @@ pub(super) struct FollowingExporter<'a> {
     sweep: TargetSweep,
     progress: ExportProgress,
     watchdog: Sender<bool>,
-}
-
-fn say(line: &str) {
-    // The export goes on without a reader.
-    _ = writeln!(std::io::stdout(), "{line}");
 }
 
 fn check_target(target: &mut ExportTarget) -> Result<(), ServerFault> {

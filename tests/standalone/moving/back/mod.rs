@@ -1,7 +1,7 @@
 //! The way back: `export --follow` into real servers, with faults on both sides.
 
 mod safety;
-mod writer;
+pub(super) mod writer;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,17 +21,17 @@ fn exporter(from: impl ToString, into: SocketAddr, flags: &[&str]) -> Node {
     Node::spawn(node_command(&[&addresses, flags].concat()))
 }
 
-fn until_said(exporter: &Node, words: &str) {
+pub(super) fn until_said(exporter: &Node, words: &str) {
     until(words, || exporter.output().contains(words).then_some(()));
 }
 
 #[track_caller]
-fn assert_ends(mut exporter: Node, code: i32, words: &str) {
+pub(super) fn assert_ends(mut exporter: Node, code: i32, words: &str) {
     assert_eq!(exporter.wait().code(), Some(code));
     until_said(&exporter, words);
 }
 
-fn until_reply(server: &mut Client, line: &str, reply: Reply) {
+pub(super) fn until_reply(server: &mut Client, line: &str, reply: Reply) {
     until(line, || (ask(server, line) == reply).then_some(()));
 }
 
@@ -41,7 +41,7 @@ fn assert_same(node: &Node, server: &RedisServer) {
     assert_compared([node.resp, server.address], &[], 0, &["equal"]);
 }
 
-fn load(server: &mut Client, name: &str, result: &str) {
+pub(super) fn load(server: &mut Client, name: &str, result: &str) {
     let code = format!("#!lua name={name}\nredis.register_function('{name}', function() return {result} end)");
     assert_eq!(server.call(&["FUNCTION", "LOAD", "REPLACE", &code]), Reply::bulk(name));
 }

@@ -20,7 +20,7 @@ const WRITES: &str = "SET k# ?|APPEND k# ?|INCR n#|SETRANGE k# ? x|SET k# v PX 1
     EXPIRE @# 9999|PERSIST @#|EXPIRE l# 9999;RPUSH l# ?;LPOP l#|PEXPIRE @2 1?|DEL @2|RENAME @2 other|\
     COPY @1 @2 REPLACE|MOVE @2 9|SELECT 0|SELECT 0|SELECT 9|MULTI;INCR n#;RPUSH l# ?;EXEC";
 
-pub(super) struct RandomWriter {
+pub(in crate::moving) struct RandomWriter {
     seed: u64,
     id: usize,
     writes: Vec<&'static str>,
@@ -28,14 +28,14 @@ pub(super) struct RandomWriter {
 
 impl RandomWriter {
     /// Leaves out the writes that have one of these words. `GRIDKV_TEST_SEED` chooses another history.
-    pub(super) fn without(words: &[&str]) -> RandomWriter {
+    pub(in crate::moving) fn without(words: &[&str]) -> RandomWriter {
         let seed = std::env::var("GRIDKV_TEST_SEED").map_or(1, |seed| seed.parse().expect("a seed is a number"));
         let mut writer = RandomWriter { seed, id: 10_000, writes: Vec::new() };
         writer.leave_out(words);
         writer
     }
 
-    pub(super) fn leave_out(&mut self, words: &[&str]) {
+    pub(in crate::moving) fn leave_out(&mut self, words: &[&str]) {
         self.writes = WRITES.split('|').filter(|line| !words.iter().any(|word| line.contains(word))).collect();
     }
 
@@ -44,7 +44,7 @@ impl RandomWriter {
         (self.seed >> 33) as usize % limit
     }
 
-    pub(super) fn write(&mut self, server: &mut Client, count: usize) {
+    pub(in crate::moving) fn write(&mut self, server: &mut Client, count: usize) {
         let mut lines = Vec::new();
         for _ in 0..count {
             let (nth, key, kind) = (self.below(self.writes.len()), self.below(3), self.below(6));
@@ -70,7 +70,7 @@ impl RandomWriter {
 
 /// Makes the first collection of each type so large that the feed copies it in pieces. The stream has pending entries
 /// that are trimmed or deleted, and a last ID that no entry has.
-pub(super) fn fill(server: &mut Client) {
+pub(in crate::moving) fn fill(server: &mut Client) {
     let pairs = Vec::from_iter((0..700).map(|n| format!("{n} {n:0120}"))).join(" ");
     let mut lines = Vec::from(["HSET h0", "RPUSH l0", "SADD s0", "ZADD z0"].map(|it| format!("{it} {pairs}")));
     lines.extend((1..700).map(|n| format!("XADD x0 0-{n} f{} {n:0120}", n % 9)));
@@ -110,7 +110,7 @@ fn everything(server: &mut Client) -> BTreeMap<String, Vec<Reply>> {
 }
 
 /// The keys and libraries in which two servers differ.
-pub(super) fn differences(a: &mut Client, b: &mut Client) -> Vec<String> {
+pub(in crate::moving) fn differences(a: &mut Client, b: &mut Client) -> Vec<String> {
     let (a, mut b) = (everything(a), everything(b));
     let differing = Vec::from_iter(a.into_iter().filter(|(key, value)| b.remove(key).as_ref() != Some(value)));
     differing.into_iter().chain(b).map(|(key, _)| key).collect()
