@@ -47,6 +47,8 @@ pub(crate) struct NodeAccess {
     pub(crate) tls: Option<PathBuf>,
     /// The files with a certificate that logs the user in, and with its key.
     pub(crate) certificate: Option<(PathBuf, PathBuf)>,
+    /// How long the server may be silent in [`NodeAccess::connect_as`], if not for [`ANSWER_PATIENCE`].
+    pub(crate) patience: Option<Duration>,
 }
 
 /// The names that the tools have for the option with the node's address.
@@ -145,6 +147,7 @@ impl NodeAccess {
             password_file: path("password-file"),
             tls: path("tls"),
             certificate: path("cert").zip(path("key")),
+            patience: None,
         }
     }
 
@@ -201,7 +204,7 @@ impl NodeAccess {
             let hint = role.own_flags("give HOST:PORT, and the rest with --user, --password-file and --tls");
             return Err(Refusal::new("an address must not be a URL").with_hint(hint));
         }
-        self.open(ANSWER_PATIENCE, role).map_err(|Refusal { message, hint }| Refusal {
+        self.open(self.patience.unwrap_or(ANSWER_PATIENCE), role).map_err(|Refusal { message, hint }| Refusal {
             message: if message.contains(&self.node) { message } else { format!("{}: {message}", self.node) },
             hint: hint.map(|hint| role.own_flags(&hint)),
         })

@@ -104,6 +104,8 @@ pub(crate) struct ServerLink {
     pub(crate) facts: ServerFacts,
     /// How far its clock was then ahead of this machine's. Redis tells that from 6.2 on.
     pub(crate) clock_ahead_ms: Option<i64>,
+    /// Whether the conversation has ended because a reply did not come in time.
+    pub(crate) was_silent: bool,
     role: ServerRole,
     stream: BufReader<NodeStream>,
     database: u32,
@@ -124,8 +126,15 @@ impl ServerLink {
     /// The same, but it may be a node of a Redis Cluster.
     pub(crate) fn open_any(access: &NodeAccess, role: ServerRole) -> Result<ServerLink, ServerFault> {
         let (address, stream) = (access.node.clone(), access.connect_as(role).map_err(ServerFault::Passing)?);
-        let mut link =
-            ServerLink { address, facts: ServerFacts::default(), clock_ahead_ms: None, role, stream, database: 0 };
+        let mut link = ServerLink {
+            address,
+            facts: ServerFacts::default(),
+            clock_ahead_ms: None,
+            was_silent: false,
+            role,
+            stream,
+            database: 0,
+        };
         link.read_facts()?;
         if link.facts.is_gridkv() {
             link.ask(&[&"SCANCLUSTER"])?;
@@ -280,6 +289,12 @@ impl ServerLink {
         self.knows(&[&"HPEXPIRETIME", &DatabaseKey::OF_EXPORT, &"FIELDS", &"1", &""])
     }
 
+    /// The longest argument that the server takes; `usize::MAX` if the user may not see its configuration.
+    pub(crate) fn longest_word(&mut self) -> Result<usize, ServerFault> {
+        let reply = self.attempt(&[&"CONFIG", &"GET", &"proto-max-bulk-len"])?;
+        Ok(reply.field("proto-max-bulk-len").and_then(ServerReply::parse).unwrap_or(usize::MAX))
+    }
+
     /// Tries whether the server has a command.
     pub(crate) fn knows(&mut self, words: &[&dyn CommandWord]) -> Result<bool, ServerFault> {
         Ok(!self.attempt(words)?.error().is_some_and(|error| error.starts_with("ERR unknown command")))
@@ -315,12 +330,11 @@ impl ServerLink {
         ServerReply::read(&mut self.stream).map_err(|error| self.broken(&error))
     }
 
-    fn broken(&self, error: &io::Error) -> ServerFault {
-        let why = if error.kind() == ErrorKind::WouldBlock { "it is silent".to_owned() } else { error.to_string() };
+    fn broken(&mut self, error: &io::Error) -> ServerFault {
+        self.was_silent = error.kind() == ErrorKind::WouldBlock;
+        let why = if self.was_silent { "it is silent".to_owned() } else { error.to_string() };
         let hint = match self.facts.0.is_empty() {
-            _ if error.kind() == ErrorKind::WouldBlock || self.facts.is_gridkv() => {
-                "if that goes on, read its log".to_owned()
-            }
+            _ if self.was_silent || self.facts.is_gridkv() => "if that goes on, read its log".to_owned(),
             true => self.role.own_flags("if the server demands TLS, give --tls, and perhaps --cert and --key"),
             false => "if that goes on, read its log; a value may exceed its proto-max-bulk-len".to_owned(),
         };

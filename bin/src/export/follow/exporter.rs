@@ -10,6 +10,7 @@ use gridkv::FeedState;
 
 use super::FollowOrder;
 use super::change::{FedBatch, FedChange};
+use super::commands::is_draft;
 use super::libraries::ExportedLibraries;
 use super::origin::SourceOrigin;
 use super::progress::{ExportProgress, ExportStage};
@@ -17,7 +18,7 @@ use super::source::ExportSource;
 use super::sweep::{TargetSweep, refuse_emptying};
 use super::target::ExportTarget;
 use super::writes::{TargetWrites, continued};
-use crate::client::NodeAccess;
+use crate::client::{ANSWER_PATIENCE, NodeAccess};
 use crate::refusal::Refusal;
 use crate::server::{DatabaseKey, ServerFault, say};
 
@@ -34,6 +35,9 @@ const DUE_TIME: Duration = Duration::from_millis(50);
 const STUCK: Duration = Duration::from_secs(30);
 /// A round that takes longer leaves it open whether switching is safe.
 const SILENCE: Duration = Duration::from_secs(2);
+/// After so long without a byte, the export leaves a node for the next one. The time doubles whenever that
+/// happens, because the node may only be slow, until the target has caught up.
+const FROZEN: Duration = Duration::from_secs(4);
 
 pub(super) struct FollowingExporter<'a> {
     order: &'a FollowOrder,
@@ -47,6 +51,10 @@ pub(super) struct FollowingExporter<'a> {
     has_begun: bool,
     is_releasing: bool,
     pause: Duration,
+    /// See [`FROZEN`].
+    node_patience: Duration,
+    /// Whether the target was swept ahead of the copy that is under way.
+    has_made_room: bool,
     least_ttl_ms: i64,
     /// The due key that was tried last, and when the next may be.
     last_due: Option<DatabaseKey>,
@@ -98,6 +106,8 @@ impl<'a> FollowingExporter<'a> {
             has_begun: false,
             is_releasing: false,
             pause: PAUSES.0,
+            node_patience: FROZEN,
+            has_made_room: false,
             least_ttl_ms: LEAST_TTL_MS,
             last_due: None,
             due_at: Instant::now(),
@@ -130,12 +140,19 @@ impl<'a> FollowingExporter<'a> {
 
     /// Connects to the first node that answers. It stays with one node, because a copy may begin again at another.
     fn open_source(&mut self) -> Result<ExportSource, ServerFault> {
-        let mut first_fault = None;
+        let (began, mut first_fault) = (Instant::now(), None);
         for _ in 0..self.nodes.len() {
-            match ExportSource::open(&NodeAccess { node: self.nodes[self.node].clone(), ..self.order.from.clone() }) {
+            let (node, patience) = (self.nodes[self.node].clone(), Some(self.node_patience));
+            match ExportSource::open(&NodeAccess { node, patience, ..self.order.from.clone() }) {
                 Ok(source) => return Ok(source),
                 Err(fault @ ServerFault::Lasting(_)) if self.node < self.given => return Err(fault),
                 Err(fault) => _ = first_fault.get_or_insert(self.leave_node(fault.into())),
+            }
+        }
+        if began.elapsed() >= self.node_patience && self.node_patience < ANSWER_PATIENCE {
+            self.node_patience = ANSWER_PATIENCE.min(2 * self.node_patience);
+            if !self.has_begun {
+                return self.open_source();
             }
         }
         Err(first_fault.expect("there is an address"))
@@ -173,6 +190,7 @@ impl<'a> FollowingExporter<'a> {
             self.learn_nodes(&source);
             let verb = if target.ledger.position.cursor.is_some() { "resuming" } else { "beginning" };
             say(&format!("{verb} the export from {} into {}", source.link.address, target.link.address));
+            target.link.clock_warning(&source.link).iter().for_each(|line| say(line));
             if !self.order.finishes {
                 say("to switch: stop the writers, run this command with --finish, and then move the clients");
             }
@@ -180,6 +198,13 @@ impl<'a> FollowingExporter<'a> {
         check_target(&mut target)?;
         self.sweep.on_connection(&target);
         let end = self.follow(&mut source, &mut target);
+        if source.link.was_silent {
+            self.node_patience = ANSWER_PATIENCE.min(2 * self.node_patience);
+            // The node may have frozen at any command.
+            if self.nodes[self.node] == source.link.address {
+                self.node = (self.node + 1) % self.nodes.len();
+            }
+        }
         if target.was_overtaken {
             self.least_ttl_ms = self.least_ttl_ms.saturating_mul(16);
         }
@@ -210,6 +235,9 @@ impl<'a> FollowingExporter<'a> {
             (self.pause, self.least_ttl_ms) = (PAUSES.0, LEAST_TTL_MS.max(self.least_ttl_ms / 2));
             let stage = self.stage(state, target, &libraries);
             self.show(&stage);
+            if state == FeedState::Current && target.ledger.due.all().is_empty() {
+                (self.node_patience, self.has_made_room) = (FROZEN, false);
+            }
             self.is_releasing = stage == ExportStage::Safe && self.order.finishes;
             if self.is_releasing {
                 return target.release();
@@ -260,13 +288,18 @@ impl<'a> FollowingExporter<'a> {
         if is_other {
             say("the source is another one, or has lost data: the target becomes equal to it");
         }
-        if batch.has_reset() && (cursor.is_some() || target.ledger.position.has_been_whole) {
-            if !self.order.allows_emptying {
-                refuse_emptying(source, target)?;
-            }
-            if before != FeedState::Copying || self.progress.changes == 0 {
-                say("the feed was reset: keys are copied again; if that repeats, raise the source's backlog_size");
-            }
+        let is_again = batch.has_reset() && (cursor.is_some() || target.ledger.position.has_been_whole);
+        if is_again && !self.order.allows_emptying {
+            refuse_emptying(source, target)?;
+        }
+        let has_limit = target.link.facts.number("maxmemory").is_some_and(|bytes| bytes > 0);
+        if batch.has_reset() && has_limit && !target.is_blank && !self.has_made_room {
+            self.make_room(source, target)?;
+            // The batch may be old by now, so it is asked for again.
+            return Ok(if before == FeedState::Copying { before } else { FeedState::Behind });
+        }
+        if is_again && (before != FeedState::Copying || self.progress.changes == 0) {
+            say("the feed was reset: keys are copied again; if that repeats, raise the source's backlog_size");
         }
         for change in &batch.changes {
             match change {
@@ -303,6 +336,16 @@ impl<'a> FollowingExporter<'a> {
             self.progress.on_current(asked_at);
         }
         Ok(batch.state)
+    }
+
+    /// Removes the target's keys that the source lacks before a copy, because both together may not fit.
+    fn make_room(&mut self, source: &mut ExportSource, target: &mut ExportTarget) -> Result<(), ServerFault> {
+        let mut sweep = TargetSweep::default();
+        while sweep.remove_some(source, target, &mut self.progress, |key| !is_draft(key))? {
+            self.show(&ExportStage::Sweeping);
+        }
+        self.has_made_room = true;
+        Ok(())
     }
 
     /// Checks that the source of a cursor may change the target. Returns the origin to store, and whether it is new.

@@ -52,6 +52,9 @@ pub(super) struct ExportPosition {
     pub(super) period: Option<CountingPeriod>,
     /// Whose data the target has; `None` before the first batch.
     pub(super) origin: Option<SourceOrigin>,
+    /// Until this time of the target, in milliseconds, only another `--finish` may take over. A `--finish` renews it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) finishing_until: Option<u64>,
 }
 
 impl ExportPosition {

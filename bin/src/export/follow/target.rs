@@ -23,6 +23,8 @@ use crate::server::{DatabaseKey, ServerCommand, ServerFault, ServerLink, ServerR
 const YEAR_4199: u64 = (1 << 46) - 1;
 /// Bytes of a transaction that writes a part of due keys.
 const PART_BYTES: usize = 1 << 20;
+/// For so long after its last sign of life, a `--finish` keeps an export out that restarts by itself.
+const FINISH_LEASE_MS: u64 = 10_000;
 
 pub(super) struct ExportTarget {
     pub(super) link: ServerLink,
@@ -54,11 +56,12 @@ impl ExportTarget {
         }
         let latest = if link.facts.get("valkey_version").is_some() { i64::MAX as u64 } else { YEAR_4199 };
         let latest_field_expiry = (!order.skips_field_expiry && link.has_field_expiry()?).then_some(latest);
+        let longest_word = link.longest_word()?;
         let mark = format!("gridkv-{:x}-{:x}", random_seed(), random_seed());
         let mut target = ExportTarget {
             link,
             ledger: ExportLedger::default(),
-            terms: WriteTerms { mark, latest_field_expiry },
+            terms: WriteTerms { mark, latest_field_expiry, longest_word },
             stored: None,
             is_blank: false,
             was_overtaken: false,
@@ -74,12 +77,18 @@ impl ExportTarget {
         loop {
             self.ledger.position = match self.stored.clone() {
                 Some(stored) if number.is_some_and(|own| own < stored.exporter) => return Err(self.taken_over()),
+                Some(stored) if !order.finishes && self.lease_left_ms(&stored) > 0 => {
+                    let message = format!("another export is finishing the switch to {}", self.link.address);
+                    let hint = "leave this one stopped; if that --finish has failed, start this one again in 10 s";
+                    return Err(ServerFault::lasting(message, hint));
+                }
                 Some(stored) => stored,
                 // What has come to the target since the first claim may be the data of clients that have switched.
                 None => self.first_position(order, order.replaces && !order.finishes && number.is_none())?,
             };
             self.ledger.position.exporter = number.unwrap_or(self.ledger.position.exporter + 1);
             self.ledger.position.format = Some(FORMAT);
+            self.ledger.position.finishing_until = order.finishes.then(|| self.time_ms() + FINISH_LEASE_MS);
             match self.commit_watched(Vec::new()) {
                 Err(_) if std::mem::take(&mut self.was_overtaken) => self.stored = self.watch_position()?,
                 done => break done.map(drop)?,
@@ -95,6 +104,17 @@ impl ExportTarget {
             next = (cursor != 0).then_some(cursor);
         }
         Ok(())
+    }
+
+    /// The target's time when its facts were read.
+    fn time_ms(&self) -> u64 {
+        self.link.facts.number("server_time_usec").unwrap_or(0) / 1000
+    }
+
+    /// A lease that is longer than any is from a clock that was set back, and does not count.
+    fn lease_left_ms(&self, position: &ExportPosition) -> u64 {
+        let left = position.finishing_until.and_then(|until| until.checked_sub(self.time_ms()));
+        left.filter(|left| *left <= 2 * FINISH_LEASE_MS).unwrap_or(0)
     }
 
     fn first_position(&mut self, order: &FollowOrder, may_replace: bool) -> Result<ExportPosition, ServerFault> {
@@ -160,6 +180,10 @@ impl ExportTarget {
         self.link.read_facts()?;
         if self.link.facts.get("role") == Some("slave") {
             return Err(ServerFault::Passing(Refusal::new(format!("{} has become a replica", self.link.address))));
+        }
+        let position = &self.ledger.position;
+        if position.finishing_until.is_some() && self.lease_left_ms(position) < FINISH_LEASE_MS / 2 {
+            self.ledger.position.finishing_until = Some(self.time_ms() + FINISH_LEASE_MS);
         }
         let evicted = self.link.facts.number("evicted_keys").unwrap_or(0);
         let (period, position) = (CountingPeriod::of(&self.link.facts), &mut self.ledger.position);

@@ -40,6 +40,8 @@ pub(super) struct WriteTerms {
     pub(super) mark: String,
     /// The latest expiry that a hash field can have; `None` leaves them out.
     pub(super) latest_field_expiry: Option<u64>,
+    /// The target closes the connection at a longer argument.
+    pub(super) longest_word: usize,
 }
 
 struct WrittenKey<'a> {
@@ -108,9 +110,16 @@ impl<'a> TargetWrites<'a> {
         };
         let is_long =
             |it: &FedEdits<'_>| it.edits.len() > 16 && it.edits.iter().map(bytes).sum::<usize>() > LONGEST_CHANGE;
+        // The feed would repeat such an edit for ever. A due key is read as it is now, perhaps without that element.
+        let is_unfit = |it: &FedEdits<'_>| it.edits.iter().any(|edit| bytes(edit) > self.terms.longest_word);
         match change {
             FedChange::Slots { slots, .. } => self.ledger.reset(slots),
-            FedChange::Key(key, FedValue::Edits(edits)) if is_long(edits) => self.make_due(key),
+            FedChange::Key(key, FedValue::Edits(edits)) if is_long(edits) || is_unfit(edits) => self.make_due(key),
+            FedChange::Key(key, FedValue::String { value: bytes, .. } | FedValue::Patch { bytes, .. })
+                if bytes.len() > self.terms.longest_word =>
+            {
+                self.make_due(key)
+            }
             FedChange::Key(key, value) => self.on_value(key, value),
         }
     }
@@ -273,7 +282,8 @@ mod tests {
     }
 
     fn lines(ledger: &mut ExportLedger, is_there: bool, changes: &[FedChange<'_>]) -> Vec<String> {
-        let (key, terms) = (key(), WriteTerms { mark: String::new(), latest_field_expiry: None });
+        let (key, terms) =
+            (key(), WriteTerms { mark: String::new(), latest_field_expiry: None, longest_word: usize::MAX });
         let found =
             is_there.then_some((&key, TargetValue { kind: Some(CollectionKind::List), list_len: 1, expires: true }));
         let mut writes = TargetWrites::new(ledger, &terms, found.as_slice());

@@ -43,9 +43,7 @@ impl ImportTarget {
             let hint = "--from names the old server, and --into a node of GridKV";
             return Err(ServerFault::lasting(format!("{} is no node of GridKV", access.node), hint));
         }
-        // A user may be allowed to write and not to see the configuration.
-        let limit = link.attempt(&[&"CONFIG", &"GET", &"proto-max-bulk-len"])?;
-        let max_value = limit.field("proto-max-bulk-len").and_then(ServerReply::parse).unwrap_or(usize::MAX);
+        let max_value = link.longest_word()?;
         Ok(ImportTarget { link, max_value })
     }
 

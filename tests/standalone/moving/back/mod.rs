@@ -1,5 +1,6 @@
 //! The way back: `export --follow` into real servers, with faults on both sides.
 
+mod obstacles;
 mod safety;
 pub(super) mod writer;
 
