@@ -298,7 +298,8 @@ fn run_directory(import: &Import) -> Result<String, Refusal> {
     })?;
     let (libraries, counts) = libraries_in(import, &[&data])?;
     let users = StoredUsers::read(import, &data)?;
-    let counts = send(import, entries_of(store, None, |_| true).chain(libraries).map(|item| Ok((item, 0))), 0, counts)?;
+    let items = entries_of(store, None, |_| true).chain(libraries).map(|item| Ok((item, 0)));
+    let counts = send(import, users.marking(import, items), 0, counts)?;
     let (keys, seconds) = (counts.keys(), began.elapsed().as_secs_f64());
     let mut text = format!("{keys} were imported from {} in {seconds:.1} s\nleft out: {counts}\n", import.file);
     text += &users.send(import)?;
@@ -346,7 +347,8 @@ fn send_parts(import: &Import, parts: &BackupParts, began: Instant) -> Result<St
         };
         strings.into_iter().flatten().map(|item| Ok((item, 0))).chain(failure)
     });
-    let counts = send(import, items.chain(libraries.into_iter().map(|item| Ok((item, 0)))), 0, counts)?;
+    let items = items.chain(libraries.into_iter().map(|item| Ok((item, 0))));
+    let counts = send(import, users.marking(import, items), 0, counts)?;
     let (keys, seconds, made) = (counts.keys(), began.elapsed().as_secs_f64(), parts.made());
     Ok(format!(
         "{keys} were imported from {} ({} parts, as of {made}) in {seconds:.1} s\nleft out: {counts}\n",

@@ -70,7 +70,8 @@ pub(super) fn run(import: &Import, dirs: &[PathBuf], until: Option<Millis>) -> R
         };
         entries.into_iter().flatten().map(|item| Ok((item, 0))).chain(failure)
     });
-    let counts = send(import, items.chain(libraries.into_iter().map(|item| Ok((item, 0)))), 0, counts)?;
+    let items = items.chain(libraries.into_iter().map(|item| Ok((item, 0))));
+    let counts = send(import, users.marking(import, items), 0, counts)?;
     let what = until.map_or("directories".into(), |moment| format!("parts, as of {}", offline::written(moment)));
     let (keys, seconds) = (counts.keys(), began.elapsed().as_secs_f64());
     let mut text = format!("{keys} were imported from {} ({} {what}) in {seconds:.1} s\n", import.file, dirs.len());

@@ -2,7 +2,10 @@
 //!
 //! Only a node without keys and users gets them. Any other is in use, and an old backup must not bring deleted users
 //! back there. An import that has logged in leaves the user `default` as it is, so that its login keeps working.
+//!
+//! Meanwhile a key marks the node as new, so that the repetition of an import that has broken off restores them, too.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
 use gridkv_net::feed::FeedReply;
@@ -10,6 +13,11 @@ use gridkv_net::feed::FeedReply;
 use super::Import;
 use crate::client;
 use crate::refusal::Refusal;
+
+/// The key that says that a node was new when an import began. Its value stands for that backup's users and settings.
+const MARK: &str = "gridkv:import:users";
+/// A node that has been in use for a day is no longer new.
+const MARK_SECONDS: &str = "86400";
 
 /// The commands that restore them, and whether the node is to get them.
 pub(super) struct StoredUsers {
@@ -30,14 +38,32 @@ impl StoredUsers {
         };
         let why_not = match () {
             () if import.skips_users => Some("of --no-users"),
-            () if commands.is_empty() || is_new(import) => None,
+            () if commands.is_empty() || is_new(import, &commands) => None,
             () => Some("the node has keys or users already, or does not show them"),
         };
         Ok(StoredUsers { commands, why_not })
     }
 
+    /// The same items. The node gets its mark before the first of them, unless that is an error.
+    pub(super) fn marking<T>(
+        &self,
+        import: &Import,
+        items: impl Iterator<Item = Result<T, Refusal>>,
+    ) -> impl Iterator<Item = Result<T, Refusal>> {
+        let mut is_due = self.why_not.is_none() && !self.commands.is_empty();
+        items.inspect(move |item| {
+            // A node that refuses the mark refuses the keys, too, which is reported.
+            if std::mem::take(&mut is_due) && item.is_ok() && remove_mark(import) {
+                ask(import, &["SET", MARK, &mark_of(&self.commands), "EX", MARK_SECONDS]);
+            }
+        })
+    }
+
     /// Returns the lines to print.
     pub(super) fn send(mut self, import: &Import) -> Result<String, Refusal> {
+        if self.why_not.is_none() && !self.commands.is_empty() {
+            remove_mark(import);
+        }
         let is_default = |words: &Vec<Vec<u8>>| words[0] == b"ACL" && words[2] == b"default";
         let note = match self.why_not.is_none() && self.commands.iter().any(is_default) {
             true if import.into.logs_in() => {
@@ -66,11 +92,24 @@ impl StoredUsers {
     }
 }
 
-fn is_new(import: &Import) -> bool {
-    let Ok(mut node) = import.into.connect() else { return false };
-    let Ok(FeedReply::Value(Some(info))) = client::ask(&mut node, &["INFO", "server", "keyspace"]) else {
-        return false;
-    };
+fn ask(import: &Import, words: &[&str]) -> Option<FeedReply> {
+    client::ask(&mut import.into.connect().ok()?, words).ok()
+}
+
+fn mark_of(commands: &[Vec<Vec<u8>>]) -> String {
+    let mut hasher = DefaultHasher::new();
+    commands.hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
+}
+
+/// Returns whether the user may do that.
+fn remove_mark(import: &Import) -> bool {
+    matches!(ask(import, &["DEL", MARK]), Some(FeedReply::Number(_)))
+}
+
+fn is_new(import: &Import, commands: &[Vec<Vec<u8>>]) -> bool {
+    let Some(FeedReply::Value(Some(info))) = ask(import, &["INFO", "server", "keyspace"]) else { return false };
     let info = String::from_utf8_lossy(&info);
-    info.lines().any(|line| line == "acl_users:1") && !info.contains(":keys=")
+    let is_marked = || ask(import, &["GET", MARK]) == Some(FeedReply::Value(Some(mark_of(commands).into_bytes())));
+    info.lines().any(|line| line == "acl_users:1") && (!info.contains(":keys=") || is_marked())
 }

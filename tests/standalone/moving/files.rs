@@ -6,7 +6,7 @@ use std::process::{Output, Stdio};
 use super::stream::{commands, snapshot};
 use super::{ask, import, text};
 use crate::support::resp::Reply;
-use crate::support::{Node, Scratch, node_command};
+use crate::support::{Node, Scratch, free_peer_address, node_command};
 
 #[track_caller]
 pub(crate) fn assert_ends(output: &Output, is_success: bool, words: &str) {
@@ -104,4 +104,24 @@ fn an_import_stops_at_a_refused_select() {
     let arguments = ["import", file.to_str().unwrap(), "--into", &into, "--user", "loader", "--password", "pw"];
     assert_ends(&node_command(&arguments).output().unwrap(), false, "refused SELECT 1");
     assert_eq!(ask(&mut client, "GET n"), Reply::bulk("10"));
+}
+
+#[test]
+fn an_import_that_is_repeated_after_a_failure_restores_the_users_once() {
+    let folder = Scratch::new("repeated");
+    let member = |flags: &[&str]| {
+        Node::start(&[&["--cores", "1", "--peer-listen", &free_peer_address().to_string()], flags].concat())
+    };
+    let old = member(&["--backend", "file", "--dir", folder.path()]);
+    let (source, value) = (&mut old.connect(), "v".repeat(100_000));
+    (0..200).for_each(|nth| assert_eq!(source.call(&["SET", &format!("k{nth}"), &value]), Reply::ok()));
+    assert_eq!(ask(source, "ACL SETUSER app on >sesame ~* +@all"), Reply::ok());
+    old.admin(&["backup", "night"]).success();
+    let (node, backup) = (member(&["--maxmemory", "16mb"]), folder.join("data/backups/night"));
+    assert!(text(&import(&backup, &node).stderr).contains("OOM"));
+    let target = &mut node.connect();
+    assert_eq!(ask(target, "CONFIG SET maxmemory 1gb"), Reply::ok());
+    assert!(text(&import(&backup, &node).stdout).contains("were restored"));
+    assert_eq!([ask(target, "DBSIZE"), ask(target, "ACL DELUSER app")], [200, 1].map(Reply::Integer));
+    assert!(text(&import(&backup, &node).stdout).contains("left out: 1 users"));
 }
