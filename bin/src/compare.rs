@@ -67,12 +67,15 @@ pub(crate) fn comparison(matches: &ArgMatches) -> ServerComparison {
 /// The sides differ, or one cannot be read.
 pub(crate) fn run(order: &ServerComparison) -> Result<String, Refusal> {
     let open = |access, role| ComparedServer::open(access, role, order.skips_field_expiry);
-    let sides = [open(&order.from, ServerRole::First)?, open(&order.with, ServerRole::Second("with"))?];
+    let mut sides = [open(&order.from, ServerRole::First)?, open(&order.with, ServerRole::Second("with"))?];
     let (here, there) = (&order.from.node, &order.with.node);
-    if sides[0].link.facts.get("run_id").is_some_and(|id| sides[1].link.facts.get("run_id") == Some(id)) {
+    let [one, other] = &mut sides;
+    if one.link.is_same_process(&other.link) {
         return Err(
             Refusal::new(format!("{here} and {there} are the same server")).with_hint("check --from and --with")
         );
+    } else if one.link.is_same_store(&mut other.link)? {
+        eprintln!("warning: {here} and {there} are nodes of one cluster, so each key is compared with itself");
     }
     let databases = BTreeSet::from_iter(sides.iter().flat_map(|side| side.link.facts.databases()));
     let mut walk = ComparingWalk { order, sides, keys: 0, differences: 0, shown: Instant::now() };

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use super::text;
 use crate::support::redis::RedisServer;
 use crate::support::resp::{Client, ask};
-use crate::support::{Node, node_command};
+use crate::support::{Cluster, Node, node_command};
 
 /// Sends commands, with `|` between them, which must succeed.
 #[track_caller]
@@ -72,4 +72,10 @@ fn a_server_with_fewer_commands_and_more_databases_is_compared() {
     assert_compared([server.address, node.resp], &[], 0, &["equal"]);
     run_all(&mut server.connect(), "SELECT 19|SET k v");
     assert_compared([server.address, node.resp], &[], 1, &["\"k\" in database 19 is only on"]);
+}
+
+#[test]
+fn two_nodes_of_one_cluster_are_compared_with_a_warning() {
+    let cluster = Cluster::of_three_with(&["--shards", "32"]);
+    assert_compared([0, 1].map(|at| cluster.nodes[at].resp), &[], 0, &["are nodes of one cluster", "equal"]);
 }
