@@ -3,6 +3,7 @@
 //! It sends `CLUSTER GRIDKV …` over RESP like any client, and waits for the reply. The node decides what an order
 //! means and whether it is allowed. Replies are JSON; the tool prints them as tables, or unchanged with `--json`.
 
+mod draining;
 mod sharing;
 mod shutdown;
 mod together;
@@ -30,6 +31,7 @@ const PROGRESS: Duration = Duration::from_millis(200);
 /// How long the tool waits for the next link to be replaced.
 const STANDSTILL: Duration = Duration::from_secs(30);
 
+const DRAIN: &str = "drain";
 const BACKUP: &str = "backup";
 const HOTKEYS: &str = "hotkeys";
 const TAKEOVER: &str = "takeover";
@@ -39,12 +41,13 @@ const SHUTDOWN: &str = "shutdown";
 const SHARE: &str = "share";
 const SETTINGS: &str = "settings";
 /// Orders that may cost copies or data. The node is asked for that first.
-const COSTLY: [&str; 6] = ["drain", "remove", "accept-loss", TAKEOVER, REPLICAS, SHUTDOWN];
+const COSTLY: [&str; 6] = [DRAIN, "remove", "accept-loss", TAKEOVER, REPLICAS, SHUTDOWN];
 /// Words that change nothing, and how long the tool waits for their reply. Whoever asks is often looking for a fault.
 const QUESTIONS: [&str; 4] = ["status", "members", "shards", HOTKEYS];
 const QUESTION_PATIENCE: Duration = Duration::from_secs(4);
 const DRY_RUN: &str = "dry-run";
 const LOCAL: &str = "local";
+const WAIT: &str = "wait";
 
 /// The orders: name, argument if any, and help text.
 const WORDS: [(&str, Option<&str>, &str); 19] = [
@@ -59,7 +62,7 @@ const WORDS: [(&str, Option<&str>, &str); 19] = [
         None,
         "Make the users and settings of this node those of the cluster, for good; first shows the differences",
     ),
-    ("drain", Some("ID"), "Move all shards away from a member, so that it can be stopped; warns if copies are lost"),
+    (DRAIN, Some("ID"), "Move all shards away from a member, so that it can be stopped; warns if copies are lost"),
     ("undrain", Some("ID"), "End the drain: let the member hold shards again"),
     ("remove", Some("ID"), "Remove a member that was drained and stopped, or will not come back"),
     (REPAIR, None, "Compare this node's copies with all others now, and wait until they are equal"),
@@ -106,6 +109,8 @@ pub(crate) struct Request {
     json: bool,
     is_dry_run: bool,
     is_local: bool,
+    /// Whether `drain` ends only when the member is empty.
+    waits: bool,
     /// Whether `share` may change what differs.
     agrees: bool,
     consent: ShutdownFlags,
@@ -127,6 +132,8 @@ pub(crate) fn command() -> Command {
         let local = flag(LOCAL, "Back up only this node's copies, as when some shards of the cluster are not served");
         let sub = Command::new(word).about(help).args(COSTLY.contains(&word).then_some(dry_run));
         let sub = sub.args((word == BACKUP).then_some(local));
+        let wait = flag(WAIT, "End only when the member has no shard and no vote left, so that it can be stopped");
+        let sub = sub.args((word == DRAIN).then_some(wait.conflicts_with(DRY_RUN)));
         command.subcommand(match about {
             None if word == SHARE => {
                 sub.args([flag(DRY_RUN, "Only show the differences"), flag("yes", "Do not ask, even if nodes differ")])
@@ -160,6 +167,7 @@ pub(crate) fn request(matches: &ArgMatches) -> Request {
         agrees: word == SHARE && below.get_flag("yes"),
         is_dry_run: (COSTLY.contains(&word) || word == SHARE) && below.get_flag(DRY_RUN),
         is_local: word == BACKUP && below.get_flag(LOCAL),
+        waits: word == DRAIN && below.get_flag(WAIT),
         consent: if word == SHUTDOWN { ShutdownFlags::from(below) } else { ShutdownFlags::default() },
         together: if word == together::WORD { TogetherOrder::from(below) } else { TogetherOrder::default() },
         word: word.to_owned(),
@@ -251,6 +259,17 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         as_json(&result)
     };
     let mut answer = ask(&words)?;
+    if request.waits && draining::is_under_way(&answer) {
+        // The operator may want to take the drain back while it runs.
+        eprint!("{warning}");
+        let id = request.about.as_deref().expect("clap demands it");
+        let text = draining::wait(id, || match ask(&["CLUSTER", "GRIDKV", "MEMBERS"])? {
+            FeedReply::Error(text) => Err(refused(text)),
+            FeedReply::Value(Some(text)) => from_json(&text, access),
+            _ => from_json(&[], access),
+        })?;
+        return Ok(if request.json { done(json!({ "ok": true })) } else { text });
+    }
     if request.word == REPAIR {
         let mut shown = Progress::default();
         while let FeedReply::Value(Some(text)) = &answer {
@@ -767,6 +786,7 @@ mod tests {
             json: true,
             is_dry_run: false,
             is_local: false,
+            waits: false,
             together: TogetherOrder::default(),
             consent: ShutdownFlags::default(),
             word: "drain".into(),

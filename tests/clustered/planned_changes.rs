@@ -105,7 +105,11 @@ fn a_join_and_a_drain_lose_nothing_with_one_copy_or_three() {
         assert_nothing_is_lost(cluster, |cluster| {
             cluster.grow_to(4);
             until_primaries(&cluster.nodes[3], |count| count > 0.0);
-            cluster.nodes[0].admin(&["drain", &cluster.nodes[1].resp.to_string()]).success();
+            // The second order finds the member draining already.
+            for _ in 0..2 {
+                let said = cluster.nodes[0].admin(&["drain", &cluster.nodes[1].resp.to_string(), "--wait"]).success();
+                assert!(said.contains("is empty"), "{said}");
+            }
             until("the node is empty", || (cluster.nodes[1].status()["here"]["copies"] == 0).then_some(()));
         });
     }
