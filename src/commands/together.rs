@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!   {"moving": {"done": 0.25, "keys": 1200, "obstacle": null},          null when all keys are in their places
+//!    "waits_for_feed": true,                                             only while readers hold the learning up
 //!    "learning": true, "rules": [                                        only for LIST
 //!      {"rule": "bull:mail:", "origin": "learned", "database": 0, "keys": 4100, "bytes": 930000,
 //!       "group": "bull:mail:",                                           null for the group of the database
@@ -49,7 +50,15 @@ pub(super) async fn answer(
             let shows_keys = caller.user.as_ref().is_none_or(|user| user.rights.may_read_all(spec, args));
             let rules = rows(core, &layout, &sizes(core, &layout).await?, shows_keys);
             let is_learning = core.state.borrow().settings.config.together_learning && layout::may_change(core).is_ok();
-            json!({ "moving": progress(&layout), "learning": is_learning, "rules": rules })
+            let mut list = json!({ "moving": progress(&layout), "learning": is_learning, "rules": rules });
+            // The learner asks in the same way.
+            if is_learning
+                && !layout.is_changing()
+                && layout::survey(core, &[], true).await.is_ok_and(|all| all.iter().any(|it| it.has_feed_readers))
+            {
+                list["waits_for_feed"] = true.into();
+            }
+            list
         }
         [order, ref rules @ ..] if !rules.is_empty() && (word(order, "add") || word(order, "remove")) => {
             let rules = Vec::from_iter(rules.iter().map(|rule| String::from_utf8_lossy(rule).into_owned()));

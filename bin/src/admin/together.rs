@@ -114,7 +114,12 @@ fn list(value: &Value) -> String {
         rows.push(cells.into_iter().chain([size(&rule["bytes"]), size(&rule["group_bytes"]), why]).collect());
     }
     let rules = if rows.len() > 1 { table(&rows) } else { "there are no rules\n".to_owned() };
-    format!("{rules}learning is {} at this node\n", if value["learning"] == true { "on" } else { "off" })
+    let learning = if value["learning"] == true { "on" } else { "off" };
+    let pause = match value["waits_for_feed"] == true {
+        true => ", but changes no rule until an hour after the last read of the change feed, as by an export",
+        false => "",
+    };
+    format!("{rules}learning is {learning} at this node{pause}\n")
 }
 
 #[cfg(test)]

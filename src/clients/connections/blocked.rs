@@ -52,15 +52,22 @@ impl Connections {
         sessions.filter(|session| session.is_paused()).map(|session| session.client().id)
     }
 
+    /// The time for which a client has chosen to wait is no latency, so its open requests count from now.
+    pub(crate) fn end_wait(&mut self, id: ConnId) {
+        let Some(conn) = live(&mut self.table.conns, id) else { return };
+        conn.read_at = Instant::now();
+        conn.asked.iter_mut().for_each(|(since, _)| *since = conn.read_at);
+    }
+
     /// Answers a blocking command. Without a reply the connection ends, and its later commands do not run.
     pub(crate) fn unblock(&mut self, id: ConnId, slot: u32, reply: Option<Vec<u8>>, now: Millis) {
         let Some(conn) = live(&mut self.table.conns, id) else { return };
         if let (ConnectionKind::Resp(session), None) = (&mut conn.kind, &reply) {
             session.close();
         }
-        // The wait is neither latency nor idleness.
-        (conn.read_at, conn.client.last_active) = (Instant::now(), now);
-        conn.asked.iter_mut().for_each(|(since, _)| *since = conn.read_at);
+        // The wait is no idleness.
+        conn.client.last_active = now;
+        self.end_wait(id);
         match reply.unwrap_or_default() {
             bytes if bytes.len() < LONG => self.made(id, slot, bytes),
             bytes => self.answer_in_part(id.to_bits(), slot, &[], LongReply::whole(bytes)),

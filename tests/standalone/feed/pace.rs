@@ -48,6 +48,17 @@ fn a_reader_that_waits_is_a_blocked_client() {
     assert_eq!(["blocked_clients:0", "feed_readers:0", "feed_changes:1"].map(shows), [true; 3]);
 }
 
+#[test]
+fn the_wait_of_a_reader_is_no_latency_and_the_list_of_rules_names_the_feed() {
+    let node = Node::start(&["--cores", "1"]);
+    let names_feed = || node.admin(&["together", "list"]).success().contains("change feed");
+    assert!(!names_feed());
+    let (before, began) = (node.metric("gridkv_request_duration_seconds_sum"), std::time::Instant::now());
+    assert!(!ask(&mut node.connect(), "CHANGES $ BLOCK 500").is_error() && began.elapsed().as_millis() >= 500);
+    assert!(names_feed());
+    assert!(node.metric("gridkv_request_duration_seconds_sum") - before < 0.5);
+}
+
 /// The smallest batch asks four shards at a time, and a third of the 256 have their only copy on a frozen node.
 #[test]
 fn the_timeouts_of_shards_that_do_not_answer_do_not_add_up() {
