@@ -211,13 +211,16 @@ fn a_source_without_events_is_refused_before_the_copy_also_if_it_hides_its_setti
 fn large_keys_arrive_unfit_ones_are_named_and_a_full_node_is_waited_for() {
     let flags = ["--databases", "20", "--rename-command", "PEXPIRETIME", ""];
     let server = RedisServer::start(&[&EVENTS[..], &flags].concat());
-    let node = Node::start(&["--cores", "2", "--max-value", "1mb", "--maxmemory", "16mb"]);
+    // The large key is longer than the backlog of its shard.
+    let limits = ["--max-value", "1mb", "--maxmemory", "16mb", "--backlog-size", "1mb"];
+    let cluster = Cluster::restartable(2, &[&limits[..], &["--shards", "32"]].concat());
+    let node = &cluster.nodes[0];
     let (source, target, item) = (&mut server.connect(), &mut node.connect(), "v".repeat(1_000_000));
     run_all(source, "SET grows v|SET timed v EX 9999|SELECT 19|SET high v|SELECT 0");
-    let running = follower(server.address, &node, &[]);
+    let running = follower(server.address, node, &[]);
     run_all(source, &format!("MULTI|{}EXPIRE large 9999|EXEC", format!("RPUSH large {item}|").repeat(20)));
     until_said(&running, "OOM");
-    run_all(target, "CONFIG SET maxmemory 1gb");
+    (0..2).for_each(|at| cluster.run(at, "CONFIG SET maxmemory 1gb"));
     until_reply(target, "LLEN large", Reply::Integer(20));
     assert!(ask(target, "TTL large").integer() > 9000);
     run_all(source, "PERSIST large|SETRANGE grows 2000000 v");

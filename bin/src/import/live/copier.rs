@@ -144,33 +144,73 @@ impl KeyCopier {
                 bytes <= TRANSACTION_BYTES
             });
             let (keys, later) = rest.split_at(fitting.count().max(1));
-            self.replace(keys, target)?;
+            match keys {
+                [key @ WantedKey { value: Some((value @ WholeValue::Collection(_), _)), .. }]
+                    if key.bytes() > TRANSACTION_BYTES && self.may_write(key, now) =>
+                {
+                    self.replace_by_draft(key, value, target)?
+                }
+                _ => self.replace(keys, None, target)?,
+            }
             rest = later;
         }
         Ok(())
     }
 
-    /// Halves a transaction that fails, so that one busy or unfit key does not hold up the others.
-    fn replace(&mut self, keys: &[&WantedKey], target: &mut ImportTarget) -> Result<(), ServerFault> {
+    /// Whether a key must be watched, because its verdict may be to write it.
+    fn may_write(&self, key: &WantedKey, now: Millis) -> bool {
+        !self.ownership.is_kept(key.id) && !self.ownership.seems_current(key.id, &key.content, now)
+    }
+
+    /// Writes a large collection to a draft, and then puts that in its place.
+    fn replace_by_draft(
+        &mut self,
+        key: &WantedKey,
+        value: &WholeValue,
+        target: &mut ImportTarget,
+    ) -> Result<(), ServerFault> {
+        // The draft comes before the watch: in a cluster, so many writes would end the watch of an absent key.
+        let (draft, outcome) = target.draft(&key.key, value)?;
+        let end = match outcome {
+            WriteOutcome::Refused(error) => {
+                self.on_refusal(key, &error);
+                Ok(())
+            }
+            _ => self.replace(&[key], Some(&draft), target),
+        };
+        end.and(target.discard(&draft))
+    }
+
+    /// Halves a transaction that fails, so that one busy or unfit key does not hold up the others. A `draft` has the
+    /// value of the only key.
+    fn replace(
+        &mut self,
+        keys: &[&WantedKey],
+        draft: Option<&DatabaseKey>,
+        target: &mut ImportTarget,
+    ) -> Result<(), ServerFault> {
         for _ in 0..TRIES {
-            match (self.try_to_replace(keys, target)?, keys) {
+            match (self.try_to_replace(keys, draft, target)?, keys) {
                 (WriteOutcome::Applied, _) => return Ok(()),
                 (WriteOutcome::Overtaken, [_]) => {}
                 (WriteOutcome::Refused(error), [key]) => {
                     self.on_refusal(key, &error);
                     return Ok(());
                 }
-                _ => return keys.chunks(keys.len().div_ceil(2)).try_for_each(|half| self.replace(half, target)),
+                _ => return keys.chunks(keys.len().div_ceil(2)).try_for_each(|half| self.replace(half, None, target)),
             }
         }
         Err(ServerFault::Passing(Refusal::new(format!("{} keeps changing on {}", keys[0].key, target.link.address))))
     }
 
-    fn try_to_replace(&mut self, keys: &[&WantedKey], target: &mut ImportTarget) -> Result<WriteOutcome, ServerFault> {
-        let (ownership, now) = (&self.ownership, target.now());
-        let may_write =
-            |key: &WantedKey| !ownership.is_kept(key.id) && !ownership.seems_current(key.id, &key.content, now);
-        let is_watched = Vec::from_iter(keys.iter().map(|key| may_write(key)));
+    fn try_to_replace(
+        &mut self,
+        keys: &[&WantedKey],
+        draft: Option<&DatabaseKey>,
+        target: &mut ImportTarget,
+    ) -> Result<WriteOutcome, ServerFault> {
+        let now = target.now();
+        let is_watched = Vec::from_iter(keys.iter().map(|key| self.may_write(key, now)));
         let watched = Vec::from_iter(keys.iter().zip(&is_watched).filter(|it| *it.1).map(|it| &it.0.key));
         if let refused @ WriteOutcome::Refused(_) = target.watch(&watched)? {
             return Ok(refused);
@@ -189,50 +229,29 @@ impl KeyCopier {
                 _ => {}
             }
         }
-        match outdated[..] {
-            [] if watched.is_empty() => Ok(WriteOutcome::Applied),
-            [] => target.link.ask(&[&"UNWATCH"]).map(|_| WriteOutcome::Applied),
-            [key @ WantedKey { value: Some((value @ WholeValue::Collection(_), expires_at)), .. }]
-                if key.bytes() > TRANSACTION_BYTES =>
-            {
-                self.write_through_draft(key, (value, *expires_at), target)
+        if outdated.is_empty() {
+            if !watched.is_empty() {
+                target.link.ask(&[&"UNWATCH"])?;
             }
-            _ => {
-                let mut commands = Vec::new();
-                for &key in &outdated {
-                    match &key.value {
-                        Some((value, at)) => {
-                            commands.extend(target.writes(&key.key, (value, *at), false).map(|it| (key, it)))
-                        }
-                        None => commands.push((key, ServerCommand::on(&key.key, "UNLINK", &[]))),
-                    }
-                }
-                self.commit(&outdated, commands, target)
-            }
+            return Ok(WriteOutcome::Applied);
         }
-    }
-
-    fn write_through_draft(
-        &mut self,
-        key: &WantedKey,
-        (value, expires_at): (&WholeValue, Millis),
-        target: &mut ImportTarget,
-    ) -> Result<WriteOutcome, ServerFault> {
-        let (draft, mut outcome) = target.draft(&key.key, value)?;
-        if outcome == WriteOutcome::Applied {
-            // The expiry is set on the draft, so that a lost draft leaves the key as it is.
-            let commands = [
-                match expires_at {
-                    0 => ServerCommand::on(&draft, "PERSIST", &[]),
-                    at => ServerCommand::on(&draft, "PEXPIREAT", &[&at]),
-                },
-                ServerCommand::on(&draft, "RENAME", &[&key.key.name]),
-            ];
-            outcome = self.commit(&[key], commands.map(|command| (key, command)).into(), target)?;
-        } else {
-            target.link.ask(&[&"UNWATCH"])?;
+        let mut commands = Vec::new();
+        for &key in &outdated {
+            let own = match (&key.value, draft) {
+                (None, _) => vec![ServerCommand::on(&key.key, "UNLINK", &[])],
+                (Some((value, expires_at)), None) => target.writes(&key.key, (value, *expires_at), false).collect(),
+                // The expiry is set on the draft, so that a lost draft leaves the key as it is.
+                (Some((_, expires_at)), Some(draft)) => vec![
+                    match expires_at {
+                        0 => ServerCommand::on(draft, "PERSIST", &[]),
+                        at => ServerCommand::on(draft, "PEXPIREAT", &[at]),
+                    },
+                    ServerCommand::on(draft, "RENAME", &[&key.key.name]),
+                ],
+            };
+            commands.extend(own.into_iter().map(|command| (key, command)));
         }
-        target.discard(&draft).map(|()| outcome)
+        self.commit(&outdated, commands, target)
     }
 
     /// Each command comes with its key.
