@@ -7,7 +7,7 @@
 //! ```
 //!
 //! An event only names a key, which is then copied whole. So the order of events does not matter, and a walk through
-//! all keys mends any that were lost. This file has the command line, and `importer` the loop. Decision 65 has the
+//! all keys mends any that were lost. This file has the command line, and `importer` the loop. Decision 66 has the
 //! design.
 
 mod copier;
