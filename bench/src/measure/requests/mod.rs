@@ -62,6 +62,9 @@ pub(crate) struct RequestsArgs {
     /// Length of each measurement of CPU time
     #[arg(long, default_value = "300ms", value_parser = units::duration, value_name = "TIME")]
     seconds: Duration,
+    /// Switch the cluster to the sequence, which is not part of the manual
+    #[arg(long, hide = true)]
+    sequence: bool,
     #[command(flatten)]
     each: NodeArgs,
     /// Print the result as JSON
@@ -109,6 +112,11 @@ impl RequestsArgs {
     fn found(&self, nodes: &mut NodeProcesses) -> Result<Vec<LoadClient>, RunFailure> {
         let started = nodes.found(self.nodes.into(), WHOLE).and_then(|()| nodes.wait_until_settled(WHOLE));
         started.inspect_err(|_| nodes.keep_logs())?;
+        for at in (0..nodes.count()).filter(|_| self.sequence) {
+            nodes.call(at, &[b"CLUSTER", b"GRIDKV", b"SEQUENCE", b"ON"]);
+            nodes
+                .wait(WHOLE, at, "knows no sequencer", || nodes.ask(at, "STATUS")?["sequence"]["sequencer"].as_u64())?;
+        }
         self.connect(&nodes.clients(), false)
     }
 
