@@ -45,7 +45,9 @@ impl OnPrimary<'_> {
     async fn ask_shards(&self, keys: &KeySet, round: &WorkRound) -> Result<RoundResults, WorkRetry> {
         let (core, placed, began) = (self.0, &round[0], Instant::now());
         let (keyspace, spans) = (core.topology.owners.keyspace(), core.topology.owners.spans());
-        let is_sequenced = spans && !keys.is_open && has_sequencer(core, placed.level);
+        // A read that goes the other way can be repeated.
+        let is_sequenced =
+            spans && !keys.is_open && !round.iter().all(|it| it.is_read) && has_sequencer(core, placed.level);
         if let Some(first) = keys.first.filter(|_| is_sequenced) {
             if let Some(results) = copies::read(core, round).await {
                 return Ok(results);

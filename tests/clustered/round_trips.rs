@@ -58,6 +58,7 @@ fn with_a_sequencer_an_ordered_pipeline_takes_one_round_trip_through_any_node() 
         "SET k# 1\nGET a#\nDEL a# b#",
         "INCR k#\nEXPIRE k# 600\nTTL k#",
         "MULTI\nDECR a#\nINCR b#\nEXEC",
+        "RPUSH queue# job\nBLPOP queue# 0",
         "SET from# 1\nRENAME from# to#",
         "EVAL redis.call('INCR',ARGV[1])return(redis.call('INCR',KEYS[1])) 1 k# undeclared#",
     ];

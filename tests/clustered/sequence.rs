@@ -71,11 +71,17 @@ fn no_other_client_comes_between_the_commands_of_a_packet() {
             (Vec::from_iter(cluster.nodes.iter().map(|node| scope.spawn(move || push(node)))), RaiseOnDrop(is_done));
         let mut clients = Vec::from_iter(cluster.nodes.iter().map(Node::connect));
         for round in 0..300 {
-            let replies = send(&mut clients[round % 3], "GET again\nLRANGE queue 0 -1\nDEL queue\nGET count");
+            let replies = send(
+                &mut clients[round % 3],
+                "CLIENT CONSISTENCY default\nGET again\nLRANGE queue 0 -1\nDEL queue\nGET count",
+            )
+            .split_off(1);
             taken += replies[1].elements().len();
             assert_eq!([number(&replies[0]), number(&replies[3])], [taken as u64; 2]);
             let replies = send(&mut clients[round % 3], "GET again\nGET count");
             assert_eq!(replies[0], replies[1]);
+            // The next packet begins at a level that has no order.
+            ask(&mut clients[round % 3], "CLIENT CONSISTENCY one");
         }
         drop(raise);
         pushers.into_iter().map(|pusher| pusher.join().unwrap()).sum()
@@ -100,6 +106,30 @@ fn replies_that_no_run_can_take_still_come_whole_and_in_order() {
         reply => reply.bytes().len(),
     }));
     assert_eq!(lengths, [&[1, 20 << 20, 2][..], &[1 << 20; 40], &[19 << 20, 3, 1]].concat());
+}
+
+#[test]
+fn a_reply_that_a_count_makes_long_is_not_built_in_a_run() {
+    let cluster = Cluster::of_three_with(&["--maxmemory-clients=32mb"]);
+    let node = &cluster.nodes[switch_on(&cluster)];
+    let client = &mut node.connect();
+    client.call(&["SADD", "s", &"m".repeat(1000)]);
+    let (before, replies) = (node.peak_memory(), send(client, "INCR n\nSRANDMEMBER s -200000\nINCR n"));
+    assert_eq!([&replies[0], &replies[2]], [&Reply::Integer(1), &Reply::Integer(2)]);
+    assert!(node.peak_memory() < before + (100 << 20), "{} bytes more", node.peak_memory() - before);
+}
+
+#[test]
+fn a_pop_that_finds_nothing_in_its_run_waits_and_holds_up_the_rest() {
+    let cluster = Cluster::of_three();
+    switch_on(&cluster);
+    let client = &mut cluster.nodes[0].connect();
+    client.send_raw(b"INCR n\r\nBLPOP queue 0\r\nINCR n\r\n");
+    assert_eq!(client.receive(), Reply::Integer(1));
+    until("the client waits", || text(&cluster.ask(0, "INFO clients")).contains("blocked_clients:1").then_some(()));
+    assert_eq!(number(&cluster.ask(1, "GET n")), 1);
+    cluster.ask(2, "RPUSH queue job");
+    assert_eq!([client.receive().elements()[1].clone(), client.receive()], [Reply::bulk("job"), Reply::Integer(2)]);
 }
 
 #[test]

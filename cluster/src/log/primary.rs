@@ -637,6 +637,11 @@ fn write_in_batch(
     let run = RequestRun { store: cx.store, shard, kind, request: request.bytes, wall, token, history: copy };
     batch.used.add(shard);
     runner.run_sequenced(run, &mut batch.used, &mut reply);
+    if reply.len() > USUAL_REPLY {
+        let [memory, disk] = cx.full_nodes();
+        runner.name_full_node(request.bytes, memory, disk, &mut reply);
+    }
+    let batch = &mut cx.core.batch;
     let changed = |shard: &ShardId| cx.store.recorder().untaken_changes(*shard).len();
     if cx.core.planted.has(Bug::ReadShardGetsNoPart) {
         let read = Vec::from_iter(batch.used.all().iter().copied().filter(|shard| changed(shard) == 0));

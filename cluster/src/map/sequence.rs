@@ -12,7 +12,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{LOG_4_VERSION, Map, MapRefusal, NodeStorage, invalid};
+use super::{LOG_4_VERSION, Map, MapRefusal, NodeStorage, invalid, majority};
 use crate::ids::NodeNo;
 
 /// How far an era is.
@@ -75,6 +75,9 @@ impl Map {
             }
             () if self.present().any(|member| member.about.cores != 1) => "a node has several cores",
             () if self.present().count() > usize::from(self.quorums.n) => "the cluster has more nodes than copies",
+            () if usize::from(self.quorums.w) != majority(self.quorums.n.into()) => {
+                "the write quorum differs from a majority"
+            }
             () if self.present().count() < 2 => "the cluster has one node",
             () => return None,
         })

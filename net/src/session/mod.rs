@@ -682,15 +682,15 @@ impl Session {
         let is_open = (back.access() == ClientAccess::Full && back.paused().is_none() || self.client.is_primary)
             & !(back.is_monitored() | back.logs_all());
         // In an ordered pipeline: the commands that may begin without a further look.
-        let (mut free, mut chosen) = (self.choose_order(0, back), self.client.is_ordered);
+        let (mut free, mut chosen) = (self.choose_order(0, back), (self.client.is_ordered, self.client.level));
         let mut is_fast = is_open & (self.order != SessionOrder::OneByOne);
         loop {
             if self.closing {
                 break;
             }
             if ahead.is_empty() {
-                if self.client.is_ordered != chosen {
-                    (free, chosen) = (self.choose_order(at, back), self.client.is_ordered);
+                if (self.client.is_ordered, self.client.level) != chosen {
+                    (free, chosen) = (self.choose_order(at, back), (self.client.is_ordered, self.client.level));
                     is_fast = is_open & (self.order != SessionOrder::OneByOne);
                 }
                 let has_more = at < input.len() || !self.running.is_empty();

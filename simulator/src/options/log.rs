@@ -206,9 +206,7 @@ impl Options {
         // The operator's choices of primaries leave little time for eras.
         (log.cores, log.meddle_ms) = (vec![1], if log.meddle_ms > 0 { log.meddle_ms.max(500) } else { 0 });
         let n = self.quorums.n.max(2);
-        if n != self.quorums.n {
-            self.quorums = Quorums { n, w: n, r: n };
-        }
+        self.quorums = Quorums { n, w: n / 2 + 1, r: n / 2 + 1 };
         self.nodes = self.nodes.min(n.into());
         self.max_nodes = self.nodes + usize::from(r.chance(100));
         if !self.faults.is_empty() {

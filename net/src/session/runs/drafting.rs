@@ -237,6 +237,15 @@ impl Session {
                 self.join_run().add_whole(call, back);
                 CommandOutcome::Done
             }
+            // A pop behind a write has its first attempt in the run. If it has to wait, it is refused, and comes first.
+            (RequestPlan::Wait, _)
+                if writes(spec)
+                    && spec.group != "stream"
+                    && self.sequenced.as_ref().is_some_and(|run| run.terms.is_remote && run.terms.firm > 0) =>
+            {
+                self.join_run().add_whole(call, back);
+                CommandOutcome::Done
+            }
             (RequestPlan::Session, _) if stays_in_run(spec) => self.own(spec, args, back, out),
             _ => CommandOutcome::Later,
         }

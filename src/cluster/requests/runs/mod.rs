@@ -46,6 +46,10 @@ const LEAST_REPLIED: usize = 16 << 10;
 /// Buffers that are kept for later runs, and the capacity of each.
 const KEPT: (usize, usize) = (64, 16 << 10);
 
+/// Only the reply would tell whether the run has ended early.
+const REPLY_LOST: &str = "UNKNOWN the replies to a pipeline were lost with the sequencer or a link to it; this command \
+    may have been done or not: read to find out";
+
 /// A run that has begun on this core.
 struct PendingRun {
     frames: Batch,
@@ -248,6 +252,7 @@ impl PendingRuns {
             }
             Ok(None) => (&[][..], Err(error(UNREADABLE))),
             Err(RequestError::ReplyLost) if !writes => (&[][..], Ok(RunRefusal::Contended)),
+            Err(RequestError::ReplyLost) => (&[][..], Err(error(REPLY_LOST))),
             Err(RequestError::Unknown) if !writes => (&[][..], Ok(RunRefusal::TooMuch)),
             Err(why) => {
                 *text = error_text(why, ending.keyspace.shard(home), ending.accounts.settings);

@@ -1,12 +1,13 @@
 //! Runs the requests of a run on one store, as far as they fit.
 //!
 //! A run cannot be interrupted, and shares its batch with others. So it ends before a request whose work, changes or
-//! reply would be too much. If only running it can tell, the request is tried, and undone.
+//! reply would be too much. If only running it can tell, the request is tried, and undone. It also ends
+//! before a pop that has to wait.
 
 use std::sync::Arc;
 
 use gridkv_engine::Millis;
-use gridkv_engine::command::{Flags, Route, Spec};
+use gridkv_engine::command::{Flags, Route, Spec, blocking};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::Store;
 use gridkv_net::budget::ClientBudget;
@@ -27,6 +28,8 @@ use crate::data::terms::ReplyTerms;
 pub(super) const MOST_REPLIED: usize = 16 << 20;
 /// It takes no further request when its changes have so many bytes.
 const MOST_CHANGED: usize = 16 << 20;
+/// The same for the steps of its commands about collections, as in [`ReplyTerms`]: a tenth of a second.
+const MOST_STEPS: usize = 1 << 12;
 /// A `GET` needs no look at its value if no string is longer.
 const SHORT_VALUE: usize = 512;
 /// A reply has at most so many bytes for each stored byte of the elements that it shows.
@@ -57,9 +60,12 @@ impl RequestForecast {
         if works || spec.shows_elements() {
             let bytes: usize = spec.keys(args).map(|at| store.value_bytes(store.locate(args[at]), args[at], now)).sum();
             // One like `HMGET` may ask for the same element again and again.
-            let times = if spec.flags.contains(Flags::FAST) && !writes(spec) { args.len().max(3) - 2 } else { 1 };
+            let times = if spec.flags.contains(Flags::FAST) { args.len().max(3) - 2 } else { 1 };
+            // One like `SRANDMEMBER` repeats elements as often as its count says.
+            let times = if args.len() > 2 && spec.name.contains("rand") { MOST_REPLIED } else { times };
             self.work += if works { bytes + spec.filled_bytes(args) } else { 0 };
-            self.collections += if spec.shows_elements() { bytes.saturating_mul(times) } else { 0 };
+            let shown = if spec.shows_elements() { bytes.saturating_mul(times) } else { 0 };
+            self.collections = self.collections.saturating_add(shown);
         }
     }
 }
@@ -89,6 +95,7 @@ pub(super) struct RunProgress<'a> {
     limit: usize,
     work: usize,
     changed: usize,
+    steps: usize,
     /// The store's hits and misses before the run, and the run's own.
     earlier_reads: (u64, u64),
     reads: (u64, u64),
@@ -102,8 +109,9 @@ impl<'a> RunProgress<'a> {
         reply: &'a mut Vec<u8>,
     ) -> RunProgress<'a> {
         let (start, earlier_reads) = (reply.len(), runner.store.take_reads());
-        let (limit, (work, changed, reads, refusal)) = (start + most_replied.min(2 * MOST_REPLIED), Default::default());
-        RunProgress { runner, budget, reply, start, limit, work, changed, earlier_reads, reads, refusal }
+        let (limit, (work, changed, steps, reads, refusal)) =
+            (start + most_replied.min(2 * MOST_REPLIED), Default::default());
+        RunProgress { runner, budget, reply, start, limit, work, changed, steps, earlier_reads, reads, refusal }
     }
 
     /// Runs the next request, whose first key has this hash, unless it or an earlier one is refused.
@@ -119,13 +127,19 @@ impl<'a> RunProgress<'a> {
         let (store, now, before) = (&mut *self.runner.store, self.runner.now, self.reply.len());
         let (forecast, left) = (foresee(store, now, hash, &request), self.limit.saturating_sub(before));
         self.work += forecast.work;
-        if left <= forecast.strings || self.work > MOST_RUN_WORK || self.changed > MOST_CHANGED {
+        if left <= forecast.strings
+            || self.work > MOST_RUN_WORK
+            || self.changed > MOST_CHANGED
+            || self.steps > MOST_STEPS
+        {
             return false;
         }
         let is_doubtful = forecast.most_replied() > left;
         let (protocol, is_read, is_tried) = match request {
             Request::Command(spec, _, protocol) => (protocol, !writes(spec), is_doubtful && writes(spec)),
             Request::Exec(packed, protocol) => {
+                // Its commands count their steps among themselves.
+                self.work = self.work.saturating_add(forecast.collections.min(MOST_RUN_WORK / 16));
                 let may_change_much = packed.len() > SHORT_TRANSACTION || store.entries().has_large_values();
                 (Some(protocol), false, is_doubtful || may_change_much)
             }
@@ -145,13 +159,16 @@ impl<'a> RunProgress<'a> {
         self.runner.run_for_sender(hash, request, &mut terms, &mut answer);
         let (AppendedReply { status, aux, .. }, store) = (answer, &mut *self.runner.store);
         let (hits, misses) = store.take_reads();
+        self.steps += terms.steps;
 
         let attempted = if is_tried { store.recorder().attempted_bytes() } else { 0 };
         let fits = terms.rest.is_none() && self.reply.len() <= self.limit && attempted <= MOST_CHANGED;
         if is_tried && let Err(error) = store.end_attempt(fits) {
             tracing::error!(%error, "the changes of a command could not all be undone");
         }
-        if !fits && (is_read || is_tried) {
+        let must_wait = matches!(request, Request::Command(spec, args, _) if spec.awaits_keys() && blocking::may_wait(spec, args))
+            && matches!(&self.reply[start..], b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
+        if must_wait || !fits && (is_read || is_tried) {
             self.reply.truncate(before);
             return false;
         }
