@@ -53,7 +53,7 @@ struct LongChanges {
 
 /// A [part](crate::era) of a batch that is not committed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct OpenPart {
+pub(super) struct UncommittedPart {
     pub(super) index: u64,
     pub(super) tag: PartTag,
 }
@@ -77,7 +77,7 @@ pub(super) struct RecordLog {
     /// Sorted by index.
     long: Vec<LongChanges>,
     /// The parts in the tail, oldest first.
-    open_parts: VecDeque<OpenPart>,
+    open_parts: VecDeque<UncommittedPart>,
     pub(super) origins: OriginTable,
     // The usual request needs none of the following.
     /// The last record in `older`, unless that is empty.
@@ -189,7 +189,7 @@ impl RecordLog {
     }
 
     #[inline(always)]
-    pub(super) fn open_parts(&self) -> &VecDeque<OpenPart> {
+    pub(super) fn open_parts(&self) -> &VecDeque<UncommittedPart> {
         &self.open_parts
     }
 
@@ -298,7 +298,7 @@ impl RecordLog {
     #[inline(always)]
     fn note_part(&mut self, record: &LogRecord<'_>) {
         if let Some(tag) = record.tag() {
-            self.open_parts.push_back(OpenPart { index: self.last().index, tag });
+            self.open_parts.push_back(UncommittedPart { index: self.last().index, tag });
         }
     }
 
@@ -309,7 +309,7 @@ impl RecordLog {
             self.origins.note(origin, id);
         }
         (self.commit, self.committed_bytes) = (self.commit + 1, self.committed_bytes + bytes);
-        if let Some(&OpenPart { tag, .. }) = self.open_parts.front().filter(|part| part.index == self.commit) {
+        if let Some(&UncommittedPart { tag, .. }) = self.open_parts.front().filter(|part| part.index == self.commit) {
             self.open_parts.pop_front();
             self.origins.last_batch = self.origins.last_batch.max(tag.batch);
         }

@@ -19,7 +19,7 @@ use crate::planted::{Bug, Planted};
 pub(super) const MOST_OPEN_BATCHES: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct ShardMark {
+struct CountedShard {
     /// The index of the last part that was counted. A full sync may bring a part again, so no log can know that.
     counted: u64,
     /// The batch that its commit waits for; 0 if none.
@@ -35,7 +35,7 @@ pub(super) struct Watermark {
     /// The weights of the held parts of each later batch.
     weights: VecDeque<u32>,
     first_shard: u16,
-    shards: Vec<ShardMark>,
+    shards: Vec<CountedShard>,
     /// The shards that await a batch.
     waiting: Vec<ShardId>,
     /// Whether it has risen since the last [`Watermark::take_passed`].
@@ -46,7 +46,7 @@ pub(super) struct Watermark {
 impl Watermark {
     pub(super) fn new(owned: &Range<u16>, planted: Planted) -> Watermark {
         let (sequence, weights, waiting) = Default::default();
-        let (first_shard, shards) = (owned.start, vec![ShardMark::default(); owned.len()]);
+        let (first_shard, shards) = (owned.start, vec![CountedShard::default(); owned.len()]);
         Watermark { sequence, number: 0, weights, first_shard, shards, waiting, has_risen: false, planted }
     }
 
@@ -66,7 +66,7 @@ impl Watermark {
             self.number = 0;
             self.weights.clear();
             self.waiting.clear();
-            self.shards.fill(ShardMark::default());
+            self.shards.fill(CountedShard::default());
         }
         if let EraStage::Cut(number) = sequence.stage {
             self.number = number;

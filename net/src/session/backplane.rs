@@ -183,9 +183,7 @@ pub trait SequencedRuns {
     /// Whether even a GET or a SET of this core may have to [wait](OwnData::waits).
     fn may_hold(&self) -> bool;
     /// Whether runs exist although the node is not alone.
-    fn sequencer(&self) -> ClusterSequencer {
-        ClusterSequencer::Unwanted
-    }
+    fn sequencer(&self) -> ClusterSequencer;
     /// Begins a run, if a further one is accepted now. Returns the head of its frames.
     fn begin_run(&mut self) -> Option<FrameHead>;
     /// Where its next frame for a core goes.

@@ -416,6 +416,9 @@ impl SequencedRuns for Cores {
     fn may_hold(&self) -> bool {
         false
     }
+    fn sequencer(&self) -> crate::sequence::ClusterSequencer {
+        crate::sequence::ClusterSequencer::Unwanted
+    }
     fn begin_run(&mut self) -> Option<FrameHead> {
         unreachable!("this node forms no runs")
     }

@@ -23,7 +23,7 @@ use gridkv_cluster::outbox::{Failure, Outbox};
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::coding::push_field;
 use gridkv_engine::command::{CommandRefusal, Merge, Route, Spec, blocking};
-use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hot::KeyUse;
 use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::{Store, StoreError};
@@ -32,23 +32,23 @@ use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, 
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{CommandPart, Gathering, PartIndex, RemoteAnswer, Request, SplitCommand};
 use gridkv_net::resp::Protocol;
-use gridkv_net::returns::{self, Returning};
+use gridkv_net::returns;
 use slab::Slab;
 
 use super::copy_reads::{CopyReads, UnfitReads};
 use super::encoding::{self, LayoutStamp, RequestPrefix};
+use super::ending::{OF_ORDER, OF_OWED, OF_RUN, OF_SHARE, RequestEnding, UNREADABLE, error, error_text};
 use super::held::{self, HeldRequest, HeldRequests, LineErrand, RequestTicket};
 use super::long_reads::LongReads;
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
 use super::novelties;
 use super::plan::{self, CROSS_SLOT, CommandClass};
-use super::replies::{AskedRequest, RequestReplies, abridged};
+use super::replies::{AskedRequest, abridged};
 use super::returned_reads::ReturnedReads;
 use super::runner::{LONGEST_TURN, LogRunner};
 use super::runs::PendingRuns;
 use super::{
-    LONG_COMMAND, MAX_BYTES, MAX_MESSAGE, Origin, RequestContext, RequestLoad, failure_text, give_back, level_of,
-    own_uses, writer_of,
+    LONG_COMMAND, MAX_BYTES, MAX_MESSAGE, Origin, RequestContext, RequestLoad, give_back, level_of, own_uses, writer_of,
 };
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;
@@ -56,8 +56,8 @@ use crate::data::atomic::lending::KeysOnLoan;
 use crate::data::blocked::is_attempt;
 use crate::data::moved::{MOVED, STILL_MOVING};
 use crate::data::room;
+use crate::data::run::CallSender;
 use crate::data::run::whole::writes;
-use crate::data::run::{CallSender, CoreAccounts};
 use crate::messages::authors::SIGNATURE_LEN;
 use crate::metrics::slowlog;
 
@@ -67,16 +67,6 @@ const MOST_PARTS: usize = 128 << 10;
 const MOST_BYTES: usize = 2 * MAX_BYTES;
 /// Most bytes of the replies that one command merges.
 const MOST_MERGED: usize = 256 << 20;
-/// A token has the number of its request in the low half, and that of its part above. Or it has this bit.
-const OF_ORDER: u64 = 1 << 62;
-/// That of an order has this one, too, if it is a part of a transaction over several shards.
-const OF_SHARE: u64 = 1 << 61;
-/// That of a [`ShareKind::OwedStep`] has both, and this one.
-const OF_OWED: u64 = 1 << 60;
-/// That of a connection's run has these.
-pub(super) const OF_RUN: u64 = OF_ORDER | 1 << 59;
-pub(super) const UNREADABLE: &str =
-    "UNKNOWN the reply of another node cannot be read; a write may have been done or not";
 
 /// A request to a whole shard.
 #[derive(Clone, Copy, Debug)]
@@ -254,38 +244,6 @@ struct LogEntrance<'a> {
     /// The memory for its reply, by this node's own copies.
     need: MemoryNeed,
     split: Option<(SplitCommand<'a>, Merge)>,
-}
-
-/// The parts of a core that ending a request needs.
-pub(super) struct RequestEnding<'a> {
-    /// As [`RequestContext::since`].
-    pub(super) since: Duration,
-    pub(super) accounts: CoreAccounts<'a>,
-    pub(super) budget: &'a Arc<ClientBudget>,
-    pub(super) replies: &'a mut RequestReplies,
-    returning: &'a mut Returning,
-    pub(super) here: CoreId,
-    pub(super) keyspace: Keyspace,
-    /// Hits and misses of the requests that have ended.
-    pub(super) reads: (u64, u64),
-}
-
-impl<'a> RequestEnding<'a> {
-    #[inline]
-    pub(super) fn of(lent: &'a mut RequestContext<'_>) -> RequestEnding<'a> {
-        let RequestContext { since, store, accounts, replies, room, .. } = lent;
-        let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
-        RequestEnding {
-            since: *since,
-            accounts: accounts.lend(),
-            budget,
-            replies,
-            returning: room.returning,
-            here,
-            keyspace,
-            reads: (0, 0),
-        }
-    }
 }
 
 /// The requests that one core has begun in the log.
@@ -1070,25 +1028,6 @@ impl RequestEnding<'_> {
         if let Some(rest) = rest.filter(|_| has_rest) {
             self.replies.put_rest(origin, *rest);
         }
-    }
-}
-
-pub(super) fn error(text: &str) -> RemoteAnswer<'_> {
-    RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: text.as_bytes() }
-}
-
-#[cold]
-pub(super) fn error_text(error: RequestError, ShardId(shard): ShardId, settings: &Settings) -> String {
-    match error {
-        RequestError::Failed(failure) => failure_text(failure, settings),
-        RequestError::Unknown => format!(
-            "UNKNOWN the primary and the replicas of shard {shard} did not confirm the write in time; \
-             it may have been done or not: repeat it only if that is safe"
-        ),
-        RequestError::ReplyLost => format!(
-            "UNKNOWN the write has run, but its reply was lost with the primary of shard {shard} or a link to it; \
-             do not send it again: read to find out its result"
-        ),
     }
 }
 

@@ -19,6 +19,7 @@
 //! | `runs` | the whole course of a connection's run, in a cluster with a sequencer |
 //! | `long_reads` | writing a long reply in slices, where it must be whole |
 //! | `encoding` | its bytes and those of its reply, in the log |
+//! | `ending` | what its end needs, whatever its kind |
 //! | `plan` | what a command does to the data |
 //! | `novelties` | which commands a cluster with an old version refuses |
 //! | `memory` | its memory for clients |
@@ -30,6 +31,7 @@
 mod copy_reads;
 mod direct;
 mod encoding;
+mod ending;
 mod held;
 mod long_reads;
 mod memory;

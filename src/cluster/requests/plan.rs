@@ -25,6 +25,14 @@ pub(super) fn each_key(request: &Request<'_>, each: &mut (impl FnMut(&[u8]) + ?S
     }
 }
 
+pub(super) fn sets_expiry(request: &Request<'_>) -> bool {
+    match *request {
+        Request::Command(spec, args, _) => spec.sets_expiry(args),
+        Request::Exec(packed, _) => Transaction::read(packed).is_ok_and(|all| all.any(Spec::sets_expiry)),
+        _ => false,
+    }
+}
+
 /// How a command depends on the data, and where it therefore runs under leaderless replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CommandClass {

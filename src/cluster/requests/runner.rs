@@ -17,7 +17,7 @@ use gridkv_cluster::planted::Planted;
 use gridkv_cluster::spanning::moving::is_below_floor;
 use gridkv_cluster::spanning::walks::has_old_lock;
 use gridkv_engine::Millis;
-use gridkv_engine::command::{Flags, Spec};
+use gridkv_engine::command::Flags;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::Store;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation};
@@ -25,12 +25,13 @@ use gridkv_net::frame::ReplyStatus;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::{Transaction, discarded, fields};
 
-use super::direct::{DirectRequests, RequestEnding};
+use super::direct::DirectRequests;
 use super::encoding::{self, LoggedRequest};
+use super::ending::RequestEnding;
 use super::long_reads::LongRead;
 use super::memory::{SHORT_NEED, VALUE_COPIES};
-use super::plan::{self, CROSS_SLOT, CommandClass, each_key};
-use super::{LONG_ANSWER, MAX_MESSAGE, refusals};
+use super::plan::{self, CROSS_SLOT, CommandClass, each_key, sets_expiry};
+use super::{LONG_ANSWER, MAX_MESSAGE, refusals, runs};
 use crate::data::atomic::NO_LOG;
 use crate::data::atomic::questions::AnswerShelf;
 use crate::data::atomic::{self, AtomicWork, FurtherShards, KeySpan, WorkHalt, WorkReach, WorkTools};
@@ -255,7 +256,7 @@ impl LogRunner<'_> {
                     return self.run_works(&mut run, works, used, reply);
                 }
                 Ok(LoggedRequest::Share(request)) => return self.run_share(&mut run, request, reply),
-                Ok(LoggedRequest::Run(bytes)) => self.run_connection_run((&mut run, bytes), used, reply),
+                Ok(LoggedRequest::Run(bytes)) => self.run_pipeline(&mut run, bytes, used, reply),
                 Err(text) => Err(text.to_owned()),
             };
             if let Err(text) = ran {
@@ -338,6 +339,23 @@ impl LogRunner<'_> {
             // It may end in this turn.
             self.ending.since = self.started.elapsed();
         }
+        Ok(())
+    }
+
+    /// Runs a connection's run, which has these bytes behind its form.
+    fn run_pipeline(
+        &mut self,
+        run: &mut RequestRun<'_>,
+        bytes: &[u8],
+        used: Option<&mut UsedShards>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), String> {
+        let (past, layout) = (self.past_of(run), encoding::unstamped(run.request).0);
+        let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
+        let runner = Runner { store: run.store, role, now: run.wall, sender: CallSender::Known(&OF_CLUSTER), accounts };
+        let place = runs::SequencerPlace { runner, budget: self.ending.budget, is_quarantined: self.is_quarantined };
+        place.run((layout, bytes), used, reply)?;
+        self.ending.since = self.started.elapsed();
         Ok(())
     }
 
@@ -478,14 +496,6 @@ fn check(request: &Request<'_>, kind: RequestKind, shard: ShardId, keyspace: Key
         _ if is_apart => Err(CROSS_SLOT.to_owned()),
         Some(hash) => Ok(hash),
         None => Err(NO_KEYS.to_owned()),
-    }
-}
-
-pub(super) fn sets_expiry(request: &Request<'_>) -> bool {
-    match *request {
-        Request::Command(spec, args, _) => spec.sets_expiry(args),
-        Request::Exec(packed, _) => Transaction::read(packed).is_ok_and(|all| all.any(Spec::sets_expiry)),
-        _ => false,
     }
 }
 

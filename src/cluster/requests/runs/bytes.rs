@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   run     u8 form │ u32 most bytes of its replies │ each request: u32 length, bytes
-//!   reply   each answer: u8 length, or 255 and u32 length; bytes │ the end of a value, whose number is the refusal or 0
+//!   reply   each answer: u8 length, or 255 and u32 length; bytes │ the end of a value, with the refusal or 0
 //! ```
 //!
 //! Requests, answers and that end are as in [`encoding`]. The log's own errors take the place of the whole reply.
@@ -12,8 +12,8 @@ use gridkv_net::frame::{Frame, ReplyStatus};
 use gridkv_net::request::RemoteAnswer;
 use gridkv_net::sequence::RunRefusal;
 
-use super::super::direct::{UNREADABLE, error};
 use super::super::encoding::{self, RequestPrefix};
+use super::super::ending::{UNREADABLE, error};
 
 const LONG_ANSWER: u8 = u8::MAX;
 
@@ -59,7 +59,7 @@ pub(super) fn end_reply(out: &mut Vec<u8>, start: usize, refusal: Option<RunRefu
     encoding::end_reply(out, start, ReplyStatus::Value, refusal.map_or(0, |why| why as i64), reads);
 }
 
-pub(super) struct RunReply<'a> {
+pub(super) struct RunAnswers<'a> {
     /// Those of its first requests.
     pub(super) answers: &'a [u8],
     /// Why the others are not done, or their error.
@@ -67,12 +67,12 @@ pub(super) struct RunReply<'a> {
     pub(super) reads: (u64, u64),
 }
 
-pub(super) fn read_reply(reply: &[u8]) -> Option<RunReply<'_>> {
+pub(super) fn read_reply(reply: &[u8]) -> Option<RunAnswers<'_>> {
     let (whole, reads) = encoding::read_reply(reply)?;
     let refusal = RunRefusal::from_number(whole.aux).ok_or(error(UNREADABLE));
     match whole.status {
-        ReplyStatus::Value => Some(RunReply { answers: whole.bytes, rest: refusal, reads }),
-        ReplyStatus::Error => Some(RunReply { answers: &[], rest: Err(error_of(whole)), reads }),
+        ReplyStatus::Value => Some(RunAnswers { answers: whole.bytes, rest: refusal, reads }),
+        ReplyStatus::Error => Some(RunAnswers { answers: &[], rest: Err(error_of(whole)), reads }),
         _ => None,
     }
 }
@@ -130,7 +130,7 @@ mod tests {
     fn answers_of_any_length_are_read_as_they_were_written() {
         let values = [0, 1, 253, 254, 255, 256, 70_000].map(|len| vec![b'x'; len]);
         let reply = reply_of(&values.each_ref().map(|it| (ReplyStatus::Value, &it[..])), Some(RunRefusal::TooMuch));
-        let RunReply { mut answers, rest, reads } = read_reply(&reply).unwrap();
+        let RunAnswers { mut answers, rest, reads } = read_reply(&reply).unwrap();
         let read = Vec::from_iter(std::iter::from_fn(|| take_answer(&mut answers)).map(|it| it.bytes));
         assert_eq!(
             (read, rest.ok(), reads),

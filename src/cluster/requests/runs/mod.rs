@@ -33,9 +33,10 @@ use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::sequence::RunRefusal;
 use slab::Slab;
 
-use self::progress::{RunProgress, foresee};
-use super::direct::{OF_RUN, RequestEnding, UNREADABLE, error, error_text};
+use self::progress::{RunExecution, foresee};
+pub(super) use self::sequencer::SequencerPlace;
 use super::encoding::{self, LayoutStamp};
+use super::ending::{OF_RUN, RequestEnding, UNREADABLE, error, error_text};
 use super::replies::AskedRequest;
 use super::{Origin, RequestContext, RequestLoad, has_plain_values};
 use crate::data::run::whole::writes;
@@ -207,7 +208,7 @@ impl PendingRuns {
                     (std::mem::take(&mut self.reply), CallSender::Connection(lent.room.here, run.conn));
                 let (store, accounts) = (&mut *lent.store, lent.accounts.lend());
                 let runner = Runner { store, role: StoreRole::Scratch, now: now.wall, sender, accounts };
-                let mut progress = RunProgress::new(runner, (lent.room.budget, run.most_replied), &mut reply);
+                let mut progress = RunExecution::new(runner, (lent.room.budget, run.most_replied), &mut reply);
                 each_request(&run.frames, |hash, request| progress.step(hash, request));
                 progress.end();
                 let ending = &mut RequestEnding::of(lent);

@@ -86,7 +86,7 @@ pub(super) fn foresee(store: &mut Store, now: Millis, hash: KeyHash, request: &R
 }
 
 /// See the file's head.
-pub(super) struct RunProgress<'a> {
+pub(super) struct RunExecution<'a> {
     pub(super) runner: Runner<'a>,
     budget: &'a Arc<ClientBudget>,
     reply: &'a mut Vec<u8>,
@@ -102,16 +102,16 @@ pub(super) struct RunProgress<'a> {
     pub(super) refusal: Option<RunRefusal>,
 }
 
-impl<'a> RunProgress<'a> {
+impl<'a> RunExecution<'a> {
     pub(super) fn new(
         runner: Runner<'a>,
         (budget, most_replied): (&'a Arc<ClientBudget>, usize),
         reply: &'a mut Vec<u8>,
-    ) -> RunProgress<'a> {
+    ) -> RunExecution<'a> {
         let (start, earlier_reads) = (reply.len(), runner.store.take_reads());
         let (limit, (work, changed, steps, reads, refusal)) =
             (start + most_replied.min(2 * MOST_REPLIED), Default::default());
-        RunProgress { runner, budget, reply, start, limit, work, changed, steps, earlier_reads, reads, refusal }
+        RunExecution { runner, budget, reply, start, limit, work, changed, steps, earlier_reads, reads, refusal }
     }
 
     /// Runs the next request, whose first key has this hash, unless it or an earlier one is refused.
@@ -166,7 +166,8 @@ impl<'a> RunProgress<'a> {
         if is_tried && let Err(error) = store.end_attempt(fits) {
             tracing::error!(%error, "the changes of a command could not all be undone");
         }
-        let must_wait = matches!(request, Request::Command(spec, args, _) if spec.awaits_keys() && blocking::may_wait(spec, args))
+        let may_wait = |spec: &Spec, args| spec.awaits_keys() && blocking::may_wait(spec, args);
+        let must_wait = matches!(request, Request::Command(spec, args, _) if may_wait(spec, args))
             && matches!(&self.reply[start..], b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
         if must_wait || !fits && (is_read || is_tried) {
             self.reply.truncate(before);

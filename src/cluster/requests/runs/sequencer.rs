@@ -1,23 +1,24 @@
 //! A run on the sequencer. The log has seen none of its keys, so they are checked here, all before the first request
 //! runs: a run that stopped at a lock would let other clients in between its commands.
 
-use gridkv_cluster::log::{RequestRun, UsedShards};
+use std::sync::Arc;
+
+use gridkv_cluster::log::UsedShards;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::spanning::moving::is_below_floor;
 use gridkv_engine::command::{AtomicRole, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::Store;
+use gridkv_net::budget::ClientBudget;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
 use gridkv_net::sequence::RunRefusal;
 
 use super::super::encoding::{self, LoggedRequest, MALFORMED};
-use super::super::plan::{self, each_key};
-use super::super::runner::{LogRunner, sets_expiry};
+use super::super::plan::{self, each_key, sets_expiry};
 use super::bytes;
-use super::progress::RunProgress;
-use crate::data::run::{CallSender, Runner, StoreRole};
-use crate::users::address::OF_CLUSTER;
+use super::progress::RunExecution;
+use crate::data::run::Runner;
 
 /// Calls `then` with a request of a run; with `None` if it is malformed.
 #[inline]
@@ -53,20 +54,29 @@ fn is_in_the_way(store: &mut Store, layout: u64, key: &[u8]) -> bool {
         || store.entries().has_ledger(shard) && store.is_barred(hash, key)
 }
 
-impl LogRunner<'_> {
-    /// Runs the run that has these bytes behind its form. Without `used` no era is open, and it is refused.
-    pub(in crate::cluster::requests) fn run_connection_run(
-        &mut self,
-        (run, bytes): (&mut RequestRun<'_>, &[u8]),
+/// The parts of the sequencer's core that a run needs.
+pub(crate) struct SequencerPlace<'a> {
+    pub(crate) runner: Runner<'a>,
+    pub(crate) budget: &'a Arc<ClientBudget>,
+    /// Whether this node's clock is wrong.
+    pub(crate) is_quarantined: bool,
+}
+
+impl SequencerPlace<'_> {
+    /// Runs a run whose keys the layout of this version has named. Without `used` no era is open, and it is refused.
+    pub(crate) fn run(
+        self,
+        (layout, bytes): (u64, &[u8]),
         used: Option<&mut UsedShards>,
         reply: &mut Vec<u8>,
     ) -> Result<(), String> {
+        let SequencerPlace { runner, budget, is_quarantined } = self;
         let (most_replied, requests) = bytes::read_run(bytes).ok_or(MALFORMED)?;
-        let (layout, mut is_contended) = (encoding::unstamped(run.request).0, false);
+        let (now, mut is_contended) = (runner.now, false);
         for request in requests.clone() {
             with_request(request, |request| {
                 let request = request.filter(is_sound).ok_or(MALFORMED)?;
-                each_key(&request, &mut |key| is_contended |= is_in_the_way(run.store, layout, key));
+                each_key(&request, &mut |key| is_contended |= is_in_the_way(runner.store, layout, key));
                 Ok::<_, &str>(())
             })?;
         }
@@ -75,10 +85,7 @@ impl LogRunner<'_> {
             bytes::end_reply(reply, reply.len(), Some(why), (0, 0));
             return Ok(());
         };
-        let (past, now, is_quarantined) = (self.past_of(run), run.wall, self.is_quarantined);
-        let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
-        let runner = Runner { store: run.store, role, now, sender: CallSender::Known(&OF_CLUSTER), accounts };
-        let mut progress = RunProgress::new(runner, (self.ending.budget, most_replied), reply);
+        let mut progress = RunExecution::new(runner, (budget, most_replied), reply);
         for request in requests {
             with_request(request, |request| {
                 let (request, store, mut first) = (request.expect("seen above"), &mut *progress.runner.store, None);
@@ -103,7 +110,6 @@ impl LogRunner<'_> {
             }
         }
         progress.end();
-        self.ending.since = self.started.elapsed();
         Ok(())
     }
 }
