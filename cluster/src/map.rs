@@ -56,8 +56,6 @@ pub use proposal::{ClusterFollowing, MapProposal};
 pub use released::{ReleasedMap, ReleasedPlacement};
 #[doc(hidden)]
 pub use returns::NodeReturns;
-#[cfg(test)]
-pub(crate) use sequence::testing as sequence_testing;
 #[doc(hidden)]
 pub use sequence::{ClusterSequence, EraStage, EraStep};
 pub(crate) use sizes::majority;

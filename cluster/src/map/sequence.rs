@@ -154,31 +154,23 @@ impl Map {
 }
 
 #[cfg(test)]
-pub(crate) mod testing {
+mod tests {
     use super::*;
-    use crate::map::testing::three;
-    use crate::map::{HIGHEST_VERSION, MapChange, MapProposal, ShardStep, Transition};
+    use crate::map::testing::{candidate, three};
+    use crate::map::{Candidate, HIGHEST_VERSION, MapChange, MapProposal, ShardStep, Transition};
 
     /// The map after this transition of some shards.
-    pub(crate) fn after_steps(map: &Map, shards: std::ops::Range<u16>, transition: Transition) -> Map {
+    fn after_steps(map: &Map, shards: std::ops::Range<u16>, transition: Transition) -> Map {
         let step = |shard: u16| ShardStep { shard, epoch: map.placements[usize::from(shard)].epoch, transition };
         map.after(&MapChange::Steps(shards.map(step).collect()).into()).unwrap()
     }
 
     /// Three nodes, of which the first is the sequencer.
-    pub(crate) fn gathered() -> Map {
+    fn gathered() -> Map {
         let mut map = Map { version: HIGHEST_VERSION, ..three().with_log() };
         map.placements.iter_mut().for_each(|placement| placement.primary = NodeNo(1));
         map.after(&MapProposal::Sequence(true)).unwrap()
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::testing::{after_steps, gathered};
-    use super::*;
-    use crate::map::testing::candidate;
-    use crate::map::{Candidate, MapChange, MapProposal, Transition};
 
     const TO_SECOND: Transition = Transition::First { node: NodeNo(2) };
 

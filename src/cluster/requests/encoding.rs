@@ -461,7 +461,7 @@ mod tests {
             let of_followed = RequestPrefix::of(frame.kind, &frame.head, false).unwrap();
             to.extend([&encoded(*request, true), of_followed.bytes(), batch.bytes()].concat());
         });
-        let forms = [8, 9, 10, 12].map(|form| [form]);
+        let forms = [8, 9, 10, 11, 12].map(|form| [form]);
         let kind = |form: &[u8; 1]| {
             with_request(form, None, |request| match request.unwrap() {
                 LoggedRequest::Keyed(..) => "keyed",
@@ -470,9 +470,10 @@ mod tests {
                 LoggedRequest::Feed(_) => "feed",
                 LoggedRequest::Work(_) => "work",
                 LoggedRequest::Share(_) => "share",
+                LoggedRequest::Run(_) => "run",
             })
         };
-        assert_eq!(forms.each_ref().map(kind), ["order", "scan", "feed", "work"]);
+        assert_eq!(forms.each_ref().map(kind), ["order", "scan", "feed", "run", "work"]);
     }
 
     #[test]
