@@ -52,7 +52,7 @@ mod work;
 pub(crate) use crate::data::run::WorkPart;
 pub(crate) use error::{NO_LOG, WorkError};
 pub(crate) use lent::{LentKeys, ROUND_SLICE, is_blind};
-pub(crate) use reach::{FurtherShards, KeySpan, WorkReach};
+pub(crate) use reach::{FurtherShards, KeySpan, WorkReach, is_in_the_way};
 pub(crate) use scratch::foresee;
 pub(crate) use steps::run;
 pub(crate) use work::{

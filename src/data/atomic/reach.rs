@@ -10,6 +10,7 @@ use gridkv_cluster::planted::Planted;
 use gridkv_cluster::spanning::moving::is_below_floor;
 use gridkv_engine::command::{Property, Spec};
 use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::store::Store;
 use gridkv_engine::together::{self, TogetherRules};
 use gridkv_net::request::CallEnd;
 use gridkv_net::request::packed::{Watched, WatchedState};
@@ -41,6 +42,13 @@ pub(crate) struct FurtherShards<'a> {
     pub(crate) used: &'a mut UsedShards,
     /// The oldest version of the layout by which its keys are named.
     pub(crate) layout: u64,
+}
+
+/// Whether the sequencer must leave a key alone: it is locked, or may have left its shard since this layout.
+#[inline]
+pub(crate) fn is_in_the_way(store: &mut Store, layout: u64, (hash, key): (KeyHash, &[u8])) -> bool {
+    let shard = store.keyspace().shard(hash);
+    is_below_floor(layout, store.layout_floor(shard), Planted::default()) || store.is_barred(hash, key)
 }
 
 impl Settings {
@@ -201,10 +209,8 @@ impl<'a, 'h> WorkReach<'a, 'h> {
             (KeySpan::Core | KeySpan::Nothing, _) => Err(WorkHalt::Beyond(key.to_vec())),
             (KeySpan::Shard(shard, may_span), hash) => {
                 if let Some(FurtherShards { used, layout }) = &mut self.further {
-                    let shard = store.keyspace().shard(hash);
-                    used.add(shard);
-                    let has_moved = is_below_floor(*layout, store.layout_floor(shard), Planted::default());
-                    return if has_moved || store.is_barred(hash, key) { Err(WorkHalt::Locked) } else { Ok(()) };
+                    used.add(store.keyspace().shard(hash));
+                    return if is_in_the_way(store, *layout, (hash, key)) { Err(WorkHalt::Locked) } else { Ok(()) };
                 }
                 let first = self.first_key.get_or_insert_with(|| key.to_vec());
                 match store.keyspace().shard(hash) == *shard {

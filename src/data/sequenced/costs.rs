@@ -33,7 +33,7 @@ impl RunSpending {
 }
 
 /// The bytes of the values under these inner keys.
-pub(super) fn value_bytes<K: AsRef<[u8]>>(store: &mut Store, now: Millis, keys: impl Iterator<Item = K>) -> usize {
+pub(crate) fn value_bytes<K: AsRef<[u8]>>(store: &mut Store, now: Millis, keys: impl Iterator<Item = K>) -> usize {
     let bytes = |key: K| {
         let (hash, key) = (store.locate(key.as_ref()), key.as_ref());
         if store.entries().owns(hash) { store.value_bytes(hash, key, now) } else { 0 }

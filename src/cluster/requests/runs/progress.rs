@@ -22,6 +22,7 @@ use crate::data::replies::AppendedReply;
 use crate::data::room;
 use crate::data::run::Runner;
 use crate::data::run::whole::writes;
+use crate::data::sequenced::costs;
 use crate::data::terms::ReplyTerms;
 
 /// Most bytes of the replies of a run.
@@ -58,7 +59,7 @@ impl RequestForecast {
         self.strings += room::of_command(store, now, spec, args).bytes;
         let works = spec.may_work(args) || spec.may_be_prepared(args) || spec.route == Route::Shard && writes(spec);
         if works || spec.shows_elements() {
-            let bytes: usize = spec.keys(args).map(|at| store.value_bytes(store.locate(args[at]), args[at], now)).sum();
+            let bytes = costs::value_bytes(store, now, spec.keys(args).map(|at| args[at]));
             // One like `HMGET` may ask for the same element again and again.
             let times = if spec.flags.contains(Flags::FAST) { args.len().max(3) - 2 } else { 1 };
             // One like `SRANDMEMBER` repeats elements as often as its count says.

@@ -4,11 +4,8 @@
 use std::sync::Arc;
 
 use gridkv_cluster::log::UsedShards;
-use gridkv_cluster::planted::Planted;
-use gridkv_cluster::spanning::moving::is_below_floor;
 use gridkv_engine::command::{AtomicRole, Spec};
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::store::Store;
 use gridkv_net::budget::ClientBudget;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
@@ -18,6 +15,7 @@ use super::super::encoding::{self, LoggedRequest, MALFORMED};
 use super::super::plan::{self, each_key, sets_expiry};
 use super::bytes;
 use super::progress::RunExecution;
+use crate::data::atomic::is_in_the_way;
 use crate::data::run::Runner;
 
 /// Calls `then` with a request of a run; with `None` if it is malformed.
@@ -44,16 +42,6 @@ fn is_sound(request: &Request<'_>) -> bool {
     }
 }
 
-/// Whether a key is locked, or may have left its shard since the layout of this version.
-#[inline]
-fn is_in_the_way(store: &mut Store, layout: u64, key: &[u8]) -> bool {
-    let hash = store.locate(key);
-    let shard = store.keyspace().shard(hash);
-    store.entries().prefetch_place(hash);
-    is_below_floor(layout, store.layout_floor(shard), Planted::default())
-        || store.entries().has_ledger(shard) && store.is_barred(hash, key)
-}
-
 /// The parts of the sequencer's core that a run needs.
 pub(crate) struct SequencerPlace<'a> {
     pub(crate) runner: Runner<'a>,
@@ -76,7 +64,11 @@ impl SequencerPlace<'_> {
         for request in requests.clone() {
             with_request(request, |request| {
                 let request = request.filter(is_sound).ok_or(MALFORMED)?;
-                each_key(&request, &mut |key| is_contended |= is_in_the_way(runner.store, layout, key));
+                each_key(&request, &mut |key| {
+                    let hash = runner.store.locate(key);
+                    runner.store.entries().prefetch_place(hash);
+                    is_contended |= is_in_the_way(runner.store, layout, (hash, key));
+                });
                 Ok::<_, &str>(())
             })?;
         }
