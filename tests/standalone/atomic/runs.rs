@@ -263,18 +263,20 @@ fn core_of(client: &mut Client) -> String {
     text(&ask(client, "CLIENT INFO")).split_whitespace().find(|it| it.starts_with("core=")).unwrap().into()
 }
 
-/// Each reply is refused after some megabytes. Commands that a write follows cannot be left for a later run.
+/// Each reply is refused after some megabytes. Commands that a write follows cannot be left for a later run, if the
+/// packet is short enough to be read at once.
 #[test]
 fn refused_replies_have_one_bound_for_their_whole_run() {
     let node = start(&["--maxmemory-clients", "16mb"]);
     let mut client = node.connect();
     client.call(&["HSET", "{b}h", "f", &"v".repeat(1 << 20)]);
-    let mut commands = vec![words(&format!("HMGET {{b}}h{}", " f".repeat(20))); 150];
+    let mut commands = vec![words(&format!("HMGET {{b}}h{}", " f".repeat(14))); 120];
     commands.extend(["INCR {b}n", "INCR {c}n"].map(words));
+    assert!(commands.iter().map(|words| encode(words).len()).sum::<usize>() <= 16 << 10);
     let replies = client.pipeline(&commands);
     assert_error(replies[0].clone(), "OOM");
-    assert_error(replies[149].clone(), "without MULTI and alone");
-    assert_eq!(replies[150..], [Reply::Integer(1), Reply::Integer(1)]);
+    assert_error(replies[119].clone(), "without MULTI and alone");
+    assert_eq!(replies[120..], [Reply::Integer(1), Reply::Integer(1)]);
 }
 
 /// The first core gets short scripts and runs in turn, and then a script that runs until it is killed.
