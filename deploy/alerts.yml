@@ -178,6 +178,14 @@ groups:
           summary: "copies on {{ $labels.instance }} have not caught up since its restart"
           description: "They wait for their primaries or for other replicas. `gridkv-node admin status` says what to do."
 
+      - alert: GridkvNoSequencer
+        expr: max by (job) (gridkv_cluster_sequencer_missing) == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the cluster has chosen the sequence, and has no sequencer"
+          description: "Pipelines go command by command, which is slow. The row `sequencer` of `gridkv-node admin status` says why."
+
       - alert: GridkvPanics
         expr: increase(gridkv_panics_total[15m]) > 0
         labels: {severity: ticket}

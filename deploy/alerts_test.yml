@@ -320,6 +320,22 @@ tests:
               description: "They wait for their primaries or for other replicas. `gridkv-node admin status` says what to do."
       - {eval_time: 25m, alertname: GridkvCatchUpSlow, exp_alerts: []}
 
+  # Made-up numbers: a failover of a moment, and later a fourth node for ten minutes.
+  - interval: 1m
+    input_series:
+      - series: 'gridkv_cluster_sequencer_missing{job="gridkv", instance="a"}'
+        values: '0 1 0x7 1x10 0x4'
+    alert_rule_test:
+      - {eval_time: 7m, alertname: GridkvNoSequencer, exp_alerts: []}
+      - eval_time: 17m
+        alertname: GridkvNoSequencer
+        exp_alerts:
+          - exp_labels: {job: gridkv, severity: ticket}
+            exp_annotations:
+              summary: "the cluster has chosen the sequence, and has no sequencer"
+              description: "Pipelines go command by command, which is slow. The row `sequencer` of `gridkv-node admin status` says why."
+      - {eval_time: 24m, alertname: GridkvNoSequencer, exp_alerts: []}
+
   # Made-up numbers: two zones, one broken link and one slow node, all mended after twenty minutes.
   - interval: 1m
     input_series:

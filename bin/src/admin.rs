@@ -631,9 +631,23 @@ fn status(value: &Value) -> String {
     let rows = rows.chain(zones(value).map(|text| ("zones", text)));
     let rows = rows.chain(value["too_few_shards"].as_str().map(|_| ("sizing", at("/too_few_shards"))));
     let rows = rows.chain(value["read_leases"].as_str().map(|_| ("read leases", at("/read_leases"))));
+    let rows = rows.chain(sequencer(value).map(|text| ("sequencer", text)));
     let rows = rows.chain(disk_here(&value["here"]).map(|text| ("disk here", text)));
     let rows = rows.chain(value.get("users").map(|users| ("users", sharing::users(users))));
     table(&rows.map(|(name, value)| vec![name.to_owned(), value]).collect::<Vec<_>>())
+}
+
+/// The sequencer, or why there is none; nothing if the cluster has not chosen the sequence.
+fn sequencer(status: &Value) -> Option<String> {
+    let sequence = status.get("sequence")?;
+    Some(match (&sequence["peer"], &sequence["obstacle"]) {
+        (Value::Null, Value::Null) => "none yet: the primaries are moving to one node".to_owned(),
+        (Value::Null, obstacle) => format!("none: {}", plain(obstacle)),
+        _ if sequence["sequencer"] == status["me"] => {
+            format!("this node; {} batches await their commit", plain(&status["here"]["open_batches"]))
+        }
+        (peer, _) => plain(peer),
+    })
 }
 
 /// The nodes of each zone, and the zones that the cluster cannot lose; nothing if no node has a zone.

@@ -7,7 +7,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
 
-use crate::era::EraReport;
+use crate::era::{EraReport, SequenceLetter};
 use crate::hand_over::HandOverReport;
 use crate::ids::{LogPosition, NodeNo};
 
@@ -239,6 +239,7 @@ pub struct Outbox {
     doubts: Vec<PrimaryDoubt>,
     hand_over: Option<(NodeNo, HandOverReport)>,
     era: Option<Box<EraReport>>,
+    letters: Vec<SequenceLetter>,
 }
 
 impl Outbox {
@@ -315,6 +316,16 @@ impl Outbox {
         self.era.take()
     }
 
+    pub(crate) fn write_letter(&mut self, letter: SequenceLetter) {
+        self.letters.push(letter);
+    }
+
+    /// Takes the letters to the cores of this node, in their order.
+    #[inline]
+    pub fn take_letters(&mut self) -> impl ExactSizeIterator<Item = SequenceLetter> {
+        self.letters.drain(..)
+    }
+
     /// A peer has a newer map.
     pub(crate) fn want_map(&mut self, epoch: u64) {
         self.wanted_epoch = self.wanted_epoch.max(epoch);
@@ -329,6 +340,7 @@ impl Outbox {
             && self.doubts.is_empty()
             && self.hand_over.is_none()
             && self.era.is_none()
+            && self.letters.is_empty()
     }
 
     /// Bytes of all messages.

@@ -357,6 +357,16 @@ pub enum Bug {
     PromotionKeepsParts,
     /// An era ends before the drop of those parts is on a quorum.
     EraEndsBeforeDrop,
+    /// A core keeps a command that another core has refused.
+    OverrunIsSealed,
+    /// A shard runs plain writes while the changes of a batch may be undone there.
+    HeldShardIsOpen,
+    /// The lead of a replica hears of a part before the journal has it.
+    CountsBeforeJournal,
+    /// A start shows the open parts of a former primary.
+    StartShowsOpenParts,
+    /// A snapshot counts although it has open parts.
+    SnapshotHasOpenParts,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -549,7 +559,7 @@ impl Bug {
     ];
 
     /// Those of the sequence.
-    pub const OF_SEQUENCE: [Bug; 12] = [
+    pub const OF_SEQUENCE: [Bug; 14] = [
         Bug::PrimaryIgnoresWatermark,
         Bug::ReplicaIgnoresWatermark,
         Bug::CountsOnArrival,
@@ -562,7 +572,13 @@ impl Bug {
         Bug::SyncForgetsBatch,
         Bug::PromotionKeepsParts,
         Bug::EraEndsBeforeDrop,
+        Bug::OverrunIsSealed,
+        Bug::HeldShardIsOpen,
     ];
+
+    /// Those of the sequence on disk.
+    pub const OF_SEQUENCE_ON_DISK: [Bug; 3] =
+        [Bug::CountsBeforeJournal, Bug::StartShowsOpenParts, Bug::SnapshotHasOpenParts];
 
     /// Those of the switch from leaderless replication to the log.
     pub const OF_SWITCH: [Bug; 1] = [Bug::SwitchesUnequal];

@@ -440,14 +440,45 @@ pub struct Journal {
     records: Vec<u8>,
     pub(crate) ready: ReadyMemory,
     spill: Option<Spill>,
-    /// Set from the first change of a collection on. The log on disk shares it, and raises its format by it.
-    pub(crate) has_collections: Rc<Cell<bool>>,
-    /// The same for a copy of the layout.
-    pub(crate) has_layout: Rc<Cell<bool>>,
-    /// The same for one in which learned keys have groups of their own.
-    pub(crate) has_own_groups: Rc<Cell<bool>>,
-    /// The same for a flush mark that this store has made.
-    pub(crate) has_flush_marks: Rc<Cell<bool>>,
+    pub(crate) features: UsedFeatures,
+}
+
+/// Records that format 1 of a [data directory](crate::disk) lacks. The number is what they add to the format.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FormatFeature {
+    Notes = 1,
+    Collections = 2,
+    Rules = 4,
+    JointChanges = 8,
+    ChangedRules = 16,
+    OwnGroups = 32,
+    FlushMarks = 64,
+    JointMembers = 128,
+    BatchParts = 256,
+}
+
+/// The features that a journal has had. The log on disk shares them, and raises its format by them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UsedFeatures(Rc<Cell<u16>>);
+
+impl UsedFeatures {
+    #[inline]
+    pub(crate) fn add(&self, feature: FormatFeature) {
+        self.0.update(|bits| bits | feature as u16);
+    }
+
+    pub(crate) fn has(&self, feature: FormatFeature) -> bool {
+        self.0.get() & feature as u16 != 0
+    }
+
+    /// Calls `each` with those that are not among the `known` bits, and adds them there.
+    #[inline]
+    pub(crate) fn each_new(&self, known: &mut u16, each: impl FnMut(FormatFeature)) {
+        use FormatFeature::{BatchParts, ChangedRules, Collections, FlushMarks, OwnGroups};
+        let new = self.0.get() & !std::mem::replace(known, self.0.get());
+        let all = [Collections, ChangedRules, OwnGroups, FlushMarks, BatchParts];
+        all.into_iter().filter(|feature| new & *feature as u16 != 0).for_each(each);
+    }
 }
 
 /// Receives collected records in the middle of a turn.
@@ -468,13 +499,7 @@ impl Journal {
 
     /// Stops collecting, and drops `spill`.
     pub fn stop(&mut self) {
-        *self = Journal {
-            has_collections: self.has_collections.clone(),
-            has_layout: self.has_layout.clone(),
-            has_own_groups: self.has_own_groups.clone(),
-            has_flush_marks: self.has_flush_marks.clone(),
-            ..Journal::default()
-        };
+        *self = Journal { features: self.features.clone(), ..Journal::default() };
     }
 
     /// Whether there are no records to take.
@@ -515,7 +540,7 @@ impl Journal {
     /// [`Journal::note`] for a `CollectionChange`.
     #[inline]
     pub(crate) fn note_edits(&mut self, change: JournalChange<'_>) {
-        self.has_collections.set(true);
+        self.features.add(FormatFeature::Collections);
         self.note(change);
     }
 
@@ -525,6 +550,13 @@ impl Journal {
     pub fn follow_log(&mut self, follows: bool) {
         self.follows_log = follows;
         self.take_own_changes(false);
+    }
+
+    /// The next notes may tell of the parts of a cluster's batches.
+    #[inline]
+    #[doc(hidden)]
+    pub fn expect_parts(&self) {
+        self.features.add(FormatFeature::BatchParts);
     }
 
     /// Sets whether the backend's own changes are collected although the journal follows a log.

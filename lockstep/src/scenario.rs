@@ -65,7 +65,7 @@ impl Scenario {
         let cores = [(); MACHINES].map(|()| {
             let most = if chance.one_in(32) || nodes == 1 { MOST_CORES as u64 } else { 3 };
             let cores = chance.magnitude(1, most) as u8;
-            usize::from(options.cores.unwrap_or(if options.sequence { 1 } else { cores }))
+            usize::from(options.cores.unwrap_or(cores))
         });
         let events = chance.pick(&[Events::None, Events::Planned, Events::Planned, Events::Faults, Events::Faults]);
         let (all, certain) = (Workload::value_variants(), chance.pick(Workload::value_variants()));
@@ -96,9 +96,6 @@ impl Scenario {
         // Only this workload has replies that are long enough to meet the limit.
         if workloads.contains(&Workload::Private) && chance.one_in(3) {
             settings.insert("maxmemory-clients", "1mb");
-        }
-        if options.sequence {
-            settings.retain(|name, _| !["backend", "fsync", "maxmemory"].contains(name));
         }
         Scenario {
             wants_sequence: options.sequence && nodes > 1,

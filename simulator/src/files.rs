@@ -9,9 +9,10 @@
 //! drops its beginning. Not here: when a write ends (`world/log/disks.rs`), and file names and directories.
 
 use gridkv_cluster::log::LogRecovery;
+use gridkv_engine::disk::StoreRecovery;
 use gridkv_engine::hlc::Hlc;
-use gridkv_engine::journal::{FRAME_HEAD, FrameChanges, JournalFrame};
-use gridkv_engine::store::Store;
+use gridkv_engine::journal::{FRAME_HEAD, FrameChanges, JournalChange, JournalFrame};
+use gridkv_engine::store::{Store, key_of};
 
 use crate::random::Random;
 
@@ -141,9 +142,15 @@ impl CoreFiles {
                     recovery.on_note(note).unwrap_or_else(|why| panic!("a note of shard {shard} is refused: {why}"));
                 }
                 let Some(change) = changes.next() else { break };
-                store.restore(change.expect("a journal writes what it can read")).expect("it is in memory");
+                let change = change.expect("a journal writes what it can read");
+                let shard = match change {
+                    JournalChange::Clear { shard } => shard,
+                    _ => store.keyspace().shard(store.locate(key_of(&change).unwrap_or_default())),
+                };
+                recovery.on_change(store, shard, change).expect("it is in memory");
             }
         }
+        recovery.on_end(store).expect("it is in memory");
         store.restored(hlc);
         let end = self.log.readable_end();
         let is_torn = end < self.log.end();

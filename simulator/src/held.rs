@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use gridkv_cluster::era::SequenceLetter;
 use gridkv_cluster::ids::{LogPosition, NodeNo};
 use gridkv_cluster::log::RequestError;
 use gridkv_engine::hash::{KeyHash, ShardId};
@@ -36,6 +37,8 @@ pub enum CoreOutput {
     Cached(Vec<crate::threads::CachedRead>),
     /// From a life, to a life.
     Message(NodeNo, NodeNo, ShardId, Rc<AlignedVec<16>>),
+    /// For a core of its node.
+    Letter(SequenceLetter),
     /// The end of a request.
     End(usize, Told, Option<RequestError>),
     /// The end of a request of a transaction.
@@ -60,6 +63,8 @@ pub struct RunningSnapshot {
     pub pending: PendingCollections,
     /// It counts when the log is synced up to there.
     pub needs: u64,
+    /// Whether its parts are committed or undone.
+    pub is_settled: bool,
 }
 
 /// The state of a core's driver.

@@ -218,7 +218,12 @@ impl Rule {
             | Bug::CutKeepsIncomplete
             | Bug::CutSkipsGaps
             | Bug::SyncForgetsBatch
-            | Bug::EraEndsBeforeDrop => &[Serializable],
+            | Bug::EraEndsBeforeDrop
+            | Bug::OverrunIsSealed
+            | Bug::HeldShardIsOpen
+            | Bug::CountsBeforeJournal
+            | Bug::StartShowsOpenParts
+            | Bug::SnapshotHasOpenParts => &[Serializable],
             Bug::PromotionKeepsParts => &[Liveness],
             Bug::ReplyNotKept => &[KeptReply],
             Bug::ReadPassesOwedShare | Bug::OwedShareGivesUp => &[OwnWrites],

@@ -82,8 +82,8 @@ struct Args {
     /// With `--transactions`: keys move in every seed, not in each third one.
     #[arg(long, requires = "transactions")]
     moves: bool,
-    /// With `--transactions`: most of them go to a sequencer. Also with `--leases`.
-    #[arg(long, requires = "transactions", conflicts_with = "disks")]
+    /// With `--transactions`: most of them go to a sequencer. Also with `--leases` and `--disks`.
+    #[arg(long, requires = "transactions")]
     sequence: bool,
     /// Under the log: cores are busy for seconds, or stuck. Also with `--disks` and `--collections`.
     #[arg(long, conflicts_with = "week")]
@@ -157,6 +157,7 @@ impl Args {
         match self.replication {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
+            Mode::Log if self.sequence && self.disks => Bug::OF_SEQUENCE_ON_DISK.to_vec(),
             Mode::Log if self.sequence => {
                 Bug::OF_SEQUENCE.into_iter().filter(|bug| self.leases == (*bug == Bug::RelaysPart)).collect()
             }
@@ -317,7 +318,7 @@ fn draw_world_of_strings(seed: u64, args: &Args) -> Options {
     if args.cache {
         return Options::of_log_with_cache(seed, args.seconds());
     }
-    if args.replication == Mode::Log && args.disks || args.leases && !args.sequence && seed / 16 % 3 == 2 {
+    if args.replication == Mode::Log && args.disks || args.leases && seed / 16 % 3 == 2 {
         return Options::of_log_on_disk(seed, args.seconds());
     }
     if args.replication == Mode::Log {

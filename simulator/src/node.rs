@@ -1,6 +1,6 @@
 //! One simulated node: its machines, its stores and its clock, and the part of a driver that runs commands.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use crate::options::Options;
 use crate::plane::{Disk, Plane};
 use crate::threads::ThreadCaches;
 pub use crate::values::{bytes_of, value_of};
+use gridkv_cluster::era::SequenceLetter;
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::leaderless::context::Pages;
 use gridkv_cluster::leaderless::shards::Limits;
@@ -58,6 +59,8 @@ pub struct LogDriver {
     pub closed: Vec<NodeNo>,
     /// By shard: its replica, as it was last checked.
     pub copies: Vec<Option<CopyState>>,
+    /// The letters that are on their way to it.
+    pub letters: VecDeque<SequenceLetter>,
     /// Its part for a log on disk.
     pub disk: DiskDriver,
     /// Set in a world with leases.

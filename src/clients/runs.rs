@@ -30,8 +30,6 @@ impl SequencedRuns for CoreBackplane<'_> {
             _ if self.sharing() != ShardSharing::Logged || !self.core.owners.is_all_atomic(ShardSharing::Logged) => {
                 ClusterSequencer::Unwanted
             }
-            // The map may not know yet how this node has started.
-            _ if self.core.owners.cores() > 1 => ClusterSequencer::Missing,
             sequencer => sequencer,
         }
     }
@@ -50,15 +48,20 @@ impl SequencedRuns for CoreBackplane<'_> {
         self.state.sequence.drafts.part(to, writes)
     }
 
+    #[inline]
+    fn remote_part(&mut self) -> &mut Batch {
+        &mut self.state.sequence.drafts.remote
+    }
+
     fn send_run(&mut self, terms: &RunTerms) {
-        if !terms.is_remote {
+        if !terms.is_remote() {
             return self.state.add_run(terms, self.core.owners);
         }
-        let frames = std::mem::take(self.state.sequence.drafts.only_part());
+        let mut frames = std::mem::take(self.remote_part());
         frames.frames().flatten().take_while(|_| terms.firm > 0).for_each(|frame| self.note_frame(&frame));
-        *self.state.sequence.drafts.only_part() = frames;
         let mut part = self.core.cluster_part.borrow_mut();
-        part.as_mut().expect("it has named a sequencer").begin_run(self.state, terms.conn);
+        part.as_mut().expect("it has named a sequencer").begin_run(self.state, terms, &mut frames);
+        self.state.sequence.drafts.remote = frames;
     }
 
     fn finish_long(&mut self, slot: u32, reply: (Vec<u8>, LongReply)) {

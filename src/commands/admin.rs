@@ -179,8 +179,13 @@ pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &Healt
     if let map @ Map { sequence, .. } = &*view.map
         && sequence.is_wanted
     {
-        let sequencer = map.sequencer().map(|node| node.0);
-        status["sequence"] = json!({ "sequencer": sequencer, "era": sequence.era, "obstacle": map.obstacle_to_eras() });
+        let sequencer = map.sequencer().and_then(|node| map.member(node));
+        status["sequence"] = json!({
+            "sequencer": sequencer.map(|member| member.no.0),
+            "peer": sequencer.map(|member| member.about.peer.to_string()),
+            "era": sequence.era,
+            "obstacle": map.obstacle_to_eras(),
+        });
     }
     status["users"] = orders::status(core).await;
     lag::add_to_status(core, view, &mut status).await;

@@ -225,11 +225,12 @@ fn routes(view: &NodeView) -> Vec<(Range<u16>, Endpoint<'_>)> {
     let width = SLOTS / shards as u16;
     let mut left: BTreeMap<NodeNo, usize> =
         usable.iter().map(|member| (member.no, most_shards(member, &usable, shards))).collect();
+    // Under the log every write runs at the primary, whichever node gets it. But a sequencer has all primaries.
+    let prefers_primaries = view.map.has_log() && !view.map.gathers_primaries();
     for (shard, placement) in view.map.placements.iter().enumerate() {
         let of_node = |node| usable.iter().find(|member| member.no == node);
         let holders = || placement.orderer().into_iter().chain(placement.written()).filter_map(of_node);
-        // Under the log every write runs at the primary, whichever node gets it.
-        let primary = placement.orderer().filter(|_| view.map.has_log()).and_then(of_node);
+        let primary = placement.orderer().filter(|_| prefers_primaries).and_then(of_node);
         let holder = primary.or_else(|| holders().find(|member| left[&member.no] > 0)).or_else(|| holders().next());
         let member = holder.unwrap_or(&usable[shard * usable.len() / shards]);
         left.entry(member.no).and_modify(|left| *left = left.saturating_sub(1));

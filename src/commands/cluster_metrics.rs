@@ -66,7 +66,7 @@ fn numbers(core: &CoreRc) -> Option<(CoreNumbers, lag::CoreLogReport)> {
 }
 
 /// Every metric of a core.
-static NUMBERS: [Number<CoreNumbers>; 68] = [
+static NUMBERS: [Number<CoreNumbers>; 70] = [
     number!(Counter "cluster_operations_total" "Operations on replicated keys that were started.",
         machines.coordinator.begun),
     number!(Gauge "cluster_operations_under_way" "Operations that wait for replicas now.",
@@ -146,6 +146,10 @@ static NUMBERS: [Number<CoreNumbers>; 68] = [
     number!(Gauge "cluster_log_tail_bytes" "Bytes of records that wait for their commit, with their undo.",
         log.tail_bytes),
     number!(Gauge "cluster_log_backlog_bytes" "Bytes of records kept for replicas that catch up.", log.backlog_bytes),
+    number!(Counter "cluster_sequence_requests_total" "Pipelines and transactions that this node ran as the sequencer.",
+        log.sequenced),
+    number!(Gauge "cluster_sequence_open_batches" "Batches that this node has numbered, and that are not committed.",
+        log.open_batches),
     number!(Counter "cluster_hot_key_cache_hits_total" "Reads of other nodes' keys that a cache answered.",
         log.hot_hits),
     number!(Counter "cluster_hot_key_cache_misses_total" "Reads that missed that cache.", log.hot_misses),
@@ -216,6 +220,13 @@ fn write(page: &mut MetricsPage, view: &NodeView, verdict: &HealthVerdict, gossi
         ),
         ("clock_offset_ms", Gauge, "Deprecated: use gridkv_cluster_clock_offset_seconds.", view.clock_offset_ms),
         ("leader", Gauge, "1 if this node believes that it plans the changes of the map.", leads(view).into()),
+        ("sequencer", Gauge, "1 if this node is the sequencer.", (view.map.sequencer() == Some(view.me)).into()),
+        (
+            "sequencer_missing",
+            Gauge,
+            "1 while the cluster has chosen the sequence, and has no sequencer.",
+            (view.map.sequence.is_wanted && view.map.sequencer().is_none()).into(),
+        ),
         (
             "disk_failed",
             Gauge,

@@ -122,6 +122,7 @@ fn add(view: &NodeView, cores: &[CoreLogReport], status: &mut Value) {
     let sum = |count: fn(&ReplicationStats) -> u64| json!(cores.iter().map(|core| count(&core.stats)).sum::<u64>());
     status["here"]["mismatches"] = sum(|stats| stats.mismatches);
     status["here"]["returning"] = sum(|stats| stats.returning);
+    status["here"]["open_batches"] = sum(|stats| stats.open_batches);
     status["here"]["lost_commits"] = sum(|stats| stats.lost_commits);
     status["here"]["damaged_values"] = sum(|stats| stats.damaged_values);
 }

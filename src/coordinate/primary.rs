@@ -1,19 +1,20 @@
 //! Coordination in a cluster. Work runs on the primary of its first key, within that shard. If it needs
 //! further shards and the cluster [spans](gridkv_net::request::KeyPlacement::spans), it is passed on to `spanning`.
 //!
-//! The primary that is a sequencer has all shards, so only locks and the like pass work on.
+//! The primary that is a sequencer has all shards, so only locks and the keys of its other cores pass work on.
 //!
 //! Work that names no key is tried here first: it ends, or tells the first key that it uses.
 
 use std::time::Instant;
 
+use gridkv_cluster::era::{PieceRefusal, PieceReplies};
 use gridkv_engine::command::Route;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_net::request::packed::{Transaction, fields, joined};
 
 use super::leased::LeasedWork;
 use super::round::{RoundResults, WorkRound, failed, on_one_core};
-use super::work::{KeySet, PlacedWork, has_sequencer};
+use super::work::{KeySet, PlacedWork, sequencer_cores};
 use super::{Coordination, WorkRetry, copies, spanning};
 use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, ShardOrder, ShareKind, error_in, level_of};
 use crate::cores::CoreRc;
@@ -46,8 +47,15 @@ impl OnPrimary<'_> {
         let (core, placed, began) = (self.0, &round[0], Instant::now());
         let (keyspace, spans) = (core.topology.owners.keyspace(), core.topology.owners.spans());
         // A read that goes the other way can be repeated.
-        let is_sequenced =
-            spans && !keys.is_open && !round.iter().all(|it| it.is_read) && has_sequencer(core, placed.level);
+        let is_on_one_core = |cores: u16| {
+            let all = keys.hashes().chain(round.iter().flat_map(|it| it.keys.hashes()));
+            let mut owners = all.map(|key| keyspace.shards.core_of(keyspace.shard(key), cores));
+            cores == 1 || owners.next().is_none_or(|first| owners.all(|other| other == first))
+        };
+        let is_sequenced = spans
+            && !keys.is_open
+            && !round.iter().all(|it| it.is_read)
+            && sequencer_cores(core, placed.level).is_some_and(is_on_one_core);
         if let Some(first) = keys.first.filter(|_| is_sequenced) {
             if let Some(results) = copies::read(core, round).await {
                 return Ok(results);
@@ -115,6 +123,11 @@ async fn at_primary_of(
             return Ok(failed(1, &WorkError::Refused(LONG_COMMAND.into())));
         }
         results = match host.request(kind, vec![(shard, request)]).await.swap_remove(0) {
+            Ok(reply) if kind == ShareKind::Sequenced => match PieceReplies::read(&reply.bytes) {
+                Some(PieceReplies { refused: Some((_, PieceRefusal::Contended)), .. }) => return Err(WorkRetry::Moved),
+                Some(PieceReplies { refused: Some(_), .. }) => return Err(WorkRetry::MissingKeys(keys.opened())),
+                replies => read_results(replies.and_then(|mut it| it.next()).unwrap_or_default(), round.len()),
+            },
             Ok(reply) => read_results(&reply.bytes, round.len()),
             // Any of them may have run.
             Err(error @ WorkError::Unknown(_)) => return Ok(failed(round.len(), &error)),

@@ -12,7 +12,6 @@ use gridkv_net::frame::OF_PRIMARY;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::{Packer, Transaction, TransactionStep, Watched};
 use gridkv_net::request::{CallEnd, ClientAccess, KeyPlacement};
-use gridkv_net::sequence::ClusterSequencer;
 use gridkv_net::session::ScriptTry;
 
 use crate::clients::Caller;
@@ -276,7 +275,8 @@ impl PlacedWork {
         owners.spans()
             && !own.is_empty()
             && !other.is_empty()
-            && (own.shard(owners.keyspace()) == other.shard(owners.keyspace()) || has_sequencer(core, self.level))
+            && (own.shard(owners.keyspace()) == other.shard(owners.keyspace())
+                || sequencer_cores(core, self.level) == Some(1))
     }
 
     /// Whether it is a transaction whose commands may run one by one if it is too large.
@@ -296,8 +296,8 @@ impl PlacedWork {
 }
 
 /// Whether work at this level goes to a sequencer first.
-pub(super) fn has_sequencer(core: &CoreRc, level: u32) -> bool {
-    core.cluster_part.borrow().as_ref().is_some_and(|part| part.sequencer(level) == ClusterSequencer::Present)
+pub(super) fn sequencer_cores(core: &CoreRc, level: u32) -> Option<u16> {
+    core.cluster_part.borrow().as_ref()?.sequencer(level).cores()
 }
 
 /// The script that this command names by its text or by its hash; or the library of a function.

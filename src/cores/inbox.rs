@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::time::Duration;
 
+use gridkv_cluster::era::SequenceLetter;
 use gridkv_net::frame::Batch;
 use gridkv_net::peer::HandOver;
 use gridkv_net::signal::Signal;
@@ -62,6 +63,9 @@ pub(crate) struct CoreInbox {
     /// The locks of transactions bound these. A decision cannot wait for room.
     shares: (flume::Sender<DecidedShare>, flume::Receiver<DecidedShare>),
     has_shares: AtomicBool,
+    /// The requests that the sequencer has admitted bound these. None may be lost.
+    letters: (flume::Sender<SequenceLetter>, flume::Receiver<SequenceLetter>),
+    has_letters: AtomicBool,
     is_closed: AtomicBool,
     gives_stamps: AtomicBool,
     pub(crate) lanes: CallLanes,
@@ -72,7 +76,7 @@ impl CoreInbox {
     /// An inbox, and the end for its core.
     pub(crate) fn new(signal: Arc<Signal>) -> (CoreInbox, flume::Receiver<CoreMessage>) {
         let (sender, receiver) = flume::bounded(INBOX_MESSAGES);
-        let [is_closed, gives_stamps, has_blocked, has_shares] = [false; 4].map(AtomicBool::new);
+        let [is_closed, gives_stamps, has_blocked, has_shares, has_letters] = [false; 5].map(AtomicBool::new);
         let lanes = CallLanes::new(std::thread::available_parallelism().map_or(1, usize::from));
         let (remains, blocked, shares) = (receiver.clone(), flume::unbounded(), flume::unbounded());
         (
@@ -83,6 +87,8 @@ impl CoreInbox {
                 has_blocked,
                 shares,
                 has_shares,
+                letters: flume::unbounded(),
+                has_letters,
                 is_closed,
                 lanes,
                 gives_stamps,
@@ -175,6 +181,20 @@ impl CoreInbox {
         has_any.then(|| self.shares.1.try_iter()).into_iter().flatten()
     }
 
+    /// Sends a letter of a cluster's sequence.
+    pub(crate) fn send_letter(&self, letter: SequenceLetter) {
+        let _ = self.letters.0.send(letter);
+        self.has_letters.store(true, Ordering::SeqCst);
+        self.post();
+    }
+
+    /// Takes those letters, for the core.
+    #[inline]
+    pub(crate) fn take_letters(&self) -> impl Iterator<Item = SequenceLetter> {
+        let has_any = self.has_letters.load(Ordering::SeqCst) && self.has_letters.swap(false, Ordering::SeqCst);
+        has_any.then(|| self.letters.1.try_iter()).into_iter().flatten()
+    }
+
     /// Sends a message that may be lost: it never takes the room of another.
     pub(crate) fn offer(&self, message: CoreMessage) {
         if self.sender.len() < OFFERS_BELOW {
@@ -196,6 +216,7 @@ impl CoreInbox {
             self.lanes.clear();
             self.remains.try_iter().for_each(drop);
             self.shares.1.try_iter().for_each(drop);
+            self.letters.1.try_iter().for_each(drop);
         }
     }
 

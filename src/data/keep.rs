@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
 use gridkv_engine::disk::{
-    DataDirectory, DiskSpace, DiskUpkeep, FileRead, JointChange, JointCut, Log, LogCut, NoteReader, Restored,
+    DataDirectory, DiskSpace, DiskUpkeep, FileRead, JointChange, JointCut, Log, LogCut, Restored, StoreRecovery,
 };
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::Store;
@@ -128,13 +128,13 @@ impl CoreLog {
         store: &mut Store,
         wake: impl Fn() + Send + Sync + 'static,
         room: &dyn Fn(usize) -> Result<(), String>,
-        notes: &mut NoteReader<'_>,
+        recovery: &mut dyn StoreRecovery,
     ) -> Result<(CoreLog, Restored), Error> {
         place.keep_history(history);
         let upkeep = (store.owned().start == 0).then(|| DiskUpkeep::start(place, LEAST_SPACE)).transpose();
         let upkeep = upkeep.map_err(|error| Error::os("starting a thread for the data directory", error))?;
         store.budget_mut().set_disk_full(place.space().free < LEAST_FOR_COLD_FILES);
-        let (log, restored) = Log::open_with_notes(place, store, wake, room, notes)?;
+        let (log, restored) = Log::open_with_notes(place, store, wake, room, recovery)?;
         let log = Rc::new(RefCell::new(log));
         let spilled = log.clone();
         let Some(journal) = store.entries_mut().journal() else {

@@ -14,7 +14,6 @@ use gridkv_cluster::log::LogRecovery;
 use gridkv_engine::backend::Backend;
 use gridkv_engine::changes::ChangeTable;
 use gridkv_engine::disk::{DataDirectory, Restored};
-use gridkv_engine::journal::ShardNote;
 use gridkv_engine::store::{Store, StoreConfig};
 use gridkv_net::mesh::{CoreId, Mesh};
 use gridkv_net::peer::{Links, PeerIdentity};
@@ -141,8 +140,8 @@ fn open_kept(
     let room = |more| start.config.check_loading(start.facts.cores, more);
     let backlog = part::backlog_bytes(&start.config);
     let mut recovery = LogRecovery::new(store.owned(), start.logged_cluster, config.fsync == Fsync::Always, backlog);
-    let (history, notes) = (start.config.keep_history, &mut |note: ShardNote<'_>| recovery.on_note(note));
-    let (kept, restored) = CoreLog::open(place, config, history, store, move || signal.post(), &room, notes)?;
+    let (history, wake) = (start.config.keep_history, move || signal.post());
+    let (kept, restored) = CoreLog::open(place, config, history, store, wake, &room, &mut recovery)?;
     if !restored.torn.is_empty() {
         recovery.on_torn_end();
     }
@@ -150,7 +149,7 @@ fn open_kept(
     if start.was_alone {
         store.finish_flushes(unix_ms())?;
     }
-    recovery.finish(store);
+    recovery.finish(store)?;
     store.finish_flushes(unix_ms())?;
     let core = start.id.0;
     for (path, bytes) in &restored.torn {

@@ -1,12 +1,14 @@
 //! The keys in the files of a cluster's nodes, with whole transactions; for `gridkv-node import`.
 //!
-//! A first pass over all files finds the newest copy of each shard, and [where it ends](gridkv_cluster::spanning::cut).
+//! A first pass over all files finds the newest copy of each shard, and where it ends: by
+//! [the ledger](gridkv_cluster::spanning::cut), and by [the batches](gridkv_cluster::era::stored) of a sequencer.
 //! A second reads the chosen shards of one node at a time, and runs the shares that are still open.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use gridkv_cluster::era::stored::{PartTrail, StoredPlace, ends_of_whole_batches};
 use gridkv_cluster::ids::LogPosition;
 use gridkv_cluster::log::LogRecovery;
 use gridkv_cluster::spanning::cut::{LedgerTrail, OpenShare, WINDOW_MS, settle};
@@ -24,10 +26,17 @@ use crate::cluster::directory::map_in;
 use crate::data::share::ShareRequest;
 use crate::messages::authors::KeyAuthor;
 
+/// So many moments are tried, each a little earlier, if the ledger and the batches need different ends.
+const MOST_MOMENTS: u32 = 20;
+const BETWEEN_MOMENTS_MS: Millis = 20;
+
 /// What the files of one node have of a shard.
 #[derive(Clone, Debug, Default)]
 struct StoredCopy {
     trail: LedgerTrail,
+    parts: PartTrail,
+    /// The last turn up to the moment that has changed its ledger.
+    last_edit: Option<u64>,
     /// At the moment; `None` if the copy was not whole, or under no log.
     position: Option<LogPosition>,
     changes: u64,
@@ -39,6 +48,8 @@ pub struct StoredCluster {
     nodes: Vec<StoredNode>,
     /// For each shard the node with its best copy, and its last turn there.
     chosen: Vec<(usize, Option<u64>)>,
+    /// For each shard, where it ends sooner because a batch lacks a part.
+    ends: Vec<Option<StoredPlace>>,
     shares: Vec<OpenShare>,
     /// How many shards have no whole copy in these files; `None` if they are not those of a replicated log.
     pub incomplete: Option<usize>,
@@ -50,25 +61,38 @@ fn field_of(dir: &Path, start: &str) -> Result<Option<String>, DiskError> {
         .and_then(|text| text.lines().find_map(|line| line.strip_prefix(start).map(str::to_owned))))
 }
 
-fn copies_in(node: &StoredNode, moment: Millis) -> Result<Vec<StoredCopy>, DiskError> {
+/// The copies as of a moment. The ledger of one that has an end is that of its end.
+fn copies_in(
+    node: &StoredNode,
+    moment: Millis,
+    end_of: impl Fn(ShardId) -> Option<StoredPlace>,
+) -> Result<Vec<StoredCopy>, DiskError> {
     let shards = node.keyspace().shards.get();
     let (mut copies, mut logs) = (vec![StoredCopy::default(); shards.into()], LogRecovery::new(0..shards, 0, false, 0));
     let mut touched = BTreeSet::new();
     node.replay(|item| {
         match item {
             StoredItem::Change(shard, change) => {
-                copies[shard.index()].trail.on_change(&change);
+                let copy = &mut copies[shard.index()];
+                if end_of(shard).is_none_or(|end| copy.parts.notes() <= end.notes) {
+                    copy.trail.on_change(&change);
+                }
                 touched.insert(shard);
             }
             StoredItem::Note(note) => {
                 logs.on_note(note)?;
+                copies[note.shard.index()].parts.on_note(logs.parts_in(note));
                 touched.insert(note.shard);
             }
             StoredItem::EndOfTurn(turn, time) => {
                 for shard in std::mem::take(&mut touched) {
                     let copy = &mut copies[shard.index()];
-                    if copy.trail.on_turn(turn, time, moment) {
+                    let has_edits = copy.trail.has_pending_edits();
+                    let is_before_moment = copy.trail.on_turn(turn, time, moment);
+                    copy.parts.on_turn(turn, time, is_before_moment);
+                    if is_before_moment {
                         (copy.position, copy.changes) = (logs.position(shard), copy.changes + 1);
+                        copy.last_edit = has_edits.then_some(turn).or(copy.last_edit);
                     }
                 }
             }
@@ -78,13 +102,39 @@ fn copies_in(node: &StoredNode, moment: Millis) -> Result<Vec<StoredCopy>, DiskE
     Ok(copies)
 }
 
+/// The newest copy of each shard with the index of its node, and where each ends so that all batches are whole.
+type BestCopies = (Vec<(usize, StoredCopy)>, Vec<Option<StoredPlace>>);
+
+fn best_copies(nodes: &[StoredNode], moment: Millis) -> Result<BestCopies, DiskError> {
+    let mut best = Vec::<(usize, StoredCopy)>::new();
+    for (at, node) in nodes.iter().enumerate() {
+        let copies = copies_in(node, moment, |_| None)?;
+        best.resize_with(copies.len(), Default::default);
+        for (known, copy) in best.iter_mut().zip(copies) {
+            if (copy.position, copy.changes) > (known.1.position, known.1.changes) {
+                *known = (at, copy);
+            }
+        }
+    }
+    let ends = ends_of_whole_batches(&Vec::from_iter(best.iter().map(|(_, copy)| &copy.parts)));
+    let has_later_edit =
+        |copy: &StoredCopy, end: &Option<StoredPlace>| end.is_some_and(|it| copy.last_edit >= Some(it.turn));
+    for (at, node) in nodes.iter().enumerate() {
+        if best.iter().zip(&ends).any(|((owner, copy), end)| *owner == at && has_later_edit(copy, end)) {
+            let copies = copies_in(node, moment, |shard| ends[shard.index()])?;
+            best.iter_mut().zip(copies).filter(|(known, _)| known.0 == at).for_each(|(known, copy)| known.1 = copy);
+        }
+    }
+    Ok((best, ends))
+}
+
 impl StoredCluster {
     /// Looks through some data directories, or through the parts of a backup as of a moment. There is at least one.
     ///
     /// # Errors
     /// [`DiskError`]: one is in use or damaged, its history does not reach the moment, or they do not belong together.
     pub fn open(dirs: &[&Path], until: Option<Millis>) -> Result<StoredCluster, DiskError> {
-        let (mut nodes, mut best) = (Vec::<StoredNode>::new(), Vec::<(usize, StoredCopy)>::new());
+        let mut nodes = Vec::<StoredNode>::new();
         for dir in dirs {
             let links = || std::env::temp_dir().join(format!("gridkv-import-{:016x}", random_seed()));
             // A snapshot no longer shows which transactions have ended shortly before it.
@@ -98,21 +148,31 @@ impl StoredCluster {
                 let why = format!("it is not of the same cluster as {}", dirs[0].display());
                 return Err(DiskError::Layout { path: dir.to_path_buf(), why });
             }
-            let copies = copies_in(&node, until.unwrap_or(Millis::MAX))?;
-            best.resize_with(copies.len(), Default::default);
-            for (known, copy) in best.iter_mut().zip(copies) {
-                if (copy.position, copy.changes) > (known.1.position, known.1.changes) {
-                    *known = (nodes.len(), copy);
-                }
-            }
             nodes.push(node);
         }
-        let lacking = best.iter().filter(|(_, copy)| copy.position.is_none()).count();
-        let incomplete = Some(lacking).filter(|_| lacking < best.len());
-        let (owners, mut trails): (Vec<_>, Vec<_>) = best.into_iter().map(|(node, copy)| (node, copy.trail)).unzip();
-        let shares = settle(&mut trails);
-        let chosen = owners.into_iter().zip(trails).map(|(node, trail)| (node, trail.last_turn)).collect();
-        Ok(StoredCluster { nodes, chosen, shares, incomplete })
+        let (mut moment, mut tries) = (until.unwrap_or(Millis::MAX), if until.is_some() { MOST_MOMENTS } else { 1 });
+        loop {
+            let (best, ends) = best_copies(&nodes, moment)?;
+            let lacking = best.iter().filter(|(_, copy)| copy.position.is_none()).count();
+            let incomplete = Some(lacking).filter(|_| lacking < best.len());
+            let mut trails = Vec::from_iter(best.iter().map(|(_, copy)| copy.trail.clone()));
+            let shares = settle(&mut trails);
+            // The ledger may need a turn behind the moment, which must not bring a part of a batch along.
+            let meets_part =
+                |((trail, (_, copy)), end): ((&LedgerTrail, &(usize, StoredCopy)), &Option<StoredPlace>)| {
+                    let is_beyond = copy.parts.first_beyond.is_some_and(|turn| trail.last_turn >= Some(turn));
+                    is_beyond || end.is_some() && trail.last_turn > copy.trail.last_turn
+                };
+            tries -= 1;
+            if !trails.iter().zip(&best).zip(&ends).any(meets_part) {
+                let chosen = best.iter().zip(trails).map(|((node, _), trail)| (*node, trail.last_turn)).collect();
+                return Ok(StoredCluster { nodes, chosen, ends, shares, incomplete });
+            } else if tries == 0 {
+                let why = "no moment shortly before that time has whole transactions: choose another time".to_owned();
+                return Err(DiskError::Layout { path: dirs[0].to_path_buf(), why });
+            }
+            moment = moment.saturating_sub(BETWEEN_MOMENTS_MS);
+        }
     }
 
     /// The addresses of the nodes that have copies by the newest map, and no directory here. `None` without a map.
@@ -136,7 +196,8 @@ impl StoredCluster {
     /// [`DiskError`]: a file is damaged.
     pub fn read(&self, node: usize) -> Result<Store, DiskError> {
         let last_turn = |shard| self.chosen[usize::from(shard)].1.filter(|_| self.is_from(node, shard));
-        let mut store = self.nodes[node].read(last_turn)?;
+        let most_notes = |shard| self.ends[usize::from(shard)].map_or(u64::MAX, |end: StoredPlace| end.notes);
+        let mut store = self.nodes[node].read(last_turn, most_notes)?;
         for share in self.shares.iter().filter(|share| self.is_from(node, share.shard.0)) {
             let request = match &share.request {
                 Some(bytes) => KeyAuthor::split_from(bytes).1.get(1..).and_then(ShareRequest::read),

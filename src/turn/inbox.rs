@@ -61,6 +61,9 @@ impl Core {
         for work in self.topology.inboxes[self.id.index()].take_blocked() {
             self.state.borrow_mut().blocked.push(work);
         }
+        for letter in self.topology.inboxes[self.id.index()].take_letters() {
+            self.cluster_part.borrow_mut().as_mut().expect("only a cluster has letters").on_letter(letter);
+        }
         self.take_shares(NewParts::Welcome);
         self.serve_calls(&mut calls, None);
         let messages = if calls.due == 0 { calls.messages.min(INBOX_PER_TURN) } else { 0 };

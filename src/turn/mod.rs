@@ -194,6 +194,13 @@ impl Core {
         }
         let state = &mut *self.state.borrow_mut();
         let gate = state.gate;
+        if self.clustered
+            && let Some(part) = &mut *self.cluster_part.borrow_mut()
+        {
+            let (owners, inboxes) = (&self.topology.owners, &self.topology.inboxes);
+            work |= part
+                .send_sequence_letters(&gate, |letter| inboxes[owners.owner(letter.to).index()].send_letter(letter));
+        }
         if self.board().is_some() {
             self.share_logged(state);
         }

@@ -110,13 +110,30 @@ async fn run_snapshot(core: CoreRc) {
 async fn take_snapshot(core: &CoreRc) -> Result<Option<u64>, String> {
     let begun = core.state.borrow().kept.as_ref().map(|kept| Snapshot::begin(&kept.log.borrow()));
     let Some(mut snapshot) = begun.transpose().map_err(|error| error.to_string())? else { return Ok(None) };
-    let mut pauses = SlicePauses::default();
+    let (mut pauses, mut is_settled) = (SlicePauses::default(), false);
     while !core.stopping() {
-        // A slice must not contain changes that are not in the log.
+        let (has_walked, mut may_go_on) = (snapshot.has_walked(&core.state.borrow().store), true);
         if let Some(part) = &mut *core.cluster_part.borrow_mut() {
-            part.record_changes(&mut core.state.borrow_mut());
+            let state = &mut *core.state.borrow_mut();
+            // A slice must not contain changes that are not in the log.
+            part.record_changes(state);
+            may_go_on = is_settled || part.lets_snapshot_go_on(&mut state.store, has_walked);
+            if part.has_work(state) {
+                core.kick();
+            }
         }
         core.keep();
+        match (may_go_on, has_walked) {
+            (false, false) => pauses.pause(core).await,
+            (false, true) => executor::sleep(FOR_THE_DISK).await,
+            (true, true) if !std::mem::replace(&mut is_settled, true) => {
+                core.state.borrow().kept.iter().for_each(|kept| snapshot.require(&kept.log.borrow()));
+            }
+            (true, _) => {}
+        }
+        if !may_go_on {
+            continue;
+        }
         let step = {
             let state = &mut *core.state.borrow_mut();
             let Some(kept) = &mut state.kept else { return Ok(None) };

@@ -41,7 +41,7 @@ fn copy(from: &str, to: &str) {
 }
 
 /// Makes a backup, and copies its parts into the subfolders 0, 1, … of a new folder.
-fn gather(node: &Node, name: &str) -> Scratch {
+pub(crate) fn gather(node: &Node, name: &str) -> Scratch {
     let (made, folder) = (node.json(&format!("BACKUP {name}")), Scratch::new("backup"));
     assert!(made["path"].is_string() && made["files"].as_u64() > Some(0) && made["bytes"].as_u64() > Some(0));
     for (n, part) in made["parts"].as_array().unwrap().iter().enumerate() {
@@ -50,7 +50,7 @@ fn gather(node: &Node, name: &str) -> Scratch {
     folder
 }
 
-fn succeeds(arguments: &[&str]) -> String {
+pub(crate) fn succeeds(arguments: &[&str]) -> String {
     let ended = refused(arguments);
     assert!(ended.status.success(), "{}", ended.output);
     ended.output

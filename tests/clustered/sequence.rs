@@ -1,10 +1,16 @@
 //! A cluster whose operator has chosen the sequence: order, replies, limits, and what a failover leaves.
 
-use std::sync::atomic::AtomicBool;
+use std::io::Write;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::SystemTime;
 
-use crate::support::resp::{Client, Reply, ask, text};
-use crate::support::{Cluster, Node, RaiseOnDrop, until};
+use crate::cluster_backup::{gather, succeeds};
+use crate::support::resp::{Client, Reply, ask, encode, text};
+use crate::support::{Cluster, Node, RaiseOnDrop, Seeds, until};
+
+const ONE_CORE: [usize; 3] = [1; 3];
+const UNEQUAL_CORES: [usize; 3] = [3, 2, 4];
 
 /// Switches a cluster to the sequence. Returns the index of the sequencer, once all nodes know it.
 pub(crate) fn switch_on(cluster: &Cluster) -> usize {
@@ -25,6 +31,11 @@ fn commands(lines: &str) -> Vec<Vec<Vec<u8>>> {
     lines.lines().map(|line| line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect()).collect()
 }
 
+/// A text so many times, with its `#` replaced by 0, 1, 2 and so on.
+fn for_each(count: usize, text: &str) -> String {
+    (0..count).map(|n| text.replace('#', &n.to_string())).collect()
+}
+
 fn send(client: &mut Client, lines: &str) -> Vec<Reply> {
     client.pipeline(&commands(lines))
 }
@@ -33,9 +44,8 @@ fn number(reply: &Reply) -> u64 {
     if *reply == Reply::Null { 0 } else { text(reply).parse().unwrap() }
 }
 
-#[test]
-fn a_pipeline_gets_the_replies_of_a_single_node() {
-    let (cluster, single) = (Cluster::of_three(), Node::with_cores(1));
+fn assert_same_replies(cores: [usize; 3]) {
+    let (cluster, single) = (Cluster::with_cores(cores, &[]), Node::with_cores(1));
     switch_on(&cluster);
     let lines = "FLUSHALL\nSET a 1\nGET a\nGET absent\nMSET b 2 c 3 d x\nMGET a b absent d\nINCR d\nINCR c\nLPUSH a 1
         RPUSH l 1 2 3\nLMOVE l m LEFT RIGHT\nLRANGE l 0 -1\nRENAME m n\nEXISTS l m n\nMSETNX a 1 z 1\nMSET a\nPING
@@ -54,8 +64,17 @@ fn a_pipeline_gets_the_replies_of_a_single_node() {
 }
 
 #[test]
-fn no_other_client_comes_between_the_commands_of_a_packet() {
-    let cluster = Cluster::of_three();
+fn a_pipeline_gets_the_replies_of_a_single_node() {
+    assert_same_replies(ONE_CORE);
+}
+
+#[test]
+fn a_pipeline_gets_the_replies_of_a_single_node_on_several_cores() {
+    assert_same_replies(UNEQUAL_CORES);
+}
+
+fn assert_no_gaps(cores: [usize; 3]) {
+    let cluster = Cluster::with_cores(cores, &[]);
     switch_on(&cluster);
     let (is_done, mut taken) = (&AtomicBool::new(false), 0);
     let pushed: usize = std::thread::scope(|scope| {
@@ -90,8 +109,17 @@ fn no_other_client_comes_between_the_commands_of_a_packet() {
 }
 
 #[test]
-fn replies_that_no_run_can_take_still_come_whole_and_in_order() {
-    let cluster = Cluster::of_three();
+fn no_other_client_comes_between_the_commands_of_a_packet() {
+    assert_no_gaps(ONE_CORE);
+}
+
+#[test]
+fn no_other_client_comes_between_the_commands_of_a_packet_on_several_cores() {
+    assert_no_gaps(UNEQUAL_CORES);
+}
+
+fn assert_long_replies(cores: [usize; 3]) {
+    let cluster = Cluster::with_cores(cores, &[]);
     let client = &mut cluster.nodes[(switch_on(&cluster) + 1) % 3].connect();
     let value = vec![b'v'; 1 << 20];
     for _ in 0..20 {
@@ -109,6 +137,16 @@ fn replies_that_no_run_can_take_still_come_whole_and_in_order() {
 }
 
 #[test]
+fn replies_that_no_run_can_take_still_come_whole_and_in_order() {
+    assert_long_replies(ONE_CORE);
+}
+
+#[test]
+fn replies_that_no_run_can_take_still_come_whole_and_in_order_on_several_cores() {
+    assert_long_replies(UNEQUAL_CORES);
+}
+
+#[test]
 fn a_reply_that_a_count_makes_long_is_not_built_in_a_run() {
     let cluster = Cluster::of_three_with(&["--maxmemory-clients=32mb"]);
     let node = &cluster.nodes[switch_on(&cluster)];
@@ -119,22 +157,137 @@ fn a_reply_that_a_count_makes_long_is_not_built_in_a_run() {
     assert!(node.peak_memory() < before + (100 << 20), "{} bytes more", node.peak_memory() - before);
 }
 
+/// The other cores have run the commands behind the pop by the time that they hear of it.
 #[test]
 fn a_pop_that_finds_nothing_in_its_run_waits_and_holds_up_the_rest() {
-    let cluster = Cluster::of_three();
+    let cluster = Cluster::with_cores(UNEQUAL_CORES, &[]);
     switch_on(&cluster);
-    let client = &mut cluster.nodes[0].connect();
-    client.send_raw(b"INCR n\r\nBLPOP queue 0\r\nINCR n\r\n");
-    assert_eq!(client.receive(), Reply::Integer(1));
+    let (client, counts) = (&mut cluster.nodes[0].connect(), for_each(12, "INCR n#\r\n"));
+    client.send_raw(format!("{counts}BLPOP queue 0\r\n{counts}").as_bytes());
+    (0..12).for_each(|_| assert_eq!(client.receive(), Reply::Integer(1)));
     until("the client waits", || text(&cluster.ask(0, "INFO clients")).contains("blocked_clients:1").then_some(()));
-    assert_eq!(number(&cluster.ask(1, "GET n")), 1);
+    assert!(cluster.ask(1, &format!("MGET{}", for_each(12, " n#"))).elements().iter().all(|it| number(it) == 1));
     cluster.ask(2, "RPUSH queue job");
-    assert_eq!([client.receive().elements()[1].clone(), client.receive()], [Reply::bulk("job"), Reply::Integer(2)]);
+    assert_eq!(client.receive().elements()[1], Reply::bulk("job"));
+    (0..12).for_each(|_| assert_eq!(client.receive(), Reply::Integer(2)));
 }
 
 #[test]
-fn a_kill_of_the_sequencer_loses_no_reply_and_runs_nothing_twice() {
-    let cluster = Cluster::of_three();
+fn a_full_core_of_the_sequencer_leaves_no_half_of_a_command_or_a_transaction() {
+    let cluster = Cluster::with_cores([2; 3], &["--maxmemory=4mb"]);
+    switch_on(&cluster);
+    let (client, value, mut refusals) = (&mut cluster.nodes[0].connect(), "v".repeat(1000), 0);
+    for round in 0..5000 {
+        let write = match round % 2 {
+            0 => format!("MSET{}", for_each(8, &format!(" {round}:# {value}"))),
+            _ => format!("MULTI\n{}EXEC", for_each(8, &format!("SET {round}:# {value}\n"))),
+        };
+        let mut replies = send(client, &format!("{write}\nEXISTS{}", for_each(8, &format!(" {round}:#"))));
+        let (found, is_refused) = (replies.pop().unwrap(), replies.iter().any(Reply::is_error));
+        assert_eq!(found, Reply::Integer(if is_refused { 0 } else { 8 }), "{replies:?}");
+        refusals += usize::from(is_refused);
+        if refusals == 20 {
+            return;
+        }
+    }
+    panic!("the memory has no limit");
+}
+
+/// One command for each type, on keys of many shards. Each counts the packets.
+const COUNTS: &str = "INCR a\nINCR b\nRPUSH list 1\nHINCRBY hash f 1\nAPPEND text x\nINCR c\nRPUSH other 1\nINCR d";
+const READ_COUNTS: &str = "GET a\nGET b\nLLEN list\nHGET hash f\nSTRLEN text\nGET c\nLLEN other\nGET d";
+
+/// The number of packets whose changes a node shows, all of which must be whole.
+fn whole_packets(node: &Node) -> u64 {
+    let replies = until("the keys are served", || {
+        Some(send(&mut node.connect(), READ_COUNTS)).filter(|replies| !replies.iter().any(Reply::is_error))
+    });
+    let count = |reply: &Reply| if let Reply::Integer(count) = reply { *count as u64 } else { number(reply) };
+    assert!(replies.iter().all(|reply| count(reply) == count(&replies[0])), "{replies:?}");
+    count(&replies[0])
+}
+
+/// Sends packets through all nodes while `meanwhile` runs, which ends the nodes. Returns how many were answered.
+fn count_until_killed(cluster: &Cluster, meanwhile: impl FnOnce(&dyn Fn())) -> u64 {
+    let (done, is_over) = (&AtomicU64::new(0), &AtomicBool::new(false));
+    let packet: &[u8] = &Vec::from_iter(commands(COUNTS).iter().flat_map(|words| encode(words)));
+    std::thread::scope(|scope| {
+        let _stop = RaiseOnDrop(is_over);
+        for mut client in cluster.nodes.iter().cycle().take(9).map(Node::connect) {
+            scope.spawn(move || {
+                while !is_over.load(Relaxed)
+                    && client.socket().write_all(packet).is_ok()
+                    && (0..8).all(|_| client.try_receive().is_some_and(|reply| !reply.is_error()))
+                {
+                    done.fetch_add(1, Relaxed);
+                }
+            });
+        }
+        meanwhile(&|| {
+            let before = done.load(Relaxed);
+            until("packets are answered", || (done.load(Relaxed) > before + 60).then_some(()));
+        });
+        cluster.nodes.iter().for_each(|node| node.signal(libc::SIGKILL));
+    });
+    done.load(Relaxed)
+}
+
+fn on_disk(flags: &[&str]) -> Cluster {
+    let with_cores = |at: usize| ["--oversubscribe", "--cores", ["2", "3", "2"][at]];
+    let plan = Cluster::plan(3, flags).seeds(Seeds::Others);
+    let cluster = plan.each_member(|at, member| member.patient().on_own_host().with(&with_cores(at))).start();
+    switch_on(&cluster);
+    cluster
+}
+
+/// The second start reads what the first one has written about the parts that it has withheld.
+#[test]
+fn kills_of_all_nodes_on_disk_lose_no_answered_packet_and_tear_none() {
+    for backend in ["file", "tiered"] {
+        let (mut cluster, mut before) = (on_disk(&["--backend", backend, "--fsync", "always", "--maxmemory=16mb"]), 0);
+        for round in 0..3 {
+            let answered = count_until_killed(&cluster, |go_on| {
+                go_on();
+                cluster.nodes.iter().filter(|_| round == 1).for_each(|node| _ = ask(&mut node.connect(), "BGSAVE"));
+                go_on();
+            });
+            cluster.nodes.iter_mut().for_each(|node| _ = node.wait());
+            (0..3).for_each(|at| cluster.nodes[at] = cluster.begin(at));
+            cluster.nodes.iter_mut().for_each(Node::until_ready);
+            sequencer_of(&Vec::from_iter(&cluster.nodes));
+            let found = whole_packets(&cluster.nodes[round]);
+            assert!((before + answered..=before + answered + 9).contains(&found), "{before} + {answered}: {found}");
+            before = found;
+        }
+    }
+}
+
+#[test]
+fn an_import_of_a_moment_or_of_the_directories_of_killed_nodes_has_whole_packets() {
+    let (mut cluster, mut moments, mut backup) = (on_disk(&["--backend", "file"]), Vec::new(), None);
+    let answered = count_until_killed(&cluster, |go_on| {
+        for _ in 0..8 {
+            go_on();
+            moments.push(humantime::format_rfc3339_millis(SystemTime::now()).to_string());
+        }
+        go_on();
+        backup = Some(gather(&cluster.nodes[0], "b"));
+        go_on();
+    });
+    cluster.nodes.iter_mut().for_each(|node| _ = node.wait());
+    let imported = |source: &[&str]| {
+        let node = Node::with_cores(1);
+        succeeds(&[&["import"], source, &["--into", &node.resp.to_string()]].concat());
+        whole_packets(&node)
+    };
+    let parts = backup.as_ref().unwrap().at("");
+    let mut counts = Vec::from_iter(moments.iter().map(|moment| imported(&[&parts, "--until", moment])));
+    counts.extend([imported(&[&parts]), imported(&[&cluster.folder.at("")])]);
+    assert!(counts.is_sorted() && counts[0] < counts[7] && counts[9] >= answered, "{counts:?}, {answered}");
+}
+
+fn assert_failover(cores: [usize; 3]) {
+    let cluster = Cluster::with_cores(cores, &[]);
     let sequencer = switch_on(&cluster);
     let others = Vec::from_iter((0..3).filter(|at| *at != sequencer).map(|at| &cluster.nodes[at]));
     let is_done = &AtomicBool::new(false);
@@ -166,6 +319,41 @@ fn a_kill_of_the_sequencer_loses_no_reply_and_runs_nothing_twice() {
     });
     let counts = ask(&mut others[1].connect(), "MGET a b c d");
     assert_eq!(Vec::from_iter(counts.elements().iter().map(number)), [done; 4]);
+}
+
+#[test]
+fn a_kill_of_the_sequencer_loses_no_reply_and_runs_nothing_twice() {
+    assert_failover(ONE_CORE);
+}
+
+#[test]
+fn a_kill_of_the_sequencer_loses_no_reply_and_runs_nothing_twice_on_several_cores() {
+    assert_failover(UNEQUAL_CORES);
+}
+
+#[test]
+fn operators_and_sentinel_clients_are_shown_the_sequencer_and_cluster_clients_all_nodes() {
+    let mut cluster = Cluster::restartable(3, &[]);
+    // After its restart another node is the sequencer, and yet another one may have run longest.
+    let first = switch_on(&cluster);
+    cluster.kill(first);
+    cluster.start_again(first);
+    cluster.until_whole();
+    let at = sequencer_of(&Vec::from_iter(&cluster.nodes));
+    let (sequencer, other) = (&cluster.nodes[at], &cluster.nodes[(at + 1) % 3]);
+    cluster.run(at, "MSET a 1 b 2 c 3 d 4");
+    assert_eq!(sequencer.count("gridkv_cluster_sequence_requests_total"), 1);
+    assert_eq!([sequencer, other].map(|node| node.count("gridkv_cluster_sequencer")), [1, 0]);
+    assert_eq!(other.count("gridkv_cluster_sequencer_missing"), 0);
+    assert!(sequencer.admin(&["status"]).success().contains("this node; 0 batches await their commit"));
+    let port = |node: &Node| node.resp.port();
+    until("Sentinel names the sequencer", || {
+        let named = ask(&mut other.connect(), "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");
+        (text(&named.elements()[1]) == port(sequencer).to_string()).then_some(())
+    });
+    let slots = ask(&mut other.connect(), "CLUSTER SLOTS");
+    let named = Vec::from_iter(slots.elements().iter().map(|range| range.elements()[2].elements()[1].integer()));
+    assert!(cluster.nodes.iter().all(|node| named.contains(&port(node).into())), "{slots:?}");
 }
 
 #[test]

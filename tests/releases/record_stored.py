@@ -220,6 +220,8 @@ class Release:
         self.has_learning = b"--together-learning" in self.run("--help")
         # With them came cluster version 9, and learned rules with groups of their own.
         self.has_own_groups = b"--read-leases" in self.run("--help")
+        # With it came cluster version 10, and the sequence of a cluster.
+        self.has_sequence = b"--pipeline-order" in self.run("--help")
         self.databases = 1 if self.is_first else 16
 
     def run(self, *words: str | Path) -> bytes:
@@ -669,6 +671,40 @@ def kill_within_transactions(release: Release, nodes: list[Node]) -> dict[str, A
     return {}
 
 
+def kill_within_batch(release: Release, nodes: list[Node]) -> dict[str, Any]:
+    """Kills a cluster whose sequencer has logged a batch that no replica has. It writes values that the keys have."""
+
+    def sequencers() -> list[Node]:
+        states = [json.loads(node.call("CLUSTER", "GRIDKV", "STATUS")) for node in nodes]
+        return [node for node, status in zip(nodes, states) if status["sequence"]["sequencer"] == status["me"]]
+
+    def write(mark: bytes) -> list[bytes]:
+        pairs = {b"%s:%d" % (mark, n): b"value %d" % n for n in range(12)}
+        words = [word for pair in pairs.items() for word in pair]
+        sequencer.call("MSET", *words)
+        sequencer.keys.update({(0, key): (value, 0) for key, value in pairs.items()})
+        return words
+
+    def logged() -> int:
+        return sum(len(log.read_bytes().rstrip(b"\0")) for log in sequencer.directory.glob("data/*.log"))
+
+    nodes[0].call("CLUSTER", "GRIDKV", "SEQUENCE", "ON")
+    until("there is a sequencer", sequencers)
+    [sequencer] = sequencers()
+    write(b"a")
+    for node in nodes:
+        node.snapshot()
+    words = write(b"b")
+    sequencer.verify(1)
+    for node in nodes:
+        if node is not sequencer:
+            node.process.send_signal(signal.SIGSTOP)
+    before = logged()
+    sequencer.send("MSET", *words)
+    until("the batch is in the log", lambda: logged() > before + len(b"".join(words)))
+    return {}
+
+
 def until_caught(record: Callable[..., None], release: Release, work: Path, *more: Any) -> None:
     """Repeats a recording, each time in a new folder, until it has its state."""
     for _ in range(30):
@@ -869,6 +905,9 @@ def main() -> None:
             until_caught(record_moving, release, work)
             until_caught(record_cluster, release, work, "cluster-moving", on_disk, 2, kill_within_move)
             until_caught(record_cluster, release, work, "cluster-transactions", on_disk, 2, kill_within_transactions)
+        if release.has_sequence:
+            synced = ["--shards", "32", "--backend", "file", "--fsync", "always"]
+            record_cluster(release, work, "cluster-batches", synced, 3, kill_within_batch)
         if told.first:
             record_marked(Release(told.first, work), release, work)
         shutil.copytree(release.to, to)

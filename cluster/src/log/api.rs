@@ -9,6 +9,7 @@ use gridkv_engine::store::Store;
 
 use super::feed::ShardRecords;
 use super::open_batch::UsedShards;
+use crate::era::{PieceEnd, PieceRefusal};
 use crate::ids::{LogPosition, NodeNo};
 use crate::outbox::Failure;
 use crate::quorum::Level;
@@ -33,7 +34,8 @@ pub enum RequestKind {
     Barrier = 5,
     /// A barrier that each replica confirms only when its disk has it.
     Sync = 6,
-    /// A conditional write that may use all shards, if its primary is the [sequencer](crate::era). Version 10.
+    /// A conditional write that consists of [pieces](crate::era::push_piece), which may use all shards. It is refused
+    /// unless its primary is the sequencer. Version 10.
     Sequenced = 7,
 }
 
@@ -186,11 +188,12 @@ pub trait RequestRunner {
     /// Runs a request, and appends its reply. A reply of up to [`KEPT_REPLY`] bytes is stored in a write's record.
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>);
 
-    /// The same for a [`RequestKind::Sequenced`] on the sequencer. It may use any shard that it has added to `used`,
-    /// and must heed the locks and the floor there. Only one that [may take long](RequestRunner::may_take_long) is
-    /// undone if its changes or its reply are too large, so any other must bound them itself.
-    fn run_sequenced(&mut self, run: RequestRun<'_>, _used: &mut UsedShards, reply: &mut Vec<u8>) {
-        self.run(run, reply);
+    /// The same for the commands below `limit` in a piece of a [`RequestKind::Sequenced`]. It may use any shard of its
+    /// store that it has added to `used`, and must heed the locks and the floor there. It may be undone, and run again.
+    /// Only one that [may take long](RequestRunner::may_take_long) is refused for the size of its changes or its
+    /// reply, so any other must bound them itself.
+    fn run_piece(&mut self, _run: RequestRun<'_>, _limit: u32, _used: &mut UsedShards, _out: &mut Vec<u8>) -> PieceEnd {
+        PieceEnd::refusing(PieceRefusal::Unfit)
     }
 
     /// The same for a read, whose reply may take several turns. Until it is whole, this returns false and appends

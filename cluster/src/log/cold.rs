@@ -26,7 +26,8 @@ pub(super) fn is_at_hand(cx: &mut ShardContext<'_>, runner: &mut impl RequestRun
     has_all
 }
 
-fn fetch(cx: &mut ShardContext<'_>, key: &[u8]) -> bool {
+/// The same for one key, which counts only if it is in this shard.
+pub(super) fn fetch(cx: &mut ShardContext<'_>, key: &[u8]) -> bool {
     let hash = cx.store.locate(key);
     if cx.view.shard(hash) != cx.shard {
         return true;

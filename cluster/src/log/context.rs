@@ -14,7 +14,7 @@ use super::lease::{HeldLeases, LeaseBonds};
 use super::links::{CoreLinks, LinkIndex};
 use super::open_batch::OpenBatch;
 use super::parts::ReplyHead;
-use super::watermark::{MOST_OPEN_BATCHES, Watermark};
+use super::watermark::Watermark;
 use super::wire::{LogSection, ReplyKind};
 use crate::ids::{NodeNo, Now};
 use crate::map::Placement;
@@ -136,13 +136,6 @@ pub(super) struct LogCommons {
 }
 
 impl LogCommons {
-    /// Whether the sequencer may run a further request: every shard takes records, and few batches are open.
-    pub(super) fn may_number(&self, store: &Store) -> bool {
-        let watermark = self.watermark.batch();
-        !store.recorder().has_closed_shards()
-            && self.batch.last_of(watermark.era) < watermark.number + MOST_OPEN_BATCHES
-    }
-
     /// Whether a read at this level is linearizable, and may rest on a lease.
     #[inline]
     pub(super) fn may_lease(&self, view: &View, copies: usize, level: Level) -> bool {

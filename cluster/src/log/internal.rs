@@ -9,6 +9,7 @@ use gridkv_engine::store::Store;
 use super::api::{CheckProgress, DiskShortage, ReadName, RequestError, RequestRun, RequestRunner};
 use super::hot::refresh::RefreshQuestion;
 use super::open_batch::UsedShards;
+use crate::era::PieceEnd;
 use crate::ids::NodeNo;
 use crate::spanning::step::TxnStep;
 
@@ -48,8 +49,8 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
     }
 
     #[inline]
-    fn run_sequenced(&mut self, run: RequestRun<'_>, used: &mut UsedShards, reply: &mut Vec<u8>) {
-        self.runner.run_sequenced(run, used, reply);
+    fn run_piece(&mut self, run: RequestRun<'_>, limit: u32, used: &mut UsedShards, reply: &mut Vec<u8>) -> PieceEnd {
+        self.runner.run_piece(run, limit, used, reply)
     }
 
     #[inline]

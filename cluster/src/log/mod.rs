@@ -15,7 +15,7 @@
 //! | `primary`, `waiters` | what a request does to the log, once; when its reply may leave |
 //! | `read_order`, `read_chain` | which read of a connection runs again, because it shows less than the last one |
 //! | `steps` | which requests wait for a lock; what a step of a transaction may take |
-//! | `open_batch` | which records the requests over several shards get, on the sequencer |
+//! | `admission`, `open_batch` | when a request over several shards gets its record; which shards its batch holds |
 //! | `watermark`, `held` | up to which batch all of those are on quorums; what a copy may commit meanwhile |
 //! | `origins` | which requests a log has had |
 //! | `followers` | what each replica is sent, and what is committed |
@@ -27,6 +27,7 @@
 //! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
 //! | `parts` | how a request or a reply travels that is longer than the window of its link |
 //! | `notes`, `recovery`, `returning`, `worth` | what a copy writes to disk; what a start makes of it; what that is worth |
+//! | `withheld` | which changes on disk a start leaves out, because a cut may drop them |
 //! | `recent` | which records the backlog drops last |
 //! | `hot` | which keys of other nodes are cached here, and for how long |
 //! | `awaited` | when a node without a copy hears that a key has changed |
@@ -46,6 +47,7 @@
 //!
 //! Not here: which replica is the primary. The [map](crate::map) says that.
 
+mod admission;
 mod api;
 mod applying;
 mod awaited;
@@ -100,6 +102,7 @@ mod transfer;
 mod waiters;
 mod watermark;
 mod wire;
+mod withheld;
 mod worth;
 
 pub use api::*;

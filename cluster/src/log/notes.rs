@@ -46,6 +46,14 @@ pub(super) fn note(store: &mut Store, shard: ShardId, parts: &[&[u8]], changes: 
     }
 }
 
+/// Has the directory get the format for parts, if a log has had any.
+#[inline]
+fn expect_parts(store: &mut Store, log: &RecordLog) {
+    if !log.open_parts().is_empty() || log.origins.last_batch.era > 0 {
+        store.entries_mut().journal().into_iter().for_each(|journal| journal.expect_parts());
+    }
+}
+
 /// Notes these parts, and behind them the records after one index up to another.
 #[inline]
 fn note_records(store: &mut Store, shard: ShardId, parts: &[&[u8]], log: &RecordLog, (after, until): (u64, u64)) {
@@ -79,6 +87,7 @@ impl NoteWriter {
             sure.index,
             origins.len() as u64,
         ];
+        expect_parts(store, log);
         let (head, words) = ([STATE, flags | (copy.worth() as u8) << WORTH_SHIFT], words.map(u64::to_le_bytes));
         note_records(store, shard, &[&head, words.as_flattened(), &origins], log, (base.index, until));
     }
@@ -98,6 +107,7 @@ impl ShardCopy {
     pub(super) fn note_applied(&self, cx: &mut ShardContext<'_>) {
         if cx.core.disk.is_some() && self.sync.is_none() {
             let (head, changes) = (self.log.head_of(self.applied), self.log.record(self.applied).changes);
+            expect_parts(cx.store, &self.log);
             let ahead = self.applied.saturating_sub(self.log.commit()) as u32;
             note(cx.store, cx.shard, &[&[RECORD, 0], &ahead.to_le_bytes(), head], changes);
         }
@@ -112,6 +122,7 @@ impl ShardCopy {
         }
         let noted: LogPosition = std::mem::replace(&mut self.noted, last);
         let after = if self.log.has(noted) { noted.index.max(self.applied) } else { self.applied };
+        expect_parts(cx.store, &self.log);
         if !cx.core.planted.has(Bug::TailNotNoted) {
             note_records(cx.store, cx.shard, &[&[TAIL, 0], &after.to_le_bytes()], &self.log, (after, last.index));
         }

@@ -7,15 +7,15 @@
 //! its origin is looked up, not run. One whose predecessor is not in the log is dropped, and its origin sends both
 //! again.
 //!
-//! Not here: what is sent and committed (`followers`), and when a reply leaves (`waiters`).
+//! Not here: what is sent and committed (`followers`), when a reply leaves (`waiters`), and requests over several
+//! shards (`admission`).
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::Spec;
-use gridkv_engine::hash::ShardId;
 use gridkv_engine::journal::JournalChange;
 use gridkv_engine::store::{RequestName, ShardRole};
 
-use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRun, RequestRunner};
+use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRunner};
 use super::clean::outdate_caches;
 use super::cold::is_at_hand;
 use super::comparison::DigestComparisons;
@@ -23,6 +23,7 @@ use super::context::{RETRY_MS, ShardContext, USUAL_REPLY, prefetch_start};
 use super::copy::{ShardCopy, digest_word, meets_expired};
 use super::followers::Followers;
 use super::landmarks::pack_landmarks;
+use super::open_batch::AdmittedRequests;
 use super::origins::{OriginTable, is_of_namesake, is_step};
 use super::record::{LogRecord, RecordKind};
 use super::steps::StepRecord;
@@ -63,6 +64,7 @@ pub(super) struct Primary {
     pub(super) waiters: WaitingReplies,
     /// The last requests of this term, committed or not.
     origins: OriginTable,
+    pub(super) admitted: AdmittedRequests,
     // The usual request needs none of the following.
     pub(super) epoch_start: u64,
     comparisons: DigestComparisons,
@@ -95,6 +97,7 @@ impl Primary {
             followers: Followers::default(),
             waiters: WaitingReplies::default(),
             origins: OriginTable::default(),
+            admitted: AdmittedRequests::new(),
             counted_tail: 0,
             is_closed: false,
             comparisons: DigestComparisons::default(),
@@ -195,9 +198,16 @@ impl Primary {
         if copy.applied < copy.log.commit() {
             copy.apply_slice(cx, u64::MAX);
         }
+        self.choose_role(cx, copy);
+    }
+
+    /// Opens the store if requests may run, and closes it otherwise.
+    #[inline]
+    pub(super) fn choose_role(&self, cx: &mut ShardContext<'_>, copy: &ShardCopy) {
+        let is_held = cx.core.batch.held.has(cx.shard) && !cx.core.planted.has(Bug::HeldShardIsOpen);
         let role = match () {
             _ if cx.core.is_solo => ShardRole::Unlogged,
-            _ if self.is_closed => ShardRole::Closed,
+            _ if self.is_closed || is_held => ShardRole::Closed,
             _ if self.is_serving(copy) && copy.is_whole() && self.has_room(cx, copy) => ShardRole::Open,
             _ => ShardRole::Closed,
         };
@@ -245,7 +255,8 @@ impl Primary {
             is_due = true;
         }
         is_due |= self.comparisons.on_tick(cx, &mut self.followers);
-        if self.comparisons.is_due(cx, copy) && self.is_serving(copy) && !self.followers.all.is_empty() {
+        let may_check = self.is_serving(copy) && !self.followers.all.is_empty() && !cx.core.batch.held.has(cx.shard);
+        if self.comparisons.is_due(cx, copy) && may_check {
             self.check(cx, copy, (NodeNo(0), 0));
             is_due = true;
         }
@@ -307,6 +318,11 @@ impl Primary {
             self.answer_again(cx, copy, origin, request, last);
             return ServedRequest::Taken;
         }
+        if (request.kind == RequestKind::Sequenced || !self.admitted.is_empty())
+            && let Some(served) = self.admit(cx, copy, runner, (origin, last), request)
+        {
+            return served;
+        }
         if request.after > last {
             return ServedRequest::Taken;
         }
@@ -322,7 +338,6 @@ impl Primary {
         }
         if !is_step && steps::awaits_lock(cx, runner, request)
             || request.kind.is_conditional() && !is_at_hand(cx, runner, request.bytes)
-            || request.kind == RequestKind::Sequenced && awaits_sequence(cx, runner, request.bytes)
         {
             return ServedRequest::Later;
         }
@@ -354,21 +369,29 @@ impl Primary {
             RequestKind::Clear => {
                 (clear(cx, copy, (origin, request.id), &[]), WaiterAnswer::Reply(ReplyKind::Final), Vec::new())
             }
-            kind => {
-                let (index, reply) = match kind == RequestKind::Sequenced && cx.core.watermark.is_open() {
-                    true => write_in_batch(cx, copy, runner, (origin, token), request),
-                    false => write(cx, copy, runner, (origin, token), request),
-                };
+            _ => {
+                let (index, reply) = write(cx, copy, runner, (origin, token), request);
                 cx.store.name_request(None);
                 (index, WaiterAnswer::Reply(ReplyKind::Final), reply)
             }
         };
-        self.origins.note(origin, request.id);
-        let demand = demand_here(cx, request);
-        if demand == Demand::Commit && token.is_some() {
+        self.answer(cx, copy, (origin, request.id, demand_here(cx, request)), (index, answer, bytes))
+    }
+
+    /// Sends the reply to a write whose record is the last one, or has it wait.
+    #[inline(always)]
+    pub(super) fn answer(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &ShardCopy,
+        (origin, id, demand): (NodeNo, u64, Demand),
+        (index, answer, bytes): (u64, WaiterAnswer, Vec<u8>),
+    ) -> ServedRequest {
+        self.origins.note(origin, id);
+        if demand == Demand::Commit && origin == cx.view.me {
             return ServedRequest::Held { index, needs_echo: false, reply: bytes };
         }
-        let reply = waiting(cx, (origin, request.id), index, answer, bytes);
+        let reply = waiting(cx, (origin, id), index, answer, bytes);
         if demand != Demand::Commit || !self.followers.get(origin).is_some_and(|follower| follower.commits_alone(cx)) {
             if matches!(demand, Demand::Copies(need) if usize::from(need) < majority(cx.copies)) {
                 self.grants_from = cx.now.mono + cx.core.limits.lease_pause_ms;
@@ -442,7 +465,7 @@ impl Primary {
         let passes = room != DiskRoom::Plenty
             && self.is_stuck(cx, copy, room)
             && stuck::may_pass(cx, copy, runner, request.bytes);
-        if self.is_closed || !self.is_serving(copy) && !is_hasty && !passes {
+        if self.is_closed || cx.core.batch.held.has(cx.shard) || !self.is_serving(copy) && !is_hasty && !passes {
             return ServedRequest::Later;
         }
         let link = if token.is_none() { cx.core.links.find(origin, cx.shard) } else { None };
@@ -497,7 +520,7 @@ fn waiting(
 
 /// What a write waits for here. A primary that is cut off may have been replaced, so it answers nothing early.
 #[inline]
-fn demand_here(cx: &ShardContext<'_>, request: &Forward<'_>) -> Demand {
+pub(super) fn demand_here(cx: &ShardContext<'_>, request: &Forward<'_>) -> Demand {
     let need = majority(cx.copies);
     match request.demand {
         _ if request.kind == RequestKind::Check => Demand::Applied,
@@ -526,7 +549,7 @@ fn push(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: &LogRecord<'_>)
 
 /// Appends a record with the changes that the store has made since the last one.
 #[inline]
-fn push_changes(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: LogRecord<'_>) -> u64 {
+pub(super) fn push_changes(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: LogRecord<'_>) -> u64 {
     let index = match cx.store.recorder().untaken_changes(cx.shard) {
         changes if changes.len() <= cx.core.limits.page_bytes => copy.log.push(&LogRecord { changes, ..record }),
         _ => {
@@ -542,10 +565,10 @@ fn push_changes(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: LogReco
     index
 }
 
-/// Makes a record of what expiry and eviction have changed, if anything.
+/// Makes a record of what expiry and eviction have changed, if anything. The changes of a held shard are its batch's.
 #[inline]
 pub(super) fn record_upkeep(cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
-    if !cx.store.recorder().untaken_changes(cx.shard).is_empty() {
+    if !cx.store.recorder().untaken_changes(cx.shard).is_empty() && !cx.core.batch.held.has(cx.shard) {
         push_changes(cx, copy, LogRecord::own(RecordKind::Upkeep, 0, &[], &[]));
     }
 }
@@ -601,75 +624,18 @@ fn write(
 
 /// Appends the record of a request that has run.
 #[inline]
-fn push_request(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, (origin, id): (NodeNo, u64), reply: &[u8]) -> u64 {
+pub(super) fn push_request(
+    cx: &mut ShardContext<'_>,
+    copy: &mut ShardCopy,
+    (origin, id): (NodeNo, u64),
+    reply: &[u8],
+) -> u64 {
     let (kind, note) =
         if reply.len() <= KEPT_REPLY { (RecordKind::Request, reply) } else { (RecordKind::LongRequest, &[][..]) };
     push_changes(cx, copy, LogRecord { kind, origin, id, note, changes: &[] })
 }
 
-/// Whether a request that may use all shards must wait: for one of them, for the seal of a batch, or for the next era.
-#[inline(never)]
-fn awaits_sequence(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
-    let batch = &cx.core.batch;
-    if !cx.core.watermark.is_open() {
-        return cx.now.mono < batch.awaits_era_until;
-    } else if batch.is_open() && (batch.is_full || runner.may_take_long(request)) {
-        cx.core.unfinished.push(cx.shard);
-    } else if !cx.core.may_number(cx.store) {
-        cx.core.batch.waiting.add(cx.shard);
-    } else {
-        return false;
-    }
-    true
-}
-
-/// As [`write`], on the sequencer. The changes of other shards wait for the seal of the batch.
-#[inline(never)]
-fn write_in_batch(
-    cx: &mut ShardContext<'_>,
-    copy: &mut ShardCopy,
-    runner: &mut impl RequestRunner,
-    (origin, token): (NodeNo, Option<u64>),
-    request: &Forward<'_>,
-) -> (u64, Vec<u8>) {
-    let (is_alone, mut reply, shard) = (!cx.core.batch.is_open(), cx.core.buffer(), cx.shard);
-    let (kind, wall, batch) = (request.kind, cx.now.wall, &mut cx.core.batch);
-    let run = RequestRun { store: cx.store, shard, kind, request: request.bytes, wall, token, history: copy };
-    batch.used.add(shard);
-    runner.run_sequenced(run, &mut batch.used, &mut reply);
-    if reply.len() > USUAL_REPLY {
-        let [memory, disk] = cx.full_nodes();
-        runner.name_full_node(request.bytes, memory, disk, &mut reply);
-    }
-    let batch = &mut cx.core.batch;
-    let changed = |shard: &ShardId| cx.store.recorder().untaken_changes(*shard).len();
-    if cx.core.planted.has(Bug::ReadShardGetsNoPart) {
-        let read = Vec::from_iter(batch.used.all().iter().copied().filter(|shard| changed(shard) == 0));
-        read.into_iter().for_each(|shard| batch.used.remove(shard));
-    }
-    let (bytes, limits) = (batch.used.all().iter().map(changed).sum::<usize>(), &cx.core.limits);
-    batch.is_undone =
-        is_alone && (bytes > limits.record_bytes || token.is_none() && reply.len() > limits.message_bytes);
-    batch.is_full |= batch.is_undone || bytes > limits.shard_tail_bytes;
-    if batch.is_undone {
-        copy.undo_request(cx);
-        reply = Vec::new();
-        runner.refuse_as_too_large(&mut reply);
-    }
-    cx.core.stats.sequenced += 1;
-    let Some(tag) = cx.core.batch.tag_of_request(cx.view.map.sequence.era, shard) else {
-        return (push_request(cx, copy, (origin, request.id), &reply), reply);
-    };
-    let (kind, kept) =
-        if reply.len() <= KEPT_REPLY { (RecordKind::Part, &reply[..]) } else { (RecordKind::LongPart, &[][..]) };
-    let mut note = cx.core.copy_of(&tag.to_bytes());
-    note.extend_from_slice(kept);
-    let index = push_changes(cx, copy, LogRecord { kind, origin, id: request.id, note: &note, changes: &[] });
-    cx.core.recycle(note);
-    (index, reply)
-}
-
-/// Appends the part of a shard in which no request of its batch has run last.
+/// Appends the part of a shard that has admitted no request of its batch.
 #[inline]
 pub(super) fn record_part(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, tag: PartTag) {
     push_changes(cx, copy, LogRecord::own(RecordKind::Part, 0, &tag.to_bytes(), &[]));

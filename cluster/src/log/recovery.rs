@@ -1,16 +1,18 @@
 //! Reads the notes of a core's journal at a start, and makes of them the copies that its last life has left.
 //!
-//! The store gets the changes between the notes by itself. The records since the last snapshot become the backlog
-//! again, as far as its bound allows. So replicas that stopped together even out by records, not by a full sync.
+//! The store gets the changes between the notes, except those that are `withheld`. The records since the last snapshot
+//! become the backlog again, as far as its bound allows. So replicas that stopped together even out by records, not by
+//! a full sync.
 //!
 //! Not here: the bytes of notes (`notes`), and files (the engine).
 
 use std::ops::Range;
 
 use gridkv_engine::coding::take_u64;
+use gridkv_engine::disk::StoreRecovery;
 use gridkv_engine::hash::ShardId;
-use gridkv_engine::journal::ShardNote;
-use gridkv_engine::store::{ShardRole, Store};
+use gridkv_engine::journal::{JournalChange, ShardNote};
+use gridkv_engine::store::{ShardRole, Store, StoreError};
 
 use super::backlog::RecordLog;
 use super::context::NoteWriter;
@@ -19,8 +21,11 @@ use super::notes::{CLOSED, HAS_CLAIM, RECORD, STATE, STATE_WORDS, SYNCS_ALWAYS, 
 use super::record::LogRecord;
 use super::sync::FullSync;
 use super::wire::unpack_origins;
+use super::withheld::WithheldChanges;
 use super::worth::{CopyWorth, ReturnedCopy};
+use crate::era::stored::NotedParts;
 use crate::ids::{LogPosition, NodeNo};
+use crate::planted::{Bug, Planted};
 
 const CUT_SHORT: &str = "it is too short";
 const MISPLACED: &str = "it does not follow the notes before it";
@@ -35,9 +40,15 @@ struct NotedCopy {
     worth: CopyWorth,
     sure: LogPosition,
     is_closed: bool,
+    withheld: WithheldChanges,
 }
 
 impl NotedCopy {
+    /// The index of the first part that the journal shows, and that is not known to be committed.
+    fn first_open(&self) -> Option<u64> {
+        self.log.open_parts().front().map(|part| part.index).filter(|index| *index <= self.applied)
+    }
+
     fn on_state(&mut self, flags: u8, bytes: &[u8]) -> Result<(), &'static str> {
         let (words, rest) = bytes.split_at_checked(8 * STATE_WORDS).ok_or(CUT_SHORT)?;
         let word = |at: usize| u64::from_le_bytes(words.as_chunks().0[at]);
@@ -46,7 +57,11 @@ impl NotedCopy {
         let (base, origins, claim) =
             (position(2), unpack_origins(origins), (flags & HAS_CLAIM != 0).then(|| position(6)));
         let continues = self.writer.cluster == word(0) && self.claim.is_none() && claim.is_none();
-        if continues && self.log.has(base) && self.log.commit() <= base.index {
+        let continues = continues && self.log.has(base) && self.log.commit() <= base.index;
+        if !continues || word(5) != self.applied {
+            self.withheld.release_all(word(5));
+        }
+        if continues {
             self.log.cut(base.index);
             self.log.commit_until(base.index);
             (self.log.origins, self.log.epoch) = (origins, word(4));
@@ -58,6 +73,7 @@ impl NotedCopy {
         (self.applied, self.claim, self.sure) = (word(5), claim, position(8));
         self.worth = CopyWorth::from_bits(flags >> WORTH_SHIFT);
         self.push_all(records)?;
+        self.withheld.release_before(self.first_open().unwrap_or(u64::MAX));
         self.log.position(self.applied).map(drop).ok_or(MISPLACED)
     }
 
@@ -79,7 +95,7 @@ impl NotedCopy {
         self.push_all(records)
     }
 
-    fn on_record(&mut self, bytes: &[u8], most_bytes: usize) -> Result<(), &'static str> {
+    fn on_record(&mut self, bytes: &[u8], most_bytes: usize, withholds: bool) -> Result<(), &'static str> {
         let (ahead, record) = bytes.split_first_chunk().ok_or(CUT_SHORT)?;
         let (record, _) = LogRecord::read(record).ok_or(CUT_SHORT)?;
         // It may be the first one of the tail.
@@ -89,12 +105,33 @@ impl NotedCopy {
         }
         self.applied += 1;
         self.log.commit_until(self.applied.saturating_sub(u32::from_le_bytes(*ahead).into()));
+        if withholds {
+            let first_open = self.first_open();
+            self.withheld.release_before(first_open.unwrap_or(u64::MAX));
+            first_open.inspect(|_| self.withheld.withhold(self.applied, record.changes));
+        }
         if self.worth == CopyWorth::Current {
             self.sure = self.log.committed();
         }
         if self.log.bytes_until(self.log.commit()) > most_bytes {
             self.log.trim(u64::MAX);
         }
+        Ok(())
+    }
+
+    /// Makes a tail of the records whose changes are withheld. The journal gets their undo, as if it had stepped down.
+    fn take_back(&mut self, store: &mut Store, shard: ShardId, is_torn: bool) -> Result<(), StoreError> {
+        let Some(first_open) = self.first_open() else { return Ok(()) };
+        let (applied, changes) = self.withheld.take_rest(first_open);
+        self.applied = applied;
+        store.entries_mut().journal().into_iter().for_each(|journal| journal.follow_log(true));
+        store.take_back_withheld(shard, &changes)?;
+        let copy = self.clone().into_copy(store, shard, is_torn);
+        self.writer.note_state(store, shard, &copy, true);
+        if self.is_closed && !is_torn {
+            note(store, shard, &[&[CLOSED, 0]], &[]);
+        }
+        store.entries_mut().journal().into_iter().for_each(|journal| journal.follow_log(false));
         Ok(())
     }
 
@@ -128,6 +165,7 @@ pub struct LogRecovery {
     /// `None` until a shard's first `State`.
     shards: Vec<Option<NotedCopy>>,
     is_torn: bool,
+    planted: Planted,
 }
 
 impl LogRecovery {
@@ -135,7 +173,21 @@ impl LogRecovery {
     /// `syncs_always` says whether the output of this life waits for a sync.
     pub fn new(owned: Range<u16>, cluster: u64, syncs_always: bool, backlog_bytes: usize) -> LogRecovery {
         let (shard_bytes, shards) = (backlog_bytes / owned.len().max(1), vec![None; owned.len()]);
-        LogRecovery { first: owned.start, cluster, syncs_always, shard_bytes, shards, is_torn: false }
+        LogRecovery {
+            first: owned.start,
+            cluster,
+            syncs_always,
+            shard_bytes,
+            shards,
+            is_torn: false,
+            planted: Planted::default(),
+        }
+    }
+
+    /// The same with rules that are broken on purpose.
+    #[must_use]
+    pub fn with_planted(self, planted: Planted) -> LogRecovery {
+        LogRecovery { planted, ..self }
     }
 
     /// Takes the next note. Those of other cores' shards are passed over.
@@ -156,7 +208,11 @@ impl LogRecovery {
         match kind {
             STATE => copy.on_state(flags, own),
             TAIL => copy.on_tail(own),
-            RECORD => copy.on_record(&note.bytes[2..], self.shard_bytes),
+            RECORD => {
+                let is_member = self.cluster != 0 && copy.writer.cluster == self.cluster;
+                let withholds = is_member && !self.planted.has(Bug::StartShowsOpenParts);
+                copy.on_record(&note.bytes[2..], self.shard_bytes, withholds)
+            }
             CLOSED => Ok(()),
             TORN => {
                 copy.worth = copy.worth.max(CopyWorth::Torn);
@@ -166,6 +222,15 @@ impl LogRecovery {
         }
     }
 
+    /// What the note that it has just taken says about parts.
+    pub fn parts_in(&self, note: ShardNote<'_>) -> NotedParts {
+        let copy = self.shards.get(usize::from(note.shard.0.wrapping_sub(self.first))).and_then(Option::as_ref);
+        let Some(NotedCopy { log, applied, .. }) = copy else { return NotedParts::default() };
+        let part = note.bytes.get(6..).filter(|_| note.bytes[0] == RECORD).and_then(LogRecord::read);
+        let floor = if note.bytes[0] == STATE { log.origins.last_batch } else { Default::default() };
+        NotedParts { applied: *applied, part: part.and_then(|(record, _)| record.tag()), floor }
+    }
+
     /// The end of the journal was unreadable.
     pub fn on_torn_end(&mut self) {
         self.is_torn = true;
@@ -173,13 +238,19 @@ impl LogRecovery {
 
     /// Call it when the store is restored and its journal is kept again. Until the first map nothing changes a shard
     /// that has a position. Outside the cluster of its notes a shard loses that, for the store will go its own way.
-    pub fn finish(&mut self, store: &mut Store) {
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub fn finish(&mut self, store: &mut Store) -> Result<(), StoreError> {
         for (shard, place) in (self.first..).map(ShardId).zip(&mut self.shards) {
             match place.take_if(|copy| copy.writer.cluster != self.cluster || self.cluster == 0) {
                 Some(copy) if copy.writer.cluster == 0 => {}
                 Some(_) => NoteWriter::default().note_state(store, shard, &ShardCopy::default(), true),
                 None if place.is_some() => {
                     store.set_role(shard, ShardRole::Closed);
+                    if let Some(copy) = place.as_mut().filter(|_| !self.planted.has(Bug::StartShowsOpenParts)) {
+                        copy.take_back(store, shard, self.is_torn)?;
+                    }
                     // The file no longer shows it, and this life may end before its first `State`.
                     if self.is_torn {
                         note(store, shard, &[&[TORN, 0]], &[]);
@@ -188,6 +259,7 @@ impl LogRecovery {
                 None => {}
             }
         }
+        Ok(())
     }
 
     /// Whether the store has a position in some shard's log.
@@ -206,6 +278,24 @@ impl LogRecovery {
         let (first, is_torn) = (self.first, self.is_torn);
         let noted = self.shards.into_iter().enumerate().filter_map(|(at, copy)| Some((at, copy?)));
         noted.map(move |(at, copy)| (at, copy.into_copy(store, ShardId(first + at as u16), is_torn)))
+    }
+}
+
+impl StoreRecovery for LogRecovery {
+    fn on_note(&mut self, note: ShardNote<'_>) -> Result<(), &'static str> {
+        LogRecovery::on_note(self, note)
+    }
+
+    #[inline]
+    fn on_change(&mut self, store: &mut Store, shard: ShardId, change: JournalChange<'_>) -> Result<(), StoreError> {
+        match self.shards.get_mut(usize::from(shard.0.wrapping_sub(self.first))) {
+            Some(Some(copy)) => copy.withheld.on_change(store, change, copy.applied),
+            _ => store.restore(change),
+        }
+    }
+
+    fn on_end(&mut self, store: &mut Store) -> Result<(), StoreError> {
+        self.shards.iter_mut().flatten().try_for_each(|copy| copy.withheld.restore_due(store))
     }
 }
 
@@ -250,7 +340,7 @@ mod tests {
                 }
             }
         });
-        recovery.finish(store);
+        recovery.finish(store).unwrap();
         recovery
     }
 

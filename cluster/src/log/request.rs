@@ -35,6 +35,8 @@ use super::primary::{Primary, ServedRequest};
 use super::read_chain::ChainLink;
 use super::steps::{may_miss_share, meets_lock, walk_waits};
 use super::wire::{Demand, Forward, LogSection, ReplyKind};
+use crate::era::PieceRefusal;
+use crate::era::pieces::{pieces_of, write_refusal};
 use crate::ids::LogPosition;
 use crate::map::majority;
 use crate::outbox::Failure;
@@ -301,7 +303,7 @@ impl OwnRequest {
             cx.store.observers_mut().outdate(hash);
         };
         let mut has_keys = false;
-        if self.kind != RequestKind::Clear {
+        if !matches!(self.kind, RequestKind::Clear | RequestKind::Sequenced) {
             runner.keys(&self.bytes, &mut |key| {
                 has_keys = true;
                 outdate(Some(key));
@@ -494,6 +496,13 @@ impl OwnRequest {
         pass.is_preparing || may_wait
     }
 
+    fn may_take_long(&self, runner: &mut impl RequestRunner) -> bool {
+        match self.kind {
+            RequestKind::Sequenced => pieces_of(&self.bytes).any(|(_, piece)| runner.may_take_long(piece)),
+            _ => runner.may_take_long(&self.bytes),
+        }
+    }
+
     fn may_be_sliced(&mut self, runner: &mut impl RequestRunner) -> bool {
         *self.may_be_sliced.get_or_insert_with(|| runner.may_be_prepared(&self.bytes))
     }
@@ -584,8 +593,7 @@ impl OwnRequest {
         pass: &mut RequestPass,
         seen: LogPosition,
     ) {
-        if self.stuck_in.is_some_and(|term| term.get() != cx.term) && !self.is_owed && runner.may_take_long(&self.bytes)
-        {
+        if self.stuck_in.is_some_and(|term| term.get() != cx.term) && !self.is_owed && self.may_take_long(runner) {
             return self.progress = RequestProgress::Ended(Err(self.error(Failure::TimedOut { shard: cx.shard.0 })));
         }
         let ((demand, need), is_read) = (self.demand(cx), self.kind == RequestKind::Read);
@@ -653,7 +661,10 @@ impl OwnRequest {
             // It has run here, before this node ceased to be the primary.
             let has_run = self.attempts > 0 && !is_read;
             self.reply.clear();
-            runner.refuse_as_too_large(&mut self.reply);
+            match self.kind {
+                RequestKind::Sequenced => write_refusal(&mut self.reply, PieceRefusal::Unfit),
+                _ => runner.refuse_as_too_large(&mut self.reply),
+            }
             self.progress = RequestProgress::Ended(if has_run { Err(RequestError::Unknown) } else { Ok(()) });
         } else if cx.core.links.is_long(request.bytes.len()) || cx.core.links.has_room(link) {
             let term = if may_be_old { seen.term } else { cx.term };
@@ -678,6 +689,12 @@ impl OwnRequest {
         let Some(shortage) = cx.shortage(need).filter(|_| self.kind.may_change() && !is_step(self.id)) else {
             return false;
         };
+        if self.kind == RequestKind::Sequenced {
+            // While there is room for removals, each command finds out for itself.
+            let is_refused = shortage.room > DiskRoom::Removals;
+            is_refused.then(|| write_refusal(&mut self.reply, PieceRefusal::Unfit));
+            return is_refused;
+        }
         let has_room = self.kind == RequestKind::Clear && shortage.room <= DiskRoom::Clearing;
         let is_refused = !has_room && runner.refuse_for_disk(&self.bytes, shortage, &mut self.reply);
         if is_refused {

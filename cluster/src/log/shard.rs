@@ -153,7 +153,7 @@ impl LoggedShard {
     fn holds_others(&self) -> bool {
         !self.incoming.is_empty()
             || matches!(self.role, LogRole::Promoting(_))
-            || self.as_primary().is_some_and(|primary| !primary.waiters.is_empty())
+            || self.as_primary().is_some_and(|primary| !primary.waiters.is_empty() || !primary.admitted.is_empty())
     }
 
     /// Gives all that waits here so much more time.
@@ -438,13 +438,32 @@ impl LoggedShard {
         record_upkeep(cx, &mut self.copy);
     }
 
-    /// Makes a part of what the open batch has changed here. Without a tag, that is taken back.
+    /// Makes a part of what a batch has changed here. With a reply it is the record of the oldest admitted request.
     #[inline]
-    pub(super) fn on_part(&mut self, cx: &mut ShardContext<'_>, tag: Option<PartTag>) {
-        assert!(self.as_primary().is_some(), "a batch is sealed before a role ends");
-        match tag {
-            Some(tag) => record_part(cx, &mut self.copy, tag),
-            None => self.copy.undo_request(cx),
+    pub(super) fn on_part(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        table: &mut RequestTable,
+        tag: PartTag,
+        reply: Option<Vec<u8>>,
+    ) {
+        let LogRole::Primary(primary) = &mut self.role else { unreachable!("only a primary that serves is sealed") };
+        match reply {
+            Some(reply) => primary.record_admitted(cx, (&mut self.copy, table), tag, reply),
+            None => record_part(cx, &mut self.copy, tag),
+        }
+        if cx.store.recorder().role(self.id) == ShardRole::Closed {
+            primary.choose_role(cx, &self.copy);
+        }
+    }
+
+    /// Takes back what a batch has changed here.
+    pub(super) fn on_batch_undone(&mut self, cx: &mut ShardContext<'_>) {
+        if let LogRole::Primary(primary) = &self.role {
+            if !cx.store.recorder().untaken_changes(self.id).is_empty() {
+                self.copy.undo_request(cx);
+            }
+            primary.choose_role(cx, &self.copy);
         }
     }
 
@@ -460,7 +479,12 @@ impl LoggedShard {
         }
         match &mut self.role {
             LogRole::Replica(replica) => replica.turn(cx, &mut self.copy, self.link),
-            LogRole::Primary(primary) => primary.commit(cx, &mut self.copy, None),
+            LogRole::Primary(primary) => {
+                primary.commit(cx, &mut self.copy, None);
+                if !primary.admitted.is_empty() {
+                    primary.refuse_outlived(cx, &mut self.copy, table);
+                }
+            }
             LogRole::Outside | LogRole::Promoting(_) => {}
         }
         if !matches!(self.role, LogRole::Outside) {

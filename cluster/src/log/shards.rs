@@ -10,6 +10,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::{KeyStamp, ShardRole, Store};
 
+use self::batches::BatchBooks;
 pub use self::copy_reads::{CopyRead, CopyVerdict, ReadTicket};
 use self::hand_over::ClosingPrimaries;
 pub use self::leases::LeasedRead;
@@ -45,7 +46,7 @@ use super::tombstones::TombstoneRemoval;
 use super::watermark::Watermark;
 use crate::health::HealthReport;
 use crate::ids::{NodeNo, Now};
-use crate::map::{Map, Replica, Stage};
+use crate::map::{ClusterSequence, Map, Replica, Stage};
 use crate::outbox::Outbox;
 use crate::planted::{Bug, Planted};
 use crate::quorum::Level;
@@ -97,6 +98,7 @@ pub struct LogShards {
     peer_awaits: PeerAwaits,
     closing: ClosingPrimaries,
     sequence: SequenceBooks,
+    batches: BatchBooks,
 }
 
 /// The shard at a place, and what it is lent.
@@ -110,6 +112,7 @@ macro_rules! lend {
     }};
 }
 
+mod batches;
 mod copy_reads;
 mod flushing;
 mod hand_over;
@@ -184,6 +187,7 @@ impl LogShards {
             peer_awaits: PeerAwaits::default(),
             closing: ClosingPrimaries::default(),
             sequence: SequenceBooks::default(),
+            batches: BatchBooks::default(),
         }
     }
 
@@ -212,6 +216,7 @@ impl LogShards {
             self.core.disk.iter().for_each(|writer| writer.note_state(store, shard.id, &shard.copy, has_tail));
             shard.copy.noted = shard.copy.log.last();
         }
+        self.sequence.snapshot_awaits = None;
     }
 
     /// Notes that the node stops cleanly. No turn may follow, and the journal must be synced.
@@ -322,6 +327,11 @@ impl LogShards {
         if !self.view.owned.clone().all(is_alone) {
             self.set_solo(store, false);
         }
+        let is_other_era = |old: ClusterSequence| (old.era, old.stage) != (map.sequence.era, map.sequence.stage);
+        let resets_batches = is_other_era(self.core.watermark.sequence) || self.view.me != me;
+        if resets_batches {
+            self.take_batch_back(now, store, out);
+        }
         if self.view.me != me && self.view.me != NodeNo(0) {
             for at in 0..self.shards.len() {
                 let (shard, mut cx) = lend!(self, at, now, store, out);
@@ -344,6 +354,9 @@ impl LogShards {
         store.observers_mut().outdate(None);
         self.core.links.on_map(now.mono, &self.view);
         self.follow_era(now.mono);
+        if resets_batches {
+            self.reset_batches();
+        }
         self.end_leases_of_map(store);
         self.respect_predecessor(now.mono);
         self.attended.extend(self.core.echoes.drain(..).map(|echo| (echo.id, echo.hash)));
@@ -440,7 +453,7 @@ impl LogShards {
             let (hash, kind, level) = (store.keyspace().first_hash(shard), RequestKind::Read, Level::All);
             self.begin(now, LogRequest { token: REFRESH_TOKEN, hash, kind, level, bytes: &[&question] });
         }
-        self.report_era(now, store, out);
+        self.on_sequence_tick(now, store, out);
         self.is_busy |= !self.core.hot.is_empty();
         self.rest.is_alerted |= !self.due.is_empty();
         if self.view.map.switch.expired_until > 0 {
@@ -761,7 +774,7 @@ impl LogShards {
     pub fn invariants(&self) {
         self.shards.iter().for_each(LoggedShard::invariants);
         self.requests.invariants();
-        assert!(!self.core.batch.is_open(), "a batch is sealed in the input that has begun it");
+        assert!(self.core.batch.held.is_empty() || self.core.watermark.is_open(), "an era takes its batch along");
         self.core.hot.invariants(&self.core.limits);
         assert_eq!(self.due.len(), self.shards.iter().filter(|shard| shard.is_due).count(), "a shard is due once");
     }

@@ -88,7 +88,7 @@ fn claims_keys(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, reque
             return waits;
         }
         RequestKind::Read => request.demand == Demand::Commit && meets_lock(cx, runner, request.bytes),
-        RequestKind::Blind | RequestKind::Conditional | RequestKind::Sequenced => {
+        RequestKind::Blind | RequestKind::Conditional => {
             !cx.core.planted.has(Bug::WriteIgnoresLock) && is_locked(cx, runner, request.bytes)
         }
         // It would take the ledger along.

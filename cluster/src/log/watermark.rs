@@ -4,6 +4,8 @@
 //! confirmed. A replica that is a quorum with it counts those that it gets, so its clients wait for one round trip.
 //! Any other replica is told. So there are several watermarks, and each is right.
 //!
+//! On a node with several cores only the [lead](crate::era::letters) adds the weights up, and tells those that wait.
+//!
 //! Not here: which records a copy may commit (`held`), and who wakes the shards (`shards/sequence`).
 
 use std::collections::VecDeque;
@@ -11,12 +13,13 @@ use std::ops::Range;
 
 use gridkv_engine::hash::ShardId;
 
+use crate::era::letters::{HeldWeights, LEAD_SHARD};
 use crate::era::{BatchNumber, PartTag, WHOLE_WEIGHT};
 use crate::map::{ClusterSequence, EraStage};
 use crate::planted::{Bug, Planted};
 
 /// The sequencer has at most so many batches above its watermark. A replica that is further behind stops counting.
-pub(super) const MOST_OPEN_BATCHES: u64 = 4096;
+const MOST_OPEN_BATCHES: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct CountedShard {
@@ -24,6 +27,18 @@ struct CountedShard {
     counted: u64,
     /// The batch that its commit waits for; 0 if none.
     awaits: u64,
+}
+
+/// What the cores of a node have to tell each other.
+#[derive(Clone, Debug, Default)]
+struct SharedCount {
+    /// The weights that the lead has yet to get.
+    weights: Vec<(u64, u32)>,
+    /// The lead knows this watermark. A higher one is news, and due after a tick: the lead may lack a part for good.
+    known: u64,
+    is_due: bool,
+    /// On the lead, for each other core: the last batch that it has counted, and the watermark that it knows.
+    siblings: Vec<(u16, u64, u64)>,
 }
 
 /// See the file's head.
@@ -40,6 +55,8 @@ pub(super) struct Watermark {
     waiting: Vec<ShardId>,
     /// Whether it has risen since the last [`Watermark::take_passed`].
     pub(super) has_risen: bool,
+    /// Set on a node with several cores.
+    shared: Option<SharedCount>,
     planted: Planted,
 }
 
@@ -47,7 +64,17 @@ impl Watermark {
     pub(super) fn new(owned: &Range<u16>, planted: Planted) -> Watermark {
         let (sequence, weights, waiting) = Default::default();
         let (first_shard, shards) = (owned.start, vec![CountedShard::default(); owned.len()]);
-        Watermark { sequence, number: 0, weights, first_shard, shards, waiting, has_risen: false, planted }
+        Watermark {
+            sequence,
+            number: 0,
+            weights,
+            first_shard,
+            shards,
+            waiting,
+            has_risen: false,
+            shared: None,
+            planted,
+        }
     }
 
     #[inline]
@@ -60,8 +87,24 @@ impl Watermark {
         self.sequence.stage == EraStage::Open
     }
 
+    /// Whether the next turn has to wake shards, or to tell the lead.
+    #[inline]
+    pub(super) fn has_news(&self) -> bool {
+        self.has_risen || self.shared.as_ref().is_some_and(|shared| shared.is_due)
+    }
+
+    /// Whether the batch behind this one may get a number.
+    #[inline]
+    pub(super) fn has_room_behind(&self, batch: BatchNumber) -> bool {
+        batch.number < self.number + MOST_OPEN_BATCHES
+    }
+
     /// The core adopts a map. All its shards get a turn afterwards.
-    pub(super) fn on_map(&mut self, sequence: ClusterSequence) {
+    pub(super) fn on_map(&mut self, sequence: ClusterSequence, has_siblings: bool) {
+        if sequence.stage != EraStage::Open || self.sequence.era != sequence.era {
+            self.has_risen = false;
+            self.shared = (has_siblings && sequence.stage == EraStage::Open).then(SharedCount::default);
+        }
         if std::mem::replace(&mut self.sequence, sequence).era != sequence.era {
             self.number = 0;
             self.weights.clear();
@@ -93,6 +136,61 @@ impl Watermark {
             return;
         }
         self.shards[usize::from(shard.0 - self.first_shard)].counted = index;
+        let Some(shared) = &mut self.shared else { return self.add(batch, weight) };
+        match shared.weights.iter_mut().rev().take(4).find(|(number, _)| *number == batch.number) {
+            Some((_, sum)) => *sum = sum.saturating_add(weight),
+            None => shared.weights.push((batch.number, weight)),
+        }
+        shared.is_due = true;
+    }
+
+    /// What the lead must hear, if anything.
+    pub(super) fn take_held(&mut self) -> Option<HeldWeights> {
+        let shared = self.shared.as_mut().filter(|shared| shared.is_due)?;
+        (shared.is_due, shared.known) = (false, self.number);
+        Some(HeldWeights {
+            core: self.first_shard,
+            watermark: self.number,
+            weights: std::mem::take(&mut shared.weights),
+        })
+    }
+
+    pub(super) fn on_tick(&mut self) {
+        let is_lead = self.first_shard == LEAD_SHARD.0;
+        self.shared.iter_mut().for_each(|shared| shared.is_due |= self.number > shared.known && !is_lead);
+    }
+
+    /// The lead gets the count of a core in the present era.
+    pub(super) fn on_held_elsewhere(&mut self, HeldWeights { core, watermark, weights }: &HeldWeights) {
+        let era = self.sequence.era;
+        self.raise(BatchNumber { era, number: *watermark });
+        weights.iter().for_each(|&(number, weight)| self.add(BatchNumber { era, number }, weight));
+        let Some(SharedCount { siblings, .. }) = self.shared.as_mut().filter(|_| *core != LEAD_SHARD.0) else { return };
+        let at = siblings.iter().position(|sibling| sibling.0 == *core).unwrap_or_else(|| {
+            siblings.push((*core, 0, 0));
+            siblings.len() - 1
+        });
+        let (_, counted, known) = &mut siblings[at];
+        *counted = weights.iter().fold(*counted, |last, (number, _)| last.max(*number));
+        *known = (*known).max(*watermark);
+    }
+
+    /// A core that waits, and has yet to hear the lead's watermark.
+    #[inline]
+    pub(super) fn next_to_tell(&mut self) -> Option<ShardId> {
+        let mut siblings = self.shared.as_mut()?.siblings.iter_mut();
+        let (core, _, known) = siblings.find(|(_, counted, known)| *known < self.number.min(*counted))?;
+        *known = self.number;
+        Some(ShardId(*core))
+    }
+
+    pub(super) fn on_told_by_lead(&mut self, batch: BatchNumber) {
+        self.raise(batch);
+        self.shared.iter_mut().for_each(|shared| shared.known = shared.known.max(batch.number));
+    }
+
+    #[inline]
+    fn add(&mut self, batch: BatchNumber, weight: u32) {
         let Some(at) = batch.number.checked_sub(self.number + 1).filter(|at| *at < MOST_OPEN_BATCHES) else { return };
         let at = at as usize;
         if self.weights.len() <= at {
@@ -154,7 +252,7 @@ mod tests {
 
     fn open() -> Watermark {
         let mut watermark = Watermark::new(&(0..4), Planted::default());
-        watermark.on_map(OPEN);
+        watermark.on_map(OPEN, false);
         watermark
     }
 
@@ -172,6 +270,25 @@ mod tests {
     }
 
     #[test]
+    fn the_lead_adds_up_the_parts_of_all_cores_and_tells_each_that_waits_once() {
+        let [mut lead, mut other] = [0..2, 2..4].map(|owned| Watermark::new(&owned, Planted::default()));
+        [&mut lead, &mut other].into_iter().for_each(|core| core.on_map(OPEN, true));
+        other.count(ShardId(2), 1, PartTag { batch: of(9, 1), weight: 1 });
+        lead.on_held_elsewhere(&other.take_held().unwrap());
+        lead.count(ShardId(0), 1, PartTag { batch: of(9, 1), weight: REST });
+        assert_eq!((lead.batch(), lead.next_to_tell()), (of(9, 0), None));
+        let own = lead.take_held().unwrap();
+        lead.on_held_elsewhere(&own);
+        assert_eq!((lead.batch(), lead.next_to_tell(), lead.next_to_tell()), (of(9, 1), Some(ShardId(2)), None));
+
+        // Only the other core hears of a batch whose part a full sync has brought.
+        other.raise(of(9, 2));
+        other.on_tick();
+        lead.on_held_elsewhere(&other.take_held().unwrap());
+        assert_eq!((lead.batch(), lead.next_to_tell()), (of(9, 2), None));
+    }
+
+    #[test]
     fn only_the_map_covers_a_batch_of_another_era_or_of_a_closed_one() {
         let mut watermark = open();
         watermark.raise(of(9, 5));
@@ -179,12 +296,12 @@ mod tests {
         let covered =
             |watermark: &Watermark| [of(8, 99), of(9, 5), of(9, 6), of(9, 8), of(10, 1)].map(|it| watermark.covers(it));
         assert_eq!(covered(&watermark), [true, true, false, false, false]);
-        watermark.on_map(ClusterSequence { stage: EraStage::Closed, ..OPEN });
+        watermark.on_map(ClusterSequence { stage: EraStage::Closed, ..OPEN }, false);
         watermark.count(ShardId(0), 1, PartTag { batch: of(9, 6), weight: WHOLE_WEIGHT });
         assert_eq!(covered(&watermark), [true, true, false, false, false]);
-        watermark.on_map(ClusterSequence { stage: EraStage::Cut(7), ..OPEN });
+        watermark.on_map(ClusterSequence { stage: EraStage::Cut(7), ..OPEN }, false);
         assert_eq!(covered(&watermark), [true, true, true, false, false]);
-        watermark.on_map(ClusterSequence { stage: EraStage::Over, ..OPEN });
+        watermark.on_map(ClusterSequence { stage: EraStage::Over, ..OPEN }, false);
         assert_eq!(covered(&watermark), [true, true, true, true, false]);
     }
 }

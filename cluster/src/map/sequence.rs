@@ -12,7 +12,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{LOG_4_VERSION, Map, MapRefusal, NodeStorage, invalid, majority};
+use super::{LOG_4_VERSION, Map, MapRefusal, invalid, majority};
 use crate::ids::NodeNo;
 
 /// How far an era is.
@@ -70,10 +70,6 @@ impl Map {
                 "it needs the replicated log and the newest cluster version"
             }
             () if self.following.is_some() => "the cluster follows a server",
-            () if self.present().any(|member| member.about.storage != NodeStorage::Memory) => {
-                "the nodes keep their data on disk"
-            }
-            () if self.present().any(|member| member.about.cores != 1) => "a node has several cores",
             () if self.present().count() > usize::from(self.quorums.n) => "the cluster has more nodes than copies",
             () if usize::from(self.quorums.w) != majority(self.quorums.n.into()) => {
                 "the write quorum differs from a majority"
@@ -197,16 +193,12 @@ mod tests {
 
     #[test]
     fn an_era_closes_when_its_cluster_is_no_longer_covered() {
-        let changes = [
-            MapProposal::Sequence(false),
-            MapChange::Admit(candidate(4, 1)).into(),
-            MapChange::Admit(Candidate { cores: 2, ..candidate(3, 2) }).into(),
-            MapChange::Lose(NodeNo(1)).into(),
-        ];
+        let changes =
+            [MapProposal::Sequence(false), MapChange::Admit(candidate(4, 1)).into(), MapChange::Lose(NodeNo(1)).into()];
         for change in changes {
             assert_eq!(gathered().after(&change).unwrap().sequence.stage, EraStage::Closed, "{change:?}");
         }
-        let restarted = gathered().after(&MapChange::Admit(candidate(3, 2)).into()).unwrap();
+        let restarted = gathered().after(&MapChange::Admit(Candidate { cores: 2, ..candidate(3, 2) }).into()).unwrap();
         assert_eq!(restarted.sequence, gathered().sequence, "a replica comes and goes within an era");
     }
 

@@ -80,6 +80,11 @@ impl LedgerTrail {
         }
     }
 
+    /// Whether the present turn has changed the ledger.
+    pub fn has_pending_edits(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// A turn with changes or notes of the shard has ended at a time. Returns whether it lies before the moment.
     pub fn on_turn(&mut self, turn: u64, time: Millis, moment: Millis) -> bool {
         let edits = std::mem::take(&mut self.pending);

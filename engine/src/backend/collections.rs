@@ -19,6 +19,7 @@ use crate::collection::{
     Collection, CollectionKind, CollectionView, DroppedNodes, LeafView, Relocation, RelocationCursor,
 };
 use crate::hash::{KeyHash, ShardId};
+use crate::journal::FormatFeature;
 use crate::record::{Meta, Record};
 
 /// In the last byte of a value; no leaf has it.
@@ -225,7 +226,7 @@ impl InMemory {
     #[inline]
     pub(super) fn on_collection_write(&mut self) {
         self.large.reclaim(FREED_BY_WRITE);
-        self.journal.iter().for_each(|journal| journal.has_collections.set(true));
+        self.journal.iter().for_each(|journal| journal.features.add(FormatFeature::Collections));
     }
 
     /// Stores a collection under a key, and notes nothing in the journal. A large one is moved, and leaves an empty

@@ -7,6 +7,7 @@ use super::memory::{InMemory, place, walk};
 use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdShape, ColdValues, LEAST_COLD, LeavingValue};
 use crate::collection::{CollectionKind, CollectionView, LeafView};
 use crate::hash::{KeyHash, ShardId};
+use crate::journal::FormatFeature;
 use crate::record::{Entry, MAX_VALUE_LEN, Meta, Record};
 
 /// What such tables have in addition.
@@ -268,7 +269,10 @@ impl InMemory {
 
     /// Adds an entry whose value is on disk. Replaces one with the same key.
     pub(crate) fn put_cold(&mut self, hash: KeyHash, key: &[u8], shape: ColdShape, meta: Meta, place: ColdPlace) {
-        self.journal.iter().filter(|_| shape.kind.is_some()).for_each(|journal| journal.has_collections.set(true));
+        self.journal
+            .iter()
+            .filter(|_| shape.kind.is_some())
+            .for_each(|journal| journal.features.add(FormatFeature::Collections));
         let record = Record::placed(&self.arena, key, Err(shape.len), meta, place).of_kind(shape.kind);
         let at = self.index(hash);
         if self.tables[at].get(hash, key).is_some() {

@@ -11,8 +11,8 @@
 //! Rules of the setting `together` add 4; a directory that never had a key may lose them again.
 //!
 //! Joint changes add 8, and rules that were [changed or learned](crate::together::layout) 16. Learned rules with
-//! groups of their own add 32 more, the mark of a long flush 64, and joint changes that name their
-//! members 128.
+//! groups of their own add 32 more, the mark of a long flush 64, joint changes that name their members 128, and notes
+//! with the parts of a cluster's batches 256.
 //!
 //! The headers of the files say 1 in all of them.
 
@@ -21,21 +21,9 @@ use std::sync::PoisonError;
 
 use super::checksum::{read_checked, write_checked};
 use super::{DataDirectory, DiskError, number_in};
+pub(super) use crate::journal::FormatFeature;
 
-pub(super) const LAST_FORMAT: u64 = 256;
-
-/// Records that format 1 lacks. The number is what they add to the format.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum FormatFeature {
-    Notes = 1,
-    Collections = 2,
-    Rules = 4,
-    JointChanges = 8,
-    ChangedRules = 16,
-    OwnGroups = 32,
-    FlushMarks = 64,
-    JointMembers = 128,
-}
+pub(super) const LAST_FORMAT: u64 = 512;
 
 impl FormatFeature {
     /// Whether the text of a layout allows them.

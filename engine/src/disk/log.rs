@@ -7,7 +7,7 @@
 //!
 //! Not here: the threads that do the work (`writers.rs`).
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
@@ -18,13 +18,13 @@ use super::cold::{ColdFiles, has_cold_files};
 use super::format::FormatFeature;
 use super::joint::{JointChange, JointCut, JointParts};
 use super::names::{FileKind, Name};
-use super::read::{self, NoteReader, Restored};
+use super::read::{self, PlainRestore, Restored, StoreRecovery};
 use super::space::{LogFile, LogSpace, is_full};
 use super::writers::{LogWriters, QueuedFrame, SyncState, Wake};
 use super::{DataDirectory, DiskError, FileRead, HEAD};
 use crate::cold::ColdError;
 use crate::hlc::Hlc;
-use crate::journal::{FRAME_HEAD, JournalChange};
+use crate::journal::{FRAME_HEAD, JournalChange, UsedFeatures};
 use crate::store::Store;
 
 /// Most bytes that wait for the log's thread, besides the last frame.
@@ -69,12 +69,9 @@ pub struct Log {
     /// The values that are not in memory, with the backend `tiered`.
     pub(super) cold: Option<Rc<RefCell<ColdFiles>>>,
     pub(super) stats: LogStats,
-    /// Whether the store's journal has had a collection; `None` once the format allows them.
-    has_collections: Option<Rc<Cell<bool>>>,
-    /// The same for a changed layout of keys.
-    has_layout: Option<Rc<Cell<bool>>>,
-    has_own_groups: Option<Rc<Cell<bool>>>,
-    has_flush_marks: Option<Rc<Cell<bool>>>,
+    /// What the store's journal has had, and the bits of those features that the format allows.
+    features: UsedFeatures,
+    allowed: u16,
 }
 
 /// The file that is appended to.
@@ -124,7 +121,7 @@ impl Log {
         wake: impl Fn() + Send + Sync + 'static,
         room: &dyn Fn(usize) -> Result<(), String>,
     ) -> Result<(Log, Restored), DiskError> {
-        Log::open_with_notes(place, store, wake, room, &mut |_| Ok(()))
+        Log::open_with_notes(place, store, wake, room, &mut PlainRestore)
     }
 
     /// As [`Log::open_within`]. `notes` gets what a replicated log has noted about the store's shards.
@@ -134,7 +131,7 @@ impl Log {
         store: &mut Store,
         wake: impl Fn() + Send + Sync + 'static,
         room: &dyn Fn(usize) -> Result<(), String>,
-        notes: &mut NoteReader<'_>,
+        notes: &mut dyn StoreRecovery,
     ) -> Result<(Log, Restored), DiskError> {
         let (owned, wake): (_, Wake) = (store.owned(), Arc::new(wake));
         let space = LogSpace::new(place, owned.len());
@@ -168,10 +165,8 @@ impl Log {
             latest: Hlc::ZERO,
             cold,
             stats,
-            has_collections: store.entries_mut().journal().map(|journal| journal.has_collections.clone()),
-            has_own_groups: store.entries_mut().journal().map(|journal| journal.has_own_groups.clone()),
-            has_layout: store.entries_mut().journal().map(|journal| journal.has_layout.clone()),
-            has_flush_marks: store.entries_mut().journal().map(|journal| journal.has_flush_marks.clone()),
+            features: store.entries_mut().journal().map(|journal| journal.features.clone()).unwrap_or_default(),
+            allowed: 0,
         };
         log.look_for_room();
         log.wait_for_appends();
@@ -210,18 +205,7 @@ impl Log {
 
     /// Passes a frame to the thread. Returns its length.
     fn queue(&mut self, records: Vec<u8>, hlc: Hlc) -> u64 {
-        if self.has_collections.take_if(|has| has.get()).is_some() {
-            self.writers.allow(FormatFeature::Collections);
-        }
-        if self.has_layout.take_if(|has| has.get()).is_some() {
-            self.writers.allow(FormatFeature::ChangedRules);
-        }
-        if self.has_own_groups.take_if(|has| has.get()).is_some() {
-            self.writers.allow(FormatFeature::OwnGroups);
-        }
-        if self.has_flush_marks.take_if(|has| has.get()).is_some() {
-            self.writers.allow(FormatFeature::FlushMarks);
-        }
+        self.features.each_new(&mut self.allowed, |feature| self.writers.allow(feature));
         self.latest = self.latest.max(hlc);
         let (position, grown) = (self.file.position, (FRAME_HEAD + records.len()) as u64);
         // How much of this file is known to be on disk.

@@ -95,9 +95,9 @@ pub use self::manifest::BackupManifest;
 pub use self::moments::{StoredItem, StoredNode};
 #[doc(hidden)]
 pub use self::old_keys::{KeyReport, OldKey, convert_keys};
-#[doc(hidden)]
-pub use self::read::NoteReader;
 pub use self::read::Restored;
+#[doc(hidden)]
+pub use self::read::StoreRecovery;
 pub use self::restore::restore;
 pub use self::snapshot::{Snapshot, SnapshotStep};
 #[doc(hidden)]

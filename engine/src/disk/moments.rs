@@ -118,14 +118,24 @@ impl StoredNode {
         .map(drop)
     }
 
-    /// A store with the shards that have a last turn. Its other shards mean nothing.
+    /// A store with the shards that have a last turn. Its other shards mean nothing. A shard ends sooner, in front of
+    /// its next note, when it has had its `most_notes`.
     ///
     /// # Errors
     /// [`DiskError`]: a file is damaged.
-    pub fn read(&self, last_turn: impl Fn(u16) -> Option<u64>) -> Result<Store, DiskError> {
-        let turn = Cell::new(0);
+    pub fn read(
+        &self,
+        last_turn: impl Fn(u16) -> Option<u64>,
+        most_notes: impl Fn(u16) -> u64,
+    ) -> Result<Store, DiskError> {
+        let (turn, counts) = (Cell::new(0), vec![Cell::new(0); self.keyspace().shards.get().into()]);
         let turns = &|_| turn.set(turn.get() + 1);
-        let hooks = ReadingHooks { ends: self.ends.as_deref(), notes: &mut |_| Ok(()), turns };
-        read_wanted(&self.place, hooks, |shard| last_turn(shard) >= Some(turn.get()))
+        let notes = &mut |note: ShardNote<'_>| {
+            counts[note.shard.index()].update(|count| count + 1);
+            Ok(())
+        };
+        read_wanted(&self.place, ReadingHooks { ends: self.ends.as_deref(), notes, turns }, |shard| {
+            last_turn(shard) >= Some(turn.get()) && counts[usize::from(shard)].get() <= most_notes(shard)
+        })
     }
 }

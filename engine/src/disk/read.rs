@@ -17,15 +17,16 @@ use super::names::{Age, FileKind, Name, Newest};
 use super::space::is_full;
 use super::{DataDirectory, DiskError, FileHead, HEAD};
 use crate::cold::ColdShape;
-use crate::hash::Keyspace;
+use crate::hash::{Keyspace, ShardId};
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, FRAME_MAGIC, FrameChanges, JournalChange, JournalFrame, OF_COLLECTION, ShardNote};
-use crate::store::{Store, key_of};
+use crate::store::{Store, StoreError, key_of};
 
 /// Bytes read at once.
 const BUFFER: usize = 1 << 20;
 /// Bytes by which the data may grow between two questions for room.
 const UNASKED: usize = 1 << 20;
+const MISFIT: &str = "a record cannot be applied";
 
 /// What a core has read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,7 +44,44 @@ pub struct Restored {
 }
 
 /// Takes the notes of a replicated log in their order, or says why one makes no sense.
-pub type NoteReader<'a> = dyn FnMut(ShardNote<'_>) -> Result<(), &'static str> + 'a;
+pub(super) type NoteReader<'a> = dyn FnMut(ShardNote<'_>) -> Result<(), &'static str> + 'a;
+
+/// A replicated log's part in a start. It gets the notes and the changes of the store's shards in their order.
+#[doc(hidden)]
+pub trait StoreRecovery {
+    /// # Errors
+    /// Why the note makes no sense.
+    fn on_note(&mut self, note: ShardNote<'_>) -> Result<(), &'static str>;
+
+    /// Has the store [restore](Store::restore) a change now, later, or never.
+    ///
+    /// # Errors
+    /// Those of the store.
+    fn on_change(&mut self, store: &mut Store, shard: ShardId, change: JournalChange<'_>) -> Result<(), StoreError>;
+
+    /// No further change comes. [`Store::restored`] follows.
+    ///
+    /// # Errors
+    /// Those of the store.
+    fn on_end(&mut self, store: &mut Store) -> Result<(), StoreError>;
+}
+
+/// Passes over the notes.
+pub(super) struct PlainRestore;
+
+impl StoreRecovery for PlainRestore {
+    fn on_note(&mut self, _: ShardNote<'_>) -> Result<(), &'static str> {
+        Ok(())
+    }
+
+    fn on_change(&mut self, store: &mut Store, _: ShardId, change: JournalChange<'_>) -> Result<(), StoreError> {
+        store.restore(change)
+    }
+
+    fn on_end(&mut self, _: &mut Store) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
 
 /// Reads the store's shards from the directory into the store, which must be empty. For `room` see
 /// [`super::Log::open_within`].
@@ -52,7 +90,7 @@ pub(super) fn read(
     store: &mut Store,
     cold: Option<&RefCell<ColdFiles>>,
     room: &dyn Fn(usize) -> Result<(), String>,
-    notes: &mut NoteReader<'_>,
+    recovery: &mut dyn StoreRecovery,
 ) -> Result<Restored, DiskError> {
     let room = &|bytes| {
         room(bytes).map_err(|why| DiskError::io("reading", place.dir())(io::Error::new(ErrorKind::OutOfMemory, why)))
@@ -61,8 +99,10 @@ pub(super) fn read(
     let mut reading = DiskReading::new(place, &names, store.owned(), room, ReadingEffect::Settles);
     // The bytes that the store may reach before `room` is asked again.
     let (mut granted, mut records) = (store.memory_bytes() + UNASKED, 0);
-    reading.files(notes, &mut |source, change| {
-        if !source.shards.has(shard_of(place.keyspace, &change)) {
+    let recovery = RefCell::new(recovery);
+    reading.files(&mut |note| recovery.borrow_mut().on_note(note), &mut |source, change| {
+        let shard = shard_of(place.keyspace, &change);
+        if !source.shards.has(shard) {
             return Ok(());
         }
         if let (JournalChange::Cold { key, len, place, .. }, Some(cold)) = (change, cold) {
@@ -80,8 +120,10 @@ pub(super) fn read(
             granted = needed + UNASKED;
         }
         records += 1;
-        source.restore(store, change)
+        recovery.borrow_mut().on_change(store, ShardId(shard), change).map_err(|error| source.misfit(&error))
     })?;
+    let ended = recovery.into_inner().on_end(store);
+    ended.map_err(|error| DiskError::damaged(place.dir(), 0, format!("{MISFIT}: {error}")))?;
     store.restored(reading.hlc);
     Ok(Restored { records, ..reading.restored })
 }
@@ -150,7 +192,11 @@ pub(super) struct ChangeSource<'a> {
 impl ChangeSource<'_> {
     /// Applies the change to a store.
     pub(super) fn restore(&self, store: &mut Store, change: JournalChange<'_>) -> Result<(), DiskError> {
-        store.restore(change).map_err(|error| self.damaged(format!("a record cannot be applied: {error}")))
+        store.restore(change).map_err(|error| self.misfit(&error))
+    }
+
+    fn misfit(&self, error: &StoreError) -> DiskError {
+        self.damaged(format!("{MISFIT}: {error}"))
     }
 
     fn damaged(&self, why: String) -> DiskError {

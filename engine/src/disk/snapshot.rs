@@ -192,7 +192,8 @@ impl Snapshot {
                 return Ok(SnapshotStep::Wait);
             }
             let cold = log.cold.as_ref().map(|cold| cold.borrow_mut().files_to_sync());
-            let has_collections = store.entries_mut().journal().is_some_and(|journal| journal.has_collections.get());
+            let has_collections =
+                store.entries_mut().journal().is_some_and(|journal| journal.features.has(FormatFeature::Collections));
             let last = Slice::Last {
                 entries: self.entries,
                 has_collections,
@@ -244,6 +245,18 @@ impl Snapshot {
             None if behind.0 == store.owned().end => (behind, KeyHash(0)),
             None => (behind, store.keyspace().first_hash(behind)),
         });
+    }
+
+    /// Whether all entries are in slices. The snapshot ends with the next steps.
+    #[doc(hidden)]
+    pub fn has_walked(&self, store: &Store) -> bool {
+        self.at.is_some_and(|(shard, _)| shard.0 == store.owned().end) && self.pending.is_empty()
+    }
+
+    /// It counts only with all that the log has so far.
+    #[doc(hidden)]
+    pub fn require(&mut self, log: &Log) {
+        self.needs = log.written();
     }
 
     /// Whether the new log has begun. Notes in the older ones go with them.

@@ -5,10 +5,14 @@
 //!
 //! Not here: which changes are committed (the crate `gridkv-cluster`).
 
+use std::collections::BTreeSet;
+
 use super::recorder::UndoEntry;
 use super::{Store, StoreError};
 use crate::backend::{BackendError, ValuePart};
+use crate::collection::CollectionChange;
 use crate::hash::{KeyHash, ShardId};
+use crate::hlc::Version;
 use crate::journal::{Changes, JournalChange, OF_COLLECTION, only_put};
 use crate::record::{MAX_VALUE_LEN, Meta};
 
@@ -161,6 +165,30 @@ impl Store {
         let result = change(self);
         self.entries.journal().into_iter().for_each(|journal| journal.take_own_changes(false));
         result
+    }
+
+    /// The journal has these changes of a closed shard, and the store has not. Gives the journal their inverses, so
+    /// that it follows the store again. It must follow a log.
+    ///
+    /// # Errors
+    /// As [`Store::replay`].
+    #[doc(hidden)]
+    pub fn take_back_withheld(&mut self, shard: ShardId, changes: &[u8]) -> Result<(), StoreError> {
+        let mut saved_whole = BTreeSet::new();
+        let applied = Changes::new(changes).try_for_each(|change| {
+            let change = change.map_err(|malformed| misfit(malformed.0))?;
+            let key = key_of(&change).ok_or_else(|| misfit("it cannot be undone"))?;
+            let hash = self.locate(key);
+            let builds = CollectionChange::of(&change).is_some_and(|edits| edits.base != Version::ZERO);
+            if builds && !saved_whole.contains(key) {
+                let before = self.entries.facts(hash, key).map(|known| known.meta);
+                return self.replay_edits_after(hash, change, before);
+            } else if saved_whole.insert(key) {
+                self.recorder.save_entry(&mut self.entries, shard, hash, key);
+            }
+            self.replay_one(shard, hash, change)
+        });
+        self.journaled(|store| store.roll_back(shard, 0)).and(applied)
     }
 
     /// Removes a key whose entry is in doubt, in memory and in the journal, so that a full sync brings it again.

@@ -53,8 +53,16 @@ pub enum ClusterSequencer {
     Unwanted,
     /// None can at present, so its commands go one by one.
     Missing,
-    /// One does.
-    Present,
+    /// One does, which has so many cores.
+    Present(u16),
+}
+
+impl ClusterSequencer {
+    /// Its cores, if there is one.
+    #[inline]
+    pub fn cores(self) -> Option<u16> {
+        if let ClusterSequencer::Present(cores) = self { Some(cores) } else { None }
+    }
 }
 
 /// What some commands may cost if their values are large.
@@ -97,11 +105,17 @@ pub struct RunTerms {
     pub is_ordered: bool,
     /// Whether it waits for locks, and transactions give way to it.
     pub is_insistent: bool,
-    /// Whether it goes to a cluster's sequencer, which has all keys. It has neither wholes nor parts of commands then.
-    pub is_remote: bool,
+    /// The cores of a cluster's sequencer, if it goes there. Each request then has the keys of one of those.
+    pub remote_cores: Option<u16>,
 }
 
 impl RunTerms {
+    /// Whether it goes to a cluster's sequencer.
+    #[inline]
+    pub fn is_remote(&self) -> bool {
+        self.remote_cores.is_some()
+    }
+
     pub(crate) fn clear(&mut self) {
         (self.firm, self.costs) = Default::default();
         self.wholes.clear();

@@ -188,6 +188,9 @@ pub trait SequencedRuns {
     fn begin_run(&mut self) -> Option<FrameHead>;
     /// Where its next frame for a core goes.
     fn sequenced_part(&mut self, to: CoreId, writes: bool) -> &mut Batch;
+
+    /// The same for any frame of a run that goes to a cluster's sequencer.
+    fn remote_part(&mut self) -> &mut Batch;
     /// Sends it. Pass each reply to [`Session::answer_sequenced`].
     fn send_run(&mut self, terms: &RunTerms);
     /// Leaves a slot to the core, with the beginning and the rest of a long reply.

@@ -416,6 +416,10 @@ impl SequencedRuns for Cores {
     fn may_hold(&self) -> bool {
         false
     }
+    fn remote_part(&mut self) -> &mut Batch {
+        unreachable!("there is no sequencer")
+    }
+
     fn sequencer(&self) -> crate::sequence::ClusterSequencer {
         crate::sequence::ClusterSequencer::Unwanted
     }

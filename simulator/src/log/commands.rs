@@ -6,6 +6,7 @@
 
 use std::cell::RefCell;
 
+use gridkv_cluster::era::PieceEnd;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{
     DiskRoom, DiskShortage, KEPT_REPLY, RequestError, RequestKind, RequestRun, RequestRunner, UsedShards,
@@ -223,14 +224,12 @@ impl RequestRunner for CommandRunner<'_> {
             || LayoutRequest::read(request) == Some(LayoutRequest::Walk)
     }
 
-    fn run_sequenced(&mut self, run: RequestRun<'_>, used: &mut UsedShards, reply: &mut Vec<u8>) {
-        self.lists.borrow_mut().run_sequenced(run, Some(used), reply);
+    fn run_piece(&mut self, run: RequestRun<'_>, _: u32, used: &mut UsedShards, reply: &mut Vec<u8>) -> PieceEnd {
+        self.lists.borrow_mut().run_piece(run, used, reply)
     }
 
     fn run(&mut self, mut run: RequestRun<'_>, reply: &mut Vec<u8>) {
-        if run.kind == RequestKind::Sequenced {
-            return self.lists.borrow_mut().run_sequenced(run, None, reply);
-        } else if let Some(actions) = ListCells::actions(run.request) {
+        if let Some(actions) = ListCells::actions(run.request) {
             return self.lists.borrow_mut().run(run, actions, reply);
         } else if let Some(request) = LayoutRequest::read(run.request) {
             return request.run(run, &self.lists.borrow(), reply);

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use gridkv_cluster::era::{PieceEnd, PieceRefusal};
 use gridkv_cluster::log::{RequestError, RequestRun, UsedShards};
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::spanning::moving::is_below_floor;
@@ -25,8 +26,6 @@ const MARK: [u8; 8] = [253; 8];
 pub const LIST_TOKEN: u64 = 1 << 61;
 /// The reply to a request below the floor of its shard.
 pub const MOVED: &[u8] = b"M";
-/// The reply to a request over several shards that has found no era, or a lock.
-pub const UNSEQUENCED: &[u8] = b"U";
 /// The stamp of a request under a lock.
 pub const UNSTAMPED: u64 = u64::MAX;
 /// So many lists of a world with moves are absent at first, and come into use one after the other.
@@ -219,21 +218,19 @@ impl ListCells {
         }
     }
 
-    /// The same for a request over several shards. Only the sequencer has their list.
-    pub fn run_sequenced(&mut self, run: RequestRun<'_>, used: Option<&mut UsedShards>, reply: &mut Vec<u8>) {
-        let (Some(used), Some((stamp, actions))) = (used, ListCells::actions(run.request)) else {
-            return reply.extend(UNSEQUENCED);
-        };
+    /// The same for a piece of a request over several shards, which is a single command.
+    pub fn run_piece(&mut self, run: RequestRun<'_>, used: &mut UsedShards, reply: &mut Vec<u8>) -> PieceEnd {
+        let (stamp, actions) = ListCells::actions(run.request).expect("only lists are sequenced");
         let actions = Vec::from_iter(actions);
-        for (shard, name) in actions.iter().map(|(name, _)| &self.names[*name]) {
-            if is_below_floor(stamp, run.store.layout_floor(*shard), self.planted) {
-                return reply.extend(MOVED);
-            } else if run.store.is_barred(run.store.locate(name), name) {
-                return reply.extend(UNSEQUENCED);
-            }
+        let mut names = actions.iter().map(|(name, _)| &self.names[*name].1);
+        if is_below_floor(stamp, run.store.layout_floor(run.shard), self.planted)
+            || names.any(|name| run.store.is_barred(run.store.locate(name), name))
+        {
+            return PieceEnd::refusing(PieceRefusal::Contended);
         }
-        actions.iter().for_each(|(name, _)| used.add(self.names[*name].0));
+        used.add(run.shard);
         self.run(run, (stamp, actions.into_iter()), reply);
+        PieceEnd::DONE
     }
 
     /// Somebody has found a cell under this inner key, and leaves one.

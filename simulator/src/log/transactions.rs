@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
+use gridkv_cluster::era::{PieceReplies, push_piece};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{CopyRead, RequestKind};
 use gridkv_cluster::map::Map;
@@ -25,7 +26,7 @@ use gridkv_engine::together::layout::LAYOUT_SHARD;
 
 use super::history::LEASED;
 use super::layouts::{KnownLayouts, LayoutRequest};
-use super::lists::{AnsweredAppend, CellNo, ListAction, ListCells, MOVED, UNSEQUENCED, UNSTAMPED};
+use super::lists::{AnsweredAppend, CellNo, ListAction, ListCells, MOVED, UNSTAMPED};
 
 /// Most times that a transaction names its keys.
 const MOST_NAMES: usize = 30;
@@ -321,23 +322,28 @@ impl ListWork {
         }
     }
 
-    /// Runs it as one request, in the shard of its first list. Returns false if nothing was done.
+    /// Runs it as one request with a piece for each shard. Returns false if nothing was done.
     async fn run_sequenced(&mut self) -> Result<bool, ListFailure> {
-        let action = |at: usize| {
-            (self.name_of(at).1, if self.found[at].2 { ListAction::Append(self.wish.id) } else { ListAction::Read })
+        let (mut request, mut places) = (Vec::new(), BTreeMap::<ShardId, Vec<usize>>::new());
+        (0..self.found.len()).for_each(|at| places.entry(self.name_of(at).0).or_default().push(at));
+        let action = |at: &usize| {
+            (self.name_of(*at).1, if self.found[*at].2 { ListAction::Append(self.wish.id) } else { ListAction::Read })
         };
-        let actions = Vec::from_iter((0..self.found.len()).map(action));
-        let request = (self.name_of(0).0, ListCells::request(self.host.layout, actions));
-        let form = RequestForm::Plain(RequestKind::Sequenced, Level::Quorum);
-        match &self.host.request(form, vec![request]).await.swap_remove(0).map_err(ListFailure::Step)?[..] {
-            MOVED => Err(ListFailure::Moved),
-            UNSEQUENCED => Ok(false),
-            reply => {
-                self.found.iter_mut().zip(ListCells::found(reply)).for_each(|(found, cell)| found.1 = cell);
-                self.host.cells.borrow_mut().sequenced += 1;
-                Ok(true)
-            }
+        for (shard, places) in &places {
+            let piece = ListCells::request(self.host.layout, Vec::from_iter(places.iter().map(action)));
+            push_piece(&mut request, *shard, |out| out.extend(piece));
         }
+        let (home, form) = (self.name_of(0).0, RequestForm::Plain(RequestKind::Sequenced, Level::Quorum));
+        let reply = self.host.request(form, vec![(home, request)]).await.swap_remove(0).map_err(ListFailure::Step)?;
+        let replies = PieceReplies::read(&reply).expect("the log has written it");
+        if replies.refused.is_some() {
+            return Ok(false);
+        }
+        for (places, reply) in places.values().zip(replies) {
+            places.iter().zip(ListCells::found(reply)).for_each(|(at, cell)| self.found[*at].1 = cell);
+        }
+        self.host.cells.borrow_mut().sequenced += 1;
+        Ok(true)
     }
 
     /// Returns false if the copies on its node were not fit.

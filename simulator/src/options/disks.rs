@@ -66,19 +66,24 @@ impl Options {
         if let Some(log) = &mut options.log {
             (log.disks, log.is_reckless, log.limits.patience_ms) = (Some(disks), false, options.replace_after_ms);
         }
+        options.with_disk_faults(r)
+    }
+
+    /// The same world with crashes and bad disks, in the place of most other faults.
+    pub(super) fn with_disk_faults(mut self, r: &mut Random) -> Options {
         // The cluster would wait for a node that has gone for longer than a world does. And it needs time to recover.
-        let kept = *r.pick(&[0, 200, 600]);
-        options.faults.retain(|fault| !matches!(fault.kind, Kind::Redeploy { .. }) && r.chance(kept));
+        let (kept, end) = (*r.pick(&[0, 200, 600]), self.seconds * 1000);
+        self.faults.retain(|fault| !matches!(fault.kind, Kind::Redeploy { .. }) && r.chance(kept));
         let (cuts_power, damages) = (r.chance(700), r.chance(500));
         let mut at = FOUNDING_MS + r.below(1000);
-        while at + 1000 < seconds * 1000 {
-            let story = story(r, &options, cuts_power, damages);
-            options.faults.extend(story.into_iter().map(|(after, kind)| Fault { at: at + after, kind }));
+        while at + 1000 < end {
+            let story = story(r, &self, cuts_power, damages);
+            self.faults.extend(story.into_iter().map(|(after, kind)| Fault { at: at + after, kind }));
             at += r.within(500, 3500);
         }
-        options.faults.retain(|fault| fault.at + 300 < seconds * 1000);
-        options.faults.sort_by_key(|fault| fault.at);
-        options
+        self.faults.retain(|fault| fault.at + 300 < end);
+        self.faults.sort_by_key(|fault| fault.at);
+        self
     }
 
     /// The same world on disk, in which the directories of any nodes go back to earlier moments.

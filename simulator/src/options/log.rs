@@ -195,8 +195,8 @@ impl Options {
         if self.seed.is_multiple_of(3) { self.with_moves() } else { self }
     }
 
-    /// The same world with transactions, most of which go to a sequencer. Its nodes have one core and every shard, but
-    /// for a further one that may join.
+    /// The same world with transactions, most of which go to a sequencer. Its nodes have every shard, but for a
+    /// further one that may join.
     pub fn with_sequence(mut self) -> Options {
         let r = &mut Random::new(self.seed, SEQUENCE);
         let Some(log) = &mut self.log else { return self };
@@ -204,15 +204,18 @@ impl Options {
         let (clients, think_ms) = (r.within(4, 10) as usize, *r.pick(&[2, 10, 30]));
         log.lists = Some(ListOptions { sequenced: *r.pick(&[700, 1000, 1000]), clients, think_ms, ..lists });
         // The operator's choices of primaries leave little time for eras.
-        (log.cores, log.meddle_ms) = (vec![1], if log.meddle_ms > 0 { log.meddle_ms.max(500) } else { 0 });
+        log.meddle_ms = if log.meddle_ms > 0 { log.meddle_ms.max(500) } else { 0 };
+        let most_cores = *r.pick(&[1, 2, 4, 4]);
+        log.cores = (0..5).map(|_| r.within(1, most_cores) as usize).collect();
         let n = self.quorums.n.max(2);
         self.quorums = Quorums { n, w: n / 2 + 1, r: n / 2 + 1 };
         self.nodes = self.nodes.min(n.into());
         self.max_nodes = self.nodes + usize::from(r.chance(100));
-        if !self.faults.is_empty() {
-            self.faults = faults(r, &self);
+        if self.faults.is_empty() {
+            return self;
         }
-        self
+        self.faults = faults(r, &self);
+        if self.is_on_disk { self.with_disk_faults(r) } else { self }
     }
 
     /// Whether transactions write records much faster than its window lets a new copy fetch them.

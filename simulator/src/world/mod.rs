@@ -608,13 +608,19 @@ impl World {
             state.out.clear_sends();
             let (done, filled, wanted) = (state.out.take_done(), state.out.take_filled(), state.out.take_wanted());
             let (doubts, hand_over) = (state.out.take_doubts(), state.out.take_hand_over());
-            let era_report = state.out.take_era_report();
+            let (era_report, letters) = (state.out.take_era_report(), Vec::from_iter(state.out.take_letters()));
             let (no, boot) = (self.number(node, core), self.nodes[node].boot);
             for (Send { to, shard, class, .. }, bytes) in sends {
                 // As in the node, a request to a primary waits for no disk.
                 match class == Class::Request && is_log_message(&bytes) {
                     true => self.transmit((node, no), to, shard, &bytes),
                     false => self.emit(node, core, CoreOutput::Message(no, to, shard, bytes)),
+                }
+            }
+            for letter in letters {
+                match letter.awaits_log {
+                    true => self.emit(node, core, CoreOutput::Letter(letter)),
+                    false => self.post_letter(node, letter),
                 }
             }
             let filled = self.hold_filled(node, core, filled);

@@ -32,6 +32,13 @@ impl ClusterPart {
         }
     }
 
+    /// Whether the sequence allows the next slice of a snapshot, or its end once it `has_walked`.
+    pub(crate) fn lets_snapshot_go_on(&mut self, store: &mut Store, has_walked: bool) -> bool {
+        self.shards
+            .log_mut()
+            .is_none_or(|log| if has_walked { log.settle_snapshot(store) } else { !log.make_way_for_slice() })
+    }
+
     /// A snapshot has begun a new log.
     pub(crate) fn on_new_log(&mut self, store: &mut Store) {
         self.shards.log_mut().into_iter().for_each(|log| log.note_states(store));

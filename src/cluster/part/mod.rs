@@ -10,6 +10,7 @@ mod deadlines;
 mod disk;
 #[cfg(debug_assertions)]
 mod invariants;
+mod letters;
 mod limits;
 mod news;
 mod peers;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
+use gridkv_cluster::era::SequenceLetter;
 use gridkv_cluster::health::HealthReport;
 use gridkv_cluster::ids::{NodeNo, Now};
 use gridkv_cluster::leaderless::repair::SweepStats;
@@ -36,7 +38,7 @@ use gridkv_engine::store::{KeyListener, Store, StoreConfig};
 use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, LEVEL_ONE, Mark, OF_PRIMARY, ReplyStatus};
 use gridkv_net::peer::PeerIdentity;
 use gridkv_net::request::{RemoteAnswer, Request};
-use gridkv_net::sequence::ClusterSequencer;
+use gridkv_net::sequence::{ClusterSequencer, RunTerms};
 
 pub(crate) use self::copies::CopyCounts;
 pub(crate) use self::limits::{backlog_bytes, link_config};
@@ -59,6 +61,7 @@ use crate::cluster::unlogged::Unlogged;
 use crate::config::Config;
 use crate::data::CoreState;
 use crate::data::calls::ReplyTo;
+use crate::data::gate::GatedQueue;
 use crate::data::keep::CoreLog;
 use crate::data::room::ReplyRoom;
 use crate::data::run::CoreAccounts;
@@ -89,6 +92,8 @@ pub(crate) struct ClusterPart {
     shards: Replication,
     out: Outbox,
     unlogged: Unlogged,
+    /// Letters of the sequence that wait for the log.
+    letters: GatedQueue<SequenceLetter>,
     waiting_map: Option<WaitingMap>,
     /// [`Replication::times_full`] at the last look, and when to look again.
     times_full: u64,
@@ -158,6 +163,7 @@ impl ClusterPart {
             shards,
             out: Outbox::new(),
             unlogged: Unlogged::new(config.memory_for_peers.map(link_queue)),
+            letters: GatedQueue::default(),
             waiting_map: None,
             times_full: 0,
             look_for_room_at: 0,
@@ -384,22 +390,22 @@ impl ClusterPart {
     #[inline]
     pub(crate) fn sequencer(&self, level: u32) -> ClusterSequencer {
         let map = &self.shards.view().map;
+        let present =
+            || ClusterSequencer::Present(map.member(map.placements[0].primary).map_or(1, |it| it.about.cores));
         match map.sequence.stage {
             _ if !map.sequence.is_wanted || level == LEVEL_ONE || level == OF_PRIMARY => ClusterSequencer::Unwanted,
             _ if level != 0 => ClusterSequencer::Missing,
-            EraStage::Open => ClusterSequencer::Present,
+            EraStage::Open => present(),
             // Requests wait for the next era.
-            EraStage::Closed | EraStage::Cut(_) if map.gathers_primaries() => ClusterSequencer::Present,
+            EraStage::Closed | EraStage::Cut(_) if map.gathers_primaries() => present(),
             _ => ClusterSequencer::Missing,
         }
     }
 
-    /// Begins the run that a session of this core has written.
-    pub(crate) fn begin_run(&mut self, state: &mut CoreState, conn: u64) {
-        let mut frames = std::mem::take(state.sequence.drafts.only_part());
+    /// Begins the run that a session of this core has written, and leaves an empty buffer in the place of its frames.
+    pub(crate) fn begin_run(&mut self, state: &mut CoreState, terms: &RunTerms, frames: &mut Batch) {
         let (requests, mut lent) = self.lend(state);
-        requests.direct.begin_run(&mut lent, conn, &mut frames);
-        state.sequence.drafts.end_run(frames);
+        requests.direct.begin_run(&mut lent, terms, frames);
     }
 
     /// Begins the requests of a foreign thread, behind those that wait. Refuses them if too many wait.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
+use gridkv_cluster::era::push_piece;
 use gridkv_cluster::ids::{NodeNo, Now};
 use gridkv_cluster::log::{CacheableRead, LogRequest, LogShards, LogWireError, RequestError, RequestKind};
 use gridkv_cluster::outbox::{Failure, Outbox};
@@ -33,6 +34,7 @@ use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{CommandPart, Gathering, PartIndex, RemoteAnswer, Request, SplitCommand};
 use gridkv_net::resp::Protocol;
 use gridkv_net::returns;
+use gridkv_net::sequence::RunTerms;
 use slab::Slab;
 
 use super::copy_reads::{CopyReads, UnfitReads};
@@ -104,7 +106,7 @@ pub(crate) enum ShareKind {
     Read,
     /// One that writes, like any plain request.
     Write,
-    /// One that writes, and may use all shards if its primary is the sequencer.
+    /// One that writes, and may use all shards of its core on the sequencer. Its reply is that of a single piece.
     Sequenced,
 }
 
@@ -251,7 +253,7 @@ struct LogEntrance<'a> {
 pub(crate) struct DirectRequests {
     requests: Slab<DirectRequest>,
     orders: Slab<(ShardId, oneshot::Sender<OrderReply>)>,
-    shares: Slab<(ShardId, ShareAnswer, oneshot::Sender<ShareReply>)>,
+    shares: Slab<((ShardId, usize), ShareAnswer, oneshot::Sender<ShareReply>)>,
     pub(super) load: RequestLoad,
     held: HeldRequests,
     copy_reads: CopyReads,
@@ -375,8 +377,8 @@ impl DirectRequests {
     }
 
     /// Begins a connection's run, and leaves an empty buffer in the place of its frames.
-    pub(crate) fn begin_run(&mut self, lent: &mut RequestContext<'_>, conn: u64, frames: &mut Batch) {
-        self.runs.begin(lent, &mut self.load, conn, frames);
+    pub(crate) fn begin_run(&mut self, lent: &mut RequestContext<'_>, terms: &RunTerms, frames: &mut Batch) {
+        self.runs.begin(lent, &mut self.load, terms, frames);
     }
 
     #[inline(never)]
@@ -553,7 +555,7 @@ impl DirectRequests {
     ) {
         let Some(log) = lent.shards.log_mut() else { return };
         let answer = ShareAnswer { memory: is_limited.then(Reservation::default), ..ShareAnswer::default() };
-        let token = OF_ORDER | OF_SHARE | self.shares.insert((shard, answer, reply)) as u64;
+        let token = OF_ORDER | OF_SHARE | self.shares.insert(((shard, bytes.len()), answer, reply)) as u64;
         let hash = lent.store.keyspace().first_hash(shard);
         if kind == ShareKind::OwedStep {
             return log.begin_owed_step(lent.now, lent.store, token | OF_OWED, (hash, level), bytes);
@@ -562,12 +564,14 @@ impl DirectRequests {
         if kind == ShareKind::Step {
             return log.begin_step(lent.now, lent.store, token, (hash, level), bytes);
         }
-        let kind = match kind {
-            ShareKind::Read => RequestKind::Read,
-            ShareKind::Sequenced => RequestKind::Sequenced,
-            _ => RequestKind::Conditional,
-        };
-        log.begin(lent.now, LogRequest { token, hash, kind, level, bytes: &[LayoutStamp::of(layout).bytes(), bytes] });
+        let stamp = LayoutStamp::of(layout);
+        if kind == ShareKind::Sequenced {
+            let request = LogRequest { token, hash, kind: RequestKind::Sequenced, level, bytes: &[] };
+            let piece = |out: &mut Vec<u8>| [stamp.bytes(), bytes].iter().for_each(|it| out.extend_from_slice(it));
+            return log.begin_with(lent.now, request, |out| push_piece(out, shard, piece));
+        }
+        let kind = if kind == ShareKind::Read { RequestKind::Read } else { RequestKind::Conditional };
+        log.begin(lent.now, LogRequest { token, hash, kind, level, bytes: &[stamp.bytes(), bytes] });
     }
 
     /// Keeps what this core's copy lends to a pending read.
@@ -828,7 +832,7 @@ impl DirectRequests {
             return match token & OF_SHARE {
                 0 if token & OF_RUN == OF_RUN => self.runs.finish((ending, &mut self.load), number, result),
                 0 => self.finish_order(ending.accounts.settings, number, result),
-                _ => self.finish_share(ending, token, bytes.len(), result),
+                _ => self.finish_share(ending, token, result),
             };
         }
         let (request, part, text) = (&mut self.requests[number], (token >> 32) as usize, &mut String::new());
@@ -951,14 +955,8 @@ impl DirectRequests {
     }
 
     #[inline(never)]
-    fn finish_share(
-        &mut self,
-        ending: &RequestEnding<'_>,
-        token: u64,
-        bytes: usize,
-        result: Result<&[u8], RequestError>,
-    ) {
-        let (shard, mut answer, to) = self.shares.remove(token as u32 as usize);
+    fn finish_share(&mut self, ending: &RequestEnding<'_>, token: u64, result: Result<&[u8], RequestError>) {
+        let ((shard, bytes), mut answer, to) = self.shares.remove(token as u32 as usize);
         if token & OF_OWED == 0 {
             self.load.remove(Origin::Here, 1, bytes);
         }

@@ -9,6 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use gridkv_cluster::era::PieceEnd;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskShortage, ReadName, RequestError, RequestKind, RequestRun, RequestRunner, UsedShards};
 use gridkv_cluster::map::{LOG_3_VERSION, Map};
@@ -57,6 +58,13 @@ const WRITING_READ: &str = "ERR another node has sent a write as a read";
 /// that wait for the next turn lose no time.
 pub(super) const LONGEST_TURN: Duration = Duration::from_millis(250);
 
+/// A piece of a sequenced request while it runs; see [`RequestRunner::run_piece`].
+struct OpenPiece<'a> {
+    used: &'a mut UsedShards,
+    limit: u32,
+    end: PieceEnd,
+}
+
 /// The driver's side of one turn of the log.
 pub(super) struct LogRunner<'a> {
     pub(super) requests: &'a mut DirectRequests,
@@ -81,6 +89,7 @@ impl RequestRunner for LogRunner<'_> {
         encoding::with_start(request, self.tables, |request| match request {
             Ok(LoggedRequest::Keyed(request, _)) => each_key(&request, each),
             Ok(LoggedRequest::Share(request)) => Self::each_key_of_share(request, each),
+            Ok(LoggedRequest::Run(bytes)) => runs::each_needed_key(bytes, each),
             _ => {}
         });
     }
@@ -99,8 +108,12 @@ impl RequestRunner for LogRunner<'_> {
         self.run_request(run, None, reply);
     }
 
-    fn run_sequenced(&mut self, run: RequestRun<'_>, used: &mut UsedShards, reply: &mut Vec<u8>) {
-        self.run_request(run, Some(used), reply);
+    fn run_piece(&mut self, run: RequestRun<'_>, limit: u32, used: &mut UsedShards, reply: &mut Vec<u8>) -> PieceEnd {
+        let mut piece = OpenPiece { used, limit, end: PieceEnd::DONE };
+        // Whatever it is, the changes that it makes in its own shard belong to the batch.
+        piece.used.add(run.shard);
+        self.run_request(run, Some(&mut piece), reply);
+        piece.end
     }
 
     #[inline]
@@ -224,9 +237,9 @@ impl RequestRunner for LogRunner<'_> {
 }
 
 impl LogRunner<'_> {
-    /// With `used` it runs on the sequencer, and may use further shards.
+    /// A `piece` runs on the sequencer, and may use further shards.
     #[inline]
-    fn run_request(&mut self, mut run: RequestRun<'_>, used: Option<&mut UsedShards>, reply: &mut Vec<u8>) {
+    fn run_request(&mut self, mut run: RequestRun<'_>, piece: Option<&mut OpenPiece<'_>>, reply: &mut Vec<u8>) {
         run.wall = encoding::time_of(run.request, run.wall);
         let signed = KeyAuthor::split_from(run.request).0.map(|author| (author, run.store.observers().event_mark()));
         encoding::with_request(run.request, self.tables, |request| {
@@ -252,11 +265,11 @@ impl LogRunner<'_> {
                     feed::run_order(run.store, run.history.records(), run.shard, bytes, run.wall)
                         .map(|step| push_value(reply, &step))
                 }
-                Ok(LoggedRequest::Share(ShareRequest::Works(works))) if used.is_some() => {
-                    return self.run_works(&mut run, works, used, reply);
+                Ok(LoggedRequest::Share(ShareRequest::Works(works))) if piece.is_some() => {
+                    return self.run_works(&mut run, works, piece.map(|piece| &mut *piece.used), reply);
                 }
                 Ok(LoggedRequest::Share(request)) => return self.run_share(&mut run, request, reply),
-                Ok(LoggedRequest::Run(bytes)) => self.run_pipeline(&mut run, bytes, used, reply),
+                Ok(LoggedRequest::Run(bytes)) => self.run_pipeline(&mut run, bytes, piece, reply),
                 Err(text) => Err(text.to_owned()),
             };
             if let Err(text) = ran {
@@ -342,19 +355,20 @@ impl LogRunner<'_> {
         Ok(())
     }
 
-    /// Runs a connection's run, which has these bytes behind its form.
+    /// Runs a piece of a connection's run, which has these bytes behind its form.
     fn run_pipeline(
         &mut self,
         run: &mut RequestRun<'_>,
         bytes: &[u8],
-        used: Option<&mut UsedShards>,
+        piece: Option<&mut OpenPiece<'_>>,
         reply: &mut Vec<u8>,
     ) -> Result<(), String> {
+        let OpenPiece { used, limit, end } = piece.ok_or(encoding::MALFORMED)?;
         let (past, layout) = (self.past_of(run), encoding::unstamped(run.request).0);
         let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
         let runner = Runner { store: run.store, role, now: run.wall, sender: CallSender::Known(&OF_CLUSTER), accounts };
         let place = runs::SequencerPlace { runner, budget: self.ending.budget, is_quarantined: self.is_quarantined };
-        place.run((layout, bytes), used, reply)?;
+        *end = place.run((layout, bytes), (*limit, used), reply)?;
         self.ending.since = self.started.elapsed();
         Ok(())
     }

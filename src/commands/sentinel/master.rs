@@ -2,7 +2,8 @@
 //!
 //! Every node takes writes, so naming one needs no agreement, and a client that stays with a former "master" loses
 //! nothing. Nodes still name the same one: the member that has run longest, of those that are ready, are not drained
-//! and do not stand back. So a node that restarts does not take the clients back.
+//! and do not stand back. So a node that restarts does not take the clients back. A sequencer comes before all others,
+//! because it runs every write.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -129,11 +130,14 @@ fn candidates<'a>(core: &CoreRc, view: &'a NodeView) -> Vec<&'a Member> {
     let mut members = Vec::from_iter(
         view.map.present().filter(|it| it.standing == Standing::Up && it.about.client.port() != 0 && runs(it)),
     );
+    // Unlike the sequencer, this is known between two eras, too.
+    let gatherer = view.map.gathers_primaries().then(|| view.map.placements[0].primary);
     // The ends of a broken link could not agree on either of them.
     // A lossy link is broken at times, and the master must not change with each of them.
     let links = || view.network.broken.union(&view.network.lossy);
     members.sort_by_key(|member| {
-        (view.network.has_broken_link(member.no), links().any(|&(one, other)| [one, other].contains(&member.no)))
+        let has_bad_link = links().any(|&(one, other)| [one, other].contains(&member.no));
+        (view.network.has_broken_link(member.no), has_bad_link, Some(member.no) != gatherer)
     });
     members
 }

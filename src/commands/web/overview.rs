@@ -13,7 +13,7 @@ use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 
 /// The fields of `admin status` that need no login.
-const PUBLIC: [&str; 10] = [
+const PUBLIC: [&str; 11] = [
     "state",
     "to_do",
     "possible_loss",
@@ -24,6 +24,7 @@ const PUBLIC: [&str; 10] = [
     "members",
     "failures_tolerated",
     "lag",
+    "sequence",
 ];
 /// Under load some record is always on its way. A copy counts as behind from this lag on.
 const BEHIND_MS: u64 = 500;

@@ -37,7 +37,7 @@ pub(crate) enum KeySpan<'a, 'h> {
     Core,
 }
 
-/// What widens a [`KeySpan::Shard`] on the sequencer: it may use the keys of all shards that are not locked.
+/// What widens a [`KeySpan::Shard`] on the sequencer: it may use all keys of its core that are not locked.
 pub(crate) struct FurtherShards<'a> {
     pub(crate) used: &'a mut UsedShards,
     /// The oldest version of the layout by which its keys are named.
@@ -209,6 +209,9 @@ impl<'a, 'h> WorkReach<'a, 'h> {
             (KeySpan::Core | KeySpan::Nothing, _) => Err(WorkHalt::Beyond(key.to_vec())),
             (KeySpan::Shard(shard, may_span), hash) => {
                 if let Some(FurtherShards { used, layout }) = &mut self.further {
+                    if !store.entries().owns(hash) {
+                        return Err(WorkHalt::Beyond(key.to_vec()));
+                    }
                     used.add(store.keyspace().shard(hash));
                     return if is_in_the_way(store, *layout, (hash, key)) { Err(WorkHalt::Locked) } else { Ok(()) };
                 }

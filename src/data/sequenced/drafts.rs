@@ -46,6 +46,8 @@ struct RunDraft {
 #[derive(Default)]
 pub(crate) struct SequenceDrafts {
     run: RunDraft,
+    /// All frames of that run, if it goes to a cluster's sequencer.
+    pub(crate) remote: Batch,
     open: Vec<BatchDraft>,
     /// Batches whose buffers are used again when all members are done with them.
     sent: Vec<Arc<SequencedBatch>>,
@@ -68,6 +70,9 @@ impl SequenceDrafts {
         parts.resize_with(cores, Default::default);
         // A session that has panicked may have left some.
         members.drain(..).for_each(|member| parts[member.index()] = Default::default());
+        if !self.remote.is_empty() {
+            self.remote = Batch::new();
+        }
         let has_long = || self.awaited.strong_count() > 0 || self.open.iter().any(|draft| draft.bytes > FREE_BYTES);
         self.open.len() < MOST_OPEN && !(budget.is_tight() && has_long())
     }
@@ -81,17 +86,6 @@ impl SequenceDrafts {
         }
         *has_writes |= writes;
         part
-    }
-
-    /// The frames of that run, on a node with one core.
-    pub(crate) fn only_part(&mut self) -> &mut Batch {
-        &mut self.run.parts[0].0
-    }
-
-    /// Those have gone to a cluster's sequencer. The next run gets this empty buffer.
-    pub(crate) fn end_run(&mut self, buffer: Batch) {
-        self.run.members.clear();
-        self.run.parts[0] = (buffer, false);
     }
 
     /// An empty batch, with the buffers of an earlier one.

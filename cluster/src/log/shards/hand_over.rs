@@ -153,7 +153,9 @@ impl LogShards {
             // Its promotion may have ended since the order.
             shard.set_closed(true);
             match *stage {
-                ClosingStage::Committing if has_said_all(shard, store, links) => {
+                ClosingStage::Committing
+                    if !self.core.batch.held.has(shard.id) && has_said_all(shard, store, links) =>
+                {
                     links.ask_all_for_echo();
                     *stage = match store.pack_arrivals(shard.id, wall).is_empty() {
                         true => ClosingStage::Delivering(links.round()),

@@ -64,17 +64,13 @@ impl LogShards {
         let source = SectionSource { from, link, round: head.round, echo_round: head.echo_round, gaps };
         let message = &mut OpenMessage { source, taken: first..first, is_numbered: first > 0, is_prepared: false };
         let driver = &mut LentDriver { now: self.time_for_requests(now), store, runner, out };
-        let read = self.on_sections(driver, message, bytes);
-        if self.core.batch.is_open() {
-            self.record_upkeep(driver);
-        }
-        read?;
+        self.on_sections(driver, message, bytes)?;
         self.core.links.on_message_end(link, &head, message.taken.end);
         self.send_receipt(message);
         if confirms || self.core.links[link].incoming.echoed_round > echoed {
             self.on_echo(driver, link, confirms);
         }
-        self.attend_sequence(driver);
+        self.attend_sequence(driver, false);
         if !self.closing.is_empty() {
             self.go_on_closing(driver.store, now.wall, driver.out);
         }
@@ -97,11 +93,6 @@ impl LogShards {
                 // The head of the answer tells a sender that has missed a term.
                 let is_late = term < self.shards[at].term && section.names_term();
                 self.core.links[message.source.link].owes_echo |= is_late;
-                if self.core.batch.is_open()
-                    && !matches!(section, LogSection::Forward(it) if self.joins_batch(driver.runner, it.kind, it.bytes))
-                {
-                    self.record_upkeep(driver);
-                }
                 match section {
                     LogSection::Record(record) => self.on_record(driver, message, (at, term), &record),
                     LogSection::Forward(request) => self.on_forward(driver, message, (at, term), &request),
@@ -151,7 +142,7 @@ impl LogShards {
         self.step(at, driver, |shard, cx, requests, runner| {
             shard.on_forward(cx, requests, (&message.source, term, request), runner)
         });
-        self.after_request(driver);
+        self.record_upkeep(driver);
     }
 
     /// Handles any other section.

@@ -1,7 +1,7 @@
-//! A core's part in [the sequence](crate::era): it seals batches, commits what its watermark has passed, tells the
-//! watermark to other cores, and reports at the end of an era.
+//! A core's part in [the sequence](crate::era): it commits what its watermark has passed, tells the watermark to
+//! other cores and nodes, and reports at the end of an era.
 //!
-//! Not here: the tags of a batch (`open_batch`), and counting its parts (`watermark`).
+//! Not here: running batches (`batches`), and counting their parts (`watermark`).
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,10 @@ use gridkv_engine::store::Store;
 
 use super::LogShards;
 use super::turns::LentDriver;
+use crate::era::letters::{LEAD_SHARD, LetterContent};
 use crate::era::{BatchNumber, EraReport};
 use crate::ids::Now;
-use crate::log::api::{RequestKind, RequestRunner};
+use crate::log::api::RequestRunner;
 use crate::log::context::ShardContext;
 use crate::log::shard::LoggedShard;
 use crate::map::EraStage;
@@ -30,13 +31,15 @@ pub(super) struct SequenceBooks {
     reported: (u64, Millis),
     /// A buffer for the shards that the watermark has passed.
     passed: Vec<ShardId>,
+    /// The last batch of which a snapshot may have an open part, once its walk has ended.
+    pub(super) snapshot_awaits: Option<BatchNumber>,
 }
 
 impl LogShards {
     /// Follows the map that the core has just adopted.
     pub(super) fn follow_era(&mut self, now: Millis) {
         let (sequence, was_open) = (self.view.map.sequence, self.core.watermark.is_open());
-        self.core.watermark.on_map(sequence);
+        self.core.watermark.on_map(sequence, self.view.owned.len() < self.view.map.placements.len());
         if !self.view.map.gathers_primaries() {
             self.core.batch.awaits_era_until = 0;
         } else if was_open && sequence.stage != EraStage::Open {
@@ -45,33 +48,25 @@ impl LogShards {
         }
     }
 
-    /// Whether a request may run before the open batch is sealed.
-    pub(super) fn joins_batch(&self, runner: &mut impl RequestRunner, kind: RequestKind, request: &[u8]) -> bool {
-        kind == RequestKind::Sequenced && !self.core.batch.is_full && !runner.may_take_long(request)
-    }
-
-    /// Gives each shard that the open batch has used its part.
-    #[inline(never)]
-    pub(super) fn seal_batch(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) {
-        while let Some((shard, tag)) = self.core.batch.next_to_seal(self.view.map.sequence.era) {
-            let at = self.place(shard).expect("the sequencer's core has all shards");
-            self.step(at, driver, |shard, cx, requests, runner| {
-                shard.on_part(cx, tag);
-                shard.follow_up(cx, requests, runner)
-            });
-        }
-    }
-
     /// Call it after the sections of a message, and after the work of a turn.
     #[inline(always)]
-    pub(super) fn attend_sequence(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) {
-        if self.core.watermark.sequence.stage != EraStage::Over {
-            self.attend_era(driver);
+    pub(super) fn attend_sequence(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, is_turn: bool) {
+        if self.core.watermark.sequence.stage != EraStage::Over || self.batches.is_due {
+            self.attend_era(driver, is_turn);
         }
     }
 
     #[inline(never)]
-    fn attend_era(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) {
+    fn attend_era(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, is_turn: bool) {
+        let is_sequencer = self.view.map.sequencer() == Some(self.view.me);
+        if is_turn {
+            if let Some(held) = self.core.watermark.take_held() {
+                // The sequencer's journal has had a part before any other copy.
+                let is_hasty = is_sequencer || self.core.planted.has(Bug::CountsBeforeJournal);
+                self.write_to(LEAD_SHARD, LetterContent::Held(held), self.core.disk.is_some() && !is_hasty, driver.out);
+            }
+            self.attend_batches(driver);
+        }
         if self.core.watermark.has_risen {
             let mut passed = std::mem::take(&mut self.sequence.passed);
             self.core.watermark.take_passed(&mut passed);
@@ -80,20 +75,48 @@ impl LogShards {
                 self.step(at, driver, |shard, cx, requests, runner| shard.on_watermark(cx, requests, runner));
             }
             self.sequence.passed = passed;
+            self.is_busy = true;
+            self.batches.is_due |= self.batches.is_waiting();
         }
-        if self.view.map.sequencer() == Some(self.view.me) {
+        while let Some(core) = self.core.watermark.next_to_tell() {
+            self.write_to(core, LetterContent::Watermark(self.core.watermark.batch()), false, driver.out);
+        }
+        if is_sequencer {
             self.core.links.tell_watermark(self.core.watermark.batch());
-            if !self.core.batch.waiting.is_empty() && self.core.may_number(driver.store) {
-                while let Some(at) = self.core.batch.waiting.pop().and_then(|shard| self.place(shard)) {
-                    self.mark(at);
-                }
-            }
+            // This input may have opened a shard, or freed a number.
+            self.batches.is_due |= !is_turn && self.batches.is_waiting();
         }
         self.report_era(driver.now, driver.store, driver.out);
     }
 
+    /// Goes on with all that no input may wake.
+    pub(super) fn on_sequence_tick(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
+        (self.batches.lead.is_paused, self.batches.makes_way) = (false, false);
+        self.batches.is_due |= self.batches.is_waiting();
+        self.is_busy |= self.batches.is_waiting();
+        self.core.watermark.on_tick();
+        self.report_era(now, store, out);
+    }
+
+    /// Whether a snapshot may end whose walk is over: all parts that it may have are committed or undone. The journal
+    /// then gets notes that say so, and the snapshot must not count without them.
+    pub fn settle_snapshot(&mut self, store: &mut Store) -> bool {
+        if self.view.map.sequence.era == 0 || self.core.planted.has(Bug::SnapshotHasOpenParts) {
+            return true;
+        }
+        let shown = self.shards.iter().flat_map(|LoggedShard { copy, .. }| {
+            copy.log.open_parts().iter().filter(|part| part.index <= copy.applied).map(|part| part.tag.batch)
+        });
+        let last = *self.sequence.snapshot_awaits.get_or_insert_with(|| shown.clone().max().unwrap_or_default());
+        let is_settled = shown.min().is_none_or(|first| first > last);
+        if is_settled {
+            self.note_states(store);
+        }
+        is_settled
+    }
+
     /// Reports on an era that is ending, as soon as all primaries of this core can.
-    pub(super) fn report_era(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
+    fn report_era(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
         if !self.view.map.sequence.is_ending() {
             return;
         }
@@ -121,8 +144,7 @@ impl LogShards {
 
     /// The number of batches that this core has numbered, and that its watermark has not reached.
     pub(super) fn open_batches(&self) -> u64 {
-        let BatchNumber { era, number } = self.core.watermark.batch();
-        if self.core.watermark.is_open() { self.core.batch.last_of(era).saturating_sub(number) } else { 0 }
+        self.batches.lead.last.number.saturating_sub(self.core.watermark.batch().number)
     }
 }
 

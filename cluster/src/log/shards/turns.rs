@@ -34,7 +34,9 @@ impl LogShards {
             || !self.core.unfinished.is_empty()
             || !self.core.locks.flushing.is_empty()
             || self.core.leases.is_due
-            || self.core.watermark.has_risen
+            || self.core.watermark.has_news()
+            || self.batches.is_due
+            || !self.core.batch.admitted.is_empty()
             || self.core.links.has_output()
     }
 
@@ -65,7 +67,7 @@ impl LogShards {
         if !self.core.locks.flushing.is_empty() {
             self.continue_flushes(driver);
         }
-        self.attend_sequence(driver);
+        self.attend_sequence(driver, true);
         self.attends_first = !self.attends_first && !self.attended.is_empty();
         while let Some(at) = self.core.unfinished.pop().and_then(|shard| self.place(shard)) {
             self.mark(at);
@@ -104,21 +106,10 @@ impl LogShards {
         self.record_upkeep(driver);
     }
 
-    /// Seals the open batch, and makes records of what expiry and eviction have changed.
+    /// Makes records of what expiry and eviction have changed.
     #[inline(always)]
     pub(super) fn record_upkeep(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) {
-        if self.core.batch.is_open() {
-            self.seal_batch(driver);
-        }
         if driver.store.recorder().has_changes() {
-            self.record_changes(driver);
-        }
-    }
-
-    /// The same after a request, unless further ones may join its batch.
-    #[inline(always)]
-    pub(super) fn after_request(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) {
-        if driver.store.recorder().has_changes() && !self.core.batch.is_open() {
             self.record_changes(driver);
         }
     }
@@ -190,15 +181,10 @@ impl LogShards {
                 return;
             };
             self.requests.get_mut(id).into_iter().for_each(|request| request.is_listed = false);
-            if self.core.batch.is_open()
-                && !self.requests.get(id).is_some_and(|it| self.joins_batch(driver.runner, it.kind, &it.bytes))
-            {
-                self.record_upkeep(driver);
-            }
             self.step(self.place_of(hash), driver, |shard, cx, requests, runner| {
                 shard.attend(cx, (requests, id), runner)
             });
-            self.after_request(driver);
+            self.record_upkeep(driver);
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::collection::{Collection, CollectionChange, CollectionDraft, Collectio
 use crate::hash::KeyHash;
 use crate::hlc::Version;
 use crate::journal::JournalChange;
+use crate::record::Meta;
 use crate::store::entries::unreadable;
 use crate::store::replay::misfit;
 use crate::store::{Store, StoreError};
@@ -18,6 +19,7 @@ impl Store {
         &mut self,
         hash: KeyHash,
         change: &CollectionChange<'_>,
+        notes_inverses: bool,
     ) -> Result<Option<(LentDraft, bool)>, StoreError> {
         if self.entries.in_memory().is_none() {
             return Err(refusal(STRINGS_ONLY));
@@ -36,7 +38,7 @@ impl Store {
             self.entries.tables().warm(hash, change.key, true).map_err(unreadable)?;
         }
         let mut lent = self.lend_draft((hash, change.key), change.kind, found, true);
-        lent.draft.begin(change.kind, change.base, false, false);
+        lent.draft.begin(change.kind, change.base, false, notes_inverses);
         let is_sound = lent.editor(self).apply(change.edits).is_ok() && !lent.view(self).is_empty();
         if !is_sound {
             self.entries.tables().end_edits(hash, std::mem::take(&mut lent.site), &mut lent.draft.collection);
@@ -47,7 +49,7 @@ impl Store {
     /// See [`Store::restore`].
     pub(in crate::store) fn restore_edits(&mut self, change: CollectionChange<'_>) -> Result<(), StoreError> {
         let (hash, key) = (self.locate(change.key), change.key);
-        let Some((LentDraft { mut draft, site }, is_sound)) = self.edited(hash, &change)? else { return Ok(()) };
+        let Some((LentDraft { mut draft, site }, is_sound)) = self.edited(hash, &change, false)? else { return Ok(()) };
         if !is_sound {
             self.entries.restore(JournalChange::Remove { key })?;
             return Err(BackendError("an edit does not fit its collection".into()).into());
@@ -63,18 +65,33 @@ impl Store {
         hash: KeyHash,
         record: JournalChange<'_>,
     ) -> Result<(), StoreError> {
+        self.replay_edits_after(hash, record, None)
+    }
+
+    /// The same. With the metadata that the collection has `before`, the recorder gets the inverse.
+    #[inline]
+    pub(in crate::store) fn replay_edits_after(
+        &mut self,
+        hash: KeyHash,
+        record: JournalChange<'_>,
+        before: Option<Meta>,
+    ) -> Result<(), StoreError> {
         let change = CollectionChange::of(&record).ok_or_else(|| misfit("its type is unknown"))?;
         if !CollectionPages::is_partial(change.meta.version) {
             self.entries.resume_clock(change.meta.version.hlc);
         }
         let (LentDraft { mut draft, site }, is_sound) =
-            self.edited(hash, &change)?.ok_or_else(|| misfit("it builds on another version"))?;
+            self.edited(hash, &change, before.is_some())?.ok_or_else(|| misfit("it builds on another version"))?;
         if !is_sound {
             self.take_out(self.entries.shard_of(hash), hash, change.key)?;
             return Err(misfit("an edit makes no sense"));
         }
         self.entries.journal().into_iter().for_each(|journal| journal.note_edits(record));
         self.place((hash, change.key), (&mut draft.collection, site), change.meta);
+        if let Some(before) = before {
+            let (shard, (inverse, frozen)) = (self.entries.shard_of(hash), draft.invert(change.meta.version));
+            self.recorder.save_edits(shard, hash, CollectionChange::record(change.key, inverse, before), frozen);
+        }
         self.return_draft(draft);
         Ok(())
     }

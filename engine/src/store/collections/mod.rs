@@ -32,7 +32,7 @@ use crate::collection::{
 };
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::{Hlc, Version};
-use crate::journal::JournalChange;
+use crate::journal::{FormatFeature, JournalChange};
 use crate::record::Meta;
 #[cfg(doc)]
 use crate::store::StoredEntries;
@@ -164,7 +164,7 @@ impl Store {
     /// If it has had one, it walks all entries to find that out.
     pub fn set_leaderless(&mut self, is_leaderless: bool) -> bool {
         let (mut has_none, may_have) =
-            (true, self.entries.journal().is_none_or(|journal| journal.has_collections.get()));
+            (true, self.entries.journal().is_none_or(|journal| journal.features.has(FormatFeature::Collections)));
         if let Some(tables) = self.entries.in_memory_mut()
             && may_have
             && is_leaderless

@@ -14,6 +14,7 @@ use crate::database::{Database, is_marked};
 use crate::digest::Digest;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
+use crate::journal::FormatFeature;
 use crate::ledger::{is_hidden, is_ledger};
 use crate::record::{Entry, Meta};
 #[cfg(doc)]
@@ -210,8 +211,10 @@ impl StoredEntries {
         let has_own_groups =
             self.raw(self.keyspace.locate(&key), &key).is_some_and(|it| layout::has_own_groups(it.value));
         if let Some(journal) = self.journal() {
-            journal.has_layout.set(true);
-            journal.has_own_groups.update(|has| has | has_own_groups);
+            journal.features.add(FormatFeature::ChangedRules);
+            if has_own_groups {
+                journal.features.add(FormatFeature::OwnGroups);
+            }
         }
         if !self.layout_news.contains(&shard) {
             self.layout_news.push(shard);

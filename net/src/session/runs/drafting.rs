@@ -6,12 +6,14 @@ use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 
 use super::{INSISTS_AFTER, PipelineRun, RUN_BYTES, RunMark, RunReply};
-use crate::frame::{FrameHead, GroupKey, NO_SLOT};
+use crate::frame::{Batch, FrameHead, GroupKey, NO_SLOT};
 use crate::mesh::CoreId;
 use crate::request::packed::{Packer, QueuedCommand, USUAL_ARGUMENTS};
-use crate::request::{PartIndex, Request, RequestPlan, ShardSharing, SplitCommand, StartObstacle, TransactionPlan};
+use crate::request::{
+    KeyPlacement, PartIndex, Request, RequestPlan, ShardSharing, SplitCommand, StartObstacle, TransactionPlan,
+};
 use crate::resp::{ArgumentSpan, ParsedInput, Protocol, Short, Writer};
-use crate::sequence::{ClusterSequencer, KEYS_OF_MGET};
+use crate::sequence::KEYS_OF_MGET;
 use crate::session::{Ahead, Backplane, CommandLine, CommandOutcome, Push, ReplyMode, Session, SessionOrder};
 
 /// A longer command or transaction takes locks.
@@ -25,7 +27,7 @@ fn writes(spec: &Spec) -> bool {
 
 #[inline]
 pub(super) fn has_runs(back: &impl Backplane) -> bool {
-    back.sharing() == ShardSharing::Alone || back.sequencer() == ClusterSequencer::Present
+    back.sharing() == ShardSharing::Alone || back.sequencer().cores().is_some()
 }
 
 /// Whether a command whose keys are on one core is plain.
@@ -85,6 +87,29 @@ impl PipelineRun {
         FrameHead { hash: hash.0, slot, ..self.head }
     }
 
+    /// The core that will run a request for this key: one of this node, or of a sequencer.
+    #[inline(always)]
+    fn core_of(&self, hash: KeyHash, placement: &KeyPlacement) -> CoreId {
+        let Some(cores) = self.terms.remote_cores else { return placement.owner_of(hash) };
+        let keyspace = placement.keyspace();
+        CoreId(keyspace.shards.core_of(keyspace.shard(hash), cores))
+    }
+
+    /// Whether one core of a sequencer has all these keys.
+    fn are_on_one_core<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, placement: &KeyPlacement) -> bool {
+        let mut cores = keys.map(|key| self.core_of(placement.keyspace().locate(key), placement));
+        self.terms.remote_cores == Some(1) || cores.next().is_none_or(|first| cores.all(|core| core == first))
+    }
+
+    /// Where the frame of a request for this key goes.
+    #[inline(always)]
+    fn part_for<'b>(&self, hash: KeyHash, writes: bool, back: &'b mut impl Backplane) -> &'b mut Batch {
+        match self.terms.is_remote() {
+            true => back.remote_part(),
+            false => back.sequenced_part(back.placement().owner_of(hash), writes),
+        }
+    }
+
     /// No request so far may be refused after a later one has run.
     #[inline]
     fn on_write(&mut self) {
@@ -100,7 +125,7 @@ impl PipelineRun {
     #[inline(always)]
     fn add_key(&mut self, slot: u32, (hash, key): (KeyHash, &[u8]), back: &mut impl Backplane) {
         let (index, head) = (self.expect(hash, RunReply::Missing).slot, FrameHead { slot, flag: 0, ..self.head });
-        let part = back.sequenced_part(back.placement().owner_of(hash), false);
+        let part = self.part_for(hash, false, back);
         part.push_keys(&head, [GroupKey { hash: hash.0, index, bytes: key }].into_iter());
         (self.missing, self.costs.strings) = (self.missing + 1, self.costs.strings + 1);
     }
@@ -108,7 +133,7 @@ impl PipelineRun {
     #[inline(always)]
     fn add_request(&mut self, (hash, request): (KeyHash, Request<'_>), writes: bool, back: &mut impl Backplane) {
         let head = self.expect(hash, RunReply::Missing);
-        request.write(head, back.sequenced_part(back.placement().owner_of(hash), writes));
+        request.write(head, self.part_for(hash, writes, back));
         self.missing += 1;
         if writes {
             self.on_write();
@@ -121,7 +146,7 @@ impl PipelineRun {
         self.add_request((hash, request), writes(spec), back);
     }
 
-    /// Adds a command with several keys for a sequencer, which has them all.
+    /// Adds a command with several keys for the core of a sequencer that has them all.
     fn add_whole(&mut self, (spec, args): CommandLine<'_>, back: &mut impl Backplane) {
         let first = spec.keys(args).next().map_or(KeyHash::MIN, |at| back.placement().keyspace().locate(args[at]));
         self.add_command((spec, args), first, back);
@@ -129,7 +154,7 @@ impl PipelineRun {
 
     /// Gives each core its part of a command.
     fn add_in_parts(&mut self, (spec, args): CommandLine<'_>, merge: Merge, back: &mut impl Backplane) {
-        if self.terms.is_remote {
+        if self.terms.is_remote() && self.are_on_one_core(spec.keys(args).map(|at| args[at]), back.placement()) {
             return self.add_whole((spec, args), back);
         }
         let mut call = back.begin_parts(spec, args);
@@ -137,20 +162,20 @@ impl PipelineRun {
         call.is_sample.take_if(|is_sample| *is_sample && self.missing > 0);
         let (placement, protocol) = (back.placement(), Protocol::from_flag(self.head.flag));
         let keyspace = placement.keyspace();
-        if merge == Merge::Array && call.is_sample.is_none() {
+        if merge == Merge::Array && call.is_sample.is_none() && !self.terms.is_remote() {
             self.add_array(args.len() - 1);
             args[1..].iter().for_each(|key| self.add_key(KEYS_OF_MGET, (keyspace.locate(key), key), back));
             return self.reads.push((self.end.input, call));
         }
         self.costs.add(spec, args);
-        let split = SplitCommand::new(spec, args, keyspace, |hash| placement.owner_of(hash).0);
+        let split = SplitCommand::new(spec, args, keyspace, |hash| self.core_of(hash, placement).0);
         let first = PartIndex::of(&call, 0);
         let head = self.expect(KeyHash::MIN, RunReply::Parts(self.parted.len()));
         self.parted.push((split.gathering(merge), call));
         for (index, part) in (first..).zip(split.parts()) {
             let (head, request) = (FrameHead { hash: part.hash.0, index, ..head }, (spec, &part.args));
             Request::Command(request.0, request.1, Some(protocol))
-                .write(head, back.sequenced_part(CoreId(part.place), writes(spec)));
+                .write(head, self.part_for(part.hash, writes(spec), back));
             self.missing += 1;
         }
         if writes(spec) {
@@ -160,7 +185,9 @@ impl PipelineRun {
 
     /// The requests from this one on are done all or none, if one of them writes.
     fn hold_together(&mut self, first: u32) {
-        if self.terms.firm > first && !self.terms.is_remote {
+        // A sequencer runs a single request all or none by itself.
+        let is_single = || matches!(self.replies[first as usize..], [(_, RunReply::Missing)]);
+        if self.terms.firm > first && !(self.terms.is_remote() && is_single()) {
             self.on_write();
             self.terms.wholes.push(first..self.terms.firm);
         }
@@ -177,7 +204,8 @@ impl Session {
         (run.terms.conn, run.terms.is_ordered) = (head.conn, self.order == SessionOrder::InRuns);
         run.exception_until = (self.listening.is_tracking && back.has_exception()).then_some(0);
         run.terms.is_insistent = self.runs.refusals >= INSISTS_AFTER;
-        run.terms.is_remote = back.sharing() != ShardSharing::Alone;
+        let is_remote = back.sharing() != ShardSharing::Alone;
+        run.terms.remote_cores = is_remote.then(|| back.sequencer().cores().unwrap_or(1));
         true
     }
 
@@ -221,6 +249,8 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         let is_ordered = self.order == SessionOrder::InRuns;
+        let remote = self.sequenced.as_ref().filter(|run| run.terms.is_remote());
+        let whole = || remote.filter(|run| run.are_on_one_core(spec.keys(args).map(|at| args[at]), back.placement()));
         match (plan, spec.route_of(args)) {
             (RequestPlan::Owner(hash), route)
                 if is_plain(spec, args) && (is_ordered || matches!(route, Route::Split(_))) =>
@@ -231,17 +261,13 @@ impl Session {
             (RequestPlan::Coordinated | RequestPlan::Split(_), Route::Split(merge)) => {
                 self.sequence(call, merge, back).unwrap_or(CommandOutcome::Later)
             }
-            (RequestPlan::Coordinated, Route::Shard)
-                if is_ordered && back.sharing() != ShardSharing::Alone && is_plain(spec, args) =>
-            {
+            (RequestPlan::Coordinated, Route::Shard) if is_ordered && is_plain(spec, args) && whole().is_some() => {
                 self.join_run().add_whole(call, back);
                 CommandOutcome::Done
             }
             // A pop behind a write has its first attempt in the run. If it has to wait, it is refused, and comes first.
             (RequestPlan::Wait, _)
-                if writes(spec)
-                    && spec.group != "stream"
-                    && self.sequenced.as_ref().is_some_and(|run| run.terms.is_remote && run.terms.firm > 0) =>
+                if writes(spec) && spec.group != "stream" && whole().is_some_and(|run| run.terms.firm > 0) =>
             {
                 self.join_run().add_whole(call, back);
                 CommandOutcome::Done
@@ -272,7 +298,10 @@ impl Session {
         let multi = self.end_multi()?;
         self.join_run();
         let mut run = self.sequenced.take()?;
-        match run.terms.is_remote && multi.queue.iter().any(|step| writes(step.spec)) {
+        let is_packed = run.terms.is_remote()
+            && multi.queue.iter().any(|step| writes(step.spec))
+            && run.are_on_one_core(QueuedCommand::keys(&multi.queue, &[]), back.placement());
+        match is_packed {
             true => self.add_packed(&mut run, &multi.queue, back),
             false => self.add_steps(&mut run, &multi.queue, back),
         }
@@ -282,7 +311,7 @@ impl Session {
         Some(CommandOutcome::Done)
     }
 
-    /// Adds a transaction as one request, so that a sequencer can undo it at a limit.
+    /// Adds a transaction as one request, so that the core of a sequencer can undo it at a limit.
     fn add_packed(&self, run: &mut PipelineRun, queue: &[QueuedCommand], back: &mut impl Backplane) {
         let mut packer = Packer::default();
         for step in queue {
@@ -314,6 +343,7 @@ impl Session {
             let call @ (spec, args) = (step.spec, borrowed(step, &mut args));
             run.costs.walks |= spec.shows_elements() && !spec.flags.contains(Flags::FAST);
             match (back.placement().plan(ShardSharing::Alone, spec, args, false), spec.route_of(args)) {
+                (_, Route::Split(merge)) if run.terms.is_remote() => run.add_in_parts(call, merge, back),
                 (Ok(RequestPlan::Owner(hash)), _) => run.add_command(call, hash, back),
                 (_, Route::Split(merge)) => run.add_in_parts(call, merge, back),
                 _ => unreachable!("a bounded command has one key, or independent ones"),

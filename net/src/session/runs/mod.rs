@@ -15,7 +15,7 @@
 //! session writes the replies before that command, and reads the rest of the input again, as if it had just come. So a
 //! repeated command is admitted, named and planned by the present rules.
 //!
-//! In a cluster with a sequencer, that node is the one core that has all keys.
+//! In a cluster with a sequencer, those are the cores of that node.
 //!
 //! In an unordered pipeline, only commands and transactions over several cores form runs.
 //!

@@ -55,7 +55,8 @@ impl World {
         let cluster = state.disk.remembered(self.planted).known().map_or(0, |map| map.cluster);
         for (Core { shards, store, driver, .. }, files) in state.cores.iter_mut().zip(&mut state.files) {
             let syncs_always = disks.interval_ms.is_none();
-            let mut recovery = LogRecovery::new(store.owned(), cluster, syncs_always, log.limits.backlog_bytes);
+            let recovery = LogRecovery::new(store.owned(), cluster, syncs_always, log.limits.backlog_bytes);
+            let mut recovery = recovery.with_planted(self.planted);
             if files.replay(store, &mut recovery) {
                 self.trace.note(self.time, node, None, || format!("finds a torn end for {:?}", store.owned()));
                 self.log.flaws.add(node, store.owned(), CopyHarm::Torn);
@@ -69,7 +70,7 @@ impl World {
                 .journal()
                 .expect("the backend has one")
                 .keep_with(|_| panic!("no turn here writes that much"));
-            recovery.finish(store);
+            recovery.finish(store).expect("what is withheld fits the store");
             shards.set_disk(recovery);
             driver.disk.flawed = store.owned().collect();
         }

@@ -86,6 +86,7 @@ impl World {
                 }
             }
             CoreOutput::Message(from, to, shard, bytes) => self.transmit((node, from), to, shard, &bytes),
+            CoreOutput::Letter(letter) => self.post_letter(node, letter),
             CoreOutput::End(op, told, error) => {
                 self.end_request(op, told, error);
                 self.on_answer(node, told);
@@ -216,10 +217,13 @@ impl World {
             None => {
                 let (from, next) = (files.log.end(), first(store.owned().start));
                 let (file, pending) = Default::default();
-                driver.disk.snapshot = Some(RunningSnapshot { file, from, next, pending, needs: 0 });
+                driver.disk.snapshot = Some(RunningSnapshot { file, from, next, pending, needs: 0, is_settled: false });
                 log.note_states(store);
             }
             Some(RunningSnapshot { file, next, pending, needs, .. }) if next.is_some() || !pending.is_empty() => {
+                if log.make_way_for_slice() {
+                    return 100;
+                }
                 let (mut records, limit) = (Vec::new(), self.random.within(1, 6) as usize);
                 pending.next_page(store, PAGE_BYTES, &mut |page| page.write(&mut records));
                 while let Some((shard, from)) = next.filter(|_| records.is_empty() && pending.is_empty()) {
@@ -233,6 +237,14 @@ impl World {
                 if next.is_none() {
                     (*needs, driver.disk.wants_synced) = (files.log.end(), files.log.end());
                 }
+            }
+            Some(snapshot) if !snapshot.is_settled && log.view().map.sequence.era > 0 => {
+                snapshot.is_settled = log.settle_snapshot(store);
+                self.keep_journal(node, core);
+                let end = self.nodes[node].files[core].log.end();
+                let disk = &mut self.nodes[node].cores[core].driver.disk;
+                disk.snapshot.iter_mut().for_each(|snapshot| snapshot.needs = end);
+                disk.wants_synced = end;
             }
             running => {
                 if let Some(snapshot) = running.take_if(|snapshot| snapshot.needs <= files.synced) {

@@ -50,6 +50,7 @@ mod troubles;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use gridkv_cluster::era::SequenceLetter;
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::log::LogShards;
 use gridkv_cluster::map::{Map, Placement};
@@ -86,6 +87,8 @@ pub(super) enum LogEvent {
     Trouble(troubles::TroubleEvent),
     /// A core has collected enough inputs.
     Turn { node: usize, boot: u64, core: usize },
+    /// The next letter reaches a core.
+    Letter { node: usize, boot: u64, core: usize },
     /// A core notices that the links to a life are closed.
     Closed { node: usize, boot: u64, core: usize, life: NodeNo, life_boot: u64 },
     /// The requests of a client reach a node.
@@ -185,6 +188,14 @@ impl World {
                     self.drain(node, core);
                 }
             }
+            LogEvent::Letter { node, boot, core } => {
+                if self.is_life(node, boot) && self.awake(node, again) {
+                    let Core { shards, driver, .. } = &mut self.nodes[node].cores[core];
+                    let letter = driver.letters.pop_front().expect("each has an event");
+                    shards.log_mut().into_iter().for_each(|log| log.on_letter(letter.clone()));
+                    self.drain(node, core);
+                }
+            }
             LogEvent::Closed { node, boot, core, life, life_boot } => {
                 if self.is_life(node, boot) && self.awake(node, again) {
                     let (now, has_rewound) = (self.nodes[node].now(self.time), self.has_rewound());
@@ -216,6 +227,15 @@ impl World {
             LogEvent::Meddle => self.meddle(),
             LogEvent::AskStatus => self.ask_status(),
         }
+    }
+
+    /// Sends a letter to a core of a node. That core may be busy for a while.
+    pub(super) fn post_letter(&mut self, node: usize, letter: SequenceLetter) {
+        let (state, mean) = (&mut self.nodes[node], if self.random.chance(20) { 5 * MS } else { 50 });
+        let Some(core) = state.cores.iter().position(|core| core.store.owned().contains(&letter.to.0)) else { return };
+        state.cores[core].driver.letters.push_back(letter);
+        let (boot, after) = (state.boot, 1 + self.random.exponential(mean));
+        self.push(after, What::Log(LogEvent::Letter { node, boot, core }));
     }
 
     pub(super) fn deliver_to_log(&mut self, to: usize, core: usize, from: NodeNo, bytes: &Rc<AlignedVec<16>>) {

@@ -478,9 +478,12 @@ impl World {
         // A move takes all earlier appends along. A former primary may serve until it hears of the loss.
         let (began, end) =
             (transaction.call.saturating_sub(FORMER_PRIMARY), if self.has_moves() { u64::MAX } else { end });
+        let is_before_count = || lists.last_losses.iter().any(|(shard, at)| is_used(*shard) && began <= *at);
         match self.options.disks() {
+            // The map cannot tell a real loss from a possible one. An answered batch is whole unless it is real.
+            Some(_) if wish.is_sequenced && !matches!(transaction.outcome, ListOutcome::Done(..)) => is_before_count(),
             Some(_) => self.log.flaws.may_take_back_in(is_used, began..end),
-            None => lists.last_losses.iter().any(|(shard, at)| is_used(*shard) && began <= *at),
+            None => is_before_count(),
         }
     }
 

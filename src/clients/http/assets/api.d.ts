@@ -20,6 +20,7 @@ export interface Verdict {
   to_do: string | null;
   possible_loss?: string | null;
   too_few_shards?: string | null;
+  sequence?: { peer: string | null } | null;
 }
 
 /** A part of `admin status --json`. */

@@ -59,6 +59,7 @@ function showOverview({ cluster, status, listen, version, cores }) {
     ["Can lose", counted(status.failures_tolerated, "node")],
     ["Copies", String(status.replicas)],
     ["Replication", status.replication],
+    ...(status.sequence ? [["Sequencer", status.sequence.peer ?? "none"]] : []),
   ].map(([name, value]) => element("div", "", element("dt", "", name), element("dd", "", value)));
   fill(byId("facts"), ...facts);
   showCluster(cluster, status);

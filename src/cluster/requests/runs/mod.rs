@@ -6,8 +6,8 @@
 //!                       └─ any other ──────────▶ the log ──▶ the sequencer ─┘
 //! ```
 //!
-//! Either place may refuse a run from some request on, as a core of a single node does. The session then reads those
-//! commands again.
+//! For the sequencer it has a piece for each core there. Either place may refuse a run from some request on, as a core
+//! of a single node does. The session then reads those commands again.
 //!
 //! | file | decides |
 //! |---|---|
@@ -20,27 +20,31 @@ mod bytes;
 mod progress;
 mod sequencer;
 
+use std::ops::Range;
 use std::time::Duration;
 
+use gridkv_cluster::era::{PieceRefusal, PieceReplies, push_piece};
 use gridkv_cluster::log::{CopyRead, CopyVerdict, LogRequest, LogShards, RequestError, RequestKind};
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::command::{self, CommandId};
-use gridkv_engine::hash::{KeyHash, Keyspace};
+use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hot::KeyUse;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
-use gridkv_net::request::{RemoteAnswer, Request};
-use gridkv_net::sequence::RunRefusal;
+use gridkv_net::request::{PartIndex, RemoteAnswer, Request};
+use gridkv_net::sequence::{RunRefusal, RunTerms};
 use slab::Slab;
+use smallvec::SmallVec;
 
+use self::bytes::{PieceAnswers, RequestPlace};
 use self::progress::{RunExecution, foresee};
-pub(super) use self::sequencer::SequencerPlace;
+pub(super) use self::sequencer::{SequencerPlace, each_needed_key};
 use super::encoding::{self, LayoutStamp};
-use super::ending::{OF_RUN, RequestEnding, UNREADABLE, error, error_text};
+use super::ending::{OF_RUN, RequestEnding, UNREADABLE, error_text};
+use super::plan::each_key;
 use super::replies::AskedRequest;
 use super::{Origin, RequestContext, RequestLoad, has_plain_values};
-use crate::data::run::whole::writes;
-use crate::data::run::{CallSender, Runner, StoreRole};
+use crate::data::run::{CallSender, Runner, StoreRole, whole};
 
 /// The bytes of replies that a run may always have. It holds no memory for them before they have come.
 const LEAST_REPLIED: usize = 16 << 10;
@@ -58,7 +62,10 @@ struct PendingRun {
     requests: u32,
     /// The version of the layout by which its keys are named.
     layout: u64,
-    /// A key that it writes, or any. The record of that shard has its reply.
+    /// As in its [`RunTerms`].
+    wholes: Vec<Range<u32>>,
+    cores: u16,
+    /// A hash of this core: that of a key which it writes, if there is one. The record of that shard has its reply.
     home: KeyHash,
     writes: bool,
     most_replied: usize,
@@ -76,6 +83,8 @@ pub(super) struct PendingRuns {
     news: u64,
     spare: Vec<Batch>,
     reply: Vec<u8>,
+    /// Buffers for the requests of each core of the sequencer, with the shard of the first.
+    pieces: Vec<(ShardId, Vec<u8>)>,
 }
 
 /// Calls `each` with a frame for each request of a run.
@@ -94,13 +103,11 @@ fn each_frame(frames: &Batch, mut each: impl FnMut(&Frame<'_>)) {
     }
 }
 
-/// The same with the hash of its first key, and the request itself.
+/// The same with the request itself.
 #[inline]
-fn each_request(frames: &Batch, mut each: impl FnMut(KeyHash, Request<'_>)) {
+fn each_request(frames: &Batch, mut each: impl FnMut(&FrameHead, Request<'_>)) {
     each_frame(frames, |frame| {
-        encoding::with_request_of(frame, None, |request| {
-            each(KeyHash(frame.head.hash), request.expect("a session has written it"));
-        });
+        encoding::with_request_of(frame, None, |request| each(&frame.head, request.expect("a session has written it")));
     });
 }
 
@@ -120,20 +127,34 @@ fn read_keys(frames: &Batch, keyspace: Keyspace) -> Option<Vec<(KeyHash, &[u8])>
 }
 
 impl PendingRun {
-    /// Counts the uses of its keys, and takes memory for its replies, by this core's own copies.
-    fn new(lent: &mut RequestContext<'_>, conn: u64, frames: Batch) -> PendingRun {
+    /// Counts the uses of its keys, and takes memory for its replies, by this core's own copies. The keys of other
+    /// cores are taken to be like those.
+    fn new(lent: &mut RequestContext<'_>, terms: &RunTerms, frames: Batch) -> PendingRun {
         let (store, now, budget) = (&mut *lent.store, lent.now.wall, lent.room.budget);
-        let (mut requests, mut first, mut written, mut replied) = (0, None, None, 0usize);
-        each_request(&frames, |hash, request| {
+        let (mut requests, mut first, mut written, mut writes, mut replied) = (0, None, None, false, 0usize);
+        let has_all = store.owned().len() == usize::from(store.keyspace().shards.get());
+        each_request(&frames, |head, request| {
+            let is_read = matches!(request, Request::Get(_))
+                || matches!(request, Request::Command(spec, ..) if !whole::writes(spec));
+            let (hash, mut is_here) = (KeyHash(head.hash), true);
+            (requests, writes) = (requests + 1, writes || !is_read);
+            match request {
+                _ if has_all => {}
+                Request::Get(_) | Request::Set(..) => is_here = store.entries().owns(hash),
+                _ => each_key(&request, &mut |key| is_here = is_here && store.entries().owns(store.locate(key))),
+            }
+            if !is_here {
+                replied = replied.saturating_add(progress::guess_reply(store, &request));
+                return;
+            }
             match request {
                 Request::Get(key) => store.heat().note(hash, key, KeyUse::Read),
                 Request::Set(key, ..) => store.heat().note(hash, key, KeyUse::Write),
                 Request::Command(spec, args, _) => spec.note_keys(args, store),
                 _ => {}
             }
-            let is_read =
-                matches!(request, Request::Get(_)) || matches!(request, Request::Command(it, ..) if !writes(it));
-            (requests, first, written) = (requests + 1, first.or(Some(hash)), written.or((!is_read).then_some(hash)));
+            let own = Some(hash).filter(|hash| store.entries().owns(*hash));
+            (first, written) = (first.or(own), written.or(own.filter(|_| !is_read)));
             replied = replied.saturating_add(foresee(store, now, hash, &request).most_replied());
         });
         let (wanted, mut reserved) = (replied.min(progress::MOST_REPLIED), Reservation::default());
@@ -144,9 +165,24 @@ impl PendingRun {
             () if budget.is_tight() => FREE_BYTES,
             () => 2 * LEAST_REPLIED,
         };
-        let (home, writes) = (written.or(first).unwrap_or(KeyHash::MIN), written.is_some());
+        let home = written.or(first).unwrap_or_else(|| store.keyspace().first_hash(ShardId(store.owned().start)));
         let (layout, begun) = (store.together().version(), lent.since);
-        PendingRun { frames, conn, requests, layout, home, writes, most_replied, reserved, begun }
+        let (conn, wholes, cores) = (terms.conn, terms.wholes.clone(), terms.remote_cores.unwrap_or(1));
+        PendingRun { frames, conn, requests, layout, wholes, cores, home, writes, most_replied, reserved, begun }
+    }
+
+    #[inline]
+    fn place_of(&self, head: &FrameHead) -> RequestPlace {
+        let whole = self.wholes.get(self.wholes.partition_point(|whole| whole.end <= head.slot));
+        let first = whole.map(|whole| whole.start).filter(|first| *first <= head.slot);
+        let is_part = PartIndex::is_timed(head).is_some();
+        RequestPlace { command: first.unwrap_or(head.slot), is_in_whole: first.is_some(), is_part }
+    }
+
+    /// The core of the sequencer that has the keys of a request.
+    #[inline]
+    fn core_of(&self, head: &FrameHead, keyspace: Keyspace) -> usize {
+        keyspace.shards.core_of(keyspace.shard(KeyHash(head.hash)), self.cores).into()
     }
 }
 
@@ -157,8 +193,14 @@ impl PendingRuns {
     }
 
     /// Begins a connection's run, and leaves an empty buffer in the place of its frames.
-    pub(super) fn begin(&mut self, lent: &mut RequestContext<'_>, load: &mut RequestLoad, conn: u64, of: &mut Batch) {
-        let run = PendingRun::new(lent, conn, std::mem::replace(of, self.spare.pop().unwrap_or_default()));
+    pub(super) fn begin(
+        &mut self,
+        lent: &mut RequestContext<'_>,
+        load: &mut RequestLoad,
+        terms: &RunTerms,
+        frames: &mut Batch,
+    ) {
+        let run = PendingRun::new(lent, terms, std::mem::replace(frames, self.spare.pop().unwrap_or_default()));
         load.add(Origin::Here, run.requests as usize, run.frames.bytes().len());
         let (writes, number) = (run.writes, self.runs.insert(run));
         let Some(log) = lent.shards.log().filter(|_| !writes) else { return self.send(lent, number) };
@@ -192,7 +234,9 @@ impl PendingRuns {
         is_new: bool,
     ) {
         let (run, now) = (&self.runs[number], lent.now);
-        let keys = read_keys(&run.frames, lent.store.keyspace()).filter(|_| has_plain_values(lent.store));
+        let are_here = |keys: &Vec<(KeyHash, &[u8])>| keys.iter().all(|(hash, _)| lent.store.entries().owns(*hash));
+        let keys = has_plain_values(lent.store).then(|| read_keys(&run.frames, lent.store.keyspace())).flatten();
+        let keys = keys.filter(are_here);
         let verdict = lent.shards.log_mut().zip(keys).map_or(CopyVerdict::Unfit, |(log, keys)| {
             let keys = keys.iter().copied();
             match is_new && log.shows_present((now, lent.store), (Level::Quorum, run.layout), keys.clone()) {
@@ -209,10 +253,10 @@ impl PendingRuns {
                 let (store, accounts) = (&mut *lent.store, lent.accounts.lend());
                 let runner = Runner { store, role: StoreRole::Scratch, now: now.wall, sender, accounts };
                 let mut progress = RunExecution::new(runner, (lent.room.budget, run.most_replied), &mut reply);
-                each_request(&run.frames, |hash, request| progress.step(hash, request));
-                progress.end();
-                let ending = &mut RequestEnding::of(lent);
-                self.finish((ending, load), number, Ok(&reply));
+                each_request(&run.frames, |head, it| progress.step(run.place_of(head), KeyHash(head.hash), it));
+                let (refused, ending) = (progress.end().refused, &mut RequestEnding::of(lent));
+                self.runs[number].cores = 1;
+                self.answer((ending, load), number, refused, &mut std::iter::once(Ok(&reply[..])));
                 let (hits, misses) = ending.reads;
                 lent.store.count_reads(hits, misses);
                 reply.clear();
@@ -226,58 +270,93 @@ impl PendingRuns {
         let (run, log) = (&self.runs[number], lent.shards.log_mut().expect("a cluster with a sequencer keeps its log"));
         let is_signed = run.writes && lent.store.observers().notes_events();
         let author = is_signed.then(|| lent.messages.author_of(lent.room.here.0, run.conn)).flatten();
+        let (keyspace, pieces) = (lent.store.keyspace(), &mut self.pieces);
+        pieces.resize_with(pieces.len().max(run.cores.into()), || (ShardId(0), Vec::new()));
+        each_frame(&run.frames, |frame| {
+            let (shard, piece) = &mut pieces[run.core_of(&frame.head, keyspace)];
+            if piece.is_empty() {
+                *shard = keyspace.shard(KeyHash(frame.head.hash));
+            }
+            bytes::push_request(piece, run.place_of(&frame.head), frame);
+        });
         let (token, kind) = (OF_RUN | number as u64, RequestKind::Sequenced);
         log.begin_with(lent.now, LogRequest { token, hash: run.home, kind, level: Level::Quorum, bytes: &[] }, |out| {
-            author.into_iter().for_each(|author| out.extend(author.signature()));
-            out.extend_from_slice(LayoutStamp::of(run.layout).bytes());
-            bytes::begin_run(out, run.most_replied);
-            each_frame(&run.frames, |frame| bytes::push_request(out, frame));
+            for (shard, piece) in pieces.iter_mut().filter(|(_, piece)| !piece.is_empty()) {
+                push_piece(out, *shard, |out| {
+                    author.into_iter().for_each(|author| out.extend(author.signature()));
+                    out.extend_from_slice(LayoutStamp::of(run.layout).bytes());
+                    bytes::begin_piece(out, run.most_replied);
+                    out.append(piece);
+                });
+                piece.shrink_to(KEPT.1);
+            }
         });
     }
 
-    /// Accounts and answers each request of a run, or tells its session that it is refused.
+    /// The log has ended a run.
     pub(super) fn finish(
         &mut self,
         (ending, load): (&mut RequestEnding<'_>, &mut RequestLoad),
         number: usize,
         result: Result<&[u8], RequestError>,
     ) {
-        let PendingRun { mut frames, requests, home, writes, mut reserved, begun, .. } = self.runs.remove(number);
-        load.remove(Origin::Here, requests as usize, frames.bytes().len());
-        let text = &mut String::new();
-        // The replies of the first requests, and what the others get.
-        let (mut answers, rest) = match result.map(bytes::read_reply) {
-            Ok(Some(reply)) => {
-                ending.reads = (ending.reads.0 + reply.reads.0, ending.reads.1 + reply.reads.1);
-                (reply.answers, reply.rest)
-            }
-            Ok(None) => (&[][..], Err(error(UNREADABLE))),
-            Err(RequestError::ReplyLost) if !writes => (&[][..], Ok(RunRefusal::Contended)),
-            Err(RequestError::ReplyLost) => (&[][..], Err(error(REPLY_LOST))),
-            Err(RequestError::Unknown) if !writes => (&[][..], Ok(RunRefusal::TooMuch)),
+        let (PendingRun { writes, home, .. }, text) = (&self.runs[number], &mut String::new());
+        let (refused, error) = match result.map(PieceReplies::read) {
+            Ok(Some(replies)) => return self.answer((ending, load), number, replies.refused, &mut replies.map(Ok)),
+            Ok(None) => (None, UNREADABLE),
+            Err(RequestError::ReplyLost) => ((!writes).then_some((0, PieceRefusal::Contended)), REPLY_LOST),
             Err(why) => {
-                *text = error_text(why, ending.keyspace.shard(home), ending.accounts.settings);
-                (&[][..], Err(error(text)))
+                *text = error_text(why, ending.keyspace.shard(*home), ending.accounts.settings);
+                ((!writes && why == RequestError::Unknown).then_some((0, PieceRefusal::Unfit)), &text[..])
             }
         };
-        let (took, origin) = (ending.since.saturating_sub(begun), Origin::Here);
-        each_frame(&frames, |frame| {
+        self.answer((ending, load), number, refused, &mut std::iter::repeat(Err(error)));
+    }
+
+    /// Accounts and answers each request of a run, or tells its session that it is refused. `pieces` has the reply or
+    /// the error of each piece.
+    fn answer<'r>(
+        &mut self,
+        (ending, load): (&mut RequestEnding<'_>, &mut RequestLoad),
+        number: usize,
+        refused: Option<(u32, PieceRefusal)>,
+        pieces: &mut dyn Iterator<Item = Result<&'r [u8], &'r str>>,
+    ) {
+        let (mut run, keyspace) = (self.runs.remove(number), ending.keyspace);
+        load.remove(Origin::Here, run.requests as usize, run.frames.bytes().len());
+        let mut answers = SmallVec::<[Option<PieceAnswers<'_>>; 8]>::from_elem(None, run.cores.into());
+        match &mut answers[..] {
+            [only] => *only = Some(PieceAnswers::failed(UNREADABLE)),
+            all => each_frame(&run.frames, |frame| {
+                all[run.core_of(&frame.head, keyspace)] = Some(PieceAnswers::failed(UNREADABLE));
+            }),
+        }
+        for (answers, piece) in answers.iter_mut().flatten().zip(pieces) {
+            let reads;
+            (*answers, reads) = piece.map_or_else(|text| (PieceAnswers::failed(text), (0, 0)), PieceAnswers::read);
+            ending.reads = (ending.reads.0 + reads.0, ending.reads.1 + reads.1);
+        }
+        let (took, origin) = (ending.since.saturating_sub(run.begun), Origin::Here);
+        let mut reserved = std::mem::take(&mut run.reserved);
+        each_frame(&run.frames, |frame| {
             let reserved = std::mem::take(&mut reserved);
-            let (answer, is_accounted) = match (bytes::take_answer(&mut answers), rest) {
-                // Its session accounts an EXEC.
-                (Some(answer), _) | (None, Err(answer)) => (answer, frame.kind != FrameKind::Exec),
-                (None, Ok(why)) => (RemoteAnswer { status: ReplyStatus::Done, aux: why as i64, bytes: b"" }, false),
-            };
-            if is_accounted {
+            if let Some((_, why)) = refused.filter(|(first, _)| frame.head.slot >= *first) {
+                let why = if why == PieceRefusal::Contended { RunRefusal::Contended } else { RunRefusal::TooMuch };
+                let answer = RemoteAnswer { status: ReplyStatus::Done, aux: why as i64, bytes: b"" };
+                return ending.replies.put(origin, &frame.head, answer, Duration::ZERO, reserved);
+            }
+            let answer = answers[run.core_of(&frame.head, keyspace)].as_mut().expect("it has a request").take();
+            // Its session accounts an EXEC.
+            if frame.kind == FrameKind::Exec {
+                ending.replies.put(origin, &frame.head, answer, Duration::ZERO, reserved);
+            } else {
                 let asked = AskedRequest::of(origin, frame);
                 ending.replies.end((&mut ending.accounts, ending.here), asked, took, answer, reserved);
-            } else {
-                ending.replies.put(origin, &frame.head, answer, Duration::ZERO, reserved);
             }
         });
         if self.spare.len() < KEPT.0 {
-            frames.clear(KEPT.1);
-            self.spare.push(frames);
+            run.frames.clear(KEPT.1);
+            self.spare.push(run.frames);
         }
     }
 }

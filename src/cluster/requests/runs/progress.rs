@@ -2,26 +2,27 @@
 //!
 //! A run cannot be interrupted, and shares its batch with others. So it ends before a request whose work, changes or
 //! reply would be too much. If only running it can tell, the request is tried, and undone. It also ends
-//! before a pop that has to wait.
+//! before a pop that has to wait, and at a command in several requests that meets a limit. The log undoes those.
 
 use std::sync::Arc;
 
+use gridkv_cluster::era::{PieceEnd, PieceRefusal};
 use gridkv_engine::Millis;
 use gridkv_engine::command::{Flags, Route, Spec, blocking};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::Store;
 use gridkv_net::budget::ClientBudget;
+use gridkv_net::frame::ReplyStatus;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
-use gridkv_net::sequence::RunRefusal;
 
 use super::super::plan::each_key;
-use super::bytes;
+use super::bytes::{self, RequestPlace};
 use crate::data::pace::MOST_RUN_WORK;
 use crate::data::replies::AppendedReply;
 use crate::data::room;
 use crate::data::run::Runner;
-use crate::data::run::whole::writes;
+use crate::data::run::whole::{limit_in, writes};
 use crate::data::sequenced::costs;
 use crate::data::terms::ReplyTerms;
 
@@ -86,6 +87,19 @@ pub(super) fn foresee(store: &mut Store, now: Millis, hash: KeyHash, request: &R
     forecast
 }
 
+/// The bytes of the strings in the reply to a request for keys of another core, if those are like this store's.
+pub(super) fn guess_reply(store: &Store, request: &Request<'_>) -> usize {
+    let strings = |spec: &Spec, args: &[&[u8]]| if spec.shows_strings(args) { spec.keys(args).count() } else { 0 };
+    let mut count = 0;
+    match *request {
+        Request::Get(_) => count = 1,
+        Request::Command(spec, args, _) => count = strings(spec, args),
+        Request::Exec(packed, _) => Transaction::each_command(packed, |spec, args| count += strings(spec, args)),
+        Request::Set(..) | Request::Delete(_) | Request::Version(_) => {}
+    }
+    count.saturating_mul(store.longest_string())
+}
+
 /// See the file's head.
 pub(super) struct RunExecution<'a> {
     pub(super) runner: Runner<'a>,
@@ -100,7 +114,9 @@ pub(super) struct RunExecution<'a> {
     /// The store's hits and misses before the run, and the run's own.
     earlier_reads: (u64, u64),
     reads: (u64, u64),
-    pub(super) refusal: Option<RunRefusal>,
+    /// The command whose requests are held together at present.
+    whole: Option<u32>,
+    end: PieceEnd,
 }
 
 impl<'a> RunExecution<'a> {
@@ -110,21 +126,50 @@ impl<'a> RunExecution<'a> {
         reply: &'a mut Vec<u8>,
     ) -> RunExecution<'a> {
         let (start, earlier_reads) = (reply.len(), runner.store.take_reads());
-        let (limit, (work, changed, steps, reads, refusal)) =
+        let (limit, (work, changed, steps, reads, whole, end)) =
             (start + most_replied.min(2 * MOST_REPLIED), Default::default());
-        RunExecution { runner, budget, reply, start, limit, work, changed, steps, earlier_reads, reads, refusal }
+        RunExecution { runner, budget, reply, start, limit, work, changed, steps, earlier_reads, reads, whole, end }
+    }
+
+    pub(super) fn has_refused(&self) -> bool {
+        self.end.refused.is_some()
+    }
+
+    /// Ends it at a command.
+    pub(super) fn refuse(&mut self, command: u32) {
+        self.end.refused.get_or_insert((command, PieceRefusal::Unfit));
     }
 
     /// Runs the next request, whose first key has this hash, unless it or an earlier one is refused.
     #[inline]
-    pub(super) fn step(&mut self, hash: KeyHash, request: Request<'_>) {
-        if self.refusal.is_none() && !self.run(hash, request) {
-            self.refusal = Some(RunRefusal::TooMuch);
+    pub(super) fn step(&mut self, place: RequestPlace, hash: KeyHash, request: Request<'_>) {
+        if self.has_refused() {
+            return;
+        } else if self.whole != place.is_in_whole.then_some(place.command) {
+            self.hold_together(place.is_in_whole.then_some(place.command));
+        }
+        if !self.run(place, hash, request) {
+            self.refuse(place.command);
+        }
+    }
+
+    /// A later request of a transaction must find what an earlier one has written, and waiting readers see only its end.
+    fn hold_together(&mut self, whole: Option<u32>) {
+        let (store, now) = (&mut *self.runner.store, self.runner.now);
+        if std::mem::replace(&mut self.whole, whole).is_some() {
+            store.hold_together(false);
+            store.keep_arrivals(now);
+        }
+        if whole.is_some() {
+            if !store.is_full(now) {
+                store.allow_overdraft(SHORT_TRANSACTION, now);
+            }
+            store.hold_together(true);
         }
     }
 
     #[inline]
-    fn run(&mut self, hash: KeyHash, request: Request<'_>) -> bool {
+    fn run(&mut self, place: RequestPlace, hash: KeyHash, request: Request<'_>) -> bool {
         let (store, now, before) = (&mut *self.runner.store, self.runner.now, self.reply.len());
         let (forecast, left) = (foresee(store, now, hash, &request), self.limit.saturating_sub(before));
         self.work += forecast.work;
@@ -174,16 +219,25 @@ impl<'a> RunExecution<'a> {
             self.reply.truncate(before);
             return false;
         }
-        store.keep_arrivals(now);
+        self.end.untouched = place.command + 1;
+        if !place.is_in_whole {
+            store.keep_arrivals(now);
+        } else if status == ReplyStatus::Error || limit_in(&self.reply[start..]).is_some() {
+            return false;
+        }
         self.changed += changes(store).saturating_sub(earlier_changes).max(attempted);
         self.reads = (self.reads.0 + hits, self.reads.1 + misses);
+        // The number of an encoded reply matters only for a part of a command.
+        let aux = if status == ReplyStatus::Encoded && !place.is_part { 0 } else { aux };
         bytes::end_answer(self.reply, start, status, aux);
         true
     }
 
     /// Ends the reply.
-    pub(super) fn end(self) {
+    pub(super) fn end(mut self) -> PieceEnd {
+        self.hold_together(None);
         self.runner.store.count_reads(self.earlier_reads.0, self.earlier_reads.1);
-        bytes::end_reply(self.reply, self.start, self.refusal, self.reads);
+        bytes::end_reply(self.reply, self.start, self.reads);
+        self.end
     }
 }

@@ -1,15 +1,15 @@
-//! A run on the sequencer. The log has seen none of its keys, so they are checked here, all before the first request
+//! A piece of a run on the sequencer. The log has seen none of its keys, so they are checked here, all before the first request
 //! runs: a run that stopped at a lock would let other clients in between its commands.
 
 use std::sync::Arc;
 
+use gridkv_cluster::era::{PieceEnd, PieceRefusal};
 use gridkv_cluster::log::UsedShards;
 use gridkv_engine::command::{AtomicRole, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_net::budget::ClientBudget;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
-use gridkv_net::sequence::RunRefusal;
 
 use super::super::encoding::{self, LoggedRequest, MALFORMED};
 use super::super::plan::{self, each_key, sets_expiry};
@@ -42,6 +42,16 @@ fn is_sound(request: &Request<'_>) -> bool {
     }
 }
 
+/// Calls `each` with the keys whose values a piece may need. `bytes` are those behind its form.
+pub(crate) fn each_needed_key(bytes: &[u8], each: &mut dyn FnMut(&[u8])) {
+    for (_, request) in bytes::read_piece(bytes).into_iter().flat_map(|(_, requests)| requests) {
+        with_request(request, |request| {
+            let is_blind = |it: &Request<'_>| matches!(it, Request::Set(..));
+            request.filter(|it| is_sound(it) && !is_blind(it)).inspect(|request| each_key(request, each));
+        });
+    }
+}
+
 /// The parts of the sequencer's core that a run needs.
 pub(crate) struct SequencerPlace<'a> {
     pub(crate) runner: Runner<'a>,
@@ -51,34 +61,36 @@ pub(crate) struct SequencerPlace<'a> {
 }
 
 impl SequencerPlace<'_> {
-    /// Runs a run whose keys the layout of this version has named. Without `used` no era is open, and it is refused.
+    /// Runs the commands below `limit` of a piece whose keys the layout of this version has named.
     pub(crate) fn run(
         self,
         (layout, bytes): (u64, &[u8]),
-        used: Option<&mut UsedShards>,
+        (limit, used): (u32, &mut UsedShards),
         reply: &mut Vec<u8>,
-    ) -> Result<(), String> {
+    ) -> Result<PieceEnd, String> {
         let SequencerPlace { runner, budget, is_quarantined } = self;
-        let (most_replied, requests) = bytes::read_run(bytes).ok_or(MALFORMED)?;
+        let (most_replied, requests) = bytes::read_piece(bytes).ok_or(MALFORMED)?;
+        let requests = requests.take_while(|(place, _)| place.command < limit);
         let (now, mut is_contended) = (runner.now, false);
-        for request in requests.clone() {
+        for (_, request) in requests.clone() {
             with_request(request, |request| {
                 let request = request.filter(is_sound).ok_or(MALFORMED)?;
                 each_key(&request, &mut |key| {
-                    let hash = runner.store.locate(key);
-                    runner.store.entries().prefetch_place(hash);
-                    is_contended |= is_in_the_way(runner.store, layout, (hash, key));
+                    let (hash, store) = (runner.store.locate(key), &mut *runner.store);
+                    // It may have been made for a sequencer with other cores.
+                    is_contended |= !store.entries().owns(hash) || {
+                        store.entries().prefetch_place(hash);
+                        is_in_the_way(store, layout, (hash, key))
+                    };
                 });
                 Ok::<_, &str>(())
             })?;
         }
-        let Some(used) = used.filter(|_| !is_contended) else {
-            let why = if is_contended { RunRefusal::Contended } else { RunRefusal::TooMuch };
-            bytes::end_reply(reply, reply.len(), Some(why), (0, 0));
-            return Ok(());
-        };
+        if is_contended {
+            return Ok(PieceEnd::refusing(PieceRefusal::Contended));
+        }
         let mut progress = RunExecution::new(runner, (budget, most_replied), reply);
-        for request in requests {
+        for (place, request) in requests {
             with_request(request, |request| {
                 let (request, store, mut first) = (request.expect("seen above"), &mut *progress.runner.store, None);
                 // By itself it gets its error, or waits for the computation.
@@ -93,15 +105,19 @@ impl SequencerPlace<'_> {
                         // The next primary's clock may be behind.
                         goes_alone |= store.remove_expired(hash, key, now).is_err();
                     }
+                    if store.entries().is_tiered() && !matches!(request, Request::Set(..)) {
+                        goes_alone |= store.bring(hash, key).is_err();
+                    }
                 });
-                progress.refusal = goes_alone.then_some(RunRefusal::TooMuch);
-                progress.step(first.unwrap_or(KeyHash::MIN), request);
+                match goes_alone {
+                    true => progress.refuse(place.command),
+                    false => progress.step(place, first.unwrap_or(KeyHash::MIN), request),
+                }
             });
-            if progress.refusal.is_some() {
+            if progress.has_refused() {
                 break;
             }
         }
-        progress.end();
-        Ok(())
+        Ok(progress.end())
     }
 }

@@ -1,66 +1,14 @@
-//! The sequence of a cluster: one node numbers the requests that use several shards, and replication is their only
-//! commit (version 10).
+//! The end of an era: what the primaries report, and the rule of the cut.
 //!
-//! ```text
-//!   shard 3    │ 40 │ plain │ 42 │            the parts of batch 41 are in the shards 7 and 9
-//!   shard 7    │ 40 │ 41 │ plain │ 42 │       if that of 9 is on no quorum, the watermark stays at 40
-//!   shard 9    │ plain │ 41 │                 if it is lost in a failover, the cut is 40
-//! ```
-//!
-//! A *batch* has one or more such requests, and a *part* in the log of each shard that they have used. No copy commits
-//! a part, or anything behind it, before all parts up to its number are on quorums. An *era* is the time in which one
-//! sequencer numbers batches. At its end the primaries report their open parts, and the map gets the *cut*.
-//!
-//! Here are the tag of a part, the report, and the rule of the cut. `docs/internals/protocols/sequence.md` has the
-//! whole protocol.
+//! Not here: when they report (`log/shards/sequence.rs`), and who collects the reports (`control/eras.rs`).
 
 use std::collections::BTreeMap;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::tag::WHOLE_WEIGHT;
 use crate::map::EraStep;
 use crate::planted::{Bug, Planted};
-
-/// The sum of the weights of a batch's parts. So nobody needs to know how many there will be.
-pub(crate) const WHOLE_WEIGHT: u32 = 1 << 31;
-
-/// Names a batch. A later one is higher.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct BatchNumber {
-    pub(crate) era: u64,
-    /// From 1 on, without gaps.
-    pub(crate) number: u64,
-}
-
-/// What makes a record a part.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PartTag {
-    pub(crate) batch: BatchNumber,
-    pub(crate) weight: u32,
-}
-
-impl PartTag {
-    pub(crate) const LEN: usize = 20;
-
-    /// The era, the number and the weight, little-endian.
-    #[inline]
-    pub(crate) fn to_bytes(self) -> [u8; PartTag::LEN] {
-        let mut bytes = [0; PartTag::LEN];
-        bytes[..8].copy_from_slice(&self.batch.era.to_le_bytes());
-        bytes[8..16].copy_from_slice(&self.batch.number.to_le_bytes());
-        bytes[16..].copy_from_slice(&self.weight.to_le_bytes());
-        bytes
-    }
-
-    /// Reads the tag that these bytes begin with.
-    #[inline]
-    pub(crate) fn read(bytes: &[u8]) -> Option<PartTag> {
-        let (era, rest) = bytes.split_first_chunk()?;
-        let (number, rest) = rest.split_first_chunk()?;
-        let batch = BatchNumber { era: u64::from_le_bytes(*era), number: u64::from_le_bytes(*number) };
-        Some(PartTag { batch, weight: u32::from_le_bytes(*rest.first_chunk()?) })
-    }
-}
 
 /// What the primaries of one core hold of an era that is ending. No failover changes that: all of it is on quorums.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]

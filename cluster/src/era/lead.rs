@@ -1,0 +1,301 @@
+//! The lead of the sequencer forms batches, one at a time, and numbers each when all its cores agree.
+//!
+//! A core runs its pieces before it knows how far the other cores get. It can undo them, because it holds their shards
+//! until the verdict. So nobody has to foresee a refusal: a core that has run a command which another one has refused
+//! runs its pieces again, up to that command. Limits only sink, so that ends.
+//!
+//! Invariants: requests leave in the order in which they have come. A batch gets a number only if each of its cores has
+//! done exactly the commands below the limits.
+//!
+//! Not here: running pieces and writing parts (`log/shards/batches.rs`), and the [letters](super::letters).
+
+use std::collections::VecDeque;
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
+
+use super::letters::{BatchOrder, BatchReport, BatchVerdict, LetterContent, SequencedRequest};
+use super::pieces::{PieceRefusal, pieces_of, write_reply};
+use super::tag::{BatchNumber, PartTag, WHOLE_WEIGHT};
+use crate::planted::{Bug, Planted};
+
+/// Most requests of a batch. All wait for its slowest shard.
+const MOST_REQUESTS: usize = 256;
+/// It takes no further request when it has so many bytes.
+const FULL_BYTES: usize = 1 << 20;
+/// The weight of the parts of a core, unless that is the last one. No core has more parts.
+const CORE_WEIGHT: u32 = 1 << 20;
+/// From this round of reports on, a further refusal ends the batch at its request.
+const PATIENT_ROUNDS: u32 = 3;
+
+/// Letters, each with the first shard of its core.
+pub(crate) type LeadOutput = Vec<(u16, LetterContent)>;
+
+#[derive(Clone, Debug)]
+struct UndecidedBatch {
+    order: BatchOrder,
+    /// The reason for each limit, if that has sunk.
+    refusals: Vec<Option<PieceRefusal>>,
+    /// Its cores, with their answers to the last order.
+    members: Vec<(u16, Option<BatchReport>)>,
+    rounds: u32,
+}
+
+/// See the file's head. It lasts for one era.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BatchLead {
+    /// The last batch that has got a number.
+    pub(crate) last: BatchNumber,
+    /// For each shard, the first shard of its core.
+    cores: Vec<u16>,
+    queue: VecDeque<SequencedRequest>,
+    undecided: Option<UndecidedBatch>,
+    /// Whether a core could not run the first request. It is asked again after the next tick.
+    pub(crate) is_paused: bool,
+    planted: Planted,
+}
+
+impl BatchLead {
+    pub(crate) fn new(era: u64, cores: Vec<u16>, planted: Planted) -> BatchLead {
+        BatchLead { last: BatchNumber { era, number: 0 }, cores, planted, ..BatchLead::default() }
+    }
+
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.queue.is_empty() && self.undecided.is_none()
+    }
+
+    #[inline]
+    pub(crate) fn may_begin(&self) -> bool {
+        !self.queue.is_empty() && self.undecided.is_none() && !self.is_paused
+    }
+
+    pub(crate) fn on_admitted(&mut self, requests: Vec<SequencedRequest>) {
+        self.queue.extend(requests);
+    }
+
+    /// Begins a batch with the first requests. Long ones share it only with long ones of other cores.
+    pub(crate) fn begin(&mut self, wall: Millis, out: &mut LeadOutput) {
+        let (mut members, mut running) = (Vec::new(), Vec::new());
+        let (is_long, mut bytes, mut count) = (self.queue[0].is_long, 0, 0);
+        for request in self.queue.iter().take(MOST_REQUESTS) {
+            let cores = pieces_of(&request.bytes).map(|(shard, _)| self.cores[shard.index()]);
+            if request.is_long != is_long || bytes >= FULL_BYTES || cores.clone().any(|core| running.contains(&core)) {
+                break;
+            }
+            running.extend(cores.clone().filter(|_| is_long));
+            for core in cores.chain([self.cores[request.home.index()]]) {
+                if !members.iter().any(|(known, _)| *known == core) {
+                    members.push((core, None));
+                }
+            }
+            (bytes, count) = (bytes + request.bytes.len(), count + 1);
+        }
+        let order = BatchOrder { wall, requests: self.queue.drain(..count).collect(), limits: vec![u32::MAX; count] };
+        out.extend(members.iter().map(|(core, _)| (*core, LetterContent::Order(order.clone()))));
+        self.undecided = Some(UndecidedBatch { order, refusals: vec![None; count], members, rounds: 0 });
+    }
+
+    pub(crate) fn on_report(&mut self, report: BatchReport, out: &mut LeadOutput) {
+        let batch = self.undecided.as_mut().expect("a report answers an order");
+        let member = batch.members.iter_mut().find(|(core, _)| *core == report.core).expect("it has got one");
+        member.1 = Some(report);
+        if batch.members.iter().any(|(_, report)| report.is_none()) {
+            return;
+        }
+        batch.lower_limits();
+        let (order, mut is_agreed) = (&batch.order, true);
+        let has_overrun = |report: &mut BatchReport| {
+            report
+                .pieces
+                .iter()
+                .any(|piece| piece.end.untouched > order.limits.get(piece.request).copied().unwrap_or(0))
+        };
+        let may_repeat = !order.limits.is_empty() && !self.planted.has(Bug::OverrunIsSealed);
+        for (core, report) in batch.members.iter_mut().filter(|_| may_repeat) {
+            if report.take_if(has_overrun).is_some() {
+                out.push((*core, LetterContent::Order(order.clone())));
+                is_agreed = false;
+            }
+        }
+        if let Some(batch) = self.undecided.take_if(|_| is_agreed) {
+            self.decide(batch, out);
+        }
+    }
+
+    fn decide(&mut self, UndecidedBatch { order, refusals, members, .. }: UndecidedBatch, out: &mut LeadOutput) {
+        let (taken, postponed) = order.requests.split_at(order.limits.len());
+        postponed.iter().rev().for_each(|request| self.queue.push_front(request.clone()));
+        self.is_paused = taken.is_empty();
+        self.last.number += u64::from(!taken.is_empty());
+
+        let reports = || members.iter().filter_map(|(_, report)| report.as_ref());
+        let holders = || reports().filter(|report| report.holds_shards).map(|report| report.core);
+        let mut verdicts = Vec::from_iter(holders().map(|core| (core, BatchVerdict::default())));
+        let count = verdicts.len() as u32;
+        for (nth, (_, verdict)) in (1..).zip(&mut verdicts).filter(|_| !taken.is_empty()) {
+            let weight = if nth < count { CORE_WEIGHT } else { WHOLE_WEIGHT - (count - 1) * CORE_WEIGHT };
+            verdict.tag = Some(PartTag { batch: self.last, weight });
+        }
+
+        let mut pieces = Vec::from_iter(reports().flat_map(|report| {
+            report.pieces.iter().map(|piece| ((piece.request, piece.nth), &report.replies[piece.reply.clone()]))
+        }));
+        pieces.sort_unstable_by_key(|(place, _)| *place);
+        let mut rest = &pieces[..];
+        for (at, SequencedRequest { home, .. }) in taken.iter().enumerate() {
+            let own;
+            (own, rest) = rest.split_at(rest.partition_point(|((request, _), _)| *request == at));
+            let mut reply = Vec::with_capacity(5 + own.iter().map(|(_, reply)| 4 + reply.len()).sum::<usize>());
+            write_reply(&mut reply, refusals[at].map(|why| (order.limits[at], why)), own.iter().map(|it| it.1));
+            let verdict = verdicts.iter_mut().find(|(core, _)| *core == self.core_of(*home));
+            verdict.expect("a core holds the shards of its requests").1.replies.push((*home, reply));
+        }
+        out.extend(verdicts.into_iter().map(|(core, verdict)| (core, LetterContent::Verdict(verdict))));
+    }
+
+    fn core_of(&self, shard: ShardId) -> u16 {
+        self.cores[shard.index()]
+    }
+}
+
+impl UndecidedBatch {
+    /// Takes over what the cores have refused and postponed.
+    fn lower_limits(&mut self) {
+        let (limits, mut first_refused) = (&mut self.order.limits, usize::MAX);
+        for report in self.members.iter().filter_map(|(_, report)| report.as_ref()) {
+            limits.truncate(report.postponed.unwrap_or(usize::MAX));
+            for piece in &report.pieces {
+                let (Some((command, why)), Some(limit)) = (piece.end.refused, limits.get_mut(piece.request)) else {
+                    continue;
+                };
+                if command < *limit {
+                    (*limit, self.refusals[piece.request]) = (command, Some(why));
+                    first_refused = first_refused.min(piece.request);
+                }
+            }
+        }
+        self.rounds += 1;
+        if self.rounds >= PATIENT_ROUNDS {
+            limits.truncate(first_refused.saturating_add(1));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::letters::RanPiece;
+    use super::super::pieces::{PieceEnd, PieceReplies, push_piece};
+    use super::*;
+
+    /// Of three cores with one shard each. Each request has its home, and the shards of its pieces.
+    fn lead_with(is_long: bool, requests: &[(u16, &[u16])]) -> BatchLead {
+        let mut lead = BatchLead::new(5, vec![0, 1, 2], Planted::default());
+        let request = |(home, shards): &(u16, &[u16])| {
+            let mut bytes = Vec::new();
+            shards.iter().for_each(|shard| push_piece(&mut bytes, ShardId(*shard), |_| {}));
+            SequencedRequest { home: ShardId(*home), is_long, bytes: bytes.into() }
+        };
+        lead.on_admitted(requests.iter().map(request).collect());
+        lead
+    }
+
+    /// Each piece has its request, its place there, its first untouched command, and whether it refuses that.
+    fn report(core: u16, pieces: &[(usize, usize, u32, bool)]) -> BatchReport {
+        let piece = |&(request, nth, untouched, refuses): &(usize, usize, u32, bool)| {
+            let refused = refuses.then_some((untouched, PieceRefusal::Unfit));
+            RanPiece { request, nth, end: PieceEnd { untouched, refused }, reply: 0..1 }
+        };
+        let (pieces, replies) = (pieces.iter().map(piece).collect(), vec![b'a' + core as u8]);
+        BatchReport { core, postponed: None, holds_shards: true, pieces, replies }
+    }
+
+    fn shown(out: LeadOutput) -> Vec<String> {
+        let reply = |(_, bytes): &(ShardId, Vec<u8>)| {
+            let replies = PieceReplies::read(bytes).unwrap();
+            let limit = replies.refused.map_or(String::new(), |(command, _)| format!("<{command}"));
+            format!(" {}{limit}", String::from_utf8(replies.flatten().copied().collect()).unwrap())
+        };
+        let letter = |(core, content)| match content {
+            LetterContent::Order(order) => {
+                format!("{core}: run {:?}", Vec::from_iter(order.limits.iter().map(|limit| *limit as i32)))
+            }
+            LetterContent::Verdict(BatchVerdict { tag: None, .. }) => format!("{core}: undo"),
+            LetterContent::Verdict(BatchVerdict { tag: Some(tag), replies }) => {
+                format!(
+                    "{core}: seal {} {:#x}{}",
+                    tag.batch.number,
+                    tag.weight,
+                    String::from_iter(replies.iter().map(reply))
+                )
+            }
+            _ => unreachable!(),
+        };
+        out.into_iter().map(letter).collect()
+    }
+
+    fn begin(lead: &mut BatchLead) -> Vec<String> {
+        let mut out = Vec::new();
+        lead.begin(0, &mut out);
+        shown(out)
+    }
+
+    fn tell(lead: &mut BatchLead, report: BatchReport) -> Vec<String> {
+        let mut out = Vec::new();
+        lead.on_report(report, &mut out);
+        shown(out)
+    }
+
+    #[test]
+    fn only_a_core_that_has_passed_a_refused_command_runs_again() {
+        let lead = &mut lead_with(false, &[(2, &[0, 1]), (0, &[1])]);
+        assert_eq!(begin(lead), ["0: run [-1, -1]", "1: run [-1, -1]", "2: run [-1, -1]"]);
+        assert!(tell(lead, report(1, &[(0, 1, 9, false), (1, 0, 3, false)])).is_empty());
+        assert!(tell(lead, report(2, &[])).is_empty());
+        assert_eq!(tell(lead, report(0, &[(0, 0, 4, true)])), ["1: run [4, -1]"]);
+        let verdicts = tell(lead, report(1, &[(0, 1, 3, false), (1, 0, 3, false)]));
+        assert_eq!(verdicts, ["0: seal 1 0x100000 b", "1: seal 1 0x100000", "2: seal 1 0x7fe00000 ab<4"]);
+        assert!(lead.is_idle());
+    }
+
+    #[test]
+    fn postponed_requests_come_first_in_the_next_batch_and_take_no_number() {
+        let lead = &mut lead_with(false, &[(0, &[0, 1]), (0, &[1])]);
+        begin(lead);
+        tell(lead, report(0, &[(0, 0, 1, false)]));
+        let stalled = BatchReport { postponed: Some(0), holds_shards: false, ..report(1, &[]) };
+        assert_eq!(tell(lead, stalled), ["0: undo"]);
+        assert!(!lead.may_begin());
+
+        lead.is_paused = false;
+        begin(lead);
+        tell(lead, report(0, &[(0, 0, 1, false)]));
+        let verdicts = tell(lead, BatchReport { postponed: Some(1), ..report(1, &[(0, 1, 1, false)]) });
+        assert_eq!(verdicts, ["0: seal 1 0x100000 ab", "1: seal 1 0x7ff00000"]);
+        assert_eq!(begin(lead), ["1: run [-1]", "0: run [-1]"]);
+    }
+
+    #[test]
+    fn refusals_that_cause_further_ones_end_the_batch() {
+        let lead = &mut lead_with(false, &[(0, &[0][..]); 5]);
+        let refusing = |request| BatchReport {
+            pieces: vec![RanPiece {
+                request,
+                nth: 0,
+                end: PieceEnd { untouched: 2, refused: Some((1, PieceRefusal::Unfit)) },
+                reply: 0..0,
+            }],
+            ..report(0, &[])
+        };
+        begin(lead);
+        assert_eq!(tell(lead, refusing(0)), ["0: run [1, -1, -1, -1, -1]"]);
+        assert_eq!(tell(lead, refusing(1)), ["0: run [1, 1, -1, -1, -1]"]);
+        assert_eq!(tell(lead, refusing(2)), ["0: run [1, 1, 1]"]);
+    }
+
+    #[test]
+    fn a_core_runs_one_long_request_in_a_batch() {
+        let lead = &mut lead_with(true, &[(0, &[0]), (1, &[1]), (2, &[0]), (2, &[2])]);
+        assert_eq!(begin(lead), ["0: run [-1, -1]", "1: run [-1, -1]"]);
+    }
+}

@@ -1,0 +1,102 @@
+//! What the cores of one node tell each other about the sequence.
+//!
+//! ```text
+//!   a request's core ── Admitted ──▶ the lead ── Order ───▶ each core of a piece or a request
+//!                                             ◀─ Report ──   it has run its pieces, and holds their shards
+//!                                             ── Verdict ─▶  it writes its parts
+//!   any core, on any node ── Held ─▶ the lead ── Watermark ─▶ those that wait
+//! ```
+//!
+//! The *lead* is the core of shard 0. Letters are never lost while their node runs. Those of one core to another keep
+//! their order, except that others may pass one which [awaits the log](SequenceLetter::awaits_log).
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
+
+use super::pieces::PieceEnd;
+use super::tag::{BatchNumber, PartTag};
+
+/// The shard whose core is the lead.
+pub(crate) const LEAD_SHARD: ShardId = ShardId(0);
+
+/// A letter to a core of this node, which may be the sender itself.
+#[derive(Clone, Debug)]
+pub struct SequenceLetter {
+    /// It is for the core that owns this shard.
+    pub to: ShardId,
+    /// Whether it must wait until the journal has all earlier changes, as a message does.
+    pub awaits_log: bool,
+    pub(crate) era: u64,
+    pub(crate) content: LetterContent,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum LetterContent {
+    Admitted(Vec<SequencedRequest>),
+    Order(BatchOrder),
+    Report(BatchReport),
+    Verdict(BatchVerdict),
+    Held(HeldWeights),
+    Watermark(BatchNumber),
+}
+
+/// A request that its shard has admitted.
+#[derive(Clone, Debug)]
+pub(crate) struct SequencedRequest {
+    /// That shard, which gets its record.
+    pub(crate) home: ShardId,
+    /// Whether it may take long. It then has one piece, and runs only once.
+    pub(crate) is_long: bool,
+    pub(crate) bytes: Arc<[u8]>,
+}
+
+/// Has a core take back what it has done of the batch, and run its pieces.
+#[derive(Clone, Debug)]
+pub(crate) struct BatchOrder {
+    pub(crate) wall: Millis,
+    pub(crate) requests: Arc<[SequencedRequest]>,
+    /// For each of the first requests, the first command that must not run. The other requests have left the batch.
+    pub(crate) limits: Vec<u32>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct RanPiece {
+    /// The place of its request in the batch, and its own in that request.
+    pub(crate) request: usize,
+    pub(crate) nth: usize,
+    pub(crate) end: PieceEnd,
+    pub(crate) reply: Range<usize>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BatchReport {
+    /// The first shard of its core.
+    pub(crate) core: u16,
+    /// The first request that must wait for a later batch, if any.
+    pub(crate) postponed: Option<usize>,
+    pub(crate) holds_shards: bool,
+    pub(crate) pieces: Vec<RanPiece>,
+    pub(crate) replies: Vec<u8>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BatchVerdict {
+    /// The batch, with the weight of all parts of that core. Without one the core takes all back.
+    pub(crate) tag: Option<PartTag>,
+    /// For each request that the core has admitted: its shard, and its reply.
+    pub(crate) replies: Vec<(ShardId, Vec<u8>)>,
+}
+
+/// The parts that a core has counted since its last such letter.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HeldWeights {
+    /// The first shard of that core.
+    pub(crate) core: u16,
+    /// Its own watermark.
+    pub(crate) watermark: u64,
+    /// By the numbers of batches.
+    pub(crate) weights: Vec<(u64, u32)>,
+}

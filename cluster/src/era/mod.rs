@@ -1,0 +1,36 @@
+//! The sequence of a cluster: one node numbers the requests that use several shards, and replication is their only
+//! commit (version 10).
+//!
+//! ```text
+//!   shard 3    │ 40 │ plain │ 42 │            the parts of batch 41 are in the shards 7 and 9
+//!   shard 7    │ 40 │ 41 │ plain │ 42 │       if that of 9 is on no quorum, the watermark stays at 40
+//!   shard 9    │ plain │ 41 │                 if it is lost in a failover, the cut is 40
+//! ```
+//!
+//! A *batch* has one or more such requests, and a *part* in the log of each shard that they have used. No copy commits
+//! a part, or anything behind it, before all parts up to its number are on quorums. An *era* is the time in which one
+//! sequencer numbers batches. At its end the primaries report their open parts, and the map gets the *cut*.
+//!
+//! | file | decides |
+//! |---|---|
+//! | `pieces` | nothing: the bytes of a request, which has a piece for each core of the sequencer, and of its reply |
+//! | `lead` | which requests share a batch, how far each runs, and the number of the batch |
+//! | `letters` | nothing: what the cores of a node tell each other |
+//! | `tag` | nothing: what makes a record a part |
+//! | `cut` | which batches of an era take effect |
+//! | [`stored`] | where the files of a moment have whole batches |
+//!
+//! `docs/internals/protocols/sequence.md` has the whole protocol.
+
+mod cut;
+pub(crate) mod lead;
+pub(crate) mod letters;
+pub(crate) mod pieces;
+pub mod stored;
+mod tag;
+
+pub use cut::EraReport;
+pub(crate) use cut::next_step;
+pub use letters::SequenceLetter;
+pub use pieces::{PieceEnd, PieceRefusal, PieceReplies, push_piece};
+pub(crate) use tag::{BatchNumber, PartTag, WHOLE_WEIGHT};

@@ -1,0 +1,132 @@
+//! A primary's part in a request over several shards: it admits the request, and later writes its record.
+//!
+//! In between, the request runs on the cores of its pieces (`shards/batches`). It counts as the last write of its
+//! origin meanwhile: a repetition is dropped, and a later plain write waits. So the ids in a log still rise.
+//!
+//! If the era ends first, the record says that nothing was done. That is true even if other cores have written their
+//! parts: the batch lacks this one, so it lies behind the cut.
+
+use super::api::{KEPT_REPLY, RequestKind, RequestRunner};
+use super::context::ShardContext;
+use super::copy::ShardCopy;
+use super::open_batch::AdmittedRequest;
+use super::origins::is_step;
+use super::primary::{Primary, ServedRequest, demand_here, push_changes, push_request};
+use super::record::{LogRecord, RecordKind};
+use super::request_table::RequestTable;
+use super::waiters::WaiterAnswer;
+use super::wire::{Forward, ReplyKind};
+use crate::era::letters::SequencedRequest;
+use crate::era::pieces::{are_pieces, pieces_of, write_refusal};
+use crate::era::{PartTag, PieceRefusal};
+use crate::ids::{LogPosition, NodeNo};
+
+impl Primary {
+    /// Takes a new write that is sequenced, or that comes while such requests wait. `last` is the last id of its origin
+    /// in the log. `None` if it goes on like any write.
+    #[inline(never)]
+    pub(super) fn admit(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &mut ShardCopy,
+        runner: &mut impl RequestRunner,
+        (origin, last): (NodeNo, u64),
+        request: &Forward<'_>,
+    ) -> Option<ServedRequest> {
+        let earlier = self.admitted.iter().rev().find(|it| it.origin == origin).map(|it| it.id);
+        if is_step(request.id) || earlier.is_none() && request.kind != RequestKind::Sequenced {
+            return None;
+        } else if earlier >= Some(request.id) || request.after > earlier.unwrap_or(last) {
+            return Some(ServedRequest::Taken);
+        }
+        let (era, is_open) = (cx.view.map.sequence.era, cx.core.watermark.is_open());
+        if request.kind != RequestKind::Sequenced
+            || self.is_closed
+            || self.has_outlived_admissions(cx)
+            || !is_open && cx.now.mono < cx.core.batch.awaits_era_until
+            || cx.core.links.find(origin, cx.shard).is_some_and(|link| cx.core.links[link].is_flooded())
+        {
+            return Some(ServedRequest::Later);
+        }
+        let (id, demand, bytes) = (request.id, demand_here(cx, request), request.bytes.len());
+        let admitted = AdmittedRequest { origin, id, demand, era, bytes };
+        if !is_open || !are_pieces(request.bytes, cx.view.map.placements.len()) {
+            let may_record = self.admitted.is_empty() && !cx.core.batch.held.has(cx.shard) && self.has_room(cx, copy);
+            return Some(match may_record {
+                true => self.refuse(cx, copy, &admitted, PieceRefusal::Unfit),
+                false => ServedRequest::Later,
+            });
+        } else if cx.core.batch.admitted_bytes >= cx.core.limits.core_tail_bytes {
+            cx.core.batch.waiting.add(cx.shard);
+            return Some(ServedRequest::Later);
+        }
+        let mut pieces = pieces_of(request.bytes);
+        let is_long = pieces.next().is_some_and(|(_, first)| runner.may_take_long(first)) && pieces.next().is_none();
+        cx.core.batch.admitted.push(SequencedRequest { home: cx.shard, is_long, bytes: request.bytes.into() });
+        cx.core.batch.admitted_bytes += bytes;
+        self.admitted.push_back(admitted);
+        Some(ServedRequest::Taken)
+    }
+
+    fn has_outlived_admissions(&self, cx: &ShardContext<'_>) -> bool {
+        let is_over = |it: &AdmittedRequest| it.era != cx.view.map.sequence.era || !cx.core.watermark.is_open();
+        self.admitted.front().is_some_and(is_over)
+    }
+
+    /// Refuses the requests whose era has ended.
+    #[cold]
+    pub(super) fn refuse_outlived(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &mut ShardCopy,
+        table: &mut RequestTable,
+    ) {
+        let may_record = self.is_serving(copy) && !self.is_closed && !cx.core.batch.held.has(cx.shard);
+        while may_record && self.has_outlived_admissions(cx) {
+            let request = self.admitted.pop_front().expect("seen just now");
+            let served = self.refuse(cx, copy, &request, PieceRefusal::Contended);
+            keep_own_reply(cx, table, request.id, served);
+        }
+    }
+
+    fn refuse(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &mut ShardCopy,
+        &AdmittedRequest { origin, id, demand, .. }: &AdmittedRequest,
+        why: PieceRefusal,
+    ) -> ServedRequest {
+        let mut reply = cx.core.buffer();
+        write_refusal(&mut reply, why);
+        let index = push_request(cx, copy, (origin, id), &reply);
+        self.answer(cx, copy, (origin, id, demand), (index, WaiterAnswer::Reply(ReplyKind::Final), reply))
+    }
+
+    /// Appends the record of the oldest admitted request as a part, with the changes that its batch has made here.
+    pub(super) fn record_admitted(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        (copy, table): (&mut ShardCopy, &mut RequestTable),
+        tag: PartTag,
+        reply: Vec<u8>,
+    ) {
+        let AdmittedRequest { origin, id, demand, bytes, .. } = self.admitted.pop_front().expect("it is in a batch");
+        cx.core.batch.admitted_bytes -= bytes;
+        cx.core.stats.sequenced += 1;
+        let (kind, kept) =
+            if reply.len() <= KEPT_REPLY { (RecordKind::Part, &reply[..]) } else { (RecordKind::LongPart, &[][..]) };
+        let mut note = cx.core.copy_of(&tag.to_bytes());
+        note.extend_from_slice(kept);
+        let index = push_changes(cx, copy, LogRecord { kind, origin, id, note: &note, changes: &[] });
+        cx.core.recycle(note);
+        let served = self.answer(cx, copy, (origin, id, demand), (index, WaiterAnswer::Reply(ReplyKind::Final), reply));
+        keep_own_reply(cx, table, id, served);
+    }
+}
+
+/// Gives a request of this core the reply that holds with a commit.
+fn keep_own_reply(cx: &ShardContext<'_>, table: &mut RequestTable, id: u64, served: ServedRequest) {
+    if let (ServedRequest::Held { index, reply, .. }, Some(request)) = (served, table.get_mut(id)) {
+        request.on_reply(LogPosition { term: cx.term, index }, true, ReplyKind::AtCommit, reply);
+    }
+}

@@ -1,0 +1,318 @@
+//! A core's part in a batch of the sequencer: it runs its pieces, holds their shards, and writes its parts.
+//!
+//! ```text
+//!   an order ─▶ it waits until all shards take records ─▶ the pieces have run ─┬─ a verdict ─▶ parts
+//!       ▲                                                                      │
+//!       └──────────────────── all is undone ◀── a further order ───────────────┘
+//! ```
+//!
+//! With one core, all that happens within a turn, and no shard is ever seen held. An era that ends takes its undecided
+//! batch along.
+//!
+//! Not here: forming and deciding batches ([`crate::era::lead`]), and what becomes of their parts (`sequence`).
+
+use std::collections::VecDeque;
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
+use gridkv_engine::store::{ShardRole, Store};
+
+use super::LogShards;
+use super::turns::LentDriver;
+use crate::era::lead::{BatchLead, LeadOutput};
+use crate::era::letters::{
+    BatchOrder, BatchReport, BatchVerdict, LEAD_SHARD, LetterContent, RanPiece, SequencedRequest,
+};
+use crate::era::pieces::pieces_of;
+use crate::era::{PartTag, PieceEnd, PieceRefusal, SequenceLetter};
+use crate::ids::Now;
+use crate::log::api::{DiskRoom, RequestKind, RequestRun, RequestRunner};
+use crate::log::cold::fetch;
+use crate::log::context::{ShardContext, USUAL_REPLY};
+use crate::log::copy::ShardCopy;
+use crate::outbox::Outbox;
+use crate::planted::Bug;
+
+/// For how long a batch waits for values on disk. Then the core itself reads those that are still missing.
+const COLD_MS: Millis = 20;
+
+/// What the hub keeps for batches.
+#[derive(Clone, Debug, Default)]
+pub(super) struct BatchBooks {
+    pub(super) lead: BatchLead,
+    /// Letters for this core, and those of an era that it has yet to hear of.
+    pub(super) letters: VecDeque<SequenceLetter>,
+    early: Vec<SequenceLetter>,
+    /// The order that waits, and since when.
+    order: Option<(BatchOrder, Millis)>,
+    /// Whether the next turn has something to do here.
+    pub(super) is_due: bool,
+    /// Whether a snapshot waits for a moment without held shards.
+    pub(super) makes_way: bool,
+}
+
+impl BatchBooks {
+    pub(super) fn is_waiting(&self) -> bool {
+        self.order.is_some() || !self.lead.is_idle()
+    }
+}
+
+impl LogShards {
+    /// A letter has come from a core of this node. A turn must follow.
+    pub fn on_letter(&mut self, letter: SequenceLetter) {
+        self.batches.letters.push_back(letter);
+        self.batches.is_due = true;
+    }
+
+    /// Whether the store has changes that may never get a record. No slice of a snapshot may be taken then, and the
+    /// next batch waits for a further call.
+    pub fn make_way_for_slice(&mut self) -> bool {
+        let has_waited = std::mem::replace(&mut self.batches.makes_way, !self.core.batch.held.is_empty());
+        self.batches.is_due |= has_waited && !self.batches.makes_way;
+        self.batches.makes_way
+    }
+
+    /// Forgets all that is undecided. Call it when an era has begun or closed.
+    pub(super) fn reset_batches(&mut self) {
+        let (map, shards) = (&self.view.map, self.view.keyspace().shards);
+        let cores = map.member(self.view.me).map_or(1, |me| me.about.cores);
+        let mut firsts = Vec::<u16>::with_capacity(shards.get().into());
+        for shard in 0..shards.get() {
+            let is_sibling =
+                |first: &u16| shards.core_of(ShardId(*first), cores) == shards.core_of(ShardId(shard), cores);
+            firsts.push(firsts.last().copied().filter(is_sibling).unwrap_or(shard));
+        }
+        let books = &mut self.batches;
+        (books.lead, books.order) = (BatchLead::new(map.sequence.era, firsts, self.core.planted), None);
+        books.letters = books.early.drain(..).chain(books.letters.drain(..)).collect();
+        books.is_due = !books.letters.is_empty();
+        (self.core.batch.admitted, self.core.batch.admitted_bytes) = Default::default();
+    }
+
+    /// Sends a letter of the present era to the core of a shard.
+    pub(super) fn write_to(&mut self, to: ShardId, content: LetterContent, awaits_log: bool, out: &mut Outbox) {
+        let letter = SequenceLetter { to, awaits_log, era: self.view.map.sequence.era, content };
+        match self.place(to).filter(|_| !awaits_log) {
+            Some(_) => self.batches.letters.push_back(letter),
+            None => out.write_letter(letter),
+        }
+    }
+
+    /// Goes as far as it can. Call it at the end of a turn, so that other requests come between two batches.
+    pub(super) fn attend_batches(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) {
+        if !self.core.batch.admitted.is_empty() {
+            let admitted = LetterContent::Admitted(std::mem::take(&mut self.core.batch.admitted));
+            self.write_to(LEAD_SHARD, admitted, false, driver.out);
+        }
+        let (mut has_run, mut has_sealed, mut output) = (false, false, LeadOutput::new());
+        self.batches.is_due = loop {
+            if let Some(letter) = self.batches.letters.pop_front() {
+                has_sealed |= matches!(letter.content, LetterContent::Verdict(_));
+                self.read_letter(driver, letter, &mut output);
+            } else if self.batches.lead.may_begin() && self.core.watermark.has_room_behind(self.batches.lead.last) {
+                self.batches.lead.begin(driver.now.wall, &mut output);
+            } else if self.batches.order.is_none() {
+                break false;
+            } else if has_sealed && !self.due.is_empty() || has_run && !driver.runner.has_time() {
+                break true;
+            } else if self.run_order(driver) {
+                has_run = true;
+            } else {
+                break false;
+            }
+            output.drain(..).for_each(|(core, content)| self.write_to(ShardId(core), content, false, driver.out));
+        };
+        if !self.core.planted.has(Bug::HeldShardIsOpen) {
+            let held = self.core.batch.held.all();
+            held.iter().for_each(|shard| driver.store.set_role(*shard, ShardRole::Closed));
+        }
+        self.is_busy |= self.batches.is_waiting();
+    }
+
+    fn read_letter(
+        &mut self,
+        driver: &mut LentDriver<'_, impl RequestRunner>,
+        letter: SequenceLetter,
+        output: &mut LeadOutput,
+    ) {
+        if letter.era > self.view.map.sequence.era {
+            return self.batches.early.push(letter);
+        } else if letter.era < self.view.map.sequence.era || !self.core.watermark.is_open() {
+            return;
+        }
+        match letter.content {
+            LetterContent::Admitted(requests) => self.batches.lead.on_admitted(requests),
+            LetterContent::Report(report) => self.batches.lead.on_report(report, output),
+            LetterContent::Order(order) => {
+                self.take_batch_back(driver.now, driver.store, driver.out);
+                self.batches.order = Some((order, driver.now.mono));
+            }
+            LetterContent::Verdict(BatchVerdict { tag: Some(tag), replies }) if self.may_seal() => {
+                self.seal(driver, tag, replies);
+            }
+            LetterContent::Verdict(_) => self.take_batch_back(driver.now, driver.store, driver.out),
+            LetterContent::Held(held) => self.core.watermark.on_held_elsewhere(&held),
+            LetterContent::Watermark(batch) => self.core.watermark.on_told_by_lead(batch),
+        }
+    }
+
+    /// Runs the order that waits, and reports. Returns false if it must wait on.
+    fn run_order(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) -> bool {
+        let Some((order, since)) = self.batches.order.take() else { return false };
+        // To wait would keep the held shards of other cores from ending their hand-over.
+        let is_closing = !self.closing.is_empty();
+        let must_wait = driver.store.recorder().has_closed_shards()
+            || self.batches.makes_way
+            || driver.store.entries().is_tiered()
+                && driver.now.mono < since + COLD_MS
+                && !self.has_values_at_hand(driver, &order);
+        if must_wait && !is_closing {
+            self.batches.order = Some((order, since));
+            return false;
+        }
+        self.record_upkeep(driver);
+        let mut report = BatchReport { core: self.view.owned.start, ..BatchReport::default() };
+        let (owned, mut is_full) = (self.view.owned.clone(), is_closing);
+        for (at, (request, &limit)) in order.requests.iter().zip(&order.limits).enumerate() {
+            let SequencedRequest { home, bytes, is_long } = request;
+            let own = pieces_of(bytes).enumerate().filter(|(_, (shard, _))| owned.contains(&shard.0));
+            if is_full && (owned.contains(&home.0) || own.clone().next().is_some()) {
+                report.postponed = Some(at);
+                break;
+            }
+            for (nth, (shard, piece)) in own {
+                let (start, mut end) = (report.replies.len(), PieceEnd::default());
+                self.step(usize::from(shard.0 - owned.start), driver, |shard, cx, _, runner| {
+                    let terms = (order.wall, limit, *is_long);
+                    end = run_piece(cx, &shard.copy, runner, (piece, terms), &mut report.replies);
+                    false
+                });
+                let (changed, limits) = (self.held_bytes(driver.store), &self.core.limits);
+                if *is_long && (changed > limits.record_bytes || report.replies.len() > limits.message_bytes - 16) {
+                    self.take_batch_back(driver.now, driver.store, driver.out);
+                    report.replies.truncate(start);
+                    driver.runner.refuse_as_too_large(&mut report.replies);
+                    self.hold_homes(&order.requests[..at]);
+                }
+                is_full = !is_long
+                    && (changed + report.replies.len() > self.core.limits.shard_tail_bytes
+                        || !driver.runner.has_time());
+                report.pieces.push(RanPiece { request: at, nth, end, reply: start..report.replies.len() });
+            }
+            self.hold_homes(std::slice::from_ref(request));
+        }
+        report.holds_shards = !self.core.batch.held.is_empty();
+        self.write_to(LEAD_SHARD, LetterContent::Report(report), false, driver.out);
+        true
+    }
+
+    fn hold_homes(&mut self, requests: &[SequencedRequest]) {
+        let homes = requests.iter().map(|request| request.home).filter(|home| self.view.owned.contains(&home.0));
+        homes.for_each(|home| self.core.batch.held.add(home));
+    }
+
+    fn held_bytes(&self, store: &Store) -> usize {
+        self.core.batch.held.all().iter().map(|shard| store.recorder().untaken_changes(*shard).len()).sum()
+    }
+
+    /// Whether the pieces of this core can run without waiting for the disk. If not, a turn follows when they may.
+    #[cold]
+    fn has_values_at_hand(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, order: &BatchOrder) -> bool {
+        let (mut missing, mut has_all, store) = (Vec::new(), true, &mut *driver.store);
+        let pieces = order.requests[..order.limits.len()].iter().flat_map(|request| pieces_of(&request.bytes));
+        for (_, piece) in pieces.filter(|(shard, _)| self.view.owned.contains(&shard.0)) {
+            driver.runner.keys(piece, &mut |key| {
+                let hash = store.locate(key);
+                if store.entries().owns(hash) && !matches!(store.is_at_hand(hash, key), Ok(true)) {
+                    missing.push((hash, key.to_vec()));
+                }
+            });
+        }
+        for (hash, key) in missing {
+            self.step(self.place_of(hash), driver, |_, cx, _, _| {
+                has_all &= fetch(cx, &key);
+                false
+            });
+        }
+        has_all
+    }
+
+    /// Undoes what the undecided batch has done here, and frees its shards.
+    pub(super) fn take_batch_back(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
+        while let Some(at) = self.core.batch.held.pop().and_then(|shard| self.place(shard)) {
+            let (shard, mut cx) = lend!(self, at, now, store, out);
+            shard.on_batch_undone(&mut cx);
+            self.mark(at);
+        }
+    }
+
+    /// A shard whose store has failed has lost its changes. It gets another primary, which ends the era.
+    fn may_seal(&self) -> bool {
+        let first = self.view.owned.start;
+        self.core.batch.held.all().iter().all(|shard| self.shards[usize::from(shard.0 - first)].state().is_serving)
+    }
+
+    /// Writes the records of this core's requests, and a part for each other held shard. `share` has their weight.
+    fn seal(
+        &mut self,
+        driver: &mut LentDriver<'_, impl RequestRunner>,
+        share: PartTag,
+        replies: Vec<(ShardId, Vec<u8>)>,
+    ) {
+        let (first, held, store) = (self.view.owned.start, &mut self.core.batch.held, &*driver.store);
+        let skips_read = self.core.planted.has(Bug::ReadShardGetsNoPart) && !replies.is_empty();
+        held.retain(|shard| {
+            let is_read = store.recorder().untaken_changes(shard).is_empty();
+            replies.iter().all(|(home, _)| *home != shard) && !(skips_read && is_read)
+        });
+        let parts = (held.all().len() + replies.len()) as u32;
+        let mut tags =
+            (1..=parts).map(|nth| PartTag { weight: if nth < parts { 1 } else { share.weight - parts + 1 }, ..share });
+        for ((home, reply), tag) in replies.into_iter().zip(tags.by_ref()) {
+            self.step(usize::from(home.0 - first), driver, |shard, cx, requests, runner| {
+                shard.on_part(cx, requests, tag, Some(reply));
+                shard.follow_up(cx, requests, runner)
+            });
+        }
+        while let Some((shard, tag)) = self.core.batch.held.pop().zip(tags.next()) {
+            self.step(usize::from(shard.0 - first), driver, |shard, cx, requests, runner| {
+                shard.on_part(cx, requests, tag, None);
+                shard.follow_up(cx, requests, runner)
+            });
+        }
+        while let Some(at) = self.core.batch.waiting.pop().and_then(|shard| self.place(shard)) {
+            self.mark(at);
+        }
+    }
+}
+
+/// Runs a piece at a time and up to a command, and appends its reply. `copy` is that of the shard which it names.
+fn run_piece(
+    cx: &mut ShardContext<'_>,
+    copy: &ShardCopy,
+    runner: &mut impl RequestRunner,
+    (piece, (wall, limit, is_long)): (&[u8], (Millis, u32, bool)),
+    replies: &mut Vec<u8>,
+) -> PieceEnd {
+    if limit == 0 {
+        return PieceEnd::default();
+    } else if is_long && cx.store.is_preparing() && !runner.is_prepared(cx.store, cx.shard, piece, wall) {
+        return PieceEnd::refusing(PieceRefusal::Unfit);
+    }
+    let (shortage, mut reply) = (cx.shortage(0), cx.core.buffer());
+    let before = shortage.map(|shortage| cx.store.budget_mut().begin_shortage(shortage.room == DiskRoom::Removals));
+    let (shard, kind) = (cx.shard, RequestKind::Sequenced);
+    let run = RequestRun { store: cx.store, shard, kind, request: piece, wall, token: None, history: copy };
+    let end = runner.run_piece(run, limit, &mut cx.core.batch.held, &mut reply);
+    before.into_iter().for_each(|before| cx.store.budget_mut().end_shortage(before));
+    if is_long && reply.len() > USUAL_REPLY {
+        let [memory, disk] = cx.full_nodes();
+        runner.name_full_node(piece, memory, disk, &mut reply);
+    }
+    match replies.is_empty() && reply.len() > cx.core.limits.page_bytes {
+        true => std::mem::swap(replies, &mut reply),
+        false => replies.extend_from_slice(&reply),
+    }
+    cx.core.recycle(reply);
+    end
+}
