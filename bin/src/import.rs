@@ -141,7 +141,7 @@ pub(crate) fn run(import: &Import) -> Result<String, Refusal> {
 
 /// Imports the backup of a cluster as of a moment.
 fn run_until(import: &Import, until: Millis) -> Result<String, Refusal> {
-    let Some(parts) = BackupParts::find(Path::new(&import.file))?.filter(|parts| parts.0[0].1.parts.len() > 1) else {
+    let Some(parts) = BackupParts::find(Path::new(&import.file))? else {
         return Err(Refusal::new(format!(
             "--until needs the parts of a cluster's backup, and {} has none",
             import.file

@@ -31,6 +31,7 @@ pub(super) const LOOK: Duration = Duration::from_millis(1);
 
 const STOPS: &str = "it is stopping";
 const NEW_MAP: &str = "shards have moved meanwhile";
+const OPEN_TRANSACTION: &str = "a flush or a transaction over several shards does not end";
 const SLOW_DISK: &str = "its disk is too slow";
 
 /// Looks at the mail of core 0.
@@ -120,6 +121,10 @@ impl BackupPart {
     async fn hold(&mut self, core: &CoreRc, epoch: u64) -> StepAnswer {
         self.is_holding = true;
         let until = Instant::now() + HOLD;
+        // Otherwise a batch could run on one core before its hold, and on another behind it.
+        if each_core(core, |core| pause_transactions(core, HOLD)).await.contains(&true) {
+            return Err(StepFailure::passing(OPEN_TRANSACTION));
+        }
         let cores: Result<Vec<_>, _> =
             each_core(core, move |core| hold_core(core, epoch, until)).await.into_iter().collect();
         let (cuts, shards): (Vec<_>, Vec<_>) = cores.map_err(StepFailure::passing)?.into_iter().unzip();
@@ -206,7 +211,7 @@ type HeldCore = (LogCut, Vec<(u16, u64, u64)>);
 fn hold_core(core: &CoreRc, epoch: u64, until: Instant) -> Result<HeldCore, &'static str> {
     core.keep();
     if pause_transactions(core, HOLD) {
-        return Err("a flush or a transaction over several shards does not end");
+        return Err(OPEN_TRANSACTION);
     }
     let (part, state) = (core.cluster_part.borrow(), &mut *core.state.borrow_mut());
     let log = part.as_ref().and_then(|part| part.log()).filter(|log| log.view().map.epoch == epoch).ok_or(NEW_MAP)?;
@@ -219,12 +224,12 @@ fn hold_core(core: &CoreRc, epoch: u64, until: Instant) -> Result<HeldCore, &'st
     Ok((state.kept.as_mut().ok_or(NEW_MAP)?.hold(until), shards))
 }
 
-/// Lets no further transaction lock a key of this core's primaries for so long. Returns whether one has a lock.
+/// Lets no further transaction or batch begin on this core's primaries for so long. Returns whether one is open.
 fn pause_transactions(core: &CoreRc, time: Duration) -> bool {
     let mut part = core.cluster_part.borrow_mut();
     let Some((now, log)) = part.as_mut().and_then(|part| Some((part.now(), part.log_mut()?))) else { return false };
     log.pause_transactions(now.mono + time.as_millis() as Millis);
-    log.locked_shard(&mut core.state.borrow_mut().store).is_some()
+    log.is_within_batch() || log.locked_shard(&mut core.state.borrow_mut().store).is_some()
 }
 
 /// Returns whether the core has held its output until now.

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use gridkv_cluster::health::MemberTrouble;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::Map;
 use gridkv_engine::Millis;
@@ -24,6 +25,7 @@ use serde::Serialize;
 use crate::clock::unix_ms;
 use crate::cluster::backup_calls::{BackupCall, BackupMail, BackupStep, StepDone, StepFailure};
 use crate::commands::backup_part::{FOR_THE_DISK, HOLD, LOOK, with_mail};
+use crate::commands::health;
 use crate::commands::view::seen;
 use crate::cores::gather::on_core;
 use crate::cores::{CoreRc, spawn_counted};
@@ -103,6 +105,13 @@ async fn attempt(core: &CoreRc, id: u64, name: &str, kept: Option<usize>) -> Res
         let primary = primary.ok_or_else(|| StepFailure::passing(format!("shard {shard} has no primary in reach")))?;
         nodes.insert(primary.no, (primary.about.client, primary.about.peer));
     }
+    // One node may have all primaries. The parts of the others have their copies, in case that its disk is lost.
+    if map.gathers_primaries() {
+        let troubles = health::verdict(core, &view).await.troubles;
+        let is_well = |no: &NodeNo| troubles.iter().all(|it| it.1 != *no || it.0 == MemberTrouble::MemoryFull);
+        let others = map.holders().into_iter().filter(|no| view.alive.contains(no) && is_well(no));
+        nodes.extend(others.filter_map(|no| map.member(no)).map(|it| (it.no, (it.about.client, it.about.peer))));
+    }
     let backup = BackupAttempt { core, id, made: unix_ms(), map, me: view.me, nodes };
     let parts = backup.make_parts(name, kept.is_none()).await;
     // The result stands, whatever they answer. A node logs what it cannot remove.
@@ -118,7 +127,7 @@ struct BackupAttempt<'a> {
     made: Millis,
     map: &'a Map,
     me: NodeNo,
-    /// The primaries, with their addresses for clients and for peers. Their order is that of the parts.
+    /// The nodes that get a part, with their addresses for clients and for peers. Their order is that of the parts.
     nodes: BTreeMap<NodeNo, (SocketAddr, SocketAddr)>,
 }
 

@@ -176,7 +176,7 @@ fn a_pop_that_finds_nothing_in_its_run_waits_and_holds_up_the_rest() {
 fn a_full_core_of_the_sequencer_leaves_no_half_of_a_command_or_a_transaction() {
     let cluster = Cluster::with_cores([2; 3], &["--maxmemory=4mb"]);
     switch_on(&cluster);
-    let (client, value, mut refusals) = (&mut cluster.nodes[0].connect(), "v".repeat(1000), 0);
+    let (client, value, mut refusals) = (&mut cluster.nodes[0].connect(), "v".repeat(4000), 0);
     for round in 0..5000 {
         let write = match round % 2 {
             0 => format!("MSET{}", for_each(8, &format!(" {round}:# {value}"))),
@@ -264,14 +264,14 @@ fn kills_of_all_nodes_on_disk_lose_no_answered_packet_and_tear_none() {
 
 #[test]
 fn an_import_of_a_moment_or_of_the_directories_of_killed_nodes_has_whole_packets() {
-    let (mut cluster, mut moments, mut backup) = (on_disk(&["--backend", "file"]), Vec::new(), None);
+    let (mut cluster, mut moments, mut backups) = (on_disk(&["--backend", "file"]), Vec::new(), Vec::new());
     let answered = count_until_killed(&cluster, |go_on| {
         for _ in 0..8 {
             go_on();
             moments.push(humantime::format_rfc3339_millis(SystemTime::now()).to_string());
         }
         go_on();
-        backup = Some(gather(&cluster.nodes[0], "b"));
+        backups.extend(["a", "b", "c", "d"].map(|name| gather(&cluster.nodes[0], name)));
         go_on();
     });
     cluster.nodes.iter_mut().for_each(|node| _ = node.wait());
@@ -280,10 +280,11 @@ fn an_import_of_a_moment_or_of_the_directories_of_killed_nodes_has_whole_packets
         succeeds(&[&["import"], source, &["--into", &node.resp.to_string()]].concat());
         whole_packets(&node)
     };
-    let parts = backup.as_ref().unwrap().at("");
+    let parts = backups[0].at("");
+    assert!(std::fs::read_dir(&parts).unwrap().count() > 1, "the backup is on one disk");
     let mut counts = Vec::from_iter(moments.iter().map(|moment| imported(&[&parts, "--until", moment])));
-    counts.extend([imported(&[&parts]), imported(&[&cluster.folder.at("")])]);
-    assert!(counts.is_sorted() && counts[0] < counts[7] && counts[9] >= answered, "{counts:?}, {answered}");
+    counts.extend(backups.iter().map(|it| it.at("")).chain([cluster.folder.at("")]).map(|it| imported(&[&it])));
+    assert!(counts.is_sorted() && counts[0] < counts[7] && counts[12] >= answered, "{counts:?}, {answered}");
 }
 
 fn assert_failover(cores: [usize; 3]) {

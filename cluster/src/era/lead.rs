@@ -70,6 +70,10 @@ impl BatchLead {
         !self.queue.is_empty() && self.undecided.is_none() && !self.is_paused
     }
 
+    pub(crate) fn has_undecided(&self) -> bool {
+        self.undecided.is_some()
+    }
+
     pub(crate) fn on_admitted(&mut self, requests: Vec<SequencedRequest>) {
         self.queue.extend(requests);
     }

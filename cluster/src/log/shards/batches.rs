@@ -72,6 +72,11 @@ impl LogShards {
         self.batches.makes_way
     }
 
+    /// Whether this core leads a batch that has no verdict, or has yet to write its parts of one.
+    pub fn is_within_batch(&self) -> bool {
+        self.batches.lead.has_undecided() || !self.core.batch.held.is_empty()
+    }
+
     /// Forgets all that is undecided. Call it when an era has begun or closed.
     pub(super) fn reset_batches(&mut self) {
         let (map, shards) = (&self.view.map, self.view.keyspace().shards);
@@ -109,7 +114,10 @@ impl LogShards {
             if let Some(letter) = self.batches.letters.pop_front() {
                 has_sealed |= matches!(letter.content, LetterContent::Verdict(_));
                 self.read_letter(driver, letter, &mut output);
-            } else if self.batches.lead.may_begin() && self.core.watermark.has_room_behind(self.batches.lead.last) {
+            } else if self.batches.lead.may_begin()
+                && self.core.watermark.has_room_behind(self.batches.lead.last)
+                && driver.now.mono >= self.core.locks.paused_until
+            {
                 self.batches.lead.begin(driver.now.wall, &mut output);
             } else if self.batches.order.is_none() {
                 break false;

@@ -70,8 +70,10 @@ impl LogShards {
     }
 
     /// Until that time this core's primaries give no transaction its first lock, so that the open ones come to an end.
+    /// As the lead of a sequencer it begins no batch.
     pub fn pause_transactions(&mut self, until: Millis) {
         self.core.locks.paused_until = until;
+        self.batches.is_due |= self.batches.is_waiting();
     }
 
     /// A shard with a lock whose primary is this core.
