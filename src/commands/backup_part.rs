@@ -14,7 +14,7 @@ use gridkv_engine::disk::{BackupManifest, BackupSummary, DataDirectory, DiskErro
 use gridkv_engine::hash::ShardId;
 
 use crate::cluster::backup_calls::{BackupCall, BackupMail, BackupStep, StepAnswer, StepDone, StepFailure};
-use crate::commands::backup_thread::{BackupThread, in_thread, note_backup};
+use crate::commands::backup_thread::{BackupThread, end_long_logs, in_thread, note_backup};
 use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, Counted};
 use crate::data::keep::{CoreLog, SCHEDULED};
@@ -24,6 +24,8 @@ use crate::executor;
 pub(super) const HOLD: Duration = Duration::from_millis(250);
 /// How long a node waits for a snapshot to end, or for its logs to be written.
 pub(super) const FOR_THE_DISK: Duration = Duration::from_secs(2);
+/// How long a node waits for its replicas to reach the moment of the backup.
+const FOR_REPLICAS: Duration = Duration::from_secs(2);
 /// After this time without a step the node gives up.
 const SILENCE: Duration = Duration::from_secs(5);
 /// Time between two looks at the mail.
@@ -97,6 +99,7 @@ impl BackupPart {
         if !is_backup_name(&name) {
             return Err(StepFailure::lasting("no backup can have this name"));
         }
+        end_long_logs(core).await;
         let thread = BackupThread::start(core, name.clone(), made, has_history).map_err(StepFailure::lasting)?;
         let until = Instant::now() + FOR_THE_DISK;
         while !thread.has_begun() {
@@ -149,21 +152,8 @@ impl BackupPart {
     }
 
     async fn link(&mut self, core: &CoreRc) -> StepAnswer {
-        let (cuts, until) = (Arc::new(self.cuts.clone()), Instant::now() + FOR_THE_DISK);
-        let has_reached = move |core: &CoreRc| {
-            let state = core.state.borrow();
-            state
-                .kept
-                .as_ref()
-                .zip(cuts.get(core.id.index()))
-                .is_some_and(|(kept, cut)| kept.log.borrow().has_reached(cut))
-        };
-        while each_core(core, has_reached.clone()).await.into_iter().filter(|has| *has).count() < core.topology.cores()
-        {
-            if Instant::now() > until {
-                return Err(StepFailure::passing(SLOW_DISK));
-            }
-            executor::sleep(LOOK).await;
+        if !are_written(core, &self.cuts).await {
+            return Err(StepFailure::passing(SLOW_DISK));
         }
         let thread = self.thread.take().ok_or_else(|| StepFailure::passing("it was not prepared"))?;
         let made = thread.finish(core, Some(self.cuts.clone())).await.map_err(StepFailure::lasting)?;
@@ -175,7 +165,14 @@ impl BackupPart {
         let manifest =
             BackupManifest::parse(manifest).ok_or_else(|| StepFailure::lasting("it cannot read the manifest"))?;
         let path = self.linked.as_ref().ok_or_else(|| StepFailure::passing("it has linked no files"))?.path.clone();
-        let done = on_disk(core, move |_| manifest.write(&path)).await;
+        let (cuts, later) = (self.cuts.clone(), cuts_behind(core, &manifest).await);
+        let seal = move |place: &DataDirectory| {
+            if let Err(error) = place.add_tails(&path, &cuts, &later) {
+                tracing::warn!(%error, "this node's part of the backup may not stand in for one that gets lost");
+            }
+            manifest.write(&path)
+        };
+        let done = on_disk(core, seal).await;
         self.is_sealed = done.is_ok();
         done
     }
@@ -202,6 +199,45 @@ impl BackupPart {
         let removed = on_disk(core, move |place| place.remove_backup(&name)).await;
         removed.inspect_err(|failure| tracing::warn!(why = failure.why, "a part of a failed backup is left: remove it"))
     }
+}
+
+/// Waits until the files of all cores have everything before their cuts. Returns false if that takes too long.
+async fn are_written(core: &CoreRc, cuts: &[LogCut]) -> bool {
+    let (cuts, until) = (Arc::<[LogCut]>::from(cuts), Instant::now() + FOR_THE_DISK);
+    let has_reached = move |core: &CoreRc| {
+        let state = core.state.borrow();
+        state.kept.as_ref().zip(cuts.get(core.id.index())).is_some_and(|(kept, cut)| kept.log.borrow().has_reached(cut))
+    };
+    while each_core(core, has_reached.clone()).await.into_iter().filter(|has| *has).count() < core.topology.cores() {
+        if Instant::now() > until {
+            return false;
+        }
+        executor::sleep(LOOK).await;
+    }
+    true
+}
+
+/// Where the logs are when this node's replicas have applied the last records of the backup, or have had their time for
+/// that. With the logs up to there, the part can stand in for the parts of their primaries.
+async fn cuts_behind(core: &CoreRc, manifest: &BackupManifest) -> Vec<LogCut> {
+    let (shards, until) = (Arc::<[_]>::from(&manifest.shards[..]), Instant::now() + FOR_REPLICAS);
+    let is_behind = move |core: &CoreRc| {
+        let (Some(log), mut owned) = (core.replicated_log(), core.state.borrow().store.owned()) else { return false };
+        owned.any(|shard| {
+            let (view, last) = (log.view(), shards.get(usize::from(shard)).map_or(0, |(_, _, index)| *index));
+            let copy = log.copy(ShardId(shard));
+            view.map.placement(ShardId(shard)).written().any(|no| no == view.me) && copy.is_whole && copy.applied < last
+        })
+    };
+    while each_core(core, is_behind.clone()).await.contains(&true) && Instant::now() < until {
+        executor::sleep(LOOK).await;
+    }
+    let cut = |core: &CoreRc| {
+        core.keep();
+        core.state.borrow().kept.as_ref().map(|kept| kept.log.borrow().cut())
+    };
+    let cuts: Vec<_> = each_core(core, cut).await.into_iter().flatten().collect();
+    if are_written(core, &cuts).await { cuts } else { Vec::new() }
 }
 
 /// A core's log at the start of its hold, and the shards that it serves as primary: see [`StepDone::Held`].

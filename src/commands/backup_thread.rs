@@ -6,8 +6,9 @@ use std::time::Duration;
 use gridkv_engine::Millis;
 use gridkv_engine::disk::{BackupSummary, DataDirectory, DiskError, LogCut};
 
-use crate::cores::CoreRc;
-use crate::cores::gather::on_core;
+use crate::cores::gather::{each_core, on_core};
+use crate::cores::{CoreRc, spawn_counted};
+use crate::data::CoreState;
 
 const GIVEN_UP: &str = "the node is stopping";
 const INCOMPLETE: &str = "this node has an incomplete copy of its primary's data";
@@ -39,6 +40,32 @@ pub(super) async fn in_thread<T: Send + 'static>(
     work: impl FnOnce(&DataDirectory) -> Result<T, DiskError> + Send + 'static,
 ) -> Result<T, String> {
     result_of(start_thread(core, work)?).await
+}
+
+/// Has each core whose log is long go on in a new one, so that a backup links the old one instead of copying it.
+pub(super) async fn end_long_logs(core: &CoreRc) {
+    for end in each_core(core, |core| spawn_counted(core, async |core| end_long_log(core).await)).await {
+        let _ = end.await;
+    }
+}
+
+async fn end_long_log(core: &CoreRc) {
+    let make =
+        core.state.borrow_mut().kept.as_mut().filter(|kept| !kept.snapshotting && !kept.is_full()).and_then(|kept| {
+            let make = kept.log.borrow().successor();
+            kept.snapshotting = make.is_some();
+            make
+        });
+    let Some(make) = make else { return };
+    let next = in_thread(core, |_| make()).await;
+    core.keep();
+    let CoreState { store, kept: Some(kept), .. } = &mut *core.state.borrow_mut() else { return };
+    kept.snapshotting = false;
+    match next {
+        Ok(next) => kept.log.borrow_mut().go_on_in(next, store.entries().last_hlc()),
+        Err(why) => tracing::warn!(core = core.id.0, why, "no new log can be begun; the backup copies the whole log"),
+    }
+    core.kick();
 }
 
 /// The thread that makes a backup of this node. If this is dropped, the thread gives up and leaves nothing.

@@ -15,7 +15,7 @@ use gridkv_engine::reply::Reply;
 use serde_json::json;
 
 use crate::clock::unix_ms;
-use crate::commands::backup_thread::{BackupThread, in_thread, note_backup};
+use crate::commands::backup_thread::{BackupThread, end_long_logs, in_thread, note_backup};
 use crate::commands::{Answered, Refused, cluster_backup, view, word};
 use crate::config::BackupSchedule;
 use crate::cores::gather::{STOPPING, each_core, on_core};
@@ -173,6 +173,7 @@ async fn back_up_if_due(core: &CoreRc, schedule: BackupSchedule) -> Result<Durat
 /// Makes a backup of this node. One by `schedule` removes the oldest of its kind, and has no history: it would hold
 /// that space for much longer than the node does.
 async fn make_backup(core: &CoreRc, name: String, schedule: Option<BackupSchedule>) -> Result<BackupSummary, String> {
+    end_long_logs(core).await;
     let thread = BackupThread::start(core, name, unix_ms(), schedule.is_none())?;
     let cuts = if thread.is_ready().await { cut_all(core).await } else { None };
     let made = thread.finish(core, cuts).await?;

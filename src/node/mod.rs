@@ -9,6 +9,7 @@ pub(crate) mod launch;
 mod old_keys;
 pub(crate) mod platform;
 mod probes;
+pub(crate) mod stand_in;
 pub(crate) mod stored;
 mod system;
 #[cfg(test)]

@@ -9,19 +9,22 @@
 //!                       /history/   links to the history, if it was asked for
 //! ```
 //!
-//! Nothing is read or copied, whatever the size of the data. A log goes on growing after the moment of the backup, so
-//! the list says how much of it counts. A node does not start in a backup; `restore.rs` makes a directory of it.
+//! Only the files that still grow are copied (`fixed.rs`), whatever the size of the data. A log may have bytes from
+//! after the moment of the backup, so the list says how much of it counts. A node does not start in a backup;
+//! `restore.rs` makes a directory of it.
 //!
 //! Not here: the moment, which all cores must agree on.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use super::checksum::{read_checked, read_shards_file, write_checked};
 use super::format::FormatFeature;
 use super::names::{FileKind, Name, Newest, is_data_name};
+use super::space::free_bytes;
 use super::{
     DataDirectory, DiskError, FUNCTIONS_FILE, FileRole, SHARDS_FILE, USERS_FILE, files_in, make_directory, number_in,
     replace_file, write_whole,
@@ -36,6 +39,8 @@ const FOLDER: &str = "backups";
 pub(super) const FORMATS: [u64; 2] = [1, 2];
 /// Longest name.
 const MAX_NAME: usize = 100;
+/// A copy must leave so much free, so that the node goes on taking writes.
+const LEFT_FREE: u64 = 512 << 20;
 
 /// Where the log of a core was at the moment of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,6 +191,7 @@ impl DataDirectory {
         let newest = Newest::new(&names);
         let mut list = format!("made = {made}\n");
         let mut summary = BackupSummary { path: to.to_owned(), files: 0, bytes: 0, made };
+        let mut ended = Vec::new();
         for name in names.iter().filter(|name| !newest.is_obsolete(name)) {
             let cut = cuts.iter().find(|cut| (cut.name.start, cut.name.first) == (name.start, name.first));
             if name.kind == FileKind::Log && cut.is_some_and(|cut| cut.name.number < name.number) {
@@ -193,7 +199,11 @@ impl DataDirectory {
                 continue;
             }
             let (from, link) = (self.path(name), to.join(name.to_string()));
-            fs::hard_link(&from, &link).map_err(DiskError::io("linking", &from))?;
+            match cut.filter(|_| name.kind == FileKind::Log) {
+                Some(cut) if cut.name == *name => copy_start(&from, &link, Some(cut.length)),
+                cut => fs::hard_link(&from, &link).map(|()| ended.extend(cut.map(|_| name))),
+            }
+            .map_err(DiskError::io("linking", &from))?;
             let file = File::open(&link).map_err(DiskError::io("opening", &link))?;
             file.sync_all().map_err(DiskError::io("syncing", &link))?;
             let length = match cut.filter(|cut| cut.name == *name) {
@@ -203,10 +213,12 @@ impl DataDirectory {
             list += &format!("{name} {length}\n");
             (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + length);
         }
+        ended.into_iter().try_for_each(|name| self.close_ended(name))?;
         let mut has_newest = BTreeSet::new();
         for name in self.cold.needed().into_iter().rev() {
             let (from, link) = (self.dir.join(name.to_string()), to.join(name.to_string()));
-            match fs::hard_link(&from, &link) {
+            let is_newest = !has_newest.contains(&(name.first, name.end));
+            match if is_newest { copy_start(&from, &link, None) } else { fs::hard_link(&from, &link) } {
                 // Nothing referred to it any more.
                 Err(error) if error.kind() == ErrorKind::NotFound && !self.cold.needed().contains(&name) => continue,
                 linked => linked.map_err(DiskError::io("linking", &from))?,
@@ -234,6 +246,23 @@ impl DataDirectory {
         // Without its list the folder is no backup.
         write_checked(&to.join(LIST), &format!("format = {format}\n{list}"))?;
         Ok(summary)
+    }
+}
+
+/// Gives a backup the first bytes of a file that may grow. On a disk without room for them it gets a link.
+fn copy_start(from: &Path, to: &Path, length: Option<u64>) -> io::Result<()> {
+    let source = File::open(from)?;
+    let about = source.metadata()?;
+    let length = length.unwrap_or(about.len());
+    // The node's own files must not fall behind the links that follow this one.
+    source.sync_all()?;
+    if free_bytes(from) < length.saturating_add(LEFT_FREE) {
+        return fs::hard_link(from, to);
+    }
+    let mut copy = File::options().write(true).create_new(true).mode(about.mode()).open(to)?;
+    match io::copy(&mut source.take(length), &mut copy)? == length {
+        true => Ok(()),
+        false => Err(ErrorKind::UnexpectedEof.into()),
     }
 }
 

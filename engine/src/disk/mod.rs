@@ -44,6 +44,7 @@ mod device;
 mod direct;
 mod durable;
 mod entries;
+mod fixed;
 mod format;
 mod history;
 mod joint;
@@ -86,6 +87,8 @@ pub use self::durable::{FileRole, create_file, make_directory, replace_file, syn
 pub use self::entries::read_entries;
 #[doc(hidden)]
 pub use self::entries::{read_shards, require_whole};
+#[doc(hidden)]
+pub use self::fixed::NextLog;
 #[doc(hidden)]
 pub use self::joint::{JointChange, JointCut};
 pub use self::log::{Log, LogStats};

@@ -63,6 +63,15 @@ impl StoredNode {
         Ok(StoredNode { place: Arc::new(reopen(dir)?), ends: None, _links: None })
     }
 
+    /// Those of a backup, with what its logs have behind its moment.
+    ///
+    /// # Errors
+    /// [`DiskError`]: a file is missing or damaged.
+    pub fn with_tails(backup: &Path) -> Result<StoredNode, DiskError> {
+        let ends = contents(backup)?.1.into_keys().map(|name| (name, u64::MAX)).collect();
+        Ok(StoredNode { ends: Some(ends), ..StoredNode::open(backup)? })
+    }
+
     /// Those of a backup and of its history whose snapshots are older than a moment. It makes the directory `links`.
     ///
     /// # Errors
@@ -116,6 +125,19 @@ impl StoredNode {
             Ok(())
         })
         .map(drop)
+    }
+
+    /// A store with each change that `is_wanted` wants of its shard, after `notes` has seen all notes before it.
+    ///
+    /// # Errors
+    /// [`DiskError`]: a file is damaged.
+    pub fn read_by_notes(
+        &self,
+        mut notes: impl FnMut(ShardNote<'_>) -> Result<(), &'static str>,
+        is_wanted: impl Fn(u16) -> bool,
+    ) -> Result<Store, DiskError> {
+        let hooks = ReadingHooks { ends: self.ends.as_deref(), notes: &mut notes, turns: &|_| {} };
+        read_wanted(&self.place, hooks, is_wanted)
     }
 
     /// A store with the shards that have a last turn. Its other shards mean nothing. A shard ends sooner, in front of

@@ -153,10 +153,10 @@ pub(super) fn replay_with(
     mut look: impl FnMut(&ChangeSource<'_>, JournalChange<'_>) -> Result<(), DiskError>,
 ) -> Result<Hlc, DiskError> {
     let (names, path) = (place.names()?, place.dir.join(backup::LIST));
-    // The last logs of a backup have grown since.
+    // The last logs of a backup may have later changes.
     let list = backup::list_in(&place.dir)?;
-    let mut ends = listed_files(&path, &list)?;
-    ends.extend(hooks.ends.into_iter().flatten().map(|(name, end)| (name.as_str(), *end)));
+    let mut ends = Vec::from_iter(hooks.ends.into_iter().flatten().map(|(name, end)| (name.as_str(), *end)));
+    ends.extend(listed_files(&path, &list)?);
     let chains = if ends.is_empty() { place.unclosed_chains()? } else { Vec::new() };
     let cuts: Vec<_> = place.joint_cuts(&chains)?.iter().map(|(name, end)| (name.to_string(), *end)).collect();
     ends.extend(cuts.iter().map(|(name, end)| (name.as_str(), *end)));
