@@ -40,6 +40,8 @@ mod arena;
 pub mod backend;
 #[doc(hidden)]
 pub mod buffer;
+#[doc(hidden)]
+pub mod capture;
 pub mod changes;
 #[doc(hidden)]
 pub mod coding;

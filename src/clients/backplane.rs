@@ -512,6 +512,8 @@ impl Dispatch for CoreBackplane<'_> {
                 .then(|| self.state.messages.begin_work(self.conn.to_bits()))
                 .flatten(),
             scans_cluster,
+            sync_wish: client.sync_wish,
+            reply_place: Some((self.conn, slot)),
             user: user.clone(),
             writes: Some(self.writes().clone()),
         };

@@ -31,7 +31,7 @@ use gridkv_net::request::packed::{fields, joined};
 use gridkv_net::request::{KeyPlacement, RequestSource, Requester, SessionUser};
 use gridkv_net::resp::Protocol;
 use gridkv_net::ring::{ConnId, Encryption, LocalSocket};
-use gridkv_net::session::ScriptTry;
+use gridkv_net::session::{ScriptTry, SyncWish};
 use gridkv_net::trust::TlsKeys;
 
 use crate::cluster::ClusterPart;
@@ -122,6 +122,9 @@ pub(crate) struct Caller {
     pub(crate) tracking: Option<TrackedWork>,
     /// Whether it has sent `SCANCLUSTER`.
     pub(crate) scans_cluster: bool,
+    pub(crate) sync_wish: SyncWish,
+    /// Its connection, and the slot of the reply there; `None` if it has no connection.
+    pub(crate) reply_place: Option<(ConnId, u32)>,
     /// `None` for the embedding application, which may do everything.
     pub(crate) user: Option<Arc<SessionUser>>,
     /// The writes of its connection; `None` if it has no connection, so that any write of the node may be its own.
@@ -141,6 +144,8 @@ impl Caller {
             is_at_sentinel: false,
             tracking: None,
             scans_cluster: false,
+            sync_wish: SyncWish::default(),
+            reply_place: None,
             user: None,
             writes: None,
         }

@@ -189,6 +189,7 @@ pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &Healt
     }
     status["users"] = orders::status(core).await;
     lag::add_to_status(core, view, &mut status).await;
+    super::tool_reports::add_to_status(core, &mut status).await;
     let full = view::full_members(core).await;
     status["to_do"] = with_full_members(status["to_do"].as_str(), view, &full).into();
     add_own_steps(core, view, &mut status);

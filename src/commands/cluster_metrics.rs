@@ -44,6 +44,7 @@ pub(crate) async fn render(core: &CoreRc, node: &NodeMetrics) -> String {
     );
     process_metrics::write(&mut page, node.uptime).await;
     saving::write_metrics(core, &mut page).await;
+    super::tool_reports::write_metrics(core, &mut page).await;
     if core.cluster_part.borrow().is_some() {
         let (cores, logs): (Vec<_>, Vec<_>) = each_core(core, numbers).await.into_iter().flatten().unzip();
         let seen = |core: &CoreRc| Some((super::view::seen(core)?, core.control.borrow().as_ref()?.gossiped()?));

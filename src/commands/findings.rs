@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use super::inquiries::{Inquiry, with_control};
-use super::{blocked, catalog, clients, messages, scripts};
+use super::{blocked, catalog, clients, messages, scripts, tool_reports};
 use crate::cluster::inquiry_calls::{InquiryCall, OpenInquiry};
 use crate::cores::{CoreRc, spawn_counted};
 
@@ -42,6 +42,7 @@ async fn finding(core: &CoreRc, about: Inquiry) -> Value {
         Inquiry::Ready => json!(core.topology.lifecycle.is_ready()),
         Inquiry::Candidacy(order) => json!(super::inquiries::candidacy(core, order)),
         Inquiry::Unblock { client, is_error } => json!(blocked::unblock_here(core, client, is_error).await),
+        Inquiry::ToolReports(reports) => json!(tool_reports::take(core, reports).await),
         Inquiry::OpenRedirect(client) => json!(messages::open_redirect_here(core, client).await),
     }
 }

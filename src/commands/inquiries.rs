@@ -26,6 +26,7 @@ use crate::cluster::inquiry_calls::InquiryCall;
 use crate::cores::gather::on_core;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::executor;
+use crate::metrics::tools::ToolReports;
 
 /// The longest wait for a member that runs.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
@@ -77,6 +78,8 @@ pub(super) enum Inquiry {
     },
     /// To give a client the invalidations of others.
     OpenRedirect(u64),
+    /// To take these reports, and for all that it has. A program before cluster version 10 does not answer.
+    ToolReports(ToolReports),
 }
 
 /// What a member says of itself, for the choice of the node that Sentinel clients are sent to.
@@ -262,8 +265,12 @@ mod tests {
         assert_recorded("inquiries-9.txt", &later, |about, to| serde_json::to_writer(to, about).unwrap());
         let told = super::Candidacy { is_ready: true, stands_back: false, port: "10.0.0.1:26379".parse().ok() };
         assert_recorded("findings-9.txt", &[told], |found, to| serde_json::to_writer(to, found).unwrap());
+        let exports = [("a:1".into(), (4, Some(5))), ("b:1".into(), (6, None))].into();
+        let latest = [ToolReports(super::ToolReports { backup_made: 1, backup_limit: (2, 3), exports })];
+        assert_recorded("inquiries-10.txt", &latest, |about, to| serde_json::to_writer(to, about).unwrap());
         assert_each_variant!(
-            inquiries.iter().chain(&later),
+            inquiries.iter().chain(&later).chain(&latest),
+            ToolReports(_),
             Candidacy(_),
             Unblock { .. },
             OpenRedirect(_),

@@ -44,6 +44,8 @@
 //! | `cluster` | `CLUSTER`, for clients of Redis Cluster |
 //! | `admin` | `CLUSTER GRIDKV`: commands for the operator of a cluster |
 //! | `saving`, `cluster_backup`, `backup_part`, `backup_thread` | snapshots; backups of a node, and of a cluster |
+//! | `dumps` | `SYNC` and `DUMPALL`: all keys as of one moment |
+//! | `tool_reports` | `TOOLREPORT`: the age of the last backup and the lag of exports, in the status and the metrics |
 //! | `network` | round trips, critical zones and too few shards, in the status and the metrics |
 //! | `lag` | how far replicas are behind, in the status and the metrics |
 //! | `switch` | `CLUSTER GRIDKV REPLICATION`: the switch to the replicated log |
@@ -71,6 +73,7 @@ pub(crate) mod coordinated;
 mod cost;
 pub(crate) mod databases;
 pub(crate) mod debug;
+mod dumps;
 pub(crate) mod emptying;
 pub(crate) mod findings;
 mod following;
@@ -100,6 +103,7 @@ pub(crate) mod shutdown;
 pub(crate) mod slow;
 mod switch;
 mod together;
+mod tool_reports;
 mod transports;
 mod troubles;
 pub(crate) mod view;
@@ -111,7 +115,7 @@ use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{CommandId, Spec};
+use gridkv_engine::command::{CommandId, Property, Spec};
 use gridkv_engine::reply::Reply;
 use gridkv_net::request::CallEnd;
 use gridkv_net::resp::Writer;
@@ -173,10 +177,15 @@ pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, ar
         }
     }
     // As in Redis, the time for which a client has chosen to wait does not count.
-    let took = if spec.categories.contains("blocking") { Duration::ZERO } else { began.elapsed() };
+    let took = if is_paced_by_client(spec) { Duration::ZERO } else { began.elapsed() };
     let (shown, took) = (|| shown(spec, &args), Some(took.into()));
     core.state.borrow_mut().accounts().account(caller.sender(), spec, &shown, took, CallEnd::of_reply(&out));
     out
+}
+
+/// Whether its client decides how long a command takes.
+fn is_paced_by_client(spec: &Spec) -> bool {
+    spec.categories.contains("blocking") || spec.has(Property::STREAMED)
 }
 
 /// The words of a command in the slow log: not the packed commands of an `EXEC`.
@@ -203,6 +212,9 @@ fn after_panic(core: &CoreRc) -> Vec<u8> {
 async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&[u8]], out: &mut Vec<u8>) -> Answered {
     if spec.name == "debug" {
         return debug::debug(core, caller, args, out).await;
+    }
+    if spec.has(Property::STREAMED) {
+        return dumps::answer(core, caller, spec, args, out).await;
     }
     let out = &mut Writer::new(caller.protocol, out);
     match spec.name {
@@ -250,6 +262,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "changes" => changes::command::answer(core, caller, spec, args, out).await,
         "save" => saving::save(core, out).await,
         "lastsave" => saving::last(core, out).await,
+        "toolreport" => tool_reports::answer(core, args, out).await,
         "replicaof" | "slaveof" => replication::follow(core, caller, args, out).await,
         "role" => replication::role(core, caller, out).await,
         "time" => {

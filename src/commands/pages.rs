@@ -26,7 +26,7 @@ pub(crate) fn answer(core: &CoreRc, question: Question) {
                 if !reply.starts_with(b"-") {
                     super::new_rules::await_earlier_requests(&own, spec).await;
                 }
-                if spec.categories.contains("blocking") {
+                if commands::is_paced_by_client(spec) {
                     own.connections.borrow_mut().iter_mut().for_each(|connections| connections.end_wait(conn));
                 }
                 reply

@@ -18,12 +18,14 @@
 //! | `leased` | how read-only scripts and their like borrow the keys of those copies, under leases |
 //! | `spanning` | that of both, over several cores or shards; changes of the layout of keys |
 //! | `detour` | how a plain request follows a key that has moved |
+//! | `captures` | in which order the keys of one moment are read from all shards |
 //! | `walks` | how a walk over all shards misses no key that moves |
 //!
 //! Not here: running the steps ([`crate::data::atomic`]), and the commands about the node that work defers or asks
 //! (`commands/coordinated.rs`).
 
 mod alone;
+mod captures;
 mod copies;
 mod detour;
 mod leased;
@@ -37,6 +39,7 @@ use std::time::Duration;
 
 use gridkv_engine::together::layout::LAYOUT_SHARD;
 
+pub(crate) use captures::CaptureReader;
 pub(crate) use detour::Detour;
 pub(crate) use round::{RoundResults, WorkRound, failed};
 pub(crate) use spanning::{finish_overdue, first_round, flush, flush_cores, layout};

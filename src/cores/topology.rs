@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use arc_swap::ArcSwap;
 use gridkv_engine::hash::Keyspace;
 use gridkv_net::request::KeyPlacement;
 use gridkv_net::sequence::SequenceBell;
@@ -22,6 +23,7 @@ use crate::data::lifecycle::Lifecycle;
 use crate::data::read_cache::ReadCache;
 use crate::executor;
 use crate::messages::post::PostOffice;
+use crate::metrics::tools::ToolReports;
 
 /// With as many answers, they fill half of the queue of control messages for a link.
 const INQUIRIES: usize = 16;
@@ -65,6 +67,20 @@ pub(crate) struct Topology {
     pub(crate) web: Box<WebShared>,
     pub(crate) post_office: Arc<PostOffice>,
     pub(crate) busy: Arc<BusyBoard>,
+    pub(crate) tool_reports: ToolReportBoard,
+}
+
+/// The reports of tools that a node has.
+pub(crate) struct ToolReportBoard {
+    pub(crate) known: ArcSwap<ToolReports>,
+    /// Whether they have what the disk has, and what other members had when this node came.
+    pub(crate) has_read_file: AtomicBool,
+    pub(crate) has_asked_others: AtomicBool,
+    /// Whether a task waits to exchange them with other members.
+    pub(crate) is_exchange_due: AtomicBool,
+    /// Let one such task run at a time, and one that reads or writes their file.
+    pub(crate) exchanges: TaskPermits,
+    pub(crate) file: TaskPermits,
 }
 
 impl Topology {
@@ -97,6 +113,14 @@ impl Topology {
             has_samples: AtomicBool::new(false),
             scripts: Arc::default(),
             read_cache: None,
+            tool_reports: ToolReportBoard {
+                known: ArcSwap::default(),
+                has_read_file: AtomicBool::new(false),
+                has_asked_others: AtomicBool::new(false),
+                is_exchange_due: AtomicBool::new(false),
+                exchanges: TaskPermits::new(1),
+                file: TaskPermits::new(1),
+            },
         }
     }
 

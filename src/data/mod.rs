@@ -4,6 +4,7 @@ pub(crate) mod atomic;
 pub(crate) mod blocked;
 pub(crate) mod buffers;
 pub(crate) mod calls;
+pub(crate) mod capture;
 pub(crate) mod choice;
 pub(crate) mod cold;
 pub(crate) mod copies;

@@ -15,6 +15,7 @@
 //!                                 publishing         u64 origin, number │ field: hashes of keys │ a share, or nothing
 //!                                 lend small         as lend
 //!                                 distant            see `atomic/distant.rs`
+//!                                 capture            see `capture.rs`
 //! ```
 //!
 //! Whatever is read may come from another node. Not here: running them (`cluster/requests/spanning.rs`), and which of
@@ -29,6 +30,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_net::resp::Protocol;
 
+use super::capture::CaptureStep;
 use crate::messages::CoreMessages;
 
 /// The first byte of each in the log, beside those of `cluster/requests/encoding.rs`.
@@ -83,6 +85,8 @@ pub(crate) enum ShareRequest<'a> {
     BeginFlush(Database),
     /// From version 10 on. The reply is the number of keys that a flush has yet to delete, or empty without a mark.
     FlushRest,
+    /// From version 10 on. It must run at the primary.
+    Capture(CaptureStep),
 }
 
 /// A check that also finds what could go wrong after the commit, and tells the shard's time.
@@ -196,6 +200,10 @@ impl<'a> ShareRequest<'a> {
             ShareRequest::Distant(steps) => ([14, 0, 0], steps),
             ShareRequest::BeginFlush(database) => ([15, number(Some(database)), 0], &[]),
             ShareRequest::FlushRest => ([16, 0, 0], &[]),
+            ShareRequest::Capture(step) => {
+                let [first, second] = step.write(&mut middle);
+                ([17, first, second], &[])
+            }
         };
         [&[SHARE_FORM][..], &head, &middle, rest].concat()
     }
@@ -245,6 +253,7 @@ impl<'a> ShareRequest<'a> {
             14 => ShareRequest::Distant(rest),
             15 => ShareRequest::BeginFlush(Database::new(first.into())?),
             16 => ShareRequest::FlushRest,
+            17 => ShareRequest::Capture(CaptureStep::read([first, second], rest)?),
             _ => return None,
         })
     }
@@ -328,7 +337,7 @@ pub(crate) const READ_TOO_LARGE: u8 = 2;
 #[cfg(test)]
 mod tests {
     use gridkv_engine::hash::Keyspace;
-    use gridkv_engine::store::{GroupSize, LentEntry};
+    use gridkv_engine::store::{CaptureQuestion, GroupSize, LentEntry};
 
     use super::*;
     use crate::data::atomic::lending::{KeyListing, KeysOnLoan, ListingExtent};
@@ -375,8 +384,13 @@ mod tests {
         let of_flushes = [BeginFlush(third), FlushRest];
         assert_recorded("flushes-10.txt", &of_flushes, |request, to| to.extend(request.to_bytes()));
         of_flushes.iter().for_each(|it| assert_eq!(ShareRequest::read(&it.to_bytes()[1..]), Some(*it)));
+        let question = CaptureQuestion { id: 1, holder: 2, number: 3, walks: false, is_exact: true };
+        let of_captures = [CaptureStep::Begin(1), CaptureStep::Read(question), CaptureStep::End(1)].map(Capture);
+        assert_recorded("captures-10.txt", &of_captures, |request, to| to.extend(request.to_bytes()));
+        of_captures.iter().for_each(|it| assert_eq!(ShareRequest::read(&it.to_bytes()[1..]), Some(*it)));
         assert_each_variant!(
-            requests.into_iter().chain(later).chain(of_flushes),
+            requests.into_iter().chain(later).chain(of_flushes).chain(of_captures),
+            Capture(_),
             Check { .. },
             Commands { .. },
             Collect { .. },

@@ -27,6 +27,7 @@ mod report;
 pub(crate) mod seldom;
 pub(crate) mod slowlog;
 pub(crate) mod timeline;
+pub(crate) mod tools;
 
 use std::fmt::{Display, Write};
 use std::time::{Duration, Instant};

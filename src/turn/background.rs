@@ -82,6 +82,7 @@ impl BackgroundWork {
         core.state.borrow_mut().attend_guard();
         core.count_cached_reads();
         feed::tidy(&mut core.state.borrow_mut(), core.topology.clock.now_ms());
+        core.state.borrow_mut().store.attend_captures(core.topology.clock.now_ms());
         core.state.borrow_mut().store.count_views();
         report_refused(core, &mut self.refused);
         lag::report_faults(core, &mut self.faults);

@@ -38,8 +38,8 @@ pub(super) static ABSENT: &[Absence] = &[
         "migrate",
     ] },
     Absence { why: "`gridkv-node admin hotkeys` and CLUSTER GRIDKV HOTKEYS list the hot keys", names: &["hotkeys"] },
-    Absence { why: "nodes replicate by themselves when started with a seed; `gridkv-node export` writes an RDB file", names: &[
-        "failover", "psync", "replconf", "sync",
+    Absence { why: "nodes replicate by themselves when started with a seed; `gridkv-node export --follow` keeps a Redis up to date", names: &[
+        "failover", "psync",
     ] },
     Absence { why: "the cluster places its shards by itself; see `gridkv-node admin`", names: &[
         "cluster|addslots", "cluster|addslotsrange", "cluster|bumpepoch", "cluster|count-failure-reports", "cluster|delslots",

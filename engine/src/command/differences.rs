@@ -66,6 +66,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("dumppart restorepart", "Only in GridKV. [`export` and `import`](MOVING.md) move values of any size with them."),
     ("delprefix", "Only in GridKV. `DELPREFIX prefix` deletes all keys of the database with that prefix, in the whole cluster, and returns their number. The prefix is no pattern, and must not be empty. [Not atomic](CONSISTENCY.md#scans)."),
     ("applyedits", "Only in GridKV. The library writes the [change feed](FEED.md) to a mirror with it."),
+    ("sync replconf", "Only for [`redis-cli --rdb`](BACKUPS.md#an-rdb-file-with-redis-cli): no changes follow the file, and a server that wants to be a replica is refused."),
+    ("dumpall toolreport", "Only in GridKV. [`gridkv-node backup`](BACKUPS.md) reads all keys with the first. With the second, it and `export --follow` report to [monitoring](MONITORING.md)."),
     ("changes", "Only in GridKV. Reads the [change feed](FEED.md)."),
     ("cluster", "Needs a peer port (the default) or `--core-ports`. Every node serves every key: no `MOVED` or `ASK`. All nodes are listed as masters, and `LINKS` is empty. `GRIDKV` carries the [admin commands](CONFIGURATION.md); its `BACKUP` and `HOTKEYS` work on every node."),
     ("acl", "See [USERS](USERS.md)."),

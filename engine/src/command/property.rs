@@ -87,6 +87,8 @@ properties! {
     COMPARES "compares"
     /// Without options it does the same whatever the values of its keys are, and leaves none of them half replaced.
     BARE "bare"
+    /// Its reply leaves in parts while it runs, as fast as its client reads. That time is no latency.
+    STREAMED "streamed"
     /// Its work follows from a payload among its arguments.
     PAYLOAD "payload"
     /// The argument behind its key is a time to live, or 0.

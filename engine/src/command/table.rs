@@ -341,6 +341,12 @@ const ROWS: &[Spec] = &commands! {
     394 "commandlog|len" 3 "admin loading stale" (0 0 0) "" [">all_nodes <agg_sum varies"] Node, None; "server" "8.1.0" "O(1)" "How many entries a log has."
     395 "commandlog|reset" 3 "admin loading stale" (0 0 0) "" [">all_nodes <all_succeeded"] {"audited"} Node, None; "server" "8.1.0" "O(N) with N entries" "Empties a log."
     396 "commandlog|help" 2 "loading stale" (0 0 0) "" {"stateless"} Session, None; "server" "8.1.0" "O(1)" "Prints this help."
+
+    // Backups.
+    397 "replconf" -1 "admin noscript loading stale allow_busy" (0 0 0) "" Session, None; "server" "3.0.0" "O(1)" "Says what the next SYNC is to send."
+    398 "sync" 1 "admin noscript no_async_loading no_multi" (0 0 0) "" {"audited streamed"} Node, None; "server" "1.0.0" "O(N) with N keys" "Sends all keys as of one moment as an RDB file, for redis-cli --rdb."
+    399 "dumpall" 1 "admin noscript no_multi" (0 0 0) "" {"audited streamed"} Node, None; "server" "7.2.0" "O(N) with N keys" "Sends all keys as of one moment, with users and settings, for gridkv-node backup."
+    400 "toolreport" 4 "admin noscript loading stale no_multi" (0 0 0) "" Node, None; "server" "7.2.0" "O(N) with N nodes" "Tells all nodes of a finished backup or of the lag of an export, for monitoring."
 };
 
 #[cfg(test)]

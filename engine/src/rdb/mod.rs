@@ -19,6 +19,7 @@ mod input;
 mod packed;
 mod parts;
 mod payload;
+mod record;
 mod skip;
 mod stream;
 mod value;
@@ -38,6 +39,9 @@ pub(crate) use parts::{DumpedPart, longest_in};
 pub use parts::{WholeValue, join_parts};
 pub use payload::{DumpPayload, dump_libraries};
 pub(crate) use payload::{dump_collection, dump_string, dump_string_in_slices};
+#[doc(hidden)]
+pub use record::KeyRecords;
+pub(crate) use record::LongRecord;
 pub use write::{RdbDialect, RdbWriter};
 
 /// The type code of strings, in files and in the payload of `RESTORE`.

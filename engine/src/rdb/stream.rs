@@ -17,12 +17,11 @@ use std::ops::Range;
 
 use super::packed::{BackLength, ListpackDraft, PackedForm, PackedItems};
 use super::value::CollectionDecoder;
-use super::write::RdbOutput;
+use super::write::{OutputPace, RdbOutput};
 use super::{RdbError, skip};
 use crate::stream::{
     BLOCK_ENTRIES, ConsumerGroup, EntryId, PendingEntry, StreamConsumer, StreamHeader, StreamView, append,
 };
-use crate::work::WorkMeter;
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
@@ -173,7 +172,7 @@ impl RdbOutput {
         stream: StreamView<'_>,
         has_active_times: bool,
         form: BackLength,
-        meter: &mut WorkMeter,
+        pace: &mut impl OutputPace,
     ) -> bool {
         let (mut blocks, mut bytes) = (Vec::<Range<usize>>::new(), 0);
         for (rank, entry) in stream.entries().zip(stream.0.range(stream.entries())) {
@@ -185,14 +184,14 @@ impl RdbOutput {
                 }
             }
             bytes += entry.value.len();
-            meter.tick().await;
+            pace.step(&mut self.0).await;
         }
         self.length(blocks.len() as u64);
         let mut is_disputed = false;
         for block in blocks {
             is_disputed |= self.block(stream, block.clone(), form);
             for _ in block {
-                meter.tick().await;
+                pace.step(&mut self.0).await;
             }
         }
         let counters = stream.counters();
@@ -205,7 +204,7 @@ impl RdbOutput {
             self.string(name);
             self.id(group.last);
             self.length(group.entries_read.unwrap_or(u64::MAX));
-            self.pending(stream, group, None, meter).await;
+            self.pending(stream, group, None, pace).await;
             self.length(group.consumers(stream).len() as u64);
             for element in stream.0.range(group.consumers(stream)) {
                 let (name, consumer) = StreamConsumer::of(element);
@@ -214,7 +213,7 @@ impl RdbOutput {
                 if has_active_times {
                     self.word(consumer.active_at.unwrap_or(u64::MAX));
                 }
-                self.pending(stream, group, Some(consumer.number), meter).await;
+                self.pending(stream, group, Some(consumer.number), pace).await;
             }
         }
         is_disputed
@@ -250,7 +249,7 @@ impl RdbOutput {
         stream: StreamView<'_>,
         group: ConsumerGroup,
         consumer: Option<u64>,
-        meter: &mut WorkMeter,
+        pace: &mut impl OutputPace,
     ) {
         let ranks = group.pending_in(stream, consumer, EntryId::ALL);
         self.length(ranks.len() as u64);
@@ -261,8 +260,8 @@ impl RdbOutput {
                 self.word(entry.delivered_at);
                 self.length(entry.deliveries);
             }
-            meter.tick().await;
+            pace.step(&mut self.0).await;
         }
-        meter.tick().await;
+        pace.step(&mut self.0).await;
     }
 }

@@ -28,7 +28,7 @@ pub enum RdbDialect {
 }
 
 impl RdbDialect {
-    fn back_length(self) -> BackLength {
+    pub(super) fn back_length(self) -> BackLength {
         match self {
             RdbDialect::Redis70 | RdbDialect::Redis74 | RdbDialect::Valkey90 => BackLength::Padded,
             RdbDialect::Redis88 | RdbDialect::Valkey9 => BackLength::Shortest,
@@ -50,6 +50,19 @@ impl RdbDialect {
 
 /// The latest deadline of a field that Redis loads.
 const LATEST_IN_REDIS: Millis = (1 << 46) - 1;
+
+/// Decides where the writing of a collection pauses.
+pub(super) trait OutputPace {
+    /// Is called after each element. It may take the bytes that are written so far.
+    fn step(&mut self, written: &mut Vec<u8>) -> impl Future<Output = ()> + use<Self>;
+}
+
+impl OutputPace for WorkMeter {
+    #[inline]
+    fn step(&mut self, _: &mut Vec<u8>) -> impl Future<Output = ()> + use<> {
+        self.tick()
+    }
+}
 
 /// The bytes of the parts that `input.rs` draws.
 #[derive(Debug)]
@@ -74,6 +87,16 @@ impl RdbOutput {
         self.0.extend(number.to_le_bytes());
     }
 
+    /// Writes what stands before a value: its expiry unless that is 0, its type and its key.
+    pub(super) fn key(&mut self, key: &[u8], code: u8, expires_at: Millis) {
+        if expires_at != 0 {
+            self.0.push(252);
+            self.word(expires_at.min(i64::MAX as u64));
+        }
+        self.0.push(code);
+        self.string(key);
+    }
+
     /// Writes a collection in the encoding that [`RdbDialect::code_of`] has chosen. Returns whether the other form
     /// would give other bytes.
     pub(super) async fn collection(
@@ -81,11 +104,11 @@ impl RdbOutput {
         view: CollectionView<'_>,
         code: u8,
         form: BackLength,
-        meter: &mut WorkMeter,
+        pace: &mut impl OutputPace,
     ) -> bool {
         let earliest = view.earliest_deadline().min(LATEST_IN_REDIS);
         match code {
-            19 | 21 => return self.stream(StreamView(view), code == 21, form, meter).await,
+            19 | 21 => return self.stream(StreamView(view), code == 21, form, pace).await,
             24 => self.word(earliest),
             _ => {}
         }
@@ -104,7 +127,7 @@ impl RdbOutput {
             if code == 22 {
                 self.word(deadline.unwrap_or(u64::MAX));
             }
-            meter.tick().await;
+            pace.step(&mut self.0).await;
         }
         false
     }
@@ -151,17 +174,10 @@ impl<W: Write> RdbWriter<W> {
     /// # Errors
     /// Those of the writer.
     pub fn write(&mut self, database: Database, key: &[u8], value: &WholeValue, expires_at: Millis) -> io::Result<()> {
+        self.select(database);
         let out = &mut self.unwritten;
-        if self.database.replace(database) != Some(database) {
-            out.0.extend([254, database.index() as u8]);
-        }
-        if expires_at != 0 {
-            out.0.push(252);
-            out.word(expires_at.min(i64::MAX as u64));
-        }
         let code = value.collection().map_or(STRING, |view| self.dialect.code_of(view));
-        out.0.push(code);
-        out.string(key);
+        out.key(key, code, expires_at);
         self.wrote_disputed_length = match value {
             WholeValue::String(string) => {
                 out.string(string);
@@ -171,8 +187,40 @@ impl<W: Write> RdbWriter<W> {
                 without_pause(out.collection(it.view(), code, self.dialect.back_length(), &mut WorkMeter::default()))
             }
         };
-        self.sum = crc64(self.sum, &out.0);
-        self.to.write_all(&std::mem::take(&mut out.0))
+        self.write_added().map(drop)
+    }
+
+    fn select(&mut self, database: Database) {
+        if self.database.replace(database) != Some(database) {
+            self.unwritten.0.extend([254, database.index() as u8]);
+        }
+    }
+
+    /// Adds a [record](super::KeyRecords) that has this file's dialect, or the first part of one. Returns false, and
+    /// adds nothing, if it names no database.
+    #[doc(hidden)]
+    pub fn add_record(&mut self, record: &[u8]) -> bool {
+        let Some((number, key)) = record.split_first() else { return false };
+        let Some(database) = Database::new((*number).into()) else { return false };
+        self.select(database);
+        self.add_rest(key);
+        true
+    }
+
+    /// Adds a further part of the last record.
+    #[doc(hidden)]
+    pub fn add_rest(&mut self, part: &[u8]) {
+        self.unwritten.0.extend_from_slice(part);
+    }
+
+    /// Writes all that was added, and lends the writer.
+    ///
+    /// # Errors
+    /// Those of the writer.
+    #[doc(hidden)]
+    pub fn write_added(&mut self) -> io::Result<&mut W> {
+        self.sum = crc64(self.sum, &self.unwritten.0);
+        self.to.write_all(&std::mem::take(&mut self.unwritten.0)).map(|()| &mut self.to)
     }
 
     /// Adds a library of functions. A server refuses a file with one that it cannot load.

@@ -40,6 +40,7 @@
 //! | `permits.rs` | whether a value that an application is loading may still be stored |
 //! | `posts.rs` | whether there is room for writes that other threads post |
 //! | `present.rs` | the copies of entries that the change feed gets |
+//! | `captures.rs` | the pages that give all keys as of one moment |
 //! | `stamps.rs`, `uses.rs` | how long a read stays true in a cache, and how reads from there count |
 //! | `counters.rs` | what the statistics show |
 //! | `restore.rs` | how a store is restored from the changes on disk |
@@ -55,6 +56,7 @@ mod arrivals;
 mod backlog;
 mod bring;
 mod budget;
+mod captures;
 mod collections;
 mod counters;
 mod databases;
@@ -117,6 +119,8 @@ pub use backlog::ShardBacklog;
 #[doc(hidden)]
 pub use budget::LiftedLimits;
 pub use budget::MemoryBudget;
+#[doc(hidden)]
+pub use captures::{CaptureQuestion, CaptureStart};
 pub use collections::{
     ChangeRehearsal, CollectionWriter, Growth, KeyLoan, LentEntry, MirroredChange, OpenCollection, PendingCollections,
     PieceOutcome, PiecePlace,

@@ -54,6 +54,7 @@ mod runs;
 mod scripts;
 pub mod sentinel;
 mod stateless;
+mod sync_wish;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -91,6 +92,7 @@ pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
 pub use scripts::{ScriptHome, ScriptTry};
 pub use stateless::{answer_stateless, is_stateless};
+pub use sync_wish::SyncWish;
 
 use claims::{Claims, Touch};
 use held::HeldCommands;
@@ -161,6 +163,8 @@ pub struct Client {
     pub scans_cluster: bool,
     /// CLIENT ORDERED: its own choice instead of [`SessionLimits::are_pipelines_ordered`].
     pub is_ordered: Option<bool>,
+    /// REPLCONF: what it expects of SYNC.
+    pub sync_wish: SyncWish,
 }
 
 type CommandLine<'a> = (&'static Spec, &'a [&'a [u8]]);

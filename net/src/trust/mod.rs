@@ -377,7 +377,7 @@ impl KeyRoot {
     deprecated,
     reason = "the library prefers a provider that is slow to build, for keys safe from quantum computers"
 )]
-pub(crate) fn cryptography() -> CryptoProvider {
+pub fn cryptography() -> CryptoProvider {
     let mut all = provider::default_provider();
     all.cipher_suites.sort_by_key(|suite| *suite != provider::cipher_suite::TLS13_AES_128_GCM_SHA256);
     all.cipher_suites.iter_mut().for_each(|suite| *suite = wear::lasting(*suite));

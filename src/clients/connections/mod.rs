@@ -30,6 +30,7 @@ mod moves;
 mod pushes;
 mod returned;
 mod rights;
+mod streamed;
 mod under_way;
 
 use std::collections::VecDeque;
@@ -84,6 +85,7 @@ use limits::{ClientLimits, buffer_bytes, limits_of, settle};
 pub(crate) use long::UnfinishedReply;
 use moves::{ConnectionMove, SpreadCount};
 pub(crate) use moves::{MovedConnection, MovesPaused};
+pub(crate) use streamed::StreamedPart;
 
 /// Larger send buffers are freed.
 pub(crate) const KEEP_BUFFER: usize = 256 << 10;

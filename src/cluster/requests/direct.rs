@@ -39,7 +39,7 @@ use slab::Slab;
 
 use super::copy_reads::{CopyReads, UnfitReads};
 use super::encoding::{self, LayoutStamp, RequestPrefix};
-use super::ending::{OF_ORDER, OF_OWED, OF_RUN, OF_SHARE, RequestEnding, UNREADABLE, error, error_text};
+use super::ending::{AT_PRIMARY, OF_ORDER, OF_OWED, OF_RUN, OF_SHARE, RequestEnding, UNREADABLE, error, error_text};
 use super::held::{self, HeldRequest, HeldRequests, LineErrand, RequestTicket};
 use super::long_reads::LongReads;
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
@@ -104,6 +104,8 @@ pub(crate) enum ShareKind {
     OwedStep,
     /// A [`crate::data::share::ShareRequest`] that only reads.
     Read,
+    /// The same if only the primary can answer it. Its level must be linearizable.
+    PrimaryRead,
     /// One that writes, like any plain request.
     Write,
     /// One that writes, and may use all shards of its core on the sequencer. Its reply is that of a single piece.
@@ -570,7 +572,11 @@ impl DirectRequests {
             let piece = |out: &mut Vec<u8>| [stamp.bytes(), bytes].iter().for_each(|it| out.extend_from_slice(it));
             return log.begin_with(lent.now, request, |out| push_piece(out, shard, piece));
         }
-        let kind = if kind == ShareKind::Read { RequestKind::Read } else { RequestKind::Conditional };
+        let (token, kind) = match kind {
+            ShareKind::Read => (token, RequestKind::Read),
+            ShareKind::PrimaryRead => (token | AT_PRIMARY, RequestKind::Read),
+            _ => (token, RequestKind::Conditional),
+        };
         log.begin(lent.now, LogRequest { token, hash, kind, level, bytes: &[stamp.bytes(), bytes] });
     }
 
@@ -732,7 +738,10 @@ impl DirectRequests {
 
     #[inline]
     pub(super) fn needs_primary(&self, token: u64) -> bool {
-        token & OF_ORDER == 0 && self.requests.get(token as u32 as usize).is_some_and(|it| it.needs_primary)
+        match token & OF_ORDER {
+            0 => self.requests.get(token as u32 as usize).is_some_and(|it| it.needs_primary),
+            _ => token & (OF_SHARE | AT_PRIMARY) == OF_SHARE | AT_PRIMARY,
+        }
     }
 
     /// The connection of a pending request, if it has one.

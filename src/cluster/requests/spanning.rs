@@ -112,6 +112,7 @@ impl LogRunner<'_> {
                     reply.extend(run.store.count_in(run.shard, Some(database)).to_le_bytes());
                 }
             }
+            ShareRequest::Capture(step) => step.run(run.store, run.shard, run.wall, reply),
             ShareRequest::Publishing { name, hashes, share } if may_write => {
                 note_publisher(self.messages, run.wall, (name, hashes), reply);
                 let share = ShareRequest::read(share).filter(|it| !matches!(it, ShareRequest::Publishing { .. }));

@@ -20,9 +20,10 @@ use crate::cluster::catalog::{CatalogChange, CatalogCopy};
 use crate::commands::inquiries::{on_first_core, with_control};
 use crate::commands::{Answered, function_file};
 use crate::config::Config;
+use crate::config::settings::Parameter;
 use crate::cores::gather::{STOPPING, in_thread};
 use crate::cores::{CoreRc, spawn_counted};
-use crate::users::DEFAULT_USER;
+use crate::users::{DEFAULT_USER, NodeUsers};
 
 const FILE: &str = "catalog";
 /// What an operator writes into that file to give up a catalog that no node has any more.
@@ -60,6 +61,17 @@ pub(in crate::commands) fn copy(core: &CoreRc) -> Option<CatalogCopy> {
     let mut copy = with_control(core, |control| control.catalog.copy.clone()).flatten()?;
     copy.all.functions = vec![function_file::as_text(core.topology.scripts.functions.load().to_bytes())];
     Some(copy)
+}
+
+/// The users of this node, the settings that were set since its start, and its libraries. `generation` is a new number.
+pub(super) fn of_this_node(core: &CoreRc, generation: u64) -> Result<CatalogChange, String> {
+    let state = core.state.borrow();
+    let value = |name: &str| Parameter::find(name.as_bytes()).map(|parameter| parameter.get(&state.settings));
+    Ok(CatalogChange {
+        users: state.users.shared_since(None, &Default::default(), generation)?,
+        settings: state.settings.changed_since_start().map(|name| (name.to_owned(), value(name))).collect(),
+        functions: vec![function_file::as_text(core.topology.scripts.functions.load().to_bytes())],
+    })
 }
 
 /// Returns whether the catalog now lasts as long as this node's vote.
@@ -180,12 +192,27 @@ pub(crate) fn first_log(config: &Config) -> Result<Option<CatalogLog>, DiskError
 /// # Errors
 /// [`DiskError`]: their file is damaged, cannot be read, or is missing from its backup.
 pub fn stored_catalog(dir: &Path) -> Result<Vec<Vec<Vec<u8>>>, DiskError> {
-    let CatalogChange { users, settings, .. } = users_and_settings_in(dir)?.unwrap_or_default();
+    Ok(commands_for(users_and_settings_in(dir)?.unwrap_or_default()))
+}
+
+/// The same for this node, on core 0. Without a catalog these are its users, and the settings that were set since its
+/// start.
+pub(in crate::commands) fn present_commands(core: &CoreRc) -> Result<Vec<Vec<Vec<u8>>>, String> {
+    let shared = with_control(core, |control| control.catalog.copy.clone()).flatten();
+    if let Some(copy) = shared.filter(|_| super::is_shared(core)) {
+        return Ok(commands_for(copy.all));
+    }
+    let mut all = of_this_node(core, 0)?;
+    let untouched = NodeUsers::new(None).shared_since(None, &Default::default(), 0)?;
+    all.users.retain(|name, user| untouched.get(name) != Some(user));
+    Ok(commands_for(all))
+}
+
+fn commands_for(CatalogChange { users, settings, .. }: CatalogChange) -> Vec<Vec<Vec<u8>>> {
     let words = |words: &[&str]| Vec::from_iter(words.iter().map(|word| word.as_bytes().to_vec()));
     let mut users = Vec::from_iter(users.into_iter().filter_map(|(name, user)| Some((name, user?))));
     users.sort_by_key(|(name, _)| name == DEFAULT_USER);
     let settings = settings.iter().filter_map(|(name, value)| Some(words(&["CONFIG", "SET", name, value.as_ref()?])));
-    Ok(settings
-        .chain(users.iter().map(|(name, user)| [words(&["ACL", "SETUSER", name]), user.rules()].concat()))
-        .collect())
+    let users = users.iter().map(|(name, user)| [words(&["ACL", "SETUSER", name]), user.rules()].concat());
+    settings.chain(users).collect()
 }

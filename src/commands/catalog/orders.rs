@@ -20,7 +20,6 @@ use crate::clients::Caller;
 use crate::clock::random_seed;
 use crate::cluster::NodeView;
 use crate::cluster::catalog::CatalogChange;
-use crate::commands::function_file;
 use crate::commands::inquiries::{self, Inquiry, ask_others, on_first_core, silent, with_control};
 use crate::commands::{Answered, Refused};
 use crate::config::settings::{Parameter, SettingShown};
@@ -152,14 +151,7 @@ fn all_of_this_node(core: &CoreRc, all: Option<&CatalogChange>) -> Result<(Catal
     if all.is_some() {
         return Err("ERR another node has just made its users and settings those of the cluster".into());
     }
-    let state = core.state.borrow();
-    let value = |name: &str| Parameter::find(name.as_bytes()).map(|parameter| parameter.get(&state.settings));
-    let whole = CatalogChange {
-        users: state.users.shared_since(None, &BTreeMap::new(), random_seed())?,
-        settings: state.settings.changed_since_start().map(|name| (name.to_owned(), value(name))).collect(),
-        functions: vec![function_file::as_text(core.topology.scripts.functions.load().to_bytes())],
-    };
-    Ok((whole, ()))
+    Ok((super::files::of_this_node(core, random_seed())?, ()))
 }
 
 /// What happens to the users of another node.

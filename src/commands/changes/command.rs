@@ -30,7 +30,6 @@ use crate::data::feed::cursor::ChangeCursor;
 const MOST_BYTES: usize = 16 << 20;
 const USAGE: &str =
     "ERR syntax error: CHANGES cursor [BLOCK milliseconds] [BYTES bytes] [STRINGS PATCHED] [PIECES MARKED]";
-const NOT_ALL_KEYS: &str = "NOPERM CHANGES shows every key of every database: the user needs the rule %R~*";
 
 /// Runs the command; `args` is its whole line.
 pub(crate) async fn answer(
@@ -59,8 +58,13 @@ pub(crate) async fn answer(
     Ok(())
 }
 
-/// Checks the caller's present rights, and logs a refusal.
-fn check_rights(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
+/// Checks that the caller may read all keys at present, and logs a refusal.
+pub(in crate::commands) fn check_rights(
+    core: &CoreRc,
+    caller: &Caller,
+    spec: &Spec,
+    args: &[&[u8]],
+) -> Result<(), String> {
     let Some(known) = caller.user.as_deref() else { return Ok(()) };
     let state = &mut *core.state.borrow_mut();
     let user = state.users.present(Some(known)).ok_or("NOPERM the user was deleted")?;
@@ -68,7 +72,9 @@ fn check_rights(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]]) -> 
         return Ok(());
     }
     let denial = user.denial(caller.database, spec, args);
-    let denial = denial.unwrap_or_else(|| CommandDenial::of_command(spec, NOT_ALL_KEYS.to_owned()));
+    let name = spec.name.to_ascii_uppercase();
+    let not_all = format!("NOPERM {name} shows every key of every database: the user needs the rule %R~*");
+    let denial = denial.unwrap_or_else(|| CommandDenial::of_command(spec, not_all));
     state.deny((&caller.client, caller.database), denial.refusal(&known.name, RefusalContext::Alone));
     Err(denial.text)
 }

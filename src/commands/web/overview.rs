@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::cluster::NodeView;
-use crate::commands::{admin, health, view};
+use crate::commands::{admin, health, tool_reports, view};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 
@@ -50,6 +50,12 @@ pub(super) async fn gather(core: &CoreRc) -> String {
         }
         None => overview["status"] = status_alone(core).await,
     }
+    let mut reported = json!({});
+    tool_reports::add_to_status(core, &mut reported).await;
+    overview["remote_backup"] = reported["remote_backup"].take();
+    // Their targets are not public.
+    let lags = reported["exports"].as_array().into_iter().flatten().filter_map(|export| export["lag_ms"].as_u64());
+    overview["export_lag_ms"] = lags.max().into();
     overview.to_string()
 }
 

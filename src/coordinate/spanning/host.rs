@@ -215,7 +215,7 @@ fn begin(
             replies.push(reply);
         }
         // A commit may count this core's own copy, which its disk must have before anything follows from it.
-        let is_safe = terms.kind == ShareKind::Read || core.logged().await;
+        let is_safe = matches!(terms.kind, ShareKind::Read | ShareKind::PrimaryRead) || core.logged().await;
         if is_safe { replies } else { Vec::new() }
     }
 }

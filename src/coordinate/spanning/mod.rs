@@ -7,6 +7,7 @@
 //! | the same, and all only read | the same, and then a check, without locks | `commands` |
 //! | a script, `RENAME`, `LMOVE`, `…STORE`, `SORT`, `KEYS` | values come here, and changes go back | `values` |
 //! | `FLUSHALL`, `FLUSHDB` | nothing | `flush` |
+//! | the moment of a backup | nothing | `capture` |
 //! | a change of the rules of `together` | the keys that move | `layout` |
 //!
 //! `host` carries steps and reads to the logs of shards, and `cores` to the cores themselves. `lines` lets this core's
@@ -16,6 +17,7 @@
 //!
 //! Not here: the protocol ([`gridkv_cluster::spanning`]), and what a shard does (`cluster/requests/spanning.rs`).
 
+pub(super) mod capture;
 mod checks;
 mod commands;
 mod cores;

@@ -3,7 +3,7 @@
 //! | a view of | may keep | beyond that |
 //! |---|---|---|
 //! | the change feed | half of the room for [results](super::results) | it is freed, and its copy begins again |
-//! | a full sync, a snapshot, a long reply | a 32nd of the store's limit, with all others | it counts as used memory |
+//! | any other reader, such as a snapshot | a 32nd of the store's limit, with all others | it counts as used memory |
 //!
 //! So a reader of the feed never costs a key or a write. The others have to reach their end, unless their owner finds
 //! that they are [a burden](KeptView::is_burden), and can do without them.
@@ -53,7 +53,7 @@ impl KeptViews {
 
 impl Store {
     /// Counts a frozen view of a key from now on. A packed one is too small for that.
-    pub(super) fn keep_view(&mut self, key: &[u8], frozen: &Collection) -> Option<Arc<KeptView>> {
+    pub(in crate::store) fn keep_view(&mut self, key: &[u8], frozen: &Collection) -> Option<Arc<KeptView>> {
         Some(self.keep_mark(key, frozen.view().mark()?))
     }
 

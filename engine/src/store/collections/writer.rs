@@ -142,6 +142,7 @@ impl Store {
         found: Option<FoundEntry>,
         may_stay: bool,
     ) -> LentDraft {
+        self.entries.preserve(key.0, key.1);
         let seed = self.config.keyspace.seed;
         let mut draft = self
             .collections

@@ -21,6 +21,7 @@ impl StoredEntries {
         value: &[u8],
         meta: Meta,
     ) -> Result<Option<Meta>, BackendError> {
+        self.preserve(hash, key);
         let old = self.backend.put(shard, hash, key, value, meta)?.map(|old| old.meta);
         self.account(shard, hash, key, old, Some(meta));
         Ok(old)
@@ -29,6 +30,7 @@ impl StoredEntries {
     /// Replaces a readable entry without expiry by another such entry, if that can be done in its place.
     #[inline(always)]
     pub(in crate::store) fn overwrite(&mut self, hash: KeyHash, key: &[u8], value: &[u8], version: Version) -> bool {
+        self.preserve(hash, key);
         let BackendDispatch::InMemory(tables) = &mut self.backend else { return false };
         // The books must learn of each new copy.
         if self.has_had_layout && is_layout(key) {
@@ -48,6 +50,7 @@ impl StoredEntries {
         key: &[u8],
         meta: Meta,
     ) -> Result<(), BackendError> {
+        self.preserve(hash, key);
         let old = self.backend.set_meta(shard, hash, key, meta)?.expect("the caller has seen the key");
         self.account(shard, hash, key, Some(old), Some(meta));
         Ok(())
@@ -63,6 +66,7 @@ impl StoredEntries {
         meta: Meta,
         change: &mut dyn FnMut(&mut [u8]),
     ) -> bool {
+        self.preserve(hash, key);
         let shard = self.shard_of(hash);
         let Some(old) = self.backend.edit(shard, hash, key, part, meta, change) else { return false };
         self.account(shard, hash, key, Some(old), Some(meta));
@@ -77,6 +81,7 @@ impl StoredEntries {
         collection: (&mut Collection, EditSite),
         meta: Meta,
     ) -> Option<Meta> {
+        self.preserve(hash, key);
         self.note_deadlines(hash, collection.0, &collection.1);
         let old = self.tables().return_collection((hash, key), collection, meta);
         self.account(self.shard_of(hash), hash, key, old, Some(meta));
@@ -100,6 +105,7 @@ impl StoredEntries {
         hash: KeyHash,
         key: &[u8],
     ) -> Result<Option<Meta>, BackendError> {
+        self.preserve(hash, key);
         let old = self.backend.remove(shard, hash, key)?.map(|old| old.meta);
         if old.is_some() {
             self.account(shard, hash, key, old, None);
@@ -109,6 +115,7 @@ impl StoredEntries {
 
     /// Drops the entries, the tombstones and the floor of a shard.
     pub(in crate::store) fn clear_shard(&mut self, shard: ShardId) -> Result<(), BackendError> {
+        self.before_clearing(shard);
         self.backend.clear(shard)?;
         self.books_mut(shard).reset();
         Ok(())
@@ -116,6 +123,7 @@ impl StoredEntries {
 
     /// The same for all shards at once. False if the backend cannot do that.
     pub(in crate::store) fn clear_all(&mut self) -> Result<bool, BackendError> {
+        self.owned.clone().for_each(|shard| self.before_clearing(ShardId(shard)));
         let is_cleared = self.backend.clear_all()?;
         if is_cleared {
             self.shards.iter_mut().for_each(ShardBooks::reset);

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `changes.rs` | every change of an entry |
 //! | `books.rs`, `databases.rs` | what is counted for each shard, and for each database |
+//! | `captures.rs` | the earlier values that a capture still needs |
 //! | `floors.rs` | the floor of each shard, and which entries below it go |
 //! | `cold.rs` | the values that are only on disk |
 //! | `walks.rs` | visits of a shard's entries in bounded steps |
@@ -15,6 +16,7 @@
 //! Invariant: whatever changes the backend updates the books in the same call, except while the store is restored.
 
 mod books;
+pub(super) mod captures;
 mod changes;
 mod cold;
 mod databases;
@@ -75,6 +77,7 @@ pub struct StoredEntries {
     layout_news: Vec<ShardId>,
     /// See [`StoredEntries::copied_ahead`].
     pub(super) copied: Option<StringCopy>,
+    pub(super) captures: Vec<captures::StoreCapture>,
 }
 
 impl StoredEntries {
@@ -91,6 +94,7 @@ impl StoredEntries {
             has_had_layout: false,
             layout_news: Vec::new(),
             copied: None,
+            captures: Vec::new(),
         }
     }
 

@@ -13,6 +13,9 @@ export type Overview = {
   run: string;
   listen: string | null;
   cores: number;
+  /** What `gridkv-node backup` has reported, and the greatest lag of an export. */
+  remote_backup: { age_seconds: number | null; overdue: boolean } | null;
+  export_lag_ms: number | null;
 } & ({ cluster: null; status: Verdict } | { cluster: Cluster; status: Status });
 
 export interface Verdict {

@@ -46,23 +46,31 @@ function showVerdict({ state, to_do, possible_loss, too_few_shards }, instead) {
 }
 
 /** @param {Overview} overview */
-function showOverview({ cluster, status, listen, version, cores }) {
+function showOverview({ cluster, status, listen, version, cores, remote_backup, export_lag_ms }) {
   const up = `up ${age(points.at(-1)?.at ?? 0)}`;
   const address = cluster?.members.find((member) => member.me)?.client ?? listen;
   fill(byId("node"), dotted(listen && address, `version ${version}`, counted(cores, "core"), up));
   showVerdict(status, !cluster && status.state === "ok" ? "This standalone node serves." : undefined);
   byId("live").hidden = false;
   byId("cluster").hidden = !cluster;
-  if (!cluster) return fill(byId("facts"));
-  const facts = [
-    ["Nodes up", `${status.members.alive} of ${status.members.present}`],
-    ["Can lose", counted(status.failures_tolerated, "node")],
-    ["Copies", String(status.replicas)],
-    ["Replication", status.replication],
-    ...(status.sequence ? [["Sequencer", status.sequence.peer ?? "none"]] : []),
-  ].map(([name, value]) => element("div", "", element("dt", "", name), element("dd", "", value)));
-  fill(byId("facts"), ...facts);
-  showCluster(cluster, status);
+  const facts = [];
+  if (cluster) {
+    facts.push(
+      ["Nodes up", `${status.members.alive} of ${status.members.present}`],
+      ["Can lose", counted(status.failures_tolerated, "node")],
+      ["Copies", String(status.replicas)],
+      ["Replication", status.replication],
+      ...(status.sequence ? [["Sequencer", status.sequence.peer ?? "none"]] : []),
+    );
+  }
+  if (remote_backup) {
+    const made = remote_backup.age_seconds === null ? "none" : `${age(remote_backup.age_seconds)} ago`;
+    facts.push(["Last backup", remote_backup.overdue ? `${made}, overdue` : made]);
+  }
+  if (export_lag_ms !== null) facts.push(["Export lag", age(Math.round(export_lag_ms / 1000))]);
+  const shown = facts.map(([name, value]) => element("div", "", element("dt", "", name), element("dd", "", value)));
+  fill(byId("facts"), ...shown);
+  if (cluster) showCluster(cluster, status);
 }
 
 /** @returns {Promise<State>} */
