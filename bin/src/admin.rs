@@ -633,6 +633,8 @@ fn status(value: &Value) -> String {
     let rows = rows.chain(value["read_leases"].as_str().map(|_| ("read leases", at("/read_leases"))));
     let rows = rows.chain(sequencer(value).map(|text| ("sequencer", text)));
     let rows = rows.chain(disk_here(&value["here"]).map(|text| ("disk here", text)));
+    let rows = rows.chain(value.get("remote_backup").map(|backup| ("last backup", last_backup(backup))));
+    let rows = rows.chain(value["exports"].as_array().into_iter().flatten().map(|it| ("export", export_lag(it))));
     let rows = rows.chain(value.get("users").map(|users| ("users", sharing::users(users))));
     table(&rows.map(|(name, value)| vec![name.to_owned(), value]).collect::<Vec<_>>())
 }
@@ -648,6 +650,20 @@ fn sequencer(status: &Value) -> Option<String> {
         }
         (peer, _) => plain(peer),
     })
+}
+
+/// What `gridkv-node backup` has reported.
+fn last_backup(backup: &Value) -> String {
+    let time = |name: &str| Some(humantime::format_duration(Duration::from_secs(backup[name].as_u64()?)));
+    let age = time("age_seconds").map_or("none so far".to_owned(), |age| format!("{age} ago"));
+    match time("max_age_seconds").filter(|_| backup["overdue"] == true) {
+        Some(most) => format!("{age}; overdue after {most}: see the log of `gridkv-node backup`"),
+        None => age,
+    }
+}
+
+fn export_lag(export: &Value) -> String {
+    format!("{} is {:.1} s behind", plain(&export["target"]), export["lag_ms"].as_f64().unwrap_or_default() / 1000.0)
 }
 
 /// The nodes of each zone, and the zones that the cluster cannot lose; nothing if no node has a zone.

@@ -9,8 +9,10 @@
 
 mod append_only;
 mod cluster;
+mod compressed;
 mod libraries;
 pub(crate) mod live;
+mod remote;
 mod server_mode;
 mod users;
 
@@ -34,6 +36,7 @@ use gridkv_net::feed::{
     CommandFeed, FeedReply, LibraryCodes, LoadCounts, RdbLoad, has_strings_only, random_seed, read_reply, refuses_all,
 };
 
+use crate::backup;
 use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
 use crate::flag::flag;
 use crate::offline;
@@ -75,9 +78,9 @@ pub(crate) fn command() -> Command {
              redis-cli -h OLD --rdb - | gridkv-node import -",
         )
         .arg(Arg::new("file").value_name("FILE").required_unless_present("from").help(
-            "A file such as dump.rdb or appendonly.aof, `-` for standard input, an appendonlydir, a backup, a \
-             folder with the parts of a cluster's backup, the --dir of a stopped node, or a folder with those of all \
-             nodes of a cluster",
+            "A file such as dump.rdb or appendonly.aof, `-` for standard input, an appendonlydir, PLACE/latest \
+             or PLACE/NAME of `gridkv-node backup`, a node's backup, a folder with the parts of a cluster's backup, \
+             the --dir of a stopped node, or a folder with those of all nodes of a cluster",
         ))
         .arg(
             Arg::new("until")
@@ -119,6 +122,9 @@ pub(crate) fn import(matches: &ArgMatches) -> Import {
 /// The file cannot be read, the node cannot be reached, or it refuses keys or libraries.
 pub(crate) fn run(import: &Import) -> Result<String, Refusal> {
     let (path, began) = (Path::new(&import.file), Instant::now());
+    if let Some(address) = backup::locate(&import.file) {
+        return remote::run(import, address);
+    }
     if let Some(until) = import.until {
         return run_until(import, offline::millis(until));
     }
@@ -170,7 +176,8 @@ fn run_file(import: &Import) -> Result<String, Refusal> {
             (Box::new(file), size, end)
         }
     };
-    let mut file = BufReader::with_capacity(BUFFER, file);
+    let (mut file, is_packed) = compressed::unpacked(name, file)?;
+    let (size, end) = if is_packed { (0, Some([0xff; 9])) } else { (size, end) };
     if file.fill_buf().is_ok_and(<[u8]>::is_empty) {
         return Err(Refusal::new(format!("{name} is empty")).with_hint("check the program that should have written it"));
     }
@@ -205,14 +212,19 @@ fn refuse_damaged(name: &str) -> Result<(), Refusal> {
         return Ok(());
     }
     let file = File::open(name).map_err(|error| Refusal::new(format!("{name} cannot be opened: {error}")))?;
+    let (file, is_packed) = compressed::unpacked(name, file)?;
     let read = || {
-        let mut reader = RdbReader::new(BufReader::with_capacity(BUFFER, file))?;
+        let mut reader = RdbReader::new(file)?;
         reader.skip_values_above(0);
         while reader.next_item()?.is_some() {}
-        Ok(())
+        // The checksum of a compressed file is behind that.
+        let (position, rest) = (reader.position(), &mut reader.into_rest().take(u64::from(is_packed)));
+        io::copy(rest, &mut io::sink()).map(drop).map_err(|source| RdbError::Read { position, source })
     };
     match read() {
-        Err(error @ RdbError::Damaged { .. }) => {
+        Err(error)
+            if matches!(error, RdbError::Damaged { .. }) || is_packed && matches!(error, RdbError::Read { .. }) =>
+        {
             let mut refusal = unreadable(name, &error);
             refusal.message += "; nothing was imported";
             Err(refusal)
@@ -331,18 +343,21 @@ fn libraries_in(import: &Import, dirs: &[&Path]) -> Result<(Vec<RdbEntry>, LoadC
     Ok((Vec::new(), counts))
 }
 
-/// Imports the backup of a cluster: each shard from the part that the manifest names, one part after the other.
+/// Imports the backup of a cluster: each shard from the part that the manifest names, or else from a replica.
 fn send_parts(import: &Import, parts: &BackupParts, began: Instant) -> Result<String, Refusal> {
-    parts.require_all()?;
+    let stand_ins = parts.stand_ins()?;
     // Nothing is sent of a backup with a damaged part.
     parts.0.iter().try_for_each(|(folder, _)| require_whole(folder)).map_err(parts::faulty)?;
     let (libraries, counts) = libraries_in(import, &Vec::from_iter(parts.0.iter().map(|(folder, _)| &**folder)))?;
     let users = StoredUsers::read(import, &parts.0[0].0)?;
-    let items = parts.0.iter().flat_map(|(folder, manifest)| {
+    let of_primaries = parts.0.iter().map(|(folder, manifest)| {
         let own = manifest.own_shards();
-        let is_own = move |shard: u16| own[usize::from(shard)];
-        let (strings, failure) = match read_shards(folder, &is_own) {
-            Ok(store) => (Some(entries_of(store, None, is_own)), None),
+        (read_shards(folder, |shard| own[usize::from(shard)]), own)
+    });
+    let stores = of_primaries.chain(stand_ins.iter().map(|part| (part.read(), part.has_shards.clone())));
+    let items = stores.flat_map(|(store, shards)| {
+        let (strings, failure) = match store {
+            Ok(store) => (Some(entries_of(store, None, move |shard| shards[usize::from(shard)])), None),
             Err(error) => (None, Some(Err(parts::faulty(error)))),
         };
         strings.into_iter().flatten().map(|item| Ok((item, 0))).chain(failure)
@@ -354,7 +369,8 @@ fn send_parts(import: &Import, parts: &BackupParts, began: Instant) -> Result<St
         "{keys} were imported from {} ({} parts, as of {made}) in {seconds:.1} s\nleft out: {counts}\n",
         import.file,
         parts.0.len()
-    ) + &users.send(import)?)
+    ) + &parts.missing().map_or(String::new(), |missing| format!("{missing}; their replicas have stood in\n"))
+        + &users.send(import)?)
 }
 
 /// The entries of a store's wanted shards, a buffer's worth at a time. Its keys are those of `database`, or else inner
@@ -407,10 +423,17 @@ fn unreadable(file: &str, error: &RdbError) -> Refusal {
     match error {
         RdbError::Foreign => refusal
             .with_hint("use the file that BGSAVE of Redis or Valkey writes, usually dump.rdb, or an append-only file"),
-        RdbError::Unknown { .. } => refusal.with_hint(
-            "the file is of a newer server, or has data of a module; copy its keys with a client that uses SCAN, \
-             DUMP and RESTORE",
-        ),
+        RdbError::Unknown { code, .. } => {
+            let meaning = match code {
+                23 => "that is a path hash of a Valkey after 9.1",
+                33..=36 => {
+                    "that is a type of a Redis after 8.8: a bitmap, a set whose members expire, or a rate limiter"
+                }
+                242 => "that is a command within a snapshot, which a Valkey after 9.1 sends to a replica",
+                _ => "the file is of a newer server, or has data of a module",
+            };
+            refusal.with_hint(format!("{meaning}; `gridkv-node import --from HOST` copies all keys of known types"))
+        }
         RdbError::Read { .. } => refusal.with_hint("check the disk or the connection that the file comes from"),
         RdbError::Short { .. } | RdbError::Damaged { .. } | RdbError::TooLong { .. } => {
             refusal.with_hint("copy the file again, when BGSAVE has finished (rdb_bgsave_in_progress:0 in INFO)")

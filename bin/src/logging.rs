@@ -11,7 +11,7 @@ use std::str::FromStr;
 use gridkv::ConfigError;
 use gridkv_net::line::{OneLine, OneLineWriter, json_line};
 use tracing_subscriber::field::RecordFields;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::prelude::*;
@@ -96,7 +96,9 @@ impl io::Write for JsonLines {
 
 /// Starts logging. Call it once, before any other thread exists.
 pub(crate) fn start(level: &str, format: Format) {
-    let log = tracing_subscriber::registry().with(filter(level).expect("`check_level` has accepted it"));
+    // The node reports failures of TLS itself, and at a limited rate.
+    let filter = filter(level).expect("`check_level` has accepted it").with_target("rustls", LevelFilter::OFF);
+    let log = tracing_subscriber::registry().with(filter);
     // A line that cannot be written, as after the terminal has closed, is dropped: reporting that would panic.
     let lines = tracing_subscriber::fmt::layer().log_internal_errors(false);
     match format {

@@ -4,7 +4,8 @@
 //! (`logging`), starts the node and waits for its end. `gridkv-node admin` sends requests to a running node (`admin`),
 //! and `gridkv-node import` the data of a file (`import`), both over `client`. `gridkv-node secret` makes the secret of
 //! a cluster (`secret`), and `gridkv-node health` asks whether a node is ready (`health`). Other orders are about data
-//! on disk (`offline`). SIGHUP makes a node read its keys and users again (`reload`).
+//! on disk (`offline`), or about backups elsewhere (`backup`). SIGHUP makes a node read its keys and users again
+//! (`reload`).
 //!
 //! ```text
 //!   exit code 0   after SIGTERM, SIGINT or SHUTDOWN, when every core has ended
@@ -17,6 +18,7 @@
 
 mod admin;
 mod allocator;
+mod backup;
 mod client;
 mod compare;
 mod export;
@@ -78,6 +80,7 @@ fn main() -> ExitCode {
         Ok(Order::Compare(order)) => compare::run(&order).map(|text| print!("{text}")),
         Ok(Order::Import(order)) => import::run(&order).map(|text| print!("{text}")),
         Ok(Order::LiveImport(order)) => import::live::run(*order).map(|text| print!("{text}")),
+        Ok(Order::Place(order)) => backup::run(&order).map(|text| print!("{text}")),
         Ok(Order::Directory(order)) => offline::run(&order).map(|text| print!("{text}")),
         Ok(Order::Secret(request)) => secret::run(&request).map(|text| print!("{text}")),
         Ok(Order::Run(settings)) => run(*settings),

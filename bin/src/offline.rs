@@ -25,6 +25,9 @@ const IS_A_PART: &str = "the data is an incomplete copy of a primary: a node ser
 const PART_BY_ITSELF: &str = "warning: this is one part of a cluster's backup, so it may lack the last writes, and \
     have only a part of a transaction; `gridkv-node import FOLDER [--until TIME]` takes all parts at once\n";
 
+const CHECKED: &str = "The --dir of the node, its backup, a folder with the parts of a cluster's backup, or \
+    PLACE/latest or PLACE/NAME of `gridkv-node backup`";
+
 /// An order about a directory.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum DirectoryOrder {
@@ -44,7 +47,7 @@ pub(crate) fn commands() -> [Command; 4] {
     [
         Command::new("check")
             .about("Reads the data of a stopped node or a backup, and names files that are missing or damaged")
-            .arg(path("DIR", "The --dir of the node, a backup, or a folder with the parts of a cluster's backup")),
+            .arg(path("DIR", CHECKED)),
         Command::new("salvage")
             .about("Saves what can be read of a damaged directory into a new one")
             .arg(path("DIR", "The --dir of the node; nothing in it is changed"))
@@ -272,13 +275,16 @@ pub(crate) fn refused(error: DiskError) -> Refusal {
     }
 }
 
-/// Checks the files of the parts that are there, and then that none is missing.
+/// Checks the files of the parts that are there, and then that they have all shards.
 fn check_parts(parts: &BackupParts) -> Result<String, Refusal> {
     for (folder, manifest) in &parts.0 {
         println!("{}, the part of {}:", folder.display(), manifest.parts[manifest.this]);
         print!("{}", check(folder).map_err(|refusal| refusal.with_hint(parts::COPY_AGAIN))?);
     }
-    parts.require_all()?;
+    parts.stand_ins()?;
+    if let Some(missing) = parts.missing() {
+        return Ok(format!("{missing}\nthe others have every shard as of {}, so it can be imported\n", parts.made()));
+    }
     Ok(format!("the backup of the cluster, as of {}, has all its {} parts\n", parts.made(), parts.0.len()))
 }
 

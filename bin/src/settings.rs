@@ -27,6 +27,7 @@ use gridkv_net::text::password::{self, PasswordFile};
 use toml::Value;
 
 use crate::admin;
+use crate::backup;
 use crate::client::ADDRESS_OPTIONS;
 use crate::compare::{self, ServerComparison};
 use crate::export::follow::{self, FollowOrder};
@@ -63,6 +64,8 @@ pub(crate) enum Order {
     Follow(Box<FollowOrder>),
     /// Compare the data of two servers.
     Compare(Box<ServerComparison>),
+    /// Make, list or check backups outside of a node.
+    Place(backup::PlaceOrder),
     /// Look at data on disk, or copy it.
     Directory(DirectoryOrder),
     /// Make or change the secret of a cluster.
@@ -132,6 +135,9 @@ pub(crate) fn from_process() -> Result<Order, Refusal> {
         let from_server = live::order(below).map(|order| Order::LiveImport(Box::new(order)));
         return Ok(from_server.unwrap_or_else(|| Order::Import(import::import(below))));
     }
+    if let Some(order) = matches.subcommand().and_then(|(name, below)| backup::order(name, below)) {
+        return Ok(Order::Place(order));
+    }
     if let Some(order) = matches.subcommand().and_then(|(name, below)| offline::order(name, below)) {
         return Ok(Order::Directory(order));
     }
@@ -159,6 +165,13 @@ fn misunderstood(error: &clap::Error) -> ! {
             && let Some(own) = tool.get_arguments().filter_map(Arg::get_long).find(is_address)
         {
             eprintln!("error: unknown flag {flag}\nhint: `{}` takes the node's address as --{own}", tool.get_name());
+            std::process::exit(2);
+        }
+        if let Some(word) = unknown_flag.filter(|word| tool.get_name() == "backup" && !word.starts_with('-')) {
+            // It may be an address with a password, so it is shown only if it could name a backup.
+            let shown = if gridkv::engine::disk::is_backup_name(word) { word } else { "the place" };
+            eprintln!("error: {shown} needs --to before it");
+            eprintln!("hint: write `--to PLACE`; for a backup on the disk of the node, use `gridkv-node admin backup`");
             std::process::exit(2);
         }
     } else {
@@ -215,6 +228,7 @@ pub(crate) fn command() -> Command {
         )
         .subcommand(admin::command())
         .subcommand(health::command())
+        .subcommands(backup::commands())
         .subcommand(import::command())
         .subcommand(export::command())
         .subcommand(compare::command())

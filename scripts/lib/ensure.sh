@@ -270,23 +270,26 @@ ensure_cargo_deny() {
     say "  installed $(cargo-deny --version), in target/tools"
 }
 
-# ensure_server VARIABLE PROGRAM VERSION FOLDER: sets and exports the variable, or skips the step. Servers differ between
-# versions, so a distribution's own does not do. On conda-forge the package has the name of the program.
+# ensure_server VARIABLE PROGRAM VERSION FOLDER [PACKAGE WORD]: sets and exports the variable, or skips the step. Servers
+# differ between versions, so a distribution's own does not do. On conda-forge the package usually has the name of the
+# program. WORD has the program print its version.
 ensure_server() {
-    local variable=$1 program=$2 version=$3 own=$TARGET/tools/$4
+    local variable=$1 program=$2 version=$3 own=$TARGET/tools/$4 package=${5:-$2} asking=${6:---version}
     local by_hand="set $variable to the path of $program $version"
     if [ -z "${!variable:-}" ] && [ ! -x "$own/bin/$program" ]; then
         have micromamba || skip "there is no micromamba to fetch $program; $by_hand"
         rm -rf "$own"
-        micromamba create --yes --quiet --prefix "$own" --channel conda-forge "$program=$version" ||
+        micromamba create --yes --quiet --prefix "$own" --channel conda-forge "$package=$version" ||
             skip "micromamba could not fetch $program from conda-forge; $by_hand"
     fi
     export "$variable=${!variable:-$own/bin/$program}"
-    say "  have      $("${!variable}" --version)"
+    say "  have      $("${!variable}" "$asking" 2>&1 | sed -n 1p)"
 }
 
 ensure_valkey() { ensure_server VALKEY_SERVER valkey-server 9.1 valkey; }
 ensure_redis_8() { ensure_server REDIS_8_SERVER redis-server 8.8 redis-8; }
+# A store that speaks S3.
+ensure_seaweedfs() { ensure_server SEAWEEDFS weed 4.18 seaweedfs seaweedfs version; }
 
 # go-redis 9.17 says 1.18 in its go.mod, and uses what came with 1.21.
 GO_WANTED=1.21

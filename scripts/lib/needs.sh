@@ -15,6 +15,7 @@ provide() {
         ;;
     "Redis 8") ensure_redis_8 ;;
     Valkey) ensure_valkey ;;
+    SeaweedFS) ensure_seaweedfs ;;
     "Python clients") ensure_python_client ;;
     "Node.js clients") ensure_node_client ;;
     go-redis) ensure_go_client ;;

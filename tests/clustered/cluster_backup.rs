@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use crate::support::resp::{Reply, encode, text};
-use crate::support::{Cluster, Node, RaiseOnDrop, Scratch, refused, until};
+use crate::support::{Cluster, Node, RaiseOnDrop, Scratch, Seeds, refused, until};
 
 /// Keys of a chain: more than there are shards.
 const LINKS: u64 = 64;
@@ -238,7 +238,6 @@ fn parts_that_are_missing_mixed_or_damaged_are_refused_and_a_failed_backup_leave
             assert!(output.contains(why) && output.contains("hint: "), "{output}");
         }
     };
-    both_refuse(&backup.at("0"), "restore PART NEW");
     assert!(fails(&["restore", &backup.at(""), &aside.at("new")]).contains("gridkv-node import"));
     let node = ["--backend", "file", "--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none"];
     assert!(fails(&[&node[..], &["--dir", backup.path()]].concat()).contains("has the parts of a cluster's backup"));
@@ -246,7 +245,8 @@ fn parts_that_are_missing_mixed_or_damaged_are_refused_and_a_failed_backup_leave
     copy(&backup.at("0"), &aside.at("deep/first/monday"));
     both_refuse(&aside.at("deep"), "move all parts directly into one folder");
     fs::rename(backup.at("2"), aside.at("2")).unwrap();
-    both_refuse(&backup.at(""), "has 3 parts; missing are those of: 127.");
+    let refusal = fails(&["import", &backup.at(""), "--into", &into, "--until", "2020-01-01 00:00"]);
+    assert!(refusal.contains("has 3 parts; missing are those of: 127."), "{refusal}");
     copy(&other.at("2"), &backup.at("2"));
     both_refuse(&backup.at(""), "parts of different backups");
     fs::copy(aside.at("2/manifest"), backup.at("2/manifest")).unwrap();
@@ -265,6 +265,72 @@ fn parts_that_are_missing_mixed_or_damaged_are_refused_and_a_failed_backup_leave
     assert!(refusal.contains("there is a backup of this name already"), "{refusal}");
     let have_it = [0, 1, 2].map(|n| backups_of(&cluster, n).contains(&"taken".to_owned()));
     assert_eq!(have_it, [false, true, false]);
+}
+
+/// The bytes of all files in the parts of a backup.
+fn files_of(made: &serde_json::Value) -> Vec<(std::path::PathBuf, u64)> {
+    let folders = made["parts"].as_array().unwrap().iter().map(|part| part["path"].as_str().unwrap());
+    let paths = BTreeSet::from_iter(folders.flat_map(|it| fs::read_dir(it).unwrap()).map(|it| it.unwrap().path()));
+    let with_sum = |path| Some((xxhash_rust::xxh3::xxh3_64(&fs::read(&path).ok()?), path));
+    paths.into_iter().filter_map(with_sum).map(|(sum, path)| (path, sum)).collect()
+}
+
+#[test]
+fn a_finished_backup_changes_neither_by_writes_nor_by_a_restart() {
+    let plan = Cluster::plan(2, &["--backend", "file"]).seeds(Seeds::Others);
+    let mut cluster = plan.each_member(|_, member| member.patient().on_own_host().with_cores(1)).start();
+    cluster.until_whole();
+    let write = |cluster: &Cluster, keys: u32, len: usize| {
+        let (mut client, value) = (cluster.nodes[0].connect(), "v".repeat(len));
+        for key in (0..keys).map(|key| format!("k{key}")) {
+            until("it is written", || (client.call(&["SET", &key, &value]) == Reply::ok()).then_some(()));
+        }
+    };
+    // The first backup ends the long logs and links them. The second copies short ones.
+    let backups = [(20, 1 << 20), (10, 10)].map(|(keys, len)| {
+        write(&cluster, keys, len);
+        let made = cluster.nodes[0].json(&format!("BACKUP b{keys}"));
+        (files_of(&made), made)
+    });
+    let is_linked = |path: &Path| std::os::unix::fs::MetadataExt::nlink(&fs::metadata(path).unwrap()) > 1;
+    assert!(backups[0].0.iter().all(|(path, _)| fs::metadata(path).unwrap().len() < 1 << 20 || is_linked(path)));
+    write(&cluster, 10, 11);
+    cluster.end_all(libc::SIGKILL);
+    cluster.nodes = (0..2).map(|at| cluster.begin(at)).collect();
+    cluster.nodes.iter_mut().for_each(Node::until_ready);
+    assert_eq!(cluster.ask(1, "STRLEN k1"), Reply::Integer(11));
+    assert_eq!(cluster.ask(1, "STRLEN k19"), Reply::Integer(1 << 20));
+    backups.iter().for_each(|(files, made)| assert_eq!(*files, files_of(made)));
+}
+
+#[test]
+fn the_surviving_parts_restore_the_same_moment_if_they_have_every_shard() {
+    let (cluster, is_over) = (on_disk(4, &[]), Arc::new(AtomicBool::new(false)));
+    let written = [(); CHAINS].map(|()| Arc::new(AtomicU64::new(0)));
+    let backup = std::thread::scope(|scope| {
+        let _end = RaiseOnDrop(&is_over);
+        for (chain, written) in written.iter().enumerate() {
+            scope.spawn(write_chain(&cluster.nodes[chain], chain, written, &is_over));
+        }
+        until("the chains are long", || written.iter().all(|it| it.load(Ordering::Relaxed) > LINKS).then_some(()));
+        gather(&cluster.nodes[0], "night")
+    });
+    let ends = |backup: &Scratch| {
+        let node = Node::with_cores(1);
+        import(backup, &node);
+        Vec::from_iter((0..CHAINS).map(|chain| end_of_chain(&node, chain)))
+    };
+    let whole = ends(&backup);
+    // Each shard has three copies, so any two nodes have all.
+    for lost in ["0", "1"] {
+        fs::remove_dir_all(backup.at(lost)).unwrap();
+        assert!(succeeds(&["check", &backup.at("")]).contains("the others have every shard"));
+        assert_eq!(ends(&backup), whole);
+    }
+    let into = cluster.nodes[0].resp.to_string();
+    for refusal in [fails(&["check", &backup.at("2")]), fails(&["import", &backup.at("2"), "--into", &into])] {
+        assert!(refusal.contains("the others lack") && refusal.contains("restore PART NEW"), "{refusal}");
+    }
 }
 
 #[test]

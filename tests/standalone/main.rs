@@ -2,6 +2,7 @@
 //! a cluster.
 
 mod atomic;
+mod backups;
 mod blocking;
 mod connections;
 mod damaged_disk;

@@ -31,7 +31,7 @@ const ON_ONE_NODE: [&str; 9] =
 /// The pages whose examples need the cluster that CLUSTER starts.
 const ON_THE_CLUSTER: [&str; 4] = ["CLUSTER", "TROUBLESHOOTING", "MONITORING", "OPERATIONS"];
 /// The pages whose examples start all that they need.
-const ON_THEIR_OWN: [&str; 2] = ["DURABILITY", "MOVING"];
+const ON_THEIR_OWN: [&str; 3] = ["BACKUPS", "DURABILITY", "MOVING"];
 /// The programs that a page finds, besides `gridkv-node`. The addresses of the first two are checked.
 const PROGRAMS: [&str; 13] =
     ["redis-cli", "curl", "base64", "cat", "cp", "grep", "head", "sed", "sleep", "sort", "tail", "touch", "uniq"];
@@ -273,6 +273,14 @@ fn the_readme_leads_to_a_restored_backup_and_a_secured_cluster() {
     assert_eq!(printed(&transcript, "redis-cli --tls"), "hello\n");
     let status = printed(&transcript, "admin status");
     assert!(status.contains("  encrypted") && status.contains("3, 2 to write"), "{status}");
+}
+
+#[test]
+#[ignore = "needs redis-cli"]
+fn the_page_about_backups_leads_to_a_restored_key() {
+    let transcript = Reader::new("backups").read(&["BACKUPS"]);
+    assert_eq!(printed(&transcript, "GET order:1"), "paid\n");
+    assert!(printed(&transcript, "import dump.rdb").contains("1 strings were imported"));
 }
 
 #[test]

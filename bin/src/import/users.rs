@@ -36,12 +36,17 @@ impl StoredUsers {
                 return Err(Refusal::new(format!("{error}; nothing was imported")).with_hint(hint));
             }
         };
+        Ok(StoredUsers::of(import, commands))
+    }
+
+    /// The same for commands that were read before.
+    pub(super) fn of(import: &Import, commands: Vec<Vec<Vec<u8>>>) -> StoredUsers {
         let why_not = match () {
             () if import.skips_users => Some("of --no-users"),
             () if commands.is_empty() || is_new(import, &commands) => None,
             () => Some("the node has keys or users already, or does not show them"),
         };
-        Ok(StoredUsers { commands, why_not })
+        StoredUsers { commands, why_not }
     }
 
     /// The same items. The node gets its mark before the first of them, unless that is an error.

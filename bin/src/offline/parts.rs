@@ -1,10 +1,11 @@
-//! Finds the parts of a cluster's backup in a folder, and decides whether they are all there and belong together.
+//! Finds the parts of a cluster's backup in a folder, and decides whether they belong together and have all shards.
 //!
 //! The names of the subfolders mean nothing: each part's manifest says which one it is.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use gridkv::StandInPart;
 use gridkv::engine::disk::{BackupManifest, DataDirectory, DiskError};
 
 use super::{DATA, refused, written};
@@ -44,16 +45,42 @@ impl BackupParts {
         Ok((!parts.is_empty()).then_some(BackupParts(parts)))
     }
 
+    fn lacks(&self, part: usize) -> bool {
+        self.0.iter().all(|(_, manifest)| manifest.this != part)
+    }
+
+    /// Says which parts are missing, if any is.
+    pub(crate) fn missing(&self) -> Option<String> {
+        let nodes = &self.0[0].1.parts;
+        let missing = Vec::from_iter((0..nodes.len()).filter(|part| self.lacks(*part)).map(|part| &*nodes[part]));
+        let (all, names) = (nodes.len(), missing.join(", "));
+        (!missing.is_empty())
+            .then(|| format!("this backup of a cluster has {all} parts; missing are those of: {names}"))
+    }
+
+    /// The replicas that have the shards of the missing parts, each shard once. Refuses the backup if a shard has none.
+    pub(crate) fn stand_ins(&self) -> Result<Vec<StandInPart>, Refusal> {
+        let mut lacking = Vec::from_iter(self.0[0].1.shards.iter().map(|(part, ..)| self.lacks(*part)));
+        let mut stand_ins = Vec::new();
+        for (folder, manifest) in &self.0 {
+            if lacking.contains(&true) {
+                let mut part = StandInPart::open(folder, manifest).map_err(faulty)?;
+                for (has, lacks) in part.has_shards.iter_mut().zip(&mut lacking) {
+                    (*has, *lacks) = (*has && *lacks, *lacks && !*has);
+                }
+                stand_ins.extend(part.has_shards.contains(&true).then_some(part));
+            }
+        }
+        let Some(first) = lacking.iter().position(|lacks| *lacks) else { return Ok(stand_ins) };
+        let count = lacking.iter().filter(|lacks| **lacks).count();
+        let why = format!("; the others lack {count} shards as of the backup's moment, such as shard {first}");
+        self.require_all().map(|()| stand_ins).map_err(|refusal| Refusal { message: refusal.message + &why, ..refusal })
+    }
+
     /// Refuses a backup that lacks a part.
     pub(crate) fn require_all(&self) -> Result<(), Refusal> {
-        let nodes = &self.0[0].1.parts;
-        let is_missing = |part: &usize| self.0.iter().all(|(_, manifest)| manifest.this != *part);
-        let missing: Vec<&str> = (0..nodes.len()).filter(is_missing).map(|part| &*nodes[part]).collect();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        let (all, missing) = (nodes.len(), missing.join(", "));
-        Err(Refusal::new(format!("this backup of a cluster has {all} parts; missing are those of: {missing}")).with_hint(
+        let Some(missing) = self.missing() else { return Ok(()) };
+        Err(Refusal::new(missing).with_hint(
             "copy the backup's folder of each node into a subfolder of one folder, and name that folder. If a part is \
              lost, `gridkv-node restore PART NEW` makes a directory of one node's own copies, which `import` takes",
         ))

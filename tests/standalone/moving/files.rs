@@ -24,6 +24,27 @@ fn piped(bytes: &[u8], node: &Node) -> Output {
 const TEN: &[u8] = b"\x00\x01n\x0210";
 
 #[test]
+fn a_snapshot_that_valkey_has_compressed_is_imported_and_newer_types_are_named() {
+    let (folder, node) = (Scratch::new("compressed"), Node::with_cores(1));
+    let start = b"VALKEY080\x00\x01k\x28x";
+    // One block of LZ4: these 14 bytes, a copy of the last one for 39 bytes, and the 9 bytes that end a snapshot.
+    let block = [&[0xef][..], start, &[1, 0, 39 - 19, 0x90, 0xff], &[0; 8]].concat();
+    let frame = [b"\x04\x22\x4d\x18\x60\x40\x82", &(block.len() as u32).to_le_bytes()[..], &block, &[0; 4]].concat();
+    let file = |head: &[u8], frame: &[u8]| import(&folder.file("dump.rdb", &[head, frame]), &node);
+    assert_ends(&file(b"VCS\x01\x02\x00\x01", &frame), false, "codec 2");
+    assert_ends(&file(b"VCS\x01\x01\x00\x01", &frame[..20]), false, "dump.rdb");
+    assert_eq!(ask(&mut node.connect(), "DBSIZE"), Reply::Integer(0));
+    assert_ends(&file(b"VCS\x01\x01\x00\x01", &frame), true, "1 strings were imported");
+    assert_eq!(ask(&mut node.connect(), "GET k"), Reply::bulk("x".repeat(40)));
+    assert_ends(&piped(&[b"VCS\x01\x01\x00\x01", &frame[..]].concat(), &node), true, "1 strings were imported");
+    for (head, name) in
+        [(&b"REDIS0017\x21"[..], "bitmap"), (b"VALKEY081\x17", "path hash"), (b"VALKEY081\xf2", "command")]
+    {
+        assert_ends(&file(head, b"\x01k\x01v\xff\0\0\0\0\0\0\0\0"), false, name);
+    }
+}
+
+#[test]
 fn commands_behind_a_snapshot_are_imported_and_touch_nothing_else() {
     let (folder, node) = (Scratch::new("preamble"), Node::with_cores(2));
     let mut client = node.connect();

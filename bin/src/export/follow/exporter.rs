@@ -230,6 +230,7 @@ impl<'a> FollowingExporter<'a> {
                 if !self.order.skips_functions && libraries.copy(source.link.libraries()?, target)? {
                     self.progress.on_write(Instant::now());
                 }
+                source.report(&self.order.into.node, Some(self.progress.lag(Instant::now())))?;
                 check_at = Instant::now() + CHECKS;
             }
             (self.pause, self.least_ttl_ms) = (PAUSES.0, LEAST_TTL_MS.max(self.least_ttl_ms / 2));
@@ -240,6 +241,7 @@ impl<'a> FollowingExporter<'a> {
             }
             self.is_releasing = stage == ExportStage::Safe && self.order.finishes;
             if self.is_releasing {
+                _ = source.report(&self.order.into.node, None);
                 return target.release();
             }
         }

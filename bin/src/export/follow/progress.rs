@@ -61,6 +61,11 @@ impl ExportProgress {
         self.current_at.is_some_and(|at| at >= self.written_at + QUIET)
     }
 
+    /// How far the target may be behind.
+    pub(super) fn lag(&self, now: Instant) -> Duration {
+        now - self.current_at.unwrap_or(self.began)
+    }
+
     pub(super) fn has_said_safe(&self) -> bool {
         self.shown.is_some_and(|(stage, _)| stage == discriminant(&ExportStage::Safe))
     }
@@ -75,7 +80,7 @@ impl ExportProgress {
         }
         self.shown = Some((discriminant(stage), now));
         let ExportProgress { changes, swept, removed, copied_again, .. } = *self;
-        let seconds = (now - self.current_at.unwrap_or(self.began)).as_secs_f64();
+        let seconds = self.lag(now).as_secs_f64();
         let lag = format!("lag {}{seconds:.1} s", if self.current_at.is_some() { "" } else { "above " });
         let again = if copied_again > 0 { format!(", {copied_again} keys copied again") } else { String::new() };
         Some(match stage {

@@ -1,6 +1,6 @@
 //! The node that an export reads: its feed, whether it has keys, and single keys whole.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use gridkv::engine::collection::CollectionEdit;
 use gridkv::engine::database::Database;
@@ -62,14 +62,25 @@ pub(super) struct ExportSource {
     asked_at: Instant,
     /// The options of `CHANGES`, the newest last, without those that an older release has refused.
     options: &'static [[&'static str; 2]],
+    takes_reports: bool,
 }
 
 impl ExportSource {
     pub(super) fn open(access: &NodeAccess) -> Result<ExportSource, ServerFault> {
         let link = ServerLink::open(access, ServerRole::Node)?;
-        let mut source =
-            ExportSource { link, asked_at: Instant::now(), options: &[["STRINGS", "PATCHED"], ["PIECES", "MARKED"]] };
+        let options = &[["STRINGS", "PATCHED"], ["PIECES", "MARKED"]];
+        let mut source = ExportSource { link, asked_at: Instant::now(), options, takes_reports: true };
         source.check().map(|()| source)
+    }
+
+    /// Tells the cluster's monitoring of the lag, or that the export has finished. A node that refuses is not asked
+    /// again.
+    pub(super) fn report(&mut self, target: &str, lag: Option<Duration>) -> Result<(), ServerFault> {
+        if self.takes_reports {
+            let lag = lag.map_or("DONE".to_owned(), |lag| lag.as_millis().to_string());
+            self.takes_reports = self.link.attempt(&[&"TOOLREPORT", &"EXPORT", &target, &&*lag])?.error().is_none();
+        }
+        Ok(())
     }
 
     /// Reads its facts, and checks that it may be exported.
