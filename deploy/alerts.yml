@@ -156,6 +156,25 @@ groups:
           summary: "no backup was made for two intervals"
           description: "The log of the leader has the cause. `gridkv-node admin backup NAME` tries at once."
 
+      # The limit is --alert-after of `gridkv-node backup`, or twice its --every. A first backup has half an hour.
+      - alert: GridkvRemoteBackupOverdue
+        expr: >-
+          time() - max by (job) (gridkv_remote_backup_timestamp_seconds)
+          > max by (job) (gridkv_remote_backup_max_age_seconds > 0)
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "no backup has left the cluster in time"
+          description: "The log of `gridkv-node backup` has the cause; if it has none, start its timer or CronJob again."
+
+      - alert: GridkvExportLags
+        expr: min by (job, target) (gridkv_export_lag_seconds) > 60
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the export into {{ $labels.target }} is more than a minute behind"
+          description: "Do not switch to that server. The output of `gridkv-node export --follow` has the cause, unless it has stopped."
+
       - alert: GridkvCommitsLost
         expr: increase(gridkv_cluster_log_lost_commits_total[15m]) > 0
         labels: {severity: page}

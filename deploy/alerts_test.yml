@@ -272,6 +272,41 @@ tests:
               description: "The log of the leader has the cause. `gridkv-node admin backup NAME` tries at once."
       - {eval_time: 75m, alertname: GridkvBackupOverdue, exp_alerts: []}
 
+  # Made-up numbers: backups and an export stop for an hour. The node b knows of no backup, and the job once has no limit.
+  - interval: 1m
+    input_series:
+      - series: 'gridkv_remote_backup_timestamp_seconds{job="gridkv", instance="a"}'
+        values: '0x9 600x59 4200x10'
+      - series: 'gridkv_remote_backup_timestamp_seconds{job="gridkv", instance="b"}'
+        values: '0x80'
+      - series: 'gridkv_remote_backup_max_age_seconds{job="gridkv", instance="a"}'
+        values: '1200x80'
+      - series: 'gridkv_remote_backup_timestamp_seconds{job="once", instance="c"}'
+        values: '1x80'
+      - series: 'gridkv_remote_backup_max_age_seconds{job="once", instance="c"}'
+        values: '0x80'
+      - series: 'gridkv_export_lag_seconds{job="gridkv", instance="a", target="old:6379"}'
+        values: '1x9 1+60x59 1x10'
+    alert_rule_test:
+      - {eval_time: 55m, alertname: GridkvRemoteBackupOverdue, exp_alerts: []}
+      - eval_time: 65m
+        alertname: GridkvRemoteBackupOverdue
+        exp_alerts:
+          - exp_labels: {job: gridkv, severity: ticket}
+            exp_annotations:
+              summary: "no backup has left the cluster in time"
+              description: "The log of `gridkv-node backup` has the cause; if it has none, start its timer or CronJob again."
+      - {eval_time: 75m, alertname: GridkvRemoteBackupOverdue, exp_alerts: []}
+      - {eval_time: 15m, alertname: GridkvExportLags, exp_alerts: []}
+      - eval_time: 25m
+        alertname: GridkvExportLags
+        exp_alerts:
+          - exp_labels: {job: gridkv, target: "old:6379", severity: ticket}
+            exp_annotations:
+              summary: "the export into old:6379 is more than a minute behind"
+              description: "Do not switch to that server. The output of `gridkv-node export --follow` has the cause, unless it has stopped."
+      - {eval_time: 75m, alertname: GridkvExportLags, exp_alerts: []}
+
   # Made-up numbers: without a schedule no backup is overdue.
   - interval: 1m
     input_series:

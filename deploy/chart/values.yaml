@@ -63,6 +63,30 @@ sentinel:
   # Whether it answers without a login. Otherwise it needs the password of `auth`.
   anonymous: false
 
+# A CronJob that runs `gridkv-node backup`: docs/BACKUPS.md.
+backup:
+  enabled: false
+  # s3://BUCKET/PREFIX, or a folder in /backups.
+  to: ""
+  schedule: "17 * * * *"
+  keep: 24
+  keepDaily: 14
+  # Monitoring calls an older backup overdue.
+  alertAfter: 3h
+  # A Secret whose keys are variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL.
+  existingSecret: ""
+  env: []
+  # For a web identity. Empty: the default account.
+  serviceAccountName: ""
+  # A PersistentVolumeClaim, which is mounted at /backups.
+  existingClaim: ""
+  # A Secret whose key `ca.crt` has the CA of the nodes. With it the job uses TLS; `tls.required` needs it.
+  caSecret: ""
+  extraArgs: []
+  resources:
+    requests: {cpu: 500m, memory: 128Mi}
+    limits: {memory: 512Mi}
+
 # Lets one pod be evicted at a time.
 podDisruptionBudget:
   enabled: true

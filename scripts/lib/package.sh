@@ -46,14 +46,14 @@ lay_out() {
     done
     # Not all of deploy/, where an operator may keep passwords.
     cp -R --parents --no-preserve=mode README.md CHANGELOG.md SECURITY.md LICENSE-* docs \
-        deploy/{alerts.yml,embedded.yaml,grafana,gridkv.service,gridkv.toml} "$doc"
+        deploy/{alerts.yml,embedded.yaml,grafana,gridkv.service,gridkv-backup.{service,timer},gridkv.toml} "$doc"
     if [ -n "${3:-}" ]; then sed -i "s|^Documentation=.*|& $3|" "$doc/deploy/gridkv.service"; fi
     third_party "$machine" | gzip -9n >"$doc/THIRD-PARTY.gz"
 }
 
 # make_deb PREFIX VERSION FILE [MAINTAINER [REPOSITORY]]: the package of what lay_out has made.
 make_deb() {
-    local root=$1.deb-root program=$1/bin/gridkv-node glibc gcc
+    local root=$1.deb-root program=$1/bin/gridkv-node glibc gcc unit
     mkdir -p "$root/lib/systemd/system" "$root/etc/gridkv"
     cp -a "$1" "$root/usr"
     mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
@@ -62,8 +62,9 @@ make_deb() {
         printf 'THIRD-PARTY.gz has the licences of its libraries.\n\n'
         cat LICENSE-MIT
     } >"$root/usr/share/doc/gridkv/copyright"
-    sed 's|/usr/local/bin/|/usr/bin/|' "$1/share/doc/gridkv/deploy/gridkv.service" \
-        >"$root/lib/systemd/system/gridkv.service"
+    for unit in gridkv.service gridkv-backup.{service,timer}; do
+        sed 's|/usr/local/bin/|/usr/bin/|' "$1/share/doc/gridkv/deploy/$unit" >"$root/lib/systemd/system/$unit"
+    done
     install -D -m 644 -t "$root/usr/share/gridkv" deploy/gridkv.toml
     install -D -t "$root/DEBIAN" deploy/debian/{postinst,prerm,postrm}
     glibc=$(readelf --version-info "$program" | grep -oP 'GLIBC_\K[0-9.]+' | sort -V | tail -n 1)
