@@ -8,7 +8,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
 use super::feed::ShardRecords;
-use super::open_batch::UsedShards;
+use super::used_shards::UsedShards;
 use crate::era::{PieceEnd, PieceRefusal};
 use crate::ids::{LogPosition, NodeNo};
 use crate::outbox::Failure;

@@ -8,7 +8,7 @@ use gridkv_engine::store::Store;
 
 use super::api::{CheckProgress, DiskShortage, ReadName, RequestError, RequestRun, RequestRunner};
 use super::hot::refresh::RefreshQuestion;
-use super::open_batch::UsedShards;
+use super::used_shards::UsedShards;
 use crate::era::PieceEnd;
 use crate::ids::NodeNo;
 use crate::spanning::step::TxnStep;

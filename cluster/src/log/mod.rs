@@ -15,7 +15,7 @@
 //! | `primary`, `waiters` | what a request does to the log, once; when its reply may leave |
 //! | `read_order`, `read_chain` | which read of a connection runs again, because it shows less than the last one |
 //! | `steps` | which requests wait for a lock; what a step of a transaction may take |
-//! | `admission`, `open_batch` | when a request over several shards gets its record; which shards its batch holds |
+//! | `admission`, `open_batch`, `used_shards` | when a sequenced request gets its record; which shards its batch holds |
 //! | `watermark`, `held` | up to which batch all of those are on quorums; what a copy may commit meanwhile |
 //! | `origins` | which requests a log has had |
 //! | `followers` | what each replica is sent, and what is committed |
@@ -99,6 +99,7 @@ mod sync;
 mod testing;
 mod tombstones;
 mod transfer;
+mod used_shards;
 mod waiters;
 mod watermark;
 mod wire;
@@ -109,7 +110,7 @@ pub use api::*;
 pub use feed::ShardRecords;
 pub use hot::{CacheableRead, MOST_AGE_MS};
 pub use lease::LeaseEnds;
-pub use open_batch::UsedShards;
 pub use recovery::LogRecovery;
 pub use shards::{CopyRead, CopyVerdict, LeasedRead, LogShards, REST_MS, ReadTicket};
+pub use used_shards::UsedShards;
 pub use wire::{LogWireError, is_log_message, shard_of_message};

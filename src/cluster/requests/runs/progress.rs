@@ -153,7 +153,7 @@ impl<'a> RunExecution<'a> {
         }
     }
 
-    /// A later request of a transaction must find what an earlier one has written, and waiting readers see only its end.
+    /// A request of a transaction must find what an earlier one has written, and waiting readers see only its end.
     fn hold_together(&mut self, whole: Option<u32>) {
         let (store, now) = (&mut *self.runner.store, self.runner.now);
         if std::mem::replace(&mut self.whole, whole).is_some() {
