@@ -115,6 +115,10 @@ impl LongRecord {
 
     /// Appends the next part, which has at most so many bytes and may be empty. Returns whether it is the last.
     pub(crate) fn next_part(&mut self, to: &mut Vec<u8>, most: usize) -> bool {
+        // Only a short rest is moved, so that one huge element does not cost quadratic time.
+        if self.encoding.is_some() && self.ready.borrow().len() - self.taken < most {
+            self.ready.borrow_mut().drain(..std::mem::take(&mut self.taken));
+        }
         for _ in 0..STEPS_OF_PART {
             if self.ready.borrow().len() - self.taken >= most {
                 break;

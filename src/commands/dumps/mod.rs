@@ -77,6 +77,10 @@ async fn send_file(
         while let Some(page) = reader.next_page().await? {
             let mut rest = &page[..];
             while let Some(item) = CaptureItem::take(&mut rest) {
+                // The first parts of a long collection may be empty.
+                if item.bytes.is_empty() && item.is_unfinished {
+                    continue;
+                }
                 match std::mem::replace(&mut is_within_record, item.is_unfinished) {
                     true => file.add_rest(item.bytes),
                     false => file.add_record(item.bytes).then_some(()).ok_or(UNREADABLE_CAPTURE)?,

@@ -44,6 +44,26 @@ fn a_file_has_its_moment_and_takes_little_memory_however_slowly_it_is_read() {
 }
 
 #[test]
+fn a_file_has_a_long_stream_and_a_large_hash_without_a_copy_of_it() {
+    let (node, restored, folder) = (Node::with_cores(1), Node::with_cores(1), Scratch::new("sync"));
+    let (mut client, value) = (node.connect(), "v".repeat(1000));
+    let fill = "for n = 1, ARGV[1] do redis.call(ARGV[2], KEYS[1], ARGV[3] .. n, unpack(ARGV, 4)) end";
+    assert_eq!(client.call(&["EVAL", fill, "1", "stream", "5000", "XADD", "1-", "f", "v"]), Reply::Null);
+    for round in 0..40 {
+        assert_eq!(
+            client.call(&["EVAL", fill, "1", "hash", "1000", "HSET", &format!("{round}:"), &value]),
+            Reply::Null
+        );
+    }
+    let (before, file) = (node.peak_memory(), read_file(begin_sync(node.connect())).expect("the file is whole"));
+    assert!(node.peak_memory() < before + (20 << 20), "{before} {}", node.peak_memory());
+    let file = folder.file("dump.rdb", &[&file]);
+    assert!(refused(&["import", file.to_str().unwrap(), "--into", &restored.resp.to_string()]).status.success());
+    let counts = ["XLEN stream", "HLEN hash"].map(|line| ask(&mut restored.connect(), line).integer());
+    assert_eq!(counts, [5000, 40_000]);
+}
+
+#[test]
 fn a_replica_and_a_user_without_all_keys_are_refused_and_a_file_ends_with_the_rights_of_its_reader() {
     let node = Node::with_cores(1);
     set_ballast(&node, 0..6000, 0);
