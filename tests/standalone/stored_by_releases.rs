@@ -296,6 +296,8 @@ fn no_recording_is_gone() {
         let layout = fs::read_to_string(Recording::named(name).path.join("dir/data/layout")).unwrap();
         assert!(layout.lines().any(|line| line == format!("format = {format}")), "{layout}");
     }
+    let layout = Recording::named("0.1.2/cluster-batches").path.join("node0/data/layout");
+    assert!(fs::read_to_string(layout).unwrap().lines().any(|line| line == "format = 258"));
     // No node writes the odd formats from 17 to 23, or from 49 to 55.
     for format in (1..=16).chain([18, 20, 22, 24]).chain(25..=32).chain([50, 52, 54, 56]).chain(57..=64) {
         let release = match format {
