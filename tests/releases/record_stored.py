@@ -676,7 +676,7 @@ def kill_within_batch(release: Release, nodes: list[Node]) -> dict[str, Any]:
 
     def sequencers() -> list[Node]:
         states = [json.loads(node.call("CLUSTER", "GRIDKV", "STATUS")) for node in nodes]
-        return [node for node, status in zip(nodes, states) if status["sequence"]["sequencer"] == status["me"]]
+        return [nodes[n] for n, status in enumerate(states) if status["sequence"]["sequencer"] == status["me"]]
 
     def write(mark: bytes) -> list[bytes]:
         pairs = {b"%s:%d" % (mark, n): b"value %d" % n for n in range(12)}

@@ -64,6 +64,9 @@ pub(super) struct RemoteManifest {
     pub(super) number: u64,
     /// The cluster, or the standalone node.
     pub(super) source: String,
+    /// How often its shards had lost data.
+    #[serde(default)]
+    pub(super) losses: u64,
     /// Its moment.
     pub(super) made: Millis,
     pub(super) keys: u64,

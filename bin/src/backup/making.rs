@@ -59,6 +59,9 @@ impl BackupMaker<'_> {
                 size(manifest.sent),
                 began.elapsed().as_secs_f64()
             );
+            if manifest.keys == 0 && note.base.as_ref().is_some_and(|base| base.keys > 0) {
+                eprintln!("warning: this backup has no keys, unlike the one before it, which stays");
+            }
             match self.retention.apply(place, run, &name) {
                 Ok(0) => {}
                 Ok(removed) => text += &format!("{removed} older backups were removed\n"),
@@ -87,7 +90,7 @@ impl BackupMaker<'_> {
     ) -> Result<RemoteManifest, Refusal> {
         let known = latest.map(|latest| self.pieces_of(latest)).transpose()?.unwrap_or_default();
         let base = latest.map(|(_, manifest)| manifest);
-        let (DumpHead { source, made, .. }, contents) = self.read_moment(writer, base, known)?;
+        let (DumpHead { source, losses, made, .. }, contents) = self.read_moment(writer, base, known)?;
         let name = writer.write(&write_piece(&[], &to_json(&contents)))?;
         let there: HashMap<_, _> = self.place.list(PIECES)?.into_iter().map(|it| (it.name, it.bytes)).collect();
         let all = || contents.pieces.iter().map(|piece| &piece.name).chain([&name]);
@@ -95,9 +98,13 @@ impl BackupMaker<'_> {
             return Err(Refusal::new(format!("{} has vanished during the backup", self.place.shown(&lost.object())))
                 .with_hint("let nothing else remove objects there, such as a lifecycle rule, and run it again"));
         }
+        // Others may have ended meanwhile. Among equal numbers, the moments decide.
+        let earlier = BackupShelf::read(self.place)?.backups.into_iter().filter(|(_, other)| other.made <= made);
+        let number = base.map_or(1, |base| base.number.saturating_add(1));
         Ok(RemoteManifest {
-            number: base.map_or(1, |base| base.number.saturating_add(1)),
+            number: earlier.fold(number, |number, (_, other)| number.max(other.number)),
             source,
+            losses,
             made,
             keys: contents.pieces.iter().map(|piece| piece.keys() as u64).sum(),
             bytes: all().map(|piece| piece.bytes as u64).sum(),
@@ -120,6 +127,9 @@ impl BackupMaker<'_> {
                 let read = DumpSource::open(node).and_then(|(mut source, head, catalog)| {
                     let adopts = self.adopts && !is_admitted;
                     self.admit(&head.source, base, adopts).map_err(ServerFault::Lasting)?;
+                    if !self.adopts {
+                        refuse_emptied(&head, base).map_err(ServerFault::Lasting)?;
+                    }
                     is_admitted = true;
                     if base.is_some_and(|base| base.source != head.source) {
                         known.retain(|piece| piece.name.run == writer.run);
@@ -190,4 +200,19 @@ impl BackupMaker<'_> {
             _ = own.try_for_each(|piece| self.place.remove(&piece.name));
         }
     }
+}
+
+/// A cluster in memory keeps its name over a restart, but not its keys. Such a backup must not become the latest.
+fn refuse_emptied(head: &DumpHead, base: Option<&RemoteManifest>) -> Result<(), Refusal> {
+    let Some(base) = base.filter(|base| base.source == head.source && base.losses != head.losses) else {
+        return Ok(());
+    };
+    if head.keys >= base.keys.div_ceil(2) {
+        return Ok(());
+    }
+    let (source, now, before) = (&head.source, head.keys, base.keys);
+    Err(Refusal::new(format!("{source} has lost data since its last backup: it has {now} keys, and that has {before}"))
+        .with_hint(
+            "restore that backup with `gridkv-node import`; or run the backup once with --adopt to go on as it is",
+        ))
 }

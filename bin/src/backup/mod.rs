@@ -98,7 +98,7 @@ pub(crate) fn commands() -> [Command; 2] {
             )
             .value_parser(parse_time),
         )
-        .arg(flag("adopt", "Go on in a place that has the backups of another cluster, which this one has replaced"))
+        .arg(flag("adopt", "Go on although the place has the backups of another cluster, or of data that is lost"))
         .args(client::options("node"));
     let backups = Command::new("backups")
         .about("Lists the backups that `gridkv-node backup` has written to a folder or to S3")
@@ -154,10 +154,10 @@ fn back_up(plan: &BackupPlan) -> Result<String, Refusal> {
     let nodes =
         &Vec::from_iter(access.node.split(',').map(|it| NodeAccess { node: it.trim().into(), ..access.clone() }));
     let overdue_after = plan.alert_after.or(plan.every.map(|every| 2 * every)).map(|time| time.as_millis() as u64);
-    if overdue_after.is_some() {
-        // The alert must fire also if no backup ever succeeds.
-        _ = source::report(nodes, 0, overdue_after);
-    }
+    // The alert must fire also if no backup ever succeeds, or if a restart has made the cluster forget it.
+    let arm_alert = || _ = overdue_after.map(|_| source::report(nodes, 0, overdue_after));
+    arm_alert();
+    shelf::require_place(&plan.to)?;
     let place = &*place::open(&plan.to)?;
     let make = |adopts| {
         let (manifest, text) = BackupMaker { place, nodes, adopts, retention: plan.retention }.make()?;
@@ -178,6 +178,7 @@ fn back_up(plan: &BackupPlan) -> Result<String, Refusal> {
             }
             Err(Refusal { message, hint }) => {
                 eprintln!("error: {message}{}", hint.as_ref().map_or(String::new(), |hint| format!("\nhint: {hint}")));
+                arm_alert();
                 every.min(AFTER_FAILURE)
             }
         };

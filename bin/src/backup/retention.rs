@@ -29,12 +29,17 @@ pub(super) struct RetentionRule {
 }
 
 impl RetentionRule {
-    /// The backups that go, of a list that has the oldest first. The newest of each cluster always stays.
+    /// The backups that go, of a list that has the oldest first. The newest of each cluster always stays, and so do
+    /// its newest one with keys, and the last one before each loss.
     fn outdated(self, backups: &[(String, RemoteManifest)]) -> Vec<&str> {
         let (mut days, mut sources, mut outdated) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut filled = BTreeSet::new();
         for (nth, (name, manifest)) in (0..).zip(backups.iter().rev()) {
             let is_daily = days.insert(manifest.made / DAY_MS) && days.len() as u64 <= self.daily.unwrap_or(0).into();
-            let is_last = sources.insert(&manifest.source) || nth < self.last.unwrap_or(0);
+            let is_last_with_keys = manifest.keys > 0 && filled.insert(&manifest.source);
+            let is_last = sources.insert((&manifest.source, manifest.losses))
+                || is_last_with_keys
+                || nth < self.last.unwrap_or(0);
             outdated.extend((self != RetentionRule::default() && !is_daily && !is_last).then_some(&**name));
         }
         outdated
@@ -120,7 +125,8 @@ mod tests {
         let backup = |name: &str| {
             let (source, made) = (name[..1].to_owned(), name[1..2].parse::<u64>().unwrap() * DAY_MS);
             let contents = contents.clone();
-            (name.to_owned(), RemoteManifest { number: 0, source, made, keys: 0, bytes: 0, sent: 0, seed: 0, contents })
+            let (number, losses, keys, bytes, sent, seed) = Default::default();
+            (name.to_owned(), RemoteManifest { number, source, losses, made, keys, bytes, sent, seed, contents })
         };
         // The cluster, the day, and a letter.
         let all = ["x1a", "x1b", "y1c", "y2a", "y2b", "y7a", "y7b", "y7c"].map(backup);

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::format::{
-    self, BackupContents, LONGEST_NOTE, MANIFESTS, OWNER, ObjectFault, PIECES, PieceName, RemoteManifest,
+    self, BackupContents, LONGEST_NOTE, MANIFESTS, OWNER, ObjectFault, PIECES, PieceName, PlaceOwner, RemoteManifest,
     is_backup_name,
 };
 use super::place::{self, BackupPlace};
@@ -29,6 +29,22 @@ pub(crate) fn locate(address: &str) -> Option<(&str, &str)> {
         // The path of a manifest names its backup, too.
         false => [place].into_iter().chain(place.strip_suffix("/backups")).find(is_place).map(|place| (place, name)),
     }
+}
+
+/// Refuses the address of a new backup that is probably a slip, or that [`locate`] would take for a backup.
+pub(super) fn require_place(address: &str) -> Result<(), Refusal> {
+    let last = address.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    let (why, hint) = match () {
+        () if last == LATEST || is_backup_name(last) => {
+            (format!("`{last}` names a backup, and --to needs a place"), "leave that part of the address out")
+        }
+        () if address.starts_with("s3:") && !place::is_url(address) => {
+            ("--to would be a folder of this machine".into(), "write s3://BUCKET/PREFIX, with two slashes")
+        }
+        () if address.starts_with('~') => ("--to would be a folder named with `~`".into(), "write the whole path"),
+        () => return Ok(()),
+    };
+    Err(Refusal::new(why).with_hint(hint))
 }
 
 /// The backups that a place has.
@@ -99,6 +115,10 @@ impl BackupShelf {
             };
         }
         let mut shelf = BackupShelf::read(place)?;
+        // The backups of another cluster may have been copied here, and have their own numbers.
+        if let Ok(PlaceOwner { source }) = read_note(place, OWNER)? {
+            shelf.backups.sort_by_key(|(_, manifest)| manifest.source == source);
+        }
         let latest = shelf.backups.pop();
         match shelf.faulty.pop().filter(|(name, _)| latest.as_ref().is_none_or(|(latest, _)| latest < name)) {
             Some((name, fault)) => Err(faulty(place, &manifest_object(&name), fault)),

@@ -22,6 +22,8 @@ const RIGHTS: &str = "the user needs the rules +dumpall +toolreport %R~*";
 pub(super) struct DumpHead {
     format: u32,
     pub(super) source: String,
+    /// How often its shards have lost data, or may have.
+    pub(super) losses: u64,
     pub(super) made: Millis,
     /// About how many.
     pub(super) keys: u64,

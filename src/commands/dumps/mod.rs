@@ -107,11 +107,14 @@ async fn send_pages(
     let commands = on_core(core, 0, catalog::files::present_commands).await.ok_or(STOPPING)??;
     let commands = joined(commands.iter().map(joined));
     let rules = layout::present(core).await?.rules().named.placement().as_bytes().to_vec();
-    let source = match on_core(core, 0, view::seen).await.flatten() {
-        Some(view) => format!("cluster {}", view.map.cluster),
-        None => format!("node {:016x}", core.state.borrow().settings.facts.data_id),
+    let (source, losses): (_, u64) = match on_core(core, 0, view::seen).await.flatten() {
+        Some(view) => {
+            let losses = view.map.placements.iter().map(|placement| u64::from(placement.losses));
+            (format!("cluster {:016x}", view.map.cluster), losses.sum())
+        }
+        None => (format!("node {:016x}", core.state.borrow().settings.facts.data_id), 0),
     };
-    let head = json!({ "format": FORMAT, "source": source, "made": made, "keys": reader.keys });
+    let head = json!({ "format": FORMAT, "source": source, "losses": losses, "made": made, "keys": reader.keys });
     let mut bytes = Vec::new();
     for part in [head.to_string().into_bytes(), joined([rules, commands, libraries])] {
         Writer::new(Protocol::Resp2, &mut bytes).bulk(&part);

@@ -108,6 +108,36 @@ fn a_place_refuses_another_cluster_until_that_adopts_it_and_keeps_the_last_backu
 }
 
 #[test]
+fn neither_a_restart_nor_a_flush_pushes_the_last_backup_with_keys_out() {
+    let (mut cluster, place) = (Cluster::restartable(1, &[]), TestPlace::new());
+    let keys = || Vec::from_iter(place.list().iter().map(|backup| backup["keys"].as_u64().unwrap()));
+    run(&cluster.nodes[0], &["MSET a 1 b 2 c 3 d 4"]);
+    place.back_up(&cluster.nodes[0], &[]);
+    cluster.kill(0);
+    cluster.start_again(0);
+    let node = &cluster.nodes[0];
+    run(node, &["SET fresh 1"]);
+    let refusal = place.begin_backup(node.resp, &["--keep", "1"]).end().unwrap_err();
+    assert!(refusal.contains("has lost data") && keys() == [4], "{refusal}");
+    place.import("latest", node).unwrap();
+    place.back_up(node, &["--keep", "1"]);
+    run(node, &["FLUSHALL"]);
+    assert!(place.back_up(node, &["--keep", "1"]).contains("warning: this backup has no keys"));
+    assert_eq!(keys(), [4, 5, 0]);
+}
+
+#[test]
+fn a_slip_in_the_address_makes_no_place() {
+    let (node, place) = (Node::with_cores(1), TestPlace::new());
+    place.back_up(&node, &[]);
+    for to in [&*place.at("latest"), &place.at(&place.names()[0]), "s3:/vault/shop", "~/shop"] {
+        let mut backup = place.command(&["backup", "--to", to, "--node", &node.resp.to_string()]);
+        assert!(!backup.current_dir(&*place.folder).output().unwrap().status.success(), "{to}");
+        assert!(!place.folder.join(to).exists(), "{to}");
+    }
+}
+
+#[test]
 fn a_backup_logs_in_over_tls_and_needs_the_right_to_read_all_keys() {
     let place = TestPlace::new();
     let secret = new_secret(&place.folder);
