@@ -68,7 +68,7 @@ const LINES: [&str; 5] = [
 ];
 
 /// Commands whose work is not on the elements of a collection, or is not sliced; and how `docs/TYPES.md` says so.
-const UNCOUNTED: [(&str, &str); 5] = [
+const UNCOUNTED: [(&str, &str); 6] = [
     ("`KEYS`", "keys"),
     ("`SWAPDB`, which is a transaction", "swapdb"),
     (
@@ -78,6 +78,7 @@ const UNCOUNTED: [(&str, &str); 5] = [
          bitfield_ro pfadd pfcount pfmerge pfdebug",
     ),
     ("512 elements at most", "restorepart"),
+    ("read the keys of one moment in steps", "sync dumpall"),
     ("walk the keys in steps", "flushall flushdb save scan delprefix cluster|countkeysinslot cluster|getkeysinslot"),
 ];
 
