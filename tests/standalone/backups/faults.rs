@@ -121,13 +121,15 @@ fn retention_spares_what_a_running_backup_needs_and_frees_what_a_killed_one_has_
     set_ballast(&node, 2000..3000, 0);
     drop(begin(3));
     assert_eq!(ask(&mut node.connect(), "FLUSHALL"), Reply::ok());
+    // A backup without keys would leave the one before it.
+    assert_eq!(ask(&mut node.connect(), "SET last 1"), Reply::ok());
     place.back_up(&node, &["--keep", "1"]);
-    assert!(place.pieces().len() > 1);
+    assert!(place.pieces().len() > 2);
     for lease in fs::read_dir(place.at("running")).unwrap() {
         File::open(lease.unwrap().path()).unwrap().set_modified(SystemTime::now() - Duration::from_secs(700)).unwrap();
     }
     place.back_up(&node, &["--keep", "1"]);
-    assert_eq!((place.pieces().len(), fs::read_dir(place.at("running")).unwrap().count()), (1, 0));
+    assert_eq!((place.pieces().len(), fs::read_dir(place.at("running")).unwrap().count()), (2, 0));
 }
 
 #[test]
