@@ -17,11 +17,11 @@ mod server_mode;
 mod users;
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, ArgMatches, Command};
 use gridkv::StoredCluster;
@@ -41,6 +41,7 @@ use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
 use crate::flag::flag;
 use crate::offline;
 use crate::offline::parts::{self, BackupParts};
+use crate::progress::ProgressLine;
 use crate::refusal::Refusal;
 use append_only::{AppendOnlyFiles, begins_with_commands};
 pub(crate) use libraries::UNWANTED;
@@ -48,8 +49,6 @@ use users::StoredUsers;
 
 /// Bytes that are read from the file at once.
 const BUFFER: usize = 1 << 20;
-/// Time between two lines of progress.
-const PROGRESS: Duration = Duration::from_millis(500);
 /// Bytes of a key that an error shows.
 const SHOWN: usize = 64;
 /// Refused libraries whose errors are shown.
@@ -485,7 +484,7 @@ fn send(
     })
     .map_err(failed)?;
 
-    let (mut load, mut progress) = (RdbLoad::new(max_value), Progress::new(size));
+    let (mut load, mut progress) = (RdbLoad::new(max_value), ProgressLine::new());
     (load.keeps_existing, load.counts) = (import.keeps_existing, counts);
     let mut libraries = LibraryCodes::default();
     let (mut refusals, mut present) = (Refusals::default(), Database::FIRST);
@@ -514,14 +513,18 @@ fn send(
         let about =
             |has_more| Some(SentKey { shown: item.key[..item.key.len().min(SHOWN)].into(), is_collection, has_more });
         load.send(&item, &mut feed, about, || answers.recv() == Ok(FeedReply::Done)).map_err(failed)?;
-        progress.show(position, load.counts.strings + load.counts.collections);
+        let keys = load.counts.strings + load.counts.collections;
+        if keys.is_multiple_of(256) {
+            let part = (position * 100).checked_div(size).map_or(String::new(), |part| format!("{part} %, "));
+            progress.show(|seconds| format!("{part}{keys} keys, {:.0} k/s", keys as f64 / seconds / 1000.0));
+        }
         if refusals.take(&refused, &mut load.counts) {
             break None;
         }
     };
     feed.finish().map_err(failed)?;
     refusals.take(&refused, &mut load.counts);
-    progress.end();
+    drop(progress);
     let evicted_now = evicted_before.and_then(|_| evicted_keys(&mut import.into.connect().ok()?));
     if let Some(evicted) = evicted_now.zip(evicted_before).map(|(now, before)| now.saturating_sub(before))
         && evicted > 0
@@ -629,36 +632,6 @@ fn evicted_keys(node: &mut BufReader<NodeStream>) -> Option<u64> {
 
 pub(crate) fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
-}
-
-/// One line that is overwritten, if a person watches.
-struct Progress {
-    size: u64,
-    shown: Instant,
-    began: Instant,
-    watched: bool,
-}
-
-impl Progress {
-    fn new(size: u64) -> Progress {
-        Progress { size, shown: Instant::now(), began: Instant::now(), watched: io::stderr().is_terminal() }
-    }
-
-    fn show(&mut self, position: u64, keys: u64) {
-        if !self.watched || !keys.is_multiple_of(256) || self.shown.elapsed() < PROGRESS {
-            return;
-        }
-        self.shown = Instant::now();
-        let rate = keys as f64 / self.began.elapsed().as_secs_f64() / 1000.0;
-        let part = (position * 100).checked_div(self.size).map_or(String::new(), |part| format!("{part} %, "));
-        eprint!("\r\x1b[K{part}{keys} keys, {rate:.0} k/s");
-    }
-
-    fn end(&self) {
-        if self.watched {
-            eprint!("\r\x1b[K");
-        }
-    }
 }
 
 #[cfg(test)]

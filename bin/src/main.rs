@@ -28,6 +28,7 @@ mod import;
 mod logging;
 mod manual;
 mod offline;
+mod progress;
 mod refusal;
 mod reload;
 mod secret;

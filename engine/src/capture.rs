@@ -58,6 +58,8 @@ pub enum CaptureProgress {
     Done,
     /// There is more.
     More,
+    /// There is more. The store has other requests, so the page is short, and the next one should wait a little.
+    Busy,
     /// There is more, when values have come from disk.
     Awaiting,
 }

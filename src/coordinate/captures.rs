@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures_lite::future::yield_now;
 use gridkv_engine::capture::{CaptureItem, CaptureProgress};
 use gridkv_engine::hash::ShardId;
@@ -26,6 +27,8 @@ const BETWEEN_ROUNDS: Duration = Duration::from_millis(20);
 const PAGES_IN_ROUND: usize = 8;
 /// How often a question is asked of a shard that cannot be reached.
 const TRIES: usize = 3;
+/// The least time from one page to the next while its store has other requests.
+const FOR_CLIENTS: Duration = Duration::from_micros(400);
 /// The pause while values come from a disk.
 const FOR_DISK: Duration = Duration::from_micros(200);
 
@@ -100,7 +103,7 @@ impl CaptureReader {
     ///
     /// # Errors
     /// The error for a client.
-    pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<u8>>, String> {
+    pub(crate) async fn next_page(&mut self) -> Result<Option<Bytes>, String> {
         let Some(&(walked, walker)) = self.shards.front() else { return Ok(None) };
         if self.round.is_empty() && !self.is_within_record && Instant::now() >= self.next_round {
             let others = self.holders.iter().filter(|(name, it)| **name != walker && it.last_shard > walked);
@@ -125,15 +128,15 @@ impl CaptureReader {
         Ok(Some(page))
     }
 
-    async fn read(&mut self, holder: u64, walked: Option<ShardId>) -> Result<(CaptureProgress, Vec<u8>), String> {
+    async fn read(&mut self, holder: u64, walked: Option<ShardId>) -> Result<(CaptureProgress, Bytes), String> {
         let CaptureHolder { last_shard, pages } = self.holders.get_mut(&holder).expect("each shard has its holder");
         let (id, walks, is_exact) = (self.id, walked.is_some(), self.is_exact);
         let step = CaptureStep::Read(CaptureQuestion { id, holder, number: *pages, walks, is_exact });
-        let mut tries = 1..;
+        let (mut tries, began) = (1.., Instant::now());
         let reply = loop {
             match ask(&self.core, walked.unwrap_or(*last_shard), step).await {
                 Err(_) if tries.next() < Some(TRIES) && !self.core.stopping() => executor::sleep(BETWEEN_ROUNDS).await,
-                reply => break reply.map_err(try_again)?,
+                reply => break Bytes::from(reply.map_err(try_again)?),
             }
         };
         *pages += 1;
@@ -145,9 +148,12 @@ impl CaptureReader {
         }
         match progress {
             CaptureProgress::Awaiting => executor::sleep(FOR_DISK).await,
+            CaptureProgress::Busy if began.elapsed() < FOR_CLIENTS => {
+                executor::sleep(FOR_CLIENTS.saturating_sub(began.elapsed())).await;
+            }
             _ => yield_now().await,
         }
-        Ok((progress, page.to_vec()))
+        Ok((progress, reply.slice_ref(page)))
     }
 }
 

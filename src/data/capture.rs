@@ -4,7 +4,7 @@
 //!   step    begin   u64 capture
 //!           read    u64 capture, holder, number │ u8 flags
 //!           end     u64 capture
-//!   reply   u8 done, more or awaiting │ begin: u64 holder, keys, whether fields expire │ read: a page
+//!   reply   u8 done, more, awaiting or busy │ begin: u64 holder, keys, whether fields expire │ read: a page
 //!           u8 failed │ the reason
 //! ```
 //!
@@ -18,8 +18,9 @@ use gridkv_engine::store::{CaptureQuestion, CaptureStart, Store};
 
 use crate::clock::random_seed;
 
-const PROGRESSES: [CaptureProgress; 3] = [CaptureProgress::Done, CaptureProgress::More, CaptureProgress::Awaiting];
-const FAILED: u8 = 3;
+const PROGRESSES: [CaptureProgress; 4] =
+    [CaptureProgress::Done, CaptureProgress::More, CaptureProgress::Awaiting, CaptureProgress::Busy];
+const FAILED: u8 = 4;
 pub(crate) const UNREADABLE_CAPTURE: &str = "the reply of another node cannot be read";
 
 /// See the file's head.

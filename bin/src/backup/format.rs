@@ -4,7 +4,7 @@
 //!   gridkv-backups              a note: whose backups these are
 //!   backups/2027-01-04-011231   a note: the manifest of a backup. It is written last, and names the contents
 //!   pieces/RUN/NUMBER           a piece. It never changes, and several backups may use it
-//!   running/RUN                 a note: the lease of a backup that is being made
+//!   running/RUN                 a note: the lease of a backup that is being made or read
 //!
 //!   note      "gridkv backup 1\n" │ JSON │ "\n" │ checksum in hex │ "\n"
 //!   piece     a fingerprint of 12 bytes for each record │ u32 length │ one block of LZ4
@@ -77,7 +77,7 @@ pub(super) struct RemoteManifest {
     pub(super) contents: PieceName,
 }
 
-/// Keeps the pieces of a run, and of the backup that it builds on.
+/// Keeps the pieces of a run, and of the backup that it builds on or reads.
 #[derive(Serialize, Deserialize)]
 pub(super) struct LeaseNote {
     pub(super) base: Option<RemoteManifest>,

@@ -4,6 +4,7 @@
 //! the pieces that were written are used again.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -16,12 +17,12 @@ use super::format::{
 use super::lease::BackupLease;
 use super::packing::PieceWriter;
 use super::place::BackupPlace;
-use super::progress::size;
 use super::retention::RetentionRule;
 use super::shelf::{BackupShelf, faulty, manifest_object, read_contents, read_note};
-use super::source::{DumpHead, DumpSource};
+use super::source::{DumpHead, DumpSource, probe};
 use crate::client::NodeAccess;
 use crate::offline::written;
+use crate::progress::size;
 use crate::refusal::Refusal;
 use crate::server::ServerFault;
 
@@ -30,7 +31,7 @@ const PAUSES_MS: [u64; 6] = [250, 1000, 2000, 4000, 8000, 16_000];
 
 /// See the file's head.
 pub(super) struct BackupMaker<'a> {
-    pub(super) place: &'a dyn BackupPlace,
+    pub(super) place: &'a Arc<dyn BackupPlace>,
     /// Any of them will do.
     pub(super) nodes: &'a [NodeAccess],
     /// Whether the place may have had the backups of another cluster.
@@ -41,43 +42,42 @@ pub(super) struct BackupMaker<'a> {
 impl BackupMaker<'_> {
     /// Returns the manifest, and the text to print.
     pub(super) fn make(&self) -> Result<(RemoteManifest, String), Refusal> {
-        let (place, began, run) = (self.place, Instant::now(), random_seed());
-        let latest = BackupShelf::read(place)?.backups.pop();
+        let (place, began, run) = (&**self.place, Instant::now(), random_seed());
+        let latest = BackupShelf::read(place)?.take_latest(place)?;
         let note = LeaseNote { base: latest.as_ref().map(|(_, manifest)| manifest.clone()) };
-        BackupLease::during(place, (run, &note), |lease| {
-            let seed = note.base.as_ref().map_or_else(random_seed, |base| base.seed);
-            let writer = PieceWriter { place, run, seed, begun: 0.into(), sent: 0.into() };
-            let manifest = self.write_pieces(&writer, latest.as_ref()).and_then(|it| lease.require().map(|()| it));
-            let manifest = manifest.inspect_err(|_| self.remove_pieces(&writer))?;
-            let name = self.publish(&manifest, lease)?;
-            let mut text = format!(
-                "{} has {} keys as of {} in {}; {} were sent in {:.1} s\n",
-                place.shown(&name),
-                manifest.keys,
-                written(manifest.made),
-                size(manifest.bytes),
-                size(manifest.sent),
-                began.elapsed().as_secs_f64()
-            );
-            if manifest.keys == 0 && note.base.as_ref().is_some_and(|base| base.keys > 0) {
-                eprintln!("warning: this backup has no keys, unlike the one before it, which stays");
-            }
-            match self.retention.apply(place, run, &name) {
-                Ok(0) => {}
-                Ok(removed) => text += &format!("{removed} older backups were removed\n"),
-                Err(why) => eprintln!("warning: the backup is whole, but no space was freed: {why}"),
-            }
-            Ok((manifest, text))
-        })
+        let lease = BackupLease::take(self.place, run, &note)?;
+        let seed = note.base.as_ref().map_or_else(random_seed, |base| base.seed);
+        let writer = PieceWriter { place, run, seed, begun: 0.into(), sent: 0.into() };
+        let manifest = self.write_pieces(&writer, latest.as_ref()).and_then(|it| lease.require().map(|()| it));
+        let manifest = manifest.inspect_err(|_| self.remove_pieces(&writer))?;
+        let name = self.publish(&manifest, &lease)?;
+        let mut text = format!(
+            "{} has {} keys as of {} in {}; {} were sent in {:.1} s\n",
+            place.shown(&name),
+            manifest.keys,
+            written(manifest.made),
+            size(manifest.bytes),
+            size(manifest.sent),
+            began.elapsed().as_secs_f64()
+        );
+        if manifest.keys == 0 && note.base.as_ref().is_some_and(|base| base.keys > 0) {
+            eprintln!("warning: this backup has no keys, unlike the one before it, which stays");
+        }
+        match self.retention.apply(place, run, &name) {
+            Ok(0) => {}
+            Ok(removed) => text += &format!("{removed} older backups were removed\n"),
+            Err(why) => eprintln!("warning: the backup is whole, but no space was freed: {why}"),
+        }
+        Ok((manifest, text))
     }
 
     /// The pieces of the backup that the lease names, if that is still listed.
     fn pieces_of(&self, (name, base): &(String, RemoteManifest)) -> Result<Vec<UsedPiece>, Refusal> {
-        if read_note(self.place, &manifest_object(name))?.as_ref() != Ok(base) {
+        if read_note(&**self.place, &manifest_object(name))?.as_ref() != Ok(base) {
             return Ok(Vec::new());
         }
-        Ok(read_contents(self.place, base)?.map(|contents| contents.pieces).unwrap_or_else(|fault| {
-            eprintln!("warning: {}, so all keys are sent again", faulty(self.place, &base.contents.object(), fault));
+        Ok(read_contents(&**self.place, base)?.map(|contents| contents.pieces).unwrap_or_else(|fault| {
+            eprintln!("warning: {}, so all keys are sent again", faulty(&**self.place, &base.contents.object(), fault));
             Vec::new()
         }))
     }
@@ -99,7 +99,7 @@ impl BackupMaker<'_> {
                 .with_hint("let nothing else remove objects there, such as a lifecycle rule, and run it again"));
         }
         // Others may have ended meanwhile. Among equal numbers, the moments decide.
-        let earlier = BackupShelf::read(self.place)?.backups.into_iter().filter(|(_, other)| other.made <= made);
+        let earlier = BackupShelf::read(&**self.place)?.backups.into_iter().filter(|(_, other)| other.made <= made);
         let number = base.map_or(1, |base| base.number.saturating_add(1));
         Ok(RemoteManifest {
             number: earlier.fold(number, |number, (_, other)| number.max(other.number)),
@@ -120,11 +120,15 @@ impl BackupMaker<'_> {
         base: Option<&RemoteManifest>,
         mut known: Vec<UsedPiece>,
     ) -> Result<(DumpHead, BackupContents), Refusal> {
-        let (mut pauses, mut is_admitted) = (PAUSES_MS.into_iter(), false);
+        let (mut pauses, mut is_admitted, mut nodes) = (PAUSES_MS.into_iter(), false, Vec::from_iter(self.nodes));
         loop {
-            let (mut first_fault, mut has_answered) = (None, is_admitted);
-            for node in self.nodes {
-                let read = DumpSource::open(node).and_then(|(mut source, head, catalog)| {
+            let (mut last_fault, mut has_answered) = (None, is_admitted);
+            for left in (0..nodes.len()).rev() {
+                // A node that fails goes to the end of the line.
+                let node = nodes[0];
+                nodes.rotate_left(1);
+                let probed = probe(node, left > 0).inspect(|()| has_answered = true);
+                let read = probed.and_then(|()| DumpSource::open(node)).and_then(|(mut source, head, catalog)| {
                     let adopts = self.adopts && !is_admitted;
                     self.admit(&head.source, base, adopts).map_err(ServerFault::Lasting)?;
                     if !self.adopts {
@@ -138,13 +142,13 @@ impl BackupMaker<'_> {
                     Ok((head, BackupContents { catalog, pieces }))
                 });
                 match read {
-                    Err(ServerFault::Passing(why)) => _ = first_fault.get_or_insert(why),
+                    Err(ServerFault::Passing(why)) if left > 0 => eprintln!("warning: the next node is asked: {why}"),
+                    Err(ServerFault::Passing(why)) => last_fault = Some(why),
                     end => return Ok(end?),
                 }
-                has_answered = has_answered || is_admitted || node.connect().is_ok();
             }
             // If no node has ever let it in, the command line is probably wrong.
-            let why = first_fault.expect("there is a node");
+            let why = last_fault.expect("there is a node");
             let Some(pause) = pauses.next().filter(|_| has_answered) else { return Err(why) };
             eprintln!("warning: the backup begins again, and keeps what it has sent: {why}");
             std::thread::sleep(Duration::from_millis(pause));
@@ -153,7 +157,7 @@ impl BackupMaker<'_> {
 
     /// Makes the place that of this source, unless it is another's.
     fn admit(&self, source: &str, base: Option<&RemoteManifest>, adopts: bool) -> Result<(), Refusal> {
-        let (place, note) = (self.place, |source: &str| write_note(&PlaceOwner { source: source.to_owned() }));
+        let (place, note) = (&**self.place, |source: &str| write_note(&PlaceOwner { source: source.to_owned() }));
         let mut owner = read_note::<PlaceOwner>(place, OWNER)?;
         if matches!(owner, Err(ObjectFault::Missing)) {
             place.write_new(OWNER, &note(base.map_or(source, |base| &base.source)))?;
@@ -173,7 +177,7 @@ impl BackupMaker<'_> {
 
     /// Lists the backup, and returns its name.
     fn publish(&self, manifest: &RemoteManifest, lease: &BackupLease) -> Result<String, Refusal> {
-        let (place, note) = (self.place, write_note(manifest));
+        let (place, note) = (&**self.place, write_note(manifest));
         let mut names = (1..).map(|nth| backup_name(manifest.made, nth));
         loop {
             let name = names.next().expect("they have no end");

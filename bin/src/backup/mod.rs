@@ -14,7 +14,6 @@ mod lease;
 mod making;
 mod packing;
 mod place;
-mod progress;
 mod retention;
 mod reuse;
 mod shelf;
@@ -29,10 +28,10 @@ use serde_json::json;
 use crate::client::{self, NodeAccess};
 use crate::flag::flag;
 use crate::offline::{millis, written};
+use crate::progress::size;
 use crate::refusal::Refusal;
 use crate::server::say;
 use making::BackupMaker;
-use progress::size;
 use retention::RetentionRule;
 pub(crate) use shelf::locate;
 use shelf::{BackupShelf, manifest_object};
@@ -158,7 +157,7 @@ fn back_up(plan: &BackupPlan) -> Result<String, Refusal> {
     let arm_alert = || _ = overdue_after.map(|_| source::report(nodes, 0, overdue_after));
     arm_alert();
     shelf::require_place(&plan.to)?;
-    let place = &*place::open(&plan.to)?;
+    let place = &place::open(&plan.to)?;
     let make = |adopts| {
         let (manifest, text) = BackupMaker { place, nodes, adopts, retention: plan.retention }.make()?;
         if let Err(why) = source::report(nodes, manifest.made, overdue_after) {

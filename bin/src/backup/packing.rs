@@ -23,9 +23,9 @@ use super::format::{
     PIECE_BYTES, PIECE_RECORDS, PieceKind, PieceName, RecordPrint, UsedPiece, print_of, sum_of, write_piece,
 };
 use super::place::BackupPlace;
-use super::progress::{ProgressLine, size};
 use super::reuse::{OfferedPiece, RecordMatcher, offer, worth_using};
 use super::source::DumpSource;
+use crate::progress::{ProgressLine, size};
 use crate::refusal::Refusal;
 use crate::server::ServerFault;
 

@@ -1,7 +1,8 @@
 //! Removes old backups, and then the pieces that nothing needs. It runs only after a backup has succeeded.
 //!
 //! It takes no lock. A backup writes its lease, then checks that its base is still listed, and removes the lease only
-//! after its manifest is written. So this order misses no user of a piece:
+//! after its manifest is written. A reader does the same with the backup that it reads. So this order misses no user of
+//! a piece:
 //!
 //! ```text
 //!   remove manifests ─▶ list pieces ─▶ read manifests ─▶ read leases ─▶ read manifests again ─▶ remove pieces

@@ -101,6 +101,15 @@ impl BackupShelf {
         Ok(shelf)
     }
 
+    /// The newest backup of the place's owner, or else of anybody. Those of another cluster may have been copied here,
+    /// and have their own numbers.
+    pub(super) fn take_latest(&mut self, place: &dyn BackupPlace) -> Result<Option<(String, RemoteManifest)>, Refusal> {
+        if let Ok(PlaceOwner { source }) = read_note(place, OWNER)? {
+            self.backups.sort_by_key(|(_, manifest)| manifest.source == source);
+        }
+        Ok(self.backups.pop())
+    }
+
     /// Finds the backup of a name, or the latest. An older one never stands in for one that is damaged.
     pub(super) fn find(place: &dyn BackupPlace, name: &str) -> Result<(String, RemoteManifest), Refusal> {
         let none = |what: &str| {
@@ -115,11 +124,7 @@ impl BackupShelf {
             };
         }
         let mut shelf = BackupShelf::read(place)?;
-        // The backups of another cluster may have been copied here, and have their own numbers.
-        if let Ok(PlaceOwner { source }) = read_note(place, OWNER)? {
-            shelf.backups.sort_by_key(|(_, manifest)| manifest.source == source);
-        }
-        let latest = shelf.backups.pop();
+        let latest = shelf.take_latest(place)?;
         match shelf.faulty.pop().filter(|(name, _)| latest.as_ref().is_none_or(|(latest, _)| latest < name)) {
             Some((name, fault)) => Err(faulty(place, &manifest_object(&name), fault)),
             None => latest.ok_or_else(|| none("")),

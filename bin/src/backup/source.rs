@@ -3,18 +3,21 @@
 //! Not here: the other end (`commands/dumps` of the library).
 
 use std::io::BufReader;
+use std::time::Duration;
 
 use gridkv::engine::Millis;
 use gridkv_net::feed::{FeedReply, read_reply};
 use serde::Deserialize;
 
-use crate::client::{self, GIVE_AUTHORITY, GIVE_PASSWORD, NodeAccess, NodeStream};
+use crate::client::{self, ANSWER_PATIENCE, GIVE_AUTHORITY, GIVE_PASSWORD, NodeAccess, NodeStream};
 use crate::refusal::Refusal;
 use crate::server::ServerFault;
 
 /// The form of the reply that this program reads, and the last moment that has a name.
 const FORMAT: u32 = 1;
 const LAST_MOMENT: Millis = 253_402_300_799_000;
+/// For a reply that takes no work.
+const SHORT_PATIENCE: Duration = Duration::from_secs(5);
 const RIGHTS: &str = "the user needs the rules +dumpall +toolreport %R~*";
 
 /// What a node says first.
@@ -78,10 +81,17 @@ impl<'a> DumpSource<'a> {
     }
 }
 
+/// Fails unless a server answers there. It gets little time if another one can be asked.
+pub(super) fn probe(access: &NodeAccess, has_others: bool) -> Result<(), ServerFault> {
+    let node = access.connect_with(if has_others { SHORT_PATIENCE } else { ANSWER_PATIENCE });
+    let answer = node.and_then(|mut node| client::ask(&mut node, &["PING"]).map_err(|error| access.unreachable(error)));
+    answer.map(drop).map_err(ServerFault::Passing)
+}
+
 /// Tells the cluster the moment of a backup, or 0, and after how many milliseconds that is overdue.
 pub(super) fn report(nodes: &[NodeAccess], made: Millis, overdue_after: Option<Millis>) -> Result<(), Refusal> {
     let words = ["TOOLREPORT", "BACKUP", &made.to_string(), &overdue_after.map_or("KEEP".into(), |ms| ms.to_string())];
-    let tell = |access: &NodeAccess| match client::ask(&mut access.connect()?, &words) {
+    let tell = |access: &NodeAccess| match client::ask(&mut access.connect_with(SHORT_PATIENCE)?, &words) {
         Ok(FeedReply::Error(text)) => Err(client::refused(&text)),
         reply => reply.map(drop).map_err(|error| access.unreachable(error)),
     };

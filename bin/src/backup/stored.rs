@@ -1,18 +1,22 @@
 //! One backup in its place: verifies it, and gives its keys, a piece at a time.
 //!
+//! A lease keeps retention from its pieces. A reader that may not write to the place has none.
+//!
 //! Not here: sending them to a node (`import/remote.rs`).
 
 use std::io::{self, Cursor, Read};
+use std::sync::Arc;
 
 use gridkv::engine::rdb::{KeyRecords, RdbEntry, RdbError};
 use gridkv_net::feed::random_seed;
 use gridkv_net::request::packed::fields;
 
-use super::format::{ObjectFault, PieceKind, RemoteManifest, UsedPiece, block_of};
+use super::format::{LeaseNote, ObjectFault, PieceKind, RemoteManifest, UsedPiece, block_of};
+use super::lease::BackupLease;
 use super::place::{self, BackupPlace};
-use super::progress::{ProgressLine, size};
-use super::shelf::{BackupShelf, faulty, read_contents, read_piece};
+use super::shelf::{BackupShelf, faulty, manifest_object, read_contents, read_piece};
 use crate::offline::written;
+use crate::progress::{ProgressLine, size};
 use crate::refusal::Refusal;
 
 /// Most pieces that an error names.
@@ -22,7 +26,8 @@ const BETWEEN_RECORDS: u8 = 0xfe;
 
 /// See the file's head.
 pub(crate) struct StoredBackup {
-    place: Box<dyn BackupPlace>,
+    place: Arc<dyn BackupPlace>,
+    _lease: Option<BackupLease>,
     name: String,
     manifest: RemoteManifest,
     pieces: Vec<UsedPiece>,
@@ -40,11 +45,21 @@ fn owned_fields(bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(fields(bytes)?.into_iter().map(<[u8]>::to_vec).collect())
 }
 
+fn is_listed(place: &dyn BackupPlace, name: &str) -> Result<bool, Refusal> {
+    Ok(place.read(&manifest_object(name), 1)?.is_some())
+}
+
 impl StoredBackup {
     /// Opens what [`locate`](super::locate) has found.
     pub(crate) fn open((place, name): (&str, &str)) -> Result<StoredBackup, Refusal> {
         let place = place::open(place)?;
-        let (name, manifest) = BackupShelf::find(&*place, name)?;
+        let (name, manifest, _lease) = loop {
+            let (name, manifest) = BackupShelf::find(&*place, name)?;
+            let lease = BackupLease::take(&place, random_seed(), &LeaseNote { base: Some(manifest.clone()) }).ok();
+            if is_listed(&*place, &name)? {
+                break (name, manifest, lease);
+            }
+        };
         let faulty = |fault| faulty(&*place, &manifest.contents.object(), fault);
         let contents = read_contents(&*place, &manifest)?.map_err(faulty)?;
         let catalog = || {
@@ -54,7 +69,7 @@ impl StoredBackup {
             Some((rules, fields(commands)?.into_iter().map(command).collect::<Option<_>>()?, owned_fields(libraries)?))
         };
         let (rules, commands, libraries) = catalog().ok_or_else(|| faulty(ObjectFault::Damaged))?;
-        Ok(StoredBackup { place, name, manifest, pieces: contents.pieces, rules, commands, libraries })
+        Ok(StoredBackup { place, _lease, name, manifest, pieces: contents.pieces, rules, commands, libraries })
     }
 
     /// Its address and its moment.
@@ -72,7 +87,7 @@ impl StoredBackup {
         for (nth, UsedPiece { name, .. }) in self.pieces.iter().enumerate() {
             line.show(|_| format!("checking: {nth} of {} pieces", self.pieces.len()));
             let read = read_piece(&*self.place, name, self.manifest.seed)?;
-            faults.extend(read.err().map(|fault| faulty(&*self.place, &name.object(), fault)));
+            faults.extend(read.err().map(|fault| self.faulty(&name.object(), fault)).transpose()?);
         }
         let Some(first) = faults.first() else { return Ok(()) };
         let mut lines = Vec::from_iter(faults.iter().take(NAMED).map(|fault| fault.message.clone()));
@@ -116,7 +131,17 @@ impl StoredBackup {
     fn block(&self, piece: &UsedPiece) -> Result<Vec<u8>, Refusal> {
         let bytes = read_piece(&*self.place, &piece.name, self.manifest.seed)?;
         let block = bytes.and_then(|bytes| block_of(&bytes, piece.prints_len()).ok_or(ObjectFault::Damaged));
-        block.map_err(|fault| faulty(&*self.place, &piece.name.object(), fault))
+        block.or_else(|fault| Err(self.faulty(&piece.name.object(), fault)?))
+    }
+
+    /// The refusal for one of its pieces. Fails if the whole backup is gone.
+    fn faulty(&self, object: &str, fault: ObjectFault) -> Result<Refusal, Refusal> {
+        if fault == ObjectFault::Missing && !is_listed(&*self.place, &self.name)? {
+            return Err(Refusal::new(format!("{} was removed while it was read", self.shown())).with_hint(
+                "use another backup, and stop the schedule meanwhile, or let this tool write to the place",
+            ));
+        }
+        Ok(faulty(&*self.place, object, fault))
     }
 
     fn entries_of<'a>(&'a self, group: &'a [UsedPiece]) -> Result<PieceEntries<'a>, Refusal> {

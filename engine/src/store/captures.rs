@@ -1,7 +1,8 @@
 //! Gives the keys of a store as of one moment, in [pages](crate::capture) of bounded size and work.
 //!
 //! A page first takes what writes have put into the queue, so that a reader who keeps up costs hardly any memory. Then
-//! the walk goes on. A question may come twice, and gets the same page again.
+//! the walk goes on, in short pages if the store has other requests. A question may come twice, and gets the same page
+//! again.
 //!
 //! Not here: keeping earlier values (`entries/captures.rs`), and one moment for several stores (the driver).
 
@@ -25,6 +26,8 @@ use crate::record::Entry;
 /// A page ends after about so many bytes, or so many entries. Either takes less than half a millisecond.
 const PAGE_BYTES: usize = 8 * SHORT_VALUE;
 const PAGE_ENTRIES: usize = 1024;
+/// A short page has this part of both.
+const SHORT_PAGE: usize = 4;
 /// Encoding so many elements costs as much as one entry.
 const ELEMENTS_PER_ENTRY: usize = 4;
 /// Most values that are read from disk at once.
@@ -66,11 +69,13 @@ struct CapturePage {
     bytes: Vec<u8>,
     entries: usize,
     dialect: RdbDialect,
+    is_short: bool,
 }
 
 impl CapturePage {
     fn is_full(&self) -> bool {
-        self.bytes.len() >= PAGE_BYTES || self.entries >= PAGE_ENTRIES
+        let times = if self.is_short { SHORT_PAGE } else { 1 };
+        times * self.bytes.len() >= PAGE_BYTES || times * self.entries >= PAGE_ENTRIES
     }
 
     fn add_collection(&mut self, hash: Option<KeyHash>, key: (&[u8], Millis), view: CollectionView<'_>) {
@@ -205,8 +210,15 @@ impl Store {
         let mut bytes = capture.last.take().map(|last| last.2).unwrap_or_default();
         bytes.clear();
         let dialect = if is_exact { KeyRecords::EXACT } else { RdbDialect::Redis70 };
-        let mut page = CapturePage { bytes, entries: 0, dialect };
-        let progress = self.fill_capture_page(capture, Some(shard).filter(|_| walks), &mut page);
+        let activity = self.activity();
+        // A reader that has fallen behind the writes must catch up.
+        let keeps_up = capture.queue.bytes < PAGE_BYTES / SHORT_PAGE && capture.long.is_none();
+        let is_short = std::mem::replace(&mut capture.activity, activity) != activity && walks && keeps_up;
+        let mut page = CapturePage { bytes, entries: 0, dialect, is_short };
+        let progress = match self.fill_capture_page(capture, Some(shard).filter(|_| walks), &mut page) {
+            Ok(CaptureProgress::More) if is_short => Ok(CaptureProgress::Busy),
+            progress => progress,
+        };
         match progress.clone() {
             Ok(progress) => capture.last = Some((number, progress, page.bytes)),
             Err(fault) => self.entries.fail_capture(capture, fault),

@@ -62,6 +62,11 @@ impl Store {
         self.reads.misses += misses;
     }
 
+    /// A number that changes with each read and write, also with one that another node has run.
+    pub(super) fn activity(&self) -> u64 {
+        self.entries.last_hlc().0.wrapping_add(self.reads.hits + self.reads.misses + self.writes)
+    }
+
     /// Returns hits and misses since the last call, and resets them.
     pub fn take_reads(&mut self) -> (u64, u64) {
         (std::mem::take(&mut self.reads.hits), std::mem::take(&mut self.reads.misses))

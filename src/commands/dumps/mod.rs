@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   SYNC      $EOF:mark │ an RDB file │ mark
-//!   DUMPALL   $ JSON: format, source, made, keys │ $ fields: rules, commands, libraries │ $ page … │ +OK, or an error
+//!   DUMPALL   $ JSON: format, source, losses, made, keys │ $ fields: rules, commands, libraries │ $ page … │
+//!             +OK, or an error
 //! ```
 //!
 //! The commands make the users and settings; each is a field of fields. A [page](gridkv_engine::capture) has whole
@@ -87,12 +88,12 @@ async fn send_file(
                 }
             }
             let written = file.write_added().expect(IN_MEMORY);
-            outlet.send(written).await?;
+            outlet.send(&[written]).await?;
             written.clear();
         }
     }
     file.finish().expect(IN_MEMORY);
-    outlet.send(&bytes).await?;
+    outlet.send(&[&bytes]).await?;
     out.extend(mark.bytes());
     Ok(())
 }
@@ -119,12 +120,10 @@ async fn send_pages(
     for part in [head.to_string().into_bytes(), joined([rules, commands, libraries])] {
         Writer::new(Protocol::Resp2, &mut bytes).bulk(&part);
     }
-    outlet.send(&bytes).await?;
+    outlet.send(&[&bytes]).await?;
     reader.is_exact = true;
     while let Some(page) = reader.next_page().await? {
-        bytes.clear();
-        Writer::new(Protocol::Resp2, &mut bytes).bulk(&page);
-        outlet.send(&bytes).await?;
+        outlet.send(&[format!("${}\r\n", page.len()).as_bytes(), &page, b"\r\n"]).await?;
     }
     Writer::new(Protocol::Resp2, out).ok();
     Ok(())

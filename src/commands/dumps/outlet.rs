@@ -47,9 +47,11 @@ impl<'a> ReplyOutlet<'a> {
         outlet.send_part(&[]).await.map(|()| outlet)
     }
 
-    pub(super) async fn send(&mut self, bytes: &[u8]) -> Answered {
+    /// Sends whole values, which consist of these pieces.
+    pub(super) async fn send(&mut self, pieces: &[&[u8]]) -> Answered {
+        // Between two values, the client can still be told why.
         check_rights(self.core, self.caller, self.command.0, self.command.1)?;
-        for part in bytes.chunks(PART) {
+        for part in pieces.iter().flat_map(|piece| piece.chunks(PART)) {
             if let Err(refused) = self.send_part(part).await {
                 // An error would stand within a value.
                 self.break_off();

@@ -1,19 +1,22 @@
 //! What becomes of backups when something dies, is damaged, or runs at the same time.
 
 use std::fs::{self, File};
+use std::io::Write;
+use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use super::bucket::SeaweedServer;
 use super::{Barrier, TestPlace, assert_equal, assert_sum, open_accounts, set_ballast, transfer};
-use crate::support::resp::{Reply, ask};
+use crate::support::resp::{Reply, ask, text};
 use crate::support::{Cluster, Node, RaiseOnDrop, until};
 
 /// Under transfers, kills the tool, a node and the store in the middle of a backup each. Then all nodes and their
 /// directories go, and each listed backup is restored.
 fn kill_each_in_turn(place: &TestPlace, mut store: Option<&mut SeaweedServer>) {
     let mut cluster = Cluster::restartable(3, &["--backend", "file"]);
-    cluster.until_whole();
+    // The node that will be killed is the sequencer.
+    cluster.nodes.swap(0, 2);
     open_accounts(&cluster.nodes[0]);
     set_ballast(&cluster.nodes[0], 0..2500, 0);
     let (done, is_over) = (&AtomicU64::new(0), &AtomicBool::new(false));
@@ -130,6 +133,37 @@ fn retention_spares_what_a_running_backup_needs_and_frees_what_a_killed_one_has_
     }
     place.back_up(&node, &["--keep", "1"]);
     assert_eq!((place.pieces().len(), fs::read_dir(place.at("running")).unwrap().count()), (2, 0));
+}
+
+#[test]
+fn retention_spares_a_backup_while_it_is_imported() {
+    let (node, target, place) = (Node::with_cores(1), Node::with_cores(1), TestPlace::new());
+    set_ballast(&node, 0..6000, 0);
+    place.back_up(&node, &[]);
+    assert_eq!(ask(&mut target.connect(), "CLIENT PAUSE 600000 WRITE"), Reply::ok());
+    let import = place.begin(&["import", &place.at("latest"), "--into", &target.resp.to_string()]);
+    until("it writes", || text(&ask(&mut target.connect(), "CLIENT LIST")).contains("flags=b").then_some(()));
+
+    assert_eq!(ask(&mut node.connect(), "FLUSHALL"), Reply::ok());
+    assert_eq!(ask(&mut node.connect(), "SET last 1"), Reply::ok());
+    assert!(place.back_up(&node, &["--keep", "1"]).contains("1 older backups were removed"));
+    assert_eq!(ask(&mut target.connect(), "CLIENT UNPAUSE"), Reply::ok());
+    import.end().unwrap();
+    assert_eq!(ask(&mut target.connect(), "DBSIZE"), Reply::Integer(6000));
+    place.back_up(&node, &["--keep", "1"]);
+    assert_eq!((place.pieces().len(), fs::read_dir(place.at("running")).unwrap().count()), (2, 0));
+}
+
+#[test]
+fn a_silent_node_is_passed_over_and_a_port_of_another_kind_is_not_tried_again() {
+    let (node, place, silent) = (Node::with_cores(1), TestPlace::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let said = place.begin_backup(format!("{},{}", silent.local_addr().unwrap(), node.resp), &[]).end().unwrap();
+    assert!(said.contains("the next node is asked") && said.contains("is silent"), "{said}");
+
+    let wrong = silent.local_addr().unwrap();
+    std::thread::spawn(move || silent.incoming().flatten().for_each(|mut it| _ = it.write_all(b"HTTP/1.1 400\r\n")));
+    let said = place.begin_backup(wrong, &[]).end().unwrap_err();
+    assert!(!said.contains("begins again"), "{said}");
 }
 
 #[test]

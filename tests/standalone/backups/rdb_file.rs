@@ -31,7 +31,9 @@ fn read_file((mut from, mark): (impl Read, Vec<u8>)) -> Option<Vec<u8>> {
 
 #[test]
 fn a_file_has_its_moment_and_takes_little_memory_however_slowly_it_is_read() {
-    let (node, restored, folder) = (Node::with_cores(2), Node::with_cores(1), Scratch::new("sync"));
+    // Under so low a limit the allocator takes no huge pages, which add up to 10 MB a core by chance.
+    let node = Node::start(&["--cores", "2", "--oversubscribe", "--maxmemory", "120mb"]);
+    let (restored, folder) = (Node::with_cores(1), Scratch::new("sync"));
     set_ballast(&node, 0..12_000, 0);
     let (before, sync) = (node.peak_memory(), begin_sync(node.connect()));
     set_ballast(&node, 0..500, 1);

@@ -2,11 +2,12 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use gridkv_net::feed::random_seed;
 
+use super::super::format::LEASES;
 use super::{BackupPlace, ListedObject, PlacedBytes};
 use crate::refusal::Refusal;
 
@@ -88,7 +89,13 @@ impl BackupPlace for FolderPlace {
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<String, Refusal> {
         let path = self.0.join(name);
-        let written = write_whole(&path, bytes, |draft| fs::rename(draft, &path));
+        let written = write_whole(&path, bytes, |draft| {
+            // Root may read the backups of another user, whose retention must be able to read that lease.
+            if let Some(place) = name.starts_with(LEASES).then(|| fs::metadata(&self.0).ok()).flatten() {
+                _ = [parent_of(draft), draft].map(|own| lchown(own, Some(place.uid()), None));
+            }
+            fs::rename(draft, &path)
+        });
         written.map(|()| String::new()).map_err(|error| self.failed("written", name, &error))
     }
 

@@ -9,6 +9,7 @@ mod aws_settings;
 mod bucket;
 mod folder;
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::refusal::Refusal;
@@ -55,14 +56,14 @@ pub(super) fn is_url(address: &str) -> bool {
 }
 
 /// Opens the place at a path, or at `s3://BUCKET/PREFIX`.
-pub(super) fn open(address: &str) -> Result<Box<dyn BackupPlace>, Refusal> {
+pub(super) fn open(address: &str) -> Result<Arc<dyn BackupPlace>, Refusal> {
     match address.strip_prefix("s3://") {
-        Some(rest) => Ok(Box::new(bucket::BucketPlace::open(rest, aws_settings::AwsSettings::of_process())?)),
+        Some(rest) => Ok(Arc::new(bucket::BucketPlace::open(rest, aws_settings::AwsSettings::of_process())?)),
         // It may hold a password, so it is not shown.
         None if is_url(address) || address.is_empty() || address == "-" => Err(Refusal::new(
             "backups lie in a folder, or at s3://BUCKET/PREFIX",
         )
         .with_hint("name any other store that speaks S3 in AWS_ENDPOINT_URL; `redis-cli --rdb -` writes into a pipe")),
-        None => Ok(Box::new(folder::FolderPlace(address.into()))),
+        None => Ok(Arc::new(folder::FolderPlace(address.into()))),
     }
 }

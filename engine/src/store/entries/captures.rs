@@ -166,6 +166,8 @@ pub(in crate::store) struct StoreCapture {
     pub(in crate::store) long: Option<CapturedLongValue>,
     pub(in crate::store) fault: Option<CaptureFault>,
     pub(in crate::store) asked_at: Millis,
+    /// The store's number of that name at the last page.
+    pub(in crate::store) activity: u64,
     /// The number of the last page, and that page: its question may come twice.
     pub(in crate::store) last: Option<(u64, CaptureProgress, Vec<u8>)>,
 }

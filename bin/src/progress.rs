@@ -1,5 +1,4 @@
-//! Shows how far a backup or a check has come: in one line that is overwritten if a person watches, or else now and
-//! then.
+//! Shows how far a tool has come: in one line that is overwritten if a person watches, or else now and then.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -8,19 +7,19 @@ use std::time::{Duration, Instant};
 const PACES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
 
 /// Dropping it clears the line.
-pub(super) struct ProgressLine {
+pub(crate) struct ProgressLine {
     began: Instant,
     shown: Instant,
     is_watched: bool,
 }
 
 impl ProgressLine {
-    pub(super) fn new() -> ProgressLine {
+    pub(crate) fn new() -> ProgressLine {
         ProgressLine { began: Instant::now(), shown: Instant::now(), is_watched: io::stderr().is_terminal() }
     }
 
     /// `text` gets the seconds so far.
-    pub(super) fn show(&mut self, text: impl FnOnce(f64) -> String) {
+    pub(crate) fn show(&mut self, text: impl FnOnce(f64) -> String) {
         let (pace, start, end) = if self.is_watched { (PACES.0, "\r\x1b[K", "") } else { (PACES.1, "", "\n") };
         if self.shown.elapsed() >= pace {
             self.shown = Instant::now();
@@ -38,7 +37,7 @@ impl Drop for ProgressLine {
 }
 
 /// A number of bytes, for people.
-pub(super) fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let unit = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")].into_iter().find(|(one, _)| bytes as f64 >= *one);
     unit.map_or(format!("{bytes} B"), |(one, unit)| format!("{:.1} {unit}", bytes as f64 / one))
 }
