@@ -524,9 +524,11 @@ impl Course<'_, '_> {
         if planned.fault != ChaosFault::Join {
             hit.shuffle(&mut self.scene.random);
         }
-        if self.mode == ClusterMode::Log && planned.fault.is_sudden() && !hit.is_empty() {
+        let needs_primary = planned.fault == ChaosFault::Busy;
+        if self.mode == ClusterMode::Log && (planned.fault.is_sudden() || needs_primary) && !hit.is_empty() {
             let side = MapSide::ask(self.scene.nodes, &hit)?;
             let is_wanted = |&at: &usize| match nth % 4 {
+                _ if needs_primary => side.is_primary(at),
                 0 => side.is_leader(at),
                 1 | 2 => side.is_primary(at),
                 _ => true,

@@ -12,5 +12,6 @@ pub(crate) mod procfs;
 pub(crate) mod relay;
 pub(crate) mod replies;
 pub(crate) mod scratch;
+pub(crate) mod stepped;
 pub(crate) mod transport;
 pub(crate) mod valkey;

@@ -22,7 +22,8 @@ impl ClusterMode {
     }
 }
 
-/// Watches the primaries of a cluster. Its first node begins as the primary of all shards, and hands them over.
+/// Watches the primaries of a cluster. Its first node begins as the primary of all shards. It hands them over, unless
+/// it becomes the sequencer.
 #[derive(Debug, Default)]
 pub(crate) struct Settling {
     /// The epoch of the map, and since when it is known.
@@ -31,12 +32,13 @@ pub(crate) struct Settling {
 
 impl Settling {
     /// Whether the `primaries`, one for each shard, are spread over `nodes` nodes, and the map has come to rest.
+    /// With a sequencer, `nodes` is 1.
     pub(crate) fn is_over(&mut self, now: Instant, epoch: u64, primaries: &[u64], nodes: usize) -> bool {
         let (_, since) = *self.seen.insert(self.seen.filter(|(seen, _)| *seen == epoch).unwrap_or((epoch, now)));
         let mut counts = BTreeMap::new();
         primaries.iter().for_each(|primary| *counts.entry(primary).or_insert(0) += 1);
         let most = primaries.len().div_ceil(nodes.max(1)) * 5 / 4 + 1;
-        counts.values().all(|&count| count <= most) && now - since >= STEADY
+        counts.len() <= nodes && counts.values().all(|&count| count <= most) && now - since >= STEADY
     }
 }
 

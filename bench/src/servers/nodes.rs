@@ -566,15 +566,17 @@ impl NodeProcesses {
         Ok(start.elapsed())
     }
 
-    /// Waits until the primaries are spread over the nodes, and no longer change.
+    /// Waits until the primaries are spread over the nodes or on the sequencer, and no longer change.
     pub(crate) fn wait_until_settled(&self, patience: Duration) -> Result<(), RunFailure> {
         let (asked, mut settling) = (self.live()[0], Settling::default());
-        self.wait(patience, asked, "does not see the primaries spread over the nodes", || {
+        self.wait(patience, asked, "does not see the primaries in their places", || {
             let (status, shards) = (self.ask(asked, "STATUS")?, self.ask(asked, "SHARDS")?);
             let primaries: Option<Vec<u64>> =
                 shards.as_array()?.iter().map(|shard| shard["orderer"].as_u64()).collect();
             let staying = status["members"]["present"].as_u64()? - status["members"]["draining"].as_u64()?;
-            settling.is_over(Instant::now(), status["epoch"].as_u64()?, &primaries?, staying as usize).then_some(())
+            let gathers = status.get("sequence").is_some_and(|sequence| sequence["obstacle"].is_null());
+            let nodes = if gathers { status["sequence"]["sequencer"].as_u64().map(|_| 1)? } else { staying as usize };
+            settling.is_over(Instant::now(), status["epoch"].as_u64()?, &primaries?, nodes).then_some(())
         })
     }
 

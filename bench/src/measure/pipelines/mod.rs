@@ -1,4 +1,4 @@
-//! `gridkv-bench pipelines`: what the order of pipelines costs a single node, in the cases that are hard for it.
+//! `gridkv-bench pipelines`: what the order of pipelines costs a node or a cluster, in the cases that are hard for it.
 //!
 //! | server | is |
 //! |---|---|
@@ -7,13 +7,15 @@
 //! | Valkey | a third one, only for transactions |
 //!
 //! Each case (`cases`) gets new servers, which one thread (`crowd`) loads in turn with the same packets. A ratio is
-//! the median of the ratios within the rounds. No figure is judged.
+//! the median of the ratios within the rounds. No figure is judged. The clients of a cluster use its last node, which
+//! is not the sequencer.
 
 mod cases;
 mod crowd;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -29,6 +31,7 @@ use crate::load::random::seeded;
 use crate::measure::rounds::{each_us, in_turn};
 use crate::servers::link::{ServerAnswer, ServerLink};
 use crate::servers::nodes::{NodeArgs, NodePlace, NodeProcesses, loopback};
+use crate::servers::stepped::SteppedRelay;
 use crate::servers::valkey::ValkeyServers;
 use crate::servers::{pin, procfs};
 
@@ -38,13 +41,22 @@ const FILL_PACKET: usize = 64;
 const MEASURED_TO_WARMUP: u32 = 4;
 /// Keys that are asked after a measurement whether their values are on disk.
 const COLD_SAMPLES: u32 = 200;
+/// Time limit for a new cluster to come to rest.
+const FOUNDING: Duration = Duration::from_secs(120);
 
-/// Measure what ordered pipelines cost a single node: rate, p99 and CPU time beside a reference
+/// Measure what ordered pipelines cost: rate, p99 and CPU time beside a reference
 #[derive(Debug, clap::Args)]
 pub(crate) struct PipelinesArgs {
-    /// Another gridkv-node to compare with, on its default settings [default: --node with --ordered-pipelines=no]
+    /// Another gridkv-node to compare with, on its default settings [default: --node with --ordered-pipelines=no,
+    /// or in a cluster with --sequence=off]
     #[arg(long, value_name = "PATH")]
     reference: Option<PathBuf>,
+    /// Number of nodes of each server
+    #[arg(long, default_value = "1", value_parser = clap::value_parser!(u8).range(1..=9), value_name = "COUNT")]
+    nodes: u8,
+    /// Half a round trip between the nodes of a cluster; with 0, they reach each other directly
+    #[arg(long, default_value = "0", value_parser = units::duration, value_name = "TIME")]
+    step: Duration,
     /// Number of cores of each node; may be more than there are CPUs
     #[arg(long, default_value = "2", value_parser = count, value_name = "COUNT")]
     cores: usize,
@@ -115,12 +127,19 @@ struct ServerRounds {
 /// A server under measurement.
 struct CaseServer<'a> {
     addr: SocketAddr,
+    /// All its nodes.
+    nodes: Vec<SocketAddr>,
     cpu_time: Box<dyn Fn() -> Result<Duration, RunFailure> + 'a>,
 }
 
+fn link_to(addr: SocketAddr) -> Result<ServerLink, RunFailure> {
+    ServerLink::connect(addr, PATIENCE).map_err(|source| RunFailure::Connect { addr, source })
+}
+
 impl CaseServer<'_> {
-    fn link(&self) -> Result<ServerLink, RunFailure> {
-        ServerLink::connect(self.addr, PATIENCE).map_err(|source| RunFailure::Connect { addr: self.addr, source })
+    fn of(nodes: &NodeProcesses) -> CaseServer<'_> {
+        let (clients, cpu_time) = (nodes.clients(), || (0..nodes.count()).map(|at| nodes.cpu_time(at)).sum());
+        CaseServer { addr: clients[clients.len() - 1], nodes: clients, cpu_time: Box::new(cpu_time) }
     }
 
     fn failed(&self, what: impl Into<String>) -> RunFailure {
@@ -142,17 +161,20 @@ impl CaseServer<'_> {
     }
 
     fn evicted_keys(&self) -> Result<u64, RunFailure> {
-        let evicted = match self.link()?.call(&[b"INFO", b"stats"]).map_err(RunFailure::io("asking for INFO"))? {
-            ServerAnswer::Value(text) => procfs::line(&String::from_utf8_lossy(&text), "evicted_keys:"),
-            _ => None,
+        let of_node = |addr: &SocketAddr| {
+            let evicted = match link_to(*addr)?.call(&[b"INFO", b"stats"]).map_err(RunFailure::io("asking for INFO"))? {
+                ServerAnswer::Value(text) => procfs::line(&String::from_utf8_lossy(&text), "evicted_keys:"),
+                _ => None,
+            };
+            evicted.ok_or_else(|| self.failed("its INFO has no evicted_keys"))
         };
-        evicted.ok_or_else(|| self.failed("its INFO has no evicted_keys"))
+        self.nodes.iter().map(of_node).sum()
     }
 
     /// The share of the GETs that would now find their value on disk only. A node does not count such reads, but
     /// `MEMORY USAGE` shows where a value is, and leaves it there.
     fn cold_share(&self, load: &CaseLoad, seed: u64) -> Result<f64, RunFailure> {
-        let (mut link, mut random, mut cold) = (self.link()?, seeded(seed, u64::MAX), 0);
+        let (mut link, mut random, mut cold) = (link_to(self.addr)?, seeded(seed, u64::MAX), 0);
         for _ in 0..COLD_SAMPLES {
             let usage = link.call(&[b"MEMORY", b"USAGE", &load.cold_name(&mut random)]);
             match usage.map_err(RunFailure::io("asking for MEMORY USAGE"))? {
@@ -168,39 +190,66 @@ impl CaseServer<'_> {
 }
 
 impl PipelinesArgs {
+    /// What the reference is told if it is the same program.
+    fn unordered(&self) -> &'static str {
+        if self.nodes == 1 { "--ordered-pipelines=no" } else { "--sequence=off" }
+    }
+
     /// The subject and the reference, not started yet. Both get the same CPUs.
     fn planned_nodes(&self, load: &CaseLoad) -> Result<[NodeProcesses; 2], RunFailure> {
-        let (places, cpus) = (loopback(2, self.cores)?, pin::allowed()?.len());
+        let count = usize::from(self.nodes);
+        let (places, cpus) = (loopback(2 * count, self.cores)?, pin::allowed()?.len());
         let has_directory = matches!(load.case.storage, CaseStorage::Tiered | CaseStorage::SyncedFile);
-        let plan = |args: NodeArgs, at: usize| {
-            let place = NodePlace { cores: places[0].cores.clone(), has_directory, ..places[at].clone() };
-            let mut node = NodeProcesses::new(&args, vec![place])?;
-            node.stand_alone();
-            if self.cores > cpus {
-                node.set_cores(&[self.cores]);
+        let plan = |args: NodeArgs, own: &[NodePlace]| {
+            let place = |(own, first): (&NodePlace, &NodePlace)| NodePlace {
+                cores: first.cores.clone(),
+                has_directory,
+                ..own.clone()
+            };
+            let mut nodes = NodeProcesses::new(&args, own.iter().zip(&places).map(place).collect())?;
+            if count == 1 {
+                nodes.stand_alone();
+            } else {
+                nodes.set("--cluster-timeout", "20s");
             }
-            load.flags().iter().for_each(|flag| node.set_flag(flag));
-            Ok::<_, RunFailure>(node)
+            if self.cores > cpus {
+                nodes.set_cores(&[self.cores]);
+            }
+            load.flags().iter().for_each(|flag| nodes.set_flag(flag));
+            Ok::<_, RunFailure>(nodes)
         };
-        let subject = plan(self.each.part("subject"), 0)?;
-        let mut reference = plan(self.each.part("reference").with_program(self.reference.clone()), 1)?;
-        reference.set_own(0, self.reference.is_none().then(|| "--ordered-pipelines=no".to_owned()));
+        let subject = plan(self.each.part("subject"), &places[..count])?;
+        let mut reference = plan(self.each.part("reference").with_program(self.reference.clone()), &places[count..])?;
+        if self.reference.is_none() {
+            reference.set_flag(self.unordered());
+        }
         Ok([subject, reference])
+    }
+
+    /// Returns the relay between the nodes, if they have one.
+    fn start(&self, nodes: &mut NodeProcesses) -> Result<Option<Arc<SteppedRelay>>, RunFailure> {
+        if self.nodes == 1 {
+            return nodes.start(0, &[]).map(|()| None);
+        }
+        let relay = (!self.step.is_zero()).then(|| SteppedRelay::between(nodes)).transpose()?;
+        nodes.found(self.nodes.into(), FOUNDING)?;
+        nodes.wait_until_settled(FOUNDING)?;
+        Ok(relay.inspect(|relay| relay.set_step(self.step)))
     }
 
     fn measure_case(&self, load: &CaseLoad, has_valkey: bool) -> Result<PipelineRow, RunFailure> {
         eprintln!("gridkv-bench: measuring {}", load.case.name);
-        let is_beside_valkey = has_valkey && load.case.transaction_keys.is_some();
+        let is_beside_valkey = has_valkey && load.case.transaction_keys.is_some() && self.nodes == 1;
         let valkey = is_beside_valkey.then(|| ValkeyServers::start(1, None)).transpose()?;
         let mut nodes = self.planned_nodes(load)?;
-        let started = nodes.iter_mut().try_for_each(|node| node.start(0, &[]));
-        let measured = started.and_then(|()| {
-            let ours = nodes
-                .iter()
-                .map(|node| CaseServer { addr: node.clients()[0], cpu_time: Box::new(|| node.cpu_time(0)) });
-            let theirs =
-                valkey.iter().map(|it| CaseServer { addr: it.primary(), cpu_time: Box::new(|| it.cpu_time()) });
-            self.measure_rounds(load, &Vec::from_iter(ours.chain(theirs)))
+        let started = nodes.iter_mut().map(|nodes| self.start(nodes)).collect::<Result<Vec<_>, _>>();
+        let measured = started.and_then(|_relays| {
+            let theirs = valkey.iter().map(|it| CaseServer {
+                addr: it.primary(),
+                nodes: vec![it.primary()],
+                cpu_time: Box::new(|| it.cpu_time()),
+            });
+            self.measure_rounds(load, &Vec::from_iter(nodes.iter().map(CaseServer::of).chain(theirs)))
         });
         if measured.is_err() && !interrupt::requested() {
             nodes.iter_mut().for_each(NodeProcesses::keep_logs);
@@ -239,7 +288,8 @@ impl PipelinesArgs {
                     evicted => rounds.evictions_per_request.push(evicted as f64 / requests as f64),
                 }
             }
-            if load.case.storage == CaseStorage::Tiered {
+            // In a cluster, the question itself brings the value into memory.
+            if load.case.storage == CaseStorage::Tiered && self.nodes == 1 {
                 rounds.cold_share.push(server.cold_share(load, self.seed.wrapping_add(stream))?);
             }
         }
@@ -279,16 +329,17 @@ pub(crate) fn run(args: PipelinesArgs) -> Result<(), RunFailure> {
             row => rows.push(row?),
         }
     }
-    let unordered = || "the same program with --ordered-pipelines=no".to_owned();
+    let unordered = || format!("the same program with {}", args.unordered());
     let reference = args.reference.as_ref().map_or_else(unordered, |program| program.display().to_string());
     if args.json {
         let document = serde_json::json!({
             "command": "pipelines", "cores": args.cores, "keys": args.keys, "rounds": args.rounds, "seed": args.seed,
-            "reference": reference, "interrupted": interrupt::requested(), "rows": rows,
+            "nodes": args.nodes, "reference": reference, "interrupted": interrupt::requested(), "rows": rows,
         });
         println!("{document:#}");
     } else {
-        println!("cores: {}, keys: {}, reference: {reference}\n\n{}", args.cores, args.keys, text(&rows));
+        let PipelinesArgs { nodes, cores, keys, .. } = args;
+        println!("nodes: {nodes}, cores: {cores}, keys: {keys}, reference: {reference}\n\n{}", text(&rows));
     }
     Ok(())
 }

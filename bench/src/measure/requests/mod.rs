@@ -2,14 +2,13 @@
 //!
 //! | figure | measured |
 //! |---|---|
-//! | round trips and bytes between nodes | for one client, through a relay that passes them on in steps (`stepped`) |
+//! | round trips and bytes between nodes | for one client, through a relay that passes them on in steps |
 //! | CPU time and packets | for many clients (`loads`), in turn with a Valkey that has two replicas |
 //!
 //! Loopback hides all waiting, so a request may look cheap in the second part and still be slow on a real network.
 //! Learning is off, so that no key moves meanwhile.
 
 mod loads;
-mod stepped;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,7 +16,6 @@ use std::time::Duration;
 use serde::Serialize;
 
 use self::loads::{FILLS, LOADS, LoadClient, RequestLoad, crowd};
-use self::stepped::SteppedRelay;
 use crate::figures::failure::RunFailure;
 use crate::figures::latency::{median, median_ratio};
 use crate::figures::table::TextTable;
@@ -25,6 +23,7 @@ use crate::figures::{interrupt, units};
 use crate::load::options::{count, is_chosen};
 use crate::measure::rounds::{each_us, in_turn};
 use crate::servers::nodes::{NodeArgs, NodeProcesses, loopback};
+use crate::servers::stepped::SteppedRelay;
 use crate::servers::valkey::ValkeyServers;
 
 const WHOLE: Duration = Duration::from_secs(180);
@@ -62,8 +61,11 @@ pub(crate) struct RequestsArgs {
     /// Length of each measurement of CPU time
     #[arg(long, default_value = "300ms", value_parser = units::duration, value_name = "TIME")]
     seconds: Duration,
-    /// Switch the cluster to the sequence, which is not part of the manual
-    #[arg(long, hide = true)]
+    /// Cores of each node
+    #[arg(long, default_value = "1", value_parser = count, value_name = "COUNT")]
+    cores: usize,
+    /// Give the cluster the sequence, also with flags under which it has none by default
+    #[arg(long)]
     sequence: bool,
     #[command(flatten)]
     each: NodeArgs,
@@ -102,6 +104,12 @@ fn sent_packets() -> Result<f64, RunFailure> {
 impl RequestsArgs {
     fn planned_nodes(&self, name: &'static str) -> Result<NodeProcesses, RunFailure> {
         let mut nodes = NodeProcesses::new(&self.each.part(name), loopback(self.nodes.into(), 1)?)?;
+        if self.cores > 1 {
+            nodes.set_cores(&[self.cores]);
+        }
+        if self.sequence {
+            nodes.set("--sequence", "on");
+        }
         nodes.set("--slowlog-threshold", "off");
         // The relay holds messages back on purpose.
         nodes.set("--cluster-timeout", "20s");
@@ -112,11 +120,6 @@ impl RequestsArgs {
     fn found(&self, nodes: &mut NodeProcesses) -> Result<Vec<LoadClient>, RunFailure> {
         let started = nodes.found(self.nodes.into(), WHOLE).and_then(|()| nodes.wait_until_settled(WHOLE));
         started.inspect_err(|_| nodes.keep_logs())?;
-        for at in (0..nodes.count()).filter(|_| self.sequence) {
-            nodes.call(at, &[b"CLUSTER", b"GRIDKV", b"SEQUENCE", b"ON"]);
-            nodes
-                .wait(WHOLE, at, "knows no sequencer", || nodes.ask(at, "STATUS")?["sequence"]["sequencer"].as_u64())?;
-        }
         self.connect(&nodes.clients(), false)
     }
 
@@ -138,10 +141,7 @@ impl RequestsArgs {
 
     fn count_trips(&self, cases: &mut [RequestCase]) -> Result<(), RunFailure> {
         let mut nodes = self.planned_nodes("relayed")?;
-        let peers = Vec::from_iter((0..nodes.count()).map(|at| nodes.peer(at)));
-        let (relay, doors) = SteppedRelay::start(&peers).map_err(RunFailure::io("opening the ports of the relay"))?;
-        doors.iter().enumerate().for_each(|(at, door)| nodes.set_own(at, Some(format!("--advertise={door}"))));
-        nodes.set("--spin", "0us");
+        let relay = SteppedRelay::between(&mut nodes)?;
         let clients = &mut self.found(&mut nodes)?;
         self.count_through(&relay, clients, cases).inspect_err(|_| nodes.keep_logs())
     }
@@ -232,12 +232,13 @@ pub(crate) fn run(args: RequestsArgs) -> Result<(), RunFailure> {
     let rows = Vec::from_iter(cases.into_iter().map(|(_, row)| row));
     if args.json {
         let document = serde_json::json!({
-            "command": "requests", "nodes": args.nodes, "clients": args.clients, "keys": args.keys,
+            "command": "requests", "nodes": args.nodes, "cores": args.cores, "clients": args.clients, "keys": args.keys,
             "interrupted": interrupt::requested(), "rows": rows,
         });
         println!("{document:#}");
     } else {
-        println!("{} nodes of one core, {} clients, {} keys\n\n{}", args.nodes, args.clients, args.keys, text(&rows));
+        let cores = if args.cores == 1 { "one core".to_owned() } else { format!("{} cores", args.cores) };
+        println!("{} nodes of {cores}, {} clients, {} keys\n\n{}", args.nodes, args.clients, args.keys, text(&rows));
     }
     Ok(())
 }

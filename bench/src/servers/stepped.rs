@@ -9,6 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::nodes::NodeProcesses;
+use crate::figures::failure::RunFailure;
+
 /// The address that a node advertises.
 struct RelayDoor {
     listener: TcpListener,
@@ -25,15 +28,24 @@ struct HeldStream {
 
 /// Its thread ends when it is dropped.
 #[derive(Default)]
-pub(super) struct SteppedRelay {
+pub(crate) struct SteppedRelay {
     step_us: AtomicU64,
     steps: AtomicU64,
     bytes: AtomicU64,
 }
 
 impl SteppedRelay {
+    /// Has nodes that do not run yet reach each other through a new relay.
+    pub(crate) fn between(nodes: &mut NodeProcesses) -> Result<Arc<SteppedRelay>, RunFailure> {
+        let peers = Vec::from_iter((0..nodes.count()).map(|at| nodes.peer(at)));
+        let (relay, doors) = SteppedRelay::start(&peers).map_err(RunFailure::io("opening the ports of the relay"))?;
+        doors.iter().enumerate().for_each(|(at, door)| nodes.set_own(at, Some(format!("--advertise={door}"))));
+        nodes.set("--spin", "0us");
+        Ok(relay)
+    }
+
     /// Opens a door for each of these addresses of nodes. Returns those of the doors, too.
-    pub(super) fn start(nodes: &[SocketAddr]) -> io::Result<(Arc<SteppedRelay>, Vec<SocketAddr>)> {
+    fn start(nodes: &[SocketAddr]) -> io::Result<(Arc<SteppedRelay>, Vec<SocketAddr>)> {
         let open = |&behind: &SocketAddr| {
             let listener = TcpListener::bind((behind.ip(), 0))?;
             let gossip = UdpSocket::bind(listener.local_addr()?)?;
@@ -46,17 +58,17 @@ impl SteppedRelay {
         Result::map(addresses, |addresses| (relay, addresses))
     }
 
-    pub(super) fn set_step(&self, step: Duration) {
+    pub(crate) fn set_step(&self, step: Duration) {
         self.step_us.store(step.as_micros() as u64, Relaxed);
     }
 
     /// The round trips and the bytes so far.
-    pub(super) fn counts(&self) -> (f64, u64) {
+    pub(crate) fn counts(&self) -> (f64, u64) {
         (self.steps.load(Relaxed) as f64 / 2.0, self.bytes.load(Relaxed))
     }
 
     /// Returns just after so many further steps.
-    pub(super) fn await_steps(&self, steps: u64) {
+    pub(crate) fn await_steps(&self, steps: u64) {
         let until = self.steps.load(Relaxed) + steps;
         while self.steps.load(Relaxed) < until {
             std::thread::sleep(LEAST_STEP);
