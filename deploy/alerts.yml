@@ -202,7 +202,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "the cluster has chosen the sequence, and has no sequencer"
+          summary: "the cluster should have a sequencer, and has none"
           description: "Pipelines go command by command, which is slow. The row `sequencer` of `gridkv-node admin status` says why."
 
       - alert: GridkvPanics

@@ -367,7 +367,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: gridkv, severity: ticket}
             exp_annotations:
-              summary: "the cluster has chosen the sequence, and has no sequencer"
+              summary: "the cluster should have a sequencer, and has none"
               description: "Pipelines go command by command, which is slow. The row `sequencer` of `gridkv-node admin status` says why."
       - {eval_time: 24m, alertname: GridkvNoSequencer, exp_alerts: []}
 

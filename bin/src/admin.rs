@@ -37,6 +37,7 @@ const HOTKEYS: &str = "hotkeys";
 const TAKEOVER: &str = "takeover";
 const UPGRADE: &str = "upgrade";
 const REPLICAS: &str = "replicas";
+const SEQUENCE: &str = "sequence";
 const SHUTDOWN: &str = "shutdown";
 const SHARE: &str = "share";
 const SETTINGS: &str = "settings";
@@ -50,7 +51,7 @@ const LOCAL: &str = "local";
 const WAIT: &str = "wait";
 
 /// The orders: name, argument if any, and help text.
-const WORDS: [(&str, Option<&str>, &str); 19] = [
+const WORDS: [(&str, Option<&str>, &str); 20] = [
     ("status", None, "Show the state of the cluster; the node asks all members for it"),
     ("members", None, "List the nodes and their shards"),
     ("shards", None, "List the shards and the nodes that hold them"),
@@ -91,6 +92,11 @@ const WORDS: [(&str, Option<&str>, &str); 19] = [
         LINKS,
         Some("reset"),
         "`links reset`: replace, one by one, this node's connections to other nodes that began with an old secret",
+    ),
+    (
+        SEQUENCE,
+        Some("on|off"),
+        "Let one node order all pipelines and transactions, or spread the primaries over all nodes again",
     ),
     (REPLICAS, Some("N"), "Keep N copies of each shard from now on; needs the replicated log"),
     (
@@ -139,6 +145,9 @@ pub(crate) fn command() -> Command {
                 sub.args([flag(DRY_RUN, "Only show the differences"), flag("yes", "Do not ask, even if nodes differ")])
             }
             None if word == SHUTDOWN => sub.args(ShutdownFlags::options()),
+            Some(_) if word == SEQUENCE => {
+                sub.arg(Arg::new("about").value_name("on|off").value_parser(["on", "off"]).required(true))
+            }
             Some(name) => sub.arg(Arg::new("about").value_name(name).required(true)),
             None if word == REPAIR => sub.arg(
                 Arg::new("about")
@@ -311,8 +320,11 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         }
     }
     match answer {
-        FeedReply::Error(text) if request.word == REPLICATION && text.contains("unknown word") => {
-            Err(Refusal::new(format!("{} runs an older program, which has no replicated log", access.node))
+        FeedReply::Error(text)
+            if [REPLICATION, SEQUENCE].contains(&&*request.word) && text.contains("unknown word") =>
+        {
+            let lacking = if request.word == SEQUENCE { SEQUENCE } else { "replicated log" };
+            Err(Refusal::new(format!("{} runs an older program, which has no {lacking}", access.node))
                 .with_hint("restart each node with the new program, and run `gridkv-node admin upgrade`"))
         }
         FeedReply::Error(text) if request.word == UPGRADE && text.contains("unknown word") => {
@@ -342,10 +354,19 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
             let next = "`gridkv-node admin status` shows how far";
             Ok(format!("done: copies are added or removed in the background; {next}\n{warning}"))
         }
+        FeedReply::Done if request.word == SEQUENCE => Ok(match request.about.as_deref() {
+            Some("on") => "done: `gridkv-node admin status` shows the sequencer, or why there is none\n",
+            _ => "done: the primaries spread over all nodes, and pipelines keep their order only for each key\n",
+        }
+        .to_owned()),
         FeedReply::Done => Ok(format!("done\n{warning}")),
         FeedReply::Number(version) if request.word == UPGRADE => Ok(match request.json {
             true => done(json!({ "ok": true, "version": version })),
-            false => format!("done: the cluster has version {version}, and admits no older program\n"),
+            false => format!(
+                "done: the cluster has version {version}, and admits no older program\n\
+                 its pipelines are ordered as before; with the replicated log, `gridkv-node admin sequence on` \
+                 lets one node order them all\n"
+            ),
         }),
         FeedReply::Number(count) if request.json => {
             let counted = if request.word == LINKS { LINKS } else { "shards" };
@@ -639,12 +660,21 @@ fn status(value: &Value) -> String {
     table(&rows.map(|(name, value)| vec![name.to_owned(), value]).collect::<Vec<_>>())
 }
 
-/// The sequencer, or why there is none; nothing if the cluster has not chosen the sequence.
+/// The sequencer, or why there is none; nothing if the cluster neither has nor could have the sequence.
 fn sequencer(status: &Value) -> Option<String> {
+    if status["could_sequence"] == true {
+        return Some("none; `gridkv-node admin sequence on` orders pipelines and speeds up transactions".to_owned());
+    }
     let sequence = status.get("sequence")?;
     Some(match (&sequence["peer"], &sequence["obstacle"]) {
-        (Value::Null, Value::Null) => "none yet: the primaries are moving to one node".to_owned(),
-        (Value::Null, obstacle) => format!("none: {}", plain(obstacle)),
+        (Value::Null, Value::Null) => {
+            "none yet: one node needs a complete copy of every shard, and all primaries".to_owned()
+        }
+        (Value::Null, _) if status["members"]["present"] == 1 => return None,
+        (Value::Null, obstacle) => format!(
+            "none: {}, so pipelines go command by command; `gridkv-node admin sequence off` trades their order for speed",
+            plain(obstacle)
+        ),
         _ if sequence["sequencer"] == status["me"] => {
             format!("this node; {} batches await their commit", plain(&status["here"]["open_batches"]))
         }

@@ -140,6 +140,8 @@ impl ServerLink {
             link.ask(&[&"SCANCLUSTER"])?;
             // The node's default level may allow old values.
             link.ask(&[&"CLIENT", &"CONSISTENCY", &"quorum"])?;
+            // Without a sequencer, the order across keys would take a round trip for each. A refusal only costs time.
+            link.attempt(&[&"CLIENT", &"ORDERED", &"off"])?;
         } else if link.facts.get("sentinel_masters").is_some() {
             return Err(ServerFault::lasting(format!("{} is a Sentinel", link.address), "name the primary itself"));
         }

@@ -688,6 +688,7 @@ mod tests {
             ("write_quorum", "3"),
             ("read_quorum", "4"),
             ("replication", "log"),
+            ("sequence", "off"),
             ("cluster_timeout", "2s"),
             ("replace_after", "90s"),
             ("slow_after", "200ms"),
@@ -792,7 +793,10 @@ mod tests {
 
     #[test]
     fn a_node_stands_alone_when_it_is_told_so() {
-        assert_eq!(settings(&[], &[]).config.cluster, Some(ClusterConfig::default()));
+        assert_eq!(
+            settings(&[], &[]).config.cluster,
+            Some(ClusterConfig { prefers_sequence: true, ..Default::default() })
+        );
         assert_eq!(settings(&["--peer-listen", "none", "--zone", "z"], &[]).config.cluster, None);
         assert!(printed(&["--peer-listen", "none"], &[]).contains("peer_listen = \"none\""));
         let error = order(&["--peer-listen", "none", "--seed", "a:1"], &[]).unwrap_err();

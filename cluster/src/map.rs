@@ -57,7 +57,7 @@ pub use released::{ReleasedMap, ReleasedPlacement};
 #[doc(hidden)]
 pub use returns::NodeReturns;
 #[doc(hidden)]
-pub use sequence::{ClusterSequence, EraStage, EraStep};
+pub use sequence::{ClusterSequence, EraStage, EraStep, obstacle_of_quorums};
 pub(crate) use sizes::majority;
 #[cfg(test)]
 pub(crate) use switching::testing as switch_testing;

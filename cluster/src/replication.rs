@@ -19,6 +19,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
 use crate::control::CoreReady;
+use crate::era::SequenceLetter;
 use crate::health::HealthReport;
 use crate::ids::{NodeNo, Now};
 use crate::leaderless::repair::SweepStats;
@@ -38,9 +39,19 @@ pub enum Replication {
     /// Quorums, and the newest version wins: [`crate::leaderless`].
     ///
     /// It keeps what the log is made with, should a map name that mode.
-    Leaderless(Box<Shards>, (LogLimits, Planted), Option<Box<LogRecovery>>),
+    Leaderless(Box<Shards>, Box<LogProvisions>),
     /// One replicated log per shard: [`crate::log`]. Inputs that only the other mode has do nothing.
     Log(Box<LogShards>),
+}
+
+/// What a core keeps for its log until a map names that mode.
+#[derive(Debug, Default)]
+pub struct LogProvisions {
+    limits: LogLimits,
+    planted: Planted,
+    disk: Option<LogRecovery>,
+    /// From the cores that have that map already.
+    letters: Vec<SequenceLetter>,
 }
 
 /// Inputs.
@@ -49,26 +60,26 @@ impl Replication {
     /// client operations fail with [`Failure::NotAdmitted`].
     pub fn new(owned: Range<u16>, map: Arc<Map>, limits: Limits, planted: Planted) -> Replication {
         let shards = Box::new(Shards::new(owned, map, limits, planted));
-        Replication::Leaderless(shards, (LogLimits::default(), planted), None)
+        Replication::Leaderless(shards, Box::new(LogProvisions { planted, ..LogProvisions::default() }))
     }
 
     /// Sets the bounds of the replicated log. Call it before a map names that mode.
     pub fn set_log_limits(&mut self, limits: LogLimits) {
-        if let Replication::Leaderless(_, for_log, _) = self {
-            for_log.0 = limits;
+        if let Replication::Leaderless(_, for_log) = self {
+            for_log.limits = limits;
         }
     }
 
     /// Says that the store's journal outlasts the process, and what it has kept. Call it before a map names the log.
     pub fn set_disk(&mut self, recovery: LogRecovery) {
-        if let Replication::Leaderless(.., disk) = self {
-            *disk = Some(Box::new(recovery));
+        if let Replication::Leaderless(_, for_log) = self {
+            for_log.disk = Some(recovery);
         }
     }
 
     /// Whether the journal has positions that wait for the first map. A snapshot would lose them.
     pub fn holds_positions(&self) -> bool {
-        matches!(self, Replication::Leaderless(.., Some(disk)) if disk.has_positions())
+        matches!(self, Replication::Leaderless(_, it) if it.disk.as_ref().is_some_and(LogRecovery::has_positions))
     }
 
     /// The replicated log, if that is the mode. It has requests and messages of its own.
@@ -93,16 +104,26 @@ impl Replication {
 
     /// This core adopts a map. `me` is this node's present life.
     pub fn on_map(&mut self, now: Now, store: &mut Store, map: Arc<Map>, me: NodeNo, out: &mut Outbox) {
-        if let (Replication::Leaderless(shards, for_log, disk), ReplicationMode::Log) = (&mut *self, map.replication) {
-            let mut log = Box::new(switch::into_log(shards, (now, me), store, *for_log, out));
-            if let Some(recovery) = disk.take() {
-                log.keep_on_disk(store, *recovery);
+        if let (Replication::Leaderless(shards, for_log), ReplicationMode::Log) = (&mut *self, map.replication) {
+            let LogProvisions { limits, planted, disk, letters } = std::mem::take(for_log.as_mut());
+            let mut log = Box::new(switch::into_log(shards, (now, me), store, (limits, planted), out));
+            if let Some(recovery) = disk {
+                log.keep_on_disk(store, recovery);
             }
+            letters.into_iter().for_each(|letter| log.on_letter(letter));
             *self = Replication::Log(log);
         }
         match self {
             Replication::Leaderless(shards, ..) => shards.on_map(now, store, map, me, out),
             Replication::Log(log) => log.on_map(now, store, map, me, out),
+        }
+    }
+
+    /// A letter has come from a core of this node.
+    pub fn on_letter(&mut self, letter: SequenceLetter) {
+        match self {
+            Replication::Leaderless(_, for_log) => for_log.letters.push(letter),
+            Replication::Log(log) => log.on_letter(letter),
         }
     }
 

@@ -84,7 +84,7 @@ pub(crate) struct Options {
     /// Demand more of pipelines than the manual promises; this adds the workload `lists`
     #[arg(long, value_delimiter = ',')]
     pub(crate) demand: Vec<Demand>,
-    /// Switch the cluster to the sequence; by default it then has three nodes
+    /// Give the cluster the sequence, and by default three nodes. Other clusters spread their primaries
     #[arg(long, conflicts_with = "old_program")]
     pub(crate) sequence: bool,
     /// Give each node this setting without telling the judges, such as `log-level=debug`

@@ -45,6 +45,8 @@ pub enum CoreOutput {
     EndOfList(u64, Result<Vec<u8>, RequestError>),
     /// For the judges: a crash may take back a commit that nobody has seen.
     Commit(Box<CommitReport>),
+    /// For the judges: the log of a shard ends here.
+    Reached(u16, LogPosition),
     /// For the judges: the journal has the first map of this life.
     Admitted,
     /// For the judges: a copy has caught up.

@@ -223,7 +223,7 @@ impl Rule {
             | Bug::HeldShardIsOpen
             | Bug::CountsBeforeJournal
             | Bug::StartShowsOpenParts
-            | Bug::SnapshotHasOpenParts => &[Serializable],
+            | Bug::SnapshotHasOpenParts => &[Serializable, Committed],
             Bug::PromotionKeepsParts => &[Liveness],
             Bug::ReplyNotKept => &[KeptReply],
             Bug::ReadPassesOwedShare | Bug::OwedShareGivesUp => &[OwnWrites],

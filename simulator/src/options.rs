@@ -151,6 +151,13 @@ pub enum Kind {
         /// Time until the next life.
         down_ms: Millis,
     },
+    /// Waits until a sequencer has an open batch, and kills it.
+    KillInBatch {
+        /// Time from that moment to the kill.
+        after_us: u64,
+        /// Time until the next life.
+        down_ms: Millis,
+    },
     /// Waits until a shard is in this stage of a move, and kills the node that joins or leaves there.
     KillInStage {
         /// The stage.
@@ -242,6 +249,7 @@ impl Kind {
             Kind::Kill { .. } => "kill",
             Kind::Replace { .. } => "machine replaced",
             Kind::KillMover { .. } | Kind::KillInStage { .. } => "kill in a move",
+            Kind::KillInBatch { .. } => "kill in a batch",
             Kind::PowerCut { node: Some(_), .. } => "power cut",
             Kind::PowerCut { node: None, .. } => "power cut of all",
             Kind::FullDisk { .. } => "full disk",

@@ -136,10 +136,17 @@ impl CoreBackplane<'_> {
 /// Notes for `WAIT`.
 impl CoreBackplane<'_> {
     #[inline]
-    fn writes(&self) -> &Arc<ConnectionWrites> {
+    pub(super) fn writes(&self) -> &Arc<ConnectionWrites> {
         let new =
             || ConnectionWrites::new(writer_of(self.core.id, self.conn.to_bits())).named_by(self.rules().version());
         self.client.writes.get_or_init(|| Arc::new(new()))
+    }
+
+    /// Notes work that a sequencer may get.
+    fn note_sequenced(&self) {
+        if self.core.cluster_part.borrow().as_ref().is_some_and(|part| part.wants_sequence()) {
+            self.writes().on_sequenced();
+        }
     }
 
     /// Notes a write to one shard, or to any.
@@ -493,6 +500,9 @@ impl Dispatch for CoreBackplane<'_> {
     fn start_task(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
         self.note_command(spec, args);
         let is_work = WorkCall::is_for(spec);
+        if is_work {
+            self.note_sequenced();
+        }
         if is_work
             && let Some(Question { conn, about: About::Batch(_, calls), .. }) = self.questions.last_mut()
             && *conn == self.conn
@@ -526,6 +536,7 @@ impl Dispatch for CoreBackplane<'_> {
 
     fn block(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
         self.note_command(spec, args);
+        self.note_sequenced();
         if let Some(hash) = spec.keys(args).next().map(|at| self.state.store.locate(args[at])) {
             self.affinity.note(self.core.owners.owner_of(hash), self.core.id);
         }

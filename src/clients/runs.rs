@@ -34,6 +34,10 @@ impl SequencedRuns for CoreBackplane<'_> {
         }
     }
 
+    fn is_ahead_of_copies(&self) -> bool {
+        self.client.writes.get().is_some_and(|writes| writes.is_ahead_of_copies())
+    }
+
     fn begin_run(&mut self) -> Option<FrameHead> {
         if self.sharing() == ShardSharing::Logged && !self.has_room(self.core.id) {
             return None;
@@ -49,7 +53,8 @@ impl SequencedRuns for CoreBackplane<'_> {
     }
 
     #[inline]
-    fn remote_part(&mut self) -> &mut Batch {
+    fn remote_part(&mut self, owner: CoreId) -> &mut Batch {
+        self.affinity.note(owner, self.core.id);
         &mut self.state.sequence.drafts.remote
     }
 
@@ -57,7 +62,8 @@ impl SequencedRuns for CoreBackplane<'_> {
         if !terms.is_remote() {
             return self.state.add_run(terms, self.core.owners);
         }
-        let mut frames = std::mem::take(self.remote_part());
+        self.writes().on_sequenced();
+        let mut frames = std::mem::take(&mut self.state.sequence.drafts.remote);
         frames.frames().flatten().take_while(|_| terms.firm > 0).for_each(|frame| self.note_frame(&frame));
         let mut part = self.core.cluster_part.borrow_mut();
         part.as_mut().expect("it has named a sequencer").begin_run(self.state, terms, &mut frames);

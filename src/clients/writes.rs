@@ -29,6 +29,13 @@ pub(crate) struct ConnectionWrites {
     levels: AtomicU16,
     /// `WAIT` has said that a write is lost. It says so until the next write, which begins the notes anew.
     has_failed: AtomicBool,
+    /// Whether a sequencer has had requests of it. Each has passed through one shard, unknown to the others.
+    is_sequenced: AtomicBool,
+    /// The shards since the last barriers of a `WAIT`; and for those the copies, whether they have synced, and the map.
+    recent: [AtomicU64; WORDS],
+    passed: (AtomicU16, AtomicBool, AtomicU64),
+    /// As `is_sequenced`, since all shards have last passed a barrier.
+    is_ahead_of_copies: AtomicBool,
 }
 
 fn bit_of(level: Level) -> u16 {
@@ -63,7 +70,7 @@ impl ConnectionWrites {
     /// of the core.
     pub(crate) fn follow_layout(&self, of_node: u64, of_core: u64) {
         if self.layout.swap(of_core, Relaxed) != of_node {
-            self.shards.iter().for_each(|word| word.store(u64::MAX, Relaxed));
+            self.shards.iter().chain(&self.recent).for_each(|word| word.store(u64::MAX, Relaxed));
         }
     }
 
@@ -77,10 +84,45 @@ impl ConnectionWrites {
             self.since_epoch.store(epoch(), Relaxed);
         }
         self.levels.store(self.levels.load(Relaxed) | bit_of(level), Relaxed);
-        match shard.map(|shard| (&self.shards[shard.index() / 64 % WORDS], shard.index() % 64)) {
-            Some((word, bit)) => word.store(word.load(Relaxed) | 1 << bit, Relaxed),
-            None => self.shards.iter().for_each(|word| word.store(u64::MAX, Relaxed)),
+        match shard.map(|shard| (shard.index() / 64 % WORDS, shard.index() % 64)) {
+            Some((at, bit)) => {
+                for word in [&self.shards[at], &self.recent[at]] {
+                    word.store(word.load(Relaxed) | 1 << bit, Relaxed);
+                }
+            }
+            None => self.shards.iter().chain(&self.recent).for_each(|word| word.store(u64::MAX, Relaxed)),
         }
+    }
+
+    #[inline]
+    pub(crate) fn on_sequenced(&self) {
+        self.is_sequenced.store(true, Relaxed);
+        self.is_ahead_of_copies.store(true, Relaxed);
+    }
+
+    /// Whether a shard may have got a write through a sequencer that has passed no such barrier under this map.
+    pub(crate) fn lacks_barrier(&self, shard: ShardId, (copies, syncs, epoch): (u8, bool, u64)) -> bool {
+        let is_recent = self.recent[shard.index() / 64 % WORDS].load(Relaxed) >> (shard.index() % 64) & 1 != 0;
+        let (held, has_synced, known) = &self.passed;
+        let is_covered =
+            held.load(Relaxed) >= copies.into() && (has_synced.load(Relaxed) || !syncs) && known.load(Relaxed) == epoch;
+        self.is_sequenced.load(Relaxed) && (is_recent || !is_covered)
+    }
+
+    /// All writes so far have passed such barriers.
+    pub(crate) fn on_barriers(&self, (copies, syncs, epoch): (u8, bool, u64)) {
+        self.recent.iter().for_each(|word| word.store(0, Relaxed));
+        self.passed.0.store(copies.into(), Relaxed);
+        self.passed.1.store(syncs, Relaxed);
+        self.passed.2.store(epoch, Relaxed);
+    }
+
+    pub(crate) fn is_ahead_of_copies(&self) -> bool {
+        self.is_ahead_of_copies.load(Relaxed)
+    }
+
+    pub(crate) fn on_all_barriers(&self) {
+        self.is_ahead_of_copies.store(false, Relaxed);
     }
 
     /// Whether a write may have gone to that shard.
@@ -116,6 +158,19 @@ impl ConnectionWrites {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sequenced_write_needs_barriers_until_it_has_passed_some_that_are_as_strong() {
+        let writes = ConnectionWrites::new(1);
+        let lacking = |terms| (0..256).filter(|&shard| writes.lacks_barrier(ShardId(shard), terms)).count();
+        writes.note(None, Level::Quorum, || 7);
+        assert_eq!(lacking((3, false, 7)), 0);
+        writes.on_sequenced();
+        assert_eq!(lacking((3, false, 7)), 256);
+        writes.on_barriers((3, false, 7));
+        writes.note(Some(ShardId(3)), Level::Quorum, || 7);
+        assert_eq!([(3, false, 7), (4, false, 7), (2, true, 7), (3, false, 8)].map(lacking), [1, 256, 256, 256]);
+    }
 
     #[test]
     fn the_notes_cover_all_writes_until_one_follows_a_failure() {

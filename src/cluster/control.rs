@@ -80,6 +80,8 @@ pub(crate) struct Opening {
     pub(crate) mode: ModeChoice,
     /// The catalog of that cluster.
     pub(crate) catalog: Option<CatalogLog>,
+    /// Whether that cluster has the sequence.
+    pub(crate) wants_sequence: bool,
     /// The shards in which rules keep keys together.
     pub(crate) busy_shards: BTreeSet<ShardId>,
     pub(crate) seeds: Seeds,
@@ -287,7 +289,8 @@ impl ControlDriver {
             cores,
             control: Control::new(opening.settings, opening.remembered, opening.seed)
                 .with_busy_shards(opening.busy_shards)
-                .with_first_catalog(opening.catalog),
+                .with_first_catalog(opening.catalog)
+                .with_first_sequence(opening.wants_sequence),
             new: opening.new,
             mode: opening.mode,
             seeds: opening.seeds,

@@ -26,6 +26,8 @@ pub(crate) enum MapLine {
     Drain(SocketAddr, bool),
     /// The new voters, and whether they are fewer than before.
     Voters(Vec<SocketAddr>, bool),
+    /// Another node is the sequencer; or why the cluster has ceased to have one.
+    Sequencer(Result<SocketAddr, &'static str>),
     MovesBegin {
         to: Vec<SocketAddr>,
         why: &'static str,
@@ -49,6 +51,10 @@ impl MapLine {
                 "one node votes alone now: without it no node can join and no copy is replaced; a cluster of three nodes survives a failure"
             ),
             MapLine::Voters(voters, _) => tracing::info!(at = ?voters, "these nodes vote on the map now"),
+            MapLine::Sequencer(Ok(at)) => tracing::info!(%at, "a node has become the sequencer"),
+            MapLine::Sequencer(Err(why)) => {
+                tracing::warn!(why, "there is no sequencer any more, so ordered pipelines go command by command");
+            }
             MapLine::MovesBegin { to, why } => tracing::info!(?to, why, "shards begin to move"),
             MapLine::MovesEnd { shards, took } => {
                 tracing::info!(shards, seconds = *took as f64 / 1000.0, "no shard moves any more");
@@ -71,6 +77,8 @@ struct MovingShards {
 pub(crate) struct MapHistory {
     last: Option<Arc<Map>>,
     moving: Option<MovingShards>,
+    /// The last sequencer, as long as the cluster should have one.
+    sequencer: Option<NodeNo>,
 }
 
 fn moves(placement: &Placement) -> bool {
@@ -118,6 +126,12 @@ impl MapHistory {
                 let lives = map.voters.iter().filter_map(|seat| map.members.iter().rfind(|life| life.seat == *seat));
                 lines.push(MapLine::Voters(addresses(lives), map.voters.len() < before.voters.len()));
             }
+        }
+        if let Some(no) = map.sequencer().filter(|no| self.sequencer.replace(*no) != Some(*no)) {
+            lines.extend(map.member(no).map(|member| MapLine::Sequencer(Ok(member.about.peer))));
+        } else if self.sequencer.take_if(|_| !map.gathers_primaries()).is_some() {
+            let is_missed = map.sequence.is_wanted && map.present().count() > 1;
+            lines.extend(map.obstacle_to_eras().filter(|_| is_missed).map(|why| MapLine::Sequencer(Err(why))));
         }
         let shards: Vec<usize> = (0..map.placements.len()).filter(|&shard| moves(&map.placements[shard])).collect();
         if self.moving.is_none() && !shards.is_empty() {

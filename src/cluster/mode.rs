@@ -15,6 +15,8 @@ pub(crate) struct ModeChoice {
     reason: &'static str,
     /// Whether the setting `replication` names the mode.
     is_given: bool,
+    /// The setting `sequence`.
+    sequence: Option<bool>,
 }
 
 /// Chooses the mode for a node with these settings.
@@ -23,7 +25,7 @@ pub(crate) fn choose_mode(config: &ClusterConfig, storage: NodeStorage) -> ModeC
         Some(mode) => (mode, "the setting `replication` says so"),
         None => suited_mode(config, storage),
     };
-    ModeChoice { mode, reason, is_given: config.replication.is_some() }
+    ModeChoice { mode, reason, is_given: config.replication.is_some(), sequence: config.sequence }
 }
 
 fn suited_mode(config: &ClusterConfig, storage: NodeStorage) -> (ReplicationMode, &'static str) {
@@ -39,7 +41,7 @@ fn suited_mode(config: &ClusterConfig, storage: NodeStorage) -> (ReplicationMode
 }
 
 impl ModeChoice {
-    /// Logs the mode of the cluster that has admitted this node, and warns if the setting names another one.
+    /// Logs the mode of the cluster that has admitted this node, and warns of settings that name another one.
     pub(crate) fn tell(self, map: &Map, is_founder: bool) {
         let (replication, version, own) = (map.replication, map.version, self.mode);
         let reason = match is_founder {
@@ -50,6 +52,13 @@ impl ModeChoice {
         tracing::info!(%replication, version, reason, "the replication mode of the cluster");
         if self.is_given && replication != own {
             tracing::warn!("the cluster has replication {replication}; this node's setting, {own}, has no effect");
+        }
+        if let Some(own) = self.sequence.filter(|is_wanted| *is_wanted != map.sequence.is_wanted) {
+            let [own, found] = [own, !own].map(|is_on| if is_on { "on" } else { "off" });
+            tracing::warn!(
+                "the cluster has the sequence {found}; this node's setting, {own}, has no effect: use \
+                 `gridkv-node admin sequence {own}`"
+            );
         }
     }
 }

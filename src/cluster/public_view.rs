@@ -25,6 +25,8 @@ pub struct ClusterView {
     pub version: u16,
     /// By shard, under the replicated log. Empty in a leaderless cluster.
     pub primaries: Arc<[ShardPrimary]>,
+    /// The node that orders all pipelines and transactions, if one does.
+    pub sequencer: Option<NodeNo>,
     /// Reachable nodes, including this one.
     pub alive: BTreeSet<NodeNo>,
     /// The node that plans changes of the map, as far as this node knows.
@@ -92,6 +94,7 @@ impl ViewPublisher {
             replication: shown.source.replication,
             version: shown.source.version,
             primaries: shown.primaries,
+            sequencer: shown.source.sequencer(),
             me: view.me,
             alive: view.alive,
             leader: view.leader,

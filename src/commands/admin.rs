@@ -14,6 +14,7 @@
 //! | `TAKEOVER` | `OK`: this node votes alone, and the cluster goes on without the members that it cannot reach |
 //! | `REPLICATION LOG`, `REPLICATION-STATUS` | JSON: this node begins the switch to the log; how far that is |
 //! | `REPLICAS n` | `OK` when the map has that number of copies; the moves follow |
+//! | `SEQUENCE ON`, `SEQUENCE OFF` | `OK` when the map has that choice; the primaries follow |
 //! | `SHUTDOWN [YES] [FORCE]` | JSON: which members stop; see `shutdown` |
 //! | `SHARE [YES]`, `SETTINGS`, `UNSET name` | see `catalog/orders` |
 //! | `UPGRADE` | the cluster version, once it is this program's highest; older programs are then refused |
@@ -64,7 +65,7 @@ const USAGE: &str = "ERR wrong number of arguments or unknown word: CLUSTER GRID
                      UNDRAIN id | REMOVE id | REPAIR [shard] | REPAIR-STATUS | ACCEPT-LOSS shard|all | \
                      TAKEOVER | REPLICAS n | UPGRADE | REPLICATION LOG | REPLICATION-STATUS | LINKS RESET | \
                      SHUTDOWN [YES] [FORCE] | COST order | HOTKEYS [count] | SHARE [YES] | SETTINGS | UNSET name | \
-                     TOGETHER ADD|REMOVE|LIST|PROGRESS";
+                     SEQUENCE ON|OFF | TOGETHER ADD|REMOVE|LIST|PROGRESS";
 
 /// Runs `CLUSTER GRIDKV word …`; `args` begins with that word.
 pub(crate) async fn answer(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
@@ -176,6 +177,7 @@ pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &Healt
     status["stuck_locks"] = troubles::stuck_locks(verdict);
     super::network::add_to_status(view, &mut status);
     status["read_leases"] = read_leases(core, &view.map).into();
+    status["could_sequence"] = (!view.map.sequence.is_wanted && view.map.obstacle_to_eras().is_none()).into();
     if let map @ Map { sequence, .. } = &*view.map
         && sequence.is_wanted
     {

@@ -225,8 +225,8 @@ fn write(page: &mut MetricsPage, view: &NodeView, verdict: &HealthVerdict, gossi
         (
             "sequencer_missing",
             Gauge,
-            "1 while the cluster has chosen the sequence, and has no sequencer.",
-            (view.map.sequence.is_wanted && view.map.sequencer().is_none()).into(),
+            "1 while the cluster should have a sequencer, and has none.",
+            (view.map.gathers_primaries() && view.map.sequencer().is_none()).into(),
         ),
         (
             "disk_failed",

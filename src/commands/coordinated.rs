@@ -11,10 +11,11 @@ use futures_lite::FutureExt;
 use gridkv_engine::command::AtomicRole;
 use gridkv_engine::reply::Reply;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
+use gridkv_net::request::CallEnd;
 use gridkv_net::request::packed::{Transaction, TransactionStep};
 use gridkv_net::resp::Writer;
 use gridkv_net::ring::ConnId;
-use gridkv_net::session::ScriptTry;
+use gridkv_net::session::{BEHIND_OUTAGE, ScriptTry, is_outage};
 
 use super::{after_panic, audit, messages};
 use crate::clients::{Caller, WorkCall};
@@ -51,6 +52,11 @@ pub(super) async fn first_of(
             core.connections.borrow_mut().iter_mut().for_each(|all| all.invalidate(conn, &outdated));
         }
         replies.push((finish(core, caller, placed, result).await, took));
+    }
+    let has_outage =
+        |(reply, _): &(Vec<u8>, _)| matches!(CallEnd::of_reply(reply), CallEnd::Failed(text) if is_outage(text));
+    if replies.iter().any(has_outage) && core.cluster_part.borrow().as_ref().is_some_and(|part| part.wants_sequence()) {
+        replies.resize(calls.len(), (error_reply(BEHIND_OUTAGE), Duration::ZERO));
     }
     // Work that has halted behind others is placed again.
     for (call, placed) in calls.iter().zip(&*round).skip(replies.len()) {

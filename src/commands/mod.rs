@@ -269,6 +269,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
             crate::clock::write_micros(core.topology.clock.now_us(), out);
             Ok(())
         }
+        "client|consistency" => waiting::leave_sequence(core, caller, out).await,
         "wait" => waiting::wait(core, caller, args, out).await,
         "waitaof" => waiting::wait_for_disks(core, caller, args, out).await,
         "shutdown" => shutdown(core, args),

@@ -23,6 +23,7 @@ use crate::cluster::part::CopyCounts;
 use crate::cluster::requests::{ShardOrder, level_of};
 use crate::commands::{Answered, LONGEST_WAIT, Refused, integer};
 use crate::config::{Fsync, SCRATCH_BACKEND};
+use crate::coordinate::{all_shards, pass_read_barriers};
 use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::keep::CoreLog;
@@ -95,6 +96,14 @@ pub(super) async fn wait_for_disks(core: &CoreRc, caller: &Caller, args: &[&[u8]
     out.array(2);
     out.integer(synced.min(1) as i64);
     out.integer(synced.saturating_sub(1) as i64);
+    Ok(())
+}
+
+/// `CLIENT CONSISTENCY level` behind sequenced requests.
+pub(super) async fn leave_sequence(core: &CoreRc, caller: &Caller, out: &mut dyn Reply) -> Answered {
+    pass_read_barriers(core, all_shards(core)).await;
+    caller.writes.iter().for_each(|writes| writes.on_all_barriers());
+    out.ok();
     Ok(())
 }
 
@@ -193,6 +202,7 @@ pub(super) async fn reach(
     wanted: usize,
     until: Instant,
 ) -> usize {
+    let (before, epoch) = (known, core.replicated_log().map_or(0, |log| log.view().map.epoch));
     let rise = async {
         while known < wanted && !core.stopping() {
             let (most, _) = copies_in_reach(core, awaited.1);
@@ -206,6 +216,7 @@ pub(super) async fn reach(
         }
     };
     future::or(rise, sleep_until(until)).await;
+    awaited.1.filter(|_| known > before).inspect(|writes| writes.on_barriers((known as u8, awaited.0, epoch)));
     known
 }
 
@@ -233,8 +244,14 @@ async fn pass_own_barriers(core: &CoreRc, (syncs, writes): AwaitedWrites<'_>, co
     let owned = core.state.borrow().store.owned().map(ShardId);
     let shards = owned.filter(|shard| writes.is_none_or(|writes| writes.has_shard(*shard)));
     let is_open = |log: &LogShards, shard| writes.is_some_and(|writes| log.has_open_write(shard, writes.writer()));
+    // The core of a shard does not know who has written there through a sequencer.
+    let is_sequenced = |log: &LogShards, shard| {
+        let map = &log.view().map;
+        writes.map_or(map.sequence.era > 0, |writes| writes.lacks_barrier(shard, (copies, syncs, map.epoch)))
+    };
+    let needs = |log: &LogShards, it| log.needs_barrier(it, syncs, copies) || is_open(log, it) || is_sequenced(log, it);
     let written: Vec<ShardId> = match core.replicated_log() {
-        Some(log) => shards.filter(|&shard| log.needs_barrier(shard, syncs, copies) || is_open(&log, shard)).collect(),
+        Some(log) => shards.filter(|&shard| needs(&log, shard)).collect(),
         None => return false,
     };
     let send = |shard| core.order_shard(shard, ShardOrder::Barrier { syncs }, Level::Exactly(copies));

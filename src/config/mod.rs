@@ -322,6 +322,12 @@ pub struct ClusterConfig {
     /// How the copies are kept equal; only the founder's value counts. [`ReplicationMode::Log`] needs a backend in
     /// memory. Default: none, the founder chooses, and logs why.
     pub replication: Option<ReplicationMode>,
+    /// Whether one node orders all pipelines and transactions; only the founder's value counts. Default: none, which is
+    /// no in an embedded node.
+    pub sequence: Option<bool>,
+    /// Whether none means yes if the other settings suit the sequence, as in `gridkv-node`.
+    #[doc(hidden)]
+    pub prefers_sequence: bool,
     /// Where the node keeps its identity, its promises as a voter and the last map. Without a directory, every
     /// start is a new node, and the vote of a dead voter is lost. Default: none.
     pub dir: Option<PathBuf>,
@@ -352,6 +358,8 @@ impl Default for ClusterConfig {
             write_quorum: 2,
             read_quorum: 2,
             replication: None,
+            sequence: None,
+            prefers_sequence: false,
             dir: None,
             timeout: Duration::from_secs(1),
             replace_after: Duration::from_secs(30),

@@ -204,9 +204,8 @@ impl Settings {
 
     /// Whether pipelines are ordered while the node is alone.
     pub(crate) fn orders_runs(&self) -> bool {
-        let Config { limits, core_ports, .. } = &self.config;
-        match limits.order() {
-            PipelineOrder::Auto => *core_ports == 0 && !limits.split_commands && !self.together.is_loose(),
+        match self.config.limits.order() {
+            PipelineOrder::Auto => self.config.suits_order(&self.together),
             order => order == PipelineOrder::On,
         }
     }
@@ -545,6 +544,7 @@ pub(crate) fn advice(name: &str) -> String {
         Some((setting, _)) if setting.name == "together" => {
             "`gridkv-node admin together add` and `remove` change the rules".to_owned()
         }
+        Some((setting, _)) if setting.name == "sequence" => "use `gridkv-node admin sequence on` or `off`".to_owned(),
         Some((setting, _)) => format!("start the node with another `{}`", setting.name),
         None => instead_of(name).unwrap_or("CONFIG GET * lists the settings").to_owned(),
     }

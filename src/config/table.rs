@@ -35,7 +35,7 @@ use crate::error::ConfigError;
 
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{
-    Address, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OrderSwitch, OtherAddress,
+    Address, Choice, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OrderSwitch, OtherAddress,
     Password, Path, Peers, Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size,
     SocketPath, Text, Threshold, Time, TlsUse, YesNo,
 };
@@ -68,7 +68,7 @@ pub struct ProcessConfig {
 
 impl Default for ProcessConfig {
     fn default() -> ProcessConfig {
-        let cluster = ClusterConfig::default();
+        let cluster = ClusterConfig { prefers_sequence: true, ..ClusterConfig::default() };
         ProcessConfig {
             node: Config { together_learning: true, ..Config::default() },
             peer_listen: Some(cluster.peer_listen),
@@ -467,6 +467,15 @@ pub static SETTINGS: &[Setting] = &[
         help: "Replication mode of a new cluster: `log` (each shard has a primary and replicas), or `leaderless`",
         more: "`auto` chooses `log` on disk, and in memory if the write quorum is a majority. A node that \
                joins takes the cluster's mode, and warns if it was given the other one.",
+    },
+    Setting {
+        name: "sequence",
+        group: CLUSTER,
+        at: Process(|p| Choice(&mut p.cluster.sequence)),
+        help: "Whether one node of a new cluster orders all pipelines and transactions: `on`, `off` or `auto`",
+        more: "`auto` is `on`, except with `core_ports`, `split_commands`, the rule `loose`, a single copy, or quorums \
+               that are no majorities. A leaderless cluster has none. `admin sequence on` and `off` change a running \
+               cluster. In an embedded node, `auto` is `off`. See [CONSISTENCY](CONSISTENCY.md#the-sequence).",
     },
     Setting {
         name: "cluster_timeout",
@@ -901,7 +910,7 @@ impl Setting {
             Text(_) => "NAME",
             Millis(_) | Seconds(_) | Threshold(_) | Time(_) => "TIME",
             TlsUse(_) => "off|optional|required",
-            Order(_) => "auto|on|off",
+            Choice(_) | Order(_) => "auto|on|off",
             OrderSwitch(_) | YesNo(_) => "yes|no",
         }
     }

@@ -19,7 +19,7 @@ use super::{
 use crate::error::ConfigError;
 
 use SettingValue::{
-    Address, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OrderSwitch, OtherAddress,
+    Address, Choice, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OrderSwitch, OtherAddress,
     Password, Path, Peers, Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size,
     SocketPath, Text, Threshold, Time, TlsUse, YesNo,
 };
@@ -28,6 +28,8 @@ use SettingValue::{
 pub(crate) enum SettingValue<'a> {
     /// A listening address: `127.0.0.1:7379`, or `none`.
     Address(&'a mut Option<SocketAddr>),
+    /// `auto`, `on`, `off`.
+    Choice(&'a mut Option<bool>),
     /// `half`, `all`, `2`, `0-3,6`, `@3`.
     Cores(&'a mut CoreSet),
     /// A whole number.
@@ -130,6 +132,14 @@ impl SettingValue<'_> {
         }
         match self {
             Address(place) | OtherAddress(place) => *place = address(name, text)?,
+            Choice(place) if word == "auto" => *place = None,
+            Choice(place) => {
+                let mut is_on = false;
+                if YesNo(&mut is_on).read(name, written).is_err() {
+                    return none_of("`auto`, `on` or `off`");
+                }
+                *place = Some(is_on);
+            }
             Cores(place) => *place = text.parse()?,
             Count(place) => {
                 let digits = digits(text);
@@ -269,6 +279,7 @@ impl SettingValue<'_> {
         };
         match self {
             Address(place) => Some(place.map_or("none".to_owned(), |address| address.to_string())),
+            Choice(place) => Some(place.map_or("auto", |is_on| if is_on { "on" } else { "off" }).to_owned()),
             Cores(place) => Some(place.to_string()),
             Count(place) => Some(place.get().to_string()),
             Events(place) => Some(place.to_string()).filter(|letters| !letters.is_empty()),

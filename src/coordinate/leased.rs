@@ -91,6 +91,11 @@ fn demands(core: &CoreRc, placed: &PlacedWork) -> (bool, bool) {
     (only_reads, needs_loans)
 }
 
+/// Whether this is a transaction of reads that the shards of this node may answer under leases.
+pub(super) fn is_leased_read(core: &CoreRc, placed: &PlacedWork) -> bool {
+    core.replicated_log().is_some_and(|log| log.uses_leases()) && demands(core, placed) == (true, false)
+}
+
 impl<'a> LeasedWork<'a> {
     /// `None` if the first work, which is known to use these keys, is no such read, or may use no lease.
     pub(super) fn of(core: &'a CoreRc, keys: &KeySet, round: &'a [PlacedWork]) -> Option<LeasedWork<'a>> {

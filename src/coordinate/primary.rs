@@ -1,10 +1,11 @@
 //! Coordination in a cluster. Work runs on the primary of its first key, within that shard. If it needs
 //! further shards and the cluster [spans](gridkv_net::request::KeyPlacement::spans), it is passed on to `spanning`.
 //!
-//! The primary that is a sequencer has all shards, so only locks and the keys of its other cores pass work on.
+//! The primary that is a sequencer has all shards, so it passes on only what meets a lock or needs whole shards.
 //!
 //! Work that names no key is tried here first: it ends, or tells the first key that it uses.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use gridkv_cluster::era::{PieceRefusal, PieceReplies};
@@ -12,7 +13,8 @@ use gridkv_engine::command::Route;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_net::request::packed::{Transaction, fields, joined};
 
-use super::leased::LeasedWork;
+use super::barriers::{await_copies, copies_may_lag};
+use super::leased::{LeasedWork, is_leased_read};
 use super::round::{RoundResults, WorkRound, failed, on_one_core};
 use super::work::{KeySet, PlacedWork, sequencer_cores};
 use super::{Coordination, WorkRetry, copies, spanning};
@@ -46,21 +48,31 @@ impl OnPrimary<'_> {
     async fn ask_shards(&self, keys: &KeySet, round: &WorkRound) -> Result<RoundResults, WorkRetry> {
         let (core, placed, began) = (self.0, &round[0], Instant::now());
         let (keyspace, spans) = (core.topology.owners.keyspace(), core.topology.owners.spans());
-        // A read that goes the other way can be repeated.
-        let is_on_one_core = |cores: u16| {
-            let all = keys.hashes().chain(round.iter().flat_map(|it| it.keys.hashes()));
-            let mut owners = all.map(|key| keyspace.shards.core_of(keyspace.shard(key), cores));
-            cores == 1 || owners.next().is_none_or(|first| owners.all(|other| other == first))
+        // Work within one shard runs on all cores of a sequencer at once, and its lead runs any other.
+        let stays_in_shard = || {
+            let stays = |it: &PlacedWork| !it.work.sources.iter().any(|source| source.strays.load(Relaxed));
+            keys.shard(keyspace).is_some_and(|shard| round.iter().all(|it| it.keys.shard(keyspace) == Some(shard)))
+                && round.iter().all(stays)
         };
+        let cores = sequencer_cores(core, placed.level);
+        let may_lag = placed.work.client.id == 0 && cores.is_some_and(|cores| copies_may_lag(core, cores));
+        let needs_barriers = may_lag && core.topology.copy_readers.exist();
+        let has_scripts = || round.iter().any(|it| !it.work.sources.is_empty());
+        // A read that goes the other way can be repeated. Nobody knows which shards a script has used.
+        let only_reads = || round.iter().all(|it| it.is_read || is_leased_read(core, it));
         let is_sequenced = spans
-            && !keys.is_open
-            && !round.iter().all(|it| it.is_read)
-            && sequencer_cores(core, placed.level).is_some_and(is_on_one_core);
+            && !(keys.needs_locks || only_reads() || needs_barriers && has_scripts())
+            && cores.is_some_and(|cores| cores == 1 && !needs_barriers || !stays_in_shard());
         if let Some(first) = keys.first.filter(|_| is_sequenced) {
             if let Some(results) = copies::read(core, round).await {
                 return Ok(results);
             }
-            return at_primary_of(core, (keyspace.shard(first), ShareKind::Sequenced), keys, round).await;
+            let results = at_primary_of(core, (keyspace.shard(first), ShareKind::Sequenced), keys, round).await?;
+            if may_lag {
+                await_copies(core, (!has_scripts()).then(|| round.iter().flat_map(|it| it.keys.hashes()).collect()))
+                    .await;
+            }
+            return Ok(results);
         }
         // A read needs no record, and no room on the disks.
         match keys.shard(keyspace).filter(|_| !placed.is_joined && !placed.is_read) {
@@ -115,6 +127,7 @@ async fn at_primary_of(
     round: &WorkRound,
 ) -> Result<RoundResults, WorkRetry> {
     let (began, host) = (Instant::now(), spanning::ShardHost::new(core, level_of(round[0].level), round[0].layout));
+    let wider = || WorkRetry::MissingKeys(if kind == ShareKind::Sequenced { keys.with_locks() } else { keys.opened() });
     let mut results = Vec::new();
     for has_sources in [false, true] {
         let works = round.iter().enumerate().map(|(nth, placed)| placed.work.to_bytes(has_sources && nth == 0));
@@ -125,7 +138,7 @@ async fn at_primary_of(
         results = match host.request(kind, vec![(shard, request)]).await.swap_remove(0) {
             Ok(reply) if kind == ShareKind::Sequenced => match PieceReplies::read(&reply.bytes) {
                 Some(PieceReplies { refused: Some((_, PieceRefusal::Contended)), .. }) => return Err(WorkRetry::Moved),
-                Some(PieceReplies { refused: Some(_), .. }) => return Err(WorkRetry::MissingKeys(keys.opened())),
+                Some(PieceReplies { refused: Some(_), .. }) => return Err(wider()),
                 replies => read_results(replies.and_then(|mut it| it.next()).unwrap_or_default(), round.len()),
             },
             Ok(reply) => read_results(&reply.bytes, round.len()),
@@ -140,12 +153,17 @@ async fn at_primary_of(
     // A work that has halted behind others begins the next round.
     let is_final = |halt: &WorkHalt| matches!(halt, WorkHalt::Error(error) if *error != WorkError::NoLog);
     match results.pop_if(|last| last.as_ref().is_err_and(|halt| !is_final(halt))) {
-        Some(Err(WorkHalt::Beyond(_) | WorkHalt::Locked)) | None => {}
+        Some(Err(WorkHalt::Beyond(_))) => {
+            let strayed =
+                Some(&round[results.len()]).filter(|it| it.keys.shard(core.topology.owners.keyspace()) == Some(shard));
+            strayed.iter().flat_map(|it| &it.work.sources).for_each(|source| source.strays.store(true, Relaxed));
+        }
+        Some(Err(WorkHalt::Locked)) | None => {}
         Some(_) if results.is_empty() => return Err(WorkRetry::Moved),
         Some(_) => {}
     }
     let Some(took) = began.elapsed().checked_div(results.len() as u32) else {
-        return Err(WorkRetry::MissingKeys(keys.opened()));
+        return Err(wider());
     };
     Ok(results.into_iter().map(|result| (result, took)).collect())
 }

@@ -30,6 +30,8 @@ pub(super) struct KeySet {
     others: Vec<KeyHash>,
     /// Whether it is known to use others, too, whose names only a run can tell.
     pub(super) is_open: bool,
+    /// Whether a sequencer cannot run it.
+    pub(super) needs_locks: bool,
 }
 
 impl KeySet {
@@ -42,6 +44,11 @@ impl KeySet {
     /// The same keys, and any others.
     pub(super) fn opened(&self) -> KeySet {
         KeySet { is_open: true, ..self.clone() }
+    }
+
+    /// The same, for work that a sequencer has refused.
+    pub(super) fn with_locks(&self) -> KeySet {
+        KeySet { needs_locks: true, ..self.opened() }
     }
 
     pub(super) fn hashes(&self) -> impl Iterator<Item = KeyHash> {
@@ -223,7 +230,8 @@ impl PlacedWork {
             let declared = script_keys(args).map_or(&[][..], |declared| &args[declared]);
             return declared.iter().for_each(|key| self.keys.add(keyspace.locate(&rules.inner(database, key))));
         }
-        self.keys.is_open |= role == AtomicRole::AllShards || owners.leaves_shard(spec, args);
+        self.keys.needs_locks |= role == AtomicRole::AllShards || owners.leaves_shard(spec, args);
+        self.keys.is_open |= self.keys.needs_locks;
         for key in spec.keys(args).map(|at| args[at]) {
             self.is_outdated |= rules.is_outdated(key);
             self.keys.add(keyspace.locate(key));
@@ -276,7 +284,7 @@ impl PlacedWork {
             && !own.is_empty()
             && !other.is_empty()
             && (own.shard(owners.keyspace()) == other.shard(owners.keyspace())
-                || sequencer_cores(core, self.level) == Some(1))
+                || sequencer_cores(core, self.level).is_some())
     }
 
     /// Whether it is a transaction whose commands may run one by one if it is too large.
@@ -295,7 +303,7 @@ impl PlacedWork {
     }
 }
 
-/// Whether work at this level goes to a sequencer first.
+/// The cores of the sequencer, if work at this level goes there.
 pub(super) fn sequencer_cores(core: &CoreRc, level: u32) -> Option<u16> {
     core.cluster_part.borrow().as_ref()?.sequencer(level).cores()
 }

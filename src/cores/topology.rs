@@ -17,6 +17,7 @@ use crate::cores::permits::TaskPermits;
 use crate::cores::transactions::LogClosing;
 use crate::data::atomic::repeats::RecentOrders;
 use crate::data::atomic::sources::KnownScripts;
+use crate::data::copy_readers::CopyReaders;
 use crate::data::flush::Flushes;
 use crate::data::hot_copies::HotCopyBoard;
 use crate::data::lifecycle::Lifecycle;
@@ -61,6 +62,7 @@ pub(crate) struct Topology {
     pub(crate) scripts: Arc<KnownScripts>,
     /// `None` if the application's threads keep nothing.
     pub(crate) read_cache: Option<Arc<ReadCache>>,
+    pub(crate) copy_readers: CopyReaders,
     pub(crate) hot_copies: HotCopyBoard,
     /// For each core.
     pub(crate) bells: Box<[Arc<SequenceBell>]>,
@@ -113,6 +115,7 @@ impl Topology {
             has_samples: AtomicBool::new(false),
             scripts: Arc::default(),
             read_cache: None,
+            copy_readers: CopyReaders::default(),
             tool_reports: ToolReportBoard {
                 known: ArcSwap::default(),
                 has_read_file: AtomicBool::new(false),

@@ -146,6 +146,11 @@ impl CallParcel {
         })
     }
 
+    /// Only the way back, for requests that a task has on the core already.
+    pub(crate) fn for_replies() -> (ReplyTicket, ReplyTo) {
+        CallParcel::open(None, |_| {})
+    }
+
     /// Requests that run together.
     pub(crate) fn group(
         requests: Batch,

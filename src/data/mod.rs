@@ -8,6 +8,7 @@ pub(crate) mod capture;
 pub(crate) mod choice;
 pub(crate) mod cold;
 pub(crate) mod copies;
+pub(crate) mod copy_readers;
 mod due;
 pub(crate) mod feed;
 pub(crate) mod flush;

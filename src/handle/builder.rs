@@ -326,6 +326,13 @@ impl Builder {
         self
     }
 
+    /// Whether one node of the cluster orders all pipelines and transactions. Only the node that founds the cluster
+    /// uses this value; `gridkv-node admin sequence` changes it later.
+    pub fn sequence(mut self, on: bool) -> Builder {
+        self.cluster().sequence = Some(on);
+        self
+    }
+
     /// Where the node keeps its identity, its votes and the last map. Without a directory, every start is a new node.
     pub fn dir(mut self, path: impl Into<PathBuf>) -> Builder {
         self.cluster().dir = Some(path.into());

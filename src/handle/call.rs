@@ -239,6 +239,7 @@ impl<'a> CommandCall<'a> {
     }
 
     async fn run(self) -> Result<CommandReply, Error> {
+        self.db.before_reading_at(self.level).await?;
         let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
         let (db, (spec, call), mut list) = (self.db, self.db.admit(&words)?, Vec::new());
         let (words, owners, level) = (call.args(&mut list), &db.topology().owners, level_word(self.level));

@@ -54,6 +54,7 @@ use gridkv_net::resp::Protocol;
 use crate::cluster::requests::level_word;
 use crate::cluster::{ClusterEvent, ClusterView, Level};
 use crate::commands::{self, readiness};
+use crate::coordinate::{all_shards, pass_read_barriers};
 use crate::cores::topology::Topology;
 use crate::cores::{CoreRc, spawn_guarded};
 use crate::data::calls::CallWishes;
@@ -372,10 +373,22 @@ impl GridKv {
         if waiting::must_yield(1) {
             futures_lite::future::yield_now().await;
         }
+        self.before_reading_at(level).await?;
         match self.cached_value(key, level) {
             CacheLookup::Hit(value) => Ok(value),
             CacheLookup::Miss(wishes) => Box::pin(self.fetch_value(key, level_word(level), wishes)).await,
         }
+    }
+
+    /// Makes a read at this level show all that a sequencer has answered to the application.
+    #[inline]
+    async fn before_reading_at(&self, level: Level) -> Result<(), Error> {
+        if !matches!(level, Level::Quorum | Level::All) && self.topology().copy_readers.on_read() {
+            let wait = |core: CoreHandle| async move { pass_read_barriers(core.core(), all_shards(core.core())).await };
+            Box::pin(self.task_on(0, wait)).await?;
+            self.topology().copy_readers.on_caught_up();
+        }
+        Ok(())
     }
 
     /// Whether a key exists.
@@ -622,6 +635,7 @@ impl GridKv {
         Fut: Future<Output = T> + 'static,
         T: Send + 'static,
     {
+        self.before_reading_at(Level::One).await?;
         self.task_on(core, from_outside(work)).await
     }
 
@@ -647,6 +661,7 @@ impl GridKv {
         Fut: Future<Output = T> + 'static,
         T: Send + 'static,
     {
+        self.before_reading_at(Level::One).await?;
         let mut pending = Vec::new();
         for core in 0..self.cores() {
             pending.push(self.begin_on(core, from_outside(work.clone())).await?);

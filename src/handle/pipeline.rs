@@ -6,6 +6,9 @@
 //!
 //! A batch leaves out the calls that must follow an earlier one, and the next batch takes them. In a cluster that is a
 //! call whose key an earlier call uses, unless both read. A command that is not for one key goes alone.
+//!
+//! If the cluster has a sequencer, calls that write go there with all others as one run, in their order. It may refuse
+//! a run from some call on. That call then goes alone, and the next run takes the rest.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -17,19 +20,25 @@ use futures_lite::{Stream, StreamExt, stream};
 use gridkv_engine::command::Flags;
 use gridkv_engine::hash::KeyHash;
 use gridkv_net::frame::{Batch, FrameHead};
+use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{Request, RequestPlan};
 use gridkv_net::resp::Protocol;
+use gridkv_net::sequence::RunRefusal;
 
-use super::{blocking, call, check_key, check_value, milliseconds};
+use super::{blocking, call, check_key, check_value, milliseconds, spec_of};
+use crate::cluster::requests::may_join_run;
+use crate::coordinate::{RunOutcome, run_in_order};
 use crate::data::replies::OwnedReply;
 use crate::data::{LOCAL, buffers};
-use crate::{Blocking, CommandReply, Error, GridKv};
+use crate::{Blocking, CommandReply, CoreHandle, Error, GridKv};
 
 /// The window takes no further call if it has so many, or so many bytes of requests and results.
 const MOST_CALLS: usize = 1024;
 const MOST_BYTES: usize = 1 << 20;
 /// The calls of the first batch. Later ones have more while their replies stay short.
 const FIRST_CALLS: usize = 16;
+/// A longer call joins no run.
+const MOST_BYTES_IN_RUN: usize = 256 << 10;
 
 /// One call of a [`Pipeline`].
 #[derive(Clone, Debug)]
@@ -75,6 +84,42 @@ impl PipelineCall {
         PipelineCall(PipelineWords::Command(if words.is_empty() { vec![Vec::new()] } else { words }))
     }
 
+    /// Calls `then` with its request, the first inner key of that, and its reach.
+    fn with_request<T>(
+        &self,
+        db: &GridKv,
+        then: impl FnOnce(Option<(Request<'_>, &[u8], CallReach)>) -> T,
+    ) -> Result<T, Error> {
+        let names = db.names();
+        let (key, value) = match &self.0 {
+            PipelineWords::Get(key) | PipelineWords::Delete(key) => (names.inner(key), &[][..]),
+            PipelineWords::Set(key, value) => (names.inner(key), &value[..]),
+            PipelineWords::Command(words) => {
+                let (words, mut list) = (Vec::from_iter(words.iter().map(Vec::as_slice)), Vec::new());
+                let (spec, call) = db.admit(&words)?;
+                let words = call.args(&mut list);
+                let mut keys = spec.keys(words).filter(|_| spec.key_pattern(words).is_none());
+                let (first, writes) = (keys.next(), !spec.flags.contains(Flags::READONLY));
+                let reach = match db.topology().owners.plan(db.sharing(), spec, words, true) {
+                    Ok(RequestPlan::Owner(_)) => Some(CallReach { writes, is_one_key: keys.next().is_none() }),
+                    Ok(RequestPlan::Split(_) | RequestPlan::Coordinated) => {
+                        Some(CallReach { writes, is_one_key: false })
+                    }
+                    _ => None,
+                };
+                let request = Request::Command(spec, words, Some(Protocol::Resp2));
+                return Ok(then(first.zip(reach).map(|(key, reach)| (request, words[key], reach))));
+            }
+        };
+        check_value(value).and(check_key(&key))?;
+        let (request, writes) = match self.0 {
+            PipelineWords::Set(..) => (Request::Set(&key, value, 0), true),
+            PipelineWords::Delete(_) => (Request::Delete(&key), true),
+            _ => (Request::Get(&key), false),
+        };
+        Ok(then(Some((request, &key, CallReach { writes, is_one_key: true }))))
+    }
+
     fn bytes(&self) -> usize {
         match &self.0 {
             PipelineWords::Get(key) | PipelineWords::Delete(key) => key.len(),
@@ -82,6 +127,13 @@ impl PipelineCall {
             PipelineWords::Command(words) => words.iter().map(Vec::len).sum(),
         }
     }
+}
+
+/// What a call with keys does, unless it blocks.
+#[derive(Clone, Copy)]
+struct CallReach {
+    writes: bool,
+    is_one_key: bool,
 }
 
 /// The results of some calls, in the order of the calls; made by [`GridKv::pipeline`].
@@ -95,7 +147,8 @@ impl GridKv {
     ///
     /// Calls for the same key run in their order. Those for different keys run side by side, and other clients may come
     /// in between. A command for several keys or none, and one that blocks, runs after all earlier calls, and before
-    /// all later ones.
+    /// all later ones. While the cluster has a sequencer, all calls take effect in their order; only reads that follow
+    /// each other may run side by side.
     ///
     /// The pipeline takes calls from the iterator as results are taken from it, up to 1,024 calls or 1 MiB ahead, and
     /// fewer calls while their results are long. So the iterator may be endless, but must not block. If the pipeline is
@@ -185,42 +238,8 @@ struct PipelineBatches<'a> {
 }
 
 impl PipelineBatches<'_> {
-    /// Adds a call, unless it must wait. Returns false if it must go alone.
-    fn add(&mut self, at: usize, PipelineCall(words): &PipelineCall) -> Result<bool, Error> {
-        let names = self.db.names();
-        match words {
-            PipelineWords::Get(key) => {
-                let key = names.inner(key);
-                self.push(at, &key, Request::Get(&key), false)
-            }
-            PipelineWords::Set(key, value) => {
-                let key = names.inner(key);
-                check_value(value)?;
-                self.push(at, &key, Request::Set(&key, value, 0), true)
-            }
-            PipelineWords::Delete(key) => {
-                let key = names.inner(key);
-                self.push(at, &key, Request::Delete(&key), true)
-            }
-            PipelineWords::Command(words) => {
-                let (words, mut list) = (Vec::from_iter(words.iter().map(Vec::as_slice)), Vec::new());
-                let (spec, call) = self.db.admit(&words)?;
-                let words = call.args(&mut list);
-                let plan = self.db.topology().owners.plan(self.db.sharing(), spec, words, true);
-                let mut keys = spec.keys(words);
-                match (plan, keys.next(), keys.next()) {
-                    (Ok(RequestPlan::Owner(_)), Some(key), None) if spec.key_pattern(words).is_none() => {
-                        let request = Request::Command(spec, words, Some(Protocol::Resp2));
-                        self.push(at, words[key], request, !spec.flags.contains(Flags::READONLY))
-                    }
-                    _ => Ok(false),
-                }
-            }
-        }
-    }
-
-    fn push(&mut self, at: usize, key: &[u8], request: Request<'_>, writes: bool) -> Result<bool, Error> {
-        check_key(key)?;
+    /// Adds a call, unless it must wait.
+    fn push(&mut self, at: usize, key: &[u8], request: Request<'_>, writes: bool) {
         let (core, hash, _) = self.db.locate(key);
         let mut must_wait = false;
         if let Some(used) = &mut self.used {
@@ -236,12 +255,11 @@ impl PipelineBatches<'_> {
             request.write(head, &mut self.batches[core.index()]);
             self.sent.push(at);
         }
-        Ok(true)
     }
 }
 
 impl CallWindow {
-    /// Runs one batch, or one command. Returns the next results, at least one; `None` after the last.
+    /// Runs one batch, or one command. Returns the next results; `None` after the last.
     async fn step(&mut self) -> Option<Vec<Result<CommandReply, Error>>> {
         while self.slots.len() < self.most_calls
             && self.bytes < MOST_BYTES
@@ -252,7 +270,8 @@ impl CallWindow {
             self.slots.push_back((CallSlot::Unsent(call), bytes));
         }
         self.slots.front()?;
-        let (batches, sent) = self.write_batches();
+        let calls = if self.db.topology().owners.is_gathered() { self.send_run().await } else { self.most_calls };
+        let (batches, sent) = self.write_batches(calls);
         if !sent.is_empty() {
             self.send(batches, sent).await;
         } else if let (CallSlot::Unsent(PipelineCall(PipelineWords::Command(words))), _) = &mut self.slots[0] {
@@ -267,35 +286,87 @@ impl CallWindow {
         Some(results.collect())
     }
 
-    /// Also returns the places of their calls.
-    fn write_batches(&mut self) -> (Vec<Batch>, Vec<usize>) {
-        let (db, mut refused) = (&self.db, Vec::new());
-        let keeps_order = db.peer_addr().is_none() && db.topology().owners.layout_version() == 0;
-        let (batches, used) = ((0..db.cores()).map(|_| buffers::take()).collect(), (!keeps_order).then(HashMap::new));
-        let mut batches = PipelineBatches { db, batches, used, sent: Vec::new() };
-        for (at, (slot, _)) in self.slots.iter().enumerate().take(self.most_calls) {
+    /// Offers `take` the unsent ones among so many first calls, until it returns false. Ends those that are wrong.
+    fn offer(&mut self, calls: usize, mut take: impl FnMut(usize, usize, (Request<'_>, &[u8], CallReach)) -> bool) {
+        let mut refused = Vec::new();
+        for (at, (slot, bytes)) in self.slots.iter().enumerate().take(calls) {
             let CallSlot::Unsent(call) = slot else { continue };
-            match batches.add(at, call) {
+            match call.with_request(&self.db, |request| request.is_some_and(|request| take(at, *bytes, request))) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => refused.push((at, error)),
             }
         }
-        let PipelineBatches { batches, sent, .. } = batches;
         refused.into_iter().for_each(|(at, error)| self.end(at, Err(error), 0));
-        (batches, sent)
+    }
+
+    /// Writes so many first calls. Also returns the places of those that it has taken.
+    fn write_batches(&mut self, calls: usize) -> (Vec<Batch>, Vec<usize>) {
+        let db = &self.db.clone();
+        let keeps_order = db.peer_addr().is_none() && db.topology().owners.layout_version() == 0;
+        let (batches, used) = ((0..db.cores()).map(|_| buffers::take()).collect(), (!keeps_order).then(HashMap::new));
+        let mut batches = PipelineBatches { db, batches, used, sent: Vec::new() };
+        self.offer(calls, |at, _, (request, key, reach)| {
+            reach.is_one_key.then(|| batches.push(at, key, request, reach.writes)).is_some()
+        });
+        (batches.batches, batches.sent)
+    }
+
+    /// Sends the first calls to a sequencer as a run. Returns how many first calls may go without one instead.
+    async fn send_run(&mut self) -> usize {
+        let (db, mut frames, mut sent, mut home) = (self.db.clone(), buffers::take(), Vec::new(), None::<CoreId>);
+        let (layout, mut end) = (db.names().0.version(), self.most_calls);
+        self.offer(self.most_calls, |at, bytes, (request, key, reach)| {
+            let deletion = [&b"DEL"[..], key];
+            let request = match request {
+                Request::Delete(_) => Request::Command(spec_of(&deletion), &deletion, Some(Protocol::Resp2)),
+                request => request,
+            };
+            if bytes > MOST_BYTES_IN_RUN || !may_join_run(&request) {
+                end = at.max(1);
+                return false;
+            }
+            let (core, hash, _) = db.locate(key);
+            home = home.or(reach.writes.then_some(core));
+            request.write(
+                FrameHead { conn: LOCAL, hash: hash.0, slot: sent.len() as u32, ..FrameHead::default() },
+                &mut frames,
+            );
+            sent.push(at);
+            true
+        });
+        // This node's own copies can answer reads.
+        let Some(home) = home else { return end };
+        if db.names().0.version() != layout {
+            return 1;
+        }
+        let run = move |core: CoreHandle| async move { run_in_order(core.core(), frames, layout).await };
+        match db.task_on(home.index(), run).await.and_then(|outcome| outcome.ok_or(Error::Closed)) {
+            Ok(RunOutcome::Unsequenced) => return self.most_calls,
+            Ok(RunOutcome::Refused) => {}
+            Ok(RunOutcome::Replies(replies)) => self.take_replies(vec![replies], Some(&sent)).await,
+            Err(error) => sent.into_iter().for_each(|at| self.end(at, Err(error.clone()), 0)),
+        }
+        1
     }
 
     async fn send(&mut self, batches: Vec<Batch>, sent: Vec<usize>) {
-        let replies = match self.db.ask_all(batches, Some(MOST_BYTES)).await {
-            Ok(replies) => replies,
-            Err(error) => return sent.into_iter().for_each(|at| self.end(at, Err(error.clone()), 0)),
-        };
-        // A call without a reply has not run, and goes with the next batch.
+        match self.db.ask_all(batches, Some(MOST_BYTES)).await {
+            Ok(replies) => self.take_replies(replies, None).await,
+            Err(error) => sent.into_iter().for_each(|at| self.end(at, Err(error.clone()), 0)),
+        }
+    }
+
+    /// Ends the calls that have a reply; the others have not run. `run` has the places of the requests of a run.
+    async fn take_replies(&mut self, replies: Vec<Batch>, run: Option<&[usize]>) {
         let (mut all_bytes, mut answered) = (0, 0);
         for mut batch in replies {
             let mut rests = std::mem::take(batch.rests()).into_iter();
             for frame in batch.frames().map(|frame| frame.expect("batches inside a node are whole")) {
+                if run.is_some() && RunRefusal::of_reply(&frame).is_some() {
+                    continue;
+                }
+                let at = run.map_or(frame.head.index as usize, |places| places[frame.head.slot as usize]);
                 let mut reply = OwnedReply::copied(&frame);
                 let is_whole = match frame.has_rest().then(|| rests.next()).flatten() {
                     None => Ok(()),
@@ -306,12 +377,14 @@ impl CallWindow {
                 };
                 let bytes = reply.bytes.len();
                 (all_bytes, answered) = (all_bytes + bytes, answered + 1);
-                self.end(frame.head.index as usize, is_whole.and_then(|()| CommandReply::of(reply)), bytes);
+                self.end(at, is_whole.and_then(|()| CommandReply::of(reply)), bytes);
             }
             buffers::keep(batch);
         }
         let fitting = MOST_BYTES / (1 + all_bytes / answered.max(1));
-        self.most_calls = fitting.min(2 * self.most_calls).clamp(1, MOST_CALLS);
+        // Most of a run would be sent in vain again while its keys are locked.
+        let most = if answered == 0 { self.most_calls / 2 } else { 2 * self.most_calls };
+        self.most_calls = fitting.min(most).clamp(1, MOST_CALLS);
     }
 
     fn end(&mut self, at: usize, result: Result<CommandReply, Error>, bytes: usize) {

@@ -160,6 +160,7 @@ impl TransactionBuilder {
     pub fn commit(self) -> CollectionCall<TransactionReplies> {
         let TransactionBuilder { db, identity, watched, commands, level } = self;
         CollectionCall::of(async move {
+            db.before_reading_at(level).await?;
             let (mut queue, mut packer) = (Vec::with_capacity(commands.len()), Packer::new(&watched));
             for words in commands {
                 let step = queued(&db, words?)?;

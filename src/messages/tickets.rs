@@ -97,6 +97,11 @@ impl CoreMessages {
         self.tickets.publishers.note(now, name, keys)
     }
 
+    /// The last name that was noted for a key of this core.
+    pub(crate) fn publisher_of(&self, now: Millis, key: KeyHash) -> Option<TicketName> {
+        self.tickets.publishers.of(now, key)
+    }
+
     /// Whether a publisher whose messages leave this core may go on.
     pub(crate) fn has_room(&self) -> bool {
         let (room, own) = (self.room(), self.staged_output + self.gated.front().map_or(0, |_| self.queued_bytes));

@@ -168,12 +168,12 @@ def cpu_seconds(site: Deployment) -> float:
     return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
 
-def compare(name: str, node: str, valkey: str, rounds: int, is_cluster: bool) -> None:
+def compare(name: str, node: list[str], valkey: str, rounds: int, is_cluster: bool) -> None:
     load, count = (CLUSTER_LOADS if is_cluster else LOADS)[name]
     theirs, ours = ("replicas", "cluster") if is_cluster else ("redis", "node")
-    sites = {"Valkey": Deployment(theirs, valkey), "GridKV": Deployment(ours, node)}
+    sites = {"Valkey": Deployment(theirs, valkey), "GridKV": Deployment(ours, *node)}
     if name in QUEUES:
-        sites[f"GridKV, {QUEUES[name].rule}"] = Deployment(ours, node, "--together", QUEUES[name].rule)
+        sites[f"GridKV, {QUEUES[name].rule}"] = Deployment(ours, *node, "--together", QUEUES[name].rule)
     loads = {server: load(site, count) for server, site in sites.items()}
     rates: dict[str, list[float]] = {server: [] for server in sites}
     costs: dict[str, list[float]] = {server: [] for server in sites}
@@ -215,6 +215,7 @@ def main() -> None:
     parser.add_argument("--valkey", default="valkey-server")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--cluster", action="store_true")
+    parser.add_argument("--spread", action="store_true", help="start the nodes with --sequence off")
     parser.add_argument("--only", nargs="+", choices=LOADS | CLUSTER_LOADS)
     options = parser.parse_args()
     known = CLUSTER_LOADS if options.cluster else LOADS
@@ -225,7 +226,8 @@ def main() -> None:
         if name == "sidekiq" and not shutil.which("sidekiq"):
             print(f"{name:18} skipped: install the package ruby-sidekiq")
             continue
-        compare(name, options.node, options.valkey, options.rounds, options.cluster)
+        node = [options.node, *(["--sequence=off"] if options.spread else [])]
+        compare(name, node, options.valkey, options.rounds, options.cluster)
 
 
 if __name__ == "__main__":

@@ -20,12 +20,12 @@ const CHAINS: usize = 3;
 fn on_disk(count: usize, more: &[&str]) -> Cluster {
     let plan = Cluster::plan(count, &["--backend", "file"]);
     let cluster = plan.each_member(|at, member| member.with(more).with_cores(1 + at % 2)).start();
-    cluster.until_all("each node is a primary, and no shard moves", |status| {
+    cluster.until_all("no shard moves", |status| {
         status["members"]["alive"] == count
-            && status["lag"]["primary_of"].as_u64() >= Some(32 / count as u64 - 1)
             && status["voters"].as_array().is_some_and(|voters| count < 3 || voters.len() >= 3)
             && ["moving", "filling", "blocked"].iter().all(|what| status["shards"][what] == 0)
     });
+    cluster.until_primaries_rest();
     cluster
 }
 

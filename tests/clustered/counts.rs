@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use crate::support::resp::{Reply, ask};
-use crate::support::{Cluster, Node, until};
+use crate::support::{Cluster, Node, SPREAD, until};
 
 /// The sum over all nodes of each of these counters.
 pub(super) fn totals<const N: usize>(nodes: &[Node], names: [&str; N]) -> [f64; N] {
@@ -14,15 +14,6 @@ pub(super) fn totals<const N: usize>(nodes: &[Node], names: [&str; N]) -> [f64; 
         let of = |page: &String| page.lines().find_map(|line| line.strip_prefix(&start)?.parse::<f64>().ok());
         pages.iter().map(|page| of(page).unwrap_or_else(|| panic!("there is no {start}"))).sum()
     })
-}
-
-pub(super) fn until_primaries_are_spread(cluster: &Cluster) {
-    for node in &cluster.nodes {
-        until("the node has its share of the primaries, and there are three voters", || {
-            let status = node.status();
-            (status["lag"]["primary_of"].as_u64()? >= 10 && status["voters"].as_array()?.len() == 3).then_some(())
-        });
-    }
 }
 
 #[test]
@@ -37,8 +28,9 @@ fn pipelined_requests_share_their_messages_and_batches() {
         "allocations",
     ];
     // On a busy machine each request would be slow, and be copied for the log.
-    let cluster = Cluster::with_cores([2; 3], &["--slowlog-threshold", "off"]);
-    until_primaries_are_spread(&cluster);
+    let cluster = Cluster::with_cores([2; 3], &["--slowlog-threshold", "off", SPREAD]);
+    cluster.until_whole();
+    cluster.until_primaries_rest();
     let client = &mut cluster.nodes[0].connect();
     for (request, most) in [
         ("SET k# 12345678", [0.5, 400.0, 3.8, 1.0, 0.3, 2.0]),
@@ -75,7 +67,8 @@ fn sleeps(nodes: &[Node]) -> f64 {
 fn idle_cores_sleep_and_still_replace_a_frozen_primary() {
     const CORES: usize = 8;
     let cluster = Cluster::with_cores([CORES; 3], &[]);
-    until_primaries_are_spread(&cluster);
+    cluster.until_whole();
+    cluster.until_primaries_rest();
     until("a node wakes less than 60 times a second, and 8 times for each core", || {
         let (began, before) = (Instant::now(), sleeps(&cluster.nodes));
         std::thread::sleep(Duration::from_secs(1));
@@ -84,7 +77,8 @@ fn idle_cores_sleep_and_still_replace_a_frozen_primary() {
         (each_second < (60 + 8 * CORES) as f64).then_some(())
     });
 
-    let (frozen, others) = cluster.nodes.split_last().expect("there are three");
+    // The first node is the sequencer.
+    let (frozen, others) = cluster.nodes.split_first().expect("there are three");
     let failovers = || others.iter().map(|node| node.output().matches("failover:").count()).sum::<usize>();
     let before = failovers();
     frozen.signal(libc::SIGSTOP);

@@ -10,15 +10,15 @@ use serde_json::Value;
 
 use crate::network::Network;
 use crate::support::resp::{Reply, ask, encode};
-use crate::support::{Cluster, Node, RaiseOnDrop, until};
+use crate::support::{Cluster, Node, RaiseOnDrop, SPREAD, until};
 
 /// Three nodes, with a network between them.
-fn networked() -> (Cluster, Network) {
-    let plan = Cluster::plan(3, &[]);
+fn networked(flags: &[&str]) -> (Cluster, Network) {
+    let plan = Cluster::plan(3, flags);
     let network = Network::between(plan.members.iter().map(|member| member.peer.parse().unwrap()).collect());
     let cluster = plan.each_member(|at, it| it.patient().with(&["--advertise", &network.advertised[at]])).start();
     cluster.until_whole();
-    until_all_have_primaries(&cluster);
+    until_at_rest(&cluster);
     (cluster, network)
 }
 
@@ -30,8 +30,8 @@ fn primaries(node: &Node) -> Vec<u64> {
     members(node).iter().map(|member| member["orders"].as_u64().unwrap()).collect()
 }
 
-fn until_all_have_primaries(cluster: &Cluster) {
-    until("all nodes have primaries", || primaries(&cluster.nodes[0]).iter().all(|count| *count > 0).then_some(()));
+fn until_at_rest(cluster: &Cluster) {
+    cluster.until_primaries_rest();
     cluster.until_all("all is well", |status| status["state"] == "ok");
 }
 
@@ -52,7 +52,7 @@ fn count_up(node: &Node, to: i64) {
 
 #[test]
 fn both_ends_of_a_broken_link_serve_all_keys_and_every_status_names_it() {
-    let (cluster, network) = networked();
+    let (cluster, network) = networked(&[]);
     // The first node leads.
     network.cut(0, 1);
     for node in &cluster.nodes {
@@ -70,13 +70,13 @@ fn both_ends_of_a_broken_link_serve_all_keys_and_every_status_names_it() {
         named.iter().all(|it| *it != Reply::Null && it.elements().get(1) == Some(&third)).then_some(())
     });
     network.heal();
-    until_all_have_primaries(&cluster);
+    until_at_rest(&cluster);
     count_up(&cluster.nodes[1], 4);
 }
 
 #[test]
 fn every_status_names_a_flapping_link_and_its_ends_give_up_their_primaries() {
-    let ((cluster, network), is_over) = (networked(), AtomicBool::new(false));
+    let ((cluster, network), is_over) = (networked(&[]), AtomicBool::new(false));
     thread::scope(|threads| {
         let _end = RaiseOnDrop(&is_over);
         threads.spawn(|| {
@@ -100,30 +100,41 @@ fn every_status_names_a_flapping_link_and_its_ends_give_up_their_primaries() {
 
 #[test]
 fn a_slow_node_gives_up_its_primaries_and_gets_them_back() {
-    let (cluster, is_over) = (networked().0, AtomicBool::new(false));
+    assert_slow_node_gives_up(&networked(&[SPREAD]).0, 2);
+}
+
+#[test]
+fn a_slow_sequencer_hands_over() {
+    let cluster = networked(&[]).0;
+    assert_eq!(primaries(&cluster.nodes[1]), [32, 0, 0]);
+    assert_slow_node_gives_up(&cluster, 0);
+}
+
+fn assert_slow_node_gives_up(cluster: &Cluster, slow: usize) {
+    let (is_over, witness) = (AtomicBool::new(false), &cluster.nodes[2 - slow]);
     thread::scope(|threads| {
         let _end = RaiseOnDrop(&is_over);
         threads.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
                 for (signal, ms) in [(libc::SIGSTOP, 300), (libc::SIGCONT, 30)] {
-                    cluster.nodes[2].signal(signal);
+                    cluster.nodes[slow].signal(signal);
                     thread::sleep(Duration::from_millis(ms));
                 }
             }
         });
         until("it is named, and has no primaries", || {
-            let (status, third) = (cluster.nodes[0].status(), members(&cluster.nodes[0]).remove(2));
-            let is_named = troubles(&status, "slow").iter().map(|it| &it["peer"]).eq([&third["peer"]]);
-            (is_named && third["orders"] == 0 && third["round_trip_ms"].as_u64()? > 20).then_some(())
+            let (status, member) = (witness.status(), members(witness).remove(slow));
+            let is_named = troubles(&status, "slow").iter().map(|it| &it["peer"]).eq([&member["peer"]]);
+            (is_named && member["orders"] == 0 && member["round_trip_ms"].as_u64()? > 20).then_some(())
         });
         count_up(&cluster.nodes[1], 1);
     });
-    until_all_have_primaries(&cluster);
+    until_at_rest(cluster);
 }
 
 #[test]
 fn a_node_that_is_cut_off_is_not_ready_and_calls_no_sentinel_client() {
-    let (cluster, network) = networked();
+    let (cluster, network) = networked(&[]);
     let (lonely, master) = (&cluster.nodes[2], || cluster.ask(2, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"));
     assert_eq!(master().elements()[1], Reply::bulk(cluster.nodes[0].resp.port().to_string()));
     network.cut_off(2);
@@ -158,7 +169,7 @@ fn the_votes_leave_the_zone_that_was_there_first_and_its_loss_stops_nothing() {
 fn a_crowd_that_arrives_at_once_with_info_gets_no_error() {
     let cluster = Cluster::plan(3, &[]).start();
     cluster.until_whole();
-    until_all_have_primaries(&cluster);
+    until_at_rest(&cluster);
     // Stays below the usual limit of open files.
     let mut crowd = Vec::from_iter((0..900).map(|_| cluster.nodes[0].connect()));
     for (key, client) in crowd.iter_mut().enumerate() {
@@ -173,7 +184,7 @@ fn a_crowd_that_arrives_at_once_with_info_gets_no_error() {
 
 #[test]
 fn deep_pipelines_leave_room_for_other_clients_when_a_node_has_enough_under_way() {
-    let cluster = Cluster::of_three();
+    let cluster = Cluster::of_three_with(&[SPREAD]);
     let under_way = || cluster.nodes[0].status()["here"]["under_way"].as_u64().unwrap();
     let pipeline =
         |client: usize| Vec::from_iter((0..500).map(|key| encode(&["SET", &format!("{client}:{key}"), "v"])));

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::network::Network;
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Cluster, Node, Scratch, Seeds, free_peer_address, refused, until};
+use crate::support::{Cluster, Node, SPREAD, Scratch, Seeds, free_peer_address, refused, until};
 
 fn three(flags: &[&str]) -> Cluster {
     start(Cluster::plan(3, flags))
@@ -517,7 +517,7 @@ fn field(node: &Reply, name: &str) -> String {
 
 #[test]
 fn all_nodes_name_one_that_is_ready_and_announce_another_when_it_dies_or_is_drained() {
-    let mut cluster = three(&["--sentinel-name", "shop"]);
+    let mut cluster = three(&["--sentinel-name", "shop", SPREAD]);
     for name in ["", "my shop", "a\r\nb"] {
         assert!(cluster.nodes[0].connect().call(&["CONFIG", "SET", "sentinel-name", name]).is_error(), "{name:?}");
     }

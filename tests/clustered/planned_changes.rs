@@ -77,8 +77,11 @@ fn until_primaries(node: &Node, are_right: impl Fn(f64) -> bool) {
     until("the primaries have moved", || are_right(node.metric("gridkv_cluster_log_primaries")).then_some(()));
 }
 
-fn assert_restart_loses_nothing(backend: &str) {
-    let cluster = &mut Cluster::restartable(3, &[&FLAGS[..], &["--backend", backend]].concat());
+fn assert_restart_loses_nothing(backend: &str, sequence: &str) {
+    let cluster = &mut Cluster::restartable(3, &[&FLAGS[..], &["--backend", backend, "--sequence", sequence]].concat());
+    // The first node is the sequencer.
+    cluster.nodes.swap(0, 2);
+    cluster.members.swap(0, 2);
     until_primaries(&cluster.nodes[2], |count| count > 0.0);
     assert_nothing_is_lost(cluster, |cluster| {
         cluster.end(2, libc::SIGTERM);
@@ -88,12 +91,18 @@ fn assert_restart_loses_nothing(backend: &str) {
 
 #[test]
 fn a_restart_in_memory_loses_nothing() {
-    assert_restart_loses_nothing("memory-sharded");
+    assert_restart_loses_nothing("memory-sharded", "on");
+}
+
+#[test]
+fn a_restart_loses_nothing_with_spread_primaries() {
+    assert_restart_loses_nothing("memory-sharded", "off");
+    assert_restart_loses_nothing("file", "off");
 }
 
 #[test]
 fn a_restart_on_disk_loses_nothing() {
-    assert_restart_loses_nothing("file");
+    assert_restart_loses_nothing("file", "on");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::support::resp::{Client, Reply, ask, slot_of};
-use crate::support::{Cluster, Node, free_port_pair, until};
+use crate::support::{Cluster, Node, SPREAD, free_port_pair, until};
 
 const LFU: &[&str] = &["--maxmemory-policy", "allkeys-lfu"];
 const SHARDS: u64 = 32;
@@ -13,18 +13,16 @@ const MIB: u64 = 1 << 20;
 /// About so many of the tests' entries fit into a MiB.
 const PER_MIB: usize = 950;
 
-/// Three nodes, each with its own further flags, when all copies are complete and each node has its primaries.
+/// Three nodes, each with its own further flags, when all copies are complete and the primaries are in their places.
 fn cluster(flags: [&[&str]; 3]) -> Vec<Node> {
     let plan = Cluster::plan(3, &["--replication", "log", "--scan-scope", "node"]);
     let mut plan = plan.each_member(|at, member| member.with(flags[at]).patient().without_dir());
     plan.grow_to(1);
     let cluster = plan.start_together();
     cluster.until_all("the cluster is at rest", |status| {
-        status["state"] == "ok"
-            && status["members"]["alive"] == 3
-            && status["shards"]["moving"] == 0
-            && status["lag"]["primary_of"].as_u64().is_some_and(|count| count.abs_diff(SHARDS / 3) <= 2)
+        status["state"] == "ok" && status["members"]["alive"] == 3 && status["shards"]["moving"] == 0
     });
+    cluster.until_primaries_rest();
     cluster.nodes
 }
 
@@ -280,7 +278,7 @@ fn slots_name_the_core_of_each_primary() {
 
 #[test]
 fn a_frozen_replica_lags_at_each_other_node_until_it_has_caught_up() {
-    let nodes = cluster([&[]; 3]);
+    let nodes = cluster([&[SPREAD]; 3]);
     let me = nodes[2].status()["me"].clone();
     let lag = |node: &Node| {
         let replicas = node.status()["lag"]["replicas"].clone();

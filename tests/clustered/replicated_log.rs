@@ -12,7 +12,7 @@ mod whole;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Cluster, Node, RaiseOnDrop, Scratch, new_secret, until};
+use crate::support::{Cluster, Node, RaiseOnDrop, SPREAD, Scratch, new_secret, until};
 
 const SHARDS: usize = 32;
 const MIB: usize = 1 << 20;
@@ -237,8 +237,8 @@ fn killed_primaries_cost_no_error_and_no_increment_counts_twice() {
 fn the_same_holds_with_tls_and_without_io_uring() {
     let folder = Scratch::new("log");
     let mut cluster = log_cluster(3, &["--secret-file", &new_secret(&folder), "--io", "poll"]);
-    until_primary(&cluster, 1);
-    lose_nodes(&mut cluster, &[1], libc::SIGKILL);
+    until_primary(&cluster, 0);
+    lose_nodes(&mut cluster, &[0], libc::SIGKILL);
 }
 
 #[test]
@@ -264,8 +264,16 @@ fn nodes_stop_and_are_drained_under_load() {
 
 #[test]
 fn a_frozen_primary_is_replaced_and_shows_no_old_value_afterwards() {
-    let cluster = log_cluster(3, &[]);
-    until_primary(&cluster, 2);
+    for placement in [SPREAD, "--sequence=on"] {
+        let mut cluster = log_cluster(3, &[placement]);
+        // The first node is the sequencer.
+        cluster.nodes.swap(0, 2);
+        assert_frozen_primary_is_replaced(&cluster);
+    }
+}
+
+fn assert_frozen_primary_is_replaced(cluster: &Cluster) {
+    until_primary(cluster, 2);
     let (mut writer, mut reader) = (cluster.nodes[0].connect(), cluster.nodes[2].connect());
     let keys = || (0..SHARDS * 4).map(|key| format!("key:{key}"));
     let mut set_all = |value: &str| {

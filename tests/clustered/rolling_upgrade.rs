@@ -761,6 +761,10 @@ fn upgrade_from(release: &str, version: i64, flags: &[&str]) {
         assert_nothing_lost(&nodes, &counters);
         if has_log {
             assert_version_9_works(&nodes);
+            assert!(nodes[0].status()["sequence"].is_null(), "only its operator gives a cluster the sequence");
+            admin(&nodes[0], &["sequence", "on"]).unwrap();
+            until("there is a sequencer", || nodes[0].status()["sequence"]["sequencer"].as_u64());
+            assert_nothing_lost(&nodes, &counters);
         }
         assert_refused(begin(&without_dir(&["--seed", &members[0].peer]), &released), TOO_OLD);
     });

@@ -5,10 +5,10 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Cluster, PATIENCE, RaiseOnDrop, Relay, until};
+use crate::support::{Cluster, PATIENCE, RaiseOnDrop, Relay, SPREAD, until};
 
 fn three_nodes() -> (Relay, Cluster) {
-    let (relay, cluster) = Relay::start(Cluster::plan(3, &["--shards", "256", "--together-learning=false"]));
+    let (relay, cluster) = Relay::start(Cluster::plan(3, &["--shards", "256", "--together-learning=false", SPREAD]));
     cluster.until_all("each node has primaries", |status| status["lag"]["primary_of"].as_u64() >= Some(80));
     (relay, cluster)
 }
@@ -48,21 +48,16 @@ fn check_at(nodes: &(Relay, Cluster), at: usize, rows: &[(usize, &str, f64)]) {
 
 #[test]
 fn with_a_sequencer_an_ordered_pipeline_takes_one_round_trip_through_any_node() {
-    let nodes = Relay::start(Cluster::plan(3, &["--shards", "256"]));
-    let within_a_core = [
-        "SET from# 1\nRENAME from# to#",
-        "EVAL redis.call('INCR',ARGV[1])return(redis.call('INCR',KEYS[1])) 1 k# undeclared#",
-    ];
-    check_sequenced(&nodes, &within_a_core);
+    check_sequenced(&Relay::start(Cluster::plan(3, &["--shards", "256"])));
 }
 
 #[test]
-fn so_do_plain_commands_on_several_cores() {
+fn so_it_does_on_several_cores() {
     let plan = Cluster::plan(3, &["--shards", "256"]);
-    check_sequenced(&Relay::start(plan.each_member(|_, member| member.with_cores(2))), &[]);
+    check_sequenced(&Relay::start(plan.each_member(|_, member| member.with_cores(2))));
 }
 
-fn check_sequenced(nodes: &(Relay, Cluster), more: &[&str]) {
+fn check_sequenced(nodes: &(Relay, Cluster)) {
     let sequencer = crate::sequence::switch_on(&nodes.1);
     let rows = [
         "SET k# 1",
@@ -72,9 +67,13 @@ fn check_sequenced(nodes: &(Relay, Cluster), more: &[&str]) {
         "SET k# 1\nGET a#\nDEL a# b#",
         "INCR k#\nEXPIRE k# 600\nTTL k#",
         "MULTI\nDECR a#\nINCR b#\nEXEC",
-        "RPUSH queue# job\nBLPOP queue# 0",
+        "RPUSH queue# job\nBLPOP first second queue# 0",
+        "SET from# 1\nRENAME from# to#",
+        "SET k# 1\nPUBLISH news k#",
+        "EVAL return(redis.call('INCR',KEYS[1])) 1 k#",
+        "EVAL redis.call('INCR',ARGV[1])return(redis.call('INCR',KEYS[1])) 1 k# undeclared#",
     ];
-    let rows = Vec::from_iter(rows.iter().chain(more).flat_map(|lines| [(1, *lines, 1.0), (16, *lines, 1.0)]));
+    let rows = Vec::from_iter(rows.iter().flat_map(|lines| [(1, *lines, 1.0), (16, *lines, 1.0)]));
     [sequencer, (sequencer + 1) % 3].into_iter().for_each(|at| check_at(nodes, at, &rows));
 }
 

@@ -1,4 +1,4 @@
-//! A cluster whose operator has chosen the sequence: order, replies, limits, and what a failover leaves.
+//! A cluster with the sequence: order, replies, limits, and what a failover leaves.
 
 use std::io::Write;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use crate::cluster_backup::{gather, succeeds};
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Cluster, Node, RaiseOnDrop, Seeds, until};
+use crate::support::{Cluster, Member, Node, RaiseOnDrop, SPREAD, Seeds, free_port_pair, until};
 
 const ONE_CORE: [usize; 3] = [1; 3];
 const UNEQUAL_CORES: [usize; 3] = [3, 2, 4];
@@ -25,6 +25,31 @@ fn sequencer_of(nodes: &[&Node]) -> usize {
         let agree = all.iter().all(|status| status["sequence"] == all[0]["sequence"]);
         all.iter().position(|status| agree && status["me"] == status["sequence"]["sequencer"])
     })
+}
+
+#[test]
+fn a_new_cluster_has_the_sequence_unless_its_first_node_has_chosen_speed() {
+    let has_it = |flags: &[&str]| !Member::new(flags).start(&[]).status()["sequence"].is_null();
+    assert!(has_it(&[]) && has_it(&["--replicas", "5"]) && has_it(&["--together", "loose", "--sequence", "on"]));
+    let ports = free_port_pair().to_string();
+    for flags in [
+        &[SPREAD][..],
+        &["--core-ports", &ports],
+        &["--together", "loose"],
+        &["--split-commands"],
+        &["--replicas", "1"],
+    ] {
+        assert!(!has_it(flags), "{flags:?}");
+    }
+    // Only a founder chooses, and only once.
+    let first = Member::new(&["--backend", "file"]);
+    let mut node = first.with(&[SPREAD]).start(&[]);
+    node.signal(libc::SIGTERM);
+    assert!(node.wait().success());
+    let nodes = [first.start(&[]), Member::new(&["--backend", "file"]).start(&[&first])];
+    assert!(nodes.iter().all(|node| node.status()["sequence"].is_null()));
+    let late = Member::new(&["--backend", "file", "--sequence", "on"]).start(&[&first]);
+    until("it warns", || late.output().contains("use `gridkv-node admin sequence on`").then_some(()));
 }
 
 fn commands(lines: &str) -> Vec<Vec<Vec<u8>>> {
@@ -53,7 +78,10 @@ fn assert_same_replies(cores: [usize; 3]) {
         WATCH a absent other\nMULTI\nINCR a\nINCR b\nEXEC\nWATCH a b\nSET b 7\nMULTI\nINCR a\nEXEC
         EVAL return{redis.call('INCR','u'),redis.call('INCR',KEYS[1])} 1 a\nSORT l BY w* GET o*\nBLPOP absent l 1
         SADD s 1 2\nSADD t 2 3\nSINTERSTORE both s t\nSMEMBERS both\nSET e 1 PXAT 1\nGET e\nSELECT 1\nGET a\nSET a 9
-        MGET a b\nSELECT 0\nGET a";
+        MGET a b\nSELECT 0\nGET a\nPUBLISH news 1\nINCR a\nPUBLISH news 2\nPUBLISH news 3\nLPUSH a 1\nSPUBLISH news 4
+        RPUSH p 1\nRENAME p q\nRENAME p r\nLMOVE q r LEFT LEFT\nCOPY r o\nBLPOP p q o r 1\nSINTER s t both
+        WATCH x y z\nSET y 1\nDEL y\nMULTI\nINCR x\nINCR z\nEXEC\nWATCH x y z\nMULTI\nINCR x\nINCR z\nEXEC
+        EVAL redis.call('SET','v',1);redis.call('LPUSH',KEYS[1],1) 1 a\nEVAL return(redis.call('DBSIZE')) 1 a\nGET v";
     let expected = send(&mut single.connect(), lines);
     for node in &cluster.nodes {
         let replies = send(&mut node.connect(), lines);
@@ -144,6 +172,145 @@ fn replies_that_no_run_can_take_still_come_whole_and_in_order() {
 #[test]
 fn replies_that_no_run_can_take_still_come_whole_and_in_order_on_several_cores() {
     assert_long_replies(UNEQUAL_CORES);
+}
+
+/// The connection's core has only some of the lists, and cannot foresee the replies for the others.
+#[test]
+fn a_long_reply_opens_no_gap() {
+    let cluster = Cluster::with_cores(UNEQUAL_CORES, &[]);
+    switch_on(&cluster);
+    let (is_done, client) = (&AtomicBool::new(false), &mut cluster.nodes[2].connect());
+    std::thread::scope(|scope| {
+        let _done = RaiseOnDrop(is_done);
+        for mut other in cluster.nodes.iter().map(Node::connect) {
+            scope.spawn(move || {
+                while !is_done.load(Relaxed) {
+                    send(&mut other, "INCR count\nINCR again");
+                }
+            });
+        }
+        for nth in 0..16 {
+            let elements = 50 << (nth % 2 * 4);
+            ask(client, &format!("RPUSH list{nth}{}", format!(" {}", "e".repeat(1000)).repeat(elements)));
+            let replies = send(client, &format!("GET count\nLRANGE list{nth} 0 -1\nDEL list{nth}\nGET again"));
+            assert_eq!((&replies[0], replies[1].elements().len()), (&replies[3], elements));
+        }
+    });
+}
+
+/// Each script follows a chain of keys that it does not declare, moves money, and publishes the number of its transfer.
+#[test]
+fn scripts_over_several_cores_take_no_locks_and_publish_in_the_order_of_their_commits() {
+    const TRANSFER: &str = "local to = redis.call('GET', redis.call('GET', KEYS[1] .. ':next') .. ':next')
+        redis.call('HINCRBY', KEYS[1], 'money', -7) redis.call('HINCRBY', to, 'money', 7)
+        local count = redis.call('RPUSH', 'transfers', to) redis.call('PUBLISH', 'news', count) return count";
+    let cluster = Cluster::with_cores(UNEQUAL_CORES, &[]);
+    switch_on(&cluster);
+    let (client, listener) = (&mut cluster.nodes[0].connect(), &mut cluster.nodes[1].connect());
+    (0..20).for_each(|n| assert_eq!(ask(client, &format!("SET a{n}:next a{}", (n + 3) % 20)), Reply::ok()));
+    ask(listener, "SUBSCRIBE news");
+    std::thread::scope(|scope| {
+        for (nth, mut client) in cluster.nodes.iter().cycle().take(6).map(Node::connect).enumerate() {
+            scope.spawn(move || {
+                let call = |n: usize| ["EVAL", TRANSFER, "1", &format!("a{}", (n * nth) % 20)].map(Vec::from).to_vec();
+                for calls in Vec::from_iter((0..40).map(call)).chunks(4) {
+                    assert!(client.pipeline(calls).iter().map(Reply::integer).is_sorted());
+                    assert!(!send(&mut client, "MULTI\nHINCRBY a1 money 1\nHINCRBY a2 money -1\nEXEC")[3].is_error());
+                }
+            });
+        }
+    });
+    (1..=240).for_each(|count| assert_eq!(number(&listener.receive().elements()[2]), count));
+    let balances = send(client, &for_each(20, "HINCRBY a# money 0\n"));
+    assert_eq!(balances.iter().map(Reply::integer).sum::<i64>(), 0);
+    let counts = cluster.each(|client| text(&ask(client, "INFO stats")).contains("spanning_transactions:0\r"));
+    assert_eq!(counts, [true; 3]);
+}
+
+#[test]
+fn work_that_is_too_long_or_too_large_for_lent_keys_still_runs_once() {
+    let cluster = Cluster::with_cores(UNEQUAL_CORES, &[]);
+    switch_on(&cluster);
+    let client = &mut cluster.nodes[1].connect();
+    let slow = "local function now() local t = redis.call('TIME') return t[1] * 1e6 + t[2] end
+        for _, key in ipairs(KEYS) do redis.call('INCR', key) end
+        local began = now() repeat until now() > began + 150000 return redis.call('GET', KEYS[1])";
+    assert_eq!(client.call(&["EVAL", slow, "4", "a", "b", "c", "d"]), Reply::bulk("1"));
+
+    send(client, &(String::from_iter((0..40).map(|n| format!("SET link{n} link{}\n", n + 1))) + "SET link40 a"));
+    let chain = "local key = KEYS[1] for _ = 0, 40 do key = redis.call('GET', key) end return redis.call('INCR', key)";
+    assert_eq!(client.call(&["EVAL", chain, "1", "link0"]), Reply::Integer(2));
+
+    ask(client, "SETRANGE large0 6000000 x");
+    let renames = String::from_iter((0..8).map(|n| format!("INCR a\nRENAME large{n} large{}\n", n + 1)));
+    assert_eq!(
+        send(client, &format!("{renames}STRLEN large8\nGET a"))[16..],
+        [Reply::Integer(6_000_001), Reply::bulk("10")]
+    );
+}
+
+#[test]
+fn the_messages_of_a_pipeline_keep_their_order_and_follow_its_earlier_writes() {
+    let cluster = Cluster::with_cores(UNEQUAL_CORES, &[]);
+    switch_on(&cluster);
+    let [mut writer, mut listener, mut reader] = [0, 1, 2].map(|at| cluster.nodes[at].connect());
+    ask(&mut listener, "SUBSCRIBE news");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // The pop refuses its run, so the messages behind it are read again.
+            let each = "INCR k#\nPUBLISH news k#\nGET k#\n";
+            let lines = format!("{}BLPOP absent 0.01\n{}", for_each(300, each), for_each(300, &each.replace('k', "l")));
+            let mut replies = send(&mut writer, &lines);
+            replies.remove(900);
+            assert!(replies.chunks(3).all(|it| it == [Reply::Integer(1), Reply::Integer(1), Reply::bulk("1")]));
+        });
+        for key in ["k", "l"].iter().flat_map(|stem| (0..300).map(move |n| format!("{stem}{n}"))) {
+            assert_eq!(text(&listener.receive().elements()[2]), key);
+            assert_eq!(reader.call(&["GET", &key]), Reply::bulk("1"), "{key}");
+        }
+    });
+}
+
+#[test]
+fn a_waiting_reader_gets_an_entry_that_a_later_command_on_lent_keys_removes() {
+    let cluster = Cluster::with_cores(UNEQUAL_CORES, &[]);
+    switch_on(&cluster);
+    let mut reader = cluster.nodes[0].connect();
+    let reading = std::thread::spawn(move || ask(&mut reader, "XREAD BLOCK 0 STREAMS stream $"));
+    let lines = format!("SET a 1\nSUNIONSTORE{}\nXADD stream 7-0 f v\nDEL stream", for_each(8, " set#"));
+    // Nothing tells when its first attempt has ended.
+    until("the reader has an entry", || {
+        assert!(!send(&mut cluster.nodes[1].connect(), &lines).iter().any(Reply::is_error));
+        reading.is_finished().then_some(())
+    });
+    assert_eq!(text(&reading.join().unwrap().elements()[0].elements()[1].elements()[0].elements()[0]), "7-0");
+}
+
+/// A run passes through one shard on its node, and the other shards there know nothing of it.
+#[test]
+fn wait_and_a_change_to_level_one_cover_all_shards_of_a_run() {
+    let cluster = Cluster::with_cores(UNEQUAL_CORES, &[]);
+    let node = &cluster.nodes[(switch_on(&cluster) + 1) % 3];
+    let (client, begun) = (&mut node.connect(), || node.count("gridkv_cluster_operations_total"));
+    for (round, lines) in
+        ["WAIT 2 0", "MULTI\nCLIENT CONSISTENCY one\nEXEC", "CLIENT CONSISTENCY one"].iter().enumerate()
+    {
+        send(client, &format!("CLIENT CONSISTENCY default\n{}", for_each(100, &format!("SET k# {round}\n"))));
+        let before = begun();
+        assert!(!send(client, lines).iter().any(Reply::is_error));
+        until("barriers have gone to many shards", || (begun() >= before + 10).then_some(()));
+    }
+    assert_eq!(send(client, &for_each(100, "GET k#\n")), vec![Reply::bulk("2"); 100]);
+    assert_eq!(ask(client, "CLIENT CONSISTENCY"), Reply::bulk("one"));
+}
+
+#[test]
+fn a_new_cluster_has_the_sequence_if_its_founder_asks_and_any_other_says_how_to_get_it() {
+    let cluster = Cluster::of_three();
+    sequencer_of(&Vec::from_iter(&cluster.nodes));
+    cluster.nodes[1].admin(&["sequence", "off"]).success();
+    cluster.until_all("the sequence is off", |status| status["sequence"].is_null());
+    assert!(cluster.nodes[2].admin(&["status"]).success().contains("admin sequence on"));
 }
 
 #[test]
@@ -285,6 +452,31 @@ fn an_import_of_a_moment_or_of_the_directories_of_killed_nodes_has_whole_packets
     let mut counts = Vec::from_iter(moments.iter().map(|moment| imported(&[&parts, "--until", moment])));
     counts.extend(backups.iter().map(|it| it.at("")).chain([cluster.folder.at("")]).map(|it| imported(&[&it])));
     assert!(counts.is_sorted() && counts[0] < counts[7] && counts[12] >= answered, "{counts:?}, {answered}");
+}
+
+/// The cluster is back after the first reply, so it could run the rest.
+#[test]
+fn no_write_runs_behind_a_command_of_its_pipeline_that_the_cluster_has_failed() {
+    let cluster = Cluster::of_three_with(&["--cluster-timeout", "300ms"]);
+    let sequencer = sequencer_of(&Vec::from_iter(&cluster.nodes));
+    let signal = |signal| (0..3).filter(|at| *at != sequencer).for_each(|at| cluster.nodes[at].signal(signal));
+    let script = "EVAL redis.call('RPUSH',KEYS[1],1)redis.call('RPUSH',KEYS[2],1) 2 late other\n";
+    let rest = format!("{script}RPUSH late 1\nPUBLISH news 1\nSET late 1\nMULTI\nRPUSH late 1\nEXEC\n{script}");
+    for first in ["SET a 1\nSET b 1\nPUBLISH news 1\n", "EVAL redis.call('SET','a',1) 1 b\n"] {
+        let (client, lines) = (&mut cluster.nodes[sequencer].connect(), commands(&format!("{first}{rest}")));
+        until("the cluster takes writes", || (ask(client, "MSET a 0 b 0") == Reply::ok()).then_some(()));
+        signal(libc::SIGSTOP);
+        client.send_raw(&Vec::from_iter(lines.iter().flat_map(|words| encode(words))));
+        assert!(client.receive().is_error());
+        signal(libc::SIGCONT);
+        for words in &lines[1..] {
+            let reply = client.receive();
+            assert_eq!(reply.is_error(), words[0] != b"MULTI", "{reply:?}");
+        }
+        until("the next pipeline runs", || {
+            send(client, "SET a 2\nSET b 2").iter().all(|it| !it.is_error()).then_some(())
+        });
+    }
 }
 
 fn assert_failover(cores: [usize; 3]) {

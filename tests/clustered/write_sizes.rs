@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::counts::{totals, until_primaries_are_spread};
+use crate::counts::totals;
 use crate::support::resp::{Client, Reply, ask, text};
 use crate::support::{Cluster, Node, Scratch, until};
 
@@ -122,7 +122,8 @@ fn a_node_logs_only_what_a_write_changes() {
 #[test]
 fn a_cluster_logs_and_sends_only_what_a_write_changes() {
     let cluster = Cluster::of_three_with(&["--backend", "file"]);
-    until_primaries_are_spread(&cluster);
+    cluster.until_whole();
+    cluster.until_primaries_rest();
     let counts = || {
         let names = ["log_written_bytes", "cluster_sent_bytes", "cluster_sent_control_bytes"];
         let [logged, sent, control] = totals(&cluster.nodes, names);

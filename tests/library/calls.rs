@@ -130,7 +130,7 @@ fn a_paused_clock_goes_on_while_a_task_waits_for_a_lock() -> Result<(), Error> {
 fn a_pipeline_keeps_the_order_of_each_key_and_has_a_result_for_each_call() {
     let folder = Scratch::new("pipeline");
     let on_disk = GridKv::builder().cores("2").unwrap().data(&folder, Fsync::Always).start().unwrap();
-    for nodes in [vec![node()], vec![on_disk], super::embedded_cluster::three()] {
+    for nodes in [vec![node()], vec![on_disk], super::embedded_cluster::three(), super::sequence::three(2)] {
         let (db, text) = (&nodes[0], |text: String| Ok(CommandReply::Value(text.into())));
         let of_round = |round: i64| {
             let (key, ok) = (format!("k{}", round % 7), Ok(CommandReply::Status("OK".into())));

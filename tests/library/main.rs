@@ -23,6 +23,7 @@ mod regrouping;
 mod replicated_cache;
 mod replicated_log;
 mod scans;
+mod sequence;
 mod shutdown;
 mod switch;
 mod together;

@@ -29,7 +29,7 @@ const OTHER_LANGUAGES: [&str; 8] = ["go", "java", "js", "python", "rust", "text"
 const ON_ONE_NODE: [&str; 9] =
     ["TYPES", "TRANSACTIONS", "SCRIPTS", "MESSAGES", "BLOCKING", "CACHE", "STORAGE", "TOGETHER", "USERS"];
 /// The pages whose examples need the cluster that CLUSTER starts.
-const ON_THE_CLUSTER: [&str; 4] = ["CLUSTER", "TROUBLESHOOTING", "MONITORING", "OPERATIONS"];
+const ON_THE_CLUSTER: [&str; 5] = ["CLUSTER", "TROUBLESHOOTING", "MONITORING", "OPERATIONS", "CONSISTENCY"];
 /// The pages whose examples start all that they need.
 const ON_THEIR_OWN: [&str; 3] = ["BACKUPS", "DURABILITY", "MOVING"];
 /// The programs that a page finds, besides `gridkv-node`. The addresses of the first two are checked.

@@ -197,19 +197,10 @@ fn one_subscription_hears_the_cluster_while_nodes_join_and_die() {
     assert_eq!(say(&mut news, "SUBSCRIBE news"), "subscribe news 1");
     let (second, third) = (start(1), start(2));
     let (mut writer, mut doomed) = (on_core(&second, 1), on_core(&third, 1));
-    until("the shards are at rest, with primaries on all nodes", || {
+    until("the shards are at rest, and there is a sequencer", || {
         let status: serde_json::Value = serde_json::from_str(&say(&mut writer, "CLUSTER GRIDKV STATUS")).unwrap();
-        let slots = ask(&mut writer, "CLUSTER SLOTS");
-        let led_by = |node: &Node| {
-            let own = slots
-                .elements()
-                .iter()
-                .map(Reply::elements)
-                .filter(|it| it[2].elements()[1].integer() == i64::from(node.resp.port()));
-            own.map(|it| it[1].integer() - it[0].integer() + 1).sum::<i64>()
-        };
-        let is_even = [&first, &second, &third].into_iter().all(|node| led_by(node) >= 5 * 1024);
-        (is_even && status["shards"]["degraded"] == 0 && status["shards"]["moving"] == 0).then_some(())
+        let is_whole = status["members"]["alive"] == 3 && status["shards"]["degraded"] == 0;
+        status["sequence"]["sequencer"].as_u64().filter(|_| is_whole && status["shards"]["moving"] == 0)
     });
 
     // More than a link queues: the publisher waits, and nothing is lost.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde_json::Value;
 
 use crate::support::resp::{Client, Reply, ask, text};
-use crate::support::{Cluster, Node, RaiseOnDrop, Scratch, until};
+use crate::support::{Cluster, Node, RaiseOnDrop, SPREAD, Scratch, until};
 
 /// Each changes the rules of all keys of the workload, and leaves others than the one before.
 const ORDERS: [&str; 5] = ["ADD q:", "ADD db:0 db:1", "REMOVE q: db:0", "ADD q:*:", "REMOVE q:*: db:1"];
@@ -215,7 +215,7 @@ fn run_jobs(node: &Node, most: usize) -> Vec<String> {
 
 #[test]
 fn the_keys_of_a_queue_are_learned_and_those_of_a_cache_are_not() {
-    let (alone, cluster) = (two_cores(&["--peer-listen", "127.0.0.1:0"]), Cluster::of_three());
+    let (alone, cluster) = (two_cores(&["--peer-listen", "127.0.0.1:0"]), Cluster::of_three_with(&[SPREAD]));
     for node in [&alone, &cluster.nodes[1]] {
         assert_eq!(
             until("a rule is learned", || Some(run_jobs(node, 100)).filter(|it| !it.is_empty())),

@@ -14,6 +14,9 @@ use serde_json::Value;
 use crate::resp::{Client, Reply, ask};
 use crate::{Member, Node, Scratch, cpus, until};
 
+/// The flag of a cluster without a sequencer, whose nodes all have primaries.
+pub const SPREAD: &str = "--sequence=off";
+
 /// The members that a starting node gets as seeds.
 #[derive(Clone, Copy)]
 pub enum Seeds {
@@ -180,6 +183,17 @@ impl Cluster {
                 (all && rests && votes).then_some(())
             });
         }
+    }
+
+    /// Waits until all nodes know the sequencer. If there can be none, each must have about its share of the primaries.
+    pub fn until_primaries_rest(&self) {
+        self.until_all("the primaries are in their places", |status| match status.get("sequence") {
+            Some(sequence) if sequence["obstacle"].is_null() => !sequence["sequencer"].is_null(),
+            _ => {
+                let (own, all) = (status["lag"]["primary_of"].as_u64(), status["shards"]["total"].as_u64().unwrap());
+                own.is_some_and(|own| own.abs_diff(all / self.nodes.len() as u64) <= 1)
+            }
+        });
     }
 
     /// Whether so many members are alive, and the nodes have equal parts of complete copies.

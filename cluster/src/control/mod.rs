@@ -212,6 +212,13 @@ impl Control {
         self
     }
 
+    /// Sets whether a cluster that this node founds wants [the sequence](crate::era).
+    #[must_use]
+    pub fn with_first_sequence(mut self, is_wanted: bool) -> Control {
+        self.versions.first_sequence = is_wanted;
+        self
+    }
+
     /// Breaks one rule on purpose, for tests with the feature `planted`.
     pub fn plant(&mut self, planted: Planted) {
         self.busy.planted = planted;

@@ -19,7 +19,8 @@ use super::message::{Body, Sender};
 use super::settings::NewCluster;
 use crate::ids::{NodeNo, Now};
 use crate::map::{
-    CatalogLog, HIGHEST_VERSION, LOG_2_VERSION, LOG_VERSION, MAX_MEMBERS, Map, MapProposal, Member, ReplicationMode,
+    CatalogLog, HIGHEST_VERSION, LOG_2_VERSION, LOG_4_VERSION, LOG_VERSION, MAX_MEMBERS, Map, MapProposal, Member,
+    ReplicationMode,
 };
 
 /// How long an upgrade waits for the answers of the members.
@@ -51,6 +52,8 @@ pub(super) struct PeerVersions {
     pub(super) first_version: Option<u16>,
     /// The catalog of a cluster that this node founds.
     pub(super) first_catalog: Option<CatalogLog>,
+    /// Whether that cluster wants the sequence.
+    pub(super) first_sequence: bool,
 }
 
 impl PeerVersions {
@@ -78,6 +81,7 @@ impl PeerVersions {
         match new.replication {
             ReplicationMode::Log if version >= LOG_VERSION => {
                 let catalog = self.first_catalog.clone().filter(|_| version >= LOG_2_VERSION);
+                map.sequence.is_wanted = self.first_sequence && version >= LOG_4_VERSION;
                 Map { version, catalog, ..map.with_log() }
             }
             _ => map,

@@ -4,8 +4,8 @@
 //! until the verdict. So nobody has to foresee a refusal: a core that has run a command which another one has refused
 //! runs its pieces again, up to that command. Limits only sink, so that ends.
 //!
-//! Invariants: requests leave in the order in which they have come. A batch gets a number only if each of its cores has
-//! done exactly the commands below the limits.
+//! Invariants: the requests of one home leave in the order in which they have come. A batch gets a number only if each
+//! of its cores has done exactly the commands below the limits.
 //!
 //! Not here: running pieces and writing parts (`log/shards/batches.rs`), and the [letters](super::letters).
 
@@ -13,14 +13,18 @@ use std::collections::VecDeque;
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
+use gridkv_engine::store::Store;
 
-use super::letters::{BatchOrder, BatchReport, BatchVerdict, LetterContent, SequencedRequest};
-use super::pieces::{PieceRefusal, pieces_of, write_reply};
+use super::lent::{CoreLoan, LentBatch, LentEnd, LentRound};
+use super::letters::{BatchOrder, BatchReport, BatchVerdict, LetterContent};
+use super::pieces::{PieceRefusal, SequencedRequest, SequencedWay, pieces_of, write_reply};
 use super::tag::{BatchNumber, PartTag, WHOLE_WEIGHT};
 use crate::planted::{Bug, Planted};
 
 /// Most requests of a batch. All wait for its slowest shard.
 const MOST_REQUESTS: usize = 256;
+/// The same on lent keys, where all run again for a key that one of them has missed.
+const MOST_ON_LOAN: usize = 64;
 /// It takes no further request when it has so many bytes.
 const FULL_BYTES: usize = 1 << 20;
 /// The weight of the parts of a core, unless that is the last one. No core has more parts.
@@ -49,7 +53,9 @@ pub(crate) struct BatchLead {
     /// For each shard, the first shard of its core.
     cores: Vec<u16>,
     queue: VecDeque<SequencedRequest>,
+    /// At most one of these two is set.
     undecided: Option<UndecidedBatch>,
+    lent: Option<LentBatch>,
     /// Whether a core could not run the first request. It is asked again after the next tick.
     pub(crate) is_paused: bool,
     planted: Planted,
@@ -62,42 +68,113 @@ impl BatchLead {
 
     #[inline]
     pub(crate) fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.undecided.is_none()
+        self.queue.is_empty() && !self.has_undecided()
     }
 
     #[inline]
     pub(crate) fn may_begin(&self) -> bool {
-        !self.queue.is_empty() && self.undecided.is_none() && !self.is_paused
+        !self.queue.is_empty() && !self.has_undecided() && !self.is_paused
     }
 
+    #[inline]
     pub(crate) fn has_undecided(&self) -> bool {
-        self.undecided.is_some()
+        self.undecided.is_some() || self.lent.is_some()
     }
 
     pub(crate) fn on_admitted(&mut self, requests: Vec<SequencedRequest>) {
         self.queue.extend(requests);
     }
 
-    /// Begins a batch with the first requests. Long ones share it only with long ones of other cores.
-    pub(crate) fn begin(&mut self, wall: Millis, out: &mut LeadOutput) {
-        let (mut members, mut running) = (Vec::new(), Vec::new());
-        let (is_long, mut bytes, mut count) = (self.queue[0].is_long, 0, 0);
-        for request in self.queue.iter().take(MOST_REQUESTS) {
-            let cores = pieces_of(&request.bytes).map(|(shard, _)| self.cores[shard.index()]);
-            if request.is_long != is_long || bytes >= FULL_BYTES || cores.clone().any(|core| running.contains(&core)) {
-                break;
+    /// Takes the first request from the queue, and later ones that run alike.
+    fn take_alike(&mut self) -> Vec<SequencedRequest> {
+        let (way, mut taken, mut passed, mut bytes) = (self.queue[0].way, Vec::new(), Vec::new(), 0);
+        let most = match way {
+            SequencedWay::InPieces => MOST_REQUESTS,
+            SequencedWay::Alone => 1,
+            SequencedWay::OnLoan => MOST_ON_LOAN,
+        };
+        while taken.len() < most
+            && passed.len() < MOST_ON_LOAN
+            && bytes < FULL_BYTES
+            && let Some(request) = self.queue.pop_front()
+        {
+            if request.way == way && passed.iter().all(|other: &SequencedRequest| other.home != request.home) {
+                bytes += request.bytes.len();
+                taken.push(request);
+            } else {
+                passed.push(request);
             }
-            running.extend(cores.clone().filter(|_| is_long));
-            for core in cores.chain([self.cores[request.home.index()]]) {
-                if !members.iter().any(|(known, _)| *known == core) {
-                    members.push((core, None));
+        }
+        self.put_back(&passed);
+        taken
+    }
+
+    fn put_back(&mut self, requests: &[SequencedRequest]) {
+        requests.iter().rev().for_each(|request| self.queue.push_front(request.clone()));
+    }
+
+    /// Begins the next batch.
+    pub(crate) fn begin(&mut self, wall: Millis, out: &mut LeadOutput) {
+        let (requests, mut members) = (self.take_alike(), Vec::new());
+        if requests[0].way == SequencedWay::OnLoan {
+            self.lent = Some(LentBatch { wall, requests, ..LentBatch::default() });
+            return;
+        }
+        for request in &requests {
+            for shard in pieces_of(&request.bytes).map(|(shard, _)| shard).chain([request.home]) {
+                if !members.iter().any(|(known, _)| *known == self.core_of(shard)) {
+                    members.push((self.core_of(shard), None));
                 }
             }
-            (bytes, count) = (bytes + request.bytes.len(), count + 1);
         }
-        let order = BatchOrder { wall, requests: self.queue.drain(..count).collect(), limits: vec![u32::MAX; count] };
+        let (limits, refusals) = (vec![u32::MAX; requests.len()], vec![None; requests.len()]);
+        let order = BatchOrder { wall, requests: requests.into(), limits };
         out.extend(members.iter().map(|(core, _)| (*core, LetterContent::Order(order.clone()))));
-        self.undecided = Some(UndecidedBatch { order, refusals: vec![None; count], members, rounds: 0 });
+        self.undecided = Some(UndecidedBatch { order, refusals, members, rounds: 0 });
+    }
+
+    /// Whether a batch on lent keys has all that it has wished.
+    #[inline]
+    pub(crate) fn has_lent_round(&self) -> bool {
+        self.lent.as_ref().is_some_and(|batch| batch.awaited == 0)
+    }
+
+    /// Has the driver run that batch.
+    pub(crate) fn run_lent(
+        &mut self,
+        store: &mut Store,
+        run: impl FnOnce(LentRound<'_>) -> LentEnd,
+        out: &mut LeadOutput,
+    ) {
+        let mut batch = self.lent.take().expect("the caller has asked");
+        let (replies, changes) = match (!batch.is_postponed).then(|| run(batch.round(store))) {
+            Some(LentEnd::Wants(wishes)) => {
+                let orders = batch.borrow(wishes, store, &self.cores);
+                out.extend(orders.into_iter().map(|(core, order)| (core, LetterContent::Borrow(order))));
+                self.lent = Some(batch);
+                return;
+            }
+            Some(LentEnd::Done(replies, changes)) => (replies, changes),
+            None => Default::default(),
+        };
+        let mut verdicts = self.number(batch.members.into_iter(), batch.requests.split_at(replies.len()));
+        let shard_of = |hash| store.keyspace().shard(hash);
+        for entry in changes.entries {
+            self.verdict_for(&mut verdicts, shard_of(store.locate(&entry.key))).changes.entries.push(entry);
+        }
+        for publisher in changes.publishers {
+            self.verdict_for(&mut verdicts, shard_of(publisher.0)).changes.publishers.push(publisher);
+        }
+        for (SequencedRequest { home, id, .. }, (piece, refused)) in batch.requests.iter().zip(replies) {
+            let mut reply = Vec::with_capacity(9 + piece.len());
+            write_reply(&mut reply, refused, [&piece[..]].into_iter());
+            self.verdict_for(&mut verdicts, *home).replies.push((*home, *id, reply));
+        }
+        out.extend(verdicts.into_iter().map(|(core, verdict)| (core, LetterContent::Verdict(verdict))));
+    }
+
+    pub(crate) fn on_loan(&mut self, loan: CoreLoan) {
+        self.lent.as_mut().expect("a loan answers an order").on_loan(loan);
     }
 
     pub(crate) fn on_report(&mut self, report: BatchReport, out: &mut LeadOutput) {
@@ -128,34 +205,46 @@ impl BatchLead {
     }
 
     fn decide(&mut self, UndecidedBatch { order, refusals, members, .. }: UndecidedBatch, out: &mut LeadOutput) {
-        let (taken, postponed) = order.requests.split_at(order.limits.len());
-        postponed.iter().rev().for_each(|request| self.queue.push_front(request.clone()));
-        self.is_paused = taken.is_empty();
-        self.last.number += u64::from(!taken.is_empty());
-
+        let requests @ (taken, _) = order.requests.split_at(order.limits.len());
         let reports = || members.iter().filter_map(|(_, report)| report.as_ref());
-        let holders = || reports().filter(|report| report.holds_shards).map(|report| report.core);
-        let mut verdicts = Vec::from_iter(holders().map(|core| (core, BatchVerdict::default())));
-        let count = verdicts.len() as u32;
-        for (nth, (_, verdict)) in (1..).zip(&mut verdicts).filter(|_| !taken.is_empty()) {
-            let weight = if nth < count { CORE_WEIGHT } else { WHOLE_WEIGHT - (count - 1) * CORE_WEIGHT };
-            verdict.tag = Some(PartTag { batch: self.last, weight });
-        }
+        let mut verdicts = self.number(reports().filter(|it| it.holds_shards).map(|report| report.core), requests);
 
         let mut pieces = Vec::from_iter(reports().flat_map(|report| {
             report.pieces.iter().map(|piece| ((piece.request, piece.nth), &report.replies[piece.reply.clone()]))
         }));
         pieces.sort_unstable_by_key(|(place, _)| *place);
         let mut rest = &pieces[..];
-        for (at, SequencedRequest { home, .. }) in taken.iter().enumerate() {
+        for (at, SequencedRequest { home, id, .. }) in taken.iter().enumerate() {
             let own;
             (own, rest) = rest.split_at(rest.partition_point(|((request, _), _)| *request == at));
             let mut reply = Vec::with_capacity(5 + own.iter().map(|(_, reply)| 4 + reply.len()).sum::<usize>());
             write_reply(&mut reply, refusals[at].map(|why| (order.limits[at], why)), own.iter().map(|it| it.1));
-            let verdict = verdicts.iter_mut().find(|(core, _)| *core == self.core_of(*home));
-            verdict.expect("a core holds the shards of its requests").1.replies.push((*home, reply));
+            self.verdict_for(&mut verdicts, *home).replies.push((*home, *id, reply));
         }
         out.extend(verdicts.into_iter().map(|(core, verdict)| (core, LetterContent::Verdict(verdict))));
+    }
+
+    /// Gives a batch its number, unless it has taken no request. Returns a verdict for each core that holds shards.
+    fn number(
+        &mut self,
+        holders: impl Iterator<Item = u16>,
+        (taken, postponed): (&[SequencedRequest], &[SequencedRequest]),
+    ) -> Vec<(u16, BatchVerdict)> {
+        self.put_back(postponed);
+        self.is_paused = taken.is_empty();
+        self.last.number += u64::from(!taken.is_empty());
+        let mut verdicts = Vec::from_iter(holders.map(|core| (core, BatchVerdict::default())));
+        let count = verdicts.len() as u32;
+        for (nth, (_, verdict)) in (1..).zip(&mut verdicts).filter(|_| !taken.is_empty()) {
+            let weight = if nth < count { CORE_WEIGHT } else { WHOLE_WEIGHT - (count - 1) * CORE_WEIGHT };
+            verdict.tag = Some(PartTag { batch: self.last, weight });
+        }
+        verdicts
+    }
+
+    fn verdict_for<'a>(&self, verdicts: &'a mut [(u16, BatchVerdict)], shard: ShardId) -> &'a mut BatchVerdict {
+        let verdict = verdicts.iter_mut().find(|(core, _)| *core == self.core_of(shard));
+        &mut verdict.expect("a core holds each shard that its batch uses").1
     }
 
     fn core_of(&self, shard: ShardId) -> u16 {
@@ -193,12 +282,12 @@ mod tests {
     use super::*;
 
     /// Of three cores with one shard each. Each request has its home, and the shards of its pieces.
-    fn lead_with(is_long: bool, requests: &[(u16, &[u16])]) -> BatchLead {
+    fn lead_with(way: SequencedWay, requests: &[(u16, &[u16])]) -> BatchLead {
         let mut lead = BatchLead::new(5, vec![0, 1, 2], Planted::default());
         let request = |(home, shards): &(u16, &[u16])| {
             let mut bytes = Vec::new();
             shards.iter().for_each(|shard| push_piece(&mut bytes, ShardId(*shard), |_| {}));
-            SequencedRequest { home: ShardId(*home), is_long, bytes: bytes.into() }
+            SequencedRequest { home: ShardId(*home), id: 0, way, bytes: bytes.into() }
         };
         lead.on_admitted(requests.iter().map(request).collect());
         lead
@@ -215,7 +304,7 @@ mod tests {
     }
 
     fn shown(out: LeadOutput) -> Vec<String> {
-        let reply = |(_, bytes): &(ShardId, Vec<u8>)| {
+        let reply = |(.., bytes): &(ShardId, u64, Vec<u8>)| {
             let replies = PieceReplies::read(bytes).unwrap();
             let limit = replies.refused.map_or(String::new(), |(command, _)| format!("<{command}"));
             format!(" {}{limit}", String::from_utf8(replies.flatten().copied().collect()).unwrap())
@@ -225,7 +314,7 @@ mod tests {
                 format!("{core}: run {:?}", Vec::from_iter(order.limits.iter().map(|limit| *limit as i32)))
             }
             LetterContent::Verdict(BatchVerdict { tag: None, .. }) => format!("{core}: undo"),
-            LetterContent::Verdict(BatchVerdict { tag: Some(tag), replies }) => {
+            LetterContent::Verdict(BatchVerdict { tag: Some(tag), replies, .. }) => {
                 format!(
                     "{core}: seal {} {:#x}{}",
                     tag.batch.number,
@@ -252,7 +341,7 @@ mod tests {
 
     #[test]
     fn only_a_core_that_has_passed_a_refused_command_runs_again() {
-        let lead = &mut lead_with(false, &[(2, &[0, 1]), (0, &[1])]);
+        let lead = &mut lead_with(SequencedWay::InPieces, &[(2, &[0, 1]), (0, &[1])]);
         assert_eq!(begin(lead), ["0: run [-1, -1]", "1: run [-1, -1]", "2: run [-1, -1]"]);
         assert!(tell(lead, report(1, &[(0, 1, 9, false), (1, 0, 3, false)])).is_empty());
         assert!(tell(lead, report(2, &[])).is_empty());
@@ -264,7 +353,7 @@ mod tests {
 
     #[test]
     fn postponed_requests_come_first_in_the_next_batch_and_take_no_number() {
-        let lead = &mut lead_with(false, &[(0, &[0, 1]), (0, &[1])]);
+        let lead = &mut lead_with(SequencedWay::InPieces, &[(0, &[0, 1]), (0, &[1])]);
         begin(lead);
         tell(lead, report(0, &[(0, 0, 1, false)]));
         let stalled = BatchReport { postponed: Some(0), holds_shards: false, ..report(1, &[]) };
@@ -281,7 +370,7 @@ mod tests {
 
     #[test]
     fn refusals_that_cause_further_ones_end_the_batch() {
-        let lead = &mut lead_with(false, &[(0, &[0][..]); 5]);
+        let lead = &mut lead_with(SequencedWay::InPieces, &[(0, &[0][..]); 5]);
         let refusing = |request| BatchReport {
             pieces: vec![RanPiece {
                 request,
@@ -298,8 +387,12 @@ mod tests {
     }
 
     #[test]
-    fn a_core_runs_one_long_request_in_a_batch() {
-        let lead = &mut lead_with(true, &[(0, &[0]), (1, &[1]), (2, &[0]), (2, &[2])]);
-        assert_eq!(begin(lead), ["0: run [-1, -1]", "1: run [-1, -1]"]);
+    fn a_request_passes_those_of_another_way_unless_they_have_its_home() {
+        use SequencedWay::{Alone, InPieces, OnLoan};
+        let lead = &mut lead_with(InPieces, &[0, 1, 2, 1, 0, 2, 2].map(|home| (home, &[0][..])));
+        let ways = [InPieces, OnLoan, InPieces, InPieces, OnLoan, Alone, Alone];
+        lead.queue.iter_mut().zip(ways).for_each(|(request, way)| request.way = way);
+        let batches = [(); 5].map(|()| Vec::from_iter(lead.take_alike().iter().map(|request| request.home.0)));
+        assert_eq!(batches, [&[0, 2][..], &[1, 0], &[1], &[2], &[2]]);
     }
 }

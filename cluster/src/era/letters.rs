@@ -7,6 +7,8 @@
 //!   any core, on any node ── Held ─▶ the lead ── Watermark ─▶ those that wait
 //! ```
 //!
+//! A batch [on lent keys](super::lent) has `Borrow` and `Loan` in the place of `Order` and `Report`.
+//!
 //! The *lead* is the core of shard 0. Letters are never lost while their node runs. Those of one core to another keep
 //! their order, except that others may pass one which [awaits the log](SequenceLetter::awaits_log).
 
@@ -16,7 +18,8 @@ use std::sync::Arc;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
-use super::pieces::PieceEnd;
+use super::lent::{CoreLoan, LentChanges, LoanOrder};
+use super::pieces::{PieceEnd, SequencedRequest};
 use super::tag::{BatchNumber, PartTag};
 
 /// The shard whose core is the lead.
@@ -38,19 +41,11 @@ pub(crate) enum LetterContent {
     Admitted(Vec<SequencedRequest>),
     Order(BatchOrder),
     Report(BatchReport),
+    Borrow(LoanOrder),
+    Loan(CoreLoan),
     Verdict(BatchVerdict),
     Held(HeldWeights),
     Watermark(BatchNumber),
-}
-
-/// A request that its shard has admitted.
-#[derive(Clone, Debug)]
-pub(crate) struct SequencedRequest {
-    /// That shard, which gets its record.
-    pub(crate) home: ShardId,
-    /// Whether it may take long. It then has one piece, and runs only once.
-    pub(crate) is_long: bool,
-    pub(crate) bytes: Arc<[u8]>,
 }
 
 /// Has a core take back what it has done of the batch, and run its pieces.
@@ -86,8 +81,10 @@ pub(crate) struct BatchReport {
 pub(crate) struct BatchVerdict {
     /// The batch, with the weight of all parts of that core. Without one the core takes all back.
     pub(crate) tag: Option<PartTag>,
-    /// For each request that the core has admitted: its shard, and its reply.
-    pub(crate) replies: Vec<(ShardId, Vec<u8>)>,
+    /// For each request that the core has admitted: its shard, its id, and its reply.
+    pub(crate) replies: Vec<(ShardId, u64, Vec<u8>)>,
+    /// What the batch has done to the keys that this core has lent.
+    pub(crate) changes: LentChanges,
 }
 
 /// The parts that a core has counted since its last such letter.

@@ -15,6 +15,7 @@
 //! |---|---|
 //! | `pieces` | nothing: the bytes of a request, which has a piece for each core of the sequencer, and of its reply |
 //! | `lead` | which requests share a batch, how far each runs, and the number of the batch |
+//! | `lent` | which cores lend their keys for requests that cannot be divided |
 //! | `letters` | nothing: what the cores of a node tell each other |
 //! | `tag` | nothing: what makes a record a part |
 //! | `cut` | which batches of an era take effect |
@@ -24,6 +25,7 @@
 
 mod cut;
 pub(crate) mod lead;
+pub(crate) mod lent;
 pub(crate) mod letters;
 pub(crate) mod pieces;
 pub mod stored;
@@ -31,6 +33,7 @@ mod tag;
 
 pub use cut::EraReport;
 pub(crate) use cut::next_step;
+pub use lent::{BorrowedKey, KeyWish, LentChanges, LentEnd, LentReply, LentRound, LoanRemarks};
 pub use letters::SequenceLetter;
 pub use pieces::{PieceEnd, PieceRefusal, PieceReplies, push_piece};
 pub(crate) use tag::{BatchNumber, PartTag, WHOLE_WEIGHT};

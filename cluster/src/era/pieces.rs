@@ -11,8 +11,32 @@
 //!
 //! Integers are little endian. Not here: the bytes within a piece and its reply (the driver).
 
-use gridkv_engine::coding::{take_field, take_u16, take_u32};
+use std::sync::Arc;
+
+use gridkv_engine::coding::{push_field, take_field, take_u16, take_u32};
 use gridkv_engine::hash::ShardId;
+
+/// How a request runs. All those of a batch run alike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SequencedWay {
+    /// Each piece on its core.
+    InPieces,
+    /// It has one piece, which may take long. That runs only once, in a batch of its own.
+    Alone,
+    /// It has one piece, which the lead runs on lent keys.
+    OnLoan,
+}
+
+/// A request that its shard has admitted.
+#[derive(Clone, Debug)]
+pub(crate) struct SequencedRequest {
+    /// That shard, which gets its record.
+    pub(crate) home: ShardId,
+    /// Its id there.
+    pub(crate) id: u64,
+    pub(crate) way: SequencedWay,
+    pub(crate) bytes: Arc<[u8]>,
+}
 
 /// Why nothing of a request is done from some command on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +46,8 @@ pub enum PieceRefusal {
     Unfit = 1,
     /// Something is in its way that passes.
     Contended = 2,
+    /// Its sender must allow a longer reply.
+    Cramped = 3,
 }
 
 /// How far a piece has come.
@@ -74,10 +100,7 @@ pub(crate) fn write_reply<'a>(
 ) {
     out.push(refused.map_or(0, |(_, why)| why as u8));
     out.extend(refused.into_iter().flat_map(|(command, _)| command.to_le_bytes()));
-    for reply in pieces.take_while(|_| !matches!(refused, Some((0, _)))) {
-        out.extend((reply.len() as u32).to_le_bytes());
-        out.extend_from_slice(reply);
-    }
+    pieces.take_while(|_| !matches!(refused, Some((0, _)))).for_each(|reply| push_field(out, reply));
 }
 
 /// Appends the reply to a request of which nothing is done.
@@ -102,6 +125,7 @@ impl<'a> PieceReplies<'a> {
             0 => None,
             1 => Some((take_u32(&mut rest)?, PieceRefusal::Unfit)),
             2 => Some((take_u32(&mut rest)?, PieceRefusal::Contended)),
+            3 => Some((take_u32(&mut rest)?, PieceRefusal::Cramped)),
             _ => return None,
         };
         Some(PieceReplies { refused, rest })

@@ -16,8 +16,7 @@ use super::record::{LogRecord, RecordKind};
 use super::request_table::RequestTable;
 use super::waiters::WaiterAnswer;
 use super::wire::{Forward, ReplyKind};
-use crate::era::letters::SequencedRequest;
-use crate::era::pieces::{are_pieces, pieces_of, write_refusal};
+use crate::era::pieces::{SequencedRequest, SequencedWay, are_pieces, pieces_of, write_refusal};
 use crate::era::{PartTag, PieceRefusal};
 use crate::ids::{LogPosition, NodeNo};
 
@@ -61,8 +60,12 @@ impl Primary {
             return Some(ServedRequest::Later);
         }
         let mut pieces = pieces_of(request.bytes);
-        let is_long = pieces.next().is_some_and(|(_, first)| runner.may_take_long(first)) && pieces.next().is_none();
-        cx.core.batch.admitted.push(SequencedRequest { home: cx.shard, is_long, bytes: request.bytes.into() });
+        let way = match (pieces.next(), pieces.next()) {
+            (Some((_, only)), None) if runner.needs_loans(cx.store, only) => SequencedWay::OnLoan,
+            (Some((_, only)), None) if runner.may_take_long(only) => SequencedWay::Alone,
+            _ => SequencedWay::InPieces,
+        };
+        cx.core.batch.admitted.push(SequencedRequest { home: cx.shard, id, way, bytes: request.bytes.into() });
         cx.core.batch.admitted_bytes += bytes;
         self.admitted.push_back(admitted);
         Some(ServedRequest::Taken)
@@ -108,9 +111,10 @@ impl Primary {
         cx: &mut ShardContext<'_>,
         (copy, table): (&mut ShardCopy, &mut RequestTable),
         tag: PartTag,
-        reply: Vec<u8>,
+        (answered, reply): (u64, Vec<u8>),
     ) {
         let AdmittedRequest { origin, id, demand, bytes, .. } = self.admitted.pop_front().expect("it is in a batch");
+        assert_eq!(id, answered, "no letter is lost, and the lead keeps the order of a shard's requests");
         cx.core.batch.admitted_bytes -= bytes;
         cx.core.stats.sequenced += 1;
         let (kind, kept) =

@@ -9,7 +9,7 @@ use gridkv_engine::store::Store;
 
 use super::feed::ShardRecords;
 use super::used_shards::UsedShards;
-use crate::era::{PieceEnd, PieceRefusal};
+use crate::era::{LentChanges, LentEnd, LentRound, LoanRemarks, PieceEnd, PieceRefusal};
 use crate::ids::{LogPosition, NodeNo};
 use crate::outbox::Failure;
 use crate::quorum::Level;
@@ -196,9 +196,30 @@ pub trait RequestRunner {
         PieceEnd::refusing(PieceRefusal::Unfit)
     }
 
-    /// The same for a read, whose reply may take several turns. Until it is whole, this returns false and appends
-    /// nothing, and the driver calls [`LogShards::on_prepared`](super::LogShards::on_prepared) at its end. The reply
-    /// shows the store as it was at an earlier call with this name, or as it is.
+    /// Whether the only piece of such a request goes to [`RequestRunner::run_lent`] instead.
+    fn needs_loans(&mut self, _store: &Store, _piece: &[u8]) -> bool {
+        false
+    }
+
+    /// Runs such pieces on the lead, with keys that all cores have lent. It must heed their floors, and bound the size
+    /// of its changes and replies.
+    fn run_lent(&mut self, _round: LentRound<'_>) -> LentEnd {
+        unreachable!("no piece needs loans")
+    }
+
+    /// This core lends a key. The request is the [check](crate::era::KeyWish::check), and may be empty.
+    fn look_at_loan(&mut self, _run: RequestRun<'_>, _key: &[u8]) -> LoanRemarks {
+        LoanRemarks::default()
+    }
+
+    /// Makes the changes to the keys that this core has lent. The store refuses none.
+    fn take_over(&mut self, _store: &mut Store, _changes: LentChanges, _wall: Millis) {
+        unreachable!("no piece needs loans")
+    }
+
+    /// As [`RequestRunner::run`] for a read, whose reply may take several turns. Until it is whole, this returns false
+    /// and appends nothing, and the driver calls [`LogShards::on_prepared`](super::LogShards::on_prepared) at its end.
+    /// The reply shows the store as it was at an earlier call with this name, or as it is.
     fn read(&mut self, run: RequestRun<'_>, _name: ReadName, reply: &mut Vec<u8>) -> bool {
         self.run(run, reply);
         true
@@ -461,6 +482,8 @@ pub struct CopyState {
     pub is_serving: bool,
     /// Whether an earlier life has left it, and it has not caught up. `commit` is then only the last record it shows.
     pub is_returning: bool,
+    /// The era and the number of the last batch of which it has committed a part.
+    pub last_batch: (u64, u64),
 }
 
 /// How far a comparison of replicas is that somebody has asked for, or how it ended.

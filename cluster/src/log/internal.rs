@@ -9,7 +9,7 @@ use gridkv_engine::store::Store;
 use super::api::{CheckProgress, DiskShortage, ReadName, RequestError, RequestRun, RequestRunner};
 use super::hot::refresh::RefreshQuestion;
 use super::used_shards::UsedShards;
-use crate::era::PieceEnd;
+use crate::era::{LoanRemarks, PieceEnd};
 use crate::ids::NodeNo;
 use crate::spanning::step::TxnStep;
 
@@ -51,6 +51,14 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
     #[inline]
     fn run_piece(&mut self, run: RequestRun<'_>, limit: u32, used: &mut UsedShards, reply: &mut Vec<u8>) -> PieceEnd {
         self.runner.run_piece(run, limit, used, reply)
+    }
+
+    fn needs_loans(&mut self, store: &Store, piece: &[u8]) -> bool {
+        self.runner.needs_loans(store, piece)
+    }
+
+    fn look_at_loan(&mut self, run: RequestRun<'_>, key: &[u8]) -> LoanRemarks {
+        self.runner.look_at_loan(run, key)
     }
 
     #[inline]

@@ -12,7 +12,7 @@ use gridkv_engine::Millis;
 
 use super::used_shards::UsedShards;
 use super::wire::Demand;
-use crate::era::letters::SequencedRequest;
+use crate::era::pieces::SequencedRequest;
 use crate::ids::NodeNo;
 
 /// See the file's head.

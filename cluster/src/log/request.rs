@@ -38,7 +38,7 @@ use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::era::PieceRefusal;
 use crate::era::pieces::{pieces_of, write_refusal};
 use crate::ids::LogPosition;
-use crate::map::majority;
+use crate::map::{EraStage, majority};
 use crate::outbox::Failure;
 use crate::planted::Bug;
 use crate::quorum::Level;
@@ -212,6 +212,14 @@ impl OwnRequest {
         }
     }
 
+    /// The map counts a loss. The parts of a sequenced request may have outlived its record, so no primary can tell
+    /// whether it has run.
+    pub(super) fn on_loss(&mut self) {
+        if self.may_have_parts() && !matches!(self.progress, RequestProgress::Ended(_)) {
+            self.progress = RequestProgress::Ended(Err(RequestError::Unknown));
+        }
+    }
+
     /// A primary has answered in the term of `at`. `is_current` says whether this core is in that term, too.
     #[inline]
     pub(super) fn on_reply(&mut self, at: LogPosition, is_current: bool, kind: ReplyKind, reply: Vec<u8>) {
@@ -275,6 +283,12 @@ impl OwnRequest {
     pub(super) fn is_committed(&self, commit: u64) -> bool {
         self.holds_at.is_some_and(|index| commit >= index.get())
             && !matches!(self.progress, RequestProgress::AwaitsEcho | RequestProgress::Ended(_))
+    }
+
+    /// Whether it may have changed other shards than that of its record.
+    #[inline]
+    fn may_have_parts(&self) -> bool {
+        self.attempts > 0 && self.kind == RequestKind::Sequenced
     }
 
     #[inline]
@@ -595,6 +609,10 @@ impl OwnRequest {
     ) {
         if self.stuck_in.is_some_and(|term| term.get() != cx.term) && !self.is_owed && self.may_take_long(runner) {
             return self.progress = RequestProgress::Ended(Err(self.error(Failure::TimedOut { shard: cx.shard.0 })));
+        }
+        if self.may_have_parts() && cx.view.map.sequence.stage == EraStage::Closed {
+            // Only a cut makes sure that a request without a record has left no parts.
+            return;
         }
         let ((demand, need), is_read) = (self.demand(cx), self.kind == RequestKind::Read);
         let may_be_old = is_read && demand != Demand::Commit;

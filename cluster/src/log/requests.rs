@@ -289,18 +289,59 @@ mod tests {
     use crate::ids::NodeNo;
     use crate::log::LogRequest;
     use crate::log::testing::TrioWorld;
-    use crate::map::{LOG_VERSION, Map};
+    use crate::map::{EraStage, LOG_VERSION, Map};
+    use crate::outbox::Outbox;
 
     /// A world in which the first node has begun a write of so many bytes, whose primary is the second.
     fn forwarding(bytes: usize, delay: Millis) -> TrioWorld {
+        forwarding_kind(RequestKind::Conditional, bytes, delay)
+    }
+
+    fn forwarding_kind(kind: RequestKind, bytes: usize, delay: Millis) -> TrioWorld {
         let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
         let (log, store) = &mut world.nodes[0];
         let mut keys = (0u64..).map(u64::to_le_bytes);
         let key = keys.find(|key| log.view().placement_of(store.locate(key)).primary.0 == 2).unwrap();
-        let (hash, kind, level) = (store.locate(&key), RequestKind::Conditional, Level::Quorum);
+        let (hash, level) = (store.locate(&key), Level::Quorum);
         log.begin(world.now, LogRequest { token: 0, hash, kind, level, bytes: &[&key, &vec![0; bytes]] });
         world.delays = [delay; 3];
         world
+    }
+
+    /// The first node adopts the next map, and goes on for a moment.
+    fn change_map(world: &mut TrioWorld, change: impl FnOnce(&mut Map)) {
+        let (log, store) = &mut world.nodes[0];
+        let mut map = Map { epoch: log.view().map.epoch + 1, ..(*log.view().map).clone() };
+        change(&mut map);
+        log.on_map(world.now, store, map.into(), NodeNo(1), &mut Outbox::new());
+        world.run(2, 0);
+    }
+
+    #[test]
+    fn a_loss_in_any_shard_ends_only_a_sequenced_request_that_has_left() {
+        for (kind, end) in
+            [(RequestKind::Sequenced, Some(Err(RequestError::Unknown))), (RequestKind::Conditional, None)]
+        {
+            let mut world = forwarding_kind(kind, 0, 10_000);
+            world.run(2, 0);
+            change_map(&mut world, |map| map.placements.iter_mut().find(|it| it.primary.0 == 3).unwrap().losses += 1);
+            assert_eq!(world.runner.last, end, "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn a_sequenced_request_is_repeated_only_after_the_cut() {
+        let mut world = forwarding_kind(RequestKind::Sequenced, 0, 10_000);
+        world.run(2, 0);
+        change_map(&mut world, |map| {
+            map.sequence.stage = EraStage::Closed;
+            for placement in map.placements.iter_mut().filter(|it| it.primary.0 == 2) {
+                (placement.primary, placement.epoch, placement.primary_epoch) = (NodeNo(3), map.epoch, map.epoch);
+            }
+        });
+        assert_eq!(world.nodes[0].0.stats().retried, 0);
+        change_map(&mut world, |map| map.sequence.stage = EraStage::Cut(0));
+        assert_eq!(world.nodes[0].0.stats().retried, 1);
     }
 
     #[test]

@@ -141,6 +141,7 @@ impl LoggedShard {
             is_whole: self.copy.is_whole(),
             is_serving,
             is_returning: self.copy.returned.is_some(),
+            last_batch: (log.origins.last_batch.era, log.origins.last_batch.number),
         }
     }
 
@@ -445,7 +446,7 @@ impl LoggedShard {
         cx: &mut ShardContext<'_>,
         table: &mut RequestTable,
         tag: PartTag,
-        reply: Option<Vec<u8>>,
+        reply: Option<(u64, Vec<u8>)>,
     ) {
         let LogRole::Primary(primary) = &mut self.role else { unreachable!("only a primary that serves is sealed") };
         match reply {

@@ -119,6 +119,7 @@ mod hand_over;
 #[cfg(test)]
 mod lease_tests;
 mod leases;
+mod lending;
 mod loading;
 mod messages;
 #[cfg(test)]
@@ -346,6 +347,7 @@ impl LogShards {
         }
         let writer = self.core.disk.as_mut().filter(|_| self.view.me != me && me != NodeNo(0));
         let is_new_life = writer.map(|writer| (writer.cluster, writer.life) = (map.cluster, me)).is_some();
+        let has_lost = map.has_lost_since(&self.view.map);
         (self.view.map, self.view.me, self.is_busy) = (map, me, true);
         self.copy_news += 1;
         store.set_node(me.0);
@@ -368,6 +370,9 @@ impl LogShards {
                 shard.on_new_life(&mut cx);
             }
             shard.on_map(&mut cx, &mut self.requests);
+            if has_lost {
+                self.requests.for_each(shard.id, |request| request.on_loss());
+            }
             if cx.placement().names(me) {
                 cx.core.hot.forget(cx.store, shard.id, None);
             }

@@ -12,7 +12,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{LOG_4_VERSION, Map, MapRefusal, invalid, majority};
+use super::{LOG_4_VERSION, Map, MapRefusal, Quorums, invalid, majority};
 use crate::ids::NodeNo;
 
 /// How far an era is.
@@ -62,6 +62,16 @@ pub enum EraStep {
     End,
 }
 
+/// Why a cluster with these quorums can have no era, whatever its nodes are.
+pub fn obstacle_of_quorums(Quorums { n, w, r }: Quorums) -> Option<&'static str> {
+    Some(match () {
+        () if n < 2 => "each shard has a single copy",
+        () if usize::from(w) != majority(n.into()) => "the write quorum differs from a majority",
+        () if r + w <= n => "the read quorum may miss a write",
+        () => return None,
+    })
+}
+
 impl Map {
     /// Why this cluster can have no era at present, wherever its primaries are.
     pub fn obstacle_to_eras(&self) -> Option<&'static str> {
@@ -71,11 +81,8 @@ impl Map {
             }
             () if self.following.is_some() => "the cluster follows a server",
             () if self.present().count() > usize::from(self.quorums.n) => "the cluster has more nodes than copies",
-            () if usize::from(self.quorums.w) != majority(self.quorums.n.into()) => {
-                "the write quorum differs from a majority"
-            }
             () if self.present().count() < 2 => "the cluster has one node",
-            () => return None,
+            () => return obstacle_of_quorums(self.quorums),
         })
     }
 
@@ -99,9 +106,10 @@ impl Map {
 
     /// The map in which the operator has made this choice.
     pub(super) fn wanting_sequence(&self, is_wanted: bool) -> Result<Map, MapRefusal> {
-        if !self.has_log() || self.version < LOG_4_VERSION {
+        if self.version < LOG_4_VERSION || !self.has_log() {
             return Err(invalid(
-                "the sequence needs the replicated log and the newest cluster version: run `gridkv-node admin upgrade`",
+                "the sequence needs the newest cluster version and the replicated log: run `gridkv-node admin \
+                 upgrade`, and in a leaderless cluster then `gridkv-node admin replication log`",
             ));
         }
         Ok(Map { epoch: self.epoch + 1, sequence: ClusterSequence { is_wanted, ..self.sequence }, ..self.clone() })
@@ -123,22 +131,26 @@ impl Map {
         Ok(next)
     }
 
+    /// Whether any shard has counted a loss since that earlier map.
+    pub(crate) fn has_lost_since(&self, before: &Map) -> bool {
+        self.placements.iter().zip(&before.placements).any(|(new, old)| new.losses != old.losses)
+    }
+
     /// Closes or opens an era, as the change from the map `before` demands.
     pub(super) fn settle_era(&mut self, before: &Map) {
         if self.sequence == ClusterSequence::default() {
             return;
         }
         if self.sequence.era == before.sequence.era {
-            let pairs = || self.placements.iter().zip(&before.placements);
-            let has_new_term = pairs().any(|(new, old)| new.primary_epoch != old.primary_epoch);
-            let has_lost = pairs().any(|(new, old)| new.losses != old.losses);
+            let mut pairs = self.placements.iter().zip(&before.placements);
+            let has_new_term = pairs.any(|(new, old)| new.primary_epoch != old.primary_epoch);
             (self.sequence.era, self.sequence.stage) = match self.sequence.stage {
                 // After a takeover or a fork, logs may have parts of eras that this map has never known.
                 _ if self.epoch > before.epoch + 1 || self.lineage.reunions != before.lineage.reunions => {
                     (self.epoch - 1, EraStage::Over)
                 }
                 // A missing part may be a lost one of a batch that was answered. So all other parts stay.
-                EraStage::Open | EraStage::Closed if has_lost => (self.sequence.era, EraStage::Over),
+                EraStage::Open | EraStage::Closed if self.has_lost_since(before) => (self.sequence.era, EraStage::Over),
                 EraStage::Open if has_new_term || !self.is_gathered() => (self.sequence.era, EraStage::Closed),
                 stage => (self.sequence.era, stage),
             };

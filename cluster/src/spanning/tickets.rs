@@ -81,6 +81,12 @@ pub struct LastPublishers {
 }
 
 impl LastPublishers {
+    /// The name that [`LastPublishers::note`] would return for a key.
+    pub fn of(&self, now: Millis, key: KeyHash) -> Option<TicketName> {
+        let generations = 2usize.saturating_sub((now.abs_diff(self.began) / KEPT_MS) as usize);
+        self.names[..generations].iter().find_map(|names| names.get(&key)).copied()
+    }
+
     /// Notes that work commits. Returns the names before it.
     pub fn note(&mut self, now: Millis, name: TicketName, keys: impl Iterator<Item = KeyHash>) -> Vec<TicketName> {
         let (age, mut before) = (now.abs_diff(self.began), BTreeSet::new());

@@ -107,4 +107,22 @@ mod tests {
         store.roll_back(shard, 0).unwrap();
         assert!(store.arrival_since(b"s", (mark, false), EntryId::ZERO, now).is_none());
     }
+
+    /// A sequencer undoes a batch whenever another core refuses a command, and runs it again.
+    #[test]
+    fn an_entry_that_is_undone_and_added_again_is_kept_and_outlives_the_undo_of_later_records() {
+        let mut console = Console::new();
+        let (shard, now) = (console.store.keyspace().shard(console.store.locate(b"s")), console.now);
+        console.store.set_role(shard, ShardRole::Open);
+        let mark = console.store.expect_arrival(b"s", EntryId::ZERO);
+        for is_undone in [true, false] {
+            console.run("xadd s 5 f v");
+            console.store.keep_arrivals(now);
+            is_undone.then(|| console.store.roll_back(shard, 0).unwrap());
+        }
+        console.store.seal_changes(shard, 1);
+        console.run("xadd s 6 f w");
+        console.store.roll_back(shard, 1).unwrap();
+        assert!(console.store.arrival_since(b"s", (mark, false), EntryId::ZERO, now).is_some());
+    }
 }

@@ -882,6 +882,9 @@ impl Store {
             if let Some(absent) = &mut self.absent {
                 absent.on_removal(hash, old.version.hlc);
             }
+        } else {
+            // Work on lent keys may have created a stream and removed it again. Its readers get what was kept.
+            self.observers.wake_waiters(hash);
         }
         Ok(old)
     }

@@ -105,7 +105,10 @@ impl Fleet {
                 .note(format!("node {node} starts on {cores} cores{}", old.map_or("", |_| ", as the last release")));
             self.allowed_exits[node].set(None);
             let arguments = scenario.arguments(node, cores, &options.set);
-            simulation.world().start(node, bare_command(old.unwrap_or(&options.program), "gridkv-node", &arguments));
+            let mut command = bare_command(old.unwrap_or(&options.program), "gridkv-node", &arguments);
+            // A release would refuse the flag.
+            command.envs((scenario.is_cluster() && !scenario.wants_sequence).then_some(("GRIDKV_SEQUENCE", "off")));
+            simulation.world().start(node, command);
             simulation.sleep(chance.magnitude(MICRO, 100 * MILLI)).await;
         }
         for &node in nodes {

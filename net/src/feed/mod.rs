@@ -150,7 +150,14 @@ fn take_replies<T>(
 /// # Errors
 /// The connection has ended, or this is no reply of a command that a feed sends.
 pub fn read_reply(from: &mut impl BufRead) -> io::Result<FeedReply> {
-    if from.fill_buf()?.first() != Some(&b'*') {
+    let first = loop {
+        match from.fill_buf() {
+            // A socket with a timeout fails so when its process is stopped and continued.
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            bytes => break bytes?.first().copied(),
+        }
+    };
+    if first != Some(b'*') {
         return read_plain(from);
     }
     let mut line = Vec::new();

@@ -107,6 +107,10 @@ pub struct RunTerms {
     pub is_insistent: bool,
     /// The cores of a cluster's sequencer, if it goes there. Each request then has the keys of one of those.
     pub remote_cores: Option<u16>,
+    /// Whether one of its commands needs several of those at once. It then goes whole, as if to one core.
+    pub needs_loans: bool,
+    /// Whether it has a single command or transaction, which needs no run to keep other clients out.
+    pub is_lone: bool,
 }
 
 impl RunTerms {
@@ -117,7 +121,7 @@ impl RunTerms {
     }
 
     pub(crate) fn clear(&mut self) {
-        (self.firm, self.costs) = Default::default();
+        (self.firm, self.costs, self.needs_loans) = Default::default();
         self.wholes.clear();
     }
 }

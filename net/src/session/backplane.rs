@@ -184,13 +184,15 @@ pub trait SequencedRuns {
     fn may_hold(&self) -> bool;
     /// Whether runs exist although the node is not alone.
     fn sequencer(&self) -> ClusterSequencer;
+    /// Whether a sequencer may have answered the connection with more than this node's copies show.
+    fn is_ahead_of_copies(&self) -> bool;
     /// Begins a run, if a further one is accepted now. Returns the head of its frames.
     fn begin_run(&mut self) -> Option<FrameHead>;
     /// Where its next frame for a core goes.
     fn sequenced_part(&mut self, to: CoreId, writes: bool) -> &mut Batch;
 
-    /// The same for any frame of a run that goes to a cluster's sequencer.
-    fn remote_part(&mut self) -> &mut Batch;
+    /// The same for any frame of a run that goes to a cluster's sequencer. `owner` has its key on this node.
+    fn remote_part(&mut self, owner: CoreId) -> &mut Batch;
     /// Sends it. Pass each reply to [`Session::answer_sequenced`].
     fn send_run(&mut self, terms: &RunTerms);
     /// Leaves a slot to the core, with the beginning and the rest of a long reply.

@@ -2,13 +2,14 @@
 
 use std::borrow::Cow;
 
-use gridkv_engine::command::{CommandId, CommandRefusal, Property, Spec, number};
+use gridkv_engine::command::{CommandId, CommandRefusal, Property, Route, Spec, number};
 use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 
 use super::memory;
+use super::replies::Loudness;
 use super::stateless::{answer_stateless, is_stateless};
-use super::{Backplane, CommandOutcome, ReplyMode, Session};
+use super::{Backplane, CommandLine, CommandOutcome, ReplyMode, Session};
 use crate::frame::{LEVEL_ALL, LEVEL_EXACTLY, LEVEL_ONE};
 use crate::request::{AccessRefusal, CallEnd, ClientAccess, RefusalContext, RefusalKind, Requester, numbered};
 use crate::resp::{Protocol, Writer};
@@ -60,7 +61,7 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         if spec.id == CommandId::EXEC {
-            return self.exec(back, out);
+            return if self.awaits_copies_for_exec(back) { CommandOutcome::Later } else { self.exec(back, out) };
         }
         back.begin(spec, args);
         let result = match spec.name {
@@ -161,6 +162,39 @@ impl Session {
             _ => return Err(CommandRefusal::arity(spec).to_string().into()),
         }
         Ok(())
+    }
+
+    /// Runs `CLIENT CONSISTENCY` behind sequenced requests. Reads at another level may go to this node's copies, so a
+    /// task waits until those know what the connection has written and seen.
+    #[cold]
+    pub(super) fn leave_sequence(
+        &mut self,
+        call @ (spec, args): CommandLine<'_>,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> CommandOutcome {
+        let Some(level @ 1..) = args.get(2).and_then(|name| level_named(name).ok()).filter(|_| args.len() == 3) else {
+            return self.own(spec, args, back, out);
+        };
+        let outcome = self.in_task(call, back, out);
+        if outcome == CommandOutcome::Done && self.is_waiting() {
+            self.client.level = level;
+            back.set_level(level);
+        }
+        outcome
+    }
+
+    /// The same wait, before a transaction that has such a command. Its task gives no reply.
+    #[inline]
+    fn awaits_copies_for_exec(&mut self, back: &mut impl Backplane) -> bool {
+        let queue = self.multi.iter().filter(|_| back.is_ahead_of_copies()).flat_map(|multi| &multi.queue);
+        let is_choice = |spec: &&Spec| spec.route == Route::Session && spec.name == "client|consistency";
+        let Some(spec) = queue.map(|step| step.spec).find(is_choice) else { return false };
+        if !self.is_waiting() && !self.is_drafting() {
+            let slot = *self.barrier.insert(self.replies.wait(self.client.protocol, Loudness::Quiet));
+            back.start_task(slot, &self.client, spec, &[b"client", b"consistency"]);
+        }
+        true
     }
 
     fn hello(&mut self, args: &[&[u8]], back: &mut impl Backplane, out: &mut Vec<u8>) -> OwnResult {

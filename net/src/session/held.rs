@@ -18,8 +18,9 @@ use gridkv_engine::command::Spec;
 use gridkv_engine::hash::{KeyHash, NumberMap};
 use gridkv_engine::reply::Reply;
 
+use super::BEHIND_OUTAGE;
 use super::claims::Touch;
-use super::{Backplane, CommandOutcome, Session, SessionNote};
+use super::{Backplane, Client, CommandLine, CommandOutcome, Session, SessionNote};
 use crate::frame::{Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
 use crate::request::{CallEnd, CallRefusal, RemoteAnswer, Request, ShardSharing, StartObstacle};
 use crate::resp::{Protocol, Writer};
@@ -30,7 +31,7 @@ const LONGEST: usize = 1 << 10;
 const LONGEST_LINE: usize = 4;
 
 #[derive(Debug)]
-struct HeldCommand {
+pub(super) struct HeldCommand {
     kind: FrameKind,
     /// With its slot, its key's hash and its level.
     head: FrameHead,
@@ -39,7 +40,20 @@ struct HeldCommand {
 }
 
 impl HeldCommand {
-    fn bytes(&self) -> usize {
+    /// One without a slot.
+    fn new(hash: KeyHash, (request, touch): (Request<'_>, Touch), client: &Client) -> HeldCommand {
+        let (kind, head) = request.head(FrameHead { hash: hash.0, level: client.level, ..FrameHead::default() });
+        let mut payload = Vec::with_capacity(head.len as usize);
+        request.write_payload(&mut payload);
+        HeldCommand { kind, head, payload, touch }
+    }
+
+    /// The same for a PUBLISH or SPUBLISH.
+    pub(super) fn message((spec, args): CommandLine<'_>, client: &Client) -> HeldCommand {
+        HeldCommand::new(KeyHash::MIN, (Request::Command(spec, args, Some(client.protocol)), Touch::Write), client)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
         LONGEST_LINE * size_of::<HeldCommand>() + self.payload.len()
     }
 
@@ -71,6 +85,13 @@ impl HeldCommands {
     #[inline]
     pub(super) fn may_concern(&self, spec: &Spec) -> bool {
         !self.is_empty() && spec.has_patterns()
+    }
+
+    /// Takes the message of a run, which has the newest slot.
+    pub(super) fn add_message(&mut self, slot: u32, mut message: HeldCommand) {
+        message.head.slot = slot;
+        self.bytes += message.bytes();
+        self.messages.push_back(message);
     }
 
     /// Whether the request of that slot is a held message.
@@ -135,13 +156,12 @@ impl Session {
         (request, touch): (Request<'_>, Touch),
         back: &impl Backplane,
     ) -> Option<HeldCommand> {
-        let (kind, head) = request.head(FrameHead { hash: hash.0, level: self.client.level, ..FrameHead::default() });
+        let (_, head) = request.head(FrameHead::default());
         if head.len as usize > LONGEST || back.sharing() != ShardSharing::Logged || back.is_short_of_memory() {
             return None;
         }
-        let mut payload = Vec::with_capacity(head.len as usize);
-        request.write_payload(&mut payload);
-        let command = HeldCommand { kind, head: FrameHead { slot: self.open_slot(), ..head }, payload, touch };
+        let mut command = HeldCommand::new(hash, (request, touch), &self.client);
+        command.head.slot = self.open_slot();
         self.held.bytes += command.bytes();
         Some(command)
     }
@@ -214,6 +234,7 @@ impl Session {
     fn start_message(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
         let message = self.held.messages.pop_front().expect("the caller has seen it");
         match message.with(|request| self.admit_again(request, back)) {
+            _ if self.runs.is_behind_outage => self.refuse_held(&message, &BEHIND_OUTAGE.into(), back, out),
             Ok(()) => message.with(|request| self.publish_held(message.head.slot, request, back, out)),
             Err(StartObstacle::Refused(refusal)) => self.refuse_held(&message, &refusal, back, out),
             Err(StartObstacle::Paused) => {

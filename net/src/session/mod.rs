@@ -14,7 +14,7 @@
 //! - Commands of one connection reach each core in the order in which they were sent. If that is not enough (a
 //!   command for the whole node, WATCH), reading pauses until everything before has been answered. If requests may
 //!   overtake each other ([`CoreFacts::sharing`]), a command waits for earlier ones that touch its keys
-//!   (`claims`), and the others go on (`held`). In an ordered pipeline it follows all earlier ones (`order`).
+//!   (`claims`), and the others go on (`held`). In an ordered pipeline it follows all earlier ones (`order`, `outage`).
 //! - All buffers are limited. If too much output is unread, too many replies are outstanding, or a sibling's lane is
 //!   full, [`Session::feed`] keeps the rest of the input and [`Session::is_stalled`] returns true. Then call
 //!   [`Session::resume`] when something has changed, and stop reading the socket when enough input is kept.
@@ -46,6 +46,7 @@ mod long;
 mod lookahead;
 mod memory;
 mod order;
+mod outage;
 mod pause;
 mod reads;
 mod replies;
@@ -90,6 +91,7 @@ pub use backplane::{
 pub use commands::REDIS_VERSION;
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
+pub use outage::{BEHIND_OUTAGE, is_outage};
 pub use scripts::{ScriptHome, ScriptTry};
 pub use stateless::{answer_stateless, is_stateless};
 pub use sync_wish::SyncWish;
@@ -624,6 +626,9 @@ impl Session {
         }
         if let CallEnd::Failed(text) = answer.end() {
             back.note(SessionNote::Error(text));
+            if is_outage(text) {
+                self.on_outage(back);
+            }
         }
         let whole = match &mut self.watching {
             Some(watching) if watching.slot == slot => {
@@ -1150,11 +1155,14 @@ impl Session {
         }
     }
 
-    /// Ends a command that this port lacks, or whose only effect would be a reply that nobody reads.
+    /// Ends a command that this port lacks, that follows an outage, or whose only effect would be a reply that nobody
+    /// reads.
     #[inline]
     fn leaves_out(&mut self, spec: &Spec, back: &mut impl Backplane, out: &mut Vec<u8>) -> bool {
         if self.client.is_at_sentinel && !spec.has(Property::OF_SENTINEL) {
             self.refuse(&sentinel::unknown_at_port(spec), back, out);
+            return true;
+        } else if self.runs.is_behind_outage && self.stops_behind_outage(spec, back, out) {
             return true;
         }
         self.is_unheard && self.multi.is_none() && spec.flags.contains(Flags::READONLY) && !spec.awaits_keys()
@@ -1231,6 +1239,7 @@ impl Session {
     fn update_plain(&mut self) {
         self.plain = self.authenticated && self.multi.is_none() && self.reply_mode == ReplyMode::On;
         self.plain &= !(self.listening.is_any() || self.client.is_at_sentinel || self.is_unheard);
+        self.plain &= !self.runs.is_behind_outage;
     }
 }
 

@@ -80,6 +80,9 @@ impl Session {
             {
                 CommandOutcome::Later
             }
+            Ok(RequestPlan::Session) if may_wait && spec.name == "client|consistency" && back.is_ahead_of_copies() => {
+                self.leave_sequence(call, back, out)
+            }
             Ok(RequestPlan::Session) => self.own(spec, args, back, out),
             Ok(RequestPlan::Split(merge)) => {
                 let is_too_large = may_wait && back.placement().is_all_atomic(back.sharing());
@@ -114,7 +117,7 @@ impl Session {
     }
 
     /// Leaves a command to a task of the node, between the commands before and behind it.
-    fn in_task(
+    pub(super) fn in_task(
         &mut self,
         (spec, args): CommandLine<'_>,
         back: &mut impl Backplane,

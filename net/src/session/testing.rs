@@ -413,10 +413,13 @@ impl Dispatch for Cores {
 
 /// These cores have no sequence. The node is loose, so it splits the commands over several cores.
 impl SequencedRuns for Cores {
+    fn is_ahead_of_copies(&self) -> bool {
+        false
+    }
     fn may_hold(&self) -> bool {
         false
     }
-    fn remote_part(&mut self) -> &mut Batch {
+    fn remote_part(&mut self, _: CoreId) -> &mut Batch {
         unreachable!("there is no sequencer")
     }
 

@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 
-use gridkv_cluster::era::PieceEnd;
+use gridkv_cluster::era::{LentChanges, LentEnd, LentRound, PieceEnd};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{
     DiskRoom, DiskShortage, KEPT_REPLY, RequestError, RequestKind, RequestRun, RequestRunner, UsedShards,
@@ -19,11 +19,11 @@ use gridkv_engine::together::layout::{self, LAYOUT_SHARD};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::ballast::{BALLAST_TOKEN, Ballast};
-use super::collections;
 use super::history::{CommandRun, LogCommand, LogHistory, LogOp, RunNo, ShardContents, Told};
 use super::layouts::LayoutRequest;
 use super::lists::{LIST_TOKEN, ListAction, ListCells};
 use super::marks::MarkAction;
+use super::{collections, lent};
 use crate::options::LogOptions;
 use crate::values::{bytes_of, value_of};
 
@@ -225,7 +225,19 @@ impl RequestRunner for CommandRunner<'_> {
     }
 
     fn run_piece(&mut self, run: RequestRun<'_>, _: u32, used: &mut UsedShards, reply: &mut Vec<u8>) -> PieceEnd {
-        self.lists.borrow_mut().run_piece(run, used, reply)
+        self.lists.borrow_mut().run_piece(run, self.map, used, reply)
+    }
+
+    fn needs_loans(&mut self, _: &Store, piece: &[u8]) -> bool {
+        lent::needs_loans(piece)
+    }
+
+    fn run_lent(&mut self, round: LentRound<'_>) -> LentEnd {
+        self.lists.borrow_mut().run_lent(round)
+    }
+
+    fn take_over(&mut self, store: &mut Store, changes: LentChanges, wall: Millis) {
+        changes.entries.into_iter().for_each(|entry| store.take_over(entry, wall).expect("it has no limits"));
     }
 
     fn run(&mut self, mut run: RequestRun<'_>, reply: &mut Vec<u8>) {

@@ -7,9 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use gridkv_cluster::era::{PieceEnd, PieceRefusal};
+use gridkv_cluster::ids::LogPosition;
 use gridkv_cluster::log::{RequestError, RequestRun, UsedShards};
+use gridkv_cluster::map::Map;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::spanning::moving::is_below_floor;
+use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_engine::store::Store;
@@ -71,6 +74,17 @@ pub struct AnsweredAppend {
     pub time: Range<u64>,
 }
 
+/// Where a piece of a sequenced request has run.
+#[derive(Clone, Copy, Debug)]
+pub struct PiecePlace {
+    #[expect(missing_docs)]
+    pub shard: ShardId,
+    /// The last record that it has seen, or the one with its changes.
+    pub position: LogPosition,
+    /// That of the sequencer's map.
+    pub epoch: u64,
+}
+
 /// See the file's head.
 #[derive(Debug, Default)]
 pub struct ListCells {
@@ -103,6 +117,8 @@ pub struct ListCells {
     /// It has none if keys move.
     pub marks: ShardMarks,
     cells: Vec<ListCell>,
+    /// The reply of a piece ends with its number here, counted from 1. That of a request on lent keys ends with 0.
+    piece_places: Vec<PiecePlace>,
     /// The requests that have ended since the driver has last looked, by their tokens.
     pub ended: Vec<(u64, Result<Vec<u8>, RequestError>)>,
 }
@@ -198,6 +214,17 @@ impl ListCells {
         if is_below_floor(stamp, store.layout_floor(shard), self.planted) {
             return reply.extend(MOVED);
         }
+        self.act(store, wall, actions, reply);
+    }
+
+    /// The same on any store that has their keys.
+    pub fn act(
+        &mut self,
+        store: &mut Store,
+        wall: Millis,
+        actions: impl Iterator<Item = (usize, ListAction)>,
+        reply: &mut Vec<u8>,
+    ) {
         let start = reply.len();
         for (name, action) in actions {
             let found = self.cell_in(store, &self.names[name].1);
@@ -219,7 +246,13 @@ impl ListCells {
     }
 
     /// The same for a piece of a request over several shards, which is a single command.
-    pub fn run_piece(&mut self, run: RequestRun<'_>, used: &mut UsedShards, reply: &mut Vec<u8>) -> PieceEnd {
+    pub fn run_piece(
+        &mut self,
+        run: RequestRun<'_>,
+        map: &Map,
+        used: &mut UsedShards,
+        reply: &mut Vec<u8>,
+    ) -> PieceEnd {
         let (stamp, actions) = ListCells::actions(run.request).expect("only lists are sequenced");
         let actions = Vec::from_iter(actions);
         let mut names = actions.iter().map(|(name, _)| &self.names[*name].1);
@@ -229,8 +262,21 @@ impl ListCells {
             return PieceEnd::refusing(PieceRefusal::Contended);
         }
         used.add(run.shard);
+        let writes = actions.iter().any(|(_, action)| matches!(action, ListAction::Append(_)));
+        let (term, index) = (map.placement(run.shard).term(), run.history.index() + u64::from(writes));
+        self.piece_places.push(PiecePlace {
+            shard: run.shard,
+            position: LogPosition { term, index },
+            epoch: map.epoch,
+        });
         self.run(run, (stamp, actions.into_iter()), reply);
+        reply.extend((self.piece_places.len() as u32).to_le_bytes());
         PieceEnd::DONE
+    }
+
+    /// Where the piece with this reply has run.
+    pub fn place_of_piece(&self, reply: &[u8]) -> Option<PiecePlace> {
+        Some(self.piece_places[u32::from_le_bytes(*reply.last_chunk()?).checked_sub(1)? as usize])
     }
 
     /// Somebody has found a cell under this inner key, and leaves one.

@@ -17,6 +17,7 @@ mod collections;
 pub mod commands;
 pub mod history;
 pub mod layouts;
+pub mod lent;
 pub mod lists;
 pub mod mark_work;
 pub mod marks;

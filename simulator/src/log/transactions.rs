@@ -322,15 +322,18 @@ impl ListWork {
         }
     }
 
-    /// Runs it as one request with a piece for each shard. Returns false if nothing was done.
+    /// Runs it as one request: with a piece for each shard, or on lent keys. Returns false if nothing was done.
     async fn run_sequenced(&mut self) -> Result<bool, ListFailure> {
         let (mut request, mut places) = (Vec::new(), BTreeMap::<ShardId, Vec<usize>>::new());
-        (0..self.found.len()).for_each(|at| places.entry(self.name_of(at).0).or_default().push(at));
+        let is_lent = self.wish.id % 5 < 2;
+        let place_of = |at| self.name_of(if is_lent { 0 } else { at }).0;
+        (0..self.found.len()).for_each(|at| places.entry(place_of(at)).or_default().push(at));
         let action = |at: &usize| {
             (self.name_of(*at).1, if self.found[*at].2 { ListAction::Append(self.wish.id) } else { ListAction::Read })
         };
         for (shard, places) in &places {
-            let piece = ListCells::request(self.host.layout, Vec::from_iter(places.iter().map(action)));
+            let actions = is_lent.then_some((0, ListAction::Pass)).into_iter().chain(places.iter().map(action));
+            let piece = ListCells::request(self.host.layout, Vec::from_iter(actions));
             push_piece(&mut request, *shard, |out| out.extend(piece));
         }
         let (home, form) = (self.name_of(0).0, RequestForm::Plain(RequestKind::Sequenced, Level::Quorum));

@@ -23,8 +23,6 @@ impl ClusterPart {
     }
 
     pub(crate) fn on_letter(&mut self, letter: SequenceLetter) {
-        if let Some(log) = self.shards.log_mut() {
-            log.on_letter(letter);
-        }
+        self.shards.on_letter(letter);
     }
 }

@@ -52,7 +52,7 @@ use crate::cluster::control;
 use crate::cluster::paused::{PausedRequest, PausedRequests, STILL_PAUSED};
 use crate::cluster::requests::{
     AskedRequest, EndedRequests, HeldRequest, LineErrand, MAX_REQUESTS, OrderReply, Origin, RequestContext,
-    RequestReplies, Requests, ShardOrder, ShareKind, ShareReply, ShareTerms,
+    RequestReplies, Requests, ShardOrder, ShareKind, ShareReply, ShareTerms, terms_of_calls,
 };
 use crate::cluster::routes::Routes;
 use crate::cluster::sharing::WaitingMap;
@@ -386,6 +386,10 @@ impl ClusterPart {
         }
     }
 
+    pub(crate) fn wants_sequence(&self) -> bool {
+        self.shards.view().map.sequence.is_wanted
+    }
+
     /// What the sequence of the cluster is to a request at this level. Its watermark knows only quorums.
     #[inline]
     pub(crate) fn sequencer(&self, level: u32) -> ClusterSequencer {
@@ -405,7 +409,20 @@ impl ClusterPart {
     /// Begins the run that a session of this core has written, and leaves an empty buffer in the place of its frames.
     pub(crate) fn begin_run(&mut self, state: &mut CoreState, terms: &RunTerms, frames: &mut Batch) {
         let (requests, mut lent) = self.lend(state);
-        requests.direct.begin_run(&mut lent, terms, frames);
+        requests.direct.begin_run(&mut lent, (terms, None), frames);
+    }
+
+    /// The same for calls of the application, and a sequencer with so many cores.
+    pub(crate) fn begin_calls_as_run(
+        &mut self,
+        state: &mut CoreState,
+        (cores, to): (u16, ReplyTo),
+        frames: &mut Batch,
+    ) {
+        let (terms, group) =
+            (terms_of_calls(frames, state.store.keyspace(), cores), self.replies.group(frames.len(), to));
+        let (requests, mut lent) = self.lend(state);
+        requests.direct.begin_run(&mut lent, (&terms, Some(group)), frames);
     }
 
     /// Begins the requests of a foreign thread, behind those that wait. Refuses them if too many wait.

@@ -41,6 +41,7 @@ use super::copy_reads::{CopyReads, UnfitReads};
 use super::encoding::{self, LayoutStamp, RequestPrefix};
 use super::ending::{AT_PRIMARY, OF_ORDER, OF_OWED, OF_RUN, OF_SHARE, RequestEnding, UNREADABLE, error, error_text};
 use super::held::{self, HeldRequest, HeldRequests, LineErrand, RequestTicket};
+use super::lent_steps::LentSteps;
 use super::long_reads::LongReads;
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
 use super::novelties;
@@ -266,6 +267,7 @@ pub(crate) struct DirectRequests {
     /// A buffer for replies of the hot-key cache.
     cached_reply: Vec<u8>,
     pub(super) long_reads: LongReads,
+    pub(super) lent_steps: LentSteps,
     /// When the present turn of the core should begin no further requests, as [`RequestContext::since`].
     until: Option<Duration>,
 }
@@ -378,8 +380,13 @@ impl DirectRequests {
         self.runs.go_on(lent, &mut self.load);
     }
 
-    /// Begins a connection's run, and leaves an empty buffer in the place of its frames.
-    pub(crate) fn begin_run(&mut self, lent: &mut RequestContext<'_>, terms: &RunTerms, frames: &mut Batch) {
+    /// Begins a connection's run, or that of a group of calls. Leaves an empty buffer in the place of its frames.
+    pub(crate) fn begin_run(
+        &mut self,
+        lent: &mut RequestContext<'_>,
+        terms: (&RunTerms, Option<u32>),
+        frames: &mut Batch,
+    ) {
         self.runs.begin(lent, &mut self.load, terms, frames);
     }
 

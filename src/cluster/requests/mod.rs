@@ -17,6 +17,7 @@
 //! | `runner` | how the node that the log chooses checks and runs it |
 //! | `spanning` | the same for a shard's part in a transaction over several shards |
 //! | `runs` | the whole course of a connection's run, in a cluster with a sequencer |
+//! | `lent`, `lent_steps` | how a sequencer runs what needs the keys of several cores at once |
 //! | `long_reads` | writing a long reply in slices, where it must be whole |
 //! | `encoding` | its bytes and those of its reply, in the log |
 //! | `ending` | what its end needs, whatever its kind |
@@ -33,6 +34,8 @@ mod direct;
 mod encoding;
 mod ending;
 mod held;
+mod lent;
+mod lent_steps;
 mod long_reads;
 mod memory;
 mod novelties;
@@ -69,6 +72,7 @@ pub(crate) use direct::{OrderReply, ShardOrder, ShareAnswer, ShareKind, ShareRep
 pub(crate) use held::{HeldRequest, LineErrand, layout_of};
 pub(crate) use memory::need_of_copies;
 pub(crate) use replies::{AskedRequest, EndedRequests, RequestReplies};
+pub(crate) use runs::{keys_of_run, may_join_run, terms_of_calls};
 
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;

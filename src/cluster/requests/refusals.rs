@@ -13,6 +13,7 @@ use gridkv_net::request::packed::{Transaction, discarded, fields, joined};
 use gridkv_net::request::{RemoteAnswer, Request};
 
 use super::encoding::{self, LoggedRequest};
+use super::runs;
 use crate::data::share::{CheckReply, PreparedShare, SHARE_FORM, ShareRequest};
 
 /// A longer reply is no refusal.
@@ -63,6 +64,8 @@ pub(super) fn name_full_node(map: &Map, request: &[u8], [memory, disk]: [NodeNo;
         return;
     } else if let [SHARE_FORM, share @ ..] = encoding::unstamped(request).1 {
         return name_in_share(ShareRequest::read(share), reply, with_name);
+    } else if let [encoding::RUN, ..] = encoding::unstamped(request).1 {
+        return runs::rewrite_errors(reply, with_name);
     }
     let Some((RemoteAnswer { status, aux, bytes }, reads)) = encoding::read_reply(reply) else { return };
     let is_work = || encoding::with_request(request, None, |request| matches!(request, Ok(LoggedRequest::Work(_))));

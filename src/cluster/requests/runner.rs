@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::era::PieceEnd;
+use gridkv_cluster::era::{LentChanges, LentEnd, LentRound, LoanRemarks, PieceEnd};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskShortage, ReadName, RequestError, RequestKind, RequestRun, RequestRunner, UsedShards};
 use gridkv_cluster::map::{LOG_3_VERSION, Map};
@@ -35,7 +35,7 @@ use super::plan::{self, CROSS_SLOT, CommandClass, each_key, sets_expiry};
 use super::{LONG_ANSWER, MAX_MESSAGE, refusals, runs};
 use crate::data::atomic::NO_LOG;
 use crate::data::atomic::questions::AnswerShelf;
-use crate::data::atomic::{self, AtomicWork, FurtherShards, KeySpan, WorkHalt, WorkReach, WorkTools};
+use crate::data::atomic::{self, AtomicWork, FurtherShards, KeySpan, WorkHalt, WorkReach, WorkResult, WorkTools};
 use crate::data::pace::may_take_long;
 use crate::data::replies::AppendedReply;
 use crate::data::room;
@@ -114,6 +114,22 @@ impl RequestRunner for LogRunner<'_> {
         piece.used.add(run.shard);
         self.run_request(run, Some(&mut piece), reply);
         piece.end
+    }
+
+    fn needs_loans(&mut self, store: &Store, piece: &[u8]) -> bool {
+        LogRunner::runs_on_loan(store, piece)
+    }
+
+    fn run_lent(&mut self, round: LentRound<'_>) -> LentEnd {
+        self.run_round(round)
+    }
+
+    fn look_at_loan(&mut self, run: RequestRun<'_>, key: &[u8]) -> LoanRemarks {
+        self.remarks_on(run, key)
+    }
+
+    fn take_over(&mut self, store: &mut Store, changes: LentChanges, wall: Millis) {
+        self.make_changes(store, changes, wall);
     }
 
     #[inline]
@@ -397,7 +413,20 @@ impl LogRunner<'_> {
         let result = catch_unwind(AssertUnwindSafe(|| atomic::run(reach)));
         self.ending.accounts.metrics.panics += u64::from(result.is_err());
         self.ending.since = self.started.elapsed();
-        match result.map_err(|_| PANIC_REPLY)? {
+        let mut result = result.map_err(|_| PANIC_REPLY)?;
+        if let (Ok(result), LOG_3_VERSION..) = (&mut result, self.map.version) {
+            result.take_turn(run.wall, self.messages, false);
+        }
+        self.result_bytes(result, may_span)
+    }
+
+    /// The answer to some work that has ended here, or the text of its error.
+    pub(super) fn result_bytes(
+        &mut self,
+        result: Result<WorkResult, WorkHalt>,
+        may_span: bool,
+    ) -> Result<Vec<u8>, String> {
+        match result {
             Err(WorkHalt::Asks(open)) => {
                 self.shelf.on_halt(*open);
                 // The work comes again, and then finds the answer.
@@ -405,10 +434,7 @@ impl LogRunner<'_> {
             }
             // Its sender tries again.
             Err(WorkHalt::Locked) if !may_span => Err(NO_LOG.to_owned()),
-            mut result => {
-                if let (Ok(result), LOG_3_VERSION..) = (&mut result, self.map.version) {
-                    result.take_turn(run.wall, self.messages, false);
-                }
+            result => {
                 result.iter().for_each(|result| self.messages.show_script_lines(&result.shown));
                 atomic::write_result(result, may_span)
             }

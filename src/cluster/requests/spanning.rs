@@ -305,7 +305,7 @@ impl LogRunner<'_> {
         }
     }
 
-    /// Each field of the reply is a result behind a 0, or an error behind a 1.
+    /// The reply has a field for each work that has run.
     pub(super) fn run_works(
         &mut self,
         run: &mut RequestRun<'_>,
@@ -319,14 +319,19 @@ impl LogRunner<'_> {
             let result = self.run_work(run, work, true, used.as_deref_mut());
             // Any other result has halted the work, or defers commands that must run before the next one.
             let is_complete = result.as_ref().is_ok_and(|result| result.first() == Some(&0));
-            match result {
-                Ok(result) => push_field(reply, &[&[0][..], &result].concat()),
-                Err(text) => push_field(reply, &[&[1], text.as_bytes()].concat()),
-            }
+            push_result(reply, result);
             if !is_complete || reply.len() - start > ROUND_BYTES || began.elapsed() > slice {
                 break;
             }
         }
+    }
+}
+
+/// Appends the field of a work: its result behind a 0, or its error behind a 1.
+pub(super) fn push_result(reply: &mut Vec<u8>, result: Result<Vec<u8>, String>) {
+    match result {
+        Ok(result) => push_field(reply, &[&[0][..], &result].concat()),
+        Err(text) => push_field(reply, &[&[1], text.as_bytes()].concat()),
     }
 }
 

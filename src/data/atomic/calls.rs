@@ -253,7 +253,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
                 self.reach.messages.list(spec, args, out).unwrap_or_else(|why| out.error(why))
             }
             // A primary shares its answers among all clients, and knows nothing of this one's earlier writes.
-            "wait" | "waitaof" if matches!(self.reach.span, KeySpan::Shard(..)) => no_copies(args, out),
+            "wait" | "waitaof" if self.reach.is_on_primary() => no_copies(args, out),
             _ if spec.route != Route::Node => out.error(Requester::NOT_IN_SCRIPT),
             _ if args.iter().map(|arg| arg.len() + 1).sum::<usize>() > LONGEST_QUESTION => {
                 out.error("ERR in a script the arguments of a command about the node may have 4 KiB");

@@ -24,7 +24,7 @@ use gridkv_net::resp::Protocol;
 use super::distant::DistantKeys;
 use super::lending::{KeyListing, KeysOnLoan, ListingExtent};
 use super::questions::NodeAnswer;
-use super::{AtomicWork, KeySpan, WorkHalt, WorkReach, WorkResult};
+use super::{AtomicWork, KeySpan, WorkHalt, WorkReach, WorkResult, WorkTools};
 use crate::data::CoreState;
 use crate::data::locks::LockPlace;
 use crate::data::pace::{LONG_WORK_SLICE, SLICE};
@@ -40,6 +40,8 @@ const MOST_LISTS: usize = 4;
 const LONGEST_LIST: usize = 2 << 20;
 /// The time of a run in a cluster, after which no further work begins. Each further round costs two round trips.
 pub(crate) const ROUND_SLICE: Duration = Duration::from_millis(5);
+/// The time of a script on the keys of a sequencer. One that needs more takes locks instead.
+pub(crate) const SEQUENCED_SCRIPT: Duration = Duration::from_millis(100);
 /// Most keys of one work that are noted for learning.
 const MOST_NOTED: usize = 24;
 
@@ -82,6 +84,8 @@ pub(crate) struct LentKeys {
     pub(crate) is_alone: bool,
     /// Whether copies have lent them under leases. The work can then go to the owners instead.
     pub(crate) is_leased: bool,
+    /// Whether the cores of a sequencer have lent them. All its batches wait for the run.
+    pub(crate) is_sequenced: bool,
     /// Whether their owners lend one step of a scan.
     pub(super) lends_steps: bool,
     /// Whether a run keeps some replies with several elements that its scripts have got; and those.
@@ -101,7 +105,7 @@ pub(crate) struct LentStore {
 }
 
 /// Whether work can run without a long computation. If not, that has begun.
-fn is_prepared(store: &mut Store, work: &AtomicWork, now: Millis) -> bool {
+pub(crate) fn is_prepared(store: &mut Store, work: &AtomicWork, now: Millis) -> bool {
     let mut is_prepared = true;
     if !work.is_transaction {
         Transaction::each_command(&work.packed, |spec, args| {
@@ -138,8 +142,12 @@ impl LentKeys {
         }
         for KeysOnLoan { entries, names, .. } in loans {
             self.named.extend(names.into_iter().map(|entry| (entry.key.clone(), entry)));
-            self.entries.extend(entries.into_iter().map(|entry| (entry.key.clone(), entry)));
+            self.add_entries(entries.into_iter());
         }
+    }
+
+    pub(crate) fn add_entries(&mut self, entries: impl Iterator<Item = LentEntry>) {
+        self.entries.extend(entries.map(|entry| (entry.key.clone(), entry)));
     }
 
     /// These keys were asked for with their values. Those that have come without are distant.
@@ -211,7 +219,12 @@ impl LentKeys {
 
     /// Puts the keys into a scratch store, for a run at this time.
     pub(crate) fn in_store(&self, state: &mut CoreState, now: Millis) -> LentStore {
-        let mut store = state.tools.scratch.take_for(&mut state.store);
+        self.in_store_for(&state.tools, &mut state.store, now)
+    }
+
+    /// The same with the parts of a core.
+    pub(crate) fn in_store_for(&self, tools: &WorkTools, own: &mut Store, now: Millis) -> LentStore {
+        let mut store = tools.scratch.take_for(own);
         store.budget_mut().seed_draws(self.seed);
         let only_named = self.named.values().filter(|entry| !self.entries.contains_key(&entry.key));
         let loan = store.begin_loan(self.entries.values().chain(only_named).cloned(), now);
@@ -222,57 +235,71 @@ impl LentKeys {
     /// Returns their results, and the changed keys. Neither counts if the run [is doomed](LentKeys::is_doomed).
     pub(crate) fn run<'a>(
         &mut self,
-        (state, LentStore { mut store, mut loan, now }): (&mut CoreState, LentStore),
+        (state, store): (&mut CoreState, LentStore),
         works: impl Iterator<Item = (&'a AtomicWork, Vec<Arc<NodeAnswer>>)>,
         lender: &mut KeyLender<'_>,
     ) -> (Vec<Result<WorkResult, WorkHalt>>, Vec<LentEntry>) {
-        (self.missing, self.unlisted, self.flushed, self.may_finish, self.lists) = Default::default();
-        self.used.clear();
-        self.distant.begin_run();
-        let works = works.take(self.most_works.unwrap_or(usize::MAX));
+        let (works, now) = (works.take(self.most_works.unwrap_or(usize::MAX)), store.now);
         let (budget, began, mut results) = (state.mesh.budget().clone(), Instant::now(), Vec::new());
-        let CoreState { store: own, locks, cold, sequence, metrics, logs, settings, messages, now: wall, .. } = state;
+        let CoreState {
+            store: own, locks, cold, sequence, metrics, logs, settings, messages, tools, now: wall, ..
+        } = state;
         let lend = &mut |key: &[u8]| {
             lender(LockPlace { store: own, locks, cold, sequenced: sequence.guarded_parts(), now: *wall }, key)
         };
-        let (work, doomed_uses, scripts, has_scanned, has_drawn) = Default::default();
-        let counts = store.counts().map(|count| count.keys);
+        let (changed, (hits, misses)) = self.with_run((tools, store), lend, |store, run| {
+            for (work, answers) in works {
+                if !results.is_empty() && !is_prepared(store, work, now) {
+                    break;
+                }
+                run.work = results.len();
+                let (sender, accounts) = (CallSender::APPLICATION, CoreAccounts { metrics, logs, settings });
+                let part = work.part(Runner { store, role: StoreRole::Lent, now, sender, accounts }, &budget);
+                let result = super::run(WorkReach::new(work, part, KeySpan::Lent(run), messages, tools, answers));
+                let is_complete = result.as_ref().is_ok_and(|result| result.deferred.is_empty());
+                results.push(result);
+                if !is_complete
+                    || run.distant.has_undone
+                    || began.elapsed() > if run.is_alone { SLICE } else { ROUND_SLICE }
+                {
+                    break;
+                }
+            }
+        });
+        self.most_works = self.distant.has_questions.then_some(results.len()).or(self.most_works);
+        if !self.is_doomed() {
+            own.count_reads(hits, misses);
+        }
+        (results, changed)
+    }
+
+    /// Lets `work` use the scratch store for one run. Returns the changed keys, and the hits and misses.
+    pub(crate) fn with_run(
+        &mut self,
+        (tools, LentStore { mut store, mut loan, now }): (&WorkTools, LentStore),
+        lend: &mut dyn FnMut(&[u8]) -> Option<LentEntry>,
+        work: impl FnOnce(&mut Store, &mut LentRun<'_>),
+    ) -> (Vec<LentEntry>, (u64, u64)) {
+        (self.missing, self.unlisted, self.flushed, self.may_finish, self.lists) = Default::default();
+        self.used.clear();
+        self.distant.begin_run();
+        let (counts, (nth, doomed_uses, scripts, has_scanned, has_drawn)) =
+            (store.counts().map(|count| count.keys), Default::default());
         let run = &mut LentRun {
             keys: self,
             loan: &mut loan,
             lend,
             counts,
-            work,
+            work: nth,
             doomed_uses,
             scripts,
             has_scanned,
             has_drawn,
         };
-        for (work, answers) in works {
-            if !results.is_empty() && !is_prepared(&mut store, work, now) {
-                break;
-            }
-            run.work = results.len();
-            let (sender, accounts) = (CallSender::APPLICATION, CoreAccounts { metrics, logs, settings });
-            let part = work.part(Runner { store: &mut store, role: StoreRole::Lent, now, sender, accounts }, &budget);
-            let result = super::run(WorkReach::new(work, part, KeySpan::Lent(run), messages, &state.tools, answers));
-            let is_complete = result.as_ref().is_ok_and(|result| result.deferred.is_empty());
-            results.push(result);
-            if !is_complete
-                || run.distant.has_undone
-                || began.elapsed() > if run.is_alone { SLICE } else { ROUND_SLICE }
-            {
-                break;
-            }
-        }
+        work(&mut store, run);
         let mut changed = store.end_loan(loan, now);
         self.distant.end_run(&mut changed);
-        self.most_works = self.distant.has_questions.then_some(results.len()).or(self.most_works);
-        let (hits, misses) = state.tools.scratch.keep(store);
-        if !self.is_doomed() {
-            own.count_reads(hits, misses);
-        }
-        (results, changed)
+        (changed, tools.scratch.keep(store))
     }
 }
 
@@ -314,7 +341,7 @@ impl LentRun<'_> {
     pub(super) fn on_use(&mut self, scratch: &mut Store, key: &[u8]) -> Result<(), WorkHalt> {
         let (database, noted) = (Database::of(key).0, (self.work, scratch.locate(key)));
         let its = &self.used[self.used.partition_point(|it| it.0 < noted.0)..];
-        if its.len() < MOST_NOTED && !its.contains(&noted) {
+        if !self.is_sequenced && its.len() < MOST_NOTED && !its.contains(&noted) {
             self.used.push(noted);
         }
         if !self.entries.contains_key(key) && !self.has_flushed(database) && !self.missing.contains(key) {

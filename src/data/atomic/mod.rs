@@ -51,7 +51,7 @@ mod work;
 
 pub(crate) use crate::data::run::WorkPart;
 pub(crate) use error::{NO_LOG, WorkError};
-pub(crate) use lent::{LentKeys, ROUND_SLICE, is_blind};
+pub(crate) use lent::{LentKeys, LentRun, ROUND_SLICE, SEQUENCED_SCRIPT, is_blind, is_prepared};
 pub(crate) use reach::{FurtherShards, KeySpan, WorkReach, is_in_the_way};
 pub(crate) use scratch::foresee;
 pub(crate) use steps::run;

@@ -18,7 +18,7 @@ use gridkv_net::resp::Protocol;
 
 use super::distant_commands::spares_value;
 use super::error::WorkError;
-use super::lent::LentRun;
+use super::lent::{LentRun, SEQUENCED_SCRIPT};
 use super::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, OpenQuestion, TOO_MANY_QUESTIONS};
 use super::{AtomicWork, WorkHalt, WorkPart, WorkTools};
 use crate::config::settings::Settings;
@@ -72,7 +72,7 @@ pub(crate) struct WorkReach<'a, 'h> {
     answers: Vec<Arc<NodeAnswer>>,
     used_answers: usize,
     pub(super) began: Instant,
-    /// What its scripts have taken.
+    /// What its scripts have taken, and what they may not take here.
     pub(super) script_time: Duration,
     /// The first key in the shard, for the error about one beyond.
     first_key: Option<Vec<u8>>,
@@ -94,10 +94,13 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         answers: Vec<Arc<NodeAnswer>>,
     ) -> WorkReach<'a, 'h> {
         let (settings, began) = (own.runner.accounts.settings, Instant::now());
-        let (used_answers, script_time, first_key, ended, last_error) = Default::default();
+        let (used_answers, first_key, ended, last_error) = Default::default();
+        let is_sequenced = matches!(&span, KeySpan::Lent(lent) if lent.is_sequenced);
+        let script_time =
+            if is_sequenced { settings.script_time().saturating_sub(SEQUENCED_SCRIPT) } else { Duration::ZERO };
         let has_tickets = !work.is_direct
             && match span {
-                KeySpan::Lent(_) => false,
+                KeySpan::Lent(_) => is_sequenced,
                 KeySpan::Shard(..) => true,
                 KeySpan::Nothing | KeySpan::Core => messages.has_channels(),
             };
@@ -181,6 +184,15 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         match &self.span {
             KeySpan::Lent(lent) => lent.is_alone,
             span => matches!(span, KeySpan::Core),
+        }
+    }
+
+    /// Whether it runs for a client of another node or core, of which this one knows nothing.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
+    pub(super) fn is_on_primary(&self) -> bool {
+        match &self.span {
+            KeySpan::Lent(lent) => lent.is_sequenced,
+            span => matches!(span, KeySpan::Shard(..)),
         }
     }
 

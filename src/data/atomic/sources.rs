@@ -26,11 +26,13 @@ pub(crate) struct ScriptSource {
     pub(crate) text: Box<[u8]>,
     /// Whether a run has published a message. Such a script needs a task, which publishes when its changes are safe.
     pub(crate) publishes: AtomicBool,
+    /// Whether a run in a cluster has left the shard of its declared keys.
+    pub(crate) strays: AtomicBool,
 }
 
 impl ScriptSource {
     pub(crate) fn new(name: ScriptName, text: &[u8]) -> Arc<ScriptSource> {
-        Arc::new(ScriptSource { name, text: text.into(), publishes: false.into() })
+        Arc::new(ScriptSource { name, text: text.into(), publishes: false.into(), strays: false.into() })
     }
 }
 

@@ -14,8 +14,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use gridkv_cluster::spanning::tickets::MessageTicket;
+use gridkv_cluster::spanning::tickets::{MessageTicket, TicketName};
 use gridkv_engine::Millis;
+use gridkv_engine::coding::take_field;
 use gridkv_engine::command::rights::Rights;
 use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Property, Spec};
 use gridkv_engine::database::Database;
@@ -119,6 +120,18 @@ impl WorkResult {
     /// Gives its messages their turn, on the core where it has just run. Unless it `is_committed` by that, further
     /// subscribers may still come in time.
     pub(crate) fn take_turn(&mut self, now: Millis, messages: &mut CoreMessages, is_committed: bool) {
+        let note =
+            |messages: &mut CoreMessages, name, used: BTreeSet<_>| messages.note_publisher(now, name, used.into_iter());
+        self.take_turn_by((now, messages), is_committed, note);
+    }
+
+    /// The same if `note` knows the publishers of its keys.
+    pub(crate) fn take_turn_by(
+        &mut self,
+        (now, messages): (Millis, &mut CoreMessages),
+        is_committed: bool,
+        note: impl FnOnce(&mut CoreMessages, TicketName, BTreeSet<KeyHash>) -> Vec<TicketName>,
+    ) {
         let used = std::mem::take(&mut self.used);
         let is_heard =
             self.messages().map(|(kind, channel, _)| !is_committed || messages.may_be_heard(kind, channel)).max();
@@ -129,7 +142,7 @@ impl WorkResult {
                 if !is_committed {
                     messages.expect_ticket(now, name, self.messages());
                 }
-                MessageTurn::Ticket(MessageTicket { name, after: messages.note_publisher(now, name, used.into_iter()) })
+                MessageTurn::Ticket(MessageTicket { name, after: note(messages, name, used) })
             }
             _ => MessageTurn::Any,
         };
@@ -213,6 +226,12 @@ impl AtomicWork {
         let (name, rules) = self.user.as_ref().map(|user| (&*user.name, user.rights.describe())).unwrap_or_default();
         let sources = self.sources.iter().filter(|_| has_sources).map(|source| &*source.text);
         joined([&flags[..], &self.packed, name.as_bytes(), &rules].into_iter().chain(sources))
+    }
+
+    /// Whether the work with these bytes has watched keys.
+    pub(crate) fn watches_keys(mut bytes: &[u8]) -> bool {
+        let packed = take_field(&mut bytes).and_then(|_| take_field(&mut bytes)).unwrap_or_default();
+        Transaction::read(packed).is_ok_and(|all| all.watched().next().is_some())
     }
 
     pub(crate) fn read(bytes: &[u8]) -> Option<AtomicWork> {

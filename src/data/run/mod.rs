@@ -34,7 +34,7 @@ use gridkv_net::request::packed::{WatchedState, version_bytes};
 use gridkv_net::resp::Protocol;
 
 pub(crate) use account::{CallSender, CoreAccounts};
-pub(crate) use part::WorkPart;
+pub(crate) use part::{WorkPart, is_unchanged};
 pub(crate) use short::{ShortRunner, inject_fault};
 
 use crate::data::cold;

@@ -154,7 +154,10 @@ impl<'a> WorkPart<'a> {
             return Ok(());
         }
         match (self.at_limit, whole::limit_in(reply)) {
-            (AtLimit::Stops, Some(why)) => return Err(stopped(spec, &why)),
+            // The attempt of a sequencer's run still undoes it.
+            (AtLimit::Stops, Some(why)) if !self.runner.store.recorder().is_attempting() => {
+                return Err(stopped(spec, &why));
+            }
             (_, Some(why)) => return Err(discarded(&why)),
             (AtLimit::Discarded, _) if whole::writes(spec) => self.at_limit = AtLimit::GoesOn,
             (AtLimit::Guarded, _)
@@ -405,7 +408,7 @@ fn stopped(spec: &Spec, why: &str) -> String {
 }
 
 /// Whether a watched key is known not to have changed.
-fn is_unchanged(
+pub(crate) fn is_unchanged(
     (store, role, now): (&mut Store, StoreRole<'_>, Millis),
     (hash, key): (KeyHash, &[u8]),
     watched: WatchedState,

@@ -267,7 +267,8 @@ fn core_of(client: &mut Client) -> String {
 /// packet is short enough to be read at once.
 #[test]
 fn refused_replies_have_one_bound_for_their_whole_run() {
-    let node = start(&["--maxmemory-clients", "16mb"]);
+    // This seed gives the two tags different cores. A core that has all keys of a packet needs no run.
+    let node = start(&["--maxmemory-clients", "16mb", "--hash-seed", "1"]);
     let mut client = node.connect();
     client.call(&["HSET", "{b}h", "f", &"v".repeat(1 << 20)]);
     let mut commands = vec![words(&format!("HMGET {{b}}h{}", " f".repeat(14))); 120];

@@ -6,10 +6,10 @@
 //!       └──────────────────── all is undone ◀── a further order ───────────────┘
 //! ```
 //!
-//! With one core, all that happens within a turn, and no shard is ever seen held. An era that ends takes its undecided
-//! batch along.
+//! With one core, all that usually happens within a turn. An era that ends takes its undecided batch along.
 //!
-//! Not here: forming and deciding batches ([`crate::era::lead`]), and what becomes of their parts (`sequence`).
+//! Not here: forming and deciding batches ([`crate::era::lead`]), lending keys (`lending`), and what becomes of the
+//! parts (`sequence`).
 
 use std::collections::VecDeque;
 
@@ -20,10 +20,9 @@ use gridkv_engine::store::{ShardRole, Store};
 use super::LogShards;
 use super::turns::LentDriver;
 use crate::era::lead::{BatchLead, LeadOutput};
-use crate::era::letters::{
-    BatchOrder, BatchReport, BatchVerdict, LEAD_SHARD, LetterContent, RanPiece, SequencedRequest,
-};
-use crate::era::pieces::pieces_of;
+use crate::era::lent::LoanOrder;
+use crate::era::letters::{BatchOrder, BatchReport, BatchVerdict, LEAD_SHARD, LetterContent, RanPiece};
+use crate::era::pieces::{SequencedRequest, SequencedWay, pieces_of};
 use crate::era::{PartTag, PieceEnd, PieceRefusal, SequenceLetter};
 use crate::ids::Now;
 use crate::log::api::{DiskRoom, RequestKind, RequestRun, RequestRunner};
@@ -36,6 +35,13 @@ use crate::planted::Bug;
 /// For how long a batch waits for values on disk. Then the core itself reads those that are still missing.
 const COLD_MS: Millis = 20;
 
+/// What the lead wants of a core.
+#[derive(Clone, Debug)]
+enum CoreOrder {
+    Run(BatchOrder),
+    Lend(LoanOrder),
+}
+
 /// What the hub keeps for batches.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BatchBooks {
@@ -44,7 +50,9 @@ pub(super) struct BatchBooks {
     pub(super) letters: VecDeque<SequenceLetter>,
     early: Vec<SequenceLetter>,
     /// The order that waits, and since when.
-    order: Option<(BatchOrder, Millis)>,
+    order: Option<(CoreOrder, Millis)>,
+    /// The time of the last batch for which it has lent keys.
+    pub(super) lent_at: Millis,
     /// Whether the next turn has something to do here.
     pub(super) is_due: bool,
     /// Whether a snapshot waits for a moment without held shards.
@@ -59,7 +67,7 @@ impl BatchBooks {
 
 impl LogShards {
     /// A letter has come from a core of this node. A turn must follow.
-    pub fn on_letter(&mut self, letter: SequenceLetter) {
+    pub(crate) fn on_letter(&mut self, letter: SequenceLetter) {
         self.batches.letters.push_back(letter);
         self.batches.is_due = true;
     }
@@ -119,22 +127,30 @@ impl LogShards {
                 && driver.now.mono >= self.core.locks.paused_until
             {
                 self.batches.lead.begin(driver.now.wall, &mut output);
-            } else if self.batches.order.is_none() {
+            } else if self.batches.order.is_none() && !self.batches.lead.has_lent_round() {
                 break false;
             } else if has_sealed && !self.due.is_empty() || has_run && !driver.runner.has_time() {
                 break true;
-            } else if self.run_order(driver) {
+            } else if self.batches.order.is_none() {
+                self.batches.lead.run_lent(driver.store, |round| driver.runner.run_lent(round), &mut output);
+                has_run = true;
+            } else if self.follow_order(driver) {
                 has_run = true;
             } else {
                 break false;
             }
             output.drain(..).for_each(|(core, content)| self.write_to(ShardId(core), content, false, driver.out));
         };
-        if !self.core.planted.has(Bug::HeldShardIsOpen) {
-            let held = self.core.batch.held.all();
-            held.iter().for_each(|shard| driver.store.set_role(*shard, ShardRole::Closed));
-        }
+        self.close_held(driver.store);
         self.is_busy |= self.batches.is_waiting();
+    }
+
+    pub(super) fn close_held(&self, store: &mut Store) {
+        for shard in self.core.batch.held.all().iter().filter(|_| !self.core.planted.has(Bug::HeldShardIsOpen)) {
+            if store.recorder().role(*shard) != ShardRole::Closed {
+                store.set_role(*shard, ShardRole::Closed);
+            }
+        }
     }
 
     fn read_letter(
@@ -153,9 +169,14 @@ impl LogShards {
             LetterContent::Report(report) => self.batches.lead.on_report(report, output),
             LetterContent::Order(order) => {
                 self.take_batch_back(driver.now, driver.store, driver.out);
-                self.batches.order = Some((order, driver.now.mono));
+                self.batches.order = Some((CoreOrder::Run(order), driver.now.mono));
             }
-            LetterContent::Verdict(BatchVerdict { tag: Some(tag), replies }) if self.may_seal() => {
+            LetterContent::Borrow(order) => self.batches.order = Some((CoreOrder::Lend(order), driver.now.mono)),
+            LetterContent::Loan(loan) => self.batches.lead.on_loan(loan),
+            LetterContent::Verdict(BatchVerdict { tag: Some(tag), replies, changes }) if self.may_seal() => {
+                if !changes.entries.is_empty() || !changes.publishers.is_empty() {
+                    self.take_over(driver, changes);
+                }
                 self.seal(driver, tag, replies);
             }
             LetterContent::Verdict(_) => self.take_batch_back(driver.now, driver.store, driver.out),
@@ -164,25 +185,37 @@ impl LogShards {
         }
     }
 
-    /// Runs the order that waits, and reports. Returns false if it must wait on.
-    fn run_order(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) -> bool {
+    /// Answers the order that waits. Returns false if it must wait on.
+    fn follow_order(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) -> bool {
         let Some((order, since)) = self.batches.order.take() else { return false };
-        // To wait would keep the held shards of other cores from ending their hand-over.
-        let is_closing = !self.closing.is_empty();
-        let must_wait = driver.store.recorder().has_closed_shards()
-            || self.batches.makes_way
+        // A core that has lent keys has closed their shards itself.
+        let is_first = self.core.batch.held.is_empty();
+        let must_wait = is_first && (driver.store.recorder().has_closed_shards() || self.batches.makes_way)
             || driver.store.entries().is_tiered()
                 && driver.now.mono < since + COLD_MS
                 && !self.has_values_at_hand(driver, &order);
-        if must_wait && !is_closing {
+        // To wait would keep the held shards of other cores from ending their hand-over.
+        if must_wait && self.closing.is_empty() {
             self.batches.order = Some((order, since));
             return false;
         }
+        let answer = match order {
+            CoreOrder::Run(order) => LetterContent::Report(self.run_order(driver, &order)),
+            CoreOrder::Lend(order) => {
+                self.batches.lent_at = order.wall;
+                LetterContent::Loan(self.lend(driver, order))
+            }
+        };
+        self.write_to(LEAD_SHARD, answer, false, driver.out);
+        true
+    }
+
+    fn run_order(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, order: &BatchOrder) -> BatchReport {
         self.record_upkeep(driver);
         let mut report = BatchReport { core: self.view.owned.start, ..BatchReport::default() };
-        let (owned, mut is_full) = (self.view.owned.clone(), is_closing);
+        let (owned, mut is_full) = (self.view.owned.clone(), !self.closing.is_empty());
         for (at, (request, &limit)) in order.requests.iter().zip(&order.limits).enumerate() {
-            let SequencedRequest { home, bytes, is_long } = request;
+            let (SequencedRequest { home, bytes, .. }, is_long) = (request, request.way == SequencedWay::Alone);
             let own = pieces_of(bytes).enumerate().filter(|(_, (shard, _))| owned.contains(&shard.0));
             if is_full && (owned.contains(&home.0) || own.clone().next().is_some()) {
                 report.postponed = Some(at);
@@ -191,32 +224,26 @@ impl LogShards {
             for (nth, (shard, piece)) in own {
                 let (start, mut end) = (report.replies.len(), PieceEnd::default());
                 self.step(usize::from(shard.0 - owned.start), driver, |shard, cx, _, runner| {
-                    let terms = (order.wall, limit, *is_long);
+                    let terms = (order.wall, limit, is_long);
                     end = run_piece(cx, &shard.copy, runner, (piece, terms), &mut report.replies);
                     false
                 });
                 let (changed, limits) = (self.held_bytes(driver.store), &self.core.limits);
-                if *is_long && (changed > limits.record_bytes || report.replies.len() > limits.message_bytes - 16) {
+                if is_long && (changed > limits.record_bytes || report.replies.len() > limits.message_bytes - 16) {
                     self.take_batch_back(driver.now, driver.store, driver.out);
                     report.replies.truncate(start);
                     driver.runner.refuse_as_too_large(&mut report.replies);
-                    self.hold_homes(&order.requests[..at]);
                 }
-                is_full = !is_long
-                    && (changed + report.replies.len() > self.core.limits.shard_tail_bytes
-                        || !driver.runner.has_time());
+                is_full =
+                    changed + report.replies.len() > self.core.limits.shard_tail_bytes || !driver.runner.has_time();
                 report.pieces.push(RanPiece { request: at, nth, end, reply: start..report.replies.len() });
             }
-            self.hold_homes(std::slice::from_ref(request));
+            if owned.contains(&home.0) {
+                self.core.batch.held.add(*home);
+            }
         }
         report.holds_shards = !self.core.batch.held.is_empty();
-        self.write_to(LEAD_SHARD, LetterContent::Report(report), false, driver.out);
-        true
-    }
-
-    fn hold_homes(&mut self, requests: &[SequencedRequest]) {
-        let homes = requests.iter().map(|request| request.home).filter(|home| self.view.owned.contains(&home.0));
-        homes.for_each(|home| self.core.batch.held.add(home));
+        report
     }
 
     fn held_bytes(&self, store: &Store) -> usize {
@@ -225,16 +252,21 @@ impl LogShards {
 
     /// Whether the pieces of this core can run without waiting for the disk. If not, a turn follows when they may.
     #[cold]
-    fn has_values_at_hand(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, order: &BatchOrder) -> bool {
+    fn has_values_at_hand(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, order: &CoreOrder) -> bool {
         let (mut missing, mut has_all, store) = (Vec::new(), true, &mut *driver.store);
-        let pieces = order.requests[..order.limits.len()].iter().flat_map(|request| pieces_of(&request.bytes));
-        for (_, piece) in pieces.filter(|(shard, _)| self.view.owned.contains(&shard.0)) {
-            driver.runner.keys(piece, &mut |key| {
-                let hash = store.locate(key);
-                if store.entries().owns(hash) && !matches!(store.is_at_hand(hash, key), Ok(true)) {
-                    missing.push((hash, key.to_vec()));
-                }
-            });
+        let look = &mut |key: &[u8]| {
+            let hash = store.locate(key);
+            if store.entries().owns(hash) && !matches!(store.is_at_hand(hash, key), Ok(true)) {
+                missing.push((hash, key.to_vec()));
+            }
+        };
+        match order {
+            CoreOrder::Run(order) => {
+                let pieces = order.requests[..order.limits.len()].iter().flat_map(|request| pieces_of(&request.bytes));
+                let own = pieces.filter(|(shard, _)| self.view.owned.contains(&shard.0));
+                own.for_each(|(_, piece)| driver.runner.keys(piece, look));
+            }
+            CoreOrder::Lend(order) => order.wishes.iter().for_each(|wish| look(&wish.key)),
         }
         for (hash, key) in missing {
             self.step(self.place_of(hash), driver, |_, cx, _, _| {
@@ -265,20 +297,20 @@ impl LogShards {
         &mut self,
         driver: &mut LentDriver<'_, impl RequestRunner>,
         share: PartTag,
-        replies: Vec<(ShardId, Vec<u8>)>,
+        replies: Vec<(ShardId, u64, Vec<u8>)>,
     ) {
         let (first, held, store) = (self.view.owned.start, &mut self.core.batch.held, &*driver.store);
         let skips_read = self.core.planted.has(Bug::ReadShardGetsNoPart) && !replies.is_empty();
         held.retain(|shard| {
             let is_read = store.recorder().untaken_changes(shard).is_empty();
-            replies.iter().all(|(home, _)| *home != shard) && !(skips_read && is_read)
+            replies.iter().all(|(home, ..)| *home != shard) && !(skips_read && is_read)
         });
         let parts = (held.all().len() + replies.len()) as u32;
         let mut tags =
             (1..=parts).map(|nth| PartTag { weight: if nth < parts { 1 } else { share.weight - parts + 1 }, ..share });
-        for ((home, reply), tag) in replies.into_iter().zip(tags.by_ref()) {
+        for ((home, id, reply), tag) in replies.into_iter().zip(tags.by_ref()) {
             self.step(usize::from(home.0 - first), driver, |shard, cx, requests, runner| {
-                shard.on_part(cx, requests, tag, Some(reply));
+                shard.on_part(cx, requests, tag, Some((id, reply)));
                 shard.follow_up(cx, requests, runner)
             });
         }
@@ -313,7 +345,7 @@ fn run_piece(
     let run = RequestRun { store: cx.store, shard, kind, request: piece, wall, token: None, history: copy };
     let end = runner.run_piece(run, limit, &mut cx.core.batch.held, &mut reply);
     before.into_iter().for_each(|before| cx.store.budget_mut().end_shortage(before));
-    if is_long && reply.len() > USUAL_REPLY {
+    if reply.len() > USUAL_REPLY {
         let [memory, disk] = cx.full_nodes();
         runner.name_full_node(piece, memory, disk, &mut reply);
     }

@@ -31,6 +31,8 @@ pub(super) struct SequenceBooks {
     reported: (u64, Millis),
     /// A buffer for the shards that the watermark has passed.
     passed: Vec<ShardId>,
+    /// Whether a shard of this core has a single complete copy, so that no replica confirms its parts.
+    has_lone_copies: bool,
     /// The last batch of which a snapshot may have an open part, once its walk has ended.
     pub(super) snapshot_awaits: Option<BatchNumber>,
 }
@@ -40,6 +42,8 @@ impl LogShards {
     pub(super) fn follow_era(&mut self, now: Millis) {
         let (sequence, was_open) = (self.view.map.sequence, self.core.watermark.is_open());
         self.core.watermark.on_map(sequence, self.view.owned.len() < self.view.map.placements.len());
+        let copies = |shard| self.view.map.placement(ShardId(shard)).replicas.iter().filter(|it| !it.filling).count();
+        self.sequence.has_lone_copies = self.view.owned.clone().any(|shard| copies(shard) < 2);
         if !self.view.map.gathers_primaries() {
             self.core.batch.awaits_era_until = 0;
         } else if was_open && sequence.stage != EraStage::Open {
@@ -61,8 +65,9 @@ impl LogShards {
         let is_sequencer = self.view.map.sequencer() == Some(self.view.me);
         if is_turn {
             if let Some(held) = self.core.watermark.take_held() {
-                // The sequencer's journal has had a part before any other copy.
-                let is_hasty = is_sequencer || self.core.planted.has(Bug::CountsBeforeJournal);
+                // The sequencer's journal has had each part that a replica has confirmed.
+                let is_confirmed = is_sequencer && !self.sequence.has_lone_copies;
+                let is_hasty = is_confirmed || self.core.planted.has(Bug::CountsBeforeJournal);
                 self.write_to(LEAD_SHARD, LetterContent::Held(held), self.core.disk.is_some() && !is_hasty, driver.out);
             }
             self.attend_batches(driver);

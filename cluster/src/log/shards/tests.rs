@@ -3,6 +3,8 @@
 use gridkv_engine::evict::EvictionPolicy;
 
 use super::*;
+use crate::era::SequenceLetter;
+use crate::era::letters::LetterContent;
 use crate::ids::LogPosition;
 use crate::log::parts::ReplyHead;
 use crate::log::record::{LogRecord, RecordKind};
@@ -11,6 +13,7 @@ use crate::log::wire::{BatchHead, LogSection, ReplyKind, StreamPlace};
 use crate::log::worth::{CopyWorth, ReturnedCopy};
 use crate::map::LOG_VERSION;
 use crate::outbox::Class;
+use crate::replication::Replication;
 
 /// Three nodes whose shards have been written and read once.
 fn warm_world() -> TrioWorld {
@@ -219,4 +222,16 @@ fn a_long_reply_waits_for_a_busy_peer_and_for_no_other() {
         }
         assert_eq!(links[link].is_answering(7), is_busy);
     }
+}
+
+/// Replies go to the requests of a shard in their order. So after a lost letter, a client would get another's reply.
+#[test]
+fn a_lead_without_a_map_keeps_the_letters_of_cores_that_have_one() {
+    let TrioWorld { mut nodes, now, .. } = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+    let (log, store) = &mut nodes[0];
+    let mut lead = Replication::new(0..32, log.view().map.clone(), Default::default(), Planted::default());
+    let content = LetterContent::Admitted(Vec::new());
+    lead.on_letter(SequenceLetter { to: ShardId(0), awaits_log: false, era: 1, content });
+    lead.on_map(now, store, log.view().map.clone(), NodeNo(1), &mut Outbox::new());
+    assert_eq!(lead.log().unwrap().batches.letters.len(), 1);
 }

@@ -8,7 +8,7 @@
 //!
 //! Contract: nobody else changes these keys in between.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CHANGED, Growth, refusal};
 use crate::Millis;
@@ -19,6 +19,7 @@ use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
 use crate::journal::Changes;
 use crate::record::Meta;
+use crate::store::observers::arrivals::LentArrival;
 use crate::store::{RemovalCause, Store, StoreError, key_of};
 use crate::together::layout::{self, GroupLayout};
 
@@ -41,13 +42,15 @@ pub struct LentEntry {
     pub(super) events: Vec<KeyEvent>,
     /// The change that builds a whole collection, so that a log need not walk it. It may be empty.
     noted: Vec<u8>,
+    /// Only within one process.
+    arrival: Option<Box<LentArrival>>,
     /// Whether it is a change that needs room.
     pub grows: bool,
 }
 
 impl LentEntry {
     pub(super) fn new(key: Vec<u8>, value: LentValue, meta: Meta) -> LentEntry {
-        LentEntry { key, value, meta, events: Vec::new(), noted: Vec::new(), grows: false }
+        LentEntry { key, value, meta, events: Vec::new(), noted: Vec::new(), arrival: None, grows: false }
     }
 
     /// The change that writes a shard's copy of a layout. If it `has_given_keys`, that is its floor.
@@ -146,10 +149,11 @@ impl Store {
     /// [`StoreError::Backend`]: the value is on disk, and cannot be read.
     pub fn lend(&mut self, key: Vec<u8>, needs_value: bool, now: Millis) -> Result<LentEntry, StoreError> {
         let hash = self.locate(&key);
+        let arrival = self.observers.arrivals.lend(hash);
         let Some(meta) = self.describe(hash, &key, now).map(|known| known.meta) else {
             // If the borrower deletes the key, no change comes back.
             self.revoke_permits(hash);
-            return Ok(LentEntry::new(key, LentValue::Absent, Meta::default()));
+            return Ok(LentEntry { arrival, ..LentEntry::new(key, LentValue::Absent, Meta::default()) });
         };
         if !needs_value {
             return Ok(LentEntry::new(key, LentValue::String(Vec::new()), meta));
@@ -161,7 +165,7 @@ impl Store {
                 self.entries.raw(hash, &key).map_or(LentValue::Absent, |entry| LentValue::String(entry.value.to_vec()))
             }
         };
-        Ok(LentEntry::new(key, value, meta))
+        Ok(LentEntry { arrival, ..LentEntry::new(key, value, meta) })
     }
 
     /// A lent entry as a change of another key, which outdates caches and is not published.
@@ -178,7 +182,7 @@ impl Store {
             is_recorded: false,
             serial: 0,
         };
-        LentEntry { key, events: vec![event], grows: !is_gone, ..entry }
+        LentEntry { key, events: vec![event], grows: !is_gone, arrival: None, ..entry }
     }
 
     /// Lets `run` use these keys in an empty store that is in memory, and empties it again. Returns the changed keys.
@@ -198,7 +202,7 @@ impl Store {
     }
 
     /// Adds a key that has not been used yet. No attempt takes that back.
-    pub fn add_to_loan(&mut self, loan: &mut KeyLoan, LentEntry { key, value, meta, .. }: LentEntry) {
+    pub fn add_to_loan(&mut self, loan: &mut KeyLoan, LentEntry { key, value, meta, arrival, .. }: LentEntry) {
         let (hash, events, mut len) = (self.locate(&key), self.observers.suspend_events(), 0);
         self.entries.resume_clock(meta.version.hlc);
         match value {
@@ -213,6 +217,7 @@ impl Store {
             LentValue::Absent | LentValue::Edits(..) => {}
         }
         self.observers.resume_events(events);
+        arrival.into_iter().for_each(|arrival| self.observers.arrivals.take_lent(hash, *arrival));
         self.attempt_on(hash);
         loan.lengths.insert(key, (len, meta.version));
     }
@@ -222,7 +227,7 @@ impl Store {
         let events = self.observers.remove_events_since(Default::default());
         self.note_events(None);
 
-        let mut changed = Vec::new();
+        let (mut changed, arrivals) = (Vec::new(), self.observers.arrivals.end_loan());
         for (key, change) in self.changes_by_key(keeps_notes) {
             let mut entry = self.lend(key, true, now).expect(IN_MEMORY);
             let edits = match change {
@@ -249,6 +254,11 @@ impl Store {
                 changed[at].events.push(event);
             }
         }
+        for (key, arrival) in arrivals {
+            if let Ok(at) = changed.binary_search_by(|entry| entry.key[..].cmp(&key)) {
+                changed[at].arrival.get_or_insert(arrival);
+            }
+        }
         self.end_attempt(true).expect(IN_MEMORY);
         self.reads.doomed = None;
         for key in lengths.keys() {
@@ -261,7 +271,8 @@ impl Store {
 
     fn changes_by_key(&mut self, keeps_notes: bool) -> BTreeMap<Vec<u8>, LentChange> {
         let mut found = BTreeMap::new();
-        while let Some(shard) = self.recorder.next_changed() {
+        // A shard is named again if an attempt has taken all its changes back.
+        for shard in BTreeSet::from_iter(std::iter::from_fn(|| self.recorder.next_changed())) {
             for change in Changes::new(self.recorder.untaken_changes(shard)).flatten() {
                 let Some(key) = key_of(&change) else { continue };
                 match (
@@ -287,10 +298,11 @@ impl Store {
     /// As [`Store::set`].
     pub fn take_over(
         &mut self,
-        LentEntry { key, value, meta, events, noted, grows }: LentEntry,
+        LentEntry { key, value, meta, events, noted, arrival, grows }: LentEntry,
         now: Millis,
     ) -> Result<(), StoreError> {
         let (hash, mark) = (self.locate(&key), self.observers.event_mark());
+        arrival.into_iter().for_each(|arrival| self.observers.arrivals.take_lent(hash, *arrival));
         match value {
             LentValue::String(value) if layout::is_layout(&key) => self.put_layout(&key, value, now),
             LentValue::Absent => {

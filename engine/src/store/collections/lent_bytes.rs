@@ -152,6 +152,27 @@ mod tests {
     }
 
     #[test]
+    fn an_edit_behind_work_that_was_undone_comes_back_once() {
+        let mut owner = plain();
+        add(&mut owner, b"set", b"a");
+        let lent = owner.lend(b"set".into(), true, 1).unwrap();
+        let [alone, behind] = [0, 1].map(|undone| {
+            let changed = plain().run_on_lent(vec![lent.clone()], 1, |scratch| {
+                for _ in 0..undone {
+                    scratch.begin_attempt(1);
+                    scratch.attempt_on(scratch.locate(b"set"));
+                    add(scratch, b"set", b"undone");
+                    scratch.end_attempt(false).unwrap();
+                }
+                add(scratch, b"set", b"b");
+            });
+            let [LentEntry { value: LentValue::Edits(_, _, edits), .. }] = &changed[..] else { panic!("{changed:?}") };
+            edits.clone()
+        });
+        assert_eq!(behind, alone);
+    }
+
+    #[test]
     fn edits_of_a_key_that_was_flushed_meanwhile_are_dropped() {
         let mut owner = plain();
         let changes = changes_for(&mut owner);

@@ -8,9 +8,11 @@
 //! A store knows no reader, so nothing must be undone when one leaves. What one request adds and removes is never kept.
 //! Beyond the limits the oldest notes go, and their readers see only what the stream has by then.
 //!
+//! A scratch store keeps such copies for the streams that are lent to it, and gives them back with its changes.
+//!
 //! Not here: waking readers (`awaited`), and their replies (`types/stream/read.rs`).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::Millis;
 use crate::coding::{push_field, push_varint, take_array, take_field, take_varint};
@@ -28,12 +30,15 @@ const MOST_STREAMS: usize = 16 << 10;
 /// Further groups get no copy.
 const MOST_GROUPS: usize = 16;
 
+/// The record of entries that are in none yet.
+const UNSEALED: u64 = u64::MAX;
+
 /// An entry: fields and values take turns.
 pub(crate) type ArrivedEntry = (EntryId, Vec<Box<[u8]>>);
 
 /// The first entries that one request has added.
-#[derive(Debug)]
-struct StreamArrival {
+#[derive(Clone, Debug)]
+pub(crate) struct StreamArrival {
     key: Box<[u8]>,
     shard: ShardId,
     at: Millis,
@@ -41,6 +46,18 @@ struct StreamArrival {
     /// Hashes of the names of the groups that have delivered none of them.
     groups: Vec<KeyHash>,
     is_moved: bool,
+    /// The lowest ID that its readers had read, and the index of the record with its entries.
+    after: EntryId,
+    record: u64,
+}
+
+/// What travels with a lent stream that has readers.
+#[derive(Clone, Debug)]
+pub(crate) enum LentArrival {
+    /// To the scratch store: the lowest ID that they have read.
+    Awaited(EntryId),
+    /// Back to the owner: a copy, and its bytes.
+    Kept(StreamArrival, usize),
 }
 
 /// See the file's head.
@@ -54,25 +71,51 @@ pub(crate) struct StreamArrivals {
     kept: BTreeMap<(KeyHash, u64), StreamArrival>,
     /// The same with their times and sizes, the oldest first.
     order: VecDeque<((KeyHash, u64), Millis, usize)>,
+    /// Those that are in no record yet.
+    unsealed: BTreeSet<(ShardId, (KeyHash, u64))>,
     bytes: usize,
     count: u64,
 }
 
 impl StreamArrivals {
-    /// Forgets entries that may never be committed.
-    pub(super) fn forget(&mut self, shard: ShardId) {
+    fn forget(&mut self, shard: ShardId) {
         self.kept.retain(|_, arrival| arrival.shard != shard);
+        self.unsealed.retain(|(own, _)| *own != shard);
+    }
+
+    #[inline]
+    pub(super) fn on_seal(&mut self, shard: ShardId, index: u64) {
+        while !self.unsealed.is_empty()
+            && let Some(&(own, name)) = self.unsealed.range((shard, (KeyHash::MIN, 0))..).next()
+            && own == shard
+        {
+            self.unsealed.remove(&(shard, name));
+            self.kept.entry(name).and_modify(|arrival| arrival.record = index);
+        }
+    }
+
+    /// Forgets the entries behind a record. Their readers still wait, and a sequencer may add the same ones again.
+    pub(super) fn on_roll_back(&mut self, shard: ShardId, index: u64) {
+        let undone = self.kept.iter().filter(|(_, arrival)| arrival.shard == shard && arrival.record > index);
+        for (name, after) in Vec::from_iter(undone.map(|(name, arrival)| (*name, arrival.after))) {
+            self.kept.remove(&name);
+            self.unsealed.remove(&(shard, name));
+            self.expect(name.0, after);
+        }
     }
 
     fn keep(&mut self, name: (KeyHash, u64), arrival: StreamArrival, bytes: usize, now: Millis) {
         while let Some(&(name, at, size)) = self.order.front()
             && (at + KEPT_MS < now || self.bytes + bytes > MOST_BYTES)
         {
-            self.kept.remove(&name);
+            if let Some(old) = self.kept.remove(&name) {
+                self.unsealed.remove(&(old.shard, name));
+            }
             self.order.pop_front();
             self.bytes -= size;
         }
         (self.count, self.bytes) = (self.count.max(name.1), self.bytes + bytes);
+        self.unsealed.extend((arrival.record == UNSEALED).then_some((arrival.shard, name)));
         self.kept.insert(name, arrival);
         self.order.push_back((name, now, bytes));
     }
@@ -88,6 +131,31 @@ impl StreamArrivals {
         }
         self.wanted[0].entry(hash).and_modify(|lowest| *lowest = after.min(*lowest)).or_insert(after);
         self.count + 1
+    }
+
+    /// What a scratch store must know of a key.
+    #[inline]
+    pub(crate) fn lend(&self, hash: KeyHash) -> Option<Box<LentArrival>> {
+        self.wanted_after(hash).map(|after| Box::new(LentArrival::Awaited(after)))
+    }
+
+    /// Ends a loan in a scratch store. Returns its copies, by their keys.
+    pub(crate) fn end_loan(&mut self) -> Vec<(Box<[u8]>, Box<LentArrival>)> {
+        let StreamArrivals { mut kept, order, .. } = std::mem::take(self);
+        let kept = order.into_iter().filter_map(|(name, _, bytes)| Some((kept.remove(&name)?, bytes)));
+        kept.map(|(arrival, bytes)| (arrival.key.clone(), Box::new(LentArrival::Kept(arrival, bytes)))).collect()
+    }
+
+    /// Takes what has come with a lent key, in either direction.
+    pub(crate) fn take_lent(&mut self, hash: KeyHash, lent: LentArrival) {
+        match lent {
+            LentArrival::Awaited(after) => _ = self.expect(hash, after),
+            LentArrival::Kept(arrival, bytes) => {
+                let now = arrival.at;
+                self.keep((hash, self.count + 1), arrival, bytes, now);
+                self.wanted.iter_mut().for_each(|streams| _ = streams.remove(&hash));
+            }
+        }
     }
 
     /// The present request may add entries to this key.
@@ -110,7 +178,7 @@ impl StreamArrivals {
     /// Keeps those entries of a grown stream that its readers wait for.
     pub(crate) fn keep_from(&mut self, keyspace: Keyspace, key: Box<[u8]>, stream: StreamView, now: Millis) {
         let hash = keyspace.locate(&key);
-        let Some(first) = self.wanted_after(hash).and_then(EntryId::next) else { return };
+        let Some((after, first)) = self.wanted_after(hash).and_then(|id| Some((id, id.next()?))) else { return };
         let (shard, mut bytes) = (keyspace.shard(hash), PER_ARRIVAL + key.len());
         let (schemas, mut entries) = (stream.schemas(), Vec::new());
         for entry in stream.entries_in(first..=EntryId::MAX).map_while(|rank| stream.0.at(rank)) {
@@ -126,7 +194,8 @@ impl StreamArrivals {
             let groups = stream.0.range(stream.groups()).take(MOST_GROUPS).map(ConsumerGroup::of);
             let groups =
                 groups.filter(|(_, group)| group.last < first).map(|(name, _)| keyspace.locate(name)).collect();
-            let arrival = StreamArrival { key, shard, at: now, entries, groups, is_moved: false };
+            let arrival =
+                StreamArrival { key, shard, at: now, entries, groups, is_moved: false, after, record: UNSEALED };
             self.keep((hash, self.count + 1), arrival, bytes, now);
             self.wanted.iter_mut().for_each(|streams| _ = streams.remove(&hash));
         }
@@ -223,7 +292,16 @@ impl StreamArrivals {
             (keyspace.shard(hash) == shard && mark <= count).then_some(())?;
             self.keep(
                 (hash, mark),
-                StreamArrival { key: key.into(), shard, at: now, entries, groups, is_moved },
+                StreamArrival {
+                    key: key.into(),
+                    shard,
+                    at: now,
+                    entries,
+                    groups,
+                    is_moved,
+                    after: EntryId::ZERO,
+                    record: 0,
+                },
                 size,
                 now,
             );

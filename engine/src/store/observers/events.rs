@@ -236,6 +236,7 @@ impl KeyObservers {
     #[inline]
     pub(in crate::store) fn on_seal(&mut self, shard: ShardId, index: u64) {
         self.events.iter_mut().for_each(|events| events.on_seal(shard, index));
+        self.arrivals.on_seal(shard, index);
     }
 
     #[inline]
@@ -245,7 +246,7 @@ impl KeyObservers {
 
     pub(in crate::store) fn on_roll_back(&mut self, shard: ShardId, index: u64) {
         self.events.iter_mut().for_each(|events| events.on_roll_back(shard, index));
-        self.arrivals.forget(shard);
+        self.arrivals.on_roll_back(shard, index);
     }
 
     pub(in crate::store) fn begin_attempt(&mut self) {

@@ -72,6 +72,11 @@ impl KeyObservers {
         if let Some(changes) = &mut self.changes {
             changes.on_change(hash);
         }
+        self.wake_waiters(hash);
+    }
+
+    #[inline(always)]
+    pub(super) fn wake_waiters(&mut self, hash: KeyHash) {
         if self.awaited.is_some() {
             self.note_awaited(Some(hash));
         }

@@ -14,6 +14,7 @@ use crate::request::{
 };
 use crate::resp::{ArgumentSpan, ParsedInput, Protocol, Short, Writer};
 use crate::sequence::KEYS_OF_MGET;
+use crate::session::held::HeldCommand;
 use crate::session::{Ahead, Backplane, CommandLine, CommandOutcome, Push, ReplyMode, Session, SessionOrder};
 
 /// A longer command or transaction takes locks.
@@ -104,10 +105,8 @@ impl PipelineRun {
     /// Where the frame of a request for this key goes.
     #[inline(always)]
     fn part_for<'b>(&self, hash: KeyHash, writes: bool, back: &'b mut impl Backplane) -> &'b mut Batch {
-        match self.terms.is_remote() {
-            true => back.remote_part(),
-            false => back.sequenced_part(back.placement().owner_of(hash), writes),
-        }
+        let owner = back.placement().owner_of(hash);
+        if self.terms.is_remote() { back.remote_part(owner) } else { back.sequenced_part(owner, writes) }
     }
 
     /// No request so far may be refused after a later one has run.
@@ -146,8 +145,11 @@ impl PipelineRun {
         self.add_request((hash, request), writes(spec), back);
     }
 
-    /// Adds a command with several keys for the core of a sequencer that has them all.
+    /// Adds a command with several keys for a sequencer.
     fn add_whole(&mut self, (spec, args): CommandLine<'_>, back: &mut impl Backplane) {
+        if !self.are_on_one_core(spec.keys(args).map(|at| args[at]), back.placement()) {
+            (self.terms.remote_cores, self.terms.needs_loans) = (Some(1), true);
+        }
         let first = spec.keys(args).next().map_or(KeyHash::MIN, |at| back.placement().keyspace().locate(args[at]));
         self.add_command((spec, args), first, back);
     }
@@ -250,7 +252,6 @@ impl Session {
     ) -> CommandOutcome {
         let is_ordered = self.order == SessionOrder::InRuns;
         let remote = self.sequenced.as_ref().filter(|run| run.terms.is_remote());
-        let whole = || remote.filter(|run| run.are_on_one_core(spec.keys(args).map(|at| args[at]), back.placement()));
         match (plan, spec.route_of(args)) {
             (RequestPlan::Owner(hash), route)
                 if is_plain(spec, args) && (is_ordered || matches!(route, Route::Split(_))) =>
@@ -261,15 +262,29 @@ impl Session {
             (RequestPlan::Coordinated | RequestPlan::Split(_), Route::Split(merge)) => {
                 self.sequence(call, merge, back).unwrap_or(CommandOutcome::Later)
             }
-            (RequestPlan::Coordinated, Route::Shard) if is_ordered && is_plain(spec, args) && whole().is_some() => {
+            (RequestPlan::Coordinated, Route::Shard) if is_ordered && is_plain(spec, args) && remote.is_some() => {
                 self.join_run().add_whole(call, back);
                 CommandOutcome::Done
             }
             // A pop behind a write has its first attempt in the run. If it has to wait, it is refused, and comes first.
             (RequestPlan::Wait, _)
-                if writes(spec) && spec.group != "stream" && whole().is_some_and(|run| run.terms.firm > 0) =>
+                if writes(spec) && spec.group != "stream" && remote.is_some_and(|run| run.terms.firm > 0) =>
             {
                 self.join_run().add_whole(call, back);
+                CommandOutcome::Done
+            }
+            // Its session publishes it when the run has ended.
+            (RequestPlan::Node, _)
+                if spec.has(Property::PUBLISHES)
+                    && is_ordered
+                    && self.plain
+                    && remote.is_some_and(|run| run.missing > 0) =>
+            {
+                let message = HeldCommand::message(call, &self.client);
+                let run = self.join_run();
+                run.expect(KeyHash::MIN, RunReply::Message);
+                run.held_apart += message.bytes();
+                run.messages.push_back(message);
                 CommandOutcome::Done
             }
             (RequestPlan::Session, _) if stays_in_run(spec) => self.own(spec, args, back, out),
@@ -464,6 +479,7 @@ impl Session {
         run.is_open = false;
         let mut done = 0;
         if run.missing > 0 {
+            run.terms.is_lone = run.starts.len() == 1;
             back.send_run(&run.terms);
             self.batch = Some(self.open_barrier());
         } else {

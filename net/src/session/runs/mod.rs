@@ -15,7 +15,8 @@
 //! session writes the replies before that command, and reads the rest of the input again, as if it had just come. So a
 //! repeated command is admitted, named and planned by the present rules.
 //!
-//! In a cluster with a sequencer, those are the cores of that node.
+//! In a cluster with a sequencer, those are the cores of that node. There each run costs a round trip, so it also takes
+//! commands over several cores, and messages. Those are published when the run has ended.
 //!
 //! In an unordered pipeline, only commands and transactions over several cores form runs.
 //!
@@ -28,12 +29,14 @@
 mod drafting;
 mod survey;
 
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use gridkv_engine::command::CommandId;
 use gridkv_engine::reply::{LongReply, Reply};
 
-use super::{Backplane, LogWait, Multi, ReplyMode, Session, SessionNote};
+use super::held::HeldCommand;
+use super::{Backplane, LogWait, Multi, ReplyMode, Session, SessionNote, is_outage};
 use crate::budget::FREE_BYTES;
 use crate::frame::{Frame, FrameHead, ReplyStatus};
 use crate::request::{CallEnd, Gathering, PartIndex, PartedCall, RemoteAnswer};
@@ -69,6 +72,8 @@ enum RunReply {
     Parts(usize),
     /// The reply is in [`PipelineRun::long`].
     Long,
+    /// No request: the next of [`PipelineRun::messages`].
+    Message,
 }
 
 /// A place between two commands of a run.
@@ -102,6 +107,7 @@ pub(super) struct PipelineRun {
     parted: Vec<(Gathering, PartedCall)>,
     /// The request, the beginning and the rest of each long reply.
     long: Vec<(u32, (Vec<u8>, LongReply))>,
+    messages: VecDeque<HeldCommand>,
     /// Bytes that parts, long replies and transactions hold.
     held_apart: usize,
     /// Requests without a reply.
@@ -109,6 +115,7 @@ pub(super) struct PipelineRun {
     /// The first request that is refused.
     refused: Option<(u32, RunRefusal)>,
     has_errors: bool,
+    has_outage: bool,
     /// These three have the first byte of their command in the input: the `MGET`s that are sent as keys, the
     /// transactions, and what a command has invalidated in its client's cache.
     reads: Vec<(u32, PartedCall)>,
@@ -127,6 +134,8 @@ pub(super) struct RunHistory {
     refusals: u8,
     /// Whether the next command with keys takes no run.
     pub(super) goes_alone: bool,
+    /// Whether the cluster has failed a command in front of those in the input.
+    pub(super) is_behind_outage: bool,
     /// Most requests of a run, while commands behind long replies are repeated. Most of a longer one would be in vain.
     most_requests: Option<usize>,
     /// While [`Client::commands`](super::Client::commands) is below this, the session reads commands again.
@@ -177,14 +186,16 @@ impl PipelineRun {
                 reply if status == ReplyStatus::Done => *reply = RunReply::Done,
                 reply => {
                     answer.render(Protocol::from_flag(self.head.flag), &mut self.bytes);
-                    self.has_errors |= answer.is_error();
+                    if let CallEnd::Failed(text) = answer.end() {
+                        (self.has_errors, self.has_outage) = (true, self.has_outage || is_outage(text));
+                    }
                     *reply = RunReply::Encoded(start..self.bytes.len());
                 }
             }
         }
     }
 
-    /// Writes the replies from a place on, up to a long one or to `end`. Moves the place behind them.
+    /// Writes the replies from a place on, up to a long one, a message or `end`. Moves the place behind them.
     fn write(&mut self, (from, end): (&mut RunMark, RunMark), back: &mut impl Backplane, out: &mut Vec<u8>) {
         let (protocol, is_heard) = (Protocol::from_flag(self.head.flag), self.reply_mode == ReplyMode::On);
         let is_usual = is_heard && !self.has_errors;
@@ -206,6 +217,7 @@ impl PipelineRun {
                 }
                 RunReply::Long if is_heard => return,
                 RunReply::Long => {}
+                RunReply::Message => return,
                 RunReply::Missing => unreachable!("each request before a refused one has its reply"),
             }
             from.replies += 1;
@@ -232,10 +244,11 @@ impl PipelineRun {
         self.bytes.clear();
         self.parted.clear();
         self.long.clear();
+        self.messages.clear();
         self.reads.clear();
         self.transactions.clear();
         self.invalidations.clear();
-        (self.costs, self.end, self.held_apart, self.refused, self.has_errors) = Default::default();
+        (self.costs, self.end, self.held_apart, self.refused, self.has_errors, self.has_outage) = Default::default();
     }
 }
 
@@ -299,6 +312,9 @@ impl Session {
             Some((request, RunRefusal::Contended)) => start_of(request.min(run.terms.firm)),
             Some((request, _)) => start_of(request),
         };
+        if run.has_outage {
+            self.on_outage(back);
+        }
         self.write_replies((run, end), back, out);
         for (_, call) in run.reads.iter().filter(|(at, _)| *at < end.input) {
             back.end_parts(call, CallEnd::Done);
@@ -320,13 +336,16 @@ impl Session {
     /// Writes the replies up to a place, and closes the slot of the run.
     fn write_replies(&mut self, (run, end): (&mut PipelineRun, RunMark), back: &mut impl Backplane, out: &mut Vec<u8>) {
         let (mut slot, mut at) = (self.barrier.take(), RunMark::default());
+        let window = self.window;
         self.batch = None;
         // Its slot is the first, so replies need not pass through it.
         run.write((&mut at, end), back, out);
         while at.replies < end.replies {
-            let long = run.long.iter().position(|(request, _)| *request == at.replies);
-            let (_, long) = run.long.swap_remove(long.expect("only a long reply interrupts the writing"));
-            back.finish_long(slot.take().unwrap_or_else(|| self.open_slot()), long);
+            let own = slot.take().unwrap_or_else(|| self.open_slot());
+            match run.long.iter().position(|(request, _)| *request == at.replies) {
+                Some(long) => back.finish_long(own, run.long.swap_remove(long).1),
+                None => self.held.add_message(own, run.messages.pop_front().expect("nothing else interrupts it")),
+            }
             at.replies += 1;
             self.replies.write(out, |out| run.write((&mut at, end), back, out));
             self.drain();
@@ -335,6 +354,9 @@ impl Session {
             let nothing = RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes: b"" };
             self.replies.answer(slot, 0, &nothing, out, |_, _| {});
             self.window = self.window.max(1);
+        } else if !self.held.is_empty() {
+            self.start_held(None, back, out);
+            self.window = if self.is_waiting() { 0 } else { window.max(1) };
         }
     }
 
@@ -375,5 +397,8 @@ impl Session {
     #[inline]
     pub(super) fn on_input_done(&mut self) {
         (self.runs.most_requests, self.runs.goes_alone) = (None, false);
+        if std::mem::take(&mut self.runs.is_behind_outage) {
+            self.update_plain();
+        }
     }
 }

@@ -93,6 +93,7 @@ impl World {
             }
             CoreOutput::EndOfList(token, result) => self.end_list_request(token, result),
             CoreOutput::Commit(report) => self.on_commit_report(&report),
+            CoreOutput::Reached(shard, last) => self.on_reached(node, shard, last),
             CoreOutput::Admitted => self.nodes[node].cores[core].driver.disk.has_noted_life = true,
             CoreOutput::Current(shard) => self.log.flaws.mend(node, shard, self.time),
             CoreOutput::Sync => {}

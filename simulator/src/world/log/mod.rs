@@ -20,6 +20,7 @@
 //! | `rewinds.rs` | on disk: directories that go back to any moment, and what must hold then |
 //! | `rest.rs` | the checks after healing |
 //! | `tasks.rs` | transactions over several shards |
+//! | `sequence.rs` | kills within a batch; whether an answered batch is on a majority |
 //! | `marks.rs` | their keys that expire, are evicted and are flushed |
 //! | `troubles.rs` | lost zones, broken links and slow nodes, and progress meanwhile |
 //! | `status.rs` | whether the status of each node is true |
@@ -41,6 +42,7 @@ mod probes;
 mod quiet;
 mod rest;
 mod rewinds;
+mod sequence;
 mod status;
 mod tasks;
 #[cfg(test)]
@@ -97,6 +99,8 @@ pub(super) enum LogEvent {
     Disk { node: usize, boot: u64, core: usize, event: disks::DiskEvent },
     /// A node loses power, or is killed.
     Crash { node: usize, cuts_power: bool },
+    /// A node is killed, if it can be spared.
+    Kill { node: usize, down_ms: u64 },
     /// The operator changes a placement.
     Meddle,
     /// The operator asks for the status.
@@ -111,6 +115,7 @@ pub(super) struct LogWorld {
     quiet: quiet::QuietEnd,
     leases: leases::LeaseWorld,
     lists: tasks::ListWorld,
+    sequence: sequence::SequenceWatch,
     /// By shard.
     keys: Vec<ShardKeys>,
     clients: Vec<clients::LogClient>,
@@ -192,7 +197,7 @@ impl World {
                 if self.is_life(node, boot) && self.awake(node, again) {
                     let Core { shards, driver, .. } = &mut self.nodes[node].cores[core];
                     let letter = driver.letters.pop_front().expect("each has an event");
-                    shards.log_mut().into_iter().for_each(|log| log.on_letter(letter.clone()));
+                    shards.on_letter(letter);
                     self.drain(node, core);
                 }
             }
@@ -224,6 +229,7 @@ impl World {
                 }
             }
             LogEvent::Crash { node, cuts_power } => self.crash(node, cuts_power),
+            LogEvent::Kill { node, down_ms } => _ = !self.healed && self.kill(node, down_ms),
             LogEvent::Meddle => self.meddle(),
             LogEvent::AskStatus => self.ask_status(),
         }
@@ -322,6 +328,9 @@ impl World {
         if !has_work || is_turn {
             self.look_at_copies(node, core);
             self.look_at_returns(node, core);
+        }
+        if !has_work || is_turn || !self.log.lists.cells.borrow().ended.is_empty() {
+            self.look_at_sequence(node, core);
         }
         self.look_at_leases(node, core);
         self.look_at_early_writes(node, core, &ended);

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use gridkv_cluster::log::{CopyRead, CopyVerdict, LogRequest, RequestError};
+use gridkv_cluster::log::{CopyRead, CopyVerdict, LogRequest, RequestError, RequestKind};
 use gridkv_cluster::map::EraStage;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{self, StepError};
@@ -84,8 +84,8 @@ pub(super) struct ListWorld {
     pub(super) last_losses: BTreeMap<u16, u64>,
     tasks: BTreeMap<u64, Task>,
     begun: u64,
-    /// By token: the task that waits for a request, and the place of its result.
-    requests: Vec<(u64, Option<usize>)>,
+    /// By token: the task that waits for a request, the place of its result, and whether it is sequenced.
+    requests: Vec<(u64, Option<usize>, bool)>,
     /// The number of the last try of all coordinators.
     tries: u64,
     history: Vec<ListTransaction>,
@@ -264,7 +264,8 @@ impl World {
     }
 
     pub(super) fn end_list_request(&mut self, token: u64, result: Result<Vec<u8>, RequestError>) {
-        let (task, place) = self.log.lists.requests[(token & !LIST_TOKEN) as usize];
+        let (task, place, is_sequenced) = self.log.lists.requests[(token & !LIST_TOKEN) as usize];
+        result.iter().filter(|_| is_sequenced).for_each(|reply| self.judge_sequenced(reply));
         let Some((post, place)) = self.log.lists.tasks.get(&task).map(|task| &task.post).zip(place) else { return };
         let is_certain = |error| matches!(error, RequestError::Failed(_));
         let mut post = post.borrow_mut();
@@ -354,7 +355,8 @@ impl World {
                 self.nodes[node].core_of(shard.0).expect("it runs"),
                 LIST_TOKEN | self.log.lists.requests.len() as u64,
             );
-            self.log.lists.requests.push((number, place));
+            let is_sequenced = matches!(form, RequestForm::Plain(RequestKind::Sequenced, _));
+            self.log.lists.requests.push((number, place, is_sequenced));
             let state = &mut self.nodes[node].cores[core];
             let hash = state.store.keyspace().first_hash(shard);
             match (state.shards.log_mut(), form) {

@@ -1,7 +1,8 @@
 //! A piece of a run and its reply as bytes of the replicated log. Pure.
 //!
 //! ```text
-//!   piece   u8 form │ u32 most bytes of its replies │ each request: u32 place, u32 length, bytes
+//!   piece   u8 form │ u32 terms │ each request: u32 place, u32 length, bytes
+//!   terms   needs lent keys (1 bit) │ may be sent again with more room (1) │ most bytes of its replies (30)
 //!   place   is a part of its command (1 bit) │ no limit may stop its command halfway (1) │ its command (30)
 //!   reply   each answer: u8 length, or 255 and u32 length; bytes │ the end of a value
 //! ```
@@ -38,9 +39,24 @@ impl RequestPlace {
     }
 }
 
-pub(super) fn begin_piece(out: &mut Vec<u8>, most_replied: usize) {
+/// What the client's node says about a piece.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct PieceTerms {
+    pub(super) most_replied: usize,
+    /// Whether it wants nothing done, rather than a part, if the replies are longer.
+    pub(super) may_grow: bool,
+    /// Whether it has the keys of several cores.
+    pub(super) needs_loans: bool,
+}
+
+pub(super) fn begin_piece(out: &mut Vec<u8>, PieceTerms { most_replied, may_grow, needs_loans }: PieceTerms) {
     out.push(encoding::RUN);
-    out.extend((most_replied as u32).to_le_bytes());
+    out.extend((u32::from(needs_loans) << 31 | u32::from(may_grow) << 30 | most_replied as u32).to_le_bytes());
+}
+
+/// That of [`PieceTerms`], from the bytes behind the form.
+pub(crate) fn needs_loans(bytes: &[u8]) -> bool {
+    read_piece(bytes).is_some_and(|(terms, _)| terms.needs_loans)
 }
 
 #[inline]
@@ -52,11 +68,13 @@ pub(super) fn push_request(out: &mut Vec<u8>, place: RequestPlace, frame: &Frame
     out.extend_from_slice(frame.payload);
 }
 
-/// The most bytes of its replies, and its requests, from the bytes behind the form.
-pub(super) fn read_piece(bytes: &[u8]) -> Option<(usize, impl Iterator<Item = (RequestPlace, &[u8])> + Clone)> {
-    let (most, mut rest) = bytes.split_first_chunk()?;
+/// Its terms and its requests, from the bytes behind the form.
+pub(super) fn read_piece(mut rest: &[u8]) -> Option<(PieceTerms, impl Iterator<Item = (RequestPlace, &[u8])> + Clone)> {
+    let word = take_u32(&mut rest)?;
+    let (most_replied, may_grow, needs_loans) =
+        ((word & (u32::MAX >> 2)) as usize, word >> 30 & 1 == 1, word >> 31 == 1);
     let next = move || Some((RequestPlace::from_word(take_u32(&mut rest)?), take_field(&mut rest)?));
-    Some((u32::from_le_bytes(*most) as usize, std::iter::from_fn(next)))
+    Some((PieceTerms { most_replied, may_grow, needs_loans }, std::iter::from_fn(next)))
 }
 
 /// Makes room for the length of an answer. Returns where its bytes begin.
@@ -79,6 +97,26 @@ pub(super) fn end_answer(out: &mut Vec<u8>, start: usize, status: ReplyStatus, a
 /// Ends the reply whose answers begin at `start`. `reads` are the hits and the misses of all.
 pub(super) fn end_reply(out: &mut Vec<u8>, start: usize, reads: (u64, u64)) {
     encoding::end_reply(out, start, ReplyStatus::Value, 0, reads);
+}
+
+/// Replaces each error in the reply of a piece for which `rewrite` has another text.
+pub(crate) fn rewrite_errors(reply: &mut Vec<u8>, rewrite: impl Fn(&[u8]) -> Option<String>) {
+    let (all, reads) = PieceAnswers::read(reply);
+    let answers = || {
+        let mut rest = all;
+        std::iter::from_fn(move || matches!(rest.0, Ok([_, ..])).then(|| rest.take()))
+    };
+    if !answers().any(|answer| answer.is_error()) {
+        return;
+    }
+    let mut rewritten = Vec::with_capacity(reply.len());
+    for answer in answers() {
+        let (start, text) = (begin_answer(&mut rewritten), answer.is_error().then(|| rewrite(answer.bytes)).flatten());
+        rewritten.extend_from_slice(text.as_ref().map_or(answer.bytes, String::as_bytes));
+        end_answer(&mut rewritten, start, answer.status, answer.aux);
+    }
+    end_reply(&mut rewritten, 0, reads);
+    *reply = rewritten;
 }
 
 /// The answers of a piece that have yet to be taken, or the error for all its requests.
@@ -152,11 +190,12 @@ mod tests {
             is_in_whole,
             is_part,
         });
-        begin_piece(&mut piece, 0x4000);
+        let terms = PieceTerms { most_replied: 0x4000, may_grow: true, needs_loans: false };
+        begin_piece(&mut piece, terms);
         frames.frames().zip(places).for_each(|(frame, place)| push_request(&mut piece, place, &frame.unwrap()));
-        assert_eq!(piece, b"\x0b\x00\x40\0\0\x01\0\0\x40\x05\0\0\0\x42\x01\0kv\x02\0\0\x80\x02\0\0\0\x41k");
-        let (most, requests) = read_piece(&piece[1..]).unwrap();
-        assert_eq!((most, Vec::from_iter(requests.map(|(place, _)| place))), (0x4000, places.to_vec()));
+        assert_eq!(piece, b"\x0b\x00\x40\0\x40\x01\0\0\x40\x05\0\0\0\x42\x01\0kv\x02\0\0\x80\x02\0\0\0\x41k");
+        let (read, requests) = read_piece(&piece[1..]).unwrap();
+        assert_eq!((read, Vec::from_iter(requests.map(|(place, _)| place))), (terms, places.to_vec()));
 
         let reply = reply_of(&[(ReplyStatus::Encoded, b"+OK\r\n"), (ReplyStatus::Value, b"v")]);
         let value = ReplyStatus::Value as u8;

@@ -1,4 +1,5 @@
-//! A connection's run in a cluster with [a sequencer](gridkv_cluster::era): one request, and one round trip.
+//! A run of a connection or of the application, in a cluster with [a sequencer](gridkv_cluster::era): one request, and
+//! one round trip.
 //!
 //! ```text
 //!   session ── frames ──┬─ only reads ─▶ this core's copies, after an echo ─┬─▶ a reply for each request
@@ -7,20 +8,24 @@
 //! ```
 //!
 //! For the sequencer it has a piece for each core there. Either place may refuse a run from some request on, as a core
-//! of a single node does. The session then reads those commands again.
+//! of a single node does. The session then reads those commands again. But if the replies are longer than this core has
+//! foreseen, the sequencer undoes all, and the run is sent again with more room: other clients must not come between.
 //!
 //! | file | decides |
 //! |---|---|
 //! | this one | where a run goes, and how its requests end |
 //! | `bytes` | its bytes and those of its reply, in the log |
+//! | `calls` | what an application's run may have, and what a session would say about it |
 //! | `progress` | how much of it runs |
 //! | `sequencer` | what the sequencer checks first |
 
 mod bytes;
+mod calls;
 mod progress;
 mod sequencer;
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use gridkv_cluster::era::{PieceRefusal, PieceReplies, push_piece};
@@ -29,16 +34,18 @@ use gridkv_cluster::quorum::Level;
 use gridkv_engine::command::{self, CommandId};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hot::KeyUse;
-use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
+use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
 use gridkv_net::request::{PartIndex, RemoteAnswer, Request};
 use gridkv_net::sequence::{RunRefusal, RunTerms};
 use slab::Slab;
 use smallvec::SmallVec;
 
-use self::bytes::{PieceAnswers, RequestPlace};
+use self::bytes::{PieceAnswers, PieceTerms, RequestPlace};
+pub(super) use self::bytes::{needs_loans, rewrite_errors};
+pub(crate) use self::calls::{keys_of_run, may_join_run, terms_of_calls};
 use self::progress::{RunExecution, foresee};
-pub(super) use self::sequencer::{SequencerPlace, each_needed_key};
+pub(super) use self::sequencer::{SequencerPlace, each_key_of_piece, each_needed_key};
 use super::encoding::{self, LayoutStamp};
 use super::ending::{OF_RUN, RequestEnding, UNREADABLE, error_text};
 use super::plan::each_key;
@@ -48,6 +55,8 @@ use crate::data::run::{CallSender, Runner, StoreRole, whole};
 
 /// The bytes of replies that a run may always have. It holds no memory for them before they have come.
 const LEAST_REPLIED: usize = 16 << 10;
+/// A run that is sent again may have so many times more.
+const MORE_REPLIED: usize = 16;
 /// Buffers that are kept for later runs, and the capacity of each.
 const KEPT: (usize, usize) = (64, 16 << 10);
 
@@ -59,6 +68,8 @@ const REPLY_LOST: &str = "UNKNOWN the replies to a pipeline were lost with the s
 struct PendingRun {
     frames: Batch,
     conn: u64,
+    /// The group that gathers its replies, if it is the application's.
+    group: Option<u32>,
     requests: u32,
     /// The version of the layout by which its keys are named.
     layout: u64,
@@ -68,7 +79,9 @@ struct PendingRun {
     /// A hash of this core: that of a key which it writes, if there is one. The record of that shard has its reply.
     home: KeyHash,
     writes: bool,
-    most_replied: usize,
+    /// Whether this core has copies of all its keys.
+    has_own_keys: bool,
+    terms: PieceTerms,
     reserved: Reservation,
     /// As [`RequestContext::since`].
     begun: Duration,
@@ -81,6 +94,8 @@ pub(super) struct PendingRuns {
     /// Those that await an echo, and [`LogShards::copy_news`] when they were last judged.
     reading: Vec<(usize, CopyRead)>,
     news: u64,
+    /// Those that must be sent again with more room.
+    cramped: Vec<usize>,
     spare: Vec<Batch>,
     reply: Vec<u8>,
     /// Buffers for the requests of each core of the sequencer, with the shard of the first.
@@ -129,9 +144,10 @@ fn read_keys(frames: &Batch, keyspace: Keyspace) -> Option<Vec<(KeyHash, &[u8])>
 impl PendingRun {
     /// Counts the uses of its keys, and takes memory for its replies, by this core's own copies. The keys of other
     /// cores are taken to be like those.
-    fn new(lent: &mut RequestContext<'_>, terms: &RunTerms, frames: Batch) -> PendingRun {
+    fn new(lent: &mut RequestContext<'_>, (terms, group): (&RunTerms, Option<u32>), frames: Batch) -> PendingRun {
         let (store, now, budget) = (&mut *lent.store, lent.now.wall, lent.room.budget);
         let (mut requests, mut first, mut written, mut writes, mut replied) = (0, None, None, false, 0usize);
+        let mut has_own_keys = true;
         let has_all = store.owned().len() == usize::from(store.keyspace().shards.get());
         each_request(&frames, |head, request| {
             let is_read = matches!(request, Request::Get(_))
@@ -144,6 +160,7 @@ impl PendingRun {
                 _ => each_key(&request, &mut |key| is_here = is_here && store.entries().owns(store.locate(key))),
             }
             if !is_here {
+                has_own_keys = false;
                 replied = replied.saturating_add(progress::guess_reply(store, &request));
                 return;
             }
@@ -168,7 +185,33 @@ impl PendingRun {
         let home = written.or(first).unwrap_or_else(|| store.keyspace().first_hash(ShardId(store.owned().start)));
         let (layout, begun) = (store.together().version(), lent.since);
         let (conn, wholes, cores) = (terms.conn, terms.wholes.clone(), terms.remote_cores.unwrap_or(1));
-        PendingRun { frames, conn, requests, layout, wholes, cores, home, writes, most_replied, reserved, begun }
+        let may_grow = most_replied < progress::MOST_REPLIED;
+        let terms = PieceTerms { most_replied, may_grow, needs_loans: terms.needs_loans };
+        PendingRun {
+            frames,
+            conn,
+            group,
+            requests,
+            layout,
+            wholes,
+            cores,
+            home,
+            writes,
+            has_own_keys,
+            terms,
+            reserved,
+            begun,
+        }
+    }
+
+    /// Takes memory for longer replies, if there is any.
+    #[cold]
+    fn grow(&mut self, budget: &Arc<ClientBudget>) {
+        let wanted = (MORE_REPLIED * self.terms.most_replied).min(progress::MOST_REPLIED);
+        let more = (2 * wanted).saturating_sub(self.reserved.bytes());
+        let is_granted = budget.grant(&mut self.reserved, MemoryNeed::of(more), Urgency::Ahead);
+        self.terms.most_replied = if is_granted { wanted } else { self.terms.most_replied };
+        self.terms.may_grow = is_granted && wanted < progress::MOST_REPLIED;
     }
 
     #[inline]
@@ -192,18 +235,23 @@ impl PendingRuns {
         self.runs.is_empty()
     }
 
-    /// Begins a connection's run, and leaves an empty buffer in the place of its frames.
+    /// Begins a run, and leaves an empty buffer in the place of its frames.
     pub(super) fn begin(
         &mut self,
         lent: &mut RequestContext<'_>,
         load: &mut RequestLoad,
-        terms: &RunTerms,
+        terms: (&RunTerms, Option<u32>),
         frames: &mut Batch,
     ) {
         let run = PendingRun::new(lent, terms, std::mem::replace(frames, self.spare.pop().unwrap_or_default()));
         load.add(Origin::Here, run.requests as usize, run.frames.bytes().len());
-        let (writes, number) = (run.writes, self.runs.insert(run));
+        let (writes, has_own_keys, number) = (run.writes, run.has_own_keys, self.runs.insert(run));
         let Some(log) = lent.shards.log().filter(|_| !writes) else { return self.send(lent, number) };
+        if terms.0.is_lone && !has_own_keys && log.uses_leases() {
+            // By itself it gets its keys from the other cores of this node.
+            let refused = Some((0, PieceRefusal::Unfit));
+            return self.answer((&mut RequestEnding::of(lent), load), number, refused, &mut std::iter::empty());
+        }
         if self.reading.is_empty() {
             self.news = log.copy_news();
         }
@@ -214,14 +262,18 @@ impl PendingRuns {
     /// Whether [`PendingRuns::go_on`] has something to do.
     #[inline]
     pub(super) fn has_news(&self, log: &LogShards) -> bool {
-        !self.reading.is_empty() && self.news != log.copy_news()
+        !self.reading.is_empty() && self.news != log.copy_news() || !self.cramped.is_empty()
     }
 
-    /// Goes on with those that await their echoes.
+    /// Goes on with those that await their echoes, or more room.
     pub(super) fn go_on(&mut self, lent: &mut RequestContext<'_>, load: &mut RequestLoad) {
         self.news = lent.shards.log().map_or(0, LogShards::copy_news);
         for (number, read) in std::mem::take(&mut self.reading) {
             self.read((lent, load), number, read, false);
+        }
+        for number in std::mem::take(&mut self.cramped) {
+            self.runs[number].grow(lent.room.budget);
+            self.send(lent, number);
         }
     }
 
@@ -252,7 +304,7 @@ impl PendingRuns {
                     (std::mem::take(&mut self.reply), CallSender::Connection(lent.room.here, run.conn));
                 let (store, accounts) = (&mut *lent.store, lent.accounts.lend());
                 let runner = Runner { store, role: StoreRole::Scratch, now: now.wall, sender, accounts };
-                let mut progress = RunExecution::new(runner, (lent.room.budget, run.most_replied), &mut reply);
+                let mut progress = RunExecution::new(runner, (lent.room.budget, run.terms.most_replied), &mut reply);
                 each_request(&run.frames, |head, it| progress.step(run.place_of(head), KeyHash(head.hash), it));
                 let (refused, ending) = (progress.end().refused, &mut RequestEnding::of(lent));
                 self.runs[number].cores = 1;
@@ -268,7 +320,7 @@ impl PendingRuns {
 
     fn send(&mut self, lent: &mut RequestContext<'_>, number: usize) {
         let (run, log) = (&self.runs[number], lent.shards.log_mut().expect("a cluster with a sequencer keeps its log"));
-        let is_signed = run.writes && lent.store.observers().notes_events();
+        let is_signed = run.writes && run.group.is_none() && lent.store.observers().notes_events();
         let author = is_signed.then(|| lent.messages.author_of(lent.room.here.0, run.conn)).flatten();
         let (keyspace, pieces) = (lent.store.keyspace(), &mut self.pieces);
         pieces.resize_with(pieces.len().max(run.cores.into()), || (ShardId(0), Vec::new()));
@@ -285,7 +337,7 @@ impl PendingRuns {
                 push_piece(out, *shard, |out| {
                     author.into_iter().for_each(|author| out.extend(author.signature()));
                     out.extend_from_slice(LayoutStamp::of(run.layout).bytes());
-                    bytes::begin_piece(out, run.most_replied);
+                    bytes::begin_piece(out, run.terms);
                     out.append(piece);
                 });
                 piece.shrink_to(KEPT.1);
@@ -300,8 +352,11 @@ impl PendingRuns {
         number: usize,
         result: Result<&[u8], RequestError>,
     ) {
-        let (PendingRun { writes, home, .. }, text) = (&self.runs[number], &mut String::new());
+        let (PendingRun { writes, home, terms, .. }, text) = (&self.runs[number], &mut String::new());
         let (refused, error) = match result.map(PieceReplies::read) {
+            Ok(Some(PieceReplies { refused: Some((0, PieceRefusal::Cramped)), .. })) if terms.may_grow => {
+                return self.cramped.push(number);
+            }
             Ok(Some(replies)) => return self.answer((ending, load), number, replies.refused, &mut replies.map(Ok)),
             Ok(None) => (None, UNREADABLE),
             Err(RequestError::ReplyLost) => ((!writes).then_some((0, PieceRefusal::Contended)), REPLY_LOST),
@@ -336,10 +391,11 @@ impl PendingRuns {
             (*answers, reads) = piece.map_or_else(|text| (PieceAnswers::failed(text), (0, 0)), PieceAnswers::read);
             ending.reads = (ending.reads.0 + reads.0, ending.reads.1 + reads.1);
         }
-        let (took, origin) = (ending.since.saturating_sub(run.begun), Origin::Here);
+        let took = ending.since.saturating_sub(run.begun);
         let mut reserved = std::mem::take(&mut run.reserved);
         each_frame(&run.frames, |frame| {
             let reserved = std::mem::take(&mut reserved);
+            let origin = run.group.map_or(Origin::Here, |group| Origin::Foreign(group, frame.head.slot));
             if let Some((_, why)) = refused.filter(|(first, _)| frame.head.slot >= *first) {
                 let why = if why == PieceRefusal::Contended { RunRefusal::Contended } else { RunRefusal::TooMuch };
                 let answer = RemoteAnswer { status: ReplyStatus::Done, aux: why as i64, bytes: b"" };

@@ -117,6 +117,8 @@ pub(super) struct RunExecution<'a> {
     /// The command whose requests are held together at present.
     whole: Option<u32>,
     end: PieceEnd,
+    /// Whether it has ended for the length of a reply.
+    pub(super) is_cramped: bool,
 }
 
 impl<'a> RunExecution<'a> {
@@ -126,9 +128,23 @@ impl<'a> RunExecution<'a> {
         reply: &'a mut Vec<u8>,
     ) -> RunExecution<'a> {
         let (start, earlier_reads) = (reply.len(), runner.store.take_reads());
-        let (limit, (work, changed, steps, reads, whole, end)) =
+        let (limit, (work, changed, steps, reads, whole, end, is_cramped)) =
             (start + most_replied.min(2 * MOST_REPLIED), Default::default());
-        RunExecution { runner, budget, reply, start, limit, work, changed, steps, earlier_reads, reads, whole, end }
+        RunExecution {
+            runner,
+            budget,
+            reply,
+            start,
+            limit,
+            work,
+            changed,
+            steps,
+            earlier_reads,
+            reads,
+            whole,
+            end,
+            is_cramped,
+        }
     }
 
     pub(super) fn has_refused(&self) -> bool {
@@ -173,11 +189,8 @@ impl<'a> RunExecution<'a> {
         let (store, now, before) = (&mut *self.runner.store, self.runner.now, self.reply.len());
         let (forecast, left) = (foresee(store, now, hash, &request), self.limit.saturating_sub(before));
         self.work += forecast.work;
-        if left <= forecast.strings
-            || self.work > MOST_RUN_WORK
-            || self.changed > MOST_CHANGED
-            || self.steps > MOST_STEPS
-        {
+        self.is_cramped = left <= forecast.strings;
+        if self.is_cramped || self.work > MOST_RUN_WORK || self.changed > MOST_CHANGED || self.steps > MOST_STEPS {
             return false;
         }
         let is_doubtful = forecast.most_replied() > left;
@@ -208,7 +221,10 @@ impl<'a> RunExecution<'a> {
         self.steps += terms.steps;
 
         let attempted = if is_tried { store.recorder().attempted_bytes() } else { 0 };
-        let fits = terms.rest.is_none() && self.reply.len() <= self.limit && attempted <= MOST_CHANGED;
+        let is_cramped = terms.rest.is_some() || self.reply.len() > self.limit;
+        // By itself a transaction may give its undo up, and so pass that limit.
+        let is_discarded = is_tried && self.reply[start..].starts_with(b"-EXECABORT");
+        let fits = !is_cramped && !is_discarded && attempted <= MOST_CHANGED;
         if is_tried && let Err(error) = store.end_attempt(fits) {
             tracing::error!(%error, "the changes of a command could not all be undone");
         }
@@ -216,6 +232,7 @@ impl<'a> RunExecution<'a> {
         let must_wait = matches!(request, Request::Command(spec, args, _) if may_wait(spec, args))
             && matches!(&self.reply[start..], b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
         if must_wait || !fits && (is_read || is_tried) {
+            self.is_cramped = is_cramped;
             self.reply.truncate(before);
             return false;
         }

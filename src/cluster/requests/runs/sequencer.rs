@@ -17,6 +17,7 @@ use super::bytes;
 use super::progress::RunExecution;
 use crate::data::atomic::is_in_the_way;
 use crate::data::run::Runner;
+use crate::data::whole_reply::encoder_of;
 
 /// Calls `then` with a request of a run; with `None` if it is malformed.
 #[inline]
@@ -29,7 +30,7 @@ fn with_request<T>(bytes: &[u8], then: impl FnOnce(Option<Request<'_>>) -> T) ->
 
 /// Whether a request uses only the keys that it names, and none of their history.
 #[inline]
-fn is_sound(request: &Request<'_>) -> bool {
+pub(super) fn is_sound(request: &Request<'_>) -> bool {
     let is_keyed = |spec: &'static Spec, args: &[&[u8]]| {
         spec.atomic_role() == AtomicRole::Keyed && plan::fits(spec, args).is_ok() && spec.key_pattern(args).is_none()
     };
@@ -52,6 +53,15 @@ pub(crate) fn each_needed_key(bytes: &[u8], each: &mut dyn FnMut(&[u8])) {
     }
 }
 
+/// Calls `each` with all keys of a piece, and with their commands.
+pub(crate) fn each_key_of_piece(bytes: &[u8], each: &mut dyn FnMut(u32, &[u8])) {
+    for (place, request) in bytes::read_piece(bytes).into_iter().flat_map(|(_, requests)| requests) {
+        with_request(request, |request| {
+            request.filter(is_sound).inspect(|request| each_key(request, &mut |key| each(place.command, key)));
+        });
+    }
+}
+
 /// The parts of the sequencer's core that a run needs.
 pub(crate) struct SequencerPlace<'a> {
     pub(crate) runner: Runner<'a>,
@@ -69,7 +79,7 @@ impl SequencerPlace<'_> {
         reply: &mut Vec<u8>,
     ) -> Result<PieceEnd, String> {
         let SequencerPlace { runner, budget, is_quarantined } = self;
-        let (most_replied, requests) = bytes::read_piece(bytes).ok_or(MALFORMED)?;
+        let (terms, requests) = bytes::read_piece(bytes).ok_or(MALFORMED)?;
         let requests = requests.take_while(|(place, _)| place.command < limit);
         let (now, mut is_contended) = (runner.now, false);
         for (_, request) in requests.clone() {
@@ -89,7 +99,7 @@ impl SequencerPlace<'_> {
         if is_contended {
             return Ok(PieceEnd::refusing(PieceRefusal::Contended));
         }
-        let mut progress = RunExecution::new(runner, (budget, most_replied), reply);
+        let mut progress = RunExecution::new(runner, (budget, terms.most_replied), reply);
         for (place, request) in requests {
             with_request(request, |request| {
                 let (request, store, mut first) = (request.expect("seen above"), &mut *progress.runner.store, None);
@@ -109,6 +119,9 @@ impl SequencerPlace<'_> {
                         goes_alone |= store.bring(hash, key).is_err();
                     }
                 });
+                if let (false, Request::Command(spec, args, protocol)) = (goes_alone, request) {
+                    goes_alone = spec.is_prepared(args, store, now, protocol.map(encoder_of)) == Some(false);
+                }
                 match goes_alone {
                     true => progress.refuse(place.command),
                     false => progress.step(place, first.unwrap_or(KeyHash::MIN), request),
@@ -118,6 +131,7 @@ impl SequencerPlace<'_> {
                 break;
             }
         }
-        Ok(progress.end())
+        let (is_cramped, end) = (progress.is_cramped && terms.may_grow, progress.end());
+        Ok(if is_cramped { PieceEnd { refused: Some((0, PieceRefusal::Cramped)), ..end } } else { end })
     }
 }

@@ -1,0 +1,50 @@
+//! Ends the writes of an ordered pipeline at a command that its cluster has failed.
+//!
+//! ```text
+//!   SET job:7 …      UNKNOWN: no quorum has answered in time
+//!   LPUSH queue 7    TRYAGAIN: it would run without the first, or before it
+//! ```
+//!
+//! That holds for the input that has arrived by then. Other errors, such as `WRONGTYPE`, stop nothing, as in Redis.
+
+use gridkv_engine::command::{AtomicRole, CommandId, Flags, Property, Spec};
+
+use super::{Backplane, Session, SessionOrder};
+use crate::sequence::ClusterSequencer;
+
+/// The error of the writes behind such a command.
+pub const BEHIND_OUTAGE: &str = "TRYAGAIN the cluster has failed an earlier command of this pipeline; nothing was done";
+
+/// Whether an error says that a cluster could not serve a command in time. A script may use the plainer codes, too.
+#[cold]
+pub fn is_outage(error: &[u8]) -> bool {
+    let has_code = |codes: &[&str]| codes.iter().any(|code| error.starts_with(code.as_bytes()));
+    has_code(&["UNKNOWN ", "CLUSTERDOWN ", "TIMEOUT the replicas ", "OVERLOADED "])
+        || has_code(&["TRYAGAIN "]) && error.ends_with(b"nothing was done")
+}
+
+impl Session {
+    /// A command has got such an error.
+    #[cold]
+    pub(super) fn on_outage(&mut self, back: &impl Backplane) {
+        let is_ordered = self.order != SessionOrder::PerKey && back.sequencer() != ClusterSequencer::Unwanted;
+        self.runs.is_behind_outage |= is_ordered && self.input_bytes() > 0;
+        self.update_plain();
+    }
+
+    /// Refuses a command behind that error if it may write. Returns whether it has.
+    #[cold]
+    pub(super) fn stops_behind_outage(&mut self, spec: &Spec, back: &mut impl Backplane, out: &mut Vec<u8>) -> bool {
+        let writes = spec.flags.contains(Flags::WRITE)
+            || spec.has(Property::MAY_WRITE)
+            || spec.has(Property::PUBLISHES)
+            || spec.atomic_role() == AtomicRole::Script && !spec.flags.contains(Flags::READONLY);
+        if spec.id == CommandId::EXEC {
+            self.break_multi();
+        } else if writes {
+            self.refuse(BEHIND_OUTAGE, back, out);
+            return true;
+        }
+        false
+    }
+}

@@ -1,0 +1,136 @@
+//! Kills of the sequencer within a batch, and checks of what the next failover would rely on.
+//!
+//! A client would notice a hasty step only if a node failed in the same millisecond. So these checks look into the
+//! copies:
+//!
+//! - When a batch is answered, a majority has had all that each piece has written or seen.
+//! - When an era ends after a cut, a majority has had the term that drops the later parts.
+//! - Each whole copy knows the last batch of which it has committed a part.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use gridkv_cluster::era::PieceReplies;
+use gridkv_cluster::ids::LogPosition;
+use gridkv_cluster::log::CopyState;
+use gridkv_cluster::map::{EraStage, Map};
+use gridkv_engine::hash::ShardId;
+
+use super::{CoreOutput, LogEvent};
+use crate::history::Rule;
+use crate::log::lists::PiecePlace;
+use crate::options::Kind;
+use crate::world::{What, World};
+
+/// What a world knows about its sequence.
+#[derive(Debug, Default)]
+pub(super) struct SequenceWatch {
+    /// The fault that waits for an open batch.
+    awaits_batch: Option<usize>,
+    /// By shard and node: the highest position that has been in its log, and in its journal.
+    reached: BTreeMap<(u16, usize), LogPosition>,
+    /// By shard: the last batch that a primary has committed, and its commit then.
+    committed: BTreeMap<u16, ((u64, u64), LogPosition)>,
+    /// The epoch of the newest map that a core has adopted.
+    epoch: u64,
+    /// The map that has chosen the cut of an era that has not ended.
+    cut: Option<Arc<Map>>,
+}
+
+impl World {
+    pub(in crate::world) fn await_batch(&mut self, fault: usize) -> bool {
+        self.log.sequence.awaits_batch.replace(fault).is_none()
+    }
+
+    /// Call it after each input that may have changed the logs of a core.
+    pub(super) fn look_at_sequence(&mut self, node: usize, core: usize) {
+        let Some(options) = self.list_options().filter(|options| options.sequenced > 0) else { return };
+        let Some(log) = self.nodes[node].cores[core].shards.log() else { return };
+        let own = options.shards.iter().filter(|shard| log.view().owned.contains(shard));
+        let (copies, map) =
+            (Vec::from_iter(own.map(|&shard| (shard, log.copy(ShardId(shard))))), log.view().map.clone());
+        let has_open_batch = |_: &mut usize| log.is_within_batch() || log.stats().open_batches > 0;
+        if let Some(fault) = self.log.sequence.awaits_batch.take_if(has_open_batch)
+            && let Kind::KillInBatch { after_us, down_ms } = self.options.faults[fault].kind
+        {
+            self.push(after_us, What::Log(LogEvent::Kill { node, down_ms }));
+        }
+        for (shard, copy) in copies {
+            if self.log.sequence.reached.get(&(shard, node)) < Some(&copy.last) {
+                self.emit(node, core, CoreOutput::Reached(shard, copy.last));
+            }
+            self.judge_last_batch(shard, copy, &map);
+        }
+        if map.epoch > self.log.sequence.epoch {
+            self.log.sequence.epoch = map.epoch;
+            self.judge_end_of_era(map);
+        }
+    }
+
+    fn judge_last_batch(&mut self, shard: u16, copy: CopyState, map: &Map) {
+        let known = self.log.sequence.committed.entry(shard).or_default();
+        let (batch @ (era, _), since) = *known;
+        if copy.is_serving && copy.last_batch > batch {
+            *known = (copy.last_batch, copy.commit);
+        }
+        // A later term may have lost it with all its copies.
+        let has_it = copy.commit.term == since.term && copy.commit >= since;
+        // Only the choice of a cut needs it, and a loss before that ends the era.
+        let matters = era == map.sequence.era && matches!(map.sequence.stage, EraStage::Open | EraStage::Closed);
+        if matters && copy.is_whole && !copy.is_returning && has_it && copy.last_batch < batch {
+            let what = format!(
+                "a copy of shard {shard} has committed {:?}, and knows nothing of batch {batch:?}",
+                copy.commit
+            );
+            self.violate(Rule::Committed, what);
+        }
+    }
+
+    /// `map` is the newest one that a core has adopted.
+    fn judge_end_of_era(&mut self, map: Arc<Map>) {
+        let is_cut = matches!(map.sequence.stage, EraStage::Cut(_));
+        let ended = self.log.sequence.cut.take_if(|cut| !is_cut || cut.sequence.era != map.sequence.era);
+        // A takeover skips epochs, and ends an era at any stage.
+        if let Some(cut) = ended.filter(|cut| (cut.epoch..map.epoch).all(|epoch| self.maps.contains_key(&epoch))) {
+            let shards = self.list_options().map(|options| options.shards.clone()).unwrap_or_default();
+            for shard in
+                shards.into_iter().map(ShardId).filter(|shard| cut.placement(*shard).primary_epoch == cut.epoch)
+            {
+                let position = LogPosition { term: cut.placement(shard).term(), index: 0 };
+                self.demand_majority("an era has ended", PiecePlace { shard, position, epoch: cut.epoch });
+            }
+        }
+        if is_cut && self.maps.get(&(map.epoch - 1)).is_some_and(|before| before.sequence.stage == EraStage::Closed) {
+            self.log.sequence.cut = Some(map);
+        }
+    }
+
+    pub(super) fn on_reached(&mut self, node: usize, shard: u16, last: LogPosition) {
+        let known = self.log.sequence.reached.entry((shard, node)).or_default();
+        *known = last.max(*known);
+    }
+
+    /// The reply to a sequenced request leaves its node.
+    pub(super) fn judge_sequenced(&mut self, reply: &[u8]) {
+        let Some(replies) = PieceReplies::read(reply).filter(|replies| replies.refused.is_none()) else { return };
+        let places = Vec::from_iter(replies.filter_map(|reply| self.log.lists.cells.borrow().place_of_piece(reply)));
+        places.into_iter().for_each(|place| self.demand_majority("a batch is answered", place));
+    }
+
+    fn demand_majority(&mut self, event: &str, PiecePlace { shard, position, epoch }: PiecePlace) {
+        let voters = self
+            .maps
+            .range(epoch..)
+            .map(|(_, map)| map.placement(shard).replicas.iter().filter(|replica| !replica.filling).count());
+        // A single copy may work without a log, and the lists of a world with moves are in any shard.
+        let Some(voters @ 2..) = voters.min().filter(|_| !self.has_moves()) else { return };
+        let reached = self.log.sequence.reached.range((shard.0, 0)..=(shard.0, usize::MAX));
+        let copies = reached.filter(|(_, last)| **last >= position).count();
+        if copies <= voters / 2 {
+            self.violate(
+                Rule::Committed,
+                format!("{event} with {position:?} of {shard:?} on {copies} of {voters} copies"),
+            );
+        }
+    }
+}

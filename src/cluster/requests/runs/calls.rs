@@ -1,0 +1,43 @@
+//! A run of the application. Each call is one request, so a command over several cores of the sequencer is not divided:
+//! its whole run goes on lent keys.
+
+use gridkv_engine::hash::{KeyHash, Keyspace};
+use gridkv_net::frame::Batch;
+use gridkv_net::request::Request;
+use gridkv_net::sequence::RunTerms;
+
+use super::super::plan::each_key;
+use super::each_request;
+use super::sequencer::is_sound;
+use crate::data::LOCAL;
+
+/// A call with more arguments, or that makes more bytes, runs by itself, in slices.
+const MOST_ARGUMENTS: usize = 4096;
+const MOST_MADE: usize = 1 << 20;
+
+/// Whether a request that does not block may be part of a run.
+pub(crate) fn may_join_run(request: &Request<'_>) -> bool {
+    let is_long = matches!(request, Request::Command(spec, args, _)
+        if args.len() > MOST_ARGUMENTS || spec.filled_bytes(args) > MOST_MADE);
+    is_sound(request) && !is_long
+}
+
+/// Calls `each` with all keys of a run.
+pub(crate) fn keys_of_run(frames: &Batch, each: &mut dyn FnMut(&[u8])) {
+    each_request(frames, |_, request| each_key(&request, each));
+}
+
+/// The terms of a run of calls, for a sequencer with so many cores.
+pub(crate) fn terms_of_calls(frames: &Batch, keyspace: Keyspace, cores: u16) -> RunTerms {
+    let (core_of, mut terms) = (|hash| keyspace.shards.core_of(keyspace.shard(hash), cores), RunTerms::default());
+    if cores > 1 {
+        each_request(frames, |head, request| {
+            if matches!(request, Request::Command(..)) {
+                let first = core_of(KeyHash(head.hash));
+                each_key(&request, &mut |key| terms.needs_loans |= core_of(keyspace.locate(key)) != first);
+            }
+        });
+    }
+    (terms.conn, terms.remote_cores) = (LOCAL, Some(if terms.needs_loans { 1 } else { cores }));
+    terms
+}

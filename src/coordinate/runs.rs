@@ -1,0 +1,51 @@
+//! Leads calls of the application to the sequencer of its cluster, as one run.
+//!
+//! Not here: the course of a run (`cluster/requests/runs`), and which calls join one (`handle/pipeline.rs`).
+
+use gridkv_engine::hash::KeyHash;
+use gridkv_net::frame::Batch;
+
+use super::barriers::{await_copies, copies_may_lag};
+use super::work::sequencer_cores;
+use crate::cluster::requests::keys_of_run;
+use crate::cores::CoreRc;
+use crate::data::calls::CallParcel;
+
+/// What has become of a run.
+pub(crate) enum RunOutcome {
+    /// There is no sequencer. Nothing was done.
+    Unsequenced,
+    /// The core takes no run at present. Nothing was done.
+    Refused,
+    /// Each request has a reply or a refusal, with its `slot`.
+    Replies(Batch),
+}
+
+/// `frames` have their numbers as their `slot`, and keys that the layout of this version has named. `None` if the node
+/// has closed.
+pub(crate) async fn run_in_order(core: &CoreRc, mut frames: Batch, layout: u64) -> Option<RunOutcome> {
+    let owners = &core.topology.owners;
+    let Some(cores) = sequencer_cores(core, 0).filter(|_| owners.spans() && !core.state.borrow().solo) else {
+        return Some(RunOutcome::Unsequenced);
+    };
+    let (may_lag, mut hashes) = (copies_may_lag(core, cores), Vec::<KeyHash>::new());
+    if may_lag {
+        keys_of_run(&frames, &mut |key| hashes.push(owners.keyspace().locate(key)));
+    }
+    let (ticket, to) = CallParcel::for_replies();
+    {
+        let (state, part) = (&mut *core.state.borrow_mut(), &mut *core.cluster_part.borrow_mut());
+        let part = part.as_mut().filter(|_| !core.stopping())?;
+        if !part.has_room() || state.store.together().version() != layout {
+            return Some(RunOutcome::Refused);
+        }
+        state.metrics.record_foreign(frames.len());
+        part.begin_calls_as_run(state, (cores, to), &mut frames);
+    }
+    core.kick();
+    let (replies, _) = CallParcel::close(ticket.await?, CallParcel::take_replies);
+    if may_lag {
+        await_copies(core, Some(hashes)).await;
+    }
+    Some(RunOutcome::Replies(replies))
+}
