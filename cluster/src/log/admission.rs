@@ -4,7 +4,8 @@
 //! origin meanwhile: a repetition is dropped, and a later plain write waits. So the ids in a log still rise.
 //!
 //! If the era ends first, the record says that nothing was done. That is true even if other cores have written their
-//! parts: the batch lacks this one, so it lies behind the cut.
+//! parts: the batch lacks this one, so it lies behind the cut. A loss ends an era without a cut, so the record waits
+//! while the era is closed.
 
 use super::api::{KEPT_REPLY, RequestKind, RequestRunner};
 use super::context::ShardContext;
@@ -19,6 +20,7 @@ use super::wire::{Forward, ReplyKind};
 use crate::era::pieces::{SequencedRequest, SequencedWay, are_pieces, pieces_of, write_refusal};
 use crate::era::{PartTag, PieceRefusal};
 use crate::ids::{LogPosition, NodeNo};
+use crate::map::EraStage;
 
 impl Primary {
     /// Takes a new write that is sequenced, or that comes while such requests wait. `last` is the last id of its origin
@@ -76,6 +78,14 @@ impl Primary {
         self.admitted.front().is_some_and(is_over)
     }
 
+    /// The map counts a loss, so parts of the admitted requests may stay. They get no record, and never run again.
+    #[cold]
+    pub(super) fn abandon_admitted(&mut self) {
+        for request in self.admitted.drain(..) {
+            self.origins.note(request.origin, request.id);
+        }
+    }
+
     /// Refuses the requests whose era has ended.
     #[cold]
     pub(super) fn refuse_outlived(
@@ -85,7 +95,8 @@ impl Primary {
         table: &mut RequestTable,
     ) {
         let may_record = self.is_serving(copy) && !self.is_closed && !cx.core.batch.held.has(cx.shard);
-        while may_record && self.has_outlived_admissions(cx) {
+        let is_cut = cx.view.map.sequence.stage != EraStage::Closed;
+        while may_record && is_cut && self.has_outlived_admissions(cx) {
             let request = self.admitted.pop_front().expect("seen just now");
             let served = self.refuse(cx, copy, &request, PieceRefusal::Contended);
             keep_own_reply(cx, table, request.id, served);
@@ -132,5 +143,65 @@ impl Primary {
 fn keep_own_reply(cx: &ShardContext<'_>, table: &mut RequestTable, id: u64, served: ServedRequest) {
     if let (ServedRequest::Held { index, reply, .. }, Some(request)) = (served, table.get_mut(id)) {
         request.on_reply(LogPosition { term: cx.term, index }, true, ReplyKind::AtCommit, reply);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gridkv_engine::evict::EvictionPolicy;
+    use gridkv_engine::hash::ShardId;
+
+    use super::*;
+    use crate::era::pieces::push_piece;
+    use crate::log::LogRequest;
+    use crate::log::testing::TrioWorld;
+    use crate::map::{ClusterSequence, Map};
+    use crate::outbox::Outbox;
+    use crate::quorum::Level;
+
+    fn next_map(world: &TrioWorld, stage: EraStage) -> Map {
+        let map = &*world.nodes[0].0.view().map;
+        Map { epoch: map.epoch + 1, sequence: ClusterSequence { stage, ..map.sequence }, ..map.clone() }
+    }
+
+    /// The first node has admitted a request of the second, and its era has closed before a verdict.
+    fn closed_world() -> TrioWorld {
+        let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+        let mut open = next_map(&world, EraStage::Open);
+        (open.sequence.is_wanted, open.sequence.era) = (true, open.epoch);
+        for placement in &mut open.placements {
+            (placement.primary, placement.epoch, placement.primary_epoch) = (NodeNo(1), open.epoch, open.epoch);
+        }
+        world.adopt(open);
+        world.run(500, 0);
+        world.nodes[0].0.pause_transactions(u64::MAX);
+        let (mut bytes, (log, store)) = (Vec::new(), &mut world.nodes[1]);
+        push_piece(&mut bytes, ShardId(0), |piece| piece.extend([0; 8]));
+        let (hash, kind, level) = (store.locate(b"key"), RequestKind::Sequenced, Level::Quorum);
+        log.begin(world.now, LogRequest { token: 0, hash, kind, level, bytes: &[&bytes] });
+        world.run(10, 0);
+        world.adopt(next_map(&world, EraStage::Closed));
+        world.run(10, 0);
+        world
+    }
+
+    #[test]
+    fn an_admitted_request_is_refused_only_after_the_cut() {
+        let mut world = closed_world();
+        assert_eq!(world.runner.last, None);
+        world.adopt(next_map(&world, EraStage::Cut(0)));
+        world.run(10, 0);
+        assert!(matches!(world.runner.last, Some(Ok(_))), "{:?}", world.runner.last);
+    }
+
+    #[test]
+    fn after_a_loss_an_admitted_request_is_not_refused_even_to_a_node_with_an_old_map() {
+        let mut world = closed_world();
+        let mut lost = next_map(&world, EraStage::Over);
+        lost.placements[0].losses += 1;
+        let (log, store) = &mut world.nodes[0];
+        log.on_map(world.now, store, lost.into(), NodeNo(1), &mut Outbox::new());
+        world.run(5000, 0);
+        assert!(matches!(world.runner.last, Some(Err(_))), "{:?}", world.runner.last);
     }
 }

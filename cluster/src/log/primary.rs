@@ -63,7 +63,7 @@ pub(super) struct Primary {
     pub(super) followers: Followers,
     pub(super) waiters: WaitingReplies,
     /// The last requests of this term, committed or not.
-    origins: OriginTable,
+    pub(super) origins: OriginTable,
     pub(super) admitted: AdmittedRequests,
     // The usual request needs none of the following.
     pub(super) epoch_start: u64,

@@ -166,6 +166,14 @@ impl LoggedShard {
         }
     }
 
+    /// Some shard has counted a loss, which ends an era without a cut.
+    pub(super) fn on_loss_in_cluster(&mut self, table: &mut RequestTable) {
+        table.for_each(self.id, |request| request.on_loss());
+        if let LogRole::Primary(primary) = &mut self.role {
+            primary.abandon_admitted();
+        }
+    }
+
     /// Closes its primary for a [hand-over](crate::hand_over), or opens it again. The store follows in its next turn.
     pub(super) fn set_closed(&mut self, is_closed: bool) {
         if let LogRole::Primary(primary) = &mut self.role {

@@ -371,7 +371,7 @@ impl LogShards {
             }
             shard.on_map(&mut cx, &mut self.requests);
             if has_lost {
-                self.requests.for_each(shard.id, |request| request.on_loss());
+                shard.on_loss_in_cluster(&mut self.requests);
             }
             if cx.placement().names(me) {
                 cx.core.hot.forget(cx.store, shard.id, None);
