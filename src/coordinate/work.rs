@@ -155,12 +155,14 @@ impl PlacedWork {
 
     fn new(core: &CoreRc, caller: &Caller, is_transaction: bool) -> PlacedWork {
         let is_followed = caller.level == OF_PRIMARY;
+        let is_limited = caller.client.id != 0 && !is_followed;
         let work = AtomicWork {
             packed: Vec::new(),
             is_transaction,
             is_direct: false,
             protocol: caller.protocol,
-            is_limited: caller.client.id != 0 && !is_followed,
+            is_limited,
+            is_monitored: is_limited && core.state.borrow().messages.is_monitored(),
             is_read_only: !is_followed && core.state.borrow().following.access() != ClientAccess::Full,
             user: caller.user.clone().filter(|user| !user.rights.needs_no_check()),
             sources: Vec::new(),

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use gridkv_engine::database::Database;
+use gridkv_net::request::packed::{fields, joined};
 
 use super::CoreMessages;
 use super::topics::TopicKind;
@@ -19,6 +20,8 @@ pub(crate) struct ScriptLines {
     lines: Vec<Vec<u8>>,
     bytes: usize,
     dropped: u64,
+    /// Whether the node of the script's client has asked for them.
+    pub(crate) are_for_sender: bool,
 }
 
 impl ScriptLines {
@@ -37,6 +40,22 @@ impl ScriptLines {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.lines.is_empty()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// For another node: fields with the number of the dropped lines, and with each other line.
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        joined([&self.dropped.to_le_bytes()[..]].into_iter().chain(self.lines.iter().map(Vec::as_slice)))
+    }
+
+    pub(crate) fn read(bytes: &[u8]) -> Option<ScriptLines> {
+        let all = fields(bytes)?;
+        let (dropped, lines) = all.split_first()?;
+        let (dropped, lines) = (u64::from_le_bytes(*dropped.first_chunk()?), lines.iter().map(|line| line.to_vec()));
+        Some(ScriptLines { lines: lines.collect(), bytes: bytes.len(), dropped, are_for_sender: false })
     }
 }
 

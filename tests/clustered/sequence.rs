@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use crate::cluster_backup::{gather, succeeds};
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Cluster, Member, Node, RaiseOnDrop, SPREAD, Seeds, free_port_pair, until};
+use crate::support::{Cluster, Member, Node, RaiseOnDrop, SPREAD, Seeds, free_port_pair, sequencer_of, until};
 
 const ONE_CORE: [usize; 3] = [1; 3];
 const UNEQUAL_CORES: [usize; 3] = [3, 2, 4];
@@ -16,15 +16,7 @@ const UNEQUAL_CORES: [usize; 3] = [3, 2, 4];
 pub(crate) fn switch_on(cluster: &Cluster) -> usize {
     cluster.until_whole();
     cluster.run(0, "CLUSTER GRIDKV SEQUENCE ON");
-    sequencer_of(&Vec::from_iter(&cluster.nodes))
-}
-
-fn sequencer_of(nodes: &[&Node]) -> usize {
-    until("all nodes know the sequencer", || {
-        let all = Vec::from_iter(nodes.iter().map(|node| node.status()));
-        let agree = all.iter().all(|status| status["sequence"] == all[0]["sequence"]);
-        all.iter().position(|status| agree && status["me"] == status["sequence"]["sequencer"])
-    })
+    cluster.sequencer()
 }
 
 #[test]

@@ -206,6 +206,11 @@ impl Cluster {
         })
     }
 
+    /// The index of the sequencer, once all nodes know it.
+    pub fn sequencer(&self) -> usize {
+        sequencer_of(&Vec::from_iter(&self.nodes))
+    }
+
     /// Sends a command to a node, over a new connection.
     pub fn ask(&self, at: usize, line: &str) -> Reply {
         ask(&mut self.nodes[at].connect(), line)
@@ -231,4 +236,13 @@ impl Cluster {
 fn end_nodes(nodes: &mut [Node], signal: i32) {
     nodes.iter().for_each(|node| node.signal(signal));
     nodes.iter_mut().for_each(|node| assert!(node.wait().success() || signal == libc::SIGKILL, "{}", node.output()));
+}
+
+/// The index of the sequencer among these nodes, once all know it.
+pub fn sequencer_of(nodes: &[&Node]) -> usize {
+    until("all nodes know the sequencer", || {
+        let all = Vec::from_iter(nodes.iter().map(|node| node.status()));
+        let agree = all.iter().all(|status| status["sequence"] == all[0]["sequence"]);
+        all.iter().position(|status| agree && status["me"] == status["sequence"]["sequencer"])
+    })
 }

@@ -435,7 +435,8 @@ impl LogRunner<'_> {
             // Its sender tries again.
             Err(WorkHalt::Locked) if !may_span => Err(NO_LOG.to_owned()),
             result => {
-                result.iter().for_each(|result| self.messages.show_script_lines(&result.shown));
+                let shown = result.iter().map(|result| &result.shown).filter(|shown| !shown.are_for_sender);
+                shown.for_each(|shown| self.messages.show_script_lines(shown));
                 atomic::write_result(result, may_span)
             }
         }

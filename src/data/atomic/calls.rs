@@ -105,8 +105,9 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         }
         let only_reads = is_call_read_only || flags.no_writes;
         let (has_written, lines, fast_calls, messages, message_bytes, flush, stop) = Default::default();
+        shown.are_for_sender = reach.work.is_monitored;
         Ok(ScriptCalls {
-            shown: reach.messages.is_monitored().then_some(shown),
+            shown: (reach.work.is_monitored || reach.messages.is_monitored()).then_some(shown),
             used: reach.work.tracking.map(|_| &mut **used.get_or_insert_default()),
             reach,
             database,

@@ -86,6 +86,7 @@ impl ScriptRunner {
             is_direct: true,
             protocol: Protocol::Resp2,
             is_limited: true,
+            is_monitored: false,
             is_read_only: false,
             user: None,
             sources: Vec::new(),

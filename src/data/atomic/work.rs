@@ -6,7 +6,9 @@
 //!            in a round of works also   3 (it needs further shards)   │   4 (a key is locked)
 //!            from version 9 on also     5 as 1, with a first field: the ticket of its messages; empty if unheard
 //!                                       6 fields: the keys that its scripts have used, and any other result
-//!   flags    protocol │ is a transaction │ is limited │ is read-only │ from version 9 on: [1, for a cache [signature]]
+//!            if it is monitored also    7 fields: the lines of its scripts, and any other result
+//!   flags    protocol │ is a transaction │ its limits │ is read-only │ from version 9 on: [1, for a cache [signature]]
+//!   limits   0 none │ 1 a client's │ 2 a client's, and it is monitored; earlier releases take that for 1
 //! ```
 
 use std::borrow::Cow;
@@ -55,6 +57,8 @@ pub(crate) struct AtomicWork {
     pub(crate) protocol: Protocol,
     /// Whether it is a client's, whose memory and work are limited.
     pub(crate) is_limited: bool,
+    /// Whether it is a client's, whose node has monitors.
+    pub(crate) is_monitored: bool,
     /// Whether the node follows a server.
     pub(crate) is_read_only: bool,
     /// Whose rights its scripts have; `None` if that is all.
@@ -101,7 +105,7 @@ pub(crate) struct WorkResult {
     pub(crate) reply: Vec<u8>,
     pub(crate) deferred: Vec<DeferredCommand>,
     pub(crate) counted: Reservation,
-    /// For the monitors of the node where the work has run.
+    /// For the monitors of the client's node, or else of the node where the work has run.
     pub(crate) shown: ScriptLines,
     /// The last `FLUSHALL` or `FLUSHDB`, for the log.
     pub(crate) flush: Option<&'static Spec>,
@@ -215,8 +219,8 @@ impl AtomicWork {
     }
 
     pub(crate) fn to_bytes(&self, has_sources: bool) -> Vec<u8> {
-        let flags =
-            [self.protocol.flag(), self.is_transaction.into(), self.is_limited.into(), self.is_read_only.into()];
+        let limits = u8::from(self.is_limited) << u8::from(self.is_monitored);
+        let flags = [self.protocol.flag(), self.is_transaction.into(), limits, self.is_read_only.into()];
         let tracking = self
             .tracking
             .iter()
@@ -255,6 +259,7 @@ impl AtomicWork {
             is_direct: false,
             protocol: Protocol::from_flag(protocol),
             is_limited: limited != 0,
+            is_monitored: limited == 2,
             is_read_only: read_only != 0,
             tracking: tracking.get(1..).map(|signature| TrackedWork { author: KeyAuthor::split_from(signature).0 }),
             user,
@@ -290,6 +295,10 @@ impl WorkHalt {
 /// The answer of a primary, or the text of its error.
 pub(crate) fn write_result(result: Result<WorkResult, WorkHalt>, may_span: bool) -> Result<Vec<u8>, String> {
     match result {
+        Ok(mut result) if result.shown.are_for_sender && !result.shown.is_empty() => {
+            let lines = std::mem::take(&mut result.shown).to_bytes();
+            Ok([vec![7], joined([lines, write_result(Ok(result), may_span)?])].concat())
+        }
         Ok(mut result @ WorkResult { of_scripts: Some(_), .. }) => {
             let used = result.of_scripts.take().unwrap_or_default().to_bytes();
             Ok([vec![6], joined([used, write_result(Ok(result), may_span)?])].concat())
@@ -323,6 +332,12 @@ pub(crate) fn read_result(bytes: &[u8]) -> Result<WorkResult, WorkHalt> {
         [6, rest @ ..] => fields(rest).and_then(|fields| match fields[..] {
             [used, result @ [0..6, ..]] => {
                 Some(WorkResult { of_scripts: Some(UsedKeys::read(used)?.into()), ..read_result(result).ok()? })
+            }
+            _ => None,
+        }),
+        [7, rest @ ..] => fields(rest).and_then(|fields| match fields[..] {
+            [lines, result @ [0..7, ..]] => {
+                Some(WorkResult { shown: ScriptLines::read(lines)?, ..read_result(result).ok()? })
             }
             _ => None,
         }),
@@ -403,6 +418,7 @@ mod tests {
             is_transaction: false,
             protocol: Protocol::Resp3,
             is_limited: true,
+            is_monitored: false,
             is_read_only: false,
             user: Some(Arc::new(SessionUser { id: 0, name: "ann".into(), rights })),
             sources: vec![ScriptSource::new([b'a'; 40], b"return 1")],

@@ -221,19 +221,33 @@ fn a_monitor_sees_the_commands_of_a_script_once_and_behind_its_call() {
 }
 
 #[test]
-fn in_a_cluster_the_primary_shows_the_commands_of_a_script() {
-    let cluster = Cluster::of_three();
-    let mut monitors: Vec<Client> = cluster.nodes.iter().map(Node::connect).collect();
-    monitors.iter_mut().for_each(|monitor| assert_eq!(ask(monitor, "MONITOR"), Reply::ok()));
-    assert_eq!(eval(&mut cluster.nodes[0].connect(), "return redis.call('INCR', KEYS[1])", &["a"]), Reply::Integer(1));
-    until("the line", || {
-        let mut has_line = |n: usize| {
-            ask(&mut cluster.nodes[n].connect(), "ECHO end");
-            let lines = std::iter::repeat_with(|| shown(&mut monitors[n])).take_while(|line| line != "client ECHO end");
-            lines.filter(|line| line == "0 lua INCR a").count() == 1
-        };
-        (0..3).any(&mut has_line).then_some(())
-    });
+fn in_a_cluster_the_node_of_the_client_shows_the_commands_of_a_script_or_else_the_primary() {
+    let cluster = Cluster::with_cores([2; 3], &[]);
+    let monitor_of = |n: usize| {
+        let mut monitor = cluster.nodes[n].connect();
+        assert_eq!(ask(&mut monitor, "MONITOR"), Reply::ok());
+        monitor
+    };
+    let lines_of = |n: usize, monitor: &mut Client| {
+        ask(&mut cluster.nodes[n].connect(), "ECHO end");
+        let lines = std::iter::repeat_with(|| shown(monitor)).take_while(|line| line != "client ECHO end");
+        Vec::from_iter(lines.filter(|line| line.starts_with("0 lua")))
+    };
+    let run = |n: usize, keys: &[&str]| {
+        eval(&mut cluster.nodes[n].connect(), "for _, key in ipairs(KEYS) do redis.call('INCR', key) end", keys);
+        Vec::from_iter(keys.iter().map(|key| format!("0 lua INCR {key}")))
+    };
+    let primary = cluster.sequencer();
+    let (other, mut at_primary) = ((primary + 1) % 3, monitor_of(primary));
+    let expected = run(other, &["a"]);
+    assert_eq!(until("the line", || Some(lines_of(primary, &mut at_primary)).filter(|it| !it.is_empty())), expected);
+
+    let mut at_other = monitor_of(other);
+    for keys in [&["a"][..], &["a", "b", "c", "d", "e", "f"]] {
+        let expected = run(other, keys);
+        assert_eq!(until("the lines", || Some(lines_of(other, &mut at_other)).filter(|it| !it.is_empty())), expected);
+    }
+    assert_eq!(lines_of(primary, &mut at_primary), [""; 0]);
 }
 
 #[test]

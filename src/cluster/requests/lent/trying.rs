@@ -86,7 +86,7 @@ impl LogRunner<'_> {
                 };
                 tried.doomed = tried.doomed.or(is_first_doomed.then_some(at));
                 let bytes = match &result {
-                    StepOutcome::Work(Ok(result)) => result.reply.len(),
+                    StepOutcome::Work(Ok(result)) => result.reply.len() + result.shown.bytes(),
                     StepOutcome::Run((reply, _)) => reply.len(),
                     _ => 0,
                 };
