@@ -772,7 +772,7 @@ fn members(value: &Value) -> String {
             (false, "up" | "away") => "away".to_owned(),
             (false, _) => format!("{standing}, away"),
         };
-        let roles: Vec<&str> = [("me", "this"), ("leader", "leader"), ("voter", "voter")]
+        let roles: Vec<&str> = [("me", "this"), ("sequencer", "sequencer"), ("leader", "leader"), ("voter", "voter")]
             .iter()
             .filter(|(key, _)| yes(key))
             .map(|(_, role)| *role)

@@ -515,6 +515,7 @@ pub(super) fn members(view: &NodeView) -> Value {
             "alive": view.alive.contains(&no),
             "me": no == view.me,
             "leader": view.leader == Some(no),
+            "sequencer": map.sequencer() == Some(no),
             "voter": map.voters.contains(&member.seat) || map.next_voters.contains(&member.seat),
             "shards": count(&|placement| placement.names(no)),
             "filling": count(&|placement| placement.is_filling(no)),
