@@ -56,11 +56,7 @@ pub(crate) fn parse(path: &str, file: &TextFile) -> Result<FileValues, Refusal> 
                 return Err(wrong(problem, "write its octal digits in quotes: \"770\""));
             }
             Value::Integer(number) => number.to_string(),
-            Value::Boolean(is_so)
-                if setting.is_switch() || setting.placeholder().starts_with("off|") || setting.name == "sequence" =>
-            {
-                is_so.to_string()
-            }
+            Value::Boolean(is_so) if setting.takes_boolean() => is_so.to_string(),
             Value::Array(list) if setting.is_list() && list.iter().all(Value::is_str) => {
                 list.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")
             }

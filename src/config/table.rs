@@ -925,6 +925,13 @@ impl Setting {
         matches!(self.value(&mut ProcessConfig::default()), OrderSwitch(_) | YesNo(_))
     }
 
+    /// Whether a file may give it as `true` or `false`.
+    #[doc(hidden)]
+    pub fn takes_boolean(&self) -> bool {
+        let is_choice = matches!(self.value(&mut ProcessConfig::default()), Choice(_));
+        is_choice || self.is_switch() || self.placeholder().starts_with("off|")
+    }
+
     /// Whether its digits are octal. A file must have them as text: a number there may be written in any base.
     pub fn is_octal(&self) -> bool {
         matches!(self.value(&mut ProcessConfig::default()), Permissions(_))

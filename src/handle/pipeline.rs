@@ -24,6 +24,7 @@ use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{Request, RequestPlan};
 use gridkv_net::resp::Protocol;
 use gridkv_net::sequence::RunRefusal;
+use gridkv_net::session::run_limits;
 
 use super::{blocking, call, check_key, check_value, milliseconds, spec_of};
 use crate::cluster::requests::may_join_run;
@@ -37,8 +38,6 @@ const MOST_CALLS: usize = 1024;
 const MOST_BYTES: usize = 1 << 20;
 /// The calls of the first batch. Later ones have more while their replies stay short.
 const FIRST_CALLS: usize = 16;
-/// A longer call joins no run.
-const MOST_BYTES_IN_RUN: usize = 256 << 10;
 
 /// One call of a [`Pipeline`].
 #[derive(Clone, Debug)]
@@ -322,7 +321,7 @@ impl CallWindow {
                 Request::Delete(_) => Request::Command(spec_of(&deletion), &deletion, Some(Protocol::Resp2)),
                 request => request,
             };
-            if bytes > MOST_BYTES_IN_RUN || !may_join_run(&request) {
+            if bytes > run_limits::MOST_BYTES || !may_join_run(&request) {
                 end = at.max(1);
                 return false;
             }

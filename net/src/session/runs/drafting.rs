@@ -5,6 +5,7 @@ use gridkv_engine::command::{CommandId, Flags, Merge, Property, Route, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 
+use super::limits::{MOST_ARGUMENTS, MOST_BYTES, MOST_MADE};
 use super::{INSISTS_AFTER, PipelineRun, RUN_BYTES, RunMark, RunReply};
 use crate::frame::{Batch, FrameHead, GroupKey, NO_SLOT};
 use crate::mesh::CoreId;
@@ -16,11 +17,6 @@ use crate::resp::{ArgumentSpan, ParsedInput, Protocol, Short, Writer};
 use crate::sequence::KEYS_OF_MGET;
 use crate::session::held::HeldCommand;
 use crate::session::{Ahead, Backplane, CommandLine, CommandOutcome, Push, ReplyMode, Session, SessionOrder};
-
-/// A longer command or transaction takes locks.
-const MOST_BYTES: usize = 256 << 10;
-/// A command that makes or shows more than this by its arguments alone runs by itself, in slices.
-const MOST_MADE: usize = 1 << 20;
 
 fn writes(spec: &Spec) -> bool {
     spec.flags.contains(Flags::WRITE) || spec.has(Property::MAY_WRITE)
@@ -501,9 +497,6 @@ impl PipelineRun {
         RunMark { replies, commands: commands as u32, input: input as u32, said }
     }
 }
-
-/// A command with more is computed in slices.
-pub(super) const MOST_ARGUMENTS: usize = 4096;
 
 /// Whether a command of the session may stand between those of a run.
 pub(in crate::session) fn stays_in_run(spec: &Spec) -> bool {

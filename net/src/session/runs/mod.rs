@@ -27,6 +27,7 @@
 //! | `drafting` | which commands join a run, and what its cores are told |
 
 mod drafting;
+pub mod limits;
 mod survey;
 
 use std::collections::VecDeque;

@@ -5,7 +5,8 @@ use gridkv_engine::command::{self, CommandId, Flags, Route, blocking};
 use gridkv_engine::hash::KeyHash;
 
 use super::RUN_BYTES;
-use super::drafting::{MOST_ARGUMENTS, has_runs, stays_in_run};
+use super::drafting::{has_runs, stays_in_run};
+use super::limits::MOST_ARGUMENTS;
 use crate::request::Request;
 use crate::resp::{ArgumentSpan, Decoder, ParsedInput, Short};
 use crate::session::{Backplane, MemoryVerdict, Session};

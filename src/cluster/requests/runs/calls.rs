@@ -7,13 +7,11 @@ use gridkv_net::request::Request;
 use gridkv_net::sequence::RunTerms;
 
 use super::super::plan::each_key;
+use gridkv_net::session::run_limits::{MOST_ARGUMENTS, MOST_MADE};
+
 use super::each_request;
 use super::sequencer::is_sound;
 use crate::data::LOCAL;
-
-/// A call with more arguments, or that makes more bytes, runs by itself, in slices.
-const MOST_ARGUMENTS: usize = 4096;
-const MOST_MADE: usize = 1 << 20;
 
 /// Whether a request that does not block may be part of a run.
 pub(crate) fn may_join_run(request: &Request<'_>) -> bool {
