@@ -124,7 +124,8 @@ impl Scenario {
             .settings
             .get("ordered-pipelines")
             .map_or(!self.is_cluster() || self.wants_sequence, |value| *value == "yes");
-        let has_runs = !self.is_cluster();
+        // Between two eras, the commands of a cluster may go one by one.
+        let has_runs = !self.is_cluster() || self.wants_sequence && self.nodes <= 3 && self.events == Events::None;
         let arrives_whole = self.links.split_one_in == 0;
         let has_budget = !self.sets("maxmemory-clients") && !self.sets("output-high-water");
         [

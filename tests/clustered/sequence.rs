@@ -95,7 +95,9 @@ fn a_pipeline_gets_the_replies_of_a_single_node_on_several_cores() {
 
 fn assert_no_gaps(cores: [usize; 3]) {
     let cluster = Cluster::with_cores(cores, &[]);
+    const SCRIPT: &str = "EVAL return(redis.call('INCR',KEYS[1])) 1 other";
     switch_on(&cluster);
+    assert_eq!(cluster.ask(0, "SETRANGE long 40000 x"), Reply::Integer(40_001));
     let (is_done, mut taken) = (&AtomicBool::new(false), 0);
     let pushed: usize = std::thread::scope(|scope| {
         let push = |node: &Node| {
@@ -119,6 +121,13 @@ fn assert_no_gaps(cores: [usize; 3]) {
             assert_eq!([number(&replies[0]), number(&replies[3])], [taken as u64; 2]);
             let replies = send(&mut clients[round % 3], "GET again\nGET count");
             assert_eq!(replies[0], replies[1]);
+            // A long reply would end a round of scripts.
+            if round % 10 < 2 {
+                let between = ["GET again\nGET long\nGET count", "MULTI\nGET again\nEXEC\nGET count"][round % 10];
+                let replies = send(&mut clients[round % 3], &format!("{SCRIPT}\n{between}\n{SCRIPT}"));
+                let again = if between.starts_with("MULTI") { &replies[3].elements()[0] } else { &replies[1] };
+                assert_eq!(*again, replies[replies.len() - 2], "{between}");
+            }
             // The next packet begins at a level that has no order.
             ask(&mut clients[round % 3], "CLIENT CONSISTENCY one");
         }

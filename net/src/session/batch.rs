@@ -3,9 +3,12 @@
 //! Such work may use any key, so other commands wait for it. Further work need not: the backplane runs it in order.
 //!
 //! In a cluster each such wait costs round trips. So there a few plain commands between two works join the batch, too.
+//!
+//! Other clients may come between any two works. So nothing joins that would share a run with the next command.
 
 use gridkv_engine::command::{self, AtomicRole, CommandId, Route, Spec};
 
+use super::runs::{are_bounded, has_runs};
 use super::{Backplane, CommandOutcome, Session, SessionOrder};
 use crate::request::ShardSharing;
 use crate::resp::{ArgumentSpan, DecodeLimits, Decoder, ParsedInput};
@@ -21,16 +24,17 @@ fn is_plain(spec: &Spec) -> bool {
     spec.route == Route::Key && spec.first_key == 1 && spec.atomic_role() == AtomicRole::Keyed && !spec.scans()
 }
 
-/// Whether a script, or a command with several keys, follows behind few plain commands.
-fn has_work_soon(mut input: &[u8], limits: &DecodeLimits) -> bool {
+/// Whether a script, or a command with several keys, follows behind few plain commands. With runs it must follow at
+/// once, and be none that a run takes.
+fn has_work_soon(mut input: &[u8], limits: &DecodeLimits, has_runs: bool) -> bool {
     let (mut decoder, mut spans) = (Decoder::new(), Vec::new());
-    for _ in 0..MOST_BETWEEN {
+    for _ in 0..if has_runs { 1 } else { MOST_BETWEEN } {
         let Ok(ParsedInput::Command { consumed }) = decoder.parse(input, limits, &mut spans) else { return false };
         let Some(spec) = command::lookup(spans[0].of(input)) else { return false };
         if !is_plain(spec) {
             let has_several = spans.len() > 1 + spec.step as usize && !spec.awaits_keys();
             return spec.atomic_role() == AtomicRole::Script
-                || has_several && matches!(spec.route, Route::Shard | Route::Split(_));
+                || has_several && (spec.route == Route::Shard || matches!(spec.route, Route::Split(_)) && !has_runs);
         }
         input = &input[consumed..];
     }
@@ -52,18 +56,24 @@ impl Session {
             return 0;
         }
         let takes_all = back.sharing() == ShardSharing::Alone || back.placement().spans();
+        let has_runs = self.order == SessionOrder::InRuns && has_runs(back);
         let (input, mut at) = (&input[..input.len().min(MOST_BYTES)], 0);
         while self.replies.open() < self.window.min(back.limits().max_pending).min(MOST_WORKS)
             && let Ok(ParsedInput::Command { consumed }) = self.decoder.parse(&input[at..], &back.limits().wire, spans)
             && let Some(spec) = command::lookup(spans[0].of(&input[at..]))
         {
+            let (rest, wire) = (&input[at + consumed..], back.limits().wire);
+            let leaves_run = has_runs
+                && spec.id == CommandId::EXEC
+                && self.multi.as_ref().is_some_and(|multi| are_bounded(&multi.queue, |_, _| true))
+                && !(rest.is_empty() || has_work_soon(rest, &wire, true));
             self.is_between_works = self.multi.is_none()
                 && is_plain(spec)
                 && self.client.level == 0
                 && back.sharing() == ShardSharing::Logged
                 && back.placement().is_all_atomic(back.sharing())
-                && has_work_soon(&input[at + consumed..], &back.limits().wire);
-            let may_join = self.is_between_works || self.may_join_batch(spec, takes_all);
+                && has_work_soon(rest, &wire, has_runs);
+            let may_join = self.is_between_works || !leaves_run && self.may_join_batch(spec, takes_all);
             if !may_join || self.dispatch(spans, &input[at..], back, out) != CommandOutcome::Done {
                 break;
             }

@@ -23,7 +23,7 @@ fn writes(spec: &Spec) -> bool {
 }
 
 #[inline]
-pub(super) fn has_runs(back: &impl Backplane) -> bool {
+pub(in crate::session) fn has_runs(back: &impl Backplane) -> bool {
     back.sharing() == ShardSharing::Alone || back.sequencer().cores().is_some()
 }
 

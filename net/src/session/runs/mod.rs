@@ -44,7 +44,7 @@ use crate::request::{CallEnd, Gathering, PartIndex, PartedCall, RemoteAnswer};
 use crate::resp::{Protocol, Writer};
 use crate::sequence::{RunCosts, RunRefusal, RunTerms};
 
-pub(super) use drafting::{are_bounded, stays_in_run};
+pub(super) use drafting::{are_bounded, has_runs, stays_in_run};
 pub(super) use survey::InputSpan;
 
 /// A run takes no further command if it has so many bytes. Then a packet of half that size is whole, even behind
