@@ -470,9 +470,10 @@ fn no_write_runs_behind_a_command_of_its_pipeline_that_the_cluster_has_failed() 
         client.send_raw(&Vec::from_iter(lines.iter().flat_map(|words| encode(words))));
         assert!(client.receive().is_error());
         signal(libc::SIGCONT);
-        for words in &lines[1..] {
-            let reply = client.receive();
-            assert_eq!(reply.is_error(), words[0] != b"MULTI", "{reply:?}");
+        for (before, words) in lines.iter().zip(&lines[1..]) {
+            let (reply, is_queued) = (client.receive(), words[0] == b"MULTI" || before[0] == b"MULTI");
+            assert_eq!(reply.is_error(), !is_queued, "{reply:?}");
+            assert!(words[0] != b"EXEC" || text(&reply).starts_with("TRYAGAIN"), "{reply:?}");
         }
         until("the next pipeline runs", || {
             send(client, "SET a 2\nSET b 2").iter().all(|it| !it.is_error()).then_some(())

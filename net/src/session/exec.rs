@@ -263,6 +263,8 @@ impl Session {
         let Multi { queue, broken, .. } = self.multi.as_ref().ok_or("ERR EXEC without MULTI")?;
         if *broken {
             return Err(ABORTED.into());
+        } else if self.writes_behind_outage() {
+            return Err(super::BEHIND_OUTAGE.into());
         }
         // The node may have begun to follow a primary since the commands were queued.
         queue.iter().try_for_each(|step| self.requester().may_ask(back.access(), step.spec))?;

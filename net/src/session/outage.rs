@@ -7,7 +7,7 @@
 //!
 //! That holds for the input that has arrived by then. Other errors, such as `WRONGTYPE`, stop nothing, as in Redis.
 
-use gridkv_engine::command::{AtomicRole, CommandId, Flags, Property, Spec};
+use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
 
 use super::{Backplane, Session, SessionOrder};
 use crate::sequence::ClusterSequencer;
@@ -23,6 +23,13 @@ pub fn is_outage(error: &[u8]) -> bool {
         || has_code(&["TRYAGAIN "]) && error.ends_with(b"nothing was done")
 }
 
+fn may_write(spec: &Spec) -> bool {
+    spec.flags.contains(Flags::WRITE)
+        || spec.has(Property::MAY_WRITE)
+        || spec.has(Property::PUBLISHES)
+        || spec.atomic_role() == AtomicRole::Script && !spec.flags.contains(Flags::READONLY)
+}
+
 impl Session {
     /// A command has got such an error.
     #[cold]
@@ -32,19 +39,19 @@ impl Session {
         self.update_plain();
     }
 
-    /// Refuses a command behind that error if it may write. Returns whether it has.
+    /// Refuses a command behind that error if it may write. Returns whether it has. A transaction is judged at its EXEC.
     #[cold]
     pub(super) fn stops_behind_outage(&mut self, spec: &Spec, back: &mut impl Backplane, out: &mut Vec<u8>) -> bool {
-        let writes = spec.flags.contains(Flags::WRITE)
-            || spec.has(Property::MAY_WRITE)
-            || spec.has(Property::PUBLISHES)
-            || spec.atomic_role() == AtomicRole::Script && !spec.flags.contains(Flags::READONLY);
-        if spec.id == CommandId::EXEC {
-            self.break_multi();
-        } else if writes {
+        let stops = self.multi.is_none() && may_write(spec);
+        if stops {
             self.refuse(BEHIND_OUTAGE, back, out);
-            return true;
         }
-        false
+        stops
+    }
+
+    /// Whether the open transaction is behind that error, and may write.
+    #[inline]
+    pub(super) fn writes_behind_outage(&self) -> bool {
+        self.runs.is_behind_outage && self.multi.iter().flat_map(|it| &it.queue).any(|step| may_write(step.spec))
     }
 }
