@@ -1,4 +1,4 @@
-"""Runs each test against redis-server, one node, and three nodes without and with a rule of `together`.
+"""Runs each test against redis-server, one node, and three nodes: as they are, and without the sequence but with a rule.
 
 docs/APPLICATIONS.md describes the suite.
 """
@@ -36,6 +36,7 @@ def site(request):
     program = "redis-server" if target == "redis" else os.environ["GRIDKV_NODE"]
     timeout = request.config.getoption("cluster_timeout")
     flags = ["--cluster-timeout", timeout] if timeout and target == "cluster" else []
+    flags += ["--sequence=off"] if target != request.param else []
     with contextlib.closing(Deployment(target, program, *flags, has_rule=target != request.param)) as site:
         yield site
 

@@ -187,12 +187,16 @@ class Deployment:
             status = json.loads(ask(port, "CLUSTER", "GRIDKV", "STATUS"))
             shards = status["shards"]
             has_its_share = abs(status["lag"]["primary_of"] - shards["total"] / 3) < 3
-            return status["failures_tolerated"] == 1 and not shards["moving"] and has_its_share
+            has_primaries = status["sequence"]["sequencer"] if status.get("sequence") else has_its_share
+            return status["failures_tolerated"] == 1 and not shards["moving"] and bool(has_primaries)
 
         self.until("the cluster can lose a node", lambda: all(map(is_settled, self.servers)))
 
     def primary(self) -> int:
-        port = next(iter(self.servers))
+        for port in self.servers:
+            status = json.loads(ask(port, "CLUSTER", "GRIDKV", "STATUS"))
+            if status.get("sequence") and status["sequence"]["sequencer"] == status["me"]:
+                return port
         slot = ask(port, "CLUSTER", "KEYSLOT", self.key)
         return next(int(node[1]) for first, last, node, *_ in ask(port, "CLUSTER", "SLOTS") if first <= slot <= last)
 
