@@ -92,12 +92,14 @@ impl Entry<'_> {
 }
 
 /// Owns the memory of one record. Its address is a multiple of 8. The three low bits count how often the entry was
-/// used, if uses are counted ([`crate::evict`]).
+/// used, if uses are counted ([`crate::evict`]). The 16 high bits, which no address has, mark its last read.
 #[derive(Debug)]
 pub(crate) struct Record(NonNull<u8>);
 
 /// The bits of the address that hold the count.
 const USES: usize = MOST_READS as usize;
+const MARK_SHIFT: u32 = 48;
+const ADDRESS: usize = (1 << MARK_SHIFT) - 1 - USES;
 
 #[inline]
 fn size(key: usize, value: usize, has_expiry: bool) -> usize {
@@ -111,7 +113,7 @@ impl Record {
     pub(crate) fn new(arena: &Arena, key: &[u8], value: &[u8], meta: Meta) -> Record {
         debug_assert!(key.len() <= MAX_KEY_LEN && value.len() <= MAX_VALUE_LEN);
         let at = arena.take(size(key.len(), value.len(), meta.expires_at != 0));
-        let mut record = Record(at);
+        let mut record = Record::in_block(at);
         record.write_header(key.len(), value.len(), meta);
         let from = record.key_at();
         // SAFETY: the block has room for key and value behind the header, and both come from elsewhere.
@@ -124,7 +126,8 @@ impl Record {
 
     /// The record of a collection whose value consists of these parts.
     pub(crate) fn of_collection(arena: &Arena, key: &[u8], parts: [&[u8]; 2], meta: Meta) -> Record {
-        let mut record = Record(arena.take(size(key.len(), parts[0].len() + parts[1].len(), meta.expires_at != 0)));
+        let mut record =
+            Record::in_block(arena.take(size(key.len(), parts[0].len() + parts[1].len(), meta.expires_at != 0)));
         // SAFETY: the block has room for this header, the key and both parts, which come from elsewhere.
         unsafe {
             record.write_collection(key.len(), parts, meta);
@@ -219,8 +222,8 @@ impl Record {
     /// The start of its memory.
     #[inline(always)]
     fn block(&self) -> NonNull<u8> {
-        // SAFETY: a block begins at a multiple of 8 that is not 0, so that the other bits say that it is not null.
-        unsafe { NonNull::new_unchecked(self.0.as_ptr().map_addr(|addr| addr & !USES)) }
+        // SAFETY: a block begins at a multiple of 8 that is not 0, and `in_block` has checked that these bits hold it.
+        unsafe { NonNull::new_unchecked(self.0.as_ptr().map_addr(|addr| addr & ADDRESS)) }
     }
 
     /// How often the entry was used, if uses are counted.
@@ -239,16 +242,37 @@ impl Record {
 
     #[inline]
     pub(crate) fn set_uses(&mut self, uses: u8) {
-        let block = self.block();
-        // SAFETY: the block is aligned to 8 and is longer than that.
-        self.0 = unsafe { block.add(usize::from(uses.min(MOST_READS))) };
+        self.set_spare_bits(USES, usize::from(uses.min(MOST_READS)));
     }
 
-    /// Replaces the record by another one of the same entry, and keeps its count of uses.
+    /// The period in which the entry was last read (`store/idle.rs`), or 0.
+    #[inline(always)]
+    pub(crate) fn read_mark(&self) -> u16 {
+        (self.0.addr().get() >> MARK_SHIFT) as u16
+    }
+
+    pub(crate) fn set_read_mark(&mut self, mark: u16) {
+        self.set_spare_bits(usize::MAX << MARK_SHIFT, usize::from(mark) << MARK_SHIFT);
+    }
+
+    #[inline(always)]
+    fn set_spare_bits(&mut self, mask: usize, bits: usize) {
+        let tagged = self.0.as_ptr().map_addr(|addr| addr & (ADDRESS | !mask) | bits & !ADDRESS);
+        // SAFETY: the bits of the address stay, and they are not all 0.
+        self.0 = unsafe { NonNull::new_unchecked(tagged) };
+    }
+
+    #[inline(always)]
+    fn in_block(block: NonNull<u8>) -> Record {
+        assert!(block.addr().get() >> MARK_SHIFT == 0, "the allocator gives addresses of at most 48 bits");
+        Record(block)
+    }
+
+    /// Replaces the record by another one of the same entry, and keeps its count of uses and its mark.
     pub(crate) fn replace(&mut self, record: Record) {
-        let uses = self.uses();
+        let spare = self.0.addr().get();
         *self = record;
-        self.set_uses(uses);
+        self.set_spare_bits(!ADDRESS, spare);
     }
 
     #[inline]
@@ -345,7 +369,7 @@ impl Record {
         assert!(len > 0 && len < MAX_VALUE_LEN && !meta.tombstone, "such a value has no place on disk");
         let (held, cold) = (value.unwrap_or_default(), if value.is_err() { COLD } else { 0 });
         let at = arena.take(size(key.len(), 8 + held.len(), meta.expires_at != 0));
-        let mut record = Record(at);
+        let mut record = Record::in_block(at);
         record.write_header(key.len(), len | PLACED as usize, meta);
         let from = record.key_at();
         // SAFETY: the block has room for key, place and value behind the header, and all of them come from elsewhere.
@@ -497,7 +521,7 @@ impl Record {
         let grown = size(key_len, len, has_expiry);
         // SAFETY: the block was given for this size, and with the same header the record does not shrink.
         if has_expiry != (self.expires_at() != 0) || !unsafe { arena::extend(self.block(), self.size(), grown) } {
-            let mut moved = Record(arena.take(grown));
+            let mut moved = Record::in_block(arena.take(grown));
             moved.write_header(key_len, len, meta);
             // SAFETY: in both blocks the value follows the key; the new block is another one, with room for both.
             unsafe {
@@ -614,7 +638,7 @@ impl Record {
         let to = arena.take(size);
         // SAFETY: both blocks have that size, and the new one is nobody else's.
         unsafe { to.copy_from_nonoverlapping(self.block(), size) };
-        self.replace(Record(to));
+        self.replace(Record::in_block(to));
     }
 
     /// Asks the CPU to load the first bytes into its cache.

@@ -507,8 +507,14 @@ impl RecordTable {
     /// The record of a key, to change it or to replace it by one of the same key.
     #[inline]
     pub(crate) fn get_mut(&mut self, hash: KeyHash, key: &[u8]) -> Option<&mut Record> {
-        match self.locate(hash, key)? {
-            // SAFETY: `locate` found a record there, and `self` is borrowed mutably.
+        self.record_at(self.locate(hash, key)?)
+    }
+
+    /// The record at a place that [`RecordTable::locate`] has just found.
+    #[inline(always)]
+    fn record_at(&mut self, place: RecordPlace) -> Option<&mut Record> {
+        match place {
+            // SAFETY: `locate` found a record there, no change has come since, and `self` is borrowed mutably.
             RecordPlace::Slot { mut bucket, slot, .. } => unsafe { bucket.as_mut().slots[slot].as_mut() },
             RecordPlace::Crowd(at) => Some(&mut self.crowd[at]),
         }
@@ -549,6 +555,20 @@ impl RecordTable {
             (0..SLOTS).filter(move |&slot| tagged(bucket, slot)).filter_map(|slot| bucket.slots[slot].as_ref())
         });
         probed.chain(&self.crowd).filter(|record| self.hash_of(record) == hash).for_each(look);
+    }
+
+    /// Gives the record of that hash a [mark](Record::read_mark). Returns false if it has had it.
+    pub(crate) fn mark_read(&mut self, hash: KeyHash, mark: u16) -> bool {
+        let (mut is_known, mut is_marked, mut unmarked) = (false, false, None);
+        loop {
+            self.by_hash(hash, &mut |record| match record.read_mark() == mark {
+                true => is_known = true,
+                false => unmarked = self.locate(hash, record.key()),
+            });
+            let Some(place) = unmarked.take() else { return is_marked || !is_known };
+            self.record_at(place).into_iter().for_each(|record| record.set_read_mark(mark));
+            is_marked = true;
+        }
     }
 
     pub(crate) fn remove(&mut self, hash: KeyHash, key: &[u8]) -> Option<Record> {

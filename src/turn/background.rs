@@ -20,6 +20,7 @@ use crate::cores::{Core, CoreRc, Counted};
 use crate::data::{CoreState, feed};
 use crate::executor::BackgroundQueue;
 use crate::turn::defragment::Defragmenter;
+use crate::turn::first_reads::FirstReadWork;
 use crate::turn::grouping::GroupingWork;
 use crate::turn::slices::SlicePauses;
 use crate::turn::snapshots;
@@ -35,6 +36,7 @@ pub(super) struct BackgroundWork {
     /// The task that does further slices shares it.
     defragmenter: Rc<RefCell<Defragmenter>>,
     grouping: GroupingWork,
+    first_reads: FirstReadWork,
     began: Instant,
     /// The core's [`activity`] at the last round.
     activity: u64,
@@ -57,6 +59,7 @@ impl BackgroundWork {
             queue,
             defragmenter,
             grouping: GroupingWork::default(),
+            first_reads: FirstReadWork::new(core),
             began: now,
             activity,
             rests_until,
@@ -89,6 +92,7 @@ impl BackgroundWork {
         sentinel::attend(core);
         self.attend_memory(core, now);
         self.grouping.on_round(core, now);
+        self.first_reads.on_round(core, now);
         let has_task = Rc::strong_count(&self.defragmenter) > 1;
         if !has_task && slice(core, self.queue, &self.defragmenter) {
             let (working, queue, defragmenter) = (Counted::new(core), self.queue, self.defragmenter.clone());

@@ -25,6 +25,7 @@ mod calls;
 mod control;
 mod defragment;
 mod detours;
+mod first_reads;
 mod grouping;
 mod inbox;
 #[cfg(debug_assertions)]

@@ -14,8 +14,9 @@ const FOR_COMMANDS: [(&str, &str); 8] = [
     ("where a key is", "keyspace locate owned together entries.owns"),
     (
         "reads",
-        "allows_collections bring collection count describe exists find get kind_of peek peek_string scan string_len \
-         type_of value version entries.has_large_collections entries.is_cold entries.large_len entries.raw_collection",
+        "allows_collections bring collection count describe exists find get kind_of note_read_of peek peek_string \
+         read_at scan string_len type_of value version entries.has_large_collections entries.is_cold \
+         entries.large_len entries.raw_collection",
     ),
     (
         "writes",

@@ -154,6 +154,8 @@ pub(super) struct CoreLink {
     /// A shard waits for room in the window.
     pub(super) is_stalled: bool,
     pub(super) is_alive: bool,
+    /// The peer may have missed some of this core's [first reads](super::first_reads), and has yet to be told so.
+    pub(super) has_lost_reads: bool,
     /// For how much longer a part of a message means that the rest is on its way.
     receiving_ms: Millis,
     /// For how much longer the last notice means that the peer is busy.
@@ -463,6 +465,7 @@ impl CoreLinks {
     pub(super) fn on_alive(&mut self, now: Millis, view: &View) {
         for link in &mut self.links {
             link.is_alive = view.is_alive(link.node);
+            link.has_lost_reads |= !link.is_alive && link.sent_bytes > 0;
             link.closed_at = (!link.is_alive).then(|| link.closed_at.unwrap_or(now));
         }
     }
@@ -646,7 +649,17 @@ impl CoreLinks {
         }
     }
 
-    /// The same for each peer.
+    /// Tells each peer that has missed first reads, if it can hear that now.
+    pub(super) fn tell_of_lost_reads(&mut self) {
+        for link in (0..self.links.len() as u32).map(LinkIndex) {
+            if self[link].has_lost_reads && self[link].is_alive && !self[link].is_stalled {
+                self[link].has_lost_reads = false;
+                self.send(link, ShardId(self[link].shard), 0, &LogSection::Reads { hashes: &[] });
+            }
+        }
+    }
+
+    /// Offers a section to each peer.
     pub(super) fn send_to_all(&mut self, section: &LogSection<'_>) {
         (0..self.links.len() as u32).for_each(|link| self.offer(LinkIndex(link), section));
     }

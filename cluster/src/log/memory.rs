@@ -21,9 +21,9 @@
 
 use gridkv_engine::Millis;
 use gridkv_engine::evict::{EvictionPolicy, is_much_older};
-use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
+use super::first_reads;
 use super::links::{CoreLink, CoreLinks, HEARTBEAT_MS};
 use super::shard::LoggedShard;
 use super::wire::LogSection;
@@ -256,8 +256,8 @@ impl SharedMemory {
 
     /// Adds what this core's primaries should hear to the next batches. Returns its room.
     #[inline]
-    pub(super) fn report(&mut self, now: Millis, store: &mut Store, links: &mut CoreLinks, view: &View) -> i64 {
-        let room = store.room().unwrap_or(ANY_ROOM);
+    pub(super) fn report(&mut self, time: Now, store: &mut Store, links: &mut CoreLinks, view: &View) -> i64 {
+        let (now, room) = (time.mono, store.room().unwrap_or(ANY_ROOM));
         for link in links.iter_mut().filter(|link| link.follows && link.is_alive) {
             // The primary's own use changes, too, and with it the ceiling that this room means.
             let is_old = room != ANY_ROOM && link.sent_at + HEARTBEAT_MS <= now;
@@ -266,7 +266,7 @@ impl SharedMemory {
         if self.sampled_at + SAMPLE_MS <= now {
             self.sampled_at = now;
             store.sample_reads(links.iter().any(|link| link.follows));
-            send_reads(store.entries_mut().take_read_samples(), links, view);
+            first_reads::report(time, store, links, view);
         }
         room
     }
@@ -289,34 +289,11 @@ fn is_news(room: i64, link: &CoreLink) -> bool {
     room.abs_diff(link.told_room) > NEWS_BYTES.max(room.unsigned_abs() / NEWS_PART)
 }
 
-/// Sends each primary the hashes that are in its shards.
-fn send_reads(hashes: Vec<KeyHash>, links: &mut CoreLinks, view: &View) {
-    let mut parts: Vec<(_, ShardId, Vec<u8>)> = Vec::new();
-    for hash in hashes {
-        let shard = view.shard(hash);
-        let Some(link) = links.find(view.map.placement(shard).primary, shard) else { continue };
-        match parts.iter_mut().find(|(known, ..)| *known == link) {
-            Some((.., bytes)) => bytes.extend_from_slice(&hash.0.to_le_bytes()),
-            None => parts.push((link, shard, hash.0.to_le_bytes().to_vec())),
-        }
-    }
-    for (link, shard, hashes) in parts {
-        if links[link].is_alive && !links[link].is_stalled {
-            links.send(link, shard, view.map.placement(shard).term(), &LogSection::Reads { hashes: &hashes });
-        }
-    }
-}
-
-/// Counts the reads of a replica as uses.
-pub(super) fn on_reads(store: &mut Store, hashes: &[u8]) {
-    let hashes = hashes.as_chunks().0.iter().map(|hash| KeyHash(u64::from_le_bytes(*hash)));
-    hashes.clone().for_each(|hash| store.entries().prefetch_place(hash));
-    hashes.for_each(|hash| store.entries_mut().count_use(hash));
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+
+    use gridkv_engine::hash::ShardId;
 
     use super::*;
     use crate::log::testing::TrioWorld;

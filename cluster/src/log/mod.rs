@@ -62,6 +62,7 @@ mod disk_room;
 mod distance;
 mod early;
 mod feed;
+mod first_reads;
 mod followers;
 mod health;
 mod held;

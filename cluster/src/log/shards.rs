@@ -348,6 +348,10 @@ impl LogShards {
         let writer = self.core.disk.as_mut().filter(|_| self.view.me != me && me != NodeNo(0));
         let is_new_life = writer.map(|writer| (writer.cluster, writer.life) = (map.cluster, me)).is_some();
         let has_lost = map.has_lost_since(&self.view.map);
+        if self.view.owned.clone().map(ShardId).any(|it| map.placement(it).epoch != self.view.map.placement(it).epoch) {
+            store.doubt_reads(now.wall);
+        }
+        store.follow_reads(|shard| map.placement(*shard).primary != me);
         (self.view.map, self.view.me, self.is_busy) = (map, me, true);
         self.copy_news += 1;
         store.set_node(me.0);
@@ -424,8 +428,8 @@ impl LogShards {
         self.copy_news += 1;
         self.limit_memory(now, store);
         self.watch_disks(now, store);
-        if !self.is_resting() || self.memory.has_news(store, &self.core.links) {
-            self.memory.report(now.mono, store, &mut self.core.links, &self.view);
+        if !self.is_resting() || store.has_first_reads() || self.memory.has_news(store, &self.core.links) {
+            self.memory.report(now, store, &mut self.core.links, &self.view);
         }
         if walked > 0 {
             self.pace.on_tick(now.mono, &self.view, &self.shards);

@@ -117,6 +117,11 @@ impl InMemory {
         }
     }
 
+    /// See [`RecordTable::mark_read`].
+    pub(crate) fn mark_read(&mut self, hash: KeyHash, mark: u16) -> bool {
+        self.table(hash).mark_read(hash, mark)
+    }
+
     /// Counts a use of the entry with that hash.
     pub(crate) fn count_use(&mut self, hash: KeyHash) {
         let mut key = None;

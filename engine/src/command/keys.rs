@@ -8,7 +8,6 @@
 
 use super::failure::{CommandFailure, CommandResult};
 use super::{CommandContext, ahead, glob, number};
-use crate::Millis;
 use crate::collection::CollectionDraft;
 use crate::command::replay::{self, SentCommand, StreamChange};
 use crate::database::Database;
@@ -40,7 +39,13 @@ pub(super) fn del(ctx: &mut CommandContext<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `EXISTS key...`, `TOUCH key...`: a key named twice counts twice.
+/// `TOUCH key...`
+pub(super) fn touch(ctx: &mut CommandContext<'_>) {
+    ctx.args[1..].iter().for_each(|key| ctx.store.note_read_of(ctx.store.locate(key), key, ctx.now));
+    exists(ctx);
+}
+
+/// `EXISTS key...`: a key named twice counts twice.
 pub(super) fn exists(ctx: &mut CommandContext<'_>) {
     let mut found = 0;
     for key in &ctx.args[1..] {
@@ -227,7 +232,7 @@ pub(super) fn object_encoding(ctx: &mut CommandContext<'_>) {
     let (hash, key) = (ctx.store.locate(ctx.args[2]), ctx.args[2]);
     match ctx.store.kind_of(hash, key, ctx.now).and_then(|_| ctx.store.entries_mut().raw_collection(hash, key)) {
         Some((view, _)) => ctx.out.bulk(view.encoding().as_bytes()),
-        None => object(ctx, |entry, _, out| out.bulk(encoding(entry.value).as_bytes())),
+        None => object(ctx, |entry, out| out.bulk(encoding(entry.value).as_bytes())),
     }
 }
 
@@ -241,12 +246,15 @@ fn encoding(value: &[u8]) -> &'static str {
 
 /// `OBJECT REFCOUNT key`
 pub(super) fn object_refcount(ctx: &mut CommandContext<'_>) {
-    object(ctx, |_, _, out| out.integer(1));
+    object(ctx, |_, out| out.integer(1));
 }
 
-/// `OBJECT IDLETIME key`: the time since the last write, because reads are not recorded.
+/// `OBJECT IDLETIME key`: the time since the last write, or less if the key may have been read since.
 pub(super) fn object_idletime(ctx: &mut CommandContext<'_>) {
-    object(ctx, |entry, now, out| out.integer((now.saturating_sub(entry.version.hlc.millis()) / 1000) as i64));
+    let (hash, key) = (ctx.store.locate(ctx.args[2]), ctx.args[2]);
+    let Some(written) = ctx.store.version(hash, key, ctx.now) else { return ctx.out.null() };
+    let used = ctx.store.read_at(hash, key, ctx.now).max(written.hlc.millis());
+    ctx.out.integer((ctx.now.saturating_sub(used) / 1000) as i64);
 }
 
 /// `OBJECT FREQ key`: under an LFU policy the count by which keys are evicted. Otherwise the accesses a second of a hot
@@ -265,10 +273,10 @@ pub(super) fn object_freq(ctx: &mut CommandContext<'_>) {
 
 /// Replies with a fact about the value under the second argument, or null. That is no use of the key: a tool that looks
 /// at all keys would change which are evicted.
-fn object(ctx: &mut CommandContext<'_>, tell: fn(Entry<'_>, Millis, &mut dyn Reply)) {
+fn object(ctx: &mut CommandContext<'_>, tell: fn(Entry<'_>, &mut dyn Reply)) {
     let key = ctx.args[2];
     match ctx.store.peek(ctx.store.locate(key), key, ctx.now) {
-        Some(entry) => tell(entry, ctx.now, ctx.out),
+        Some(entry) => tell(entry, ctx.out),
         None => ctx.out.null(),
     }
 }

@@ -55,6 +55,8 @@ properties! {
     SHOWS_VALUES "shows_values"
     /// It looks at how a key is stored, which is no use of the key.
     INSPECTS "inspects"
+    /// It is a read that only the primary of its key can answer well.
+    OF_PRIMARY "of_primary"
     /// Its purpose is to go through whole values or all keys, so that a short request may take long.
     SCANS "scans"
     /// It may copy a value, or fill one with zeros.

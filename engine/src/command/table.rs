@@ -197,7 +197,7 @@ const ROWS: &[Spec] = &commands! {
     136 "del" -2 "write" (1 -1 1 "RM delete") "keyspace" [">multi_shard <agg_sum"] {"repeatable no_values bare"} Split(Sum), Some(keys::del), writes("g:del", Remove, Rewritten(keys::replay_del)); "generic" "1.0.0" "O(N) with N keys" "Deletes keys."
     137 "unlink" -2 "write fast" (1 -1 1 "RM delete") "keyspace" [">multi_shard <agg_sum"] {"repeatable no_values bare"} Split(Sum), Some(keys::del), writes("g:del", Remove, Rewritten(keys::replay_del)); "generic" "4.0.0" "O(N) with N keys" "Deletes keys; the same as DEL."
     138 "exists" -2 "readonly fast" (1 -1 1 "RO") "keyspace" [">multi_shard <agg_sum"] {"no_values bare"} Split(Sum), Some(keys::exists); "generic" "1.0.0" "O(N) with N keys" "How many of the keys exist."
-    139 "touch" -2 "readonly fast" (1 -1 1 "RO") "keyspace" [">multi_shard <agg_sum"] {"no_values bare"} Split(Sum), Some(keys::exists); "generic" "3.2.1" "O(N) with N keys" "How many of the keys exist; counts as a use of them."
+    139 "touch" -2 "readonly fast" (1 -1 1 "RO") "keyspace" [">multi_shard <agg_sum"] {"no_values bare"} Split(Sum), Some(keys::touch); "generic" "3.2.1" "O(N) with N keys" "How many of the keys exist; counts as a use of them."
     140 "type" 2 "readonly fast" (1 1 1 "RO") "keyspace" {"no_values"} Key, Some(keys::kind); "generic" "1.0.0" "O(1)" "The type of a value: string, hash, list, set, zset, stream, or none."
     141 "rename" 3 "write" (1 2 1 "RW access delete" "OW update") "keyspace" {"fills sliced"} Shard, Some(keys::rename), writes("g:rename_to", Carry, Rewritten(keys::replay_carry)); "generic" "1.0.0" "O(N) with the length of the value" "Gives a value another key, in the same shard."
     142 "renamenx" 3 "write fast" (1 2 1 "RW access delete" "OW insert") "keyspace" {"fills sliced"} Shard, Some(keys::renamenx), writes("g:rename_to", Carry, Rewritten(keys::replay_carry)); "generic" "1.0.0" "O(N) with the length of the value" "Gives a value another key that does not exist, in the same shard."
@@ -229,7 +229,7 @@ const ROWS: &[Spec] = &commands! {
     159 "object" -2 "" (0 0 0) "" Session, None; "generic" "2.2.3" "Depends on the subcommand." "Container of the commands about how values are kept."
     160 "object|encoding" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"inspects"} Key, Some(keys::object_encoding); "generic" "2.2.3" "O(1)" "How Redis would encode the value."
     161 "object|refcount" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"inspects"} Key, Some(keys::object_refcount); "generic" "2.2.3" "O(1)" "Always 1: values are not shared."
-    162 "object|idletime" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"inspects timed"} Key, Some(keys::object_idletime); "generic" "2.2.3" "O(1)" "Seconds since the last write of the value; reads are not tracked."
+    162 "object|idletime" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"inspects timed of_primary"} Key, Some(keys::object_idletime); "generic" "2.2.3" "O(1)" "Seconds since the key was last read or written, or fewer."
     163 "object|freq" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"no_values inspects"} Key, Some(keys::object_freq); "generic" "4.0.0" "O(1)" "Uses of the key on this node, up to 7; needs an LFU policy."
     164 "object|help" 2 "loading stale" (0 0 0) "keyspace" {"stateless"} Session, None; "generic" "6.2.0" "O(1)" "Prints this help."
 

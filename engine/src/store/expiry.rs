@@ -75,7 +75,8 @@ impl Store {
     /// backend.
     #[inline]
     pub(super) fn settle(&mut self, now: Millis) {
-        if self.reads.doomed.is_some() {
+        if self.reads.has_leftovers() {
+            self.mark_reads();
             self.remove_doomed(now);
         }
     }

@@ -65,6 +65,7 @@ mod eviction;
 mod expiry;
 mod flushing;
 mod groups;
+mod idle;
 mod layout;
 mod ledger;
 mod limit;
@@ -130,6 +131,8 @@ pub(crate) use entries::with_loaded;
 pub use entries::{Digested, KeyCount, Purged, StoredEntries};
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
+#[doc(hidden)]
+pub use idle::CACHED_FOR_MS;
 pub use layout::{GroupSize, MovingKeys};
 pub use merge::Merged;
 pub use observers::{EventMark, KeyListener, KeyObservers, TakenEvents};
@@ -220,9 +223,15 @@ struct ReadCounts {
     misses: u64,
     /// An expired entry that a read found; the next operation removes it.
     doomed: Option<(KeyHash, Box<[u8]>)>,
+    first: idle::FirstReads,
 }
 
 impl ReadCounts {
+    #[inline(always)]
+    fn has_leftovers(&self) -> bool {
+        self.doomed.is_some() || self.first.is_full()
+    }
+
     fn count(&mut self, hash: KeyHash, key: &[u8], live: bool, expires: bool) {
         if live {
             self.hits += 1;
@@ -272,6 +281,7 @@ impl ReadCounts {
         let value = record.live_value(now);
         if value.is_some() {
             self.hits += 1;
+            self.first.note(hash, record.read_mark(), now);
         } else if record.is_collection() && lives(record.meta(), now) {
             self.hits += 1;
             return Err(StoreError::wrong_type());
@@ -452,6 +462,7 @@ impl Store {
     /// The live entry under a key; counts as a hit or a miss. A collection has an empty value here.
     pub fn get(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Option<Entry<'_>> {
         self.settle(now);
+        self.note_read_of(hash, key, now);
         let found = self.entries.raw_used(hash, key);
         let live = found.filter(|entry| is_live(entry, now));
         self.reads.count(hash, key, live.is_some(), found.is_some_and(|entry| !entry.tombstone));
@@ -468,7 +479,7 @@ impl Store {
     /// [`StoreError::Backend`]: the value is on disk, and cannot be read.
     #[inline(always)]
     pub fn value(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<&[u8]>, StoreError> {
-        if self.reads.doomed.is_some() || self.entries.in_memory().is_none_or(|tables| tables.counts_uses) {
+        if self.reads.has_leftovers() || self.entries.in_memory().is_none_or(|tables| tables.counts_uses) {
             return self.settled_value(hash, key, now);
         }
         let Some(tables) = self.entries.in_memory() else { unreachable!("looked at just now") };

@@ -71,11 +71,14 @@ impl Store {
         let events = self.observers.suspend_events();
         let mut result = Ok(());
         for (entry, inverse) in recording.inverses_after(changes) {
+            // A key that returns has lost the mark of its last read.
+            self.reads.first.note(entry.hash, 0, self.entries.last_hlc().millis());
             match self.recorder.take_frozen(entry).zip(CollectionChange::of(&inverse)) {
                 Some((frozen, inverse)) => self.undo_from(frozen, entry.hash, inverse),
                 None => result = result.and(self.undo(shard, entry, inverse)),
             }
         }
+        self.mark_reads();
         self.recorder.resume(shard, recording, changes, redo);
         self.observers.resume_events(events);
         result

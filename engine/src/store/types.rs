@@ -44,7 +44,9 @@ impl Store {
     /// # Errors
     /// [`StoreError::wrong_type`].
     pub fn string_len(&mut self, key: &[u8], now: Millis) -> Result<usize, StoreError> {
-        match self.find(self.locate(key), key, now) {
+        let hash = self.locate(key);
+        self.note_read_of(hash, key, now);
+        match self.find(hash, key, now) {
             Some(_) if self.type_of(key) != ValueType::String => Err(StoreError::wrong_type()),
             found => Ok(found.map_or(0, |entry| entry.value_len)),
         }

@@ -28,6 +28,7 @@ impl Store {
         self.heat.age(now);
         self.heat.add(hash, key, KeyUse::Read, f64::from(count));
         let is_live = self.exists(hash, key, now);
+        self.note_read(hash, now);
         let uses = count.saturating_add(self.entries.uses(hash, key).into()).min(MOST_READS.into());
         if let Some(tables) = self.entries.in_memory_mut()
             && tables.counts_uses

@@ -39,7 +39,8 @@ impl Session {
         self.update_plain();
     }
 
-    /// Refuses a command behind that error if it may write. Returns whether it has. A transaction is judged at its EXEC.
+    /// Refuses a command behind that error if it may write. Returns whether it has. A transaction is judged at its
+    /// EXEC.
     #[cold]
     pub(super) fn stops_behind_outage(&mut self, spec: &Spec, back: &mut impl Backplane, out: &mut Vec<u8>) -> bool {
         let stops = self.multi.is_none() && may_write(spec);

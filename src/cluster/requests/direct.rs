@@ -23,7 +23,7 @@ use gridkv_cluster::log::{CacheableRead, LogRequest, LogShards, LogWireError, Re
 use gridkv_cluster::outbox::{Failure, Outbox};
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::coding::push_field;
-use gridkv_engine::command::{CommandRefusal, Merge, Route, Spec, blocking};
+use gridkv_engine::command::{CommandRefusal, Merge, Property, Route, Spec, blocking};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hot::KeyUse;
 use gridkv_engine::reply::LongReply;
@@ -31,6 +31,7 @@ use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, OF_PRIMARY, ReplyStatus};
 use gridkv_net::mesh::CoreId;
+use gridkv_net::request::packed::Transaction;
 use gridkv_net::request::{CommandPart, Gathering, PartIndex, RemoteAnswer, Request, SplitCommand};
 use gridkv_net::resp::Protocol;
 use gridkv_net::returns;
@@ -474,8 +475,16 @@ impl DirectRequests {
         let signer = client.filter(|_| lent.store.observers().notes_events() && !pending.is_read);
         let marks =
             (held::layout_of(lent.store, &request), signer.and_then(|core| lent.messages.author_of(core.0, head.conn)));
-        pending.needs_primary = is_attempt(&head)
-            && matches!(request, Request::Command(spec, args, _) if blocking::asks_for_arrivals(spec, args));
+        let is_of_primary = |spec: &Spec, _: &[&[u8]]| spec.has(Property::OF_PRIMARY);
+        pending.needs_primary = match request {
+            Request::Command(spec, args, _) => {
+                is_of_primary(spec, args) || is_attempt(&head) && blocking::asks_for_arrivals(spec, args)
+            }
+            Request::Exec(packed, _) => {
+                pending.is_read && Transaction::read(packed).is_ok_and(|it| it.any(is_of_primary))
+            }
+            _ => false,
+        };
         (pending.prefix, pending.entered) = (prefix.bytes().len() as u8, (self.serial, kind, level));
         match split {
             None => self.held.begin((log, lent.now), (keyspace.shard(whole.hash), whole), marks, |bytes| {

@@ -66,3 +66,10 @@ pub(crate) struct WorkTools {
     #[cfg(feature = "lua")]
     lua: script::CoreInterpreter,
 }
+
+impl WorkTools {
+    /// The hashes of the keys that work has read on loan since the last call.
+    pub(crate) fn take_first_reads(&mut self) -> Vec<gridkv_engine::hash::KeyHash> {
+        self.scratch.take_first_reads()
+    }
+}

@@ -31,6 +31,11 @@ impl ScratchSlot {
         scratch
     }
 
+    /// The hashes of the lent keys that were read since the last call.
+    pub(super) fn take_first_reads(&mut self) -> Vec<gridkv_engine::hash::KeyHash> {
+        self.0.get_mut().as_mut().map_or_else(Vec::new, |scratch| scratch.take_first_reads(true))
+    }
+
     /// Keeps an empty scratch store for the next use. Returns its hits and misses.
     pub(super) fn keep(&self, mut scratch: Box<Store>) -> (u64, u64) {
         let reads = scratch.take_reads();

@@ -13,8 +13,8 @@ use super::turns::LentDriver;
 use super::{AT_ONCE, LogShards};
 use crate::ids::{LogPosition, NodeNo, Now};
 use crate::log::api::RequestRunner;
+use crate::log::first_reads;
 use crate::log::links::LinkIndex;
-use crate::log::memory;
 use crate::log::shard::SectionSource;
 use crate::log::wire::{BatchHead, Forward, LogSection, LogWireError, PayloadPart, StreamPlace, StreamedRecord};
 use crate::outbox::Outbox;
@@ -231,7 +231,7 @@ impl LogShards {
     ) -> Result<(), LogWireError> {
         let (links, view, shard) = (&mut self.core.links, &self.view, &self.shards[at]);
         match *section {
-            LogSection::Reads { hashes } => memory::on_reads(store, hashes),
+            LogSection::Reads { hashes } => first_reads::on_reads(now, store, hashes),
             LogSection::Horizon { age } => links[source.link].horizon = Some(now.wall.saturating_sub(age)),
             LogSection::LeftBehind { shards } => links[source.link].disk.on_left_behind(shards),
             LogSection::Arrivals { bytes } if term == shard.term => {

@@ -86,8 +86,9 @@ impl LogShards {
         }
         if self.core.planted.has(Bug::LeasedReadsUntold) && self.uses_leases() {
             store.entries_mut().take_read_samples();
+            store.take_first_reads(false);
         }
-        let room = self.memory.report(now.mono, store, &mut self.core.links, &self.view);
+        let room = self.memory.report(*now, store, &mut self.core.links, &self.view);
         self.core.links.flush(now.mono, room, self.core.disks.own.room, out);
         self.look_for_freed_room();
     }

@@ -19,6 +19,7 @@ use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
 use crate::journal::Changes;
 use crate::record::Meta;
+use crate::store::idle::LastRead;
 use crate::store::observers::arrivals::LentArrival;
 use crate::store::{RemovalCause, Store, StoreError, key_of};
 use crate::together::layout::{self, GroupLayout};
@@ -44,13 +45,24 @@ pub struct LentEntry {
     noted: Vec<u8>,
     /// Only within one process.
     arrival: Option<Box<LentArrival>>,
+    /// What its owner knows of its reads. Likewise.
+    read_at: Option<LastRead>,
     /// Whether it is a change that needs room.
     pub grows: bool,
 }
 
 impl LentEntry {
     pub(super) fn new(key: Vec<u8>, value: LentValue, meta: Meta) -> LentEntry {
-        LentEntry { key, value, meta, events: Vec::new(), noted: Vec::new(), arrival: None, grows: false }
+        LentEntry {
+            key,
+            value,
+            meta,
+            events: Vec::new(),
+            noted: Vec::new(),
+            arrival: None,
+            read_at: None,
+            grows: false,
+        }
     }
 
     /// The change that writes a shard's copy of a layout. If it `has_given_keys`, that is its floor.
@@ -159,13 +171,14 @@ impl Store {
             return Ok(LentEntry::new(key, LentValue::String(Vec::new()), meta));
         }
         self.bring(hash, &key)?;
+        let read_at = Some(self.last_read(hash, &key));
         let value = match self.entries.raw_collection(hash, &key) {
             Some((view, _)) => LentValue::Whole(view.freeze()),
             None => {
                 self.entries.raw(hash, &key).map_or(LentValue::Absent, |entry| LentValue::String(entry.value.to_vec()))
             }
         };
-        Ok(LentEntry { arrival, ..LentEntry::new(key, value, meta) })
+        Ok(LentEntry { arrival, read_at, ..LentEntry::new(key, value, meta) })
     }
 
     /// A lent entry as a change of another key, which outdates caches and is not published.
@@ -196,15 +209,17 @@ impl Store {
     pub fn begin_loan(&mut self, lent: impl IntoIterator<Item = LentEntry>, now: Millis) -> KeyLoan {
         let mut loan = KeyLoan::default();
         self.begin_attempt(now);
+        self.reads.first.begin_loan();
         lent.into_iter().for_each(|entry| self.add_to_loan(&mut loan, entry));
         self.note_events(Some(usize::MAX));
         loan
     }
 
     /// Adds a key that has not been used yet. No attempt takes that back.
-    pub fn add_to_loan(&mut self, loan: &mut KeyLoan, LentEntry { key, value, meta, arrival, .. }: LentEntry) {
+    pub fn add_to_loan(&mut self, loan: &mut KeyLoan, LentEntry { key, value, meta, arrival, read_at, .. }: LentEntry) {
         let (hash, events, mut len) = (self.locate(&key), self.observers.suspend_events(), 0);
         self.entries.resume_clock(meta.version.hlc);
+        self.reads.first.add_lent(hash, read_at);
         match value {
             LentValue::String(value) => {
                 len = value.len();
@@ -298,7 +313,7 @@ impl Store {
     /// As [`Store::set`].
     pub fn take_over(
         &mut self,
-        LentEntry { key, value, meta, events, noted, arrival, grows }: LentEntry,
+        LentEntry { key, value, meta, events, noted, arrival, grows, .. }: LentEntry,
         now: Millis,
     ) -> Result<(), StoreError> {
         let (hash, mark) = (self.locate(&key), self.observers.event_mark());

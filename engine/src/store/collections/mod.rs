@@ -232,6 +232,7 @@ impl Store {
         let live = found.filter(|record| lives(record.meta(), now));
         self.reads.count(hash, key, live.is_some(), found.is_some_and(|record| !record.is_tombstone()));
         let Some(record) = live else { return Ok(None) };
+        self.reads.first.note(hash, record.read_mark(), now);
         tables.view(shard, record).filter(|view| view.kind() == kind).map(Some).ok_or_else(StoreError::wrong_type)
     }
 

@@ -1,0 +1,64 @@
+//! Tells primaries which keys other nodes have read, so that `OBJECT IDLETIME` calls none of them idle.
+//!
+//! A store names a key once in about two minutes. Nothing is sent again: if a primary may have missed some hashes, all
+//! its keys count as just read. A `Reads` without hashes tells it so.
+//!
+//! Not here: the marks (`store/idle.rs` of the engine).
+
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::store::Store;
+
+use super::links::CoreLinks;
+use super::wire::LogSection;
+use crate::ids::Now;
+use crate::map::LOG_4_VERSION;
+use crate::view::View;
+
+/// Sends them, and the samples for eviction. Call it a hundred times a second, or less often while nothing is read.
+pub(super) fn report(now: Now, store: &mut Store, links: &mut CoreLinks, view: &View) {
+    let tells = view.map.version >= LOG_4_VERSION && links.iter().next().is_some();
+    // A node that is out of reach may still answer reads.
+    store.doubt_reads_while(links.iter().any(|link| link.leads && (!link.is_alive || !tells)), now.wall);
+    let (mut hashes, mut samples) = (store.take_first_reads(tells), store.entries_mut().take_read_samples());
+    if !samples.is_empty() {
+        // One read is one use.
+        hashes.sort_unstable();
+        samples.retain(|sample| hashes.binary_search(sample).is_err());
+        hashes.append(&mut samples);
+    }
+    send_reads(hashes, links, view);
+    links.tell_of_lost_reads();
+}
+
+/// Sends each primary the hashes that are in its shards.
+fn send_reads(hashes: Vec<KeyHash>, links: &mut CoreLinks, view: &View) {
+    let mut parts: Vec<(_, ShardId, Vec<u8>)> = Vec::new();
+    for hash in hashes {
+        let shard = view.shard(hash);
+        let Some(link) = links.find(view.map.placement(shard).primary, shard) else { continue };
+        match parts.iter_mut().find(|(known, ..)| *known == link) {
+            Some((.., bytes)) => bytes.extend_from_slice(&hash.0.to_le_bytes()),
+            None => parts.push((link, shard, hash.0.to_le_bytes().to_vec())),
+        }
+    }
+    for (link, shard, hashes) in parts {
+        if links[link].is_alive && !links[link].is_stalled {
+            links.send(link, shard, view.map.placement(shard).term(), &LogSection::Reads { hashes: &hashes });
+        } else {
+            links[link].has_lost_reads = true;
+        }
+    }
+}
+
+/// Counts the reads of another node, also as uses.
+pub(super) fn on_reads(now: Now, store: &mut Store, hashes: &[u8]) {
+    if hashes.is_empty() {
+        store.doubt_reads(now.wall);
+    }
+    let hashes = hashes.as_chunks().0.iter().map(|hash| KeyHash(u64::from_le_bytes(*hash)));
+    hashes.clone().for_each(|hash| store.entries().prefetch_place(hash));
+    for hash in hashes {
+        store.entries_mut().count_use(hash);
+        store.note_read(hash, now.wall);
+    }
+}
