@@ -7,14 +7,17 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
 use std::io::{self, IsTerminal};
 use std::str::FromStr;
+use std::sync::OnceLock;
 
 use gridkv::ConfigError;
+use gridkv::config::LogFilter;
 use gridkv_net::line::{OneLine, OneLineWriter, json_line};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::prelude::*;
+use tracing_subscriber::{Registry, reload};
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,10 +97,30 @@ impl io::Write for JsonLines {
     }
 }
 
+/// Replaces the filter, once logging has started.
+static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
+
+/// For `CONFIG SET loglevel`.
+pub(crate) const CHANGEABLE: LogFilter = LogFilter {
+    check: |level| {
+        check_level(level).map(drop).map_err(|error| format!("{}; {}", error.problem, error.hint.unwrap_or_default()))
+    },
+    set: |level| {
+        if let (Some(handle), Ok(level)) = (FILTER.get(), check_level(level)) {
+            handle.reload(own_filter(&level)).expect("the log lasts as long as the process");
+        }
+    },
+};
+
+/// The node reports failures of TLS itself, and at a limited rate.
+fn own_filter(level: &str) -> Targets {
+    filter(level).expect("`check_level` has accepted it").with_target("rustls", LevelFilter::OFF)
+}
+
 /// Starts logging. Call it once, before any other thread exists.
 pub(crate) fn start(level: &str, format: Format) {
-    // The node reports failures of TLS itself, and at a limited rate.
-    let filter = filter(level).expect("`check_level` has accepted it").with_target("rustls", LevelFilter::OFF);
+    let (filter, handle) = reload::Layer::new(own_filter(level));
+    FILTER.get_or_init(|| handle);
     let log = tracing_subscriber::registry().with(filter);
     // A line that cannot be written, as after the terminal has closed, is dropped: reporting that would panic.
     let lines = tracing_subscriber::fmt::layer().log_internal_errors(false);

@@ -118,6 +118,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
         count_allocations: allocator::allocations,
         build_commit: env!("BUILD_COMMIT"),
         is_whole_process: true,
+        log_filter: Some(logging::CHANGEABLE),
         ..settings.config
     };
     let (backend, shards, limit) = (config.backend.clone(), config.shards.get(), config.max_memory);

@@ -329,9 +329,14 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
         warnings
             .push(format!("ordered_pipelines is false, so even a single node gives up the order of pipelines: {cure}"));
     }
-    let log_level = logging::check_level(&told.log_level).map_err(refuse)?;
+    let log_level = logging::check_level(&told.node.log_level).map_err(refuse)?;
     let log_format = told.log_format.parse().map_err(refuse)?;
-    told.log_level.clone_from(&log_level);
+    (told.log_level, told.node.log_level) = (log_level.clone(), log_level.clone());
+    if let Some(client) = given.iter().find(|given| given.setting.name == "advertise_client")
+        && origin("advertise_hostname").is_none()
+    {
+        told.node.advertise_hostname = host_in(&client.text).to_owned();
+    }
     told.log_format.make_ascii_lowercase();
     told.node.backend = told.node.backend.to_ascii_lowercase().replace('_', "-");
     told.node.masterauth.take_if(|password| password.as_bytes().is_empty());
@@ -563,6 +568,13 @@ fn toml_value(setting: &Setting, text: String) -> Value {
         Ok(number) if number.to_string() == text && !setting.is_octal() => Value::Integer(number),
         _ => Value::String(text),
     }
+}
+
+/// The host name in an address; empty if it has an IP address.
+fn host_in(address: &str) -> &str {
+    let address = gridkv_net::text::bare(address);
+    let named = address.rsplit_once(':').filter(|_| address.parse::<std::net::SocketAddr>().is_err());
+    named.map_or("", |(host, _)| host)
 }
 
 #[cfg(test)]

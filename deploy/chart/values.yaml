@@ -57,7 +57,11 @@ service:
   port: 7379
   annotations: {}
 
-# Port 26379 of the pods and of both Services, for clients of Redis Sentinel. It names pods by their own addresses.
+# Whether clients of Sentinel and of Redis Cluster are sent to the DNS names of the pods, instead of their addresses.
+# A certificate from `tls.existingSecret` then needs *.NAME-nodes.NAMESPACE.svc.cluster.local.
+advertiseHostnames: false
+
+# Port 26379 of the pods and of both Services, for clients of Redis Sentinel. It names the pods themselves.
 sentinel:
   enabled: false
   # Whether it answers without a login. Otherwise it needs the password of `auth`.

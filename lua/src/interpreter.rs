@@ -50,12 +50,21 @@ impl Interpreter {
     /// `must_stop` is polled while a script runs or a library loads: after about a thousand calls or turns of a loop,
     /// and sooner if they may be slow. Once it returns true the script ends, whatever the script does.
     pub fn new(memory_bytes: usize, must_stop: Rc<dyn Fn() -> bool>) -> Result<Self, String> {
+        Self::with_version([7, 4, 0], memory_bytes, must_stop)
+    }
+
+    /// The same, for scripts that are shown this version of Redis.
+    pub fn with_version(
+        version: [u8; 3],
+        memory_bytes: usize,
+        must_stop: Rc<dyn Fn() -> bool>,
+    ) -> Result<Self, String> {
         if memory_bytes < LEAST_MEMORY_BYTES {
             return Err(format!("ERR Lua needs at least {LEAST_MEMORY_BYTES} bytes of memory"));
         }
         let memory_bytes = memory_bytes.min(MOST_MEMORY_BYTES);
         let failed = |error| errors::one_line(format!("ERR Lua cannot start: {error}"));
-        let sandbox = Sandbox::new(ScriptBudget::new(memory_bytes, must_stop)).map_err(failed)?;
+        let sandbox = Sandbox::new(ScriptBudget::new(memory_bytes, must_stop), version).map_err(failed)?;
         Ok(Self {
             cache: CodeCache::new(memory_bytes / 4),
             state: Rc::clone(&sandbox.state),

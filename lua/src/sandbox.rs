@@ -35,7 +35,7 @@ pub(crate) struct Sandbox {
 }
 
 impl Sandbox {
-    pub(crate) fn new(budget: ScriptBudget) -> Result<Self> {
+    pub(crate) fn new(budget: ScriptBudget, version: [u8; 3]) -> Result<Self> {
         let libraries = StdLib::COROUTINE | StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
         let state = Rc::new(ScriptState::new(budget));
@@ -44,7 +44,7 @@ impl Sandbox {
         lua.globals().set_safeenv(true);
         let chunk = lua.load(include_str!("sandbox.lua")).set_name(errors::SANDBOX_CHUNK);
         let inlining = Compiler::new().set_optimization_level(2);
-        let parts: Table = chunk.set_compiler(inlining).call(builtins::all(&lua, &binding)?)?;
+        let parts: Table = chunk.set_compiler(inlining).call(builtins::all(&lua, &binding, version)?)?;
         lua.set_globals(parts.get("script_globals")?)?;
         lua.globals().set_safeenv(true);
 

@@ -225,6 +225,7 @@ impl CoreFacts for CoreBackplane<'_> {
             is_cluster: settings.config.shows_cluster(),
             denies_cluster: settings.config.server_mode == ServerMode::Standalone,
             is_replica: settings.facts.is_listed_replica.load(Ordering::Relaxed),
+            version: settings.config.redis_version,
         }
     }
 

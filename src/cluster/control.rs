@@ -890,6 +890,7 @@ impl ControlDriver {
             disk_failed: self.disk.failed(),
             memory_full: false,
             network: control.network().clone(),
+            hosts: Default::default(),
             cores: Vec::new(),
         })
     }

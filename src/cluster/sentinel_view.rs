@@ -20,8 +20,8 @@ pub(crate) struct NamedMaster {
     pub(crate) looked: Option<(Instant, SentinelView)>,
     /// The last master that was ready.
     pub(crate) last: Option<SocketAddr>,
-    /// The Sentinel ports of the members that have told whether they have one.
-    pub(crate) ports: BTreeMap<NodeNo, Option<SocketAddr>>,
+    /// The Sentinel port and the host name of each other member that has told whether it has them.
+    pub(crate) addresses: BTreeMap<NodeNo, (Option<SocketAddr>, Option<String>)>,
     /// Set by `SENTINEL FAILOVER`: this node is the master only if no other one can be.
     pub(crate) stands_back: bool,
     /// Set while this node is the master, if it has reported the role of a replica before.
@@ -38,6 +38,8 @@ pub(crate) struct NamedMaster {
 #[derive(Clone, Debug)]
 pub(crate) struct SeenNode {
     pub(crate) at: SocketAddr,
+    /// The name that clients get in place of the IP address of `at`.
+    pub(crate) hostname: Option<String>,
     pub(crate) sentinel_at: Option<SocketAddr>,
     pub(crate) id: String,
     /// Whether it runs, and whether clients should use it.
@@ -57,8 +59,19 @@ pub(crate) struct SentinelView {
     pub(crate) has_quorum: bool,
 }
 
-fn words(at: SocketAddr) -> String {
-    format!("{} {}", at.ip(), at.port())
+impl SeenNode {
+    pub(crate) fn host(&self) -> String {
+        self.hostname.clone().unwrap_or_else(|| self.at.ip().to_string())
+    }
+
+    /// Its host and its port, with a colon between.
+    pub(crate) fn address(&self) -> String {
+        self.hostname.as_ref().map_or_else(|| self.at.to_string(), |name| format!("{name}:{}", self.at.port()))
+    }
+
+    fn words(&self) -> String {
+        format!("{} {}", self.host(), self.at.port())
+    }
 }
 
 impl SentinelView {
@@ -75,7 +88,10 @@ impl SentinelView {
     /// The other nodes as Sentinels. A client of a Sentinel port must be sent only to further such ports.
     pub(crate) fn sentinels(&self, is_at_sentinel: bool) -> Vec<SeenNode> {
         let seen = |node: &SeenNode| match is_at_sentinel {
-            true => Some(SeenNode { at: node.sentinel_at?, is_up: node.runs, ..node.clone() }),
+            true => node.sentinel_at.map(|at| {
+                let hostname = node.hostname.clone().filter(|_| at.ip() == node.at.ip());
+                SeenNode { at, hostname, is_up: node.runs, ..node.clone() }
+            }),
             false => Some(node.clone()),
         };
         self.nodes().filter(|node| !node.is_here).filter_map(seen).collect()
@@ -83,8 +99,8 @@ impl SentinelView {
 
     /// The channels and texts with which a Sentinel reports the way from the `old` view to this one.
     pub(crate) fn events_since(&self, old: &SentinelView, name: &str) -> Vec<(&'static str, String)> {
-        let (mut events, [from, to]) = (Vec::new(), [old, self].map(|view| words(view.master.at)));
-        let (master, has_switched) = (format!("master {name} {from}"), from != to);
+        let (mut events, [from, to]) = (Vec::new(), [old, self].map(|view| view.master.words()));
+        let (master, has_switched) = (format!("master {name} {from}"), old.master.at != self.master.at);
         match (old.master.is_up, self.nodes().any(|node| node.at == old.master.at && node.is_up)) {
             (true, false) => {
                 events.push(("+sdown", master.clone()));
@@ -106,8 +122,8 @@ impl SentinelView {
             [("+slave", replicas, &self.replicas), ("+sentinel", &old.sentinels(true), &self.sentinels(true))]
         {
             let text = |node: &SeenNode| {
-                let own = if added == "+slave" { node.at.to_string() } else { node.id.clone() };
-                format!("{} {own} {} @ {name} {to}", &added[1..], words(node.at))
+                let own = if added == "+slave" { node.address() } else { node.id.clone() };
+                format!("{} {own} {} @ {name} {to}", &added[1..], node.words())
             };
             for node in now {
                 let was_up = before.iter().find(|known| known.at == node.at).map(|known| known.is_up);
@@ -133,6 +149,7 @@ mod tests {
             let at = |port| SocketAddr::from(([10, 0, 0, number.unsigned_abs() as u8], port));
             SeenNode {
                 at: at(1),
+                hostname: None,
                 sentinel_at: Some(at(2)),
                 id: format!("id{}", number.abs()),
                 runs: number > 0,

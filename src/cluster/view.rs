@@ -37,6 +37,8 @@ pub(crate) struct NodeView {
     pub(crate) network: Arc<NetworkFindings>,
     /// The cluster's secret, if it has one.
     pub(crate) secret: Option<SecretView>,
+    /// The host names to which clients are sent. Only the commands that send them fill this in.
+    pub(crate) hosts: std::collections::BTreeMap<NodeNo, String>,
     /// Metrics of each core's state machines.
     pub(crate) cores: Vec<ShardStats>,
 }
@@ -57,6 +59,7 @@ impl NodeView {
             memory_full: false,
             network: Arc::default(),
             secret: None,
+            hosts: Default::default(),
             cores: Vec::new(),
         }
     }

@@ -41,8 +41,9 @@ use gridkv_net::request::Requester;
 use crate::clients::Caller;
 use crate::cluster::NodeView;
 use crate::cluster::view::serves_nothing;
+use crate::commands::inquiries::on_first_core;
 use crate::commands::view::node_id;
-use crate::commands::{Answered, Refused, integer, view};
+use crate::commands::{Answered, Refused, addresses, integer, view};
 use crate::config::Config;
 use crate::cores::CoreRc;
 use crate::cores::gather::{STOPPING, on_core};
@@ -54,7 +55,12 @@ pub(super) const JOINING: &str = "CLUSTERDOWN this node has not been admitted to
 
 /// Runs `CLUSTER subcommand …`; `sub` is the subcommand.
 pub(crate) async fn answer(core: &CoreRc, caller: &Caller, sub: &str, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let (view, here, database) = (of(core).await?, core.id.0, caller.database);
+    let (mut view, here, database) = (of(core).await?, core.id.0, caller.database);
+    let hostname = core.state.borrow().settings.config.hostname();
+    if let Some(own) = hostname.filter(|_| matches!(sub, "nodes" | "slots" | "shards")) {
+        let learn = async |core: &CoreRc| Some(addresses::learn(core, &view::seen(core)?).await);
+        view.hosts = on_first_core(core, learn).await.flatten().unwrap_or_else(|| [(view.me, own)].into());
+    }
     match sub {
         "info" => out.verbatim(&info(&view)),
         "nodes" => out.verbatim(&nodes(&view, here)),
@@ -287,7 +293,8 @@ fn nodes(view: &NodeView, here: u16) -> String {
         let link = if me || alive { "connected" } else { "disconnected" };
         let (id, ip, port) = (endpoint.id(&view.map), endpoint.ip(), endpoint.port());
         let (peer, epoch) = (endpoint.member.about.peer.port(), view.map.epoch);
-        text += &format!("{id} {ip}:{port}@{peer} {flags} - 0 0 {epoch} {link}");
+        let name = view.hosts.get(&endpoint.member.no).map_or(String::new(), |name| format!(",{name}"));
+        text += &format!("{id} {ip}:{port}@{peer}{name} {flags} - 0 0 {epoch} {link}");
         for (slots, _) in routes.iter().filter(|(_, to)| *to == endpoint) {
             text += &format!(" {}-{}", slots.start, slots.end - 1);
         }
@@ -305,10 +312,15 @@ fn slots(view: &NodeView, out: &mut dyn Reply) {
         out.integer(slots.start.into());
         out.integer(i64::from(slots.end) - 1);
         out.array(4);
-        out.bulk(endpoint.ip().to_string().as_bytes());
+        let (ip, name) = (endpoint.ip().to_string(), view.hosts.get(&endpoint.member.no));
+        out.bulk(name.unwrap_or(&ip).as_bytes());
         out.integer(endpoint.port().into());
         out.bulk(endpoint.id(&view.map).as_bytes());
-        out.map(0);
+        out.map(name.iter().len());
+        if name.is_some() {
+            out.bulk(b"ip");
+            out.bulk(ip.as_bytes());
+        }
     }
 }
 
@@ -327,16 +339,12 @@ fn shards(view: &NodeView, out: &mut dyn Reply) {
         }
         out.bulk(b"nodes");
         out.array(1);
-        out.map(7);
-        let ip = endpoint.ip().to_string();
+        let (id, ip, name) = (endpoint.id(&view.map), endpoint.ip().to_string(), view.hosts.get(&endpoint.member.no));
+        out.map(7 + name.iter().len());
         let health = if view.alive.contains(&endpoint.member.no) { "online" } else { "fail" };
-        for (name, value) in [
-            ("id", endpoint.id(&view.map).as_str()),
-            ("ip", &ip),
-            ("endpoint", &ip),
-            ("role", "master"),
-            ("health", health),
-        ] {
+        let fields =
+            [("id", &*id), ("ip", &ip), ("endpoint", name.unwrap_or(&ip)), ("role", "master"), ("health", health)];
+        for (name, value) in fields.into_iter().chain(name.map(|name| ("hostname", &**name))) {
             out.bulk(name.as_bytes());
             out.bulk(value.as_bytes());
         }

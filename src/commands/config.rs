@@ -13,7 +13,7 @@ use crate::clients::Caller;
 use crate::cluster::catalog::CatalogChange;
 use crate::commands::{Answered, Refused, acl, catalog};
 use crate::config::SystemMemory;
-use crate::config::settings::{Parameter, SettingChange, Settings, advice};
+use crate::config::settings::{Parameter, RedisWord, SettingChange, Settings, advice, check_tuning};
 use crate::config::table::{SETTINGS, SettingPlace};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
@@ -53,6 +53,11 @@ fn matching(patterns: &[&[u8]]) -> Vec<Parameter> {
 /// `CONFIG SET name value …`.
 pub(crate) async fn set(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let mut changes = changes(&core.state.borrow().settings, &args[2..])?;
+    let is_set = |name: &str| changes.iter().any(|(place, _)| SETTINGS[*place].name == name);
+    let (sets_all_memory, sets_memory) = (is_set("cluster_maxmemory"), is_set("maxmemory"));
+    if sets_all_memory && core.clustered && !catalog::is_shared(core) {
+        return Err(catalog::orders::NOT_SHARED.into());
+    }
     super::messages::share_settings(core, &changes).await?;
     if catalog::is_shared(core) {
         let is_for_cluster =
@@ -63,9 +68,10 @@ pub(crate) async fn set(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mu
         }
     }
     let sets_password = changes.iter().any(|(place, _)| is_password(*place));
-    let sets_memory = changes.iter().any(|(place, _)| SETTINGS[*place].name == "maxmemory");
     catalog::applying::give_settings(core, changes).await;
-    if sets_memory && let Some(warning) = core.state.borrow().settings.config.memory_warning(SystemMemory::read()) {
+    if (sets_memory || sets_all_memory)
+        && let Some(warning) = core.state.borrow().settings.config.memory_warning(SystemMemory::read())
+    {
         tracing::warn!("{warning}");
     }
     if sets_password {
@@ -126,6 +132,16 @@ fn changes(settings: &Settings, args: &[&[u8]]) -> Result<Vec<SettingChange>, Re
             }
             Parameter::Changeable(place) => changes.push((place, value.to_owned())),
             _ if parameter.get(settings).eq_ignore_ascii_case(value) => {}
+            Parameter::Tuning(_, present) => check_tuning(present, value).map_err(|why| failed(name, &why))?,
+            Parameter::Word(RedisWord { set: Some(set), .. }) => {
+                for (own, value) in set(settings, value).map_err(|why| failed(name, &why))? {
+                    let Some(Parameter::Changeable(place)) = Parameter::find(own.as_bytes()) else {
+                        unreachable!("a word is translated to settings that can change");
+                    };
+                    changes.retain(|(known, _)| *known != place);
+                    changes.push((place, value));
+                }
+            }
             _ => return Err(immutable(name)),
         }
     }
@@ -150,6 +166,7 @@ pub(crate) async fn reset_statistics(core: &CoreRc, out: &mut dyn Reply) -> Answ
 mod tests {
     use super::*;
     use crate::config::settings::tests::settings;
+    use crate::config::{DataConfig, Fsync};
 
     fn asked(line: &str) -> Result<usize, String> {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
@@ -179,7 +196,11 @@ mod tests {
         for (line, begin, advice) in [
             ("timeout 5 PORT 1", fixed, "'port') - can't set immutable config; start the node with another `listen`"),
             ("databases 32", fixed, "'databases') - can't set immutable config; this value is fixed"),
-            ("save 60", fixed, "'save') - can't set immutable config; start the node with another `backend`"),
+            (
+                "min-slaves-to-write 1",
+                fixed,
+                "'min-replicas-to-write') - can't set immutable config; start the node with another `write_quorum`",
+            ),
             ("maxmemory 1 maxmemroy 2", unknown, "'maxmemroy'; did you mean 'maxmemory'?"),
             ("max_value 2mb", unknown, "'max_value'; did you mean 'proto-max-bulk-len'?"),
             (
@@ -199,12 +220,59 @@ mod tests {
         }
     }
 
+    /// Sets a parameter, and returns another one.
+    fn after(settings: &Settings, (name, value): (&str, &str), shown: &str) -> Option<String> {
+        let (changes, mut settings) = (changes(settings, &[name.as_bytes(), value.as_bytes()]).ok()?, settings.clone());
+        settings.apply(1, &changes);
+        Some(Parameter::find(shown.as_bytes()).unwrap().get(&settings))
+    }
+
+    #[test]
+    fn a_parameter_of_redis_changes_the_settings_that_have_its_effect() {
+        const OUTPUT: &str = "client-output-buffer-limit";
+        for (change, shown, expected) in [
+            (("lua-time-limit", "10000"), "script-time-limit", Some("10000")),
+            (("busy-reply-threshold", "10"), "lua-time-limit", Some("5000")),
+            (("lua-time-limit", "soon"), "lua-time-limit", None),
+            (
+                (OUTPUT, "pubsub 2mb 1mb 5 slave 1gb 0 0"),
+                OUTPUT,
+                Some("normal 0 67108864 10 slave 0 0 0 pubsub 2097152 1048576 5"),
+            ),
+            ((OUTPUT, "normal 1mb 0 0"), "normal-output-limit", Some("1048576")),
+            ((OUTPUT, "normal 0 0 0"), "normal-output-limit", Some("67108864")),
+            ((OUTPUT, "pubsub 1mb"), OUTPUT, None),
+            ((OUTPUT, "master 0 0 0"), OUTPUT, None),
+            (("hz", "100"), "hz", Some("10")),
+            (("hz", "yes"), "hz", None),
+            (("stop-writes-on-bgsave-error", "no"), "stop-writes-on-bgsave-error", Some("yes")),
+            (("tcp-keepalive", "40000"), "tcp-keepalive", None),
+            (("loglevel", "debug"), "loglevel", None),
+        ] {
+            assert_eq!(after(&settings(), change, shown).as_deref(), expected, "{change:?}");
+        }
+    }
+
+    #[test]
+    fn a_promise_of_safety_is_accepted_only_if_the_node_keeps_it() {
+        let every = |seconds| Some(Fsync::Every(std::time::Duration::from_secs(seconds)));
+        let promises =
+            [("appendonly", "yes"), ("save", "900 1"), ("appendfsync", "everysec"), ("appendfsync", "always")];
+        for (fsync, kept) in [(None, 0b0010), (every(5), 0b1100), (every(1), 0b1110), (Some(Fsync::Always), 0b1111)] {
+            let mut settings = settings();
+            settings.config.data = fsync.map(|fsync| DataConfig { dir: "data".into(), fsync, backups: None });
+            let is_accepted = |change| after(&settings, change, "port").is_some();
+            assert_eq!(promises.into_iter().fold(0, |all, it| 2 * all + u8::from(is_accepted(it))), kept, "{fsync:?}");
+            assert!([("appendonly", "no"), ("save", ""), ("appendfsync", "no")].into_iter().all(is_accepted));
+        }
+    }
+
     #[test]
     fn several_patterns_find_each_parameter_once() {
         let names = |patterns: &[&[u8]]| matching(patterns).iter().map(|p| p.name()).collect::<Vec<_>>();
         assert_eq!(
-            names(&[b"maxmemory", b"MAX*", b"port"]),
-            ["maxclients", "maxmemory", "maxmemory-clients", "maxmemory-policy", "port"]
+            names(&[b"maxmemory", b"MAX*CL*", b"maxmemor?", b"port"]),
+            ["maxclients", "maxmemory", "maxmemory-clients", "port"]
         );
         assert_eq!(names(&[b"*"]).len(), Parameter::all().count());
         assert!(names(&[b"no-such"]).is_empty());

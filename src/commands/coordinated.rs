@@ -2,13 +2,14 @@
 //!
 //! Not here: where the work runs ([`crate::coordinate`]).
 
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
-use gridkv_engine::command::AtomicRole;
+use gridkv_engine::command::{AtomicRole, CommandId};
 use gridkv_engine::reply::Reply;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
 use gridkv_net::request::CallEnd;
@@ -17,7 +18,7 @@ use gridkv_net::resp::Writer;
 use gridkv_net::ring::ConnId;
 use gridkv_net::session::{BEHIND_OUTAGE, ScriptTry, is_outage};
 
-use super::{after_panic, audit, messages};
+use super::{after_panic, audit, messages, scripts};
 use crate::clients::{Caller, WorkCall};
 use crate::coordinate::{self, PlacedWork, RoundResults, WorkRound, failed};
 use crate::cores::{CoreRc, Counted};
@@ -37,7 +38,14 @@ pub(super) async fn first_of(
     calls: &[WorkCall],
 ) -> Vec<(Vec<u8>, Duration)> {
     let most = if core.topology.flushes.is_shared() && !core.topology.owners.spans() { 1 } else { calls.len() };
-    let mut is_refused = false;
+    let (mut is_refused, mut missing) = (false, BTreeSet::new());
+    if core.topology.flushes.is_shared() {
+        let may_name = |call: &&WorkCall| call.spec.id == CommandId::EXEC || call.spec.name.starts_with("evalsha");
+        for call in calls[..most].iter().filter(may_name) {
+            scripts::add_missing(core, call.spec, &call.args(), &mut missing);
+        }
+        scripts::fetch_missing(core, missing).await;
+    }
     let works = calls[..most].iter().map_while(|call| {
         let placed = (!is_refused).then(|| PlacedWork::of(core, caller, call.spec, &call.args()))?;
         // An unknown script must be answered before a later `EVAL` makes it known.

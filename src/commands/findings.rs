@@ -32,6 +32,7 @@ async fn finding(core: &CoreRc, about: Inquiry) -> Value {
         Inquiry::UserDigests => json!(catalog::orders::user_digests(core)),
         Inquiry::Settings => json!(catalog::orders::settings_here(core)),
         Inquiry::LoadScript(text) => json!(scripts::keep(core, &text)),
+        Inquiry::Script(name) => json!(scripts::named(core, &name)),
         Inquiry::FlushScripts => {
             core.topology.scripts.flush();
             json!(true)

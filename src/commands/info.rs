@@ -18,7 +18,6 @@ use std::sync::Arc;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::KeyCount;
 use gridkv_net::line::OneLine;
-use gridkv_net::session::REDIS_VERSION;
 
 use crate::clients::Caller;
 use crate::commands::Answered;
@@ -122,7 +121,7 @@ pub(crate) struct Host {
     /// The nodes that count as its replicas.
     pub(crate) replicas: Vec<std::net::SocketAddr>,
     /// The node that the Sentinel port names as the master, unless that is this one.
-    pub(crate) master: Option<std::net::SocketAddr>,
+    pub(crate) master: Option<(String, u16)>,
     pub(crate) users: usize,
     /// The core whose own port was asked. Its clients take it for a node of a Redis Cluster.
     pub(crate) at_core: Option<usize>,
@@ -288,7 +287,7 @@ pub(crate) fn human(bytes: u64) -> String {
 fn server(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, _: &CoreMetrics) {
     let facts = &host.settings.facts;
     let seconds = node.uptime.as_secs();
-    to.line("redis_version", REDIS_VERSION);
+    to.line("redis_version", host.settings.config.redis_version);
     to.line("gridkv_version", env!("CARGO_PKG_VERSION"));
     to.line("server_name", "gridkv");
     let commit = host.settings.config.build_commit;
@@ -470,9 +469,9 @@ fn stats(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetr
 /// Each shard has its own log, so the replicas have no offset; see `CLUSTER GRIDKV STATUS` for their lag.
 fn replication(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, _: &CoreMetrics) {
     to.line("role", if host.primary.is_some() || host.master.is_some() { "slave" } else { "master" });
-    if let Some(master) = host.master.filter(|_| host.primary.is_none()) {
-        to.line("master_host", master.ip());
-        to.line("master_port", master.port());
+    if let Some((name, port)) = host.master.as_ref().filter(|_| host.primary.is_none()) {
+        to.line("master_host", name);
+        to.line("master_port", port);
         // While the cluster follows a server, only the link to that one may be called up.
         to.line("master_link_status", if host.is_read_only { "down" } else { "up" });
         to.none(&["master_last_io_seconds_ago", "master_sync_in_progress", "slave_repl_offset"]);

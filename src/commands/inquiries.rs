@@ -80,15 +80,20 @@ pub(super) enum Inquiry {
     OpenRedirect(u64),
     /// To take these reports, and for all that it has. A program before cluster version 10 does not answer.
     ToolReports(ToolReports),
+    /// For the script with this name, in Base64. Likewise.
+    Script(String),
 }
 
 /// What a member says of itself, for the choice of the node that Sentinel clients are sent to.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Candidacy {
     pub(super) is_ready: bool,
     pub(super) stands_back: bool,
     /// Its host may be unspecified.
     pub(super) port: Option<SocketAddr>,
+    /// The name to which clients are sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) host: Option<String>,
 }
 
 /// That of this node, after an order to stand back or not.
@@ -99,7 +104,12 @@ pub(super) fn candidacy(core: &CoreRc, order: Option<bool>) -> Candidacy {
     });
     let config = &core.state.borrow().settings.config;
     let port = config.sentinel_listen.map(|own| config.advertise_sentinel.unwrap_or(own));
-    Candidacy { is_ready: core.topology.lifecycle.is_ready(), stands_back: stands_back == Some(true), port }
+    Candidacy {
+        is_ready: core.topology.lifecycle.is_ready(),
+        stands_back: stands_back == Some(true),
+        port,
+        host: config.hostname(),
+    }
 }
 
 /// Selects connections; all conditions must hold.
@@ -263,14 +273,17 @@ mod tests {
         ];
         let later = [Candidacy(None), Candidacy(Some(true)), Unblock { client: 5, is_error: true }, OpenRedirect(5)];
         assert_recorded("inquiries-9.txt", &later, |about, to| serde_json::to_writer(to, about).unwrap());
-        let told = super::Candidacy { is_ready: true, stands_back: false, port: "10.0.0.1:26379".parse().ok() };
+        let told =
+            super::Candidacy { is_ready: true, stands_back: false, port: "10.0.0.1:26379".parse().ok(), host: None };
         assert_recorded("findings-9.txt", &[told], |found, to| serde_json::to_writer(to, found).unwrap());
         let exports = [("a:1".into(), (4, Some(5))), ("b:1".into(), (6, None))].into();
-        let latest = [ToolReports(super::ToolReports { backup_made: 1, backup_limit: (2, 3), exports })];
+        let latest =
+            [ToolReports(super::ToolReports { backup_made: 1, backup_limit: (2, 3), exports }), Script("a".into())];
         assert_recorded("inquiries-10.txt", &latest, |about, to| serde_json::to_writer(to, about).unwrap());
         assert_each_variant!(
             inquiries.iter().chain(&later).chain(&latest),
             ToolReports(_),
+            Script(_),
             Candidacy(_),
             Unblock { .. },
             OpenRedirect(_),

@@ -55,6 +55,7 @@
 //! | `cost` | what such a command costs in copies and data |
 
 pub(crate) mod acl;
+mod addresses;
 pub(crate) mod admin;
 mod advice;
 mod audit;

@@ -144,7 +144,7 @@ pub(crate) async fn role(core: &CoreRc, caller: &Caller, out: &mut dyn Reply) ->
         if let Some(master) = master {
             let (state, offset) =
                 if core.state.borrow().following.is_on() { ("connect", -1) } else { ("connected", 0) };
-            write_replica((&master.ip().to_string(), master.port()), state, offset, out);
+            write_replica((&master.0, master.1), state, offset, out);
             return Ok(());
         }
         out.array(3);

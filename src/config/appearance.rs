@@ -22,6 +22,11 @@ impl Config {
         self.cluster.is_some() && self.server_mode == ServerMode::Auto
     }
 
+    /// The name to which clients are sent, if there is one.
+    pub(crate) fn hostname(&self) -> Option<String> {
+        Some(self.advertise_hostname.clone()).filter(|name| !name.is_empty())
+    }
+
     pub(crate) fn validate_appearance(&self) -> Result<(), ConfigError> {
         // Clients split the message `+switch-master` at spaces.
         let name = &self.sentinel_name;
@@ -32,6 +37,11 @@ impl Config {
         if self.server_mode == ServerMode::Standalone && self.core_ports != 0 {
             let problem = "`standalone` turns away the clients of Redis Cluster, for which `core_ports` is set";
             return Err(ConfigError::new("server_mode", problem).with_hint("leave one of the two out"));
+        }
+        let host = &self.advertise_hostname;
+        if host.len() > 253 || !host.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it)) {
+            return Err(ConfigError::new("advertise_hostname", format!("{host:?} is not a host name"))
+                .with_hint("write a name without a port, such as `node1.redis.example`"));
         }
         self.validate_sentinel_port()
     }
@@ -56,6 +66,7 @@ impl Config {
         }
         match self.listen {
             None => refuse("this node has no port to send Sentinel clients to".into(), "set `listen`, too"),
+            Some(_) if self.hostname().is_some() => Ok(()),
             Some(listen) if listen.ip().is_unspecified() && peer.is_none() && self.advertise_client.is_none() => {
                 refuse(
                     format!("Sentinel clients cannot be sent to {}", listen.ip()),

@@ -37,6 +37,7 @@ use gridkv_engine::record::{MAX_KEY_LEN, MAX_VALUE_LEN};
 use gridkv_engine::store::StoreConfig;
 pub use gridkv_net::peer::LinkProtection;
 pub use gridkv_net::ring::Io;
+pub use gridkv_net::session::RedisVersion;
 use gridkv_net::transport::{Tcp, TransportRegistry};
 #[doc(hidden)]
 pub use path::parse_path;
@@ -68,6 +69,11 @@ pub struct Config {
     pub core_ports: u16,
     /// The address that such clients use, if it differs from the listening address. Default: `None`.
     pub advertise_client: Option<SocketAddr>,
+    /// The host name to which clients of Redis Cluster and of Sentinel are sent, in place of an IP address. The node
+    /// does not resolve it. Default: empty, for none.
+    pub advertise_hostname: String,
+    /// The version that `INFO`, `HELLO` and scripts report. It changes no command. Default: 7.4.0.
+    pub redis_version: RedisVersion,
     /// The cores to run on. Default: half of the CPUs that the process may use. The others are for clients, or for
     /// the application.
     pub cores: CoreSet,
@@ -101,6 +107,15 @@ pub struct Config {
     /// Limit in bytes for data, which all cores draw on. At the limit writes fail or entries are evicted.
     /// Default: 0, no limit.
     pub max_memory: u64,
+    /// What `CONFIG SET cluster-maxmemory` has made the `max_memory` of all nodes. It is 0 at the start.
+    #[doc(hidden)]
+    pub cluster_max_memory: u64,
+    /// The filter of the process's log, for `CONFIG`.
+    #[doc(hidden)]
+    pub log_level: String,
+    /// How that changes. Default: it cannot.
+    #[doc(hidden)]
+    pub log_filter: Option<LogFilter>,
     /// Whether `max_memory` follows from a control group ([`Config::fit_into_group`]). Nobody has chosen such a limit,
     /// so it evicts no entry that was read from disk. Default: false.
     #[doc(hidden)]
@@ -233,6 +248,16 @@ pub struct Config {
     /// Has no effect.
     #[deprecated(note = "there is no change log any more; leave the field out")]
     pub change_log_entries: usize,
+}
+
+/// The filter of the log of a program that runs a node.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct LogFilter {
+    /// Says what is wrong with a level.
+    pub check: fn(&str) -> Result<(), String>,
+    /// Makes a checked level the present one.
+    pub set: fn(&str),
 }
 
 /// How data is kept on disk.
@@ -386,6 +411,14 @@ pub struct RequestLimits {
     /// Bytes held for a client that writes and does not read: replies and waiting requests. Above it the socket is
     /// not read. The client is disconnected after ten seconds in which it reads nothing. Default: 64 MiB.
     pub client_output_buffer_limit: usize,
+    /// Bytes of unread messages above which a subscriber is disconnected; 0 means no limit. Default: 32 MiB.
+    pub pubsub_hard_limit: usize,
+    /// The same, if it has more for longer than `pubsub_soft_time`. Default: 8 MiB.
+    pub pubsub_soft_limit: usize,
+    /// Default: 60 s.
+    pub pubsub_soft_time: Duration,
+    /// The silence of a client after which TCP probes whether it is still there; 0 means never. Default: 300 s.
+    pub tcp_keepalive: Duration,
     /// Bytes of requests, transactions and replies of all clients together. A request without room waits, or is refused
     /// without effect. Default: 512 MiB.
     pub maxmemory_clients: usize,
@@ -451,6 +484,10 @@ impl Default for RequestLimits {
             query_buffer: 1 << 30,
             output_high_water: 1 << 20,
             client_output_buffer_limit: 64 << 20,
+            pubsub_hard_limit: 32 << 20,
+            pubsub_soft_limit: 8 << 20,
+            pubsub_soft_time: Duration::from_secs(60),
+            tcp_keepalive: gridkv_net::ring::KEEPALIVE_AFTER,
             maxmemory_clients: 512 << 20,
             max_pending: 512,
             multi_queue: 1 << 16,
@@ -505,6 +542,8 @@ impl Default for Config {
             unixsocketperm: 0o700,
             core_ports: 0,
             advertise_client: None,
+            advertise_hostname: String::new(),
+            redis_version: RedisVersion::default(),
             cores: CoreSet::Half,
             pinned: true,
             oversubscribe: false,
@@ -518,6 +557,9 @@ impl Default for Config {
             keep_history: Duration::from_secs(3600),
             registry: Registry::default(),
             max_memory: 0,
+            cluster_max_memory: 0,
+            log_level: "info".to_owned(),
+            log_filter: None,
             is_memory_automatic: false,
             memory_for_peers: None,
             eviction: EvictionPolicy::NoEviction,
@@ -582,6 +624,12 @@ impl Config {
     /// # Errors
     /// [`Error::Config`] about the first invalid setting.
     pub fn validate(&self) -> Result<(), Error> {
+        if self.cluster_max_memory != 0 {
+            let error = ConfigError::new("cluster_maxmemory", "it is for a cluster that runs");
+            return Err(error
+                .with_hint("give each node `maxmemory`, or send `CONFIG SET cluster-maxmemory` later")
+                .into());
+        }
         Ok(self.validate_settings()?)
     }
 
@@ -1005,6 +1053,8 @@ impl RequestLimits {
             }
             Err(ConfigError::new(setting, format!("{value} is not between {least} and {most}")))
         };
+        // Linux takes no more.
+        within("tcp_keepalive", usize::try_from(self.tcp_keepalive.as_secs()).unwrap_or(usize::MAX), 0, 32_767)?;
         within("max_key", self.max_key, 1, MAX_KEY_LEN)?;
         within("max_value", self.max_value, 1, MAX_VALUE_LEN)?;
         within("max_args", self.max_args, 16, i32::MAX as usize)?;

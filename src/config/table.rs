@@ -37,7 +37,7 @@ use SettingPlace::{Node, Process, Running};
 use SettingValue::{
     Address, Choice, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OrderSwitch, OtherAddress,
     Password, Path, Peers, Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size,
-    SocketPath, Text, Threshold, Time, TlsUse, YesNo,
+    SocketPath, Text, Threshold, Time, TlsUse, Version, YesNo,
 };
 
 /// The configuration of a program that runs one node. The program completes `node` from the other fields: cluster,
@@ -60,7 +60,7 @@ pub struct ProcessConfig {
     pub requirepass_file: Option<PathBuf>,
     /// The file with the password of the Sentinel port.
     pub sentinel_password_file: Option<PathBuf>,
-    /// The log filter.
+    /// The log filter, once the program has checked that of `node`.
     pub log_level: String,
     /// The format of log lines.
     pub log_format: String,
@@ -164,11 +164,26 @@ pub static SETTINGS: &[Setting] = &[
                names the host of `advertise` and the port of `listen`.",
     },
     Setting {
+        name: "advertise_hostname",
+        group: ADDRESSES,
+        at: Node(|c| Text(&mut c.advertise_hostname)),
+        help: "Host name to which Redis Cluster and Sentinel clients are sent, in place of an IP address",
+        more: "Clients need it to check a certificate that has only names. Give each node its own. A name in \
+               `advertise_client` is the default.",
+    },
+    Setting {
         name: "server_mode",
         group: ADDRESSES,
         at: Running("server-mode", |c| Serving(&mut c.server_mode)),
         help: "`standalone` makes a node or a cluster look like one plain Redis; `auto` also serves cluster clients",
         more: "See [CONNECT](CONNECT.md#one-plain-server).",
+    },
+    Setting {
+        name: "redis_version",
+        group: ADDRESSES,
+        at: Node(|c| Version(&mut c.redis_version)),
+        help: "The version of Redis that INFO, HELLO and scripts report",
+        more: "Clients decide by it which commands they use. It changes no command of the node.",
     },
     Setting {
         name: "sentinel_listen",
@@ -276,6 +291,13 @@ pub static SETTINGS: &[Setting] = &[
         help: "Memory limit for data, such as `4gb`; see --maxmemory-policy; 0 means no limit",
         more: "At least `1mb`, for all cores together. Reads and deletes work at the limit. In a \
                [container](OPERATIONS.md#memory-in-a-container) the default is the largest that fits.",
+    },
+    Setting {
+        name: "cluster_maxmemory",
+        group: DATA,
+        at: Running("cluster-maxmemory", |c| Size(&mut c.cluster_max_memory)),
+        help: "Only for CONFIG SET: the `maxmemory` of all nodes of a cluster; 0 gives each its own again",
+        more: "The cluster keeps it, also for nodes that restart or join.",
     },
     Setting {
         name: "maxmemory_policy",
@@ -741,11 +763,33 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "client_output_buffer_limit",
         group: LIMITS,
-        at: Node(|c| Size(&mut c.limits.client_output_buffer_limit)),
+        at: Running("normal-output-limit", |c| Size(&mut c.limits.client_output_buffer_limit)),
         help: "Maximum size of the unread replies and waiting requests of a client that does not read",
         more: "The smaller of the two amounts counts, so a client may send a million small requests before it reads. \
                Above it the node stops reading from the client, and closes it if it takes nothing for ten seconds. \
-               `CONFIG GET` shows it as a soft limit.",
+               `CONFIG` also has it as the soft limit of the class `normal` in `client-output-buffer-limit`.",
+    },
+    Setting {
+        name: "pubsub_hard_limit",
+        group: LIMITS,
+        at: Running("pubsub-hard-limit", |c| Size(&mut c.limits.pubsub_hard_limit)),
+        help: "Size of unread messages above which a subscriber is closed; 0 means no limit",
+        more: "`maxmemory_clients` applies, too. This and the next two are the class `pubsub` in \
+               `client-output-buffer-limit`.",
+    },
+    Setting {
+        name: "pubsub_soft_limit",
+        group: LIMITS,
+        at: Running("pubsub-soft-limit", |c| Size(&mut c.limits.pubsub_soft_limit)),
+        help: "Size of unread messages above which a subscriber is closed after --pubsub-soft-time",
+        more: "`0` means no limit.",
+    },
+    Setting {
+        name: "pubsub_soft_time",
+        group: LIMITS,
+        at: Running("pubsub-soft-time", |c| Seconds(&mut c.limits.pubsub_soft_time)),
+        help: "How long a subscriber may stay above --pubsub-soft-limit",
+        more: "",
     },
     Setting {
         name: "maxmemory_clients",
@@ -774,6 +818,13 @@ pub static SETTINGS: &[Setting] = &[
         at: Running("timeout", |c| Seconds(&mut c.limits.timeout)),
         help: "How long a client may be idle before it is closed; 0 means for ever",
         more: "",
+    },
+    Setting {
+        name: "tcp_keepalive",
+        group: LIMITS,
+        at: Running("tcp-keepalive", |c| Seconds(&mut c.limits.tcp_keepalive)),
+        help: "How long a client may be silent before TCP checks that it is still there; 0 means never",
+        more: "A vanished client is closed after twice this time. A change applies to new connections.",
     },
     Setting {
         name: "io",
@@ -816,7 +867,7 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "log_level",
         group: OBSERVE,
-        at: Process(|p| Text(&mut p.log_level)),
+        at: Running("loglevel", |c| Text(&mut c.log_level)),
         help: "Log level: off, error, warn, info, debug, trace; or by module: `info,gridkv=debug`",
         more: "",
     },
@@ -910,6 +961,7 @@ impl Setting {
             Text(_) => "NAME",
             Millis(_) | Seconds(_) | Threshold(_) | Time(_) => "TIME",
             TlsUse(_) => "off|optional|required",
+            Version(_) => "VERSION",
             Choice(_) | Order(_) => "auto|on|off",
             OrderSwitch(_) | YesNo(_) => "yes|no",
         }

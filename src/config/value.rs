@@ -21,7 +21,7 @@ use crate::error::ConfigError;
 use SettingValue::{
     Address, Choice, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OrderSwitch, OtherAddress,
     Password, Path, Peers, Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size,
-    SocketPath, Text, Threshold, Time, TlsUse, YesNo,
+    SocketPath, Text, Threshold, Time, TlsUse, Version, YesNo,
 };
 
 /// A reference to a field. The variant says how people write the value, and how Redis does if that differs.
@@ -88,6 +88,8 @@ pub(crate) enum SettingValue<'a> {
     Time(&'a mut Duration),
     /// `off`, `optional`, `required`.
     TlsUse(&'a mut Option<TlsMode>),
+    /// `7.4.0`.
+    Version(&'a mut super::RedisVersion),
     /// `yes` or `no`; a flag without a value means `yes`.
     YesNo(&'a mut bool),
 }
@@ -258,6 +260,7 @@ impl SettingValue<'_> {
                     _ => return none_of("`off`, `optional` or `required`"),
                 });
             }
+            Version(place) => *place = text.parse().map_err(|problem: String| ConfigError::new(name, problem))?,
             YesNo(place) => {
                 *place = match word.as_str() {
                     "yes" | "y" | "on" | "true" | "1" => true,
@@ -310,6 +313,7 @@ impl SettingValue<'_> {
             Threshold(place) => Some(place.map_or("off".to_owned(), time)),
             Millis(place) | Seconds(place) | Time(place) => Some(time(*place)),
             TlsUse(place) => place.map(|mode| format!("{mode:?}").to_ascii_lowercase()),
+            Version(place) => Some(place.to_string()),
             YesNo(place) => Some(if *place { "yes" } else { "no" }.to_owned()),
         }
     }

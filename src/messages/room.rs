@@ -2,10 +2,8 @@
 
 use gridkv_net::budget::ClientBudget;
 
-/// A subscriber is closed above this much unread output, or after [`SLOW_MS`] above [`SLOW_BACKLOG`].
-pub(crate) const MOST_BACKLOG: usize = 32 << 20;
-pub(crate) const SLOW_BACKLOG: usize = 8 << 20;
-pub(crate) const SLOW_MS: u64 = 60_000;
+/// Half of what a subscriber may have unread, by default.
+const LONGEST_MESSAGE: usize = 16 << 20;
 
 /// Limits in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +27,7 @@ impl MessageRoom {
     pub(super) fn of(budget: &ClientBudget, cores: usize) -> MessageRoom {
         let limit = budget.limit();
         MessageRoom {
-            message: (limit / 8).min(MOST_BACKLOG / 2),
+            message: (limit / 8).min(LONGEST_MESSAGE),
             subscriptions: limit / 4 / cores,
             keys: limit / 8 / cores,
             events: limit / 8 / cores,

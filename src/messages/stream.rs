@@ -14,10 +14,11 @@ use gridkv_net::budget::{ClientBudget, Reservation};
 use super::CoreMessages;
 use super::letter::Letter;
 use super::post::{Parcel, PostOffice};
-use super::room::SLOW_BACKLOG;
 use super::topics::{Subscriber, TopicKind};
 
-/// What a queue may hold while the clients' memory is tight.
+/// What a queue may hold.
+const MOST_BACKLOG: usize = 8 << 20;
+/// The same while the clients' memory is tight.
 const TIGHT_BACKLOG: usize = 64 << 10;
 
 /// A message that was published to a channel.
@@ -74,7 +75,7 @@ pub(super) struct StreamSender(Arc<Mutex<StreamQueue>>);
 impl StreamSender {
     pub(super) fn send(&self, message: ChannelMessage) {
         self.change(|queue| {
-            let most = if queue.budget.ease() == 0 { TIGHT_BACKLOG } else { SLOW_BACKLOG };
+            let most = if queue.budget.ease() == 0 { TIGHT_BACKLOG } else { MOST_BACKLOG };
             while queue.counted.bytes() > most && queue.pop().is_some() {
                 queue.dropped = queue.dropped.saturating_add(1);
             }

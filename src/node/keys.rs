@@ -161,7 +161,7 @@ fn names(config: &Config, listen: Option<SocketAddr>) -> Vec<String> {
         |name: &String| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
     let fixed = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let all = fixed.into_iter().chain(own).chain(Some(host).filter(is_name)).chain(config.tls_names.iter().cloned());
-    let once: BTreeSet<String> = all.collect();
+    let once: BTreeSet<String> = all.chain(config.hostname().filter(is_name)).collect();
     once.into_iter().collect()
 }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use gridkv_engine::command::rights::Rights;
 use gridkv_net::request::SessionUser;
+use gridkv_net::text::password;
 use subtle::ConstantTimeEq;
 
 use super::PasswordHash;
@@ -16,6 +17,9 @@ pub(crate) static AT_SENTINEL: LazyLock<Arc<SessionUser>> =
 
 /// That user, if the port has this password or none. Any name will do, so clients can keep the one that they have.
 pub(crate) fn login(wanted: Option<&Secret>, given: &[u8]) -> Option<Arc<SessionUser>> {
-    let is_given = |wanted: &Secret| PasswordHash::of(wanted.as_bytes()).0.ct_eq(&PasswordHash::of(given).0).into();
+    let is_given = |wanted: &Secret| {
+        let mut forms = [Some(wanted.as_bytes()), password::meant(wanted.as_bytes())].into_iter().flatten();
+        forms.any(|form| PasswordHash::of(form).0.ct_eq(&PasswordHash::of(given).0).into())
+    };
     wanted.is_none_or(is_given).then(|| AT_SENTINEL.clone())
 }

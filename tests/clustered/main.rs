@@ -8,6 +8,7 @@ mod counts;
 mod flushes;
 mod founding;
 mod half_alive;
+mod like_redis;
 mod lost_messages;
 mod mixed_transactions;
 mod network;

@@ -155,6 +155,23 @@ fn changes_have_the_names_of_redis_also_on_disk() {
 }
 
 #[test]
+fn a_message_passes_a_blocking_command_of_its_subscriber() {
+    let (_node, mut writer, mut subscriber) = pair(&[]);
+    ask(&mut subscriber, "HELLO 3");
+    assert_eq!(say(&mut subscriber, "SUBSCRIBE news"), "subscribe news 1");
+    for (waits, wakes, woken) in [("BLPOP l 0", "RPUSH l a", "l"), ("BZPOPMIN y z 0", "ZADD z 1 a", "z")] {
+        send(&mut subscriber, &format!("SET before 1|{waits}|ECHO after"));
+        assert_eq!(hear(&mut subscriber), "OK");
+        until_info(&mut writer, "blocked_clients:1");
+        say(&mut writer, "PUBLISH news first");
+        assert_eq!(hear(&mut subscriber), "message news first");
+        say(&mut writer, wakes);
+        assert_eq!(flat(&subscriber.receive().elements()[0]), woken);
+        assert_eq!(hear(&mut subscriber), "after");
+    }
+}
+
+#[test]
 fn a_monitor_sees_the_commands_of_other_cores_without_passwords() {
     let (_node, mut client, mut monitor) = pair(&[]);
     assert_eq!(say(&mut monitor, "MONITOR"), "OK");

@@ -50,6 +50,7 @@ gridkv-secret-1 {{ print $bytes (b64dec $check) | b32enc }}
   "requirepass" "auth.password" "requirepass-file" "auth.existingSecret" "tls" "tls.required"
   "sentinel-listen" "sentinel.enabled" "sentinel-password" "sentinel.anonymous"
   "sentinel-password-file" "sentinel.anonymous"
+  "advertise-hostname" "advertiseHostnames"
   "tls-cert" "tls.existingSecret" "tls-key" "tls.existingSecret" "tls-names" "tls.names" -}}
 {{- $onDisk := .Values.persistence.enabled -}}
 {{- $backend := .Values.settings.backend | default (ternary "file" "memory-sharded" $onDisk) -}}

@@ -64,6 +64,9 @@ spec:
             - --peer-listen={{ $any }}:7380
             - --http={{ $any }}:9379
             - --advertise={{ ternary "[$(POD_IP)]" "$(POD_IP)" .Values.ipv6 }}:7380
+            {{- if .Values.advertiseHostnames }}
+            - --advertise-hostname=$(POD_NAME).{{ $name }}-nodes.{{ $domain }}
+            {{- end }}
             - --unixsocket=$(GRIDKV_NODE)
             - --seed={{ $name }}-nodes.{{ $domain }}:7380
             - --secret-file=/secrets/cluster.secret

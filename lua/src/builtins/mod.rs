@@ -21,10 +21,10 @@ use crate::{calls, errors, library, numbers};
 /// The most values that one call of `cmsgpack.unpack` or `struct.unpack` returns, as in Redis.
 const MOST_RESULTS: usize = 8000;
 
-/// The libraries by name, each read-only.
-pub(crate) fn all(lua: &Lua, binding: &LuauBinding) -> Result<Table> {
+/// The libraries by name, each read-only. `version` is that of Redis.
+pub(crate) fn all(lua: &Lua, binding: &LuauBinding, version: [u8; 3]) -> Result<Table> {
     let all = lua.create_table()?;
-    let add = |name: &str, lists: &[&'static [Builtin]], constants: fn(&Table) -> Result<()>| {
+    let add = |name: &str, lists: &[&'static [Builtin]], constants: &dyn Fn(&Table) -> Result<()>| {
         let library = lua.create_table()?;
         for builtin in lists.iter().copied().flatten() {
             library.raw_set(builtin.0, binding.function(builtin)?)?;
@@ -33,13 +33,13 @@ pub(crate) fn all(lua: &Lua, binding: &LuauBinding) -> Result<Table> {
         library.set_readonly(true);
         all.raw_set(name, library)
     };
-    add("base", &[base::FUNCTIONS, random::FUNCTIONS, library::FUNCTIONS], |_| Ok(()))?;
-    add("bit", &[bit::FUNCTIONS], |_| Ok(()))?;
-    add("cjson", &[json::FUNCTIONS], json::add_constants)?;
-    add("cmsgpack", &[msgpack::FUNCTIONS], |_| Ok(()))?;
-    add("handlers", &[errors::HANDLERS], |_| Ok(()))?;
-    add("redis", &[calls::FUNCTIONS, redis::FUNCTIONS], redis::add_constants)?;
-    add("struct", &[structs::FUNCTIONS], |_| Ok(()))?;
+    add("base", &[base::FUNCTIONS, random::FUNCTIONS, library::FUNCTIONS], &|_| Ok(()))?;
+    add("bit", &[bit::FUNCTIONS], &|_| Ok(()))?;
+    add("cjson", &[json::FUNCTIONS], &json::add_constants)?;
+    add("cmsgpack", &[msgpack::FUNCTIONS], &|_| Ok(()))?;
+    add("handlers", &[errors::HANDLERS], &|_| Ok(()))?;
+    add("redis", &[calls::FUNCTIONS, redis::FUNCTIONS], &|table| redis::add_constants(table, version))?;
+    add("struct", &[structs::FUNCTIONS], &|_| Ok(()))?;
     Ok(all)
 }
 

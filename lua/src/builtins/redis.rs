@@ -7,8 +7,6 @@ use crate::binding::{Builtin, LuaCall, LuaItem};
 use crate::errors::refusal;
 use crate::hash::ScriptHash;
 
-/// The version of Redis whose commands the node supports.
-const VERSION: [u8; 3] = [7, 2, 0];
 const CONSTANTS: [(&str, u8); 9] = [
     ("LOG_DEBUG", 0),
     ("LOG_VERBOSE", 1),
@@ -45,8 +43,7 @@ pub(super) const FUNCTIONS: &[Builtin] = &[
     ("debug", |_| Ok(())),
 ];
 
-pub(super) fn add_constants(redis: &Table) -> Result<()> {
-    let [major, minor, patch] = VERSION;
+pub(super) fn add_constants(redis: &Table, [major, minor, patch]: [u8; 3]) -> Result<()> {
     redis.raw_set("REDIS_VERSION", format!("{major}.{minor}.{patch}"))?;
     redis.raw_set("REDIS_VERSION_NUM", u32::from_be_bytes([0, major, minor, patch]))?;
     redis.raw_set("SERVER_NAME", "gridkv")?;

@@ -85,7 +85,7 @@ pub use driver::Io;
 pub use error::RingError;
 pub use local::LocalSocket;
 pub(crate) use socket::listen_error;
-pub use socket::{PortClaim, probe_peer_port, probe_port};
+pub use socket::{KEEPALIVE_AFTER, PortClaim, probe_peer_port, probe_port};
 pub use tls::{Encryption, Tls};
 
 use conn::{ConnectionClass, ConnectionPhase, HangUpWatch, MAX_PLACES, Places, Recv, RingConnection};
@@ -396,6 +396,12 @@ impl Ring {
     pub fn listen_locally(&mut self, local: &LocalSocket) -> Result<ListenerId, RingError> {
         let socket = local.duplicate().map_err(|source| RingError::Setup { what: "share a Unix socket", source })?;
         Ok(self.inner.add_listener(socket, ConnectionClass::Client, true))
+    }
+
+    /// Sets the silence after which TCP probes the clients that connect from now on; zero means never.
+    pub fn keep_clients_alive(&mut self, after: std::time::Duration) -> std::io::Result<()> {
+        let listeners = self.inner.listeners.iter().filter(|it| it.class == ConnectionClass::Client && !it.is_local);
+        listeners.filter_map(|it| it.socket.as_ref()).try_for_each(|socket| socket::keep_alive(socket, after))
     }
 
     /// Decides whether connections that `listener` accepts from now on are encrypted.

@@ -12,10 +12,8 @@ use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 use super::error::RingError;
 use crate::system::{TakenName, limit_tcp_unsent, take_name};
 
-/// Keep-alive: the silence before the first probe, the time between probes, and how many unanswered probes end the
-/// connection. A vanished peer frees its place within ten minutes.
-const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(100);
+/// The usual silence before the first probe of keep-alive. A vanished peer frees its place after twice this time.
+pub const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
 const KEEPALIVE_TRIES: u32 = 3;
 /// How many ports that are free for TCP to try for UDP.
 const FREE_PORT_TRIES: u32 = 16;
@@ -77,14 +75,22 @@ pub(super) fn listener(addr: SocketAddr, backlog: i32) -> Result<(Socket, Socket
         socket.set_reuse_address(true)?;
         socket.set_reuse_port(true)?;
         socket.set_tcp_nodelay(true)?;
-        let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
-        socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_TRIES))?;
+        keep_alive(&socket, KEEPALIVE_AFTER)?;
         socket.bind(&addr.into())?;
         socket.listen(backlog)?;
         let actual = local(&socket)?;
         Ok((socket, actual))
     };
     listening().map_err(|source| listen_error(addr, source))
+}
+
+/// Probes after so much silence, which the kernel counts in seconds; never if that is zero.
+pub(super) fn keep_alive(socket: &Socket, after: Duration) -> io::Result<()> {
+    if after.is_zero() {
+        return socket.set_keepalive(false);
+    }
+    let [after, every] = [after, after / KEEPALIVE_TRIES].map(|time| time.max(Duration::from_secs(1)));
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(after).with_interval(every).with_retries(KEEPALIVE_TRIES))
 }
 
 /// A socket for connecting to `addr`.

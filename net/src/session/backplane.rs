@@ -89,6 +89,8 @@ pub struct NodeAppearance {
     pub denies_cluster: bool,
     /// Sentinel clients are sent to another node.
     pub is_replica: bool,
+    /// The version of Redis that it reports.
+    pub version: super::RedisVersion,
 }
 
 /// Requests that run as function calls on this core's shards. Each writes its reply to `out`, and is accounted there.

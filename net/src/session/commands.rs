@@ -20,8 +20,6 @@ pub(super) type OwnResult<T = ()> = Result<T, Cow<'static, str>>;
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const ODD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 const SYNTAX: &str = "ERR syntax error";
-/// The server version reported to clients, which decide by it what they may use.
-pub const REDIS_VERSION: &str = "7.2.0";
 
 impl Session {
     /// Whether it is a `CLIENT REPLY` that changes nothing. Any other would tear the array that EXEC has announced.
@@ -245,7 +243,7 @@ impl Session {
         let kind: &[_] = if is_at_sentinel { &[("mode", "sentinel")] } else { &[("mode", mode), ("role", role)] };
         self.say(out, |w| {
             w.map(5 + kind.len());
-            for (field, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
+            for (field, value) in [("server", "redis"), ("version", &node.version.to_string())] {
                 w.bulk(field.as_bytes());
                 w.bulk(value.as_bytes());
             }

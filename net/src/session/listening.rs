@@ -1,7 +1,8 @@
 //! A connection that listens: to channels, to changes of the keys that it has read, or to all commands.
 //!
 //! A [`Push`] takes its place behind the replies to all earlier requests. So no message comes before its subscription
-//! is confirmed, no invalidation before the reply to its read, and nothing inside the reply to an EXEC.
+//! is confirmed, no invalidation before the reply to its read, and nothing inside the reply to an EXEC. It passes
+//! only a command like `BLPOP`, which may wait for ever.
 //!
 //! Not here: who listens to what. The core keeps that, behind [`super::Listeners::listen`].
 
@@ -107,6 +108,27 @@ impl Session {
             true => self.replies.write(out, |out| push.write(protocol, is_subscribed, out)),
             false => push.write(protocol, is_subscribed, &mut self.replies.deferred),
         }
+    }
+
+    /// The same if the last command is one like `BLPOP`, and only its reply is missing. Returns false otherwise. No
+    /// part of that reply may be in the output.
+    #[inline]
+    pub fn push_past_wait(&mut self, push: Push<'_>, out: &mut Vec<u8>) -> bool {
+        // An invalidation must follow the reply that has the value.
+        let may_pass = |spec: &Spec| {
+            spec.categories.contains("blocking")
+                && !(self.listening.is_tracking && spec.flags.contains(Flags::READONLY))
+        };
+        let passes = self.replies.open() == 1
+            && self.barrier == self.replies.first_open()
+            && self.backlog_bytes() == 0
+            && self.running.is_empty()
+            && !(self.closing || self.is_sequenced() || self.is_drafting())
+            && self.client.last.is_some_and(|last| may_pass(last.spec()));
+        if passes {
+            push.write(self.client.protocol, self.listening.is_subscribed, out);
+        }
+        passes
     }
 
     /// Bytes of replies and pushes that wait for earlier replies.

@@ -61,6 +61,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod user;
+mod version;
 mod waited;
 
 use std::collections::VecDeque;
@@ -88,7 +89,6 @@ pub use backplane::{
     Backplane, CallAccounts, CoreFacts, DirectScripts, Dispatch, Listeners, NodeAppearance, NodeLogins, OwnCopies,
     OwnData, ReplyMemory, SequencedRuns, SessionNote,
 };
-pub use commands::REDIS_VERSION;
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
 pub use outage::{BEHIND_OUTAGE, is_outage};
@@ -97,6 +97,7 @@ pub use runs::limits as run_limits;
 pub use scripts::{ScriptHome, ScriptTry};
 pub use stateless::{answer_stateless, is_stateless};
 pub use sync_wish::SyncWish;
+pub use version::{REDIS_VERSION, RedisVersion};
 
 use claims::{Claims, Touch};
 use held::HeldCommands;

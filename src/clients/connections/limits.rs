@@ -271,10 +271,13 @@ fn list_full(full: &mut Vec<ConnId>, conn: &mut ClientConnection) {
 impl ConnectionTable {
     /// Takes over changed settings.
     #[inline]
-    pub(super) fn follow_limits(&mut self, state: &CoreState) {
+    pub(super) fn follow_limits(&mut self, ring: &mut gridkv_net::ring::Ring, state: &CoreState) {
         let config = &state.settings.config;
         if config.limits == self.limits.set && Some(config.max_memory) == self.max_memory {
             return;
+        }
+        if let Err(error) = ring.keep_clients_alive(config.limits.tcp_keepalive) {
+            tracing::warn!(%error, "the system does not take `tcp_keepalive`");
         }
         self.limits = ClientLimits::of(&config.limits, state.settings.orders_runs());
         self.max_memory = Some(config.max_memory);

@@ -366,7 +366,7 @@ impl Connections {
         mut of_peers: impl FnMut(&mut Links, &mut RingPort<'_>, RingEvent<'_>),
     ) -> bool {
         let Connections { ring, table, links, .. } = self;
-        table.follow_limits(&core.state.borrow());
+        table.follow_limits(ring, &core.state.borrow());
         while let Some(id) = table.out_of_time.pop() {
             if let Some(conn) = live(&mut table.conns, id) {
                 conn.pace = TurnPace::default();

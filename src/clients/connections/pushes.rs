@@ -10,7 +10,6 @@ use gridkv_net::session::{Push, Session};
 use super::limits::settle;
 use super::{ClientConnection, ConnectionKind, ConnectionTable, Connections, MadeAnswer, live, mark};
 use crate::clients::CoreParts;
-use crate::messages::room::{MOST_BACKLOG, SLOW_BACKLOG, SLOW_MS};
 use crate::messages::topics::Subscriber;
 use crate::messages::{CoreMessages, PushSink};
 
@@ -26,23 +25,31 @@ impl PushSink for ConnectionSink<'_> {
     #[inline]
     fn push(&mut self, conn: u64, push: Push<'_>) {
         let (Some(table), id) = (&mut self.table, ConnId::from_bits(conn)) else { return };
-        let most = if table.budget.ease() == 0 { table.share() } else { MOST_BACKLOG };
+        let limits = &table.limits.set;
+        let [hard, soft] =
+            [limits.pubsub_hard_limit, limits.pubsub_soft_limit].map(|it| if it == 0 { usize::MAX } else { it });
+        let (most, patience) =
+            (if table.budget.ease() == 0 { table.share().min(hard) } else { hard }, limits.pubsub_soft_time);
         let Some(conn) = live(&mut table.conns, id) else { return };
         let ConnectionKind::Resp(session) = &mut conn.kind else { return };
         let backlog = conn.out.len() + conn.sending + session.backlog_bytes();
-        conn.slow_since = (backlog > SLOW_BACKLOG).then(|| conn.slow_since.unwrap_or(self.now));
-        if backlog > most.min(MOST_BACKLOG)
-            || conn.slow_since.is_some_and(|since| self.now > since + SLOW_MS)
+        conn.slow_since = (backlog > soft).then(|| conn.slow_since.unwrap_or(self.now));
+        if backlog > most
+            || conn.slow_since.is_some_and(|since| u128::from(self.now.saturating_sub(since)) > patience.as_millis())
             || push.bytes() > FREE_BYTES && !conn.memory.take(MemoryNeed::of(push.bytes()), Urgency::Arrived)
         {
             if let Some(left_out) = table.greedy.due(self.now) {
-                let (client, hint) =
-                    (&conn.client.label.addr, "let it read faster; below 8 MiB, raise maxmemory_clients");
+                let (client, hint) = (
+                    &conn.client.label.addr,
+                    "let it read faster, or raise pubsub_hard_limit, pubsub_soft_limit or maxmemory_clients",
+                );
                 tracing::warn!(%client, backlog, hint, left_out, "closed a subscriber whose messages have no room");
             }
             self.ended.push(drop_session(conn));
         } else {
-            session.push(push, &mut conn.out);
+            if conn.has_long_reply || !session.push_past_wait(push, &mut conn.out) {
+                session.push(push, &mut conn.out);
+            }
             mark(&mut table.marked, conn);
         }
         settle(&mut table.held, conn);

@@ -15,12 +15,17 @@ use crate::users::NodeUsers;
 pub(in crate::commands) async fn give_settings(core: &CoreRc, changes: Vec<SettingChange>) {
     let serial = core.state.borrow().settings.facts.next_serial();
     each_core(core, move |core| {
+        let level = core.state.borrow().settings.config.log_level.clone();
         core.state.borrow_mut().settings.apply(serial, &changes);
         core.follow_lease_setting();
         let state = &mut *core.state.borrow_mut();
         state.follow_settings();
         if core.id.0 == 0 {
-            core.topology.owners.set_splits(state.settings.config.limits.split_commands);
+            let config = &state.settings.config;
+            core.topology.owners.set_splits(config.limits.split_commands);
+            if let Some(filter) = config.log_filter.filter(|_| config.log_level != level) {
+                (filter.set)(&config.log_level);
+            }
         }
     })
     .await;

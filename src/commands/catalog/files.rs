@@ -212,7 +212,11 @@ fn commands_for(CatalogChange { users, settings, .. }: CatalogChange) -> Vec<Vec
     let words = |words: &[&str]| Vec::from_iter(words.iter().map(|word| word.as_bytes().to_vec()));
     let mut users = Vec::from_iter(users.into_iter().filter_map(|(name, user)| Some((name, user?))));
     users.sort_by_key(|(name, _)| name == DEFAULT_USER);
-    let settings = settings.iter().filter_map(|(name, value)| Some(words(&["CONFIG", "SET", name, value.as_ref()?])));
+    // The target may have other machines.
+    let settings = settings
+        .iter()
+        .filter(|(name, _)| *name != "cluster-maxmemory")
+        .filter_map(|(name, value)| Some(words(&["CONFIG", "SET", name, value.as_ref()?])));
     let users = users.iter().map(|(name, user)| [words(&["ACL", "SETUSER", name]), user.rules()].concat());
     settings.chain(users).collect()
 }

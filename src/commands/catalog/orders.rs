@@ -31,7 +31,8 @@ use crate::users::DEFAULT_USER;
 /// How long the status waits for the users of a member.
 const FOR_STATUS: Duration = Duration::from_millis(300);
 
-const NOT_SHARED: &str = "ERR each node has its own settings: `gridkv-node admin share` changes that";
+pub(in crate::commands) const NOT_SHARED: &str =
+    "ERR each node has its own settings: `gridkv-node admin share` changes that";
 
 /// A digest of each user of this node.
 pub(in crate::commands) fn user_digests(core: &CoreRc) -> BTreeMap<String, u64> {

@@ -15,7 +15,7 @@ use crate::cluster::NodeView;
 use crate::cluster::sentinel_view::{NamedMaster, SWITCH, SeenNode, SentinelView};
 use crate::commands::inquiries::{self, Candidacy, Inquiry, PATIENCE, candidacy, with_control};
 use crate::commands::view::node_id;
-use crate::commands::{Answered, Refused, view};
+use crate::commands::{Answered, Refused, addresses, view};
 use crate::cores::gather::each_core;
 use crate::cores::{Core, CoreRc, spawn_counted};
 use crate::messages::topics::TopicKind;
@@ -42,8 +42,8 @@ pub(super) async fn look(core: &CoreRc) -> Result<SentinelView, Refused> {
         Some((at, seen)) if at + FRESH > asked => return Ok(seen),
         looked => looked.map(|(_, seen)| seen),
     };
-    let view = view::seen(core).ok_or(NO_MEMBER)?;
-    learn_ports(core, &view).await;
+    let mut view = view::seen(core).ok_or(NO_MEMBER)?;
+    view.hosts = addresses::learn(core, &view).await;
     let found = first_ready(core, &view, last).await;
     let new = seen(core, &view, found, last).ok_or(NO_MEMBER)?;
     with_control(core, |control| {
@@ -78,18 +78,22 @@ fn publish(core: &CoreRc, events: &[(&str, String)], tells_all: bool) {
 
 fn alone(core: &CoreRc) -> Result<SentinelView, Refused> {
     let settings = &core.state.borrow().settings;
-    let at = settings.config.advertise_client.or(settings.facts.listen).filter(|at| !at.ip().is_unspecified());
+    let (at, hostname) = (settings.config.advertise_client.or(settings.facts.listen), settings.config.hostname());
+    let at = at.filter(|at| !at.ip().is_unspecified() || hostname.is_some());
     let (id, is_up) = (settings.facts.run_id.clone(), core.topology.lifecycle.is_ready());
-    let master = SeenNode { at: at.ok_or(NO_ADDRESS)?, sentinel_at: None, id, runs: true, is_up, is_here: true };
+    let master =
+        SeenNode { at: at.ok_or(NO_ADDRESS)?, hostname, sentinel_at: None, id, runs: true, is_up, is_here: true };
     Ok(SentinelView { master, replicas: Vec::new(), quorum: 1, has_quorum: true })
 }
 
 fn seen(core: &CoreRc, view: &NodeView, found: Option<SocketAddr>, last: Option<SocketAddr>) -> Option<SentinelView> {
     let runs = |no| no == view.me || inquiries::runs(core, no);
     let node = |member: &Member| {
-        let (at, port) = (member.about.client, with_control(core, |it| *it.sentinel.ports.get(&member.no)?).flatten());
+        let (at, port) =
+            (member.about.client, with_control(core, |it| it.sentinel.addresses.get(&member.no)?.0).flatten());
         SeenNode {
             at,
+            hostname: view.hosts.get(&member.no).cloned(),
             sentinel_at: port.map(|port| if port.ip().is_unspecified() { (at.ip(), port.port()).into() } else { port }),
             id: node_id(&view.map, member.about.id),
             runs: runs(member.no),
@@ -102,25 +106,6 @@ fn seen(core: &CoreRc, view: &NodeView, found: Option<SocketAddr>, last: Option<
     let master = replicas.remove(named.or_else(|| replicas.iter().position(|node| node.is_here))?);
     let (quorum, has_quorum) = (view.map.voters.len() / 2 + 1, view.map.is_majority(runs));
     Some(SentinelView { master: SeenNode { is_up: found.is_some(), ..master }, replicas, quorum, has_quorum })
-}
-
-/// Asks each member once for its Sentinel port.
-async fn learn_ports(core: &CoreRc, view: &NodeView) {
-    if !has_port(core) {
-        return;
-    }
-    let mut unknown = inquiries::others(core);
-    unknown.retain(|member| inquiries::runs(core, member.no));
-    with_control(core, |control| {
-        control.sentinel.ports.retain(|no, _| view.map.member(*no).is_some());
-        unknown.retain(|member| !control.sentinel.ports.contains_key(&member.no));
-    });
-    // An older program answers with nothing.
-    for (member, told) in
-        inquiries::ask::<Option<Candidacy>>(core, unknown, &Inquiry::Candidacy(None), PATIENCE_OF_LOOK).await
-    {
-        with_control(core, |control| control.sentinel.ports.insert(member.no, told.and_then(|told| told.port)));
-    }
 }
 
 /// The members that may be the master, in their order.
@@ -159,7 +144,7 @@ async fn first_ready(core: &CoreRc, view: &NodeView, last: Option<SocketAddr>) -
     let mut in_reserve = None;
     for member in candidates(core, view) {
         let (at, told) = (member.about.client, ask(core, view, member, None).await);
-        let is_ready = match told {
+        let is_ready = match &told {
             Some(told) => told.is_ready && (member.no != view.me || has_majority(core, view, last == Some(at)).await),
             // A node that is only busy keeps its clients.
             None => last.is_none_or(|last| last == at) && inquiries::runs(core, member.no),

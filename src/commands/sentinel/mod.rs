@@ -6,11 +6,8 @@
 mod master;
 mod promoted;
 
-use std::net::SocketAddr;
-
 use gridkv_engine::command::{Spec, glob};
 use gridkv_engine::reply::Reply;
-use gridkv_net::session::REDIS_VERSION;
 
 use super::inquiries::{on_first_core, with_control};
 use super::{Answered, Refused, SYNTAX, integer, word};
@@ -34,13 +31,13 @@ async fn seen(core: &CoreRc, is_at_sentinel: bool) -> Result<SentinelView, Refus
 }
 
 /// The master, if this node has a Sentinel port that lists the node itself as a replica.
-pub(super) async fn other_master(core: &CoreRc, caller: &Caller) -> Option<SocketAddr> {
+pub(super) async fn other_master(core: &CoreRc, caller: &Caller) -> Option<(String, u16)> {
     master::has_port(core).then_some(())?;
     let client = caller.client.id;
     let look = async move |core: &CoreRc| {
         let master = master::look(core).await.ok()?.master;
         promoted::on_role_asked(core, client, master.is_here).await;
-        (!master.is_here).then_some(master.at)
+        (!master.is_here).then(|| (master.host(), master.at.port()))
     };
     on_first_core(core, look).await?
 }
@@ -64,7 +61,7 @@ pub(super) async fn answer(
         "get-master-addr-by-name" | "get-primary-addr-by-name" => match (is_meant, master.is_up) {
             (true, true) => {
                 out.array(2);
-                out.bulk(master.at.ip().to_string().as_bytes());
+                out.bulk(master.host().as_bytes());
                 out.bulk(master.at.port().to_string().as_bytes());
             }
             (true, false) if caller.is_at_sentinel => return Err(NONE_READY.into()),
@@ -82,8 +79,7 @@ pub(super) async fn answer(
             out.integer(glob::GlobPattern::new(args[2]).matches(name.as_bytes()).into());
         }
         "is-master-down-by-addr" | "is-primary-down-by-addr" => {
-            let is_master =
-                integer(args[3])? == i64::from(master.at.port()) && args[2] == master.at.ip().to_string().as_bytes();
+            let is_master = integer(args[3])? == i64::from(master.at.port()) && args[2] == master.host().as_bytes();
             // No Sentinel gets this node's vote.
             out.array(3);
             out.integer((is_master && !master.is_up).into());
@@ -135,7 +131,7 @@ fn write_master(name: &str, view: &SentinelView, sentinels: usize, out: &mut dyn
 }
 
 fn write_replicas(view: &SentinelView, out: &mut dyn Reply) {
-    let (host, port) = (view.master.at.ip().to_string(), view.master.at.port().to_string());
+    let (host, port) = (view.master.host(), view.master.at.port().to_string());
     let more = [
         ("info-refresh", "0"),
         ("role-reported", "slave"),
@@ -149,12 +145,12 @@ fn write_replicas(view: &SentinelView, out: &mut dyn Reply) {
         ("replica-announced", "1"),
     ];
     out.array(view.replicas.len());
-    view.replicas.iter().for_each(|node| write_node(node, &node.at.to_string(), "slave", &more, out));
+    view.replicas.iter().for_each(|node| write_node(node, &node.address(), "slave", &more, out));
 }
 
 /// The fields have the order of Redis, because some clients read them by their places.
 fn write_node(node: &SeenNode, name: &str, role: &str, more: &[(&str, &str)], out: &mut dyn Reply) {
-    let (host, port) = (node.at.ip().to_string(), node.at.port().to_string());
+    let (host, port) = (node.host(), node.at.port().to_string());
     let flags = if node.is_up { role.to_owned() } else { format!("s_down,{role},disconnected") };
     let fields = [
         ("name", name),
@@ -201,12 +197,12 @@ pub(super) async fn describe_port(core: &CoreRc, spec: &Spec, args: &[&[u8]], ou
         return Ok(());
     }
     let server = [
-        format!("redis_version:{REDIS_VERSION}\r\nserver_name:gridkv\r\nredis_mode:sentinel"),
+        format!("redis_version:{}\r\nserver_name:gridkv\r\nredis_mode:sentinel", state.settings.config.redis_version),
         format!("run_id:{}", own_id(&view)),
         format!("tcp_port:{}", port.map_or(0, |at| at.port())),
         format!("uptime_in_seconds:{}", state.settings.facts.started.elapsed().as_secs()),
     ];
-    let (status, at) = (if view.master.is_up { "ok" } else { "sdown" }, view.master.at);
+    let (status, at) = (if view.master.is_up { "ok" } else { "sdown" }, view.master.address());
     let (replicas, sentinels) = (view.replicas.len(), 1 + view.sentinels(true).len());
     let sentinel = [
         "sentinel_masters:1\r\nsentinel_tilt:0".to_owned(),

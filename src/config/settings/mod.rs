@@ -4,11 +4,12 @@
 //! gets a serial number from [`Facts`], and goes to all cores. A core applies a change only if its serial is higher
 //! than the setting's. So all copies end up equal, even if changes of two clients arrive in different orders.
 //!
-//! `CONFIG` knows the changeable settings of [`SETTINGS`] by their Redis names, and [`REDIS_WORDS`]: Redis
-//! parameters that are fixed here (`port`) or have no meaning here (`replicaof`). These accept only their present
-//! value, because tools write back what they have read.
+//! `CONFIG` knows the changeable settings of [`SETTINGS`] by their Redis names, and the other parameters of Redis in
+//! [`REDIS_WORDS`].
 //!
 //! The commands are in `config`; other modules apply the settings.
+
+mod redis_words;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,16 +19,17 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use gridkv_engine::Millis;
-use gridkv_engine::database::Database;
 use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::store::{MemoryPool, Store};
 use gridkv_engine::together::TogetherRules;
 use gridkv_net::trust::ClusterSecret;
 use serde::{Deserialize, Serialize};
 
+use self::redis_words::TUNING;
+pub(crate) use self::redis_words::{REDIS_WORDS, RedisWord, check_tuning};
 use crate::clock;
 use crate::config::table::{SETTINGS, SettingPlace, SettingValue, instead_of, meant};
-use crate::config::{Config, Fsync, REQUEST_OVERHEAD};
+use crate::config::{Config, REQUEST_OVERHEAD};
 use crate::config::{PipelineOrder, ScanScope, ServerMode};
 
 /// Facts that are fixed when a node starts; shared by its cores.
@@ -159,7 +161,8 @@ impl SettingShown {
 
 /// The changeable settings that describe one machine, or its link to a primary. A cluster shares all others, and
 /// `requirepass` as the user `default`.
-const OF_ONE_NODE: [&str; 11] = [
+const OF_ONE_NODE: [&str; 12] = [
+    "loglevel",
     "maxmemory",
     "maxmemory-clients",
     "maxclients",
@@ -193,6 +196,11 @@ impl Settings {
             facts,
             serials: [0; SETTINGS.len()],
         }
+    }
+
+    /// The configuration at the start.
+    fn first(&self) -> &Config {
+        &self.facts.first
     }
 
     /// Whether a command that took this long must be recorded; see [`crate::metrics::notes`].
@@ -238,8 +246,16 @@ impl Settings {
 
     fn set(&mut self, place: usize, value: &str) -> Result<(), String> {
         let (name, field) = running(place);
+        let shared = self.config.cluster_max_memory;
         field(&mut self.config).read_for_redis(value)?;
-        self.config.is_memory_automatic &= name != "maxmemory";
+        let (config, first) = (&mut self.config, &self.facts.first);
+        config.is_memory_automatic &= name != "maxmemory";
+        if config.cluster_max_memory != shared {
+            (config.max_memory, config.is_memory_automatic) = match config.cluster_max_memory {
+                0 => (first.max_memory, first.is_memory_automatic),
+                bytes => (bytes, false),
+            };
+        }
         Ok(())
     }
 
@@ -271,9 +287,11 @@ impl Settings {
             let (value, origin) = match setting.at {
                 SettingPlace::Running(name, _) => {
                     let parameter = Parameter::Changeable(place);
+                    let is_limit = name == "maxmemory" && self.config.cluster_max_memory == self.config.max_memory;
                     let origin = match shared.filter(|_| parameter.is_shared()).map(|shared| shared.get(name)) {
                         Some(Some(Some(value))) if *value == parameter.get(self) => "cluster".to_owned(),
                         Some(Some(Some(value))) => format!("{first}; it cannot take the cluster's {value}"),
+                        None if is_limit && self.config.max_memory > 0 => "cluster_maxmemory".to_owned(),
                         None if self.is_changed(place) => SettingShown::SET.to_owned(),
                         _ => first,
                     };
@@ -301,6 +319,10 @@ impl Settings {
         }
         if self.config.is_tiered() && self.config.max_memory == 0 {
             return Err(format!("the backend {} needs a memory limit", self.config.backend));
+        }
+        if self.config.log_level != self.facts.first.log_level {
+            let filter = self.config.log_filter.ok_or("the application that embeds this node filters its log")?;
+            (filter.check)(&self.config.log_level)?;
         }
         if self.config.slowlog_len.max(self.config.acllog_len) > MAX_LOG {
             return Err(format!("argument must be between 0 and {MAX_LOG} inclusive"));
@@ -364,108 +386,21 @@ impl Settings {
     }
 }
 
-/// A Redis parameter that corresponds to another setting here, or to none. It cannot change while the node runs.
-pub(crate) struct RedisWord {
-    pub(crate) name: &'static str,
-    /// The corresponding setting; empty if there is none.
-    pub(crate) setting: &'static str,
-    /// More about that setting.
-    pub(crate) more: &'static str,
-    get: fn(&Settings) -> String,
-}
-
-const fn word(
-    name: &'static str,
-    setting: &'static str,
-    more: &'static str,
-    get: fn(&Settings) -> String,
-) -> RedisWord {
-    RedisWord { name, setting, more, get }
-}
-
-pub(crate) static REDIS_WORDS: &[RedisWord] = &[
-    word("aclfile", "aclfile", "", |s| {
-        s.config.aclfile.as_ref().map_or(String::new(), |file| file.display().to_string())
-    }),
-    // Redis has only one interval: a second.
-    word("appendfsync", "fsync", "", |s| match s.config.data.as_ref().map(|data| data.fsync) {
-        Some(Fsync::Always) => "always".to_owned(),
-        Some(Fsync::Never) => "no".to_owned(),
-        Some(Fsync::Every(_)) | None => "everysec".to_owned(),
-    }),
-    word("appendonly", "backend", ": `file` keeps data on disk, in `dir`", |s| yes(s.config.data.is_some())),
-    word("bind", "listen", ", with a port: `127.0.0.1:7379`", |s| {
-        s.facts.listen.map_or(String::new(), |addr| addr.ip().to_string())
-    }),
-    // Reported as a soft limit with its seconds: a client that reads is never disconnected for it.
-    word("client-output-buffer-limit", "client_output_buffer_limit", "", |s| {
-        let seconds = crate::config::PATIENCE_MS / 1000;
-        format!(
-            "normal 0 {} {seconds} slave 0 0 0 pubsub 33554432 8388608 60",
-            s.config.limits.client_output_buffer_limit
-        )
-    }),
-    word("client-query-buffer-limit", "query_buffer", "", |s| s.config.limits.query_buffer.to_string()),
-    word("cluster-enabled", "peer_listen", ": an address, or `none`", |s| yes(s.config.shows_cluster())),
-    word("commandlog-reply-larger-than", "", "", |_| "-1".to_owned()),
-    word("commandlog-request-larger-than", "", "", |_| "-1".to_owned()),
-    word("daemonize", "", "", |_| yes(false)),
-    word("databases", "", "", |_| Database::COUNT.to_string()),
-    word("dir", "dir", "", |s| s.config.data.as_ref().map_or(String::new(), |data| data.dir.display().to_string())),
-    word("io-threads", "cores", "", |s| s.facts.cores.to_string()),
-    word("port", "listen", ", with an address: `127.0.0.1:7379`", |s| {
-        s.facts.listen.map_or(0, |addr| addr.port()).to_string()
-    }),
-    word("replica-read-only", "", "", |s| yes(s.follows || s.config.sentinel_listen.is_none())),
-    word("replicaof", "", "", |_| String::new()),
-    word("save", "backend", ": `file` keeps data on disk, in `dir`", |_| String::new()),
-    word("together", "together", "", |s| s.together.to_string()),
-    word("unixsocket", "unixsocket", "", |s| {
-        s.config.unixsocket.as_ref().map_or(String::new(), |path| path.display().to_string())
-    }),
-    word("unixsocketperm", "unixsocketperm", "", |s| format!("{:o}", s.config.unixsocketperm)),
-];
-
-/// Redis's sizes at which a value changes its encoding, with the sizes at which it does here. They are part of the
-/// engine. A small collection has a limit for all its bytes, which is thus also the limit for one element.
-const ENCODING_SIZES: &[(&str, u32)] = &[
-    ("hash-max-listpack-entries", 512),
-    ("hash-max-listpack-value", 8000),
-    ("hash-max-ziplist-entries", 512),
-    ("hash-max-ziplist-value", 8000),
-    ("hll-sparse-max-bytes", 3000),
-    ("list-compress-depth", 0),
-    ("list-max-listpack-size", 128),
-    ("list-max-ziplist-size", 128),
-    ("set-max-intset-entries", 512),
-    ("set-max-listpack-entries", 128),
-    ("set-max-listpack-value", 8000),
-    ("stream-node-max-bytes", 0),
-    ("stream-node-max-entries", 100),
-    ("zset-max-listpack-entries", 128),
-    ("zset-max-listpack-value", 8000),
-    ("zset-max-ziplist-entries", 128),
-    ("zset-max-ziplist-value", 8000),
-];
-
-/// Names that Valkey has given to parameters of Redis.
-const NEWER_NAMES: [(&str, &str); 2] = [
+/// Further names of parameters, of Valkey or of an old Redis.
+const OTHER_NAMES: [(&str, &str); 3] = [
+    ("min-slaves-to-write", "min-replicas-to-write"),
     ("commandlog-execution-slower-than", "slowlog-log-slower-than"),
     ("commandlog-slow-execution-max-len", "slowlog-max-len"),
 ];
-
-fn yes(is_so: bool) -> String {
-    if is_so { "yes" } else { "no" }.to_owned()
-}
 
 /// A parameter of `CONFIG`.
 #[derive(Clone, Copy)]
 pub(crate) enum Parameter {
     /// A setting that can change, by its index in [`SETTINGS`].
     Changeable(usize),
-    Fixed(&'static RedisWord),
-    /// One of [`ENCODING_SIZES`].
-    EncodingSize(&'static str, u32),
+    Word(&'static RedisWord),
+    /// One of [`TUNING`], and its value.
+    Tuning(&'static str, &'static str),
 }
 
 impl Parameter {
@@ -477,13 +412,13 @@ impl Parameter {
 
     pub(crate) fn all() -> impl Iterator<Item = Parameter> {
         let changeable = (0..SETTINGS.len()).filter(|place| matches!(SETTINGS[*place].at, SettingPlace::Running(..)));
-        let sizes = ENCODING_SIZES.iter().map(|&(name, size)| Parameter::EncodingSize(name, size));
-        changeable.map(Parameter::Changeable).chain(REDIS_WORDS.iter().map(Parameter::Fixed)).chain(sizes)
+        let tuning = TUNING.iter().map(|&(name, value)| Parameter::Tuning(name, value));
+        changeable.map(Parameter::Changeable).chain(REDIS_WORDS.iter().map(Parameter::Word)).chain(tuning)
     }
 
     /// Finds a parameter by name, ignoring case.
     pub(crate) fn find(name: &[u8]) -> Option<Parameter> {
-        let name = NEWER_NAMES
+        let name = OTHER_NAMES
             .iter()
             .find(|(newer, _)| newer.as_bytes().eq_ignore_ascii_case(name))
             .map_or(name, |(_, known)| known.as_bytes());
@@ -493,8 +428,8 @@ impl Parameter {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Parameter::Changeable(place) => running(place).0,
-            Parameter::Fixed(word) => word.name,
-            Parameter::EncodingSize(name, _) => name,
+            Parameter::Word(word) => word.name,
+            Parameter::Tuning(name, _) => name,
         }
     }
 
@@ -512,8 +447,8 @@ impl Parameter {
     pub(crate) fn get(self, settings: &Settings) -> String {
         match self {
             Parameter::Changeable(place) => running(place).1(&mut settings.config.clone()).write_for_redis(),
-            Parameter::Fixed(word) => (word.get)(settings),
-            Parameter::EncodingSize(_, size) => size.to_string(),
+            Parameter::Word(word) => (word.get)(settings),
+            Parameter::Tuning(_, value) => value.to_owned(),
         }
     }
 }
@@ -535,9 +470,6 @@ fn running(place: usize) -> (&'static str, fn(&mut Config) -> SettingValue<'_>) 
 pub(crate) fn advice(name: &str) -> String {
     if REDIS_WORDS.iter().any(|word| word.setting.is_empty() && word.name.eq_ignore_ascii_case(name)) {
         return "this value is fixed".to_owned();
-    }
-    if let Some(Parameter::EncodingSize(_, size)) = Parameter::find(name.as_bytes()) {
-        return format!("it is always {size}, because encodings cannot be tuned: leave it out");
     }
     match meant(name).map(|(setting, _)| (setting, &setting.at)) {
         Some((_, SettingPlace::Running(redis, _))) => format!("did you mean '{redis}'?"),
@@ -716,6 +648,17 @@ pub(crate) mod tests {
         assert_eq!(settings.longest_write() >> 20, 5);
         settings.apply(1, &[change("maxmemory", "100mb")]);
         assert_eq!((settings.longest_write(), settings.config.is_memory_automatic), (usize::MAX, false));
+    }
+
+    #[test]
+    fn a_limit_for_all_nodes_holds_until_it_is_reset_or_this_node_gets_its_own() {
+        let config = Config { max_memory: 8 << 20, ..Config::default() };
+        let mut settings = Settings::new(&config, Arc::new(Facts::new(&config, None, 1)));
+        let steps = [("cluster-maxmemory", "16mb", 16), ("maxmemory", "32mb", 32), ("cluster-maxmemory", "16mb", 32)];
+        for (serial, (name, value, limit)) in (1..).zip(steps.into_iter().chain([("cluster-maxmemory", "0", 8)])) {
+            settings.apply(serial, &[change(name, value)]);
+            assert_eq!(settings.max_memory_of_core() >> 20, limit, "{name} {value}");
+        }
     }
 
     #[test]

@@ -124,12 +124,13 @@ impl CoreInterpreter {
 
     fn with<T, E: From<String>>(
         &self,
-        memory: usize,
+        settings: &Settings,
         work: impl FnOnce(&mut Interpreter) -> Result<T, E>,
     ) -> Result<T, E> {
         let new = || {
             let watch = self.watch.clone();
-            let lua = Interpreter::new(memory, Rc::new(move || watch.borrow_mut().look().is_some()))?;
+            let must_stop = Rc::new(move || watch.borrow_mut().look().is_some());
+            let lua = Interpreter::with_version(settings.config.redis_version.0, memory_of(settings), must_stop)?;
             lua.seed_random(crate::clock::random_seed());
             Ok::<_, String>(Box::new(lua))
         };
@@ -148,13 +149,13 @@ pub(crate) fn name_of(text: &[u8]) -> Result<ScriptName, &'static str> {
 /// Whether a script compiles.
 pub(crate) fn check(source: &ScriptSource, state: &CoreState) -> Result<(), String> {
     let hash = ScriptHash::parse(&source.name).expect("`name_of` has made it");
-    state.tools.lua.with(memory_of(&state.settings), |lua| lua.compile(hash, &source.text).map(drop))
+    state.tools.lua.with(&state.settings, |lua| lua.compile(hash, &source.text).map(drop))
 }
 
 /// Runs the body of a library. Returns its name and its functions.
 pub(crate) fn list_library(code: &[u8], state: &CoreState) -> Result<(String, Vec<StoredFunction>), String> {
     state.tools.lua.watch.borrow_mut().begin(Instant::now(), TIME_IN_CLUSTER, false, None);
-    let library = state.tools.lua.with(memory_of(&state.settings), |lua| lua.load_library(ScriptHash::of(code), code));
+    let library = state.tools.lua.with(&state.settings, |lua| lua.load_library(ScriptHash::of(code), code));
     state.tools.lua.watch.borrow_mut().end();
     let stored = |LibraryFunction { name, description, flags }| StoredFunction {
         name,
@@ -211,7 +212,7 @@ pub(super) fn run(
     let (work, start) = (reach.work, out.len());
     let began = if work.is_transaction { Instant::now() } else { reach.began };
     reach.last_error = None;
-    let ran = own.with(memory, |lua| {
+    let ran = own.with(reach.settings, |lua| {
         let keys = script_keys(args).map_err(str::to_owned)?;
         own.watch.borrow_mut().begin(began, allowed, !may_be_long && !is_wary, work.known.as_ref());
         let (hash, flags) = compiled(lua, &own.watch, name, function, work)?;

@@ -1,0 +1,104 @@
+//! What one Redis has in one place, and a cluster must show through each node.
+
+use crate::support::resp::{Reply, ask, text};
+use crate::support::{Cluster, Node, SPREAD, until};
+
+#[test]
+fn each_node_runs_a_script_that_another_has_evaluated() {
+    let cluster = Cluster::of_three();
+    let evaluated = |number: i64| {
+        let script = format!("return({number})");
+        assert_eq!(cluster.ask(0, &format!("EVAL {script} 0")), Reply::Integer(number));
+        text(&cluster.ask(0, &format!("EVAL return(redis.sha1hex(ARGV[1])) 0 {script}")))
+    };
+    assert_eq!(cluster.ask(1, &format!("EVALSHA {} 0", evaluated(1))), Reply::Integer(1));
+    let unknown = "0".repeat(40);
+    assert_eq!(
+        cluster.ask(2, &format!("SCRIPT EXISTS {unknown} {}", evaluated(2))).elements(),
+        [0, 1].map(Reply::Integer)
+    );
+    let client = &mut cluster.nodes[1].connect();
+    for line in ["MULTI".into(), format!("EVALSHA {} 1 a", evaluated(3))] {
+        ask(client, &line);
+    }
+    assert_eq!(ask(client, "EXEC").elements(), [Reply::Integer(3)]);
+    assert!(text(&ask(client, &format!("EVALSHA {unknown} 0"))).starts_with("NOSCRIPT"));
+}
+
+#[test]
+fn a_key_that_was_read_through_any_node_is_not_idle() {
+    const SCRIPT: &str = "return {redis.call('GET', ARGV[1]), redis.call('GET', ARGV[2])}";
+    for flags in [&[][..], &[SPREAD]] {
+        let cluster = Cluster::with_cores([2; 3], flags);
+        let keys = Vec::from_iter((0..12).map(|n| format!("key{n}")));
+        keys.iter().chain([&"resting".into()]).for_each(|key| cluster.run(0, &format!("SET {key} v")));
+        for (at, keys) in keys.chunks(4).enumerate() {
+            let client = &mut cluster.nodes[at].connect();
+            client.call(&["GET", &keys[0]]);
+            client.call(&["TOUCH", &keys[1]]);
+            client.call(&["EVAL", SCRIPT, "0", &keys[2], &keys[3]]);
+            ["TYPE", "TTL", "EXISTS"].iter().for_each(|looks| _ = client.call(&[*looks, "resting"]));
+        }
+        for at in 0..3 {
+            let idle = |key: &str| cluster.ask(at, &format!("OBJECT IDLETIME {key}")).integer();
+            until("a key that rests is idle", || (idle("resting") >= 2).then_some(()));
+            assert_eq!(Vec::from_iter(keys.iter().map(|key| idle(key))), [0; 12], "{flags:?}");
+        }
+    }
+}
+
+#[test]
+fn cluster_maxmemory_is_the_limit_of_all_nodes_also_after_a_restart() {
+    let mut cluster = Cluster::restartable(3, &["--maxmemory", "64mb"]);
+    let until_all = |cluster: &Cluster, limit: u64| {
+        let has_it = |at| text(&cluster.ask(at, "CONFIG GET maxmemory").elements()[1]) == limit.to_string();
+        until("all nodes have the limit", || (0..3).all(has_it).then_some(()));
+    };
+    cluster.until_whole();
+    cluster.run(1, "CONFIG SET cluster-maxmemory 96mb");
+    until_all(&cluster, 96 << 20);
+    cluster.restart(2);
+    until_all(&cluster, 96 << 20);
+    cluster.run(0, "CONFIG SET cluster-maxmemory 0");
+    until_all(&cluster, 64 << 20);
+}
+
+#[test]
+fn clients_of_sentinel_and_of_redis_cluster_are_sent_to_host_names() {
+    let names = ["a.example", "b.example", "c.example"];
+    let cluster =
+        Cluster::plan(3, &[]).each_member(|at, member| member.with(&["--advertise-hostname", names[at]])).start();
+    cluster.until_whole();
+    for at in 0..3 {
+        until("the slots have all names", || {
+            let slots = cluster.ask(at, "CLUSTER SLOTS");
+            let hosts = slots.elements().iter().map(|range| text(&range.elements()[2].elements()[0]));
+            hosts.collect::<std::collections::BTreeSet<_>>().iter().eq(names).then_some(())
+        });
+        let nodes = text(&cluster.ask(at, "CLUSTER NODES"));
+        assert!(names.iter().all(|name| nodes.contains(&format!(",{name} "))), "{nodes}");
+        let master = cluster.ask(at, "SENTINEL get-master-addr-by-name mymaster");
+        assert!(names.contains(&&*text(&master.elements()[0])), "{master:?}");
+    }
+    let named = Node::start(&["--advertise-client", "localhost:7379"]);
+    assert_eq!(
+        text(&ask(&mut named.connect(), "SENTINEL get-master-addr-by-name mymaster").elements()[0]),
+        "localhost"
+    );
+}
+
+#[test]
+fn the_reported_version_and_the_level_of_the_log_are_settings() {
+    let node = Node::start(&["--redis-version", "8.2"]);
+    let client = &mut node.connect();
+    assert!(text(&ask(client, "INFO server")).contains("redis_version:8.2.0\r\n"));
+    assert_eq!(text(&ask(client, "HELLO 2").elements()[3]), "8.2.0");
+    assert_eq!(text(&ask(client, "EVAL return(redis.REDIS_VERSION) 0")), "8.2.0");
+    assert!(ask(client, "CONFIG SET loglevel loud").is_error());
+    for (level, line) in [("nothing", "unseen"), ("notice", "shown")] {
+        assert_eq!(ask(client, &format!("CONFIG SET loglevel {level}")), Reply::ok());
+        ask(client, &format!("EVAL redis.log(redis.LOG_WARNING,'{line}') 0"));
+    }
+    until("the log has the second line", || node.output().contains("shown").then_some(()));
+    assert!(!node.output().contains("unseen"));
+}
