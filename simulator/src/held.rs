@@ -43,6 +43,8 @@ pub enum CoreOutput {
     End(usize, Told, Option<RequestError>),
     /// The end of a request of a transaction.
     EndOfList(u64, Result<Vec<u8>, RequestError>),
+    /// What a task has read in the copies of this core.
+    Copied(u64),
     /// For the judges: a crash may take back a commit that nobody has seen.
     Commit(Box<CommitReport>),
     /// For the judges: the log of a shard ends here.

@@ -92,6 +92,7 @@ impl World {
                 self.on_answer(node, told);
             }
             CoreOutput::EndOfList(token, result) => self.end_list_request(token, result),
+            CoreOutput::Copied(task) => self.release_copies(task),
             CoreOutput::Commit(report) => self.on_commit_report(&report),
             CoreOutput::Reached(shard, last) => self.on_reached(node, shard, last),
             CoreOutput::Admitted => self.nodes[node].cores[core].driver.disk.has_noted_life = true,

@@ -70,6 +70,8 @@ struct Task {
     place: Option<usize>,
     /// The same, once its client is answered.
     answered: Option<usize>,
+    /// Whether its read of copies waits for the journal.
+    awaits_disk: bool,
 }
 
 /// What a world knows about its transactions.
@@ -237,7 +239,7 @@ impl World {
         let (task, boot) = (lists.begun, self.nodes[node].boot);
         let (cells, layouts) = (lists.cells.clone(), lists.layouts.clone());
         let future = Box::pin(make(TaskHost { post: post.clone(), task, age: None, layout: 0, node, cells, layouts }));
-        lists.tasks.insert(task, Task { node, boot, core, post, future, place, answered: None });
+        lists.tasks.insert(task, Task { node, boot, core, post, future, place, answered: None, awaits_disk: false });
         self.push(1, event(TaskEvent::Poll { task, has_paused: false }));
         task
     }
@@ -315,6 +317,12 @@ impl World {
             CopyVerdict::Ready => {
                 let cells = self.log.lists.cells.borrow();
                 post.borrow_mut().copied = Some(wish.keys.iter().map(|key| cells.cell_in(store, key)).collect());
+                drop(cells);
+                // A lone copy commits before its sync, so this waits for the disk like any reply.
+                self.emit(node, core, CoreOutput::Copied(task));
+                let awaits_disk = !self.nodes[node].cores[core].driver.disk.held.is_empty();
+                self.log.lists.tasks.entry(task).and_modify(|task| task.awaits_disk = awaits_disk);
+                return !awaits_disk;
             }
             CopyVerdict::Unfit => {}
             CopyVerdict::AwaitsEcho => {
@@ -328,6 +336,12 @@ impl World {
             }
         }
         true
+    }
+
+    pub(super) fn release_copies(&mut self, task: u64) {
+        if self.log.lists.tasks.get_mut(&task).is_some_and(|task| std::mem::take(&mut task.awaits_disk)) {
+            self.push(1, event(TaskEvent::Poll { task, has_paused: false }));
+        }
     }
 
     fn poll_task(&mut self, number: u64) {
