@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use gridkv_cluster::map::LOG_4_VERSION;
 use gridkv_engine::command::glob;
 use gridkv_engine::reply::Reply;
 
 use crate::clients::Caller;
 use crate::cluster::catalog::CatalogChange;
-use crate::commands::{Answered, Refused, acl, catalog};
+use crate::commands::{Answered, Refused, acl, catalog, view};
 use crate::config::SystemMemory;
 use crate::config::settings::{Parameter, RedisWord, SettingChange, Settings, advice, check_tuning};
 use crate::config::table::{SETTINGS, SettingPlace};
@@ -57,6 +58,8 @@ pub(crate) async fn set(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mu
     let (sets_all_memory, sets_memory) = (is_set("cluster_maxmemory"), is_set("maxmemory"));
     if sets_all_memory && core.clustered && !catalog::is_shared(core) {
         return Err(catalog::orders::NOT_SHARED.into());
+    } else if sets_all_memory && view::gather(core).await.is_some_and(|view| view.map.version < LOG_4_VERSION) {
+        return Err("ERR older nodes would ignore cluster-maxmemory: run `gridkv-node admin upgrade` first".into());
     }
     super::messages::share_settings(core, &changes).await?;
     if catalog::is_shared(core) {

@@ -67,7 +67,7 @@ impl LendingCore {
         self.judge(core).then_some(())?;
         let (state, mut loan, mut copied) = (&mut *core.state.borrow_mut(), KeysOnLoan::default(), 0);
         for (hash, key) in &self.keys {
-            state.store.note_reads(*hash, key, 1, state.now);
+            state.store.note_uses(*hash, key, 1, state.now);
             let entry = state.store.lend(key.clone(), true, state.now).ok()?;
             copied += entry.copied_bytes();
             loan.entries.push((copied <= MOST_COPIED).then_some(entry)?);

@@ -354,6 +354,12 @@ fn get_catalog(topology: &Topology) -> Result<(), Error> {
         drop(cores::spawn_counted(core, async move |core| {
             let got = catalog::follow::start(core).await;
             if got.is_ok() && core.clustered {
+                cores::gather::each_core(core, |core| {
+                    let state = &mut *core.state.borrow_mut();
+                    state.settings.defers_limit = false;
+                    state.settings.limit(&mut state.store);
+                })
+                .await;
                 messages::meet_members(core).await;
             }
             done.send(got)

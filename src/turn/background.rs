@@ -178,6 +178,8 @@ fn slice(core: &CoreRc, queue: BackgroundQueue, defragmenter: &RefCell<Defragmen
 /// Gives the store its limits before its first request, and warns of those that will surprise.
 fn begin_limit(core: &CoreRc) {
     let CoreState { store, settings, kept, .. } = &mut *core.state.borrow_mut();
+    let may_evict = !settings.config.is_memory_automatic && !store.entries().is_tiered();
+    settings.defers_limit = core.clustered && may_evict && !store.is_empty();
     settings.limit(store);
     let config = &settings.config;
     if let Some(kept) = kept.as_ref().filter(|_| config.is_memory_automatic) {

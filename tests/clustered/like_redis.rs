@@ -64,6 +64,18 @@ fn cluster_maxmemory_is_the_limit_of_all_nodes_also_after_a_restart() {
 }
 
 #[test]
+fn a_cache_that_restarts_under_cluster_maxmemory_keeps_its_keys() {
+    let flags = ["--backend", "file", "--maxmemory", "8mb", "--maxmemory-policy", "allkeys-lru"];
+    let mut cluster = Cluster::restartable(1, &flags);
+    cluster.run(0, "CONFIG SET cluster-maxmemory 96mb");
+    (0..200).for_each(|n| assert_eq!(cluster.ask(0, &format!("SETRANGE key{n} 99999 x")), Reply::Integer(100_000)));
+    assert_eq!(ask(&mut cluster.restart(0), "DBSIZE"), Reply::Integer(200));
+    cluster.run(0, "CONFIG SET cluster-maxmemory 0");
+    cluster.restart(0);
+    until("its own limit holds", || (cluster.ask(0, "DBSIZE").integer() < 100).then_some(()));
+}
+
+#[test]
 fn clients_of_sentinel_and_of_redis_cluster_are_sent_to_host_names() {
     let names = ["a.example", "b.example", "c.example"];
     let cluster =

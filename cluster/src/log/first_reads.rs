@@ -5,20 +5,21 @@
 //!
 //! Not here: the marks (`store/idle.rs` of the engine).
 
-use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::Store;
 
 use super::links::CoreLinks;
-use super::wire::LogSection;
 use crate::ids::Now;
 use crate::map::LOG_4_VERSION;
 use crate::view::View;
+
+const MOST_WAITING_BYTES: usize = 1 << 20;
 
 /// Sends them, and the samples for eviction. Call it a hundred times a second, or less often while nothing is read.
 pub(super) fn report(now: Now, store: &mut Store, links: &mut CoreLinks, view: &View) {
     let tells = view.map.version >= LOG_4_VERSION && links.iter().next().is_some();
     // A node that is out of reach may still answer reads.
-    store.doubt_reads_while(links.iter().any(|link| link.leads && (!link.is_alive || !tells)), now.wall);
+    store.doubt_reads_while(links.iter().any(|link| link.leads && !link.is_alive || !tells), now.wall);
     let (mut hashes, mut samples) = (store.take_first_reads(tells), store.entries_mut().take_read_samples());
     if !samples.is_empty() {
         // One read is one use.
@@ -26,26 +27,28 @@ pub(super) fn report(now: Now, store: &mut Store, links: &mut CoreLinks, view: &
         samples.retain(|sample| hashes.binary_search(sample).is_err());
         hashes.append(&mut samples);
     }
-    send_reads(hashes, links, view);
-    links.tell_of_lost_reads();
-}
-
-/// Sends each primary the hashes that are in its shards.
-fn send_reads(hashes: Vec<KeyHash>, links: &mut CoreLinks, view: &View) {
-    let mut parts: Vec<(_, ShardId, Vec<u8>)> = Vec::new();
     for hash in hashes {
         let shard = view.shard(hash);
-        let Some(link) = links.find(view.map.placement(shard).primary, shard) else { continue };
-        match parts.iter_mut().find(|(known, ..)| *known == link) {
-            Some((.., bytes)) => bytes.extend_from_slice(&hash.0.to_le_bytes()),
-            None => parts.push((link, shard, hash.0.to_le_bytes().to_vec())),
+        if let Some(link) = links.find(view.map.placement(shard).primary, shard) {
+            links[link].reads.add(hash);
         }
     }
-    for (link, shard, hashes) in parts {
-        if links[link].is_alive && !links[link].is_stalled {
-            links.send(link, shard, view.map.placement(shard).term(), &LogSection::Reads { hashes: &hashes });
-        } else {
-            links[link].has_lost_reads = true;
+    links.send_reads();
+}
+
+/// The hashes that wait for room in the window of a link.
+#[derive(Clone, Debug, Default)]
+pub(super) struct UntoldReads {
+    pub(super) hashes: Vec<u8>,
+    /// Whether the peer may have missed some, and has yet to be told so.
+    pub(super) are_lost: bool,
+}
+
+impl UntoldReads {
+    fn add(&mut self, hash: KeyHash) {
+        match self.hashes.len() < MOST_WAITING_BYTES {
+            true => self.hashes.extend_from_slice(&hash.0.to_le_bytes()),
+            false => self.are_lost = true,
         }
     }
 }

@@ -15,6 +15,7 @@ use gridkv_engine::hash::{ShardCount, ShardId};
 
 use super::api::{DiskRoom, KEPT_REPLY};
 use super::distance::LinkDistance;
+use super::first_reads::UntoldReads;
 use super::parts::{LinkPayloads, ReplyHead};
 use super::stream::{IncomingStream, OutgoingStream, SentRecord};
 use super::wire::{BatchHead, Forward, LogSection, StreamPlace, StreamedRecord, unpack_shards};
@@ -154,8 +155,7 @@ pub(super) struct CoreLink {
     /// A shard waits for room in the window.
     pub(super) is_stalled: bool,
     pub(super) is_alive: bool,
-    /// The peer may have missed some of this core's [first reads](super::first_reads), and has yet to be told so.
-    pub(super) has_lost_reads: bool,
+    pub(super) reads: UntoldReads,
     /// For how much longer a part of a message means that the rest is on its way.
     receiving_ms: Millis,
     /// For how much longer the last notice means that the peer is busy.
@@ -465,7 +465,7 @@ impl CoreLinks {
     pub(super) fn on_alive(&mut self, now: Millis, view: &View) {
         for link in &mut self.links {
             link.is_alive = view.is_alive(link.node);
-            link.has_lost_reads |= !link.is_alive && link.sent_bytes > 0;
+            link.reads.are_lost |= !link.is_alive && link.sent_bytes > 0;
             link.closed_at = (!link.is_alive).then(|| link.closed_at.unwrap_or(now));
         }
     }
@@ -649,12 +649,15 @@ impl CoreLinks {
         }
     }
 
-    /// Tells each peer that has missed first reads, if it can hear that now.
-    pub(super) fn tell_of_lost_reads(&mut self) {
+    /// Sends the [reads](super::first_reads) that wait for each peer, if it can hear them now.
+    pub(super) fn send_reads(&mut self) {
         for link in (0..self.links.len() as u32).map(LinkIndex) {
-            if self[link].has_lost_reads && self[link].is_alive && !self[link].is_stalled {
-                self[link].has_lost_reads = false;
-                self.send(link, ShardId(self[link].shard), 0, &LogSection::Reads { hashes: &[] });
+            if self[link].is_alive && !self[link].is_stalled {
+                let UntoldReads { hashes, are_lost } = std::mem::take(&mut self[link].reads);
+                if are_lost || !hashes.is_empty() {
+                    let hashes = if are_lost { &[][..] } else { &hashes };
+                    self.send(link, ShardId(self[link].shard), 0, &LogSection::Reads { hashes });
+                }
             }
         }
     }

@@ -412,6 +412,13 @@ impl LogShards {
         }
     }
 
+    /// The driver has dropped a message for the core of that node which owns this shard.
+    pub fn on_unsent(&mut self, node: NodeNo, shard: ShardId) {
+        if let Some(link) = self.place(shard).and_then(|_| self.core.links.find(node, shard)) {
+            self.core.links[link].reads.are_lost = true;
+        }
+    }
+
     /// When to call [`LogShards::on_deadline`].
     pub fn next_deadline(&self) -> Option<Millis> {
         let is_needed = self.is_busy || self.core.disks.is_any_short || self.core.links.iter().next().is_some();

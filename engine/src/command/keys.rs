@@ -169,6 +169,7 @@ fn copy_value(ctx: &mut CommandContext<'_>, from: (KeyHash, &[u8]), to: (KeyHash
         return Ok(is_real);
     }
     ctx.store.foresee(to.0, to.1, source.value_len, ctx.now)?;
+    ctx.store.note_read_of(from.0, from.1, ctx.now);
     let ahead = ctx.store.entries_mut().copied_ahead(from.0, from.1);
     let Some(entry) = ctx.store.peek(from.0, from.1, ctx.now) else { return Ok(false) };
     let (value, expires_at) = (CopiedString::of(entry.value, ahead), entry.expires_at);

@@ -75,7 +75,10 @@ impl FirstReads {
     #[cold]
     #[inline(never)]
     fn add(&mut self, hash: KeyHash, now: Millis) {
-        self.unmarked.push((hash, now));
+        // The commands of a server that the node follows have no time, and would leave an old mark.
+        if now > 0 {
+            self.unmarked.push((hash, now));
+        }
     }
 
     /// Whether [`Store::mark_reads`] must be called.
@@ -98,7 +101,7 @@ impl FirstReads {
 impl Store {
     /// Notes a read that has not shown its record, or that another store has served.
     pub fn note_read(&mut self, hash: KeyHash, now: Millis) {
-        self.reads.first.unmarked.push((hash, now));
+        self.reads.first.add(hash, now);
         if self.reads.first.is_full() {
             self.mark_reads();
         }
@@ -134,6 +137,13 @@ impl Store {
     pub fn take_first_reads(&mut self, goes_on: bool) -> Vec<KeyHash> {
         self.mark_reads();
         std::mem::replace(&mut self.reads.first.untold, goes_on.then(Vec::new)).unwrap_or_default()
+    }
+
+    /// The same for a scratch store, whose records need no marks any more.
+    pub fn move_first_reads(&mut self, to: &mut Vec<KeyHash>) {
+        let FirstReads { unmarked, untold, .. } = &mut self.reads.first;
+        let all = untold.iter_mut().flat_map(|untold| untold.drain(..)).chain(unmarked.drain(..).map(|(hash, _)| hash));
+        to.extend(all.take(MOST_UNTOLD.saturating_sub(to.len())));
     }
 
     /// Whether [`Store::take_first_reads`] may have any.
@@ -186,6 +196,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::command::testing::Console;
     use crate::store::testing::*;
 
     const START: Millis = 1_800_000_000_000;
@@ -213,12 +224,32 @@ mod tests {
         store.take_first_reads(true);
         (0..1000).for_each(|_| drop(store.read("read", START + 10 * MINUTE)));
         assert_eq!(store.take_first_reads(true), [store.locate(b"read")]);
+        store.read("read", 0);
         store.put("read", &"long".repeat(100), 0, START);
         let idle_at =
             |store: &mut Store, minutes| ["read", "resting"].map(|key| is_idle(store, key, START + minutes * MINUTE));
         assert_eq!([idle_at(&mut store, 14), idle_at(&mut store, 20)], [[false, true], [true, true]]);
         store.doubt_reads(START + 19 * MINUTE);
         assert_eq!(idle_at(&mut store, 20), [false, false]);
+    }
+
+    #[test]
+    fn a_write_that_changes_nothing_is_a_use() {
+        for (makes, uses) in [
+            ("set k v", "set k w nx"),
+            ("set k v", "set k w nx get"),
+            ("set k v", "setnx k w"),
+            ("set k v", "copy k other"),
+            ("setbit k 1 1", "setbit k 1 1"),
+            ("sadd k a", "sadd k a"),
+        ] {
+            let mut console = Console::new();
+            console.run(makes);
+            console.now += 10 * MINUTE;
+            assert_eq!(console.run("object idletime k"), "(integer) 600");
+            console.run(uses);
+            assert_eq!(console.run("object idletime k"), "(integer) 0", "{uses}");
+        }
     }
 
     #[test]
@@ -232,7 +263,9 @@ mod tests {
             scratch.read("resting", now);
         });
         assert!(is_idle(&mut owner, "resting", now));
-        scratch.take_first_reads(true).into_iter().for_each(|hash| owner.note_read(hash, now));
+        let mut read = Vec::new();
+        scratch.move_first_reads(&mut read);
+        read.into_iter().for_each(|hash| owner.note_read(hash, now));
         assert!(!is_idle(&mut owner, "resting", now));
     }
 }

@@ -22,13 +22,21 @@ impl Store {
     /// as one sample of this weight, and as so many uses for eviction and tiers. It is neither a hit nor a miss, and
     /// reads no disk. Does nothing for a key that belongs to another core.
     pub fn note_reads(&mut self, hash: KeyHash, key: &[u8], count: u32, now: Millis) {
+        if count > 0 && self.entries.owns(hash) {
+            self.note_read(hash, now);
+        }
+        self.note_uses(hash, key, count, now);
+    }
+
+    /// The same for a key that may only have been looked at, and so stays idle.
+    #[doc(hidden)]
+    pub fn note_uses(&mut self, hash: KeyHash, key: &[u8], count: u32, now: Millis) {
         if count == 0 || !self.entries.owns(hash) {
             return;
         }
         self.heat.age(now);
         self.heat.add(hash, key, KeyUse::Read, f64::from(count));
         let is_live = self.exists(hash, key, now);
-        self.note_read(hash, now);
         let uses = count.saturating_add(self.entries.uses(hash, key).into()).min(MOST_READS.into());
         if let Some(tables) = self.entries.in_memory_mut()
             && tables.counts_uses

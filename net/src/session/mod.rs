@@ -212,6 +212,8 @@ struct Multi {
     bytes: usize,
     /// A command was refused, so EXEC will refuse all of them.
     broken: bool,
+    /// A write was queued behind a command that the cluster has failed.
+    is_behind_outage: bool,
 }
 
 /// A WATCH that waits for the versions of its keys.

@@ -9,7 +9,7 @@
 
 use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
 
-use super::{Backplane, Session, SessionOrder};
+use super::{Backplane, Multi, Session, SessionOrder};
 use crate::sequence::ClusterSequencer;
 
 /// The error of the writes behind such a command.
@@ -44,6 +44,7 @@ impl Session {
     #[cold]
     pub(super) fn stops_behind_outage(&mut self, spec: &Spec, back: &mut impl Backplane, out: &mut Vec<u8>) -> bool {
         let stops = self.multi.is_none() && may_write(spec);
+        self.multi.iter_mut().for_each(|multi| multi.is_behind_outage |= may_write(spec));
         if stops {
             self.refuse(BEHIND_OUTAGE, back, out);
         }
@@ -53,6 +54,7 @@ impl Session {
     /// Whether the open transaction is behind that error, and may write.
     #[inline]
     pub(super) fn writes_behind_outage(&self) -> bool {
-        self.runs.is_behind_outage && self.multi.iter().flat_map(|it| &it.queue).any(|step| may_write(step.spec))
+        let writes = |multi: &Multi| multi.queue.iter().any(|step| may_write(step.spec));
+        self.multi.as_ref().is_some_and(|multi| multi.is_behind_outage || self.runs.is_behind_outage && writes(multi))
     }
 }

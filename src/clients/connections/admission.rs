@@ -117,6 +117,7 @@ impl Connections {
             let (listener, _) = self.ring.listen(addr, BACKLOG)?;
             self.ring.guard(listener, self.keys.door(None));
         }
+        super::limits::keep_clients_alive(&mut self.ring, &self.table.limits.set);
         Ok(())
     }
 

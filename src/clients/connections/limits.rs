@@ -20,7 +20,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::record::{MAX_KEY_LEN, MAX_VALUE_LEN};
 use gridkv_net::budget::FREE_BYTES;
 use gridkv_net::resp::DecodeLimits as WireLimits;
-use gridkv_net::ring::{ConnId, RingPort};
+use gridkv_net::ring::{ConnId, Ring, RingPort};
 use gridkv_net::session::{Session, SessionLimits};
 
 use super::{ClientConnection, ConnectionKind, ConnectionTable, Connections, KEEP_BUFFER, live};
@@ -88,6 +88,12 @@ impl ClientLimits {
             () if is_saturated(core) => &self.saturated,
             () => &self.usual,
         }
+    }
+}
+
+pub(super) fn keep_clients_alive(ring: &mut Ring, limits: &config::RequestLimits) {
+    if let Err(error) = ring.keep_clients_alive(limits.tcp_keepalive) {
+        tracing::warn!(%error, "the system does not take `tcp_keepalive`");
     }
 }
 
@@ -271,14 +277,12 @@ fn list_full(full: &mut Vec<ConnId>, conn: &mut ClientConnection) {
 impl ConnectionTable {
     /// Takes over changed settings.
     #[inline]
-    pub(super) fn follow_limits(&mut self, ring: &mut gridkv_net::ring::Ring, state: &CoreState) {
+    pub(super) fn follow_limits(&mut self, ring: &mut Ring, state: &CoreState) {
         let config = &state.settings.config;
         if config.limits == self.limits.set && Some(config.max_memory) == self.max_memory {
             return;
         }
-        if let Err(error) = ring.keep_clients_alive(config.limits.tcp_keepalive) {
-            tracing::warn!(%error, "the system does not take `tcp_keepalive`");
-        }
+        keep_clients_alive(ring, &config.limits);
         self.limits = ClientLimits::of(&config.limits, state.settings.orders_runs());
         self.max_memory = Some(config.max_memory);
         self.budget = state.mesh.budget().clone();

@@ -248,6 +248,7 @@ impl ClusterPart {
             _ => {}
         }
         self.unsent += 1;
+        self.shards.log_mut().into_iter().for_each(|log| log.on_unsent(send.to, send.shard));
         match (send.class, link) {
             (Class::Request | Class::Background, _) => self.held_up.push(send.op),
             (Class::Bulk, Some(link)) => {

@@ -20,7 +20,7 @@ use crate::cluster::catalog::{CatalogChange, CatalogCopy};
 use crate::commands::inquiries::{on_first_core, with_control};
 use crate::commands::{Answered, function_file};
 use crate::config::Config;
-use crate::config::settings::Parameter;
+use crate::config::settings::{MEMORY_OF_ALL, Parameter};
 use crate::cores::gather::{STOPPING, in_thread};
 use crate::cores::{CoreRc, spawn_counted};
 use crate::users::{DEFAULT_USER, NodeUsers};
@@ -215,7 +215,7 @@ fn commands_for(CatalogChange { users, settings, .. }: CatalogChange) -> Vec<Vec
     // The target may have other machines.
     let settings = settings
         .iter()
-        .filter(|(name, _)| *name != "cluster-maxmemory")
+        .filter(|(name, _)| *name != MEMORY_OF_ALL)
         .filter_map(|(name, value)| Some(words(&["CONFIG", "SET", name, value.as_ref()?])));
     let users = users.iter().map(|(name, user)| [words(&["ACL", "SETUSER", name]), user.rules()].concat());
     settings.chain(users).collect()

@@ -139,6 +139,8 @@ pub(crate) struct Settings {
     pub(crate) is_replicated: bool,
     /// Whether a primary decides which keys there are.
     pub(crate) follows: bool,
+    /// Whether the data from disk has no limit yet, because the cluster may have a higher one than this node.
+    pub(crate) defers_limit: bool,
     pub(crate) facts: Arc<Facts>,
     serials: [u64; SETTINGS.len()],
 }
@@ -176,6 +178,9 @@ const OF_ONE_NODE: [&str; 12] = [
     "tls-client-key-file",
 ];
 
+/// The setting that gives all nodes of a cluster their `maxmemory`.
+pub(crate) const MEMORY_OF_ALL: &str = "cluster-maxmemory";
+
 /// The lowest `proto-max-bulk-len`: a client must still be able to set it back.
 const MIN_VALUE_LIMIT: usize = 1 << 20;
 /// The longest slow log and ACL log that can be set; limits their memory.
@@ -193,6 +198,7 @@ impl Settings {
             is_leaderless: false,
             is_replicated: false,
             follows: false,
+            defers_limit: false,
             facts,
             serials: [0; SETTINGS.len()],
         }
@@ -354,7 +360,7 @@ impl Settings {
     /// Gives a core's store its limits and its policy.
     pub(crate) fn limit(&self, store: &mut Store) {
         let config = &self.config;
-        store.set_max_memory(self.max_memory_of_core());
+        store.set_max_memory(if self.defers_limit { 0 } else { self.max_memory_of_core() });
         store.set_eviction(if self.follows { EvictionPolicy::NoEviction } else { config.eviction });
         store.join_pool(&self.facts.pool, self.facts.cores);
         store.recorder_mut().limit_backlog(config.backlog_size);

@@ -1,10 +1,11 @@
 //! The scratch store of a core, in which commands run on copies of keys.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 use gridkv_engine::Millis;
 use gridkv_engine::backend::Registry;
+use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{LentEntry, Store, StoreConfig};
 use gridkv_net::request::packed::Transaction;
 use gridkv_net::resp::Protocol;
@@ -16,13 +17,17 @@ use crate::data::terms::ReplyTerms;
 
 /// Holds the empty store between two works.
 #[derive(Default)]
-pub(super) struct ScratchSlot(Cell<Option<Box<Store>>>);
+pub(super) struct ScratchSlot {
+    idle: Cell<Option<Box<Store>>>,
+    /// The hashes of the lent keys that were read. A store itself may be dropped, as if another has taken its place.
+    read: RefCell<Vec<KeyHash>>,
+}
 
 impl ScratchSlot {
     pub(super) fn take_for(&self, own: &mut Store) -> Box<Store> {
         let (keyspace, max_value) = (own.keyspace(), own.config().max_value);
         let fits = |it: &Store| it.keyspace() == keyspace && it.config().max_value == max_value;
-        let mut scratch = self.0.take().filter(|it| fits(it)).unwrap_or_else(|| {
+        let mut scratch = self.idle.take().filter(|it| fits(it)).unwrap_or_else(|| {
             let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), max_value, ..StoreConfig::default() };
             let backend = Registry::default().make("memory", &config.backend()).expect("it is built in");
             Box::new(Store::new(config, backend))
@@ -32,14 +37,15 @@ impl ScratchSlot {
     }
 
     /// The hashes of the lent keys that were read since the last call.
-    pub(super) fn take_first_reads(&mut self) -> Vec<gridkv_engine::hash::KeyHash> {
-        self.0.get_mut().as_mut().map_or_else(Vec::new, |scratch| scratch.take_first_reads(true))
+    pub(super) fn take_first_reads(&mut self) -> Vec<KeyHash> {
+        self.read.take()
     }
 
     /// Keeps an empty scratch store for the next use. Returns its hits and misses.
     pub(super) fn keep(&self, mut scratch: Box<Store>) -> (u64, u64) {
         let reads = scratch.take_reads();
-        self.0.set(Some(scratch).filter(|scratch| !scratch.is_preparing()));
+        scratch.move_first_reads(&mut self.read.borrow_mut());
+        self.idle.set(Some(scratch).filter(|scratch| !scratch.is_preparing()));
         reads
     }
 }

@@ -218,6 +218,9 @@ impl OpenCollection<'_> {
 impl Drop for OpenCollection<'_> {
     fn drop(&mut self) {
         let Some(LentDraft { mut draft, site }) = self.lent.take() else { return };
+        if !draft.is_changed() && self.old.is_some() {
+            self.store.note_read_of(self.key.0, self.key.1, self.now);
+        }
         if draft.is_changed() {
             self.store_edits(&mut draft, site);
         } else if let Some(old) = self.old.filter(|_| site.is_tree()) {

@@ -49,6 +49,7 @@ pub(super) fn setbit(ctx: &mut CommandContext<'_>) -> CommandResult {
         _ => return Err(CommandFailure::Text("ERR bit is not an integer or out of range")),
     };
     let hash = ctx.store.locate(key);
+    ctx.store.note_read_of(hash, key, ctx.now);
     let entry = ctx.store.peek_string(hash, key, ctx.now)?;
     let (len, old) = entry.map_or((0, false), |entry| (entry.value.len(), bit_at(entry.value, offset)));
     if old != new || offset / 8 >= len {

@@ -64,10 +64,12 @@ pub(super) fn set(ctx: &mut CommandContext<'_>) -> CommandResult {
             put(ctx, key, value, expires_at)?;
             ctx.out.ok();
         } else {
+            ctx.store.note_read_of(hash, key, ctx.now);
             ctx.out.null();
         }
         return Ok(());
     }
+    ctx.store.note_read_of(hash, key, ctx.now);
     if options.get {
         // For the count of hits and misses.
         ctx.store.find(hash, key, ctx.now);
@@ -124,6 +126,8 @@ pub(super) fn setnx(ctx: &mut CommandContext<'_>) -> CommandResult {
     let absent = !ctx.store.exists(hash, key, ctx.now);
     if absent {
         ctx.store.set(hash, key, value, 0, ctx.now)?;
+    } else {
+        ctx.store.note_read_of(hash, key, ctx.now);
     }
     ctx.out.integer(absent.into());
     Ok(())
