@@ -115,8 +115,8 @@ pub struct TicketLine<T> {
     passed: BTreeMap<TicketName, u64>,
     /// By one of the names that they wait for.
     waiting: BTreeMap<TicketName, Vec<WaitingItem<T>>>,
-    /// The names of those items.
-    present: BTreeSet<TicketName>,
+    /// The names of those items, each with the name that it waits for.
+    present: BTreeMap<TicketName, TicketName>,
     /// Since when each name is awaited, and whether that wait has been prolonged.
     awaited: VecDeque<(Millis, TicketName, bool)>,
     impatient_until: Millis,
@@ -163,12 +163,28 @@ impl<T> TicketLine<T> {
             }
             self.awaited.pop_front();
             // It has come, and waits for another itself.
-            if is_awaited && !is_prolonged && self.present.contains(&name) {
+            if is_awaited && !is_prolonged && self.present.contains_key(&name) {
                 self.awaited.push_back((now, name, true));
             } else if is_awaited {
                 self.lose_patience(now);
-                let freed = self.pass(name);
-                self.go_on(now, freed.into());
+                self.force(now, name);
+            }
+        }
+    }
+
+    /// Lets a name pass. If its item is here, all that it waits for passes first, so that nothing overtakes it.
+    fn force(&mut self, now: Millis, name: TicketName) {
+        let mut chain = vec![name];
+        while let Some(&last) = chain.last() {
+            match self.present.get(&last) {
+                // A longer chain is a circle.
+                Some(&earlier) if chain.len() <= self.present.len() => chain.push(earlier),
+                _ => {
+                    let freed = self.pass(last);
+                    self.go_on(now, freed.into());
+                    while chain.pop_if(|name| self.has_passed(*name)).is_some() {}
+                    chain.pop_if(|name| *name == last);
+                }
             }
         }
     }
@@ -181,7 +197,7 @@ impl<T> TicketLine<T> {
                 self.ready.push_back(item.item);
                 continue;
             };
-            self.present.extend(item.name);
+            self.present.extend(item.name.map(|name| (name, awaited)));
             let others = self.waiting.entry(awaited).or_default();
             self.awaited.extend(others.is_empty().then_some((now, awaited, false)));
             others.push(item);
@@ -242,6 +258,15 @@ mod tests {
 
     fn add(line: &mut TicketLine<u64>, now: Millis, number: u64, after: &[u64]) {
         line.add(now, Some(name(number)), after.iter().copied().map(name).collect(), number);
+    }
+
+    #[test]
+    fn nothing_overtakes_an_item_that_waits_for_one_lost_name_after_another() {
+        let mut line = TicketLine::default();
+        add(&mut line, 0, 1, &[100, 101, 102, 103, 104]);
+        add(&mut line, 0, 2, &[1]);
+        (0..4 * PATIENCE_MS).for_each(|now| line.give_up(now, false));
+        assert_eq!(line.ready, [1, 2]);
     }
 
     proptest! {
