@@ -5,6 +5,7 @@
 //!
 //! Not here: requests that have not started ([`Requester::admit_again`](gridkv_net::request::Requester::admit_again)).
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::command::Spec;
@@ -23,18 +24,28 @@ pub(super) async fn await_earlier_requests(core: &CoreRc, spec: &Spec) {
     if !matches!(spec.name, "client|pause" | "acl|setuser" | "acl|deluser" | "acl|load") {
         return;
     }
-    let look =
-        |core: &CoreRc| core.connections.borrow().as_ref().map(|all| all.requests_under_way()).unwrap_or_default();
-    let is_in_force = || spec.name != "client|pause" || core.state.borrow().blocked.pause.is_some();
+    let is_pause = spec.name == "client|pause";
+    let look = move |core: &CoreRc| {
+        let requests = core.connections.borrow().as_ref().map(|all| all.requests_under_way()).unwrap_or_default();
+        // A pop that has not begun to wait, or was woken, may take an element.
+        let callers = &core.state.borrow().blocked.callers;
+        let pops = callers.calls().filter(|call| is_pause && call.writes() && call.is_claimed());
+        (requests, BTreeSet::from_iter(pops.map(|call| call.ticket)))
+    };
+    let is_in_force = || !is_pause || core.state.borrow().blocked.pause.is_some();
     let (began, mut pause, mut earlier) = (Instant::now(), BETWEEN_LOOKS.0, each_core(core, look).await);
-    while earlier.iter().any(|of_core| !of_core.is_empty()) && is_in_force() && !core.stopping() {
+    while earlier.iter().any(|(requests, pops)| !requests.is_empty() || !pops.is_empty())
+        && is_in_force()
+        && !core.stopping()
+    {
         if began.elapsed() > LONGEST_WAIT {
             return tracing::warn!(command = spec.name, "requests from before this command are still under way");
         }
         executor::sleep(pause).await;
         pause = BETWEEN_LOOKS.1.min(pause * 2);
         for (earlier, present) in earlier.iter_mut().zip(each_core(core, look).await) {
-            earlier.retain(|request| present.contains(request));
+            earlier.0.retain(|request| present.0.contains(request));
+            earlier.1.retain(|ticket| present.1.contains(ticket));
         }
     }
 }

@@ -145,6 +145,11 @@ impl BlockedCall {
         matches!(self.interruption(), Some(Interruption::Gone | Interruption::Denied))
     }
 
+    /// Whether it may be in an attempt.
+    pub(crate) fn is_claimed(&self) -> bool {
+        self.state.load(Acquire) & CLAIMED != 0
+    }
+
     /// Whether it stands in the lines of all its keys.
     pub(crate) fn is_parked(&self) -> bool {
         self.state.load(Acquire) & PARKED != 0
