@@ -584,6 +584,8 @@ impl World {
         let to_vote = |open: &Map, m: &Member| open.next_voters.contains(&m.seat) && m.standing != Standing::Lost;
         let whole =
             whole && open.iter().all(|o| o.members.iter().filter(|m| to_vote(o, m)).all(|m| is_there(m.about.id)));
+        // Such a change may leave this node as the only voter.
+        let whole = whole && open.iter().all(|open| open.next_voters.len() != 1);
         let runs = self.nodes[node].up && self.nodes[node].next.is_none();
         // Two nodes have one voter, and a drained node is about to lose its vote.
         let staying = map.present().filter(|m| m.standing == Standing::Up).count();
