@@ -13,8 +13,6 @@ use crate::ids::Now;
 use crate::map::LOG_4_VERSION;
 use crate::view::View;
 
-const MOST_WAITING_BYTES: usize = 1 << 20;
-
 /// Sends them, and the samples for eviction. Call it a hundred times a second, or less often while nothing is read.
 pub(super) fn report(now: Now, store: &mut Store, links: &mut CoreLinks, view: &View) {
     let tells = view.map.version >= LOG_4_VERSION && links.iter().next().is_some();
@@ -34,23 +32,6 @@ pub(super) fn report(now: Now, store: &mut Store, links: &mut CoreLinks, view: &
         }
     }
     links.send_reads();
-}
-
-/// The hashes that wait for room in the window of a link.
-#[derive(Clone, Debug, Default)]
-pub(super) struct UntoldReads {
-    pub(super) hashes: Vec<u8>,
-    /// Whether the peer may have missed some, and has yet to be told so.
-    pub(super) are_lost: bool,
-}
-
-impl UntoldReads {
-    fn add(&mut self, hash: KeyHash) {
-        match self.hashes.len() < MOST_WAITING_BYTES {
-            true => self.hashes.extend_from_slice(&hash.0.to_le_bytes()),
-            false => self.are_lost = true,
-        }
-    }
 }
 
 /// Counts the reads of another node, also as uses.

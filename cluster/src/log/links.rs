@@ -15,9 +15,9 @@ use gridkv_engine::hash::{ShardCount, ShardId};
 
 use super::api::{DiskRoom, KEPT_REPLY};
 use super::distance::LinkDistance;
-use super::first_reads::UntoldReads;
 use super::parts::{LinkPayloads, ReplyHead};
 use super::stream::{IncomingStream, OutgoingStream, SentRecord};
+use super::untold_reads::UntoldReads;
 use super::wire::{BatchHead, Forward, LogSection, StreamPlace, StreamedRecord, unpack_shards};
 use crate::busy::NOTICE_MS;
 use crate::era::BatchNumber;

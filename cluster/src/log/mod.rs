@@ -100,6 +100,7 @@ mod sync;
 mod testing;
 mod tombstones;
 mod transfer;
+mod untold_reads;
 mod used_shards;
 mod waiters;
 mod watermark;
