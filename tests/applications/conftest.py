@@ -1,4 +1,4 @@
-"""Runs each test against redis-server, one node, and three nodes: as they are, and without the sequence but with a rule.
+"""Runs each test against redis-server, one node, and three nodes: by default, and with a rule instead of the sequence.
 
 docs/APPLICATIONS.md describes the suite.
 """

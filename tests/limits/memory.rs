@@ -310,8 +310,8 @@ fn values_change_their_encoding_at_the_sizes_that_config_names() {
         }
         ask(client, "DEL k");
         assert_eq!(ask(client, &format!("CONFIG SET {name} {most}")), Reply::ok());
-        let refusal = ask(client, &format!("CONFIG SET {name} 5"));
-        assert!(matches!(&refusal, Reply::Error(why) if why.contains(&format!("it is always {most}"))), "{refusal:?}");
+        assert_eq!(ask(client, &format!("CONFIG SET {name} 5")), Reply::ok());
+        assert_eq!(size(client, name), most, "{name} names the size that is in force");
     }
     for (kind, add) in [("hash", "HSET k f"), ("set", "SADD k"), ("zset", "ZADD k 1")] {
         let most = size(client, &format!("{kind}-max-listpack-value"));
