@@ -191,6 +191,7 @@ impl LogShards {
         // A core that has lent keys has closed their shards itself.
         let is_first = self.core.batch.held.is_empty();
         let must_wait = is_first && (driver.store.recorder().has_closed_shards() || self.batches.makes_way)
+            || matches!(&order, CoreOrder::Lend(order) if self.wants_closed_shard(driver.store, order))
             || driver.store.entries().is_tiered()
                 && driver.now.mono < since + COLD_MS
                 && !self.has_values_at_hand(driver, &order);

@@ -6,7 +6,7 @@
 //! Not here: writing the parts (`batches`).
 
 use gridkv_engine::Millis;
-use gridkv_engine::store::ShardRole;
+use gridkv_engine::store::{ShardRole, Store};
 
 use super::LogShards;
 use super::turns::LentDriver;
@@ -21,6 +21,14 @@ use crate::planted::Bug;
 const MOST_COPIED: usize = 4 << 20;
 
 impl LogShards {
+    /// Whether an order wants a key of a shard that has closed since an earlier round, as for a flush. That shard could
+    /// write no part, so the watermark would never pass the batch.
+    pub(super) fn wants_closed_shard(&self, store: &Store, order: &LoanOrder) -> bool {
+        let mut shards = order.wishes.iter().map(|wish| store.keyspace().shard(store.locate(&wish.key)));
+        store.recorder().has_closed_shards()
+            && shards.any(|shard| store.recorder().role(shard) == ShardRole::Closed && !self.core.batch.held.has(shard))
+    }
+
     /// Answers an order.
     pub(super) fn lend(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, order: LoanOrder) -> CoreLoan {
         if !self.closing.is_empty() {
