@@ -85,7 +85,7 @@ impl Map {
 mod tests {
     use crate::ids::NodeNo;
     use crate::map::testing::{candidate, step_all, three};
-    use crate::map::{Map, MapChange, Quorums, Transition};
+    use crate::map::{Map, MapChange, MapProposal, Quorums, Transition};
 
     #[test]
     fn the_log_keeps_data_by_majorities_and_serves_by_the_write_quorum_too() {
@@ -96,6 +96,15 @@ mod tests {
         let majorities = [(1, 1), (1, 2), (2, 2), (2, 3), (3, 3)];
         assert_eq!([sizes(3, 3), sizes(1, 5), sizes(1, 1)], [majorities; 3]);
         assert_eq!(sizes(5, 1), [(1, 1), (1, 2), (2, 3), (2, 4), (3, 5)]);
+    }
+
+    #[test]
+    fn a_set_that_has_yet_to_shrink_keeps_quorums_that_meet() {
+        for (before, after) in (1..=7).flat_map(|before| (1..before).map(move |after| (before, after as u8))) {
+            let map = three().with_log().after(&MapProposal::Replicas(after)).unwrap();
+            let (w, r) = map.quorums.of(before);
+            assert!(w + r > before && !map.answers_early(before), "from {before} to {after} copies: {w}, {r}");
+        }
     }
 
     #[test]
