@@ -374,25 +374,18 @@ impl CoreMessages {
     }
 
     fn on_letters(&mut self, now: Millis, from: Option<Neighbour>, mut letters: &[u8], sink: &mut impl PushSink) {
-        while self.on_letter(now, from, &mut letters, sink) {
+        while let Some(letter) = Letter::take(&mut letters) {
+            let node = from.filter(|from| from.is_node());
+            if node.is_none_or(|it| self.accepts(letter, self.broker.knows(it)) && !self.holds_back(now, it, letter)) {
+                self.on_letter(now, from, letter, sink);
+            }
             self.let_go(now, sink);
         }
         self.encoded = Vec::new();
     }
 
-    /// Handles the first of some letters. Returns false if there is none.
-    fn on_letter(
-        &mut self,
-        now: Millis,
-        from: Option<Neighbour>,
-        letters: &mut &[u8],
-        sink: &mut impl PushSink,
-    ) -> bool {
-        let Some(letter) = Letter::take(letters) else { return false };
-        let node = from.filter(|from| from.is_node());
-        if node.is_some_and(|node| !self.accepts(letter, self.broker.knows(node)) || self.holds_back(from, letter)) {
-            return true;
-        }
+    fn on_letter(&mut self, now: Millis, from: Option<Neighbour>, letter: Letter<'_>, sink: &mut impl PushSink) {
+        let carrier = from.filter(|from| from.is_node());
         self.broker.on_letter(now, from, letter);
         match letter {
             Letter::Publish { kind: TopicKind::Changes, body, .. } => self.on_changes(body, sink),
@@ -406,11 +399,10 @@ impl CoreMessages {
             Letter::Expect(name, tally) => self.gaps.expected.expect(now, name, tally),
             Letter::Gap { tally, .. } => self.on_own_gap(tally, sink),
             Letter::Carried { from, to, letter } if to == self.broker.me => {
-                node.into_iter().for_each(|carrier| self.on_carried(now, (from, carrier), letter, sink));
+                carrier.into_iter().for_each(|carrier| self.on_carried(now, (from, carrier), letter, sink));
             }
             letter => self.on_ticket(now, from, letter),
         }
-        true
     }
 
     /// Checks a letter of another node. One to which this node has no link repeats its counts when there is one.

@@ -226,6 +226,27 @@ fn a_name_that_does_not_come_delays_one_reply_for_a_moment_and_keeps_the_order()
 }
 
 #[test]
+fn a_ticket_behind_an_await_is_not_taken_for_lost() {
+    let mut world = MessageWorld::linked();
+    let (mut news, now) = (world.subscribe(3, "news"), world.now);
+    // Node 3 alone has missed these two.
+    let (lost, mut run) = ([1, 2].map(|number| TicketName { origin: 9, number }), Vec::new());
+    lost.iter().for_each(|name| name.write(&mut run));
+    for node in [1, 2] {
+        world.core(node, 0).on_ticket(now, Some(Neighbour::Node(3)), Letter::Passed(&run));
+    }
+    world.publish_after(1, &lost[..1], "a");
+    let (second, _) = world.publish_after(1, &lost[1..], "b");
+    world.publish(1, "news", "c");
+    world.run(100);
+    world.publish_after(2, &[second], "d");
+    world.run(20_000);
+    let mut heard = heard(&mut news);
+    heard[2..].sort();
+    assert_eq!(heard, ["a", "b", "c", "d"]);
+}
+
+#[test]
 fn a_node_stops_when_the_messages_of_all_its_cores_have_arrived() {
     let mut world = MessageWorld::linked();
     let mut news = world.subscribe(1, "news");

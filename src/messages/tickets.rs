@@ -8,7 +8,8 @@
 //!
 //! The client gets its reply after `Released`, so its next message comes later on this node. `Await` does the same for
 //! the others: they hold the further messages of this node back until they have let that name go. Nothing that this
-//! name waits for can stand behind an `Await`, because all of that was sent before.
+//! name waits for can stand behind an `Await`, because all of that was sent before. Messages behind an `Await` wait in
+//! the line of the tickets, too, so that none of them is taken for lost.
 //!
 //! An earlier name may never come. So a ticket that has waited for a while is `Late`, and so is each one behind it.
 //! Its client gets the reply then, and the further messages of that connection get tickets that name the late one.
@@ -32,8 +33,10 @@ const LATE_MS: Millis = 250;
 enum HeldMail {
     /// The letters of a ticket, with their sender, and whether other nodes may have to wait for them, too.
     Letters(TicketName, Vec<u8>, Option<Neighbour>, bool),
-    /// The end of a node's `Await`.
-    Resume(Neighbour),
+    /// A `Publish` behind a node's `Await`.
+    Plain(Neighbour, Vec<u8>),
+    /// The end of that `Await`, with the name that this core has given it.
+    Resume(Neighbour, TicketName),
     /// A name that was sent before the link to a node came up.
     Missed(Neighbour, TicketName),
 }
@@ -53,8 +56,8 @@ pub(super) struct TicketDesk {
     /// Those that are late, and still wait.
     late: BTreeSet<TicketName>,
     line: TicketLine<HeldMail>,
-    /// The letters behind an `Await`, by node.
-    paused: BTreeMap<Neighbour, VecDeque<Vec<u8>>>,
+    /// For each node with an open `Await`, the name of its last one. That passes after all earlier ones.
+    paused: BTreeMap<Neighbour, TicketName>,
     /// The `Released` and `Late` of this turn, each with the core of its client.
     released: Vec<(Option<Neighbour>, Letter<'static>)>,
     /// Whether all nodes know these letters.
@@ -137,20 +140,15 @@ impl CoreMessages {
         told
     }
 
-    /// Keeps a letter of another node if it must not overtake the messages before it.
-    pub(super) fn holds_back(&mut self, from: Option<Neighbour>, letter: Letter<'_>) -> bool {
-        let Some(paused) = from.and_then(|from| self.tickets.paused.get_mut(&from)) else { return false };
-        let is_message = match letter {
-            Letter::Publish { kind, .. } => TopicKind::OF_CHANNELS.contains(&kind),
-            letter => matches!(letter, Letter::Ordered { .. } | Letter::Await(_)),
-        };
-        if is_message {
-            let mut bytes = Vec::new();
-            letter.write(&mut bytes);
-            self.queued_bytes += bytes.len();
-            paused.push_back(bytes);
-        }
-        is_message
+    /// Keeps a plain message of another node if it must not overtake those before it.
+    pub(super) fn holds_back(&mut self, now: Millis, node: Neighbour, letter: Letter<'_>) -> bool {
+        let is_plain = matches!(letter, Letter::Publish { kind, .. } if TopicKind::OF_CHANNELS.contains(&kind));
+        let Some(&pause) = self.tickets.paused.get(&node).filter(|_| is_plain) else { return false };
+        let mut bytes = Vec::new();
+        letter.write(&mut bytes);
+        self.queued_bytes += bytes.len() + size_of::<HeldMail>();
+        self.tickets.line.add(now, None, vec![pause], HeldMail::Plain(node, bytes));
+        true
     }
 
     /// Handles a letter about tickets.
@@ -159,7 +157,7 @@ impl CoreMessages {
         match (letter, from) {
             (Letter::Ordered { .. }, _) if self.here != 0 => self.broker.send(Neighbour::Core(0), letter),
             (Letter::Ordered { ticket: bytes, letters }, _) => {
-                let Some(MessageTicket { name, after }) = MessageTicket::read(bytes) else { return };
+                let Some(MessageTicket { name, mut after }) = MessageTicket::read(bytes) else { return };
                 self.gaps.expected.take(name);
                 if !is_foreign && self.tickets.is_shared {
                     self.broker.send_ticket(bytes, letters);
@@ -173,6 +171,7 @@ impl CoreMessages {
                 let is_late = after.iter().any(|earlier| self.tickets.late.contains(earlier));
                 self.queued_bytes += letters.len() + size_of::<HeldMail>();
                 let mail = HeldMail::Letters(name, letters.to_vec(), from, !after.is_empty() && !letters.is_empty());
+                after.extend(from.and_then(|from| self.tickets.paused.get(&from)));
                 self.tickets.line.add(now, Some(name), after, mail);
                 match is_foreign || self.tickets.line.has_passed(name) {
                     true => {}
@@ -181,8 +180,10 @@ impl CoreMessages {
                 }
             }
             (Letter::Await(name), Some(node)) if is_foreign && !self.tickets.line.has_passed(name) => {
-                self.tickets.paused.insert(node, VecDeque::new());
-                self.tickets.line.add(now, None, vec![name], HeldMail::Resume(node));
+                let pause = self.new_name();
+                let after = [name].into_iter().chain(self.tickets.paused.insert(node, pause)).collect();
+                self.queued_bytes += size_of::<HeldMail>();
+                self.tickets.line.add(now, Some(pause), after, HeldMail::Resume(node, pause));
             }
             (Letter::Passed(runs), _) if is_foreign => self.tickets.line.on_passed_runs(now, runs),
             (Letter::Released(name), _) => {
@@ -243,17 +244,14 @@ impl CoreMessages {
                     [name; 2].into_iter().for_each(|end| end.write(&mut run));
                     self.broker.send(node, Letter::Passed(&run));
                 }
-                HeldMail::Resume(node) => {
-                    let mut letters = self.tickets.paused.remove(&node).unwrap_or_default();
-                    while let Some(letter) = letters.pop_front() {
-                        self.queued_bytes -= letter.len();
-                        self.on_letter(now, Some(node), &mut &letter[..], sink);
-                        // A later letter must not pass these messages.
-                        if let Some(paused) = self.tickets.paused.get_mut(&node) {
-                            *paused = std::mem::take(&mut letters);
-                        } else {
-                            self.let_go(now, sink);
-                        }
+                HeldMail::Plain(node, bytes) => {
+                    self.queued_bytes -= bytes.len() + size_of::<HeldMail>();
+                    Letter::take(&mut &bytes[..]).inspect(|letter| self.on_letter(now, Some(node), *letter, sink));
+                }
+                HeldMail::Resume(node, pause) => {
+                    self.queued_bytes -= size_of::<HeldMail>();
+                    if self.tickets.paused.get(&node) == Some(&pause) {
+                        self.tickets.paused.remove(&node);
                     }
                 }
             }

@@ -132,10 +132,11 @@ impl<T> Default for TicketLine<T> {
 }
 
 impl<T> TicketLine<T> {
-    /// Whether the item of this name is ready, or given up.
+    /// Whether the item of this name is ready, or given up. One that has come after all, and waits, has not passed.
     pub fn has_passed(&self, name: TicketName) -> bool {
         let run = self.passed.range(..=name).next_back();
         run.is_some_and(|(first, last)| first.origin == name.origin && name.number <= *last)
+            && !self.present.contains_key(&name)
     }
 
     /// Whether any item waits.
@@ -267,6 +268,17 @@ mod tests {
         add(&mut line, 0, 2, &[1]);
         (0..4 * PATIENCE_MS).for_each(|now| line.give_up(now, false));
         assert_eq!(line.ready, [1, 2]);
+    }
+
+    #[test]
+    fn nothing_overtakes_an_item_that_has_come_after_its_name_was_given_up() {
+        let mut line = TicketLine::default();
+        add(&mut line, 0, 3, &[2]);
+        line.give_up(PATIENCE_MS, false);
+        add(&mut line, PATIENCE_MS, 2, &[1]);
+        add(&mut line, PATIENCE_MS, 4, &[2]);
+        add(&mut line, PATIENCE_MS, 1, &[]);
+        assert_eq!(line.ready, [3, 1, 2, 4]);
     }
 
     proptest! {
