@@ -141,7 +141,27 @@ impl Fleet {
     /// Waits until each member agrees to a restart.
     pub(super) async fn await_safety(&self) {
         for node in self.members().into_iter().filter(|_| self.stage.scenario.is_cluster()) {
-            self.until("a safe restart", async || self.get(node, "/safe-to-restart").await).await;
+            let is_safe = async || {
+                let answer = self.get(node, "/safe-to-restart").await;
+                if answer.is_err() && self.stage.scenario.sets("maxmemory") {
+                    self.make_room().await;
+                }
+                answer
+            };
+            self.until("a safe restart", is_safe).await;
+        }
+    }
+
+    /// Raises `maxmemory` if a status asks for that, because the clients have left no room for further copies.
+    async fn make_room(&self) {
+        for node in self.members() {
+            let to_do = self.report(node, "STATUS").await.map(|status| status["to_do"].to_string());
+            if to_do.is_ok_and(|to_do| to_do.contains("for lack of room: raise maxmemory")) {
+                self.stage.note("all nodes get CONFIG SET maxmemory 64mb");
+                for node in self.members() {
+                    let _ = self.ask(node, "CONFIG SET maxmemory 64mb").await;
+                }
+            }
         }
     }
 
