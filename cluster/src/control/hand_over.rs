@@ -1,8 +1,8 @@
 //! The leader's part in a [hand-over](crate::hand_over): holds a planned change back until the primaries whose terms it
 //! ends have no open work.
 //!
-//! The planner is not asked meanwhile, as during a proposal. A primary that is down, cut off or short of disk is not
-//! waited for, because its shards need the change now.
+//! The planner is not asked meanwhile, as during a proposal. A primary that is down or cut off is not waited for,
+//! because its shards need the change now.
 //!
 //! Not here: which change is next ([`crate::planner`]), and failovers, which never wait (`failover`).
 
@@ -27,6 +27,8 @@ const SILENT_MS: Millis = 3000;
 const REPORT_MS: Millis = 1000;
 /// The longest wait for primaries that do report.
 const PATIENCE_MS: Millis = 10_000;
+/// The same for one on disk that lacks room. That may be its memory, or a disk on which it can commit nothing.
+const SHORT_PATIENCE_MS: Millis = 300;
 /// For how long the shards stay closed while the change is proposed.
 const PROPOSAL_MS: Millis = 3000;
 /// For so long after the voters have not answered, changes close no shards: each further try would stop them in vain.
@@ -41,6 +43,8 @@ struct OpenHandOver {
     terms: Vec<EndingTerm>,
     /// When each primary was last heard.
     heard_at: BTreeMap<NodeNo, Millis>,
+    /// The primaries that are waited for only briefly.
+    cramped: BTreeSet<NodeNo>,
     /// By shard: the time of the last order after which it has had no open work.
     through_at: BTreeMap<u16, Millis>,
     began: Millis,
@@ -85,7 +89,9 @@ impl HandOverLeader {
         }
         let (change, through_at, until) = (Some(change), BTreeMap::new(), now + PATIENCE_MS);
         let alive = view.alive.clone();
-        self.open = Some(OpenHandOver { change, alive, terms, heard_at, through_at, began: now, until, order_at: now });
+        let cramped = heard_at.keys().copied().filter(|no| view.may_have_bad_disk(map, *no)).collect();
+        let (began, order_at) = (now, now);
+        self.open = Some(OpenHandOver { change, alive, terms, heard_at, cramped, through_at, began, until, order_at });
         None
     }
 
@@ -132,6 +138,7 @@ impl HandOverLeader {
         let is_recent = |at: Option<&Millis>, ms: Millis| at.is_some_and(|at| now < at + ms);
         let is_awaited = |ending: &EndingTerm| {
             is_recent(open.heard_at.get(&placement(ending).primary), SILENT_MS)
+                && (now < open.began + SHORT_PATIENCE_MS || !open.cramped.contains(&placement(ending).primary))
                 && !is_recent(open.through_at.get(&ending.shard), REPORT_MS)
         };
         let change = open.change.take_if(|_| open.until <= now || !open.terms.iter().any(is_awaited));
@@ -148,5 +155,37 @@ impl HandOverLeader {
         }
         self.open = Some(open);
         change
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::map::testing::three;
+    use crate::map::{NodeStorage, ShardStep, Transition};
+
+    #[test]
+    fn a_primary_without_room_is_waited_for_but_briefly() {
+        for (reports_at, proposed_at) in [(Some(20), 20), (None, SHORT_PATIENCE_MS)] {
+            let mut map = Map { version: LOG_4_VERSION, ..three().with_log() };
+            map.members.iter_mut().for_each(|member| member.about.storage = NodeStorage::UsedDisk);
+            let (old, out) = (map.placements[0].primary, &mut ControlOutput::default());
+            let transition = Transition::First { node: NodeNo(old.0 % 3 + 1) };
+            let change = MapChange::Steps(vec![ShardStep { shard: 0, epoch: map.placements[0].epoch, transition }]);
+            let view = PlannerView { alive: (1..=3).map(NodeNo).collect(), full: [old].into(), ..Default::default() };
+            let mut life = OwnLife::new(map.members[0].about.clone(), 32, map.cluster, None, 0);
+            life.on_map(Arc::new(map.clone()));
+
+            let mut leader = HandOverLeader::default();
+            assert!(leader.on_planned(0, &map, (change, ProposalWaiter::Nobody), &view).is_none());
+            let proposal = (0..PATIENCE_MS).find(|&now| {
+                let shards = Vec::from_iter(reports_at.filter(|at| *at <= now).map(|_| 0));
+                leader.on_report(now, &map, old, &HandOverReport { sent: now, shards });
+                leader.advance(now, &life, out).is_some()
+            });
+            assert_eq!(proposal, Some(proposed_at));
+        }
     }
 }

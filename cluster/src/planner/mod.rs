@@ -150,9 +150,12 @@ impl PlannerView {
 
     /// Whether a primary on this life can end its open work before another one is named.
     pub(crate) fn can_hand_over(&self, map: &Map, node: NodeNo) -> bool {
-        stopping::is_there(map, self, node)
-            && !primaries::has_bad_disk(map, self, node)
-            && self.hindered.get(&node) < Some(&Hindrance::BrokenLink)
+        stopping::is_there(map, self, node) && self.hindered.get(&node) < Some(&Hindrance::BrokenLink)
+    }
+
+    /// Whether a life on disk has no room, so that its disk may be full or hang.
+    pub(crate) fn may_have_bad_disk(&self, map: &Map, node: NodeNo) -> bool {
+        map.is_on_disk() && self.full.contains(&node)
     }
 }
 

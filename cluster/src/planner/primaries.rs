@@ -45,10 +45,6 @@ enum Fitness {
     Unreachable,
 }
 
-pub(super) fn has_bad_disk(map: &Map, view: &PlannerView, no: NodeNo) -> bool {
-    map.is_on_disk() && view.full.contains(&no)
-}
-
 fn fitness(map: &Map, view: &PlannerView, placement: &Placement, no: NodeNo) -> Fitness {
     let hindrance = view.hindered.get(&no).copied().unwrap_or(Hindrance::Probation);
     match () {
@@ -60,7 +56,7 @@ fn fitness(map: &Map, view: &PlannerView, placement: &Placement, no: NodeNo) -> 
         }
         () if view.restarting.contains(&no) => Fitness::Stopping(NodeNo(0)),
         () if view.quarantined.contains(&no) => Fitness::WrongClock,
-        () if has_bad_disk(map, view, no) => Fitness::BadDisk,
+        () if view.may_have_bad_disk(map, no) => Fitness::BadDisk,
         () if hindrance == Hindrance::Slow => Fitness::Slow,
         () if map.member(no).is_some_and(|m| m.standing == Standing::Draining) => Fitness::Draining,
         () => Fitness::Good,
@@ -272,7 +268,7 @@ impl Primaries {
     pub(super) fn spread(&self, now: Millis, map: &Map, view: &PlannerView, steps: &mut BTreeMap<u16, Transition>) {
         let filling: BTreeSet<NodeNo> =
             map.placements.iter().flat_map(|p| &p.replicas).filter(|r| r.filling).map(|r| r.node).collect();
-        let is_behind = |no| filling.contains(&no) || view.syncing.contains(&no) || has_bad_disk(map, view, no);
+        let is_behind = |no| filling.contains(&no) || view.syncing.contains(&no) || view.may_have_bad_disk(map, no);
         let takes = |no| self.shunning(now, no).is_none() && !is_behind(no) && !view.hindered.contains_key(&no);
         match map.gathers_primaries() {
             true => gather_primaries(map, view, takes, steps),
