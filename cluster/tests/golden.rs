@@ -211,7 +211,7 @@ fn eras_have_their_recorded_bytes() {
     let stages = [Over, Open, Closed, Cut(3)];
     assert_each_variant!(stages, Over, Open, Closed, Cut(_));
     assert_recorded("eras-10.txt", &stages, |&stage, to| {
-        let sequence = ClusterSequence { is_wanted: true, era: 2, stage };
+        let sequence = ClusterSequence { is_wanted: true, may_spread: false, era: 2, stage };
         let map = Map { version: LOG_4_VERSION, sequence, ..samples::map() };
         to.extend(&map.encode()[samples::map().encode().len()..]);
     });

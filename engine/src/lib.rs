@@ -63,6 +63,8 @@ mod kind;
 pub mod ledger;
 #[doc(hidden)]
 pub mod posts;
+#[doc(hidden)]
+pub mod primary_cores;
 pub mod rdb;
 pub mod record;
 pub mod reply;

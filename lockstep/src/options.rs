@@ -87,6 +87,9 @@ pub(crate) struct Options {
     /// Give the cluster the sequence, and by default three nodes. Other clusters spread their primaries
     #[arg(long, conflicts_with = "old_program")]
     pub(crate) sequence: bool,
+    /// With `--sequence`: the cluster keeps it with more nodes than copies, and has four to six by default
+    #[arg(long, requires = "sequence")]
+    pub(crate) spread: bool,
     /// Give each node this setting without telling the judges, such as `log-level=debug`
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) set: Vec<String>,
@@ -115,8 +118,9 @@ impl Options {
         let flags = flags.iter().flat_map(|(name, values)| values.iter().map(move |it| format!(" --{name} {it}")));
         let twice = if self.twice { " --twice" } else { "" };
         let sequence = if self.sequence { " --sequence" } else { "" };
+        let spread = if self.spread { " --spread" } else { "" };
         let test = if self.test.is_empty() { String::new() } else { format!(" -- {}", self.test.join(" ")) };
-        format!("scripts/lockstep --seed {seed}{}{sequence}{twice}{test}", String::from_iter(flags))
+        format!("scripts/lockstep --seed {seed}{}{sequence}{spread}{twice}{test}", String::from_iter(flags))
     }
 }
 

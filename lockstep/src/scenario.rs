@@ -50,6 +50,7 @@ pub(crate) struct Scenario {
     pub(crate) cores: [usize; MACHINES],
     pub(crate) events: Events,
     pub(crate) wants_sequence: bool,
+    pub(crate) may_spread: bool,
     pub(crate) workloads: Vec<Workload>,
     pub(crate) settings: BTreeMap<&'static str, &'static str>,
     pub(crate) turns: TurnHabits,
@@ -61,7 +62,8 @@ impl Scenario {
     pub(crate) fn draw(seed: u64, options: &Options) -> Scenario {
         let chance = &mut Chance::new(seed, "scenario");
         let nodes = chance.pick(&[1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6]);
-        let nodes = usize::from(options.nodes.unwrap_or(if options.sequence { 3 } else { nodes }));
+        let with_sequence = if options.spread { 4 + (seed % 3) as u8 } else { 3 };
+        let nodes = usize::from(options.nodes.unwrap_or(if options.sequence { with_sequence } else { nodes }));
         let cores = [(); MACHINES].map(|()| {
             let most = if chance.one_in(32) || nodes == 1 { MOST_CORES as u64 } else { 3 };
             let cores = chance.magnitude(1, most) as u8;
@@ -99,6 +101,7 @@ impl Scenario {
         }
         Scenario {
             wants_sequence: options.sequence && nodes > 1,
+            may_spread: options.spread,
             nodes,
             cores,
             events: options.events.unwrap_or(events),
@@ -125,7 +128,8 @@ impl Scenario {
             .get("ordered-pipelines")
             .map_or(!self.is_cluster() || self.wants_sequence, |value| *value == "yes");
         // Between two eras, the commands of a cluster may go one by one.
-        let has_runs = !self.is_cluster() || self.wants_sequence && self.nodes <= 3 && self.events == Events::None;
+        let has_eras = self.wants_sequence && (self.nodes <= 3 || self.may_spread);
+        let has_runs = !self.is_cluster() || has_eras && self.events == Events::None;
         let arrives_whole = self.links.split_one_in == 0;
         let has_budget = !self.sets("maxmemory-clients") && !self.sets("output-high-water");
         [

@@ -209,6 +209,13 @@ mod tests {
     }
 
     #[test]
+    fn a_seed_with_spread_eras() {
+        let run = run(&Options::of_log(7, 5).with_transactions().with_spread_sequence(), Planted::default());
+        assert_eq!(run.violation, None);
+        assert!(run.stats.sequenced[0] > 0, "no transaction has passed a sequencer");
+    }
+
+    #[test]
     fn a_few_seeds_with_keys_that_move() {
         for options in [Options::of_log(3, 6), Options::of_log_on_disk(2, 6)] {
             let run = run(&options.with_transactions().with_moves(), Planted::default());

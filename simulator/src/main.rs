@@ -85,6 +85,9 @@ struct Args {
     /// With `--transactions`: most of them go to a sequencer. Also with `--leases` and `--disks`.
     #[arg(long, requires = "transactions")]
     sequence: bool,
+    /// With `--sequence`: there are more nodes than copies, so the primaries of an era are on several nodes.
+    #[arg(long, requires = "sequence")]
+    spread: bool,
     /// Under the log: cores are busy for seconds, or stuck. Also with `--disks` and `--collections`.
     #[arg(long, conflicts_with = "week")]
     busy: bool,
@@ -309,7 +312,11 @@ fn draw_world(seed: u64, args: &Args) -> Options {
     let options =
         if args.transactions || args.leases && seed / 8 % 2 == 1 { options.with_transactions() } else { options };
     let options = if args.moves { options.with_moves() } else { options };
-    let options = if args.sequence { options.with_sequence() } else { options };
+    let options = match (args.sequence, args.spread) {
+        (true, true) => options.with_spread_sequence(),
+        (true, false) => options.with_sequence(),
+        (false, _) => options,
+    };
     let options = if args.leases { options.with_leases() } else { options };
     if seed % 4 == 3 { options.aged() } else { options }
 }

@@ -4,6 +4,7 @@
 
 use gridkv_engine::command::Spec;
 use gridkv_engine::database::Database;
+use gridkv_engine::primary_cores::PrimaryCores;
 use gridkv_engine::reply::LongReply;
 use gridkv_net::frame::{Batch, FrameHead};
 use gridkv_net::mesh::CoreId;
@@ -32,6 +33,11 @@ impl SequencedRuns for CoreBackplane<'_> {
             }
             sequencer => sequencer,
         }
+    }
+
+    #[inline]
+    fn primary_cores(&self) -> PrimaryCores {
+        self.core.cluster_part.borrow().as_ref().map(ClusterPart::primary_cores).unwrap_or_default()
     }
 
     fn is_ahead_of_copies(&self) -> bool {

@@ -129,7 +129,7 @@ impl MapHistory {
         }
         if let Some(no) = map.sequencer().filter(|no| self.sequencer.replace(*no) != Some(*no)) {
             lines.extend(map.member(no).map(|member| MapLine::Sequencer(Ok(member.about.peer))));
-        } else if self.sequencer.take_if(|_| !map.gathers_primaries()).is_some() {
+        } else if self.sequencer.take_if(|_| !map.keeps_sequence()).is_some() {
             let is_missed = map.sequence.is_wanted && map.present().count() > 1;
             lines.extend(map.obstacle_to_eras().filter(|_| is_missed).map(|why| MapLine::Sequencer(Err(why))));
         }

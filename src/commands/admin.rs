@@ -151,6 +151,11 @@ async fn run(core: &CoreRc, caller: &Caller, view: &NodeView, args: &[&[u8]], ou
             propose(core, MapProposal::Sequence(word(choice, "on"))).await?;
             out.ok();
         }
+        // For the tests of spread eras.
+        [what, choice] if word(what, "sequence") && word(choice, "spread") => {
+            propose(core, MapProposal::SpreadSequence).await?;
+            out.ok();
+        }
         [what, count] if word(what, "replicas") => {
             propose(core, MapProposal::Replicas(replicas(&view.map, count)?)).await?;
             out.ok();

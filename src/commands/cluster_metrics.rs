@@ -226,7 +226,7 @@ fn write(page: &mut MetricsPage, view: &NodeView, verdict: &HealthVerdict, gossi
             "sequencer_missing",
             Gauge,
             "1 while the cluster should have a sequencer, and has none.",
-            (view.map.gathers_primaries() && view.map.sequencer().is_none()).into(),
+            (view.map.keeps_sequence() && view.map.sequencer().is_none()).into(),
         ),
         (
             "disk_failed",

@@ -9,14 +9,15 @@ use std::sync::Arc;
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::hash::{KeyHash, ShardId};
 
+use super::work::has_lone_sequencer_core;
 use crate::cluster::requests::ShardOrder;
 use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, spawn_counted};
 
-/// Whether the parts for this node's copies may come later than the reply of a sequencer with so many cores. Between
-/// two single cores, all takes one link.
-pub(super) fn copies_may_lag(core: &CoreRc, sequencer_cores: u16) -> bool {
-    sequencer_cores > 1 || core.topology.cores() > 1
+/// Whether the parts for this node's copies may come later than the reply of the sequencer. Between two single cores,
+/// all takes one link.
+pub(super) fn copies_may_lag(core: &CoreRc) -> bool {
+    !has_lone_sequencer_core(core) || core.topology.cores() > 1
 }
 
 /// Ends a sequenced call of the application that has used these keys, or any.

@@ -16,7 +16,7 @@ use gridkv_net::request::packed::{Transaction, fields, joined};
 use super::barriers::{await_copies, copies_may_lag};
 use super::leased::{LeasedWork, is_leased_read};
 use super::round::{RoundResults, WorkRound, failed, on_one_core};
-use super::work::{KeySet, PlacedWork, sequencer_cores};
+use super::work::{KeySet, PlacedWork, has_lone_sequencer_core, has_sequencer};
 use super::{Coordination, WorkRetry, copies, spanning};
 use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, ShardOrder, ShareKind, error_in, level_of};
 use crate::cores::CoreRc;
@@ -54,15 +54,16 @@ impl OnPrimary<'_> {
             keys.shard(keyspace).is_some_and(|shard| round.iter().all(|it| it.keys.shard(keyspace) == Some(shard)))
                 && round.iter().all(stays)
         };
-        let cores = sequencer_cores(core, placed.level);
-        let may_lag = placed.work.client.id == 0 && cores.is_some_and(|cores| copies_may_lag(core, cores));
+        let has_sequencer = has_sequencer(core, placed.level);
+        let may_lag = placed.work.client.id == 0 && has_sequencer && copies_may_lag(core);
         let needs_barriers = may_lag && core.topology.copy_readers.exist();
         let has_scripts = || round.iter().any(|it| !it.work.sources.is_empty());
         // A read that goes the other way can be repeated. Nobody knows which shards a script has used.
         let only_reads = || round.iter().all(|it| it.is_read || is_leased_read(core, it));
         let is_sequenced = spans
             && !(keys.needs_locks || only_reads() || needs_barriers && has_scripts())
-            && cores.is_some_and(|cores| cores == 1 && !needs_barriers || !stays_in_shard());
+            && has_sequencer
+            && (has_lone_sequencer_core(core) && !needs_barriers || !stays_in_shard());
         if let Some(first) = keys.first.filter(|_| is_sequenced) {
             if let Some(results) = copies::read(core, round).await {
                 return Ok(results);

@@ -6,7 +6,7 @@ use gridkv_engine::hash::KeyHash;
 use gridkv_net::frame::Batch;
 
 use super::barriers::{await_copies, copies_may_lag};
-use super::work::sequencer_cores;
+use super::work::has_sequencer;
 use crate::cluster::requests::keys_of_run;
 use crate::cores::CoreRc;
 use crate::data::calls::CallParcel;
@@ -25,10 +25,10 @@ pub(crate) enum RunOutcome {
 /// has closed.
 pub(crate) async fn run_in_order(core: &CoreRc, mut frames: Batch, layout: u64) -> Option<RunOutcome> {
     let owners = &core.topology.owners;
-    let Some(cores) = sequencer_cores(core, 0).filter(|_| owners.spans() && !core.state.borrow().solo) else {
+    if !has_sequencer(core, 0) || !owners.spans() || core.state.borrow().solo {
         return Some(RunOutcome::Unsequenced);
-    };
-    let (may_lag, mut hashes) = (copies_may_lag(core, cores), Vec::<KeyHash>::new());
+    }
+    let (may_lag, mut hashes) = (copies_may_lag(core), Vec::<KeyHash>::new());
     if may_lag {
         keys_of_run(&frames, &mut |key| hashes.push(owners.keyspace().locate(key)));
     }
@@ -40,7 +40,7 @@ pub(crate) async fn run_in_order(core: &CoreRc, mut frames: Batch, layout: u64) 
             return Some(RunOutcome::Refused);
         }
         state.metrics.record_foreign(frames.len());
-        part.begin_calls_as_run(state, (cores, to), &mut frames);
+        part.begin_calls_as_run(state, to, &mut frames);
     }
     core.kick();
     let (replies, _) = CallParcel::close(ticket.await?, CallParcel::take_replies);

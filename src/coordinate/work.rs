@@ -12,6 +12,7 @@ use gridkv_net::frame::OF_PRIMARY;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::{Packer, Transaction, TransactionStep, Watched};
 use gridkv_net::request::{CallEnd, ClientAccess, KeyPlacement};
+use gridkv_net::sequence::ClusterSequencer;
 use gridkv_net::session::ScriptTry;
 
 use crate::clients::Caller;
@@ -285,8 +286,7 @@ impl PlacedWork {
         owners.spans()
             && !own.is_empty()
             && !other.is_empty()
-            && (own.shard(owners.keyspace()) == other.shard(owners.keyspace())
-                || sequencer_cores(core, self.level).is_some())
+            && (own.shard(owners.keyspace()) == other.shard(owners.keyspace()) || has_sequencer(core, self.level))
     }
 
     /// Whether it is a transaction whose commands may run one by one if it is too large.
@@ -305,9 +305,14 @@ impl PlacedWork {
     }
 }
 
-/// The cores of the sequencer, if work at this level goes there.
-pub(super) fn sequencer_cores(core: &CoreRc, level: u32) -> Option<u16> {
-    core.cluster_part.borrow().as_ref()?.sequencer(level).cores()
+/// Whether work at this level goes to a sequencer.
+pub(super) fn has_sequencer(core: &CoreRc, level: u32) -> bool {
+    core.cluster_part.borrow().as_ref().is_some_and(|part| part.sequencer(level) == ClusterSequencer::Present)
+}
+
+/// Whether that has one core with all primaries, and all other nodes have copies of them.
+pub(super) fn has_lone_sequencer_core(core: &CoreRc) -> bool {
+    core.cluster_part.borrow().as_ref().is_some_and(|part| part.has_lone_sequencer_core())
 }
 
 /// The script that this command names by its text or by its hash; or the library of a function.

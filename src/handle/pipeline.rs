@@ -269,7 +269,7 @@ impl CallWindow {
             self.slots.push_back((CallSlot::Unsent(call), bytes));
         }
         self.slots.front()?;
-        let calls = if self.db.topology().owners.is_gathered() { self.send_run().await } else { self.most_calls };
+        let calls = if self.db.topology().owners.is_sequenced() { self.send_run().await } else { self.most_calls };
         let (batches, sent) = self.write_batches(calls);
         if !sent.is_empty() {
             self.send(batches, sent).await;

@@ -11,11 +11,20 @@ use crate::support::{Cluster, Member, Node, RaiseOnDrop, SPREAD, Seeds, free_por
 
 const ONE_CORE: [usize; 3] = [1; 3];
 const UNEQUAL_CORES: [usize; 3] = [3, 2, 4];
+/// More nodes than copies, so that their eras are spread.
+const FIVE_NODES: [usize; 5] = [1, 2, 1, 3, 1];
 
 /// Switches a cluster to the sequence. Returns the index of the sequencer, once all nodes know it.
 pub(crate) fn switch_on(cluster: &Cluster) -> usize {
     cluster.until_whole();
-    cluster.run(0, "CLUSTER GRIDKV SEQUENCE ON");
+    if cluster.nodes.len() > 3 {
+        cluster.until_all("each node has its primaries", |status| {
+            status["lag"]["primary_of"].as_u64() >= status["shards"]["total"].as_u64().map(|all| all / 8)
+        });
+        cluster.run(0, "CLUSTER GRIDKV SEQUENCE SPREAD");
+    } else {
+        cluster.run(0, "CLUSTER GRIDKV SEQUENCE ON");
+    }
     cluster.sequencer()
 }
 
@@ -61,7 +70,7 @@ fn number(reply: &Reply) -> u64 {
     if *reply == Reply::Null { 0 } else { text(reply).parse().unwrap() }
 }
 
-fn assert_same_replies(cores: [usize; 3]) {
+fn assert_same_replies<const N: usize>(cores: [usize; N]) {
     let (cluster, single) = (Cluster::with_cores(cores, &[]), Node::with_cores(1));
     switch_on(&cluster);
     let lines = "FLUSHALL\nSET a 1\nGET a\nGET absent\nMSET b 2 c 3 d x\nMGET a b absent d\nINCR d\nINCR c\nLPUSH a 1
@@ -93,7 +102,12 @@ fn a_pipeline_gets_the_replies_of_a_single_node_on_several_cores() {
     assert_same_replies(UNEQUAL_CORES);
 }
 
-fn assert_no_gaps(cores: [usize; 3]) {
+#[test]
+fn a_pipeline_gets_the_replies_of_a_single_node_on_five_nodes() {
+    assert_same_replies(FIVE_NODES);
+}
+
+fn assert_no_gaps<const N: usize>(cores: [usize; N]) {
     let cluster = Cluster::with_cores(cores, &[]);
     const SCRIPT: &str = "EVAL return(redis.call('INCR',KEYS[1])) 1 other";
     switch_on(&cluster);
@@ -147,7 +161,12 @@ fn no_other_client_comes_between_the_commands_of_a_packet_on_several_cores() {
     assert_no_gaps(UNEQUAL_CORES);
 }
 
-fn assert_long_replies(cores: [usize; 3]) {
+#[test]
+fn no_other_client_comes_between_the_commands_of_a_packet_on_five_nodes() {
+    assert_no_gaps(FIVE_NODES);
+}
+
+fn assert_long_replies<const N: usize>(cores: [usize; N]) {
     let cluster = Cluster::with_cores(cores, &[]);
     let client = &mut cluster.nodes[(switch_on(&cluster) + 1) % 3].connect();
     let value = vec![b'v'; 1 << 20];
@@ -175,6 +194,11 @@ fn replies_that_no_run_can_take_still_come_whole_and_in_order_on_several_cores()
     assert_long_replies(UNEQUAL_CORES);
 }
 
+#[test]
+fn replies_that_no_run_can_take_still_come_whole_and_in_order_on_five_nodes() {
+    assert_long_replies(FIVE_NODES);
+}
+
 /// The connection's core has only some of the lists, and cannot foresee the replies for the others.
 #[test]
 fn a_long_reply_opens_no_gap() {
@@ -200,12 +224,11 @@ fn a_long_reply_opens_no_gap() {
 }
 
 /// Each script follows a chain of keys that it does not declare, moves money, and publishes the number of its transfer.
-#[test]
-fn scripts_over_several_cores_take_no_locks_and_publish_in_the_order_of_their_commits() {
+fn assert_lent_scripts<const N: usize>(cores: [usize; N]) {
     const TRANSFER: &str = "local to = redis.call('GET', redis.call('GET', KEYS[1] .. ':next') .. ':next')
         redis.call('HINCRBY', KEYS[1], 'money', -7) redis.call('HINCRBY', to, 'money', 7)
         local count = redis.call('RPUSH', 'transfers', to) redis.call('PUBLISH', 'news', count) return count";
-    let cluster = Cluster::with_cores(UNEQUAL_CORES, &[]);
+    let cluster = Cluster::with_cores(cores, &[]);
     switch_on(&cluster);
     let (client, listener) = (&mut cluster.nodes[0].connect(), &mut cluster.nodes[1].connect());
     (0..20).for_each(|n| assert_eq!(ask(client, &format!("SET a{n}:next a{}", (n + 3) % 20)), Reply::ok()));
@@ -225,7 +248,17 @@ fn scripts_over_several_cores_take_no_locks_and_publish_in_the_order_of_their_co
     let balances = send(client, &for_each(20, "HINCRBY a# money 0\n"));
     assert_eq!(balances.iter().map(Reply::integer).sum::<i64>(), 0);
     let counts = cluster.each(|client| text(&ask(client, "INFO stats")).contains("spanning_transactions:0\r"));
-    assert_eq!(counts, [true; 3]);
+    assert_eq!(counts, [true; N]);
+}
+
+#[test]
+fn scripts_over_several_cores_take_no_locks_and_publish_in_the_order_of_their_commits() {
+    assert_lent_scripts(UNEQUAL_CORES);
+}
+
+#[test]
+fn scripts_over_several_nodes_take_no_locks_and_publish_in_the_order_of_their_commits() {
+    assert_lent_scripts(FIVE_NODES);
 }
 
 #[test]
@@ -481,10 +514,10 @@ fn no_write_runs_behind_a_command_of_its_pipeline_that_the_cluster_has_failed() 
     }
 }
 
-fn assert_failover(cores: [usize; 3]) {
+fn assert_failover<const N: usize>(cores: [usize; N]) {
     let cluster = Cluster::with_cores(cores, &[]);
     let sequencer = switch_on(&cluster);
-    let others = Vec::from_iter((0..3).filter(|at| *at != sequencer).map(|at| &cluster.nodes[at]));
+    let others = Vec::from_iter((0..N).filter(|at| *at != sequencer).map(|at| &cluster.nodes[at]));
     let is_done = &AtomicBool::new(false);
     let counted = |at_least: u64| {
         let client = &mut others[0].connect();
@@ -524,6 +557,11 @@ fn a_kill_of_the_sequencer_loses_no_reply_and_runs_nothing_twice() {
 #[test]
 fn a_kill_of_the_sequencer_loses_no_reply_and_runs_nothing_twice_on_several_cores() {
     assert_failover(UNEQUAL_CORES);
+}
+
+#[test]
+fn a_kill_of_the_sequencer_loses_no_reply_and_runs_nothing_twice_on_five_nodes() {
+    assert_failover(FIVE_NODES);
 }
 
 #[test]

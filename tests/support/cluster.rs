@@ -50,8 +50,8 @@ impl Cluster {
     }
 
     /// The same with so many cores each, however many CPUs the machine has.
-    pub fn with_cores(cores: [usize; 3], more: &[&str]) -> Cluster {
-        let plan = Cluster::plan(3, more).each_member(|at, member| {
+    pub fn with_cores<const N: usize>(cores: [usize; N], more: &[&str]) -> Cluster {
+        let plan = Cluster::plan(N, more).each_member(|at, member| {
             let member = member.patient().with(&["--cores", &cores[at].to_string()]);
             member.with((cores[at] > cpus()).then_some("--oversubscribe").as_slice())
         });
@@ -64,7 +64,7 @@ impl Cluster {
                 let status = client.call(&["CLUSTER", "GRIDKV", "STATUS"]);
                 let status: Value = serde_json::from_slice(status.bytes()).expect("JSON");
                 let whole = status["shards"]["degraded"] == 0 && status["shards"]["moving"] == 0;
-                (ok && whole && status["members"]["alive"] == 3).then_some(())
+                (ok && whole && status["members"]["alive"] == N).then_some(())
             });
         }
         cluster

@@ -173,6 +173,19 @@ impl BatchLead {
         out.extend(verdicts.into_iter().map(|(core, verdict)| (core, LetterContent::Verdict(verdict))));
     }
 
+    pub(crate) fn awaits_loan(&self) -> bool {
+        self.lent.as_ref().is_some_and(|batch| batch.awaited > 0)
+    }
+
+    /// Whether a report answers the last order, and its core holds the homes that it has got.
+    pub(crate) fn awaits_report(&self, report: &BatchReport) -> bool {
+        self.undecided.as_ref().is_some_and(|UndecidedBatch { order, members, .. }| {
+            let taken = &order.requests[..order.limits.len().min(report.postponed.unwrap_or(usize::MAX))];
+            members.iter().any(|(core, known)| *core == report.core && known.is_none())
+                && (report.holds_shards || taken.iter().all(|request| self.core_of(request.home) != report.core))
+        })
+    }
+
     pub(crate) fn on_loan(&mut self, loan: CoreLoan) {
         self.lent.as_mut().expect("a loan answers an order").on_loan(loan);
     }
@@ -247,7 +260,9 @@ impl BatchLead {
         &mut verdict.expect("a core holds each shard that its batch uses").1
     }
 
-    fn core_of(&self, shard: ShardId) -> u16 {
+    /// The first shard of the core that has the primary of this one.
+    #[inline]
+    pub(crate) fn core_of(&self, shard: ShardId) -> u16 {
         self.cores[shard.index()]
     }
 }

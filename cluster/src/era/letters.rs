@@ -1,4 +1,4 @@
-//! What the cores of one node tell each other about the sequence.
+//! What the cores with primaries tell each other about the sequence.
 //!
 //! ```text
 //!   a request's core ── Admitted ──▶ the lead ── Order ───▶ each core of a piece or a request
@@ -9,8 +9,9 @@
 //!
 //! A batch [on lent keys](super::lent) has `Borrow` and `Loan` in the place of `Order` and `Report`.
 //!
-//! The *lead* is the core of shard 0. Letters are never lost while their node runs. Those of one core to another keep
-//! their order, except that others may pass one which [awaits the log](SequenceLetter::awaits_log).
+//! The *lead* is the core of shard 0. No letter is lost while its era is open. Those of one core to another keep
+//! their order, except that others may pass one which [awaits the log](SequenceLetter::awaits_log). Only in a *spread*
+//! era, whose primaries are on several nodes, do letters leave their node.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -33,7 +34,18 @@ pub struct SequenceLetter {
     /// Whether it must wait until the journal has all earlier changes, as a message does.
     pub awaits_log: bool,
     pub(crate) era: u64,
+    pub(crate) route: LetterRoute,
     pub(crate) content: LetterContent,
+}
+
+/// Whether a letter crosses nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LetterRoute {
+    Within,
+    /// The core that gets it sends it on, to the primary of this shard.
+    Onward(ShardId),
+    /// It has come from another node.
+    Arrived,
 }
 
 #[derive(Clone, Debug)]

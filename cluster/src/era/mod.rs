@@ -13,10 +13,11 @@
 //!
 //! | file | decides |
 //! |---|---|
-//! | `pieces` | nothing: the bytes of a request, which has a piece for each core of the sequencer, and of its reply |
+//! | `pieces` | nothing: the bytes of a request, which has a piece for each core with primaries, and of its reply |
 //! | `lead` | which requests share a batch, how far each runs, and the number of the batch |
 //! | `lent` | which cores lend their keys for requests that cannot be divided |
-//! | `letters` | nothing: what the cores of a node tell each other |
+//! | `letters`, `letter_bytes` | nothing: what the cores tell each other, and its bytes between nodes |
+//! | `letter_stream` | which of those bytes are sent again |
 //! | `tag` | nothing: what makes a record a part |
 //! | `cut` | which batches of an era take effect |
 //! | [`stored`] | where the files of a moment have whole batches |
@@ -26,6 +27,8 @@
 mod cut;
 pub(crate) mod lead;
 pub(crate) mod lent;
+mod letter_bytes;
+pub(crate) mod letter_stream;
 pub(crate) mod letters;
 pub(crate) mod pieces;
 pub mod stored;

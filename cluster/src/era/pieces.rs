@@ -5,7 +5,7 @@
 //!   reply     u8 refusal, or 0 │ with a refusal: u32 command │ unless that is 0, for each piece: u32 length, bytes
 //! ```
 //!
-//! A *piece* is what the request does on one core of the sequencer, which is the owner of that shard. No piece depends
+//! A *piece* is what the request does on one core, which has the primary of that shard. No piece depends
 //! on the result of another. The driver numbers the *commands* of a request from 0, and a command may have a part in
 //! several pieces. If one piece refuses a command, no piece does that command or a later one.
 //!
@@ -48,6 +48,12 @@ pub enum PieceRefusal {
     Contended = 2,
     /// Its sender must allow a longer reply.
     Cramped = 3,
+}
+
+impl PieceRefusal {
+    pub(crate) fn of_byte(byte: u8) -> Option<PieceRefusal> {
+        [PieceRefusal::Unfit, PieceRefusal::Contended, PieceRefusal::Cramped].into_iter().find(|it| *it as u8 == byte)
+    }
 }
 
 /// How far a piece has come.
@@ -123,10 +129,7 @@ impl<'a> PieceReplies<'a> {
         let (why, mut rest) = reply.split_first()?;
         let refused = match why {
             0 => None,
-            1 => Some((take_u32(&mut rest)?, PieceRefusal::Unfit)),
-            2 => Some((take_u32(&mut rest)?, PieceRefusal::Contended)),
-            3 => Some((take_u32(&mut rest)?, PieceRefusal::Cramped)),
-            _ => return None,
+            _ => Some((take_u32(&mut rest)?, PieceRefusal::of_byte(*why)?)),
         };
         Some(PieceReplies { refused, rest })
     }

@@ -425,7 +425,7 @@ impl Followers {
         term_start: u64,
         answered: NodeNo,
     ) -> (bool, bool) {
-        let LogCommons { links, limits, disks, planted, .. } = cx.core;
+        let LogCommons { links, limits, disks, planted, watermark, .. } = cx.core;
         let (last, shard, term, mut has_answered) = (log.last().index, cx.shard, cx.term, false);
         let lowest = term_start.max(log.base()).max(last.saturating_sub(limits.streamed_records));
         let mut index = last;
@@ -460,7 +460,7 @@ impl Followers {
                     record,
                 );
                 follower.next = Some(LogCursor { after: index, offset: 0 });
-                if !is_plain && !commits {
+                if !is_plain && (!commits || watermark.is_spread) {
                     await_watermark(links, follower.link, log);
                 }
                 follower.is_promised |= record.promises;

@@ -15,7 +15,8 @@ impl ShardCopy {
     #[inline(never)]
     fn count_parts(&self, cx: &mut ShardContext<'_>, held: u64) -> u64 {
         let (parts, watermark) = (self.log.open_parts(), &mut cx.core.watermark);
-        let counted = watermark.counted(cx.shard);
+        let counts = !watermark.is_spread || cx.view.map.placement(cx.shard).primary == cx.view.me;
+        let counted = if counts { watermark.counted(cx.shard) } else { u64::MAX };
         let new = parts.range(parts.partition_point(|part| part.index <= counted)..);
         new.take_while(|part| part.index <= held).for_each(|part| watermark.count(cx.shard, part.index, part.tag));
         let Some(first) = parts.iter().take_while(|part| part.index <= held).find(|it| !watermark.covers(it.tag.batch))

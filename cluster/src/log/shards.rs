@@ -122,6 +122,7 @@ mod leases;
 mod lending;
 mod loading;
 mod messages;
+mod post;
 #[cfg(test)]
 mod read_tests;
 mod rest;

@@ -5,6 +5,7 @@
 //! Any other replica is told. So there are several watermarks, and each is right.
 //!
 //! On a node with several cores only the [lead](crate::era::letters) adds the weights up, and tells those that wait.
+//! In a spread era no replica has all parts. Only primaries count there, and the sequencer's lead adds up for all.
 //!
 //! Not here: which records a copy may commit (`held`), and who wakes the shards (`shards/sequence`).
 
@@ -29,9 +30,11 @@ struct CountedShard {
     awaits: u64,
 }
 
-/// What the cores of a node have to tell each other.
+/// What a core and its lead have to tell each other.
 #[derive(Clone, Debug, Default)]
 struct SharedCount {
+    /// The shard by which the lead knows this core.
+    core: u16,
     /// The weights that the lead has yet to get.
     weights: Vec<(u64, u32)>,
     /// The lead knows this watermark. A higher one is news, and due after a tick: the lead may lack a part for good.
@@ -55,7 +58,9 @@ pub(super) struct Watermark {
     waiting: Vec<ShardId>,
     /// Whether it has risen since the last [`Watermark::take_passed`].
     pub(super) has_risen: bool,
-    /// Set on a node with several cores.
+    /// Whether the era is open, and has its primaries on several nodes.
+    pub(super) is_spread: bool,
+    /// Set if this core counts only some parts.
     shared: Option<SharedCount>,
     planted: Planted,
 }
@@ -72,6 +77,7 @@ impl Watermark {
             shards,
             waiting,
             has_risen: false,
+            is_spread: false,
             shared: None,
             planted,
         }
@@ -99,11 +105,14 @@ impl Watermark {
         batch.number < self.number + MOST_OPEN_BATCHES
     }
 
-    /// The core adopts a map. All its shards get a turn afterwards.
-    pub(super) fn on_map(&mut self, sequence: ClusterSequence, has_siblings: bool) {
+    /// The core adopts a map. All its shards get a turn afterwards. If it counts only some parts, the lead knows it
+    /// by the shard `core`.
+    pub(super) fn on_map(&mut self, sequence: ClusterSequence, core: Option<u16>, is_spread: bool) {
         if sequence.stage != EraStage::Open || self.sequence.era != sequence.era {
             self.has_risen = false;
-            self.shared = (has_siblings && sequence.stage == EraStage::Open).then(SharedCount::default);
+            let is_open = sequence.stage == EraStage::Open;
+            self.shared = core.filter(|_| is_open).map(|core| SharedCount { core, ..SharedCount::default() });
+            self.is_spread = is_open && is_spread;
         }
         if std::mem::replace(&mut self.sequence, sequence).era != sequence.era {
             self.number = 0;
@@ -148,16 +157,11 @@ impl Watermark {
     pub(super) fn take_held(&mut self) -> Option<HeldWeights> {
         let shared = self.shared.as_mut().filter(|shared| shared.is_due)?;
         (shared.is_due, shared.known) = (false, self.number);
-        Some(HeldWeights {
-            core: self.first_shard,
-            watermark: self.number,
-            weights: std::mem::take(&mut shared.weights),
-        })
+        Some(HeldWeights { core: shared.core, watermark: self.number, weights: std::mem::take(&mut shared.weights) })
     }
 
     pub(super) fn on_tick(&mut self) {
-        let is_lead = self.first_shard == LEAD_SHARD.0;
-        self.shared.iter_mut().for_each(|shared| shared.is_due |= self.number > shared.known && !is_lead);
+        self.shared.iter_mut().for_each(|it| it.is_due |= self.number > it.known && it.core != LEAD_SHARD.0);
     }
 
     /// The lead gets the count of a core in the present era.
@@ -244,7 +248,7 @@ mod tests {
     use super::*;
 
     const REST: u32 = WHOLE_WEIGHT - 1;
-    const OPEN: ClusterSequence = ClusterSequence { is_wanted: true, era: 9, stage: EraStage::Open };
+    const OPEN: ClusterSequence = ClusterSequence { is_wanted: true, may_spread: false, era: 9, stage: EraStage::Open };
 
     fn of(era: u64, number: u64) -> BatchNumber {
         BatchNumber { era, number }
@@ -252,7 +256,7 @@ mod tests {
 
     fn open() -> Watermark {
         let mut watermark = Watermark::new(&(0..4), Planted::default());
-        watermark.on_map(OPEN, false);
+        watermark.on_map(OPEN, None, false);
         watermark
     }
 
@@ -272,7 +276,7 @@ mod tests {
     #[test]
     fn the_lead_adds_up_the_parts_of_all_cores_and_tells_each_that_waits_once() {
         let [mut lead, mut other] = [0..2, 2..4].map(|owned| Watermark::new(&owned, Planted::default()));
-        [&mut lead, &mut other].into_iter().for_each(|core| core.on_map(OPEN, true));
+        [&mut lead, &mut other].into_iter().for_each(|core| core.on_map(OPEN, Some(core.first_shard), false));
         other.count(ShardId(2), 1, PartTag { batch: of(9, 1), weight: 1 });
         lead.on_held_elsewhere(&other.take_held().unwrap());
         lead.count(ShardId(0), 1, PartTag { batch: of(9, 1), weight: REST });
@@ -296,12 +300,12 @@ mod tests {
         let covered =
             |watermark: &Watermark| [of(8, 99), of(9, 5), of(9, 6), of(9, 8), of(10, 1)].map(|it| watermark.covers(it));
         assert_eq!(covered(&watermark), [true, true, false, false, false]);
-        watermark.on_map(ClusterSequence { stage: EraStage::Closed, ..OPEN }, false);
+        watermark.on_map(ClusterSequence { stage: EraStage::Closed, ..OPEN }, None, false);
         watermark.count(ShardId(0), 1, PartTag { batch: of(9, 6), weight: WHOLE_WEIGHT });
         assert_eq!(covered(&watermark), [true, true, false, false, false]);
-        watermark.on_map(ClusterSequence { stage: EraStage::Cut(7), ..OPEN }, false);
+        watermark.on_map(ClusterSequence { stage: EraStage::Cut(7), ..OPEN }, None, false);
         assert_eq!(covered(&watermark), [true, true, true, false, false]);
-        watermark.on_map(ClusterSequence { stage: EraStage::Over, ..OPEN }, false);
+        watermark.on_map(ClusterSequence { stage: EraStage::Over, ..OPEN }, None, false);
         assert_eq!(covered(&watermark), [true, true, true, true, false]);
     }
 }

@@ -29,6 +29,7 @@
 //! | `Await` | tell me when this key has another stamp | `Changed` |
 //! | `Arrivals` | you are the next primary, and these readers wait at streams (version 10) | |
 //! | `Watermark` | all parts up to this batch are held (version 10) | |
+//! | `Letters` | these bytes belong to the letters of a spread era (version 10) | `Letters` |
 //!
 //! Any message may be lost, doubled or late. Every section names the term that its sender has adopted.
 
@@ -44,6 +45,7 @@ use super::origins::OriginTable;
 use super::record::MAX_ID;
 use super::worth::CopyWorth;
 use crate::era::BatchNumber;
+use crate::era::letter_stream::LetterStretch;
 use crate::ids::{LogPosition, NodeNo};
 
 const KIND_AT: usize = 22;
@@ -406,6 +408,7 @@ pub(super) enum LogSection<'a> {
         index: u64,
     },
     Watermark(BatchNumber),
+    Letters(LetterStretch<'a>),
 }
 
 const APPLIED: u8 = 15;
@@ -534,6 +537,11 @@ impl<'a> LogSection<'a> {
             }
             LogSection::Commit { index } => return put(to, [first_word(32, 0, 0), term, index]),
             LogSection::Watermark(batch) => return put(to, [first_word(34, 0, 0), term, batch.era, batch.number]),
+            LogSection::Letters(LetterStretch { era, offset, received, bytes }) => {
+                head(to, 35, 0, bytes.len());
+                put(to, [era, offset, received]);
+                bytes
+            }
             LogSection::Where => return head(to, 11, 0, 0),
             LogSection::At { round, index, promises } => {
                 head(to, 12, promises.into(), 0);
@@ -559,6 +567,7 @@ impl<'a> LogSection<'a> {
                 | LogSection::LeaseWanted { .. }
                 | LogSection::Lease { .. }
                 | LogSection::Watermark(_)
+                | LogSection::Letters(_)
         )
     }
 
@@ -693,6 +702,10 @@ impl<'a> LogSection<'a> {
             34 => {
                 let [era, number] = take(message)?;
                 LogSection::Watermark(BatchNumber { era, number: bounded(number)? })
+            }
+            35 => {
+                let [era, offset, received] = take(message)?;
+                LogSection::Letters(LetterStretch { era, offset, received, bytes: payload(message)? })
             }
             26 => LogSection::Pause,
             27 => take(message).map(|[first, end]| LogSection::Receipt { first, end })?,
@@ -911,6 +924,7 @@ mod tests {
             LogSection::Arrivals { bytes },
             LogSection::Watermark(BatchNumber { era: 1, number: 2 }),
             LogSection::Forward(Forward { id: 1, after: 2, hash: KeyHash(3), kind, demand, may_lease: false, bytes }),
+            LogSection::Letters(LetterStretch { era: 1, offset: 2, received: 3, bytes: b"thirteen byte" }),
         ]
     }
 
@@ -988,6 +1002,7 @@ mod tests {
             LogSection::Commit { .. },
             LogSection::Arrivals { .. },
             LogSection::Watermark(_),
+            LogSection::Letters(_),
         );
         let (to, shard, [round, echo_round, bytes, echo_bytes, term]) = (NodeNo(1), ShardId(2), [3, 4, 5, 6, 7]);
         let (disk, place) = (DiskRoom::Plenty, StreamPlace::Unnumbered);

@@ -1,15 +1,19 @@
 //! The map's part in [the sequence](crate::era): whether the cluster wants it, and the stage of its last era.
 //!
 //! ```text
-//!   Over ── one node has all primaries ──▶ Open ── a new term ──▶ Closed ── open parts ──▶ Cut
+//!   Over ── the primaries are in place ──▶ Open ── a new term ──▶ Closed ── open parts ──▶ Cut
 //!     ▲                                                             │ no open part          │ no open part
 //!     └─────────────────────────────────────────────────────────────┴───────────────────────┘
 //! ```
+//!
+//! If every node has every shard, an era is *gathered*: one node has all primaries. With more nodes it is *spread*.
 //!
 //! Opening and closing follow from the rest of the map. The other steps need the reports of all primaries.
 //!
 //! Not here: which node gets all primaries (the planner), and who proposes a step (`control/eras.rs`).
 
+use gridkv_engine::hash::{ShardCount, ShardId};
+use gridkv_engine::primary_cores::PrimaryCores;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::{LOG_4_VERSION, Map, MapRefusal, Quorums, invalid, majority};
@@ -34,6 +38,8 @@ pub enum EraStage {
 pub struct ClusterSequence {
     /// Whether the operator has chosen the sequence.
     pub is_wanted: bool,
+    /// Whether it may have spread eras. Only tests ask for them: a shard without a quorum stops all their batches.
+    pub may_spread: bool,
     /// The epoch in which the last era has begun; 0 before the first.
     pub era: u64,
     /// The stage of that era.
@@ -80,15 +86,37 @@ impl Map {
                 "it needs the replicated log and the newest cluster version"
             }
             () if self.following.is_some() => "the cluster follows a server",
-            () if self.present().count() > usize::from(self.quorums.n) => "the cluster has more nodes than copies",
+            () if self.has_more_nodes_than_copies() && !(self.sequence.may_spread && self.quorums.n >= 3) => {
+                "the cluster has more nodes than copies"
+            }
             () if self.present().count() < 2 => "the cluster has one node",
             () => return obstacle_of_quorums(self.quorums),
         })
     }
 
+    fn has_more_nodes_than_copies(&self) -> bool {
+        self.present().count() > usize::from(self.quorums.n)
+    }
+
+    /// Whether an era is open, or will be.
+    pub fn keeps_sequence(&self) -> bool {
+        self.sequence.is_wanted && self.obstacle_to_eras().is_none()
+    }
+
     /// Whether one node should have all primaries.
     pub fn gathers_primaries(&self) -> bool {
-        self.sequence.is_wanted && self.obstacle_to_eras().is_none()
+        self.keeps_sequence() && !self.has_more_nodes_than_copies()
+    }
+
+    /// Where the primaries of the open era are, or probably those of the next one.
+    pub(crate) fn primary_cores(&self) -> PrimaryCores {
+        let shards = ShardCount::new(self.placements.len() as u32).filter(|_| self.keeps_sequence());
+        let is_gathered = self.gathers_primaries();
+        let primary_of = |shard| {
+            let primary = self.placement(if is_gathered { ShardId(0) } else { shard }).primary;
+            (primary.0, self.member(primary).map_or(1, |member| member.about.cores))
+        };
+        shards.map(|shards| PrimaryCores::new(shards, primary_of)).unwrap_or_default()
     }
 
     /// The node that numbers batches, while an era is open.
@@ -97,11 +125,10 @@ impl Map {
         (self.sequence.stage == EraStage::Open).then(|| self.placements[0].primary)
     }
 
-    fn is_gathered(&self) -> bool {
-        let primary = self.placements[0].primary;
-        self.gathers_primaries()
-            && self.member(primary).is_some_and(|member| !member.is_over())
-            && self.placements.iter().all(|placement| placement.primary == primary)
+    fn has_primaries_in_place(&self) -> bool {
+        let (first, is_gathered) = (self.placements[0].primary, self.gathers_primaries());
+        let is_in_place = |no| (no == first || !is_gathered) && self.member(no).is_some_and(|it| !it.is_over());
+        self.keeps_sequence() && self.placements.iter().all(|placement| is_in_place(placement.primary))
     }
 
     /// The map in which the operator has made this choice.
@@ -113,6 +140,12 @@ impl Map {
             ));
         }
         Ok(Map { epoch: self.epoch + 1, sequence: ClusterSequence { is_wanted, ..self.sequence }, ..self.clone() })
+    }
+
+    /// The same for a sequence that may have spread eras.
+    pub(super) fn wanting_spread_sequence(&self) -> Result<Map, MapRefusal> {
+        let next = self.wanting_sequence(true)?;
+        Ok(Map { sequence: ClusterSequence { may_spread: true, ..next.sequence }, ..next })
     }
 
     /// The map after a step of that era.
@@ -144,6 +177,7 @@ impl Map {
         if self.sequence.era == before.sequence.era {
             let mut pairs = self.placements.iter().zip(&before.placements);
             let has_new_term = pairs.any(|(new, old)| new.primary_epoch != old.primary_epoch);
+            let has_new_form = self.gathers_primaries() != before.gathers_primaries();
             (self.sequence.era, self.sequence.stage) = match self.sequence.stage {
                 // After a takeover or a fork, logs may have parts of eras that this map has never known.
                 _ if self.epoch > before.epoch + 1 || self.lineage.reunions != before.lineage.reunions => {
@@ -151,11 +185,13 @@ impl Map {
                 }
                 // A missing part may be a lost one of a batch that was answered. So all other parts stay.
                 EraStage::Open | EraStage::Closed if self.has_lost_since(before) => (self.sequence.era, EraStage::Over),
-                EraStage::Open if has_new_term || !self.is_gathered() => (self.sequence.era, EraStage::Closed),
+                EraStage::Open if has_new_term || has_new_form || !self.has_primaries_in_place() => {
+                    (self.sequence.era, EraStage::Closed)
+                }
                 stage => (self.sequence.era, stage),
             };
         }
-        if self.sequence.stage == EraStage::Over && self.is_gathered() {
+        if self.sequence.stage == EraStage::Over && self.has_primaries_in_place() {
             (self.sequence.era, self.sequence.stage) = (self.epoch, EraStage::Open);
         }
     }

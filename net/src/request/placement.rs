@@ -42,8 +42,8 @@ pub struct KeyPlacement {
     seed: AtomicU64,
     /// See [`KeyPlacement::spans`].
     spans: AtomicBool,
-    /// See [`KeyPlacement::is_gathered`].
-    is_gathered: AtomicBool,
+    /// See [`KeyPlacement::is_sequenced`].
+    is_sequenced: AtomicBool,
     /// The setting `split_commands`.
     splits: AtomicBool,
     owners: Box<[CoreId]>,
@@ -62,7 +62,7 @@ impl KeyPlacement {
             by_slots,
             together,
             changed: ArcSwap::default(),
-            is_gathered: AtomicBool::new(false),
+            is_sequenced: AtomicBool::new(false),
             layout_version: 0.into(),
             seed: AtomicU64::new(seed),
             spans: false.into(),
@@ -124,13 +124,13 @@ impl KeyPlacement {
 
     /// Whether the node's cluster has a sequencer, or is about to get one.
     #[inline]
-    pub fn is_gathered(&self) -> bool {
-        self.is_gathered.load(Ordering::Relaxed)
+    pub fn is_sequenced(&self) -> bool {
+        self.is_sequenced.load(Ordering::Relaxed)
     }
 
     /// Sets that.
-    pub fn set_gathered(&self, is_gathered: bool) {
-        self.is_gathered.store(is_gathered, Ordering::Relaxed);
+    pub fn set_sequenced(&self, is_sequenced: bool) {
+        self.is_sequenced.store(is_sequenced, Ordering::Relaxed);
     }
 
     /// Whether a node that is alone lets each core run its part of `MSET` and its like by itself.

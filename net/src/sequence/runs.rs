@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
 
 use gridkv_engine::command::{Property, Spec};
+use gridkv_engine::primary_cores::PrimaryCores;
 
 use crate::frame::{Batch, Frame, FrameHead, NO_SLOT, ReplyStatus};
 
@@ -53,16 +54,8 @@ pub enum ClusterSequencer {
     Unwanted,
     /// None can at present, so its commands go one by one.
     Missing,
-    /// One does, which has so many cores.
-    Present(u16),
-}
-
-impl ClusterSequencer {
-    /// Its cores, if there is one.
-    #[inline]
-    pub fn cores(self) -> Option<u16> {
-        if let ClusterSequencer::Present(cores) = self { Some(cores) } else { None }
-    }
+    /// One does.
+    Present,
 }
 
 /// What some commands may cost if their values are large.
@@ -105,8 +98,8 @@ pub struct RunTerms {
     pub is_ordered: bool,
     /// Whether it waits for locks, and transactions give way to it.
     pub is_insistent: bool,
-    /// The cores of a cluster's sequencer, if it goes there. Each request then has the keys of one of those.
-    pub remote_cores: Option<u16>,
+    /// The cores with a cluster's primaries, if it goes to the sequencer. Each request then has the keys of one.
+    pub remote_cores: Option<PrimaryCores>,
     /// Whether one of its commands needs several of those at once. It then goes whole, as if to one core.
     pub needs_loans: bool,
     /// Whether it has a single command or transaction, which needs no run to keep other clients out.

@@ -10,6 +10,7 @@ use gridkv_engine::buffer::{ArgumentNeed, KeptTables};
 use gridkv_engine::command::{CommandId, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::primary_cores::PrimaryCores;
 use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::EventMark;
 use gridkv_engine::store::RequestName;
@@ -186,6 +187,8 @@ pub trait SequencedRuns {
     fn may_hold(&self) -> bool;
     /// Whether runs exist although the node is not alone.
     fn sequencer(&self) -> ClusterSequencer;
+    /// The cores that run the requests of a sequencer.
+    fn primary_cores(&self) -> PrimaryCores;
     /// Whether a sequencer may have answered the connection with more than this node's copies show.
     fn is_ahead_of_copies(&self) -> bool;
     /// Begins a run, if a further one is accepted now. Returns the head of its frames.

@@ -27,7 +27,7 @@ impl Session {
         let sequencer = if sharing == ShardSharing::Logged { back.sequencer() } else { ClusterSequencer::Unwanted };
         self.order = match sequencer {
             _ if sharing == ShardSharing::Alone && wants_runs => SessionOrder::InRuns,
-            ClusterSequencer::Present(_) if wants_runs => SessionOrder::InRuns,
+            ClusterSequencer::Present if wants_runs => SessionOrder::InRuns,
             ClusterSequencer::Missing if wants_runs => SessionOrder::OneByOne,
             _ if chosen.unwrap_or(limits.are_pipelines_ordered) => SessionOrder::OneByOne,
             _ => SessionOrder::PerKey,

@@ -426,6 +426,10 @@ impl SequencedRuns for Cores {
     fn sequencer(&self) -> crate::sequence::ClusterSequencer {
         crate::sequence::ClusterSequencer::Unwanted
     }
+
+    fn primary_cores(&self) -> gridkv_engine::primary_cores::PrimaryCores {
+        Default::default()
+    }
     fn begin_run(&mut self) -> Option<FrameHead> {
         unreachable!("this node forms no runs")
     }

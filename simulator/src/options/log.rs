@@ -45,6 +45,8 @@ pub struct ListOptions {
     pub errand_ms: Millis,
     /// The share of transactions that ask the sequencer first, in 1/1000; 0 if the cluster wants no sequence.
     pub sequenced: u64,
+    /// Whether the cluster keeps the sequence with more nodes than copies.
+    pub may_spread: bool,
 }
 
 /// Time in which a cluster usually has its first copies.
@@ -181,6 +183,7 @@ impl Options {
             has_lagging_reads,
             errand_ms: 0,
             sequenced: 0,
+            may_spread: false,
         });
         let LogLimits { message_bytes, record_bytes, .. } = LogLimits::default();
         (log.limits.message_bytes, log.limits.record_bytes, log.goes_solo) = (message_bytes, record_bytes, false);
@@ -197,20 +200,30 @@ impl Options {
 
     /// The same world with transactions, most of which go to a sequencer. Its nodes have every shard, but for a
     /// further one that may join.
-    pub fn with_sequence(mut self) -> Options {
+    pub fn with_sequence(self) -> Options {
+        self.with_eras(false)
+    }
+
+    /// The same with more nodes than copies, at least for a while.
+    pub fn with_spread_sequence(self) -> Options {
+        self.with_eras(true)
+    }
+
+    fn with_eras(mut self, may_spread: bool) -> Options {
         let r = &mut Random::new(self.seed, SEQUENCE);
         let Some(log) = &mut self.log else { return self };
         let Some(lists) = log.lists.take() else { return self };
         let (clients, think_ms) = (r.within(4, 10) as usize, *r.pick(&[2, 10, 30]));
-        log.lists = Some(ListOptions { sequenced: *r.pick(&[700, 1000, 1000]), clients, think_ms, ..lists });
+        log.lists =
+            Some(ListOptions { sequenced: *r.pick(&[700, 1000, 1000]), may_spread, clients, think_ms, ..lists });
         // The operator's choices of primaries leave little time for eras.
         log.meddle_ms = if log.meddle_ms > 0 { log.meddle_ms.max(500) } else { 0 };
         let most_cores = *r.pick(&[1, 2, 4, 4]);
         log.cores = (0..5).map(|_| r.within(1, most_cores) as usize).collect();
-        let n = self.quorums.n.max(2);
+        let n = self.quorums.n.max(if may_spread { 3 } else { 2 });
         self.quorums = Quorums { n, w: n / 2 + 1, r: n / 2 + 1 };
-        self.nodes = self.nodes.min(n.into());
-        self.max_nodes = self.nodes + usize::from(r.chance(100));
+        self.nodes = if may_spread { usize::from(n) + r.below(4) as usize } else { self.nodes.min(n.into()) };
+        self.max_nodes = self.nodes + usize::from(r.chance(100) || may_spread);
         if self.faults.is_empty() {
             return self;
         }

@@ -34,6 +34,7 @@ use gridkv_engine::backend::Registry;
 use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::hlc::{Hlc, Version};
+use gridkv_engine::primary_cores::PrimaryCores;
 use gridkv_engine::store::{KeyListener, Store, StoreConfig};
 use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, LEVEL_ONE, Mark, OF_PRIMARY, ReplyStatus};
 use gridkv_net::peer::PeerIdentity;
@@ -394,16 +395,25 @@ impl ClusterPart {
     #[inline]
     pub(crate) fn sequencer(&self, level: u32) -> ClusterSequencer {
         let map = &self.shards.view().map;
-        let present =
-            || ClusterSequencer::Present(map.member(map.placements[0].primary).map_or(1, |it| it.about.cores));
         match map.sequence.stage {
             _ if !map.sequence.is_wanted || level == LEVEL_ONE || level == OF_PRIMARY => ClusterSequencer::Unwanted,
             _ if level != 0 => ClusterSequencer::Missing,
-            EraStage::Open => present(),
+            EraStage::Open => ClusterSequencer::Present,
             // Requests wait for the next era.
-            EraStage::Closed | EraStage::Cut(_) if map.gathers_primaries() => present(),
+            EraStage::Closed | EraStage::Cut(_) if map.keeps_sequence() => ClusterSequencer::Present,
             _ => ClusterSequencer::Missing,
         }
+    }
+
+    /// The cores that run the requests of the sequencer.
+    #[inline]
+    pub(crate) fn primary_cores(&self) -> PrimaryCores {
+        self.shards.log().map(|log| log.primary_cores().clone()).unwrap_or_default()
+    }
+
+    /// Whether one core of a sequencer has all primaries, and each replica all shards.
+    pub(crate) fn has_lone_sequencer_core(&self) -> bool {
+        self.shards.log().is_some_and(|log| log.primary_cores().count() == 1 && log.view().map.gathers_primaries())
     }
 
     /// Begins the run that a session of this core has written, and leaves an empty buffer in the place of its frames.
@@ -412,15 +422,10 @@ impl ClusterPart {
         requests.direct.begin_run(&mut lent, (terms, None), frames);
     }
 
-    /// The same for calls of the application, and a sequencer with so many cores.
-    pub(crate) fn begin_calls_as_run(
-        &mut self,
-        state: &mut CoreState,
-        (cores, to): (u16, ReplyTo),
-        frames: &mut Batch,
-    ) {
-        let (terms, group) =
-            (terms_of_calls(frames, state.store.keyspace(), cores), self.replies.group(frames.len(), to));
+    /// The same for calls of the application.
+    pub(crate) fn begin_calls_as_run(&mut self, state: &mut CoreState, to: ReplyTo, frames: &mut Batch) {
+        let terms = terms_of_calls(frames, state.store.keyspace(), self.primary_cores());
+        let group = self.replies.group(frames.len(), to);
         let (requests, mut lent) = self.lend(state);
         requests.direct.begin_run(&mut lent, (&terms, Some(group)), frames);
     }

@@ -78,7 +78,7 @@ impl ClusterPart {
                 }
                 owners
                     .set_spans(may_span(&map) && map.following.is_none() && state.store.entries().holds_collections());
-                owners.set_gathered(map.gathers_primaries());
+                owners.set_sequenced(map.keeps_sequence());
                 if !state.store.set_leaderless(!map.has_log()) {
                     return Err(Error::Failed(HAS_COLLECTIONS));
                 }

@@ -8,8 +8,8 @@
 //!
 //! With one core, all that usually happens within a turn. An era that ends takes its undecided batch along.
 //!
-//! Not here: forming and deciding batches ([`crate::era::lead`]), lending keys (`lending`), and what becomes of the
-//! parts (`sequence`).
+//! Not here: forming and deciding batches ([`crate::era::lead`]), the way of letters (`post`), lending keys
+//! (`lending`), and what becomes of the parts (`sequence`).
 
 use std::collections::VecDeque;
 
@@ -18,10 +18,11 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::{ShardRole, Store};
 
 use super::LogShards;
+use super::post::LetterPost;
 use super::turns::LentDriver;
 use crate::era::lead::{BatchLead, LeadOutput};
 use crate::era::lent::LoanOrder;
-use crate::era::letters::{BatchOrder, BatchReport, BatchVerdict, LEAD_SHARD, LetterContent, RanPiece};
+use crate::era::letters::{BatchOrder, BatchReport, BatchVerdict, LEAD_SHARD, LetterContent, LetterRoute, RanPiece};
 use crate::era::pieces::{SequencedRequest, SequencedWay, pieces_of};
 use crate::era::{PartTag, PieceEnd, PieceRefusal, SequenceLetter};
 use crate::ids::Now;
@@ -46,6 +47,9 @@ enum CoreOrder {
 #[derive(Clone, Debug, Default)]
 pub(super) struct BatchBooks {
     pub(super) lead: BatchLead,
+    /// The shard by which the lead knows this core, if that may have primaries.
+    name: Option<u16>,
+    pub(super) post: LetterPost,
     /// Letters for this core, and those of an era that it has yet to hear of.
     pub(super) letters: VecDeque<SequenceLetter>,
     early: Vec<SequenceLetter>,
@@ -62,6 +66,12 @@ pub(super) struct BatchBooks {
 impl BatchBooks {
     pub(super) fn is_waiting(&self) -> bool {
         self.order.is_some() || !self.lead.is_idle()
+    }
+
+    /// Whether this core has the primary of a shard, in an open era.
+    #[inline]
+    pub(super) fn is_own(&self, shard: ShardId) -> bool {
+        Some(self.lead.core_of(shard)) == self.name
     }
 }
 
@@ -87,28 +97,15 @@ impl LogShards {
 
     /// Forgets all that is undecided. Call it when an era has begun or closed.
     pub(super) fn reset_batches(&mut self) {
-        let (map, shards) = (&self.view.map, self.view.keyspace().shards);
-        let cores = map.member(self.view.me).map_or(1, |me| me.about.cores);
-        let mut firsts = Vec::<u16>::with_capacity(shards.get().into());
-        for shard in 0..shards.get() {
-            let is_sibling =
-                |first: &u16| shards.core_of(ShardId(*first), cores) == shards.core_of(ShardId(shard), cores);
-            firsts.push(firsts.last().copied().filter(is_sibling).unwrap_or(shard));
-        }
+        let (era, firsts) =
+            (self.view.map.sequence.era, self.primary_cores().first_shards(self.view.keyspace().shards));
+        self.batches.name = self.name_in_era();
         let books = &mut self.batches;
-        (books.lead, books.order) = (BatchLead::new(map.sequence.era, firsts, self.core.planted), None);
+        (books.lead, books.order) = (BatchLead::new(era, firsts, self.core.planted), None);
+        books.post.keep_from(era + u64::from(!self.core.watermark.is_spread));
         books.letters = books.early.drain(..).chain(books.letters.drain(..)).collect();
-        books.is_due = !books.letters.is_empty();
+        books.is_due = !books.letters.is_empty() || books.post.has_arrivals();
         (self.core.batch.admitted, self.core.batch.admitted_bytes) = Default::default();
-    }
-
-    /// Sends a letter of the present era to the core of a shard.
-    pub(super) fn write_to(&mut self, to: ShardId, content: LetterContent, awaits_log: bool, out: &mut Outbox) {
-        let letter = SequenceLetter { to, awaits_log, era: self.view.map.sequence.era, content };
-        match self.place(to).filter(|_| !awaits_log) {
-            Some(_) => self.batches.letters.push_back(letter),
-            None => out.write_letter(letter),
-        }
     }
 
     /// Goes as far as it can. Call it at the end of a turn, so that other requests come between two batches.
@@ -116,6 +113,9 @@ impl LogShards {
         if !self.core.batch.admitted.is_empty() {
             let admitted = LetterContent::Admitted(std::mem::take(&mut self.core.batch.admitted));
             self.write_to(LEAD_SHARD, admitted, false, driver.out);
+        }
+        if self.batches.post.has_arrivals() {
+            self.take_arrivals(driver.out);
         }
         let (mut has_run, mut has_sealed, mut output) = (false, false, LeadOutput::new());
         self.batches.is_due = loop {
@@ -164,6 +164,11 @@ impl LogShards {
         } else if letter.era < self.view.map.sequence.era || !self.core.watermark.is_open() {
             return;
         }
+        match letter.route {
+            LetterRoute::Onward(to) => return self.post_letter(to, &letter.content),
+            LetterRoute::Arrived if !self.is_fitting(driver.store, letter.to, &letter.content) => return,
+            LetterRoute::Arrived | LetterRoute::Within => {}
+        }
         match letter.content {
             LetterContent::Admitted(requests) => self.batches.lead.on_admitted(requests),
             LetterContent::Report(report) => self.batches.lead.on_report(report, output),
@@ -190,7 +195,7 @@ impl LogShards {
         let Some((order, since)) = self.batches.order.take() else { return false };
         // A core that has lent keys has closed their shards itself.
         let is_first = self.core.batch.held.is_empty();
-        let must_wait = is_first && (driver.store.recorder().has_closed_shards() || self.batches.makes_way)
+        let must_wait = is_first && (self.has_closed_primaries(driver.store) || self.batches.makes_way)
             || matches!(&order, CoreOrder::Lend(order) if self.wants_closed_shard(driver.store, order))
             || driver.store.entries().is_tiered()
                 && driver.now.mono < since + COLD_MS
@@ -211,20 +216,29 @@ impl LogShards {
         true
     }
 
+    #[inline]
+    fn has_closed_primaries(&self, store: &Store) -> bool {
+        let is_closed = |shard| self.batches.is_own(shard) && store.recorder().role(shard) == ShardRole::Closed;
+        store.recorder().has_closed_shards() && self.view.owned.clone().map(ShardId).any(is_closed)
+    }
+
     fn run_order(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, order: &BatchOrder) -> BatchReport {
         self.record_upkeep(driver);
-        let mut report = BatchReport { core: self.view.owned.start, ..BatchReport::default() };
-        let (owned, mut is_full) = (self.view.owned.clone(), !self.closing.is_empty());
+        let mut report = BatchReport { core: self.batches.name.unwrap_or_default(), ..BatchReport::default() };
+        let (first, mut is_full) = (self.view.owned.start, !self.closing.is_empty());
         for (at, (request, &limit)) in order.requests.iter().zip(&order.limits).enumerate() {
             let (SequencedRequest { home, bytes, .. }, is_long) = (request, request.way == SequencedWay::Alone);
-            let own = pieces_of(bytes).enumerate().filter(|(_, (shard, _))| owned.contains(&shard.0));
-            if is_full && (owned.contains(&home.0) || own.clone().next().is_some()) {
+            let is_home = self.batches.is_own(*home);
+            if is_full && (is_home || pieces_of(bytes).any(|(shard, _)| self.batches.is_own(shard))) {
                 report.postponed = Some(at);
                 break;
             }
-            for (nth, (shard, piece)) in own {
+            for (nth, (shard, piece)) in pieces_of(bytes).enumerate() {
+                if !self.batches.is_own(shard) {
+                    continue;
+                }
                 let (start, mut end) = (report.replies.len(), PieceEnd::default());
-                self.step(usize::from(shard.0 - owned.start), driver, |shard, cx, _, runner| {
+                self.step(usize::from(shard.0 - first), driver, |shard, cx, _, runner| {
                     let terms = (order.wall, limit, is_long);
                     end = run_piece(cx, &shard.copy, runner, (piece, terms), &mut report.replies);
                     false
@@ -239,7 +253,7 @@ impl LogShards {
                     changed + report.replies.len() > self.core.limits.shard_tail_bytes || !driver.runner.has_time();
                 report.pieces.push(RanPiece { request: at, nth, end, reply: start..report.replies.len() });
             }
-            if owned.contains(&home.0) {
+            if is_home {
                 self.core.batch.held.add(*home);
             }
         }
@@ -257,14 +271,14 @@ impl LogShards {
         let (mut missing, mut has_all, store) = (Vec::new(), true, &mut *driver.store);
         let look = &mut |key: &[u8]| {
             let hash = store.locate(key);
-            if store.entries().owns(hash) && !matches!(store.is_at_hand(hash, key), Ok(true)) {
+            if self.batches.is_own(self.view.shard(hash)) && !matches!(store.is_at_hand(hash, key), Ok(true)) {
                 missing.push((hash, key.to_vec()));
             }
         };
         match order {
             CoreOrder::Run(order) => {
                 let pieces = order.requests[..order.limits.len()].iter().flat_map(|request| pieces_of(&request.bytes));
-                let own = pieces.filter(|(shard, _)| self.view.owned.contains(&shard.0));
+                let own = pieces.filter(|(shard, _)| self.batches.is_own(*shard));
                 own.for_each(|(_, piece)| driver.runner.keys(piece, look));
             }
             CoreOrder::Lend(order) => order.wishes.iter().for_each(|wish| look(&wish.key)),

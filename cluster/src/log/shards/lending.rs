@@ -19,6 +19,8 @@ use crate::planted::Bug;
 
 /// A core copies so many bytes for one order, and refuses the further keys.
 const MOST_COPIED: usize = 4 << 20;
+/// No larger value is lent to another node, which would need a copy of all of it.
+const MOST_SENT: usize = 128 << 10;
 
 impl LogShards {
     /// Whether an order wants a key of a shard that has closed since an earlier round, as for a flush. That shard could
@@ -81,9 +83,10 @@ fn lend_key(
         // The batch decides by its own time what has expired.
         () => cx.store.lend(key.clone(), true, 0).map_err(|_| PieceRefusal::Unfit),
     };
-    let bytes = entry.as_ref().map_or(0, |entry| entry.copied_bytes());
-    let entry = if bytes > *room { Err(PieceRefusal::Unfit) } else { entry };
-    *room = room.saturating_sub(bytes);
+    let is_sent = cx.view.map.sequencer() != Some(cx.view.me);
+    let bytes = entry.as_ref().map_or(0, |entry| if is_sent { entry.bytes() } else { entry.copied_bytes() });
+    let entry = if bytes > *room || is_sent && bytes > MOST_SENT { Err(PieceRefusal::Unfit) } else { entry };
+    *room = room.saturating_sub(if is_sent { bytes.min(MOST_SENT) } else { bytes });
     let run = RequestRun { store: cx.store, shard, kind, request: check, wall, token: None, history: copy };
     BorrowedKey { entry, remarks: runner.look_at_loan(run, key), floor: cx.store.layout_floor(shard) }
 }

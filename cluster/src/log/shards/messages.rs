@@ -173,6 +173,7 @@ impl LogShards {
             }
             LogSection::Lease { question, grants } => self.on_lease(driver.store, &source, (question, grants))?,
             LogSection::Watermark(batch) => self.core.watermark.raise(batch),
+            LogSection::Letters(stretch) => self.on_stretch(source.from, stretch),
             LogSection::Pause => {
                 self.shards[at].on_pause();
                 message.taken.end += 1;

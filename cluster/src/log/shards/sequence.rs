@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
+use gridkv_engine::primary_cores::PrimaryCores;
 use gridkv_engine::store::Store;
 
 use super::LogShards;
@@ -33,6 +34,9 @@ pub(super) struct SequenceBooks {
     passed: Vec<ShardId>,
     /// Whether a shard of this core has a single complete copy, so that no replica confirms its parts.
     has_lone_copies: bool,
+    /// See the functions of these names.
+    primary_cores: PrimaryCores,
+    near_lead: Option<ShardId>,
     /// The last batch of which a snapshot may have an open part, once its walk has ended.
     pub(super) snapshot_awaits: Option<BatchNumber>,
 }
@@ -41,15 +45,39 @@ impl LogShards {
     /// Follows the map that the core has just adopted.
     pub(super) fn follow_era(&mut self, now: Millis) {
         let (sequence, was_open) = (self.view.map.sequence, self.core.watermark.is_open());
-        self.core.watermark.on_map(sequence, self.view.owned.len() < self.view.map.placements.len());
+        let (map, is_spread) = (&self.view.map, !self.view.map.gathers_primaries());
+        let has_siblings = self.view.owned.len() < map.placements.len();
+        self.core.watermark.on_map(sequence, self.name_in_era().filter(|_| has_siblings || is_spread), is_spread);
+        self.sequence.primary_cores = map.primary_cores();
+        let is_near = |shard: &ShardId| is_spread && map.placement(*shard).primary == map.placement(LEAD_SHARD).primary;
+        self.sequence.near_lead = self.view.owned.clone().map(ShardId).find(is_near);
         let copies = |shard| self.view.map.placement(ShardId(shard)).replicas.iter().filter(|it| !it.filling).count();
         self.sequence.has_lone_copies = self.view.owned.clone().any(|shard| copies(shard) < 2);
-        if !self.view.map.gathers_primaries() {
+        if !self.view.map.keeps_sequence() {
             self.core.batch.awaits_era_until = 0;
         } else if was_open && sequence.stage != EraStage::Open {
             // A request that has waited in vain needs the other half for another way.
             self.core.batch.awaits_era_until = now + self.core.limits.timeout_ms / 2;
         }
+    }
+
+    /// The shard by which a lead knows this core: its first one, or in a spread era the first of its primaries.
+    pub(super) fn name_in_era(&self) -> Option<u16> {
+        let (map, is_gathered) = (&self.view.map, self.view.map.gathers_primaries());
+        self.view.owned.clone().find(|shard| is_gathered || map.placement(ShardId(*shard)).primary == self.view.me)
+    }
+
+    /// How a sequenced request is divided into pieces.
+    #[inline]
+    pub fn primary_cores(&self) -> &PrimaryCores {
+        &self.sequence.primary_cores
+    }
+
+    /// A shard of this core that should admit sequenced requests, if the shards of their keys are no good choice. Any
+    /// primary on another node than the sequencer would add a round trip.
+    #[inline]
+    pub fn shard_near_lead(&self) -> Option<ShardId> {
+        self.sequence.near_lead
     }
 
     /// Call it after the sections of a message, and after the work of a turn.
@@ -62,11 +90,11 @@ impl LogShards {
 
     #[inline(never)]
     fn attend_era(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, is_turn: bool) {
-        let is_sequencer = self.view.map.sequencer() == Some(self.view.me);
+        let has_primaries = self.view.map.sequencer() == Some(self.view.me) || self.core.watermark.is_spread;
         if is_turn {
             if let Some(held) = self.core.watermark.take_held() {
-                // The sequencer's journal has had each part that a replica has confirmed.
-                let is_confirmed = is_sequencer && !self.sequence.has_lone_copies;
+                // A primary's journal has had each part that a replica has confirmed.
+                let is_confirmed = has_primaries && !self.sequence.has_lone_copies;
                 let is_hasty = is_confirmed || self.core.planted.has(Bug::CountsBeforeJournal);
                 self.write_to(LEAD_SHARD, LetterContent::Held(held), self.core.disk.is_some() && !is_hasty, driver.out);
             }
@@ -86,7 +114,8 @@ impl LogShards {
         while let Some(core) = self.core.watermark.next_to_tell() {
             self.write_to(core, LetterContent::Watermark(self.core.watermark.batch()), false, driver.out);
         }
-        if is_sequencer {
+        if has_primaries {
+            self.send_stretches();
             self.core.links.tell_watermark(self.core.watermark.batch());
             // This input may have opened a shard, or freed a number.
             self.batches.is_due |= !is_turn && self.batches.is_waiting();
@@ -100,6 +129,7 @@ impl LogShards {
         self.batches.is_due |= self.batches.is_waiting();
         self.is_busy |= self.batches.is_waiting();
         self.core.watermark.on_tick();
+        self.on_post_tick(now.mono);
         self.report_era(now, store, out);
     }
 

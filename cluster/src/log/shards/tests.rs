@@ -231,7 +231,13 @@ fn a_lead_without_a_map_keeps_the_letters_of_cores_that_have_one() {
     let (log, store) = &mut nodes[0];
     let mut lead = Replication::new(0..32, log.view().map.clone(), Default::default(), Planted::default());
     let content = LetterContent::Admitted(Vec::new());
-    lead.on_letter(SequenceLetter { to: ShardId(0), awaits_log: false, era: 1, content });
+    lead.on_letter(SequenceLetter {
+        route: crate::era::letters::LetterRoute::Within,
+        to: ShardId(0),
+        awaits_log: false,
+        era: 1,
+        content,
+    });
     lead.on_map(now, store, log.view().map.clone(), NodeNo(1), &mut Outbox::new());
     assert_eq!(lead.log().unwrap().batches.letters.len(), 1);
 }

@@ -3,6 +3,7 @@
 use gridkv_engine::buffer::LONG_TABLE;
 use gridkv_engine::command::{CommandId, Flags, Merge, Property, Route, Spec};
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::primary_cores::PrimaryCores;
 use gridkv_engine::reply::Reply;
 
 use super::limits::{MOST_ARGUMENTS, MOST_BYTES, MOST_MADE};
@@ -14,7 +15,7 @@ use crate::request::{
     KeyPlacement, PartIndex, Request, RequestPlan, ShardSharing, SplitCommand, StartObstacle, TransactionPlan,
 };
 use crate::resp::{ArgumentSpan, ParsedInput, Protocol, Short, Writer};
-use crate::sequence::KEYS_OF_MGET;
+use crate::sequence::{ClusterSequencer, KEYS_OF_MGET};
 use crate::session::held::HeldCommand;
 use crate::session::{Ahead, Backplane, CommandLine, CommandOutcome, Push, ReplyMode, Session, SessionOrder};
 
@@ -24,7 +25,7 @@ fn writes(spec: &Spec) -> bool {
 
 #[inline]
 pub(in crate::session) fn has_runs(back: &impl Backplane) -> bool {
-    back.sharing() == ShardSharing::Alone || back.sequencer().cores().is_some()
+    back.sharing() == ShardSharing::Alone || back.sequencer() == ClusterSequencer::Present
 }
 
 /// Whether a command whose keys are on one core is plain.
@@ -87,15 +88,15 @@ impl PipelineRun {
     /// The core that will run a request for this key: one of this node, or of a sequencer.
     #[inline(always)]
     fn core_of(&self, hash: KeyHash, placement: &KeyPlacement) -> CoreId {
-        let Some(cores) = self.terms.remote_cores else { return placement.owner_of(hash) };
-        let keyspace = placement.keyspace();
-        CoreId(keyspace.shards.core_of(keyspace.shard(hash), cores))
+        let Some(cores) = &self.terms.remote_cores else { return placement.owner_of(hash) };
+        CoreId(cores.of(placement.keyspace().shard(hash)))
     }
 
     /// Whether one core of a sequencer has all these keys.
     fn are_on_one_core<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, placement: &KeyPlacement) -> bool {
         let mut cores = keys.map(|key| self.core_of(placement.keyspace().locate(key), placement));
-        self.terms.remote_cores == Some(1) || cores.next().is_none_or(|first| cores.all(|core| core == first))
+        self.terms.remote_cores.as_ref().is_some_and(|all| all.count() == 1)
+            || cores.next().is_none_or(|first| cores.all(|core| core == first))
     }
 
     /// Where the frame of a request for this key goes.
@@ -144,7 +145,7 @@ impl PipelineRun {
     /// Adds a command with several keys for a sequencer.
     fn add_whole(&mut self, (spec, args): CommandLine<'_>, back: &mut impl Backplane) {
         if !self.are_on_one_core(spec.keys(args).map(|at| args[at]), back.placement()) {
-            (self.terms.remote_cores, self.terms.needs_loans) = (Some(1), true);
+            (self.terms.remote_cores, self.terms.needs_loans) = (Some(PrimaryCores::default()), true);
         }
         let first = spec.keys(args).next().map_or(KeyHash::MIN, |at| back.placement().keyspace().locate(args[at]));
         self.add_command((spec, args), first, back);
@@ -203,7 +204,7 @@ impl Session {
         run.exception_until = (self.listening.is_tracking && back.has_exception()).then_some(0);
         run.terms.is_insistent = self.runs.refusals >= INSISTS_AFTER;
         let is_remote = back.sharing() != ShardSharing::Alone;
-        run.terms.remote_cores = is_remote.then(|| back.sequencer().cores().unwrap_or(1));
+        run.terms.remote_cores = is_remote.then(|| back.primary_cores());
         true
     }
 

@@ -2,6 +2,7 @@
 //! its whole run goes on lent keys.
 
 use gridkv_engine::hash::{KeyHash, Keyspace};
+use gridkv_engine::primary_cores::PrimaryCores;
 use gridkv_net::frame::Batch;
 use gridkv_net::request::Request;
 use gridkv_net::sequence::RunTerms;
@@ -25,10 +26,10 @@ pub(crate) fn keys_of_run(frames: &Batch, each: &mut dyn FnMut(&[u8])) {
     each_request(frames, |_, request| each_key(&request, each));
 }
 
-/// The terms of a run of calls, for a sequencer with so many cores.
-pub(crate) fn terms_of_calls(frames: &Batch, keyspace: Keyspace, cores: u16) -> RunTerms {
-    let (core_of, mut terms) = (|hash| keyspace.shards.core_of(keyspace.shard(hash), cores), RunTerms::default());
-    if cores > 1 {
+/// The terms of a run of calls, for a cluster with its primaries on these cores.
+pub(crate) fn terms_of_calls(frames: &Batch, keyspace: Keyspace, cores: PrimaryCores) -> RunTerms {
+    let (core_of, mut terms) = (|hash| cores.of(keyspace.shard(hash)), RunTerms::default());
+    if cores.count() > 1 {
         each_request(frames, |head, request| {
             if matches!(request, Request::Command(..)) {
                 let first = core_of(KeyHash(head.hash));
@@ -36,6 +37,6 @@ pub(crate) fn terms_of_calls(frames: &Batch, keyspace: Keyspace, cores: u16) -> 
             }
         });
     }
-    (terms.conn, terms.remote_cores) = (LOCAL, Some(if terms.needs_loans { 1 } else { cores }));
+    (terms.conn, terms.remote_cores) = (LOCAL, Some(if terms.needs_loans { PrimaryCores::default() } else { cores }));
     terms
 }

@@ -7,8 +7,8 @@
 //!                       └─ any other ──────────▶ the log ──▶ the sequencer ─┘
 //! ```
 //!
-//! For the sequencer it has a piece for each core there. Either place may refuse a run from some request on, as a core
-//! of a single node does. The session then reads those commands again. But if the replies are longer than this core has
+//! For the sequencer it has a piece for each core with primaries. Either place may refuse a run from some request on,
+//! as a core of a single node does. The session then reads those commands again. But if the replies are longer than this core has
 //! foreseen, the sequencer undoes all, and the run is sent again with more room: other clients must not come between.
 //!
 //! | file | decides |
@@ -34,6 +34,7 @@ use gridkv_cluster::quorum::Level;
 use gridkv_engine::command::{self, CommandId};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hot::KeyUse;
+use gridkv_engine::primary_cores::PrimaryCores;
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
 use gridkv_net::request::{PartIndex, RemoteAnswer, Request};
@@ -75,8 +76,8 @@ struct PendingRun {
     layout: u64,
     /// As in its [`RunTerms`].
     wholes: Vec<Range<u32>>,
-    cores: u16,
-    /// A hash of this core: that of a key which it writes, if there is one. The record of that shard has its reply.
+    cores: PrimaryCores,
+    /// A hash of this core, usually that of a key which it writes. The record of that shard has its reply.
     home: KeyHash,
     writes: bool,
     /// Whether this core has copies of all its keys.
@@ -182,9 +183,11 @@ impl PendingRun {
             () if budget.is_tight() => FREE_BYTES,
             () => 2 * LEAST_REPLIED,
         };
-        let home = written.or(first).unwrap_or_else(|| store.keyspace().first_hash(ShardId(store.owned().start)));
+        let first_hash = |shard| store.keyspace().first_hash(shard);
+        let near_lead = lent.shards.log().and_then(LogShards::shard_near_lead).map(first_hash);
+        let home = near_lead.or(written).or(first).unwrap_or_else(|| first_hash(ShardId(store.owned().start)));
         let (layout, begun) = (store.together().version(), lent.since);
-        let (conn, wholes, cores) = (terms.conn, terms.wholes.clone(), terms.remote_cores.unwrap_or(1));
+        let (conn, wholes, cores) = (terms.conn, terms.wholes.clone(), terms.remote_cores.clone().unwrap_or_default());
         let may_grow = most_replied < progress::MOST_REPLIED;
         let terms = PieceTerms { most_replied, may_grow, needs_loans: terms.needs_loans };
         PendingRun {
@@ -225,7 +228,7 @@ impl PendingRun {
     /// The core of the sequencer that has the keys of a request.
     #[inline]
     fn core_of(&self, head: &FrameHead, keyspace: Keyspace) -> usize {
-        keyspace.shards.core_of(keyspace.shard(KeyHash(head.hash)), self.cores).into()
+        self.cores.of(keyspace.shard(KeyHash(head.hash))).into()
     }
 }
 
@@ -307,7 +310,7 @@ impl PendingRuns {
                 let mut progress = RunExecution::new(runner, (lent.room.budget, run.terms.most_replied), &mut reply);
                 each_request(&run.frames, |head, it| progress.step(run.place_of(head), KeyHash(head.hash), it));
                 let (refused, ending) = (progress.end().refused, &mut RequestEnding::of(lent));
-                self.runs[number].cores = 1;
+                self.runs[number].cores = PrimaryCores::default();
                 self.answer((ending, load), number, refused, &mut std::iter::once(Ok(&reply[..])));
                 let (hits, misses) = ending.reads;
                 lent.store.count_reads(hits, misses);
@@ -323,7 +326,7 @@ impl PendingRuns {
         let is_signed = run.writes && run.group.is_none() && lent.store.observers().notes_events();
         let author = is_signed.then(|| lent.messages.author_of(lent.room.here.0, run.conn)).flatten();
         let (keyspace, pieces) = (lent.store.keyspace(), &mut self.pieces);
-        pieces.resize_with(pieces.len().max(run.cores.into()), || (ShardId(0), Vec::new()));
+        pieces.resize_with(pieces.len().max(run.cores.count().into()), || (ShardId(0), Vec::new()));
         each_frame(&run.frames, |frame| {
             let (shard, piece) = &mut pieces[run.core_of(&frame.head, keyspace)];
             if piece.is_empty() {
@@ -379,7 +382,7 @@ impl PendingRuns {
     ) {
         let (mut run, keyspace) = (self.runs.remove(number), ending.keyspace);
         load.remove(Origin::Here, run.requests as usize, run.frames.bytes().len());
-        let mut answers = SmallVec::<[Option<PieceAnswers<'_>>; 8]>::from_elem(None, run.cores.into());
+        let mut answers = SmallVec::<[Option<PieceAnswers<'_>>; 8]>::from_elem(None, run.cores.count().into());
         match &mut answers[..] {
             [only] => *only = Some(PieceAnswers::failed(UNREADABLE)),
             all => each_frame(&run.frames, |frame| {
