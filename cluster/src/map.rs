@@ -57,7 +57,7 @@ pub use released::{ReleasedMap, ReleasedPlacement};
 #[doc(hidden)]
 pub use returns::NodeReturns;
 #[doc(hidden)]
-pub use sequence::{ClusterSequence, EraStage, EraStep, obstacle_of_quorums};
+pub use sequence::{ClusterSequence, EraStage, EraStep, LeftOutShard, obstacle_of_quorums};
 pub(crate) use sizes::majority;
 #[cfg(test)]
 pub(crate) use switching::testing as switch_testing;
@@ -332,6 +332,9 @@ pub struct Map {
     /// Whether one node numbers the requests over several shards.
     #[doc(hidden)]
     pub sequence: ClusterSequence,
+    /// The shards that take no part in that. Ascending.
+    #[doc(hidden)]
+    pub left_out: Vec<LeftOutShard>,
 }
 
 /// A change of one shard's placement.
@@ -495,6 +498,7 @@ impl Map {
             resting: Vec::new(),
             catalog: None,
             sequence: ClusterSequence::default(),
+            left_out: Vec::new(),
         }
     }
 
@@ -903,6 +907,8 @@ impl Map {
         let least = if self.replication == ReplicationMode::Log { LOG_VERSION } else { LEADERLESS_VERSION };
         ensure((least..=HIGHEST_VERSION).contains(&self.version), "the version fits the replication mode")?;
         ensure(self.is_switch_sound(), "a member switches a leaderless cluster")?;
+        let left_out = self.left_out.iter().map(|it| usize::from(it.shard)).chain([self.placements.len()]);
+        ensure(left_out.is_sorted_by(|one, next| one < next), "the shards that are left out are in order")?;
         let Quorums { n, w, r } = self.quorums;
         ensure(n >= 1 && usize::from(n) <= MAX_COPIES && (1..=n).contains(&w) && (1..=n).contains(&r), "quorums fit")?;
         for (shard, placement) in self.placements.iter().enumerate() {

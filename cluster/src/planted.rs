@@ -367,6 +367,14 @@ pub enum Bug {
     StartShowsOpenParts,
     /// A snapshot counts although it has open parts.
     SnapshotHasOpenParts,
+    /// A cut that lacks reports heeds only the committed batches.
+    CutIgnoresWatermark,
+    /// A cut that lacks reports does not wait for that of the lead.
+    CutWithoutLead,
+    /// A shard that is left out keeps its parts above the cut.
+    LeftOutKeepsParts,
+    /// A replica counts its parts in a spread era, too.
+    ReplicaCountsInSpread,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -579,6 +587,10 @@ impl Bug {
     /// Those of the sequence on disk.
     pub const OF_SEQUENCE_ON_DISK: [Bug; 3] =
         [Bug::CountsBeforeJournal, Bug::StartShowsOpenParts, Bug::SnapshotHasOpenParts];
+
+    /// Those of spread eras.
+    pub const OF_SPREAD_ERAS: [Bug; 4] =
+        [Bug::CutIgnoresWatermark, Bug::CutWithoutLead, Bug::LeftOutKeepsParts, Bug::ReplicaCountsInSpread];
 
     /// Those of the switch from leaderless replication to the log.
     pub const OF_SWITCH: [Bug; 1] = [Bug::SwitchesUnequal];

@@ -17,8 +17,8 @@ use gridkv_cluster::hand_over::{EndingTerm, HandOverOrder, HandOverReport};
 use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault, ProbedLink, Sighting, StuckLock};
 use gridkv_cluster::ids::{LogPosition, NodeId, NodeNo};
 use gridkv_cluster::map::{
-    ClusterFollowing, ClusterSequence, EraStage, LOG_4_VERSION, LOG_VERSION, Map, NodeStorage, Stage, Standing,
-    SwitchStage,
+    ClusterFollowing, ClusterSequence, EraStage, LOG_4_VERSION, LOG_VERSION, LeftOutShard, Map, NodeStorage, Stage,
+    Standing, SwitchStage,
 };
 use gridkv_cluster::register::RegisterMessage;
 use gridkv_engine::cold::ColdPlace;
@@ -201,7 +201,20 @@ fn a_hand_over_has_its_recorded_bytes() {
 
 fn era_report() -> Body {
     let (open, ends) = (vec![(6, 7)], vec![(8, 9)]);
-    Body::EraReport(Box::new(EraReport { era: 1, epoch: 2, first_shard: 3, shards: 4, committed: 5, open, ends }))
+    let (shards, blocked, returned) = (vec![4], vec![10], vec![LeftOutShard { shard: 11, era: 12, cut: 13 }]);
+    Body::EraReport(Box::new(EraReport {
+        era: 1,
+        epoch: 2,
+        first_shard: 3,
+        shards,
+        blocked,
+        committed: 5,
+        open,
+        ends,
+        watermark: Some(14),
+        is_stalled: true,
+        returned,
+    }))
 }
 
 #[test]
@@ -211,8 +224,9 @@ fn eras_have_their_recorded_bytes() {
     let stages = [Over, Open, Closed, Cut(3)];
     assert_each_variant!(stages, Over, Open, Closed, Cut(_));
     assert_recorded("eras-10.txt", &stages, |&stage, to| {
-        let sequence = ClusterSequence { is_wanted: true, may_spread: false, era: 2, stage };
-        let map = Map { version: LOG_4_VERSION, sequence, ..samples::map() };
+        let sequence = ClusterSequence { is_wanted: true, may_spread: true, era: 2, stage };
+        let left_out = vec![LeftOutShard { shard: 1, era: 4, cut: 5 }];
+        let map = Map { version: LOG_4_VERSION, sequence, left_out, ..samples::map() };
         to.extend(&map.encode()[samples::map().encode().len()..]);
     });
 }

@@ -217,6 +217,10 @@ impl Rule {
             | Bug::ReportsBeforeHeld
             | Bug::CutKeepsIncomplete
             | Bug::CutSkipsGaps
+            | Bug::CutIgnoresWatermark
+            | Bug::CutWithoutLead
+            | Bug::LeftOutKeepsParts
+            | Bug::ReplicaCountsInSpread
             | Bug::SyncForgetsBatch
             | Bug::EraEndsBeforeDrop
             | Bug::OverrunIsSealed

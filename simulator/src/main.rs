@@ -160,6 +160,7 @@ impl Args {
         match self.replication {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
+            Mode::Log if self.spread => Bug::OF_SPREAD_ERAS.to_vec(),
             Mode::Log if self.sequence && self.disks => Bug::OF_SEQUENCE_ON_DISK.to_vec(),
             Mode::Log if self.sequence => {
                 Bug::OF_SEQUENCE.into_iter().filter(|bug| self.leases == (*bug == Bug::RelaysPart)).collect()
@@ -408,6 +409,7 @@ struct Sum {
     ended: [u64; 3],
     transactions: [u64; 3],
     sequenced: [u64; 3],
+    eras_without_shards: u64,
     moves: [u64; 3],
     leased: [u64; 2],
     losses: [u64; 2],
@@ -462,7 +464,10 @@ fn many(args: &Args, planted: Planted) -> usize {
         println!("transactions: {done} done, {failed} failed, {unknown} unknown");
     }
     if let [done @ (1..), eras, cuts] = sum.sequenced {
-        println!("sequence: {done} transactions done, {eras} eras, {cuts} cuts");
+        println!(
+            "sequence: {done} transactions done, {eras} eras, {cuts} cuts, {} of them without some shard",
+            sum.eras_without_shards
+        );
     }
     if let [keys @ (1..), moves, walks] = sum.moves {
         println!("moves: {moves} ended, {keys} keys moved, {walks} walks checked");
@@ -506,6 +511,7 @@ fn add(sum: &mut Sum, seed: u64, run: &Run, differs: bool, is_full: bool) {
     sum.checked += run.stats.checked;
     sum.ended.iter_mut().zip(run.stats.ended).for_each(|(sum, n)| *sum += n);
     sum.transactions.iter_mut().zip(run.stats.transactions).for_each(|(sum, n)| *sum += n);
+    sum.eras_without_shards += run.stats.eras_without_shards;
     sum.sequenced.iter_mut().zip(run.stats.sequenced).for_each(|(sum, n)| *sum += n);
     sum.moves.iter_mut().zip(run.stats.moves).for_each(|(sum, n)| *sum += n);
     sum.leased.iter_mut().zip(run.stats.leased).for_each(|(sum, n)| *sum += n);

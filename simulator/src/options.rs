@@ -158,6 +158,13 @@ pub enum Kind {
         /// Time until the next life.
         down_ms: Millis,
     },
+    /// Waits until a batch is open, and pauses a majority of a shard that has lists, but not the sequencer.
+    BlockInBatch {
+        /// Time from that moment to the pauses.
+        after_us: u64,
+        /// The length of each pause.
+        ms: Millis,
+    },
     /// Waits until a shard is in this stage of a move, and kills the node that joins or leaves there.
     KillInStage {
         /// The stage.
@@ -250,6 +257,7 @@ impl Kind {
             Kind::Replace { .. } => "machine replaced",
             Kind::KillMover { .. } | Kind::KillInStage { .. } => "kill in a move",
             Kind::KillInBatch { .. } => "kill in a batch",
+            Kind::BlockInBatch { .. } => "quorum lost in a batch",
             Kind::PowerCut { node: Some(_), .. } => "power cut",
             Kind::PowerCut { node: None, .. } => "power cut of all",
             Kind::FullDisk { .. } => "full disk",

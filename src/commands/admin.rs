@@ -191,6 +191,7 @@ pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &Healt
             "sequencer": sequencer.map(|member| member.no.0),
             "peer": sequencer.map(|member| member.about.peer.to_string()),
             "era": sequence.era,
+            "left_out": map.left_out.len(),
             "obstacle": map.obstacle_to_eras(),
         });
     }

@@ -564,6 +564,52 @@ fn a_kill_of_the_sequencer_loses_no_reply_and_runs_nothing_twice_on_five_nodes()
     assert_failover(FIVE_NODES);
 }
 
+/// Two frozen nodes have the majority of some shards, and of no voters.
+#[test]
+fn shards_without_a_quorum_are_left_out_of_a_spread_era_until_they_return() {
+    let cluster = Cluster::with_cores([1; 6], &["--cluster-timeout", "2s"]);
+    let sequencer = switch_on(&cluster);
+    let statuses = Vec::from_iter(cluster.nodes.iter().map(Node::status));
+    let mut frozen = Vec::from_iter((0..6).filter(|at| *at != sequencer));
+    frozen.sort_by_key(|at| statuses[0]["voters"].as_array().unwrap().contains(&statuses[*at]["me"]));
+    let (frozen, others) = frozen.split_at(2);
+    let (node, is_done) = (&cluster.nodes[others[0]], &AtomicBool::new(false));
+    let left_out = |is_meant: fn(u64) -> bool| {
+        until("an era has begun", || {
+            let sequence = &node.status()["sequence"];
+            (!sequence["sequencer"].is_null() && is_meant(sequence["left_out"].as_u64()?)).then_some(())
+        })
+    };
+    let keys = for_each(64, " key#");
+    std::thread::scope(|scope| {
+        let _done = RaiseOnDrop(is_done);
+        scope.spawn(|| {
+            let client = &mut node.connect();
+            while !is_done.load(Relaxed) {
+                send(client, &format!("MULTI\n{}EXEC", for_each(64, "INCR key#\n")));
+            }
+        });
+        until("the writer has begun", || (number(&ask(&mut node.connect(), "GET key0")) > 3).then_some(()));
+        frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGSTOP));
+        left_out(|count| count > 0);
+    });
+    let client = &mut node.connect();
+    let served = until("the other shards serve", || {
+        let has_quorum = |key: &&str| !ask(client, &format!("GET {key}")).is_error();
+        Some(Vec::from_iter(keys.split_whitespace().filter(has_quorum).take(16))).filter(|it| it.len() == 16)
+    });
+    let client = &mut node.connect();
+    let sequenced = || cluster.nodes[sequencer].metric("gridkv_cluster_sequence_requests_total");
+    let (reads, before) = (String::from_iter(served.iter().map(|key| format!("INCRBY {key} 0\n"))), sequenced());
+    let counts = send(client, &reads);
+    assert!(counts.iter().all(|count| count.integer() == counts[0].integer()) && sequenced() > before, "{counts:?}");
+
+    frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGCONT));
+    left_out(|count| count == 0);
+    let all = until("all shards serve", || Some(ask(client, &format!("MGET{keys}"))).filter(|it| !it.is_error()));
+    assert_eq!(Vec::from_iter(all.elements().iter().map(number)), [counts[0].integer() as u64; 64]);
+}
+
 #[test]
 fn operators_and_sentinel_clients_are_shown_the_sequencer_and_cluster_clients_all_nodes() {
     let mut cluster = Cluster::restartable(3, &[]);

@@ -1,22 +1,28 @@
-//! Ends an era of [the sequence](crate::era): collects the reports of all primaries, and proposes what they ask for.
+//! Ends an era of [the sequence](crate::era): collects the reports of the primaries, and proposes what they ask for.
 //!
-//! The reports go to the primary of the first shard, not to the leader. The leader may be the node that has just died,
-//! while that primary has to be alive for a report of its own. It usually has all shards, so no report leaves its node.
-//! Cores repeat their reports, so lost messages and failed proposals need no care.
+//! The reports go to the primary of the lead's shard, not to the leader. The leader may be the node that has just died,
+//! while that primary has to be alive for a report of its own. It is usually the sequencer, so a shard that cannot
+//! reach the sequencer stays left out. Cores repeat their reports, so lost messages and failed proposals need no care.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
 
 use super::events::ControlOutput;
 use super::life::OwnLife;
 use super::message::Body;
 use crate::era::{EraReport, next_step};
 use crate::ids::NodeNo;
-use crate::map::MapProposal;
-use crate::planted::Planted;
+use crate::map::{EraStage, EraStep, Map, MapProposal};
+use crate::planted::{Bug, Planted};
+
+/// For how long a spread era waits for the report of a shard. That is time for the usual promotion.
+const PATIENCE_MS: Millis = 400;
 
 /// Brings the report of one of this node's cores to the node that collects them.
 pub(super) fn send_report(life: &OwnLife, report: EraReport, out: &mut ControlOutput) {
-    if let Some(peer) = life.map_as_member().and_then(|map| life.address_of(map.placements[0].primary)) {
+    if let Some(peer) = life.map_as_member().and_then(|map| life.address_of(map.placement(map.lead_shard()).primary)) {
         life.send(peer, Body::EraReport(Box::new(report)), out);
     }
 }
@@ -24,30 +30,55 @@ pub(super) fn send_report(life: &OwnLife, report: EraReport, out: &mut ControlOu
 /// The reports that were made by the newest map.
 #[derive(Debug, Default)]
 pub(super) struct EraReports {
-    /// The era and the epoch of all reports.
-    of: (u64, u64),
-    /// By their first shards.
-    reports: BTreeMap<u16, EraReport>,
+    /// The epoch of all reports, and when the first of them has come.
+    epoch: u64,
+    since: Millis,
+    /// By the node and the first shard of their cores.
+    reports: BTreeMap<(NodeNo, u16), EraReport>,
 }
 
 impl EraReports {
-    /// Returns the step to propose, if all shards have reported.
+    /// Returns the step to propose, if any.
     pub(super) fn on_report(
         &mut self,
-        life: &OwnLife,
+        (now, life): (Millis, &OwnLife),
         (from, report): (NodeNo, EraReport),
         planted: Planted,
     ) -> Option<MapProposal> {
-        let (map, of) = (life.map_as_member()?, (report.era, report.epoch));
-        if map.member(from).is_none() || usize::from(report.first_shard) >= map.placements.len() || of < self.of {
+        let (map, era) = (life.map_as_member()?, report.era);
+        map.member(from).filter(|_| usize::from(report.first_shard) < map.placements.len())?;
+        if report.is_stalled {
+            return Some(MapProposal::Era { era, step: EraStep::Close });
+        } else if !report.returned.is_empty() {
+            return Some(MapProposal::Era { era, step: EraStep::Readmit(report.returned) });
+        } else if report.epoch < self.epoch {
+            return None;
+        } else if report.epoch > self.epoch {
+            *self = EraReports { epoch: report.epoch, since: now, reports: BTreeMap::new() };
+        }
+        self.reports.insert((from, report.first_shard), report);
+        // Only the map of the reports says which shards take part.
+        let step = (map.epoch == self.epoch).then(|| self.step(now, map, planted))??;
+        Some(MapProposal::Era { era: map.sequence.era, step })
+    }
+
+    fn step(&self, now: Millis, map: &Map, planted: Planted) -> Option<EraStep> {
+        let reported = BTreeSet::from_iter(self.reports.values().flat_map(|report| &report.shards));
+        let is_missing = |shard: &u16| !reported.contains(shard) && map.left_out(ShardId(*shard)).is_none();
+        let mut left_out = Vec::from_iter((0..map.placements.len() as u16).filter(is_missing));
+        let knows_cut = map.sequence.stage != EraStage::Closed
+            || self.reports.values().any(|report| report.watermark.is_some())
+            || planted.has(Bug::CutWithoutLead);
+        let is_overdue = map.may_leave_out() && self.since + PATIENCE_MS <= now;
+        if !left_out.is_empty() && !(is_overdue && knows_cut) {
             return None;
         }
-        if std::mem::replace(&mut self.of, of) != of {
-            self.reports.clear();
+        left_out.extend(self.reports.values().flat_map(|report| &report.blocked));
+        match map.sequence.stage {
+            EraStage::Closed => Some(next_step(self.reports.values(), left_out, planted)),
+            EraStage::Cut(_) if left_out.is_empty() => Some(EraStep::End),
+            EraStage::Cut(_) => Some(EraStep::EndWithout(left_out)),
+            EraStage::Open | EraStage::Over => None,
         }
-        self.reports.insert(report.first_shard, report);
-        let shards: usize = self.reports.values().map(|report| usize::from(report.shards)).sum();
-        (shards == map.placements.len())
-            .then(|| MapProposal::Era { era: of.0, step: next_step(self.reports.values(), planted) })
     }
 }

@@ -495,7 +495,9 @@ impl Control {
                 self.hand_over(now, out);
             }
             Body::EraReport(report) => {
-                if let Some(step) = self.era_reports.on_report(&self.life, (sender.no, *report), self.planted) {
+                if let Some(step) =
+                    self.era_reports.on_report((now.mono, &self.life), (sender.no, *report), self.planted)
+                {
                     self.ask(now, step, ProposalWaiter::Era, out);
                 }
             }

@@ -7,42 +7,58 @@ use std::collections::BTreeMap;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::tag::WHOLE_WEIGHT;
-use crate::map::EraStep;
+use crate::map::{EraStep, LeftOutShard};
 use crate::planted::{Bug, Planted};
 
 /// What the primaries of one core hold of an era that is ending. No failover changes that: all of it is on quorums.
+///
+/// At any other time a report only says that the era [is stalled](EraReport::is_stalled), or that shards
+/// [have returned](EraReport::returned).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct EraReport {
     /// The era.
     pub era: u64,
     /// The epoch of the map that names these primaries. The reports of one epoch have each shard once.
     pub epoch: u64,
-    /// The first of their shards.
+    /// The first shard of the core.
     pub first_shard: u16,
-    /// The number of their shards.
-    pub shards: u16,
+    /// Their shards. One that cannot report yet is missing.
+    pub shards: Vec<u16>,
+    /// Those of them that have no quorum in reach, and so would stall the next era.
+    pub blocked: Vec<u16>,
     /// The highest batch of which one of them has committed a part.
     pub committed: u64,
     /// Each batch with parts that are not committed, and the sum of their weights. Ascending.
     pub open: Vec<(u64, u32)>,
     /// Each shard with such parts, and the batch of its last one.
     pub ends: Vec<(u16, u64)>,
+    /// The last watermark of the core, if it was the lead of a spread era. No other core has had a higher one.
+    pub watermark: Option<u64>,
+    /// Whether the core is the lead of an open era whose batches stand still.
+    pub is_stalled: bool,
+    /// Its shards that are left out, and have dropped their parts on a quorum.
+    pub returned: Vec<LeftOutShard>,
 }
 
-/// The next step of an era, by the reports about all shards.
+/// The next step of a closed era. The reports are about all shards, or have the lead's watermark.
 ///
-/// The cut is the highest committed batch, and each next one whose parts are all there. So it is at least as high as
-/// any watermark has been.
-pub(crate) fn next_step<'a>(reports: impl Iterator<Item = &'a EraReport> + Clone, planted: Planted) -> EraStep {
+/// The cut is the highest batch that is committed or below that watermark, and each next one whose parts are all there.
+/// So it is at least as high as any watermark has been.
+pub(crate) fn next_step<'a>(
+    reports: impl Iterator<Item = &'a EraReport> + Clone,
+    left_out: Vec<u16>,
+    planted: Planted,
+) -> EraStep {
     let mut weights = BTreeMap::<u64, u64>::new();
     for &(number, weight) in reports.clone().flat_map(|report| &report.open) {
         *weights.entry(number).or_default() += u64::from(weight);
     }
-    if weights.is_empty() {
+    if weights.is_empty() && left_out.is_empty() {
         return EraStep::End;
     }
     let is_whole = |weight: &u64| *weight == u64::from(WHOLE_WEIGHT) || planted.has(Bug::CutKeepsIncomplete);
-    let mut number = reports.clone().map(|report| report.committed).max().unwrap_or(0);
+    let watermark = |report: &EraReport| report.watermark.filter(|_| !planted.has(Bug::CutIgnoresWatermark));
+    let mut number = reports.clone().map(|it| it.committed.max(watermark(it).unwrap_or(0))).max().unwrap_or(0);
     while let Some(next) = number.checked_add(1).filter(|next| weights.get(next).is_some_and(is_whole)) {
         number = next;
     }
@@ -50,7 +66,8 @@ pub(crate) fn next_step<'a>(reports: impl Iterator<Item = &'a EraReport> + Clone
         number = weights.iter().filter(|(_, weight)| is_whole(weight)).fold(number, |cut, (next, _)| cut.max(*next));
     }
     let ends = reports.flat_map(|report| &report.ends);
-    EraStep::Cut { number, shards: ends.filter(|(_, last)| *last > number).map(|(shard, _)| *shard).collect() }
+    let shards = ends.filter(|(_, last)| *last > number).map(|(shard, _)| *shard).collect();
+    EraStep::Cut { number, shards, left_out }
 }
 
 #[cfg(test)]
@@ -66,7 +83,7 @@ mod tests {
 
     #[test]
     fn the_cut_is_the_last_batch_before_one_that_lacks_a_part() {
-        let cut = |number, shards: &[u16]| EraStep::Cut { number, shards: shards.to_vec() };
+        let cut = |number, shards: &[u16]| EraStep::Cut { number, shards: shards.to_vec(), left_out: Vec::new() };
         let cases = [
             ([report(0, 4, &[]), report(1, 3, &[])], EraStep::End),
             // The other part of batch 4 is committed, so it is not among the open ones.
@@ -77,7 +94,15 @@ mod tests {
             ([report(0, 0, &[(2, 1)]), report(1, 0, &[(2, REST)])], cut(0, &[0, 1])),
         ];
         for (reports, step) in cases {
-            assert_eq!(next_step(reports.iter(), Planted::default()), step, "{reports:?}");
+            assert_eq!(next_step(reports.iter(), Vec::new(), Planted::default()), step, "{reports:?}");
         }
+    }
+
+    #[test]
+    fn without_the_report_of_a_shard_no_batch_below_the_watermark_of_the_lead_is_lost() {
+        // Shard 2 has the other parts of the batches 5 and 6.
+        let reports = [EraReport { watermark: Some(5), ..report(0, 4, &[(5, 1)]) }, report(1, 4, &[(6, 1)])];
+        let step = EraStep::Cut { number: 5, shards: vec![1], left_out: vec![2] };
+        assert_eq!(next_step(reports.iter(), vec![2], Planted::default()), step);
     }
 }

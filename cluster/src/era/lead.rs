@@ -52,6 +52,12 @@ pub(crate) struct BatchLead {
     pub(crate) last: BatchNumber,
     /// For each shard, the first shard of its core.
     cores: Vec<u16>,
+    /// What stands there for the shards that are left out.
+    left_out: Option<u16>,
+    /// The bytes of the requests in the last batch that has begun.
+    pub(crate) last_bytes: usize,
+    /// How many batches have begun.
+    pub(crate) begun: u64,
     queue: VecDeque<SequencedRequest>,
     /// At most one of these two is set.
     undecided: Option<UndecidedBatch>,
@@ -62,8 +68,8 @@ pub(crate) struct BatchLead {
 }
 
 impl BatchLead {
-    pub(crate) fn new(era: u64, cores: Vec<u16>, planted: Planted) -> BatchLead {
-        BatchLead { last: BatchNumber { era, number: 0 }, cores, planted, ..BatchLead::default() }
+    pub(crate) fn new(era: u64, cores: Vec<u16>, left_out: Option<u16>, planted: Planted) -> BatchLead {
+        BatchLead { last: BatchNumber { era, number: 0 }, cores, left_out, planted, ..BatchLead::default() }
     }
 
     #[inline]
@@ -82,7 +88,8 @@ impl BatchLead {
     }
 
     pub(crate) fn on_admitted(&mut self, requests: Vec<SequencedRequest>) {
-        self.queue.extend(requests);
+        // No shard that is left out admits a request, so only a broken sender names one.
+        self.queue.extend(requests.into_iter().filter(|it| Some(self.cores[it.home.index()]) != self.left_out));
     }
 
     /// Takes the first request from the queue, and later ones that run alike.
@@ -116,18 +123,23 @@ impl BatchLead {
     /// Begins the next batch.
     pub(crate) fn begin(&mut self, wall: Millis, out: &mut LeadOutput) {
         let (requests, mut members) = (self.take_alike(), Vec::new());
+        (self.begun, self.last_bytes) = (self.begun + 1, requests.iter().map(|it| it.bytes.len()).sum());
         if requests[0].way == SequencedWay::OnLoan {
             self.lent = Some(LentBatch { wall, requests, ..LentBatch::default() });
             return;
         }
-        for request in &requests {
-            for shard in pieces_of(&request.bytes).map(|(shard, _)| shard).chain([request.home]) {
-                if !members.iter().any(|(known, _)| *known == self.core_of(shard)) {
-                    members.push((self.core_of(shard), None));
+        let (mut limits, mut refusals) = (vec![u32::MAX; requests.len()], vec![None; requests.len()]);
+        for (at, request) in requests.iter().enumerate() {
+            for core in
+                pieces_of(&request.bytes).map(|(shard, _)| shard).chain([request.home]).map(|it| self.core_of(it))
+            {
+                if Some(core) == self.left_out {
+                    (limits[at], refusals[at]) = (0, Some(PieceRefusal::Unfit));
+                } else if !members.iter().any(|(known, _)| *known == core) {
+                    members.push((core, None));
                 }
             }
         }
-        let (limits, refusals) = (vec![u32::MAX; requests.len()], vec![None; requests.len()]);
         let order = BatchOrder { wall, requests: requests.into(), limits };
         out.extend(members.iter().map(|(core, _)| (*core, LetterContent::Order(order.clone()))));
         self.undecided = Some(UndecidedBatch { order, refusals, members, rounds: 0 });
@@ -149,7 +161,7 @@ impl BatchLead {
         let mut batch = self.lent.take().expect("the caller has asked");
         let (replies, changes) = match (!batch.is_postponed).then(|| run(batch.round(store))) {
             Some(LentEnd::Wants(wishes)) => {
-                let orders = batch.borrow(wishes, store, &self.cores);
+                let orders = batch.borrow(wishes, store, (&self.cores, self.left_out));
                 out.extend(orders.into_iter().map(|(core, order)| (core, LetterContent::Borrow(order))));
                 self.lent = Some(batch);
                 return;
@@ -298,7 +310,7 @@ mod tests {
 
     /// Of three cores with one shard each. Each request has its home, and the shards of its pieces.
     fn lead_with(way: SequencedWay, requests: &[(u16, &[u16])]) -> BatchLead {
-        let mut lead = BatchLead::new(5, vec![0, 1, 2], Planted::default());
+        let mut lead = BatchLead::new(5, vec![0, 1, 2], None, Planted::default());
         let request = |(home, shards): &(u16, &[u16])| {
             let mut bytes = Vec::new();
             shards.iter().for_each(|shard| push_piece(&mut bytes, ShardId(*shard), |_| {}));

@@ -114,8 +114,13 @@ impl LentBatch {
         LentRound { store, wall: self.wall, number: self.rounds, pieces: pieces.collect(), keys: &self.keys }
     }
 
-    /// The order for each core that must be asked. `cores` has the core of each shard.
-    pub(super) fn borrow(&mut self, wishes: Vec<KeyWish>, store: &Store, cores: &[u16]) -> BTreeMap<u16, LoanOrder> {
+    /// The order for each core that must be asked. `cores` has the core of each shard, or `left_out`.
+    pub(super) fn borrow(
+        &mut self,
+        wishes: Vec<KeyWish>,
+        store: &Store,
+        (cores, left_out): (&[u16], Option<u16>),
+    ) -> BTreeMap<u16, LoanOrder> {
         let mut orders = BTreeMap::<u16, LoanOrder>::new();
         for wish in wishes {
             let shard = store.keyspace().shard(store.locate(&wish.key));
@@ -125,6 +130,9 @@ impl LentBatch {
             orders.entry(cores[home.index()]).or_default().homes.push(home);
         }
         assert!(!orders.is_empty(), "a round without an end wants a key");
+        let refused = BorrowedKey { entry: Err(PieceRefusal::Unfit), floor: 0, remarks: LoanRemarks::default() };
+        let in_vain = left_out.and_then(|core| orders.remove(&core)).unwrap_or_default();
+        self.keys.extend(in_vain.wishes.into_iter().map(|wish| (wish.key, refused.clone())));
         orders.values_mut().for_each(|order| order.wall = self.wall);
         self.members.extend(orders.keys());
         (self.awaited, self.rounds) = (orders.len(), self.rounds + 1);

@@ -245,3 +245,84 @@ fn write_verdict(BatchVerdict { tag, replies, changes }: &BatchVerdict, out: &mu
         name.write(out);
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use gridkv_engine::hash::ShardCount;
+    use gridkv_engine::journal::JournalChange;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::recorded::assert_recorded;
+
+    const KEYSPACE: Keyspace = Keyspace { seed: 0, shards: ShardCount::MIN, by_slots: false };
+    const TO: ShardId = ShardId(4);
+
+    /// Its second piece is for the shard `TO`.
+    fn request() -> SequencedRequest {
+        let mut bytes = Vec::new();
+        [3, 4, 5].into_iter().for_each(|shard| push_piece(&mut bytes, ShardId(shard), |out| out.extend(b"piece")));
+        SequencedRequest { home: ShardId(1), id: 2, way: SequencedWay::InPieces, bytes: bytes.into() }
+    }
+
+    fn samples() -> Vec<LetterContent> {
+        let (batch, name, mut bytes) = (BatchNumber { era: 1, number: 2 }, TicketName { origin: 3, number: 4 }, vec![]);
+        JournalChange::Remove { key: b"key" }.write(&mut bytes);
+        let entries = LentEntry::read_all(&[&bytes[..], &[0]].concat(), KEYSPACE, false).unwrap();
+        let remarks = LoanRemarks { has_passed: true, publisher: Some(name) };
+        let loan = |entry| (b"key".to_vec(), BorrowedKey { entry, floor: 5, remarks });
+        let loans = vec![loan(Ok(entries[0].clone())), loan(Err(PieceRefusal::Contended))];
+        let piece = |end| RanPiece { request: 1, nth: 2, end, reply: 0..5 };
+        let pieces = vec![piece(PieceEnd::DONE), piece(PieceEnd::refusing(PieceRefusal::Cramped))];
+        let (replies, wishes) = (b"reply".to_vec(), vec![KeyWish { key: b"key".into(), check: b"check".into() }]);
+        let changes = LentChanges { entries, publishers: vec![(KeyHash(6), name)] };
+        let (tag, answered) = (Some(PartTag { batch, weight: 7 }), vec![(TO, 8, replies.clone())]);
+        vec![
+            LetterContent::Admitted(vec![request()]),
+            LetterContent::Order(BatchOrder { wall: 9, requests: [request(), request()].into(), limits: vec![10] }),
+            LetterContent::Report(BatchReport { core: 4, postponed: Some(2), holds_shards: true, pieces, replies }),
+            LetterContent::Borrow(LoanOrder { wall: 9, wishes, homes: vec![TO] }),
+            LetterContent::Loan(Some(loans)),
+            LetterContent::Loan(None),
+            LetterContent::Verdict(BatchVerdict { tag, replies: answered, changes }),
+            LetterContent::Verdict(BatchVerdict::default()),
+            LetterContent::Held(HeldWeights { core: 4, watermark: 1, weights: vec![(2, 3)] }),
+            LetterContent::Watermark(batch),
+        ]
+    }
+
+    fn bytes_of(letter: &LetterContent) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        letter.write(TO, |shard| shard == TO, &mut bytes);
+        bytes
+    }
+
+    #[test]
+    fn each_letter_has_its_recorded_bytes_is_read_as_it_was_written_and_is_refused_when_cut() {
+        assert_recorded("sequence-letters-10.txt", &samples(), |letter, to| to.extend(bytes_of(letter)));
+        for bytes in samples().iter().map(bytes_of) {
+            let (to, letter) = LetterContent::read(&bytes, KEYSPACE).unwrap();
+            assert_eq!((to, &bytes_of(&letter)), (TO, &bytes));
+            assert!((0..bytes.len()).all(|len| LetterContent::read(&bytes[..len], KEYSPACE).is_none()), "{letter:?}");
+        }
+    }
+
+    #[test]
+    fn an_order_has_the_pieces_of_its_core_at_their_places_and_no_others() {
+        let Some((_, LetterContent::Order(order))) = LetterContent::read(&bytes_of(&samples()[1]), KEYSPACE) else {
+            panic!("it is an order");
+        };
+        let pieces = Vec::from_iter(order.requests.iter().flat_map(|request| pieces_of(&request.bytes)));
+        assert_eq!(pieces, [(ShardId(3), &b""[..]), (TO, b"piece")]);
+    }
+
+    proptest! {
+        #[test]
+        fn no_changed_byte_makes_the_reader_panic(nth in 0..10usize, at in any::<usize>(), byte in any::<u8>()) {
+            let mut bytes = bytes_of(&samples()[nth]);
+            let at = at % bytes.len();
+            bytes[at] = byte;
+            prop_assert!(LetterContent::read(&bytes, KEYSPACE).is_none_or(|(to, _)| to.0 < 32));
+        }
+    }
+}

@@ -9,7 +9,7 @@
 //!
 //! A batch [on lent keys](super::lent) has `Borrow` and `Loan` in the place of `Order` and `Report`.
 //!
-//! The *lead* is the core of shard 0. No letter is lost while its era is open. Those of one core to another keep
+//! The *lead* is the core of the first shard that is not left out. No letter is lost while its era is open. Those of one core to another keep
 //! their order, except that others may pass one which [awaits the log](SequenceLetter::awaits_log). Only in a *spread*
 //! era, whose primaries are on several nodes, do letters leave their node.
 
@@ -22,9 +22,6 @@ use gridkv_engine::hash::ShardId;
 use super::lent::{CoreLoan, LentChanges, LoanOrder};
 use super::pieces::{PieceEnd, SequencedRequest};
 use super::tag::{BatchNumber, PartTag};
-
-/// The shard whose core is the lead.
-pub(crate) const LEAD_SHARD: ShardId = ShardId(0);
 
 /// A letter to a core of this node, which may be the sender itself.
 #[derive(Clone, Debug)]

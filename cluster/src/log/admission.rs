@@ -51,7 +51,10 @@ impl Primary {
         }
         let (id, demand, bytes) = (request.id, demand_here(cx, request), request.bytes.len());
         let admitted = AdmittedRequest { origin, id, demand, era, bytes };
-        if !is_open || !are_pieces(request.bytes, cx.view.map.placements.len()) {
+        if !is_open
+            || cx.view.map.left_out(cx.shard).is_some()
+            || !are_pieces(request.bytes, cx.view.map.placements.len())
+        {
             let may_record = self.admitted.is_empty() && !cx.core.batch.held.has(cx.shard) && self.has_room(cx, copy);
             return Some(match may_record {
                 true => self.refuse(cx, copy, &admitted, PieceRefusal::Unfit),

@@ -4,6 +4,7 @@
 
 use super::context::ShardContext;
 use super::copy::ShardCopy;
+use crate::planted::Bug;
 
 impl ShardCopy {
     /// The records up to an index are held. Returns the index up to which they may be committed.
@@ -15,12 +16,14 @@ impl ShardCopy {
     #[inline(never)]
     fn count_parts(&self, cx: &mut ShardContext<'_>, held: u64) -> u64 {
         let (parts, watermark) = (self.log.open_parts(), &mut cx.core.watermark);
-        let counts = !watermark.is_spread || cx.view.map.placement(cx.shard).primary == cx.view.me;
+        let counts = !watermark.is_spread
+            || cx.view.map.placement(cx.shard).primary == cx.view.me
+            || cx.core.planted.has(Bug::ReplicaCountsInSpread);
         let counted = if counts { watermark.counted(cx.shard) } else { u64::MAX };
         let new = parts.range(parts.partition_point(|part| part.index <= counted)..);
         new.take_while(|part| part.index <= held).for_each(|part| watermark.count(cx.shard, part.index, part.tag));
-        let Some(first) = parts.iter().take_while(|part| part.index <= held).find(|it| !watermark.covers(it.tag.batch))
-        else {
+        let mut held_parts = parts.iter().take_while(|part| part.index <= held);
+        let Some(first) = held_parts.find(|part| !watermark.covers(cx.shard, part.tag.batch)) else {
             return held;
         };
         watermark.await_batch(cx.shard, first.tag.batch);

@@ -82,9 +82,10 @@ impl Primary {
             copy.skip(cx.term);
             copy.note_state(cx.store, cx.core, cx.shard);
         }
-        let (is_cut, watermark) = (matches!(cx.view.map.sequence.stage, EraStage::Cut(_)), &cx.core.watermark);
+        let is_cut = matches!(cx.view.map.sequence.stage, EraStage::Cut(_)) || cx.view.map.left_out(cx.shard).is_some();
+        let is_above = |batch| is_cut && !cx.core.watermark.covers(cx.shard, batch);
         // No copy has committed a part above the cut, nor anything behind it.
-        if let Some(first) = copy.log.open_parts().iter().find(|part| is_cut && !watermark.covers(part.tag.batch))
+        if let Some(first) = copy.log.open_parts().iter().find(|part| is_above(part.tag.batch))
             && !cx.core.planted.has(Bug::PromotionKeepsParts)
         {
             copy.log.cut(first.index - 1);

@@ -98,6 +98,7 @@ pub struct LogShards {
     peer_awaits: PeerAwaits,
     closing: ClosingPrimaries,
     sequence: SequenceBooks,
+    era_reporter: era_reports::EraReporter,
     batches: BatchBooks,
 }
 
@@ -114,6 +115,7 @@ macro_rules! lend {
 
 mod batches;
 mod copy_reads;
+mod era_reports;
 mod flushing;
 mod hand_over;
 #[cfg(test)]
@@ -189,6 +191,7 @@ impl LogShards {
             peer_awaits: PeerAwaits::default(),
             closing: ClosingPrimaries::default(),
             sequence: SequenceBooks::default(),
+            era_reporter: Default::default(),
             batches: BatchBooks::default(),
         }
     }

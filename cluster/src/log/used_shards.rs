@@ -8,9 +8,21 @@ pub struct UsedShards {
     list: Vec<ShardId>,
     /// By the number of the shard.
     is_listed: Vec<bool>,
+    is_foreign: Vec<bool>,
 }
 
 impl UsedShards {
+    /// Whether requests may use a shard at all. If not, they were divided for other primaries.
+    #[inline]
+    pub fn may_add(&self, shard: ShardId) -> bool {
+        self.is_foreign.get(shard.index()) != Some(&true)
+    }
+
+    /// Says for each shard whether they must not.
+    pub(super) fn set_foreign(&mut self, is_foreign: Vec<bool>) {
+        self.is_foreign = is_foreign;
+    }
+
     /// Call it before a request looks at a key of this shard.
     #[inline]
     pub fn add(&mut self, shard: ShardId) {

@@ -14,9 +14,9 @@ use std::ops::Range;
 
 use gridkv_engine::hash::ShardId;
 
-use crate::era::letters::{HeldWeights, LEAD_SHARD};
+use crate::era::letters::HeldWeights;
 use crate::era::{BatchNumber, PartTag, WHOLE_WEIGHT};
-use crate::map::{ClusterSequence, EraStage};
+use crate::map::{ClusterSequence, EraStage, LeftOutShard};
 use crate::planted::{Bug, Planted};
 
 /// The sequencer has at most so many batches above its watermark. A replica that is further behind stops counting.
@@ -28,6 +28,8 @@ struct CountedShard {
     counted: u64,
     /// The batch that its commit waits for; 0 if none.
     awaits: u64,
+    /// Set if it is left out: the last batch that takes effect of the last era of its parts.
+    cut: Option<BatchNumber>,
 }
 
 /// What a core and its lead have to tell each other.
@@ -35,6 +37,7 @@ struct CountedShard {
 struct SharedCount {
     /// The shard by which the lead knows this core.
     core: u16,
+    is_lead: bool,
     /// The weights that the lead has yet to get.
     weights: Vec<(u64, u32)>,
     /// The lead knows this watermark. A higher one is news, and due after a tick: the lead may lack a part for good.
@@ -105,13 +108,15 @@ impl Watermark {
         batch.number < self.number + MOST_OPEN_BATCHES
     }
 
-    /// The core adopts a map. All its shards get a turn afterwards. If it counts only some parts, the lead knows it
-    /// by the shard `core`.
-    pub(super) fn on_map(&mut self, sequence: ClusterSequence, core: Option<u16>, is_spread: bool) {
+    /// The core adopts a map. All its shards get a turn afterwards. If it counts only some parts, `names` has the shard
+    /// by which the lead knows it, and the lead's own.
+    pub(super) fn on_map(&mut self, sequence: ClusterSequence, names: Option<(u16, ShardId)>, is_spread: bool) {
         if sequence.stage != EraStage::Open || self.sequence.era != sequence.era {
             self.has_risen = false;
             let is_open = sequence.stage == EraStage::Open;
-            self.shared = core.filter(|_| is_open).map(|core| SharedCount { core, ..SharedCount::default() });
+            let shared =
+                |(core, lead): (u16, ShardId)| SharedCount { core, is_lead: core == lead.0, ..Default::default() };
+            self.shared = names.filter(|_| is_open).map(shared);
             self.is_spread = is_open && is_spread;
         }
         if std::mem::replace(&mut self.sequence, sequence).era != sequence.era {
@@ -125,10 +130,20 @@ impl Watermark {
         }
     }
 
-    /// Whether a part of this batch may be committed once it is held.
+    /// Takes the shards that the adopted map leaves out.
+    pub(super) fn on_left_out(&mut self, all: &[LeftOutShard]) {
+        self.shards.iter_mut().for_each(|shard| shard.cut = None);
+        for it in all.iter().filter(|_| !self.planted.has(Bug::LeftOutKeepsParts)) {
+            let own = it.shard.checked_sub(self.first_shard).and_then(|at| self.shards.get_mut(usize::from(at)));
+            own.into_iter().for_each(|shard| shard.cut = Some(BatchNumber { era: it.era, number: it.cut }));
+        }
+    }
+
+    /// Whether the part of this batch in a shard may be committed once it is held.
     #[inline]
-    pub(super) fn covers(&self, batch: BatchNumber) -> bool {
-        batch <= self.batch() || batch.era == self.sequence.era && self.sequence.stage == EraStage::Over
+    pub(super) fn covers(&self, shard: ShardId, batch: BatchNumber) -> bool {
+        (batch <= self.batch() || batch.era == self.sequence.era && self.sequence.stage == EraStage::Over)
+            && self.shards[usize::from(shard.0 - self.first_shard)].cut.is_none_or(|cut| batch <= cut)
     }
 
     /// The index behind which the parts of a shard have yet to be counted.
@@ -161,7 +176,7 @@ impl Watermark {
     }
 
     pub(super) fn on_tick(&mut self) {
-        self.shared.iter_mut().for_each(|it| it.is_due |= self.number > it.known && it.core != LEAD_SHARD.0);
+        self.shared.iter_mut().for_each(|it| it.is_due |= self.number > it.known && !it.is_lead);
     }
 
     /// The lead gets the count of a core in the present era.
@@ -169,7 +184,7 @@ impl Watermark {
         let era = self.sequence.era;
         self.raise(BatchNumber { era, number: *watermark });
         weights.iter().for_each(|&(number, weight)| self.add(BatchNumber { era, number }, weight));
-        let Some(SharedCount { siblings, .. }) = self.shared.as_mut().filter(|_| *core != LEAD_SHARD.0) else { return };
+        let Some(SharedCount { siblings, .. }) = self.shared.as_mut().filter(|own| *core != own.core) else { return };
         let at = siblings.iter().position(|sibling| sibling.0 == *core).unwrap_or_else(|| {
             siblings.push((*core, 0, 0));
             siblings.len() - 1
@@ -276,7 +291,9 @@ mod tests {
     #[test]
     fn the_lead_adds_up_the_parts_of_all_cores_and_tells_each_that_waits_once() {
         let [mut lead, mut other] = [0..2, 2..4].map(|owned| Watermark::new(&owned, Planted::default()));
-        [&mut lead, &mut other].into_iter().for_each(|core| core.on_map(OPEN, Some(core.first_shard), false));
+        [&mut lead, &mut other]
+            .into_iter()
+            .for_each(|core| core.on_map(OPEN, Some((core.first_shard, ShardId(0))), false));
         other.count(ShardId(2), 1, PartTag { batch: of(9, 1), weight: 1 });
         lead.on_held_elsewhere(&other.take_held().unwrap());
         lead.count(ShardId(0), 1, PartTag { batch: of(9, 1), weight: REST });
@@ -297,8 +314,10 @@ mod tests {
         let mut watermark = open();
         watermark.raise(of(9, 5));
         watermark.raise(of(10, 8));
-        let covered =
-            |watermark: &Watermark| [of(8, 99), of(9, 5), of(9, 6), of(9, 8), of(10, 1)].map(|it| watermark.covers(it));
+        let covered = |watermark: &Watermark| {
+            [of(8, 99), of(9, 5), of(9, 6), of(9, 8), of(10, 1)]
+                .map(|it| watermark.covers(ShardId(watermark.first_shard), it))
+        };
         assert_eq!(covered(&watermark), [true, true, false, false, false]);
         watermark.on_map(ClusterSequence { stage: EraStage::Closed, ..OPEN }, None, false);
         watermark.count(ShardId(0), 1, PartTag { batch: of(9, 6), weight: WHOLE_WEIGHT });

@@ -16,7 +16,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::{
     CatalogLog, ClusterFollowing, ClusterSequence, HIGHEST_VERSION, LEADERLESS_VERSION, LOG_2_VERSION, LOG_4_VERSION,
-    LOG_VERSION, Map, MapLineage, ModeSwitch, NodeReturns, ReleasedMap, ReplicationMode,
+    LOG_VERSION, LeftOutShard, Map, MapLineage, ModeSwitch, NodeReturns, ReleasedMap, ReplicationMode,
 };
 use crate::ids::NodeNo;
 
@@ -48,6 +48,7 @@ struct MapAdditionsOf8 {
 struct MapAdditionsOf10 {
     of_8: MapAdditionsOf8,
     sequence: ClusterSequence,
+    left_out: Vec<LeftOutShard>,
 }
 
 impl MapAdditionsOf8 {
@@ -122,6 +123,7 @@ impl Map {
                 LOG_4_VERSION.. => rkyv::to_bytes::<Failure>(&MapAdditionsOf10 {
                     of_8: MapAdditionsOf8::of(self),
                     sequence: self.sequence,
+                    left_out: self.left_out.clone(),
                 }),
                 LOG_2_VERSION.. => rkyv::to_bytes::<Failure>(&MapAdditionsOf8::of(self)),
                 _ => rkyv::to_bytes::<Failure>(&MapAdditions::of(self)),
@@ -155,7 +157,7 @@ impl Map {
         match additions.map(aligned) {
             Some(bytes) if map.version >= LOG_4_VERSION => {
                 let additions = rkyv::from_bytes::<MapAdditionsOf10, Failure>(&bytes).map_err(wrong)?;
-                map.sequence = additions.sequence;
+                (map.sequence, map.left_out) = (additions.sequence, additions.left_out);
                 additions.of_8.add_to(&mut map)?
             }
             Some(bytes) if map.version >= LOG_2_VERSION => {

@@ -113,6 +113,7 @@ impl Map {
             lineage: Default::default(),
             resting: Vec::new(),
             catalog: None,
+            left_out: Vec::new(),
             sequence: Default::default(),
         }
     }

@@ -8,7 +8,9 @@
 //!
 //! If every node has every shard, an era is *gathered*: one node has all primaries. With more nodes it is *spread*.
 //!
-//! Opening and closing follow from the rest of the map. The other steps need the reports of all primaries.
+//! Opening and closing follow from the rest of the map. The other steps need the reports of all primaries. A spread era
+//! can end without some of them. Those shards are *left out* of later eras, and the map keeps their cut until they have
+//! dropped the parts above it.
 //!
 //! Not here: which node gets all primaries (the planner), and who proposes a step (`control/eras.rs`).
 
@@ -38,7 +40,7 @@ pub enum EraStage {
 pub struct ClusterSequence {
     /// Whether the operator has chosen the sequence.
     pub is_wanted: bool,
-    /// Whether it may have spread eras. Only tests ask for them: a shard without a quorum stops all their batches.
+    /// Whether it may have spread eras. Only tests ask for them.
     pub may_spread: bool,
     /// The epoch in which the last era has begun; 0 before the first.
     pub era: u64,
@@ -54,7 +56,18 @@ impl ClusterSequence {
     }
 }
 
-/// What the reports of all primaries ask for.
+/// A shard that takes part in no era. It has begun a term whose promotion drops its parts above that cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct LeftOutShard {
+    /// The shard.
+    pub shard: u16,
+    /// The last era of which it may have parts.
+    pub era: u64,
+    /// The last batch of that era that takes effect.
+    pub cut: u64,
+}
+
+/// What the reports of the primaries ask for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EraStep {
     /// Chooses the last batch that takes effect.
@@ -63,9 +76,17 @@ pub enum EraStep {
         number: u64,
         /// The shards with parts of later batches. Each begins a term, whose promotion drops them.
         shards: Vec<u16>,
+        /// The shards that are left out from now on.
+        left_out: Vec<u16>,
     },
     /// No log has an open part.
     End,
+    /// The same after a cut, but for these shards, which are left out from now on.
+    EndWithout(Vec<u16>),
+    /// The batches of an open era stand still.
+    Close,
+    /// These shards have dropped their parts, and take part again. It does not matter which era the map has.
+    Readmit(Vec<LeftOutShard>),
 }
 
 /// Why a cluster with these quorums can have no era, whatever its nodes are.
@@ -108,13 +129,32 @@ impl Map {
         self.keeps_sequence() && !self.has_more_nodes_than_copies()
     }
 
-    /// Where the primaries of the open era are, or probably those of the next one.
+    /// Whether an era may end without the reports of some shards.
+    pub(crate) fn may_leave_out(&self) -> bool {
+        self.sequence.may_spread && self.has_more_nodes_than_copies()
+    }
+
+    /// Set if a shard is left out.
+    pub fn left_out(&self, shard: ShardId) -> Option<LeftOutShard> {
+        self.left_out.binary_search_by_key(&shard.0, |it| it.shard).ok().map(|at| self.left_out[at])
+    }
+
+    /// The first shard that is not left out. The core of its primary is the lead.
+    #[inline]
+    pub(crate) fn lead_shard(&self) -> ShardId {
+        let before = (0..).zip(&self.left_out).take_while(|(nth, it)| it.shard == *nth).count();
+        ShardId((before % self.placements.len()) as u16)
+    }
+
+    /// Where the primaries of the open era are, or probably those of the next one. The shards that are left out count
+    /// as a further core.
     pub(crate) fn primary_cores(&self) -> PrimaryCores {
         let shards = ShardCount::new(self.placements.len() as u32).filter(|_| self.keeps_sequence());
         let is_gathered = self.gathers_primaries();
         let primary_of = |shard| {
             let primary = self.placement(if is_gathered { ShardId(0) } else { shard }).primary;
-            (primary.0, self.member(primary).map_or(1, |member| member.about.cores))
+            let core = (primary.0, self.member(primary).map_or(1, |member| member.about.cores));
+            if is_gathered || self.left_out(shard).is_none() { core } else { (0, 1) }
         };
         shards.map(|shards| PrimaryCores::new(shards, primary_of)).unwrap_or_default()
     }
@@ -122,13 +162,16 @@ impl Map {
     /// The node that numbers batches, while an era is open.
     #[inline]
     pub fn sequencer(&self) -> Option<NodeNo> {
-        (self.sequence.stage == EraStage::Open).then(|| self.placements[0].primary)
+        (self.sequence.stage == EraStage::Open).then(|| self.placement(self.lead_shard()).primary)
     }
 
     fn has_primaries_in_place(&self) -> bool {
         let (first, is_gathered) = (self.placements[0].primary, self.gathers_primaries());
         let is_in_place = |no| (no == first || !is_gathered) && self.member(no).is_some_and(|it| !it.is_over());
-        self.keeps_sequence() && self.placements.iter().all(|placement| is_in_place(placement.primary))
+        let takes_part = |(shard, _): &(u16, _)| self.left_out(ShardId(*shard)).is_none();
+        self.keeps_sequence()
+            && self.left_out.len() < if is_gathered { 1 } else { self.placements.len() }
+            && (0..).zip(&self.placements).filter(takes_part).all(|(_, placement)| is_in_place(placement.primary))
     }
 
     /// The map in which the operator has made this choice.
@@ -152,16 +195,38 @@ impl Map {
     pub(super) fn after_era_step(&self, era: u64, step: &EraStep) -> Result<Map, MapRefusal> {
         let mut next = Map { epoch: self.epoch + 1, ..self.clone() };
         next.sequence.stage = match (step, self.sequence.stage) {
+            (EraStep::Readmit(shards), stage) if shards.iter().any(|it| self.left_out.contains(it)) => {
+                next.left_out.retain(|it| !shards.contains(it));
+                stage
+            }
             _ if era != self.sequence.era => return Err(MapRefusal::Stale),
-            (EraStep::Cut { number, shards }, EraStage::Closed) => {
+            (EraStep::Close, EraStage::Open) => EraStage::Closed,
+            (EraStep::Cut { number, shards, left_out }, EraStage::Closed) => {
                 let shards = shards.iter().map(|&shard| usize::from(shard));
                 shards.filter(|&shard| shard < self.placements.len()).for_each(|shard| next.begin_term(shard));
-                EraStage::Cut(*number)
+                next.leave_out(left_out, *number);
+                // No report would end it.
+                if next.left_out.len() == self.placements.len() { EraStage::Over } else { EraStage::Cut(*number) }
             }
             (EraStep::End, EraStage::Closed | EraStage::Cut(_)) => EraStage::Over,
+            (EraStep::EndWithout(shards), EraStage::Cut(number)) => {
+                next.leave_out(shards, number);
+                EraStage::Over
+            }
             _ => return Err(MapRefusal::Stale),
         };
         Ok(next)
+    }
+
+    fn leave_out(&mut self, shards: &[u16], cut: u64) {
+        for &shard in shards {
+            if let Err(at) = self.left_out.binary_search_by_key(&shard, |it| it.shard)
+                && usize::from(shard) < self.placements.len()
+            {
+                self.left_out.insert(at, LeftOutShard { shard, era: self.sequence.era, cut });
+                self.begin_term(shard.into());
+            }
+        }
     }
 
     /// Whether any shard has counted a loss since that earlier map.
@@ -175,19 +240,23 @@ impl Map {
             return;
         }
         if self.sequence.era == before.sequence.era {
-            let mut pairs = self.placements.iter().zip(&before.placements);
-            let has_new_term = pairs.any(|(new, old)| new.primary_epoch != old.primary_epoch);
-            let has_new_form = self.gathers_primaries() != before.gathers_primaries();
+            let takes_part = |(shard, _): &(u16, _)| before.left_out(ShardId(*shard)).is_none();
+            let mut pairs = (0..).zip(self.placements.iter().zip(&before.placements)).filter(takes_part);
+            let has_lost = pairs.clone().any(|(_, (new, old))| new.losses != old.losses);
+            // The cores give up their admitted requests at any loss.
+            let must_close = pairs.any(|(_, (new, old))| new.primary_epoch != old.primary_epoch)
+                || self.gathers_primaries() != before.gathers_primaries()
+                || self.left_out != before.left_out
+                || self.has_lost_since(before)
+                || !self.has_primaries_in_place();
             (self.sequence.era, self.sequence.stage) = match self.sequence.stage {
                 // After a takeover or a fork, logs may have parts of eras that this map has never known.
                 _ if self.epoch > before.epoch + 1 || self.lineage.reunions != before.lineage.reunions => {
                     (self.epoch - 1, EraStage::Over)
                 }
                 // A missing part may be a lost one of a batch that was answered. So all other parts stay.
-                EraStage::Open | EraStage::Closed if self.has_lost_since(before) => (self.sequence.era, EraStage::Over),
-                EraStage::Open if has_new_term || has_new_form || !self.has_primaries_in_place() => {
-                    (self.sequence.era, EraStage::Closed)
-                }
+                EraStage::Open | EraStage::Closed if has_lost => (self.sequence.era, EraStage::Over),
+                EraStage::Open if must_close => (self.sequence.era, EraStage::Closed),
                 stage => (self.sequence.era, stage),
             };
         }
@@ -226,7 +295,7 @@ mod tests {
         let closed = after_steps(&open, 0..32, TO_SECOND);
         assert_eq!((closed.sequencer(), closed.sequence.stage), (None, EraStage::Closed));
 
-        let cut = MapProposal::Era { era, step: EraStep::Cut { number: 7, shards: vec![3] } };
+        let cut = MapProposal::Era { era, step: EraStep::Cut { number: 7, shards: vec![3], left_out: Vec::new() } };
         let decided = closed.after(&cut).unwrap();
         let renamed = (0..32).filter(|&at| decided.placements[at].term() != closed.placements[at].term());
         assert_eq!((decided.sequence.stage, Vec::from_iter(renamed)), (EraStage::Cut(7), vec![3]));
@@ -250,11 +319,53 @@ mod tests {
         assert_eq!(restarted.sequence, gathered().sequence, "a replica comes and goes within an era");
     }
 
+    /// Four nodes in an open era, with the primaries on two of them.
+    fn spread() -> Map {
+        let four = after_steps(&gathered(), 1..32, TO_SECOND).after(&MapChange::Admit(candidate(4, 1)).into()).unwrap();
+        after_step(&four.after(&MapProposal::SpreadSequence).unwrap(), EraStep::End)
+    }
+
+    fn after_step(map: &Map, step: EraStep) -> Map {
+        map.after(&MapProposal::Era { era: map.sequence.era, step }).unwrap()
+    }
+
+    fn after_leaving_out(map: &Map, left_out: Vec<u16>) -> Map {
+        after_step(&after_step(map, EraStep::Close), EraStep::Cut { number: 7, shards: Vec::new(), left_out })
+    }
+
+    #[test]
+    fn a_shard_that_is_left_out_keeps_its_cut_through_later_eras_and_hinders_none() {
+        let first = spread();
+        assert_eq!((first.sequencer(), first.primary_cores().count()), (Some(NodeNo(1)), 2));
+        let second = after_step(&after_leaving_out(&first, vec![0]), EraStep::End);
+        let entry = LeftOutShard { shard: 0, era: first.sequence.era, cut: 7 };
+        assert_eq!((second.sequencer(), &second.left_out[..]), (Some(NodeNo(2)), &[entry][..]));
+        assert!(second.placements[0].term() > first.placements[0].term());
+        assert_eq!(Map::decode(&second.encode()).as_ref(), Ok(&second));
+        assert_eq!(after_steps(&second, 0..1, TO_SECOND).sequence, second.sequence);
+        // The batches of the other shards still get a cut.
+        assert_eq!(after_steps(&second, 0..1, Transition::AcceptLoss).sequence.stage, EraStage::Closed);
+
+        let third = after_step(&after_leaving_out(&second, vec![0]), EraStep::EndWithout(vec![5]));
+        assert_eq!(third.left_out, [entry, LeftOutShard { shard: 5, era: second.sequence.era, cut: 7 }]);
+        let stale = EraStep::Readmit(vec![LeftOutShard { era: 1, ..entry }]);
+        assert_eq!(third.after(&MapProposal::Era { era: third.sequence.era, step: stale }), Err(MapRefusal::Stale));
+        let returned = after_step(&third, EraStep::Readmit(vec![entry]));
+        assert_eq!((returned.sequence.stage, returned.left_out.len()), (EraStage::Closed, 1));
+    }
+
+    #[test]
+    fn an_era_that_leaves_out_all_shards_is_over_and_the_first_to_return_opens_the_next() {
+        let over = after_leaving_out(&spread(), (0..32).collect());
+        assert_eq!(over.sequence.stage, EraStage::Over);
+        assert_eq!(after_step(&over, EraStep::Readmit(vec![over.left_out[9]])).sequencer(), Some(NodeNo(2)));
+    }
+
     #[test]
     fn a_loss_ends_an_era_without_a_cut_and_keeps_one_that_is_chosen() {
         let closed = after_steps(&gathered(), 0..1, TO_SECOND);
         assert_eq!(after_steps(&closed, 5..6, Transition::AcceptLoss).sequence.stage, EraStage::Over);
-        let step = EraStep::Cut { number: 7, shards: Vec::new() };
+        let step = EraStep::Cut { number: 7, shards: Vec::new(), left_out: Vec::new() };
         let decided = closed.after(&MapProposal::Era { era: closed.sequence.era, step }).unwrap();
         assert_eq!(after_steps(&decided, 5..6, Transition::AcceptLoss).sequence.stage, EraStage::Cut(7));
     }

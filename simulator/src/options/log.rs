@@ -229,17 +229,24 @@ impl Options {
         }
         self.faults = faults(r, &self);
         let options = if self.is_on_disk { self.with_disk_faults(r) } else { self };
-        if r.chance(500) { options.with_kills_in_batches(r) } else { options }
+        if r.chance(500) { options.with_faults_in_batches(r, may_spread) } else { options }
     }
 
     /// Few other faults are left, so that there are eras.
-    fn with_kills_in_batches(mut self, r: &mut Random) -> Options {
+    fn with_faults_in_batches(mut self, r: &mut Random, may_spread: bool) -> Options {
         let kept = *r.pick(&[0, 200, 500]);
         self.faults.retain(|_| r.chance(kept));
         let mut at = r.within(1000, 3000);
         while at + 1000 < self.seconds * 1000 {
             let (longest, down_ms) = (*r.pick(&[50, 300, 3000]), *r.pick(&[5, 20, 100, 500]));
-            self.faults.push(Fault { at, kind: Kind::KillInBatch { after_us: r.within(1, longest), down_ms } });
+            let after_us = r.within(1, longest);
+            if may_spread && r.chance(600) {
+                let ms = r.within(1500, 3500);
+                self.faults.push(Fault { at, kind: Kind::BlockInBatch { after_us, ms } });
+                at += ms;
+            } else {
+                self.faults.push(Fault { at, kind: Kind::KillInBatch { after_us, down_ms } });
+            }
             at += r.within(100, 1500);
         }
         self.faults.sort_by_key(|fault| fault.at);

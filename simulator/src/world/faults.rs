@@ -70,7 +70,7 @@ impl World {
             Kind::Replace { node, down_ms } => self.replace_machine(node % nodes, *down_ms),
             Kind::PowerCut { node, down_ms } => self.cut_power(*node, *down_ms),
             Kind::CrashAtAnswer { .. } => self.await_answer(at),
-            Kind::KillInBatch { .. } => self.await_batch(at),
+            Kind::KillInBatch { .. } | Kind::BlockInBatch { .. } => self.await_batch(at),
             Kind::PowerCutInMove { after_ms } => self.await_moved_keys(*after_ms),
             Kind::BadDisk { node, damage, down_ms } => self.damage_disk(node % nodes, *damage, *down_ms),
             Kind::CopyDirectories => self.copy_directories(),

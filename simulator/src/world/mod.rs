@@ -182,6 +182,8 @@ pub struct Stats {
     pub transactions: [u64; 3],
     /// Transactions that a sequencer has answered, eras, and cuts.
     pub sequenced: [u64; 3],
+    /// Eras that have ended without some shard.
+    pub eras_without_shards: u64,
     /// Keys that have followed a rule to another name, moves that have ended, and walks that were judged.
     pub moves: [u64; 3],
     /// Reads right after an answer that a lease has served: on a core, and in the cache of a thread.

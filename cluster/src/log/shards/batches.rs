@@ -22,7 +22,7 @@ use super::post::LetterPost;
 use super::turns::LentDriver;
 use crate::era::lead::{BatchLead, LeadOutput};
 use crate::era::lent::LoanOrder;
-use crate::era::letters::{BatchOrder, BatchReport, BatchVerdict, LEAD_SHARD, LetterContent, LetterRoute, RanPiece};
+use crate::era::letters::{BatchOrder, BatchReport, BatchVerdict, LetterContent, LetterRoute, RanPiece};
 use crate::era::pieces::{SequencedRequest, SequencedWay, pieces_of};
 use crate::era::{PartTag, PieceEnd, PieceRefusal, SequenceLetter};
 use crate::ids::Now;
@@ -100,8 +100,9 @@ impl LogShards {
         let (era, firsts) =
             (self.view.map.sequence.era, self.primary_cores().first_shards(self.view.keyspace().shards));
         self.batches.name = self.name_in_era();
-        let books = &mut self.batches;
-        (books.lead, books.order) = (BatchLead::new(era, firsts, self.core.planted), None);
+        let (books, left_out) = (&mut self.batches, self.view.map.left_out.first().map(|it| it.shard));
+        self.core.batch.held.set_foreign(firsts.iter().map(|first| Some(*first) != books.name).collect());
+        (books.lead, books.order) = (BatchLead::new(era, firsts, left_out, self.core.planted), None);
         books.post.keep_from(era + u64::from(!self.core.watermark.is_spread));
         books.letters = books.early.drain(..).chain(books.letters.drain(..)).collect();
         books.is_due = !books.letters.is_empty() || books.post.has_arrivals();
@@ -112,7 +113,7 @@ impl LogShards {
     pub(super) fn attend_batches(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>) {
         if !self.core.batch.admitted.is_empty() {
             let admitted = LetterContent::Admitted(std::mem::take(&mut self.core.batch.admitted));
-            self.write_to(LEAD_SHARD, admitted, false, driver.out);
+            self.write_to_lead(admitted, false, driver.out);
         }
         if self.batches.post.has_arrivals() {
             self.take_arrivals(driver.out);
@@ -212,7 +213,7 @@ impl LogShards {
                 LetterContent::Loan(self.lend(driver, order))
             }
         };
-        self.write_to(LEAD_SHARD, answer, false, driver.out);
+        self.write_to_lead(answer, false, driver.out);
         true
     }
 

@@ -18,11 +18,14 @@ use gridkv_engine::store::Store;
 use super::LogShards;
 use crate::era::SequenceLetter;
 use crate::era::letter_stream::{LetterStream, LetterStretch};
-use crate::era::letters::{BatchVerdict, LEAD_SHARD, LetterContent, LetterRoute};
+use crate::era::letters::{BatchVerdict, LetterContent, LetterRoute};
 use crate::ids::NodeNo;
 use crate::log::context::RETRY_MS;
 use crate::log::wire::LogSection;
 use crate::outbox::Outbox;
+
+/// The shard that makes a core the first one of its node.
+const FIRST_SHARD: ShardId = ShardId(0);
 
 /// What the first core of a node keeps for that.
 #[derive(Clone, Debug, Default)]
@@ -60,8 +63,12 @@ impl LogShards {
     /// Sends a letter of the present era to the core of a shard: that of its primary, if the era is spread.
     pub(super) fn write_to(&mut self, to: ShardId, content: LetterContent, awaits_log: bool, out: &mut Outbox) {
         let is_abroad = self.core.watermark.is_spread && self.view.map.placement(to).primary != self.view.me;
-        let (to, route) = if is_abroad { (LEAD_SHARD, LetterRoute::Onward(to)) } else { (to, LetterRoute::Within) };
+        let (to, route) = if is_abroad { (FIRST_SHARD, LetterRoute::Onward(to)) } else { (to, LetterRoute::Within) };
         self.deliver(SequenceLetter { to, awaits_log, era: self.view.map.sequence.era, route, content }, out);
+    }
+
+    pub(super) fn write_to_lead(&mut self, content: LetterContent, awaits_log: bool, out: &mut Outbox) {
+        self.write_to(self.view.map.lead_shard(), content, awaits_log, out);
     }
 
     fn deliver(&mut self, letter: SequenceLetter, out: &mut Outbox) {
@@ -86,7 +93,7 @@ impl LogShards {
     /// A stretch has come. A turn must follow.
     pub(super) fn on_stretch(&mut self, from: NodeNo, stretch: LetterStretch<'_>) {
         let first_era = self.view.map.sequence.era + u64::from(!self.core.watermark.is_spread);
-        if self.place(LEAD_SHARD).is_some()
+        if self.place(FIRST_SHARD).is_some()
             && stretch.era >= first_era
             && let Some(stream) = self.batches.post.stream(from, stretch.era)
         {
@@ -117,11 +124,11 @@ impl LogShards {
     pub(super) fn send_stretches(&mut self) {
         let (links, most) = (&mut self.core.links, self.core.limits.page_bytes);
         for (node, (stream, round)) in self.batches.post.streams.iter_mut().filter(|(_, it)| it.0.has_output()) {
-            let Some(link) = links.find(*node, LEAD_SHARD) else { continue };
+            let Some(link) = links.find(*node, FIRST_SHARD) else { continue };
             while stream.has_output() && links[link].is_alive && links.has_room(link) {
                 let stretch = stream.next_stretch(most);
                 *round = if stretch.bytes.is_empty() { *round } else { links.round() };
-                links.send(link, LEAD_SHARD, 0, &LogSection::Letters(stretch));
+                links.send(link, FIRST_SHARD, 0, &LogSection::Letters(stretch));
             }
             self.is_busy = true;
         }
@@ -130,7 +137,7 @@ impl LogShards {
     /// Confirms what has come, and repeats what may be lost.
     pub(super) fn on_post_tick(&mut self, now: Millis) {
         for (node, (stream, round)) in &mut self.batches.post.streams {
-            let Some(link) = self.core.links.find(*node, LEAD_SHARD) else { continue };
+            let Some(link) = self.core.links.find(*node, FIRST_SHARD) else { continue };
             let link = &mut self.core.links[link];
             // A peer that has not echoed the round is only slow, or the echo will show the loss.
             match stream.on_tick(now, RETRY_MS + link.distance.ms()) {
@@ -148,7 +155,7 @@ impl LogShards {
         let (books, shard_of) = (&self.batches, |key: &[u8]| store.keyspace().shard(store.locate(key)));
         books.is_own(to)
             && match content {
-                LetterContent::Admitted(_) | LetterContent::Held(_) => to == LEAD_SHARD,
+                LetterContent::Admitted(_) | LetterContent::Held(_) => to == self.view.map.lead_shard(),
                 LetterContent::Report(report) => books.lead.awaits_report(report),
                 LetterContent::Loan(_) => books.lead.awaits_loan(),
                 LetterContent::Borrow(order) => {

@@ -1,9 +1,7 @@
-//! A core's part in [the sequence](crate::era): it commits what its watermark has passed, tells the watermark to
-//! other cores and nodes, and reports at the end of an era.
+//! A core's part in [the sequence](crate::era): it commits what its watermark has passed, and tells the watermark to
+//! other cores and nodes.
 //!
-//! Not here: running batches (`batches`), and counting their parts (`watermark`).
-
-use std::collections::BTreeMap;
+//! Not here: running batches (`batches`), counting their parts (`watermark`), and the end of an era (`era_reports`).
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
@@ -12,24 +10,18 @@ use gridkv_engine::store::Store;
 
 use super::LogShards;
 use super::turns::LentDriver;
-use crate::era::letters::{LEAD_SHARD, LetterContent};
-use crate::era::{BatchNumber, EraReport};
+use crate::era::BatchNumber;
+use crate::era::letters::LetterContent;
 use crate::ids::Now;
 use crate::log::api::RequestRunner;
-use crate::log::context::ShardContext;
 use crate::log::shard::LoggedShard;
 use crate::map::EraStage;
 use crate::outbox::Outbox;
 use crate::planted::Bug;
 
-/// The time between two reports by one map.
-const REPORT_MS: Millis = 50;
-
 /// What the hub keeps for the sequence.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SequenceBooks {
-    /// The epoch of the last report, and when it is repeated.
-    reported: (u64, Millis),
     /// A buffer for the shards that the watermark has passed.
     passed: Vec<ShardId>,
     /// Whether a shard of this core has a single complete copy, so that no replica confirms its parts.
@@ -47,10 +39,16 @@ impl LogShards {
         let (sequence, was_open) = (self.view.map.sequence, self.core.watermark.is_open());
         let (map, is_spread) = (&self.view.map, !self.view.map.gathers_primaries());
         let has_siblings = self.view.owned.len() < map.placements.len();
-        self.core.watermark.on_map(sequence, self.name_in_era().filter(|_| has_siblings || is_spread), is_spread);
+        let (name, lead) = (self.name_in_era().filter(|_| has_siblings || is_spread), map.lead_shard());
+        self.core.watermark.on_map(sequence, name.map(|name| (name, lead)), is_spread);
+        self.core.watermark.on_left_out(&map.left_out);
+        if self.core.watermark.is_spread && name == Some(lead.0) {
+            self.era_reporter.led_era = sequence.era;
+        }
         self.sequence.primary_cores = map.primary_cores();
-        let is_near = |shard: &ShardId| is_spread && map.placement(*shard).primary == map.placement(LEAD_SHARD).primary;
-        self.sequence.near_lead = self.view.owned.clone().map(ShardId).find(is_near);
+        let is_near = |shard: &ShardId| is_spread && map.placement(*shard).primary == map.placement(lead).primary;
+        self.sequence.near_lead =
+            self.view.owned.clone().map(ShardId).filter(is_near).find(|it| map.left_out(*it).is_none());
         let copies = |shard| self.view.map.placement(ShardId(shard)).replicas.iter().filter(|it| !it.filling).count();
         self.sequence.has_lone_copies = self.view.owned.clone().any(|shard| copies(shard) < 2);
         if !self.view.map.keeps_sequence() {
@@ -64,7 +62,8 @@ impl LogShards {
     /// The shard by which a lead knows this core: its first one, or in a spread era the first of its primaries.
     pub(super) fn name_in_era(&self) -> Option<u16> {
         let (map, is_gathered) = (&self.view.map, self.view.map.gathers_primaries());
-        self.view.owned.clone().find(|shard| is_gathered || map.placement(ShardId(*shard)).primary == self.view.me)
+        let is_own = |shard| map.placement(shard).primary == self.view.me && map.left_out(shard).is_none();
+        self.view.owned.clone().find(|shard| is_gathered || is_own(ShardId(*shard)))
     }
 
     /// How a sequenced request is divided into pieces.
@@ -96,7 +95,7 @@ impl LogShards {
                 // A primary's journal has had each part that a replica has confirmed.
                 let is_confirmed = has_primaries && !self.sequence.has_lone_copies;
                 let is_hasty = is_confirmed || self.core.planted.has(Bug::CountsBeforeJournal);
-                self.write_to(LEAD_SHARD, LetterContent::Held(held), self.core.disk.is_some() && !is_hasty, driver.out);
+                self.write_to_lead(LetterContent::Held(held), self.core.disk.is_some() && !is_hasty, driver.out);
             }
             self.attend_batches(driver);
         }
@@ -130,6 +129,8 @@ impl LogShards {
         self.is_busy |= self.batches.is_waiting();
         self.core.watermark.on_tick();
         self.on_post_tick(now.mono);
+        self.report_stall(now.mono, out);
+        self.report_returns(now, store, out);
         self.report_era(now, store, out);
     }
 
@@ -150,62 +151,8 @@ impl LogShards {
         is_settled
     }
 
-    /// Reports on an era that is ending, as soon as all primaries of this core can.
-    fn report_era(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
-        if !self.view.map.sequence.is_ending() {
-            return;
-        }
-        let (map, me, (epoch, due)) = (self.view.map.clone(), self.view.me, self.sequence.reported);
-        self.is_busy = true;
-        if epoch == map.epoch && now.mono < due {
-            return;
-        }
-        let mut report = EraReport { era: map.sequence.era, epoch: map.epoch, ..EraReport::default() };
-        let mut weights = BTreeMap::new();
-        for at in 0..self.shards.len() {
-            let (shard, cx) = lend!(self, at, now, store, out);
-            if cx.placement().primary != me {
-                continue;
-            } else if !may_report(shard, &cx) {
-                return;
-            }
-            add_to_report(shard, &mut report, &mut weights);
-        }
-        if report.shards > 0 {
-            out.report_era(EraReport { open: weights.into_iter().collect(), ..report });
-        }
-        self.sequence.reported = (map.epoch, now.mono + REPORT_MS);
-    }
-
     /// The number of batches that this core has numbered, and that its watermark has not reached.
     pub(super) fn open_batches(&self) -> u64 {
         self.batches.lead.last.number.saturating_sub(self.core.watermark.batch().number)
     }
-}
-
-/// Whether no failover can change the parts of a shard any more. After the cut, none may be open.
-fn may_report(shard: &LoggedShard, cx: &ShardContext<'_>) -> bool {
-    let (Some(primary), parts) = (shard.as_primary(), shard.copy.log.open_parts()) else { return false };
-    match cx.view.map.sequence.stage {
-        EraStage::Closed if cx.core.planted.has(Bug::ReportsBeforeHeld) => true,
-        EraStage::Closed => primary.held(cx).is_some_and(|held| parts.back().is_none_or(|last| last.index <= held)),
-        _ => (primary.held(cx).is_some() || cx.core.planted.has(Bug::EraEndsBeforeDrop)) && parts.is_empty(),
-    }
-}
-
-fn add_to_report(shard: &LoggedShard, report: &mut EraReport, weights: &mut BTreeMap<u64, u32>) {
-    let (log, era) = (&shard.copy.log, report.era);
-    if report.shards == 0 {
-        report.first_shard = shard.id.0;
-    }
-    report.shards += 1;
-    if log.origins.last_batch.era == era {
-        report.committed = report.committed.max(log.origins.last_batch.number);
-    }
-    let open = log.open_parts().iter().map(|part| part.tag).filter(|tag| tag.batch.era == era);
-    for tag in open.clone() {
-        let weight = weights.entry(tag.batch.number).or_default();
-        *weight = weight.saturating_add(tag.weight);
-    }
-    report.ends.extend(open.map(|tag| (shard.id.0, tag.batch.number)).next_back());
 }

@@ -1,4 +1,4 @@
-//! Kills of the sequencer within a batch, and checks of what the next failover would rely on.
+//! Faults within a batch, and checks of what the next failover would rely on.
 //!
 //! A client would notice a hasty step only if a node failed in the same millisecond. So these checks look into the
 //! copies:
@@ -14,13 +14,14 @@ use gridkv_cluster::era::PieceReplies;
 use gridkv_cluster::ids::LogPosition;
 use gridkv_cluster::log::CopyState;
 use gridkv_cluster::map::{EraStage, Map};
+use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
 use super::{CoreOutput, LogEvent};
 use crate::history::Rule;
 use crate::log::lists::PiecePlace;
-use crate::options::Kind;
-use crate::world::{What, World};
+use crate::options::{Fault, Kind};
+use crate::world::{MS, What, World};
 
 /// What a world knows about its sequence.
 #[derive(Debug, Default)]
@@ -50,10 +51,13 @@ impl World {
         let (copies, map) =
             (Vec::from_iter(own.map(|&shard| (shard, log.copy(ShardId(shard))))), log.view().map.clone());
         let has_open_batch = |_: &mut usize| log.is_within_batch() || log.stats().open_batches > 0;
-        if let Some(fault) = self.log.sequence.awaits_batch.take_if(has_open_batch)
-            && let Kind::KillInBatch { after_us, down_ms } = self.options.faults[fault].kind
-        {
-            self.push(after_us, What::Log(LogEvent::Kill { node, down_ms }));
+        let awaited = self.log.sequence.awaits_batch.take_if(has_open_batch);
+        match awaited.map(|fault| self.options.faults[fault].kind.clone()) {
+            Some(Kind::KillInBatch { after_us, down_ms }) => {
+                self.push(after_us, What::Log(LogEvent::Kill { node, down_ms }));
+            }
+            Some(Kind::BlockInBatch { after_us, ms }) if !self.healed => self.block_a_shard(&map, after_us, ms),
+            _ => {}
         }
         for (shard, copy) in copies {
             if self.log.sequence.reached.get(&(shard, node)) < Some(&copy.last) {
@@ -64,6 +68,20 @@ impl World {
         if map.epoch > self.log.sequence.epoch {
             self.log.sequence.epoch = map.epoch;
             self.judge_end_of_era(map);
+        }
+    }
+
+    fn block_a_shard(&mut self, map: &Map, after_us: u64, ms: Millis) {
+        let shards = self.list_options().map(|options| options.shards.clone()).unwrap_or_default();
+        let placement = map.placement(ShardId(*self.random.pick(&shards)));
+        let mut copies =
+            Vec::from_iter(placement.replicas.iter().map(|it| it.node).filter(|no| Some(*no) != map.sequencer()));
+        let first = self.random.below(copies.len().max(1) as u64) as usize;
+        copies.rotate_left(first);
+        for no in copies.into_iter().take(placement.replicas.len().div_ceil(2)) {
+            let Some(node) = self.lives.get(&no).map(|life| life.0) else { continue };
+            self.options.faults.push(Fault { at: self.time / MS, kind: Kind::Pause { node, ms } });
+            self.push(after_us, What::Fault { at: self.options.faults.len() - 1, tries: 0 });
         }
     }
 
@@ -93,9 +111,11 @@ impl World {
         // A takeover skips epochs, and ends an era at any stage.
         if let Some(cut) = ended.filter(|cut| (cut.epoch..map.epoch).all(|epoch| self.maps.contains_key(&epoch))) {
             let shards = self.list_options().map(|options| options.shards.clone()).unwrap_or_default();
-            for shard in
-                shards.into_iter().map(ShardId).filter(|shard| cut.placement(*shard).primary_epoch == cut.epoch)
-            {
+            let is_cut = |shard: &ShardId| cut.placement(*shard).primary_epoch == cut.epoch;
+            // One that is left out has yet to drop them.
+            let was_left_out =
+                |shard: &ShardId| self.maps.range(cut.epoch..).any(|(_, it)| it.left_out(*shard).is_some());
+            for shard in Vec::from_iter(shards.into_iter().map(ShardId).filter(|it| is_cut(it) && !was_left_out(it))) {
                 let position = LogPosition { term: cut.placement(shard).term(), index: 0 };
                 self.demand_majority("an era has ended", PiecePlace { shard, position, epoch: cut.epoch });
             }

@@ -474,6 +474,7 @@ impl World {
         let open = self.log.lists.tasks.keys().next().map(|task| format!("task {task} has not ended"));
         open.or_else(|| shards.next().map(|shard| format!("shard {shard} has a lock or an outcome")))
             .or_else(|| self.newest.sequence.is_ending().then(|| format!("{:?} does not end", self.newest.sequence)))
+            .or_else(|| self.newest.left_out.first().map(|it| format!("{it:?} does not return")))
             .or_else(|| self.move_unrest())
     }
 
@@ -511,6 +512,8 @@ impl World {
             let sequences = self.maps.values().map(|map| map.sequence).filter(|it| is_meant(it.stage));
             BTreeSet::from_iter(sequences.map(|it| it.era)).len() as u64
         };
+        let left_out = self.maps.values().flat_map(|map| &map.left_out);
+        self.stats.eras_without_shards = BTreeSet::from_iter(left_out.map(|it| it.era)).len() as u64;
         let done = self.log.lists.cells.borrow().sequenced;
         self.stats.sequenced = [done, eras(|it| it == EraStage::Open), eras(|it| matches!(it, EraStage::Cut(_)))];
         self.list_options().filter(|_| self.log.rests)?;

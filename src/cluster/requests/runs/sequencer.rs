@@ -7,7 +7,6 @@ use gridkv_cluster::era::{PieceEnd, PieceRefusal};
 use gridkv_cluster::log::UsedShards;
 use gridkv_engine::command::{AtomicRole, Spec};
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::store::{ShardRole, Store};
 use gridkv_net::budget::ClientBudget;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
@@ -63,14 +62,6 @@ pub(crate) fn each_key_of_piece(bytes: &[u8], each: &mut dyn FnMut(u32, &[u8])) 
     }
 }
 
-/// A batch runs only while all primaries of its core are open, and no other copy ever is.
-#[inline]
-fn is_led_here(store: &Store, hash: KeyHash) -> bool {
-    let recorder = store.recorder();
-    store.entries().owns(hash)
-        && (!recorder.has_closed_shards() || recorder.role(store.keyspace().shard(hash)) != ShardRole::Closed)
-}
-
 /// The parts of the sequencer's core that a run needs.
 pub(crate) struct SequencerPlace<'a> {
     pub(crate) runner: Runner<'a>,
@@ -97,7 +88,7 @@ impl SequencerPlace<'_> {
                 each_key(&request, &mut |key| {
                     let (hash, store) = (runner.store.locate(key), &mut *runner.store);
                     // It may have been divided for an era with other primaries.
-                    is_contended |= !is_led_here(store, hash) || {
+                    is_contended |= !used.may_add(store.keyspace().shard(hash)) || {
                         store.entries().prefetch_place(hash);
                         is_in_the_way(store, layout, (hash, key))
                     };
