@@ -411,7 +411,7 @@ impl CoreMessages {
             _ if !letter.crosses_nodes() => false,
             Letter::Publish { kind, name, .. } => self.admits_foreign(kind, name),
             Letter::Carried { .. } => !self.is_flooded(),
-            Letter::Ordered { .. } | Letter::Passed(_) | Letter::Farewell => true,
+            Letter::Ordered { .. } | Letter::Await(_) | Letter::Passed(_) | Letter::Farewell => true,
             Letter::Want { kind, name, count: 1.. } if is_known && self.topics().count(kind, name) == 0 => {
                 // Its node has checked the same table against its own limit, which may be higher.
                 let fits = self.topics().subscription_bytes() + kind.bytes_of(name) <= 2 * self.room().subscriptions;

@@ -246,6 +246,29 @@ fn a_ticket_behind_an_await_is_not_taken_for_lost() {
     assert_eq!(heard, ["a", "b", "c", "d"]);
 }
 
+/// A node that has stood still finds its own links closed, and the last letters of the others in its sockets.
+#[test]
+fn an_await_holds_messages_back_while_the_link_to_its_sender_is_down() {
+    let mut world = MessageWorld::linked();
+    let (mut news, now, lost) = (world.subscribe(3, "news"), world.now, TicketName { origin: 9, number: 1 });
+    let mut run = Vec::new();
+    [lost; 2].iter().for_each(|name| name.write(&mut run));
+    world.core(1, 0).on_ticket(now, Some(Neighbour::Node(2)), Letter::Passed(&run));
+    world.core(3, 0).on_link_down(now, 1, LinkEnding::Closed);
+    world.publish_after(1, &[lost], "a");
+    world.publish(1, "news", "b");
+    world.run(1000);
+    assert_eq!(heard(&mut news), ["a", "b"]);
+}
+
+#[test]
+fn an_await_leaves_no_hole_in_the_names_of_the_core_that_waits() {
+    let mut world = MessageWorld::linked();
+    let (before, now) = (world.core(3, 0).new_name(), world.now);
+    world.core(3, 0).on_ticket(now, Some(Neighbour::Node(1)), Letter::Await(TicketName { origin: 9, number: 1 }));
+    assert_eq!(world.core(3, 0).new_name().number, before.number + 1);
+}
+
 #[test]
 fn a_node_stops_when_the_messages_of_all_its_cores_have_arrived() {
     let mut world = MessageWorld::linked();

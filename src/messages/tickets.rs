@@ -45,6 +45,7 @@ enum HeldMail {
 #[derive(Debug, Default)]
 pub(super) struct TicketDesk {
     last_number: u64,
+    last_pause: u64,
     publishers: LastPublishers,
     /// The tasks of this core that wait for `Released` or `Late`, each with the id of its client.
     tasks: BTreeMap<TicketName, (oneshot::Sender<()>, Option<u64>)>,
@@ -88,6 +89,12 @@ impl CoreMessages {
     pub(crate) fn new_name(&mut self) -> TicketName {
         self.tickets.last_number += 1;
         TicketName { origin: self.post.id.wrapping_add(self.here.into()), number: self.tickets.last_number }
+    }
+
+    /// No other node hears of it, so it must leave no hole in the numbers of a core.
+    fn new_pause(&mut self) -> TicketName {
+        self.tickets.last_pause += 1;
+        TicketName { origin: self.post.id.wrapping_sub(1), number: self.tickets.last_pause }
     }
 
     /// Work of this name commits, and has used these keys of this core. Returns the names before it.
@@ -168,10 +175,15 @@ impl CoreMessages {
                         self.admits_foreign(kind, name);
                     }
                 }
+                // Its twin has come another way.
+                if is_foreign && letters.is_empty() && self.tickets.line.has_passed(name) {
+                    return;
+                }
                 let is_late = after.iter().any(|earlier| self.tickets.late.contains(earlier));
                 self.queued_bytes += letters.len() + size_of::<HeldMail>();
                 let mail = HeldMail::Letters(name, letters.to_vec(), from, !after.is_empty() && !letters.is_empty());
-                after.extend(from.and_then(|from| self.tickets.paused.get(&from)));
+                // One without messages may have been carried by a third node, and be older than the `Await`.
+                after.extend(from.filter(|_| !letters.is_empty()).and_then(|from| self.tickets.paused.get(&from)));
                 self.tickets.line.add(now, Some(name), after, mail);
                 match is_foreign || self.tickets.line.has_passed(name) {
                     true => {}
@@ -180,7 +192,7 @@ impl CoreMessages {
                 }
             }
             (Letter::Await(name), Some(node)) if is_foreign && !self.tickets.line.has_passed(name) => {
-                let pause = self.new_name();
+                let pause = self.new_pause();
                 let after = [name].into_iter().chain(self.tickets.paused.insert(node, pause)).collect();
                 self.queued_bytes += size_of::<HeldMail>();
                 self.tickets.line.add(now, Some(pause), after, HeldMail::Resume(node, pause));
