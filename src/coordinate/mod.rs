@@ -92,7 +92,7 @@ pub(crate) async fn run(core: &CoreRc, round: &WorkRound) -> RoundResults {
         };
         match tried {
             Ok(mut results) => {
-                results.pop_if(|(last, _)| matches!(last, Err(WorkHalt::Error(WorkError::Moved))));
+                drop_moved(&mut results);
                 if !results.is_empty() {
                     return results;
                 }
@@ -126,4 +126,22 @@ async fn catch_up(core: &CoreRc, placed: &PlacedWork, refusals: u32) -> Result<(
     }
     core.follow_layout();
     Ok(())
+}
+
+/// Work whose keys have moved has not run, and begins the next round. A shard refuses all works of a request at once.
+fn drop_moved(results: &mut RoundResults) {
+    while results.pop_if(|(last, _)| matches!(last, Err(WorkHalt::Error(WorkError::Moved)))).is_some() {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_work_of_a_round_that_is_refused_as_moved_gets_that_as_its_result() {
+        let mut results = failed(1, &WorkError::Late);
+        results.extend(failed(3, &WorkError::Moved));
+        drop_moved(&mut results);
+        assert_eq!(results.len(), 1);
+    }
 }
