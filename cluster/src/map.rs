@@ -230,8 +230,8 @@ pub struct Quorums {
 
 impl Quorums {
     /// The quorums of a set of `n` copies. A cluster with fewer nodes than copies works with what there is: every read
-    /// still meets every write, and as few answers are asked for as that allows. A set that has yet to shrink to a lower
-    /// number of copies keeps majorities of its own size.
+    /// still meets every write, and as few answers are asked for as that allows. A set that has yet to shrink to a
+    /// lower number of copies keeps majorities of its own size.
     pub fn of(self, n: usize) -> (usize, usize) {
         let (mut w, mut r) = (usize::from(self.w), usize::from(self.r));
         if n == usize::from(self.n) {

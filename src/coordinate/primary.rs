@@ -1,7 +1,7 @@
 //! Coordination in a cluster. Work runs on the primary of its first key, within that shard. If it needs
 //! further shards and the cluster [spans](gridkv_net::request::KeyPlacement::spans), it is passed on to `spanning`.
 //!
-//! The primary that is a sequencer has all shards, so it passes on only what meets a lock or needs whole shards.
+//! A sequencer reaches all shards, so it passes on only what meets a lock or needs whole shards.
 //!
 //! Work that names no key is tried here first: it ends, or tells the first key that it uses.
 

@@ -88,8 +88,7 @@ impl BatchLead {
     }
 
     pub(crate) fn on_admitted(&mut self, requests: Vec<SequencedRequest>) {
-        // No shard that is left out admits a request, so only a broken sender names one.
-        self.queue.extend(requests.into_iter().filter(|it| Some(self.cores[it.home.index()]) != self.left_out));
+        self.queue.extend(requests);
     }
 
     /// Takes the first request from the queue, and later ones that run alike.
@@ -148,7 +147,7 @@ impl BatchLead {
     /// Whether a batch on lent keys has all that it has wished.
     #[inline]
     pub(crate) fn has_lent_round(&self) -> bool {
-        self.lent.as_ref().is_some_and(|batch| batch.awaited == 0)
+        self.lent.as_ref().is_some_and(|batch| batch.awaited.is_empty())
     }
 
     /// Has the driver run that batch.
@@ -185,8 +184,11 @@ impl BatchLead {
         out.extend(verdicts.into_iter().map(|(core, verdict)| (core, LetterContent::Verdict(verdict))));
     }
 
-    pub(crate) fn awaits_loan(&self) -> bool {
-        self.lent.as_ref().is_some_and(|batch| batch.awaited > 0)
+    /// Whether a loan answers an order, with keys of its own core.
+    pub(crate) fn awaits_loan(&self, loan: &CoreLoan, store: &Store) -> bool {
+        let is_its_own = |(key, _): &(Vec<u8>, _)| self.core_of(store.keyspace().shard(store.locate(key))) == loan.core;
+        self.lent.as_ref().is_some_and(|batch| batch.awaited.contains(&loan.core))
+            && loan.keys.iter().flatten().all(is_its_own)
     }
 
     /// Whether a report answers the last order, and its core holds the homes that it has got.

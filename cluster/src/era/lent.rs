@@ -92,8 +92,14 @@ pub(crate) struct LoanOrder {
     pub(crate) homes: Vec<ShardId>,
 }
 
-/// The answer to that. `None` if the core takes part in no batch at present.
-pub(crate) type CoreLoan = Option<Vec<(Vec<u8>, BorrowedKey)>>;
+/// The answer to that.
+#[derive(Clone, Debug)]
+pub(crate) struct CoreLoan {
+    /// The first shard of its core.
+    pub(crate) core: u16,
+    /// `None` if that takes part in no batch at present.
+    pub(crate) keys: Option<Vec<(Vec<u8>, BorrowedKey)>>,
+}
 
 /// The lead's notes on such a batch.
 #[derive(Clone, Debug, Default)]
@@ -101,9 +107,9 @@ pub(super) struct LentBatch {
     pub(super) wall: Millis,
     pub(super) requests: Vec<SequencedRequest>,
     pub(super) keys: BTreeMap<Vec<u8>, BorrowedKey>,
-    /// The cores that hold shards for it, and how many of them have yet to answer.
+    /// The cores that hold shards for it, and those of them that have yet to answer.
     pub(super) members: BTreeSet<u16>,
-    pub(super) awaited: usize,
+    pub(super) awaited: Vec<u16>,
     pub(super) rounds: u32,
     pub(super) is_postponed: bool,
 }
@@ -135,13 +141,13 @@ impl LentBatch {
         self.keys.extend(in_vain.wishes.into_iter().map(|wish| (wish.key, refused.clone())));
         orders.values_mut().for_each(|order| order.wall = self.wall);
         self.members.extend(orders.keys());
-        (self.awaited, self.rounds) = (orders.len(), self.rounds + 1);
+        (self.awaited, self.rounds) = (orders.keys().copied().collect(), self.rounds + 1);
         orders
     }
 
     pub(super) fn on_loan(&mut self, loan: CoreLoan) {
-        self.awaited -= 1;
-        self.is_postponed |= loan.is_none();
-        self.keys.extend(loan.into_iter().flatten());
+        self.awaited.retain(|core| *core != loan.core);
+        self.is_postponed |= loan.keys.is_none();
+        self.keys.extend(loan.keys.into_iter().flatten());
     }
 }

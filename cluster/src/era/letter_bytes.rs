@@ -13,7 +13,7 @@ use gridkv_engine::coding::{push_field, take_field, take_numbers, take_u16, take
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::LentEntry;
 
-use super::lent::{BorrowedKey, KeyWish, LentChanges, LoanOrder, LoanRemarks};
+use super::lent::{BorrowedKey, CoreLoan, KeyWish, LentChanges, LoanOrder, LoanRemarks};
 use super::letters::{BatchOrder, BatchReport, BatchVerdict, HeldWeights, LetterContent, RanPiece};
 use super::pieces::{PieceEnd, PieceRefusal, SequencedRequest, SequencedWay, are_pieces, pieces_of, push_piece};
 use super::tag::{BatchNumber, PartTag};
@@ -82,9 +82,11 @@ impl LetterContent {
                 });
                 push_list(out, homes.iter(), |out, home| out.extend(home.0.to_le_bytes()));
             }
-            LetterContent::Loan(loan) => {
-                out.extend([LOAN, loan.is_some().into()]);
-                loan.iter().for_each(|keys| push_list(out, keys.iter(), |out, (key, it)| write_loan(key, it, out)));
+            LetterContent::Loan(CoreLoan { core, keys }) => {
+                out.push(LOAN);
+                out.extend(core.to_le_bytes());
+                out.push(keys.is_some().into());
+                keys.iter().for_each(|keys| push_list(out, keys.iter(), |out, (key, it)| write_loan(key, it, out)));
             }
             LetterContent::Verdict(verdict) => write_verdict(verdict, out),
             LetterContent::Held(HeldWeights { core, watermark, weights }) => {
@@ -134,8 +136,13 @@ impl LetterContent {
                 })?,
                 homes: take_list(from, shard)?,
             }),
-            LOAN if take_byte(from)? == 0 => LetterContent::Loan(None),
-            LOAN => LetterContent::Loan(Some(take_list(from, |from| read_loan(from, keyspace))?)),
+            LOAN => LetterContent::Loan(CoreLoan {
+                core: shard(from)?.0,
+                keys: match take_byte(from)? {
+                    0 => None,
+                    _ => Some(take_list(from, |from| read_loan(from, keyspace))?),
+                },
+            }),
             VERDICT => LetterContent::Verdict(BatchVerdict {
                 tag: PartTag::read(take_field(from)?),
                 replies: take_list(from, |from| Some((shard(from)?, take_u64(from)?, take_field(from)?.to_vec())))?,
@@ -282,8 +289,8 @@ mod tests {
             LetterContent::Order(BatchOrder { wall: 9, requests: [request(), request()].into(), limits: vec![10] }),
             LetterContent::Report(BatchReport { core: 4, postponed: Some(2), holds_shards: true, pieces, replies }),
             LetterContent::Borrow(LoanOrder { wall: 9, wishes, homes: vec![TO] }),
-            LetterContent::Loan(Some(loans)),
-            LetterContent::Loan(None),
+            LetterContent::Loan(CoreLoan { core: 4, keys: Some(loans) }),
+            LetterContent::Loan(CoreLoan { core: 4, keys: None }),
             LetterContent::Verdict(BatchVerdict { tag, replies: answered, changes }),
             LetterContent::Verdict(BatchVerdict::default()),
             LetterContent::Held(HeldWeights { core: 4, watermark: 1, weights: vec![(2, 3)] }),

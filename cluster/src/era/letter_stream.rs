@@ -155,7 +155,8 @@ mod tests {
                     while end.has_output() {
                         let (copies, delay, most) = fates.next().unwrap_or((1, 0, 100));
                         let it = end.next_stretch(most);
-                        under_way.extend(vec![(now + delay, 1 - from, it.offset, it.received, it.bytes.to_vec()); copies]);
+                        let message = (now + delay, 1 - from, it.offset, it.received, it.bytes.to_vec());
+                        under_way.extend(vec![message; copies]);
                     }
                 }
                 for (_, to, offset, received, bytes) in under_way.extract_if(.., |it| it.0 <= now) {

@@ -9,9 +9,10 @@
 //!
 //! A batch [on lent keys](super::lent) has `Borrow` and `Loan` in the place of `Order` and `Report`.
 //!
-//! The *lead* is the core of the first shard that is not left out. No letter is lost while its era is open. Those of one core to another keep
-//! their order, except that others may pass one which [awaits the log](SequenceLetter::awaits_log). Only in a *spread*
-//! era, whose primaries are on several nodes, do letters leave their node.
+//! The *lead* is the core of the first shard that is not left out. No letter is lost while its era is open. Those of
+//! one core to another keep their order, except that others may pass one which [awaits the
+//! log](SequenceLetter::awaits_log). Only in a *spread* era, whose primaries are on several nodes, do letters leave
+//! their node.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use gridkv_engine::hash::ShardId;
 use super::lent::{CoreLoan, LentChanges, LoanOrder};
 use super::pieces::{PieceEnd, SequencedRequest};
 use super::tag::{BatchNumber, PartTag};
+use crate::ids::NodeNo;
 
 /// A letter to a core of this node, which may be the sender itself.
 #[derive(Clone, Debug)]
@@ -41,8 +43,8 @@ pub(crate) enum LetterRoute {
     Within,
     /// The core that gets it sends it on, to the primary of this shard.
     Onward(ShardId),
-    /// It has come from another node.
-    Arrived,
+    /// It has come from that node.
+    Arrived(NodeNo),
 }
 
 #[derive(Clone, Debug)]

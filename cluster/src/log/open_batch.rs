@@ -1,4 +1,4 @@
-//! What a core of the sequencer keeps of the requests that it has admitted, and of the batch that it has run.
+//! What a core with primaries keeps of the requests that it has admitted, and of the batch that it has run.
 //!
 //! The shards that a batch has used are *held* until its verdict: their changes are in no record, and may be undone. A
 //! held shard runs no other request. A shard that was only read is held, too, and gets an empty part: the batch must

@@ -8,6 +8,7 @@ pub struct UsedShards {
     list: Vec<ShardId>,
     /// By the number of the shard.
     is_listed: Vec<bool>,
+    /// Likewise: whether its primary is on another core, or it is left out.
     is_foreign: Vec<bool>,
 }
 

@@ -182,7 +182,11 @@ impl Map {
                  upgrade`, and in a leaderless cluster then `gridkv-node admin replication log`",
             ));
         }
-        Ok(Map { epoch: self.epoch + 1, sequence: ClusterSequence { is_wanted, ..self.sequence }, ..self.clone() })
+        Ok(Map {
+            epoch: self.epoch + 1,
+            sequence: ClusterSequence { is_wanted, may_spread: false, ..self.sequence },
+            ..self.clone()
+        })
     }
 
     /// The same for a sequence that may have spread eras.

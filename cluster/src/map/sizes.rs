@@ -40,7 +40,7 @@ impl Map {
     #[doc(hidden)]
     pub fn to_read(&self, copies: usize) -> usize {
         match self.has_log() {
-            true if self.reads_alone() => 1,
+            true if self.reads_alone() && copies <= self.quorums.n.into() => 1,
             true => self.to_commit(copies),
             false => self.quorums.of(copies).1,
         }
@@ -104,6 +104,7 @@ mod tests {
             let map = three().with_log().after(&MapProposal::Replicas(after)).unwrap();
             let (w, r) = map.quorums.of(before);
             assert!(w + r > before && !map.answers_early(before), "from {before} to {after} copies: {w}, {r}");
+            assert_eq!(map.to_read(before), before / 2 + 1);
         }
     }
 

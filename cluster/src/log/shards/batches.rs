@@ -48,7 +48,7 @@ enum CoreOrder {
 pub(super) struct BatchBooks {
     pub(super) lead: BatchLead,
     /// The shard by which the lead knows this core, if that may have primaries.
-    name: Option<u16>,
+    pub(super) name: Option<u16>,
     pub(super) post: LetterPost,
     /// Letters for this core, and those of an era that it has yet to hear of.
     pub(super) letters: VecDeque<SequenceLetter>,
@@ -167,8 +167,8 @@ impl LogShards {
         }
         match letter.route {
             LetterRoute::Onward(to) => return self.post_letter(to, &letter.content),
-            LetterRoute::Arrived if !self.is_fitting(driver.store, letter.to, &letter.content) => return,
-            LetterRoute::Arrived | LetterRoute::Within => {}
+            LetterRoute::Arrived(from) if !self.is_fitting(driver.store, from, &letter) => return,
+            LetterRoute::Arrived(_) | LetterRoute::Within => {}
         }
         match letter.content {
             LetterContent::Admitted(requests) => self.batches.lead.on_admitted(requests),

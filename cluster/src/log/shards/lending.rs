@@ -33,8 +33,9 @@ impl LogShards {
 
     /// Answers an order.
     pub(super) fn lend(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, order: LoanOrder) -> CoreLoan {
+        let core = self.batches.name.unwrap_or_default();
         if !self.closing.is_empty() {
-            return None;
+            return CoreLoan { core, keys: None };
         }
         // It may evict, so it comes before the shards are held.
         let is_full = driver.store.budget().is_disk_full() || driver.store.is_full(order.wall);
@@ -48,7 +49,7 @@ impl LogShards {
                 false
             });
         }
-        Some(loan)
+        CoreLoan { core, keys: Some(loan) }
     }
 
     /// Makes the changes of a verdict. The parts follow at once, and choose the roles of the shards again.

@@ -22,10 +22,14 @@ use crate::era::letters::{BatchVerdict, LetterContent, LetterRoute};
 use crate::ids::NodeNo;
 use crate::log::context::RETRY_MS;
 use crate::log::wire::LogSection;
+use crate::map::Map;
 use crate::outbox::Outbox;
 
 /// The shard that makes a core the first one of its node.
 const FIRST_SHARD: ShardId = ShardId(0);
+
+/// The era of a stretch may have begun in a map that is so much newer. The sender repeats any other later.
+const MAPS_AHEAD: u64 = 16;
 
 /// What the first core of a node keeps for that.
 #[derive(Clone, Debug, Default)]
@@ -92,9 +96,11 @@ impl LogShards {
 
     /// A stretch has come. A turn must follow.
     pub(super) fn on_stretch(&mut self, from: NodeNo, stretch: LetterStretch<'_>) {
-        let first_era = self.view.map.sequence.era + u64::from(!self.core.watermark.is_spread);
+        let Map { sequence, epoch, .. } = &*self.view.map;
+        let eras = sequence.era + u64::from(!self.core.watermark.is_spread)..epoch + MAPS_AHEAD;
         if self.place(FIRST_SHARD).is_some()
-            && stretch.era >= first_era
+            && sequence.may_spread
+            && eras.contains(&stretch.era)
             && let Some(stream) = self.batches.post.stream(from, stretch.era)
         {
             stream.on_stretch(stretch);
@@ -109,13 +115,13 @@ impl LogShards {
     pub(super) fn take_arrivals(&mut self, out: &mut Outbox) {
         let (era, keyspace, mut letters) = (self.view.map.sequence.era, self.view.keyspace(), Vec::new());
         self.batches.post.has_arrivals = false;
-        for (stream, _) in self.batches.post.streams.values_mut().filter(|(stream, _)| stream.era == era) {
+        for (from, (stream, _)) in self.batches.post.streams.iter_mut().filter(|(_, it)| it.0.era == era) {
             while let Some(bytes) = stream.take() {
-                letters.extend(LetterContent::read(bytes, keyspace));
+                letters.extend(LetterContent::read(bytes, keyspace).map(|it| (LetterRoute::Arrived(*from), it)));
             }
         }
-        for (to, content) in letters {
-            self.deliver(SequenceLetter { to, awaits_log: false, era, route: LetterRoute::Arrived, content }, out);
+        for (route, (to, content)) in letters {
+            self.deliver(SequenceLetter { to, awaits_log: false, era, route, content }, out);
         }
     }
 
@@ -151,19 +157,23 @@ impl LogShards {
     }
 
     /// Whether a letter from another node is one that this core can follow. Only a broken sender writes any other.
-    pub(super) fn is_fitting(&self, store: &Store, to: ShardId, content: &LetterContent) -> bool {
-        let (books, shard_of) = (&self.batches, |key: &[u8]| store.keyspace().shard(store.locate(key)));
-        books.is_own(to)
-            && match content {
-                LetterContent::Admitted(_) | LetterContent::Held(_) => to == self.view.map.lead_shard(),
-                LetterContent::Report(report) => books.lead.awaits_report(report),
-                LetterContent::Loan(_) => books.lead.awaits_loan(),
+    pub(super) fn is_fitting(&self, store: &Store, from: NodeNo, letter: &SequenceLetter) -> bool {
+        let (map, books) = (&self.view.map, &self.batches);
+        let shard_of = |key: &[u8]| store.keyspace().shard(store.locate(key));
+        let is_theirs = |shard: ShardId| map.placement(shard).primary == from && map.left_out(shard).is_none();
+        let (is_of_lead, is_for_lead) = (map.sequencer() == Some(from), letter.to == map.lead_shard());
+        books.is_own(letter.to)
+            && match &letter.content {
+                LetterContent::Admitted(requests) => is_for_lead && requests.iter().all(|it| is_theirs(it.home)),
+                LetterContent::Held(held) => is_for_lead && is_theirs(ShardId(held.core)),
+                LetterContent::Report(report) => books.lead.awaits_report(report) && is_theirs(ShardId(report.core)),
+                LetterContent::Loan(loan) => books.lead.awaits_loan(loan, store) && is_theirs(ShardId(loan.core)),
                 LetterContent::Borrow(order) => {
                     let wished = order.wishes.iter().map(|wish| shard_of(&wish.key));
-                    wished.chain(order.homes.iter().copied()).all(|shard| books.is_own(shard))
+                    is_of_lead && wished.chain(order.homes.iter().copied()).all(|shard| books.is_own(shard))
                 }
-                LetterContent::Verdict(verdict) => self.is_fitting_verdict(verdict, shard_of),
-                LetterContent::Order(_) | LetterContent::Watermark(_) => true,
+                LetterContent::Verdict(verdict) => is_of_lead && self.is_fitting_verdict(verdict, shard_of),
+                LetterContent::Order(_) | LetterContent::Watermark(_) => is_of_lead,
             }
     }
 

@@ -92,7 +92,7 @@ impl PipelineRun {
         CoreId(cores.of(placement.keyspace().shard(hash)))
     }
 
-    /// Whether one core of a sequencer has all these keys.
+    /// Whether one core has the primaries of all these keys.
     fn are_on_one_core<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, placement: &KeyPlacement) -> bool {
         let mut cores = keys.map(|key| self.core_of(placement.keyspace().locate(key), placement));
         self.terms.remote_cores.as_ref().is_some_and(|all| all.count() == 1)

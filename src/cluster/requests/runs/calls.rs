@@ -1,4 +1,4 @@
-//! A run of the application. Each call is one request, so a command over several cores of the sequencer is not divided:
+//! A run of the application. Each call is one request, so a command over the primaries of several cores is not divided:
 //! its whole run goes on lent keys.
 
 use gridkv_engine::hash::{KeyHash, Keyspace};

@@ -1,5 +1,4 @@
-//! A run of a connection or of the application, in a cluster with [a sequencer](gridkv_cluster::era): one request, and
-//! one round trip.
+//! A run of a connection or of the application, in a cluster with [a sequencer](gridkv_cluster::era): one request.
 //!
 //! ```text
 //!   session ── frames ──┬─ only reads ─▶ this core's copies, after an echo ─┬─▶ a reply for each request
@@ -8,8 +7,9 @@
 //! ```
 //!
 //! For the sequencer it has a piece for each core with primaries. Either place may refuse a run from some request on,
-//! as a core of a single node does. The session then reads those commands again. But if the replies are longer than this core has
-//! foreseen, the sequencer undoes all, and the run is sent again with more room: other clients must not come between.
+//! as a core of a single node does. The session then reads those commands again. But if the replies are longer than
+//! this core has foreseen, the sequencer undoes all, and the run is sent again with more room: other clients must not
+//! come between.
 //!
 //! | file | decides |
 //! |---|---|
@@ -99,7 +99,7 @@ pub(super) struct PendingRuns {
     cramped: Vec<usize>,
     spare: Vec<Batch>,
     reply: Vec<u8>,
-    /// Buffers for the requests of each core of the sequencer, with the shard of the first.
+    /// Buffers for the requests of each core with primaries, with the shard of the first.
     pieces: Vec<(ShardId, Vec<u8>)>,
 }
 
@@ -225,7 +225,7 @@ impl PendingRun {
         RequestPlace { command: first.unwrap_or(head.slot), is_in_whole: first.is_some(), is_part }
     }
 
-    /// The core of the sequencer that has the keys of a request.
+    /// The core that has the primaries of the keys of a request.
     #[inline]
     fn core_of(&self, head: &FrameHead, keyspace: Keyspace) -> usize {
         self.cores.of(keyspace.shard(KeyHash(head.hash))).into()
