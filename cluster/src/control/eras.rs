@@ -69,8 +69,8 @@ impl EraReports {
         let knows_cut = map.sequence.stage != EraStage::Closed
             || self.reports.values().any(|report| report.watermark.is_some())
             || planted.has(Bug::CutWithoutLead);
-        let is_overdue = map.may_leave_out() && self.since + PATIENCE_MS <= now;
-        if !left_out.is_empty() && !(is_overdue && knows_cut) {
+        let may_go_on = map.may_leave_out() && self.since + PATIENCE_MS <= now && knows_cut;
+        if !left_out.is_empty() && !may_go_on {
             return None;
         }
         left_out.extend(self.reports.values().flat_map(|report| &report.blocked));
