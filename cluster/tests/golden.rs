@@ -224,9 +224,13 @@ fn eras_have_their_recorded_bytes() {
     let stages = [Over, Open, Closed, Cut(3)];
     assert_each_variant!(stages, Over, Open, Closed, Cut(_));
     assert_recorded("eras-10.txt", &stages, |&stage, to| {
-        let sequence = ClusterSequence { is_wanted: true, may_spread: true, era: 2, stage };
-        let left_out = vec![LeftOutShard { shard: 1, era: 4, cut: 5 }];
-        let map = Map { version: LOG_4_VERSION, sequence, left_out, ..samples::map() };
+        let sequence = ClusterSequence { is_wanted: true, may_spread: false, era: 2, stage };
+        let map = Map { version: LOG_4_VERSION, sequence, ..samples::map() };
+        to.extend(&map.encode()[samples::map().encode().len()..]);
+    });
+    assert_recorded("spread-eras-10.txt", &[LeftOutShard { shard: 1, era: 4, cut: 5 }], |&left_out, to| {
+        let sequence = ClusterSequence { is_wanted: true, may_spread: true, era: 6, stage: Open };
+        let map = Map { version: LOG_4_VERSION, sequence, left_out: vec![left_out], ..samples::map() };
         to.extend(&map.encode()[samples::map().encode().len()..]);
     });
 }

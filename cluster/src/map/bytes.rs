@@ -3,7 +3,7 @@
 //! ```text
 //!   version 6   archive of a ReleasedMap
 //!   from 7 on   the same | archive of the additions | their length: u32 | version: u16 | 16 bytes of 0xFF
-//!   8 and 10    each with further additions
+//!   8 and 10    each with further additions; from 10 on, the highest bit of their length says that shards are left out
 //! ```
 //!
 //! rkyv finds its root at the end. So a program of version 6 refuses the longer form, where it would ignore bytes in
@@ -21,6 +21,7 @@ use super::{
 use crate::ids::NodeNo;
 
 const MARK: [u8; 16] = [0xFF; 16];
+const LEAVES_OUT: u32 = 1 << 31;
 
 /// The fields of a [`Map`] that version 6 lacks.
 #[derive(Archive, Serialize, Deserialize)]
@@ -48,7 +49,24 @@ struct MapAdditionsOf8 {
 struct MapAdditionsOf10 {
     of_8: MapAdditionsOf8,
     sequence: ClusterSequence,
+}
+
+/// The same while shards are left out of the sequence.
+#[derive(Archive, Serialize, Deserialize)]
+struct MapAdditionsLeavingOut {
+    of_10: MapAdditionsOf10,
     left_out: Vec<LeftOutShard>,
+}
+
+impl MapAdditionsOf10 {
+    fn of(map: &Map) -> MapAdditionsOf10 {
+        MapAdditionsOf10 { of_8: MapAdditionsOf8::of(map), sequence: map.sequence }
+    }
+
+    fn add_to(self, map: &mut Map) -> Result<(), String> {
+        map.sequence = self.sequence;
+        self.of_8.add_to(map)
+    }
 }
 
 impl MapAdditionsOf8 {
@@ -119,18 +137,19 @@ impl Map {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = rkyv::to_bytes::<Failure>(&self.fields_of_version_6()).expect("a map is plain data").to_vec();
         if self.version >= LOG_VERSION {
+            let leaves_out = self.version >= LOG_4_VERSION && !self.left_out.is_empty();
             let additions = match self.version {
-                LOG_4_VERSION.. => rkyv::to_bytes::<Failure>(&MapAdditionsOf10 {
-                    of_8: MapAdditionsOf8::of(self),
-                    sequence: self.sequence,
+                _ if leaves_out => rkyv::to_bytes::<Failure>(&MapAdditionsLeavingOut {
+                    of_10: MapAdditionsOf10::of(self),
                     left_out: self.left_out.clone(),
                 }),
+                LOG_4_VERSION.. => rkyv::to_bytes::<Failure>(&MapAdditionsOf10::of(self)),
                 LOG_2_VERSION.. => rkyv::to_bytes::<Failure>(&MapAdditionsOf8::of(self)),
                 _ => rkyv::to_bytes::<Failure>(&MapAdditions::of(self)),
             };
             let additions = additions.expect("they are plain data");
             bytes.extend_from_slice(&additions);
-            bytes.extend_from_slice(&(additions.len() as u32).to_le_bytes());
+            bytes.extend_from_slice(&(additions.len() as u32 | if leaves_out { LEAVES_OUT } else { 0 }).to_le_bytes());
             bytes.extend_from_slice(&self.version.to_le_bytes());
             bytes.extend_from_slice(&MARK);
         }
@@ -143,10 +162,14 @@ impl Map {
     /// If they are not a map, or one that violates its invariants ([`Map::check`]).
     pub fn decode(bytes: &[u8]) -> Result<Map, String> {
         let wrong = |error: Failure| format!("not a map: {error}");
+        let mut leaves_out = false;
         let (first, additions) = match split_version(bytes) {
-            Some((rest, LOG_VERSION..=HIGHEST_VERSION)) => {
+            Some((rest, version @ LOG_VERSION..=HIGHEST_VERSION)) => {
                 let (rest, len) = rest.split_last_chunk().ok_or("not a map: too short")?;
-                let at = rest.len().checked_sub(u32::from_le_bytes(*len) as usize).ok_or("not a map: too short")?;
+                let len = u32::from_le_bytes(*len);
+                leaves_out = version >= LOG_4_VERSION && len & LEAVES_OUT != 0;
+                let len = if leaves_out { len - LEAVES_OUT } else { len };
+                let at = rest.len().checked_sub(len as usize).ok_or("not a map: too short")?;
                 (&rest[..at], Some(&rest[at..]))
             }
             Some((_, version)) => return Err(format!("a map of version {version}, which this program does not speak")),
@@ -155,10 +178,13 @@ impl Map {
         let mut map = Map::of_version_6(rkyv::from_bytes::<ReleasedMap, Failure>(&aligned(first)).map_err(wrong)?);
         map.version = Map::version_of(bytes);
         match additions.map(aligned) {
+            Some(bytes) if leaves_out => {
+                let additions = rkyv::from_bytes::<MapAdditionsLeavingOut, Failure>(&bytes).map_err(wrong)?;
+                map.left_out = additions.left_out;
+                additions.of_10.add_to(&mut map)?
+            }
             Some(bytes) if map.version >= LOG_4_VERSION => {
-                let additions = rkyv::from_bytes::<MapAdditionsOf10, Failure>(&bytes).map_err(wrong)?;
-                (map.sequence, map.left_out) = (additions.sequence, additions.left_out);
-                additions.of_8.add_to(&mut map)?
+                rkyv::from_bytes::<MapAdditionsOf10, Failure>(&bytes).map_err(wrong)?.add_to(&mut map)?
             }
             Some(bytes) if map.version >= LOG_2_VERSION => {
                 rkyv::from_bytes::<MapAdditionsOf8, Failure>(&bytes).map_err(wrong)?.add_to(&mut map)?
