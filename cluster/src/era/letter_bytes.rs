@@ -15,7 +15,9 @@ use gridkv_engine::store::LentEntry;
 
 use super::lent::{BorrowedKey, CoreLoan, KeyWish, LentChanges, LoanOrder, LoanRemarks};
 use super::letters::{BatchOrder, BatchReport, BatchVerdict, HeldWeights, LetterContent, RanPiece};
-use super::pieces::{PieceEnd, PieceRefusal, SequencedRequest, SequencedWay, are_pieces, pieces_of, push_piece};
+use super::pieces::{
+    PieceEnd, PieceRefusal, SequencedRequest, SequencedWay, are_pieces, pieces_of, push_piece, push_written,
+};
 use super::tag::{BatchNumber, PartTag};
 use crate::spanning::tickets::TicketName;
 
@@ -47,15 +49,6 @@ fn take_list<'a, T>(from: &mut &'a [u8], mut take: impl FnMut(&mut &'a [u8]) -> 
 
 fn take_byte(from: &mut &[u8]) -> Option<u8> {
     from.split_off_first().copied()
-}
-
-/// Appends bytes behind their length.
-fn push_written(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-    let start = out.len() + size_of::<u32>();
-    out.resize(start, 0);
-    write(out);
-    let len = (out.len() - start) as u32;
-    out[start - size_of::<u32>()..start].copy_from_slice(&len.to_le_bytes());
 }
 
 impl LetterContent {

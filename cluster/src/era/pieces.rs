@@ -79,11 +79,17 @@ impl PieceEnd {
 #[inline]
 pub fn push_piece(request: &mut Vec<u8>, shard: ShardId, write: impl FnOnce(&mut Vec<u8>)) {
     request.extend(shard.0.to_le_bytes());
-    request.extend([0; 4]);
-    let start = request.len();
-    write(request);
-    let len = (request.len() - start) as u32;
-    request[start - 4..start].copy_from_slice(&len.to_le_bytes());
+    push_written(request, write);
+}
+
+/// Appends the bytes of `write` behind their length.
+#[inline]
+pub(super) fn push_written(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    out.extend([0; 4]);
+    let start = out.len();
+    write(out);
+    let len = (out.len() - start) as u32;
+    out[start - 4..start].copy_from_slice(&len.to_le_bytes());
 }
 
 /// The pieces of a request, as far as they are whole.
