@@ -82,3 +82,26 @@ impl EraReports {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::map::testing::{candidate, three};
+    use crate::map::{ClusterSequence, MapChange};
+
+    #[test]
+    fn a_cut_that_lacks_a_report_waits_for_the_watermark_of_the_lead() {
+        let sequence = ClusterSequence { is_wanted: true, may_spread: true, era: 1, stage: EraStage::Closed };
+        let map = Map { sequence, ..three().with_log().apply(&MapChange::Admit(candidate(4, 1))).unwrap() };
+        let step = |now, watermark, planted| {
+            let report = EraReport { shards: (1..32).collect(), watermark, ..EraReport::default() };
+            EraReports { reports: [((NodeNo(1), 0), report)].into(), ..EraReports::default() }.step(now, &map, planted)
+        };
+        let cut = |number| Some(EraStep::Cut { number, shards: Vec::new(), left_out: vec![0] });
+        assert_eq!(step(PATIENCE_MS - 1, Some(7), Planted::default()), None);
+        assert_eq!(step(PATIENCE_MS, Some(7), Planted::default()), cut(7));
+        assert_eq!(step(PATIENCE_MS, None, Planted::default()), None);
+        // Without the rule, batches that were answered would be dropped.
+        assert_eq!(step(PATIENCE_MS, None, Planted::with(Bug::CutWithoutLead)), cut(0));
+    }
+}
