@@ -52,50 +52,51 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> usize {
         // A monitor sees the commands of each script before the next one.
-        if self.batch != self.barrier || !self.plain || back.is_short_of_memory() || back.is_monitored() {
+        if self.barrier.batch != self.barrier.slot || !self.plain || back.is_short_of_memory() || back.is_monitored() {
             return 0;
         }
         let takes_all = back.sharing() == ShardSharing::Alone || back.placement().spans();
-        let has_runs = self.order == SessionOrder::InRuns && has_runs(back);
+        let has_runs = self.order.way == SessionOrder::InRuns && has_runs(back);
         let (input, mut at) = (&input[..input.len().min(MOST_BYTES)], 0);
-        while self.replies.open() < self.window.min(back.limits().max_pending).min(MOST_WORKS)
-            && let Ok(ParsedInput::Command { consumed }) = self.decoder.parse(&input[at..], &back.limits().wire, spans)
+        while self.replies.open() < self.window.most.min(back.limits().max_pending).min(MOST_WORKS)
+            && let Ok(ParsedInput::Command { consumed }) =
+                self.input.decoder.parse(&input[at..], &back.limits().wire, spans)
             && let Some(spec) = command::lookup(spans[0].of(&input[at..]))
         {
             let (rest, wire) = (&input[at + consumed..], back.limits().wire);
             let leaves_run = has_runs
                 && spec.id == CommandId::EXEC
-                && self.multi.as_ref().is_some_and(|multi| are_bounded(&multi.queue, |_, _| true))
+                && self.transaction.multi.as_ref().is_some_and(|multi| are_bounded(&multi.queue, |_, _| true))
                 && !(rest.is_empty() || has_work_soon(rest, &wire, true));
-            self.is_between_works = self.multi.is_none()
+            self.barrier.is_between_works = self.transaction.multi.is_none()
                 && is_plain(spec)
                 && self.client.level == 0
                 && back.sharing() == ShardSharing::Logged
                 && back.placement().is_all_atomic(back.sharing())
                 && has_work_soon(rest, &wire, has_runs);
-            let may_join = self.is_between_works || !leaves_run && self.may_join_batch(spec, takes_all);
+            let may_join = self.barrier.is_between_works || !leaves_run && self.may_join_batch(spec, takes_all);
             if !may_join || self.dispatch(spans, &input[at..], back, out) != CommandOutcome::Done {
                 break;
             }
             at += consumed;
         }
-        self.is_between_works = false;
-        self.decoder.reset();
+        self.barrier.is_between_works = false;
+        self.input.decoder.reset();
         at
     }
 
     /// Whether a command may be dispatched behind a batch. It still waits if its plan is not to be coordinated.
     fn may_join_batch(&self, spec: &Spec, takes_all: bool) -> bool {
-        let (role, is_queued) = (spec.atomic_role(), self.multi.is_some());
+        let (role, is_queued) = (spec.atomic_role(), self.transaction.multi.is_some());
         match spec.route {
             _ if role == AtomicRole::Script => true,
-            _ if !takes_all || self.run.is_some() => false,
+            _ if !takes_all || self.barrier.scripts.is_some() => false,
             // The watched keys must be checked after the earlier work.
-            Route::Session if spec.id == CommandId::EXEC => is_queued && self.watched.is_empty(),
+            Route::Session if spec.id == CommandId::EXEC => is_queued && self.transaction.watched.is_empty(),
             Route::Session => spec.name == "multi",
             _ if is_queued => matches!(role, AtomicRole::Keyed | AtomicRole::Deferred),
             // It begins a run, which the commands behind it join.
-            Route::Split(_) => self.order != SessionOrder::InRuns,
+            Route::Split(_) => self.order.way != SessionOrder::InRuns,
             route => route == Route::Shard,
         }
     }

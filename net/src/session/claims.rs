@@ -16,7 +16,7 @@
 //!
 //! Nothing orders the reads of a leaderless cluster, nor a read that is split. Those claim their keys like a write.
 //!
-//! A command that waits may be [held](super::held). Then all later ones for its key wait, too.
+//! A command that waits may be [held](super::unsequenced). Then all later ones for its key wait, too.
 //!
 //! A pipeline of only reads, or only ordered writes, never waits. So it is only counted, and keys are looked up from
 //! the first command on that could have to wait.

@@ -133,7 +133,7 @@ impl Session {
     fn change(&mut self, spec: &Spec, args: &[&[u8]], back: &mut impl Backplane) -> OwnResult {
         match spec.name {
             "multi" => self.multi()?,
-            "discard" if self.multi.is_none() => return Err("ERR DISCARD without MULTI".into()),
+            "discard" if self.transaction.multi.is_none() => return Err("ERR DISCARD without MULTI".into()),
             "discard" => _ = self.end_multi(),
             "unwatch" => self.forget_watched(),
             "auth" => self.auth(args, back)?,
@@ -150,7 +150,7 @@ impl Session {
                 let choice = || is_on(args[2]).map_err(|_| "ERR syntax error: CLIENT ORDERED takes ON, OFF or DEFAULT");
                 self.client.is_ordered = (!is_default).then(choice).transpose()?;
                 // The requests that are pending now may be of any shards.
-                self.written_shard = None;
+                self.order.written_shard = None;
             }
             "client|consistency" => {
                 self.client.level = level_named(args[2])?;
@@ -185,11 +185,11 @@ impl Session {
     /// The same wait, before a transaction that has such a command. Its task gives no reply.
     #[inline]
     fn awaits_copies_for_exec(&mut self, back: &mut impl Backplane) -> bool {
-        let queue = self.multi.iter().filter(|_| back.is_ahead_of_copies()).flat_map(|multi| &multi.queue);
+        let queue = self.transaction.multi.iter().filter(|_| back.is_ahead_of_copies()).flat_map(|multi| &multi.queue);
         let is_choice = |spec: &&Spec| spec.route == Route::Session && spec.name == "client|consistency";
         let Some(spec) = queue.map(|step| step.spec).find(is_choice) else { return false };
         if !self.is_waiting() && !self.is_drafting() {
-            let slot = *self.barrier.insert(self.replies.wait(self.client.protocol, Loudness::Quiet));
+            let slot = *self.barrier.slot.insert(self.replies.wait(self.client.protocol, Loudness::Quiet));
             back.start_task(slot, &self.client, spec, &[b"client", b"consistency"]);
         }
         true
@@ -225,7 +225,7 @@ impl Session {
         if let Some((user, password)) = login {
             self.log_in(args[0], user, password, back)?;
         }
-        if !self.authenticated {
+        if !self.login.is_authenticated {
             let text = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> \
                         AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol \
                         version at the same time";
@@ -267,7 +267,7 @@ impl Session {
             back.deny(&self.client, AccessRefusal { kind, context, object: command, user });
             return Err(WRONG_PASSWORD.into());
         };
-        self.authenticated = true;
+        self.login.is_authenticated = true;
         self.act_as(user, back);
         Ok(())
     }
@@ -296,8 +296,8 @@ impl Session {
         if std::mem::replace(&mut self.reply_mode, ReplyMode::On) != ReplyMode::SkipNext {
             self.say(out, |w| w.simple("RESET"));
         }
-        let certified = self.certified.as_deref().and_then(|user| back.user(Some(user)));
-        self.authenticated = certified.is_some() || !back.needs_password();
+        let certified = self.login.certified.as_deref().and_then(|user| back.user(Some(user)));
+        self.login.is_authenticated = certified.is_some() || !back.needs_password();
         if let Some(user) = certified.or_else(|| back.user(None)) {
             self.act_as(user, back);
         }

@@ -12,7 +12,8 @@ use super::claims::Touch;
 use super::commands::OwnResult;
 use super::memory::{self, MemoryVerdict, PER_ARGUMENT};
 use super::route::touch_of;
-use super::{Backplane, Client, CommandOutcome, Multi, ReplyMode, Session, SessionNote, Watching, sentinel};
+use super::transaction::Watching;
+use super::{Backplane, Client, CommandOutcome, Multi, ReplyMode, Session, SessionNote, sentinel};
 use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::mesh::CoreId;
 use crate::request::packed::{Packer, QueuedCommand, USUAL_ARGUMENTS, Watched, WatchedState, discarded};
@@ -92,7 +93,7 @@ impl Session {
     ) -> CommandOutcome {
         let limits = back.limits();
         let (most, most_bytes) = (limits.multi_queue, limits.query_buffer);
-        let Some(multi) = &self.multi else { return CommandOutcome::Done };
+        let Some(multi) = &self.transaction.multi else { return CommandOutcome::Done };
         let bytes = if multi.broken { 0 } else { bytes_of(args) };
         if multi.queue.len() >= most || multi.bytes + bytes > most_bytes {
             let text = format!("ERR a transaction may queue {most} commands and {most_bytes} bytes; run it in parts");
@@ -103,7 +104,7 @@ impl Session {
         if let Some(step) = self.lacks_for_copy(need, back, out) {
             return step;
         }
-        let Some(multi) = &mut self.multi else { return CommandOutcome::Done };
+        let Some(multi) = &mut self.transaction.multi else { return CommandOutcome::Done };
         multi.bytes += bytes;
         if spec.name == "select"
             && let Ok(database) = numbered(args[1])
@@ -118,24 +119,24 @@ impl Session {
     }
 
     pub(super) fn multi(&mut self) -> OwnResult {
-        if self.multi.is_some() {
+        if self.transaction.multi.is_some() {
             // As in Redis, this does not abort the transaction.
             return Err("ERR MULTI calls can not be nested".into());
         }
-        self.multi = Some(Multi { database: self.client.database, ..Multi::default() });
+        self.transaction.multi = Some(Multi { database: self.client.database, ..Multi::default() });
         self.update_plain();
         Ok(())
     }
 
     pub(super) fn end_multi(&mut self) -> Option<Multi> {
-        let multi = self.multi.take();
+        let multi = self.transaction.multi.take();
         self.forget_watched();
         self.update_plain();
         multi
     }
 
     pub(super) fn forget_watched(&mut self) {
-        (self.watched, self.watched_bytes) = (Vec::new(), 0);
+        (self.transaction.watched, self.transaction.watched_bytes) = (Vec::new(), 0);
     }
 
     /// The memory that the commands of a transaction need on the way to `owner`, and for their replies.
@@ -161,40 +162,43 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> OwnResult<CommandOutcome> {
-        if self.multi.is_some() {
+        if self.transaction.multi.is_some() {
             return Err("ERR WATCH inside MULTI is not allowed".into());
         }
         // Versions are matched by position, so only one WATCH may wait at a time.
         if self.replies.open() > 0 {
             return Ok(CommandOutcome::Later);
         }
-        if self.watched.len() + args.len() - 1 > MAX_WATCHED {
+        if self.transaction.watched.len() + args.len() - 1 > MAX_WATCHED {
             return Err("ERR a connection may watch 4096 keys".into());
         }
-        match self.reserve_copy(memory::of_copy(self.watched_bytes, &args[1..]), back, out) {
+        match self.reserve_copy(memory::of_copy(self.transaction.watched_bytes, &args[1..]), back, out) {
             MemoryVerdict::Granted => {}
             MemoryVerdict::Later => return Ok(CommandOutcome::Later),
             MemoryVerdict::Refused(why) => return Err(why.into_string().into()),
         }
         let keyspace = back.placement().keyspace();
-        let known = self.watched.len();
+        let known = self.transaction.watched.len();
         for &key in &args[1..] {
             let hash = keyspace.locate(key);
-            if !self.watched.iter().any(|watched| watched.hash == hash && watched.key == key) {
-                self.watched.push(Watched { key: key.to_vec(), hash, state: WatchedState::Absent });
+            if !self.transaction.watched.iter().any(|watched| watched.hash == hash && watched.key == key) {
+                self.transaction.watched.push(Watched { key: key.to_vec(), hash, state: WatchedState::Absent });
             }
         }
-        if !self.watched[known..].iter().all(|key| {
+        if !self.transaction.watched[known..].iter().all(|key| {
             let owner = back.placement().owner_of(key.hash);
             back.runs(owner) || back.has_room(owner)
         }) {
-            self.watched.truncate(known);
+            self.transaction.watched.truncate(known);
             return Ok(CommandOutcome::Later);
         }
-        self.watched_bytes += self.watched[known..].iter().map(|key| bytes_of(&[&key.key])).sum::<usize>();
-        let remote =
-            self.watched[known..].iter().filter(|key| !back.runs(back.placement().owner_of(key.hash))).count() as u32;
-        for key in &mut self.watched[known..] {
+        self.transaction.watched_bytes +=
+            self.transaction.watched[known..].iter().map(|key| bytes_of(&[&key.key])).sum::<usize>();
+        let remote = self.transaction.watched[known..]
+            .iter()
+            .filter(|key| !back.runs(back.placement().owner_of(key.hash)))
+            .count() as u32;
+        for key in &mut self.transaction.watched[known..] {
             if back.runs(back.placement().owner_of(key.hash)) {
                 key.state = back.watch(key.hash, &key.key);
             }
@@ -204,19 +208,19 @@ impl Session {
             return Ok(CommandOutcome::Done);
         }
         let slot = self.open_barrier();
-        for (at, key) in self.watched.iter().enumerate().skip(known) {
+        for (at, key) in self.transaction.watched.iter().enumerate().skip(known) {
             let owner = back.placement().owner_of(key.hash);
             if !back.runs(owner) {
                 back.send(owner, key.hash, slot, at as u32, Request::Version(&key.key));
             }
         }
-        self.watching = Some(Watching { slot, missing: remote, known, failed: None });
+        self.transaction.watching = Some(Watching { slot, missing: remote, known, failed: None });
         Ok(CommandOutcome::Done)
     }
 
     /// Handles EXEC. One that is passed on as a whole is accounted where it ends.
     pub(super) fn exec(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
-        if !self.watched.is_empty() && self.is_drafting() {
+        if !self.transaction.watched.is_empty() && self.is_drafting() {
             // Even an EXEC that fails would end the WATCH, and the run may be repeated.
             return CommandOutcome::Later;
         }
@@ -229,10 +233,12 @@ impl Session {
         let begun = plan.and_then(|plan| match plan {
             TransactionPlan::Coordinated => self.exec_whole(true, None, back, out),
             // Otherwise every other transaction of two random keys on two cores would end the batch.
-            TransactionPlan::Owner(Some(_)) if self.batch.is_some() && back.sharing() == ShardSharing::Alone => {
+            TransactionPlan::Owner(Some(_))
+                if self.barrier.batch.is_some() && back.sharing() == ShardSharing::Alone =>
+            {
                 self.exec_whole(true, None, back, out)
             }
-            _ if self.batch.is_some() => Ok(CommandOutcome::Later),
+            _ if self.barrier.batch.is_some() => Ok(CommandOutcome::Later),
             TransactionPlan::Owner(hash) => self.exec_whole(false, hash, back, out),
             TransactionPlan::InParts { has_keys: true } if back.refuses_parts() => Err(discarded(NOT_IN_PARTS).into()),
             TransactionPlan::InParts { has_keys } => {
@@ -241,14 +247,14 @@ impl Session {
                 }
                 let Multi { queue, bytes, .. } = self.end_multi().expect("it is planned");
                 self.say(out, |w| w.array(queue.len()));
-                self.is_pausing = queue.iter().any(|step| step.spec.name == "client|pause");
-                (self.running, self.running_bytes) = (queue.into(), bytes);
+                self.transaction.is_pausing = queue.iter().any(|step| step.spec.name == "client|pause");
+                (self.transaction.running, self.transaction.running_bytes) = (queue.into(), bytes);
                 back.end(CommandId::EXEC.spec(), &[], CallEnd::Done);
                 Ok(CommandOutcome::Done)
             }
         });
         begun.unwrap_or_else(|text| {
-            if self.multi.is_some() {
+            if self.transaction.multi.is_some() {
                 self.end_multi();
             }
             if !self.is_repeating() {
@@ -260,7 +266,7 @@ impl Session {
     }
 
     fn plan_exec(&self, back: &mut impl Backplane) -> OwnResult<TransactionPlan> {
-        let Multi { queue, broken, .. } = self.multi.as_ref().ok_or("ERR EXEC without MULTI")?;
+        let Multi { queue, broken, .. } = self.transaction.multi.as_ref().ok_or("ERR EXEC without MULTI")?;
         if *broken {
             return Err(ABORTED.into());
         } else if self.writes_behind_outage() {
@@ -272,7 +278,7 @@ impl Session {
             back.note(SessionNote::SentinelRefused(why));
             return Err(discarded(why).into());
         }
-        Ok(back.placement().plan_transaction(back.sharing(), queue, &self.watched, true)?)
+        Ok(back.placement().plan_transaction(back.sharing(), queue, &self.transaction.watched, true)?)
     }
 
     /// Passes the transaction on in one piece: to a task, or else to the core of `hash`.
@@ -283,14 +289,15 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> OwnResult<CommandOutcome> {
-        let (multi, protocol) = (self.multi.as_ref().expect("it is planned"), self.client.protocol);
+        let (multi, protocol) = (self.transaction.multi.as_ref().expect("it is planned"), self.client.protocol);
         let owner = hash.map_or(back.here(), |hash| back.placement().owner_of(hash));
         // Without a key it touches no data.
         let own = hash.is_none() || back.runs(owner);
         let mut keys = Vec::new();
         if back.sharing() != ShardSharing::Alone && !is_task {
             keys.extend(
-                QueuedCommand::keys(&multi.queue, &self.watched).map(|key| back.placement().keyspace().locate(key)),
+                QueuedCommand::keys(&multi.queue, &self.transaction.watched)
+                    .map(|key| back.placement().keyspace().locate(key)),
             );
         }
         let mut touches = multi.queue.iter().map(|step| touch_of(step.spec, back));
@@ -298,7 +305,7 @@ impl Session {
         if self.claims.forbid_any(keys.iter().copied(), touch)
             || multi.queue.iter().any(|step| self.held.may_concern(step.spec))
             || !own && !back.has_room(owner)
-            || is_task && self.is_waiting() && self.batch.is_none()
+            || is_task && self.is_waiting() && self.barrier.batch.is_none()
         {
             return Ok(CommandOutcome::Later);
         }
@@ -310,7 +317,7 @@ impl Session {
                 MemoryVerdict::Refused(why) => return Err(discarded(&why).into()),
             }
         }
-        let watched = std::mem::take(&mut self.watched);
+        let watched = std::mem::take(&mut self.transaction.watched);
         let queue = self.end_multi().expect("seen above").queue;
         let has_own = queue.iter().any(|step| step.spec.route == Route::Session);
         let before = has_own.then(|| ClientChoices::of(&self.client));
@@ -334,11 +341,12 @@ impl Session {
         let slot = self.open_slot();
         if let Some(before) = before.filter(|before| *before != ClientChoices::of(&self.client)) {
             // Later commands depend on whether this EXEC is aborted.
-            (self.before_exec, self.barrier) = (Some(Box::new(before)), Some(slot));
+            (self.transaction.before_exec, self.barrier.slot) = (Some(Box::new(before)), Some(slot));
         }
         if is_task {
             self.promise(queued_bytes + need.bytes);
-            (self.barrier, self.batch) = (Some(slot), Some(slot).filter(|_| self.before_exec.is_none()));
+            (self.barrier.slot, self.barrier.batch) =
+                (Some(slot), Some(slot).filter(|_| self.transaction.before_exec.is_none()));
             back.start_task(slot, &self.client, CommandId::EXEC.spec(), &[b"exec", &packed]);
         } else {
             self.claim(slot, keys, touch, back);
@@ -400,10 +408,10 @@ impl Session {
 
     /// Runs the next command of an EXEC whose commands run one by one.
     pub(super) fn run_queued(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
-        let Some(step) = self.running.pop_front() else { return CommandOutcome::Done };
+        let Some(step) = self.transaction.running.pop_front() else { return CommandOutcome::Done };
         let args = without_waiting(&step);
         self.asked = Some(step.spec.id);
-        let done = match self.obstacle_at_exec(&step, back.paused().filter(|_| !self.is_pausing), back) {
+        let done = match self.obstacle_at_exec(&step, back.paused().filter(|_| !self.transaction.is_pausing), back) {
             Some(StartObstacle::Paused) => {
                 self.is_paused = true;
                 CommandOutcome::Later
@@ -416,11 +424,11 @@ impl Session {
             None => self.route((step.spec, &args), false, back, out),
         };
         if done == CommandOutcome::Later {
-            self.running.push_front(step);
-        } else if self.running.is_empty() {
-            (self.running, self.running_bytes) = Default::default();
+            self.transaction.running.push_front(step);
+        } else if self.transaction.running.is_empty() {
+            (self.transaction.running, self.transaction.running_bytes) = Default::default();
         } else {
-            self.running_bytes -= bytes_of(&step.args);
+            self.transaction.running_bytes -= bytes_of(&step.args);
         }
         done
     }

@@ -1,14 +1,76 @@
-//! The buffer of a session's input. It grows in steps, for each of which the session has been granted the memory.
+//! A session's input, and how far it is read. Its buffer grows in steps, for each of which the session has been granted the memory.
 //!
 //! To move a long command at each step would hold the core. So such a one gets many addresses at once, which take no
 //! memory until bytes arrive in them.
 
 use std::ops::{Deref, DerefMut};
 
+use gridkv_engine::Millis;
 use gridkv_engine::buffer::ROOM_AHEAD;
+
+use super::Ahead;
+use crate::resp::{ArgumentSpan, Decoder, SkippedCommand};
 
 /// So many bytes move in about a millisecond.
 pub(super) const MOST_MOVED: usize = 1 << 20;
+
+/// Every command that a session has not started waits here, as its bytes.
+#[derive(Debug)]
+pub(super) struct SessionInput {
+    /// Bytes received and not parsed yet; valid from `at` on.
+    pub(super) buffer: InputBuffer,
+    pub(super) at: usize,
+    pub(super) decoder: Decoder,
+    pub(super) spans: Vec<ArgumentSpan>,
+    pub(super) ahead: Vec<Ahead>,
+    /// Inner keys for commands that are read ahead, if they differ from the keys received. Otherwise empty.
+    pub(super) inner_keys: Vec<u8>,
+    /// Bytes of the commands that have been handled.
+    pub(super) handled: u64,
+    /// The same count, up to the end of the commands whose keys have been prefetched.
+    pub(super) skimmed: u64,
+    /// Since when the next command waits for the memory that it will fill.
+    pub(super) prepares_since: Option<Millis>,
+    /// The length that the input must reach, if it ends in an unfinished command and nothing else waits; otherwise 0.
+    pub(super) awaited: usize,
+    /// The rest of a command that was refused for lack of memory.
+    pub(super) skipped: Option<SkippedCommand>,
+    /// Remaining bytes of a refused request. They are dropped as they arrive, because the client reads the error
+    /// only after sending them.
+    pub(super) unread: usize,
+}
+
+impl SessionInput {
+    pub(super) fn new() -> SessionInput {
+        let (buffer, at, spans, ahead, inner_keys, handled, skimmed, prepares_since, awaited, skipped, unread) =
+            Default::default();
+        let decoder = Decoder::new();
+        SessionInput {
+            buffer,
+            at,
+            decoder,
+            spans,
+            ahead,
+            inner_keys,
+            handled,
+            skimmed,
+            prepares_since,
+            awaited,
+            skipped,
+            unread,
+        }
+    }
+
+    #[inline]
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.buffer.len() - self.at
+    }
+
+    pub(super) fn invariants(&self) {
+        assert!(self.at <= self.buffer.len(), "only received bytes are read");
+        assert!(self.ahead.is_empty() && self.inner_keys.is_empty(), "commands are read ahead within one input");
+    }
+}
 
 /// See the file's head.
 #[derive(Debug, Default)]

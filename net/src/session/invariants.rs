@@ -19,20 +19,14 @@ impl Session {
         self.replies.invariants();
         self.claims.invariants(is_open);
         self.held.invariants(is_open);
-        match self.barrier {
-            Some(slot) => assert!(is_open(slot), "a barrier ends with its request"),
-            None => assert!(
-                matches!((self.batch, &self.run, &self.watching, &self.before_exec), (None, None, None, None))
-                    && !self.is_sequenced(),
-                "work that nothing may overtake ends with its barrier"
-            ),
-        }
-        assert!(self.is_waiting() || self.window > 0 && self.withdrawn.is_empty(), "a drain ends with the last reply");
-        assert!(self.watched_bytes == 0 || !self.watched.is_empty(), "memory for watched keys ends with them");
+        self.barrier.invariants(is_open);
+        self.window.invariants(self.is_waiting());
+        self.transaction.invariants(self.barrier.slot.is_some());
+        self.input.invariants();
+        assert!(self.barrier.slot.is_some() || !self.is_sequenced(), "a run ends with its barrier");
         assert!(
-            !self.running.is_empty()
-                || self.running_bytes == 0 && (self.replies.deferred.is_empty() || self.is_sequenced()),
-            "memory for a transaction ends with its last command"
+            self.replies.deferred.is_empty() || self.is_sequenced() || !self.transaction.running.is_empty(),
+            "pushes are deferred only within a run or a transaction"
         );
     }
 }
@@ -62,7 +56,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "a barrier ends with its request")]
     fn a_barrier_that_outlives_its_request_is_found() {
-        leak(|session, slot| session.barrier = Some(slot));
+        leak(|session, slot| session.barrier.slot = Some(slot));
     }
 
     #[test]

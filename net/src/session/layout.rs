@@ -13,14 +13,17 @@ impl Session {
             return false;
         }
         let (rules, keyspace) = (back.rules(), back.placement().keyspace());
-        let queued = self.multi.iter_mut().filter(|multi| !multi.broken).flat_map(|multi| &mut multi.queue);
-        for QueuedCommand { spec, args } in queued.chain(&mut self.running).filter(|step| step.spec.first_key != 0) {
+        let queued = self.transaction.multi.iter_mut().filter(|multi| !multi.broken).flat_map(|multi| &mut multi.queue);
+        for QueuedCommand { spec, args } in
+            queued.chain(&mut self.transaction.running).filter(|step| step.spec.first_key != 0)
+        {
             for at in Vec::from_iter(spec.keys(args)) {
                 args[at] = rules.renamed(&args[at]).into_owned();
             }
         }
-        self.watched.iter_mut().for_each(|watched| watched.follow(rules, keyspace));
-        self.running_bytes = self.running.iter().map(|step| super::exec::bytes_of(&step.args)).sum();
+        self.transaction.watched.iter_mut().for_each(|watched| watched.follow(rules, keyspace));
+        self.transaction.running_bytes =
+            self.transaction.running.iter().map(|step| super::exec::bytes_of(&step.args)).sum();
         self.layout_version = rules.version();
         true
     }

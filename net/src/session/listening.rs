@@ -102,7 +102,7 @@ impl Session {
     #[inline]
     pub fn push(&mut self, push: Push<'_>, out: &mut Vec<u8>) {
         let (protocol, is_subscribed) = (self.client.protocol, self.listening.is_subscribed);
-        match self.running.is_empty() && !self.is_sequenced() {
+        match self.transaction.running.is_empty() && !self.is_sequenced() {
             _ if self.closing => {}
             _ if self.is_drafting() => self.push_in_run(push),
             true => self.replies.write(out, |out| push.write(protocol, is_subscribed, out)),
@@ -120,9 +120,9 @@ impl Session {
                 && !(self.listening.is_tracking && spec.flags.contains(Flags::READONLY))
         };
         let passes = self.replies.open() == 1
-            && self.barrier == self.replies.first_open()
+            && self.barrier.slot == self.replies.first_open()
             && self.backlog_bytes() == 0
-            && self.running.is_empty()
+            && self.transaction.running.is_empty()
             && !(self.closing || self.is_sequenced() || self.is_drafting())
             && self.client.last.is_some_and(|last| may_pass(last.spec()));
         if passes {
@@ -142,7 +142,7 @@ impl Session {
         if self.listening.is_tracking {
             back.end_tracked(since, false);
         }
-        if self.running.is_empty() {
+        if self.transaction.running.is_empty() {
             self.write_deferred(out);
         }
     }
@@ -177,7 +177,7 @@ impl Session {
             return CommandOutcome::Done;
         }
         let is_tracking = self.listening.is_tracking;
-        match &self.multi {
+        match &self.transaction.multi {
             None if is_tracking => back.track(spec, args),
             Some(multi) if is_tracking && spec.id == CommandId::EXEC && !multi.broken => {
                 multi.queue.iter().for_each(|step| back.track(step.spec, &step.args));
@@ -189,9 +189,11 @@ impl Session {
             return CommandOutcome::Later;
         }
         if is_tracking {
-            back.end_tracked(mark, self.multi.is_some() || spec.name.starts_with("client|"));
-            let is_vain =
-                !self.is_waiting() && !self.is_drafting() && self.running.is_empty() && back.event_mark() == mark;
+            back.end_tracked(mark, self.transaction.multi.is_some() || spec.name.starts_with("client|"));
+            let is_vain = !self.is_waiting()
+                && !self.is_drafting()
+                && self.transaction.running.is_empty()
+                && back.event_mark() == mark;
             back.own_invalidations(is_vain).iter().for_each(|keys| self.push(Push::Invalidation(keys), out));
         }
         if ends {
@@ -219,7 +221,7 @@ impl Session {
             let slot = self.replies.wait(self.client.protocol, Loudness::Quiet);
             back.confirm_later(slot);
             if !self.only_listens() {
-                self.barrier = Some(slot);
+                self.barrier.slot = Some(slot);
             }
         }
         // A confirmation is a push.

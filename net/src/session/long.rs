@@ -18,14 +18,14 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         let mut outcome = CommandOutcome::Later;
-        let may_wait = spans.len() >= LONG_TABLE && back.has_patience(&mut self.prepares_since);
+        let may_wait = spans.len() >= LONG_TABLE && back.has_patience(&mut self.input.prepares_since);
         if !may_wait || !back.awaits_tables(self.need_of_tables(spans, bytes, back)) {
-            back.name_request(Some(RequestName::Received(self.client.id, self.handled + at as u64)));
+            back.name_request(Some(RequestName::Received(self.client.id, self.input.handled + at as u64)));
             outcome = self.dispatch(spans, bytes, back, out);
             back.name_request(None);
         }
         if outcome == CommandOutcome::Later {
-            self.decoder.repeat(spans);
+            self.input.decoder.repeat(spans);
         }
         outcome
     }

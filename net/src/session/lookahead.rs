@@ -42,9 +42,9 @@ impl Session {
     /// Prefetches from a command of the input on, if others follow it. None is skimmed twice, however often it stalls.
     #[inline(always)]
     pub(super) fn look_ahead(&mut self, input: &[u8], command: Range<usize>, back: &impl Backplane) {
-        let start = self.handled + command.start as u64;
-        if command.end < input.len() && start >= self.skimmed && self.plain && uses_store_soon(back) {
-            self.skimmed = start + prefetch_keys(&input[command.start..], self.client.database, back) as u64;
+        let start = self.input.handled + command.start as u64;
+        if command.end < input.len() && start >= self.input.skimmed && self.plain && uses_store_soon(back) {
+            self.input.skimmed = start + prefetch_keys(&input[command.start..], self.client.database, back) as u64;
         }
     }
 }

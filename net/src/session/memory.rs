@@ -47,16 +47,16 @@ impl Session {
     /// Bytes that the session holds, or has reserved for a reply that is being made.
     #[inline]
     pub fn held_bytes(&self) -> usize {
-        let queued = self.multi.as_ref().map_or(0, |multi| multi.bytes) + self.running_bytes + self.watched_bytes;
-        let tables = self.spans.capacity() * size_of::<ArgumentSpan>() + self.claims.held_bytes();
+        let queued = self.transaction.held_bytes();
+        let tables = self.input.spans.capacity() * size_of::<ArgumentSpan>() + self.claims.held_bytes();
         let sequenced = self.sequenced.as_ref().map_or(0, |run| run.held_bytes());
-        self.input.room() + queued + tables + sequenced + self.replies.held_bytes() + self.held.held_bytes()
+        self.input.buffer.room() + queued + tables + sequenced + self.replies.held_bytes() + self.held.held_bytes()
     }
 
     /// Frees buffers that hold nothing.
     pub fn trim(&mut self) {
-        if self.input.is_empty() {
-            (self.input, self.spans) = Default::default();
+        if self.input.buffer.is_empty() {
+            (self.input.buffer, self.input.spans) = Default::default();
         }
         if !self.is_sequenced() {
             self.sequenced = None;
@@ -91,7 +91,7 @@ impl Session {
     /// Begins no further request until all outstanding ones are answered; see [`crate::returns`].
     pub fn drain(&mut self) {
         if self.is_waiting() {
-            self.window = 0;
+            self.window.most = 0;
         }
     }
 
@@ -184,32 +184,32 @@ impl Session {
         if self.input_bytes() + bytes.len() > back.limits().query_buffer {
             return self.cut_off("ERR Protocol error: the query buffer is full", back, out);
         }
-        let had = self.input.room();
-        if self.input.len() + bytes.len() > had && self.input_at > had / 4 {
-            self.input.drain(..std::mem::take(&mut self.input_at));
+        let had = self.input.buffer.room();
+        if self.input.buffer.len() + bytes.len() > had && self.input.at > had / 4 {
+            self.input.buffer.drain(..std::mem::take(&mut self.input.at));
         }
-        let least = self.input.len() + bytes.len();
+        let least = self.input.buffer.len() + bytes.len();
         if least > had && least > FREE_BYTES {
             // Room to grow into must not be what the next client lacks for bytes that have arrived.
             let spare = if back.is_short_of_memory() { had / 16 } else { (had / 2).min(MOST_GROWTH) };
             let mut grow_to = |size: usize| back.reserve_arrived(MemoryNeed::of(size - had)).map(|()| size);
             match grow_to(least + spare).or_else(|_| grow_to(least)) {
-                Ok(size) => self.input.grow_to(size, self.spans.len() > KEPT_SPANS),
+                Ok(size) => self.input.buffer.grow_to(size, self.input.spans.len() > KEPT_SPANS),
                 Err(text) => return self.refuse_input(&text, bytes, back, out),
             }
         }
-        self.input.extend_from_slice(bytes);
+        self.input.buffer.extend_from_slice(bytes);
     }
 
     /// Notes input that has run, and drops it if none is left. [`Session::await_rest`] takes care of a rest.
     pub(super) fn consume(&mut self, consumed: usize) {
-        self.input_at += consumed;
-        if self.input_at == self.input.len() || self.closing {
-            self.input_at = 0;
-            self.input.clear();
+        self.input.at += consumed;
+        if self.input.at == self.input.buffer.len() || self.closing {
+            self.input.at = 0;
+            self.input.buffer.clear();
             self.on_input_done();
-            if self.input.room() > KEPT_INPUT {
-                self.input = InputBuffer::default();
+            if self.input.buffer.room() > KEPT_INPUT {
+                self.input.buffer = InputBuffer::default();
             }
         }
         self.forget_spans();
@@ -217,64 +217,68 @@ impl Session {
 
     /// Drops the input that has run, and the memory that the rest does not need.
     fn compact_input(&mut self, back: &impl Backplane, out: &[u8]) {
-        self.input.drain(..std::mem::take(&mut self.input_at));
-        let needed = (self.input.len().max(self.awaited) + INPUT_SLACK).max(KEPT_INPUT);
-        if self.input.room() > KEPT_INPUT && self.is_ahead(out) && back.is_short_of_memory() {
+        self.input.buffer.drain(..std::mem::take(&mut self.input.at));
+        let needed = (self.input.buffer.len().max(self.input.awaited) + INPUT_SLACK).max(KEPT_INPUT);
+        if self.input.buffer.room() > KEPT_INPUT && self.is_ahead(out) && back.is_short_of_memory() {
             // A lane, a transaction or a reply may have taken over the grant for this buffer. The next command must
             // ask for its own, or one grant would admit a whole pipeline.
-            self.input.shrink_to(self.input.len() + INPUT_SLACK);
-        } else if self.input.room() > 2 * needed {
-            self.input.shrink_to(needed);
+            self.input.buffer.shrink_to(self.input.buffer.len() + INPUT_SLACK);
+        } else if self.input.buffer.room() > 2 * needed {
+            self.input.buffer.shrink_to(needed);
         }
     }
 
     /// Frees the spans of a long command that has run.
     #[inline]
     pub(super) fn forget_spans(&mut self) {
-        if self.spans.capacity() > KEPT_SPANS && self.input.is_empty() {
-            self.spans = Vec::new();
+        if self.input.spans.capacity() > KEPT_SPANS && self.input.buffer.is_empty() {
+            self.input.spans = Vec::new();
         }
     }
 
     /// Fits the input to what has not run. That makes room for the rest of an unfinished command, before it arrives.
     #[inline]
     pub(super) fn await_rest(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
-        if self.input_at > self.input.len() / 2 {
+        if self.input.at > self.input.buffer.len() / 2 {
             self.compact_input(back, out);
         }
-        if self.awaited > INPUT_SLACK && !self.closing {
+        if self.input.awaited > INPUT_SLACK && !self.closing {
             self.make_room_for_rest(back, out);
         }
     }
 
     #[cold]
     fn make_room_for_rest(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
-        let (had, before) = (self.input.room(), self.decoder.position());
+        let (had, before) = (self.input.buffer.room(), self.input.decoder.position());
         // If arguments are short, the next read is what must fit.
-        let least = if self.awaited - before > INPUT_SLACK { self.awaited } else { self.awaited + INPUT_SLACK };
-        if self.input_at + least <= had || self.awaited > back.limits().query_buffer {
+        let least = if self.input.awaited - before > INPUT_SLACK {
+            self.input.awaited
+        } else {
+            self.input.awaited + INPUT_SLACK
+        };
+        if self.input.at + least <= had || self.input.awaited > back.limits().query_buffer {
             return;
         }
-        self.input.drain(..std::mem::take(&mut self.input_at));
+        self.input.buffer.drain(..std::mem::take(&mut self.input.at));
         if least <= had {
             return;
         }
         // A command with many arguments grows by a part of its size, or copying it would take quadratic time.
         let size = (least + 2 * INPUT_SLACK).max(before + before / 4);
         // The spans of short arguments take more than their text. Those to come are taken to be like those so far.
-        let known = self.spans.len();
-        let spans = match known > KEPT_SPANS && least > self.awaited {
+        let known = self.input.spans.len();
+        let spans = match known > KEPT_SPANS && least > self.input.awaited {
             // To move their table at each step would hold the core.
-            true if known * size_of::<ArgumentSpan>() >= MOST_MOVED / 2 => known + self.decoder.missing(),
+            true if known * size_of::<ArgumentSpan>() >= MOST_MOVED / 2 => known + self.input.decoder.missing(),
             true => size / (before / known).max(1),
             false => 0,
         };
-        let bytes = size - had + spans.saturating_sub(self.spans.capacity()) * size_of::<ArgumentSpan>();
+        let bytes = size - had + spans.saturating_sub(self.input.spans.capacity()) * size_of::<ArgumentSpan>();
         let need = MemoryNeed { bytes, is_one_value: before <= back.limits().max_key + INPUT_SLACK };
         match back.reserve_input(need, self.is_ahead(out)) {
             MemoryVerdict::Granted => {
-                self.input.grow_to(size, self.spans.len() > KEPT_SPANS);
-                self.spans.reserve_exact(spans.saturating_sub(known));
+                self.input.buffer.grow_to(size, self.input.spans.len() > KEPT_SPANS);
+                self.input.spans.reserve_exact(spans.saturating_sub(known));
             }
             MemoryVerdict::Later => self.stalled = true,
             MemoryVerdict::Refused(text) => self.refuse_input(&text, b"", back, out),
@@ -285,14 +289,14 @@ impl Session {
     /// cannot be answered without being kept, and the connection ends.
     #[cold]
     fn refuse_input(&mut self, text: &str, arrived: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) {
-        let is_unfinished = std::mem::take(&mut self.awaited) > 0;
-        let (input, at) = (std::mem::take(&mut self.input), std::mem::take(&mut self.input_at));
-        let Some((skipped, from)) = self.decoder.give_up().filter(|_| is_unfinished) else {
+        let is_unfinished = std::mem::take(&mut self.input.awaited) > 0;
+        let (input, at) = (std::mem::take(&mut self.input.buffer), std::mem::take(&mut self.input.at));
+        let Some((skipped, from)) = self.input.decoder.give_up().filter(|_| is_unfinished) else {
             // The client reads the error only after it has sent everything.
-            (self.closing, self.unread) = (true, usize::MAX);
+            (self.closing, self.input.unread) = (true, usize::MAX);
             return self.error(text, back, out);
         };
-        (self.skipped, self.stalled, self.spans) = (Some(skipped), false, Vec::new());
+        (self.input.skipped, self.stalled, self.input.spans) = (Some(skipped), false, Vec::new());
         self.refuse_unread(text, back, out);
         // The decoder has seen `arrived` already if nothing was kept before.
         let (kept, arrived) = match input[at..].split_at_checked(from) {
@@ -306,7 +310,7 @@ impl Session {
     /// Drops bytes of a refused command. Returns those behind it.
     #[cold]
     pub(super) fn skip<'a>(&mut self, bytes: &'a [u8], back: &mut impl Backplane, out: &mut Vec<u8>) -> &'a [u8] {
-        let Some(skipped) = &mut self.skipped else { return bytes };
+        let Some(skipped) = &mut self.input.skipped else { return bytes };
         let rest = match skipped.skip(bytes) {
             Ok(None) => return b"",
             Ok(Some(rest)) => rest,
@@ -315,7 +319,7 @@ impl Session {
                 b""
             }
         };
-        self.skipped = None;
+        self.input.skipped = None;
         rest
     }
 }

@@ -14,7 +14,7 @@
 //! - Commands of one connection reach each core in the order in which they were sent. If that is not enough (a
 //!   command for the whole node, WATCH), reading pauses until everything before has been answered. If requests may
 //!   overtake each other ([`CoreFacts::sharing`]), a command waits for earlier ones that touch its keys
-//!   (`claims`), and the others go on (`held`). In an ordered pipeline it follows all earlier ones (`order`, `outage`).
+//!   (`claims`), and the others go on (`unsequenced`). In an ordered pipeline it follows all earlier ones (`order`, `outage`).
 //! - All buffers are limited. If too much output is unread, too many replies are outstanding, or a sibling's lane is
 //!   full, [`Session::feed`] keeps the rest of the input and [`Session::is_stalled`] returns true. Then call
 //!   [`Session::resume`] when something has changed, and stop reading the socket when enough input is kept.
@@ -32,6 +32,7 @@
 //! sockets ([`crate::ring`]), and the replies to commands of the node.
 
 mod backplane;
+mod barrier;
 mod batch;
 mod claims;
 mod commands;
@@ -60,28 +61,28 @@ mod sync_wish;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod transaction;
+mod unsequenced;
 mod user;
 mod version;
 mod waited;
+mod window;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gridkv_engine::Millis;
 use gridkv_engine::buffer::{LONG, LONG_TABLE};
 use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, Spec};
 use gridkv_engine::database::{Database, KeyMark};
-use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 
 use crate::budget::FREE_BYTES;
 use crate::frame::{OF_PRIMARY, ReplyStatus};
-use crate::request::packed::{QueuedCommand, Watched, WatchedState, discarded};
+use crate::request::packed::discarded;
 use crate::request::{CallEnd, ClientAccess, RemoteAnswer, Request, SessionUser};
 use crate::resp::{
-    ArgumentSpan, DecodeLimits as WireLimits, Decoder, ParsedInput, Protocol, ProtocolError, Short, SkippedCommand,
-    Writer,
+    ArgumentSpan, DecodeLimits as WireLimits, Decoder, ParsedInput, Protocol, ProtocolError, Short, Writer,
 };
 
 pub use crate::request::PausedCommands;
@@ -99,14 +100,16 @@ pub use stateless::{answer_stateless, is_stateless};
 pub use sync_wish::SyncWish;
 pub use version::{REDIS_VERSION, RedisVersion};
 
+use barrier::SessionBarrier;
 use claims::{Claims, Touch};
 use held::HeldCommands;
-use input::InputBuffer;
+use input::SessionInput;
+use order::{LogWait, PipelineCourse, SessionOrder};
 use replies::{Loudness, ReplyQueue};
 use runs::{PipelineRun, RUN_BYTES, RunHistory};
-use scripts::ScriptRun;
-use user::{UserChecks, rules_of};
-use waited::WithdrawnRequest;
+use transaction::{Multi, SessionTransaction};
+use user::{SessionLogin, rules_of};
+use window::RequestWindow;
 
 /// Limits of a connection. Each has its own error, or stops the reading.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,27 +177,6 @@ pub struct Client {
 
 type CommandLine<'a> = (&'static Spec, &'a [&'a [u8]]);
 
-/// How a session keeps its commands in order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SessionOrder {
-    PerKey,
-    InRuns,
-    OneByOne,
-}
-
-/// Whether this core's log has what a connection has done here. If not, a crash could leave a later command of
-/// another core without it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LogWait {
-    Done,
-    /// It has when the replies have left.
-    Heard,
-    /// Some command has no reply that would tell.
-    Unheard,
-    /// It has at this position.
-    Until(u64),
-}
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum ReplyMode {
     #[default]
@@ -202,30 +184,6 @@ enum ReplyMode {
     Off,
     /// The next command is answered silently.
     SkipNext,
-}
-
-#[derive(Debug, Default)]
-struct Multi {
-    queue: Vec<QueuedCommand>,
-    /// The database of the next command to be queued.
-    database: Database,
-    bytes: usize,
-    /// A command was refused, so EXEC will refuse all of them.
-    broken: bool,
-    /// A write was queued behind a command that the cluster has failed.
-    is_behind_outage: bool,
-}
-
-/// A WATCH that waits for the versions of its keys.
-#[derive(Debug)]
-struct Watching {
-    slot: u32,
-    /// Number of missing versions.
-    missing: u32,
-    /// Number of keys watched before it.
-    known: usize,
-    /// The first error while reading a version.
-    failed: Option<Vec<u8>>,
 }
 
 /// Result of handling a command.
@@ -282,93 +240,35 @@ const AHEAD: usize = 32;
 /// Capacity that is kept for the inner keys of such commands.
 const KEPT_INNER_KEYS: usize = 4 << 10;
 
-/// A connection's state.
+/// A connection's state. Each part has its own invariants.
 #[derive(Debug)]
 pub struct Session {
     client: Client,
-    decoder: Decoder,
-    spans: Vec<ArgumentSpan>,
-    ahead: Vec<Ahead>,
-    /// Inner keys for commands that are read ahead, if they differ from the keys received. Otherwise empty.
-    inner_keys: Vec<u8>,
-    /// Bytes received and not parsed yet; valid from `input_at` on.
-    input: InputBuffer,
-    input_at: usize,
-    /// Bytes of the commands that have been handled.
-    handled: u64,
-    /// The same count, up to the end of the commands whose keys have been prefetched.
-    skimmed: u64,
-    /// Since when the next command waits for the memory that it will fill.
-    prepares_since: Option<Millis>,
-    /// The length that the input must reach, if it ends in an unfinished command and nothing else waits; otherwise 0.
-    awaited: usize,
-    /// The rest of a command that was refused for lack of memory.
-    skipped: Option<SkippedCommand>,
+    login: SessionLogin,
+    input: SessionInput,
     replies: ReplyQueue,
-    /// The version of the layout by which its pending requests, queued commands and watched keys are named.
-    layout_version: u64,
+    window: RequestWindow,
+    barrier: SessionBarrier,
+    order: PipelineCourse,
     /// Keys of pending requests that may be overtaken.
     claims: Claims,
     held: HeldCommands,
-    /// Empty unless the session drains.
-    withdrawn: Vec<WithdrawnRequest>,
-    /// In an ordered pipeline: the shard to which all pending requests write, if so.
-    written_shard: Option<ShardId>,
-    /// Most outstanding replies at the moment. It grows with small replies, and shrinks with large ones. 0 while
-    /// the session [drains](Session::drain).
-    window: usize,
-    /// Commands that [scan](Spec::scans) and were sent away, since one of them found no reply outstanding.
-    scans: u8,
-    authenticated: bool,
-    /// The user whom the client's certificate names.
-    certified: Option<Arc<SessionUser>>,
-    /// What must be checked for the user.
-    checks: UserChecks,
-    reply_mode: ReplyMode,
-    listening: Listening,
-    /// The command that a refusal is counted for.
-    asked: Option<CommandId>,
-    multi: Option<Multi>,
-    watched: Vec<Watched>,
-    watched_bytes: usize,
-    /// A WATCH that waits for versions.
-    watching: Option<Watching>,
-    /// Set while an EXEC is pending that has changed the connection: what to return to if it is aborted.
-    before_exec: Option<Box<exec::ClientChoices>>,
-    /// The remaining commands of an EXEC that runs them one by one.
-    running: VecDeque<QueuedCommand>,
-    running_bytes: usize,
-    /// Whether that transaction has a `CLIENT PAUSE`, and so would wait for itself.
-    is_pausing: bool,
-    /// The slot that must be answered before reading continues.
-    barrier: Option<u32>,
-    /// The same slot, if further work may join what it waits for.
-    batch: Option<u32>,
-    /// Whether the task of that batch waits for the client, or for the end of a pause.
-    is_batch_waiting: bool,
-    /// Set while a plain command is dispatched that joins it.
-    is_between_works: bool,
-    /// Set while that work is in a lane.
-    run: Option<ScriptRun>,
     /// Its run of plain commands, or the buffers for the next one.
     sequenced: Option<Box<PipelineRun>>,
     runs: RunHistory,
-    /// As of the last command.
-    order: SessionOrder,
-    /// Whether the present command is one of several in an ordered pipeline that run in place.
-    is_in_place: bool,
-    /// The bytes of those commands before the present one.
-    bytes_in_span: usize,
-    log_wait: LogWait,
+    transaction: SessionTransaction,
+    listening: Listening,
+    /// The version of the layout by which its pending requests, queued commands and watched keys are named.
+    layout_version: u64,
+    reply_mode: ReplyMode,
+    /// The command that a refusal is counted for.
+    asked: Option<CommandId>,
     stalled: bool,
     /// It is stalled by `CLIENT PAUSE`.
     is_paused: bool,
     closing: bool,
     /// Whether its client is gone. What it has sent still runs, except for reads.
     is_unheard: bool,
-    /// Remaining bytes of a refused request. They are dropped as they arrive, because the client reads the error
-    /// only after sending them.
-    unread: usize,
     /// Whether GET and SET may take the fast path: authenticated, no transaction, replies on.
     plain: bool,
 }
@@ -378,55 +278,25 @@ impl Session {
     pub fn new(id: u64, needs_password: bool) -> Session {
         Session {
             client: Client { id, ..Client::default() },
-            decoder: Decoder::new(),
-            spans: Vec::new(),
-            ahead: Vec::new(),
-            inner_keys: Vec::new(),
-            input: InputBuffer::default(),
-            input_at: 0,
-            handled: 0,
-            skimmed: 0,
-            prepares_since: None,
-            awaited: 0,
-            skipped: None,
+            login: SessionLogin { is_authenticated: !needs_password, ..SessionLogin::default() },
+            input: SessionInput::new(),
             replies: ReplyQueue::default(),
-            layout_version: 0,
+            window: RequestWindow::new(),
+            barrier: SessionBarrier::default(),
+            order: PipelineCourse::default(),
             claims: Claims::default(),
             held: HeldCommands::default(),
-            withdrawn: Vec::new(),
-            written_shard: None,
-            window: FIRST_WINDOW,
-            scans: 0,
-            authenticated: !needs_password,
-            certified: None,
-            checks: UserChecks::default(),
-            reply_mode: ReplyMode::On,
-            listening: Listening::default(),
-            asked: None,
-            multi: None,
-            watched: Vec::new(),
-            watched_bytes: 0,
-            watching: None,
-            before_exec: None,
-            running: VecDeque::new(),
-            running_bytes: 0,
-            is_pausing: false,
-            barrier: None,
-            batch: None,
-            is_batch_waiting: false,
-            is_between_works: false,
-            run: None,
             sequenced: None,
             runs: RunHistory::default(),
-            order: SessionOrder::PerKey,
-            is_in_place: false,
-            bytes_in_span: 0,
-            log_wait: LogWait::Done,
+            transaction: SessionTransaction::default(),
+            listening: Listening::default(),
+            layout_version: 0,
+            reply_mode: ReplyMode::On,
+            asked: None,
             stalled: false,
             is_paused: false,
             closing: false,
             is_unheard: false,
-            unread: 0,
             plain: !needs_password,
         }
     }
@@ -459,22 +329,22 @@ impl Session {
 
     /// Number of commands queued by MULTI, if a transaction is open.
     pub fn queued(&self) -> Option<usize> {
-        self.multi.as_ref().map(|multi| multi.queue.len())
+        self.transaction.multi.as_ref().map(|multi| multi.queue.len())
     }
 
     /// Number of watched keys.
     pub fn watched(&self) -> usize {
-        self.watched.len()
+        self.transaction.watched.len()
     }
 
     /// Bytes of requests that wait here.
     pub fn input_bytes(&self) -> usize {
-        self.input.len() - self.input_at
+        self.input.waiting_bytes()
     }
 
     /// Whether it has a part of a request, and waits for the rest.
     pub fn awaits_input(&self) -> bool {
-        self.awaited > 0 && self.input_bytes() > 0 || self.skipped.is_some()
+        self.input.awaited > 0 && self.input_bytes() > 0 || self.input.skipped.is_some()
     }
 
     /// Bytes of replies that wait for earlier ones.
@@ -529,13 +399,13 @@ impl Session {
     /// Whether the client is still sending a request that was refused. Close the connection when it has finished.
     #[inline]
     pub fn is_refusing(&self) -> bool {
-        self.unread > 0
+        self.input.unread > 0
     }
 
     /// Stops reading. Pending requests are still answered.
     pub fn close(&mut self) {
         self.closing = true;
-        self.unread = 0;
+        self.input.unread = 0;
     }
 
     /// No reply will reach the client any more.
@@ -553,10 +423,10 @@ impl Session {
     /// not behind a wait that may never end. `has_all`: no more input will come.
     pub fn waits_in_vain(&self, has_all: bool) -> bool {
         self.is_unheard
-            && self.barrier.is_some()
+            && self.barrier.slot.is_some()
             && self.replies.open() == 1
-            && self.batch.is_none()
-            && self.running.is_empty()
+            && self.barrier.batch.is_none()
+            && self.transaction.running.is_empty()
             && (has_all && self.input_bytes() == 0 || self.may_wait_for_ever())
     }
 
@@ -569,14 +439,14 @@ impl Session {
     /// Takes received bytes. Replies are appended to `out`, which may still contain earlier ones.
     #[inline]
     pub fn feed(&mut self, bytes: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) {
-        if self.unread > 0 {
-            self.unread = self.unread.saturating_sub(bytes.len());
+        if self.input.unread > 0 {
+            self.input.unread = self.input.unread.saturating_sub(bytes.len());
             return;
         }
-        let bytes = if self.skipped.is_some() { self.skip(bytes, back, out) } else { bytes };
+        let bytes = if self.input.skipped.is_some() { self.skip(bytes, back, out) } else { bytes };
         self.follow_users(back);
         back.set_level(self.client.level);
-        if self.input.is_empty() && !self.stalled {
+        if self.input.buffer.is_empty() && !self.stalled {
             let consumed = self.advance(bytes, back, out);
             if consumed < bytes.len() && !self.closing {
                 self.keep(&bytes[consumed..], back, out);
@@ -593,9 +463,9 @@ impl Session {
     pub fn resume(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
         self.follow_users(back);
         back.set_level(self.client.level);
-        let input = std::mem::take(&mut self.input);
-        let consumed = self.advance(&input[self.input_at..], back, out);
-        self.input = input;
+        let input = std::mem::take(&mut self.input.buffer);
+        let consumed = self.advance(&input[self.input.at..], back, out);
+        self.input.buffer = input;
         self.consume(consumed);
         self.await_rest(back, out);
     }
@@ -616,18 +486,13 @@ impl Session {
         out: &mut Vec<u8>,
     ) {
         back.set_level(self.client.level);
-        if self.run.is_some() && answer.status == ReplyStatus::Done {
+        if self.barrier.scripts.is_some() && answer.status == ReplyStatus::Done {
             return self.on_returned_script(slot, answer, back);
         }
-        if self.window == 0 {
-            // It drains.
-            if self.answer_withdrawn((slot, index), back, out) {
-                return;
-            }
-        } else if answer.bytes.len() <= SMALL_ANSWER {
-            self.window = (self.window + 1).min(back.limits().max_pending);
-        } else {
-            self.window = (back.limits().output_high_water / answer.bytes.len()).clamp(1, self.window);
+        if !self.window.is_draining() {
+            self.window.on_answer(answer.bytes.len(), back.limits());
+        } else if self.answer_withdrawn((slot, index), back, out) {
+            return;
         }
         if let CallEnd::Failed(text) = answer.end() {
             back.note(SessionNote::Error(text));
@@ -635,29 +500,13 @@ impl Session {
                 self.on_outage(back);
             }
         }
-        let whole = match &mut self.watching {
-            Some(watching) if watching.slot == slot => {
-                if let CallEnd::Failed(text) = answer.end() {
-                    watching.failed.get_or_insert_with(|| text.to_vec());
-                } else if let Some(key) = self.watched.get_mut(index as usize) {
-                    key.state = WatchedState::from_bytes(answer.bytes);
-                }
-                watching.missing -= 1;
-                if watching.missing > 0 {
-                    return;
-                }
-                let Watching { known, failed, .. } = self.watching.take().expect("it is seen above");
-                let status = if failed.is_some() { ReplyStatus::Error } else { ReplyStatus::Done };
-                if let Some(text) = &failed {
-                    back.refuse(None, text);
-                    // A key without a known version cannot be watched, so the whole WATCH fails.
-                    self.watched.truncate(known);
-                    self.watched_bytes = self.watched.iter().map(|key| exec::bytes_of(&[&key.key])).sum();
-                }
-                let answer = RemoteAnswer { status, aux: 0, bytes: &failed.unwrap_or_default() };
-                self.replies.answer(slot, 0, &answer, out, |_, _| {})
-            }
-            _ => self.replies.answer(slot, index, answer, out, |call, end| back.end_parts(call, end)),
+        let whole = if self.transaction.awaits_versions(slot) {
+            let Some(result) = self.transaction.on_version(index, answer) else { return };
+            let status = if result.is_err() { ReplyStatus::Error } else { ReplyStatus::Done };
+            let text = result.err().inspect(|text| back.refuse(None, text)).unwrap_or_default();
+            self.replies.answer(slot, 0, &RemoteAnswer { status, aux: 0, bytes: &text }, out, |_, _| {})
+        } else {
+            self.replies.answer(slot, index, answer, out, |call, end| back.end_parts(call, end))
         };
         if whole {
             if self.held.is_empty() {
@@ -665,16 +514,14 @@ impl Session {
             } else {
                 self.start_held(Some(slot), back, out);
             }
-            if self.window == 0 && self.replies.open() == 0 {
-                self.window = 1;
+            if !self.is_waiting() {
+                self.window.end_drain();
             }
-            if self.barrier == Some(slot) {
-                (self.barrier, self.batch, self.run) = (None, None, None);
-                if let Some(before) = self.before_exec.take()
-                    && !exec::has_run(answer.bytes)
-                {
-                    before.restore(&mut self.client, back);
-                }
+            if self.barrier.on_answer(slot)
+                && let Some(before) = self.transaction.before_exec.take()
+                && !exec::has_run(answer.bytes)
+            {
+                before.restore(&mut self.client, back);
             }
         }
     }
@@ -685,19 +532,19 @@ impl Session {
     /// are parsed, so that cache misses overlap. Other commands wait until those have run.
     fn advance(&mut self, input: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) -> usize {
         if back.rules().version() != self.layout_version && !self.follow_layout(back) {
-            (self.stalled, self.awaited) = (true, 0);
+            (self.stalled, self.input.awaited) = (true, 0);
             return 0;
         }
-        let mut spans = std::mem::take(&mut self.spans);
-        let mut ahead = std::mem::take(&mut self.ahead);
+        let mut spans = std::mem::take(&mut self.input.spans);
+        let mut ahead = std::mem::take(&mut self.input.ahead);
         let mut at = 0;
-        (self.stalled, self.is_paused, self.awaited) = (false, false, 0);
+        (self.stalled, self.is_paused, self.input.awaited) = (false, false, 0);
         // Commands of other clients are checked one by one while the node follows a primary, or is paused.
         let is_open = (back.access() == ClientAccess::Full && back.paused().is_none() || self.client.is_primary)
             & !(back.is_monitored() | back.logs_all());
         // In an ordered pipeline: the commands that may begin without a further look.
         let (mut free, mut chosen) = (self.choose_order(0, back), (self.client.is_ordered, self.client.level));
-        let mut is_fast = is_open & (self.order != SessionOrder::OneByOne);
+        let mut is_fast = is_open & (self.order.way != SessionOrder::OneByOne);
         loop {
             if self.closing {
                 break;
@@ -705,9 +552,9 @@ impl Session {
             if ahead.is_empty() {
                 if (self.client.is_ordered, self.client.level) != chosen {
                     (free, chosen) = (self.choose_order(at, back), (self.client.is_ordered, self.client.level));
-                    is_fast = is_open & (self.order != SessionOrder::OneByOne);
+                    is_fast = is_open & (self.order.way != SessionOrder::OneByOne);
                 }
-                let has_more = at < input.len() || !self.running.is_empty();
+                let has_more = at < input.len() || !self.transaction.running.is_empty();
                 if !self.may_go_on(input.len() - at, back, out)
                     || at >= free.end && has_more && self.awaits_last(back, out)
                 {
@@ -717,7 +564,7 @@ impl Session {
                 if !has_more {
                     break;
                 }
-                if !self.running.is_empty() {
+                if !self.transaction.running.is_empty() {
                     let mark = back.event_mark();
                     if self.run_queued(back, out) == CommandOutcome::Later {
                         self.stalled = true;
@@ -737,7 +584,7 @@ impl Session {
                 if !is_free && at > start {
                     if at < input.len() {
                         ahead.clear();
-                        self.inner_keys.clear();
+                        self.input.inner_keys.clear();
                         at = start;
                         let Some(next) = self.next_span((input, &mut at), (&mut spans, is_fast), back, out) else {
                             break;
@@ -756,14 +603,14 @@ impl Session {
                 }
             } else if is_open
                 && self.plain
-                && self.order == SessionOrder::OneByOne
+                && self.order.way == SessionOrder::OneByOne
                 && let Some(next) = self.run_short_in_order(&mut ahead, (input, at), back, out)
             {
                 at = next;
                 if self.stalled { break } else { continue }
             }
-            let wire = if self.authenticated { back.limits().wire } else { WireLimits::STRANGER };
-            let parsed = self.decoder.parse(&input[at..], &wire, &mut spans);
+            let wire = if self.login.is_authenticated { back.limits().wire } else { WireLimits::STRANGER };
+            let parsed = self.input.decoder.parse(&input[at..], &wire, &mut spans);
             if at >= free.end
                 && let Ok(ParsedInput::Command { consumed } | ParsedInput::Line { consumed }) = parsed
             {
@@ -779,7 +626,7 @@ impl Session {
                 && let Some(hot) = self.hot(&spans, &input[at..])
                 && (consumed < LONG || !self.must_prepare(hot, &input[at..], back))
             {
-                ahead.push(Ahead::new(input, at, hot, self.client.database, &mut self.inner_keys, back));
+                ahead.push(Ahead::new(input, at, hot, self.client.database, &mut self.input.inner_keys, back));
                 (at, self.runs.goes_alone) = (at + consumed, false);
                 if at >= free.end
                     && let Some(start) = self.run_ahead(&mut ahead, input, back, out)
@@ -796,12 +643,12 @@ impl Session {
                 }
                 if !self.may_go_on(input.len() - at, back, out) && !matches!(parsed, Ok(ParsedInput::Incomplete { .. }))
                 {
-                    self.decoder.reset();
+                    self.input.decoder.reset();
                     self.stalled = true;
                     break;
                 }
             }
-            self.bytes_in_span = at.wrapping_sub(free.start);
+            self.order.bytes_in_span = at.wrapping_sub(free.start);
             let before = at;
             let step = match parsed {
                 Ok(ParsedInput::Command { consumed }) => {
@@ -811,13 +658,13 @@ impl Session {
                         false => self.dispatch_long(&mut spans, (at, &input[at..at + consumed]), back, out),
                     };
                     at += if step == CommandOutcome::Done { consumed } else { 0 };
-                    if self.barrier.is_some() && step == CommandOutcome::Done && is_open && at < input.len() {
+                    if self.barrier.slot.is_some() && step == CommandOutcome::Done && is_open && at < input.len() {
                         at += self.fill_batch(&input[at..], &mut spans, back, out);
                     }
                     step
                 }
                 Ok(ParsedInput::Line { consumed }) => {
-                    let line = self.decoder.line().to_vec();
+                    let line = self.input.decoder.line().to_vec();
                     let step = self.dispatch(&spans, &line, back, out);
                     // A person may mistype. A connection whose first word is no command speaks another protocol.
                     let is_command = command::lookup(spans[0].of(&line)).is_some();
@@ -833,14 +680,14 @@ impl Session {
                     CommandOutcome::Done
                 }
                 Ok(ParsedInput::Incomplete { need }) => {
-                    self.awaited = need;
+                    self.input.awaited = need;
                     break;
                 }
                 Err(error) => {
                     self.cut_off(&error.to_string(), back, out);
                     if let ProtocolError::LongBulk { len, .. } = error {
-                        let here = input.len() - at - self.decoder.position();
-                        self.unread = (len as usize + 2).saturating_sub(here);
+                        let here = input.len() - at - self.input.decoder.position();
+                        self.input.unread = (len as usize + 2).saturating_sub(here);
                     }
                     break;
                 }
@@ -855,11 +702,11 @@ impl Session {
             }
         }
         ahead.clear();
-        self.inner_keys.clear();
-        self.spans = spans;
-        self.ahead = ahead;
-        self.handled += at as u64;
-        self.prepares_since.take_if(|_| at > 0);
+        self.input.inner_keys.clear();
+        self.input.spans = spans;
+        self.input.ahead = ahead;
+        self.input.handled += at as u64;
+        self.input.prepares_since.take_if(|_| at > 0);
         at
     }
 
@@ -867,9 +714,9 @@ impl Session {
     #[inline]
     fn may_go_on(&self, waiting: usize, back: &impl Backplane, out: &[u8]) -> bool {
         let limits = back.limits();
-        self.barrier.is_none()
+        self.barrier.slot.is_none()
             && out.len() + self.replies.parked() <= limits.output_high_water.max(waiting)
-            && self.replies.open() < self.window.min(limits.max_pending)
+            && self.replies.open() < self.window.most.min(limits.max_pending)
     }
 
     /// Parses GETs and SETs while they come in their usual form and there is room for them. Returns the offset of
@@ -885,10 +732,10 @@ impl Session {
         let database = self.client.database;
         let limits = &back.limits().wire;
         while ahead.len() < most
-            && let Some(Short { key, value, consumed }) = self.decoder.short(&input[at..], limits)
+            && let Some(Short { key, value, consumed }) = self.input.decoder.short(&input[at..], limits)
             && self.may_run_short(key.of(&input[at..]), value.is_some())
         {
-            ahead.push(Ahead::new(input, at, (key, value), database, &mut self.inner_keys, back));
+            ahead.push(Ahead::new(input, at, (key, value), database, &mut self.input.inner_keys, back));
             at += consumed;
         }
         at
@@ -927,7 +774,7 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> Option<usize> {
-        let inner_keys = std::mem::take(&mut self.inner_keys);
+        let inner_keys = std::mem::take(&mut self.input.inner_keys);
         let key_of = |hot: &Ahead| hot.key.of(if hot.made { &inner_keys } else { &input[hot.start..] });
         let may_copy = back.has_hot_copies() && !self.is_waiting();
         let copied = if may_copy { self.read_hot((ahead, input), key_of, back, out) } else { 0 };
@@ -951,15 +798,15 @@ impl Session {
             };
             if step == CommandOutcome::Later {
                 // The decoder's state belongs to a later command, and is useless now.
-                self.decoder.reset();
+                self.input.decoder.reset();
                 self.stalled = true;
                 return Some(hot.start);
             }
         }
         ahead.clear();
         if inner_keys.capacity() <= KEPT_INNER_KEYS {
-            self.inner_keys = inner_keys;
-            self.inner_keys.clear();
+            self.input.inner_keys = inner_keys;
+            self.input.inner_keys.clear();
         }
         None
     }
@@ -1052,7 +899,7 @@ impl Session {
                 if let Some(step) = self.lacks_for_copy(need, back, out) {
                     return step;
                 } else if value.len() >= LONG
-                    && back.has_patience(&mut self.prepares_since)
+                    && back.has_patience(&mut self.input.prepares_since)
                     && back.awaits_buffer(owner, hash, key.len() + value.len())
                 {
                     return CommandOutcome::Later;
@@ -1081,7 +928,7 @@ impl Session {
             }
         };
         // Work that joins a batch does not run in this turn, and the batch has its own bounds.
-        if !back.has_time(spec, args) && self.batch.is_none() && !self.keeps_core(spec, args, back) {
+        if !back.has_time(spec, args) && self.barrier.batch.is_none() && !self.keeps_core(spec, args, back) {
             return CommandOutcome::Later;
         }
         self.asked = Some(spec.id);
@@ -1097,7 +944,7 @@ impl Session {
 
     fn after_skip(&mut self, skipping: bool) {
         if skipping && self.reply_mode == ReplyMode::SkipNext {
-            (self.reply_mode, self.log_wait) = (ReplyMode::On, LogWait::Unheard);
+            (self.reply_mode, self.order.log_wait) = (ReplyMode::On, LogWait::Unheard);
             self.update_plain();
         }
     }
@@ -1111,7 +958,7 @@ impl Session {
     /// The same, and no further command begins before that reply.
     fn open_barrier(&mut self) -> u32 {
         let slot = self.open_slot();
-        *self.barrier.insert(slot)
+        *self.barrier.slot.insert(slot)
     }
 
     #[inline]
@@ -1145,7 +992,7 @@ impl Session {
         let call = match self.requester().admit(&rules_of(back), spec, args) {
             Ok(call) => call,
             Err(refusal) => {
-                self.log_denial(&refusal, self.multi.is_some(), back);
+                self.log_denial(&refusal, self.transaction.multi.is_some(), back);
                 self.refuse(refusal.text(), back, out);
                 return CommandOutcome::Done;
             }
@@ -1170,7 +1017,10 @@ impl Session {
         } else if self.runs.is_behind_outage && self.stops_behind_outage(spec, back, out) {
             return true;
         }
-        self.is_unheard && self.multi.is_none() && spec.flags.contains(Flags::READONLY) && !spec.awaits_keys()
+        self.is_unheard
+            && self.transaction.multi.is_none()
+            && spec.flags.contains(Flags::READONLY)
+            && !spec.awaits_keys()
     }
 
     /// Queues a command inside MULTI; otherwise routes it.
@@ -1182,7 +1032,7 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        if self.multi.is_some() && !spec.has(Property::UNQUEUED) {
+        if self.transaction.multi.is_some() && !spec.has(Property::UNQUEUED) {
             if spec.flags.contains(Flags::NO_MULTI) && !self.keeps_replies_on(spec, args) {
                 self.refuse("ERR Command not allowed inside a transaction", back, out);
                 return CommandOutcome::Done;
@@ -1234,7 +1084,7 @@ impl Session {
     }
 
     fn break_multi(&mut self) {
-        if let Some(multi) = self.multi.as_mut().filter(|multi| !multi.broken) {
+        if let Some(multi) = self.transaction.multi.as_mut().filter(|multi| !multi.broken) {
             // EXEC will run none of them.
             (multi.broken, multi.bytes) = (true, 0);
             multi.queue.iter_mut().for_each(|step| step.args = Vec::new());
@@ -1242,16 +1092,12 @@ impl Session {
     }
 
     fn update_plain(&mut self) {
-        self.plain = self.authenticated && self.multi.is_none() && self.reply_mode == ReplyMode::On;
+        self.plain =
+            self.login.is_authenticated && self.transaction.multi.is_none() && self.reply_mode == ReplyMode::On;
         self.plain &= !(self.listening.is_any() || self.client.is_at_sentinel || self.is_unheard);
         self.plain &= !self.runs.is_behind_outage;
     }
 }
-
-/// Most outstanding replies before the first has come, and the largest size of a small reply. So a client that
-/// requests large values from other cores gets only about [`SessionLimits::output_high_water`] of them at once.
-const FIRST_WINDOW: usize = 16;
-const SMALL_ANSWER: usize = 4 << 10;
 
 /// Whether a name of three letters is `name` (lower case), in any case.
 #[inline]

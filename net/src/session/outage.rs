@@ -34,7 +34,7 @@ impl Session {
     /// A command has got such an error.
     #[cold]
     pub(super) fn on_outage(&mut self, back: &impl Backplane) {
-        let is_ordered = self.order != SessionOrder::PerKey && back.sequencer() != ClusterSequencer::Unwanted;
+        let is_ordered = self.order.way != SessionOrder::PerKey && back.sequencer() != ClusterSequencer::Unwanted;
         self.runs.is_behind_outage |= is_ordered && self.input_bytes() > 0;
         self.update_plain();
     }
@@ -43,8 +43,8 @@ impl Session {
     /// EXEC.
     #[cold]
     pub(super) fn stops_behind_outage(&mut self, spec: &Spec, back: &mut impl Backplane, out: &mut Vec<u8>) -> bool {
-        let stops = self.multi.is_none() && may_write(spec);
-        self.multi.iter_mut().for_each(|multi| multi.is_behind_outage |= may_write(spec));
+        let stops = self.transaction.multi.is_none() && may_write(spec);
+        self.transaction.multi.iter_mut().for_each(|multi| multi.is_behind_outage |= may_write(spec));
         if stops {
             self.refuse(BEHIND_OUTAGE, back, out);
         }
@@ -55,6 +55,9 @@ impl Session {
     #[inline]
     pub(super) fn writes_behind_outage(&self) -> bool {
         let writes = |multi: &Multi| multi.queue.iter().any(|step| may_write(step.spec));
-        self.multi.as_ref().is_some_and(|multi| multi.is_behind_outage || self.runs.is_behind_outage && writes(multi))
+        self.transaction
+            .multi
+            .as_ref()
+            .is_some_and(|multi| multi.is_behind_outage || self.runs.is_behind_outage && writes(multi))
     }
 }

@@ -18,7 +18,8 @@ impl Session {
     /// Whether a command must wait for the end of a pause.
     #[cold]
     pub(super) fn meets_pause(&mut self, spec: &Spec, paused: PausedCommands) -> bool {
-        let mut queued = self.multi.iter().filter(|_| spec.id == CommandId::EXEC).flat_map(|multi| &multi.queue);
+        let mut queued =
+            self.transaction.multi.iter().filter(|_| spec.id == CommandId::EXEC).flat_map(|multi| &multi.queue);
         self.is_paused = !(self.client.is_primary || self.client.is_at_sentinel)
             && (paused.include(spec) || queued.any(|step| paused.include(step.spec)));
         self.is_paused

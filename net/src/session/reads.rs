@@ -6,7 +6,8 @@
 
 use gridkv_engine::command::CommandId;
 
-use super::{AHEAD, Ahead, Backplane, CommandOutcome, SMALL_ANSWER, Session};
+use super::window::SMALL_ANSWER;
+use super::{AHEAD, Ahead, Backplane, CommandOutcome, Session};
 use crate::frame::Frame;
 use crate::request::ShardSharing;
 
@@ -69,15 +70,15 @@ impl Session {
     #[inline]
     pub fn answer_values(&mut self, frame: &Frame<'_>, max_pending: usize, out: &mut Vec<u8>) -> bool {
         let is_usual = frame.payload.len() <= SMALL_ANSWER
-            && self.barrier.is_none()
-            && self.window > 0
+            && self.barrier.slot.is_none()
+            && self.window.most > 0
             && self.claims.is_empty()
             && self.held.is_empty();
         if is_usual {
             for (slot, value) in frame.values().map_while(Result::ok) {
                 self.replies.answer_value(slot, value.map(|at| &frame.payload[at]), out);
             }
-            self.window = (self.window + frame.head.aux as usize).min(max_pending);
+            self.window.most = (self.window.most + frame.head.aux as usize).min(max_pending);
         }
         is_usual
     }
@@ -135,7 +136,7 @@ impl Session {
             && back.runs(back.here())
             && back.sharing() == ShardSharing::Alone
             && self.claims.is_empty()
-            && self.replies.open() + away.len() <= self.window.min(back.limits().max_pending)
+            && self.replies.open() + away.len() <= self.window.most.min(back.limits().max_pending)
             && away.iter().all(|at| back.has_room(back.placement().owner_of(hot(at).hash)));
         if !is_free {
             prefetch(own.iter().map(hot), back);

@@ -54,17 +54,17 @@ impl Session {
                     return outcome;
                 }
                 let outcome = self.in_task(call, back, out);
-                self.batch = self.barrier;
+                self.barrier.batch = self.barrier.slot;
                 outcome
             }
-            Ok(RequestPlan::Owner(_)) if self.is_between_works => {
+            Ok(RequestPlan::Owner(_)) if self.barrier.is_between_works => {
                 let outcome = self.in_task(call, back, out);
-                self.batch = self.barrier;
+                self.barrier.batch = self.barrier.slot;
                 outcome
             }
             // Nothing else joins a batch.
-            Ok(_) if self.batch.is_some() && spec.route != Route::Session => CommandOutcome::Later,
-            Ok(plan) if self.order == SessionOrder::OneByOne && self.awaits_earlier(spec, &plan, back) => {
+            Ok(_) if self.barrier.batch.is_some() && spec.route != Route::Session => CommandOutcome::Later,
+            Ok(plan) if self.order.way == SessionOrder::OneByOne && self.awaits_earlier(spec, &plan, back) => {
                 CommandOutcome::Later
             }
             Ok(RequestPlan::Owner(hash)) => self.one(call, hash, back, out),
@@ -124,7 +124,7 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         // Only further work of a batch comes here behind a barrier.
-        if self.is_waiting() && self.barrier.is_none() {
+        if self.is_waiting() && self.barrier.slot.is_none() {
             return CommandOutcome::Later;
         }
         let need = back.need_of_task(spec, args);
@@ -165,7 +165,7 @@ impl Session {
         }
         if !is_call
             && let len @ LONG.. = args.iter().map(|arg| 4 + arg.len()).sum()
-            && back.has_patience(&mut self.prepares_since)
+            && back.has_patience(&mut self.input.prepares_since)
             && back.awaits_buffer(owner, hash, len)
         {
             return CommandOutcome::Later;
@@ -182,7 +182,7 @@ impl Session {
             return CommandOutcome::Later;
         } else if self.reply(out, |out| back.run(spec, args, protocol, out)) {
             // The rest comes from a frozen view, so its neighbours can go on.
-            let may_go_on = self.is_in_place && !self.is_waiting();
+            let may_go_on = self.order.is_in_place && !self.is_waiting();
             back.finish_later(self.open_slot());
             if !may_go_on {
                 self.drain();
@@ -258,7 +258,7 @@ impl Session {
         let own = Some(here).filter(|_| !back.waits(KeyHash::MIN, &Request::Command(spec, &args, None)));
         let slot = self.in_parts(call, (&parts, own), gathering, back, out);
         // A part that writes may wait for the locks of its core.
-        self.barrier = slot.filter(|_| writes || back.sharing() != ShardSharing::Alone);
+        self.barrier.slot = slot.filter(|_| writes || back.sharing() != ShardSharing::Alone);
         CommandOutcome::Done
     }
 
@@ -299,8 +299,8 @@ impl Session {
         if !spec.scans() {
             return true;
         }
-        self.scans = if self.is_waiting() { self.scans.saturating_add(1) } else { 1 };
-        self.scans <= MOST_SCANS
+        self.window.scans = if self.is_waiting() { self.window.scans.saturating_add(1) } else { 1 };
+        self.window.scans <= MOST_SCANS
     }
 
     /// Records the keys of a request that is about to be sent.
@@ -313,7 +313,7 @@ impl Session {
         back: &impl Backplane,
     ) {
         let touch = match back.sharing() {
-            ShardSharing::Alone if self.is_in_place => return self.barrier = Some(slot),
+            ShardSharing::Alone if self.order.is_in_place => return self.barrier.slot = Some(slot),
             ShardSharing::Alone => return,
             ShardSharing::Unordered => touch.unordered(),
             ShardSharing::Logged => touch,

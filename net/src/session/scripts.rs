@@ -63,7 +63,7 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> Option<CommandOutcome> {
-        let run = self.run.as_ref().map(|run| run.to);
+        let run = self.barrier.scripts.as_ref().map(|run| run.to);
         // While its task lacks memory, it would run in vain again and again.
         if run.is_none() && (self.is_waiting() || back.is_short_of_memory()) || !self.plain {
             return None;
@@ -80,14 +80,15 @@ impl Session {
                 if let Some(step) = self.lacks(need, back, out) {
                     return Some(step);
                 }
-                self.batch = Some(self.open_barrier());
+                self.barrier.batch = Some(self.open_barrier());
                 self.promise(need.bytes);
-                back.retry_script(self.batch?, &self.client, spec, args, tried);
+                back.retry_script(self.barrier.batch?, &self.client, spec, args, tried);
             }
         } else if back.has_room(home.core) {
             let slot = self.open_barrier();
             back.send_script((slot, run.is_some()), &self.client, &home, spec, args);
-            (self.batch, self.run) = (Some(slot), Some(ScriptRun { to: home.core, returned: Vec::new() }));
+            (self.barrier.batch, self.barrier.scripts) =
+                (Some(slot), Some(ScriptRun { to: home.core, returned: Vec::new() }));
         } else {
             return Some(CommandOutcome::Later);
         }
@@ -97,11 +98,11 @@ impl Session {
     /// Takes a script that has come back.
     #[cold]
     pub(super) fn on_returned_script(&mut self, slot: u32, answer: &RemoteAnswer<'_>, back: &mut impl Backplane) {
-        if let Some(run) = &mut self.run {
+        if let Some(run) = &mut self.barrier.scripts {
             run.returned.push((slot, ScriptTry::from_aux(answer.aux), answer.bytes.to_vec()));
         }
-        let is_last = self.barrier == Some(slot);
-        for (slot, tried, args) in self.run.take_if(|_| is_last).into_iter().flat_map(|run| run.returned) {
+        let is_last = self.barrier.slot == Some(slot);
+        for (slot, tried, args) in self.barrier.scripts.take_if(|_| is_last).into_iter().flat_map(|run| run.returned) {
             let args = fields(&args).expect("this session has sent it");
             let spec = command::resolve(&args).expect("this session has admitted it");
             back.retry_script(slot, &self.client, spec, &args, tried);

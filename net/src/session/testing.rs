@@ -3,6 +3,8 @@
 //!
 //! Compiled only for tests and, with the feature `testing`, for the fuzz targets.
 
+use std::collections::VecDeque;
+
 use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
 use gridkv_engine::buffer::{ArgumentNeed, KeptTables};
 use gridkv_engine::command::rights::Rights;

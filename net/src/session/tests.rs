@@ -409,7 +409,7 @@ fn writes_of_one_key_are_under_way_together_only_where_they_keep_their_order() {
 /// The replies of a log that answers all its requests at once, and how often it has to.
 fn in_rounds(script: &str, room: usize) -> (String, usize) {
     let (mut cores, mut session, mut out) = (Cores::new(1), Session::new(1, false), Vec::new());
-    (cores.sharing, cores.overtaking, cores.room, session.window) = (Logged, Some(1), room, 64);
+    (cores.sharing, cores.overtaking, cores.room, session.window.most) = (Logged, Some(1), room, 64);
     session.feed(&encode(script), &mut cores, &mut out);
     let mut rounds = 0;
     while session.is_waiting() {
@@ -455,7 +455,7 @@ fn a_session_that_drains_starts_only_its_oldest_held_command() {
     while cores.serve(0, &mut session, &mut out) {
         assert!(cores.in_flight() <= 1);
     }
-    assert_eq!((&out[..], session.window), (&b"$-1\r\n:1\r\n:2\r\n"[..], 1));
+    assert_eq!((&out[..], session.window.most), (&b"$-1\r\n:1\r\n:2\r\n"[..], 1));
 }
 
 #[test]

@@ -29,6 +29,15 @@ pub(super) struct UserChecks {
     pub(super) short: bool,
 }
 
+/// Who has logged in on a connection. The user itself is its [`Client`]'s.
+#[derive(Debug, Default)]
+pub(super) struct SessionLogin {
+    pub(super) is_authenticated: bool,
+    /// The user whom the client's certificate names.
+    pub(super) certified: Option<Arc<SessionUser>>,
+    pub(super) checks: UserChecks,
+}
+
 impl Client {
     /// The name of the user.
     pub fn user_name(&self) -> &str {
@@ -48,22 +57,22 @@ impl Session {
     /// Whether users have changed since it has looked its own up.
     #[inline]
     pub(super) fn has_old_user(&self, back: &impl Backplane) -> bool {
-        back.users_version() != self.checks.seen && !self.client.is_primary
+        back.users_version() != self.login.checks.seen && !self.client.is_primary
     }
 
     /// Logs in the user whom the client's certificate names. Called before the first input.
     pub fn certify(&mut self, user: Arc<SessionUser>) {
-        self.authenticated = true;
+        self.login.is_authenticated = true;
         // With the first input the user is looked up, as after a change.
-        self.checks = UserChecks::default();
-        (self.client.user, self.certified) = (Some(user.clone()), Some(user));
+        self.login.checks = UserChecks::default();
+        (self.client.user, self.login.certified) = (Some(user.clone()), Some(user));
         self.plain = false;
     }
 
     /// Whether the client may run more than the commands of a login.
     #[inline]
     pub fn is_authenticated(&self) -> bool {
-        self.authenticated
+        self.login.is_authenticated
     }
 
     #[cold]
@@ -71,7 +80,7 @@ impl Session {
         match back.user(self.client.user.as_deref()) {
             Some(user) => {
                 // Whoever could not log in yet may need no password any more.
-                self.authenticated |= !back.needs_password();
+                self.login.is_authenticated |= !back.needs_password();
                 self.act_as(user, back);
             }
             // The user was deleted.
@@ -82,7 +91,7 @@ impl Session {
     /// Makes `user` the user of this connection.
     pub(super) fn act_as(&mut self, user: Arc<SessionUser>, back: &impl Backplane) {
         let hot = [CommandId::GET, CommandId::SET];
-        self.checks = UserChecks {
+        self.login.checks = UserChecks {
             seen: back.users_version(),
             commands: !user.rights.needs_no_check(),
             short: !user.rights.has_on_all_keys(&hot),
@@ -95,7 +104,7 @@ impl Session {
     /// other command, and refused there.
     #[inline]
     pub(super) fn may_run_short(&self, key: &[u8], writes: bool) -> bool {
-        !self.checks.short || self.may_touch(key, writes)
+        !self.login.checks.short || self.may_touch(key, writes)
     }
 
     fn may_touch(&self, key: &[u8], writes: bool) -> bool {
@@ -108,15 +117,15 @@ impl Session {
     /// Who asks for the next command.
     #[inline]
     pub(super) fn requester(&self) -> Requester<'_> {
-        let source = match (self.client.is_primary, self.authenticated) {
+        let source = match (self.client.is_primary, self.login.is_authenticated) {
             (true, _) => RequestSource::Trusted,
             // Its few commands must also work while the node copies the data of a server.
             (false, true) if self.client.is_at_sentinel => RequestSource::Trusted,
             (false, true) => RequestSource::Client,
             (false, false) => RequestSource::Stranger,
         };
-        let database = self.multi.as_ref().map_or(self.client.database, |multi| multi.database);
-        Requester { source, user: self.client.user.as_deref().filter(|_| self.checks.commands), database }
+        let database = self.transaction.multi.as_ref().map_or(self.client.database, |multi| multi.database);
+        Requester { source, user: self.client.user.as_deref().filter(|_| self.login.checks.commands), database }
     }
 
     /// Adds a refusal to `ACL LOG` if its reason is the user's rights.

@@ -57,14 +57,14 @@ impl Session {
         back: &mut impl Backplane,
     ) {
         self.account_refusal(request, &refusal, back);
-        self.withdrawn.push(WithdrawnRequest { place, refusal });
+        self.window.withdrawn.push(WithdrawnRequest { place, refusal });
     }
 
     /// Gives a withdrawn request its error. Returns false if this is none.
     #[cold]
     pub(super) fn answer_withdrawn(&mut self, place: (u32, u32), back: &mut impl Backplane, out: &mut Vec<u8>) -> bool {
-        let Some(at) = self.withdrawn.iter().position(|request| request.place == place) else { return false };
-        let refusal = self.withdrawn.swap_remove(at).refusal;
+        let Some(at) = self.window.withdrawn.iter().position(|request| request.place == place) else { return false };
+        let refusal = self.window.withdrawn.swap_remove(at).refusal;
         let error = RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: refusal.text().as_bytes() };
         self.answer(place.0, place.1, &error, back, out);
         true
@@ -72,7 +72,7 @@ impl Session {
 
     /// The task of its batch begins or ceases to wait between two rounds.
     pub fn set_batch_waiting(&mut self, is_waiting: bool) {
-        self.is_batch_waiting = is_waiting;
+        self.barrier.is_batch_waiting = is_waiting;
     }
 
     /// The slots of the client's requests for data that have started, and have no whole reply. The session cannot tell
@@ -84,9 +84,11 @@ impl Session {
                     && spec.id != CommandId::EXEC
                     && !spec.flags.contains(Flags::WRITE)
         };
-        let idle =
-            self.barrier.filter(|_| self.batch.is_none() && self.asked.is_some_and(|id| awaits_no_data(id.spec())));
-        let open = self.replies.open_slots().take_while(|_| !self.is_batch_waiting && !self.client.is_primary);
+        let idle = self
+            .barrier
+            .slot
+            .filter(|_| self.barrier.batch.is_none() && self.asked.is_some_and(|id| awaits_no_data(id.spec())));
+        let open = self.replies.open_slots().take_while(|_| !self.barrier.is_batch_waiting && !self.client.is_primary);
         open.filter(move |slot| Some(*slot) != idle && !self.claims.is_held(*slot) && !self.held.has_message(*slot))
     }
 }

@@ -200,7 +200,7 @@ impl Session {
         let run = self.sequenced.get_or_insert_default();
         run.head = FrameHead { flag: self.client.protocol.flag(), ..head };
         (run.is_open, run.reply_mode) = (true, self.reply_mode);
-        (run.terms.conn, run.terms.is_ordered) = (head.conn, self.order == SessionOrder::InRuns);
+        (run.terms.conn, run.terms.is_ordered) = (head.conn, self.order.way == SessionOrder::InRuns);
         run.exception_until = (self.listening.is_tracking && back.has_exception()).then_some(0);
         run.terms.is_insistent = self.runs.refusals >= INSISTS_AFTER;
         let is_remote = back.sharing() != ShardSharing::Alone;
@@ -247,7 +247,7 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        let is_ordered = self.order == SessionOrder::InRuns;
+        let is_ordered = self.order.way == SessionOrder::InRuns;
         let remote = self.sequenced.as_ref().filter(|run| run.terms.is_remote());
         match (plan, spec.route_of(args)) {
             (RequestPlan::Owner(hash), route)
@@ -295,11 +295,11 @@ impl Session {
         plan: TransactionPlan,
         back: &mut impl Backplane,
     ) -> Option<CommandOutcome> {
-        let (multi, is_open) = (self.multi.as_ref()?, self.is_drafting());
+        let (multi, is_open) = (self.transaction.multi.as_ref()?, self.is_drafting());
         let is_meant = plan == TransactionPlan::Coordinated || is_open && matches!(plan, TransactionPlan::Owner(_));
         let is_plain = is_meant
             && has_runs(back)
-            && self.watched.is_empty()
+            && self.transaction.watched.is_empty()
             && multi.bytes <= MOST_BYTES
             && are_bounded(&multi.queue, |_, _| true);
         if !is_plain || !is_open && !self.may_open_run(back) {
@@ -388,7 +388,7 @@ impl Session {
         // The next command would be heard, unlike the first.
         let goes_on = self.sequenced.as_ref().is_some_and(|run| run.reply_mode != ReplyMode::SkipNext);
         let (input, mut said) = (&input[..input.len().min(2 * RUN_BYTES).max(first)], Vec::new());
-        let takes_short = is_fast && self.order == SessionOrder::InRuns;
+        let takes_short = is_fast && self.order.way == SessionOrder::InRuns;
         loop {
             let mut run = self.sequenced.take().expect("a run is open");
             run.said.append(&mut said);
@@ -421,12 +421,12 @@ impl Session {
         let (database, max_key) = (self.client.database, back.limits().max_key);
         while at < RUN_BYTES
             && run.replies.len() < most
-            && let Some(Short { key, value, consumed }) = self.decoder.short(&input[at..], &back.limits().wire)
+            && let Some(Short { key, value, consumed }) = self.input.decoder.short(&input[at..], &back.limits().wire)
             && self.may_run_short(key.of(&input[at..]), value.is_some())
         {
-            self.inner_keys.clear();
-            let command = Ahead::new(input, at, (key, value), database, &mut self.inner_keys, back);
-            let key = command.key.of(if command.made { &self.inner_keys } else { &input[at..] });
+            self.input.inner_keys.clear();
+            let command = Ahead::new(input, at, (key, value), database, &mut self.input.inner_keys, back);
+            let key = command.key.of(if command.made { &self.input.inner_keys } else { &input[at..] });
             if key.len() > max_key {
                 break;
             }
@@ -442,7 +442,7 @@ impl Session {
             self.client.commands += 1;
             run.end = run.mark(at, u64::from(run.end.commands) + 1);
         }
-        self.inner_keys.clear();
+        self.input.inner_keys.clear();
         at
     }
 
@@ -454,19 +454,19 @@ impl Session {
         back: &mut impl Backplane,
         said: &mut Vec<u8>,
     ) -> Option<usize> {
-        let (len, outcome) = match self.decoder.parse(input, &back.limits().wire, spans) {
+        let (len, outcome) = match self.input.decoder.parse(input, &back.limits().wire, spans) {
             Ok(ParsedInput::Command { consumed }) if consumed <= RUN_BYTES && spans.len() <= MOST_ARGUMENTS => {
                 (consumed, self.dispatch(spans, input, back, said))
             }
             Ok(ParsedInput::Line { consumed }) if spans.len() <= MOST_ARGUMENTS => {
-                let line = self.decoder.line().to_vec();
+                let line = self.input.decoder.line().to_vec();
                 (consumed, self.dispatch(spans, &line, back, said))
             }
             Ok(ParsedInput::Nothing { consumed }) => (consumed, CommandOutcome::Done),
             _ => (0, CommandOutcome::Later),
         };
         if outcome == CommandOutcome::Later {
-            self.decoder.reset();
+            self.input.decoder.reset();
         }
         (outcome == CommandOutcome::Done).then_some(len)
     }
@@ -478,7 +478,7 @@ impl Session {
         if run.missing > 0 {
             run.terms.is_lone = run.starts.len() == 1;
             back.send_run(&run.terms);
-            self.batch = Some(self.open_barrier());
+            self.barrier.batch = Some(self.open_barrier());
         } else {
             out.extend_from_slice(&run.said);
             run.transactions.iter().for_each(|_| back.end(CommandId::EXEC.spec(), &[], crate::request::CallEnd::Done));

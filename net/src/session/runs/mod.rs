@@ -328,17 +328,17 @@ impl Session {
             None => (self.runs.refusals, self.runs.most_requests) = (0, None),
         }
         self.write_deferred(out);
-        self.log_wait = LogWait::Done;
-        self.handled += u64::from(end.input);
+        self.order.log_wait = LogWait::Done;
+        self.input.handled += u64::from(end.input);
         // The input is gone if the connection is being closed for lack of memory.
         self.consume(self.input_bytes().min(end.input as usize));
     }
 
     /// Writes the replies up to a place, and closes the slot of the run.
     fn write_replies(&mut self, (run, end): (&mut PipelineRun, RunMark), back: &mut impl Backplane, out: &mut Vec<u8>) {
-        let (mut slot, mut at) = (self.barrier.take(), RunMark::default());
-        let window = self.window;
-        self.batch = None;
+        let (mut slot, mut at) = (self.barrier.slot.take(), RunMark::default());
+        let window = self.window.most;
+        self.barrier.batch = None;
         // Its slot is the first, so replies need not pass through it.
         run.write((&mut at, end), back, out);
         while at.replies < end.replies {
@@ -354,10 +354,10 @@ impl Session {
         if let Some(slot) = slot {
             let nothing = RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes: b"" };
             self.replies.answer(slot, 0, &nothing, out, |_, _| {});
-            self.window = self.window.max(1);
+            self.window.end_drain();
         } else if !self.held.is_empty() {
             self.start_held(None, back, out);
-            self.window = if self.is_waiting() { 0 } else { window.max(1) };
+            self.window.most = if self.is_waiting() { 0 } else { window.max(1) };
         }
     }
 
@@ -374,7 +374,7 @@ impl Session {
         for (_, push) in run.invalidations.iter().filter(|(at, _)| *at >= to.input) {
             self.replies.write(out, |out| out.extend_from_slice(push));
         }
-        self.multi = run.transactions.drain(..).find(|(at, _)| *at == to.input).map(|(_, multi)| multi);
+        self.transaction.multi = run.transactions.drain(..).find(|(at, _)| *at == to.input).map(|(_, multi)| multi);
         if run.exception_until >= Some(to.input) {
             back.renew_exception();
         }

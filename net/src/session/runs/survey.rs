@@ -42,7 +42,7 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> InputSpan {
-        if self.runs.goes_alone || !self.authenticated || self.only_listens() || !has_runs(back) {
+        if self.runs.goes_alone || !self.login.is_authenticated || self.only_listens() || !has_runs(back) {
             return InputSpan::Alone;
         }
         match self.survey(input, spans, back) {
@@ -69,7 +69,7 @@ impl Session {
     /// The bytes of the first plain commands; `None` if they need a run.
     fn survey(&mut self, input: &[u8], spans: &mut Vec<ArgumentSpan>, back: &mut impl Backplane) -> Option<usize> {
         // The keys of what is queued are not in the input.
-        self.multi.as_ref().is_none_or(|multi| multi.queue.is_empty()).then_some(())?;
+        self.transaction.multi.as_ref().is_none_or(|multi| multi.queue.is_empty()).then_some(())?;
         let (input, mut at, mut decoder) = (&input[..input.len().min(2 * RUN_BYTES)], 0, Decoder::new());
         while at < input.len().min(RUN_BYTES) {
             let (rest, wire) = (&input[at..], back.limits().wire);
@@ -128,7 +128,7 @@ impl Session {
     fn read_with_copies(&mut self, input: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) -> Option<usize> {
         let (mut keys, mut at) = (Vec::new(), 0);
         while at < input.len().min(RUN_BYTES) {
-            let Short { key, value, consumed } = self.decoder.short(&input[at..], &back.limits().wire)?;
+            let Short { key, value, consumed } = self.input.decoder.short(&input[at..], &back.limits().wire)?;
             let name = key.of(&input[at..]);
             let key = back.rules().inner(self.client.database, name);
             let hash = back.placement().keyspace().locate(&key);
