@@ -652,6 +652,7 @@ fn status(value: &Value) -> String {
     let rows = rows.chain(zones(value).map(|text| ("zones", text)));
     let rows = rows.chain(value["too_few_shards"].as_str().map(|_| ("sizing", at("/too_few_shards"))));
     let rows = rows.chain(value["read_leases"].as_str().map(|_| ("read leases", at("/read_leases"))));
+    let rows = rows.chain(value["pipelines"].as_str().map(|_| ("pipelines", at("/pipelines"))));
     let rows = rows.chain(sequencer(value).map(|text| ("sequencer", text)));
     let rows = rows.chain(disk_here(&value["here"]).map(|text| ("disk here", text)));
     let rows = rows.chain(value.get("remote_backup").map(|backup| ("last backup", last_backup(backup))));
@@ -666,7 +667,12 @@ fn sequencer(status: &Value) -> Option<String> {
         return Some("none; `gridkv-node admin sequence on` orders pipelines and speeds up transactions".to_owned());
     }
     let sequence = status.get("sequence")?;
-    Some(match (&sequence["peer"], &sequence["obstacle"]) {
+    let awaited = sequence["waits_for_shards"].as_array().map_or(0, Vec::len);
+    let text = match (&sequence["peer"], &sequence["obstacle"]) {
+        (Value::Null, _) if awaited > 0 => format!("none until {awaited} shards have a quorum again"),
+        (Value::Null, Value::Null) if sequence["has_all_primaries"] == false => {
+            "none yet: each shard needs a primary".to_owned()
+        }
         (Value::Null, Value::Null) => {
             "none yet: one node needs a complete copy of every shard, and all primaries".to_owned()
         }
@@ -679,6 +685,10 @@ fn sequencer(status: &Value) -> Option<String> {
             format!("this node; {} batches await their commit", plain(&status["here"]["open_batches"]))
         }
         (peer, _) => plain(peer),
+    };
+    Some(match sequence["left_out"].as_u64() {
+        Some(count @ 1..) => format!("{text}; {count} shards take no part until they have a quorum again"),
+        _ => text,
     })
 }
 

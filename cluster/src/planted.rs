@@ -375,6 +375,8 @@ pub enum Bug {
     LeftOutKeepsParts,
     /// A replica counts its parts in a spread era, too.
     ReplicaCountsInSpread,
+    /// The lead completes a speculative batch although a core has sealed a command that another has refused.
+    MissIsNumbered,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -589,8 +591,13 @@ impl Bug {
         [Bug::CountsBeforeJournal, Bug::StartShowsOpenParts, Bug::SnapshotHasOpenParts];
 
     /// Those of spread eras.
-    pub const OF_SPREAD_ERAS: [Bug; 4] =
-        [Bug::CutIgnoresWatermark, Bug::CutWithoutLead, Bug::LeftOutKeepsParts, Bug::ReplicaCountsInSpread];
+    pub const OF_SPREAD_ERAS: [Bug; 5] = [
+        Bug::CutIgnoresWatermark,
+        Bug::CutWithoutLead,
+        Bug::LeftOutKeepsParts,
+        Bug::ReplicaCountsInSpread,
+        Bug::MissIsNumbered,
+    ];
 
     /// Those of the switch from leaderless replication to the log.
     pub const OF_SWITCH: [Bug; 1] = [Bug::SwitchesUnequal];

@@ -12,7 +12,7 @@ mod samples;
 mod version_8;
 
 use gridkv_cluster::control::message::{Body, Envelope, NodePace, ShardDoubt, SwitchReport};
-use gridkv_cluster::era::EraReport;
+use gridkv_cluster::era::{EraReport, PartsReport};
 use gridkv_cluster::hand_over::{EndingTerm, HandOverOrder, HandOverReport};
 use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault, ProbedLink, Sighting, StuckLock};
 use gridkv_cluster::ids::{LogPosition, NodeId, NodeNo};
@@ -61,11 +61,24 @@ fn newer_messages() -> Vec<(&'static str, Body)> {
     ]
 }
 
+const FAULTS_OF_10: [NodeFault; 1] = [NodeFault::SequencerAtLimit];
+
 /// The messages of a survey, which are new in version 8.
 fn survey_messages() -> [Body; 2] {
     use NodeFault::*;
     let faults = vec![DiskFull, DiskHangs, CannotVote, WrongClock, CutOff, Stopping, CannotStart];
-    assert_each_variant!(faults.clone(), DiskFull, DiskHangs, CannotVote, WrongClock, CutOff, Stopping, CannotStart);
+    let all = faults.iter().copied().chain(FAULTS_OF_10);
+    assert_each_variant!(
+        all,
+        DiskFull,
+        DiskHangs,
+        CannotVote,
+        WrongClock,
+        CutOff,
+        Stopping,
+        CannotStart,
+        SequencerAtLimit
+    );
     let (full_memory, behind) = (vec![NodeNo(4)], vec![CopyBehind { shard: 6, node: NodeNo(7), ms: 8 }]);
     let stuck_locks = vec![StuckLock { shard: 9, anchor: 10, ms: 11 }];
     let report = HealthReport { faults, full_memory, stalled: vec![5], behind, is_settling: true, stuck_locks };
@@ -75,6 +88,10 @@ fn survey_messages() -> [Body; 2] {
 #[test]
 fn a_survey_has_its_recorded_bytes() {
     assert_recorded("survey-8.txt", &survey_messages(), |body, to| to.extend(samples::envelope(body.clone()).encode()));
+    assert_recorded("survey-10.txt", &FAULTS_OF_10, |fault, to| {
+        let report = Box::new(HealthReport { faults: vec![*fault], ..HealthReport::default() });
+        to.extend(samples::envelope(Body::HealthTold { round: 3, report }).encode());
+    });
 }
 
 /// The messages of probes, which are new in version 9.
@@ -141,7 +158,7 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
             .chain(probe_messages())
             .chain([lossy_links()])
             .chain(hand_over_messages())
-            .chain([era_report()]),
+            .chain(era_reports()),
         Body::Register { message: RegisterMessage::Prepare { .. }, .. },
         Body::Register { message: RegisterMessage::Promise { .. }, .. },
         Body::Register { message: RegisterMessage::Accept { .. }, .. },
@@ -199,37 +216,28 @@ fn a_hand_over_has_its_recorded_bytes() {
     });
 }
 
-fn era_report() -> Body {
-    let (open, ends) = (vec![(6, 7)], vec![(8, 9)]);
-    let (shards, blocked, returned) = (vec![4], vec![10], vec![LeftOutShard { shard: 11, era: 12, cut: 13 }]);
-    Body::EraReport(Box::new(EraReport {
-        era: 1,
-        epoch: 2,
-        first_shard: 3,
-        shards,
-        blocked,
-        committed: 5,
-        open,
-        ends,
-        watermark: Some(14),
-        is_stalled: true,
-        returned,
-    }))
+fn era_reports() -> [Body; 3] {
+    let (open, ends, shards, blocked, watermark) = (vec![(6, 7)], vec![(8, 9)], vec![4], vec![10], Some(14));
+    let parts = PartsReport { era: 1, epoch: 2, first_shard: 3, shards, blocked, committed: 5, open, ends, watermark };
+    let returned = vec![LeftOutShard { shard: 11, era: 12, cut: 13 }];
+    let reports = [EraReport::Parts(parts), EraReport::Stalled(15), EraReport::Returned(returned)];
+    assert_each_variant!(reports.clone(), EraReport::Parts(_), EraReport::Stalled(_), EraReport::Returned(_));
+    reports.map(|report| Body::EraReport(Box::new(report)))
 }
 
 #[test]
 fn eras_have_their_recorded_bytes() {
     use EraStage::*;
-    assert_recorded("era-reports-10.txt", &[era_report()], |it, to| to.extend(samples::envelope(it.clone()).encode()));
+    assert_recorded("era-reports-10.txt", &era_reports(), |it, to| to.extend(samples::envelope(it.clone()).encode()));
     let stages = [Over, Open, Closed, Cut(3)];
     assert_each_variant!(stages, Over, Open, Closed, Cut(_));
     assert_recorded("eras-10.txt", &stages, |&stage, to| {
-        let sequence = ClusterSequence { is_wanted: true, may_spread: false, era: 2, stage };
+        let sequence = ClusterSequence { is_wanted: true, era: 2, stage };
         let map = Map { version: LOG_4_VERSION, sequence, ..samples::map() };
         to.extend(&map.encode()[samples::map().encode().len()..]);
     });
     assert_recorded("spread-eras-10.txt", &[LeftOutShard { shard: 1, era: 4, cut: 5 }], |&left_out, to| {
-        let sequence = ClusterSequence { is_wanted: true, may_spread: true, era: 6, stage: Open };
+        let sequence = ClusterSequence { is_wanted: true, era: 6, stage: Open };
         let map = Map { version: LOG_4_VERSION, sequence, left_out: vec![left_out], ..samples::map() };
         to.extend(&map.encode()[samples::map().encode().len()..]);
     });

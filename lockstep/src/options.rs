@@ -87,7 +87,7 @@ pub(crate) struct Options {
     /// Give the cluster the sequence, and by default three nodes. Other clusters spread their primaries
     #[arg(long, conflicts_with = "old_program")]
     pub(crate) sequence: bool,
-    /// With `--sequence`: the cluster keeps it with more nodes than copies, and has four to six by default
+    /// With `--sequence`: the cluster has four to six nodes by default, and so spread primaries
     #[arg(long, requires = "sequence")]
     pub(crate) spread: bool,
     /// Give each node this setting without telling the judges, such as `log-level=debug`

@@ -50,7 +50,6 @@ pub(crate) struct Scenario {
     pub(crate) cores: [usize; MACHINES],
     pub(crate) events: Events,
     pub(crate) wants_sequence: bool,
-    pub(crate) may_spread: bool,
     pub(crate) workloads: Vec<Workload>,
     pub(crate) settings: BTreeMap<&'static str, &'static str>,
     pub(crate) turns: TurnHabits,
@@ -101,7 +100,6 @@ impl Scenario {
         }
         Scenario {
             wants_sequence: options.sequence && nodes > 1,
-            may_spread: options.spread,
             nodes,
             cores,
             events: options.events.unwrap_or(events),
@@ -128,8 +126,7 @@ impl Scenario {
             .get("ordered-pipelines")
             .map_or(!self.is_cluster() || self.wants_sequence, |value| *value == "yes");
         // Between two eras, the commands of a cluster may go one by one.
-        let has_eras = self.wants_sequence && (self.nodes <= 3 || self.may_spread);
-        let has_runs = !self.is_cluster() || has_eras && self.events == Events::None;
+        let has_runs = !self.is_cluster() || self.wants_sequence && self.events == Events::None;
         let arrives_whole = self.links.split_one_in == 0;
         let has_budget = !self.sets("maxmemory-clients") && !self.sets("output-high-water");
         [

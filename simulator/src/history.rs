@@ -221,6 +221,7 @@ impl Rule {
             | Bug::CutWithoutLead
             | Bug::LeftOutKeepsParts
             | Bug::ReplicaCountsInSpread
+            | Bug::MissIsNumbered
             | Bug::SyncForgetsBatch
             | Bug::EraEndsBeforeDrop
             | Bug::OverrunIsSealed

@@ -800,7 +800,7 @@ impl CallAccounts for CoreBackplane<'_> {
             SessionNote::Error(_) => {}
             SessionNote::CutOff(why) => state.log_stranger(from, why),
             SessionNote::SentinelRefused(why) => {
-                if let Some(left_out) = state.sentinel_lines.due(state.now) {
+                if let Some(left_out) = state.log_lines.sentinels.due(state.now) {
                     tracing::warn!(%from, why, left_out, "a command of a Sentinel was refused");
                 }
             }

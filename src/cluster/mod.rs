@@ -20,6 +20,7 @@
 //! | `paused` | requests that wait while the cluster switches to the replicated log |
 //! | `control` | input and output of the control plane |
 //! | `busy` | how other nodes are told that a core is busy |
+//! | `lead_load` | whether the sequencer limits ordered writes |
 //! | `network_news` | what the log says of broken links, slow members and too few shards |
 //! | `backup_calls` | what nodes say to each other during a backup |
 //! | `shutdown_calls` | the same when the whole cluster is shut down |
@@ -51,6 +52,7 @@ pub(crate) mod door;
 mod history;
 pub(crate) mod holdings;
 pub(crate) mod inquiry_calls;
+mod lead_load;
 pub(crate) mod mode;
 pub(crate) mod network_news;
 pub(crate) mod node_state;

@@ -151,11 +151,6 @@ async fn run(core: &CoreRc, caller: &Caller, view: &NodeView, args: &[&[u8]], ou
             propose(core, MapProposal::Sequence(word(choice, "on"))).await?;
             out.ok();
         }
-        // For the tests of spread eras.
-        [what, choice] if word(what, "sequence") && word(choice, "spread") => {
-            propose(core, MapProposal::SpreadSequence).await?;
-            out.ok();
-        }
         [what, count] if word(what, "replicas") => {
             propose(core, MapProposal::Replicas(replicas(&view.map, count)?)).await?;
             out.ok();
@@ -182,19 +177,7 @@ pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &Healt
     status["stuck_locks"] = troubles::stuck_locks(verdict);
     super::network::add_to_status(view, &mut status);
     status["read_leases"] = read_leases(core, &view.map).into();
-    status["could_sequence"] = (!view.map.sequence.is_wanted && view.map.obstacle_to_eras().is_none()).into();
-    if let map @ Map { sequence, .. } = &*view.map
-        && sequence.is_wanted
-    {
-        let sequencer = map.sequencer().and_then(|node| map.member(node));
-        status["sequence"] = json!({
-            "sequencer": sequencer.map(|member| member.no.0),
-            "peer": sequencer.map(|member| member.about.peer.to_string()),
-            "era": sequence.era,
-            "left_out": map.left_out.len(),
-            "obstacle": map.obstacle_to_eras(),
-        });
-    }
+    super::sequence::add_to_status(core, (view, verdict), &mut status);
     status["users"] = orders::status(core).await;
     lag::add_to_status(core, view, &mut status).await;
     super::tool_reports::add_to_status(core, &mut status).await;

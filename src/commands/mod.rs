@@ -43,6 +43,7 @@
 //! | `readiness` | whether clients should use this node |
 //! | `cluster` | `CLUSTER`, for clients of Redis Cluster |
 //! | `admin` | `CLUSTER GRIDKV`: commands for the operator of a cluster |
+//! | `sequence` | what its status says about the sequencer, and about the order of pipelines |
 //! | `saving`, `cluster_backup`, `backup_part`, `backup_thread` | snapshots; backups of a node, and of a cluster |
 //! | `dumps` | `SYNC` and `DUMPALL`: all keys as of one moment |
 //! | `tool_reports` | `TOOLREPORT`: the age of the last backup and the lag of exports, in the status and the metrics |
@@ -100,6 +101,7 @@ pub(crate) mod saving;
 pub(crate) mod scans;
 pub(crate) mod scripts;
 pub(crate) mod sentinel;
+mod sequence;
 pub(crate) mod shutdown;
 pub(crate) mod slow;
 mod switch;

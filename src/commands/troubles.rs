@@ -36,7 +36,10 @@ pub(super) fn cures(view: &NodeView, verdict: &HealthVerdict) -> Vec<String> {
             same.iter().max_by_key(|(trouble, _)| if let Behind { ms, .. } | Slow { ms } = trouble { *ms } else { 0 });
         steps.extend(slowest.map(|(trouble, _)| cure(view, *trouble, &nodes)));
     }
-    if verdict.shards.stalled > 0 && !view.network.has_broken_link(view.me) {
+    let of_sequence = super::sequence::cure(view, verdict);
+    if of_sequence.is_some() {
+        steps.extend(of_sequence);
+    } else if verdict.shards.stalled > 0 && !view.network.has_broken_link(view.me) {
         let wait = if view.map.is_on_disk() { "; after a crash they wait --replace-after for absent ones" } else { "" };
         steps.push(format!("{} shards serve nothing until enough replicas follow{wait}", verdict.shards.stalled));
     }
@@ -77,6 +80,10 @@ fn cure(view: &NodeView, trouble: MemberTrouble, nodes: &[NodeNo]) -> String {
         Fault(CutOff) => format!("check the network of {at}, which reaches no majority of the voters"),
         Fault(Stopping) => format!("wait until {at} has stopped"),
         Fault(CannotStart) => format!("repair the files of the secret or certificate of {at}; its log says why"),
+        Fault(SequencerAtLimit) => format!(
+            "the sequencer {at} has no CPU time left, and limits ordered pipelines: send `CLIENT ORDERED off` on \
+             connections that need no order, or set `pipeline_order` to `off`"
+        ),
         Behind { ms: 0..1000, .. } => format!("wait until the copies of {at} have caught up, or check its links"),
         Behind { ms, .. } => format!("check the CPU and the network of {at}: its replicas are {} s behind", ms / 1000),
     }
@@ -99,6 +106,7 @@ pub(super) fn describe(view: &NodeView, (trouble, no): (MemberTrouble, NodeNo)) 
         Fault(CutOff) => format!("{at} is cut off from most voters"),
         Fault(Stopping) => format!("{at} is stopping"),
         Fault(CannotStart) => format!("{at} cannot use the files of its secret or certificate"),
+        Fault(SequencerAtLimit) => format!("the sequencer {at} has no CPU time left"),
         Behind { copies, ms: 0..1000 } => format!("{copies} copies on {at} have not caught up"),
         Behind { copies, ms } => format!("{copies} copies on {at} are up to {} s behind their primaries", ms / 1000),
     }
@@ -120,6 +128,7 @@ fn name(trouble: MemberTrouble) -> &'static str {
         Fault(CutOff) => "cut off",
         Fault(Stopping) => "stopping",
         Fault(CannotStart) => "cannot start",
+        Fault(SequencerAtLimit) => "sequencer at its limit",
         Behind { .. } => "behind",
     }
 }

@@ -69,6 +69,11 @@ impl OnPrimary<'_> {
                 return Ok(results);
             }
             let results = at_primary_of(core, (keyspace.shard(first), ShareKind::Sequenced), keys, round).await?;
+            if core.replicated_log().is_some_and(|log| log.are_primaries_spread()) {
+                // Keys that are learned to belong together need no sequencer.
+                let spread = round.iter().take(results.len()).filter(|it| it.keys.shard(keyspace).is_none());
+                spread.for_each(|placed| spanning::note_use(core, placed, &mut std::iter::empty()));
+            }
             if may_lag {
                 await_copies(core, (!has_scripts()).then(|| round.iter().flat_map(|it| it.keys.hashes()).collect()))
                     .await;

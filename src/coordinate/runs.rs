@@ -1,14 +1,17 @@
-//! Leads calls of the application to the sequencer of its cluster, as one run.
+//! Leads calls of the application to the sequencer of its cluster, as one run. Carries a run within one shard
+//! to the core of that shard.
 //!
 //! Not here: the course of a run (`cluster/requests/runs`), and which calls join one (`handle/pipeline.rs`).
 
+use gridkv_cluster::quorum::Level;
 use gridkv_engine::hash::KeyHash;
 use gridkv_net::frame::Batch;
 
 use super::barriers::{await_copies, copies_may_lag};
+use super::spanning::ShardHost;
 use super::work::has_sequencer;
-use crate::cluster::requests::keys_of_run;
-use crate::cores::CoreRc;
+use crate::cluster::requests::{CarriedRun, ShareKind, keys_of_run};
+use crate::cores::{CoreRc, spawn_counted};
 use crate::data::calls::CallParcel;
 
 /// What has become of a run.
@@ -48,4 +51,25 @@ pub(crate) async fn run_in_order(core: &CoreRc, mut frames: Batch, layout: u64) 
         await_copies(core, Some(hashes)).await;
     }
     Some(RunOutcome::Replies(replies))
+}
+
+/// Starts a task for each run that must be carried. Returns whether there was one.
+#[inline]
+pub(crate) fn carry_runs(core: &CoreRc) -> bool {
+    let runs = core.cluster_part.borrow_mut().as_mut().map(|part| part.take_carried_runs());
+    runs.into_iter().flatten().map(|run| carry(core, run)).count() > 0
+}
+
+#[inline(never)]
+fn carry(core: &CoreRc, CarriedRun { number, shard, request }: CarriedRun) {
+    drop(spawn_counted(core, async move |core| {
+        // The request has its own stamp.
+        let host = ShardHost::new(core, Level::Quorum, 0);
+        let reply = host.request(ShareKind::Write, vec![(shard, request)]).await.swap_remove(0).map_err(String::from);
+        if let Some(part) = &mut *core.cluster_part.borrow_mut() {
+            let result = reply.as_ref().map(|answer| &answer.bytes[..]).map_err(String::as_str);
+            part.end_carried_run(&mut core.state.borrow_mut(), number, result);
+        }
+        core.kick();
+    }));
 }

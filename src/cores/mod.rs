@@ -131,7 +131,7 @@ impl Core {
         let state = &mut *self.state.borrow_mut();
         let logged = state.kept.is_some().then(|| {
             let (tell, told) = oneshot::channel();
-            state.logging.push(tell);
+            state.gated.tasks.push(tell);
             self.signal.post();
             told
         });

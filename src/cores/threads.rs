@@ -62,7 +62,7 @@ impl Core {
             if !state.gate.may_shut() {
                 self.share(state, hash, key);
             } else if let Some(stamp) = state.store.stamp(hash, key) {
-                state.unshared.push((hash, key.into(), stamp.change));
+                state.gated.hot_keys.push((hash, key.into(), stamp.change));
             }
         });
     }
@@ -70,8 +70,8 @@ impl Core {
     /// Makes the copies that have waited for the log.
     pub(crate) fn share_logged(&self, state: &mut CoreState) {
         let gate = state.gate;
-        state.unshared.seal(gate.position());
-        while let Some((hash, key, stamp)) = state.unshared.pop(&gate) {
+        state.gated.hot_keys.seal(gate.position());
+        while let Some((hash, key, stamp)) = state.gated.hot_keys.pop(&gate) {
             if self.changes.as_ref().is_some_and(|changes| changes.counted(hash) == stamp) {
                 self.share(state, hash, &key);
             }

@@ -121,7 +121,7 @@ impl Core {
         }
         if let Some(done) = done {
             let (tell, logged) = state.kept.is_some().then(oneshot::channel).unzip();
-            tell.into_iter().for_each(|tell| state.logging.push(tell));
+            tell.into_iter().for_each(|tell| state.gated.tasks.push(tell));
             self.answer_task(owner.terms.home, done, (reply, memory, logged));
         }
         state.cold.on_unlocked();

@@ -23,6 +23,35 @@ pub(crate) struct TakenBatch {
     pub(crate) next: Option<Mark>,
 }
 
+/// What a core has taken from the lanes of its siblings.
+#[derive(Default)]
+pub(crate) struct SiblingBatches {
+    /// Requests that are being served. The first ones are `unfinished`: in an earlier turn their replies grew large,
+    /// or they took long.
+    pub(crate) taken: Vec<TakenBatch>,
+    pub(crate) unfinished: usize,
+    /// An empty list for the replies of siblings.
+    pub(crate) replies: Vec<Batch>,
+}
+
+impl SiblingBatches {
+    pub(crate) fn has_batch_of(&self, from: CoreId) -> bool {
+        self.taken.iter().any(|batch| batch.from == from)
+    }
+
+    /// Whether no further batch of a sibling may be taken yet.
+    #[inline]
+    pub(crate) fn is_behind_with(&self, from: CoreId) -> bool {
+        self.taken.iter().take(self.unfinished).any(|batch| batch.from == from)
+    }
+
+    #[cfg(debug_assertions)]
+    pub(crate) fn invariants(&self) {
+        assert!(self.unfinished <= self.taken.len(), "an unfinished batch is kept");
+        assert!(self.replies.is_empty(), "the replies of siblings are read in the turn that takes them");
+    }
+}
+
 /// A key to read, and where its value goes.
 struct GatheredKey<'a> {
     key: GroupKey<'a>,

@@ -13,6 +13,7 @@ mod due;
 pub(crate) mod feed;
 pub(crate) mod flush;
 pub(crate) mod gate;
+pub(crate) mod gated;
 pub(crate) mod gathered;
 pub(crate) mod hot_copies;
 #[cfg(debug_assertions)]
@@ -44,11 +45,9 @@ pub(crate) mod work;
 
 use std::sync::Arc;
 
-use calls::ReplyTo;
 use cold::{ColdRequests, ReplyWay};
 use flush::Flushes;
-use futures_channel::oneshot;
-use gate::{Gate, GatedQueue};
+use gate::Gate;
 use gridkv_cluster::map::ClusterFollowing;
 use gridkv_engine::Millis;
 use gridkv_engine::changes::ChangeStamp;
@@ -90,14 +89,10 @@ pub(crate) struct CoreState {
     pub(crate) mesh: Mesh,
     /// The core's data on disk, if it is kept there.
     pub(crate) kept: Option<CoreLog>,
-    /// Whether the log already says that the eviction policy is not in force.
-    pub(crate) told_eviction: bool,
     /// Output is held here until the log is on disk.
     pub(crate) gate: Gate,
-    /// Replies to foreign threads that have not left yet.
-    pub(crate) foreign: GatedQueue<(Batch, ReplyTo)>,
-    /// Tasks that wait until the log has their changes.
-    pub(crate) logging: GatedQueue<oneshot::Sender<()>>,
+    /// What waits behind it, apart from the output of connections and lanes.
+    pub(crate) gated: gated::GatedWork,
     pub(crate) waiters: Waiters,
     pub(crate) blocked: blocked::BlockedCalls,
     /// Requests that wait for values on disk.
@@ -114,15 +109,8 @@ pub(crate) struct CoreState {
     pub(crate) cached_reads: CachedReads,
     /// Reused for RESP replies to siblings.
     pub(crate) buffer: Vec<u8>,
-    /// Batches of siblings that are being served. The first ones are `unfinished`: in an earlier turn their replies
-    /// grew large, or they took long.
-    pub(crate) taken: Vec<gathered::TakenBatch>,
-    pub(crate) unfinished: usize,
-    /// An empty list for their replies.
-    pub(crate) replies: Vec<Batch>,
+    pub(crate) siblings: gathered::SiblingBatches,
     pub(crate) hot: hot_copies::HotCopies,
-    /// Keys that get shared copies when the log has their values, unless they change again.
-    pub(crate) unshared: GatedQueue<(KeyHash, Box<[u8]>, ChangeStamp)>,
     /// The node's clock in unix milliseconds, read once per turn.
     pub(crate) now: Millis,
     pub(crate) clock: NodeClock,
@@ -131,14 +119,7 @@ pub(crate) struct CoreState {
     pub(crate) logs: CallLogs,
     /// The users of the node; the same on all cores.
     pub(crate) users: Arc<NodeUsers>,
-    /// Limits log lines about connections that speak another protocol.
-    pub(crate) strangers: Seldom,
-    /// The same for FLUSHALL and FLUSHDB.
-    pub(crate) flush_lines: Seldom,
-    /// The same for refused orders of Sentinels.
-    pub(crate) sentinel_lines: Seldom,
-    /// The same for transactions that run in parts.
-    pub(crate) split_lines: Seldom,
+    pub(crate) log_lines: RareLines,
     /// Whether no other node holds a copy of this core's shards, so that requests are function calls.
     pub(crate) solo: bool,
     /// Shared by the node; here for code without access to the topology.
@@ -147,6 +128,21 @@ pub(crate) struct CoreState {
     pub(crate) following: Following,
     /// Shared by the node: whether the data is only a part of that server's.
     pub(crate) copy_mark: Arc<CopyMark>,
+}
+
+/// Limits the lines of a core's log that clients could make many.
+#[derive(Default)]
+pub(crate) struct RareLines {
+    /// About connections that speak another protocol.
+    strangers: Seldom,
+    /// About FLUSHALL and FLUSHDB.
+    flushes: Seldom,
+    /// About refused orders of Sentinels.
+    pub(crate) sentinels: Seldom,
+    /// About transactions that run in parts.
+    splits: Seldom,
+    /// Whether the log already says that the eviction policy is not in force.
+    has_told_eviction: bool,
 }
 
 impl CoreState {
@@ -334,17 +330,17 @@ impl CoreState {
     pub(crate) fn tell_eviction(&mut self) {
         let halted = self.settings.eviction_halted();
         if let Some(why) = &halted
-            && !self.told_eviction
+            && !self.log_lines.has_told_eviction
             && self.mesh.here() == CoreId(0)
         {
             tracing::warn!("{why}: at the memory limit writes are refused");
         }
-        self.told_eviction = halted.is_some();
+        self.log_lines.has_told_eviction = halted.is_some();
     }
 
     /// Logs that a connection was closed because it speaks another protocol than its port, or lacks the secret.
     pub(crate) fn log_stranger(&mut self, from: &dyn std::fmt::Display, why: &str) {
-        if let Some(left_out) = self.strangers.due(self.now) {
+        if let Some(left_out) = self.log_lines.strangers.due(self.now) {
             tracing::warn!(%from, why, left_out, "closed a connection that does not belong on this port");
         }
     }
@@ -359,7 +355,7 @@ impl CoreState {
     /// Logs that a client empties a database, or all. Tests of applications do that all the time, so not each is
     /// logged.
     pub(crate) fn log_flush(&mut self, user: &str, from: impl FnOnce() -> String, order: &str) {
-        if let Some(left_out) = self.flush_lines.due(self.now) {
+        if let Some(left_out) = self.log_lines.flushes.due(self.now) {
             let from = from();
             tracing::info!(target: "gridkv::audit", user, from, order, left_out, "an order to delete all keys");
         }
@@ -371,7 +367,7 @@ impl CoreState {
         let hint = "send commands about the node apart, and fewer keys or bytes at once, or set refuse-parts; see \
             docs/TRANSACTIONS.md";
         if !self.store.together().is_loose()
-            && let Some(left_out) = self.split_lines.due(self.now)
+            && let Some(left_out) = self.log_lines.splits.due(self.now)
         {
             let text = "a transaction runs in parts: other clients may see some of its writes before the rest";
             tracing::warn!(%from, left_out, hint, "{text}");
@@ -399,11 +395,11 @@ impl CoreState {
             || self.blocked.has_work(&self.store)
             || self.has_messages()
             || self.store.is_preparing()
-            || self.taken.iter().any(|batch| !self.mesh.is_gated(batch.from, safe))
+            || self.siblings.taken.iter().any(|batch| !self.mesh.is_gated(batch.from, safe))
     }
 
     /// Has the next turns pass over the siblings with which nothing is under way.
     pub(crate) fn forget_idle_siblings(&mut self) {
-        self.mesh.forget_idle(|from| self.taken.iter().any(|batch| batch.from == from));
+        self.mesh.forget_idle(|from| self.siblings.has_batch_of(from));
     }
 }

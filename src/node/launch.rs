@@ -38,7 +38,7 @@ use crate::cores::permits::{ROUNDS, STARTS, TaskPermits};
 use crate::cores::topology::Topology;
 use crate::data::atomic::direct::ScriptRunner;
 use crate::data::cold::ColdRequests;
-use crate::data::gate::{Gate, GatedQueue};
+use crate::data::gate::Gate;
 use crate::data::keep::CoreLog;
 use crate::data::read_cache::CachedReads;
 use crate::data::run::account::CallLogs;
@@ -50,7 +50,6 @@ use crate::executor::{CoreSleep, WokenBy};
 use crate::follow::Following;
 use crate::messages::CoreMessages;
 use crate::metrics::CoreMetrics;
-use crate::metrics::seldom::Seldom;
 use crate::node::Alive;
 use crate::node::threads::ExecutorThread;
 use crate::turn::timer::CoreTimer;
@@ -243,8 +242,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
             mesh: start.mesh,
             gate: if kept.is_some() { Gate::default() } else { Gate::open() },
             kept,
-            foreign: GatedQueue::default(),
-            logging: GatedQueue::default(),
+            gated: Default::default(),
             waiters: Waiters::new(),
             tools: Default::default(),
             shelf: Default::default(),
@@ -257,24 +255,17 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
             metrics: CoreMetrics::new(),
             cached_reads: CachedReads::default(),
             buffer: Vec::new(),
-            taken: Vec::new(),
-            unfinished: 0,
-            replies: Vec::new(),
+            siblings: Default::default(),
             hot: Default::default(),
-            unshared: GatedQueue::default(),
             clock: start.topology.clock.clone(),
             now: unix_ms(),
             settings: Settings::new(&start.config, start.facts),
             logs: CallLogs::new(start.id.index(), start.topology.cores()),
             users: start.users,
-            strangers: Seldom::default(),
+            log_lines: Default::default(),
             following: Following::default(),
             copy_mark: start.topology.lifecycle.copy.clone(),
-            flush_lines: Seldom::default(),
-            sentinel_lines: Seldom::default(),
-            split_lines: Seldom::default(),
             solo: !clustered,
-            told_eviction: false,
             flushes: start.topology.flushes.clone(),
         }),
         cluster_part: RefCell::new(cluster_part),

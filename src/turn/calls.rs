@@ -134,7 +134,7 @@ impl Core {
         call.stamp_written(|hash, key, value| stamp_if_stored(state, hash, key, value));
         call.load(spare);
         if state.gate.may_shut() {
-            state.foreign.push((call.take_frames(), call));
+            state.gated.replies.push((call.take_frames(), call));
             return None;
         }
         Some(call)

@@ -18,6 +18,7 @@ impl Core {
         enforce(|| {
             let (state, inbox) = (self.state.borrow(), &self.topology.inboxes[self.id.index()]);
             state.invariants(|| inbox.has_shares(), || self.topology.lifecycle.is_stopping());
+            state.siblings.invariants();
             let mut may_owe = self.tasks.get() > 0 || state.may_owe_replies();
             if let Some(part) = &*self.cluster_part.borrow() {
                 part.invariants();

@@ -205,16 +205,16 @@ impl Core {
         if self.board().is_some() {
             self.share_logged(state);
         }
-        state.foreign.seal(gate.position());
-        while let Some((replies, to)) = state.foreign.pop(&gate) {
+        state.gated.replies.seal(gate.position());
+        while let Some((replies, to)) = state.gated.replies.pop(&gate) {
             work = true;
             to.send(replies);
         }
         if state.blocked.is_used {
             work |= self.hand_over_blocked(state);
         }
-        state.logging.seal(gate.position());
-        while let Some(task) = state.logging.pop(&gate) {
+        state.gated.tasks.seal(gate.position());
+        while let Some(task) = state.gated.tasks.pop(&gate) {
             work = true;
             let _ = task.send(());
         }
@@ -304,7 +304,7 @@ impl Core {
         match way {
             ReplyWay::Core(from) if from == self.id => self.give(&mut replies),
             ReplyWay::Core(from) => self.state.borrow_mut().mesh.replies(from).append_replies(&mut replies),
-            ReplyWay::Thread(to) => return self.state.borrow_mut().foreign.push((replies, to)),
+            ReplyWay::Thread(to) => return self.state.borrow_mut().gated.replies.push((replies, to)),
             ReplyWay::Vote => {}
         }
         buffers::keep(replies);

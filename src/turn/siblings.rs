@@ -13,7 +13,7 @@ use gridkv_net::mesh::{REPLIES_PER_TURN, WakeWhen};
 use crate::cluster::requests::Origin;
 use crate::cores::Core;
 use crate::data::blocked::is_attempt;
-use crate::data::gathered::TakenBatch;
+use crate::data::gathered::{SiblingBatches, TakenBatch};
 use crate::data::pace::TurnPace;
 use crate::data::{CoreState, LOCAL};
 
@@ -26,12 +26,12 @@ fn take_batches(state: &mut CoreState) {
     for from in state.mesh.watched() {
         if state.mesh.has_requests(from)
             && state.mesh.waiting_replies(from) < REPLIES_PER_TURN
-            && !state.taken.iter().take(state.unfinished).any(|batch| batch.from == from)
+            && !state.siblings.is_behind_with(from)
             && !state.waits_for_disk()
         {
             for requests in std::iter::from_fn(|| state.mesh.next_requests(from)).take(BATCHES_PER_TURN) {
                 state.metrics.record_served(requests.len());
-                state.taken.push(TakenBatch { from, requests, next: Some(Mark::default()) });
+                state.siblings.taken.push(TakenBatch { from, requests, next: Some(Mark::default()) });
             }
         }
     }
@@ -71,7 +71,8 @@ impl Core {
     /// Takes the replies of all lanes before it reads any.
     pub(super) fn take_replies(&self) -> bool {
         let mut batches = {
-            let CoreState { mesh, metrics, replies, .. } = &mut *self.state.borrow_mut();
+            let CoreState { mesh, metrics, siblings: SiblingBatches { replies, .. }, .. } =
+                &mut *self.state.borrow_mut();
             mesh.take_replies(|from, batch| {
                 metrics.record_replies(from, batch.len());
                 replies.push(batch);
@@ -84,7 +85,7 @@ impl Core {
         batches.iter_mut().for_each(|batch| self.give(batch));
         let state = &mut *self.state.borrow_mut();
         batches.drain(..).for_each(|batch| state.mesh.recycle(batch));
-        state.replies = batches;
+        state.siblings.replies = batches;
         true
     }
 
@@ -121,13 +122,13 @@ impl Core {
         take_batches(&mut self.state.borrow_mut());
         let mut any = self.catch_up();
         let state = &mut *self.state.borrow_mut();
-        if state.taken.is_empty() {
+        if state.siblings.taken.is_empty() {
             return any;
         }
-        let mut taken = std::mem::take(&mut state.taken);
-        any |= taken.len() > state.unfinished;
+        let mut taken = std::mem::take(&mut state.siblings.taken);
+        any |= taken.len() > state.siblings.unfinished;
         if state.solo {
-            state.begin_together(&mut taken[state.unfinished..]);
+            state.begin_together(&mut taken[state.siblings.unfinished..]);
         }
         for of_sibling in taken.chunk_by_mut(|one, next| one.from == next.from) {
             let mut pace = TurnPace::default();
@@ -153,7 +154,7 @@ impl Core {
         }
         let served = taken.extract_if(.., |batch| batch.next.is_none()).map(|batch| batch.requests);
         served.filter(|batch| batch.capacity() > 0).for_each(|batch| state.mesh.recycle(batch));
-        (state.unfinished, state.taken) = (taken.len(), taken);
+        (state.siblings.unfinished, state.siblings.taken) = (taken.len(), taken);
         any
     }
 }

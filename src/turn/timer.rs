@@ -66,6 +66,9 @@ impl CoreTimer {
             }
         }
         core.state.borrow_mut().attend_heat();
+        if let Some(part) = &mut *core.cluster_part.borrow_mut() {
+            part.note_busy_time(core.state.borrow().metrics.busy_time);
+        }
         if core.topology.cores() > 1 {
             self.attend_siblings(core, now);
         }

@@ -25,6 +25,7 @@ mod round_trips;
 mod scans;
 mod sequence;
 mod shutdown;
+mod spread_eras;
 mod status;
 mod transports;
 mod write_sizes;

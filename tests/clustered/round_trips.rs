@@ -58,11 +58,12 @@ fn so_it_does_on_several_cores() {
 }
 
 #[test]
-fn on_six_nodes_an_ordered_pipeline_takes_four_round_trips_and_a_lone_command_two() {
+fn on_six_nodes_an_ordered_pipeline_takes_three_round_trips_and_a_lone_command_two() {
     let nodes = Relay::start(Cluster::plan(6, &["--shards", "64"]));
     let sequencer = crate::sequence::switch_on(&nodes.1);
     let rows = [
-        (16, "SET k# 1\nMSET a# 1 b# 2 c# 3\nMULTI\nDECR a#\nINCR b#\nEXEC\nGET c#", 4.0),
+        (16, "SET k# 1\nMSET a# 1 b# 2 c# 3\nMULTI\nDECR a#\nINCR b#\nEXEC\nGET c#", 3.0),
+        (16, "INCR {one}#\nGET {one}#", 2.0),
         (1, "SET k 1", 2.0),
         (1, "GET k", 2.0),
     ];

@@ -17,14 +17,8 @@ const FIVE_NODES: [usize; 5] = [1, 2, 1, 3, 1];
 /// Switches a cluster to the sequence. Returns the index of the sequencer, once all nodes know it.
 pub(crate) fn switch_on(cluster: &Cluster) -> usize {
     cluster.until_whole();
-    if cluster.nodes.len() > 3 {
-        cluster.until_all("each node has its primaries", |status| {
-            status["lag"]["primary_of"].as_u64() >= status["shards"]["total"].as_u64().map(|all| all / 8)
-        });
-        cluster.run(0, "CLUSTER GRIDKV SEQUENCE SPREAD");
-    } else {
-        cluster.run(0, "CLUSTER GRIDKV SEQUENCE ON");
-    }
+    cluster.run(0, "CLUSTER GRIDKV SEQUENCE ON");
+    cluster.until_primaries_rest();
     cluster.sequencer()
 }
 
@@ -58,15 +52,15 @@ fn commands(lines: &str) -> Vec<Vec<Vec<u8>>> {
 }
 
 /// A text so many times, with its `#` replaced by 0, 1, 2 and so on.
-fn for_each(count: usize, text: &str) -> String {
+pub(crate) fn for_each(count: usize, text: &str) -> String {
     (0..count).map(|n| text.replace('#', &n.to_string())).collect()
 }
 
-fn send(client: &mut Client, lines: &str) -> Vec<Reply> {
+pub(crate) fn send(client: &mut Client, lines: &str) -> Vec<Reply> {
     client.pipeline(&commands(lines))
 }
 
-fn number(reply: &Reply) -> u64 {
+pub(crate) fn number(reply: &Reply) -> u64 {
     if *reply == Reply::Null { 0 } else { text(reply).parse().unwrap() }
 }
 
@@ -395,11 +389,12 @@ fn a_full_core_of_the_sequencer_leaves_no_half_of_a_command_or_a_transaction() {
 }
 
 /// One command for each type, on keys of many shards. Each counts the packets.
-const COUNTS: &str = "INCR a\nINCR b\nRPUSH list 1\nHINCRBY hash f 1\nAPPEND text x\nINCR c\nRPUSH other 1\nINCR d";
+pub(crate) const COUNTS: &str =
+    "INCR a\nINCR b\nRPUSH list 1\nHINCRBY hash f 1\nAPPEND text x\nINCR c\nRPUSH other 1\nINCR d";
 const READ_COUNTS: &str = "GET a\nGET b\nLLEN list\nHGET hash f\nSTRLEN text\nGET c\nLLEN other\nGET d";
 
 /// The number of packets whose changes a node shows, all of which must be whole.
-fn whole_packets(node: &Node) -> u64 {
+pub(crate) fn whole_packets(node: &Node) -> u64 {
     let replies = until("the keys are served", || {
         Some(send(&mut node.connect(), READ_COUNTS)).filter(|replies| !replies.iter().any(Reply::is_error))
     });
@@ -433,9 +428,9 @@ fn count_until_killed(cluster: &Cluster, meanwhile: impl FnOnce(&dyn Fn())) -> u
     done.load(Relaxed)
 }
 
-fn on_disk(flags: &[&str]) -> Cluster {
-    let with_cores = |at: usize| ["--oversubscribe", "--cores", ["2", "3", "2"][at]];
-    let plan = Cluster::plan(3, flags).seeds(Seeds::Others);
+fn on_disk(nodes: usize, flags: &[&str]) -> Cluster {
+    let with_cores = |at: usize| ["--oversubscribe", "--cores", ["2", "3", "2", "1"][at]];
+    let plan = Cluster::plan(nodes, flags).seeds(Seeds::Others);
     let cluster = plan.each_member(|at, member| member.patient().on_own_host().with(&with_cores(at))).start();
     switch_on(&cluster);
     cluster
@@ -444,8 +439,9 @@ fn on_disk(flags: &[&str]) -> Cluster {
 /// The second start reads what the first one has written about the parts that it has withheld.
 #[test]
 fn kills_of_all_nodes_on_disk_lose_no_answered_packet_and_tear_none() {
-    for backend in ["file", "tiered"] {
-        let (mut cluster, mut before) = (on_disk(&["--backend", backend, "--fsync", "always", "--maxmemory=16mb"]), 0);
+    for (nodes, backend) in [(3, "file"), (3, "tiered"), (4, "file")] {
+        let flags = ["--backend", backend, "--fsync", "always", "--maxmemory=16mb"];
+        let (mut cluster, mut before) = (on_disk(nodes, &flags), 0);
         for round in 0..3 {
             let answered = count_until_killed(&cluster, |go_on| {
                 go_on();
@@ -453,7 +449,7 @@ fn kills_of_all_nodes_on_disk_lose_no_answered_packet_and_tear_none() {
                 go_on();
             });
             cluster.nodes.iter_mut().for_each(|node| _ = node.wait());
-            (0..3).for_each(|at| cluster.nodes[at] = cluster.begin(at));
+            (0..nodes).for_each(|at| cluster.nodes[at] = cluster.begin(at));
             cluster.nodes.iter_mut().for_each(Node::until_ready);
             sequencer_of(&Vec::from_iter(&cluster.nodes));
             let found = whole_packets(&cluster.nodes[round]);
@@ -465,7 +461,16 @@ fn kills_of_all_nodes_on_disk_lose_no_answered_packet_and_tear_none() {
 
 #[test]
 fn an_import_of_a_moment_or_of_the_directories_of_killed_nodes_has_whole_packets() {
-    let (mut cluster, mut moments, mut backups) = (on_disk(&["--backend", "file"]), Vec::new(), Vec::new());
+    assert_whole_imports(3);
+}
+
+#[test]
+fn an_import_from_more_nodes_than_copies_has_whole_packets() {
+    assert_whole_imports(4);
+}
+
+fn assert_whole_imports(nodes: usize) {
+    let (mut cluster, mut moments, mut backups) = (on_disk(nodes, &["--backend", "file"]), Vec::new(), Vec::new());
     let answered = count_until_killed(&cluster, |go_on| {
         for _ in 0..8 {
             go_on();
@@ -562,52 +567,6 @@ fn a_kill_of_the_sequencer_loses_no_reply_and_runs_nothing_twice_on_several_core
 #[test]
 fn a_kill_of_the_sequencer_loses_no_reply_and_runs_nothing_twice_on_five_nodes() {
     assert_failover(FIVE_NODES);
-}
-
-/// Two frozen nodes have the majority of some shards, and of no voters.
-#[test]
-fn shards_without_a_quorum_are_left_out_of_a_spread_era_until_they_return() {
-    let cluster = Cluster::with_cores([1; 6], &["--cluster-timeout", "2s"]);
-    let sequencer = switch_on(&cluster);
-    let statuses = Vec::from_iter(cluster.nodes.iter().map(Node::status));
-    let mut frozen = Vec::from_iter((0..6).filter(|at| *at != sequencer));
-    frozen.sort_by_key(|at| statuses[0]["voters"].as_array().unwrap().contains(&statuses[*at]["me"]));
-    let (frozen, others) = frozen.split_at(2);
-    let (node, is_done) = (&cluster.nodes[others[0]], &AtomicBool::new(false));
-    let left_out = |is_meant: fn(u64) -> bool| {
-        until("an era has begun", || {
-            let sequence = &node.status()["sequence"];
-            (!sequence["sequencer"].is_null() && is_meant(sequence["left_out"].as_u64()?)).then_some(())
-        })
-    };
-    let keys = for_each(64, " key#");
-    std::thread::scope(|scope| {
-        let _done = RaiseOnDrop(is_done);
-        scope.spawn(|| {
-            let client = &mut node.connect();
-            while !is_done.load(Relaxed) {
-                send(client, &format!("MULTI\n{}EXEC", for_each(64, "INCR key#\n")));
-            }
-        });
-        until("the writer has begun", || (number(&ask(&mut node.connect(), "GET key0")) > 3).then_some(()));
-        frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGSTOP));
-        left_out(|count| count > 0);
-    });
-    let client = &mut node.connect();
-    let served = until("the other shards serve", || {
-        let has_quorum = |key: &&str| !ask(client, &format!("GET {key}")).is_error();
-        Some(Vec::from_iter(keys.split_whitespace().filter(has_quorum).take(16))).filter(|it| it.len() == 16)
-    });
-    let client = &mut node.connect();
-    let sequenced = || cluster.nodes[sequencer].metric("gridkv_cluster_sequence_requests_total");
-    let (reads, before) = (String::from_iter(served.iter().map(|key| format!("INCRBY {key} 0\n"))), sequenced());
-    let counts = send(client, &reads);
-    assert!(counts.iter().all(|count| count.integer() == counts[0].integer()) && sequenced() > before, "{counts:?}");
-
-    frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGCONT));
-    left_out(|count| count == 0);
-    let all = until("all shards serve", || Some(ask(client, &format!("MGET{keys}"))).filter(|it| !it.is_error()));
-    assert_eq!(Vec::from_iter(all.elements().iter().map(number)), [counts[0].integer() as u64; 64]);
 }
 
 #[test]

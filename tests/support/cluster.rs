@@ -185,10 +185,12 @@ impl Cluster {
         }
     }
 
-    /// Waits until all nodes know the sequencer. If there can be none, each must have about its share of the primaries.
+    /// Waits until all nodes know the sequencer, if there can be one. Unless that has all primaries, each node must have
+    /// about its share of them.
     pub fn until_primaries_rest(&self) {
         self.until_all("the primaries are in their places", |status| match status.get("sequence") {
-            Some(sequence) if sequence["obstacle"].is_null() => !sequence["sequencer"].is_null(),
+            Some(sequence) if sequence["obstacle"].is_null() && sequence["sequencer"].is_null() => false,
+            Some(sequence) if sequence["has_all_primaries"] == true => true,
             _ => {
                 let (own, all) = (status["lag"]["primary_of"].as_u64(), status["shards"]["total"].as_u64().unwrap());
                 own.is_some_and(|own| own.abs_diff(all / self.nodes.len() as u64) <= 1)

@@ -574,8 +574,9 @@ impl NodeProcesses {
             let primaries: Option<Vec<u64>> =
                 shards.as_array()?.iter().map(|shard| shard["orderer"].as_u64()).collect();
             let staying = status["members"]["present"].as_u64()? - status["members"]["draining"].as_u64()?;
-            let gathers = status.get("sequence").is_some_and(|sequence| sequence["obstacle"].is_null());
-            let nodes = if gathers { status["sequence"]["sequencer"].as_u64().map(|_| 1)? } else { staying as usize };
+            let sequence = status.get("sequence").filter(|sequence| sequence["obstacle"].is_null());
+            sequence.is_none_or(|sequence| sequence["sequencer"].is_u64()).then_some(())?;
+            let nodes = if sequence.is_some_and(|it| it["has_all_primaries"] == true) { 1 } else { staying as usize };
             settling.is_over(Instant::now(), status["epoch"].as_u64()?, &primaries?, nodes).then_some(())
         })
     }

@@ -12,7 +12,7 @@ use gridkv_engine::hash::ShardId;
 use super::events::ControlOutput;
 use super::life::OwnLife;
 use super::message::Body;
-use crate::era::{EraReport, next_step};
+use crate::era::{EraReport, PartsReport, next_step};
 use crate::ids::NodeNo;
 use crate::map::{EraStage, EraStep, Map, MapProposal};
 use crate::planted::{Bug, Planted};
@@ -34,7 +34,7 @@ pub(super) struct EraReports {
     epoch: u64,
     since: Millis,
     /// By the node and the first shard of their cores.
-    reports: BTreeMap<(NodeNo, u16), EraReport>,
+    reports: BTreeMap<(NodeNo, u16), PartsReport>,
 }
 
 impl EraReports {
@@ -45,13 +45,15 @@ impl EraReports {
         (from, report): (NodeNo, EraReport),
         planted: Planted,
     ) -> Option<MapProposal> {
-        let (map, era) = (life.map_as_member()?, report.era);
-        map.member(from).filter(|_| usize::from(report.first_shard) < map.placements.len())?;
-        if report.is_stalled {
-            return Some(MapProposal::Era { era, step: EraStep::Close });
-        } else if !report.returned.is_empty() {
-            return Some(MapProposal::Era { era, step: EraStep::Readmit(report.returned) });
-        } else if report.epoch < self.epoch {
+        let map = life.map_as_member().filter(|map| map.member(from).is_some())?;
+        let report = match report {
+            EraReport::Parts(report) => report,
+            EraReport::Stalled(era) => return Some(MapProposal::Era { era, step: EraStep::Close }),
+            EraReport::Returned(shards) => {
+                return Some(MapProposal::Era { era: map.sequence.era, step: EraStep::Readmit(shards) });
+            }
+        };
+        if report.epoch < self.epoch || usize::from(report.first_shard) >= map.placements.len() {
             return None;
         } else if report.epoch > self.epoch {
             *self = EraReports { epoch: report.epoch, since: now, reports: BTreeMap::new() };
@@ -76,8 +78,7 @@ impl EraReports {
         left_out.extend(self.reports.values().flat_map(|report| &report.blocked));
         match map.sequence.stage {
             EraStage::Closed => Some(next_step(self.reports.values(), left_out, planted)),
-            EraStage::Cut(_) if left_out.is_empty() => Some(EraStep::End),
-            EraStage::Cut(_) => Some(EraStep::EndWithout(left_out)),
+            EraStage::Cut(_) => Some(EraStep::End(left_out)),
             EraStage::Open | EraStage::Over => None,
         }
     }
@@ -91,10 +92,10 @@ mod tests {
 
     #[test]
     fn a_cut_that_lacks_a_report_waits_for_the_watermark_of_the_lead() {
-        let sequence = ClusterSequence { is_wanted: true, may_spread: true, era: 1, stage: EraStage::Closed };
+        let sequence = ClusterSequence { is_wanted: true, era: 1, stage: EraStage::Closed };
         let map = Map { sequence, ..three().with_log().apply(&MapChange::Admit(candidate(4, 1))).unwrap() };
         let step = |now, watermark, planted| {
-            let report = EraReport { shards: (1..32).collect(), watermark, ..EraReport::default() };
+            let report = PartsReport { shards: (1..32).collect(), watermark, ..PartsReport::default() };
             EraReports { reports: [((NodeNo(1), 0), report)].into(), ..EraReports::default() }.step(now, &map, planted)
         };
         let cut = |number| Some(EraStep::Cut { number, shards: Vec::new(), left_out: vec![0] });

@@ -1,6 +1,6 @@
 //! The end of an era: what the primaries report, and the rule of the cut.
 //!
-//! Not here: when they report (`log/shards/sequence.rs`), and who collects the reports (`control/eras.rs`).
+//! Not here: when they report (`log/shards/era_reports.rs`), and who collects the reports (`control/eras.rs`).
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,20 @@ use super::tag::WHOLE_WEIGHT;
 use crate::map::{EraStep, LeftOutShard};
 use crate::planted::{Bug, Planted};
 
+/// What a core with primaries tells the control plane.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum EraReport {
+    /// The era is ending.
+    Parts(PartsReport),
+    /// The core is the lead of this open era, and cannot go on.
+    Stalled(u64),
+    /// These shards are left out, and have dropped their parts on a quorum.
+    Returned(Vec<LeftOutShard>),
+}
+
 /// What the primaries of one core hold of an era that is ending. No failover changes that: all of it is on quorums.
-///
-/// At any other time a report only says that the era [is stalled](EraReport::is_stalled), or that shards
-/// [have returned](EraReport::returned).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct EraReport {
+pub struct PartsReport {
     /// The era.
     pub era: u64,
     /// The epoch of the map that names these primaries. The reports of one epoch have each shard once.
@@ -34,10 +42,6 @@ pub struct EraReport {
     pub ends: Vec<(u16, u64)>,
     /// The last watermark of the core, if it was the lead of a spread era. No other core has had a higher one.
     pub watermark: Option<u64>,
-    /// Whether the core is the lead of an open era whose batches stand still.
-    pub is_stalled: bool,
-    /// Its shards that are left out, and have dropped their parts on a quorum.
-    pub returned: Vec<LeftOutShard>,
 }
 
 /// The next step of a closed era. The reports are about all shards, or have the lead's watermark.
@@ -45,7 +49,7 @@ pub struct EraReport {
 /// The cut is the highest batch that is committed or below that watermark, and each next one whose parts are all there.
 /// So it is at least as high as any watermark has been.
 pub(crate) fn next_step<'a>(
-    reports: impl Iterator<Item = &'a EraReport> + Clone,
+    reports: impl Iterator<Item = &'a PartsReport> + Clone,
     left_out: Vec<u16>,
     planted: Planted,
 ) -> EraStep {
@@ -54,10 +58,10 @@ pub(crate) fn next_step<'a>(
         *weights.entry(number).or_default() += u64::from(weight);
     }
     if weights.is_empty() && left_out.is_empty() {
-        return EraStep::End;
+        return EraStep::End(left_out);
     }
     let is_whole = |weight: &u64| *weight == u64::from(WHOLE_WEIGHT) || planted.has(Bug::CutKeepsIncomplete);
-    let watermark = |report: &EraReport| report.watermark.filter(|_| !planted.has(Bug::CutIgnoresWatermark));
+    let watermark = |report: &PartsReport| report.watermark.filter(|_| !planted.has(Bug::CutIgnoresWatermark));
     let mut number = reports.clone().map(|it| it.committed.max(watermark(it).unwrap_or(0))).max().unwrap_or(0);
     while let Some(next) = number.checked_add(1).filter(|next| weights.get(next).is_some_and(is_whole)) {
         number = next;
@@ -76,16 +80,16 @@ mod tests {
 
     const REST: u32 = WHOLE_WEIGHT - 1;
 
-    fn report(shard: u16, committed: u64, open: &[(u64, u32)]) -> EraReport {
+    fn report(shard: u16, committed: u64, open: &[(u64, u32)]) -> PartsReport {
         let ends = open.last().map(|(number, _)| (shard, *number)).into_iter().collect();
-        EraReport { committed, open: open.to_vec(), ends, ..EraReport::default() }
+        PartsReport { committed, open: open.to_vec(), ends, ..PartsReport::default() }
     }
 
     #[test]
     fn the_cut_is_the_last_batch_before_one_that_lacks_a_part() {
         let cut = |number, shards: &[u16]| EraStep::Cut { number, shards: shards.to_vec(), left_out: Vec::new() };
         let cases = [
-            ([report(0, 4, &[]), report(1, 3, &[])], EraStep::End),
+            ([report(0, 4, &[]), report(1, 3, &[])], EraStep::End(Vec::new())),
             // The other part of batch 4 is committed, so it is not among the open ones.
             ([report(0, 4, &[]), report(1, 3, &[(4, 1)])], cut(4, &[])),
             ([report(0, 4, &[(5, 1), (6, 1)]), report(1, 0, &[(5, REST)])], cut(5, &[0])),
@@ -101,7 +105,7 @@ mod tests {
     #[test]
     fn without_the_report_of_a_shard_no_batch_below_the_watermark_of_the_lead_is_lost() {
         // Shard 2 has the other parts of the batches 5 and 6.
-        let reports = [EraReport { watermark: Some(5), ..report(0, 4, &[(5, 1)]) }, report(1, 4, &[(6, 1)])];
+        let reports = [PartsReport { watermark: Some(5), ..report(0, 4, &[(5, 1)]) }, report(1, 4, &[(6, 1)])];
         let step = EraStep::Cut { number: 5, shards: vec![1], left_out: vec![2] };
         assert_eq!(next_step(reports.iter(), vec![2], Planted::default()), step);
     }

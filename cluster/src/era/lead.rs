@@ -4,6 +4,9 @@
 //! until the verdict. So nobody has to foresee a refusal: a core that has run a command which another one has refused
 //! runs its pieces again, up to that command. Limits only sink, so that ends.
 //!
+//! In a spread era the orders may be [speculative](super::caution), except those for the cores of the homes. So a batch
+//! is never whole without a verdict.
+//!
 //! Invariants: the requests of one home leave in the order in which they have come. A batch gets a number only if each
 //! of its cores has done exactly the commands below the limits.
 //!
@@ -16,7 +19,7 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::Store;
 
 use super::lent::{CoreLoan, LentBatch, LentEnd, LentRound};
-use super::letters::{BatchOrder, BatchReport, BatchVerdict, LetterContent};
+use super::letters::{BatchOrder, BatchReport, BatchVerdict, LetterContent, ReportedShards};
 use super::pieces::{PieceRefusal, SequencedRequest, SequencedWay, pieces_of, write_reply};
 use super::tag::{BatchNumber, PartTag, WHOLE_WEIGHT};
 use crate::planted::{Bug, Planted};
@@ -27,6 +30,8 @@ const MOST_REQUESTS: usize = 256;
 const MOST_ON_LOAN: usize = 64;
 /// It takes no further request when it has so many bytes.
 const FULL_BYTES: usize = 1 << 20;
+/// A batch with more requests or bytes is not speculative, because a core may postpone some of them.
+const MOST_SPECULATIVE: (usize, usize) = (64, 256 << 10);
 /// The weight of the parts of a core, unless that is the last one. No core has more parts.
 const CORE_WEIGHT: u32 = 1 << 20;
 /// From this round of reports on, a further refusal ends the batch at its request.
@@ -34,6 +39,16 @@ const PATIENT_ROUNDS: u32 = 3;
 
 /// Letters, each with the first shard of its core.
 pub(crate) type LeadOutput = Vec<(u16, LetterContent)>;
+
+/// How the lead treats the next batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BatchPolicy {
+    /// No core writes a part before the verdict.
+    Cautious,
+    Speculative,
+    /// It refuses all requests, which then go another way.
+    Refusing,
+}
 
 #[derive(Clone, Debug)]
 struct UndecidedBatch {
@@ -56,8 +71,11 @@ pub(crate) struct BatchLead {
     left_out: Option<u16>,
     /// The bytes of the requests in the last batch that has begun.
     pub(crate) last_bytes: usize,
-    /// How many batches have begun.
+    /// How many batches have begun, and the Unix time of the last.
     pub(crate) begun: u64,
+    pub(crate) last_begun_at: Millis,
+    /// Whether parts of a batch are written that must not take effect. No further batch begins in this era.
+    pub(crate) has_missed: bool,
     queue: VecDeque<SequencedRequest>,
     /// At most one of these two is set.
     undecided: Option<UndecidedBatch>,
@@ -74,12 +92,12 @@ impl BatchLead {
 
     #[inline]
     pub(crate) fn is_idle(&self) -> bool {
-        self.queue.is_empty() && !self.has_undecided()
+        self.queue.is_empty() && !self.has_undecided() && !self.has_missed
     }
 
     #[inline]
     pub(crate) fn may_begin(&self) -> bool {
-        !self.queue.is_empty() && !self.has_undecided() && !self.is_paused
+        !self.queue.is_empty() && !self.has_undecided() && !self.is_paused && !self.has_missed
     }
 
     #[inline]
@@ -120,10 +138,11 @@ impl BatchLead {
     }
 
     /// Begins the next batch.
-    pub(crate) fn begin(&mut self, wall: Millis, out: &mut LeadOutput) {
+    pub(crate) fn begin(&mut self, wall: Millis, policy: BatchPolicy, out: &mut LeadOutput) {
         let (requests, mut members) = (self.take_alike(), Vec::new());
         (self.begun, self.last_bytes) = (self.begun + 1, requests.iter().map(|it| it.bytes.len()).sum());
-        if requests[0].way == SequencedWay::OnLoan {
+        self.last_begun_at = wall;
+        if requests[0].way == SequencedWay::OnLoan && policy != BatchPolicy::Refusing {
             self.lent = Some(LentBatch { wall, requests, ..LentBatch::default() });
             return;
         }
@@ -132,15 +151,22 @@ impl BatchLead {
             for core in
                 pieces_of(&request.bytes).map(|(shard, _)| shard).chain([request.home]).map(|it| self.core_of(it))
             {
-                if Some(core) == self.left_out {
+                if Some(core) == self.left_out || policy == BatchPolicy::Refusing {
                     (limits[at], refusals[at]) = (0, Some(PieceRefusal::Unfit));
-                } else if !members.iter().any(|(known, _)| *known == core) {
+                }
+                if Some(core) != self.left_out && !members.iter().any(|(known, _)| *known == core) {
                     members.push((core, None));
                 }
             }
         }
-        let order = BatchOrder { wall, requests: requests.into(), limits };
-        out.extend(members.iter().map(|(core, _)| (*core, LetterContent::Order(order.clone()))));
+        let is_small = requests.len() <= MOST_SPECULATIVE.0 && self.last_bytes <= MOST_SPECULATIVE.1;
+        let next = PartTag { batch: BatchNumber { number: self.last.number + 1, ..self.last }, weight: CORE_WEIGHT };
+        let tag = (policy == BatchPolicy::Speculative && is_small).then_some(next);
+        let order = BatchOrder { wall, requests: requests.into(), limits, tag: None };
+        for &(core, _) in &members {
+            let tag = tag.filter(|_| order.requests.iter().all(|request| self.core_of(request.home) != core));
+            out.push((core, LetterContent::Order(BatchOrder { tag, ..order.clone() })));
+        }
         self.undecided = Some(UndecidedBatch { order, refusals, members, rounds: 0 });
     }
 
@@ -168,7 +194,7 @@ impl BatchLead {
             Some(LentEnd::Done(replies, changes)) => (replies, changes),
             None => Default::default(),
         };
-        let mut verdicts = self.number(batch.members.into_iter(), batch.requests.split_at(replies.len()));
+        let mut verdicts = self.number((batch.members.into_iter(), 0), batch.requests.split_at(replies.len()));
         let shard_of = |hash| store.keyspace().shard(hash);
         for entry in changes.entries {
             self.verdict_for(&mut verdicts, shard_of(store.locate(&entry.key))).changes.entries.push(entry);
@@ -196,7 +222,8 @@ impl BatchLead {
         self.undecided.as_ref().is_some_and(|UndecidedBatch { order, members, .. }| {
             let taken = &order.requests[..order.limits.len().min(report.postponed.unwrap_or(usize::MAX))];
             members.iter().any(|(core, known)| *core == report.core && known.is_none())
-                && (report.holds_shards || taken.iter().all(|request| self.core_of(request.home) != report.core))
+                && (report.shards == ReportedShards::Held
+                    || taken.iter().all(|request| self.core_of(request.home) != report.core))
         })
     }
 
@@ -204,24 +231,31 @@ impl BatchLead {
         self.lent.as_mut().expect("a loan answers an order").on_loan(loan);
     }
 
-    pub(crate) fn on_report(&mut self, report: BatchReport, out: &mut LeadOutput) {
+    /// Returns whether the reports show that a core has run a command which another one has refused.
+    pub(crate) fn on_report(&mut self, report: BatchReport, out: &mut LeadOutput) -> bool {
         let batch = self.undecided.as_mut().expect("a report answers an order");
         let member = batch.members.iter_mut().find(|(core, _)| *core == report.core).expect("it has got one");
         member.1 = Some(report);
         if batch.members.iter().any(|(_, report)| report.is_none()) {
-            return;
+            return false;
         }
         batch.lower_limits();
         let (order, mut is_agreed) = (&batch.order, true);
-        let has_overrun = |report: &mut BatchReport| {
-            report
-                .pieces
-                .iter()
-                .any(|piece| piece.end.untouched > order.limits.get(piece.request).copied().unwrap_or(0))
+        let has_overrun = |report: &BatchReport| {
+            let limit = |request: usize| order.limits.get(request).copied().unwrap_or(0);
+            order.limits.is_empty() || report.pieces.iter().any(|piece| piece.end.untouched > limit(piece.request))
         };
+        let is_sealed = |report: &BatchReport| report.shards == ReportedShards::Sealed;
+        let reports = || batch.members.iter().filter_map(|(_, report)| report.as_ref());
+        if reports().any(|it| is_sealed(it) && has_overrun(it)) && !self.planted.has(Bug::MissIsNumbered) {
+            let holders = reports().filter(|report| report.shards == ReportedShards::Held);
+            out.extend(holders.map(|report| (report.core, LetterContent::Verdict(BatchVerdict::default()))));
+            (self.undecided, self.has_missed) = (None, true);
+            return true;
+        }
         let may_repeat = !order.limits.is_empty() && !self.planted.has(Bug::OverrunIsSealed);
         for (core, report) in batch.members.iter_mut().filter(|_| may_repeat) {
-            if report.take_if(has_overrun).is_some() {
+            if report.take_if(|report| !is_sealed(report) && has_overrun(report)).is_some() {
                 out.push((*core, LetterContent::Order(order.clone())));
                 is_agreed = false;
             }
@@ -229,12 +263,15 @@ impl BatchLead {
         if let Some(batch) = self.undecided.take_if(|_| is_agreed) {
             self.decide(batch, out);
         }
+        !is_agreed
     }
 
     fn decide(&mut self, UndecidedBatch { order, refusals, members, .. }: UndecidedBatch, out: &mut LeadOutput) {
         let requests @ (taken, _) = order.requests.split_at(order.limits.len());
         let reports = || members.iter().filter_map(|(_, report)| report.as_ref());
-        let mut verdicts = self.number(reports().filter(|it| it.holds_shards).map(|report| report.core), requests);
+        let cores = |shards| reports().filter(move |report| report.shards == shards).map(|report| report.core);
+        let sealed = cores(ReportedShards::Sealed).count() as u32;
+        let mut verdicts = self.number((cores(ReportedShards::Held), sealed), requests);
 
         let mut pieces = Vec::from_iter(reports().flat_map(|report| {
             report.pieces.iter().map(|piece| ((piece.request, piece.nth), &report.replies[piece.reply.clone()]))
@@ -252,9 +289,10 @@ impl BatchLead {
     }
 
     /// Gives a batch its number, unless it has taken no request. Returns a verdict for each core that holds shards.
+    /// So many other cores have sealed theirs.
     fn number(
         &mut self,
-        holders: impl Iterator<Item = u16>,
+        (holders, sealed): (impl Iterator<Item = u16>, u32),
         (taken, postponed): (&[SequencedRequest], &[SequencedRequest]),
     ) -> Vec<(u16, BatchVerdict)> {
         self.put_back(postponed);
@@ -263,7 +301,7 @@ impl BatchLead {
         let mut verdicts = Vec::from_iter(holders.map(|core| (core, BatchVerdict::default())));
         let count = verdicts.len() as u32;
         for (nth, (_, verdict)) in (1..).zip(&mut verdicts).filter(|_| !taken.is_empty()) {
-            let weight = if nth < count { CORE_WEIGHT } else { WHOLE_WEIGHT - (count - 1) * CORE_WEIGHT };
+            let weight = if nth < count { CORE_WEIGHT } else { WHOLE_WEIGHT - (count - 1 + sealed) * CORE_WEIGHT };
             verdict.tag = Some(PartTag { batch: self.last, weight });
         }
         verdicts
@@ -329,7 +367,7 @@ mod tests {
             RanPiece { request, nth, end: PieceEnd { untouched, refused }, reply: 0..1 }
         };
         let (pieces, replies) = (pieces.iter().map(piece).collect(), vec![b'a' + core as u8]);
-        BatchReport { core, postponed: None, holds_shards: true, pieces, replies }
+        BatchReport { core, postponed: None, shards: ReportedShards::Held, pieces, replies }
     }
 
     fn shown(out: LeadOutput) -> Vec<String> {
@@ -340,7 +378,8 @@ mod tests {
         };
         let letter = |(core, content)| match content {
             LetterContent::Order(order) => {
-                format!("{core}: run {:?}", Vec::from_iter(order.limits.iter().map(|limit| *limit as i32)))
+                let tag = order.tag.map_or(String::new(), |tag| format!(" as {}", tag.batch.number));
+                format!("{core}: run {:?}{tag}", Vec::from_iter(order.limits.iter().map(|limit| *limit as i32)))
             }
             LetterContent::Verdict(BatchVerdict { tag: None, .. }) => format!("{core}: undo"),
             LetterContent::Verdict(BatchVerdict { tag: Some(tag), replies, .. }) => {
@@ -357,8 +396,12 @@ mod tests {
     }
 
     fn begin(lead: &mut BatchLead) -> Vec<String> {
+        begin_with(lead, BatchPolicy::Cautious)
+    }
+
+    fn begin_with(lead: &mut BatchLead, policy: BatchPolicy) -> Vec<String> {
         let mut out = Vec::new();
-        lead.begin(0, &mut out);
+        lead.begin(0, policy, &mut out);
         shown(out)
     }
 
@@ -380,12 +423,44 @@ mod tests {
         assert!(lead.is_idle());
     }
 
+    fn sealed(core: u16, pieces: &[(usize, usize, u32, bool)]) -> BatchReport {
+        BatchReport { shards: ReportedShards::Sealed, ..report(core, pieces) }
+    }
+
+    #[test]
+    fn a_core_that_has_sealed_gets_no_verdict_and_the_home_gets_the_rest_of_the_weight() {
+        let lead = &mut lead_with(SequencedWay::InPieces, &[(0, &[1, 2])]);
+        assert_eq!(begin_with(lead, BatchPolicy::Speculative), ["1: run [-1] as 1", "2: run [-1] as 1", "0: run [-1]"]);
+        tell(lead, report(0, &[]));
+        tell(lead, sealed(1, &[(0, 0, 2, false)]));
+        // No sealed command is at or behind the refused one.
+        assert_eq!(tell(lead, report(2, &[(0, 1, 2, true)])), ["2: seal 1 0x100000", "0: seal 1 0x7fe00000 bc<2"]);
+    }
+
+    #[test]
+    fn a_batch_with_a_sealed_command_behind_a_refused_one_stays_incomplete_and_is_the_last() {
+        let lead = &mut lead_with(SequencedWay::InPieces, &[(0, &[1, 2])]);
+        begin_with(lead, BatchPolicy::Speculative);
+        lead.on_admitted(lead_with(SequencedWay::InPieces, &[(0, &[1])]).queue.into());
+        tell(lead, report(0, &[]));
+        tell(lead, sealed(1, &[(0, 0, 3, false)]));
+        assert_eq!(tell(lead, report(2, &[(0, 1, 2, true)])), ["2: undo", "0: undo"]);
+        assert!(lead.has_missed && !lead.may_begin() && lead.last.number == 0);
+    }
+
+    #[test]
+    fn a_lead_that_refuses_all_runs_nothing_on_lent_keys_either() {
+        let lead = &mut lead_with(SequencedWay::OnLoan, &[(0, &[0])]);
+        assert_eq!(begin_with(lead, BatchPolicy::Refusing), ["0: run [0]"]);
+        assert_eq!(tell(lead, report(0, &[(0, 0, 0, false)])), ["0: seal 1 0x80000000 <0"]);
+    }
+
     #[test]
     fn postponed_requests_come_first_in_the_next_batch_and_take_no_number() {
         let lead = &mut lead_with(SequencedWay::InPieces, &[(0, &[0, 1]), (0, &[1])]);
         begin(lead);
         tell(lead, report(0, &[(0, 0, 1, false)]));
-        let stalled = BatchReport { postponed: Some(0), holds_shards: false, ..report(1, &[]) };
+        let stalled = BatchReport { postponed: Some(0), shards: ReportedShards::Unused, ..report(1, &[]) };
         assert_eq!(tell(lead, stalled), ["0: undo"]);
         assert!(!lead.may_begin());
 

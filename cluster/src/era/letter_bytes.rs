@@ -14,7 +14,7 @@ use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::LentEntry;
 
 use super::lent::{BorrowedKey, CoreLoan, KeyWish, LentChanges, LoanOrder, LoanRemarks};
-use super::letters::{BatchOrder, BatchReport, BatchVerdict, HeldWeights, LetterContent, RanPiece};
+use super::letters::{BatchOrder, BatchReport, BatchVerdict, HeldWeights, LetterContent, RanPiece, ReportedShards};
 use super::pieces::{
     PieceEnd, PieceRefusal, SequencedRequest, SequencedWay, are_pieces, pieces_of, push_piece, push_written,
 };
@@ -29,6 +29,8 @@ const LOAN: u8 = 5;
 const VERDICT: u8 = 6;
 const HELD: u8 = 7;
 const WATERMARK: u8 = 8;
+/// An order behind its tag.
+const SPECULATIVE_ORDER: u8 = 9;
 
 /// Stands for `None` in the place of a number.
 const NO_NUMBER: u32 = u32::MAX;
@@ -111,7 +113,8 @@ impl LetterContent {
                 let is_sound = are_pieces(bytes, shards.into()) && (!is_lent || pieces_of(bytes).count() == 1);
                 is_sound.then(|| SequencedRequest { home, id, way, bytes: bytes.into() })
             })?),
-            ORDER => {
+            kind @ (ORDER | SPECULATIVE_ORDER) => {
+                let tag = if kind == ORDER { None } else { Some(PartTag::read(take_field(from)?)?) };
                 let (wall, mut limits) = (take_u64(from)?, Vec::new());
                 let requests = take_list(from, |from| {
                     limits.push(take_u32(from)?);
@@ -119,7 +122,7 @@ impl LetterContent {
                     let is_sound = bytes.is_empty() || are_pieces(bytes, shards.into());
                     is_sound.then(|| SequencedRequest { home, id: 0, way: SequencedWay::InPieces, bytes: bytes.into() })
                 })?;
-                LetterContent::Order(BatchOrder { wall, requests: requests.into(), limits })
+                LetterContent::Order(BatchOrder { wall, requests: requests.into(), limits, tag })
             }
             REPORT => LetterContent::Report(read_report(from)?),
             BORROW => LetterContent::Borrow(LoanOrder {
@@ -165,7 +168,8 @@ fn take_batch(from: &mut &[u8]) -> Option<u64> {
 
 /// A foreign piece stays as an empty one if an own piece follows, because a report names pieces by their places.
 fn write_order(order: &BatchOrder, is_theirs: impl Fn(ShardId) -> bool, out: &mut Vec<u8>) {
-    out.push(ORDER);
+    out.push(if order.tag.is_some() { SPECULATIVE_ORDER } else { ORDER });
+    order.tag.iter().for_each(|tag| push_field(out, &tag.to_bytes()));
     out.extend(order.wall.to_le_bytes());
     push_list(out, order.requests.iter().zip(&order.limits), |out, (request, limit)| {
         out.extend(limit.to_le_bytes());
@@ -181,8 +185,8 @@ fn write_order(order: &BatchOrder, is_theirs: impl Fn(ShardId) -> bool, out: &mu
     });
 }
 
-fn write_report(BatchReport { core, postponed, holds_shards, pieces, replies }: &BatchReport, out: &mut Vec<u8>) {
-    out.extend([REPORT, (*holds_shards).into()]);
+fn write_report(BatchReport { core, postponed, shards, pieces, replies }: &BatchReport, out: &mut Vec<u8>) {
+    out.extend([REPORT, *shards as u8]);
     out.extend(core.to_le_bytes());
     push_u32(out, postponed.unwrap_or(NO_NUMBER as usize));
     push_list(out, pieces.iter(), |out, RanPiece { request, nth, end, reply }| {
@@ -194,7 +198,9 @@ fn write_report(BatchReport { core, postponed, holds_shards, pieces, replies }: 
 }
 
 fn read_report(from: &mut &[u8]) -> Option<BatchReport> {
-    let (holds_shards, core, postponed) = (take_byte(from)? != 0, take_u16(from)?, take_u32(from)?);
+    let shards =
+        *[ReportedShards::Unused, ReportedShards::Held, ReportedShards::Sealed].get(take_byte(from)? as usize)?;
+    let (core, postponed) = (take_u16(from)?, take_u32(from)?);
     let mut replies = Vec::with_capacity(from.len());
     let pieces = take_list(from, |from| {
         let (request, nth, untouched) = (take_u32(from)? as usize, take_u32(from)? as usize, take_u32(from)?);
@@ -207,7 +213,7 @@ fn read_report(from: &mut &[u8]) -> Option<BatchReport> {
         Some(RanPiece { request, nth, end: PieceEnd { untouched, refused }, reply: start..replies.len() })
     })?;
     let postponed = (postponed != NO_NUMBER).then_some(postponed as usize);
-    Some(BatchReport { core, postponed, holds_shards, pieces, replies })
+    Some(BatchReport { core, postponed, shards, pieces, replies })
 }
 
 fn write_loan(key: &[u8], BorrowedKey { entry, floor, remarks }: &BorrowedKey, out: &mut Vec<u8>) {
@@ -277,10 +283,12 @@ mod tests {
         let (replies, wishes) = (b"reply".to_vec(), vec![KeyWish { key: b"key".into(), check: b"check".into() }]);
         let changes = LentChanges { entries, publishers: vec![(KeyHash(6), name)] };
         let (tag, answered) = (Some(PartTag { batch, weight: 7 }), vec![(TO, 8, replies.clone())]);
+        let order = BatchOrder { wall: 9, requests: [request(), request()].into(), limits: vec![10], tag: None };
+        let shards = ReportedShards::Held;
         vec![
             LetterContent::Admitted(vec![request()]),
-            LetterContent::Order(BatchOrder { wall: 9, requests: [request(), request()].into(), limits: vec![10] }),
-            LetterContent::Report(BatchReport { core: 4, postponed: Some(2), holds_shards: true, pieces, replies }),
+            LetterContent::Order(order.clone()),
+            LetterContent::Report(BatchReport { core: 4, postponed: Some(2), shards, pieces, replies }),
             LetterContent::Borrow(LoanOrder { wall: 9, wishes, homes: vec![TO] }),
             LetterContent::Loan(CoreLoan { core: 4, keys: Some(loans) }),
             LetterContent::Loan(CoreLoan { core: 4, keys: None }),
@@ -288,6 +296,8 @@ mod tests {
             LetterContent::Verdict(BatchVerdict::default()),
             LetterContent::Held(HeldWeights { core: 4, watermark: 1, weights: vec![(2, 3)] }),
             LetterContent::Watermark(batch),
+            LetterContent::Order(BatchOrder { tag, ..order }),
+            LetterContent::Report(BatchReport { shards: ReportedShards::Sealed, ..BatchReport::default() }),
         ]
     }
 
@@ -318,7 +328,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_changed_byte_makes_the_reader_panic(nth in 0..10usize, at in any::<usize>(), byte in any::<u8>()) {
+        fn no_changed_byte_makes_the_reader_panic(nth in 0..12usize, at in any::<usize>(), byte in any::<u8>()) {
             let mut bytes = bytes_of(&samples()[nth]);
             let at = at % bytes.len();
             bytes[at] = byte;

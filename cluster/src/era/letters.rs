@@ -7,7 +7,7 @@
 //!   any core, on any node ── Held ─▶ the lead ── Watermark ─▶ those that wait
 //! ```
 //!
-//! A batch [on lent keys](super::lent) has `Borrow` and `Loan` in the place of `Order` and `Report`.
+//! After a [speculative](super::caution) order a core writes its parts at once, and gets no verdict. A batch [on lent keys](super::lent) has `Borrow` and `Loan` in the place of `Order` and `Report`.
 //!
 //! The *lead* is the core of the first shard that is not left out. No letter is lost while its era is open. Those of
 //! one core to another keep their order, except that others may pass one which [awaits the
@@ -66,6 +66,8 @@ pub(crate) struct BatchOrder {
     pub(crate) requests: Arc<[SequencedRequest]>,
     /// For each of the first requests, the first command that must not run. The other requests have left the batch.
     pub(crate) limits: Vec<u32>,
+    /// Set if the order is speculative: a core that refuses nothing writes its parts with this tag, before it reports.
+    pub(crate) tag: Option<PartTag>,
 }
 
 #[derive(Clone, Debug)]
@@ -77,13 +79,24 @@ pub(crate) struct RanPiece {
     pub(crate) reply: Range<usize>,
 }
 
+/// What has become of the shards that a core has used for a batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ReportedShards {
+    #[default]
+    Unused,
+    /// They await the verdict.
+    Held,
+    /// They have their parts.
+    Sealed,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BatchReport {
     /// The first shard of its core.
     pub(crate) core: u16,
     /// The first request that must wait for a later batch, if any.
     pub(crate) postponed: Option<usize>,
-    pub(crate) holds_shards: bool,
+    pub(crate) shards: ReportedShards,
     pub(crate) pieces: Vec<RanPiece>,
     pub(crate) replies: Vec<u8>,
 }

@@ -15,6 +15,7 @@
 //! |---|---|
 //! | `pieces` | nothing: the bytes of a request, which has a piece for each core with primaries, and of its reply |
 //! | `lead` | which requests share a batch, how far each runs, and the number of the batch |
+//! | `caution` | when the cores of a batch must agree before any writes its parts |
 //! | `lent` | which cores lend their keys for requests that cannot be divided |
 //! | `letters`, `letter_bytes` | nothing: what the cores tell each other, and its bytes between nodes |
 //! | `letter_stream` | which of those bytes are sent again |
@@ -24,6 +25,7 @@
 //!
 //! `docs/internals/protocols/sequence.md` has the whole protocol.
 
+pub(crate) mod caution;
 mod cut;
 pub(crate) mod lead;
 pub(crate) mod lent;
@@ -34,8 +36,8 @@ pub(crate) mod pieces;
 pub mod stored;
 mod tag;
 
-pub use cut::EraReport;
 pub(crate) use cut::next_step;
+pub use cut::{EraReport, PartsReport};
 pub use lent::{BorrowedKey, KeyWish, LentChanges, LentEnd, LentReply, LentRound, LoanRemarks};
 pub use letters::SequenceLetter;
 pub use pieces::{PieceEnd, PieceRefusal, PieceReplies, push_piece};

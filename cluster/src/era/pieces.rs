@@ -51,7 +51,8 @@ pub enum PieceRefusal {
 }
 
 impl PieceRefusal {
-    pub(crate) fn of_byte(byte: u8) -> Option<PieceRefusal> {
+    /// That with this number.
+    pub fn of_byte(byte: u8) -> Option<PieceRefusal> {
         [PieceRefusal::Unfit, PieceRefusal::Contended, PieceRefusal::Cramped].into_iter().find(|it| *it as u8 == byte)
     }
 }
@@ -59,7 +60,7 @@ impl PieceRefusal {
 /// How far a piece has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PieceEnd {
-    /// It has done nothing of this command, or of a later one.
+    /// It has changed nothing for this command, or for a later one.
     pub untouched: u32,
     /// The command at which it has stopped, of which it may have done some.
     pub refused: Option<(u32, PieceRefusal)>,

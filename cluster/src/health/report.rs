@@ -37,6 +37,8 @@ pub enum NodeFault {
     Stopping,
     /// It cannot use the files of its secret or certificate. It runs on, but could not start again.
     CannotStart,
+    /// It is the sequencer of a spread era, and its lead has no CPU time left. Version 10.
+    SequencerAtLimit,
 }
 
 /// A copy that the map calls complete, and that lacks writes.

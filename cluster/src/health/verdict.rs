@@ -142,13 +142,14 @@ impl MemberTrouble {
 
     /// Whether the cluster is well in spite of it.
     pub fn is_harmless(self) -> bool {
-        matches!(self, MemberTrouble::Fault(NodeFault::Stopping | NodeFault::CannotStart))
+        matches!(self, MemberTrouble::Fault(NodeFault::Stopping | NodeFault::CannotStart | NodeFault::SequencerAtLimit))
     }
 
     /// Whether no node should be restarted meanwhile. Full memory and slowness lose nothing, and a restart may be their
     /// cure.
     pub fn forbids_restart(self) -> bool {
         !matches!(self, MemberTrouble::MemoryFull | MemberTrouble::Slow { .. } | MemberTrouble::LossyLink { .. })
+            && self != MemberTrouble::Fault(NodeFault::SequencerAtLimit)
     }
 }
 

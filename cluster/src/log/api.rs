@@ -188,7 +188,12 @@ pub trait RequestRunner {
     /// Runs a request, and appends its reply. A reply of up to [`KEPT_REPLY`] bytes is stored in a write's record.
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>);
 
-    /// The same for the commands below `limit` in a piece of a [`RequestKind::Sequenced`]. It may use any shard of its
+    /// Whether the changes of the write that has just run must be undone. Its reply stands.
+    fn takes_back(&mut self) -> bool {
+        false
+    }
+
+    /// As [`RequestRunner::run`] for the commands below `limit` in a piece of a [`RequestKind::Sequenced`]. It may use any shard of its
     /// store that it has added to `used`, and must heed the locks and the floor there. It may be undone, and run again.
     /// Only one that [may take long](RequestRunner::may_take_long) is refused for the size of its changes or its
     /// reply, so any other must bound them itself.
@@ -329,6 +334,8 @@ pub struct LogLimits {
     pub lease_ms: Millis,
     /// For how long a primary grants no lease after a late receipt, or after a write that was answered early.
     pub lease_pause_ms: Millis,
+    /// For how long, at least, the lead of a spread era lets its cores agree first, after a batch that needed that.
+    pub caution_ms: Millis,
     /// When the process has begun, which may have had a predecessor.
     pub started_at: Millis,
 }
@@ -365,6 +372,7 @@ impl Default for LogLimits {
             hot_misses: 4,
             lease_ms: 80,
             lease_pause_ms: 1000,
+            caution_ms: 10_000,
             started_at: 0,
         }
     }
@@ -380,6 +388,8 @@ pub struct ReplicationStats {
     pub sequenced: u64,
     /// Batches that it has numbered, and that its watermark has not reached.
     pub open_batches: u64,
+    /// Speculative batches for which it has had to close an era.
+    pub missed_batches: u64,
     /// Terms that this core has begun as a primary.
     pub promotions: u64,
     /// Requests that this core has begun.

@@ -49,6 +49,11 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
     }
 
     #[inline]
+    fn takes_back(&mut self) -> bool {
+        self.runner.takes_back()
+    }
+
+    #[inline]
     fn run_piece(&mut self, run: RequestRun<'_>, limit: u32, used: &mut UsedShards, reply: &mut Vec<u8>) -> PieceEnd {
         self.runner.run_piece(run, limit, used, reply)
     }

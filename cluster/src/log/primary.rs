@@ -608,6 +608,9 @@ fn write(
     let before = shortage.map(|shortage| cx.store.budget_mut().begin_shortage(shortage.room == DiskRoom::Removals));
     let mut reply = copy.run(cx, runner, (request.kind, request.bytes), token);
     before.into_iter().for_each(|before| cx.store.budget_mut().end_shortage(before));
+    if runner.takes_back() {
+        copy.undo_request(cx);
+    }
     if reply.len() > USUAL_REPLY {
         let [memory, disk] = cx.full_nodes();
         runner.name_full_node(request.bytes, memory, disk, &mut reply);

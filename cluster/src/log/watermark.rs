@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     const REST: u32 = WHOLE_WEIGHT - 1;
-    const OPEN: ClusterSequence = ClusterSequence { is_wanted: true, may_spread: false, era: 9, stage: EraStage::Open };
+    const OPEN: ClusterSequence = ClusterSequence { is_wanted: true, era: 9, stage: EraStage::Open };
 
     fn of(era: u64, number: u64) -> BatchNumber {
         BatchNumber { era, number }

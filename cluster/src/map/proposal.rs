@@ -74,9 +74,6 @@ pub enum MapProposal {
     /// Sets whether the cluster wants [the sequence](crate::era). The planner then gathers or spreads the primaries.
     #[doc(hidden)]
     Sequence(bool),
-    /// Has the cluster want the sequence, and keep it with more nodes than copies.
-    #[doc(hidden)]
-    SpreadSequence,
     /// Takes an era that is ending further. Stale if it is another one, or has taken that step.
     #[doc(hidden)]
     Era {
@@ -120,7 +117,6 @@ impl Map {
             }
             MapProposal::Upgrade { confirmed } => self.upgraded(confirmed),
             &MapProposal::Sequence(is_wanted) => self.wanting_sequence(is_wanted),
-            MapProposal::SpreadSequence => self.wanting_spread_sequence(),
             MapProposal::Era { era, step } => self.after_era_step(*era, step),
             MapProposal::Replicas(_) | MapProposal::Following(_) if !self.has_log() => Err(invalid(
                 "this needs the replicated log: run `gridkv-node admin upgrade`, then `admin replication log`",

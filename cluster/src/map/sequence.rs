@@ -40,8 +40,6 @@ pub enum EraStage {
 pub struct ClusterSequence {
     /// Whether the operator has chosen the sequence.
     pub is_wanted: bool,
-    /// Whether it may have spread eras. Only tests ask for them.
-    pub may_spread: bool,
     /// The epoch in which the last era has begun; 0 before the first.
     pub era: u64,
     /// The stage of that era.
@@ -79,11 +77,9 @@ pub enum EraStep {
         /// The shards that are left out from now on.
         left_out: Vec<u16>,
     },
-    /// No log has an open part.
-    End,
-    /// The same after a cut, but for these shards, which are left out from now on.
-    EndWithout(Vec<u16>),
-    /// The batches of an open era stand still.
+    /// No log has an open part, but for those of these shards. They are left out from now on, which needs a cut.
+    End(Vec<u16>),
+    /// The lead of an open era cannot go on.
     Close,
     /// These shards have dropped their parts, and take part again. It does not matter which era the map has.
     Readmit(Vec<LeftOutShard>),
@@ -107,15 +103,16 @@ impl Map {
                 "it needs the replicated log and the newest cluster version"
             }
             () if self.following.is_some() => "the cluster follows a server",
-            () if self.has_more_nodes_than_copies() && !(self.sequence.may_spread && self.quorums.n >= 3) => {
-                "the cluster has more nodes than copies"
+            // The loss of the sequencer would also take the quorum of some shards, and so leave no cut.
+            () if self.has_more_nodes_than_copies() && self.quorums.n < 3 => {
+                "the cluster has more nodes than copies, and fewer than three copies"
             }
             () if self.present().count() < 2 => "the cluster has one node",
             () => return obstacle_of_quorums(self.quorums),
         })
     }
 
-    fn has_more_nodes_than_copies(&self) -> bool {
+    pub(super) fn has_more_nodes_than_copies(&self) -> bool {
         self.present().count() > usize::from(self.quorums.n)
     }
 
@@ -131,7 +128,7 @@ impl Map {
 
     /// Whether an era may end without the reports of some shards.
     pub(crate) fn may_leave_out(&self) -> bool {
-        self.sequence.may_spread && self.has_more_nodes_than_copies()
+        self.has_more_nodes_than_copies()
     }
 
     /// Set if a shard is left out.
@@ -182,17 +179,7 @@ impl Map {
                  upgrade`, and in a leaderless cluster then `gridkv-node admin replication log`",
             ));
         }
-        Ok(Map {
-            epoch: self.epoch + 1,
-            sequence: ClusterSequence { is_wanted, may_spread: false, ..self.sequence },
-            ..self.clone()
-        })
-    }
-
-    /// The same for a sequence that may have spread eras.
-    pub(super) fn wanting_spread_sequence(&self) -> Result<Map, MapRefusal> {
-        let next = self.wanting_sequence(true)?;
-        Ok(Map { sequence: ClusterSequence { may_spread: true, ..next.sequence }, ..next })
+        Ok(Map { epoch: self.epoch + 1, sequence: ClusterSequence { is_wanted, ..self.sequence }, ..self.clone() })
     }
 
     /// The map after a step of that era.
@@ -212,8 +199,8 @@ impl Map {
                 // No report would end it.
                 if next.left_out.len() == self.placements.len() { EraStage::Over } else { EraStage::Cut(*number) }
             }
-            (EraStep::End, EraStage::Closed | EraStage::Cut(_)) => EraStage::Over,
-            (EraStep::EndWithout(shards), EraStage::Cut(number)) => {
+            (EraStep::End(shards), EraStage::Closed) if shards.is_empty() => EraStage::Over,
+            (EraStep::End(shards), EraStage::Cut(number)) => {
                 next.leave_out(shards, number);
                 EraStage::Over
             }
@@ -305,7 +292,7 @@ mod tests {
         assert_eq!((decided.sequence.stage, Vec::from_iter(renamed)), (EraStage::Cut(7), vec![3]));
         assert_eq!(decided.after(&cut), Err(MapRefusal::Stale));
 
-        let end = MapProposal::Era { era, step: EraStep::End };
+        let end = MapProposal::Era { era, step: EraStep::End(Vec::new()) };
         let next = decided.after(&end).unwrap();
         assert_eq!((next.sequencer(), next.sequence.era), (Some(NodeNo(2)), next.epoch));
         assert_eq!(next.after(&end), Err(MapRefusal::Stale));
@@ -313,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn an_era_closes_when_its_cluster_is_no_longer_covered() {
+    fn an_era_closes_when_it_is_unwanted_or_needs_other_primaries() {
         let changes =
             [MapProposal::Sequence(false), MapChange::Admit(candidate(4, 1)).into(), MapChange::Lose(NodeNo(1)).into()];
         for change in changes {
@@ -326,7 +313,7 @@ mod tests {
     /// Four nodes in an open era, with the primaries on two of them.
     fn spread() -> Map {
         let four = after_steps(&gathered(), 1..32, TO_SECOND).after(&MapChange::Admit(candidate(4, 1)).into()).unwrap();
-        after_step(&four.after(&MapProposal::SpreadSequence).unwrap(), EraStep::End)
+        after_step(&four, EraStep::End(Vec::new()))
     }
 
     fn after_step(map: &Map, step: EraStep) -> Map {
@@ -341,7 +328,7 @@ mod tests {
     fn a_shard_that_is_left_out_keeps_its_cut_through_later_eras_and_hinders_none() {
         let first = spread();
         assert_eq!((first.sequencer(), first.primary_cores().count()), (Some(NodeNo(1)), 2));
-        let second = after_step(&after_leaving_out(&first, vec![0]), EraStep::End);
+        let second = after_step(&after_leaving_out(&first, vec![0]), EraStep::End(Vec::new()));
         let entry = LeftOutShard { shard: 0, era: first.sequence.era, cut: 7 };
         assert_eq!((second.sequencer(), &second.left_out[..]), (Some(NodeNo(2)), &[entry][..]));
         assert!(second.placements[0].term() > first.placements[0].term());
@@ -350,7 +337,7 @@ mod tests {
         // The batches of the other shards still get a cut.
         assert_eq!(after_steps(&second, 0..1, Transition::AcceptLoss).sequence.stage, EraStage::Closed);
 
-        let third = after_step(&after_leaving_out(&second, vec![0]), EraStep::EndWithout(vec![5]));
+        let third = after_step(&after_leaving_out(&second, vec![0]), EraStep::End(vec![5]));
         assert_eq!(third.left_out, [entry, LeftOutShard { shard: 5, era: second.sequence.era, cut: 7 }]);
         let stale = EraStep::Readmit(vec![LeftOutShard { era: 1, ..entry }]);
         assert_eq!(third.after(&MapProposal::Era { era: third.sequence.era, step: stale }), Err(MapRefusal::Stale));

@@ -50,8 +50,7 @@ pub(crate) async fn start_nodes(fleet: &Fleet) {
 
 /// Returns when each node knows the sequencer, or why there can be none.
 async fn begin_sequence(fleet: &Fleet) {
-    let choice = if fleet.stage.scenario.may_spread { "SPREAD" } else { "ON" };
-    fleet.order(0, &format!("CLUSTER GRIDKV SEQUENCE {choice}"), &[]).await;
+    fleet.order(0, "CLUSTER GRIDKV SEQUENCE ON", &[]).await;
     for node in fleet.members() {
         let has_begun = async || {
             let sequence = &fleet.report(node, "STATUS").await?["sequence"];

@@ -45,8 +45,6 @@ pub struct ListOptions {
     pub errand_ms: Millis,
     /// The share of transactions that ask the sequencer first, in 1/1000; 0 if the cluster wants no sequence.
     pub sequenced: u64,
-    /// Whether the cluster keeps the sequence with more nodes than copies.
-    pub may_spread: bool,
 }
 
 /// Time in which a cluster usually has its first copies.
@@ -183,7 +181,6 @@ impl Options {
             has_lagging_reads,
             errand_ms: 0,
             sequenced: 0,
-            may_spread: false,
         });
         let LogLimits { message_bytes, record_bytes, .. } = LogLimits::default();
         (log.limits.message_bytes, log.limits.record_bytes, log.goes_solo) = (message_bytes, record_bytes, false);
@@ -214,10 +211,10 @@ impl Options {
         let Some(log) = &mut self.log else { return self };
         let Some(lists) = log.lists.take() else { return self };
         let (clients, think_ms) = (r.within(4, 10) as usize, *r.pick(&[2, 10, 30]));
-        log.lists =
-            Some(ListOptions { sequenced: *r.pick(&[700, 1000, 1000]), may_spread, clients, think_ms, ..lists });
+        log.lists = Some(ListOptions { sequenced: *r.pick(&[700, 1000, 1000]), clients, think_ms, ..lists });
         // The operator's choices of primaries leave little time for eras.
         log.meddle_ms = if log.meddle_ms > 0 { log.meddle_ms.max(500) } else { 0 };
+        log.limits.caution_ms = *r.pick(&[0, 5, 100, 10_000]);
         let most_cores = *r.pick(&[1, 2, 4, 4]);
         log.cores = (0..5).map(|_| r.within(1, most_cores) as usize).collect();
         let n = self.quorums.n.max(if may_spread { 3 } else { 2 });

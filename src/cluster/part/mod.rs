@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use gridkv_cluster::era::SequenceLetter;
-use gridkv_cluster::health::HealthReport;
+use gridkv_cluster::health::{HealthReport, NodeFault};
 use gridkv_cluster::ids::{NodeNo, Now};
 use gridkv_cluster::leaderless::repair::SweepStats;
 use gridkv_cluster::log::LogShards;
@@ -50,9 +50,10 @@ use crate::clock::{lease_ms, unix_ms, unix_us};
 use crate::cluster::Level;
 use crate::cluster::backlog::Backlog;
 use crate::cluster::control;
+use crate::cluster::lead_load::{self, LeadLoad};
 use crate::cluster::paused::{PausedRequest, PausedRequests, STILL_PAUSED};
 use crate::cluster::requests::{
-    AskedRequest, EndedRequests, HeldRequest, LineErrand, MAX_REQUESTS, OrderReply, Origin, RequestContext,
+    AskedRequest, CarriedRun, EndedRequests, HeldRequest, LineErrand, MAX_REQUESTS, OrderReply, Origin, RequestContext,
     RequestReplies, Requests, ShardOrder, ShareKind, ShareReply, ShareTerms, terms_of_calls,
 };
 use crate::cluster::routes::Routes;
@@ -120,6 +121,7 @@ pub(crate) struct ClusterPart {
     /// Whether this node is cut off according to the control plane.
     is_isolated: bool,
     standstill: StandstillWatch,
+    lead_load: LeadLoad,
     pub(crate) copies: CopyCounts,
     identity: PeerIdentity,
     config: Arc<Config>,
@@ -183,6 +185,7 @@ impl ClusterPart {
             alive: BTreeSet::new(),
             is_isolated: false,
             standstill: StandstillWatch::default(),
+            lead_load: LeadLoad::default(),
             copies: CopyCounts::default(),
             identity,
             unsent: 0,
@@ -202,7 +205,16 @@ impl ClusterPart {
 
     /// See [`Replication::health`].
     pub(crate) fn health(&self, store: &mut Store, has_refused: bool) -> HealthReport {
-        self.shards.health(self.now(), store, has_refused)
+        let (now, window_ms) = (self.now(), lead_load::WINDOW.as_millis() as Millis);
+        let is_leading = self.log().is_some_and(|log| log.has_led_lately(now.wall, window_ms));
+        let mut report = self.shards.health(now, store, has_refused);
+        report.add_fault(NodeFault::SequencerAtLimit, is_leading && self.lead_load.is_at_limit());
+        report
+    }
+
+    /// Takes the time in which this core has worked since its start.
+    pub(crate) fn note_busy_time(&mut self, busy_time: Duration) {
+        self.lead_load.on_tick(self.started.elapsed(), busy_time);
     }
 
     pub(crate) fn mono(&self) -> Millis {
@@ -413,7 +425,7 @@ impl ClusterPart {
 
     /// Whether one core of a sequencer has all primaries, and each replica all shards.
     pub(crate) fn has_lone_sequencer_core(&self) -> bool {
-        self.shards.log().is_some_and(|log| log.primary_cores().count() == 1 && log.view().map.gathers_primaries())
+        self.shards.log().is_some_and(|log| log.primary_cores().count() == 1 && !log.are_primaries_spread())
     }
 
     /// Begins the run that a session of this core has written, and leaves an empty buffer in the place of its frames.
@@ -428,6 +440,17 @@ impl ClusterPart {
         let group = self.replies.group(frames.len(), to);
         let (requests, mut lent) = self.lend(state);
         requests.direct.begin_run(&mut lent, (&terms, Some(group)), frames);
+    }
+
+    /// The runs within a shard of another core. Each must get [`ClusterPart::end_carried_run`].
+    #[inline]
+    pub(crate) fn take_carried_runs(&mut self) -> Vec<CarriedRun> {
+        self.requests.direct.take_carried_runs()
+    }
+
+    pub(crate) fn end_carried_run(&mut self, state: &mut CoreState, number: usize, result: Result<&[u8], &str>) {
+        let (requests, mut lent) = self.lend(state);
+        requests.direct.end_carried_run(&mut lent, number, result);
     }
 
     /// Begins the requests of a foreign thread, behind those that wait. Refuses them if too many wait.

@@ -50,7 +50,7 @@ use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::replies::{AskedRequest, abridged};
 use super::returned_reads::ReturnedReads;
 use super::runner::{LONGEST_TURN, LogRunner};
-use super::runs::PendingRuns;
+use super::runs::{CarriedRun, PendingRuns};
 use super::{
     LONG_COMMAND, MAX_BYTES, MAX_MESSAGE, Origin, RequestContext, RequestLoad, give_back, level_of, own_uses, writer_of,
 };
@@ -379,6 +379,25 @@ impl DirectRequests {
         let unfit = self.copy_reads.go_on(lent, &mut self.load);
         self.begin_unfit(lent, unfit);
         self.runs.go_on(lent, &mut self.load);
+    }
+
+    /// The runs that are for other cores.
+    #[inline]
+    pub(crate) fn take_carried_runs(&mut self) -> Vec<CarriedRun> {
+        std::mem::take(&mut self.runs.carried)
+    }
+
+    /// Ends one of those with its reply, or with the text of its error.
+    pub(crate) fn end_carried_run(
+        &mut self,
+        lent: &mut RequestContext<'_>,
+        number: usize,
+        result: Result<&[u8], &str>,
+    ) {
+        let ending = &mut RequestEnding::of(lent);
+        self.runs.finish_carried((ending, &mut self.load), number, result);
+        let (hits, misses) = ending.reads;
+        lent.store.count_reads(hits, misses);
     }
 
     /// Begins a connection's run, or that of a group of calls. Leaves an empty buffer in the place of its frames.
@@ -720,8 +739,20 @@ impl DirectRequests {
             reads: (0, 0),
         };
         let (requests, read, tables) = (self, None, Some(&store.kept_tables().clone()));
-        let mut runner =
-            LogRunner { requests, ending, messages, shelf, tools, map, is_quarantined, started, until, read, tables };
+        let mut runner = LogRunner {
+            requests,
+            ending,
+            messages,
+            shelf,
+            tools,
+            map,
+            is_quarantined,
+            started,
+            until,
+            read,
+            tables,
+            takes_back: false,
+        };
         let result = input(log, store, &mut runner, out);
         let (hits, misses) = runner.ending.reads;
         store.count_reads(hits, misses);

@@ -152,7 +152,7 @@ impl RequestReplies {
         if !std::mem::take(&mut self.has_any) {
             return None;
         }
-        self.foreign.drain(..).for_each(|replies| state.foreign.push(replies));
+        self.foreign.drain(..).for_each(|replies| state.gated.replies.push(replies));
         for (to, replies) in (0..).map(CoreId).zip(&mut self.siblings).filter(|(_, replies)| !replies.is_empty()) {
             match state.mesh.replies(to) {
                 lane if lane.is_empty() => std::mem::swap(lane, replies),

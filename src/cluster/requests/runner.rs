@@ -82,6 +82,8 @@ pub(super) struct LogRunner<'a> {
     pub(super) tables: encoding::Tables<'a>,
     /// The read that is running.
     pub(super) read: Option<ReadName>,
+    /// See [`RequestRunner::takes_back`].
+    pub(super) takes_back: bool,
 }
 
 impl RequestRunner for LogRunner<'_> {
@@ -106,6 +108,11 @@ impl RequestRunner for LogRunner<'_> {
     #[inline]
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>) {
         self.run_request(run, None, reply);
+    }
+
+    #[inline]
+    fn takes_back(&mut self) -> bool {
+        std::mem::take(&mut self.takes_back)
     }
 
     fn run_piece(&mut self, run: RequestRun<'_>, limit: u32, used: &mut UsedShards, reply: &mut Vec<u8>) -> PieceEnd {
@@ -371,7 +378,8 @@ impl LogRunner<'_> {
         Ok(())
     }
 
-    /// Runs a piece of a connection's run, which has these bytes behind its form.
+    /// Runs a piece of a connection's run, which has these bytes behind its form. Without `piece` it is the whole run,
+    /// and stays in its shard.
     fn run_pipeline(
         &mut self,
         run: &mut RequestRun<'_>,
@@ -379,12 +387,21 @@ impl LogRunner<'_> {
         piece: Option<&mut OpenPiece<'_>>,
         reply: &mut Vec<u8>,
     ) -> Result<(), String> {
-        let OpenPiece { used, limit, end } = piece.ok_or(encoding::MALFORMED)?;
+        if piece.is_none() && run.kind != RequestKind::Conditional {
+            return Err(encoding::MALFORMED.to_owned());
+        }
         let (past, layout) = (self.past_of(run), encoding::unstamped(run.request).0);
         let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
         let runner = Runner { store: run.store, role, now: run.wall, sender: CallSender::Known(&OF_CLUSTER), accounts };
         let place = runs::SequencerPlace { runner, budget: self.ending.budget, is_quarantined: self.is_quarantined };
-        *end = place.run((layout, bytes), (*limit, used), reply)?;
+        if let Some(OpenPiece { used, limit, end }) = piece {
+            *end = place.run((layout, bytes), (*limit, runs::PieceShards::OfBatch(used)), reply)?;
+        } else if let PieceEnd { untouched, refused: Some((command, why)) } =
+            place.run((layout, bytes), (u32::MAX, runs::PieceShards::Only(run.shard)), reply)?
+        {
+            self.takes_back = untouched > command;
+            runs::note_refusal(reply, (if self.takes_back { 0 } else { command }, why));
+        }
         self.ending.since = self.started.elapsed();
         Ok(())
     }

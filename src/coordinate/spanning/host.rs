@@ -11,23 +11,22 @@ use futures_channel::oneshot;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::LOG_3_VERSION;
 use gridkv_cluster::quorum::Level;
-use gridkv_cluster::spanning::coordinator::{OwedShares, StepError, StepResult, TxnHost};
+use gridkv_cluster::spanning::coordinator::{StepError, StepResult, TxnHost};
 use gridkv_cluster::spanning::step::{TxnStep, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_net::budget::Reservation;
 
-use super::lines::{CoreLines, OwedBytes, PlaceInLines};
+use super::lines::{CoreLines, PlaceInLines};
 use crate::clock::random_seed;
 use crate::cluster::requests::{ShareAnswer, ShareKind, ShareReply, ShareTerms, level_of};
 use crate::coordinate::work::PlacedWork;
-use crate::cores::gather::begin_on_core;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::atomic::WorkError;
 use crate::executor;
 
-type ShardRequests = Vec<(ShardId, Vec<u8>)>;
+pub(super) type ShardRequests = Vec<(ShardId, Vec<u8>)>;
 type ShardReply = Result<ShareAnswer, WorkError>;
 
 /// Nothing waits for a `Forget`. So those of this time leave together, and share their packets and wake-ups.
@@ -40,10 +39,10 @@ const EXCUSED_SCRIPTS: u32 = 2;
 
 /// The [`TxnHost`] of one transaction in a cluster.
 pub(in crate::coordinate) struct ShardHost<'a> {
-    core: &'a CoreRc,
-    level: Level,
+    pub(super) core: &'a CoreRc,
+    pub(super) level: Level,
     /// As [`TxnTry::layout`].
-    layout: u64,
+    pub(super) layout: u64,
     /// The memory of the replies to its steps, if that is limited.
     memory: Option<Vec<Reservation>>,
     began: Instant,
@@ -116,45 +115,6 @@ impl<'a> ShardHost<'a> {
         replies
     }
 
-    /// Begins the releases of a transaction that has ended with its commit. The future waits for their ends only if the
-    /// client must: its level asks for all copies, its cache needs the invalidations, scans read copies without
-    /// a look at their locks, or this core owes too much.
-    pub(super) async fn release(&mut self, mut owed: OwedShares) -> impl Future<Output = ()> + use<> {
-        let bytes = OwedBytes::take(CoreLines::of(self.core), owed.releases.iter().map(|(_, step)| step.len()).sum());
-        let may_answer = matches!(self.level, Level::One | Level::Quorum)
-            && !self.core.state.borrow().messages.has_trackers()
-            && self.core.state.borrow().settings.scans_cluster()
-            && bytes.is_some();
-        let kind = if may_answer { ShareKind::OwedStep } else { ShareKind::Step };
-        let terms = ShareTerms { kind, level: self.level, is_limited: false, layout: self.layout };
-        let start = move |steps: ShardRequests| {
-            move |core: &CoreRc| {
-                let (count, replies) = (steps.len(), begin(core, terms, steps, true));
-                spawn_counted(core, async move |_| Some(replies.await).filter(|replies| replies.len() == count))
-            }
-        };
-        let by_owner = self.by_owner(std::mem::take(&mut owed.releases)).into_iter();
-        let begun = Vec::from_iter(by_owner.map(|(owner, (_, steps))| begin_on_core(self.core, owner, start(steps))));
-        let mut ends = Vec::with_capacity(begun.len());
-        for begun in begun {
-            ends.push(begun.await.ok());
-        }
-        let settled = spawn_counted(self.core, async move |core| {
-            let (_bytes, mut results) = (bytes, Vec::new());
-            for end in ends {
-                let Some(end) = end else { return };
-                let Ok(Some(replies)) = end.await else { return };
-                results.extend(replies.into_iter().map(|it| it.map(|it| it.bytes).map_err(|_| StepError::Unknown)));
-            }
-            owed.settle(&mut ShardHost::new(core, Level::One, 0), &results);
-        });
-        async move {
-            if !may_answer {
-                let _ = settled.await;
-            }
-        }
-    }
-
     /// Sends the steps that were only told. Call it at the end.
     pub(super) async fn send_told(&mut self) {
         let told = std::mem::take(&mut self.told);
@@ -168,7 +128,7 @@ impl<'a> ShardHost<'a> {
         }
     }
 
-    fn by_owner(&self, requests: ShardRequests) -> BTreeMap<usize, (Vec<usize>, ShardRequests)> {
+    pub(super) fn by_owner(&self, requests: ShardRequests) -> BTreeMap<usize, (Vec<usize>, ShardRequests)> {
         let (owners, mut by_owner) = (&self.core.topology.owners, BTreeMap::<_, (Vec<_>, Vec<_>)>::new());
         // The shard of an overdue transaction comes from another node.
         for (at, request) in requests.into_iter().enumerate().filter(|(_, it)| it.0.0 < owners.keyspace().shards.get())
@@ -195,7 +155,7 @@ fn begin_one(core: &CoreRc, terms: ShareTerms, (shard, request): &(ShardId, Vec<
 ///
 /// If a client has waited in vain for the release of a committed share, that release stays under way, so that the
 /// client's later reads wait for it. These are few: a shard that takes no release gives no further lock either.
-fn begin(
+pub(super) fn begin(
     core: &CoreRc,
     terms: ShareTerms,
     requests: ShardRequests,

@@ -12,14 +12,11 @@ use std::time::Instant;
 use gridkv_cluster::spanning::OverdueTxn;
 use gridkv_engine::hash::{KeyHash, NumberMap, ShardId};
 
-use super::guests::{OpenRound, RoundGuest};
-use super::joining::{AvoidedHashes, CROWD};
+use super::unsequenced::guests::{OpenRound, RoundGuest};
+use super::unsequenced::joining::{AvoidedHashes, CROWD};
 use crate::clock::{random_seed, unix_us};
 use crate::cores::Core;
 
-/// Most bytes of the shares that a core owes for answered transactions, and what each transaction counts besides.
-const MOST_OWED: usize = 4 << 20;
-const PER_OWED: usize = 1 << 10;
 /// So many uses of shards still count when their transactions have ended: clients often begin and end all at once.
 const RECENT_USES: usize = 16;
 
@@ -73,6 +70,11 @@ impl CoreLines {
         RefMut::map(self.0.borrow_mut(), |core| &mut core.forgets)
     }
 
+    /// The bytes of the shares that this core [owes](super::unsequenced::owed).
+    pub(super) fn owed(&self) -> RefMut<'_, usize> {
+        RefMut::map(self.0.borrow_mut(), |core| &mut core.owed)
+    }
+
     /// Offers a guest to the last transaction in the line of each key, until one takes it.
     pub(super) fn find_host<T>(&self, keys: &[KeyHash], offer: impl Fn(&mut OpenRound) -> Option<T>) -> Option<T> {
         let CoreTransactions { last, avoided, .. } = &mut *self.0.borrow_mut();
@@ -86,7 +88,7 @@ impl CoreLines {
         })
     }
 
-    /// Keeps work with these keys or scripts from being [joined](super::joining) for a while.
+    /// Keeps work with these keys or scripts from being [joined](super::unsequenced::joining) for a while.
     pub(super) fn avoid(&self, hashes: impl Iterator<Item = u64>) {
         let (mut core, now) = (self.0.borrow_mut(), Instant::now());
         hashes.for_each(|hash| core.avoided.add(hash, now));
@@ -199,24 +201,6 @@ impl PlaceInLines {
 impl Drop for PlaceInLines {
     fn drop(&mut self) {
         self.leave(false);
-    }
-}
-
-/// This core owes shares of so many bytes, until this is dropped.
-pub(super) struct OwedBytes(CoreLines, usize);
-
-impl OwedBytes {
-    /// `None` if it owes too many.
-    pub(super) fn take(lines: &CoreLines, bytes: usize) -> Option<OwedBytes> {
-        let mut core = lines.0.borrow_mut();
-        core.owed = Some(core.owed + bytes + PER_OWED).filter(|owed| *owed <= MOST_OWED)?;
-        Some(OwedBytes(lines.clone(), bytes + PER_OWED))
-    }
-}
-
-impl Drop for OwedBytes {
-    fn drop(&mut self) {
-        self.0.0.borrow_mut().owed -= self.1;
     }
 }
 

@@ -11,9 +11,9 @@
 //! | a change of the rules of `together` | the keys that move | `layout` |
 //!
 //! `host` carries steps and reads to the logs of shards, and `cores` to the cores themselves. `lines` lets this core's
-//! transactions take turns at a key, and `sharing` lets them share one with `guests`. `joining` makes one of a
-//! pipeline. `checks` says what is asked with a lock. `loans` fetches keys, and `guesses` names those that a script
-//! will probably use next. `ticket` gets the turn of messages.
+//! transactions take turns at a key. `checks` says what is asked with a lock. `loans` fetches keys, and `guesses` names
+//! those that a script will probably use next. `ticket` gets the turn of messages. `unsequenced` has the shortcuts that
+//! only a cluster without a sequencer needs.
 //!
 //! Not here: the protocol ([`gridkv_cluster::spanning`]), and what a shard does (`cluster/requests/spanning.rs`).
 
@@ -23,14 +23,12 @@ mod commands;
 mod cores;
 mod flush;
 mod guesses;
-mod guests;
 mod host;
-mod joining;
 pub(crate) mod layout;
 mod lines;
 mod loans;
-mod sharing;
 mod ticket;
+mod unsequenced;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,6 +56,7 @@ use commands::CommandShares;
 use cores::CoreTransaction;
 use gridkv_engine::reply::Reply;
 use lines::{CoreLines, EarlierTries, TurnInLines};
+use unsequenced::{joining, sharing};
 use values::LentWork;
 
 /// A transaction may wait and try again for so many times as long as a plain request may take.
@@ -202,24 +201,8 @@ pub(crate) fn first_round(core: &CoreRc, mut works: impl Iterator<Item = PlacedW
         }
         false => Some(placed),
     });
-    let (now, keyspace, alike) = (Instant::now(), core.topology.owners.keyspace(), round.len());
-    let lines = CoreLines::of(core);
-    let may_join = |placed: &PlacedWork| !placed.keys.is_empty() && !lines.avoids_any(joining::hashes_of(placed), now);
-    if next.is_some()
-        && core.topology.flushes.is_shared()
-        && core.topology.owners.spans()
-        && !core.topology.owners.together.is_loose()
-        && host::prepares(core)
-        && core.replicated_log().is_some_and(|log| !log.view().quarantined)
-        && round.iter().all(may_join)
-    {
-        round.extend(next.into_iter().chain(works).take_while(may_join));
-        let places = Vec::from_iter(round.iter().map(|placed| placed.keys.shard(keyspace)));
-        let turns = places.chunk_by(|a, b| a == b).map(|alike| if alike[0].is_some() { 1 } else { 2 });
-        match turns.sum::<usize>() >= joining::LEAST_TURNS {
-            true => round.iter_mut().for_each(|placed| placed.is_joined = true),
-            false => round.truncate(alike),
-        }
+    if let Some(next) = next.filter(|_| unsequenced::applies(core, &round[0])) {
+        joining::extend(core, &mut round, std::iter::once(next).chain(works));
     }
     round.into()
 }
@@ -231,18 +214,20 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound, is_alone: bool) -> Rou
     let results = if is_alone {
         let (cores, works) = (CoreTransaction::new(core, &round[0]), Vec::from_iter(round.iter()));
         SpanningWork::of(TxnPlaces::Cores(&cores), &works).run(None).await
-    } else {
+    } else if unsequenced::applies(core, &round[0]) {
         sharing::run(core, round).await
+    } else {
+        SpanningWork::of(TxnPlaces::Shards(core), &Vec::from_iter(round.iter())).run(None).await
     };
     if results.is_empty() {
-        CoreLines::of(core).avoid(round.iter().flat_map(|placed| placed.keys.hashes()).map(|hash| hash.0));
+        joining::avoid_keys(core, round);
     }
     let took = began.elapsed() / results.len().max(1) as u32;
     results.into_iter().map(|result| (result, took)).collect()
 }
 
 /// Counts work that has run, and keeps its keys if it is a sample for learning which keys are used together.
-fn note_use(core: &CoreRc, placed: &PlacedWork, undeclared: &mut dyn Iterator<Item = &Vec<u8>>) {
+pub(super) fn note_use(core: &CoreRc, placed: &PlacedWork, undeclared: &mut dyn Iterator<Item = &Vec<u8>>) {
     let CoreState { store, settings, .. } = &mut *core.state.borrow_mut();
     let Some(mut sample) = settings.config.together_learning.then(|| store.heat().uses.draw()).flatten() else {
         return;

@@ -13,9 +13,6 @@
 //! Each run has all keys of the last one, unchanged, and the same random numbers. So each gets further. Work that lists
 //! or flushes a database locks all keys.
 //!
-//! Each further lock costs a round trip. So before it asks for keys that a script has missed, the node *scouts*: it
-//! runs the script on its own copies of those, without locks, to find the keys that follow from them.
-//!
 //! A long command, such as a large `SUNIONSTORE`, is computed in slices before its run.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,9 +32,10 @@ use gridkv_net::request::packed::{Packer, Transaction, Watched};
 
 use super::checks::{FullPlace, GrantedLock, LookAhead};
 use super::guesses::{elements_of, next_names};
-use super::lines::{CoreLines, TurnInLines};
+use super::lines::TurnInLines;
 use super::ticket::SpanningTicket;
-use super::{LineKeys, TxnPlaces, WorkResults, joining, loans, note_use, refusal, without_commit};
+use super::unsequenced::{self, joining};
+use super::{LineKeys, TxnPlaces, WorkResults, loans, note_use, refusal, without_commit};
 use crate::clock::random_seed;
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
@@ -64,10 +62,6 @@ const FEW_NAMES: u64 = 2048;
 const FIRST_GUESSES: usize = 32;
 const MORE_GUESSES: usize = 8;
 const MOST_EXAMPLES: usize = 4;
-/// Most runs that scout, most keys that they read, and the longest run that is repeated for that.
-const MOST_SCOUTS: usize = 4;
-const MOST_SCOUTED: usize = 32;
-const SHORT_RUN: Duration = Duration::from_millis(20);
 
 const TOO_MANY_RUNS: &str = "ERR this script runs again for each key that it has not declared, and those runs have \
     used up script-time-limit; nothing was done: pass its keys in KEYS, or keep them in one shard with a hash tag";
@@ -76,9 +70,9 @@ const WRONG_CLOCK: &str = "CLOCK the clock of this node is too far from those of
 
 /// Works that run on lent keys.
 pub(super) struct LentWork<'a> {
-    core: &'a CoreRc,
+    pub(super) core: &'a CoreRc,
     places: TxnPlaces<'a>,
-    round: &'a [&'a PlacedWork],
+    pub(super) round: &'a [&'a PlacedWork],
     keyspace: Keyspace,
     /// The inner keys that it is known to use, and the listings.
     keys: BTreeSet<Vec<u8>>,
@@ -86,8 +80,8 @@ pub(super) struct LentWork<'a> {
     /// Those of the keys whose values it is not known to need, on a node that is alone.
     bare: BTreeSet<Vec<u8>>,
     /// Those of them that were asked for last, and are not lent yet.
-    asked: (BTreeSet<Vec<u8>>, Vec<KeyListing>),
-    lent: LentKeys,
+    pub(super) asked: (BTreeSet<Vec<u8>>, Vec<KeyListing>),
+    pub(super) lent: LentKeys,
     runs: u32,
     /// The time of all runs of this try.
     spent: Duration,
@@ -188,9 +182,8 @@ impl<'a> LentWork<'a> {
                         &mut self.lent.used_by(nth, self.keyspace).take_while(|_| is_script),
                     );
                 }
-                // The locks of the others were in vain, and would be again.
-                if round[0].is_joined && (1..round.len().min(joining::LEAST_TURNS)).contains(&self.results.len()) {
-                    CoreLines::of(places.core()).avoid(joining::scripts_of(round[self.results.len() - 1]));
+                if round[0].is_joined {
+                    joining::on_commit(places.core(), round, self.results.len());
                 }
                 self.results
             }
@@ -214,7 +207,11 @@ impl<'a> LentWork<'a> {
         }
     }
 
-    fn shard_of(&self, key: &[u8]) -> ShardId {
+    fn is_unsequenced(&self) -> bool {
+        !self.places.is_alone() && unsequenced::applies(self.core, self.round[0])
+    }
+
+    pub(super) fn shard_of(&self, key: &[u8]) -> ShardId {
         self.places.of(self.keyspace.locate(key))
     }
 
@@ -283,33 +280,6 @@ impl<'a> LentWork<'a> {
         if is_dear && self.round[0].is_joined { Err(WorkHalt::TooLarge) } else { Ok(()) }
     }
 
-    /// Adds the keys to those that were asked for that the work will probably miss once it has them.
-    async fn scout(&mut self) {
-        let (core, mut next, mut read) = (self.core, self.asked.0.clone(), BTreeSet::new());
-        let is_here = |shard: &ShardId| {
-            core.replicated_log().is_some_and(|log| log.view().map.placement(*shard).is_readable(log.view().me))
-        };
-        self.lent.is_scouting = true;
-        for _ in 0..MOST_SCOUTS {
-            let mut by_shard = BTreeMap::<_, Vec<_>>::new();
-            next.iter().for_each(|key| by_shard.entry(self.shard_of(key)).or_default().push(&key[..]));
-            if next.is_empty() || read.len() + next.len() > MOST_SCOUTED || !by_shard.keys().all(is_here) {
-                break;
-            }
-            let loans = loans::of_shards((core, self.round[0]), (by_shard, &[]), |_| false).await.ok();
-            let is_short = |all: &Vec<_>| all.iter().map(KeysOnLoan::copied_bytes).sum::<usize>() <= FREE_BYTES;
-            let Some(loans) = loans.filter(is_short) else { break };
-            self.lent.add(loans, &[]);
-            read.append(&mut next);
-            if self.run_once().await.is_ok_and(|(.., took)| took < SHORT_RUN) {
-                next = std::mem::take(&mut self.lent.missing);
-            }
-        }
-        self.lent.end_scouting(&read);
-        self.asked.0.append(&mut read);
-        self.asked.0.extend(next.into_iter().take(MOST_SCOUTED));
-    }
-
     /// Runs the works until they end, or miss keys or listings. Returns as [`LentWork::run_once`].
     async fn run_on_lent(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
         let (placed, limit) = (self.round[0], self.core.state.borrow().settings.script_time());
@@ -346,7 +316,7 @@ impl<'a> LentWork<'a> {
     }
 
     /// Runs the works once. Returns their results, the changed keys, and the time of the run.
-    async fn run_once(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
+    pub(super) async fn run_once(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
         let now_us = self.core.topology.clock.now_us();
         let now = self.clock.time().unwrap_or(now_us / 1000);
         // A key that is locked later may be gone, so one with the same deadline must end, too.
@@ -452,10 +422,8 @@ impl<'a> LentWork<'a> {
         if self.lent.is_doomed() {
             self.asked = (std::mem::take(&mut self.lent.missing), std::mem::take(&mut self.lent.unlisted));
             self.guess(&results);
-            let is_script = self.round.iter().any(|placed| !placed.work.sources.is_empty());
-            let is_plain = self.asked.1.is_empty() && self.listings.is_empty() && self.lent.distant.is_empty();
-            if is_script && is_plain && self.runs == 1 && took < SHORT_RUN && !self.places.is_alone() {
-                Box::pin(self.scout()).await;
+            if self.runs == 1 && self.listings.is_empty() && self.is_unsequenced() {
+                Box::pin(self.scout(took)).await;
             }
             let keys = self.lent.keys() + self.asked.0.len();
             if !self.places.is_alone() && keys > MOST_SPANNING_KEYS {
@@ -561,7 +529,8 @@ impl TxnWork for LentWork<'_> {
     }
 
     fn is_foreseen(&self) -> bool {
-        let is_plain = self.listings.is_empty() && self.lent.flushed == 0 && !self.ticket.is_needed();
+        let is_plain =
+            self.is_unsequenced() && self.listings.is_empty() && self.lent.flushed == 0 && !self.ticket.is_needed();
         is_plain && self.is_prepared && !self.places.is_alone()
     }
 }

@@ -85,8 +85,8 @@ impl NodeLearner {
     /// A window of this length has ended.
     pub(super) async fn on_window(&mut self, core: &CoreRc, length: Duration) {
         let (layout, is_on) = (layout::known(core), core.state.borrow().settings.config.together_learning);
-        // A sequencer has all keys, wherever they are.
-        let is_on = is_on && !core.replicated_log().is_some_and(|log| log.view().map.keeps_sequence());
+        // A sequencer with all primaries has all keys, wherever they are.
+        let is_on = is_on && !core.replicated_log().is_some_and(|log| log.view().map.gathers_primaries());
         let (is_on, has_rules) = (is_on && layout::may_change(core).is_ok(), !layout.rules().learned.is_empty());
         let mut window = UseWindow { ms: length.as_millis() as Millis, ..UseWindow::default() };
         let has_samples = core.topology.has_samples.swap(false, Ordering::Relaxed);

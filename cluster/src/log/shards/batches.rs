@@ -6,7 +6,7 @@
 //!       └──────────────────── all is undone ◀── a further order ───────────────┘
 //! ```
 //!
-//! With one core, all that usually happens within a turn. An era that ends takes its undecided batch along.
+//! After a speculative order the parts follow at once. With one core, all that usually happens within a turn. An era that ends takes its undecided batch along.
 //!
 //! Not here: forming and deciding batches ([`crate::era::lead`]), the way of letters (`post`), lending keys
 //! (`lending`), and what becomes of the parts (`sequence`).
@@ -20,9 +20,12 @@ use gridkv_engine::store::{ShardRole, Store};
 use super::LogShards;
 use super::post::LetterPost;
 use super::turns::LentDriver;
-use crate::era::lead::{BatchLead, LeadOutput};
+use crate::era::caution::LeadCaution;
+use crate::era::lead::{BatchLead, BatchPolicy, LeadOutput};
 use crate::era::lent::LoanOrder;
-use crate::era::letters::{BatchOrder, BatchReport, BatchVerdict, LetterContent, LetterRoute, RanPiece};
+use crate::era::letters::{
+    BatchOrder, BatchReport, BatchVerdict, LetterContent, LetterRoute, RanPiece, ReportedShards,
+};
 use crate::era::pieces::{SequencedRequest, SequencedWay, pieces_of};
 use crate::era::{PartTag, PieceEnd, PieceRefusal, SequenceLetter};
 use crate::ids::Now;
@@ -47,6 +50,7 @@ enum CoreOrder {
 #[derive(Clone, Debug, Default)]
 pub(super) struct BatchBooks {
     pub(super) lead: BatchLead,
+    caution: LeadCaution,
     /// The shard by which the lead knows this core, if that may have primaries.
     pub(super) name: Option<u16>,
     pub(super) post: LetterPost,
@@ -127,7 +131,7 @@ impl LogShards {
                 && self.core.watermark.has_room_behind(self.batches.lead.last)
                 && driver.now.mono >= self.core.locks.paused_until
             {
-                self.batches.lead.begin(driver.now.wall, &mut output);
+                self.batches.lead.begin(driver.now.wall, self.batch_policy(driver.now.mono), &mut output);
             } else if self.batches.order.is_none() && !self.batches.lead.has_lent_round() {
                 break false;
             } else if has_sealed && !self.due.is_empty() || has_run && !driver.runner.has_time() {
@@ -136,7 +140,7 @@ impl LogShards {
                 self.batches.lead.run_lent(driver.store, |round| driver.runner.run_lent(round), &mut output);
                 has_run = true;
             } else if self.follow_order(driver) {
-                has_run = true;
+                (has_run, has_sealed) = (true, has_sealed || self.core.watermark.is_spread);
             } else {
                 break false;
             }
@@ -144,6 +148,24 @@ impl LogShards {
         };
         self.close_held(driver.store);
         self.is_busy |= self.batches.is_waiting();
+    }
+
+    fn batch_policy(&self, now: Millis) -> BatchPolicy {
+        match () {
+            () if !self.core.watermark.is_spread => BatchPolicy::Cautious,
+            // The time of a batch is the lead's, and would let keys expire on all nodes.
+            () if self.view.quarantined => BatchPolicy::Refusing,
+            // A miss needs a change of the map.
+            () if self.batches.caution.may_speculate(now) && !self.view.isolated => BatchPolicy::Speculative,
+            () => BatchPolicy::Cautious,
+        }
+    }
+
+    fn on_batch_report(&mut self, now: Millis, report: BatchReport, output: &mut LeadOutput) {
+        if self.batches.lead.on_report(report, output) && self.core.watermark.is_spread {
+            self.batches.caution.on_overrun(now, self.core.limits.caution_ms, self.batches.lead.has_missed);
+            self.core.stats.missed_batches += u64::from(self.batches.lead.has_missed);
+        }
     }
 
     pub(super) fn close_held(&self, store: &mut Store) {
@@ -172,7 +194,7 @@ impl LogShards {
         }
         match letter.content {
             LetterContent::Admitted(requests) => self.batches.lead.on_admitted(requests),
-            LetterContent::Report(report) => self.batches.lead.on_report(report, output),
+            LetterContent::Report(report) => self.on_batch_report(driver.now.mono, report, output),
             LetterContent::Order(order) => {
                 self.take_batch_back(driver.now, driver.store, driver.out);
                 self.batches.order = Some((CoreOrder::Run(order), driver.now.mono));
@@ -258,7 +280,15 @@ impl LogShards {
                 self.core.batch.held.add(*home);
             }
         }
-        report.holds_shards = !self.core.batch.held.is_empty();
+        let has_run_all = report.postponed.is_none() && report.pieces.iter().all(|it| it.end.refused.is_none());
+        report.shards = match order.tag {
+            _ if self.core.batch.held.is_empty() => ReportedShards::Unused,
+            Some(tag) if has_run_all && self.may_seal() => {
+                self.seal(driver, tag, Vec::new());
+                ReportedShards::Sealed
+            }
+            _ => ReportedShards::Held,
+        };
         report
     }
 

@@ -1,7 +1,7 @@
 //! What a core tells the control plane about [the sequence](crate::era): the parts of an era that is ending, that an
 //! open era stands still, and that shards which are left out can return.
 //!
-//! All that stops a spread era has one remedy. Its lead asks to close it, and the shards that do not report in time are
+//! All that stops a spread era has one remedy, also a [miss](crate::era::caution). Its lead asks to close it, and the shards that do not report in time are
 //! left out of the next one.
 //!
 //! Not here: who collects the reports (`control/eras.rs`), and the rule of the cut (`era/cut.rs`).
@@ -13,7 +13,7 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::Store;
 
 use super::LogShards;
-use crate::era::EraReport;
+use crate::era::{EraReport, PartsReport};
 use crate::ids::Now;
 use crate::log::context::ShardContext;
 use crate::log::shard::LoggedShard;
@@ -44,11 +44,6 @@ pub(super) struct EraReporter {
 }
 
 impl LogShards {
-    fn empty_report(&self) -> EraReport {
-        let map = &self.view.map;
-        EraReport { era: map.sequence.era, epoch: map.epoch, first_shard: self.view.owned.start, ..Default::default() }
-    }
-
     /// Reports on an era that is ending, as soon as all primaries of this core can. If the era may end without some of
     /// them, the others report after a while.
     #[inline]
@@ -69,7 +64,9 @@ impl LogShards {
         }
         let may_leave_out = map.may_leave_out();
         let may_be_partial = may_leave_out && reporter.due <= now.mono;
-        let (mut report, mut weights, mut is_whole) = (self.empty_report(), BTreeMap::new(), true);
+        let (era, first_shard) = (map.sequence.era, self.view.owned.start);
+        let mut report = PartsReport { era, epoch: map.epoch, first_shard, ..PartsReport::default() };
+        let (mut weights, mut is_whole) = (BTreeMap::new(), true);
         for at in 0..self.shards.len() {
             let (shard, cx) = lend!(self, at, now, store, out);
             if cx.placement().primary != me || map.left_out(shard.id).is_some() {
@@ -85,7 +82,7 @@ impl LogShards {
         }
         report.watermark = (self.era_reporter.led_era == report.era).then(|| self.core.watermark.batch().number);
         if !report.shards.is_empty() || report.watermark.is_some() {
-            out.report_era(EraReport { open: weights.into_iter().collect(), ..report });
+            out.report_era(EraReport::Parts(PartsReport { open: weights.into_iter().collect(), ..report }));
         }
         (self.era_reporter.due, self.era_reporter.was_whole) = (now.mono + REPORT_MS, is_whole);
     }
@@ -93,26 +90,46 @@ impl LogShards {
     /// Asks to close a spread era in which a core does not answer its order, or a part is not held.
     pub(super) fn report_stall(&mut self, now: Millis, out: &mut Outbox) {
         let (lead, watermark) = (&self.batches.lead, &self.core.watermark);
+        if !watermark.is_spread {
+            return;
+        }
         let patience =
             STALL_MS + (lead.last_bytes / BYTES_PER_MS) as Millis + ROUND_TRIPS * self.core.links.farthest_ms();
         let awaited =
             [lead.has_undecided().then_some(lead.begun), (self.open_batches() > 0).then_some(watermark.batch().number)];
         let mut is_stalled = false;
         for (wait, awaited) in self.era_reporter.waits.iter_mut().zip(awaited) {
-            let awaited = awaited.filter(|_| watermark.is_spread).map(|number| (watermark.sequence.era, number));
+            let awaited = awaited.map(|number| (watermark.sequence.era, number));
             *wait = awaited.map(|awaited| wait.filter(|(known, _)| *known == awaited).unwrap_or((awaited, now)));
             is_stalled |= wait.is_some_and(|(_, since)| since + patience <= now);
             self.is_busy |= wait.is_some();
         }
-        if is_stalled && self.is_report_due(now) {
-            out.report_era(EraReport { is_stalled, ..self.empty_report() });
+        if is_stalled {
+            self.ask_to_close(now, out);
+        }
+    }
+
+    /// Asks to close an era after a miss. It lets the earlier batches commit first, so that no reply is lost.
+    #[inline]
+    pub(super) fn report_miss(&mut self, now: Millis, out: &mut Outbox) {
+        if self.batches.lead.has_missed && self.open_batches() == 0 {
+            self.ask_to_close(now, out);
+        }
+    }
+
+    fn ask_to_close(&mut self, now: Millis, out: &mut Outbox) {
+        if self.is_report_due(now) {
+            out.report_era(EraReport::Stalled(self.view.map.sequence.era));
         }
     }
 
     /// Asks to readmit the shards that can commit again. That waits while an era ends.
     pub(super) fn report_returns(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
+        if self.view.map.left_out.is_empty() || self.view.map.sequence.is_ending() {
+            return;
+        }
         let (map, mut returned) = (self.view.map.clone(), Vec::new());
-        for left_out in map.left_out.iter().filter(|_| !map.sequence.is_ending()) {
+        for left_out in &map.left_out {
             let Some(at) = self.place(ShardId(left_out.shard)) else { continue };
             let (shard, cx) = lend!(self, at, now, store, out);
             self.is_busy |= shard.as_primary().is_some();
@@ -121,7 +138,7 @@ impl LogShards {
             }
         }
         if !returned.is_empty() && self.is_report_due(now.mono) {
-            out.report_era(EraReport { returned, ..self.empty_report() });
+            out.report_era(EraReport::Returned(returned));
         }
     }
 
@@ -143,7 +160,7 @@ fn may_report(shard: &LoggedShard, cx: &ShardContext<'_>, stage: EraStage) -> bo
     }
 }
 
-fn add_to_report(shard: &LoggedShard, report: &mut EraReport, weights: &mut BTreeMap<u64, u32>) {
+fn add_to_report(shard: &LoggedShard, report: &mut PartsReport, weights: &mut BTreeMap<u64, u32>) {
     let (log, era) = (&shard.copy.log, report.era);
     report.shards.push(shard.id.0);
     if log.origins.last_batch.era == era {

@@ -99,7 +99,7 @@ impl LogShards {
         let Map { sequence, epoch, .. } = &*self.view.map;
         let eras = sequence.era + u64::from(!self.core.watermark.is_spread)..epoch + MAPS_AHEAD;
         if self.place(FIRST_SHARD).is_some()
-            && sequence.may_spread
+            && sequence.is_wanted
             && eras.contains(&stretch.era)
             && let Some(stream) = self.batches.post.stream(from, stretch.era)
         {
@@ -173,7 +173,11 @@ impl LogShards {
                     is_of_lead && wished.chain(order.homes.iter().copied()).all(|shard| books.is_own(shard))
                 }
                 LetterContent::Verdict(verdict) => is_of_lead && self.is_fitting_verdict(verdict, shard_of),
-                LetterContent::Order(_) | LetterContent::Watermark(_) => is_of_lead,
+                LetterContent::Order(order) => {
+                    let has_home = || order.requests.iter().any(|request| books.is_own(request.home));
+                    is_of_lead && order.tag.is_none_or(|tag| tag.weight as usize >= self.shards.len() && !has_home())
+                }
+                LetterContent::Watermark(_) => is_of_lead,
             }
     }
 

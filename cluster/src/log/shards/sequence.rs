@@ -29,6 +29,7 @@ pub(super) struct SequenceBooks {
     /// See the functions of these names.
     primary_cores: PrimaryCores,
     near_lead: Option<ShardId>,
+    are_primaries_spread: bool,
     /// The last batch of which a snapshot may have an open part, once its walk has ended.
     pub(super) snapshot_awaits: Option<BatchNumber>,
 }
@@ -45,7 +46,7 @@ impl LogShards {
         if self.core.watermark.is_spread && name == Some(lead.0) {
             self.era_reporter.led_era = sequence.era;
         }
-        self.sequence.primary_cores = map.primary_cores();
+        (self.sequence.primary_cores, self.sequence.are_primaries_spread) = (map.primary_cores(), is_spread);
         let is_near = |shard: &ShardId| is_spread && map.placement(*shard).primary == map.placement(lead).primary;
         self.sequence.near_lead =
             self.view.owned.clone().map(ShardId).filter(is_near).find(|it| map.left_out(*it).is_none());
@@ -70,6 +71,17 @@ impl LogShards {
     #[inline]
     pub fn primary_cores(&self) -> &PrimaryCores {
         &self.sequence.primary_cores
+    }
+
+    /// Whether the primaries are meant to be on several nodes.
+    #[inline]
+    pub fn are_primaries_spread(&self) -> bool {
+        self.sequence.are_primaries_spread
+    }
+
+    /// Whether this core leads a spread era, and has begun a batch within so many milliseconds.
+    pub fn has_led_lately(&self, wall: Millis, ms: Millis) -> bool {
+        self.core.watermark.is_spread && wall < self.batches.lead.last_begun_at + ms
     }
 
     /// A shard of this core that should admit sequenced requests, if the shards of their keys are no good choice. Any
@@ -119,6 +131,7 @@ impl LogShards {
             // This input may have opened a shard, or freed a number.
             self.batches.is_due |= !is_turn && self.batches.is_waiting();
         }
+        self.report_miss(driver.now.mono, driver.out);
         self.report_era(driver.now, driver.store, driver.out);
     }
 
@@ -130,6 +143,7 @@ impl LogShards {
         self.core.watermark.on_tick();
         self.on_post_tick(now.mono);
         self.report_stall(now.mono, out);
+        self.report_miss(now.mono, out);
         self.report_returns(now, store, out);
         self.report_era(now, store, out);
     }

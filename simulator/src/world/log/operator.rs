@@ -46,8 +46,7 @@ impl World {
         }
         let is_wanted = self.healed || self.is_calm() || !self.random.chance(30);
         if is_wanted != self.newest.sequence.is_wanted {
-            let spreads = is_wanted && self.list_options().is_some_and(|options| options.may_spread);
-            self.propose(if spreads { MapProposal::SpreadSequence } else { MapProposal::Sequence(is_wanted) });
+            self.propose(MapProposal::Sequence(is_wanted));
         }
     }
 

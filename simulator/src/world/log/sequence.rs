@@ -5,6 +5,7 @@
 //!
 //! - When a batch is answered, a majority has had all that each piece has written or seen.
 //! - When an era ends after a cut, a majority has had the term that drops the later parts.
+//! - The same holds when a shard that was left out takes part again.
 //! - Each whole copy knows the last batch of which it has committed a part.
 
 use std::collections::BTreeMap;
@@ -67,6 +68,7 @@ impl World {
         }
         if map.epoch > self.log.sequence.epoch {
             self.log.sequence.epoch = map.epoch;
+            self.judge_returns(&map);
             self.judge_end_of_era(map);
         }
     }
@@ -78,7 +80,10 @@ impl World {
             Vec::from_iter(placement.replicas.iter().map(|it| it.node).filter(|no| Some(*no) != map.sequencer()));
         let first = self.random.below(copies.len().max(1) as u64) as usize;
         copies.rotate_left(first);
-        for no in copies.into_iter().take(placement.replicas.len().div_ceil(2)) {
+        copies.truncate(placement.replicas.len().div_ceil(2));
+        // Then the era must stay without a cut.
+        copies.extend(map.sequencer().filter(|_| self.random.chance(300)));
+        for no in copies {
             let Some(node) = self.lives.get(&no).map(|life| life.0) else { continue };
             self.options.faults.push(Fault { at: self.time / MS, kind: Kind::Pause { node, ms } });
             self.push(after_us, What::Fault { at: self.options.faults.len() - 1, tries: 0 });
@@ -104,6 +109,17 @@ impl World {
         }
     }
 
+    fn judge_returns(&mut self, map: &Map) {
+        let Some(before) = self.maps.get(&(map.epoch - 1)).cloned() else { return };
+        let shards = self.list_options().map(|options| options.shards.clone()).unwrap_or_default();
+        for entry in before.left_out.iter().filter(|it| shards.contains(&it.shard) && !map.left_out.contains(it)) {
+            let first = self.maps.values().find(|it| it.left_out.contains(entry)).unwrap_or(&before);
+            let (shard, epoch) = (ShardId(entry.shard), first.epoch);
+            let position = LogPosition { term: first.placement(shard).term(), index: 0 };
+            self.demand_majority("a shard has returned", PiecePlace { shard, position, epoch });
+        }
+    }
+
     /// `map` is the newest one that a core has adopted.
     fn judge_end_of_era(&mut self, map: Arc<Map>) {
         let is_cut = matches!(map.sequence.stage, EraStage::Cut(_));
@@ -112,7 +128,7 @@ impl World {
         if let Some(cut) = ended.filter(|cut| (cut.epoch..map.epoch).all(|epoch| self.maps.contains_key(&epoch))) {
             let shards = self.list_options().map(|options| options.shards.clone()).unwrap_or_default();
             let is_cut = |shard: &ShardId| cut.placement(*shard).primary_epoch == cut.epoch;
-            // One that is left out has yet to drop them.
+            // One that is left out is judged at its return.
             let was_left_out =
                 |shard: &ShardId| self.maps.range(cut.epoch..).any(|(_, it)| it.left_out(*shard).is_some());
             for shard in Vec::from_iter(shards.into_iter().map(ShardId).filter(|it| is_cut(it) && !was_left_out(it))) {

@@ -15,7 +15,7 @@ use gridkv_net::resp::Writer;
 
 use super::super::lent_steps::{LentStep, StepContent};
 use super::super::runner::LogRunner;
-use super::super::runs::{self, SequencerPlace};
+use super::super::runs::{self, PieceShards, SequencerPlace};
 use super::steps::run_in;
 use crate::data::atomic::{
     self, AtomicWork, KeySpan, LentKeys, LentRun, ROUND_BYTES, ROUND_SLICE, SEQUENCED_SCRIPT, WorkHalt, WorkReach,
@@ -156,9 +156,11 @@ impl LogRunner<'_> {
             (store.observers().event_mark(), (CallSender::Known(&OF_CLUSTER), self.ending.accounts.lend()));
         let runner = Runner { store: &mut *store, role: StoreRole::Lent, now: round.wall, sender, accounts };
         let place = SequencerPlace { runner, budget: self.ending.budget, is_quarantined: false };
-        let Ok(end) =
-            place.run((layout, bytes), (limit.map_or(u32::MAX, |it| it.0), &mut UsedShards::default()), &mut reply)
-        else {
+        let Ok(end) = place.run(
+            (layout, bytes),
+            (limit.map_or(u32::MAX, |it| it.0), PieceShards::OfBatch(&mut UsedShards::default())),
+            &mut reply,
+        ) else {
             return refused(PieceRefusal::Unfit);
         };
         KeyAuthor::split_from(piece).0.into_iter().for_each(|author| author.sign(store, mark));

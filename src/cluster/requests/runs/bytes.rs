@@ -5,10 +5,12 @@
 //!   terms   needs lent keys (1 bit) │ may be sent again with more room (1) │ most bytes of its replies (30)
 //!   place   is a part of its command (1 bit) │ no limit may stop its command halfway (1) │ its command (30)
 //!   reply   each answer: u8 length, or 255 and u32 length; bytes │ the end of a value
+//!   number  in that end, if the piece is a request of its own and is refused: the command (32) │ the refusal (8)
 //! ```
 //!
 //! Requests, answers and that end are as in [`encoding`]. An error may take the place of the whole reply.
 
+use gridkv_cluster::era::PieceRefusal;
 use gridkv_engine::coding::{take_field, take_u32};
 use gridkv_net::frame::{Frame, ReplyStatus};
 use gridkv_net::request::RemoteAnswer;
@@ -99,6 +101,21 @@ pub(super) fn end_reply(out: &mut Vec<u8>, start: usize, reads: (u64, u64)) {
     encoding::end_reply(out, start, ReplyStatus::Value, 0, reads);
 }
 
+/// Adds its refusal to the reply of a piece that is a request of its own. That reply may be empty.
+#[cold]
+pub(crate) fn note_refusal(reply: &mut Vec<u8>, (command, why): (u32, PieceRefusal)) {
+    let (len, reads) = encoding::read_reply(reply).map_or((0, (0, 0)), |(all, reads)| (all.bytes.len(), reads));
+    let (len, reads) = if command == 0 { (0, (0, 0)) } else { (len, reads) };
+    reply.truncate(len);
+    encoding::end_reply(reply, 0, ReplyStatus::Value, i64::from(command) << 8 | why as i64, reads);
+}
+
+/// The refusal in such a reply.
+pub(super) fn refusal_in(reply: &[u8]) -> Option<(u32, PieceRefusal)> {
+    let (all, _) = encoding::read_reply(reply).filter(|(all, _)| all.status == ReplyStatus::Value)?;
+    Some(((all.aux >> 8) as u32, PieceRefusal::of_byte(all.aux as u8)?))
+}
+
 /// Replaces each error in the reply of a piece for which `rewrite` has another text.
 pub(crate) fn rewrite_errors(reply: &mut Vec<u8>, rewrite: impl Fn(&[u8]) -> Option<String>) {
     let (all, reads) = PieceAnswers::read(reply);
@@ -116,6 +133,7 @@ pub(crate) fn rewrite_errors(reply: &mut Vec<u8>, rewrite: impl Fn(&[u8]) -> Opt
         end_answer(&mut rewritten, start, answer.status, answer.aux);
     }
     end_reply(&mut rewritten, 0, reads);
+    refusal_in(reply).into_iter().for_each(|refused| note_refusal(&mut rewritten, refused));
     *reply = rewritten;
 }
 
@@ -178,6 +196,16 @@ mod tests {
         }
         end_reply(&mut out, 0, (1, 0));
         out
+    }
+
+    #[test]
+    fn a_refusal_keeps_the_answers_before_it_also_when_errors_are_rewritten() {
+        let mut reply = reply_of(&[(ReplyStatus::Error, b"ERR short")]);
+        assert_eq!(refusal_in(&reply), None);
+        note_refusal(&mut reply, (1, PieceRefusal::Unfit));
+        rewrite_errors(&mut reply, |_| Some("ERR longer".into()));
+        assert_eq!(refusal_in(&reply), Some((1, PieceRefusal::Unfit)));
+        assert_eq!(PieceAnswers::read(&reply).0.take().bytes, b"ERR longer");
     }
 
     #[test]

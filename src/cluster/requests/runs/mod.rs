@@ -3,7 +3,8 @@
 //! ```text
 //!   session ── frames ──┬─ only reads ─▶ this core's copies, after an echo ─┬─▶ a reply for each request
 //!                       │                        │ unfit                    │
-//!                       └─ any other ──────────▶ the log ──▶ the sequencer ─┘
+//!                       └─ any other ──────────▶ the log ──▶ the sequencer ─┤
+//!                                                   └──▶ its only shard ────┘   if the primaries are spread
 //! ```
 //!
 //! For the sequencer it has a piece for each core with primaries. Either place may refuse a run from some request on,
@@ -17,7 +18,7 @@
 //! | `bytes` | its bytes and those of its reply, in the log |
 //! | `calls` | what an application's run may have, and what a session would say about it |
 //! | `progress` | how much of it runs |
-//! | `sequencer` | what the sequencer checks first |
+//! | `sequencer` | what the core of a piece checks first |
 
 mod bytes;
 mod calls;
@@ -43,10 +44,10 @@ use slab::Slab;
 use smallvec::SmallVec;
 
 use self::bytes::{PieceAnswers, PieceTerms, RequestPlace};
-pub(super) use self::bytes::{needs_loans, rewrite_errors};
+pub(super) use self::bytes::{needs_loans, note_refusal, rewrite_errors};
 pub(crate) use self::calls::{keys_of_run, may_join_run, terms_of_calls};
 use self::progress::{RunExecution, foresee};
-pub(super) use self::sequencer::{SequencerPlace, each_key_of_piece, each_needed_key};
+pub(super) use self::sequencer::{PieceShards, SequencerPlace, each_key_of_piece, each_needed_key};
 use super::encoding::{self, LayoutStamp};
 use super::ending::{OF_RUN, RequestEnding, UNREADABLE, error_text};
 use super::plan::each_key;
@@ -62,7 +63,7 @@ const MORE_REPLIED: usize = 16;
 const KEPT: (usize, usize) = (64, 16 << 10);
 
 /// Only the reply would tell whether the run has ended early.
-const REPLY_LOST: &str = "UNKNOWN the replies to a pipeline were lost with the sequencer or a link to it; this command \
+const REPLY_LOST: &str = "UNKNOWN the replies to a pipeline were lost with a node or a link; this command \
     may have been done or not: read to find out";
 
 /// A run that has begun on this core.
@@ -77,8 +78,10 @@ struct PendingRun {
     /// As in its [`RunTerms`].
     wholes: Vec<Range<u32>>,
     cores: PrimaryCores,
-    /// A hash of this core, usually that of a key which it writes. The record of that shard has its reply.
+    /// A hash of the shard whose record has its reply: usually that of a key of this core which it writes.
     home: KeyHash,
+    /// Set if it is a plain write of this shard, which has all its keys.
+    only_shard: Option<ShardId>,
     writes: bool,
     /// Whether this core has copies of all its keys.
     has_own_keys: bool,
@@ -86,6 +89,13 @@ struct PendingRun {
     reserved: Reservation,
     /// As [`RequestContext::since`].
     begun: Duration,
+}
+
+/// A run within a shard of another core. A task carries it there, and gives its reply to [`PendingRuns::finish_carried`].
+pub(crate) struct CarriedRun {
+    pub(crate) number: usize,
+    pub(crate) shard: ShardId,
+    pub(crate) request: Vec<u8>,
 }
 
 /// Those of one core.
@@ -97,6 +107,8 @@ pub(super) struct PendingRuns {
     news: u64,
     /// Those that must be sent again with more room.
     cramped: Vec<usize>,
+    /// Those that no task has taken yet.
+    pub(super) carried: Vec<CarriedRun>,
     spare: Vec<Batch>,
     reply: Vec<u8>,
     /// Buffers for the requests of each core with primaries, with the shard of the first.
@@ -140,6 +152,21 @@ fn read_keys(frames: &Batch, keyspace: Keyspace) -> Option<Vec<(KeyHash, &[u8])>
         keys.extend(spec.keys(args).map(|at| (keyspace.locate(args[at]), args[at])));
     }
     Some(keys)
+}
+
+/// The shard that has all keys of a run, if there is one.
+fn only_shard_of(frames: &Batch, keyspace: Keyspace) -> Option<ShardId> {
+    let mut firsts = frames.frames().flatten().filter(|frame| frame.kind != FrameKind::Group);
+    let first = firsts.next().map(|frame| keyspace.shard(KeyHash(frame.head.hash)));
+    if firsts.any(|frame| Some(keyspace.shard(KeyHash(frame.head.hash))) != first) {
+        return None;
+    }
+    let (mut shard, mut is_alone) = (None, true);
+    keys_of_run(frames, &mut |key| {
+        let own = keyspace.shard(keyspace.locate(key));
+        is_alone &= *shard.get_or_insert(own) == own;
+    });
+    shard.filter(|_| is_alone)
 }
 
 impl PendingRun {
@@ -186,8 +213,12 @@ impl PendingRun {
         let first_hash = |shard| store.keyspace().first_hash(shard);
         let near_lead = lent.shards.log().and_then(LogShards::shard_near_lead).map(first_hash);
         let home = near_lead.or(written).or(first).unwrap_or_else(|| first_hash(ShardId(store.owned().start)));
+        let is_spread = lent.shards.log().is_some_and(LogShards::are_primaries_spread);
+        let only_shard = is_spread.then(|| only_shard_of(&frames, store.keyspace())).flatten();
+        let home = only_shard.map_or(home, first_hash);
         let (layout, begun) = (store.together().version(), lent.since);
         let (conn, wholes, cores) = (terms.conn, terms.wholes.clone(), terms.remote_cores.clone().unwrap_or_default());
+        let cores = if only_shard.is_some() { PrimaryCores::default() } else { cores };
         let may_grow = most_replied < progress::MOST_REPLIED;
         let terms = PieceTerms { most_replied, may_grow, needs_loans: terms.needs_loans };
         PendingRun {
@@ -199,6 +230,7 @@ impl PendingRun {
             wholes,
             cores,
             home,
+            only_shard,
             writes,
             has_own_keys,
             terms,
@@ -334,18 +366,30 @@ impl PendingRuns {
             }
             bytes::push_request(piece, run.place_of(&frame.head), frame);
         });
-        let (token, kind) = (OF_RUN | number as u64, RequestKind::Sequenced);
-        log.begin_with(lent.now, LogRequest { token, hash: run.home, kind, level: Level::Quorum, bytes: &[] }, |out| {
-            for (shard, piece) in pieces.iter_mut().filter(|(_, piece)| !piece.is_empty()) {
-                push_piece(out, *shard, |out| {
-                    author.into_iter().for_each(|author| out.extend(author.signature()));
-                    out.extend_from_slice(LayoutStamp::of(run.layout).bytes());
-                    bytes::begin_piece(out, run.terms);
-                    out.append(piece);
-                });
-                piece.shrink_to(KEPT.1);
+        let write = |piece: &mut Vec<u8>, out: &mut Vec<u8>| {
+            author.into_iter().for_each(|author| out.extend(author.signature()));
+            out.extend_from_slice(LayoutStamp::of(run.layout).bytes());
+            bytes::begin_piece(out, run.terms);
+            out.append(piece);
+            piece.shrink_to(KEPT.1);
+        };
+        let (token, level) = (OF_RUN | number as u64, Level::Quorum);
+        let request = |kind| LogRequest { token, hash: run.home, kind, level, bytes: &[] };
+        match run.only_shard {
+            None => log.begin_with(lent.now, request(RequestKind::Sequenced), |out| {
+                for (shard, piece) in pieces.iter_mut().filter(|(_, piece)| !piece.is_empty()) {
+                    push_piece(out, *shard, |out| write(piece, out));
+                }
+            }),
+            Some(_) if lent.store.entries().owns(run.home) => {
+                log.begin_with(lent.now, request(RequestKind::Conditional), |out| write(&mut pieces[0].1, out));
             }
-        });
+            Some(shard) => {
+                let mut request = Vec::new();
+                write(&mut pieces[0].1, &mut request);
+                self.carried.push(CarriedRun { number, shard, request });
+            }
+        }
     }
 
     /// The log has ended a run.
@@ -355,13 +399,13 @@ impl PendingRuns {
         number: usize,
         result: Result<&[u8], RequestError>,
     ) {
-        let (PendingRun { writes, home, terms, .. }, text) = (&self.runs[number], &mut String::new());
-        let (refused, error) = match result.map(PieceReplies::read) {
-            Ok(Some(PieceReplies { refused: Some((0, PieceRefusal::Cramped)), .. })) if terms.may_grow => {
-                return self.cramped.push(number);
-            }
-            Ok(Some(replies)) => return self.answer((ending, load), number, replies.refused, &mut replies.map(Ok)),
-            Ok(None) => (None, UNREADABLE),
+        let (PendingRun { writes, home, only_shard, .. }, text) = (&self.runs[number], &mut String::new());
+        let (refused, error) = match result {
+            Ok(reply) if only_shard.is_some() => return self.finish_carried((ending, load), number, Ok(reply)),
+            Ok(reply) => match PieceReplies::read(reply) {
+                Some(replies) => return self.answer((ending, load), number, replies.refused, &mut replies.map(Ok)),
+                None => (None, UNREADABLE),
+            },
             Err(RequestError::ReplyLost) => ((!writes).then_some((0, PieceRefusal::Contended)), REPLY_LOST),
             Err(why) => {
                 *text = error_text(why, ending.keyspace.shard(*home), ending.accounts.settings);
@@ -371,8 +415,22 @@ impl PendingRuns {
         self.answer((ending, load), number, refused, &mut std::iter::repeat(Err(error)));
     }
 
+    /// Its only shard has ended a run, or failed with this text.
+    pub(super) fn finish_carried(
+        &mut self,
+        (ending, load): (&mut RequestEnding<'_>, &mut RequestLoad),
+        number: usize,
+        result: Result<&[u8], &str>,
+    ) {
+        let refused = match result {
+            Ok(reply) => bytes::refusal_in(reply),
+            Err(_) => (!self.runs[number].writes).then_some((0, PieceRefusal::Unfit)),
+        };
+        self.answer((ending, load), number, refused, &mut std::iter::once(result));
+    }
+
     /// Accounts and answers each request of a run, or tells its session that it is refused. `pieces` has the reply or
-    /// the error of each piece.
+    /// the error of each piece. One that only needs more room is sent again.
     fn answer<'r>(
         &mut self,
         (ending, load): (&mut RequestEnding<'_>, &mut RequestLoad),
@@ -380,6 +438,9 @@ impl PendingRuns {
         refused: Option<(u32, PieceRefusal)>,
         pieces: &mut dyn Iterator<Item = Result<&'r [u8], &'r str>>,
     ) {
+        if refused == Some((0, PieceRefusal::Cramped)) && self.runs[number].terms.may_grow {
+            return self.cramped.push(number);
+        }
         let (mut run, keyspace) = (self.runs.remove(number), ending.keyspace);
         load.remove(Origin::Here, run.requests as usize, run.frames.bytes().len());
         let mut answers = SmallVec::<[Option<PieceAnswers<'_>>; 8]>::from_elem(None, run.cores.count().into());

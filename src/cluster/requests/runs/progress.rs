@@ -236,7 +236,7 @@ impl<'a> RunExecution<'a> {
             self.reply.truncate(before);
             return false;
         }
-        self.end.untouched = place.command + 1;
+        self.end.untouched = if is_read { self.end.untouched } else { place.command + 1 };
         if !place.is_in_whole {
             store.keep_arrivals(now);
         } else if status == ReplyStatus::Error || limit_in(&self.reply[start..]).is_some() {

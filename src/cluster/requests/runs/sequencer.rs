@@ -1,4 +1,4 @@
-//! A piece of a run on the sequencer. The log has seen none of its keys, so they are checked here, all before the
+//! A piece of a run on the core of its primaries. The log has seen none of its keys, so they are checked here, all before the
 //! first request runs: a run that stopped at a lock would let other clients in between its commands.
 
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use gridkv_cluster::era::{PieceEnd, PieceRefusal};
 use gridkv_cluster::log::UsedShards;
 use gridkv_engine::command::{AtomicRole, Spec};
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_net::budget::ClientBudget;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
@@ -62,6 +62,24 @@ pub(crate) fn each_key_of_piece(bytes: &[u8], each: &mut dyn FnMut(u32, &[u8])) 
     }
 }
 
+/// The shards that a piece may use.
+pub(crate) enum PieceShards<'a> {
+    /// Those of its core, which its batch then holds.
+    OfBatch(&'a mut UsedShards),
+    /// It is a request of its own, in this shard.
+    Only(ShardId),
+}
+
+impl PieceShards<'_> {
+    #[inline]
+    fn allow(&self, shard: ShardId) -> bool {
+        match self {
+            PieceShards::OfBatch(used) => used.may_add(shard),
+            PieceShards::Only(own) => *own == shard,
+        }
+    }
+}
+
 /// The parts of the sequencer's core that a run needs.
 pub(crate) struct SequencerPlace<'a> {
     pub(crate) runner: Runner<'a>,
@@ -75,7 +93,7 @@ impl SequencerPlace<'_> {
     pub(crate) fn run(
         self,
         (layout, bytes): (u64, &[u8]),
-        (limit, used): (u32, &mut UsedShards),
+        (limit, mut shards): (u32, PieceShards<'_>),
         reply: &mut Vec<u8>,
     ) -> Result<PieceEnd, String> {
         let SequencerPlace { runner, budget, is_quarantined } = self;
@@ -88,7 +106,7 @@ impl SequencerPlace<'_> {
                 each_key(&request, &mut |key| {
                     let (hash, store) = (runner.store.locate(key), &mut *runner.store);
                     // It may have been divided for an era with other primaries.
-                    is_contended |= !used.may_add(store.keyspace().shard(hash)) || {
+                    is_contended |= !shards.allow(store.keyspace().shard(hash)) || {
                         store.entries().prefetch_place(hash);
                         is_in_the_way(store, layout, (hash, key))
                     };
@@ -109,7 +127,9 @@ impl SequencerPlace<'_> {
                     let hash = store.locate(key);
                     let shard = store.keyspace().shard(hash);
                     first.get_or_insert(hash);
-                    used.add(shard);
+                    if let PieceShards::OfBatch(used) = &mut shards {
+                        used.add(shard);
+                    }
                     goes_alone |= store.is_preparing() && store.waits_for_prepared(hash);
                     if store.entries().has_expiring(shard) && store.has_expired(hash, key, now) {
                         // The next primary's clock may be behind.

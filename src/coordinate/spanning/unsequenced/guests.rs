@@ -4,8 +4,8 @@
 
 use futures_channel::oneshot;
 
-use super::WorkResults;
 use crate::coordinate::round::WorkRound;
+use crate::coordinate::spanning::WorkResults;
 use crate::coordinate::work::PlacedWork;
 
 /// Most works of a host and its guests, and most bytes of each.
@@ -14,7 +14,7 @@ const LONGEST_WORK: usize = 4 << 10;
 
 /// What all works of one transaction have in common.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct RoundTerms {
+pub(in crate::coordinate::spanning) struct RoundTerms {
     level: u32,
     layout: u64,
     protocol: u8,
@@ -24,7 +24,7 @@ pub(super) struct RoundTerms {
 
 impl RoundTerms {
     /// `None` if these works must not share. The future of an application may be dropped, and its guests with it.
-    pub(super) fn of(round: &[PlacedWork], needs_values: bool) -> Option<RoundTerms> {
+    pub(in crate::coordinate::spanning) fn of(round: &[PlacedWork], needs_values: bool) -> Option<RoundTerms> {
         let PlacedWork { work, level, layout, .. } = &round[0];
         let (protocol, is_read_only) = (work.protocol.flag(), work.is_read_only);
         // All changes of a transaction have one author.
@@ -35,10 +35,10 @@ impl RoundTerms {
     }
 }
 
-pub(super) type RoundGuest = (WorkRound, oneshot::Sender<GuestNews>);
+pub(in crate::coordinate::spanning) type RoundGuest = (WorkRound, oneshot::Sender<GuestNews>);
 
 /// What a guest hears from its host.
-pub(super) enum GuestNews {
+pub(in crate::coordinate::spanning) enum GuestNews {
     /// Its first works have run, at least one.
     Ran(WorkResults),
     /// None has. It is the host of this round from now on.
@@ -50,20 +50,20 @@ pub(super) enum GuestNews {
 }
 
 /// A host that still takes guests.
-pub(super) struct OpenRound {
+pub(in crate::coordinate::spanning) struct OpenRound {
     terms: RoundTerms,
     works: usize,
-    pub(super) guests: Vec<RoundGuest>,
+    pub(in crate::coordinate::spanning) guests: Vec<RoundGuest>,
 }
 
 impl OpenRound {
     /// For a host with so many works.
-    pub(super) fn new(terms: RoundTerms, works: usize) -> OpenRound {
+    pub(in crate::coordinate::spanning) fn new(terms: RoundTerms, works: usize) -> OpenRound {
         OpenRound { terms, works, guests: Vec::new() }
     }
 
     /// The host has ended before it has taken these guests. The first of them takes its place, unless it `is_late`.
-    pub(super) fn pass_on(mut self, is_late: bool) {
+    pub(in crate::coordinate::spanning) fn pass_on(mut self, is_late: bool) {
         if is_late {
             self.guests.into_iter().for_each(|(_, tell)| _ = tell.send(GuestNews::Late));
         } else if !self.guests.is_empty() {
@@ -72,7 +72,11 @@ impl OpenRound {
         }
     }
 
-    pub(super) fn admit(&mut self, terms: RoundTerms, round: &WorkRound) -> Option<oneshot::Receiver<GuestNews>> {
+    pub(in crate::coordinate::spanning) fn admit(
+        &mut self,
+        terms: RoundTerms,
+        round: &WorkRound,
+    ) -> Option<oneshot::Receiver<GuestNews>> {
         if terms != self.terms || self.works + round.len() > MOST_WORKS {
             return None;
         }
@@ -84,7 +88,7 @@ impl OpenRound {
 }
 
 /// Hands out the results of the guests' first works. Their tasks end only with the core.
-pub(super) fn tell_guests(guests: Vec<RoundGuest>, results: WorkResults) {
+pub(in crate::coordinate::spanning) fn tell_guests(guests: Vec<RoundGuest>, results: WorkResults) {
     let (mut guests, mut results, mut served) = (guests.into_iter(), results.into_iter(), 0);
     while let Some((round, tell)) = guests.next() {
         let _ = tell.send(if results.as_slice().is_empty() {

@@ -18,14 +18,14 @@
 use std::time::Instant;
 
 use super::guests::{GuestNews, OpenRound, RoundTerms, tell_guests};
-use super::lines::{CoreLines, TurnInLines};
-use super::{SpanningWork, TxnPlaces, WorkResults};
 use crate::coordinate::round::WorkRound;
+use crate::coordinate::spanning::lines::{CoreLines, TurnInLines};
+use crate::coordinate::spanning::{SpanningWork, TxnPlaces, WorkResults};
 use crate::cores::CoreRc;
 use crate::data::atomic::{WorkError, WorkHalt};
 
 /// Runs the first works of a round in a cluster: at least one, unless they are [joined](super::joining).
-pub(super) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
+pub(in crate::coordinate::spanning) async fn run(core: &CoreRc, round: &WorkRound) -> WorkResults {
     let (places, own) = (TxnPlaces::Shards(core), Vec::from_iter(round.iter()));
     let work = SpanningWork::of(places, &own);
     let terms = RoundTerms::of(round, matches!(work, SpanningWork::Values(_)));

@@ -1,0 +1,64 @@
+//! What `admin status` says about [the sequence](gridkv_cluster::era) and about the order of pipelines.
+//!
+//! Not here: the warning of a sequencer at its limit, which a survey brings (`troubles`).
+
+use gridkv_cluster::health::{HealthVerdict, ShardCondition};
+use gridkv_cluster::map::{EraStage, Map};
+use gridkv_engine::hash::ShardId;
+use gridkv_net::request::ShardSharing;
+use serde_json::{Value, json};
+
+use crate::cluster::NodeView;
+use crate::config::PipelineOrder;
+use crate::cores::CoreRc;
+
+pub(super) fn add_to_status(core: &CoreRc, (view, verdict): (&NodeView, &HealthVerdict), status: &mut Value) {
+    let map = &*view.map;
+    status["pipelines"] = order_of_pipelines(core, map).into();
+    status["could_sequence"] = (!map.sequence.is_wanted && map.obstacle_to_eras().is_none()).into();
+    if map.sequence.is_wanted {
+        let sequencer = map.sequencer().and_then(|node| map.member(node));
+        status["sequence"] = json!({
+            "sequencer": sequencer.map(|member| member.no.0),
+            "peer": sequencer.map(|member| member.about.peer.to_string()),
+            "era": map.sequence.era,
+            "has_all_primaries": map.gathers_primaries(),
+            "left_out": map.left_out.len(),
+            "waits_for_shards": awaited_shards(map, verdict),
+            "obstacle": map.obstacle_to_eras(),
+        });
+    }
+}
+
+/// That of this node's connections which have made no choice of their own.
+fn order_of_pipelines(core: &CoreRc, map: &Map) -> &'static str {
+    let state = core.state.borrow();
+    let is_atomic = core.topology.owners.is_all_atomic(ShardSharing::Logged);
+    let has_sequence = state.settings.orders_runs() && map.sequence.is_wanted && is_atomic;
+    match () {
+        () if state.solo && state.settings.orders_runs() || has_sequence && map.keeps_sequence() => "ordered",
+        () if has_sequence || state.settings.config.limits.order() == PipelineOrder::On => {
+            "ordered, command by command"
+        }
+        () => "ordered only for each key",
+    }
+}
+
+/// The shards without a quorum for whose reports an era waits that has no cut.
+fn awaited_shards(map: &Map, verdict: &HealthVerdict) -> Vec<u16> {
+    let is_awaited = |shard: &u16| {
+        verdict.conditions[usize::from(*shard)] == ShardCondition::NoQuorum && map.left_out(ShardId(*shard)).is_none()
+    };
+    (0..map.placements.len() as u16).filter(|_| map.sequence.stage == EraStage::Closed).filter(is_awaited).collect()
+}
+
+/// The next step for an operator if an era waits like that.
+pub(super) fn cure(view: &NodeView, verdict: &HealthVerdict) -> Option<String> {
+    let awaited = awaited_shards(&view.map, verdict);
+    let first = awaited.first().filter(|_| !view.map.gathers_primaries())?;
+    Some(format!(
+        "there is no sequencer until {} shards, such as shard {first}, have a quorum again or their loss is accepted; \
+         meanwhile pipelines go command by command, and shards with an unfinished pipeline wait",
+        awaited.len()
+    ))
+}

@@ -1,0 +1,193 @@
+//! The sequence in a cluster with more nodes than copies: growth, what passes the sequencer, misses and local faults.
+//!
+//! Not here: what it shares with smaller clusters (`sequence`), and its round trips (`round_trips`).
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use crate::sequence::{COUNTS, for_each, number, send, switch_on, whole_packets};
+use crate::support::resp::{Reply, ask, text};
+use crate::support::{Cluster, Node, RaiseOnDrop, SPREAD, until};
+
+const SEQUENCED: &str = "gridkv_cluster_sequence_requests_total";
+const MISSES: &str = "gridkv_cluster_sequence_misses_total";
+
+fn sum(cluster: &Cluster, metric: &str) -> u64 {
+    cluster.nodes.iter().map(|node| node.count(metric)).sum()
+}
+
+#[test]
+fn the_status_says_whether_pipelines_are_ordered() {
+    let cases: [(&[&str], _); 4] = [
+        (&[], "ordered"),
+        (&["--replicas", "2"], "ordered, command by command"),
+        (&["--pipeline-order", "off"], "ordered only for each key"),
+        (&[SPREAD], "ordered only for each key"),
+    ];
+    for (flags, expected) in cases {
+        let cluster = Cluster::with_cores([1; 4], flags);
+        cluster.until_all("the order is known", |status| status["pipelines"] == expected);
+        let shown = cluster.nodes[0].admin(&["status"]).success();
+        assert!(shown.lines().any(|line| line.starts_with("pipelines") && line.ends_with(expected)), "{shown}");
+    }
+}
+
+/// The reader would see a later counter ahead of an earlier one if a pipeline lost its order.
+#[test]
+fn pipelines_stay_ordered_while_a_cluster_grows_from_one_node_to_six_and_shrinks_again() {
+    let mut cluster = Cluster::plan(6, &["--cluster-timeout", "20s"]);
+    cluster.grow_to(1);
+    let (is_done, done) = (&AtomicBool::new(false), &AtomicU64::new(0));
+    let [mut writer, mut reader] = [(); 2].map(|()| cluster.nodes[0].connect());
+    std::thread::scope(|scope| {
+        let _done = RaiseOnDrop(is_done);
+        scope.spawn(move || {
+            while !is_done.load(Relaxed) {
+                let count = done.load(Relaxed) as i64 + 1;
+                assert_eq!(send(&mut writer, COUNTS), vec![Reply::Integer(count); 8]);
+                done.fetch_add(1, Relaxed);
+            }
+        });
+        scope.spawn(move || {
+            while !is_done.load(Relaxed) {
+                let counts = Vec::from_iter(send(&mut reader, "GET d\nGET c\nGET b\nGET a").iter().map(number));
+                assert!(counts.is_sorted(), "{counts:?}");
+            }
+        });
+        let go_on = |node: &Node| {
+            until("there is a sequencer", || (!node.status()["sequence"]["sequencer"].is_null()).then_some(()));
+            let before = done.load(Relaxed);
+            until("pipelines are answered", || (done.load(Relaxed) > before + 20).then_some(()));
+        };
+        for count in [3, 4, 6] {
+            cluster.grow_to(count);
+            cluster.until_whole();
+            go_on(&cluster.nodes[0]);
+        }
+        while cluster.nodes.len() > 3 {
+            let last = cluster.nodes.len() - 1;
+            cluster.run(0, &format!("CLUSTER GRIDKV DRAIN {}", cluster.nodes[last].status()["me"]));
+            until("it is drained", || (cluster.nodes[last].status()["here"]["copies"] == 0).then_some(()));
+            cluster.end(last, libc::SIGTERM);
+            cluster.nodes.pop();
+            go_on(&cluster.nodes[0]);
+        }
+    });
+    assert_eq!(whole_packets(&cluster.nodes[1]), done.load(Relaxed));
+}
+
+/// Each connection meets shards of its own core and of others.
+#[test]
+fn lone_commands_runs_within_a_shard_and_unordered_connections_do_not_pass_the_sequencer() {
+    let cluster = Cluster::with_cores([2, 1, 3, 1, 2], &["--pin-connections"]);
+    switch_on(&cluster);
+    let long = "e".repeat(100_000);
+    for (at, mut client) in cluster.nodes.iter().map(Node::connect).enumerate() {
+        for tag in (0..8).map(|nth| format!("{{{at}:{nth}}}")) {
+            let mut send = |lines: &str| send(&mut client, &lines.replace('@', &tag));
+            assert_eq!(send(&format!("RPUSH @list {long}")), [Reply::Integer(1)]);
+            // A reply that is longer than foreseen makes the shard take the first write back, and run all again.
+            let replies = send("INCR @n\nLRANGE @list 0 -1\nMSET @a 1 @b 2\nRENAME @a @c\nINCR @n\nMGET @a @c");
+            assert_eq!([&replies[0], &replies[4]], [&Reply::Integer(1), &Reply::Integer(2)]);
+            assert_eq!(text(&replies[1].elements()[0]), long);
+            assert_eq!(replies[5].elements(), [Reply::Null, Reply::bulk("1")]);
+            let replies = send("INCR @n\nBLPOP @absent 0.001\nINCR @n\nGET @n\nGET @b");
+            assert_eq!(replies[2..], [Reply::Integer(4), Reply::bulk("4"), Reply::bulk("2")]);
+        }
+        ask(&mut client, "CLIENT ORDERED off");
+        assert!(!send(&mut client, &for_each(20, "INCR k#\nGET k#\n")).iter().any(Reply::is_error));
+    }
+    assert_eq!(sum(&cluster, SEQUENCED), 0);
+    send(&mut cluster.nodes[0].connect(), &for_each(20, "INCR k#\n"));
+    assert_eq!(sum(&cluster, SEQUENCED), 1);
+}
+
+/// Other cores have written the parts for the commands behind the pop by the time that the lead hears of it.
+#[test]
+fn a_miss_costs_one_era_and_no_client_sees_it() {
+    let cluster = Cluster::with_cores([1; 5], &[]);
+    switch_on(&cluster);
+    let (client, counts) = (&mut cluster.nodes[1].connect(), for_each(30, "INCR n#\n"));
+    for round in 0..3 {
+        let replies = send(client, &format!("{counts}BLPOP absent 0.01\n{counts}"));
+        assert_eq!(replies[..30], vec![Reply::Integer(2 * round + 1); 30]);
+        assert_eq!(replies[31..], vec![Reply::Integer(2 * round + 2); 30]);
+    }
+    assert_eq!(sum(&cluster, MISSES), 1);
+}
+
+/// Two frozen nodes have the majority of some shards, and of no voters.
+#[test]
+fn shards_without_a_quorum_are_left_out_of_a_spread_era_until_they_return() {
+    let cluster = Cluster::with_cores([1; 6], &["--cluster-timeout", "2s"]);
+    let sequencer = switch_on(&cluster);
+    let statuses = Vec::from_iter(cluster.nodes.iter().map(Node::status));
+    let mut frozen = Vec::from_iter((0..6).filter(|at| *at != sequencer));
+    frozen.sort_by_key(|at| statuses[0]["voters"].as_array().unwrap().contains(&statuses[*at]["me"]));
+    let (frozen, others) = frozen.split_at(2);
+    let (node, is_done) = (&cluster.nodes[others[0]], &AtomicBool::new(false));
+    let left_out = |is_meant: fn(u64) -> bool| {
+        until("an era has begun", || {
+            let sequence = &node.status()["sequence"];
+            (!sequence["sequencer"].is_null() && is_meant(sequence["left_out"].as_u64()?)).then_some(())
+        })
+    };
+    let keys = for_each(64, " key#");
+    std::thread::scope(|scope| {
+        let _done = RaiseOnDrop(is_done);
+        scope.spawn(|| {
+            let client = &mut node.connect();
+            while !is_done.load(Relaxed) {
+                send(client, &format!("MULTI\n{}EXEC", for_each(64, "INCR key#\n")));
+            }
+        });
+        until("the writer has begun", || (number(&ask(&mut node.connect(), "GET key0")) > 3).then_some(()));
+        frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGSTOP));
+        left_out(|count| count > 0);
+    });
+    let client = &mut node.connect();
+    let served = until("the other shards serve", || {
+        let has_quorum = |key: &&str| !ask(client, &format!("GET {key}")).is_error();
+        Some(Vec::from_iter(keys.split_whitespace().filter(has_quorum).take(16))).filter(|it| it.len() == 16)
+    });
+    let client = &mut node.connect();
+    let sequenced = || cluster.nodes[sequencer].count(SEQUENCED);
+    let (reads, before) = (String::from_iter(served.iter().map(|key| format!("INCRBY {key} 0\n"))), sequenced());
+    let counts = send(client, &reads);
+    assert!(counts.iter().all(|count| count.integer() == counts[0].integer()) && sequenced() > before, "{counts:?}");
+
+    frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGCONT));
+    left_out(|count| count == 0);
+    let all = until("all shards serve", || Some(ask(client, &format!("MGET{keys}"))).filter(|it| !it.is_error()));
+    assert_eq!(Vec::from_iter(all.elements().iter().map(number)), [counts[0].integer() as u64; 64]);
+}
+
+/// The sequencer and a node that is no voter have the majority of some shards.
+#[test]
+fn without_the_sequencer_and_some_shards_the_others_serve_and_the_status_says_what_is_awaited() {
+    let cluster = Cluster::with_cores([1; 6], &["--cluster-timeout", "2s"]);
+    let sequencer = switch_on(&cluster);
+    let statuses = Vec::from_iter(cluster.nodes.iter().map(Node::status));
+    let mut others = Vec::from_iter((0..6).filter(|at| *at != sequencer));
+    others.sort_by_key(|at| statuses[0]["voters"].as_array().unwrap().contains(&statuses[*at]["me"]));
+    let (frozen, node) = ([sequencer, others[0]], &cluster.nodes[others[1]]);
+    assert!(!send(&mut node.connect(), &for_each(64, "SET key# 1\n")).iter().any(Reply::is_error));
+    frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGSTOP));
+
+    until("the status names the shards", || {
+        let status = node.status();
+        let is_told = status["to_do"].as_str()?.contains("there is no sequencer until");
+        (is_told && !status["sequence"]["waits_for_shards"].as_array()?.is_empty()).then_some(())
+    });
+    let client = &mut node.connect();
+    until("other shards serve lone requests", || {
+        let is_served = |nth: &usize| ask(client, &format!("INCRBY key{nth} 0")) == Reply::Integer(1);
+        ((0..64).filter(is_served).take(16).count() == 16).then_some(())
+    });
+
+    frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGCONT));
+    cluster.sequencer();
+    until("all shards serve", || {
+        (send(client, &for_each(64, "GET key#\n")) == vec![Reply::bulk("1"); 64]).then_some(())
+    });
+}
