@@ -67,7 +67,7 @@ fn numbers(core: &CoreRc) -> Option<(CoreNumbers, lag::CoreLogReport)> {
 }
 
 /// Every metric of a core.
-static NUMBERS: [Number<CoreNumbers>; 71] = [
+static NUMBERS: [Number<CoreNumbers>; 72] = [
     number!(Counter "cluster_operations_total" "Operations on replicated keys that were started.",
         machines.coordinator.begun),
     number!(Gauge "cluster_operations_under_way" "Operations that wait for replicas now.",
@@ -151,6 +151,8 @@ static NUMBERS: [Number<CoreNumbers>; 71] = [
         log.sequenced),
     number!(Gauge "cluster_sequence_open_batches" "Batches that this node has numbered, and that are not committed.",
         log.open_batches),
+    number!(Counter "cluster_sequence_speculative_total" "Batches for which this node has saved a round trip.",
+        log.speculative_batches),
     number!(Counter "cluster_sequence_misses_total" "Batches that this node has had to take back by ending its era.",
         log.missed_batches),
     number!(Counter "cluster_hot_key_cache_hits_total" "Reads of other nodes' keys that a cache answered.",

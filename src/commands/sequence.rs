@@ -52,13 +52,13 @@ fn awaited_shards(map: &Map, verdict: &HealthVerdict) -> Vec<u16> {
     (0..map.placements.len() as u16).filter(|_| map.sequence.stage == EraStage::Closed).filter(is_awaited).collect()
 }
 
-/// The next step for an operator if an era waits like that.
+/// What an operator must know if an era waits like that. The advice for blocked shards says how to go on.
 pub(super) fn cure(view: &NodeView, verdict: &HealthVerdict) -> Option<String> {
     let awaited = awaited_shards(&view.map, verdict);
     let first = awaited.first().filter(|_| !view.map.gathers_primaries())?;
     Some(format!(
-        "there is no sequencer until {} shards, such as shard {first}, have a quorum again or their loss is accepted; \
-         meanwhile pipelines go command by command, and shards with an unfinished pipeline wait",
+        "there is no sequencer until {} shards, such as shard {first}, have a quorum again; meanwhile pipelines go \
+         command by command, and shards with an unfinished pipeline wait",
         awaited.len()
     ))
 }

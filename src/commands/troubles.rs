@@ -36,10 +36,8 @@ pub(super) fn cures(view: &NodeView, verdict: &HealthVerdict) -> Vec<String> {
             same.iter().max_by_key(|(trouble, _)| if let Behind { ms, .. } | Slow { ms } = trouble { *ms } else { 0 });
         steps.extend(slowest.map(|(trouble, _)| cure(view, *trouble, &nodes)));
     }
-    let of_sequence = super::sequence::cure(view, verdict);
-    if of_sequence.is_some() {
-        steps.extend(of_sequence);
-    } else if verdict.shards.stalled > 0 && !view.network.has_broken_link(view.me) {
+    steps.extend(super::sequence::cure(view, verdict));
+    if verdict.shards.stalled > 0 && !view.network.has_broken_link(view.me) {
         let wait = if view.map.is_on_disk() { "; after a crash they wait --replace-after for absent ones" } else { "" };
         steps.push(format!("{} shards serve nothing until enough replicas follow{wait}", verdict.shards.stalled));
     }

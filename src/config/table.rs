@@ -495,9 +495,10 @@ pub static SETTINGS: &[Setting] = &[
         group: CLUSTER,
         at: Process(|p| Choice(&mut p.cluster.sequence)),
         help: "Whether one node of a new cluster orders all pipelines and transactions: `on`, `off` or `auto`",
-        more: "`auto` is `on`, except with `core_ports`, `split_commands`, the rule `loose`, a single copy, or quorums \
-               that are no majorities. A leaderless cluster has none. `admin sequence on` and `off` change a running \
-               cluster. In an embedded node, `auto` is `off`. See [CONSISTENCY](CONSISTENCY.md#the-sequence).",
+        more: "`auto` is `on`, except with `core_ports`, `split_commands`, `hot_key_cache`, the rule `loose`, a single \
+               copy, or quorums that are no majorities. A leaderless cluster has none. `admin sequence on` and `off` \
+               change a running cluster. In an embedded node, `auto` is `off`. See \
+               [CONSISTENCY](CONSISTENCY.md#the-sequence).",
     },
     Setting {
         name: "cluster_timeout",

@@ -10,8 +10,9 @@ use gridkv_net::frame::Batch;
 use super::barriers::{await_copies, copies_may_lag};
 use super::spanning::ShardHost;
 use super::work::has_sequencer;
-use crate::cluster::requests::{CarriedRun, ShareKind, keys_of_run};
+use crate::cluster::requests::{CarriedRun, RUN_REPLY_LOST, ShareKind, keys_of_run};
 use crate::cores::{CoreRc, spawn_counted};
+use crate::data::atomic::WorkError;
 use crate::data::calls::CallParcel;
 
 /// What has become of a run.
@@ -65,7 +66,12 @@ fn carry(core: &CoreRc, CarriedRun { number, shard, request }: CarriedRun) {
     drop(spawn_counted(core, async move |core| {
         // The request has its own stamp.
         let host = ShardHost::new(core, Level::Quorum, 0);
-        let reply = host.request(ShareKind::Write, vec![(shard, request)]).await.swap_remove(0).map_err(String::from);
+        let reply = host.request(ShareKind::Write, vec![(shard, request)]).await.swap_remove(0);
+        let reply = reply.map_err(|error| match error {
+            // Even a run that has its record may have ended early.
+            WorkError::Unknown(_) | WorkError::NoLog => RUN_REPLY_LOST.to_owned(),
+            error => error.into(),
+        });
         if let Some(part) = &mut *core.cluster_part.borrow_mut() {
             let result = reply.as_ref().map(|answer| &answer.bytes[..]).map_err(String::as_str);
             part.end_carried_run(&mut core.state.borrow_mut(), number, result);

@@ -23,8 +23,8 @@ pub(super) struct ExpectedTickets {
     /// Since when each is expected; also some that have come.
     order: VecDeque<(Millis, TicketName)>,
     pub(super) bytes: usize,
-    /// When the link to a member has last broken.
-    pub(super) broken_at: Option<Millis>,
+    /// When the link to a member has last broken, and since when all members have links again.
+    outage: Option<(Millis, Option<Millis>)>,
 }
 
 impl ExpectedTickets {
@@ -32,6 +32,19 @@ impl ExpectedTickets {
         self.bytes += PER_TICKET + tally.len();
         self.tallies.insert(name, tally.to_vec());
         self.order.push_back((now, name));
+    }
+
+    pub(super) fn on_broken_link(&mut self, now: Millis) {
+        self.outage = Some((now, None));
+    }
+
+    pub(super) fn on_whole_links(&mut self, now: Millis) {
+        self.outage.iter_mut().for_each(|(_, end)| _ = end.get_or_insert(now));
+    }
+
+    /// Whether a link was broken at or after this time. A member that stays away soon sends no further work.
+    fn has_outage_since(&self, since: Millis) -> bool {
+        self.outage.is_some_and(|(began, end)| began + EXPECTED_MS > since && end.is_none_or(|end| end >= since))
     }
 
     /// Ends the wait for a ticket, and returns its tally.
@@ -48,9 +61,25 @@ impl ExpectedTickets {
             }
             self.order.pop_front();
             self.bytes -= PER_TICKET;
-            if let Some(tally) = self.take(name).filter(|_| self.broken_at.is_some_and(|at| at + EXPECTED_MS > since)) {
+            if let Some(tally) = self.take(name).filter(|_| self.has_outage_since(since)) {
                 return Some(tally);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An era that ends leaves tickets unused, also right after the restart of a node.
+    #[test]
+    fn an_unused_ticket_is_no_loss_if_all_links_were_whole_again_before_its_work() {
+        let mut tickets = ExpectedTickets::default();
+        tickets.on_broken_link(100);
+        tickets.expect(150, TicketName { origin: 1, number: 1 }, b"during");
+        tickets.on_whole_links(200);
+        tickets.expect(300, TicketName { origin: 1, number: 2 }, b"after");
+        assert_eq!([(); 2].map(|()| tickets.next_lost(6000, usize::MAX)), [Some(b"during".to_vec()), None]);
     }
 }

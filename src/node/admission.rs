@@ -135,9 +135,12 @@ pub(crate) fn prepare(
         new,
         mode,
         catalog,
-        wants_sequence: cluster
-            .sequence
-            .unwrap_or(cluster.prefers_sequence && suits_order && obstacle_of_quorums(quorums).is_none()),
+        wants_sequence: cluster.sequence.unwrap_or(
+            cluster.prefers_sequence
+                && suits_order
+                && config.hot_key_cache == 0
+                && obstacle_of_quorums(quorums).is_none(),
+        ),
         busy_shards: rules.shards(Keyspace { seed, shards: config.shards, by_slots: true }),
         seeds,
         remembered,

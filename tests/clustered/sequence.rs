@@ -33,6 +33,7 @@ fn a_new_cluster_has_the_sequence_unless_its_first_node_has_chosen_speed() {
         &["--together", "loose"],
         &["--split-commands"],
         &["--replicas", "1"],
+        &["--hot-key-cache", "1mb"],
     ] {
         assert!(!has_it(flags), "{flags:?}");
     }

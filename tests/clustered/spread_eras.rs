@@ -10,10 +10,23 @@ use crate::support::resp::{Reply, ask, text};
 use crate::support::{Cluster, Node, RaiseOnDrop, SPREAD, until};
 
 const SEQUENCED: &str = "gridkv_cluster_sequence_requests_total";
+const SPECULATIVE: &str = "gridkv_cluster_sequence_speculative_total";
 const MISSES: &str = "gridkv_cluster_sequence_misses_total";
 
 fn sum(cluster: &Cluster, metric: &str) -> u64 {
     cluster.nodes.iter().map(|node| node.count(metric)).sum()
+}
+
+/// Five nodes whose next batch is speculative.
+fn speculating() -> Cluster {
+    let cluster = Cluster::with_cores([1; 5], &[]);
+    switch_on(&cluster);
+    until("a batch is speculative", || {
+        let before = sum(&cluster, SPECULATIVE);
+        send(&mut cluster.nodes[1].connect(), &for_each(20, "SET warm# 1\n"));
+        (sum(&cluster, SPECULATIVE) > before).then_some(())
+    });
+    cluster
 }
 
 #[test]
@@ -105,8 +118,7 @@ fn lone_commands_runs_within_a_shard_and_unordered_connections_do_not_pass_the_s
 /// Other cores have written the parts for the commands behind the pop by the time that the lead hears of it.
 #[test]
 fn a_miss_costs_one_era_and_no_client_sees_it() {
-    let cluster = Cluster::with_cores([1; 5], &[]);
-    switch_on(&cluster);
+    let cluster = speculating();
     let (client, counts) = (&mut cluster.nodes[1].connect(), for_each(30, "INCR n#\n"));
     for round in 0..3 {
         let replies = send(client, &format!("{counts}BLPOP absent 0.01\n{counts}"));
@@ -114,6 +126,41 @@ fn a_miss_costs_one_era_and_no_client_sees_it() {
         assert_eq!(replies[31..], vec![Reply::Integer(2 * round + 2); 30]);
     }
     assert_eq!(sum(&cluster, MISSES), 1);
+}
+
+/// The writes fall between the parts of the missed batch and its cut.
+#[test]
+fn a_miss_drops_no_write_that_was_answered_at_level_one() {
+    let cluster = speculating();
+    let (is_done, written) = (&AtomicBool::new(false), &AtomicU64::new(0));
+    let mut writer = cluster.nodes[2].connect();
+    std::thread::scope(|scope| {
+        let _done = RaiseOnDrop(is_done);
+        scope.spawn(move || {
+            ask(&mut writer, "CLIENT CONSISTENCY one");
+            while !is_done.load(Relaxed) {
+                assert_eq!(ask(&mut writer, &format!("SET one{} 1", written.load(Relaxed))), Reply::ok());
+                written.fetch_add(1, Relaxed);
+            }
+        });
+        until("the writer has begun", || (written.load(Relaxed) > 0).then_some(()));
+        send(&mut cluster.nodes[1].connect(), &format!("SET a 1\nBLPOP absent 0.01\n{}", for_each(200, "INCR n#\n")));
+    });
+    let count = written.load(Relaxed) as usize;
+    assert_eq!(cluster.ask(0, &format!("EXISTS{}", for_each(count, " one#"))), Reply::Integer(count as i64));
+    assert_eq!(sum(&cluster, MISSES), 1);
+}
+
+#[test]
+fn a_hot_key_shows_a_sequenced_write_of_its_node() {
+    let cluster = Cluster::with_cores([1; 5], &["--hot-key-cache", "1mb", "--sequence", "on"]);
+    switch_on(&cluster);
+    let client = &mut cluster.nodes[0].connect();
+    for round in 0..40 {
+        send(client, &format!("CLIENT CONSISTENCY default\n{}", for_each(20, &format!("SET k# {round}\n"))));
+        ask(client, "CLIENT CONSISTENCY one");
+        assert_eq!(send(client, &for_each(20, "GET k#\n").repeat(6)), vec![Reply::bulk(round.to_string()); 120]);
+    }
 }
 
 /// Two frozen nodes have the majority of some shards, and of no voters.

@@ -185,8 +185,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until all nodes know the sequencer, if there can be one. Unless that has all primaries, each node must have
-    /// about its share of them.
+    /// Waits until all nodes know the sequencer, if there can be one. Unless that has all primaries, each node must
+    /// have about its share of them.
     pub fn until_primaries_rest(&self) {
         self.until_all("the primaries are in their places", |status| match status.get("sequence") {
             Some(sequence) if sequence["obstacle"].is_null() && sequence["sequencer"].is_null() => false,

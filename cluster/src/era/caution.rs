@@ -6,12 +6,17 @@
 //! drops it. That is safe, but it stops all batches for a moment.
 //!
 //! So the lead is *cautious* for a while after each batch that was a miss, or would have been one. Each miss doubles
-//! that time. Not here: the course of a batch (`lead`).
+//! that time. It is also cautious for a moment after each new map: while the control plane is busy, a miss takes long
+//! to end.
+//!
+//! Not here: the course of a batch (`lead`).
 
 use gridkv_engine::Millis;
 
 /// The caution lasts at most 2^6 times its least time.
 const MOST_DOUBLINGS: u32 = 6;
+/// After a map it lasts for one of so many parts of that time.
+const PARTS_AFTER_MAP: Millis = 10;
 /// Earlier misses are forgotten after so many times the least time without one.
 const FORGOTTEN_AFTER: Millis = 360;
 
@@ -27,6 +32,10 @@ impl LeadCaution {
     #[inline]
     pub(crate) fn may_speculate(&self, now: Millis) -> bool {
         self.until <= now
+    }
+
+    pub(crate) fn on_map(&mut self, now: Millis, least_ms: Millis) {
+        self.until = self.until.max(now + least_ms / PARTS_AFTER_MAP);
     }
 
     /// A core has run a command that another one has refused.
@@ -55,5 +64,7 @@ mod tests {
         assert_eq!([lasts(0, false), lasts(20, true), lasts(40, true), lasts(50, false)], [10, 10, 20, 20]);
         assert_eq!([1, 2, 3, 4, 5, 6].map(|nth| lasts(nth * 1000, true)), [40, 80, 160, 320, 640, 640]);
         assert_eq!(lasts(9600, true), 10);
+        caution.on_map(9700, 10);
+        assert_eq!([9700, 9701].map(|now| caution.may_speculate(now)), [false, true]);
     }
 }

@@ -71,9 +71,8 @@ pub(crate) struct BatchLead {
     left_out: Option<u16>,
     /// The bytes of the requests in the last batch that has begun.
     pub(crate) last_bytes: usize,
-    /// How many batches have begun, and the Unix time of the last.
+    /// How many batches have begun.
     pub(crate) begun: u64,
-    pub(crate) last_begun_at: Millis,
     /// Whether parts of a batch are written that must not take effect. No further batch begins in this era.
     pub(crate) has_missed: bool,
     queue: VecDeque<SequencedRequest>,
@@ -141,7 +140,6 @@ impl BatchLead {
     pub(crate) fn begin(&mut self, wall: Millis, policy: BatchPolicy, out: &mut LeadOutput) {
         let (requests, mut members) = (self.take_alike(), Vec::new());
         (self.begun, self.last_bytes) = (self.begun + 1, requests.iter().map(|it| it.bytes.len()).sum());
-        self.last_begun_at = wall;
         if requests[0].way == SequencedWay::OnLoan && policy != BatchPolicy::Refusing {
             self.lent = Some(LentBatch { wall, requests, ..LentBatch::default() });
             return;

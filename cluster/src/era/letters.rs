@@ -7,7 +7,8 @@
 //!   any core, on any node ── Held ─▶ the lead ── Watermark ─▶ those that wait
 //! ```
 //!
-//! After a [speculative](super::caution) order a core writes its parts at once, and gets no verdict. A batch [on lent keys](super::lent) has `Borrow` and `Loan` in the place of `Order` and `Report`.
+//! After a [speculative](super::caution) order a core writes its parts at once, and gets no verdict. A batch
+//! [on lent keys](super::lent) has `Borrow` and `Loan` in the place of `Order` and `Report`.
 //!
 //! The *lead* is the core of the first shard that is not left out. No letter is lost while its era is open. Those of
 //! one core to another keep their order, except that others may pass one which [awaits the

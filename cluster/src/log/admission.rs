@@ -49,7 +49,7 @@ impl Primary {
         {
             return Some(ServedRequest::Later);
         }
-        let (id, demand, bytes) = (request.id, demand_here(cx, request), request.bytes.len());
+        let (id, demand, bytes) = (request.id, demand_here(cx, copy, request), request.bytes.len());
         let admitted = AdmittedRequest { origin, id, demand, era, bytes };
         if !is_open
             || cx.view.map.left_out(cx.shard).is_some()

@@ -180,6 +180,11 @@ pub trait RequestRunner {
     /// Calls `each` with every key that the request may look at.
     fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8]));
 
+    /// The same without those whose values it replaces unseen.
+    fn needed_keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
+        self.keys(request, each);
+    }
+
     /// Whether a request may look at keys that it does not name, and must see every transaction that is answered.
     fn sees_all_keys(&mut self, _store: &mut Store, _shard: ShardId, _request: &[u8], _wall: Millis) -> bool {
         false
@@ -193,10 +198,10 @@ pub trait RequestRunner {
         false
     }
 
-    /// As [`RequestRunner::run`] for the commands below `limit` in a piece of a [`RequestKind::Sequenced`]. It may use any shard of its
-    /// store that it has added to `used`, and must heed the locks and the floor there. It may be undone, and run again.
-    /// Only one that [may take long](RequestRunner::may_take_long) is refused for the size of its changes or its
-    /// reply, so any other must bound them itself.
+    /// As [`RequestRunner::run`] for the commands below `limit` in a piece of a [`RequestKind::Sequenced`]. It may use
+    /// any shard of its store that it has added to `used`, and must heed the locks and the floor there. It may be
+    /// undone, and run again. Only one that [may take long](RequestRunner::may_take_long) is refused for the size of
+    /// its changes or its reply, so any other must bound them itself.
     fn run_piece(&mut self, _run: RequestRun<'_>, _limit: u32, _used: &mut UsedShards, _out: &mut Vec<u8>) -> PieceEnd {
         PieceEnd::refusing(PieceRefusal::Unfit)
     }
@@ -388,7 +393,9 @@ pub struct ReplicationStats {
     pub sequenced: u64,
     /// Batches that it has numbered, and that its watermark has not reached.
     pub open_batches: u64,
-    /// Speculative batches for which it has had to close an era.
+    /// Batches whose cores it has let write their parts before they agree.
+    pub speculative_batches: u64,
+    /// Those for which it has had to close an era.
     pub missed_batches: u64,
     /// Terms that this core has begun as a primary.
     pub promotions: u64,

@@ -21,7 +21,7 @@ pub(super) fn repairs(cx: &mut ShardContext<'_>, key: &[u8]) -> bool {
 pub(super) fn is_at_hand(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
     let mut has_all = true;
     if cx.store.entries().is_tiered() {
-        runner.keys(request, &mut |key| has_all &= fetch(cx, key));
+        runner.needed_keys(request, &mut |key| has_all &= fetch(cx, key));
     }
     has_all
 }

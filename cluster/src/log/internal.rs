@@ -36,6 +36,14 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
         }
     }
 
+    fn needed_keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
+        match RefreshQuestion::read(request) {
+            None if TxnStep::is_step(request) => TxnStep::keys(request).for_each(each),
+            None => self.runner.needed_keys(request, each),
+            Some(question) => question.reads().for_each(|read| self.runner.needed_keys(read, each)),
+        }
+    }
+
     fn sees_all_keys(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {
         RefreshQuestion::read(request).is_none() && self.runner.sees_all_keys(store, shard, request, wall)
     }

@@ -376,7 +376,7 @@ impl Primary {
                 (index, WaiterAnswer::Reply(ReplyKind::Final), reply)
             }
         };
-        self.answer(cx, copy, (origin, request.id, demand_here(cx, request)), (index, answer, bytes))
+        self.answer(cx, copy, (origin, request.id, demand_here(cx, copy, request)), (index, answer, bytes))
     }
 
     /// Sends the reply to a write whose record is the last one, or has it wait.
@@ -433,8 +433,11 @@ impl Primary {
             None if request.id == last => (copy.log.base(), WaiterAnswer::Reply(ReplyKind::Lost), &[][..]),
             None => (copy.log.base(), WaiterAnswer::Reply(ReplyKind::Unknown), &[][..]),
         };
-        let demand =
-            if answer == WaiterAnswer::Reply(ReplyKind::Skipped) { Demand::Commit } else { demand_here(cx, request) };
+        let demand = if answer == WaiterAnswer::Reply(ReplyKind::Skipped) {
+            Demand::Commit
+        } else {
+            demand_here(cx, copy, request)
+        };
         // The first answer may still wait, with the reply that the record could not keep.
         if !self.waiters.renew(cx, origin, request.id) {
             let bytes = cx.core.copy_of(note);
@@ -520,15 +523,15 @@ fn waiting(
 }
 
 /// What a write waits for here. A primary that is cut off may have been replaced, so it answers nothing early.
+/// Neither does one with an open part of a spread era: a miss would drop the write although nothing has failed.
 #[inline]
-pub(super) fn demand_here(cx: &ShardContext<'_>, request: &Forward<'_>) -> Demand {
+pub(super) fn demand_here(cx: &ShardContext<'_>, copy: &ShardCopy, request: &Forward<'_>) -> Demand {
     let need = majority(cx.copies);
+    let is_safe = || !cx.view.isolated && (copy.log.open_parts().is_empty() || cx.view.map.gathers_primaries());
     match request.demand {
         _ if request.kind == RequestKind::Check => Demand::Applied,
         _ if is_step(request.id) && steps::is_answered_early(cx, request.bytes) => Demand::Copies(1),
-        Demand::Copies(copies)
-            if usize::from(copies) < need && request.kind == RequestKind::Blind && !cx.view.isolated =>
-        {
+        Demand::Copies(copies) if usize::from(copies) < need && request.kind == RequestKind::Blind && is_safe() => {
             request.demand
         }
         Demand::Copies(copies) if usize::from(copies) <= need => Demand::Commit,

@@ -4,16 +4,15 @@
 
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{CommandId, Route, Spec};
-use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 
 use super::claims::Touch;
 use super::commands::OwnResult;
-use super::memory::{self, MemoryVerdict, PER_ARGUMENT};
+use super::memory::{self, MemoryVerdict};
 use super::route::touch_of;
-use super::transaction::Watching;
-use super::{Backplane, Client, CommandOutcome, Multi, ReplyMode, Session, SessionNote, sentinel};
+use super::transaction::{ClientChoices, Watching, bytes_of};
+use super::{Backplane, CommandOutcome, Multi, ReplyMode, Session, SessionNote, sentinel};
 use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::mesh::CoreId;
 use crate::request::packed::{Packer, QueuedCommand, USUAL_ARGUMENTS, Watched, WatchedState, discarded};
@@ -28,45 +27,9 @@ const MAX_ANSWERED: usize = 16 << 20;
 const MAX_WATCHED: usize = 4096;
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
-/// What the session's own commands in a transaction can change. They run before it is known whether EXEC is aborted.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct ClientChoices {
-    database: Database,
-    level: u32,
-    names: [String; 3],
-    flags: [bool; 2],
-    is_ordered: Option<bool>,
-}
-
-impl ClientChoices {
-    fn of(client: &Client) -> ClientChoices {
-        let names = [&client.name, &client.lib_name, &client.lib_ver].map(String::clone);
-        ClientChoices {
-            database: client.database,
-            level: client.level,
-            names,
-            flags: [client.no_evict, client.no_touch],
-            is_ordered: client.is_ordered,
-        }
-    }
-
-    pub(super) fn restore(self, client: &mut Client, back: &mut impl Backplane) {
-        (client.database, client.level) = (self.database, self.level);
-        [client.name, client.lib_name, client.lib_ver] = self.names;
-        [client.no_evict, client.no_touch] = self.flags;
-        client.is_ordered = self.is_ordered;
-        back.set_level(self.level);
-    }
-}
-
 /// Whether the reply to an EXEC shows that the commands ran: it is neither null nor an error.
 pub(super) fn has_run(answer: &[u8]) -> bool {
     answer.starts_with(b"*") && !answer.starts_with(b"*-")
-}
-
-/// Bytes that copies of these arguments take.
-pub(super) fn bytes_of(args: &[impl AsRef<[u8]>]) -> usize {
-    args.iter().map(|arg| arg.as_ref().len() + PER_ARGUMENT).sum()
 }
 
 /// The arguments of a queued command. Nothing blocks in a transaction: it gets the number of replicas at once.

@@ -9,16 +9,18 @@
 
 use std::collections::VecDeque;
 
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, NumberMap};
 use gridkv_engine::reply::Reply;
 
 use super::BEHIND_OUTAGE;
 use super::claims::Touch;
-use super::unsequenced::{KeyLines, LONGEST_LINE};
 use super::{Backplane, Client, CommandLine, Session, SessionNote};
 use crate::frame::{Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
 use crate::request::{CallEnd, CallRefusal, RemoteAnswer, Request, StartObstacle};
 use crate::resp::{Protocol, Writer};
+
+/// Most commands in the line of a key.
+pub(super) const LONGEST_LINE: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct HeldCommand {
@@ -56,7 +58,8 @@ impl HeldCommand {
 /// The held commands of a connection. Each has a reply slot, so the limit of those is theirs, too.
 #[derive(Debug, Default)]
 pub(super) struct HeldCommands {
-    pub(super) lines: KeyLines,
+    /// By the hash of their key. None is empty.
+    pub(super) lines: NumberMap<u64, VecDeque<HeldCommand>>,
     pub(super) messages: VecDeque<HeldCommand>,
     /// Of all commands.
     pub(super) bytes: usize,

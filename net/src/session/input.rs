@@ -1,4 +1,5 @@
-//! A session's input, and how far it is read. Its buffer grows in steps, for each of which the session has been granted the memory.
+//! A session's input, and how far it is read. Its buffer grows in steps, for each of which the session has been granted
+//! the memory.
 //!
 //! To move a long command at each step would hold the core. So such a one gets many addresses at once, which take no
 //! memory until bytes arrive in them.

@@ -23,7 +23,7 @@ impl Session {
         }
         self.transaction.watched.iter_mut().for_each(|watched| watched.follow(rules, keyspace));
         self.transaction.running_bytes =
-            self.transaction.running.iter().map(|step| super::exec::bytes_of(&step.args)).sum();
+            self.transaction.running.iter().map(|step| super::transaction::bytes_of(&step.args)).sum();
         self.layout_version = rules.version();
         true
     }

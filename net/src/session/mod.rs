@@ -14,7 +14,8 @@
 //! - Commands of one connection reach each core in the order in which they were sent. If that is not enough (a
 //!   command for the whole node, WATCH), reading pauses until everything before has been answered. If requests may
 //!   overtake each other ([`CoreFacts::sharing`]), a command waits for earlier ones that touch its keys
-//!   (`claims`), and the others go on (`unsequenced`). In an ordered pipeline it follows all earlier ones (`order`, `outage`).
+//!   (`claims`), and the others go on (`unsequenced`). In an ordered pipeline it follows all earlier ones (`order`,
+//!   `outage`).
 //! - All buffers are limited. If too much output is unread, too many replies are outstanding, or a sibling's lane is
 //!   full, [`Session::feed`] keeps the rest of the input and [`Session::is_stalled`] returns true. Then call
 //!   [`Session::resume`] when something has changed, and stop reading the socket when enough input is kept.

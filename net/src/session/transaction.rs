@@ -6,7 +6,8 @@ use std::collections::VecDeque;
 
 use gridkv_engine::database::Database;
 
-use super::exec::{ClientChoices, bytes_of};
+use super::memory::PER_ARGUMENT;
+use super::{Backplane, Client};
 use crate::request::packed::{QueuedCommand, Watched, WatchedState};
 use crate::request::{CallEnd, RemoteAnswer};
 
@@ -32,6 +33,42 @@ pub(super) struct Watching {
     pub(super) known: usize,
     /// The first error while reading a version.
     pub(super) failed: Option<Vec<u8>>,
+}
+
+/// What the session's own commands in a transaction can change. They run before it is known whether EXEC is aborted.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ClientChoices {
+    database: Database,
+    level: u32,
+    names: [String; 3],
+    flags: [bool; 2],
+    is_ordered: Option<bool>,
+}
+
+impl ClientChoices {
+    pub(super) fn of(client: &Client) -> ClientChoices {
+        let names = [&client.name, &client.lib_name, &client.lib_ver].map(String::clone);
+        ClientChoices {
+            database: client.database,
+            level: client.level,
+            names,
+            flags: [client.no_evict, client.no_touch],
+            is_ordered: client.is_ordered,
+        }
+    }
+
+    pub(super) fn restore(self, client: &mut Client, back: &mut impl Backplane) {
+        (client.database, client.level) = (self.database, self.level);
+        [client.name, client.lib_name, client.lib_ver] = self.names;
+        [client.no_evict, client.no_touch] = self.flags;
+        client.is_ordered = self.is_ordered;
+        back.set_level(self.level);
+    }
+}
+
+/// Bytes that copies of these arguments take.
+pub(super) fn bytes_of(args: &[impl AsRef<[u8]>]) -> usize {
+    args.iter().map(|arg| arg.as_ref().len() + PER_ARGUMENT).sum()
 }
 
 /// See the file's head.

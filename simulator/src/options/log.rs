@@ -214,7 +214,9 @@ impl Options {
         log.lists = Some(ListOptions { sequenced: *r.pick(&[700, 1000, 1000]), clients, think_ms, ..lists });
         // The operator's choices of primaries leave little time for eras.
         log.meddle_ms = if log.meddle_ms > 0 { log.meddle_ms.max(500) } else { 0 };
-        log.limits.caution_ms = *r.pick(&[0, 5, 100, 10_000]);
+        // Misses without a pause would keep a calm world from coming to rest.
+        let caution_ms = *r.pick(&[0, 5, 100, 10_000]);
+        log.limits.caution_ms = if lists.is_calm { log.limits.caution_ms } else { caution_ms };
         let most_cores = *r.pick(&[1, 2, 4, 4]);
         log.cores = (0..5).map(|_| r.within(1, most_cores) as usize).collect();
         let n = self.quorums.n.max(if may_spread { 3 } else { 2 });

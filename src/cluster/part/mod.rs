@@ -50,7 +50,7 @@ use crate::clock::{lease_ms, unix_ms, unix_us};
 use crate::cluster::Level;
 use crate::cluster::backlog::Backlog;
 use crate::cluster::control;
-use crate::cluster::lead_load::{self, LeadLoad};
+use crate::cluster::lead_load::{LeadLoad, LeadTotals};
 use crate::cluster::paused::{PausedRequest, PausedRequests, STILL_PAUSED};
 use crate::cluster::requests::{
     AskedRequest, CarriedRun, EndedRequests, HeldRequest, LineErrand, MAX_REQUESTS, OrderReply, Origin, RequestContext,
@@ -205,16 +205,15 @@ impl ClusterPart {
 
     /// See [`Replication::health`].
     pub(crate) fn health(&self, store: &mut Store, has_refused: bool) -> HealthReport {
-        let (now, window_ms) = (self.now(), lead_load::WINDOW.as_millis() as Millis);
-        let is_leading = self.log().is_some_and(|log| log.has_led_lately(now.wall, window_ms));
-        let mut report = self.shards.health(now, store, has_refused);
-        report.add_fault(NodeFault::SequencerAtLimit, is_leading && self.lead_load.is_at_limit());
+        let mut report = self.shards.health(self.now(), store, has_refused);
+        report.add_fault(NodeFault::SequencerAtLimit, self.lead_load.is_at_limit(self.started.elapsed()));
         report
     }
 
     /// Takes the time in which this core has worked since its start.
     pub(crate) fn note_busy_time(&mut self, busy_time: Duration) {
-        self.lead_load.on_tick(self.started.elapsed(), busy_time);
+        let batches = self.log().map_or(0, LogShards::spread_batches);
+        self.lead_load.on_tick(LeadTotals { now: self.started.elapsed(), busy_time, batches });
     }
 
     pub(crate) fn mono(&self) -> Millis {

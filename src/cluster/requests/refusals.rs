@@ -2,6 +2,7 @@
 //!
 //! Not here: which node is full, and for which writes ([`gridkv_cluster::log`]).
 
+use gridkv_cluster::era::PieceRefusal;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskRoom, DiskShortage};
 use gridkv_cluster::map::Map;
@@ -31,6 +32,12 @@ fn disk_text(map: &Map, node: NodeNo) -> String {
 /// See [`gridkv_cluster::log::RequestRunner::refuse_for_disk`]. The primary finds out what a script does.
 #[cold]
 pub(super) fn refuse_for_disk(map: &Map, request: &[u8], shortage: DiskShortage, reply: &mut Vec<u8>) -> bool {
+    if let [encoding::RUN, ..] = encoding::unstamped(request).1 {
+        // While there is room for removals, each command finds out for itself. Otherwise they go one by one.
+        let is_refused = shortage.room > DiskRoom::Removals;
+        is_refused.then(|| runs::note_refusal(reply, (0, PieceRefusal::Unfit)));
+        return is_refused;
+    }
     let adds = |spec: &Spec, _: &[&[u8]]| spec.flags.contains(Flags::DENYOOM);
     let (adds, is_transaction) = encoding::with_request(request, None, |request| match request {
         Ok(LoggedRequest::Keyed(Request::Set(..), _)) => (true, false),

@@ -91,9 +91,16 @@ impl RequestRunner for LogRunner<'_> {
         encoding::with_start(request, self.tables, |request| match request {
             Ok(LoggedRequest::Keyed(request, _)) => each_key(&request, each),
             Ok(LoggedRequest::Share(request)) => Self::each_key_of_share(request, each),
-            Ok(LoggedRequest::Run(bytes)) => runs::each_needed_key(bytes, each),
+            Ok(LoggedRequest::Run(bytes)) => runs::each_key_of_piece(bytes, &mut |_, key| each(key)),
             _ => {}
         });
+    }
+
+    fn needed_keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
+        match encoding::unstamped(request).1 {
+            [encoding::RUN, bytes @ ..] => runs::each_needed_key(bytes, each),
+            _ => self.keys(request, each),
+        }
     }
 
     fn sees_all_keys(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {

@@ -584,7 +584,7 @@ impl TxnWork for CommandShares<'_> {
             *shard == self.anchor
                 || self.told.get(shard).is_some_and(|it| !commands.has_replies || !it.replies.is_empty())
         };
-        let may_owe = !self.places.is_alone() && super::unsequenced::applies(self.places.core(), self.works[0]);
+        let may_owe = self.places.is_unsequenced(self.works[0]);
         may_owe && !self.is_timed && !self.ticket.is_needed() && self.shards.iter().all(is_told)
     }
 }

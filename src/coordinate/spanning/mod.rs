@@ -97,6 +97,11 @@ impl<'a> TxnPlaces<'a> {
         matches!(self, TxnPlaces::Cores(_))
     }
 
+    /// Whether some work takes the shortcuts of [`unsequenced`].
+    fn is_unsequenced(self, placed: &PlacedWork) -> bool {
+        !self.is_alone() && unsequenced::applies(self.core(), placed)
+    }
+
     /// Whether they know [`ShareRequest::Prepare`](crate::data::share::ShareRequest::Prepare).
     fn prepare(self) -> bool {
         self.is_alone() || host::prepares(self.core())
@@ -219,8 +224,8 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound, is_alone: bool) -> Rou
     } else {
         SpanningWork::of(TxnPlaces::Shards(core), &Vec::from_iter(round.iter())).run(None).await
     };
-    if results.is_empty() {
-        joining::avoid_keys(core, round);
+    if round[0].is_joined {
+        joining::on_end(core, round, results.len());
     }
     let took = began.elapsed() / results.len().max(1) as u32;
     results.into_iter().map(|result| (result, took)).collect()

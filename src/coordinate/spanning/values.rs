@@ -34,7 +34,6 @@ use super::checks::{FullPlace, GrantedLock, LookAhead};
 use super::guesses::{elements_of, next_names};
 use super::lines::TurnInLines;
 use super::ticket::SpanningTicket;
-use super::unsequenced::{self, joining};
 use super::{LineKeys, TxnPlaces, WorkResults, loans, note_use, refusal, without_commit};
 use crate::clock::random_seed;
 use crate::coordinate::work::PlacedWork;
@@ -50,6 +49,8 @@ use crate::data::share::{MOST_SHARED, ShareRequest};
 const FIXED_FROM: u32 = 2;
 /// Most bytes that one run fetches by itself.
 const MOST_FETCHED: usize = 16 << 20;
+/// Most bytes that are copied for a joined round.
+const MOST_LENT: usize = 256 << 10;
 /// Most runs of one try.
 const MOST_RUNS: u32 = 4096;
 /// When they have taken this part of a script's time, as a divisor, distant keys are fetched.
@@ -182,9 +183,6 @@ impl<'a> LentWork<'a> {
                         &mut self.lent.used_by(nth, self.keyspace).take_while(|_| is_script),
                     );
                 }
-                if round[0].is_joined {
-                    joining::on_commit(places.core(), round, self.results.len());
-                }
                 self.results
             }
             end @ (TxnEnd::Unknown | TxnEnd::Incomplete(_), _) => {
@@ -205,10 +203,6 @@ impl<'a> LentWork<'a> {
             }
             end => vec![without_commit(round[0], end)],
         }
-    }
-
-    fn is_unsequenced(&self) -> bool {
-        !self.places.is_alone() && unsequenced::applies(self.core, self.round[0])
     }
 
     pub(super) fn shard_of(&self, key: &[u8]) -> ShardId {
@@ -276,7 +270,7 @@ impl<'a> LentWork<'a> {
             self.lent.find_distant(self.asked.0.iter());
         }
         // Such values are cheaper at their primaries.
-        let is_dear = copied > joining::MOST_LENT || !self.lent.distant.is_empty();
+        let is_dear = copied > MOST_LENT || !self.lent.distant.is_empty();
         if is_dear && self.round[0].is_joined { Err(WorkHalt::TooLarge) } else { Ok(()) }
     }
 
@@ -422,7 +416,7 @@ impl<'a> LentWork<'a> {
         if self.lent.is_doomed() {
             self.asked = (std::mem::take(&mut self.lent.missing), std::mem::take(&mut self.lent.unlisted));
             self.guess(&results);
-            if self.runs == 1 && self.listings.is_empty() && self.is_unsequenced() {
+            if self.runs == 1 && self.listings.is_empty() && self.places.is_unsequenced(self.round[0]) {
                 Box::pin(self.scout(took)).await;
             }
             let keys = self.lent.keys() + self.asked.0.len();
@@ -529,8 +523,10 @@ impl TxnWork for LentWork<'_> {
     }
 
     fn is_foreseen(&self) -> bool {
-        let is_plain =
-            self.is_unsequenced() && self.listings.is_empty() && self.lent.flushed == 0 && !self.ticket.is_needed();
+        let is_plain = self.places.is_unsequenced(self.round[0])
+            && self.listings.is_empty()
+            && self.lent.flushed == 0
+            && !self.ticket.is_needed();
         is_plain && self.is_prepared && !self.places.is_alone()
     }
 }

@@ -28,7 +28,8 @@ const COMMANDS: &str = "MSET _a 1 _b 2 _c 3;MSETNX _a 1 _z 2;MSETNX _y 1 _z 2;DE
 #[test]
 fn every_node_runs_work_over_several_shards_like_a_single_one() {
     // With four nodes each lacks some shards. A learned rule would move watched keys, which aborts their `EXEC`.
-    let (cluster, single) = (log_cluster(4, &["--together-learning=false"]), Node::with_cores(1));
+    let (cluster, single) =
+        (log_cluster(4, &["--together-learning=false", crate::support::SPREAD]), Node::with_cores(1));
     for (at, node) in cluster.nodes.iter().enumerate() {
         let lines =
             COMMANDS.replace('_', &format!("k{at}:")).replace(&format!("errork{at}:"), "error_").replace('~', "\t");

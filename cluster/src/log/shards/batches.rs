@@ -6,7 +6,8 @@
 //!       └──────────────────── all is undone ◀── a further order ───────────────┘
 //! ```
 //!
-//! After a speculative order the parts follow at once. With one core, all that usually happens within a turn. An era that ends takes its undecided batch along.
+//! After a speculative order the parts follow at once. With one core, all that usually happens within a turn. An era
+//! that ends takes its undecided batch along.
 //!
 //! Not here: forming and deciding batches ([`crate::era::lead`]), the way of letters (`post`), lending keys
 //! (`lending`), and what becomes of the parts (`sequence`).
@@ -50,7 +51,7 @@ enum CoreOrder {
 #[derive(Clone, Debug, Default)]
 pub(super) struct BatchBooks {
     pub(super) lead: BatchLead,
-    caution: LeadCaution,
+    pub(super) caution: LeadCaution,
     /// The shard by which the lead knows this core, if that may have primaries.
     pub(super) name: Option<u16>,
     pub(super) post: LetterPost,
@@ -132,6 +133,9 @@ impl LogShards {
                 && driver.now.mono >= self.core.locks.paused_until
             {
                 self.batches.lead.begin(driver.now.wall, self.batch_policy(driver.now.mono), &mut output);
+                let is_speculative =
+                    |(_, it): &(u16, _)| matches!(it, LetterContent::Order(BatchOrder { tag: Some(_), .. }));
+                self.core.stats.speculative_batches += u64::from(output.iter().any(is_speculative));
             } else if self.batches.order.is_none() && !self.batches.lead.has_lent_round() {
                 break false;
             } else if has_sealed && !self.due.is_empty() || has_run && !driver.runner.has_time() {
@@ -310,7 +314,7 @@ impl LogShards {
             CoreOrder::Run(order) => {
                 let pieces = order.requests[..order.limits.len()].iter().flat_map(|request| pieces_of(&request.bytes));
                 let own = pieces.filter(|(shard, _)| self.batches.is_own(*shard));
-                own.for_each(|(_, piece)| driver.runner.keys(piece, look));
+                own.for_each(|(_, piece)| driver.runner.needed_keys(piece, look));
             }
             CoreOrder::Lend(order) => order.wishes.iter().for_each(|wish| look(&wish.key)),
         }

@@ -1,8 +1,8 @@
 //! What a core tells the control plane about [the sequence](crate::era): the parts of an era that is ending, that an
 //! open era stands still, and that shards which are left out can return.
 //!
-//! All that stops a spread era has one remedy, also a [miss](crate::era::caution). Its lead asks to close it, and the shards that do not report in time are
-//! left out of the next one.
+//! All that stops a spread era has one remedy, also a [miss](crate::era::caution). Its lead asks to close it, and the
+//! shards that do not report in time are left out of the next one.
 //!
 //! Not here: who collects the reports (`control/eras.rs`), and the rule of the cut (`era/cut.rs`).
 

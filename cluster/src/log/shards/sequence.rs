@@ -30,6 +30,8 @@ pub(super) struct SequenceBooks {
     primary_cores: PrimaryCores,
     near_lead: Option<ShardId>,
     are_primaries_spread: bool,
+    /// As [`Map::keeps_sequence`](crate::map::Map::keeps_sequence).
+    pub(super) is_kept: bool,
     /// The last batch of which a snapshot may have an open part, once its walk has ended.
     pub(super) snapshot_awaits: Option<BatchNumber>,
 }
@@ -43,6 +45,7 @@ impl LogShards {
         let (name, lead) = (self.name_in_era().filter(|_| has_siblings || is_spread), map.lead_shard());
         self.core.watermark.on_map(sequence, name.map(|name| (name, lead)), is_spread);
         self.core.watermark.on_left_out(&map.left_out);
+        self.batches.caution.on_map(now, self.core.limits.caution_ms);
         if self.core.watermark.is_spread && name == Some(lead.0) {
             self.era_reporter.led_era = sequence.era;
         }
@@ -52,7 +55,8 @@ impl LogShards {
             self.view.owned.clone().map(ShardId).filter(is_near).find(|it| map.left_out(*it).is_none());
         let copies = |shard| self.view.map.placement(ShardId(shard)).replicas.iter().filter(|it| !it.filling).count();
         self.sequence.has_lone_copies = self.view.owned.clone().any(|shard| copies(shard) < 2);
-        if !self.view.map.keeps_sequence() {
+        self.sequence.is_kept = self.view.map.keeps_sequence();
+        if !self.sequence.is_kept {
             self.core.batch.awaits_era_until = 0;
         } else if was_open && sequence.stage != EraStage::Open {
             // A request that has waited in vain needs the other half for another way.
@@ -79,9 +83,10 @@ impl LogShards {
         self.sequence.are_primaries_spread
     }
 
-    /// Whether this core leads a spread era, and has begun a batch within so many milliseconds.
-    pub fn has_led_lately(&self, wall: Millis, ms: Millis) -> bool {
-        self.core.watermark.is_spread && wall < self.batches.lead.last_begun_at + ms
+    /// The batches that this core has begun in the present era, if that is spread.
+    #[inline]
+    pub fn spread_batches(&self) -> u64 {
+        if self.core.watermark.is_spread { self.batches.lead.begun } else { 0 }
     }
 
     /// A shard of this core that should admit sequenced requests, if the shards of their keys are no good choice. Any

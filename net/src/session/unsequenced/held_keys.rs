@@ -10,21 +10,16 @@
 use std::collections::VecDeque;
 
 use gridkv_engine::command::Spec;
-use gridkv_engine::hash::{KeyHash, NumberMap};
+use gridkv_engine::hash::KeyHash;
 
 use crate::frame::FrameHead;
 use crate::request::{Request, ShardSharing, StartObstacle};
 use crate::session::claims::Touch;
-use crate::session::held::{HeldCommand, HeldCommands};
+use crate::session::held::{HeldCommand, HeldCommands, LONGEST_LINE};
 use crate::session::{Backplane, CommandOutcome, Session};
 
 /// Most bytes of a command that is held.
 const LONGEST: usize = 1 << 10;
-/// Most commands in the line of a key.
-pub(in crate::session) const LONGEST_LINE: usize = 4;
-
-/// The held commands by the hash of their key. No line is empty.
-pub(in crate::session) type KeyLines = NumberMap<u64, VecDeque<HeldCommand>>;
 
 impl HeldCommands {
     /// Whether a command may use the key of a held one without naming it.

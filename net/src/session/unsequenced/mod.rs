@@ -1,5 +1,6 @@
 //! What a pipeline needs in a cluster if it has no [runs](super::runs): there is no sequencer, or the connection is
-//! unordered, or its level has none. A session whose order is [`InRuns`](super::SessionOrder::InRuns) never enters this.
+//! unordered, or its level has none. A session whose order is [`InRuns`](super::SessionOrder::InRuns) never enters
+//! this.
 //!
 //! | file | decides |
 //! |---|---|
@@ -8,5 +9,3 @@
 
 mod held_keys;
 mod one_by_one;
-
-pub(super) use held_keys::{KeyLines, LONGEST_LINE};

@@ -1,5 +1,5 @@
-//! An ordered pipeline without runs: each command waits for the replies to all earlier ones. Only writes to one shard of
-//! the replicated log go on together, because they enter that log in their order.
+//! An ordered pipeline without runs: each command waits for the replies to all earlier ones. Only writes to one shard
+//! of the replicated log go on together, because they enter that log in their order.
 
 use gridkv_engine::command::{CommandId, Spec};
 

@@ -63,7 +63,7 @@ const MORE_REPLIED: usize = 16;
 const KEPT: (usize, usize) = (64, 16 << 10);
 
 /// Only the reply would tell whether the run has ended early.
-const REPLY_LOST: &str = "UNKNOWN the replies to a pipeline were lost with a node or a link; this command \
+pub(crate) const REPLY_LOST: &str = "UNKNOWN the replies to a pipeline were lost with a node or a link; this command \
     may have been done or not: read to find out";
 
 /// A run that has begun on this core.
@@ -91,7 +91,8 @@ struct PendingRun {
     begun: Duration,
 }
 
-/// A run within a shard of another core. A task carries it there, and gives its reply to [`PendingRuns::finish_carried`].
+/// A run within a shard of another core. A task carries it there, and gives its reply to
+/// [`PendingRuns::finish_carried`].
 pub(crate) struct CarriedRun {
     pub(crate) number: usize,
     pub(crate) shard: ShardId,

@@ -1,5 +1,5 @@
-//! A piece of a run on the core of its primaries. The log has seen none of its keys, so they are checked here, all before the
-//! first request runs: a run that stopped at a lock would let other clients in between its commands.
+//! A piece of a run on the core of its primaries. The log has seen none of its keys, so they are checked here, all
+//! before the first request runs: a run that stopped at a lock would let other clients in between its commands.
 
 use std::sync::Arc;
 

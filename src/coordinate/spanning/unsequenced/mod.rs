@@ -4,13 +4,12 @@
 //! | file | saves |
 //! |---|---|
 //! | `joining` | a round trip for each script of a pipeline: they run as one transaction |
-//! | `sharing`, `guests` | a lock and a commit for each client that waits for one key |
+//! | `sharing` | a lock and a commit for each client that waits for one key |
 //! | `scouting` | a round trip for each level of keys that a script has not declared |
 //! | `owed` | the round trip of the releases: the client is answered at the commit |
 //!
 //! None of them changes a result. [`applies`] is the only door.
 
-pub(super) mod guests;
 pub(super) mod joining;
 pub(super) mod owed;
 mod scouting;

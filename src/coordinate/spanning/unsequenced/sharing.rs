@@ -12,13 +12,13 @@
 //! wait again, in groups no larger than what has run. So nobody starves, and nobody gets the refusal of another's work.
 //! If the host has waited for locks in vain, each guest goes on alone for the rest of its own time.
 //!
-//! Not here: the lines (`lines`), who may join (`guests`), and after which work a transaction ends (`commands`,
+//! Not here: the lines and who may join (`lines`), and after which work a transaction ends (`commands`,
 //! `values`).
 
 use std::time::Instant;
 
-use super::guests::{GuestNews, OpenRound, RoundTerms, tell_guests};
 use crate::coordinate::round::WorkRound;
+use crate::coordinate::spanning::lines::guests::{GuestNews, OpenRound, RoundTerms, tell_guests};
 use crate::coordinate::spanning::lines::{CoreLines, TurnInLines};
 use crate::coordinate::spanning::{SpanningWork, TxnPlaces, WorkResults};
 use crate::cores::CoreRc;

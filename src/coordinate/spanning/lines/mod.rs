@@ -3,6 +3,9 @@
 //! A refused `Lock` costs a record on every copy. So the transactions of a core take turns at a key, in the order of
 //! their arrival, and a primary sees at most one rival from each core. The lines only save work: the locks decide.
 
+mod avoided;
+pub(super) mod guests;
+
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -12,8 +15,8 @@ use std::time::Instant;
 use gridkv_cluster::spanning::OverdueTxn;
 use gridkv_engine::hash::{KeyHash, NumberMap, ShardId};
 
-use super::unsequenced::guests::{OpenRound, RoundGuest};
-use super::unsequenced::joining::{AvoidedHashes, CROWD};
+use self::avoided::{AvoidedHashes, CROWD};
+use self::guests::{OpenRound, RoundGuest};
 use crate::clock::{random_seed, unix_us};
 use crate::cores::Core;
 

@@ -1,6 +1,6 @@
 //! The guests of a transaction that several clients share: who may join, and what each is told.
 //!
-//! Not here: the course of such a transaction (`sharing`).
+//! Not here: the course of such a transaction (`unsequenced/sharing`).
 
 use futures_channel::oneshot;
 
