@@ -677,6 +677,10 @@ fn sequencer(status: &Value) -> Option<String> {
             "none yet: one node needs a complete copy of every shard, and all primaries".to_owned()
         }
         (Value::Null, _) if status["members"]["present"] == 1 => return None,
+        (Value::Null, obstacle) if plain(obstacle).contains("fewer than three copies") => format!(
+            "none: {}, so pipelines go command by command; `gridkv-node admin replicas 3` ends that",
+            plain(obstacle)
+        ),
         (Value::Null, obstacle) => format!(
             "none: {}, so pipelines go command by command; `gridkv-node admin sequence off` trades their order for speed",
             plain(obstacle)
@@ -686,8 +690,10 @@ fn sequencer(status: &Value) -> Option<String> {
         }
         (peer, _) => plain(peer),
     };
+    let is_spread = sequence["has_all_primaries"] == false && !sequence["peer"].is_null();
     Some(match sequence["left_out"].as_u64() {
         Some(count @ 1..) => format!("{text}; {count} shards take no part until they have a quorum again"),
+        _ if is_spread => format!("{text}; all nodes have primaries, so a pipeline takes three round trips"),
         _ => text,
     })
 }

@@ -79,8 +79,9 @@ fn cure(view: &NodeView, trouble: MemberTrouble, nodes: &[NodeNo]) -> String {
         Fault(Stopping) => format!("wait until {at} has stopped"),
         Fault(CannotStart) => format!("repair the files of the secret or certificate of {at}; its log says why"),
         Fault(SequencerAtLimit) => format!(
-            "the sequencer {at} has no CPU time left, and limits ordered pipelines: send `CLIENT ORDERED off` on \
-             connections that need no order, or set `pipeline_order` to `off`"
+            "the sequencer {at} has no CPU time left, and limits pipelines and commands with keys of several shards: \
+             give keys that are used together one hash tag, send `CLIENT ORDERED off` on connections that need no \
+             order, or run `gridkv-node admin sequence off`; see docs/OPERATIONS.md"
         ),
         Behind { ms: 0..1000, .. } => format!("wait until the copies of {at} have caught up, or check its links"),
         Behind { ms, .. } => format!("check the CPU and the network of {at}: its replicas are {} s behind", ms / 1000),

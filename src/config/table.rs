@@ -348,8 +348,9 @@ pub static SETTINGS: &[Setting] = &[
         group: DATA,
         at: Running("pipeline-order", |c| Order(&mut c.limits)),
         help: "Whether the commands of a pipeline take effect in their order, even if their keys differ",
-        more: "`auto` is `on` while a node is alone, unless it has `core_ports`, `split_commands` or the rule `loose`. \
-               `CLIENT ORDERED` chooses for one connection. See [CONSISTENCY](CONSISTENCY.md#the-order-of-a-pipeline).",
+        more: "`auto` is `on` while a node is alone or its cluster has the sequence, unless the node has `core_ports`, \
+               `split_commands` or the rule `loose`. `CLIENT ORDERED` chooses for one connection. See \
+               [CONSISTENCY](CONSISTENCY.md#the-order-of-a-pipeline).",
     },
     Setting {
         name: "refuse_parts",

@@ -5,6 +5,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use serde_json::Value;
+
 use crate::sequence::{COUNTS, for_each, number, send, switch_on, whole_packets};
 use crate::support::resp::{Reply, ask, text};
 use crate::support::{Cluster, Node, RaiseOnDrop, SPREAD, until};
@@ -236,5 +238,32 @@ fn without_the_sequencer_and_some_shards_the_others_serve_and_the_status_says_wh
     cluster.sequencer();
     until("all shards serve", || {
         (send(client, &for_each(64, "GET key#\n")) == vec![Reply::bulk("1"); 64]).then_some(())
+    });
+}
+
+/// Shard 0 admits the runs of all nodes at first. No batch uses it when it loses its quorum, so it is not left out.
+#[test]
+fn a_pipeline_on_healthy_keys_needs_no_other_shard() {
+    let (cluster, frozen) = until("the replicas of shard 0 are no majority of the voters", || {
+        let cluster = Cluster::with_cores([1; 6], &["--cluster-timeout", "2s"]);
+        let sequencer = switch_on(&cluster);
+        let statuses = Vec::from_iter(cluster.nodes.iter().map(Node::status));
+        let shards: Value = serde_json::from_slice(cluster.ask(0, "CLUSTER GRIDKV SHARDS").bytes()).unwrap();
+        let has_copy = |at: &usize| shards[0]["replicas"].as_array().unwrap().contains(&statuses[*at]["me"]);
+        let frozen = Vec::from_iter((0..6).filter(has_copy).filter(|at| *at != sequencer));
+        let voters = statuses[0]["voters"].as_array().unwrap();
+        let silent = frozen.iter().filter(|at| voters.contains(&statuses[**at]["me"])).count();
+        assert_eq!(frozen.len(), 2, "{}", shards[0]);
+        (2 * silent < voters.len()).then_some((cluster, frozen))
+    });
+    frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGSTOP));
+    let node = &cluster.nodes[(0..6).find(|at| !frozen.contains(at)).unwrap()];
+    until("both count as dead", || (node.status()["members"]["alive"] == 4).then_some(()));
+    until("a pipeline is served", || {
+        let client = &mut node.connect();
+        let healthy = (0..64).filter(|nth| !ask(client, &format!("INCR key{nth}")).is_error()).take(8);
+        let lines = String::from_iter(healthy.map(|nth| format!("INCR key{nth}\n")));
+        let replies = send(client, &lines);
+        (replies.len() == 8 && !replies.iter().any(Reply::is_error)).then_some(())
     });
 }

@@ -391,6 +391,7 @@ impl LogShards {
             }
             shard.recount(&mut cx);
         }
+        self.choose_home();
         self.mark_all();
     }
 
@@ -406,6 +407,7 @@ impl LogShards {
             let (shard, cx) = lend!(self, at, now, store, out);
             shard.on_alive(&cx);
         }
+        self.choose_home();
         self.mark_all();
     }
 

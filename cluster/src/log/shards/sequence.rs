@@ -28,7 +28,7 @@ pub(super) struct SequenceBooks {
     has_lone_copies: bool,
     /// See the functions of these names.
     primary_cores: PrimaryCores,
-    near_lead: Option<ShardId>,
+    home: Option<ShardId>,
     are_primaries_spread: bool,
     /// As [`Map::keeps_sequence`](crate::map::Map::keeps_sequence).
     pub(super) is_kept: bool,
@@ -50,9 +50,6 @@ impl LogShards {
             self.era_reporter.led_era = sequence.era;
         }
         (self.sequence.primary_cores, self.sequence.are_primaries_spread) = (map.primary_cores(), is_spread);
-        let is_near = |shard: &ShardId| is_spread && map.placement(*shard).primary == map.placement(lead).primary;
-        self.sequence.near_lead =
-            self.view.owned.clone().map(ShardId).filter(is_near).find(|it| map.left_out(*it).is_none());
         let copies = |shard| self.view.map.placement(ShardId(shard)).replicas.iter().filter(|it| !it.filling).count();
         self.sequence.has_lone_copies = self.view.owned.clone().any(|shard| copies(shard) < 2);
         self.sequence.is_kept = self.view.map.keeps_sequence();
@@ -89,11 +86,21 @@ impl LogShards {
         if self.core.watermark.is_spread { self.batches.lead.begun } else { 0 }
     }
 
-    /// A shard of this core that should admit sequenced requests, if the shards of their keys are no good choice. Any
-    /// primary on another node than the sequencer would add a round trip.
+    /// The shard of this core that should admit runs, if the primaries are spread.
     #[inline]
-    pub fn shard_near_lead(&self) -> Option<ShardId> {
-        self.sequence.near_lead
+    pub fn home_of_runs(&self) -> Option<ShardId> {
+        self.sequence.home
+    }
+
+    /// Chooses that shard, after a change of the map or of who is alive. It needs a quorum, or runs on healthy keys
+    /// would fail. Any primary on another node than the sequencer would add round trips.
+    pub(super) fn choose_home(&mut self) {
+        let (map, is_needed) = (&self.view.map, self.sequence.is_kept && self.sequence.are_primaries_spread);
+        let lead = map.placement(map.lead_shard()).primary;
+        let is_fit =
+            |shard: &&LoggedShard| is_needed && shard.can_commit(&self.view) && map.left_out(shard.id).is_none();
+        let fit = self.shards.iter().filter(is_fit).map(|shard| shard.id);
+        self.sequence.home = fit.min_by_key(|shard| map.placement(*shard).primary != lead);
     }
 
     /// Call it after the sections of a message, and after the work of a turn.

@@ -212,8 +212,8 @@ impl PendingRun {
             () => 2 * LEAST_REPLIED,
         };
         let first_hash = |shard| store.keyspace().first_hash(shard);
-        let near_lead = lent.shards.log().and_then(LogShards::shard_near_lead).map(first_hash);
-        let home = near_lead.or(written).or(first).unwrap_or_else(|| first_hash(ShardId(store.owned().start)));
+        let chosen = lent.shards.log().and_then(LogShards::home_of_runs).map(first_hash);
+        let home = chosen.or(written).or(first).unwrap_or_else(|| first_hash(ShardId(store.owned().start)));
         let is_spread = lent.shards.log().is_some_and(LogShards::are_primaries_spread);
         let only_shard = is_spread.then(|| only_shard_of(&frames, store.keyspace())).flatten();
         let home = only_shard.map_or(home, first_hash);
