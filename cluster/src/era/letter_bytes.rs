@@ -143,7 +143,7 @@ impl LetterContent {
                 tag: PartTag::read(take_field(from)?),
                 replies: take_list(from, |from| Some((shard(from)?, take_u64(from)?, take_field(from)?.to_vec())))?,
                 changes: LentChanges {
-                    entries: LentEntry::read_all(take_field(from)?, keyspace, true)?,
+                    entries: read_changed(from, keyspace)?,
                     publishers: take_list(from, |from| {
                         take_numbers(from).map(|[hash, origin, number]| (KeyHash(hash), TicketName { origin, number }))
                     })?,
@@ -246,10 +246,28 @@ fn write_verdict(BatchVerdict { tag, replies, changes }: &BatchVerdict, out: &mu
         push_field(out, reply);
     });
     push_written(out, |out| changes.entries.iter().for_each(|entry| entry.write(out)));
+    for writer in changes.entries.iter().flat_map(LentEntry::writers) {
+        out.push(writer.is_some().into());
+        if let Some((core, conn)) = writer {
+            out.extend(core.to_le_bytes());
+            out.extend(conn.to_le_bytes());
+        }
+    }
     push_list(out, changes.publishers.iter(), |out, (hash, name)| {
         out.extend(hash.0.to_le_bytes());
         name.write(out);
     });
+}
+
+/// The entries of a verdict. The writer of each event follows them, for the clients that track with `NOLOOP`.
+fn read_changed(from: &mut &[u8], keyspace: Keyspace) -> Option<Vec<LentEntry>> {
+    let mut entries = LentEntry::read_all(take_field(from)?, keyspace, true)?;
+    for writer in entries.iter_mut().flat_map(LentEntry::writers_mut) {
+        if take_byte(from)? != 0 {
+            *writer = Some((take_u16(from)?, take_u64(from)?));
+        }
+    }
+    Some(entries)
 }
 
 #[cfg(test)]

@@ -56,6 +56,16 @@ impl LentEntry {
         }
     }
 
+    /// The [writer](KeyEvent::writer) of each of its events, which those bytes lack.
+    pub fn writers(&self) -> impl ExactSizeIterator<Item = Option<(u16, u64)>> {
+        self.events.iter().map(|event| event.writer)
+    }
+
+    /// The same, to set them.
+    pub fn writers_mut(&mut self) -> impl Iterator<Item = &mut Option<(u16, u64)>> {
+        self.events.iter_mut().map(|event| &mut event.writer)
+    }
+
     /// Reads all entries of these bytes. Their events are left out unless they are wanted. `None` if any is malformed.
     pub fn read_all(mut bytes: &[u8], keyspace: Keyspace, wants_events: bool) -> Option<Vec<LentEntry>> {
         let mut entries = Vec::new();
