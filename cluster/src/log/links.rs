@@ -143,6 +143,8 @@ pub(super) struct CoreLink {
     pub(super) distance: LinkDistance,
     /// The highest round and bytes that have come.
     heard: (u64, u64),
+    /// The last round that has asked for an echo.
+    asked_round: u64,
     /// The highest round that it has echoed.
     pub(super) echoed_round: u64,
     /// The same, without a term that this core has not adopted.
@@ -230,6 +232,12 @@ impl CoreLink {
     /// From now on the peer is asked for an echo at each tick.
     pub(super) fn expect_echoes(&mut self) {
         self.last_echo.1 = 0;
+    }
+
+    /// Asks for the echo of a later round if it has echoed just this one, unless that question is under way. To ask at
+    /// each input would multiply the messages of slow peers.
+    pub(super) fn ask_beyond(&mut self, round: u64) {
+        self.wants_echo |= self.echoed_round == round && self.asked_round <= round && self.is_alive;
     }
 
     /// Whether it has kept giving them since, or is only busy.
@@ -752,6 +760,7 @@ impl CoreLinks {
                 continue;
             }
             let wants_echo = link.distance.on_batch(now, round) | link.wants_echo;
+            link.asked_round = if wants_echo { round } else { link.asked_round };
             let first = std::mem::replace(&mut link.first_item, link.outgoing.next());
             link.sections.send(Class::Answer, first, out, |len, first, is_continued| {
                 link.sent_bytes += len as u64;

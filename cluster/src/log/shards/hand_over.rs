@@ -181,9 +181,7 @@ impl LogShards {
                     if has_quorum && links.iter().all(|link| link.echoed_round > round || !link.is_responsive()) {
                         (*stage, has_news) = (ClosingStage::Through, true);
                     } else {
-                        links
-                            .iter_mut()
-                            .for_each(|link| link.wants_echo |= link.echoed_round == round && link.is_alive);
+                        links.iter_mut().for_each(|link| link.ask_beyond(round));
                     }
                 }
                 ClosingStage::Committing | ClosingStage::Through => {}
