@@ -466,6 +466,19 @@ impl LoggedShard {
         }
     }
 
+    /// The watermark is at the cut. Commits what is held up to there, and sends the replies that have waited for it.
+    pub(super) fn on_cut(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
+        match &mut self.role {
+            _ if self.copy.log.open_parts().is_empty() => {}
+            LogRole::Primary(primary) => {
+                primary.commit(cx, &mut self.copy, None);
+                self.release(cx, table);
+            }
+            LogRole::Replica(replica) => replica.on_watermark(cx, &mut self.copy),
+            LogRole::Outside | LogRole::Promoting(_) => {}
+        }
+    }
+
     /// Takes back what a batch has changed here.
     pub(super) fn on_batch_undone(&mut self, cx: &mut ShardContext<'_>) {
         if let LogRole::Primary(primary) = &self.role {

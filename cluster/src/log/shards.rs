@@ -336,6 +336,7 @@ impl LogShards {
         let resets_batches = is_other_era(self.core.watermark.sequence) || self.view.me != me;
         if resets_batches {
             self.take_batch_back(now, store, out);
+            self.commit_until_cut(now, store, &map, out);
         }
         if self.view.me != me && self.view.me != NodeNo(0) {
             for at in 0..self.shards.len() {

@@ -130,6 +130,13 @@ impl Watermark {
         }
     }
 
+    /// The next map has this cut. Returns whether that is of the era which the core knows as closed.
+    pub(super) fn on_cut(&mut self, cut: BatchNumber) -> bool {
+        let is_own = self.sequence.era == cut.era && self.sequence.stage == EraStage::Closed;
+        self.number = if is_own { cut.number } else { self.number };
+        is_own
+    }
+
     /// Takes the shards that the adopted map leaves out.
     pub(super) fn on_left_out(&mut self, all: &[LeftOutShard]) {
         self.shards.iter_mut().for_each(|shard| shard.cut = None);

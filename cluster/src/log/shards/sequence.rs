@@ -14,8 +14,9 @@ use crate::era::BatchNumber;
 use crate::era::letters::LetterContent;
 use crate::ids::Now;
 use crate::log::api::RequestRunner;
+use crate::log::context::ShardContext;
 use crate::log::shard::LoggedShard;
-use crate::map::EraStage;
+use crate::map::{EraStage, Map};
 use crate::outbox::Outbox;
 use crate::planted::Bug;
 
@@ -30,7 +31,7 @@ pub(super) struct SequenceBooks {
     primary_cores: PrimaryCores,
     home: Option<ShardId>,
     are_primaries_spread: bool,
-    /// As [`Map::keeps_sequence`](crate::map::Map::keeps_sequence).
+    /// As [`Map::keeps_sequence`].
     pub(super) is_kept: bool,
     /// The last batch of which a snapshot may have an open part, once its walk has ended.
     pub(super) snapshot_awaits: Option<BatchNumber>,
@@ -58,6 +59,18 @@ impl LogShards {
         } else if was_open && sequence.stage != EraStage::Open {
             // A request that has waited in vain needs the other half for another way.
             self.core.batch.awaits_era_until = now + self.core.limits.timeout_ms / 2;
+        }
+    }
+
+    /// Commits the batches that the cut of the next map lets take effect. Call it before that map begins new terms: a
+    /// long reply that waits for such a batch would be lost with its term, although nothing has failed.
+    pub(super) fn commit_until_cut(&mut self, now: Now, store: &mut Store, next: &Map, out: &mut Outbox) {
+        let (EraStage::Cut(number), era) = (next.sequence.stage, next.sequence.era) else { return };
+        if self.core.watermark.on_cut(BatchNumber { era, number }) && next.member(self.view.me).is_some() {
+            for at in 0..self.shards.len() {
+                let (shard, mut cx) = lend!(self, at, now, store, out);
+                shard.on_cut(&mut cx, &mut self.requests);
+            }
         }
     }
 
