@@ -440,7 +440,10 @@ impl Primary {
         };
         // The first answer may still wait, with the reply that the record could not keep.
         if !self.waiters.renew(cx, origin, request.id) {
-            let bytes = cx.core.copy_of(note);
+            let bytes = match answer {
+                WaiterAnswer::Reply(ReplyKind::Lost | ReplyKind::Unknown) => newest_landmarks(copy, index),
+                _ => cx.core.copy_of(note),
+            };
             self.waiters.add_write(cx, demand, waiting(cx, (origin, request.id), index, answer, bytes));
         }
     }
@@ -679,11 +682,7 @@ fn step(
 /// Appends a barrier. Returns its index and its reply: the newest landmarks if it has bytes, and otherwise nothing.
 #[cold]
 fn barrier(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, origin: NodeNo, request: &Forward<'_>) -> (u64, Vec<u8>) {
-    let mut reply = Vec::new();
-    if !request.bytes.is_empty() {
-        reply = pack_landmarks(copy.log.landmarks(copy.log.committed()));
-        reply.drain(..reply.len().saturating_sub(KEPT_REPLY));
-    }
+    let reply = if request.bytes.is_empty() { Vec::new() } else { newest_landmarks(copy, copy.log.commit()) };
     let kind = if request.kind == RequestKind::Sync { RecordKind::Sync } else { RecordKind::Request };
     (push(cx, copy, &LogRecord { kind, origin, id: request.id, note: &reply, changes: &[] }), reply)
 }
@@ -703,4 +702,11 @@ fn clear(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, (origin, id): (NodeNo,
     cx.core.leases.hide(cx.shard);
     cx.core.stats.records += 1;
     copy.log.push(&LogRecord { kind: RecordKind::Request, origin, id, note, changes: &changes })
+}
+
+/// As many of the log's landmarks up to an index as a record can keep.
+fn newest_landmarks(copy: &ShardCopy, index: u64) -> Vec<u8> {
+    let mut marks = pack_landmarks(copy.log.position(index).into_iter().flat_map(|end| copy.log.landmarks(end)));
+    marks.drain(..marks.len().saturating_sub(KEPT_REPLY));
+    marks
 }

@@ -29,6 +29,7 @@ use super::cold::is_at_hand;
 use super::context::{AwaitedEcho, RETRY_MS, ShardContext, may_be_old};
 use super::copy::{ShardCopy, meets_expired, meets_tail};
 use super::incoming::can_read_alone;
+use super::landmarks::{RecordFate, unpack_landmarks};
 use super::links::LinkIndex;
 use super::origins::is_step;
 use super::primary::{Primary, ServedRequest};
@@ -188,7 +189,7 @@ impl OwnRequest {
     }
 
     /// This core's role in the shard has ended at that commit. A reply that is not committed by then holds only if
-    /// its primary goes on, which is the one of the `lasting` term.
+    /// its primary goes on, which is the one of the `lasting` term, or if the next one says that it has the record.
     pub(super) fn on_role(&mut self, lasting: Option<u64>, commit: u64) {
         if self.kind != RequestKind::Read && self.is_committed(commit) {
             self.progress = RequestProgress::Ended(Ok(()));
@@ -225,7 +226,11 @@ impl OwnRequest {
     pub(super) fn on_reply(&mut self, at: LogPosition, is_current: bool, kind: ReplyKind, reply: Vec<u8>) {
         self.progress = match (self.progress, kind) {
             (RequestProgress::Ended(_), _) => return,
-            (_, ReplyKind::AtCommit) if !is_current => return,
+            // Its record may outlast its term.
+            (progress, ReplyKind::AtCommit) if !is_current => match self.holds_at {
+                None if self.kind != RequestKind::Read && at > self.at => progress,
+                _ => return,
+            },
             (progress, ReplyKind::AtCommit) => {
                 self.holds_at = NonZeroU64::new(at.index);
                 progress
@@ -233,7 +238,8 @@ impl OwnRequest {
             (_, ReplyKind::Final) => RequestProgress::Ended(Ok(())),
             // This core has got the reply that the record could not keep, or whose record is trimmed.
             (_, ReplyKind::Lost | ReplyKind::Unknown)
-                if is_current && self.holds_at.is_some_and(|index| index.get() <= at.index) =>
+                if is_current && self.holds_at.is_some_and(|index| index.get() <= at.index)
+                    || self.at.index > 0 && RecordFate::of(self.at, unpack_landmarks(&reply)) == RecordFate::Kept =>
             {
                 return self.progress = RequestProgress::Ended(Ok(()));
             }

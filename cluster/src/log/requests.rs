@@ -366,6 +366,41 @@ mod tests {
         assert_eq!(world.runner.last, Some(Ok(300_001)));
     }
 
+    /// The first node has the reply, or gets it late, but not the record. A new term keeps that, or drops it.
+    #[test]
+    fn a_long_reply_outlasts_its_term_only_with_its_record() {
+        for (is_late, is_kept) in [(false, true), (true, true), (false, false)] {
+            let mut world = forwarding(0, 1);
+            world.runner.padding = 300_000;
+            let mut late = Vec::new();
+            for _ in 0..20 {
+                world.run(1, 0);
+                world.messages.retain(|(_, to, _, bytes)| match to {
+                    0 => bytes.len() > 300_000,
+                    1 => true,
+                    _ => is_kept,
+                });
+                late.extend(world.messages.extract_if(.., |(_, to, ..)| is_late && *to == 0));
+            }
+            assert_eq!(world.runner.last, None);
+            let mut map = (*world.nodes[0].0.view().map).clone();
+            map.epoch += 1;
+            for placement in map.placements.iter_mut().filter(|it| it.primary.0 == 2) {
+                (placement.primary, placement.epoch, placement.primary_epoch) = (NodeNo(3), map.epoch, map.epoch);
+            }
+            world.adopt(map);
+            world.messages.extend(late);
+            // A write that runs again has another reply, which does not arrive.
+            world.runner.padding = 200_000;
+            for _ in 0..1000 {
+                world.run(1, 0);
+                world.messages.retain(|(_, _, from, bytes)| bytes.len() < 200_000 && (is_kept || from.0 != 2));
+            }
+            let end = if is_kept { Ok(300_001) } else { Err(RequestError::ReplyLost) };
+            assert_eq!(world.runner.last, Some(end), "late: {is_late}, kept: {is_kept}");
+        }
+    }
+
     #[test]
     fn a_request_waits_for_a_long_message_only_while_its_parts_keep_coming() {
         for (parts, end) in [(1, Some(Err(RequestError::Unknown))), (16, None)] {

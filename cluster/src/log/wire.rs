@@ -261,7 +261,8 @@ pub(super) enum ReplyKind {
     Final = 0,
     /// This is the reply once the receiver has committed that index, in this term.
     AtCommit = 1,
-    /// It was done; the reply is not known any more.
+    /// It was done; the reply is not known any more. This and `Unknown` have the primary's landmarks, by which the
+    /// receiver can tell whether a reply of an earlier term holds.
     Lost = 2,
     /// The records that would tell are gone.
     Unknown = 3,

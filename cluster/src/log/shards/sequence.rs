@@ -66,7 +66,7 @@ impl LogShards {
     /// long reply that waits for such a batch would be lost with its term, although nothing has failed.
     pub(super) fn commit_until_cut(&mut self, now: Now, store: &mut Store, next: &Map, out: &mut Outbox) {
         let (EraStage::Cut(number), era) = (next.sequence.stage, next.sequence.era) else { return };
-        if self.core.watermark.on_cut(BatchNumber { era, number }) && next.member(self.view.me).is_some() {
+        if next.member(self.view.me).is_some() && self.core.watermark.on_cut(BatchNumber { era, number }) {
             for at in 0..self.shards.len() {
                 let (shard, mut cx) = lend!(self, at, now, store, out);
                 shard.on_cut(&mut cx, &mut self.requests);
