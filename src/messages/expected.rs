@@ -23,8 +23,10 @@ pub(super) struct ExpectedTickets {
     /// Since when each is expected; also some that have come.
     order: VecDeque<(Millis, TicketName)>,
     pub(super) bytes: usize,
-    /// When the link to a member has last broken, and since when all members have links again.
-    outage: Option<(Millis, Option<Millis>)>,
+    /// The members without a link, and since when.
+    broken: BTreeMap<u16, Millis>,
+    /// The latest start and the latest end of the outages that are over.
+    past: Option<(Millis, Millis)>,
 }
 
 impl ExpectedTickets {
@@ -34,17 +36,27 @@ impl ExpectedTickets {
         self.order.push_back((now, name));
     }
 
-    pub(super) fn on_broken_link(&mut self, now: Millis) {
-        self.outage = Some((now, None));
+    pub(super) fn on_broken_link(&mut self, now: Millis, node: u16) {
+        self.broken.insert(node, now);
     }
 
-    pub(super) fn on_whole_links(&mut self, now: Millis) {
-        self.outage.iter_mut().for_each(|(_, end)| _ = end.get_or_insert(now));
+    /// A member has stopped in order, so the end of its link has cost no ticket. Its farewell may be read after that.
+    pub(super) fn on_farewell(&mut self, node: u16) {
+        self.broken.remove(&node);
+    }
+
+    /// Ends the outages of the nodes that have a link again, or are no members any more.
+    pub(super) fn end_outages(&mut self, now: Millis, is_over: impl Fn(u16) -> bool) {
+        if let Some(began) = self.broken.iter().filter(|(node, _)| is_over(**node)).map(|(_, began)| *began).max() {
+            self.past = Some((self.past.map_or(began, |(other, _)| other.max(began)), now));
+            self.broken.retain(|node, _| !is_over(*node));
+        }
     }
 
     /// Whether a link was broken at or after this time. A member that stays away soon sends no further work.
     fn has_outage_since(&self, since: Millis) -> bool {
-        self.outage.is_some_and(|(began, end)| began + EXPECTED_MS > since && end.is_none_or(|end| end >= since))
+        let mut outages = self.broken.values().map(|began| (*began, Millis::MAX)).chain(self.past);
+        outages.any(|(began, end)| began + EXPECTED_MS > since && end >= since)
     }
 
     /// Ends the wait for a ticket, and returns its tally.
@@ -76,9 +88,9 @@ mod tests {
     #[test]
     fn an_unused_ticket_is_no_loss_if_all_links_were_whole_again_before_its_work() {
         let mut tickets = ExpectedTickets::default();
-        tickets.on_broken_link(100);
+        tickets.on_broken_link(100, 2);
         tickets.expect(150, TicketName { origin: 1, number: 1 }, b"during");
-        tickets.on_whole_links(200);
+        tickets.end_outages(200, |_| true);
         tickets.expect(300, TicketName { origin: 1, number: 2 }, b"after");
         assert_eq!([(); 2].map(|()| tickets.next_lost(6000, usize::MAX)), [Some(b"during".to_vec()), None]);
     }

@@ -93,9 +93,8 @@ impl CoreMessages {
             self.gaps.isolation = Some(true);
             self.lose_all();
         }
-        if self.broker.members.values().all(|member| member.broken_since().is_none()) {
-            self.gaps.expected.on_whole_links(now);
-        }
+        let broken_since = |node| self.broker.members.get(&Neighbour::Node(node))?.broken_since();
+        self.gaps.expected.end_outages(now, |node| broken_since(node).is_none());
         while let Some(tally) = self.gaps.expected.next_lost(now, self.room().message) {
             for entry in TallyEntry::read_all(&tally) {
                 self.dropped += if entry.concerned(self.topics()).is_empty() { 0 } else { entry.messages };

@@ -397,6 +397,11 @@ impl CoreMessages {
             Letter::Part(mark, cores) => self.on_part_mark(from, mark, cores, sink),
             Letter::EndStream(id) => self.leave(Subscriber::Stream(id)),
             Letter::Expect(name, tally) => self.gaps.expected.expect(now, name, tally),
+            Letter::Farewell => {
+                if let Some(Neighbour::Node(node)) = from {
+                    self.gaps.expected.on_farewell(node);
+                }
+            }
             Letter::Gap { tally, .. } => self.on_own_gap(tally, sink),
             Letter::Carried { from, to, letter } if to == self.broker.me => {
                 carrier.into_iter().for_each(|carrier| self.on_carried(now, (from, carrier), letter, sink));

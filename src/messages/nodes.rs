@@ -40,7 +40,7 @@ impl CoreMessages {
         self.broker.on_link_down(now, Neighbour::Node(node), ending);
         self.doubt_tickets(now);
         if self.broker.members.get(&Neighbour::Node(node)).is_some_and(|member| member.broken_since().is_some()) {
-            self.gaps.expected.on_broken_link(now);
+            self.gaps.expected.on_broken_link(now, node);
         }
         self.is_due = true;
     }

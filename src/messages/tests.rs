@@ -200,6 +200,19 @@ fn a_ticket_that_nobody_publishes_is_a_gap_if_a_link_has_broken() {
     }
 }
 
+/// A core learns of the end of a link before it reads the link's last letters.
+#[test]
+fn an_unused_ticket_is_no_gap_if_a_node_stops_in_order() {
+    let mut world = MessageWorld::linked();
+    let (mut news, name, now) = (world.subscribe(3, "news"), world.core(1, 1).new_name(), world.now);
+    world.core(1, 1).expect_ticket(now, name, [(TopicKind::Channel, &b"news"[..], &b""[..])].into_iter());
+    world.run(100);
+    world.core(1, 0).on_frame(2, &Letter::Farewell.to_bytes());
+    world.cut(1, 2);
+    world.run(6000);
+    assert_eq!(heard(&mut news), [""; 0]);
+}
+
 #[test]
 fn no_client_waits_for_a_name_behind_a_broken_link() {
     let mut world = MessageWorld::linked();
