@@ -43,6 +43,9 @@ pub trait LayoutHost {
     /// The newest layout that the node knows.
     fn known(&self) -> GroupLayout;
 
+    /// How often the map has counted a loss in shard 0.
+    fn losses(&self) -> u32;
+
     /// How the node's keys map to shards.
     fn keyspace(&self) -> Keyspace;
 
@@ -102,6 +105,12 @@ pub struct LayoutWork<'a, H> {
 /// The shard where the next step of a layout's move begins.
 pub fn source_of(layout: &GroupLayout) -> ShardId {
     layout.keyspace.shard(layout.moves.last().map_or(KeyHash::MIN, |step| step.position))
+}
+
+/// The version that follows the newest one that a node knows. Shard 0 may have lost a newer one, which other nodes
+/// still use. So each of its losses begins a range of its own.
+fn next_version(known: u64, losses: u32) -> u64 {
+    known.max(u64::from(losses) << 32) + 1
 }
 
 /// The most shards for the step after one that was allowed so many, and has changed a layout like this.
@@ -170,7 +179,7 @@ impl<'a, H: LayoutHost> LayoutWork<'a, H> {
         if copies.len() <= 1 && layout == before {
             return Ok(WorkVerdict::Over);
         }
-        layout.version += 1;
+        layout.version = next_version(before.version, self.host.losses());
         let changes = copies.into_iter().map(|shard| LentEntry::of_layout(shard, &layout, false)).collect();
         self.commit(layout, changes).await
     }
@@ -209,7 +218,7 @@ impl<'a, H: LayoutHost> LayoutWork<'a, H> {
         before: GroupLayout,
         MovingKeys { entries, next }: MovingKeys,
     ) -> Result<WorkVerdict, String> {
-        let mut layout = GroupLayout { version: before.version + 1, ..before.clone() };
+        let mut layout = GroupLayout { version: next_version(before.version, self.host.losses()), ..before.clone() };
         layout.advance(entries.len(), next);
         let has_floor = !(entries.is_empty() && self.planted.has(Bug::NoFloorWithoutKeys));
         // The copy comes first, so that a reader of the change feed never sees the removals.
@@ -266,5 +275,17 @@ impl<H: LayoutHost> TxnWork for LayoutWork<'_, H> {
             self.failure = Some(why);
             WorkVerdict::Over
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_after_a_loss_is_above_all_before_it_even_if_its_node_knows_none() {
+        assert_eq!(next_version(7, 0), 8);
+        let (first, second) = (next_version(0, 1), next_version(0, 2));
+        assert!(first > u32::MAX.into() && next_version(first, 1) == first + 1 && second > first + 1_000_000_000);
     }
 }

@@ -185,6 +185,10 @@ impl LayoutHost for TaskHost {
         rules.layout().cloned().unwrap_or_else(|| GroupLayout::of_setting(&rules, self.keyspace()))
     }
 
+    fn losses(&self) -> u32 {
+        self.post.borrow().view.as_ref().map_or(0, |(map, _)| map.placement(LAYOUT_SHARD).losses)
+    }
+
     fn keyspace(&self) -> Keyspace {
         self.cells.borrow().keyspace
     }

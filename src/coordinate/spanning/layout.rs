@@ -209,6 +209,11 @@ impl LayoutHost for NodeLayout<'_> {
         known(self.places.core())
     }
 
+    fn losses(&self) -> u32 {
+        let part = self.places.core().cluster_part.borrow();
+        part.as_ref().and_then(|part| part.log()).map_or(0, |log| log.view().map.placement(LAYOUT_SHARD).losses)
+    }
+
     fn keyspace(&self) -> Keyspace {
         self.places.core().topology.owners.keyspace()
     }
