@@ -234,6 +234,14 @@ mod tests {
     }
 
     #[test]
+    fn a_read_before_a_flush_leaves_no_mark_on_a_new_key() {
+        let mut console = Console::new();
+        ["set k v", "get k", "flushall", "set k v"].into_iter().for_each(|line| _ = console.run(line));
+        console.now += 3000;
+        assert_eq!(console.run("object idletime k"), "(integer) 3");
+    }
+
+    #[test]
     fn a_write_that_changes_nothing_is_a_use() {
         for (makes, uses) in [
             ("set k v", "set k w nx"),

@@ -931,6 +931,8 @@ impl Store {
 
     fn clear_shards(&mut self, now: Millis) -> Result<(), StoreError> {
         self.budget.admit_clearing()?;
+        // Later they would mark new keys of the same names.
+        self.mark_reads();
         self.reads.doomed = None;
         self.observers.changed_all();
         self.observers.note_clearing();
