@@ -112,6 +112,12 @@ run_each() {
         if [[ " ${failed[*]} " =~ \ (tools|build|build-rest|optimise)\  ]]; then break; fi
     done
 
+    # A service may keep only the end of a long output.
+    for step in "${failed[@]}"; do
+        if [ ${#summary[@]} -gt 1 ]; then
+            printf '\n==== the end of %s\n' "$step" && tail -n 12 "$TARGET/test-logs/$step.log" | cut -c 1-300
+        fi
+    done
     printf '\n'
     printf '%s\n' "${summary[@]}" "$(printf '%-23s %5d s' all "$SECONDS")" ""
     [ ${#failed[@]} -eq 0 ] || printf 'failed: %s (see %s; --failed repeats it)\n' "${failed[*]}" "$TARGET/test-logs"

@@ -40,7 +40,9 @@ fn kill_each_in_turn(place: &TestPlace, mut store: Option<&mut SeaweedServer>) {
             let (tool, barrier) = begin(&cluster);
             store.kill();
             drop(barrier);
-            assert!(tool.end().unwrap_err().contains("cannot be written"));
+            // The tool may still be reading the pieces of the first backup.
+            let said = tool.end().unwrap_err();
+            assert!(["written", "read"].iter().any(|doing| said.contains(&format!("cannot be {doing}"))), "{said}");
             store.start_again();
             assert_eq!(place.names().len(), 1);
         }
