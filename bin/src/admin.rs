@@ -677,7 +677,7 @@ fn sequencer(status: &Value) -> Option<String> {
             "none yet: one node needs a complete copy of every shard, and all primaries".to_owned()
         }
         (Value::Null, _) if status["members"]["present"] == 1 => return None,
-        (Value::Null, obstacle) if plain(obstacle).contains("fewer than three copies") => format!(
+        (Value::Null, obstacle) if sequence["lacks_copies"] == true => format!(
             "none: {}, so pipelines go command by command; `gridkv-node admin replicas 3` ends that",
             plain(obstacle)
         ),

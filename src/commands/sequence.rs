@@ -26,6 +26,7 @@ pub(super) fn add_to_status(core: &CoreRc, (view, verdict): (&NodeView, &HealthV
             "left_out": map.left_out.len(),
             "waits_for_shards": awaited_shards(map, verdict),
             "obstacle": map.obstacle_to_eras(),
+            "lacks_copies": map.lacks_copies_for_eras(),
         });
     }
 }

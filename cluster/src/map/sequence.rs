@@ -103,13 +103,15 @@ impl Map {
                 "it needs the replicated log and the newest cluster version"
             }
             () if self.following.is_some() => "the cluster follows a server",
-            // The loss of the sequencer would also take the quorum of some shards, and so leave no cut.
-            () if self.has_more_nodes_than_copies() && self.quorums.n < 3 => {
-                "the cluster has more nodes than copies, and fewer than three copies"
-            }
+            () if self.lacks_copies_for_eras() => "the cluster has more nodes than copies, and fewer than three copies",
             () if self.present().count() < 2 => "the cluster has one node",
             () => return obstacle_of_quorums(self.quorums),
         })
+    }
+
+    /// Whether the loss of the sequencer would also take the quorum of some shards, and so leave no cut.
+    pub fn lacks_copies_for_eras(&self) -> bool {
+        self.has_more_nodes_than_copies() && self.quorums.n < 3
     }
 
     pub(super) fn has_more_nodes_than_copies(&self) -> bool {
