@@ -114,3 +114,21 @@ fn the_reported_version_and_the_level_of_the_log_are_settings() {
     until("the log has the second line", || node.output().contains("shown").then_some(()));
     assert!(!node.output().contains("unseen"));
 }
+
+#[test]
+fn a_consumer_that_waits_claims_an_entry_when_it_has_been_idle_long_enough() {
+    let (node, cluster) = (Node::with_cores(2), Cluster::of_three());
+    for node in [&node, &cluster.nodes[1]] {
+        let (client, other) = (&mut node.connect(), &mut node.connect());
+        for stream in ["empty", "s"] {
+            ask(client, &format!("XGROUP CREATE {stream} g 0 MKSTREAM"));
+        }
+        // It stands first in line, and claims nothing.
+        other.send_raw(b"XREADGROUP GROUP g ann BLOCK 0 STREAMS s >\r\nXREADGROUP GROUP g ann BLOCK 0 STREAMS s >\r\n");
+        ask(client, "XADD s 1 f v");
+        other.receive();
+        let reply = ask(client, "XREADGROUP GROUP g bob BLOCK 0 CLAIM 500 STREAMS empty s > >");
+        let [id, _, idle, deliveries] = reply.elements()[0].elements()[1].elements()[0].elements() else { panic!() };
+        assert!(id.bytes() == b"1-0" && idle.integer() >= 500 && deliveries.integer() == 1, "{reply:?}");
+    }
+}

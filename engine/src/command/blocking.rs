@@ -76,6 +76,8 @@ pub struct BlockingCommand {
     pub awaits: AwaitedElements,
     /// How long: 0 is for ever, `None` not at all.
     pub timeout_ms: Option<Millis>,
+    /// Set if it also takes pending entries that have been idle for so long. No change of a key announces those.
+    pub min_idle_ms: Option<Millis>,
     keys: Range<usize>,
     /// Of a read of streams: its options but `BLOCK`, and for each key the ID that its `$` stands for.
     options: Vec<Vec<u8>>,
@@ -94,7 +96,7 @@ impl BlockingCommand {
     }
 
     fn read(spec: &'static Spec, args: &[&[u8]], now: Millis) -> Result<BlockingCommand, CommandFailure> {
-        let (mut options, mut newest, last) = (Vec::new(), Vec::new(), args.len() - 1);
+        let (mut options, mut newest, mut min_idle_ms, last) = (Vec::new(), Vec::new(), None, args.len() - 1);
         let mut awaits = if spec.group == "list" { AwaitedElements::Items } else { AwaitedElements::Members };
         let (keys, timeout_ms) = match spec.layout {
             KeyLayout::Streams(_) => {
@@ -105,7 +107,7 @@ impl BlockingCommand {
                     request.check_ids()?;
                 }
                 awaits = group.map_or(AwaitedElements::Entries, AwaitedElements::Undelivered);
-                (options, newest) = (request.options(), vec![OnceLock::new(); streams]);
+                (options, newest, min_idle_ms) = (request.options(), vec![OnceLock::new(); streams], request.min_idle);
                 (args.len() - 2 * streams..args.len() - streams, request.block)
             }
             KeyLayout::Counted => (super::movable::counted(spec.name, args, 3, 1)?, Some(timeout_ms(args[1], now)?)),
@@ -114,7 +116,7 @@ impl BlockingCommand {
         };
         let words = args.iter().map(|&arg| arg.into()).collect();
         let marks = newest.iter().map(|_| 0.into()).collect();
-        Ok(BlockingCommand { spec, words, awaits, timeout_ms, keys, options, newest, marks })
+        Ok(BlockingCommand { spec, words, awaits, timeout_ms, min_idle_ms, keys, options, newest, marks })
     }
 
     /// Whether any of its inner keys is outdated.
@@ -130,7 +132,7 @@ impl BlockingCommand {
         let (awaits, keys, options, newest) =
             (self.awaits.clone(), self.keys.clone(), self.options.clone(), self.newest.clone());
         let marks = newest.iter().map(|_| 0.into()).collect();
-        BlockingCommand { spec: self.spec, words, awaits, timeout_ms: self.timeout_ms, keys, options, newest, marks }
+        BlockingCommand { words, awaits, keys, options, newest, marks, ..*self }
     }
 
     /// The keys that it waits for; at least one.
@@ -206,7 +208,7 @@ impl BlockingCommand {
     /// About how many such commands would get an answer from this store's copy of a key; 0 only if none would.
     pub fn supply(&self, key: usize, store: &mut Store) -> usize {
         let (name, hash) = (&self.keys()[key], store.locate(&self.keys()[key]));
-        if store.entries().is_cold(hash, name) {
+        if store.entries().is_cold(hash, name) || self.min_idle_ms.is_some() {
             return 1;
         }
         let view = store.entries_mut().raw_collection(hash, name).map(|(view, _)| view);

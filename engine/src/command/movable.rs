@@ -122,7 +122,7 @@ pub(crate) fn counted<A: AsRef<[u8]>>(
 }
 
 fn streams<A: AsRef<[u8]>>(name: &str, args: &[A]) -> Result<Range<usize>, CommandFailure> {
-    let mut options = options(args, 1, &[("count", 1), ("block", 1), ("group", 2), ("streams", 1)]);
+    let mut options = options(args, 1, &[("count", 1), ("block", 1), ("claim", 1), ("group", 2), ("streams", 1)]);
     let (_, first) = options.find(|(word, _)| *word == "streams").ok_or(CommandFailure::SYNTAX)?;
     if (args.len() - first).is_multiple_of(2) {
         return Ok(first..first.midpoint(args.len()));

@@ -2,11 +2,12 @@
 //!
 //! Calls that compete for the same elements stand in one *line*, in the order of their arrival. A change of the key
 //! opens the line, and an attempt that finds nothing closes it. So a change costs at most one round of vain attempts,
-//! however long the line is, and nothing is tried without a change.
+//! however long the line is, and nothing is tried until the driver tells of a change.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use gridkv_engine::Millis;
 use gridkv_engine::command::blocking::AwaitedElements;
 use gridkv_engine::hash::KeyHash;
 
@@ -17,14 +18,14 @@ struct LineName {
     hash: KeyHash,
     /// A call that competes with nobody has a line for itself: its ticket, and the number of the key.
     reader: Option<(u64, usize)>,
-    /// `None` only in the bound of a search.
-    elements: Option<(Arc<[u8]>, AwaitedElements)>,
+    /// With the idle time of the entries that its calls claim. `None` only in the bound of a search.
+    elements: Option<(Arc<[u8]>, AwaitedElements, Option<Millis>)>,
 }
 
 impl LineName {
     fn of(call: &BlockedCall, key: usize) -> LineName {
         let reader = (call.command.awaits == AwaitedElements::Entries).then_some((call.ticket, key));
-        let elements = Some((call.command.keys()[key].clone(), call.command.awaits.clone()));
+        let elements = Some((call.command.keys()[key].clone(), call.command.awaits.clone(), call.command.min_idle_ms));
         LineName { hash: call.hashes[key], reader, elements }
     }
 

@@ -85,7 +85,7 @@ pub(crate) enum BlockedWork {
     Undo(Arc<BlockedCall>, AttemptReply),
     /// The reply to an attempt of this core.
     Tried(usize, AttemptReply),
-    /// Opens the lines of [`BlockedCalls::failed`].
+    /// Opens the lines of [`BlockedCalls::retried`].
     Retry,
     /// A command that has not become a call, and its error.
     Refused(CallRecipient, AttemptReply),
@@ -126,8 +126,8 @@ pub(crate) struct BlockedCalls {
     pub(crate) work: VecDeque<BlockedWork>,
     /// Work for later, in the order of its times.
     pub(crate) delayed: VecDeque<(Instant, BlockedWork)>,
-    /// Keys at which attempts have failed. If there are any, a `Retry` is under way.
-    pub(crate) failed: BTreeSet<KeyHash>,
+    /// Keys at which attempts are repeated without a change. If there are any, a `Retry` is under way.
+    pub(crate) retried: BTreeSet<KeyHash>,
     /// Work for other cores waits for the log, because it may show a change.
     outgoing: GatedQueue<(CoreId, BlockedWork)>,
     outgoing_len: usize,

@@ -108,7 +108,7 @@ impl BlockedStep<'_> {
             }
             BlockedWork::Retry => {
                 let blocked = &mut self.state.blocked;
-                std::mem::take(&mut blocked.failed).into_iter().for_each(|hash| blocked.lines.on_change(hash));
+                std::mem::take(&mut blocked.retried).into_iter().for_each(|hash| blocked.lines.on_change(hash));
             }
             BlockedWork::Refused(recipient, reply) => _ = self.deliver(recipient, reply, false),
         }

@@ -19,7 +19,7 @@ use crate::data::blocked::reply::AttemptReply;
 use crate::data::blocked::survey::SurveyAim;
 use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass, survey};
 
-/// The pause after an attempt that has failed.
+/// The pause after an attempt that has failed, or has found no entry that is idle enough.
 const RETRY_MS: u64 = 200;
 /// Most streams of one attempt whose `$` must be looked up first.
 const NEWEST_AT_ONCE: usize = 64;
@@ -165,6 +165,9 @@ impl BlockedStep<'_> {
             }
             AttemptPurpose::First(pass) if reply.is_null() => {
                 call.command.set_mark(pass.first_key..pass.next_key, reply.aux);
+                if call.command.min_idle_ms.and(call.command.timeout_ms).is_some() {
+                    call.hashes[pass.first_key..pass.next_key].iter().for_each(|hash| self.open_later(*hash));
+                }
                 pass
             }
             AttemptPurpose::First(mut pass) if !has_failed && call.command.reads_streams() => {
@@ -190,12 +193,17 @@ impl BlockedStep<'_> {
             call.command.set_mark(turn.key..turn.key + 1, reply.aux);
         }
         self.state.blocked.lines.end_turn(&call, turn, was_vain);
-        if reply.is_passing_failure() {
-            let blocked = &mut self.state.blocked;
-            blocked.delayed.extend(blocked.failed.is_empty().then(|| (after_ms(RETRY_MS), BlockedWork::Retry)));
-            blocked.failed.insert(call.hashes[turn.key]);
+        if reply.is_passing_failure() || was_vain && call.command.min_idle_ms.is_some() {
+            self.open_later(call.hashes[turn.key]);
         }
         if was_vain { self.release(call) } else { self.finish(call, Some(reply)) }
+    }
+
+    /// Opens the lines of a key in a moment, even if it does not change.
+    fn open_later(&mut self, hash: KeyHash) {
+        let blocked = &mut self.state.blocked;
+        blocked.delayed.extend(blocked.retried.is_empty().then(|| (after_ms(RETRY_MS), BlockedWork::Retry)));
+        blocked.retried.insert(hash);
     }
 
     fn release(&mut self, call: Arc<BlockedCall>) {

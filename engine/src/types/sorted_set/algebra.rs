@@ -36,6 +36,8 @@ struct ScoredOperand {
     /// Shared by all mentions of a key, so that repeating it takes no memory.
     members: Arc<Collection>,
     weight: f64,
+    /// Whether each member has the score 1, as those of a set have.
+    is_counted: bool,
 }
 
 impl ScoredOperand {
@@ -45,7 +47,7 @@ impl ScoredOperand {
 
     /// Not a number if 0 meets infinity.
     fn score(&self, member: Element<'_>) -> f64 {
-        if self.members.view().kind() == Set { self.weight } else { self.weight * member.score() }
+        if self.is_counted || self.members.view().kind() == Set { self.weight } else { self.weight * member.score() }
     }
 }
 
@@ -85,8 +87,10 @@ impl ScoredOperation {
                         parse_double(weight).ok_or(CommandFailure::Text("ERR weight value is not a float"))?;
                 }
             } else if weighs && is(word, "aggregate") {
-                aggregate = match options.split_off_first() {
-                    Some(name) if is(name, "sum") => sum,
+                let name = options.split_off_first();
+                operands.iter_mut().for_each(|operand| operand.is_counted = name.is_some_and(|name| is(name, "count")));
+                aggregate = match name {
+                    Some(name) if is(name, "sum") || is(name, "count") => sum,
                     Some(name) if is(name, "min") => |known, new| if new < known { new } else { known },
                     Some(name) if is(name, "max") => |known, new| if new > known { new } else { known },
                     _ => return Err(CommandFailure::SYNTAX),
@@ -172,12 +176,12 @@ fn operands(ctx: &mut CommandContext<'_>, keys: &[&[u8]]) -> Result<Vec<ScoredOp
             Some(view) => frozen.entry(key).or_insert_with(|| Arc::new(view.freeze())),
             None => &empty,
         };
-        Ok(ScoredOperand { members: Arc::clone(members), weight: 1.0 })
+        Ok(ScoredOperand { members: Arc::clone(members), weight: 1.0, is_counted: false })
     };
     keys.iter().map(operand).collect()
 }
 
-/// `ZUNION numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`, and its like.
+/// `ZUNION numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`, and its like.
 pub(super) fn run(
     ctx: &mut CommandContext<'_>,
     name: &str,
@@ -217,4 +221,9 @@ pub(super) fn run(
             })
         }
     }
+}
+
+/// The name of that option, if a command may have it.
+pub(super) fn count_option(args: &[&[u8]]) -> Option<&'static str> {
+    args.windows(2).any(|pair| is(pair[0], "aggregate") && is(pair[1], "count")).then_some("AGGREGATE COUNT")
 }

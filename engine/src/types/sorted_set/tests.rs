@@ -65,6 +65,8 @@ fn sets_take_part_in_the_algebra_and_no_score_becomes_nan() {
         sadd s a c                              => (integer) 2
         zunion 2 z s weights 0 3 withscores     => ["b", (double) 0, "a", (double) 3, "c", (double) 3]
         zinter 2 z z weights 2 -1 withscores    => ["b", (double) 0, "a", (double) 2]
+        zinter 2 z s aggregate count withscores => ["a", (double) 2]
+        zinter 2 z s weights 2 0.5 aggregate count withscores => ["a", (double) 2.5]
         zinter 2 z s aggregate min withscores   => ["a", (double) 1]
         zintercard 2 z z limit 1                => (integer) 1
         zdiff 3 s none z                        => ["c"]

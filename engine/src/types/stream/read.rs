@@ -29,6 +29,8 @@ pub const IN_XREADGROUP: &str = " in XREADGROUP with GROUP option";
 
 /// Of one `XREADGROUP`, whose reply holds a frozen view of each.
 const MOST_STREAMS: usize = 4096;
+/// `CLAIM` looks at so many pending entries of a group, which are ordered by their IDs and not by their times.
+const MOST_CLAIMABLE: usize = 10_000;
 
 /// `XLEN key`
 pub(crate) fn xlen(ctx: &mut CommandContext<'_>) -> CommandResult {
@@ -75,6 +77,8 @@ pub(crate) struct StreamsRequest<'a> {
     /// Set in the attempts of a reader that waits: its mark for [arrivals](crate::store::observers::arrivals), or 0.
     mark: Option<u64>,
     skips_pending: bool,
+    /// With `CLAIM`: for how long a pending entry must have been idle.
+    pub(crate) min_idle: Option<Millis>,
     /// The group and the consumer.
     pub(crate) reader: Option<[&'a [u8]; 2]>,
     pub(crate) keys: &'a [&'a [u8]],
@@ -93,6 +97,7 @@ impl<'a> StreamsRequest<'a> {
         if let Some([group, consumer]) = self.reader {
             words.extend([b"group".to_vec(), group.to_vec(), consumer.to_vec()]);
         }
+        words.extend(self.min_idle.iter().flat_map(|ms| [b"claim".to_vec(), ms.to_string().into_bytes()]));
         words.extend(self.skips_pending.then(|| b"noack".to_vec()));
         words
     }
@@ -125,6 +130,13 @@ impl<'a> StreamsRequest<'a> {
                 }
                 [word, _, _, ..] if is(word, "group") && !has_group => return Err(misplaced("GROUP")),
                 [word, ..] if is(word, "noack") && !has_group => return Err(misplaced("NOACK")),
+                [word, _, ..] if is(word, "claim") && !has_group => return Err(misplaced("CLAIM")),
+                [word, ms, more @ ..] if is(word, "claim") => {
+                    let ms = parse_i64(ms).ok_or(Text("ERR min-idle-time is not an integer or out of range"))?;
+                    let ms = Millis::try_from(ms).map_err(|_| Text("ERR min-idle-time must be a positive integer"))?;
+                    request.min_idle = Some(ms);
+                    more
+                }
                 [word, group, consumer, more @ ..] if is(word, "group") => {
                     request.reader = Some([group, consumer]);
                     more
@@ -174,15 +186,18 @@ fn key_header(inner: &[u8]) -> ReplyParts {
     })
 }
 
-fn copied_entries(entries: &[ArrivedEntry], count: i64) -> ReplyParts {
+fn copied_entries(entries: &[ArrivedEntry], count: i64, has_claim: bool) -> ReplyParts {
     let entries = entries[first(0..entries.len(), count_or_all(count))].to_vec();
     once(move |out| {
         out.array(entries.len());
         for (id, words) in &entries {
-            out.array(2);
+            out.array(if has_claim { 4 } else { 2 });
             out.bulk(&id.text());
             out.array(words.len());
             words.iter().for_each(|word| out.bulk(word));
+            if has_claim {
+                (0..2).for_each(|_| out.integer(0));
+            }
         }
     })
 }
@@ -217,7 +232,7 @@ pub(crate) fn xread(ctx: &mut CommandContext<'_>) -> CommandResult {
             .filter(|mark| *mark > 0 && request.keys.len() == 1)
             .and_then(|mark| ctx.store.arrival_since(key, (mark, false), after, ctx.now));
         if let Some(gone) = arrived.filter(|arrived| next.is_none_or(|next| arrived[0].0 < next)) {
-            parts.extend([key_header(key), copied_entries(gone, request.count)]);
+            parts.extend([key_header(key), copied_entries(gone, request.count, false)]);
         } else if let Some(frozen) = frozen {
             entries += ranks.len();
             parts.extend([key_header(key), frozen.entries(ranks, false)]);
@@ -236,6 +251,9 @@ struct GroupDelivery {
     reader: Arc<[Vec<u8>; 2]>,
     /// The consumer's pending entries from this ID on; otherwise new entries.
     history: Option<EntryId>,
+    /// With `CLAIM`: the pending entries that come before the new ones.
+    claimed: Option<Vec<PendingEntry>>,
+    /// Without those.
     count: usize,
     skips_pending: bool,
     now: Millis,
@@ -243,7 +261,27 @@ struct GroupDelivery {
     parts: Vec<ReplyParts>,
 }
 
+/// The pending entries that still exist and have been idle for so long, from the longest time on.
+fn claimable(
+    stream: StreamView<'_>,
+    group: ConsumerGroup,
+    min_idle: Millis,
+    now: Millis,
+) -> impl Iterator<Item = PendingEntry> {
+    let oldest = stream.entries().next().and_then(|rank| stream.0.at(rank)).map(EntryId::of);
+    let ranks = oldest.map_or(0..0, |id| first(group.pending_in(stream, None, id..=EntryId::MAX), MOST_CLAIMABLE));
+    let pending = stream.0.range(ranks).map(|element| group.pending_of(stream, element));
+    let mut idle = Vec::from_iter(pending.filter(|entry| now.saturating_sub(entry.delivered_at) >= min_idle));
+    idle.sort_by_key(|entry| entry.delivered_at);
+    idle.into_iter().filter(move |entry| stream.entry(entry.id).is_some())
+}
+
 impl GroupDelivery {
+    /// How many entries it delivers.
+    fn len(&self, stream: StreamView<'_>) -> usize {
+        self.claimed.as_ref().map_or(0, Vec::len) + self.due(stream).len()
+    }
+
     fn due(&self, stream: StreamView<'_>) -> Range<usize> {
         let Some(start) = self.history else { return first(entries_after(stream, self.group.last), self.count) };
         let Some(consumer) = self.group.consumer(stream, &self.reader[1]) else { return 0..0 };
@@ -255,6 +293,12 @@ impl GroupEdit for GroupDelivery {
     async fn apply(mut self, draft: &mut CollectionDraft) -> ReplyParts {
         let (mut group, delivered_at, mut meter) = (self.group, self.now, WorkMeter::default());
         let mut consumer = group.greet(draft, &self.reader[1], self.now);
+        for &entry in self.claimed.iter().flatten() {
+            let deliveries = entry.deliveries.wrapping_add(1);
+            group.assign(draft, PendingEntry { id: entry.id, consumer: consumer.number, delivered_at, deliveries });
+            consumer.active_at = Some(self.now);
+            meter.tick().await;
+        }
         let (due, len) = (self.due(StreamView(draft.view())), draft.view().len());
         // New pending entries move the entries up.
         let moved = |rank: usize, draft: &CollectionDraft| (rank + draft.view().len()).saturating_sub(len);
@@ -272,6 +316,9 @@ impl GroupEdit for GroupDelivery {
                 }
             } else if let Some(id) = stream.0.at(moved(rank, draft)).map(EntryId::of) {
                 counters.advance(&mut group, id);
+                if let Some(claimed) = &mut self.claimed {
+                    claimed.push(PendingEntry { id, consumer: consumer.number, delivered_at, deliveries: 0 });
+                }
                 if !self.skips_pending {
                     group.assign(draft, PendingEntry { id, consumer: consumer.number, delivered_at, deliveries: 1 });
                     consumer.active_at = Some(self.now);
@@ -283,9 +330,10 @@ impl GroupEdit for GroupDelivery {
         group.store_consumer(draft, &self.reader[1], consumer);
         if !self.parts.is_empty() {
             let frozen = ReplyStream::of(StreamView(draft.view()));
-            self.parts.push(match self.history {
-                Some(_) => frozen.entries_of(ids),
-                None => frozen.entries(moved(due.start, draft)..moved(due.end, draft), false),
+            self.parts.push(match (self.history, self.claimed) {
+                (Some(_), _) => frozen.entries_of(ids),
+                (_, Some(claimed)) => frozen.claimed_entries(claimed, self.now),
+                _ => frozen.entries(moved(due.start, draft)..moved(due.end, draft), false),
             });
         }
         chain(self.parts)
@@ -306,24 +354,26 @@ fn history_start(id: &[u8]) -> Result<Option<EntryId>, CommandFailure> {
     }
 }
 
-/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]`
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [CLAIM min-idle] [NOACK] STREAMS key ... id ...`
 pub(crate) fn xreadgroup(ctx: &mut CommandContext<'_>) -> CommandResult {
-    let StreamsRequest { count, block, mark, skips_pending, reader, keys, ids } =
+    let StreamsRequest { count, block, mark, skips_pending, min_idle, reader, keys, ids } =
         StreamsRequest::parse(&ctx.args[1..], true, ctx.now)?;
     let [name, consumer] = reader.ok_or(Text("ERR Missing GROUP option for XREADGROUP"))?;
     if let (Some(mark @ 1..), [key]) = (mark, keys)
         && !ahead::is_dry_run(ctx)
         && ids == [b">"]
-        && let Some(gone) = deliver_removed(ctx, (key, mark), [name, consumer], (count, skips_pending))?
+        && let Some(gone) =
+            deliver_removed(ctx, (key, mark), [name, consumer], (count, skips_pending, min_idle.is_some()))?
     {
         long::reply_parts(ctx.out, 1, chain([streams_header(1), key_header(key), gone]));
         return Ok(());
     }
-    let (mut has_work, mut namings, mut repeated) = (false, BTreeMap::new(), 0);
+    let (mut has_work, mut namings, mut repeated, now) = (false, BTreeMap::new(), 0, ctx.now);
     for (key, id) in keys.iter().zip(ids) {
         let (stream, group) =
             find_group(ctx.store.collection(key, Stream, ctx.now)?.map(StreamView), [key, name], IN_XREADGROUP)?;
         has_work |= history_start(id)?.is_some() || stream.top() > Some(group.last);
+        has_work = has_work || block.and(min_idle).is_some_and(|ms| claimable(stream, group, ms, now).next().is_some());
         let is_new = group.consumer(stream, consumer).is_none();
         // Twice is of use: for the pending entries, and for new ones.
         if keys.len() > 2 && *namings.entry(key).and_modify(|times| *times += 1).or_insert(1) > 2 {
@@ -350,11 +400,13 @@ pub(crate) fn xreadgroup(ctx: &mut CommandContext<'_>) -> CommandResult {
         ctx.out.null_array();
         return Ok(());
     }
-    let (reader, count, now) = (Arc::new([name.to_vec(), consumer.to_vec()]), count_or_all(count), ctx.now);
+    let (reader, count) = (Arc::new([name.to_vec(), consumer.to_vec()]), count_or_all(count));
     let delivery_from = |stream: StreamView<'_>, key: &[u8], id: &[u8]| {
         let (group, history) = (find_group(Some(stream), [key, name], IN_XREADGROUP)?.1, history_start(id)?);
-        let reader = Arc::clone(&reader);
-        Ok(GroupDelivery { group, reader, history, count, skips_pending, now, parts: Vec::new() })
+        let claim = |ms| Vec::from_iter(claimable(stream, group, ms, now).take(count));
+        let (reader, claimed) = (Arc::clone(&reader), min_idle.filter(|_| history.is_none()).map(claim));
+        let count = count - claimed.as_ref().map_or(0, Vec::len);
+        Ok(GroupDelivery { group, reader, history, claimed, count, skips_pending, now, parts: Vec::new() })
     };
     if keys.len() > 1 && ahead::is_dry_run(ctx) {
         return deliver_ahead(ctx, [keys, ids], delivery_from);
@@ -370,7 +422,7 @@ pub(crate) fn xreadgroup(ctx: &mut CommandContext<'_>) -> CommandResult {
         // Making room for an earlier stream may have evicted this one.
         let Some((view, _)) = ctx.store.entries_mut().raw_collection(hash, key) else { continue };
         let (stream, mut delivery) = (StreamView(view), delivery_from(StreamView(view), key, id)?);
-        let (due, growth) = (delivery.due(stream).len(), growth_for(stream, delivery.group, consumer));
+        let (due, growth) = (delivery.len(stream), growth_for(stream, delivery.group, consumer));
         let is_listed = due > 0 || delivery.history.is_some();
         if is_listed && keys.len() == 1 {
             delivery.parts = vec![streams_header(1), key_header(key)];
@@ -395,7 +447,7 @@ fn deliver_removed(
     ctx: &mut CommandContext<'_>,
     (key, mark): (&[u8], u64),
     [name, reader]: [&[u8]; 2],
-    (count, skips_pending): (i64, bool),
+    (count, skips_pending, has_claim): (i64, bool, bool),
 ) -> Result<Option<ReplyParts>, CommandFailure> {
     let now = ctx.now;
     let stream = match ctx.store.collection(key, Stream, now) {
@@ -406,7 +458,7 @@ fn deliver_removed(
         // The group would have taken its pending entries along.
         let last = ctx.store.deliver_arrival(key, name).filter(|last| *last >= mark);
         let gone = last.and_then(|last| ctx.store.arrival_since(key, (last, true), EntryId::ZERO, now));
-        return Ok(gone.map(|gone| copied_entries(gone, count)));
+        return Ok(gone.map(|gone| copied_entries(gone, count, has_claim)));
     };
     let next = entries_after(stream, group.last).next().and_then(|rank| stream.0.at(rank)).map(EntryId::of);
     let (newest, growth) = (stream.header().last, growth_for(stream, group, reader));
@@ -414,7 +466,7 @@ fn deliver_removed(
     let is_gone = |(id, _): &&ArrivedEntry| *id <= newest && next.is_none_or(|next| *id < next);
     let ids = Vec::from_iter(arrived.iter().take(count_or_all(count)).take_while(is_gone).map(|(id, _)| *id));
     let Some(&last) = ids.last() else { return Ok(None) };
-    let reply = copied_entries(arrived, ids.len() as i64);
+    let reply = copied_entries(arrived, ids.len() as i64, has_claim);
     let mut writer = ctx.store.write_collection(key, Stream, growth, now)?;
     if writer.view().is_empty() {
         return Ok(None);
@@ -444,7 +496,7 @@ fn deliver_ahead(
         // A stream that is named again would have to see the first delivery.
         let Some(draft) = ctx.store.draft_of(key, Stream, ctx.now)?.filter(|_| seen.insert(key)) else { return Ok(()) };
         let mut delivery = delivery_from(StreamView(draft.view()), key, id)?;
-        let due = delivery.due(StreamView(draft.view())).len();
+        let due = delivery.len(StreamView(draft.view()));
         let Some(room) = ctx.store.room_for_edits(key, due / STEP) else { return Ok(()) };
         delivery.parts.extend((due > 0 || delivery.history.is_some()).then(|| key_header(key)));
         deliveries.push((delivery, draft));
@@ -471,4 +523,10 @@ fn deliver_ahead(
 pub(crate) fn reads_few(args: &[&[u8]]) -> bool {
     let few = 1..=(crate::work::MANY_ITEMS / (args.len() / 2 - 2)) as i64;
     args.windows(2).any(|pair| is(pair[0], "count") && parse_i64(pair[1]).is_some_and(|count| few.contains(&count)))
+        && claim_option(args).is_none()
+}
+
+/// The name of that option, if `XREADGROUP` has it.
+pub(crate) fn claim_option(args: &[&[u8]]) -> Option<&'static str> {
+    StreamsRequest::parse(&args[1..], true, 0).ok()?.min_idle.map(|_| "CLAIM")
 }

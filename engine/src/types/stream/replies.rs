@@ -4,14 +4,19 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::first;
+use crate::Millis;
 use crate::collection::{Collection, Element};
 use crate::command::long::{ReplyParts, STEP};
 use crate::reply::Reply;
-use crate::stream::{EntryId, EntrySchemas, StreamView};
+use crate::stream::{EntryId, EntrySchemas, PendingEntry, StreamView};
 
 pub(super) fn write_entry<'a>(out: &mut dyn Reply, schemas: &EntrySchemas<'a>, entry: Element<'a>) {
-    let fields = schemas.fields(entry);
     out.array(2);
+    write_id_and_fields(out, schemas, entry);
+}
+
+fn write_id_and_fields<'a>(out: &mut dyn Reply, schemas: &EntrySchemas<'a>, entry: Element<'a>) {
+    let fields = schemas.fields(entry);
     out.bulk(&EntryId::of(entry).text());
     out.array(2 * fields.len());
     fields.flatten().for_each(|part| out.bulk(part));
@@ -97,6 +102,19 @@ impl ReplyStream {
             match is_reversed {
                 false => view.range(start + step.start..start + step.end).for_each(write),
                 true => view.range(end - step.end..end - step.start).rev().for_each(write),
+            }
+        })
+    }
+
+    /// These entries, which it has, each with its idle time and the number of its earlier deliveries.
+    pub(super) fn claimed_entries(self, claimed: Vec<PendingEntry>, now: Millis) -> ReplyParts {
+        array(claimed.len(), move |out, step| {
+            let schemas = self.view().schemas();
+            for pending in &claimed[step] {
+                out.array(4);
+                write_id_and_fields(out, &schemas, self.view().entry(pending.id).expect("it was found in this view"));
+                out.integer(now.saturating_sub(pending.delivered_at) as i64);
+                out.integer(pending.deliveries as i64);
             }
         })
     }

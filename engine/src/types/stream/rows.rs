@@ -17,7 +17,8 @@ pub(crate) const ROWS: &[Spec] = &commands! {
         option_needs(8, policy_option); "stream" "5.0.0" "O(log N)" "Removes the oldest entries."
     287 "xsetid" -3 "write denyoom fast" (1 1 1 "RW update") "" Key, Some(xsetid), writes("t:xsetid", Update, Verbatim); "stream" "5.0.0" "O(log N)" "Sets the last ID and the counters of a stream."
     288 "xread" -4 "readonly blocking movablekeys" (1 0 1 "RO access", Streams(1)) "blocking" Shard, Some(xread); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries after an ID, of one stream or several."
-    289 "xreadgroup" -7 "write blocking movablekeys" (1 0 1 "RO access", Streams(4)) "blocking" {"varies sliced returns_elements"} Shard, Some(xreadgroup), writes("", Update, Unsent) short_if(reads_few); "stream" "5.0.0" "O(log N) for each entry" "Delivers new entries, or its pending ones, to a consumer of a group."
+    289 "xreadgroup" -7 "write blocking movablekeys" (1 0 1 "RO access", Streams(4)) "blocking" {"varies sliced returns_elements"} Shard, Some(xreadgroup), writes("", Update, Unsent) short_if(reads_few)
+        option_needs(10, claim_option); "stream" "5.0.0" "O(log N) for each entry" "Delivers new entries, or its pending ones, to a consumer of a group."
     290 "xack" -4 "write fast" (1 1 1 "RW update") "" {"items"} Key, Some(xack), writes("", Update, Verbatim); "stream" "5.0.0" "O(log N) for each entry" "Acknowledges pending entries."
     291 "xpending" -3 "readonly" (1 1 1 "RO access") "" ["varies"] {"timed"} Key, Some(xpending); "stream" "5.0.0" "O(log N) for each entry" "The entries that a group has delivered and nobody has acknowledged."
     292 "xclaim" -6 "write fast" (1 1 1 "RW update") "" ["varies"] {"varies items returns_elements"} Key, Some(xclaim), writes("", Update, Verbatim); "stream" "5.0.0" "O(log N) for each entry" "Gives pending entries to another consumer."

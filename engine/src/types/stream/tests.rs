@@ -97,6 +97,39 @@ fn pending_entries_move_between_consumers() {
 }
 
 #[test]
+fn a_read_claims_the_entries_that_are_idle_longest_before_new_ones() {
+    filled(0).script(
+        r#"
+        xgroup create s g $ mkstream => OK
+        xadd s 1 f a => "1-0"
+        xadd s 2 f b => "2-0"
+        xadd s 3 f c => "3-0"
+        xreadgroup group g ann claim 0 count 1 streams s > => [["s", [["1-0", ["f", "a"], (integer) 0, (integer) 0]]]]
+        xreadgroup group g ann streams s > => [["s", [["2-0", ["f", "b"]], ["3-0", ["f", "c"]]]]]
+        wait 10
+        xclaim s g ann 0 1 => [["1-0", ["f", "a"]]]
+        xdel s 2 => (integer) 1
+        wait 10
+        xreadgroup group g bob claim 21 streams s > => (nil array)
+        xadd s 4 f d => "4-0"
+        xreadgroup group g bob claim 10 count 1 streams s > => [["s", [["3-0", ["f", "c"], (integer) 20, (integer) 1]]]]
+        xreadgroup group g bob claim 10 noack streams s > => [["s", [["1-0", ["f", "a"], (integer) 10, (integer) 2], \
+            ["4-0", ["f", "d"], (integer) 0, (integer) 0]]]]
+        xpending s g - + 9 bob => [["1-0", "bob", (integer) 0, (integer) 3], ["3-0", "bob", (integer) 0, (integer) 2]]
+        xreadgroup group g bob claim 0 count 1 streams s 0 => [["s", [["1-0", ["f", "a"]]]]]
+        xreadgroup group g bob claim -1 streams s > => ERR min-idle-time must be a positive integer
+        xreadgroup group g bob claim x streams s > => ERR min-idle-time is not an integer or out of range
+        xread claim 1 streams s 0 => ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.
+        "#,
+    );
+    let mut console = filled(1500);
+    console.run("xgroup create s g 0");
+    console.run("xreadgroup group g ann count 1200 streams s >");
+    let claimed = console.run("xreadgroup group g bob claim 0 streams s >");
+    assert_eq!([", (integer) 1]", ", (integer) 0]"].map(|end| claimed.matches(end).count()), [1200, 300]);
+}
+
+#[test]
 fn a_long_stream_is_small_and_its_groups_leave_nothing_behind() {
     let mut console = filled(1500);
     let size = |console: &mut Console| {
