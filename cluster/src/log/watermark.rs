@@ -130,7 +130,7 @@ impl Watermark {
         }
     }
 
-    /// The next map has this cut, and names this life. Returns whether that is of the era which the core knows as closed.
+    /// The next map has this cut. Returns whether that is of the era which the core knows as closed.
     pub(super) fn on_cut(&mut self, cut: BatchNumber) -> bool {
         let is_own = self.sequence.era == cut.era && self.sequence.stage == EraStage::Closed;
         self.number = if is_own { cut.number } else { self.number };

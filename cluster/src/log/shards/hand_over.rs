@@ -230,7 +230,9 @@ mod tests {
         out.take_hand_over().is_some_and(|(_, report)| report.shards.len() == order.terms.len())
     }
 
+    /// What the former primary has sent to the clients' node does not arrive any more, as if it had stopped.
     fn unanswered_after_change(mut world: TrioWorld) -> usize {
+        world.messages.retain(|(_, to, from, _)| (*from, *to) != (NodeNo(2), 0));
         world.adopt(planned(&world).1);
         world.run(1400, 0);
         world.written as usize - world.runner.ended + world.runner.refused
