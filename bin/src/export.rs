@@ -28,9 +28,11 @@ use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
 use crate::flag::flag;
 use crate::import::{UNWANTED, now};
 use crate::refusal::Refusal;
+use crate::server::ServerFacts;
 use fatal_library::{FATAL_CALL, is_fatal};
 use plain_lua::{LoadedBy, loaded_by};
 
+const NO_DATABASE: &str = "ERR DB index is out of range";
 /// Most keys that are asked for at once, and their bytes. The requests must fit the sockets while replies wait.
 const BATCH_KEYS: usize = 64;
 const BATCH_BYTES: usize = 16 << 10;
@@ -125,7 +127,7 @@ impl Export {
         let (mut counts, mut timed_hashes) = (LoadCounts::default(), 0);
         let warnings = self.write_libraries(node, &mut writer, &mut counts)?;
         let mut disputed = DisputedStreams::default();
-        for database in Database::all() {
+        for database in node.databases()? {
             node.walk(database, |key, value, expires_at| {
                 let Some(value) = value.alive_at(now()) else { return Ok(()) };
                 *counts.of(value.collection().is_some()) += 1;
@@ -246,6 +248,22 @@ struct ExportedNode<'a> {
 }
 
 impl ExportedNode<'_> {
+    /// The databases that may have keys.
+    fn databases(&mut self) -> Result<Vec<Database>, Refusal> {
+        let unreachable = |error| self.access.unreachable(error);
+        if let Some(facts) = ServerFacts::ask(&mut self.stream).map_err(unreachable)? {
+            return Ok(facts.databases().into_iter().filter_map(Database::any).collect());
+        }
+        let mut found = Vec::new();
+        for database in Database::all_of(Database::MOST) {
+            match client::ask(&mut self.stream, &["SELECT", &database.index().to_string()]).map_err(unreachable)? {
+                FeedReply::Error(text) if text.starts_with(NO_DATABASE) => break,
+                _ => found.push(database),
+            }
+        }
+        Ok(found)
+    }
+
     /// Shows each key of a database once, with its value and expiry.
     fn walk(
         &mut self,
@@ -324,6 +342,7 @@ impl ExportedNode<'_> {
         Err(client::refused(text).with_hint(match text.split(' ').next() {
             Some("NOAUTH") => GIVE_PASSWORD,
             Some("NOPERM") => "the user needs ~* +@read +@connection",
+            _ if text.starts_with(NO_DATABASE) => "it has keys beyond its last database: raise its setting databases",
             _ if text.starts_with("ERR unknown") => "all nodes must be GridKV, of this version or a later one",
             _ => "nothing was written; `gridkv-node admin status` says what to do, then export again",
         }))

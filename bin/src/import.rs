@@ -43,6 +43,7 @@ use crate::offline;
 use crate::offline::parts::{self, BackupParts};
 use crate::progress::ProgressLine;
 use crate::refusal::Refusal;
+use crate::server::ServerFacts;
 use append_only::{AppendOnlyFiles, begins_with_commands};
 pub(crate) use libraries::UNWANTED;
 use users::StoredUsers;
@@ -383,7 +384,7 @@ fn entries_of(
     let page = move || {
         let (shard, from) = next.or_else(|| Some((shards.next()?, KeyHash::MIN)))?;
         // By database, so that few SELECTs are needed.
-        let (mut items, mut bytes, mut found) = (<[Vec<RdbEntry>; Database::COUNT]>::default(), 0, Vec::new());
+        let (mut items, mut bytes, mut found) = (Vec::new(), 0, Vec::new());
         let rest = store.entries_mut().stream(shard, from, &mut |hash, entry| {
             let is_key = !entry.tombstone && !is_hidden(entry.key);
             found.extend(is_key.then(|| (hash, entry.key.to_vec(), entry.value.to_vec(), entry.expires_at)));
@@ -395,12 +396,13 @@ fn entries_of(
             let collection = store.frozen_collection(hash, &key).map(WholeValue::Collection);
             let (database, key) = database.map_or_else(|| Database::of(&key), |database| (database, &key[..]));
             let value = collection.unwrap_or(WholeValue::String(string));
-            items[database.index()].push(RdbEntry::new(database.index() as u64, key.to_vec(), value, expires_at));
+            items.push(RdbEntry::new(database.index() as u64, key.to_vec(), value, expires_at));
         }
+        items.sort_by_key(|item| item.database);
         next = rest.map(|from| (shard, from));
         Some(items)
     };
-    std::iter::from_fn(page).flatten().flatten()
+    std::iter::from_fn(page).flatten()
 }
 
 /// `format` is that of a snapshot; append-only files have none.
@@ -468,6 +470,8 @@ fn send(
         return Err(client::refused(&text).with_hint(GIVE_PASSWORD));
     }
     let max_value = longest_value(&mut node).map_err(failed)?;
+    // If their number is unknown, the node refuses a `SELECT` beyond it.
+    let databases = ServerFacts::ask(&mut node).map_err(failed)?.map_or(Database::MOST, |it| it.database_count());
     let evicted_before = evicted_keys(&mut node);
     let (refuse, refused) = channel();
     // The next key, and so the next reply, may take long to come through a pipe.
@@ -485,7 +489,7 @@ fn send(
     .map_err(failed)?;
 
     let (mut load, mut progress) = (RdbLoad::new(max_value), ProgressLine::new());
-    (load.keeps_existing, load.counts) = (import.keeps_existing, counts);
+    (load.keeps_existing, load.counts, load.databases) = (import.keeps_existing, counts, databases);
     let mut libraries = LibraryCodes::default();
     let (mut refusals, mut present) = (Refusals::default(), Database::FIRST);
     let end = loop {

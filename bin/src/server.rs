@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::io::{self, BufReader, ErrorKind, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use gridkv_net::feed::FeedReply;
 use gridkv_net::line::OneLine;
 
-use crate::client::{NodeAccess, NodeStream, ServerRole};
+use crate::client::{self, NodeAccess, NodeStream, ServerRole};
 use crate::refusal::Refusal;
 pub(crate) use resp::{CommandWord, DatabaseKey, ServerCommand, ServerReply};
 
@@ -48,6 +49,12 @@ impl From<ServerFault> for Refusal {
 pub(crate) struct ServerFacts(String);
 
 impl ServerFacts {
+    /// Asks a node. `None` if its user may not see them.
+    pub(crate) fn ask(node: &mut BufReader<NodeStream>) -> io::Result<Option<ServerFacts>> {
+        let FeedReply::Value(Some(info)) = client::ask(node, &["INFO"])? else { return Ok(None) };
+        Ok(Some(ServerFacts(String::from_utf8_lossy(&info).into_owned())))
+    }
+
     fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.lines().filter_map(|line| line.split_once(':'))
     }
@@ -69,13 +76,17 @@ impl ServerFacts {
         !self.is_gridkv() && self.get("cluster_enabled") == Some("1")
     }
 
+    /// How many databases a node of GridKV lets its clients select.
+    pub(crate) fn database_count(&self) -> usize {
+        self.number("databases").map_or(gridkv::engine::database::Database::COUNT, |count| count as usize)
+    }
+
     /// The databases that may have keys. A node's `INFO` covers only its own part of a cluster.
     pub(crate) fn databases(&self) -> Vec<u32> {
-        if self.is_gridkv() {
-            return (0..gridkv::engine::database::Database::COUNT as u32).collect();
-        }
+        let count = if self.is_gridkv() { self.database_count() as u32 } else { 0 };
         let used = self.fields().filter(|(_, counts)| !counts.starts_with("keys=0,"));
-        used.filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok()).collect()
+        let used = used.filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok());
+        (0..count).chain(used.filter(|number| *number >= count)).collect()
     }
 
     pub(crate) fn keys_of(&self, database: u32) -> usize {

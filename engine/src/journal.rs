@@ -38,6 +38,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::buffer::{ReadyMemory, reserve_long};
 use crate::coding::{take_array, take_u16, take_u32, take_u64};
 use crate::cold::{ColdPlace, ColdShape};
+use crate::database::is_further;
 use crate::hash::ShardId;
 use crate::hlc::{Hlc, Version};
 use crate::kind::CollectionKind;
@@ -455,6 +456,7 @@ pub(crate) enum FormatFeature {
     FlushMarks = 64,
     JointMembers = 128,
     BatchParts = 256,
+    FurtherDatabases = 512,
 }
 
 /// The features that a journal has had. The log on disk shares them, and raises its format by them.
@@ -474,9 +476,9 @@ impl UsedFeatures {
     /// Calls `each` with those that are not among the `known` bits, and adds them there.
     #[inline]
     pub(crate) fn each_new(&self, known: &mut u16, each: impl FnMut(FormatFeature)) {
-        use FormatFeature::{BatchParts, ChangedRules, Collections, FlushMarks, OwnGroups};
+        use FormatFeature::{BatchParts, ChangedRules, Collections, FlushMarks, FurtherDatabases, OwnGroups};
         let new = self.0.get() & !std::mem::replace(known, self.0.get());
-        let all = [Collections, ChangedRules, OwnGroups, FlushMarks, BatchParts];
+        let all = [Collections, ChangedRules, OwnGroups, FlushMarks, BatchParts, FurtherDatabases];
         all.into_iter().filter(|feature| new & *feature as u16 != 0).for_each(each);
     }
 }
@@ -527,6 +529,9 @@ impl Journal {
     #[inline]
     pub fn note(&mut self, change: JournalChange<'_>) {
         if self.on {
+            if matches!(change, JournalChange::Put { key, .. } if is_further(key)) {
+                self.features.add(FormatFeature::FurtherDatabases);
+            }
             let before = self.records.len();
             let value = change.write_head(&mut self.records);
             self.ready.append(&mut self.records, value);

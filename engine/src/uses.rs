@@ -2,7 +2,7 @@
 //!
 //! Not here: learning itself (`gridkv_cluster::learning`), and the sampling of single keys ([`crate::hot`]).
 
-use crate::database::MARK_LEN;
+use crate::database::{MARK_LEN, is_further};
 
 /// A key is cut after so many bytes.
 pub const SAMPLED_KEY_LEN: usize = 128;
@@ -38,7 +38,7 @@ pub struct UseSamples {
 }
 
 fn cut(key: &[u8]) -> Vec<u8> {
-    key[..key.len().min(SAMPLED_KEY_LEN + MARK_LEN)].to_vec()
+    key[..key.len().min(SAMPLED_KEY_LEN + MARK_LEN + usize::from(is_further(key)))].to_vec()
 }
 
 impl UseSamples {

@@ -203,6 +203,11 @@ impl CoreFacts for CoreBackplane<'_> {
     }
 
     #[inline]
+    fn databases(&self) -> usize {
+        self.state.settings.databases
+    }
+
+    #[inline]
     fn here(&self) -> CoreId {
         self.core.id
     }

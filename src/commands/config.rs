@@ -198,7 +198,7 @@ mod tests {
         let fixed = "ERR CONFIG SET failed (possibly related to argument ";
         for (line, begin, advice) in [
             ("timeout 5 PORT 1", fixed, "'port') - can't set immutable config; start the node with another `listen`"),
-            ("databases 32", fixed, "'databases') - can't set immutable config; this value is fixed"),
+            ("daemonize yes", fixed, "'daemonize') - can't set immutable config; this value is fixed"),
             (
                 "min-slaves-to-write 1",
                 fixed,

@@ -66,7 +66,7 @@ pub(crate) async fn empty(core: &CoreRc, database: Option<Database>, level: Leve
         return whole.map_err(Refused::from);
     }
     let Some(_part) = permission(core).await? else { return emptying::empty_cluster(core, database, level).await };
-    for each in Database::all().filter(|each| database.is_none_or(|only| only == *each)) {
+    for each in Database::all_of(Database::MOST).filter(|each| database.is_none_or(|only| only == *each)) {
         // The first pass of a node that is alone empties all.
         if database.is_some() || each == Database::FIRST || core.topology.flushes.is_shared() {
             walks::at_rest(core, Level::Quorum, async || empty_one(core, each, database.is_none()).await).await?;

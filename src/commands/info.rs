@@ -590,7 +590,7 @@ fn cluster(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, _: &CoreMetrics) 
 
 fn keyspace(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetrics) {
     let counted = host.at_core.and_then(|core| node.cores.get(core)).unwrap_or(total);
-    for (number, KeyCount { keys, expiring }) in counted.store.databases.iter().enumerate() {
+    for (number, KeyCount { keys, expiring }) in counted.keys_by_database().enumerate() {
         if *keys > 0 {
             to.line(format_args!("db{number}"), format_args!("keys={keys},expires={expiring},avg_ttl=0"));
         }
@@ -600,6 +600,7 @@ fn keyspace(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreM
 fn gridkv(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, _: &CoreMetrics) {
     to.line("cores", node.cores.len());
     to.line("backend", &host.settings.config.backend);
+    to.line("databases", host.settings.databases);
     to.line("proto_max_bulk_len", format_size(host.settings.config.limits.max_value as u64));
     for (core, metrics) in node.cores.iter().enumerate() {
         to.line(

@@ -73,7 +73,7 @@ fn figures(memory: &Memory) -> Vec<(String, MemoryFigure)> {
         ("functions.caches", number(memory.functions)),
     ];
     // All databases share the tables.
-    let databases = total.store.databases.iter().enumerate().filter(|(_, count)| count.keys > 0);
+    let databases = total.keys_by_database().enumerate().filter(|(_, count)| count.keys > 0);
     let share = |part: u64| (u128::from(tables) * u128::from(part) / u128::from(keys.max(1))) as u64;
     let databases = databases.map(|(index, count)| (format!("db.{index}"), Database(share(count.keys))));
     let behind = [

@@ -53,7 +53,6 @@ const UNNEEDED: &[(&[&str], &str)] = &[
         "the node stays in the foreground: run it as a service; it tells systemd when it is ready",
     ),
     (&["replicaof", "slaveof"], "send the command REPLICAOF to the running node; `seed` joins a cluster of GridKV"),
-    (&["databases"], "a node always has 16 databases"),
     (&["include", "conf", "config-file"], "all settings are in one file, which `--config PATH` names"),
     (&["rename-command"], "take commands away from users instead, in `aclfile`"),
     (&["loadmodule"], "there are no modules"),

@@ -31,6 +31,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::backend::{Backend, DEFAULT_BACKEND, Registry, TIERED_NAMES};
 pub use gridkv_engine::backend::{FILE_BACKEND, SCRATCH_BACKEND};
 use gridkv_engine::collection::AllocatorPage;
+use gridkv_engine::database::Database;
 use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::hash::ShardCount;
 use gridkv_engine::record::{MAX_KEY_LEN, MAX_VALUE_LEN};
@@ -399,6 +400,8 @@ impl Default for ClusterConfig {
 pub struct RequestLimits {
     /// Longest key in bytes. Default and maximum: 65 535.
     pub max_key: usize,
+    /// How many databases clients may select, up to 255. Default: 16.
+    pub databases: usize,
     /// Longest value in bytes. Default and maximum: 512 MiB, in a cluster 64 MiB.
     pub max_value: usize,
     /// Arguments of a command, including its name. Default: 1 048 576.
@@ -479,6 +482,7 @@ impl Default for RequestLimits {
     fn default() -> RequestLimits {
         RequestLimits {
             max_key: MAX_KEY_LEN,
+            databases: Database::COUNT,
             max_value: MAX_VALUE_LEN,
             max_args: 1 << 20,
             query_buffer: 1 << 30,
@@ -1056,6 +1060,7 @@ impl RequestLimits {
         // Linux takes no more.
         within("tcp_keepalive", usize::try_from(self.tcp_keepalive.as_secs()).unwrap_or(usize::MAX), 0, 32_767)?;
         within("max_key", self.max_key, 1, MAX_KEY_LEN)?;
+        within("databases", self.databases, 1, Database::MOST)?;
         within("max_value", self.max_value, 1, MAX_VALUE_LEN)?;
         within("max_args", self.max_args, 16, i32::MAX as usize)?;
         within("output_high_water", self.output_high_water, 16 << 10, 1 << 32)?;

@@ -727,6 +727,13 @@ pub static SETTINGS: &[Setting] = &[
         more: "",
     },
     Setting {
+        name: "databases",
+        group: LIMITS,
+        at: Node(|c| Count(&mut c.limits.databases)),
+        help: "Number of databases that clients may select, up to 255",
+        more: "Give all nodes the same. See [LIMITS](LIMITS.md#databases).",
+    },
+    Setting {
         name: "max_key",
         group: LIMITS,
         at: Node(|c| Size(&mut c.limits.max_key)),

@@ -11,10 +11,11 @@ use crate::error::{ConfigError, StartError};
 
 impl Config {
     pub(super) fn validate_together(&self) -> Result<(), ConfigError> {
-        self.together.parse::<TogetherRules>().map(drop).map_err(|error| {
+        let rules = self.together.parse::<TogetherRules>().map_err(|error| {
             ConfigError::new("together", error.to_string())
                 .with_hint("rules look like `db:0`, `bull:` or `app:*:`, with spaces between them")
-        })
+        })?;
+        rules.fit_databases(self.limits.databases.max(1)).map_err(|why| ConfigError::new("together", why))
     }
 
     /// The rules of a valid configuration.

@@ -19,7 +19,7 @@ use futures_channel::oneshot;
 use gridkv_cluster::spanning::step::{LockScope, StepReply};
 use gridkv_engine::Millis;
 use gridkv_engine::command::{Flags, Route};
-use gridkv_engine::database::Database;
+use gridkv_engine::database::DatabaseSet;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{Store, StoreError};
@@ -264,13 +264,12 @@ fn apply(
     Ok(reply)
 }
 
-fn flush(store: &mut Store, databases: u16, now: u64) -> Result<(), StoreError> {
-    let chosen = || Database::all().filter(|database| databases >> database.index() & 1 == 1);
-    let has_no_others = || chosen().map(|database| store.count(database).keys).sum::<u64>() >= store.len();
-    if databases == u16::MAX || databases != 0 && has_no_others() {
+fn flush(store: &mut Store, databases: DatabaseSet, now: u64) -> Result<(), StoreError> {
+    let has_no_others = || databases.iter().map(|database| store.count(database).keys).sum::<u64>() >= store.len();
+    if databases == DatabaseSet::ALL || !databases.is_empty() && has_no_others() {
         return store.clear(now);
     }
-    for database in chosen() {
+    for database in databases.iter() {
         let (until, mut next) = (store.entries().last_hlc(), Some(KeyHash::MIN));
         while let Some(from) = next {
             next = store.empty_database(database, until, from, 512, now)?;

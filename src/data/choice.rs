@@ -71,7 +71,7 @@ impl KeyChoice {
     pub(crate) fn read(mut bytes: &[u8]) -> Option<KeyChoice> {
         let database = match *bytes.split_off_first()? {
             ALL_DATABASES => None,
-            number => Some(Database::new(number.into())?),
+            number => Some(Database::any(number)?),
         };
         let range = |&[a, b, c, d]: &[u8; 4]| u16::from_le_bytes([a, b])..=u16::from_le_bytes([c, d]);
         let (slots, []) = take_field(&mut bytes)?.as_chunks() else { return None };

@@ -139,7 +139,7 @@ impl CoreState {
     fn choose_hot(&mut self) -> Vec<Box<[u8]>> {
         let is_worth = |it: &HotKey| it.reads_per_second >= LEAST_READS && it.writes_per_second <= MOST_WRITES;
         let hottest = self.hot_keys().into_iter().filter(HotKey::is_whole).filter(is_worth).take(8 * MOST_KEYS);
-        let inner = |it: HotKey| Some(self.store.together().inner(Database::new(it.database.into())?, &it.key).into());
+        let inner = |it: HotKey| Some(self.store.together().inner(Database::any(it.database)?, &it.key).into());
         hottest.filter_map(inner).collect()
     }
 

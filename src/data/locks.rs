@@ -17,7 +17,7 @@ use futures_channel::oneshot;
 use gridkv_cluster::spanning::step::Seniority;
 use gridkv_cluster::spanning::tickets::TicketName;
 use gridkv_engine::Millis;
-use gridkv_engine::database::Database;
+use gridkv_engine::database::{Database, DatabaseSet};
 use gridkv_engine::disk::JointChange;
 use gridkv_engine::hash::{KeyHash, NumberMap};
 use gridkv_engine::store::{LentEntry, Store};
@@ -157,7 +157,7 @@ pub(crate) enum LocalShare {
     /// Packed commands, with whether their replies may be refused.
     Commands(Vec<u8>, Protocol, bool),
     /// It flushes the databases of a bit set, and then takes these changes over.
-    Changes(u16, Vec<LentEntry>),
+    Changes(DatabaseSet, Vec<LentEntry>),
     /// It gives its shards a flush mark.
     BeginFlush(Database),
     /// As [`ShareRequest::Publishing`](super::share::ShareRequest::Publishing).

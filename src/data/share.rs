@@ -3,7 +3,8 @@
 //! ```text
 //!   request   u8 kind │ by kind:  check              u8 flags │ u8 database │ packed transaction
 //!                                 commands, collect  u8 protocol │ u8 is limited │ packed transaction
-//!                                 changes            u16 flushed databases │ lent entries
+//!                                 changes            u16 flushed databases, 0xFFFF for all │ lent entries
+//!                                 further changes    32 bytes of flushed databases │ lent entries
 //!                                 flush, begin flush u8 database
 //!                                 lend               field: listings │ fields: inner keys
 //!                                 works              fields: atomic work
@@ -26,7 +27,7 @@ use gridkv_cluster::spanning::step::PASSED;
 use gridkv_cluster::spanning::tickets::TicketName;
 use gridkv_engine::Millis;
 use gridkv_engine::coding::{push_field, take_field, take_numbers, take_u64};
-use gridkv_engine::database::Database;
+use gridkv_engine::database::{Database, DatabaseSet};
 use gridkv_engine::hash::KeyHash;
 use gridkv_net::resp::Protocol;
 
@@ -57,7 +58,7 @@ pub(crate) enum ShareRequest<'a> {
     /// The same for commands that only read. A first field has the `WATCH` state of each of their keys.
     Collect { packed: &'a [u8], protocol: Protocol, is_limited: bool },
     /// Flushes the databases of a bit set, and takes over what work has changed on lent keys.
-    Changes { flushed: u16, entries: &'a [u8] },
+    Changes { flushed: DatabaseSet, entries: &'a [u8] },
     /// Deletes the keys of a database.
     Flush(Database),
     /// Lends these keys, and the names for some listings. The first field has those.
@@ -162,7 +163,13 @@ impl<'a> ShareRequest<'a> {
                 ([1, protocol.flag(), is_limited.into()], packed)
             }
             ShareRequest::Collect { packed, protocol, is_limited } => ([2, protocol.flag(), is_limited.into()], packed),
-            ShareRequest::Changes { flushed, entries } => ([3, flushed as u8, (flushed >> 8) as u8], entries),
+            ShareRequest::Changes { flushed, entries } => match flushed.0 {
+                [first, second, ..] if flushed == usual_databases([first, second]) => ([3, first, second], entries),
+                bits => {
+                    middle.extend(bits);
+                    ([18, 0, 0], entries)
+                }
+            },
             ShareRequest::Flush(database) => ([4, number(Some(database)), 0], &[]),
             ShareRequest::Lend(wanted) => ([5, 0, 0], wanted),
             ShareRequest::Works(works) => ([6, 0, 0], works),
@@ -217,12 +224,12 @@ impl<'a> ShareRequest<'a> {
                 packed: rest,
                 takes_memory: first & 1 != 0,
                 sets_expiry: first & 2 != 0,
-                counted: Database::new(second.into()),
+                counted: Database::any(second),
             },
             1 => ShareRequest::Commands { packed: rest, protocol, is_limited },
             2 => ShareRequest::Collect { packed: rest, protocol, is_limited },
-            3 => ShareRequest::Changes { flushed: u16::from_le_bytes([first, second]), entries: rest },
-            4 => ShareRequest::Flush(Database::new(first.into())?),
+            3 => ShareRequest::Changes { flushed: usual_databases([first, second]), entries: rest },
+            4 => ShareRequest::Flush(Database::any(first)?),
             5 => ShareRequest::Lend(rest),
             6 => ShareRequest::Works(rest),
             7 => ShareRequest::Layout { is_final: first != 0 },
@@ -251,12 +258,23 @@ impl<'a> ShareRequest<'a> {
             }
             13 => ShareRequest::LendSmall(rest),
             14 => ShareRequest::Distant(rest),
-            15 => ShareRequest::BeginFlush(Database::new(first.into())?),
+            15 => ShareRequest::BeginFlush(Database::any(first)?),
             16 => ShareRequest::FlushRest,
             17 => ShareRequest::Capture(CaptureStep::read([first, second], rest)?),
+            18 => {
+                let (bits, entries) = rest.split_first_chunk()?;
+                ShareRequest::Changes { flushed: DatabaseSet(*bits), entries }
+            }
             _ => return None,
         })
     }
+}
+
+/// The set that two bytes stand for.
+fn usual_databases(bits: [u8; 2]) -> DatabaseSet {
+    let mut set = if bits == [u8::MAX; 2] { DatabaseSet::ALL } else { DatabaseSet::NONE };
+    set.0[..2].copy_from_slice(&bits);
+    set
 }
 
 /// Appends the reply to one command of a share, with the number that it sets besides.
@@ -353,7 +371,7 @@ mod tests {
             Check { packed, takes_memory: false, sets_expiry: true, counted: None },
             Commands { packed, protocol, is_limited: true },
             Collect { packed, protocol, is_limited: false },
-            Changes { flushed: 0x8001, entries: b"entries" },
+            Changes { flushed: usual_databases([1, 0x80]), entries: b"entries" },
             Flush(third),
             Lend(b"keys"),
             Works(b"works"),

@@ -214,6 +214,7 @@ impl Applier {
         let splitter = CommandSplitter::new(max_value, LONGEST_TRANSACTION);
         let replay = Replay::new(node, max_value)
             .with_rules(link.settings.load().together.clone())
+            .with_databases(link.settings.load().databases)
             .with_longest_command(link.settings.load().longest_value + BESIDE_VALUE);
         Ok(Applier { link, max_value, splitter, position: 0, replay, refusals })
     }

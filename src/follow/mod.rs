@@ -78,6 +78,7 @@ pub(crate) struct LinkSettings {
     max_value: usize,
     /// The longest value that this node can ever hold, which does not change while it runs.
     longest_value: usize,
+    databases: usize,
     together: TogetherRules,
     /// Whether clients can take this node for a Redis Cluster.
     shows_cluster: bool,
@@ -108,6 +109,7 @@ impl LinkSettings {
             max_memory: config.max_memory,
             max_value: config.limits.max_value,
             longest_value: config.longest_value(),
+            databases: config.limits.databases,
             together: together.clone(),
             shows_cluster: config.shows_cluster(),
         }

@@ -93,7 +93,12 @@ impl GridKv {
     pub async fn apply(&self, changes: &[Change]) -> Result<(), Error> {
         let net = NetChanges::of(changes);
         // Changes that cannot be written are refused before any key is deleted.
-        let writes = self.requests_for(&net)?;
+        let numbers = net.writes.iter().map(|write| write.0).chain(net.edits.keys().map(|key| key.0));
+        let databases = match numbers.max() {
+            None | Some(0) => 1,
+            Some(_) => self.call(0, |it| it.core().state.borrow().settings.databases).await?,
+        };
+        let writes = self.requests_for(&net, databases)?;
         if net.wiped.contains(&true) {
             self.wipe(&net).await?;
         }
@@ -109,15 +114,20 @@ impl GridKv {
         wipe.await?.map(drop).map_err(|refused| Error::from_reply(refused.to_string().as_bytes()))
     }
 
-    /// A batch for each core.
-    fn requests_for(&self, NetChanges { writes, edits, .. }: &NetChanges<'_>) -> Result<Vec<Batch>, Error> {
+    /// A batch for each core of a node with so many databases.
+    fn requests_for(
+        &self,
+        NetChanges { writes, edits, .. }: &NetChanges<'_>,
+        databases: usize,
+    ) -> Result<Vec<Batch>, Error> {
         let (owners, cores) = (&self.topology().owners, self.cores());
         let mut batches: Vec<Batch> = (0..cores).map(|_| hop::batch_for(writes.len() / cores)).collect();
         let edited = edits.iter().map(|(&(database, key), edits)| ((database, key, None), &edits[..]));
         let all = writes.iter().map(|write| (*write, &[][..])).chain(edited);
         for (index, ((database, key, entry), edits)) in (0..).zip(all) {
-            let no_database = || Error::Reply(format!("ERR there is no database {database}: the last one is 15"));
-            let key: &[u8] = &owners.rules().inner(Database::new(database.into()).ok_or_else(no_database)?, key);
+            let no_database =
+                || Error::Reply(format!("ERR there is no database {database}: the last one is {}", databases - 1));
+            let key: &[u8] = &owners.rules().inner(Database::among(databases, database).ok_or_else(no_database)?, key);
             check_key(key)?;
             entry.iter().try_for_each(|(value, _)| check_value(value))?;
             let (owner, hash, _) = self.locate(key);

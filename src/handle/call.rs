@@ -174,7 +174,7 @@ impl GridKv {
             || spec.name == "move" || words.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"db"));
         let who = Requester { source: RequestSource::Trusted, user: None, database: Database::FIRST };
         let together = self.topology().owners.rules();
-        let rules = NodeRules { access: ClientAccess::Full, together: &together, max_key: usize::MAX };
+        let rules = NodeRules { access: ClientAccess::Full, together: &together, max_key: usize::MAX, databases: 1 };
         let admitted = match CommandRefusal::keyless(spec, words) {
             Some(refusal) => Err(refusal.to_string().into()),
             None if spec.has(Property::OTHER_DATABASE) && names_database() => {

@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 use gridkv_engine::Millis;
 use gridkv_engine::command::{self, CommandId, Spec};
 use gridkv_engine::disk::LogStats;
-use gridkv_engine::store::StoreStats;
+use gridkv_engine::store::{KeyCount, StoreStats};
 use gridkv_net::mesh::CoreId;
 use hdrhistogram::Histogram;
 
@@ -111,6 +111,8 @@ pub struct CoreMetrics {
     /// Calls by code on the core that are not in `commands` yet, so that counting one is a single addition.
     pub(crate) gets_in_place: u64,
     pub(crate) sets_in_place: u64,
+    /// The keys of the databases from 16 on. Those behind its end have none.
+    pub(crate) further_databases: Vec<KeyCount>,
     errors: [u64; ERROR_KINDS.len()],
     /// The errors of the last kind, by their codes.
     other_errors: ErrorCodes,
@@ -454,13 +456,20 @@ impl CoreMetrics {
         for number in &NUMBERS {
             (number.add)(self, (number.get)(other));
         }
-        for (sum, part) in self.store.databases.iter_mut().zip(&other.store.databases) {
+        let further = &mut self.further_databases;
+        further.resize(further.len().max(other.further_databases.len()), KeyCount::default());
+        for (sum, part) in self.store.databases.iter_mut().chain(further).zip(other.keys_by_database()) {
             sum.keys += part.keys;
             sum.expiring += part.expiring;
         }
         self.set_store(self.store);
         self.hot_keys.extend_from_slice(&other.hot_keys);
         HotKey::rank(&mut self.hot_keys);
+    }
+
+    /// How many keys the databases have, from 0 on. Unlike `store.databases`, it goes beyond 15 if those have keys.
+    pub fn keys_by_database(&self) -> impl Iterator<Item = &KeyCount> {
+        self.store.databases.iter().chain(&self.further_databases)
     }
 
     #[expect(deprecated, reason = "the deprecated field follows the one that replaces it")]

@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
@@ -22,8 +23,7 @@ pub(crate) const MAX_ARG_LEN: usize = 128;
 /// Replaces secret arguments.
 pub(crate) const REDACTED: &[u8] = b"(redacted)";
 /// Database numbers as text, for the argument of MOVE.
-const DATABASES: [&str; Database::COUNT] =
-    ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"];
+static DATABASES: LazyLock<Vec<String>> = LazyLock::new(|| (0..Database::MOST).map(|it| it.to_string()).collect());
 
 /// A slow command.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use gridkv_cluster::log::LogRecovery;
 use gridkv_cluster::spanning::cut::{LedgerTrail, OpenShare, WINDOW_MS, settle};
 use gridkv_engine::Millis;
 use gridkv_engine::command::CommandContext;
-use gridkv_engine::database::Database;
+use gridkv_engine::database::{Database, DatabaseSet};
 use gridkv_engine::disk::{DiskError, StoredItem, StoredNode, read_shards_file};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::{LentEntry, Store, StoreError};
@@ -201,7 +201,7 @@ impl StoredCluster {
         for share in self.shares.iter().filter(|share| self.is_from(node, share.shard.0)) {
             let request = match &share.request {
                 Some(bytes) => KeyAuthor::split_from(bytes).1.get(1..).and_then(ShareRequest::read),
-                None => Some(ShareRequest::Changes { flushed: u16::MAX, entries: &[] }),
+                None => Some(ShareRequest::Changes { flushed: DatabaseSet::ALL, entries: &[] }),
             };
             if let Some(Err(error)) = request.map(|request| run(&mut store, share.shard, request, share.locked_at)) {
                 let why = format!("a transaction in shard {} cannot be finished: {error}", share.shard.0);
@@ -234,11 +234,11 @@ fn run(store: &mut Store, shard: ShardId, request: ShareRequest<'_>, now: Millis
             result
         }
         ShareRequest::Flush(database) | ShareRequest::BeginFlush(database) => {
-            run(store, shard, ShareRequest::Changes { flushed: 1 << database.index(), entries: &[] }, now)
+            run(store, shard, ShareRequest::Changes { flushed: DatabaseSet::of(database), entries: &[] }, now)
         }
         ShareRequest::Changes { flushed, entries } => {
-            let is_chosen = |key: &[u8]| flushed >> Database::of(key).0.index() & 1 == 1;
-            if flushed != 0 {
+            let is_chosen = |key: &[u8]| flushed.has(Database::of(key).0);
+            if !flushed.is_empty() {
                 store.delete_in(shard, &is_chosen, KeyHash::MIN, (usize::MAX, usize::MAX), now)?;
             }
             let mut entries = LentEntry::read_all(entries, store.keyspace(), false).into_iter().flatten();

@@ -5,6 +5,7 @@ mod cluster;
 mod cluster_backup;
 mod cluster_versions;
 mod counts;
+mod databases;
 mod flushes;
 mod founding;
 mod half_alive;

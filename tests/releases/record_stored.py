@@ -222,6 +222,7 @@ class Release:
         self.has_own_groups = b"--read-leases" in self.run("--help")
         # With it came cluster version 10, and the sequence of a cluster.
         self.has_sequence = b"--pipeline-order" in self.run("--help")
+        self.has_further_databases = b"--databases" in self.run("--help")
         self.databases = 1 if self.is_first else 16
 
     def run(self, *words: str | Path) -> bytes:
@@ -412,6 +413,19 @@ def record_flushed(release: Release, work: Path) -> None:
         write_round(node, b"b")
         node.verify(release.databases)
     release.keep("file-flushed", {"kind": "node", "flags": flags}, {"dir": directory}, keys=keys)
+
+
+def record_further_databases(release: Release, work: Path) -> None:
+    """Keys of databases above 15, in a snapshot and in a log."""
+    directory, flags = work / "further", ["--backend", "file", "--shards", "32", "--databases", "255"]
+    keys: Keys = {}
+    with release.node(directory, flags, keys) as node:
+        for database in (0, 16, 254):
+            node.snapshot()
+            node.select(database)
+            write_round(node, b"a")
+        node.verify(255)
+    release.keep("further-databases", {"kind": "node", "flags": flags}, {"dir": directory}, keys=keys)
 
 
 TIERED = ["--backend", "tiered", "--shards", "32", "--maxmemory", "2mb"]
@@ -908,6 +922,8 @@ def main() -> None:
         if release.has_sequence:
             synced = ["--shards", "32", "--backend", "file", "--fsync", "always"]
             record_cluster(release, work, "cluster-batches", synced, 3, kill_within_batch)
+        if release.has_further_databases:
+            record_further_databases(release, work)
         if told.first:
             record_marked(Release(told.first, work), release, work)
         shutil.copytree(release.to, to)

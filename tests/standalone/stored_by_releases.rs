@@ -200,7 +200,8 @@ fn value_of(client: &mut Client, key: &[u8]) -> Vec<u8> {
 #[track_caller]
 fn assert_keys(nodes: &[&Node], expected: &Keys) {
     let mut listed = BTreeSet::new();
-    for (node, database) in nodes.iter().flat_map(|node| (0..16).map(move |database| (node, database))) {
+    let databases = BTreeSet::from_iter((0..16).chain(expected.keys().map(|(database, _)| *database)));
+    for (node, database) in nodes.iter().flat_map(|node| databases.iter().map(move |database| (node, *database))) {
         let keys = in_database(node, database).call(&["KEYS", "*"]);
         listed.extend(keys.elements().iter().map(|key| show(&(database, key.bytes().to_vec()))));
     }
@@ -292,7 +293,12 @@ fn no_recording_is_gone() {
     }
     Recording::named("a99fcc0a/format-32-backup");
     Recording::named("34661fe2/format-64-backup");
-    for (name, format) in [("0.1.1/own-groups", 57), ("0.1.2/flush-marks", 67), ("0.1.2/named-members", 137)] {
+    for (name, format) in [
+        ("0.1.1/own-groups", 57),
+        ("0.1.2/flush-marks", 67),
+        ("0.1.2/named-members", 137),
+        ("0.1.2/further-databases", 513),
+    ] {
         let layout = fs::read_to_string(Recording::named(name).path.join("dir/data/layout")).unwrap();
         assert!(layout.lines().any(|line| line == format!("format = {format}")), "{layout}");
     }

@@ -152,7 +152,7 @@ impl StoredBackup {
             _ => {
                 let mut records = piece.records_in(&block).ok_or_else(damaged)?;
                 // By database, so that few SELECTs are needed.
-                records.sort_by_key(|record| record[0]);
+                records.sort_by_key(|record| (record[0], record.get(1).filter(|_| record[0] >= 64).copied()));
                 records.join(&BETWEEN_RECORDS)
             }
         };

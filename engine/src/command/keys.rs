@@ -148,7 +148,7 @@ fn copy_options(options: &[&[u8]]) -> Result<bool, CommandFailure> {
             return Err(CommandFailure::SYNTAX);
         };
         match i32::try_from(number::parse_i64(db).ok_or(CommandFailure::NOT_AN_INTEGER)?) {
-            Ok(number) if Database::new(number.into()).is_some() => {}
+            Ok(number) if Database::any(number).is_some() => {}
             Ok(_) => return Err(CommandFailure::Text("ERR DB index is out of range")),
             Err(_) => return Err(NOT_A_DB),
         }
@@ -406,7 +406,7 @@ mod tests {
             copy k c DB 0 replace => (integer) 1
             get c => "new"
             ttl c => (integer) -1
-            copy k d db 16 => ERR DB index is out of range
+            copy k d db 255 => ERR DB index is out of range
             copy k d db zero => ERR value is not an integer or out of range
             copy k d db 4294967296 => ERR value is out of range, value must between -2147483648 and 2147483647
             copy k d db => ERR syntax error

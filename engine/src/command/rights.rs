@@ -254,15 +254,15 @@ impl RightsSelector {
         Ok(())
     }
 
-    /// Whether it holds in each database that the command line uses while `selected` is selected.
-    fn has_databases(&self, selected: Database, spec: &Spec, args: &[&[u8]]) -> bool {
+    /// Whether it holds in each database that the command line uses while `selected` is selected of `count`.
+    fn has_databases(&self, (selected, count): (Database, usize), spec: &Spec, args: &[&[u8]]) -> bool {
         let Some(allowed) = &self.databases else { return true };
         let has = |database: Database| allowed.contains(&(database.index() as u32));
         // The command itself refuses what names no database.
-        let has_named = |number: &&[u8]| parse_i64(number).and_then(Database::new).is_none_or(has);
+        let has_named = |number: &&[u8]| parse_i64(number).and_then(|it| Database::among(count, it)).is_none_or(has);
         match spec.name {
             "select" => args.get(1).is_none_or(has_named),
-            "flushall" => Database::all().all(has),
+            "flushall" => Database::all_of(count.max(Database::COUNT)).all(has),
             "swapdb" => args[1..].iter().all(has_named),
             "move" => has(selected) && args.get(2).is_none_or(has_named),
             "copy" => {
@@ -547,15 +547,15 @@ impl Rights {
     /// # Errors
     /// Why not.
     pub fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), RightsDenial> {
-        self.check_in(Database::FIRST, spec, args)
+        self.check_in((Database::FIRST, Database::COUNT), spec, args)
     }
 
-    /// The same while `selected` is the selected database.
+    /// The same with the selected database, and the number of databases that the node has.
     ///
     /// # Errors
     /// Why not. A database that the user lacks counts as [`RightsDenial::Command`].
     #[doc(hidden)]
-    pub fn check_in(&self, selected: Database, spec: &Spec, args: &[&[u8]]) -> Result<(), RightsDenial> {
+    pub fn check_in(&self, selected: (Database, usize), spec: &Spec, args: &[&[u8]]) -> Result<(), RightsDenial> {
         let mut reason = RightsDenial::Command;
         for selector in self.selectors.iter().filter(|selector| selector.has_databases(selected, spec, args)) {
             match selector.check(spec, args) {

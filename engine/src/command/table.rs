@@ -92,7 +92,7 @@ const ROWS: &[Spec] = &commands! {
     3 "auth" -2 "noscript loading stale fast no_auth no_multi allow_busy" (0 0 0) "connection" {"of_sentinel"} Session, None; "connection" "1.0.0" "O(1)" "Authenticates the connection."
     4 "quit" -1 "noscript loading stale fast no_auth allow_busy" (0 0 0) "connection" {"unqueued resets of_sentinel"} Session, None; "connection" "1.0.0" "O(1)" "Closes the connection after the replies to earlier requests."
     5 "reset" 1 "noscript loading stale fast no_auth allow_busy" (0 0 0) "connection" {"unqueued resets of_sentinel"} Session, None; "connection" "6.2.0" "O(1)" "Puts the connection back to how it was when it was opened."
-    6 "select" 2 "loading stale fast allow_busy" (0 0 0) "connection" Session, None; "connection" "1.0.0" "O(1)" "Chooses the database, 0 to 15."
+    6 "select" 2 "loading stale fast allow_busy" (0 0 0) "connection" Session, None; "connection" "1.0.0" "O(1)" "Chooses the database; by default there are 0 to 15."
     7 "asking" 1 "fast" (0 0 0) "connection" {"stateless"} Session, None; "cluster" "3.0.0" "O(1)" "Accepted for cluster clients; changes nothing."
     8 "readonly" 1 "loading stale fast" (0 0 0) "connection" {"stateless"} Session, None; "cluster" "3.0.0" "O(1)" "Accepted for cluster clients; changes nothing."
     9 "readwrite" 1 "loading stale fast" (0 0 0) "connection" {"stateless"} Session, None; "cluster" "3.0.0" "O(1)" "Accepted for cluster clients; changes nothing."

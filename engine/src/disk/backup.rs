@@ -241,7 +241,8 @@ impl DataDirectory {
         }
         let text = self.layout_text()?;
         write_whole(&to.join("layout"), &text)?;
-        let features = [FormatFeature::Collections, FormatFeature::Rules, FormatFeature::ChangedRules];
+        use FormatFeature::{ChangedRules, Collections, FurtherDatabases, Rules};
+        let features = [Collections, Rules, ChangedRules, FurtherDatabases];
         let format = FORMATS[usize::from(features.into_iter().any(|feature| feature.is_in(&text)))];
         // Without its list the folder is no backup.
         write_checked(&to.join(LIST), &format!("format = {format}\n{list}"))?;

@@ -11,8 +11,8 @@
 //! Rules of the setting `together` add 4; a directory that never had a key may lose them again.
 //!
 //! Joint changes add 8, and rules that were [changed or learned](crate::together::layout) 16. Learned rules with
-//! groups of their own add 32 more, the mark of a long flush 64, joint changes that name their members 128, and notes
-//! with the parts of a cluster's batches 256.
+//! groups of their own add 32 more, the mark of a long flush 64, joint changes that name their members 128, notes with
+//! the parts of a cluster's batches 256, and keys of databases above 15 add 512.
 //!
 //! The headers of the files say 1 in all of them.
 
@@ -23,7 +23,7 @@ use super::checksum::{read_checked, write_checked};
 use super::{DataDirectory, DiskError, number_in};
 pub(super) use crate::journal::FormatFeature;
 
-pub(super) const LAST_FORMAT: u64 = 512;
+pub(super) const LAST_FORMAT: u64 = 1024;
 
 impl FormatFeature {
     /// Whether the text of a layout allows them.

@@ -429,9 +429,9 @@ fn a_directory_belongs_to_one_process_and_keeps_its_layout() {
     {
         assert!(matches!(wrong, Err(DiskError::Layout { .. })), "{wrong:?}");
     }
-    fs::write(dir.0.join("layout"), "format = 999\nseed = 5\nshards = 64\n").unwrap();
+    fs::write(dir.0.join("layout"), "format = 99999\nseed = 5\nshards = 64\n").unwrap();
     let error = DataDirectory::open(&dir.0, shards(64), None, 6).unwrap_err();
-    assert!(error.to_string().contains("format is 999"), "{error}");
+    assert!(error.to_string().contains("format is 99999"), "{error}");
     fs::write(dir.0.join("layout"), "format = 2\nby_slots = 0\nseed = 5\nshards = 64\n").unwrap();
     assert!(DataDirectory::open(&dir.0, shards(64), None, 6).unwrap_err().to_string().contains("by_slots"));
 }

@@ -1,7 +1,7 @@
 //! *Records*: single keys in the encoding of an RDB file, which can be stored and sent in any order.
 //!
 //! ```text
-//!   database:u8 [FC ms:u64] type:u8 key value
+//!   database:length [FC ms:u64] type:u8 key value
 //! ```
 //!
 //! Not here: the pages in which records travel (`crate::capture`).
@@ -29,7 +29,7 @@ pub struct KeyRecords;
 
 fn begin(to: &mut Vec<u8>, inner_key: &[u8], code: u8, expires_at: Millis) -> RdbOutput {
     let (mut out, (database, key)) = (RdbOutput(std::mem::take(to)), Database::of(inner_key));
-    out.0.push(database.index() as u8);
+    out.length(database.index() as u64);
     out.key(key, code, expires_at);
     out
 }
@@ -60,7 +60,7 @@ impl KeyRecords {
 
     /// Reads one record of the dialect [`KeyRecords::EXACT`], as a file with only that key.
     pub fn reader(record: impl Read) -> RdbReader<impl Read> {
-        // The record's first byte is the number behind FE. A file may go without a checksum.
+        // The record begins with the number behind FE. A file may go without a checksum.
         let file = io::Cursor::new(b"VALKEY080\xfe").chain(record).chain(&[255, 0, 0, 0, 0, 0, 0, 0, 0][..]);
         RdbReader::new(file).expect("it begins as a file does")
     }

@@ -192,7 +192,8 @@ impl<W: Write> RdbWriter<W> {
 
     fn select(&mut self, database: Database) {
         if self.database.replace(database) != Some(database) {
-            self.unwritten.0.extend([254, database.index() as u8]);
+            self.unwritten.0.push(254);
+            self.unwritten.length(database.index() as u64);
         }
     }
 
@@ -200,8 +201,8 @@ impl<W: Write> RdbWriter<W> {
     /// adds nothing, if it names no database.
     #[doc(hidden)]
     pub fn add_record(&mut self, record: &[u8]) -> bool {
-        let Some((number, key)) = record.split_first() else { return false };
-        let Some(database) = Database::new((*number).into()) else { return false };
+        let ([number @ ..64, key @ ..] | [64, number, key @ ..]) = record else { return false };
+        let Some(database) = Database::any(*number) else { return false };
         self.select(database);
         self.add_rest(key);
         true

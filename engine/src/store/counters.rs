@@ -12,7 +12,7 @@ pub struct StoreStats {
     pub keys: u64,
     /// Of these, keys with an expiry.
     pub expiring: u64,
-    /// Both numbers for each database.
+    /// Both numbers for each of the databases 0 to 15.
     pub databases: [KeyCount; Database::COUNT],
     /// Tombstones held.
     pub tombstones: u64,

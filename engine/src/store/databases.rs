@@ -35,7 +35,7 @@ impl Store {
 
     /// How many keys a database has here.
     pub fn count(&self, database: Database) -> KeyCount {
-        self.counts()[database.index()]
+        self.all_counts().get(database.index()).copied().unwrap_or_default()
     }
 
     /// How many keys a shard has in one database, or in all.
@@ -49,8 +49,15 @@ impl Store {
         held - u64::from(self.reads.doomed.as_ref().is_some_and(|(_, key)| is_counted(key)))
     }
 
-    /// How many keys each database has here.
+    /// How many keys each of the databases 0 to 15 has here.
     pub fn counts(&self) -> [KeyCount; Database::COUNT] {
+        let all = self.all_counts();
+        std::array::from_fn(|at| all.get(at).copied().unwrap_or_default())
+    }
+
+    /// The same for all databases. Those behind the end of the result have none.
+    #[doc(hidden)]
+    pub fn all_counts(&self) -> Vec<KeyCount> {
         let mut counts = self.entries.keys_by_database();
         if let Some((_, key)) = &self.reads.doomed {
             // It has expired, and the next operation removes it.

@@ -38,11 +38,7 @@ impl Store {
     fn flush_mark(&mut self, shard: ShardId) -> Option<FlushMark> {
         let mut value = self.ledger(shard)?.get(FLUSH_MARK)?.value;
         let [database, until, next] = take_numbers(&mut value)?;
-        Some(FlushMark {
-            database: Database::new(u8::try_from(database).ok()?.into())?,
-            until: Hlc(until),
-            next: KeyHash(next),
-        })
+        Some(FlushMark { database: Database::any(database)?, until: Hlc(until), next: KeyHash(next) })
     }
 
     fn put_flush_mark(&mut self, shard: ShardId, FlushMark { database, until, next }: FlushMark, now: Millis) {

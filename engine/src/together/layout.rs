@@ -345,7 +345,7 @@ fn push_rule(to: &mut Vec<u8>, rule: &LearnedRule) {
 }
 
 fn take_rule(from: &mut &[u8]) -> Option<LearnedRule> {
-    Some(LearnedRule { database: Database::new((*from.split_off_first()?).into())?, stem: take_sized(from)?.to_vec() })
+    Some(LearnedRule { database: Database::any(*from.split_off_first()?)?, stem: take_sized(from)?.to_vec() })
 }
 
 fn take_varints<const N: usize>(from: &mut &[u8]) -> Option<[u64; N]> {

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::database::{Database, KeyGroup, KeyMark, MAX_PARTS, is_marked, prefix_of};
+use crate::database::{Database, DatabaseSet, KeyGroup, KeyMark, MAX_PARTS, is_marked, prefix_of};
 use crate::hash::{Keyspace, ShardId};
 use layout::GroupLayout;
 
@@ -63,7 +63,7 @@ pub struct TogetherRules {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct RuleTable {
-    databases: [bool; Database::COUNT],
+    databases: DatabaseSet,
     /// Each with its number of parts; those with the fewest come first.
     prefixes: Vec<(u8, String)>,
     /// The rules in one order, each once.
@@ -77,7 +77,7 @@ impl RuleTable {
     fn group_of(&self, database: Database, key: &[u8]) -> Option<KeyGroup> {
         if let Some(layout) = &self.layout {
             return layout.group_of(database, key);
-        } else if self.databases[database.index()] {
+        } else if self.databases.has(database) {
             return Some(KeyGroup::Database);
         }
         let found = self.prefixes.iter().find(|(_, prefix)| begins_with(key, prefix));
@@ -114,14 +114,14 @@ impl FromStr for TogetherRules {
     type Err = TogetherError;
 
     fn from_str(text: &str) -> Result<TogetherRules, TogetherError> {
-        let (mut databases, mut prefixes, mut is_loose) = ([false; Database::COUNT], BTreeSet::new(), false);
+        let (mut databases, mut prefixes, mut is_loose) = (DatabaseSet::NONE, BTreeSet::new(), false);
         for word in text.split(is_separator).filter(|word| !word.is_empty()) {
             let wrong = |why| TogetherError::Rule { word: word.to_owned(), why };
             if word == "loose" {
                 is_loose = true;
             } else if let Some(number) = word.strip_prefix("db:").filter(|_| !word.ends_with(':')) {
-                let database = number.parse().ok().and_then(Database::new);
-                databases[database.ok_or_else(|| wrong("the databases are 0 to 15"))?.index()] = true;
+                let database = number.parse::<i64>().ok().and_then(Database::any);
+                databases = databases.with(database.ok_or_else(|| wrong("a database has a number from 0 to 254"))?);
             } else {
                 prefixes.insert((count_parts(word).map_err(wrong)?, word.to_owned()));
             }
@@ -129,7 +129,7 @@ impl FromStr for TogetherRules {
         if prefixes.len() > MAX_PREFIXES || text.len() > MAX_TEXT {
             return Err(TogetherError::TooLong);
         }
-        let words = (0..Database::COUNT).filter(|number| databases[*number]).map(|number| format!("db:{number}"));
+        let words = databases.iter().map(|database| format!("db:{}", database.index()));
         let text = words.chain(prefixes.iter().map(|(_, prefix)| prefix.clone())).collect::<Vec<_>>().join(" ");
         let table = RuleTable { databases, prefixes: prefixes.into_iter().collect(), text, layout: None };
         Ok(TogetherRules { table: (!table.text.is_empty()).then(|| Arc::new(table)), is_loose })
@@ -230,10 +230,20 @@ impl TogetherRules {
         self.mark(database, key).map_or(Cow::Borrowed(key), |mark| Cow::Owned(mark.before(key)))
     }
 
+    /// Fails with the reason if a rule names a database that a node with so many lacks.
+    #[doc(hidden)]
+    pub fn fit_databases(&self, count: usize) -> Result<(), String> {
+        let mut named = self.table.iter().flat_map(|table| table.databases.iter()).map(Database::index);
+        named.find(|number| *number >= count).map_or(Ok(()), |number| {
+            Err(format!("'db:{number}' is no rule: the databases are 0 to {}; see the setting databases", count - 1))
+        })
+    }
+
     /// The shards of the rules without a star. The groups of the others may be anywhere.
     pub fn shards(&self, keyspace: Keyspace) -> BTreeSet<ShardId> {
         let Some(table) = &self.table else { return BTreeSet::new() };
-        let (whole, others): (Vec<_>, Vec<_>) = Database::all().partition(|it| table.databases[it.index()]);
+        let (whole, others): (Vec<_>, Vec<_>) =
+            Database::all_of(Database::MOST).partition(|it| table.databases.has(*it));
         let prefixes = table.prefixes.iter().filter(|(_, prefix)| !prefix.contains('*'));
         let prefixes = prefixes.filter_map(|(_, prefix)| Some(self.inner(*others.first()?, prefix.as_bytes())));
         let keys = whole.iter().map(|database| self.inner(*database, b"")).chain(prefixes);
@@ -292,7 +302,7 @@ mod tests {
         assert_eq!(mixed.to_string(), "db:2 db:10 bull: db: rq: app:*: loose");
         assert_eq!(mixed.digest(), rules(mixed.placement()).digest());
         assert_eq!((rules("loose").digest(), rules("loose").to_string()), (0, "loose".to_owned()));
-        for wrong in ["bull", "bull:*", "db:16", "db:x", "a*:", "'a: b:", "a:b:c:d:e:f:g:h:i:", &"a: ".repeat(700)] {
+        for wrong in ["bull", "bull:*", "db:255", "db:x", "a*:", "'a: b:", "a:b:c:d:e:f:g:h:i:", &"a: ".repeat(700)] {
             assert!(wrong.parse::<TogetherRules>().is_err(), "{wrong}");
         }
     }

@@ -12,16 +12,12 @@ use gridkv_engine::record::MAX_KEY_LEN;
 
 use super::{CommandFeed, shown_library};
 
-pub(super) const HIGH_DATABASES: &str = "keys of databases above 15";
+pub(super) const HIGH_DATABASES: &str = "keys of databases beyond the setting databases";
 pub(super) const LONG_KEYS: &str = "keys that are longer than 64 KiB";
 /// Kinds that are counted one by one. The other server chooses the names of commands.
 const MOST_KINDS: usize = 256;
 /// Libraries that are named for each kind.
 const MOST_NAMED: usize = 100;
-
-pub(super) fn database_of(number: u64) -> Option<Database> {
-    Database::new(i64::try_from(number).ok()?)
-}
 
 /// Whether no node can hold this key.
 pub(super) fn is_too_long(database: Database, key: &[u8]) -> bool {
@@ -124,6 +120,8 @@ pub struct RdbLoad {
     max_value: usize,
     /// Whether keys that the node has stay as they are. Their commands are answered with no value.
     pub keeps_existing: bool,
+    /// How many databases the node has. Default: 16.
+    pub databases: usize,
     /// What was sent and left out until now.
     pub counts: LoadCounts,
 }
@@ -131,14 +129,14 @@ pub struct RdbLoad {
 impl RdbLoad {
     /// For a node that takes values of up to `max_value` bytes.
     pub fn new(max_value: usize) -> RdbLoad {
-        RdbLoad { max_value, keeps_existing: false, counts: LoadCounts::default() }
+        RdbLoad { max_value, keeps_existing: false, databases: Database::COUNT, counts: LoadCounts::default() }
     }
 
     /// The database to which the item must be sent. `None` if it is left out, which is counted.
     pub fn admit(&mut self, entry: &mut RdbEntry, now: Millis) -> Option<Database> {
         const EXPIRED: &str = "expired keys";
         entry.value = std::mem::replace(&mut entry.value, Err(EXPIRED)).and_then(|it| it.alive_at(now).ok_or(EXPIRED));
-        let why = match (&entry.value, database_of(entry.database)) {
+        let why = match (&entry.value, Database::among(self.databases, entry.database)) {
             (Err(kind), _) => *kind,
             (_, None) => HIGH_DATABASES,
             (_, Some(database)) if is_too_long(database, &entry.key) => LONG_KEYS,

@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 
 use gridkv_engine::command::{CommandRefusal, Flags, Property, Spec};
-use gridkv_engine::database::{Database, MARK_LEN, is_marked};
+use gridkv_engine::database::Database;
 use gridkv_engine::together::TogetherRules;
 
 use super::keys::{InnerArguments, inner_arguments};
@@ -69,6 +69,8 @@ pub struct NodeRules<'a> {
     pub together: &'a TogetherRules,
     /// Most bytes of an inner key.
     pub max_key: usize,
+    /// The number of its databases.
+    pub databases: usize,
 }
 
 /// Why a command does not run.
@@ -129,7 +131,7 @@ impl Requester<'_> {
         args: &'a [&'a [u8]],
     ) -> Result<AdmittedCall<'a>, CallRefusal> {
         self.may_ask(rules.access, spec)?;
-        if let Some(denial) = self.user.and_then(|user| user.denial(self.database, spec, args)) {
+        if let Some(denial) = self.user.and_then(|user| user.denial((self.database, rules.databases), spec, args)) {
             return Err(self.denied(denial));
         }
         if spec.first_key == 0 {
@@ -182,7 +184,7 @@ impl Requester<'_> {
             return Err(refusal.to_string().into());
         }
         let args = &args[..args.len().min(spec.telling_arguments())];
-        let inner = inner_arguments(spec, args, self.database, rules.together)?;
+        let inner = inner_arguments(spec, args, (self.database, rules.databases), rules.together)?;
         match spec.keys(&inner).find(|at| inner[*at].len() > rules.max_key) {
             Some(at) => Err(rules.key_too_long(&inner[at]).into()),
             None => Ok(inner),
@@ -202,6 +204,9 @@ impl NodeRules<'_> {
     /// The error for an inner key that is too long. It does not count the bytes that name the database.
     #[cold]
     pub fn key_too_long(&self, inner: &[u8]) -> String {
-        format!("ERR key is longer than {} bytes", self.max_key - if is_marked(inner) { MARK_LEN } else { 0 })
+        format!(
+            "ERR key is longer than {} bytes",
+            self.max_key.saturating_sub(inner.len() - Database::of(inner).1.len())
+        )
     }
 }

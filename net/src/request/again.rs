@@ -50,19 +50,21 @@ impl StartObstacle {
 }
 
 impl Requester<'_> {
-    /// Admits a command again, by the node's present state and the user's present rights. Its keys are inner keys.
+    /// Admits a command again, by the user's present rights and the node's present state, which ends with the number of
+    /// its databases. The keys are inner keys.
     ///
     /// # Errors
     /// Why it may not start now.
     #[inline]
     pub fn admit_again(
         &self,
-        (access, paused): (ClientAccess, Option<PausedCommands>),
+        (access, paused, databases): (ClientAccess, Option<PausedCommands>, usize),
         spec: &Spec,
         args: &[impl AsRef<[u8]>],
     ) -> Result<(), StartObstacle> {
         self.may_ask(access, spec).map_err(|text| StartObstacle::Refused(text.into()))?;
-        if let Some(denial) = self.user.and_then(|user| user.denial_of_admitted(self.database, spec, args)) {
+        if let Some(denial) = self.user.and_then(|user| user.denial_of_admitted((self.database, databases), spec, args))
+        {
             return Err(StartObstacle::Refused(self.denied(denial)));
         }
         match paused {
@@ -77,7 +79,7 @@ impl Requester<'_> {
     /// The first obstacle.
     pub fn admit_request_again(
         &self,
-        node: (ClientAccess, Option<PausedCommands>),
+        node: (ClientAccess, Option<PausedCommands>, usize),
         request: Request<'_>,
     ) -> Result<(), StartObstacle> {
         match request {

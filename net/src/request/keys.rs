@@ -10,32 +10,33 @@ use gridkv_engine::database::Database;
 use gridkv_engine::together::TogetherRules;
 
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+const OUT_OF_RANGE: &str = "ERR DB index is out of range";
 
 /// A command's arguments, with inner keys.
 pub(super) type InnerArguments<'a> = Vec<Cow<'a, [u8]>>;
 
-/// Parses the number of a database.
+/// Parses the number of a database, for a node that has `count` of them.
 ///
 /// # Errors
 /// Redis's error text.
-pub fn numbered(text: &[u8]) -> Result<Database, &'static str> {
+pub fn numbered(text: &[u8], count: usize) -> Result<Database, &'static str> {
     let number = parse_i64(text).ok_or(NOT_AN_INTEGER)?;
-    Database::new(number).ok_or("ERR DB index is out of range")
+    Database::among(count, number).ok_or(OUT_OF_RANGE)
 }
 
 /// The arguments of a command with inner keys of `database`.
 ///
 /// # Errors
-/// Why MOVE is refused.
+/// Why MOVE or COPY is refused.
 pub(super) fn inner_arguments<'a>(
     spec: &Spec,
     args: &[&'a [u8]],
-    database: Database,
+    (database, count): (Database, usize),
     rules: &TogetherRules,
 ) -> Result<InnerArguments<'a>, &'static str> {
     let target = match spec.name {
-        "move" => Some(numbered(args[2])?),
-        "copy" => copied_to(&args[3..]),
+        "move" => Some(numbered(args[2], count)?),
+        "copy" => copied_to(&args[3..], count)?,
         _ => None,
     };
     let mut inner: InnerArguments<'a> = args.iter().copied().map(Cow::Borrowed).collect();
@@ -46,16 +47,21 @@ pub(super) fn inner_arguments<'a>(
     Ok(inner)
 }
 
-/// The database in the options of COPY, if there is a valid one. The command checks the other options.
-fn copied_to(options: &[&[u8]]) -> Option<Database> {
-    let mut options = options.iter();
+/// The database in the options of COPY. The command finds all other mistakes, but does not know the `count`.
+fn copied_to(mut options: &[&[u8]], count: usize) -> Result<Option<Database>, &'static str> {
     let mut target = None;
-    while let Some(option) = options.next() {
-        if option.eq_ignore_ascii_case(b"db") {
-            target = options.next().and_then(|number| numbered(number).ok());
-        }
+    loop {
+        options = match options {
+            [word, more @ ..] if word.eq_ignore_ascii_case(b"replace") => more,
+            [word, number, more @ ..]
+                if word.eq_ignore_ascii_case(b"db") && numbered(number, Database::MOST).is_ok() =>
+            {
+                target = Some(numbered(number, count)?);
+                more
+            }
+            _ => return Ok(target),
+        };
     }
-    target
 }
 
 #[cfg(test)]
@@ -78,7 +84,7 @@ mod tests {
             (1, "COPY a b", "COPY ~1a ~1b"),
             (1, "COPY a b REPLACE DB 0", "COPY ~1a b REPLACE DB 0"),
             (0, "COPY a b db 2 replace", "COPY a ~2b db 2 replace"),
-            (0, "COPY a b db 99", "COPY a b db 99"),
+            (0, "COPY a b db 999", "COPY a b db 999"),
         ] {
             // `~` stands for 0xFF, and a digit after it for that byte.
             let bytes = |line: &str| {
@@ -94,13 +100,14 @@ mod tests {
             let (sent, expected) = (bytes(line), bytes(expected));
             let args: Vec<&[u8]> = sent.split(|&byte| byte == b' ').collect();
             let spec = command::resolve(&args).unwrap();
-            let inner = inner_arguments(spec, &args, Database::new(database).unwrap(), &TogetherRules::NONE).unwrap();
+            let inner =
+                inner_arguments(spec, &args, (Database::new(database).unwrap(), 16), &TogetherRules::NONE).unwrap();
             assert_eq!(inner.join(&b' '), expected, "{line}");
         }
         let spec = command::lookup(b"move").unwrap();
         for (number, refusal) in [(&b"16"[..], "ERR DB index is out of range"), (b"x", NOT_AN_INTEGER)] {
             assert_eq!(
-                inner_arguments(spec, &[b"MOVE", b"k", number], Database::FIRST, &TogetherRules::NONE),
+                inner_arguments(spec, &[b"MOVE", b"k", number], (Database::FIRST, 16), &TogetherRules::NONE),
                 Err(refusal)
             );
         }

@@ -60,8 +60,9 @@ impl CommandDenial {
 }
 
 impl SessionUser {
-    /// Why the user may not run a command line while `database` is selected, if so.
-    pub fn denial(&self, database: Database, spec: &Spec, args: &[&[u8]]) -> Option<CommandDenial> {
+    /// Why the user may not run a command line while a database is selected, if so. The number is that of the
+    /// node's databases.
+    pub fn denial(&self, database: (Database, usize), spec: &Spec, args: &[&[u8]]) -> Option<CommandDenial> {
         let denial = self.rights.check_in(database, spec, args).err()?;
         let (name, command) = (&self.name, spec.name);
         let (kind, object, text) = match denial {
@@ -86,7 +87,7 @@ impl SessionUser {
     /// The same for a command that was admitted earlier, and so has inner keys. Those name their database.
     pub fn denial_of_admitted(
         &self,
-        selected: Database,
+        (selected, count): (Database, usize),
         spec: &Spec,
         inner: &[impl AsRef<[u8]>],
     ) -> Option<CommandDenial> {
@@ -100,7 +101,7 @@ impl SessionUser {
         if let Some(number) = &moved_to {
             args[2] = number.as_bytes();
         }
-        self.denial(database, spec, &args)
+        self.denial((database, count), spec, &args)
     }
 }
 

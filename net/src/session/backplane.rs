@@ -65,6 +65,8 @@ pub trait CoreFacts {
     fn placement(&self) -> &KeyPlacement;
     /// The rules by which this core names keys. They change only between two calls of a session.
     fn rules(&self) -> &TogetherRules;
+    /// How many databases clients may use.
+    fn databases(&self) -> usize;
     /// The core of this session.
     fn here(&self) -> CoreId;
     /// Whether other nodes hold copies of the data.

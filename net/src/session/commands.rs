@@ -138,7 +138,7 @@ impl Session {
             "unwatch" => self.forget_watched(),
             "auth" => self.auth(args, back)?,
             "quit" => self.close(),
-            "select" => self.client.database = numbered(args[1])?,
+            "select" => self.client.database = numbered(args[1], back.databases())?,
             "scancluster" => self.client.scans_cluster = true,
             "replconf" => self.client.sync_wish.note(&args[1..])?,
             "client|setname" => self.client.name = plain_text(args[2]).ok_or(ODD_NAME)?,

@@ -70,7 +70,7 @@ impl Session {
         let Some(multi) = &mut self.transaction.multi else { return CommandOutcome::Done };
         multi.bytes += bytes;
         if spec.name == "select"
-            && let Ok(database) = numbered(args[1])
+            && let Ok(database) = numbered(args[1], back.databases())
         {
             multi.database = database;
         }
@@ -326,7 +326,8 @@ impl Session {
         paused: Option<PausedCommands>,
         back: &mut impl Backplane,
     ) -> Option<StartObstacle> {
-        let obstacle = self.requester().admit_again((back.access(), paused), step.spec, &step.args).err()?;
+        let obstacle =
+            self.requester().admit_again((back.access(), paused, back.databases()), step.spec, &step.args).err()?;
         let StartObstacle::Refused(refusal) = obstacle else { return Some(obstacle) };
         self.log_denial(&refusal, true, back);
         let text =

@@ -270,6 +270,9 @@ impl CoreFacts for Cores {
     fn rules(&self) -> &gridkv_engine::together::TogetherRules {
         &self.placement.together
     }
+    fn databases(&self) -> usize {
+        Database::COUNT
+    }
     fn here(&self) -> CoreId {
         CoreId(0)
     }

@@ -15,7 +15,12 @@ use crate::request::{CallRefusal, NodeRules, RefusalContext, RequestSource, Requ
 /// What the node allows its clients at present.
 #[inline]
 pub(super) fn rules_of(back: &impl Backplane) -> NodeRules<'_> {
-    NodeRules { access: back.access(), together: back.rules(), max_key: back.limits().max_key }
+    NodeRules {
+        access: back.access(),
+        together: back.rules(),
+        max_key: back.limits().max_key,
+        databases: back.databases(),
+    }
 }
 
 /// What must be checked for a connection's user.

@@ -28,7 +28,7 @@ impl Session {
         if let Some(user) = &present {
             requester = Requester { user: Some(user.as_deref().ok_or_else(StartObstacle::closing)?), ..requester };
         }
-        match requester.admit_request_again((back.access(), back.paused()), request) {
+        match requester.admit_request_again((back.access(), back.paused(), back.databases()), request) {
             Err(StartObstacle::Paused) if self.closing => Err(StartObstacle::closing()),
             verdict => verdict,
         }

@@ -10,6 +10,7 @@
 //! Not here: the next command of a client, which its session checks, and `CHANGES`, which checks after each look.
 
 use gridkv_engine::command;
+use gridkv_engine::database::Database;
 use gridkv_net::request::{AccessRefusal, CommandDenial, RefusalContext, RefusalKind, SessionUser};
 use gridkv_net::ring::ConnId;
 use gridkv_net::session::Session;
@@ -42,7 +43,10 @@ impl Connections {
         let denied = state.blocked.callers.of_clients().filter_map(|(conn, call)| {
             let client = self.connection(conn)?.session()?.client();
             let user = users.present(client.user.as_deref())?;
-            Some((call.clone(), user.denial_of_admitted(client.database, call.command.spec, &call.command.words)?))
+            Some((
+                call.clone(),
+                user.denial_of_admitted((client.database, Database::MOST), call.command.spec, &call.command.words)?,
+            ))
         });
         for (call, denial) in denied.collect::<Vec<_>>() {
             state.blocked.deny(&call, denial);

@@ -12,7 +12,7 @@ use gridkv_cluster::spanning::step::PASSED;
 use gridkv_engine::Millis;
 use gridkv_engine::coding::push_field;
 use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
-use gridkv_engine::database::Database;
+use gridkv_engine::database::{Database, DatabaseSet};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::LentEntry;
 use gridkv_engine::together::layout::{self, GroupLayout, LAYOUT_SHARD};
@@ -105,7 +105,7 @@ impl LogRunner<'_> {
                 flush(run, flushed);
                 take_over(run, entries);
             }
-            ShareRequest::Flush(database) if may_write => flush(run, 1 << database.index()),
+            ShareRequest::Flush(database) if may_write => flush(run, DatabaseSet::of(database)),
             ShareRequest::BeginFlush(database) if may_write => run.store.begin_flush(run.shard, database, run.wall),
             ShareRequest::FlushRest => {
                 if let Some(database) = run.store.flushed_database(run.shard) {
@@ -335,10 +335,10 @@ pub(super) fn push_result(reply: &mut Vec<u8>, result: Result<Vec<u8>, String>) 
     }
 }
 
-fn flush(run: &mut RequestRun<'_>, databases: u16) {
-    let (is_chosen, all) = (|key: &[u8]| databases >> Database::of(key).0.index() & 1 == 1, (usize::MAX, usize::MAX));
+fn flush(run: &mut RequestRun<'_>, databases: DatabaseSet) {
+    let (is_chosen, all) = (|key: &[u8]| databases.has(Database::of(key).0), (usize::MAX, usize::MAX));
     run.store.revoke_permits_in(run.shard, &is_chosen);
-    if databases != 0
+    if !databases.is_empty()
         && let Err(error) = run.store.delete_in(run.shard, &is_chosen, KeyHash::MIN, all, run.wall)
     {
         tracing::error!(%error, shard = run.shard.0, "a shard could not do its part of a FLUSHDB");

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use gridkv_engine::collection::{CollectionEdit, CollectionKind, ElementShape};
 use gridkv_engine::command::Spec;
+use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::RemovalCause;
 use gridkv_net::budget::Reservation;
@@ -71,7 +72,7 @@ pub(in crate::commands) fn check_rights(
     if user.rights.may_read_all(spec, args) {
         return Ok(());
     }
-    let denial = user.denial(caller.database, spec, args);
+    let denial = user.denial((caller.database, Database::MOST), spec, args);
     let name = spec.name.to_ascii_uppercase();
     let not_all = format!("NOPERM {name} shows every key of every database: the user needs the rule %R~*");
     let denial = denial.unwrap_or_else(|| CommandDenial::of_command(spec, not_all));

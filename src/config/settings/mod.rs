@@ -127,6 +127,8 @@ pub(crate) struct Settings {
     pub(crate) together: TogetherRules,
     /// Whether a background sweep removes expired keys.
     pub(crate) active_expire: bool,
+    /// How many databases clients may use: the setting, but at most 16 while the cluster has a version below 10.
+    pub(crate) databases: usize,
     /// Copies of each shard, present or planned.
     pub(crate) copies: usize,
     /// Whether a replicated log keeps those copies equal.
@@ -192,6 +194,7 @@ impl Settings {
             config: config.clone(),
             together: config.together_rules(),
             active_expire: true,
+            databases: config.limits.databases,
             copies: 1,
             has_log: false,
             may_be_busy: false,

@@ -25,6 +25,7 @@ use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::coding::take_field;
 use gridkv_engine::command::{AtomicRole, Flags, Property, Route, Spec};
+use gridkv_engine::database::DatabaseSet;
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_engine::reply::Reply;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
@@ -565,7 +566,7 @@ impl TxnWork for CommandShares<'_> {
             let packed = &commands.packed;
             let changes = self.told.get(shard).and_then(|told| told.changes.as_deref());
             let request = match (changes, time.filter(|_| !(is_unlocked(shard) && commands.sets_expiry))) {
-                (Some(entries), _) => ShareRequest::Changes { flushed: 0, entries },
+                (Some(entries), _) => ShareRequest::Changes { flushed: DatabaseSet::NONE, entries },
                 (_, Some(time)) => ShareRequest::CommandsAt { time, packed, protocol, is_limited },
                 (_, None) => ShareRequest::Commands { packed, protocol, is_limited },
             };

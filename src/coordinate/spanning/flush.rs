@@ -15,7 +15,7 @@ use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{TxnCoordinator, TxnEnd, TxnWork, WantedLocks, WorkVerdict, scope_of};
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
-use gridkv_engine::database::Database;
+use gridkv_engine::database::{Database, DatabaseSet};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::StoreError;
 use gridkv_net::request::packed::Packer;
@@ -227,7 +227,7 @@ impl TxnWork for CoreFlushes<'_> {
                 return WorkVerdict::Over;
             }
         }
-        let flushed = database.map_or(u16::MAX, |it| 1 << it.index());
+        let flushed = database.map_or(DatabaseSet::ALL, DatabaseSet::of);
         let share = ShardShare::Run(ShareRequest::Changes { flushed, entries: &[] }.to_bytes().into());
         let shares = self.places.all().into_iter().map(|place| (place, share.clone())).collect();
         WorkVerdict::Ready { scope: LockScope::default(), shares }

@@ -10,6 +10,7 @@ use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{TxnCoordinator, TxnEnd};
 use gridkv_cluster::spanning::moving::{LayoutChange, LayoutEdit, LayoutHost, LayoutWork, is_resting, source_of};
 use gridkv_cluster::spanning::step::{ShardShare, TxnTry};
+use gridkv_engine::database::DatabaseSet;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::{LentEntry, MovingKeys};
 use gridkv_engine::together::layout::{GroupLayout, LAYOUT_SHARD, RuleSet};
@@ -275,6 +276,6 @@ impl LayoutHost for NodeLayout<'_> {
             }
             TxnPlaces::Shards(_) => changes.iter().for_each(|entry| entry.write(&mut entries)),
         }
-        Ok(ShardShare::Run(ShareRequest::Changes { flushed: 0, entries: &entries }.to_bytes().into()))
+        Ok(ShardShare::Run(ShareRequest::Changes { flushed: DatabaseSet::NONE, entries: &entries }.to_bytes().into()))
     }
 }

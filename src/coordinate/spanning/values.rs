@@ -446,7 +446,7 @@ impl<'a> LentWork<'a> {
         // Which work of a round has made a key grow is not known.
         let may_finish = self.lent.may_finish && self.results.len() == 1;
         // Its shards delete key by key, each in one record.
-        if flushed != 0 && self.names > MOST_NAMES {
+        if !flushed.is_empty() && self.names > MOST_NAMES {
             return Err(WorkHalt::TooLarge);
         }
         // The followed server decides when keys end.
@@ -456,7 +456,7 @@ impl<'a> LentWork<'a> {
             (bytes <= MOST_SHARED).then_some(()).ok_or(WorkHalt::TooLarge)?;
             self.take_memory(3 * bytes)?;
         }
-        let all = (flushed != 0).then(|| self.places.all()).into_iter().flatten();
+        let all = (!flushed.is_empty()).then(|| self.places.all()).into_iter().flatten();
         let mut by_shard: BTreeMap<ShardId, Vec<LentEntry>> = all.map(|shard| (shard, Vec::new())).collect();
         changed.into_iter().for_each(|entry| by_shard.entry(self.shard_of(&entry.key)).or_default().push(entry));
         let mut shares = BTreeMap::new();
@@ -464,7 +464,7 @@ impl<'a> LentWork<'a> {
             let growth: usize = changes.iter().filter(|entry| entry.grows).map(LentEntry::bytes).sum();
             let lacks_room = |full: &&FullPlace| growth as u64 > if may_finish { full.room_to_finish } else { 0 };
             // A flush makes room, but only for its own work.
-            let is_excused = flushed != 0 && self.results.len() == 1;
+            let is_excused = !flushed.is_empty() && self.results.len() == 1;
             if let Some(full) = self.full.get(&shard).filter(|_| !is_excused).filter(lacks_room) {
                 return Err(WorkHalt::Error(refusal(placed, &full.why)));
             }
@@ -525,7 +525,7 @@ impl TxnWork for LentWork<'_> {
     fn is_foreseen(&self) -> bool {
         let is_plain = self.places.is_unsequenced(self.round[0])
             && self.listings.is_empty()
-            && self.lent.flushed == 0
+            && self.lent.flushed.is_empty()
             && !self.ticket.is_needed();
         is_plain && self.is_prepared && !self.places.is_alone()
     }

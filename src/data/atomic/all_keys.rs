@@ -5,7 +5,7 @@
 
 use gridkv_engine::command::scan::{MAX_COUNT, ScanOptions, cursor, scan_while};
 use gridkv_engine::command::{Merge, Spec, accepts_flush, glob};
-use gridkv_engine::database::Database;
+use gridkv_engine::database::{Database, DatabaseSet};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::reply::Reply;
 use gridkv_net::frame::ReplyStatus;
@@ -152,9 +152,10 @@ impl AllKeys<'_, '_, '_> {
 
     /// The scratch store deletes key by key, which can be undone. The owners flush with the commit.
     fn flush(&mut self, is_of_all: bool) -> Result<(), String> {
-        for database in Database::all().filter(|it| is_of_all || *it == self.database) {
+        let count = self.part.runner.accounts.settings.databases.max(Database::COUNT).max(self.database.index() + 1);
+        for database in Database::all_of(count).filter(|it| is_of_all || *it == self.database) {
             self.lent.list(database, ListingExtent::Count);
-            self.lent.flushed |= 1 << database.index();
+            self.lent.flushed = self.lent.flushed.with(database);
             let store = &mut self.part.runner.store;
             for shard in store.owned().map(ShardId) {
                 if store.count_in(shard, Some(database)) > 0 {
@@ -170,6 +171,10 @@ impl AllKeys<'_, '_, '_> {
                 next = emptied.map_err(|error| error.to_string())?;
                 self.part.check_undo()?;
             }
+        }
+        // That includes the databases which only another setting shows.
+        if Database::all_of(count).all(|it| self.lent.flushed.has(it)) {
+            self.lent.flushed = DatabaseSet::ALL;
         }
         Ok(())
     }

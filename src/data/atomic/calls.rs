@@ -236,7 +236,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             }
             _ if is_stateless(spec, args) => answer_stateless(spec, args, out),
             "ping" => out.error("ERR wrong number of arguments for 'ping' command"),
-            "select" => match numbered(args[1]) {
+            "select" => match numbered(args[1], self.reach.settings.databases) {
                 Ok(database) => {
                     self.database = database;
                     out.ok();
@@ -315,7 +315,8 @@ impl ScriptHost for ScriptCalls<'_, '_, '_> {
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
         let WorkReach { work, settings, together, .. } = &self.reach;
         let access = if work.is_read_only { ClientAccess::ReadOnly } else { ClientAccess::Full };
-        let rules = NodeRules { access, together, max_key: settings.config.limits.max_key };
+        let rules =
+            NodeRules { access, together, max_key: settings.config.limits.max_key, databases: settings.databases };
         match command::resolve(args).map(|spec| (spec, self.requester().admit(&rules, spec, args))) {
             Ok((spec, Ok(call))) => self.stop = self.run(spec, call.args(&mut Vec::new()), protocol, reply).err(),
             Ok((spec, Err(refusal))) => self.refuse(Some(spec.id), &refusal, &mut Writer::new(protocol, reply)),
@@ -332,7 +333,8 @@ impl ScriptHost for ScriptCalls<'_, '_, '_> {
 
     fn may_call(&mut self, args: &[&[u8]]) -> Result<bool, String> {
         let spec = command::resolve(args).map_err(|_| "ERR Invalid command passed to redis.acl_check_cmd()")?;
-        Ok(self.requester().user.is_none_or(|user| user.denial(self.database, spec, args).is_none()))
+        let database = (self.database, self.reach.settings.databases);
+        Ok(self.requester().user.is_none_or(|user| user.denial(database, spec, args).is_none()))
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {

@@ -221,7 +221,7 @@ impl CoreState {
             true => Err(SKIPPED),
             false => {
                 let spec = command::by_id(CommandId(head.spec)).expect(WHOLE);
-                let database = Database::new((head.index >> 1).into()).expect("`send_script` has written it");
+                let database = Database::any(head.index >> 1).expect("`send_script` has written it");
                 let (protocol, sender) = (Protocol::from_flag(head.flag), CallSender::Connection(from, head.conn));
                 self.run_script(DirectCall { spec, args, name, database, protocol, user, sender }, &mut reply)
             }

@@ -61,7 +61,7 @@ impl KeyListing {
             }
             [_, pattern @ ..] => glob::check(pattern).ok().map(|()| ListingExtent::Matching(pattern.to_vec()))?,
         };
-        Some(KeyListing { database: Database::new(bytes[0].into())?, extent })
+        Some(KeyListing { database: Database::any(bytes[0])?, extent })
     }
 
     /// Adds the inner keys that these shards have for it. Returns their count, or where a step has ended; else 0.

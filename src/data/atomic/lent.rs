@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::{PatternKey, PatternValueSink, Property, Spec};
-use gridkv_engine::database::Database;
+use gridkv_engine::database::{Database, DatabaseSet};
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
-use gridkv_engine::store::{KeyLoan, LentEntry, Store};
+use gridkv_engine::store::{KeyCount, KeyLoan, LentEntry, Store};
 use gridkv_net::request::packed::Transaction;
 use gridkv_net::resp::Protocol;
 
@@ -71,7 +71,7 @@ pub(crate) struct LentKeys {
     pub(crate) missing: BTreeSet<Vec<u8>>,
     pub(crate) unlisted: Vec<KeyListing>,
     /// A bit for each database that the last run has flushed.
-    pub(crate) flushed: u16,
+    pub(crate) flushed: DatabaseSet,
     /// Whether a script of the last run may exceed the limit of a full store by a little.
     pub(crate) may_finish: bool,
     /// All that is random in a run follows from this, so that the next one asks for the same keys.
@@ -283,8 +283,7 @@ impl LentKeys {
         (self.missing, self.unlisted, self.flushed, self.may_finish, self.lists) = Default::default();
         self.used.clear();
         self.distant.begin_run();
-        let (counts, (nth, doomed_uses, scripts, has_scanned, has_drawn)) =
-            (store.counts().map(|count| count.keys), Default::default());
+        let (counts, (nth, doomed_uses, scripts, has_scanned, has_drawn)) = (store.all_counts(), Default::default());
         let run = &mut LentRun {
             keys: self,
             loan: &mut loan,
@@ -309,7 +308,7 @@ pub(crate) struct LentRun<'a> {
     loan: &'a mut KeyLoan,
     lend: &'a mut dyn FnMut(&[u8]) -> Option<LentEntry>,
     /// For each database, how many of its owners' keys the scratch store has got.
-    counts: [u64; Database::COUNT],
+    counts: Vec<KeyCount>,
     /// The number of the work that runs.
     work: usize,
     doomed_uses: usize,
@@ -334,7 +333,7 @@ impl DerefMut for LentRun<'_> {
 
 impl LentRun<'_> {
     fn has_flushed(&self, database: Database) -> bool {
-        self.flushed >> database.index() & 1 == 1
+        self.flushed.has(database)
     }
 
     /// The work uses an inner key.
@@ -348,7 +347,9 @@ impl LentRun<'_> {
             // The names that a doomed run finds may be nonsense. A bare key may have been changed.
             match (!self.is_doomed() && !self.bare.contains(key)).then(|| (self.lend)(key)).flatten() {
                 Some(entry) => {
-                    self.counts[database.index()] += u64::from(entry.is_present() && !self.named.contains_key(key));
+                    self.counts.resize(self.counts.len().max(database.index() + 1), KeyCount::default());
+                    self.counts[database.index()].keys +=
+                        u64::from(entry.is_present() && !self.named.contains_key(key));
                     scratch.add_to_loan(self.loan, entry.clone());
                     self.entries.insert(key.to_vec(), entry);
                 }
@@ -387,7 +388,8 @@ impl LentRun<'_> {
 
     /// How many keys of a database the scratch store knows nothing of.
     pub(super) fn unlent(&mut self, database: Database) -> u64 {
-        self.list(database, ListingExtent::Count).map_or(0, |all| all.saturating_sub(self.counts[database.index()]))
+        let lent = self.counts.get(database.index()).map_or(0, |count| count.keys);
+        self.list(database, ListingExtent::Count).map_or(0, |all| all.saturating_sub(lent))
     }
 
     /// The seed for the next script of the run.

@@ -309,7 +309,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         work: impl FnOnce(&mut Self) -> Result<T, E>,
     ) -> Result<T, E> {
         let (flushed, steps) =
-            if let KeySpan::Lent(lent) = &self.span { (lent.flushed, lent.distant.mark()) } else { (0, 0) };
+            if let KeySpan::Lent(lent) = &self.span { (lent.flushed, lent.distant.mark()) } else { Default::default() };
         self.own.begin_attempt(is_script);
         let result = work(self);
         self.own.end_attempt(result.is_ok());

@@ -20,16 +20,16 @@ const LISTED_AT_ONCE: usize = 512;
 const TOO_MUCH: &str = "OOM SWAPDB may replace and write at most 256 MiB, and half of maxmemory-clients; nothing was \
     done: have the clients SELECT the other database instead";
 
-/// The two databases, or Redis's error.
-fn databases(args: &[&[u8]]) -> Result<[Database; 2], &'static str> {
+/// The two databases of a node that has `count`, or Redis's error.
+fn databases(args: &[&[u8]], count: usize) -> Result<[Database; 2], &'static str> {
     let number = |at: usize, why| parse_i64(args[at]).filter(|number| i32::try_from(*number).is_ok()).ok_or(why);
     let (one, other) = (number(1, "ERR invalid first DB index")?, number(2, "ERR invalid second DB index")?);
-    Database::new(one).zip(Database::new(other)).map(Into::into).ok_or("ERR DB index is out of range")
+    Database::among(count, one).zip(Database::among(count, other)).map(Into::into).ok_or("ERR DB index is out of range")
 }
 
 impl WorkReach<'_, '_> {
     pub(super) fn swap_databases(&mut self, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Result<(), WorkHalt> {
-        let swapped = match databases(args) {
+        let swapped = match databases(args, self.settings.databases) {
             Ok([one, other]) if one == other => Ok(()),
             Ok(both) => {
                 let pairs = self.borrow_all(spec, both)?;

@@ -193,7 +193,7 @@ pub(crate) fn in_database<'a>(spec: &Spec, args: &'a [&'a [u8]]) -> Option<(&'a 
         return Some((args, Database::FIRST));
     }
     let (number, args) = args.split_last()?;
-    Some((args, Database::new((*number.first()?).into())?))
+    Some((args, Database::any(*number.first()?)?))
 }
 
 /// Checks the steps that another node has packed.

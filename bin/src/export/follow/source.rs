@@ -138,8 +138,8 @@ impl ExportSource {
     /// Those of the keys that it does not have now.
     pub(super) fn lacking(&mut self, keys: Vec<DatabaseKey>) -> Result<Vec<DatabaseKey>, ServerFault> {
         let is_possible = |key: &DatabaseKey| {
-            (key.database as usize) < Database::COUNT
-                && key.name.len() <= usize::from(u16::MAX) - 2 * key.database.min(1) as usize
+            let database = Database::among(self.link.facts.database_count(), key.database);
+            database.is_some_and(|database| database.inner(&key.name).len() <= usize::from(u16::MAX))
         };
         let (asked, mut lacking): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_possible);
         let replies =

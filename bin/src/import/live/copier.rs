@@ -91,7 +91,7 @@ impl KeyCopier {
             let id = self.ownership.id_of(&key);
             let was_left_out = self.ownership.on_read(id) && !self.compares;
             let value = match value.filter(|_| !(1..=now).contains(&expires_at)) {
-                Some(Ok(value)) => value.alive_at(now).and_then(|it| holdable(&key, it, target.max_value).transpose()),
+                Some(Ok(value)) => value.alive_at(now).and_then(|it| holdable(&key, it, target).transpose()),
                 Some(Err(why)) => Some(Err(why.to_owned())),
                 None => None,
             };
@@ -297,9 +297,10 @@ impl KeyCopier {
 }
 
 /// The value; or why a node cannot hold it, in the plural.
-fn holdable(key: &DatabaseKey, value: WholeValue, max_value: usize) -> Result<Option<WholeValue>, String> {
+fn holdable(key: &DatabaseKey, value: WholeValue, target: &ImportTarget) -> Result<Option<WholeValue>, String> {
     let (mut load, mut entry) =
-        (RdbLoad::new(max_value), RdbEntry::new(key.database.into(), key.name.clone(), value, 0));
+        (RdbLoad::new(target.max_value), RdbEntry::new(key.database.into(), key.name.clone(), value, 0));
+    load.databases = target.link.facts.database_count();
     load.admit(&mut entry, 0);
     load.counts.left_out.into_keys().next().map_or(Ok(entry.value.ok()), Err)
 }

@@ -185,16 +185,16 @@ impl KeyPlan {
             last = last.max(version.unwrap_or(Hlc::ZERO));
             // A snapshot also has what earlier releases wrote.
             let may_be_old = source.name.kind == FileKind::Snapshot || !strays.is_listed(source.name);
-            if may_be_old && is_reachable(key) && (by.node || by.first) {
+            if may_be_old && is_reachable(key, strays.is_migrated) && (by.node || by.first) {
                 until = until.max(version.unwrap_or(Hlc::ZERO));
             }
             let is_stray = by.first && !by.node;
             // Later releases only copy or remove a key that no client can name.
             let is_written = source.name.kind == FileKind::Log && version.is_some() && !strays.is_listed(source.name);
-            if is_stray || is_written && !is_reachable(key) {
+            if is_stray || is_written && !is_reachable(key, strays.is_migrated) {
                 first_until = source.name.start;
             }
-            if is_stray || by.node && (!is_reachable(key) || before.is_some()) {
+            if is_stray || by.node && (!is_reachable(key, strays.is_migrated) || before.is_some()) {
                 *keys.entry(key.to_vec()).or_default() |= is_stray;
             }
             Ok(())
@@ -203,6 +203,7 @@ impl KeyPlan {
         let time = Hlc(frames.max(last).max(until).0.saturating_add(1));
         let has_keys = !keys.is_empty();
         let mut traces = KeyTraces::new(place.keyspace, keys, until, time);
+        traces.is_migrated = strays.is_migrated;
         if has_keys {
             replay(place, |source, change| {
                 let (name, shards) = (source.name, source.shards);
@@ -329,7 +330,7 @@ impl DataDirectory {
             store.list_keys(shard, KeyHash::MIN, usize::MAX, 0, &mut |_, entry, _| {
                 // A key that no client can name waits for its target.
                 let is_in_doubt =
-                    || if is_reachable(entry.key) { entry.version.hlc <= until } else { can_move(entry.key) };
+                    || if is_reachable(entry.key, true) { entry.version.hlc <= until } else { can_move(entry.key) };
                 count += u64::from(is_marked(entry.key) && is_in_doubt());
             });
         }

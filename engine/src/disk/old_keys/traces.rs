@@ -17,16 +17,18 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{KeyReport, OldKey};
 use crate::cold::{ColdPlace, ColdShape};
-use crate::database::{Database, KeyGroup, MARK_LEN};
+use crate::database::{Database, KeyGroup, MARK_LEN, is_further};
 use crate::hash::{KeyHash, Keyspace, hash_tag};
 use crate::hlc::Hlc;
 use crate::journal::{JournalChange, OF_COLLECTION};
 use crate::record::{MAX_KEY_LEN, Meta};
 
-/// Whether a client can name the entry with this inner key. A directory of the first release has no groups.
-pub(super) fn is_reachable(inner: &[u8]) -> bool {
+/// Whether a client can name the entry with this inner key. A directory of the first release has no groups, and no
+/// database above 15 until it `is_migrated`.
+pub(super) fn is_reachable(inner: &[u8], is_migrated: bool) -> bool {
     let (database, key) = Database::of(inner);
     KeyGroup::of(inner).is_none()
+        && (is_migrated || !is_further(inner))
         && (key.len() < inner.len()) == (database != Database::FIRST || key.first() == Some(&0xff))
 }
 
@@ -115,6 +117,8 @@ pub(super) struct RecordReaders {
 
 /// The keys that may have to move, and their targets.
 pub(super) struct KeyTraces {
+    /// Whether an earlier start has moved the certain keys.
+    pub(super) is_migrated: bool,
     keyspace: Keyspace,
     traces: BTreeMap<Vec<u8>, KeyTrace>,
     /// For each shard, the value of `clears` after it was emptied last.
@@ -137,7 +141,7 @@ impl KeyTraces {
             traces.entry(key).or_default().has_stray = has_stray;
         }
         let cleared = vec![0; keyspace.shards.get().into()];
-        KeyTraces { keyspace, traces, cleared, clears: 0, doubt, fresh, changed: BTreeSet::new() }
+        KeyTraces { is_migrated: false, keyspace, traces, cleared, clears: 0, doubt, fresh, changed: BTreeSet::new() }
     }
 
     pub(super) fn on_clear(&mut self, shard: u16) {
@@ -196,7 +200,7 @@ impl KeyTraces {
             }
             let (entry, is_stored) = match old {
                 Some(old) => (old, false),
-                _ if is_reachable(&key) => continue,
+                _ if is_reachable(&key, self.is_migrated) => continue,
                 _ => match self.trace(&key).loaded.clone() {
                     Some(loaded) => (loaded, true),
                     None => continue,
@@ -211,7 +215,7 @@ impl KeyTraces {
                 // It must be in a file of its shard, or the next snapshot loses it.
                 Some(entry) if !is_stored && self.version_of(&key).is_none() => self.set(&key, Some(entry)),
                 Some(_) => {}
-                None if is_reachable(&key) => {}
+                None if is_reachable(&key, self.is_migrated) => {}
                 None => self.set(&key, None),
             }
         }
@@ -247,7 +251,7 @@ impl KeyTraces {
             let (version, target) = (entry.meta.version.hlc, target_of(&key));
             let fits = can_move(&key);
             let is_free = fits && self.version_of(&target).is_none();
-            if !is_reachable(&key) {
+            if !is_reachable(&key, self.is_migrated) {
                 // It has waited for its target.
                 if fits {
                     self.set(&key, None);

@@ -10,7 +10,7 @@ use super::databases::OtherDatabases;
 use super::will_expire;
 use crate::Millis;
 use crate::backend::Backend;
-use crate::database::{Database, is_marked};
+use crate::database::{Database, is_further, is_marked};
 use crate::digest::Digest;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
@@ -192,6 +192,9 @@ impl StoredEntries {
         let (bits, books) = (self.keyspace.shards.bits(), self.books_mut(shard));
         if !is_hidden(key) {
             books.databases.account(key, old, new);
+            if is_further(key) {
+                self.journal().into_iter().for_each(|journal| journal.features.add(FormatFeature::FurtherDatabases));
+            }
             return false;
         }
         old.into_iter().for_each(|old| books.digest.remove(hash, old.version, bits));
@@ -295,7 +298,7 @@ impl StoredEntries {
             let (mut digest, mut live, mut expiring) = (Digest::default(), 0, 0);
             let (mut earliest, mut has_ledger) = (Millis::MAX, false);
             let (mut graves, mut grave_size, mut oldest) = (0, 0, Version::MAX);
-            let mut databases = [KeyCount::default(); Database::COUNT];
+            let mut databases = [KeyCount::default(); Database::MOST];
             self.backend.list(shard, KeyHash(0), usize::MAX, &mut |hash, entry| {
                 digest.add(hash, entry.version, bits);
                 if is_hidden(entry.key) {
@@ -319,7 +322,8 @@ impl StoredEntries {
             let known = &self.shards[at];
             assert_eq!((known.digest, known.live, known.expiring), (digest, live, expiring), "{shard:?}");
             assert_eq!(self.has_ledger(shard), has_ledger, "{shard:?}");
-            let counted: Vec<KeyCount> = Database::all().map(|database| known.count(database)).collect();
+            let counted: Vec<KeyCount> =
+                Database::all_of(Database::MOST).map(|database| known.count(database)).collect();
             assert_eq!(counted, databases, "{shard:?}");
             let swept_now = swept == Some(at);
             assert!(swept_now || known.next_expiry <= earliest, "{shard:?}: the sweep would skip an entry");

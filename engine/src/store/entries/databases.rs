@@ -14,19 +14,18 @@ pub struct KeyCount {
     pub expiring: u64,
 }
 
-/// Keys of a shard in each database but the first. `None` if there never was one.
+/// Keys of a shard in each database but the first. It ends with the last one that has ever had a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct OtherDatabases(Option<Box<[KeyCount; Database::COUNT]>>);
+pub(super) struct OtherDatabases(Box<[KeyCount]>);
 
 impl OtherDatabases {
     /// The keys of a database, in a shard that has `all` of them in all databases.
     pub(super) fn count(&self, database: Database, all: KeyCount) -> KeyCount {
-        let others = self.0.as_deref();
         if database != Database::FIRST {
-            return others.map_or(KeyCount::default(), |others| others[database.index()]);
+            return self.0.get(database.index()).copied().unwrap_or_default();
         }
         let mut count = all;
-        for other in others.into_iter().flatten() {
+        for other in &self.0 {
             count.keys -= other.keys;
             count.expiring -= other.expiring;
         }
@@ -41,7 +40,10 @@ impl OtherDatabases {
         if database == Database::FIRST {
             return;
         }
-        let count = &mut self.0.get_or_insert_default()[database.index()];
+        if self.0.len() <= database.index() {
+            self.0 = (0..=database.index()).map(|at| self.0.get(at).copied().unwrap_or_default()).collect();
+        }
+        let count = &mut self.0[database.index()];
         if let Some(old) = old {
             count.keys -= u64::from(!old.tombstone);
             count.expiring -= u64::from(will_expire(old));
@@ -54,14 +56,15 @@ impl OtherDatabases {
 }
 
 impl StoredEntries {
-    /// How many keys each database has.
-    pub(in crate::store) fn keys_by_database(&self) -> [KeyCount; Database::COUNT] {
-        let mut counts = [KeyCount::default(); Database::COUNT];
+    /// How many keys each database has, up to the last one that has ever had any.
+    pub(in crate::store) fn keys_by_database(&self) -> Vec<KeyCount> {
+        let mut counts = vec![KeyCount::default()];
         let mut all = KeyCount::default();
         for shard in &self.shards {
             all.keys += shard.live;
             all.expiring += shard.expiring;
-            for (sum, count) in counts.iter_mut().zip(shard.databases.0.iter().flat_map(|counts| counts.iter())) {
+            counts.resize(counts.len().max(shard.databases.0.len()), KeyCount::default());
+            for (sum, count) in counts.iter_mut().zip(&shard.databases.0) {
                 sum.keys += count.keys;
                 sum.expiring += count.expiring;
             }

@@ -4,7 +4,7 @@
 //! writes all of it or removes it. Beyond `most` of them, a Bloom filter takes the others. It cannot forget a key and
 //! may name a wrong one, so more is left out than necessary, but nothing is false.
 //!
-//! Keys are held as 60 bits of a hash with a random seed, behind their database.
+//! Keys are held as 56 bits of a hash with a random seed, behind their database.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -14,7 +14,7 @@ use gridkv_engine::database::Database;
 /// Bits of the filter: 4 MiB. With a million keys in it, one in 1600 others seems to be among them.
 const FILTER_BITS: usize = 1 << 25;
 /// Bits of a print that are a hash.
-const HASH_BITS: u32 = 60;
+const HASH_BITS: u32 = 56;
 
 /// A key in its database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -64,7 +64,7 @@ pub(super) struct AbsentKeys {
     lost: HashSet<KeyPrint>,
     /// Empty until it is needed.
     filter: Vec<u64>,
-    unlisted: [UnlistedLosses; Database::COUNT],
+    unlisted: [UnlistedLosses; Database::MOST],
 }
 
 impl AbsentKeys {
@@ -74,7 +74,7 @@ impl AbsentKeys {
             most,
             lost: HashSet::new(),
             filter: Vec::new(),
-            unlisted: Default::default(),
+            unlisted: [UnlistedLosses::None; Database::MOST],
         }
     }
 

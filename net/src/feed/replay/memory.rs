@@ -3,7 +3,7 @@
 //! The file's `FLUSHALL`, `DEL` and `INCR` are about the data of its own server. They must not touch what a node has
 //! under the same keys, so they are repeated here, and only the keys at the end go to the node.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
@@ -13,7 +13,6 @@ use gridkv_engine::hash::{KeyHash, ShardId, slot_of};
 use gridkv_engine::store::{Store, StoreConfig};
 
 use super::{Replay, ReplayTarget, ReplayTicket, WholeChange};
-use crate::feed::load::database_of;
 use crate::feed::{FeedReply, LibraryCodes, LoadCounts, read_reply};
 use crate::resp::{Protocol, Writer};
 
@@ -21,7 +20,7 @@ use crate::resp::{Protocol, Writer};
 #[derive(Default)]
 pub struct ReplayedKeys {
     /// One store for each database that has keys. Its keys are not inner keys.
-    stores: [Option<Store>; Database::COUNT],
+    stores: BTreeMap<Database, Store>,
     replies: VecDeque<(ReplayTicket, FeedReply)>,
     /// The libraries of functions.
     pub libraries: LibraryCodes,
@@ -32,19 +31,19 @@ pub struct ReplayedKeys {
 impl ReplayedKeys {
     /// The store of each database, with the keys as clients name them.
     pub fn into_stores(self) -> impl Iterator<Item = (Database, Store)> {
-        Database::all().zip(self.stores).filter_map(|(database, store)| Some((database, store?)))
+        self.stores.into_iter()
     }
 
     fn store(&mut self, database: Database) -> &mut Store {
-        self.stores[database.index()].get_or_insert_with(new_store)
+        self.stores.entry(database).or_insert_with(new_store)
     }
 }
 
 impl ReplayTarget for ReplayedKeys {
     fn send(&mut self, database: Database, words: &[&[u8]], ticket: Option<ReplayTicket>) -> io::Result<()> {
         match words {
-            [b"FLUSHALL"] => self.stores = Default::default(),
-            [b"FLUSHDB"] => self.stores[database.index()] = None,
+            [b"FLUSHALL"] => self.stores.clear(),
+            [b"FLUSHDB"] => _ = self.stores.remove(&database),
             _ => {
                 let reply = run(self.store(database), words);
                 self.replies.extend(ticket.filter(|ticket| ticket.loses_key(&reply)).map(|ticket| (ticket, reply)));
@@ -88,21 +87,22 @@ impl Replay<ReplayedKeys> {
         self.settle()?;
         self.lengths.clear();
         match change {
-            WholeChange::Swap(one, other) => match (database_of(*one), database_of(*other)) {
+            WholeChange::Swap(one, other) => match (self.database_of(*one), self.database_of(*other)) {
                 (Some(one), Some(other)) => {
-                    self.target.stores.swap(one.index(), other.index());
+                    let stores = [(other, self.target.stores.remove(&one)), (one, self.target.stores.remove(&other))];
+                    self.target.stores.extend(stores.into_iter().filter_map(|(to, store)| Some((to, store?))));
                     self.absent.swap(one, other);
                 }
                 (Some(database), None) | (None, Some(database)) => {
-                    self.target.stores[database.index()] = None;
+                    self.target.stores.remove(&database);
                     self.absent.lose_all(database);
-                    self.target.leave_out("exchanges with a database above 15");
+                    self.target.leave_out("exchanges with a database above 254");
                 }
                 (None, None) => {}
             },
             WholeChange::DropSlots(slots) => {
                 let is_dropped = |key: &[u8]| slots.iter().any(|slots| slots.contains(&slot_of(key).into()));
-                for store in self.target.stores.iter_mut().flatten() {
+                for store in self.target.stores.values_mut() {
                     let mut keys = Vec::new();
                     for shard in store.owned().map(ShardId) {
                         store.entries_mut().stream(shard, KeyHash::MIN, &mut |_, entry| {

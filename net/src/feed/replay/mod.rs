@@ -38,7 +38,7 @@ use gridkv_engine::rdb::{DumpPayload, LONG_VALUES, RdbEntry, RdbError, WholeValu
 use gridkv_engine::store::StoreError;
 use gridkv_engine::together::TogetherRules;
 
-use super::load::{HIGH_DATABASES, LONG_KEYS, database_of, is_too_long, random_seed, restore_words};
+use super::load::{HIGH_DATABASES, LONG_KEYS, is_too_long, random_seed, restore_words};
 use super::{FeedReply, LibraryChange, LibraryCodes};
 use absent::{AbsentKeys, KeyPrint, LossVerdict};
 use meaning::meaning;
@@ -60,7 +60,7 @@ const AROUND_WORD: usize = 16;
 
 const LONG_ELEMENTS: &str = "collections with an element that is longer than the node's longest command";
 const LOST_VALUES: &str = "changes of values that were left out";
-const HIGH_COMMANDS: &str = "commands on databases above 15";
+const HIGH_COMMANDS: &str = "commands on databases beyond the setting databases";
 const UNREAD_LIBRARIES: &str = "FUNCTION RESTORE commands that cannot be read, each with all libraries before it";
 const REFUSED: &str = "changes that this node refused";
 /// Most memory of a collection that a `RESTORE` brings.
@@ -152,6 +152,8 @@ pub struct Replay<T> {
     longest_command: usize,
     /// The rules of the target.
     together: TogetherRules,
+    /// How many databases the target has.
+    databases: usize,
     /// The database that the server has selected.
     selected: u64,
     absent: AbsentKeys,
@@ -171,6 +173,7 @@ impl<T: ReplayTarget> Replay<T> {
             max_value,
             longest_command: usize::MAX,
             together: TogetherRules::NONE,
+            databases: Database::MOST,
             selected: 0,
             absent: AbsentKeys::new(MOST_ABSENT),
             seed: random_seed(),
@@ -182,6 +185,11 @@ impl<T: ReplayTarget> Replay<T> {
     /// The same, for a target that keeps keys together by these rules.
     pub fn with_rules(self, together: TogetherRules) -> Replay<T> {
         Replay { together, ..self }
+    }
+
+    /// The same, for a target with only so many databases.
+    pub fn with_databases(self, databases: usize) -> Replay<T> {
+        Replay { databases, ..self }
     }
 
     /// The same, for a target that takes no command of more bytes. A `SET` of `max_value` bytes must fit.
@@ -216,7 +224,7 @@ impl<T: ReplayTarget> Replay<T> {
     pub fn empty(&mut self) -> io::Result<()> {
         self.settle()?;
         self.lengths.clear();
-        Database::all().for_each(|database| self.absent.empty(database));
+        Database::all_of(self.databases).for_each(|database| self.absent.empty(database));
         self.target.send(Database::FIRST, &[b"FLUSHALL"], None)
     }
 
@@ -256,14 +264,14 @@ impl<T: ReplayTarget> Replay<T> {
                 None => self.leave_out_command(name),
             },
             StreamChange::Whole(WholeChange::Swap(one, other)) if one == other => {}
-            StreamChange::Whole(WholeChange::Swap(one, other)) if database_of(one.min(other)).is_none() => {
+            StreamChange::Whole(WholeChange::Swap(one, other)) if self.database_of(one.min(other)).is_none() => {
                 self.target.leave_out(HIGH_COMMANDS);
             }
             StreamChange::Whole(change) => return Ok(ReplayOutcome::Whole(change)),
             StreamChange::Carry { from, to, database, is_copy } => {
                 self.carry(from, (database.unwrap_or(self.selected), to), is_copy)?;
             }
-            _ if database_of(self.selected).is_none() => self.target.leave_out(HIGH_COMMANDS),
+            _ if self.database_of(self.selected).is_none() => self.target.leave_out(HIGH_COMMANDS),
             StreamChange::EmptyDatabase => self.empty_database()?,
             StreamChange::Write(pairs, expiry) => {
                 for (key, value) in pairs {
@@ -344,9 +352,13 @@ impl<T: ReplayTarget> Replay<T> {
         Ok(has_lost)
     }
 
+    fn database_of(&self, number: u64) -> Option<Database> {
+        Database::among(self.databases, number)
+    }
+
     /// The key as one of the target, or what it is if the target cannot hold it.
     fn locate<'a>(&self, database: u64, key: &'a [u8]) -> Result<TargetKey<'a>, &'static str> {
-        match database_of(database) {
+        match self.database_of(database) {
             None => Err(HIGH_DATABASES),
             Some(database) if is_too_long(database, key) => Err(LONG_KEYS),
             Some(database) => Ok(TargetKey { database, key, print: self.absent.print(database, key) }),
@@ -421,7 +433,7 @@ impl<T: ReplayTarget> Replay<T> {
     }
 
     fn empty_database(&mut self) -> io::Result<()> {
-        let Some(database) = database_of(self.selected) else { return Ok(()) };
+        let Some(database) = self.database_of(self.selected) else { return Ok(()) };
         self.settle()?;
         self.lengths.clear();
         self.absent.empty(database);

@@ -97,7 +97,7 @@ struct LateTarget {
 
 impl LateTarget {
     fn string(&mut self, database: u64, key: &str) -> Option<(Vec<u8>, Millis)> {
-        let mut ask = |line: String| self.strings.ask(database_of(database).unwrap(), &words(&line)).unwrap();
+        let mut ask = |line: String| self.strings.ask(Database::any(database).unwrap(), &words(&line)).unwrap();
         match (ask(format!("GET {key}")), ask(format!("PEXPIRETIME {key}"))) {
             (FeedReply::Value(Some(value)), FeedReply::Number(at)) => Some((value, at.max(0) as Millis)),
             _ => None,
@@ -253,7 +253,8 @@ proptest! {
         is_cramped in prop::bool::weighted(0.2),
         refuses_growth: bool,
     ) {
-        let (mut server, mut replay) = (ModelServer::default(), Replay::new(LateTarget::default(), MOST));
+        let mut server = ModelServer::default();
+        let mut replay = Replay::new(LateTarget::default(), MOST).with_databases(16);
         replay.target.refuses_growth = refuses_growth;
         if is_cramped {
             replay.absent = AbsentKeys::new(1);

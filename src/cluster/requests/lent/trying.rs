@@ -131,7 +131,7 @@ impl LogRunner<'_> {
         let answers = self.shelf.answers(began);
         let result = atomic::run(WorkReach::new(work, part, KeySpan::Lent(run), self.messages, self.tools, answers));
         let is_too_long = result.as_ref().is_ok_and(|result| result.reply.len() > MOST_REPLIED);
-        let is_plain = run.unlisted.is_empty() && run.flushed == 0;
+        let is_plain = run.unlisted.is_empty() && run.flushed.is_empty();
         (is_plain && !is_too_long && began.elapsed() < SEQUENCED_SCRIPT).then_some(result)
     }
 

@@ -1,0 +1,118 @@
+//! The databases above 15, which the setting `databases` opens.
+
+use std::fs;
+
+use crate::support::resp::{Client, Reply, ask, text};
+use crate::support::{Cluster, Node, SPREAD, Scratch, node_command};
+
+const MANY: [&str; 2] = ["--databases", "255"];
+
+fn selected(node: &Node, database: u8) -> Client {
+    let mut client = node.connect();
+    assert_eq!(ask(&mut client, &format!("SELECT {database}")), Reply::ok());
+    client
+}
+
+fn sizes<const N: usize>(node: &Node, databases: [u8; N]) -> [i64; N] {
+    databases.map(|database| ask(&mut selected(node, database), "DBSIZE").integer())
+}
+
+fn fill(node: &Node, databases: &[u8]) {
+    for database in databases {
+        let pairs: String = (0..20).map(|key| format!(" k{key} {database}")).collect();
+        assert_eq!(ask(&mut selected(node, *database), &format!("MSET{pairs}")), Reply::ok());
+    }
+}
+
+/// Databases 0, 16 and 32 differ only in the bits that the first 16 do not need.
+fn use_databases(node: &Node) {
+    const ALL: [u8; 4] = [0, 16, 32, 254];
+    fill(node, &ALL);
+    let client = &mut selected(node, 254);
+    assert_eq!([ask(client, "DEL k0"), ask(client, "COPY k1 other DB 16")], [1, 1].map(Reply::Integer));
+    assert_eq!(ask(&mut selected(node, 32), "MOVE k0 254"), Reply::Integer(1));
+    assert_eq!((ask(client, "GET k0"), sizes(node, ALL)), (Reply::bulk("32"), [20, 21, 19, 20]));
+    assert_eq!(ask(client, "KEYS k1?").elements().len(), 10);
+    assert_eq!((ask(client, "SWAPDB 0 32"), sizes(node, ALL)), (Reply::ok(), [19, 21, 20, 20]));
+    assert_eq!((ask(client, "FLUSHDB"), sizes(node, ALL)), (Reply::ok(), [19, 21, 20, 0]));
+    let script = "redis.call('SELECT', 16) redis.call('FLUSHDB') redis.call('SET', 'a', 1) return redis.call('DBSIZE')";
+    assert_eq!((client.call(&["EVAL", script, "0"]), sizes(node, ALL)), (Reply::Integer(1), [19, 1, 20, 0]));
+    assert_eq!(client.call(&["EVAL", "return redis.call('FLUSHALL')", "0"]), Reply::ok());
+    assert_eq!(sizes(node, ALL), [0; 4]);
+    fill(node, &ALL);
+    assert_eq!((ask(client, "FLUSHALL"), sizes(node, ALL)), (Reply::ok(), [0; 4]));
+}
+
+#[test]
+fn a_node_keeps_its_databases_apart() {
+    for rules in ["", "db:32"] {
+        use_databases(&Node::start(&[&MANY[..], &["--cores", "2", "--together", rules]].concat()));
+    }
+}
+
+#[test]
+fn a_cluster_keeps_its_databases_apart() {
+    for flags in [MANY.to_vec(), [&MANY[..], &[SPREAD]].concat()] {
+        use_databases(&Cluster::with_cores([2, 1, 1], &flags).nodes[1]);
+    }
+}
+
+#[test]
+fn no_command_reaches_a_database_beyond_the_setting() {
+    for count in [2, 16, 30] {
+        let node = Node::start(&["--databases", &count.to_string()]);
+        let client = &mut selected(&node, count - 1);
+        assert_eq!(ask(client, "CONFIG GET databases").elements()[1], Reply::bulk(count.to_string()));
+        ask(client, "SET k v");
+        for line in ["SELECT N", "MOVE k N", "COPY k other DB N", "SWAPDB 0 N", "EVAL redis.call('select',N) 0"] {
+            let reply = ask(client, &line.replace('N', &count.to_string()));
+            assert!(text(&reply).contains("DB index is out of range"), "{line}: {reply:?}");
+        }
+        assert!(text(&ask(client, &format!("CLUSTER GRIDKV TOGETHER ADD db:{count}"))).contains("is no rule"));
+    }
+}
+
+#[test]
+fn a_user_of_the_first_16_databases_flushes_all_only_if_there_are_no_others() {
+    for (count, start) in [("16", "OK"), ("17", "NOPERM")] {
+        let node = Node::start(&["--databases", count]);
+        let (client, numbers) = (&mut node.connect(), Vec::from_iter((0..16).map(|it| it.to_string())).join(","));
+        assert_eq!(ask(client, &format!("ACL SETUSER ann on >word ~* +@all db={numbers}")), Reply::ok());
+        assert_eq!(ask(client, "AUTH ann word"), Reply::ok());
+        assert!(text(&ask(client, "FLUSHALL")).starts_with(start));
+        assert_eq!(text(&ask(client, "SELECT 16")).starts_with("NOPERM"), count == "17");
+    }
+}
+
+#[test]
+fn the_format_rises_with_the_first_key_and_a_lower_setting_loses_none() {
+    let folder = Scratch::new("databases");
+    let start = |count| Node::start(&["--backend", "file", "--dir", &folder.at("dir"), "--databases", count]);
+    let has_mark = || {
+        let layout = fs::read_to_string(folder.at("dir/data/layout")).unwrap();
+        layout.lines().find_map(|line| line.strip_prefix("format = ")?.parse::<u64>().ok()).unwrap() > 512
+    };
+    let tool = |words: &[&str]| node_command(words).output().unwrap();
+    let node = start("255");
+    fill(&node, &[0, 15]);
+    assert!(!has_mark());
+    fill(&node, &[16, 64, 254]);
+    assert!(has_mark());
+    drop(node);
+
+    let (node, file) = (start("16"), folder.at("dump.rdb"));
+    assert!(text(&ask(&mut node.connect(), "INFO keyspace")).contains("db254:keys=20,"));
+    let refused = tool(&["export", &file, "--from", &node.resp.to_string()]);
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("setting databases"));
+    drop(node);
+
+    let (node, place) = (start("255"), folder.at("place"));
+    assert!(tool(&["export", &file, "--from", &node.resp.to_string()]).status.success());
+    assert!(tool(&["backup", "--to", &place, "--node", &node.resp.to_string()]).status.success());
+    for source in [file, format!("{place}/latest")] {
+        let target = Node::start(&MANY);
+        assert!(tool(&["import", &source, "--into", &target.resp.to_string()]).status.success());
+        assert_eq!(sizes(&target, [0, 15, 16, 64, 254]), [20; 5], "{source}");
+        assert_eq!(ask(&mut selected(&target, 64), "GET k7"), Reply::bulk("64"));
+    }
+}
