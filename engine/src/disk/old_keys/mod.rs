@@ -37,7 +37,7 @@ use super::read::{CountedShards, replay, shard_of};
 use super::{DataDirectory, DiskError, HEAD, LIST, backup, device, number_in, reopen, write_whole};
 use crate::Millis;
 use crate::cold::ColdValues;
-use crate::database::is_marked;
+use crate::database::{KeyGroup, is_further, is_marked};
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, JournalChange, JournalFrame};
@@ -147,10 +147,14 @@ impl StrayRecords {
 
     fn readers(&self, name: &Name, shards: &CountedShards, key: &[u8]) -> RecordReaders {
         let shard = shard_of(self.keyspace, &JournalChange::Remove { key });
+        // Only releases that migrate know such marks. The second one has kept these keys in their old shards.
+        let has_new_mark = is_further(key) || KeyGroup::of(key).is_some();
         // A later release has read the record, and its snapshot says what became of it.
-        let is_replaced = || name.shards().contains(&shard) && !Newest::new(&self.listed).counts(name, shard);
+        let is_replaced =
+            || !has_new_mark && name.shards().contains(&shard) && !Newest::new(&self.listed).counts(name, shard);
         let node = shards.has(shard);
-        let may_be_old = !self.is_migrated && !self.is_listed(name) && shards.has(old_shard(self.keyspace, key));
+        let may_be_old =
+            !self.is_migrated && (has_new_mark || !self.is_listed(name)) && shards.has(old_shard(self.keyspace, key));
         RecordReaders { node, first: may_be_old && (node || !is_replaced()) }
     }
 }
@@ -191,7 +195,7 @@ impl KeyPlan {
             let is_stray = by.first && !by.node;
             // Later releases only copy or remove a key that no client can name.
             let is_written = source.name.kind == FileKind::Log && version.is_some() && !strays.is_listed(source.name);
-            if is_stray || is_written && !is_reachable(key, strays.is_migrated) {
+            if is_stray && !strays.is_listed(source.name) || is_written && !is_reachable(key, strays.is_migrated) {
                 first_until = source.name.start;
             }
             if is_stray || by.node && (!is_reachable(key, strays.is_migrated) || before.is_some()) {

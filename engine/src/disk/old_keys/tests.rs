@@ -11,6 +11,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::database::Database;
 use crate::disk::device::testing::{DiskFault, set_fault};
+use crate::disk::list::FileList;
 use crate::disk::{FileHead, read_entries, salvage};
 use crate::hash::ShardCount;
 use crate::hlc::Version;
@@ -157,7 +158,15 @@ enum Act {
 fn acts() -> impl Strategy<Value = Vec<Act>> {
     // So few bytes that some keys are the inner keys of others.
     let key = || {
-        let part = prop::sample::select(vec![&b"\xff\x00"[..], b"\xff\x00", b"\xff\x03", b"\xff\x80", b"\xff", b"a"]);
+        let part = prop::sample::select(vec![
+            &b"\xff\x00"[..],
+            b"\xff\x00",
+            b"\xff\x03",
+            b"\xff\x80",
+            b"\xff\xa0",
+            b"\xff",
+            b"a",
+        ]);
         prop::collection::vec(part, 1..4).prop_map(|parts| parts.concat())
     };
     let act = prop_oneof![
@@ -264,4 +273,23 @@ fn nothing_is_decided_from_a_damaged_file() {
     assert!(matches!(first.migrate(), Err(DiskError::Damaged { .. })));
     fs::write(&path, whole).unwrap();
     assert_eq!(first.migrate().unwrap().migrated, 1);
+}
+
+/// The second release lists its files. It knows neither groups nor databases above 15, and so keeps keys that look like
+/// theirs in the shards that the first one gave them.
+#[test]
+fn a_key_returns_from_a_snapshot_of_the_second_release() {
+    for mark in [[0xff, 0xa0, 0x20], [0xff, 0x20, 0x20], [0xff, 0xe0, 0x20]] {
+        let mut first = FirstRelease::new(4);
+        (0..40).for_each(|n| first.set(&[&mark[..], &[n]].concat(), &[n]));
+        first.start(4);
+        first.act(&Act::Snapshot);
+        let mut list = FileList::default();
+        for name in first.logs.iter().flat_map(|log| [Name { kind: FileKind::Snapshot, ..*log }, *log]) {
+            list.add(name, fs::metadata(first.dir.join(name.to_string())).unwrap().len());
+        }
+        fs::write(first.dir.join("files"), list.text()).unwrap();
+        assert_eq!(first.migrate().unwrap().migrated, 40, "{mark:x?}");
+        assert_eq!(contents(&first.dir), first.meant());
+    }
 }
