@@ -20,9 +20,9 @@ pub(super) fn report(now: Now, store: &mut Store, links: &mut CoreLinks, view: &
     store.doubt_reads_while(links.iter().any(|link| link.leads && !link.is_alive || !tells), now.wall);
     let (mut hashes, mut samples) = (store.take_first_reads(tells), store.entries_mut().take_read_samples());
     if !samples.is_empty() {
-        // One read is one use.
+        // One read is one use, and a look such as that of `TTL` is none.
         hashes.sort_unstable();
-        samples.retain(|sample| hashes.binary_search(sample).is_err());
+        samples.retain(|sample| hashes.binary_search(sample).is_err() && store.may_be_read(*sample, now.wall));
         hashes.append(&mut samples);
     }
     for hash in hashes {

@@ -153,6 +153,13 @@ impl Store {
         first.untold.as_ref().is_some_and(|untold| !untold.is_empty() || !first.unmarked.is_empty())
     }
 
+    /// Whether the key with that hash may have been read in the present period. Call it after
+    /// [`Store::take_first_reads`].
+    pub fn may_be_read(&self, hash: KeyHash, now: Millis) -> bool {
+        let record = self.entries.in_memory().and_then(|tables| tables.candidate(hash));
+        record.is_none_or(|record| record.read_mark() == period_of(now))
+    }
+
     /// Some reads up to now may have left no mark here.
     pub fn doubt_reads(&mut self, now: Millis) {
         self.reads.first.known_since = now.max(self.reads.first.known_since);
