@@ -203,10 +203,10 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
                  enough"
             }
             () if request.word == SHUTDOWN && text.contains("cluster support disabled") => {
-                "this is a standalone node: stop it with SIGTERM, or with `redis-cli shutdown`"
+                "this node has no cluster: stop it with SIGTERM, or with `redis-cli shutdown`"
             }
             () if text.contains("cluster support disabled") => {
-                "this is a standalone node: it runs with `--peer-listen none`; `redis-cli info` shows its state"
+                "this node has no cluster: it runs with `--peer-listen none`; `redis-cli info` shows its state"
             }
             () if text.contains("unknown command") => "the server at this address is not a GridKV node",
             () => return refusal,

@@ -376,8 +376,8 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     let longest = told.node.limits.max_value;
     if longest < wanted && origin("max_value").is_some() {
         warnings.push(format!(
-            "max_value is lowered to {}: nodes of a cluster do not send longer values to each other (a standalone \
-             node: --peer-listen none)",
+            "max_value is lowered to {}: nodes of a cluster do not send longer values to each other (without a \
+             cluster: --peer-listen none)",
             format_size(longest as u64)
         ));
     }
@@ -419,7 +419,7 @@ fn add_cluster(told: &mut ProcessConfig) -> Result<(), Refusal> {
         }
         None if told.cluster.seeds.is_empty() => told.node.cluster = None,
         None => {
-            return Err(Refusal::new("seed: a node with `peer_listen = none` is standalone and cannot join a cluster")
+            return Err(Refusal::new("seed: a node with `peer_listen = none` cannot join a cluster")
                 .with_hint("set `peer_listen` to an address, such as `0.0.0.0:7380`, or leave `seed` out"));
         }
     }

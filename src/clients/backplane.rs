@@ -204,7 +204,7 @@ impl CoreFacts for CoreBackplane<'_> {
 
     #[inline]
     fn databases(&self) -> usize {
-        self.state.settings.databases
+        self.state.settings.databases()
     }
 
     #[inline]

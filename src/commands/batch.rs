@@ -88,7 +88,7 @@ fn obstacle_of(core: &CoreRc, caller: &Caller, call: &WorkCall) -> Option<StartO
         CommandId::EXEC => Request::Exec(args[1], caller.protocol),
         _ => Request::Command(call.spec, &args, None),
     };
-    let node = (state.following.access(), state.blocked.pause.map(|pause| pause.commands), state.settings.databases);
+    let node = (state.following.access(), state.blocked.pause.map(|pause| pause.commands), state.settings.databases());
     caller.requester().admit_request_again(node, request).err()
 }
 

@@ -56,7 +56,9 @@ pub(crate) async fn set(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mu
     let mut changes = changes(&core.state.borrow().settings, &args[2..])?;
     let is_set = |name: &str| changes.iter().any(|(place, _)| SETTINGS[*place].name == name);
     let (sets_all_memory, sets_memory) = (is_set("cluster_maxmemory"), is_set("maxmemory"));
-    if sets_all_memory && core.clustered && !catalog::is_shared(core) {
+    if sets_all_memory && is_tiny_limit(&core.state.borrow().settings, &changes) {
+        return Err("ERR cluster-maxmemory must be 0, or at least 1mb: write its unit, as in 4gb".into());
+    } else if sets_all_memory && core.clustered && !catalog::is_shared(core) {
         return Err(catalog::orders::NOT_SHARED.into());
     } else if sets_all_memory && view::gather(core).await.is_some_and(|view| view.map.version < LOG_4_VERSION) {
         return Err("ERR older nodes would ignore cluster-maxmemory: run `gridkv-node admin upgrade` first".into());
@@ -82,6 +84,13 @@ pub(crate) async fn set(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mu
     }
     out.ok();
     Ok(())
+}
+
+/// Whether changes give all nodes a limit with which none would start, and which would evict all keys.
+fn is_tiny_limit(settings: &Settings, changes: &[SettingChange]) -> bool {
+    let mut changed = settings.clone();
+    changed.apply(u64::MAX, changes);
+    (1..1 << 20).contains(&changed.config.cluster_max_memory)
 }
 
 fn is_password(place: usize) -> bool {

@@ -55,7 +55,8 @@ pub(super) fn live_follower(view: &NodeView) -> Option<&Member> {
 pub(super) async fn begin(core: &CoreRc, host: String, port: u16) -> Answered {
     let (by, is_whole) = standing(core).await?;
     publish(core, Some(ClusterFollowing { by, is_whole })).await?;
-    let settings = LinkSettings::of(&core.state.borrow().settings.config, &core.topology.owners.rules());
+    let databases = core.state.borrow().settings.databases();
+    let settings = LinkSettings::of(&core.state.borrow().settings.config, &core.topology.owners.rules(), databases);
     let (link, alive) = PrimaryLink::new(host, port, Arc::new(CopyMark::for_cluster(is_whole)), settings);
     tell_cores(core, Some(link.clone())).await;
     executor::spawn(keep_map(Rc::downgrade(core), KeptLink(link.clone()), by));

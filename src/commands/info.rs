@@ -600,7 +600,7 @@ fn keyspace(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreM
 fn gridkv(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, _: &CoreMetrics) {
     to.line("cores", node.cores.len());
     to.line("backend", &host.settings.config.backend);
-    to.line("databases", host.settings.databases);
+    to.line("databases", host.settings.databases());
     to.line("proto_max_bulk_len", format_size(host.settings.config.limits.max_value as u64));
     for (core, metrics) in node.cores.iter().enumerate() {
         to.line(

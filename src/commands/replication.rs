@@ -74,7 +74,8 @@ pub(crate) async fn follow(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: 
 
 /// Follows a server. No other link is running.
 async fn begin(core: &CoreRc, host: String, port: u16) -> Answered {
-    let settings = LinkSettings::of(&core.state.borrow().settings.config, &core.topology.owners.rules());
+    let databases = core.state.borrow().settings.databases();
+    let settings = LinkSettings::of(&core.state.borrow().settings.config, &core.topology.owners.rules(), databases);
     let (link, alive) = PrimaryLink::new(host, port, core.topology.lifecycle.copy.clone(), settings);
     tell_cores(core, Some(link.clone())).await;
     if let Err(refused) = following::start(core, &link, alive).await {

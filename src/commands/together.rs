@@ -63,7 +63,7 @@ pub(super) async fn answer(
         [order, ref rules @ ..] if !rules.is_empty() && (word(order, "add") || word(order, "remove")) => {
             let rules = Vec::from_iter(rules.iter().map(|rule| String::from_utf8_lossy(rule).into_owned()));
             if let Some(added) = parse(&rules.join(" ")).ok().filter(|_| word(order, "add")) {
-                added.fit_databases(core.state.borrow().settings.databases).map_err(|why| format!("ERR {why}"))?;
+                added.fit_databases(core.state.borrow().settings.databases()).map_err(|why| format!("ERR {why}"))?;
             }
             let change = if word(order, "add") { add } else { remove };
             let changed = layout::edit(core, &mut |layout| change(layout, &rules, unix_ms())).await;

@@ -785,7 +785,7 @@ impl Config {
             )
             .with_hint(
                 "run `gridkv-node secret > cluster.secret` once, copy the file to every node, and set `secret_file` to \
-                 it; or listen on 127.0.0.1, or on `none` for a standalone node; if only trusted machines can reach \
+                 it; or listen on 127.0.0.1, or on `none` without a cluster; if only trusted machines can reach \
                  the network, as in a private container network, `insecure` opens the port without a secret",
             ));
         }

@@ -152,7 +152,7 @@ pub static SETTINGS: &[Setting] = &[
         group: ADDRESSES,
         at: Node(|c| Port(&mut c.core_ports)),
         help: "Open one more port per core for Redis Cluster clients, from this number on; 0 opens none",
-        more: "With 4 cores and `7400`: 7400 to 7403, on the address of `listen`, also on a standalone node. See \
+        more: "With 4 cores and `7400`: 7400 to 7403, on the address of `listen`, also without a peer port. See \
                [OPERATIONS](OPERATIONS.md#ports).",
     },
     Setting {
@@ -392,7 +392,7 @@ pub static SETTINGS: &[Setting] = &[
         name: "peer_listen",
         group: CLUSTER,
         at: Process(|p| Address(&mut p.peer_listen)),
-        help: "Address for other nodes, TCP and UDP: address:port, or `none` for a standalone node",
+        help: "Address for other nodes, TCP and UDP: address:port, or `none` for a node without a cluster",
         more: "An address that other machines can reach needs `secret_file` or `insecure`.",
     },
     Setting {
@@ -744,7 +744,7 @@ pub static SETTINGS: &[Setting] = &[
         name: "max_value",
         group: LIMITS,
         at: Running("proto-max-bulk-len", |c| Size(&mut c.limits.max_value)),
-        help: "Maximum length of a value: up to 64mb in a cluster; up to 512mb, the default, on a standalone node",
+        help: "Maximum length of a value: up to 64mb in a cluster; up to 512mb, the default, without a peer port",
         more: "A longer value is a protocol error, as in Redis, and closes the connection. A command that another \
                node runs, and its answer, are limited to 64 MiB, too.",
     },

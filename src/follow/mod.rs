@@ -94,8 +94,8 @@ struct LinkTls {
 }
 
 impl LinkSettings {
-    /// `together` names the keys. It stays the same while a cluster follows.
-    pub(crate) fn of(config: &Config, together: &TogetherRules) -> LinkSettings {
+    /// `together` names the keys. It stays the same while a cluster follows, and so does the number of `databases`.
+    pub(crate) fn of(config: &Config, together: &TogetherRules, databases: usize) -> LinkSettings {
         // As in Redis, the certificate for clients serves if there is no other.
         let (cert, key) = match (&config.tls_replication_cert, &config.tls_replication_key) {
             (None, None) => (config.tls_cert.clone(), config.tls_key.clone()),
@@ -109,7 +109,7 @@ impl LinkSettings {
             max_memory: config.max_memory,
             max_value: config.limits.max_value,
             longest_value: config.longest_value(),
-            databases: config.limits.databases,
+            databases,
             together: together.clone(),
             shows_cluster: config.shows_cluster(),
         }
@@ -218,7 +218,8 @@ impl PrimaryLink {
 
     /// Gives the next connection these settings.
     pub(crate) fn configure(&self, config: &Config) {
-        self.settings.store(Arc::new(LinkSettings::of(config, &self.settings.load().together)));
+        let old = self.settings.load();
+        self.settings.store(Arc::new(LinkSettings::of(config, &old.together, old.databases)));
     }
 
     /// Why the link is not up; empty if nothing has failed.

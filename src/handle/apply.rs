@@ -96,7 +96,7 @@ impl GridKv {
         let numbers = net.writes.iter().map(|write| write.0).chain(net.edits.keys().map(|key| key.0));
         let databases = match numbers.max() {
             None | Some(0) => 1,
-            Some(_) => self.call(0, |it| it.core().state.borrow().settings.databases).await?,
+            Some(_) => self.call(0, |it| it.core().state.borrow().settings.databases()).await?,
         };
         let writes = self.requests_for(&net, databases)?;
         if net.wiped.contains(&true) {

@@ -150,6 +150,7 @@ fn open_kept(
     }
     recovery.finish(store)?;
     store.finish_flushes(unix_ms())?;
+    require_databases(start.config.limits.databases, place, store)?;
     let core = start.id.0;
     for (path, bytes) in &restored.torn {
         tracing::warn!(
@@ -164,6 +165,19 @@ fn open_kept(
     tracing::info!(core, files, bytes, records, keys, took = ?began.elapsed(), "data was read from disk");
     super::old_keys::warn_of_doubt(core, place, store)?;
     Ok((kept, recovery))
+}
+
+/// Refuses to hide keys. Some clients would go on in database 0 when their `SELECT` fails.
+fn require_databases(count: usize, place: &DataDirectory, store: &Store) -> Result<(), StartError> {
+    let Some(last) = store.all_counts().iter().rposition(|it| it.keys > 0).filter(|last| *last >= count) else {
+        return Ok(());
+    };
+    Err(StartError::Directory {
+        path: place.dir().to_owned(),
+        problem: format!("has keys in database {last}, and this node has only {count} databases"),
+        hint: "start the node with the --databases that it had, or with 255; to lower it, first empty the higher databases"
+            .to_owned(),
+    })
 }
 
 /// Opens the transport to which this core's links move, if the node has chosen one.

@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::support::resp::{Client, Reply, ask, text};
-use crate::support::{Cluster, Node, SPREAD, Scratch, node_command};
+use crate::support::{Cluster, Node, SPREAD, Scratch, node_command, until};
 
 const MANY: [&str; 2] = ["--databases", "255"];
 
@@ -68,6 +68,9 @@ fn no_command_reaches_a_database_beyond_the_setting() {
             let reply = ask(client, &line.replace('N', &count.to_string()));
             assert!(text(&reply).contains("DB index is out of range"), "{line}: {reply:?}");
         }
+        assert_eq!(ask(client, "MULTI"), Reply::ok());
+        assert_eq!(text(&ask(client, &format!("COPY k other DB {count}"))), "QUEUED");
+        assert!(ask(client, "EXEC").elements()[0].is_error());
         assert!(text(&ask(client, &format!("CLUSTER GRIDKV TOGETHER ADD db:{count}"))).contains("is no rule"));
     }
 }
@@ -85,7 +88,7 @@ fn a_user_of_the_first_16_databases_flushes_all_only_if_there_are_no_others() {
 }
 
 #[test]
-fn the_format_rises_with_the_first_key_and_a_lower_setting_loses_none() {
+fn the_format_rises_with_the_first_key_and_a_node_with_fewer_databases_does_not_start() {
     let folder = Scratch::new("databases");
     let start = |count| Node::start(&["--backend", "file", "--dir", &folder.at("dir"), "--databases", count]);
     let has_mark = || {
@@ -100,13 +103,11 @@ fn the_format_rises_with_the_first_key_and_a_lower_setting_loses_none() {
     assert!(has_mark());
     drop(node);
 
-    let (node, file) = (start("16"), folder.at("dump.rdb"));
-    assert!(text(&ask(&mut node.connect(), "INFO keyspace")).contains("db254:keys=20,"));
-    let refused = tool(&["export", &file, "--from", &node.resp.to_string()]);
-    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("setting databases"));
-    drop(node);
+    let own = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none", "--backend", "file", "--dir"];
+    let refused = tool(&[&own[..], &[&folder.at("dir")]].concat());
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("has keys in database"));
 
-    let (node, place) = (start("255"), folder.at("place"));
+    let (node, file, place) = (start("255"), folder.at("dump.rdb"), folder.at("place"));
     assert!(tool(&["export", &file, "--from", &node.resp.to_string()]).status.success());
     assert!(tool(&["backup", "--to", &place, "--node", &node.resp.to_string()]).status.success());
     for source in [file, format!("{place}/latest")] {
@@ -115,4 +116,19 @@ fn the_format_rises_with_the_first_key_and_a_lower_setting_loses_none() {
         assert_eq!(sizes(&target, [0, 15, 16, 64, 254]), [20; 5], "{source}");
         assert_eq!(ask(&mut selected(&target, 64), "GET k7"), Reply::bulk("64"));
     }
+}
+
+#[test]
+fn a_node_of_a_cluster_with_fewer_databases_deletes_and_omits_none_of_the_others_by_mistake() {
+    let (folder, plan) = (Scratch::new("fewer"), Cluster::plan(3, &[]));
+    let cluster = plan.each_member(|at, member| member.with(if at == 0 { &MANY } else { &[] })).start();
+    cluster.until_whole();
+    fill(&cluster.nodes[0], &[1, 40]);
+    let script = "for number = 0, 15 do redis.call('SELECT', number) redis.call('FLUSHDB') end";
+    assert!(!cluster.nodes[1].connect().call(&["EVAL", script, "0"]).is_error());
+    assert_eq!(sizes(&cluster.nodes[0], [1, 40]), [0, 20]);
+    until("it has a copy", || text(&cluster.ask(1, "INFO keyspace")).contains("db40:").then_some(()));
+    let from = cluster.nodes[1].resp.to_string();
+    let refused = node_command(&["export", &folder.at("dump.rdb"), "--from", &from]).output().unwrap();
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("setting databases"));
 }

@@ -28,7 +28,7 @@ fn each_node_runs_a_script_that_another_has_evaluated() {
 #[test]
 fn a_key_that_was_read_through_any_node_is_not_idle() {
     const SCRIPT: &str = "return {redis.call('GET', ARGV[1]), redis.call('GET', ARGV[2])}";
-    for flags in [&[][..], &[SPREAD]] {
+    for flags in [&[][..], &[SPREAD], &["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"]] {
         let cluster = Cluster::with_cores([2; 3], flags);
         let keys = Vec::from_iter((0..12).map(|n| format!("key{n}")));
         keys.iter().chain([&"resting".into()]).for_each(|key| cluster.run(0, &format!("SET {key} v")));
@@ -131,4 +131,11 @@ fn a_consumer_that_waits_claims_an_entry_when_it_has_been_idle_long_enough() {
         let [id, _, idle, deliveries] = reply.elements()[0].elements()[1].elements()[0].elements() else { panic!() };
         assert!(id.bytes() == b"1-0" && idle.integer() >= 500 && deliveries.integer() == 1, "{reply:?}");
     }
+}
+
+#[test]
+fn a_limit_for_all_nodes_that_lacks_its_unit_is_refused() {
+    let node = Node::with_cores(1);
+    assert!(text(&ask(&mut node.connect(), "CONFIG SET cluster-maxmemory 4")).contains("at least 1mb"));
+    assert_eq!(ask(&mut node.connect(), "CONFIG SET cluster-maxmemory 4gb"), Reply::ok());
 }

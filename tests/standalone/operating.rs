@@ -93,7 +93,7 @@ fn sighup_reloads_users_and_keys_and_a_bad_file_changes_nothing() {
     let answer =
         node_command(&["admin", "status", "--node", &node.resp.to_string(), "--tls", authority.path()]).output();
     let answer = String::from_utf8(answer.expect("gridkv-node runs").stderr).expect("it prints text");
-    assert!(answer.contains("this is a standalone node"), "the new certificate is served: {answer}");
+    assert!(answer.contains("this node has no cluster"), "the new certificate is served: {answer}");
 
     users.write("user ann nonsense\n");
     secret.write("nonsense");

@@ -114,7 +114,7 @@ impl Recording {
 
     /// Asserts what `import` sends of a copy's directory or backup.
     fn assert_imported(&self, dir: &str, keys: &Keys) {
-        let (node, before) = (Node::with_cores(1), files(Path::new(dir)));
+        let (node, before) = (Node::start(&["--cores", "1", "--databases", "255"]), files(Path::new(dir)));
         run(&["import", dir, "--into", &node.resp.to_string()]);
         assert_keys(&[&node], keys);
         self.assert_catalog(&node);

@@ -76,7 +76,7 @@ fn the_file_goes_with_its_node_and_that_of_a_killed_one_is_replaced() {
     };
     let mut first = start();
     let status = refused(&["admin", "status", "--node", path.to_str().unwrap()]);
-    assert!(status.output.contains("a standalone node"), "{}", status.output);
+    assert!(status.output.contains("has no cluster"), "{}", status.output);
     assert!(refused(&flags).output.contains("another process listens there"));
     assert_eq!(LocalClient::connect(&path).call("PING"), "+PONG");
     first.signal(libc::SIGKILL);

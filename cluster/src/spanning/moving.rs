@@ -110,7 +110,8 @@ pub fn source_of(layout: &GroupLayout) -> ShardId {
 /// The version that follows the newest one that a node knows. Shard 0 may have lost a newer one, which other nodes
 /// still use. So each of its losses begins a range of its own.
 fn next_version(known: u64, losses: u32) -> u64 {
-    known.max(u64::from(losses) << 32) + 1
+    // Odd and even ones alternate, because they choose the anchor of a rest.
+    known.max((u64::from(losses) << 32) + known % 2) + 1
 }
 
 /// The most shards for the step after one that was allowed so many, and has changed a layout like this.

@@ -206,9 +206,9 @@ impl BlockingCommand {
     }
 
     /// About how many such commands would get an answer from this store's copy of a key; 0 only if none would.
-    pub fn supply(&self, key: usize, store: &mut Store) -> usize {
+    pub fn supply(&self, key: usize, store: &mut Store, now: Millis) -> usize {
         let (name, hash) = (&self.keys()[key], store.locate(&self.keys()[key]));
-        if store.entries().is_cold(hash, name) || self.min_idle_ms.is_some() {
+        if store.entries().is_cold(hash, name) {
             return 1;
         }
         let view = store.entries_mut().raw_collection(hash, name).map(|(view, _)| view);
@@ -221,7 +221,9 @@ impl BlockingCommand {
             AwaitedElements::Members => of_kind(CollectionKind::SortedSet).map_or(0, |set| set.len()),
             // Without its group the answer is an error.
             AwaitedElements::Undelivered(group) => {
-                entries.and_then(|entries| entries.group(group)).is_none_or(|group| top > Some(group.last)).into()
+                let Some((entries, group)) = entries.and_then(|it| Some((it, it.group(group)?))) else { return 1 };
+                let has_idle = |ms| stream::claimable(entries, group, ms, now).next().is_some();
+                (top > Some(group.last) || self.min_idle_ms.is_some_and(has_idle)).into()
             }
             AwaitedElements::Entries => (top.is_none() || top > stream::parse_id(self.id(key)).ok()).into(),
         }

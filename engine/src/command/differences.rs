@@ -84,7 +84,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("geosearch geosearchstore", "`BYPOLYGON` finds all points of a polygon that spans much of the earth; Valkey misses some."),
     ("pfcount", "Never changes the string: it computes the count each time."),
     ("pfadd pfdebug", "A HyperLogLog becomes dense beyond 3000 bytes; there is no setting for that, and no `PFDEBUG SIMD`."),
-    ("slowlog latency", "`LATENCY` has only the events `command` and `fast-command`. A standalone node records a plain `GET` or `SET` only if `slowlog-log-slower-than` is 0."),
+    ("slowlog latency", "`LATENCY` has only the events `command` and `fast-command`. A node without a cluster records a plain `GET` or `SET` only if `slowlog-log-slower-than` is 0."),
     ("memory", "In `STATS`, `total.allocated` counts the data and its hash tables, and `overhead.total` those tables. All databases share them, so `db.0` has its part by the number of keys. `peak.allocated` is the most resident memory of the whole process, as is `used_memory_peak` in `INFO`. Fields about features that GridKV lacks are 0. `USAGE` is exact and ignores `SAMPLES`."),
     ("debug", "Only `CHANGE-REPL-ID` (no effect), `OBJECT`, `PROTOCOL`, `SET-ACTIVE-EXPIRE` and `SLEEP`, which delays only its own connection."),
 ];

@@ -12,7 +12,7 @@ use gridkv_engine::record::MAX_KEY_LEN;
 
 use super::{CommandFeed, shown_library};
 
-pub(super) const HIGH_DATABASES: &str = "keys of databases beyond the setting databases";
+pub(super) const HIGH_DATABASES: &str = "keys of databases that the node lacks (raise its --databases)";
 pub(super) const LONG_KEYS: &str = "keys that are longer than 64 KiB";
 /// Kinds that are counted one by one. The other server chooses the names of commands.
 const MOST_KINDS: usize = 256;

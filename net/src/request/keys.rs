@@ -10,7 +10,6 @@ use gridkv_engine::database::Database;
 use gridkv_engine::together::TogetherRules;
 
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
-const OUT_OF_RANGE: &str = "ERR DB index is out of range";
 
 /// A command's arguments, with inner keys.
 pub(super) type InnerArguments<'a> = Vec<Cow<'a, [u8]>>;
@@ -21,25 +20,25 @@ pub(super) type InnerArguments<'a> = Vec<Cow<'a, [u8]>>;
 /// Redis's error text.
 pub fn numbered(text: &[u8], count: usize) -> Result<Database, &'static str> {
     let number = parse_i64(text).ok_or(NOT_AN_INTEGER)?;
-    Database::among(count, number).ok_or(OUT_OF_RANGE)
+    Database::among(count, number).ok_or("ERR DB index is out of range")
 }
 
 /// The arguments of a command with inner keys of `database`.
 ///
 /// # Errors
-/// Why MOVE or COPY is refused.
+/// Why MOVE is refused.
 pub(super) fn inner_arguments<'a>(
     spec: &Spec,
     args: &[&'a [u8]],
     (database, count): (Database, usize),
     rules: &TogetherRules,
 ) -> Result<InnerArguments<'a>, &'static str> {
+    let mut inner: InnerArguments<'a> = args.iter().copied().map(Cow::Borrowed).collect();
     let target = match spec.name {
         "move" => Some(numbered(args[2], count)?),
-        "copy" => copied_to(&args[3..], count)?,
+        "copy" => copied_to(&mut inner[3..], count),
         _ => None,
     };
-    let mut inner: InnerArguments<'a> = args.iter().copied().map(Cow::Borrowed).collect();
     spec.keys(args).for_each(|at| inner[at] = rules.inner(database, args[at]));
     if let Some(target) = target {
         inner[2] = rules.inner(target, if spec.name == "move" { args[1] } else { args[2] });
@@ -47,21 +46,22 @@ pub(super) fn inner_arguments<'a>(
     Ok(inner)
 }
 
-/// The database in the options of COPY. The command finds all other mistakes, but does not know the `count`.
-fn copied_to(mut options: &[&[u8]], count: usize) -> Result<Option<Database>, &'static str> {
+/// The database in the options of COPY, if there is a valid one. The command checks all options when it runs, but does
+/// not know the `count`. So a database beyond it is replaced by one that no node has.
+fn copied_to(options: &mut [Cow<'_, [u8]>], count: usize) -> Option<Database> {
+    let mut options = options.iter_mut();
     let mut target = None;
-    loop {
-        options = match options {
-            [word, more @ ..] if word.eq_ignore_ascii_case(b"replace") => more,
-            [word, number, more @ ..]
-                if word.eq_ignore_ascii_case(b"db") && numbered(number, Database::MOST).is_ok() =>
-            {
-                target = Some(numbered(number, count)?);
-                more
+    while let Some(option) = options.next() {
+        if option.eq_ignore_ascii_case(b"db")
+            && let Some(number) = options.next()
+        {
+            target = numbered(number, count).ok();
+            if target.is_none() && numbered(number, Database::MOST).is_ok() {
+                *number = Cow::Borrowed(b"255");
             }
-            _ => return Ok(target),
-        };
+        }
     }
+    target
 }
 
 #[cfg(test)]
@@ -84,7 +84,7 @@ mod tests {
             (1, "COPY a b", "COPY ~1a ~1b"),
             (1, "COPY a b REPLACE DB 0", "COPY ~1a b REPLACE DB 0"),
             (0, "COPY a b db 2 replace", "COPY a ~2b db 2 replace"),
-            (0, "COPY a b db 999", "COPY a b db 999"),
+            (0, "COPY a b db 99", "COPY a b db 255"),
         ] {
             // `~` stands for 0xFF, and a digit after it for that byte.
             let bytes = |line: &str| {

@@ -6,7 +6,6 @@ use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::LogShards;
 use gridkv_cluster::map::{LOG_2_VERSION, LOG_4_VERSION, Map, ReplicationMode};
 use gridkv_engine::Millis;
-use gridkv_engine::database::Database;
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_engine::store::{Store, StoreConfig};
 use gridkv_net::peer::{Links, PeerIdentity};
@@ -155,8 +154,11 @@ impl ClusterPart {
         state.settings.copies = usize::from(map.quorums.n).min(map.present().count());
         (state.settings.has_log, state.settings.is_leaderless) = (map.has_log(), !map.has_log());
         state.settings.may_be_busy = map.version >= LOG_2_VERSION;
-        let most_databases = if map.version >= LOG_4_VERSION { Database::MOST } else { Database::COUNT };
-        state.settings.databases = state.settings.config.limits.databases.min(most_databases);
+        let had_16 = std::mem::replace(&mut state.settings.has_16_databases, map.version < LOG_4_VERSION);
+        if !had_16 && state.settings.databases() < state.settings.config.limits.databases && state.mesh.here().0 == 0 {
+            let hint = "when all nodes have this program, run `gridkv-node admin upgrade`";
+            tracing::warn!(version = map.version, hint, "a cluster of this version has only 16 databases");
+        }
         state.settings.is_replicated = map.quorums.n > 1;
         state.tell_eviction();
         self.routes.on_map(now.mono, links, map, me, self.shards.view().owned.clone());

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use gridkv_engine::Millis;
+use gridkv_engine::database::Database;
 use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::store::{MemoryPool, Store};
 use gridkv_engine::together::TogetherRules;
@@ -127,8 +128,8 @@ pub(crate) struct Settings {
     pub(crate) together: TogetherRules,
     /// Whether a background sweep removes expired keys.
     pub(crate) active_expire: bool,
-    /// How many databases clients may use: the setting, but at most 16 while the cluster has a version below 10.
-    pub(crate) databases: usize,
+    /// Whether the cluster has a version below 10, whose programs know only 16 databases.
+    pub(crate) has_16_databases: bool,
     /// Copies of each shard, present or planned.
     pub(crate) copies: usize,
     /// Whether a replicated log keeps those copies equal.
@@ -194,7 +195,7 @@ impl Settings {
             config: config.clone(),
             together: config.together_rules(),
             active_expire: true,
-            databases: config.limits.databases,
+            has_16_databases: false,
             copies: 1,
             has_log: false,
             may_be_busy: false,
@@ -205,6 +206,12 @@ impl Settings {
             facts,
             serials: [0; SETTINGS.len()],
         }
+    }
+
+    /// How many databases clients may use.
+    #[inline]
+    pub(crate) fn databases(&self) -> usize {
+        self.config.limits.databases.min(if self.has_16_databases { Database::COUNT } else { Database::MOST })
     }
 
     /// The configuration at the start.

@@ -63,7 +63,7 @@ pub(crate) static REDIS_WORDS: &[RedisWord] = &[
     word("commandlog-reply-larger-than", "", "", |_| "-1".to_owned()),
     word("commandlog-request-larger-than", "", "", |_| "-1".to_owned()),
     word("daemonize", "", "", |_| yes(false)),
-    word("databases", "databases", "", |s| s.databases.to_string()),
+    word("databases", "databases", "", |s| s.databases().to_string()),
     word("dir", "dir", "", |s| s.config.data.as_ref().map_or(String::new(), |data| data.dir.display().to_string())),
     word("io-threads", "cores", "", |s| s.facts.cores.to_string()),
     word("lua-time-limit", "script_time_limit", "", script_time).or(set_script_time),

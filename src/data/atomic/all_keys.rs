@@ -152,7 +152,7 @@ impl AllKeys<'_, '_, '_> {
 
     /// The scratch store deletes key by key, which can be undone. The owners flush with the commit.
     fn flush(&mut self, is_of_all: bool) -> Result<(), String> {
-        let count = self.part.runner.accounts.settings.databases.max(Database::COUNT).max(self.database.index() + 1);
+        let count = self.part.runner.accounts.settings.databases().max(Database::COUNT).max(self.database.index() + 1);
         for database in Database::all_of(count).filter(|it| is_of_all || *it == self.database) {
             self.lent.list(database, ListingExtent::Count);
             self.lent.flushed = self.lent.flushed.with(database);
@@ -172,8 +172,9 @@ impl AllKeys<'_, '_, '_> {
                 self.part.check_undo()?;
             }
         }
-        // That includes the databases which only another setting shows.
-        if Database::all_of(count).all(|it| self.lent.flushed.has(it)) {
+        // Other nodes may have more databases. For older ones, the first 16 are all.
+        let has_16 = self.part.runner.accounts.settings.has_16_databases;
+        if is_of_all || has_16 && Database::all().all(|it| self.lent.flushed.has(it)) {
             self.lent.flushed = DatabaseSet::ALL;
         }
         Ok(())

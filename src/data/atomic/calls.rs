@@ -236,7 +236,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             }
             _ if is_stateless(spec, args) => answer_stateless(spec, args, out),
             "ping" => out.error("ERR wrong number of arguments for 'ping' command"),
-            "select" => match numbered(args[1], self.reach.settings.databases) {
+            "select" => match numbered(args[1], self.reach.settings.databases()) {
                 Ok(database) => {
                     self.database = database;
                     out.ok();
@@ -316,7 +316,7 @@ impl ScriptHost for ScriptCalls<'_, '_, '_> {
         let WorkReach { work, settings, together, .. } = &self.reach;
         let access = if work.is_read_only { ClientAccess::ReadOnly } else { ClientAccess::Full };
         let rules =
-            NodeRules { access, together, max_key: settings.config.limits.max_key, databases: settings.databases };
+            NodeRules { access, together, max_key: settings.config.limits.max_key, databases: settings.databases() };
         match command::resolve(args).map(|spec| (spec, self.requester().admit(&rules, spec, args))) {
             Ok((spec, Ok(call))) => self.stop = self.run(spec, call.args(&mut Vec::new()), protocol, reply).err(),
             Ok((spec, Err(refusal))) => self.refuse(Some(spec.id), &refusal, &mut Writer::new(protocol, reply)),
@@ -333,7 +333,7 @@ impl ScriptHost for ScriptCalls<'_, '_, '_> {
 
     fn may_call(&mut self, args: &[&[u8]]) -> Result<bool, String> {
         let spec = command::resolve(args).map_err(|_| "ERR Invalid command passed to redis.acl_check_cmd()")?;
-        let database = (self.database, self.reach.settings.databases);
+        let database = (self.database, self.reach.settings.databases());
         Ok(self.requester().user.is_none_or(|user| user.denial(database, spec, args).is_none()))
     }
 

@@ -29,7 +29,7 @@ fn databases(args: &[&[u8]], count: usize) -> Result<[Database; 2], &'static str
 
 impl WorkReach<'_, '_> {
     pub(super) fn swap_databases(&mut self, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Result<(), WorkHalt> {
-        let swapped = match databases(args, self.settings.databases) {
+        let swapped = match databases(args, self.settings.databases()) {
             Ok([one, other]) if one == other => Ok(()),
             Ok(both) => {
                 let pairs = self.borrow_all(spec, both)?;

@@ -74,6 +74,12 @@ impl WaitingLines {
         self.lines.range(LineName::before(hash)..).next().is_some_and(|(name, _)| name.hash == hash)
     }
 
+    /// Whether a call at that hash claims entries when they have been idle for some time.
+    pub(crate) fn awaits_idle_entries(&self, hash: KeyHash) -> bool {
+        let names = self.lines.range(LineName::before(hash)..).map(|(name, _)| name);
+        names.take_while(|name| name.hash == hash).any(|name| matches!(name.elements, Some((.., Some(_)))))
+    }
+
     /// Returns whether it is the first call at that hash.
     pub(crate) fn join(&mut self, call: &Arc<BlockedCall>, key: usize) -> bool {
         let is_first = !self.has(call.hashes[key]);

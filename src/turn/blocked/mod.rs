@@ -107,8 +107,12 @@ impl BlockedStep<'_> {
                 self.on_reply(call, purpose, reply);
             }
             BlockedWork::Retry => {
-                let blocked = &mut self.state.blocked;
-                std::mem::take(&mut blocked.retried).into_iter().for_each(|hash| blocked.lines.on_change(hash));
+                for hash in std::mem::take(&mut self.state.blocked.retried) {
+                    self.state.blocked.lines.on_change(hash);
+                    if self.state.blocked.lines.awaits_idle_entries(hash) {
+                        self.open_later(hash);
+                    }
+                }
             }
             BlockedWork::Refused(recipient, reply) => _ = self.deliver(recipient, reply, false),
         }

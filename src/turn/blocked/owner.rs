@@ -19,7 +19,7 @@ use crate::data::blocked::reply::AttemptReply;
 use crate::data::blocked::survey::SurveyAim;
 use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass, survey};
 
-/// The pause after an attempt that has failed, or has found no entry that is idle enough.
+/// The pause after an attempt that has failed, and between two looks for idle entries.
 const RETRY_MS: u64 = 200;
 /// Most streams of one attempt whose `$` must be looked up first.
 const NEWEST_AT_ONCE: usize = 64;
@@ -88,6 +88,9 @@ impl BlockedStep<'_> {
     }
 
     pub(super) fn join(&mut self, call: &Arc<BlockedCall>, key: usize) {
+        if call.command.timeout_ms.and(call.command.min_idle_ms).is_some() {
+            self.open_later(call.hashes[key]);
+        }
         if call.command.timeout_ms.is_some() && self.state.blocked.lines.join(call, key) {
             self.state.store.observers_mut().await_key(KeyListener::Here, call.hashes[key]);
             if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
@@ -119,12 +122,12 @@ impl BlockedStep<'_> {
     pub(super) fn serve_lines(&mut self) -> bool {
         let (core, mut any) = (self.core, false);
         loop {
-            let CoreState { store, blocked, .. } = &mut *self.state;
+            let CoreState { store, blocked, now, .. } = &mut *self.state;
             let changed = store.observers_mut().take_awaited_changes(KeyListener::Here).into_iter();
             changed.filter(|hash| !is_elsewhere(core, *hash)).for_each(|hash| blocked.lines.on_change(hash));
             let supply = |call: &BlockedCall, key: usize| match is_elsewhere(core, call.hashes[key]) {
                 true => 1,
-                false => call.command.supply(key, store),
+                false => call.command.supply(key, store, *now),
             };
             let next = if blocked.pause.is_none() { blocked.lines.next_turn(supply) } else { None };
             let Some((call, turn)) = next else { return any };
@@ -165,9 +168,6 @@ impl BlockedStep<'_> {
             }
             AttemptPurpose::First(pass) if reply.is_null() => {
                 call.command.set_mark(pass.first_key..pass.next_key, reply.aux);
-                if call.command.min_idle_ms.and(call.command.timeout_ms).is_some() {
-                    call.hashes[pass.first_key..pass.next_key].iter().for_each(|hash| self.open_later(*hash));
-                }
                 pass
             }
             AttemptPurpose::First(mut pass) if !has_failed && call.command.reads_streams() => {
@@ -193,14 +193,14 @@ impl BlockedStep<'_> {
             call.command.set_mark(turn.key..turn.key + 1, reply.aux);
         }
         self.state.blocked.lines.end_turn(&call, turn, was_vain);
-        if reply.is_passing_failure() || was_vain && call.command.min_idle_ms.is_some() {
+        if reply.is_passing_failure() {
             self.open_later(call.hashes[turn.key]);
         }
         if was_vain { self.release(call) } else { self.finish(call, Some(reply)) }
     }
 
     /// Opens the lines of a key in a moment, even if it does not change.
-    fn open_later(&mut self, hash: KeyHash) {
+    pub(super) fn open_later(&mut self, hash: KeyHash) {
         let blocked = &mut self.state.blocked;
         blocked.delayed.extend(blocked.retried.is_empty().then(|| (after_ms(RETRY_MS), BlockedWork::Retry)));
         blocked.retried.insert(hash);

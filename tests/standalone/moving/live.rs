@@ -224,8 +224,7 @@ fn large_keys_arrive_unfit_ones_are_named_and_a_full_node_is_waited_for() {
     until_reply(target, "LLEN large", Reply::Integer(20));
     assert!(ask(target, "TTL large").integer() > 9000);
     run_all(source, "PERSIST large|SETRANGE grows 2000000 v");
-    let parts =
-        ["1 keys of databases beyond the setting databases", "1 values that are longer than the node's max_value"];
+    let parts = ["1 keys of databases that the node lacks", "1 values that are longer than the node's max_value"];
     assert_has(&finish(running, 0), &parts);
     run_all(source, "DEL grows|SELECT 19|DEL high");
     assert_compared([server.address, node.resp], &[], 0, &["the same 2 keys"]);

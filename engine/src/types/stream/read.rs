@@ -262,7 +262,7 @@ struct GroupDelivery {
 }
 
 /// The pending entries that still exist and have been idle for so long, from the longest time on.
-fn claimable(
+pub(crate) fn claimable(
     stream: StreamView<'_>,
     group: ConsumerGroup,
     min_idle: Millis,

@@ -60,7 +60,7 @@ const AROUND_WORD: usize = 16;
 
 const LONG_ELEMENTS: &str = "collections with an element that is longer than the node's longest command";
 const LOST_VALUES: &str = "changes of values that were left out";
-const HIGH_COMMANDS: &str = "commands on databases beyond the setting databases";
+const HIGH_COMMANDS: &str = "commands on databases that the node lacks";
 const UNREAD_LIBRARIES: &str = "FUNCTION RESTORE commands that cannot be read, each with all libraries before it";
 const REFUSED: &str = "changes that this node refused";
 /// Most memory of a collection that a `RESTORE` brings.
