@@ -86,6 +86,8 @@ impl Core {
     /// Runs one turn. Returns whether there was any work.
     fn turn(self: &Rc<Self>, clock_due: bool) -> bool {
         let mut work = false;
+        #[cfg(debug_assertions)]
+        let rings = self.bell.rings();
         if clock_due {
             self.state.borrow_mut().now = self.topology.clock.now_ms();
         }
@@ -98,9 +100,7 @@ impl Core {
             );
             work |= peers::turn_transport(self, connections);
         }
-        if self.topology.cores() > 1 {
-            work |= self.turn_siblings();
-        }
+        work |= if self.topology.cores() > 1 { self.turn_siblings() } else { self.catch_up() };
         if self.state.borrow().sequence.has_own_replies() {
             work |= self.take_own_replies();
         }
@@ -140,10 +140,12 @@ impl Core {
         work |= self.free_room();
         self.keep();
         work |= self.pass_messages();
+        #[cfg(debug_assertions)]
+        crate::data::invariants::enforce(|| assert!(self.bell.has_answered(rings), "each turn follows the sequence"));
         self.hand_over(clock_due, work)
     }
 
-    /// The steps of a turn that a single core lacks.
+    /// The steps of a turn that a single core lacks. They include catching up with the sequence.
     #[inline(never)]
     fn turn_siblings(self: &Rc<Self>) -> bool {
         while let Some((to, moved)) = self.connections.borrow_mut().as_mut().and_then(Connections::next_departure) {

@@ -173,6 +173,16 @@ fn settings_that_make_no_sense_are_refused_with_advice() {
     }
 }
 
+/// A single core has no sibling whose work makes it look at the sequence. A node of a test ends if a turn fails to.
+#[test]
+fn a_single_core_runs_a_pipeline_as_soon_as_its_values_have_come() {
+    let dir = Directory::new();
+    let node = Node::start(&["--backend", "tiered", "--dir", dir.0.path(), "--maxmemory", "2mb", "--cores", "1"]);
+    let mut client = node.connect();
+    fill(&mut client);
+    check_all(&mut client);
+}
+
 #[test]
 fn one_command_brings_a_limited_amount_from_disk() {
     let dir = Directory::new();

@@ -135,6 +135,11 @@ impl SequenceBell {
         self.rings.load(SeqCst)
     }
 
+    /// Whether the core has caught up with those rings.
+    pub fn has_answered(&self, rings: u64) -> bool {
+        self.answered.load(SeqCst) >= rings
+    }
+
     /// The core has caught up with those rings.
     #[inline]
     pub fn answer(&self, rings: u64) {
