@@ -2,8 +2,9 @@
 
 With --cluster it measures three nodes beside Valkey with two replicas: job queues, the limiter, and transfers.
 
-The servers take their rounds in turn, after one round each to warm up; a queue warms up for five seconds. All numbers
-are medians. The CPU time is that of all threads of the server. Workers and clients share the machine with it.
+The servers take their rounds in turn, after one round each to warm up; a queue warms up for five seconds. A round
+lasts at least half a second. All numbers are medians. The CPU time is that of all threads of the server. Workers and
+clients share the machine with it.
 """
 
 import argparse
@@ -37,9 +38,11 @@ return taken
 
 # The seconds in which a node may learn the keys of a queue.
 LEARNING = 5
+# A round repeats the step of its load until so many seconds are over.
+ROUND_SECONDS = 0.5
 TRANSFER = ["MULTI", "DECRBY account:{} 1", "INCRBY account:{} 1", "EXEC"]
 
-# Each step of a load is one round of so many jobs or requests. It may give their median time in seconds.
+# Each step of a load has so many jobs or requests. It may give their median time in seconds.
 Load = Callable[[Deployment, int], Iterator[float | None]]
 
 
@@ -168,11 +171,11 @@ def cpu_seconds(site: Deployment) -> float:
     return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
 
-def compare(name: str, node: list[str], valkey: str, rounds: int, is_cluster: bool) -> None:
+def compare(name: str, node: list[str], valkey: str, rounds: int, is_cluster: bool, has_rules: bool) -> None:
     load, count = (CLUSTER_LOADS if is_cluster else LOADS)[name]
     theirs, ours = ("replicas", "cluster") if is_cluster else ("redis", "node")
     sites = {"Valkey": Deployment(theirs, valkey), "GridKV": Deployment(ours, *node)}
-    if name in QUEUES:
+    if name in QUEUES and has_rules:
         sites[f"GridKV, {QUEUES[name].rule}"] = Deployment(ours, *node, "--together", QUEUES[name].rule)
     loads = {server: load(site, count) for server, site in sites.items()}
     rates: dict[str, list[float]] = {server: [] for server in sites}
@@ -187,11 +190,14 @@ def compare(name: str, node: list[str], valkey: str, rounds: int, is_cluster: bo
                 next(loads[server])
         for _ in range(rounds):
             for server, site in sites.items():
-                used, began = cpu_seconds(site), time.monotonic()
-                if took := next(loads[server]):
+                used, began, steps = cpu_seconds(site), time.monotonic(), 0
+                while time.monotonic() < began + ROUND_SECONDS:
+                    steps += 1
+                    took = next(loads[server])
+                if took:
                     times[server].append(took * 1e6)
-                rates[server].append(count / (time.monotonic() - began))
-                costs[server].append((cpu_seconds(site) - used) / count * 1e6)
+                rates[server].append(steps * count / (time.monotonic() - began))
+                costs[server].append((cpu_seconds(site) - used) / (steps * count) * 1e6)
     except Exception:
         print(site.logs())
         raise
@@ -216,6 +222,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--cluster", action="store_true")
     parser.add_argument("--spread", action="store_true", help="start the nodes with --sequence off")
+    parser.add_argument("--no-rules", action="store_true", help="leave out the node that has a rule for each queue")
     parser.add_argument("--only", nargs="+", choices=LOADS | CLUSTER_LOADS)
     options = parser.parse_args()
     known = CLUSTER_LOADS if options.cluster else LOADS
@@ -227,7 +234,7 @@ def main() -> None:
             print(f"{name:18} skipped: install the package ruby-sidekiq")
             continue
         node = [options.node, *(["--sequence=off"] if options.spread else [])]
-        compare(name, node, options.valkey, options.rounds, options.cluster)
+        compare(name, node, options.valkey, options.rounds, options.cluster, not options.no_rules)
 
 
 if __name__ == "__main__":

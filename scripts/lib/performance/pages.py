@@ -7,6 +7,7 @@ import re
 import statistics
 import sys
 import textwrap
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,11 +19,15 @@ ROOT = HERE.parents[2]
 # The folder of the results and the charts. The first run makes it.
 FOLDER = Path("docs", "performance")
 WIDTH = 120
+# These runs count and do not time, so their results may be from another machine than the rest.
+UNTIMED = {"ordered_cluster", "counts", "memory", "collections_memory", "hitrate"} | {
+    f"instructions_{cores}" for cores in ("one", "two", "split", "twenty")
+}
 
 # The rows of the commands that print no JSON.
 ROW_PATTERNS = {
-    "measure-applications": r"(?P<load>\S+) +GridKV(?:, (?P<rule>.+?))? +[\d.]+ +(?P<rate>[\d.]+) (?P<rates>\(.+?\))"
-    r" +[\d.]+ +(?P<cpu>[\d.]+) (?P<cpus>\(.+?\)).*",
+    "measure-applications": r"(?P<load>\S+) +(?P<server>GridKV|Valkey)(?:, (?P<rule>.+?))? +(?P<per_second>[\d.]+)"
+    r"(?: +(?P<rate>[\d.]+ \(.+?\)) +[\d.]+ +(?P<cpu>[\d.]+ \(.+?\)))?.*",
     "count-instructions": r"(?P<case>\w+) +16 +(?P<count>\d+)",
     "gridkv-bench stalls": r"(?P<command>[A-Z]+) .*?  +1  +(?P<took>.+?)"
     r"  +(?P<waits>\d+(?: \d+)*)  +(?P<cpu>\d+(?: \d+)*)(?: +yes)?",
@@ -33,6 +38,42 @@ def row_pattern(command: str) -> str | None:
     return next((pattern for words, pattern in ROW_PATTERNS.items() if words in command), None)
 
 
+@dataclass(frozen=True)
+class RoundRatios:
+    """Our figure divided by another one within each round: the median of those ratios, and their range."""
+
+    median: float
+    lowest: float
+    highest: float
+
+    def __str__(self) -> str:
+        return f"{ratio(self.median)} ({ratio(self.lowest)} to {ratio(self.highest)})"
+
+    @property
+    def word(self) -> str:
+        """What the ratios of two rates say about GridKV."""
+        return "faster" if self.lowest > 1 else "slower" if self.highest < 1 else "about equal"
+
+
+def beside(ours: dict[str, Any], theirs: dict[str, Any]) -> dict[str, Any]:
+    """Compares the rates of two rows of `gridkv-bench compare` or `cluster`."""
+    # A very short round of --smoke may finish no request.
+    ratios = [own / (other or 1) for own, other in zip(ours["rounds"], theirs["rounds"], strict=True)]
+    rate = RoundRatios(statistics.median(ratios), min(ratios), max(ratios))
+    return {"ours": ours["median_per_second"], "theirs": theirs["median_per_second"], "rate": rate}
+
+
+def applications(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """GridKV's rows of scripts/measure-applications, with the fields that `beside` gives."""
+    return [
+        row
+        | {"ours": float(row["per_second"])}
+        | {"theirs": float(one(rows, load=row["load"], server="Valkey")["per_second"])}
+        | {name: RoundRatios(*map(float, re.findall(r"[\d.]+", row[name]))) for name in ("rate", "cpu")}
+        for row in where(rows, server="GridKV")
+    ]
+
+
 def figures(command: str, output: Any) -> Any:
     """A run's output as the templates see it. Raises ValueError if it has no figures, or those of failed requests."""
     if pattern := row_pattern(command):
@@ -41,7 +82,7 @@ def figures(command: str, output: Any) -> Any:
             raise ValueError("it has printed no row of figures")
         if refused := [row for row in rows if "took" in row and not row["took"][0].isdigit()]:
             raise ValueError(f"a request has failed: {refused[0]}")
-        return rows
+        return applications(rows) if "measure-applications" in command else rows
     if "gridkv-bench chaos" not in command and re.search(r"'errors': [1-9]", str(output)):
         raise ValueError("requests have failed")
     return output
@@ -59,16 +100,20 @@ def one(rows: list[dict[str, Any]], **wanted: object) -> dict[str, Any]:
 
 
 def shown(units: dict[str, float], value: float | None) -> str:
-    """Three digits, in the first unit that fits. A figure that does not apply leaves its cell empty."""
+    """Two digits, in the first unit that fits. A figure that does not apply leaves its cell empty."""
     if value is None:
         return ""
-    value = float(f"{value:.3g}")
+    value = float(f"{value:.2g}")
     unit = next((unit for unit, size in units.items() if value >= size), list(units)[-1])
     return f"{value / units[unit]:,.10g}{unit}"
 
 
 def ratio(value: float | None) -> str:
-    return "" if value is None else f"{value:.{2 if value < 10 else 0}f}"
+    """Two digits, of which the last may be a zero, as in 1.0."""
+    if value is None:
+        return ""
+    value = float(f"{value:.2g}")
+    return f"{value:,.0f}" if value >= 10 or value == 0 else f"{value:#.2g}"
 
 
 def span(values: list[float]) -> str:
@@ -84,13 +129,22 @@ def example(command: str) -> str:
     return "\n".join(lines)
 
 
+def filled(text: str, indent: str) -> str:
+    """Links and code stay on one line, and so does a figure with its unit."""
+    whole = r"\[.*?\]|`[^`]*`|\d (%|[kM]/s|[nµm]?s\b)"
+    text = re.sub(whole, lambda found: found[0].replace(" ", "\0"), " ".join(text.split()))
+    lines = textwrap.fill(text, WIDTH, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
+    return lines.replace("\0", " ")
+
+
 def wrapped(text: str) -> str:
-    """Fills each paragraph, whatever the width of its figures. Links and code stay on one line."""
+    """Fills each paragraph and each item of a list, whatever the width of its figures."""
     blocks = text.strip().split("\n\n")
     for at, block in enumerate(blocks):
-        if not block.startswith(("|", " ", "- ", "<")):
-            block = re.sub(r"\[.*?\]|`[^`]*`|\d (%|[kM]/s)", lambda link: link[0].replace(" ", "\0"), block)
-            blocks[at] = textwrap.fill(block, WIDTH, break_long_words=False, break_on_hyphens=False).replace("\0", " ")
+        if block.startswith("- "):
+            blocks[at] = "\n".join(filled(item, "  ") for item in re.split(r"\n(?=- )", block))
+        elif not block.startswith(("|", " ", "<")):
+            blocks[at] = filled(block, "")
     return "\n\n".join(blocks) + "\n"
 
 
@@ -124,7 +178,8 @@ def draw(path: Path, title: str, panels: dict[str, dict[str, float]]) -> None:
 
 def write(results: dict[str, Any], out: Path) -> None:
     machine = results["target"]["machine"]
-    if others := [name for name, result in results.items() if result["machine"] != machine]:
+    foreign = {name: result["machine"] for name, result in results.items() if result["machine"] != machine}
+    if others := sorted(foreign.keys() - UNTIMED):
         sys.exit(f"error: these runs are from another machine than the run 'target': {' '.join(others)}")
     charts = {}
 
@@ -152,12 +207,15 @@ def write(results: dict[str, Any], out: Path) -> None:
     known = {name: figures(result["command"], result["output"]) for name, result in results.items()}
     known |= {
         "machine": machine,
+        "other_processors": sorted({it["processor"] for it in foreign.values()} - {machine["processor"]}),
+        "beside": beside,
         "chart": chart,
         "folder": FOLDER,
         "run": lambda *names: "\n".join(example(results[name]["command"]) for name in names),
         "row": lambda *cells: f"| {' | '.join(map(str, cells))} |",
     }
-    page, front = (wrapped(templates.get_template(f"{name}.jinja").render(known)) for name in ("page", "readme"))
+    templates.globals.update(known)
+    page, front = (wrapped(templates.get_template(f"{name}.jinja").render()) for name in ("page", "readme"))
     readme, found = re.subn(r"(?ms)^## How fast\n.*?(?=\n## )", lambda _: front, (ROOT / "README.md").read_text())
     if found != 1:
         sys.exit("error: README.md needs one section 'How fast', and another section after it")

@@ -1,7 +1,7 @@
 """Runs the commands of runs.ini, and keeps what each has printed in a file of its own.
 
-A failed run leaves no result, and the others go on. The pages are written only from a whole set of results of one
-machine. Not here: reading those results, and the pages (pages.py).
+A failed run leaves no result, and the others go on. The pages are written only from a whole set of results whose
+timed runs are from one machine. Not here: reading those results, and the pages (pages.py).
 """
 
 import argparse
@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pages
 
-TOTAL_SECONDS = 34 * 60
+TOTAL_SECONDS = 30 * 60
 RUN_SECONDS = 6 * 60
 # Nine nodes on a lossy network may never settle on a slow machine. The page then says that it has no figures.
 OPTIONAL = {"transports"}
@@ -129,8 +129,14 @@ def main() -> None:
     def missing() -> list[str]:
         return [name for name in plan if not (results / f"{name}.json").exists()]
 
+    def is_outdated(name: str) -> bool:
+        """Whether the result is of another command, or was timed on another machine."""
+        result = json.loads((results / f"{name}.json").read_text())
+        is_foreign = name not in pages.UNTIMED and result["machine"] != machine(Path(os.environ["VALKEY_SERVER"]))
+        return bool(is_foreign or result["command"] != plan[name])
+
     if not given.render:
-        names = missing() if given.missing else list(plan)
+        names = [name for name in plan if not given.missing or name in missing() or is_outdated(name)]
         chosen = {name: plan[name] for name in names if name.startswith(tuple(given.runs) or "")}
         measure(chosen, node, bench, results, out / "logs" if given.smoke else target / "performance-logs")
     if set(missing()) - OPTIONAL:
