@@ -263,6 +263,9 @@ impl Settings {
     fn set(&mut self, place: usize, value: &str) -> Result<(), String> {
         let (name, field) = running(place);
         let shared = self.config.cluster_max_memory;
+        if name == "maxmemory" && shared > 0 {
+            return Err(format!("{MEMORY_OF_ALL} gives all nodes their limit: change that, or first set it to 0"));
+        }
         field(&mut self.config).read_for_redis(value)?;
         let (config, first) = (&mut self.config, &self.facts.first);
         config.is_memory_automatic &= name != "maxmemory";
@@ -667,14 +670,20 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_limit_for_all_nodes_holds_until_it_is_reset_or_this_node_gets_its_own() {
+    fn a_limit_for_all_nodes_holds_until_it_is_reset() {
         let config = Config { max_memory: 8 << 20, ..Config::default() };
         let mut settings = Settings::new(&config, Arc::new(Facts::new(&config, None, 1)));
-        let steps = [("cluster-maxmemory", "16mb", 16), ("maxmemory", "32mb", 32), ("cluster-maxmemory", "16mb", 32)];
-        for (serial, (name, value, limit)) in (1..).zip(steps.into_iter().chain([("cluster-maxmemory", "0", 8)])) {
-            settings.apply(serial, &[change(name, value)]);
-            assert_eq!(settings.max_memory_of_core() >> 20, limit, "{name} {value}");
-        }
+        settings.apply(1, &[change("maxmemory", "32mb")]);
+        settings.apply(2, &[change("cluster-maxmemory", "16mb")]);
+        assert_eq!(settings.max_memory_of_core() >> 20, 16);
+        let (name, why) = settings.check(&[change("maxmemory", "32mb")]).unwrap_err();
+        assert!(name == "maxmemory" && why.contains("cluster-maxmemory"), "{why}");
+        // It was checked before the limit for all came.
+        settings.apply(3, &[change("maxmemory", "32mb")]);
+        assert_eq!(settings.max_memory_of_core() >> 20, 16);
+        settings.apply(4, &[change("cluster-maxmemory", "0")]);
+        assert_eq!(settings.max_memory_of_core() >> 20, 8);
+        assert_eq!(settings.check(&[change("maxmemory", "32mb")]), Ok(()));
     }
 
     #[test]
