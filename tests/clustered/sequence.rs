@@ -520,6 +520,28 @@ fn no_write_runs_behind_a_command_of_its_pipeline_that_the_cluster_has_failed() 
     }
 }
 
+/// Its commands go to the cores of the sequencer one by one. An array of errors would say that it has run.
+#[test]
+fn a_transaction_that_the_cluster_has_failed_gets_one_error_and_ends_the_writes_of_its_pipeline() {
+    let cluster = Cluster::with_cores([2; 3], &["--cluster-timeout", "300ms"]);
+    let sequencer = switch_on(&cluster);
+    let signal = |signal| (0..3).filter(|at| *at != sequencer).for_each(|at| cluster.nodes[at].signal(signal));
+    let mset = format!("MSET{}\n", for_each(16, " key# 1"));
+    for steps in [for_each(16, "INCR key#\n"), mset.clone()] {
+        let client = &mut cluster.nodes[sequencer].connect();
+        until("the cluster takes writes", || (ask(client, mset.trim()) == Reply::ok()).then_some(()));
+        signal(libc::SIGSTOP);
+        let transaction = format!("MULTI\n{steps}EXEC\n");
+        let replies =
+            send(client, &format!("{transaction}ECHO between\n{transaction}EVAL redis.call('SET','a',1) 1 a"));
+        signal(libc::SIGCONT);
+        let (half, [.., second, script]) = (replies.len() / 2, &replies[..]) else { unreachable!() };
+        assert!(replies[half - 2].is_error() && second.is_error(), "{replies:?}");
+        assert_eq!(replies[half - 1], Reply::bulk("between"));
+        assert!(text(script).contains("an earlier command of this pipeline"), "{script:?}");
+    }
+}
+
 fn assert_failover<const N: usize>(cores: [usize; N]) {
     let cluster = Cluster::with_cores(cores, &[]);
     let sequencer = switch_on(&cluster);

@@ -323,6 +323,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_failure_of_the_cluster_ends_the_writes_of_a_pipeline() {
+        use gridkv_cluster::outbox::Failure::*;
+        let is_outage = |text: &str| gridkv_net::session::is_outage(text.as_bytes());
+        for failure in [NoQuorum { shard: 1, have: 1, need: 2 }, NoOrderer { shard: 1 }, TimedOut { shard: 1 }, Busy] {
+            assert!(is_outage(&failure.to_string()), "{failure}");
+        }
+        assert!(is_outage(RUN_REPLY_LOST) && is_outage(crate::data::atomic::NO_LOG));
+        assert!(!is_outage("TRYAGAIN says a script") && !is_outage(&TooLarge { mib: 1 }.to_string()));
+    }
+
+    #[test]
     fn sessions_wait_while_commands_under_way_hold_too_many_bytes() {
         let mut requests = Requests::new(crate::cluster::part::scratch(&StoreConfig::default()).unwrap(), 1000);
         requests.scratch.load.add(Origin::Foreign(0, 0), 1, MAX_BYTES / 2);

@@ -343,6 +343,9 @@ impl Session {
 
     /// Adds the commands of a transaction.
     fn add_steps(&self, run: &mut PipelineRun, queue: &[QueuedCommand], back: &mut impl Backplane) {
+        let here =
+            |run: &PipelineRun| RunMark { replies: run.replies.len() as u32, said: run.said.len() as u32, ..run.end };
+        let first = here(run);
         run.add_array(queue.len());
         let mut args = Vec::with_capacity(USUAL_ARGUMENTS);
         for step in queue {
@@ -362,6 +365,9 @@ impl Session {
             }
         }
         run.hold_together(run.end.replies);
+        if run.terms.is_remote() && here(run).replies > first.replies {
+            run.arrays.push_back((first, here(run)));
+        }
     }
 
     /// Takes a push for the client while a run is drafted: what its present command has invalidated.

@@ -116,7 +116,11 @@ pub(super) struct PipelineRun {
     /// The first request that is refused.
     refused: Option<(u32, RunRefusal)>,
     has_errors: bool,
-    has_outage: bool,
+    /// The first error that says that the cluster has failed, and whether any request has got another reply.
+    outage: Option<Vec<u8>>,
+    has_run: bool,
+    /// The beginning and the end of each transaction whose commands are requests of their own.
+    arrays: VecDeque<(RunMark, RunMark)>,
     /// These three have the first byte of their command in the input: the `MGET`s that are sent as keys, the
     /// transactions, and what a command has invalidated in its client's cache.
     reads: Vec<(u32, PartedCall)>,
@@ -168,6 +172,7 @@ impl PipelineRun {
         let (FrameHead { slot, index, aux, .. }, status, start) = (frame.head, frame.status(), self.bytes.len());
         self.missing -= PipelineRun::requests_in(frame);
         if status == ReplyStatus::Values {
+            self.has_run = true;
             self.bytes.extend_from_slice(frame.payload);
             for (nth, at) in frame.values().map_while(Result::ok) {
                 self.replies[nth as usize].1 =
@@ -177,6 +182,11 @@ impl PipelineRun {
             self.refused = self.refused.into_iter().chain([(slot, why)]).min();
         } else {
             let answer = RemoteAnswer { status, aux, bytes: frame.payload };
+            let end = answer.end();
+            match end {
+                CallEnd::Failed(text) => self.on_error(text),
+                _ => self.has_run = true,
+            }
             match &mut self.replies[slot as usize].1 {
                 RunReply::Parts(at) => {
                     let (gathering, call) = &mut self.parted[*at];
@@ -187,17 +197,52 @@ impl PipelineRun {
                 reply if status == ReplyStatus::Done => *reply = RunReply::Done,
                 reply => {
                     answer.render(Protocol::from_flag(self.head.flag), &mut self.bytes);
-                    if let CallEnd::Failed(text) = answer.end() {
-                        (self.has_errors, self.has_outage) = (true, self.has_outage || is_outage(text));
-                    }
+                    self.has_errors |= matches!(end, CallEnd::Failed(_));
                     *reply = RunReply::Encoded(start..self.bytes.len());
                 }
             }
         }
     }
 
+    #[cold]
+    fn on_error(&mut self, text: &[u8]) {
+        match is_outage(text) {
+            true => _ = self.outage.get_or_insert_with(|| text.to_vec()),
+            false => self.has_run = true,
+        }
+    }
+
     /// Writes the replies from a place on, up to a long one, a message or `end`. Moves the place behind them.
+    #[inline]
     fn write(&mut self, (from, end): (&mut RunMark, RunMark), back: &mut impl Backplane, out: &mut Vec<u8>) {
+        if self.outage.is_some() && !self.has_run {
+            self.write_failed_transactions((from, end), back, out);
+        }
+        self.write_each((from, end), back, out);
+    }
+
+    /// The cluster has failed the whole run. So each transaction gets one error: an array would say that it has run.
+    #[cold]
+    fn write_failed_transactions(
+        &mut self,
+        (from, end): (&mut RunMark, RunMark),
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) {
+        while let Some(&(first, last)) = self.arrays.front().filter(|(_, last)| last.replies <= end.replies) {
+            self.write_each((from, first), back, out);
+            if from.replies < first.replies {
+                return;
+            }
+            self.arrays.pop_front();
+            self.write_each((from, last), back, &mut Vec::new());
+            if let Some(text) = self.outage.as_ref().filter(|_| self.reply_mode == ReplyMode::On) {
+                Writer::new(Protocol::from_flag(self.head.flag), out).error(&String::from_utf8_lossy(text));
+            }
+        }
+    }
+
+    fn write_each(&mut self, (from, end): (&mut RunMark, RunMark), back: &mut impl Backplane, out: &mut Vec<u8>) {
         let (protocol, is_heard) = (Protocol::from_flag(self.head.flag), self.reply_mode == ReplyMode::On);
         let is_usual = is_heard && !self.has_errors;
         for (place, reply) in &mut self.replies[from.replies as usize..end.replies as usize] {
@@ -249,7 +294,9 @@ impl PipelineRun {
         self.reads.clear();
         self.transactions.clear();
         self.invalidations.clear();
-        (self.costs, self.end, self.held_apart, self.refused, self.has_errors, self.has_outage) = Default::default();
+        self.arrays.clear();
+        (self.costs, self.end, self.held_apart, self.refused) = Default::default();
+        (self.has_errors, self.outage, self.has_run) = Default::default();
     }
 }
 
@@ -292,7 +339,7 @@ impl Session {
         match rest {
             None => run.add(frame),
             Some(rest) => {
-                run.missing -= 1;
+                (run.missing, run.has_run) = (run.missing - 1, true);
                 run.held_apart += frame.payload.len() + if rest.is_encoded() { rest.held_bytes() } else { 0 };
                 run.replies[frame.head.slot as usize].1 = RunReply::Long;
                 run.long.push((frame.head.slot, (frame.payload.to_vec(), rest)));
@@ -313,7 +360,7 @@ impl Session {
             Some((request, RunRefusal::Contended)) => start_of(request.min(run.terms.firm)),
             Some((request, _)) => start_of(request),
         };
-        if run.has_outage {
+        if run.outage.is_some() {
             self.on_outage(back);
         }
         self.write_replies((run, end), back, out);
