@@ -371,6 +371,8 @@ pub enum Bug {
     CutIgnoresWatermark,
     /// A cut that lacks reports does not wait for that of the lead.
     CutWithoutLead,
+    /// A loss that is merely possible ends an era without a cut.
+    PossibleLossSkipsCut,
     /// A shard that is left out keeps its parts above the cut.
     LeftOutKeepsParts,
     /// A replica counts its parts in a spread era, too.
@@ -587,8 +589,8 @@ impl Bug {
     ];
 
     /// Those of the sequence on disk.
-    pub const OF_SEQUENCE_ON_DISK: [Bug; 3] =
-        [Bug::CountsBeforeJournal, Bug::StartShowsOpenParts, Bug::SnapshotHasOpenParts];
+    pub const OF_SEQUENCE_ON_DISK: [Bug; 4] =
+        [Bug::CountsBeforeJournal, Bug::StartShowsOpenParts, Bug::SnapshotHasOpenParts, Bug::PossibleLossSkipsCut];
 
     /// Those of spread eras.
     pub const OF_SPREAD_ERAS: [Bug; 5] = [

@@ -228,6 +228,7 @@ impl Rule {
             | Bug::HeldShardIsOpen
             | Bug::CountsBeforeJournal
             | Bug::StartShowsOpenParts
+            | Bug::PossibleLossSkipsCut
             | Bug::SnapshotHasOpenParts => &[Serializable, Committed],
             Bug::PromotionKeepsParts => &[Liveness],
             Bug::ReplyNotKept => &[KeptReply],

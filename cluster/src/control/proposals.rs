@@ -15,7 +15,7 @@ use super::events::{ControlOutput, Disk};
 use super::life::OwnLife;
 use super::message::{Body, Sender};
 use crate::ids::{NodeId, NodeNo, Now};
-use crate::map::{Map, MapProposal, MapRefusal, TAKEOVER_EPOCHS};
+use crate::map::{EraStage, Map, MapProposal, MapRefusal, TAKEOVER_EPOCHS};
 use crate::planted::{Bug, Planted};
 use crate::register::{
     self, Acceptor, AcceptorState, ProposalOutcome, Proposer, ProposerOutput, RegisterHead, RegisterMessage, Rules,
@@ -58,6 +58,12 @@ impl Rules for MapRules {
         let mut next = map.after(change)?;
         if self.planted.has(Bug::TermsRepeat) {
             next.placements.iter_mut().for_each(|placement| placement.term_tag = placement.term_tag.min(1));
+        }
+        if self.planted.has(Bug::PossibleLossSkipsCut)
+            && next.has_lost_since(&map)
+            && next.sequence.stage == EraStage::Closed
+        {
+            next.sequence.stage = EraStage::Over;
         }
         Ok(next.encode())
     }

@@ -18,7 +18,7 @@ use gridkv_engine::hash::{ShardCount, ShardId};
 use gridkv_engine::primary_cores::PrimaryCores;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{LOG_4_VERSION, Map, MapRefusal, Quorums, invalid, majority};
+use super::{LOG_4_VERSION, Map, MapRefusal, Placement, Quorums, Standing, invalid, majority};
 use crate::ids::NodeNo;
 
 /// How far an era is.
@@ -195,8 +195,16 @@ impl Map {
             _ if era != self.sequence.era => return Err(MapRefusal::Stale),
             (EraStep::Close, EraStage::Open) => EraStage::Closed,
             (EraStep::Cut { number, shards, left_out }, EraStage::Closed) => {
-                let shards = shards.iter().map(|&shard| usize::from(shard));
-                shards.filter(|&shard| shard < self.placements.len()).for_each(|shard| next.begin_term(shard));
+                // The part that a dropped batch lacks may be a lost one. So the batch may have been answered.
+                let mut lossy = (0..).zip(&self.placements).filter(|(_, placement)| placement.loss_epoch > era);
+                let may_lose = lossy.any(|(shard, _)| self.left_out(ShardId(shard)).is_none());
+                for shard in shards.iter().map(|&shard| usize::from(shard)).filter(|&at| at < self.placements.len()) {
+                    next.begin_term(shard);
+                    if may_lose {
+                        let placement = &mut next.placements[shard];
+                        (placement.losses, placement.loss_epoch) = (placement.losses + 1, next.epoch);
+                    }
+                }
                 next.leave_out(left_out, *number);
                 // No report would end it.
                 if next.left_out.len() == self.placements.len() { EraStage::Over } else { EraStage::Cut(*number) }
@@ -227,6 +235,14 @@ impl Map {
         self.placements.iter().zip(&before.placements).any(|(new, old)| new.losses != old.losses)
     }
 
+    /// Whether the copies that are left of a shard have every write, unless a disk has lost it. A loss that is counted
+    /// then is merely possible: the nodes cannot tell a kill from a power failure.
+    fn may_have_all_writes(&self, placement: &Placement) -> bool {
+        let is_left = |no| self.member(no).is_some_and(|member| member.standing != Standing::Lost);
+        let complete = placement.replicas.iter().filter(|it| !it.filling && is_left(it.node));
+        self.is_on_disk() && complete.count() >= self.sources(placement.replicas.len())
+    }
+
     /// Closes or opens an era, as the change from the map `before` demands.
     pub(super) fn settle_era(&mut self, before: &Map) {
         if self.sequence == ClusterSequence::default() {
@@ -235,7 +251,8 @@ impl Map {
         if self.sequence.era == before.sequence.era {
             let takes_part = |(shard, _): &(u16, _)| before.left_out(ShardId(*shard)).is_none();
             let mut pairs = (0..).zip(self.placements.iter().zip(&before.placements)).filter(takes_part);
-            let has_lost = pairs.clone().any(|(_, (new, old))| new.losses != old.losses);
+            let has_lost_copies =
+                pairs.clone().any(|(_, (new, old))| new.losses != old.losses && !before.may_have_all_writes(old));
             // The cores give up their admitted requests at any loss.
             let must_close = pairs.any(|(_, (new, old))| new.primary_epoch != old.primary_epoch)
                 || self.gathers_primaries() != before.gathers_primaries()
@@ -248,7 +265,7 @@ impl Map {
                     (self.epoch - 1, EraStage::Over)
                 }
                 // A missing part may be a lost one of a batch that was answered. So all other parts stay.
-                EraStage::Open | EraStage::Closed if has_lost => (self.sequence.era, EraStage::Over),
+                EraStage::Open | EraStage::Closed if has_lost_copies => (self.sequence.era, EraStage::Over),
                 EraStage::Open if must_close => (self.sequence.era, EraStage::Closed),
                 stage => (self.sequence.era, stage),
             };
@@ -263,7 +280,7 @@ impl Map {
 mod tests {
     use super::*;
     use crate::map::testing::{candidate, three};
-    use crate::map::{Candidate, HIGHEST_VERSION, MapChange, MapProposal, ShardStep, Transition};
+    use crate::map::{Candidate, HIGHEST_VERSION, MapChange, MapProposal, NodeStorage, ShardStep, Transition};
 
     /// The map after this transition of some shards.
     fn after_steps(map: &Map, shards: std::ops::Range<u16>, transition: Transition) -> Map {
@@ -337,7 +354,9 @@ mod tests {
         assert_eq!(Map::decode(&second.encode()).as_ref(), Ok(&second));
         assert_eq!(after_steps(&second, 0..1, TO_SECOND).sequence, second.sequence);
         // The batches of the other shards still get a cut.
-        assert_eq!(after_steps(&second, 0..1, Transition::AcceptLoss).sequence.stage, EraStage::Closed);
+        let accepted = after_steps(&second, 0..1, Transition::AcceptLoss);
+        let cut = EraStep::Cut { number: 7, shards: vec![3], left_out: Vec::new() };
+        assert_eq!((accepted.sequence.stage, after_step(&accepted, cut).losses()), (EraStage::Closed, 1));
 
         let third = after_step(&after_leaving_out(&second, vec![0]), EraStep::End(vec![5]));
         assert_eq!(third.left_out, [entry, LeftOutShard { shard: 5, era: second.sequence.era, cut: 7 }]);
@@ -361,5 +380,25 @@ mod tests {
         let step = EraStep::Cut { number: 7, shards: Vec::new(), left_out: Vec::new() };
         let decided = closed.after(&MapProposal::Era { era: closed.sequence.era, step }).unwrap();
         assert_eq!(after_steps(&decided, 5..6, Transition::AcceptLoss).sequence.stage, EraStage::Cut(7));
+    }
+
+    #[test]
+    fn a_loss_that_is_merely_possible_leaves_the_cut_which_counts_one_where_it_drops_parts() {
+        let mut open = gathered();
+        open.members.iter_mut().for_each(|member| member.about.storage = NodeStorage::UsedDisk);
+        let cut = || EraStep::Cut { number: 7, shards: vec![3], left_out: Vec::new() };
+        assert_eq!(after_step(&after_step(&open, EraStep::Close), cut()).losses(), 0);
+
+        let closed = after_steps(&open, 5..6, Transition::AcceptLoss);
+        assert_eq!(closed.sequence, ClusterSequence { stage: EraStage::Closed, ..open.sequence });
+        let decided = after_step(&closed, cut());
+        assert_eq!((decided.sequence.stage, decided.losses()), (EraStage::Cut(7), 2));
+        assert!(decided.placements[3].has_counted_loss_since(closed.placements[3].term()));
+        let next = after_step(&decided, EraStep::End(Vec::new()));
+        assert_eq!(after_step(&after_step(&next, EraStep::Close), cut()).losses(), 2);
+
+        let without = |map: Map, no| map.after(&MapChange::Lose(NodeNo(no)).into()).unwrap();
+        let alone = [1, 2].into_iter().fold(open, without);
+        assert_eq!(after_steps(&alone, 5..6, Transition::AcceptLoss).sequence.stage, EraStage::Over);
     }
 }

@@ -12,6 +12,9 @@
 //! A filling copy is part of such a majority. So is one in a full sync, if a power cut or a bad disk has left no
 //! sound copy.
 //!
+//! After a count in an era, its cut may count one in each shard whose parts it drops. That takes back no more than the
+//! earlier ones may. An era has no cut if most copies of a shard are gone, or after a fork.
+//!
 //! All answers before a count must agree with each other. So a loss that is not counted is a violation.
 
 use std::borrow::Cow;
@@ -20,7 +23,7 @@ use std::ops::Range;
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::RequestKind;
-use gridkv_cluster::map::{Map, Replica, Standing};
+use gridkv_cluster::map::{EraStage, Map, Replica, Standing};
 use gridkv_engine::hash::ShardId;
 
 use crate::history::{Rule, Violation};
@@ -66,6 +69,10 @@ pub(super) struct CopyFlaws {
     /// By shard: when its term began.
     term_began: BTreeMap<u16, u64>,
     allowed: BTreeMap<u16, Vec<AllowedLoss>>,
+    /// The last era in which a loss was counted, and from when on its losses may take answers back.
+    lossy_era: Option<(u64, Option<u64>)>,
+    /// When the last loss was counted that leaves an era without a cut.
+    pub(super) last_without_cut: Option<u64>,
 }
 
 impl CopyFlaws {
@@ -117,6 +124,13 @@ impl World {
             if after.losses == before.losses {
                 continue;
             }
+            let (era, is_cut) = (former.sequence.era, matches!(map.sequence.stage, EraStage::Cut(_)));
+            let in_era = self.log.flaws.lossy_era.filter(|(lossy, _)| *lossy == era).map(|(_, from)| from);
+            if let Some(from) = in_era.filter(|_| former.sequence.stage == EraStage::Closed && is_cut) {
+                let loss = from.map(|from| AllowedLoss { from, at: self.time, term: after.term() });
+                self.log.flaws.allowed.entry(shard).or_default().extend(loss);
+                continue;
+            }
             // A copy that is filling or given up counts in no promotion. Neither does one of a life that has ended
             // before it heard of its admission.
             let harms = |replica: &Replica| {
@@ -127,6 +141,13 @@ impl World {
                 harms
             };
             let mut copies: Vec<Vec<CopyHarm>> = before.replicas.iter().map(harms).collect();
+            let gone = copies.iter().filter(|harms| harms.contains(&CopyHarm::Absent)).count();
+            if 2 * gone >= copies.len()
+                || map.epoch > former.epoch + 1
+                || map.lineage.reunions != former.lineage.reunions
+            {
+                self.log.flaws.last_without_cut = Some(self.time);
+            }
             let is_sound =
                 |(replica, harms): (&Replica, &Vec<_>)| harms.is_empty() && !self.is_syncing(replica.node, shard);
             if copies.iter().flatten().any(|harm| matches!(harm, CopyHarm::Cut(_) | CopyHarm::Bad))
@@ -156,6 +177,9 @@ impl World {
             };
             let from = copies.iter().flatten().filter_map(|&harm| lost_from(harm)).min();
             let from = from.filter(|_| are_enough(&|harm| lost_from(harm).is_some()));
+            if former.left_out(ShardId(shard)).is_none() {
+                self.log.flaws.lossy_era = Some((era, in_era.flatten().into_iter().chain(from).min()));
+            }
             self.stats.losses[usize::from(from.is_some())] += 1;
             if let Some(from) = from {
                 let loss = AllowedLoss { from, at: self.time, term: after.term() };

@@ -98,7 +98,7 @@ impl World {
         }
         // A later term may have lost it with all its copies.
         let has_it = copy.commit.term == since.term && copy.commit >= since;
-        // Only the choice of a cut needs it, and a loss before that ends the era.
+        // Only the choice of a cut needs it.
         let matters = era == map.sequence.era && matches!(map.sequence.stage, EraStage::Open | EraStage::Closed);
         if matters && copy.is_whole && !copy.is_returning && has_it && copy.last_batch < batch {
             let what = format!(

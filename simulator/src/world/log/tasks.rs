@@ -488,7 +488,7 @@ impl World {
             _ => u64::MAX,
         };
         let shard_of = |(list, _): &(usize, bool)| cells.keyspace.shard(cells.keyspace.locate(&cells.keys[*list])).0;
-        // A loss ends an era without a cut, so any batch that was open may lack a part.
+        // A loss may end an era without a cut, so any batch that was open may lack a part.
         let is_used = |shard: u16| {
             self.has_moves() || wish.strays || wish.is_sequenced || wish.lists.iter().any(|it| shard_of(it) == shard)
         };
@@ -496,10 +496,10 @@ impl World {
         let (began, end) =
             (transaction.call.saturating_sub(FORMER_PRIMARY), if self.has_moves() { u64::MAX } else { end });
         let is_before_count = || lists.last_losses.iter().any(|(shard, at)| is_used(*shard) && began <= *at);
+        let is_open = wish.is_sequenced && !matches!(transaction.outcome, ListOutcome::Done(..));
         match self.options.disks() {
-            // The map cannot tell a real loss from a possible one. An answered batch is whole unless it is real.
-            Some(_) if wish.is_sequenced && !matches!(transaction.outcome, ListOutcome::Done(..)) => is_before_count(),
-            Some(_) => self.log.flaws.may_take_back_in(is_used, began..end),
+            Some(_) if is_open && self.log.flaws.last_without_cut.is_some_and(|at| began <= at) => true,
+            Some(_) => self.log.flaws.may_take_back_in(is_used, began..if is_open { u64::MAX } else { end }),
             None => is_before_count(),
         }
     }
