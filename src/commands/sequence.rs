@@ -14,7 +14,8 @@ use crate::cores::CoreRc;
 
 pub(super) fn add_to_status(core: &CoreRc, (view, verdict): (&NodeView, &HealthVerdict), status: &mut Value) {
     let map = &*view.map;
-    status["pipelines"] = order_of_pipelines(core, map).into();
+    let awaited = awaited_shards(map, verdict);
+    status["pipelines"] = order_of_pipelines(core, map, map.keeps_sequence() && awaited.is_empty()).into();
     status["could_sequence"] = (!map.sequence.is_wanted && map.obstacle_to_eras().is_none()).into();
     if map.sequence.is_wanted {
         let sequencer = map.sequencer().and_then(|node| map.member(node));
@@ -24,7 +25,7 @@ pub(super) fn add_to_status(core: &CoreRc, (view, verdict): (&NodeView, &HealthV
             "era": map.sequence.era,
             "has_all_primaries": map.gathers_primaries(),
             "left_out": map.left_out.len(),
-            "waits_for_shards": awaited_shards(map, verdict),
+            "waits_for_shards": awaited,
             "obstacle": map.obstacle_to_eras(),
             "lacks_copies": map.lacks_copies_for_eras(),
         });
@@ -32,12 +33,12 @@ pub(super) fn add_to_status(core: &CoreRc, (view, verdict): (&NodeView, &HealthV
 }
 
 /// That of this node's connections which have made no choice of their own.
-fn order_of_pipelines(core: &CoreRc, map: &Map) -> &'static str {
+fn order_of_pipelines(core: &CoreRc, map: &Map, has_sequencer: bool) -> &'static str {
     let state = core.state.borrow();
     let is_atomic = core.topology.owners.is_all_atomic(ShardSharing::Logged);
     let has_sequence = state.settings.orders_runs() && map.sequence.is_wanted && is_atomic;
     match () {
-        () if state.solo && state.settings.orders_runs() || has_sequence && map.keeps_sequence() => "ordered",
+        () if state.solo && state.settings.orders_runs() || has_sequence && has_sequencer => "ordered",
         () if has_sequence || state.settings.config.limits.order() == PipelineOrder::On => {
             "ordered, command by command"
         }
@@ -59,7 +60,7 @@ pub(super) fn cure(view: &NodeView, verdict: &HealthVerdict) -> Option<String> {
     let first = awaited.first().filter(|_| !view.map.gathers_primaries())?;
     Some(format!(
         "there is no sequencer until {} shards, such as shard {first}, have a quorum again; meanwhile pipelines go \
-         command by command, and shards with an unfinished pipeline wait",
+         command by command, and shards with an unfinished pipeline wait: they may be many more than count as blocked",
         awaited.len()
     ))
 }

@@ -31,6 +31,25 @@ fn speculating() -> Cluster {
     cluster
 }
 
+/// Six nodes, of which any two may fail without a loss of the voters' majority. Also their sequencer, and for each
+/// shard the nodes with its copies. Not every two nodes have a shard in common.
+fn six_nodes() -> (Cluster, usize, Vec<Vec<usize>>) {
+    let cluster = Cluster::with_cores([1; 6], &["--cluster-timeout", "2s"]);
+    cluster.until_all("five nodes vote", |status| status["voters"].as_array().unwrap().len() == 5);
+    let sequencer = switch_on(&cluster);
+    let numbers = Vec::from_iter(cluster.nodes.iter().map(|node| node.status()["me"].clone()));
+    let shards: Vec<Value> = serde_json::from_slice(cluster.ask(0, "CLUSTER GRIDKV SHARDS").bytes()).unwrap();
+    let holders = |shard: &Value| {
+        Vec::from_iter((0..6).filter(|at| shard["replicas"].as_array().unwrap().contains(&numbers[*at])))
+    };
+    let holders = shards.iter().map(holders).collect();
+    (cluster, sequencer, holders)
+}
+
+fn other_than<'a>(cluster: &'a Cluster, left_out: &[usize]) -> &'a Node {
+    &cluster.nodes[(0..6).find(|at| !left_out.contains(at)).unwrap()]
+}
+
 #[test]
 fn the_status_says_whether_pipelines_are_ordered() {
     let cases: [(&[&str], _); 4] = [
@@ -168,13 +187,9 @@ fn a_hot_key_shows_a_sequenced_write_of_its_node() {
 /// Two frozen nodes have the majority of some shards, and of no voters.
 #[test]
 fn shards_without_a_quorum_are_left_out_of_a_spread_era_until_they_return() {
-    let cluster = Cluster::with_cores([1; 6], &["--cluster-timeout", "2s"]);
-    let sequencer = switch_on(&cluster);
-    let statuses = Vec::from_iter(cluster.nodes.iter().map(Node::status));
-    let mut frozen = Vec::from_iter((0..6).filter(|at| *at != sequencer));
-    frozen.sort_by_key(|at| statuses[0]["voters"].as_array().unwrap().contains(&statuses[*at]["me"]));
-    let (frozen, others) = frozen.split_at(2);
-    let (node, is_done) = (&cluster.nodes[others[0]], &AtomicBool::new(false));
+    let (cluster, sequencer, holders) = six_nodes();
+    let frozen = &holders.iter().find(|nodes| !nodes.contains(&sequencer)).unwrap()[..2];
+    let (node, is_done) = (other_than(&cluster, &[frozen[0], frozen[1], sequencer]), &AtomicBool::new(false));
     let left_out = |is_meant: fn(u64) -> bool| {
         until("an era has begun", || {
             let sequence = &node.status()["sequence"];
@@ -211,53 +226,63 @@ fn shards_without_a_quorum_are_left_out_of_a_spread_era_until_they_return() {
     assert_eq!(Vec::from_iter(all.elements().iter().map(number)), [counts[0].integer() as u64; 64]);
 }
 
-/// The sequencer and a node that is no voter have the majority of some shards.
+/// The sequencer and another node have the majority of some shards. The lower half of the shards has parts of
+/// unfinished transactions.
 #[test]
 fn without_the_sequencer_and_some_shards_the_others_serve_and_the_status_says_what_is_awaited() {
-    let cluster = Cluster::with_cores([1; 6], &["--cluster-timeout", "2s"]);
-    let sequencer = switch_on(&cluster);
-    let statuses = Vec::from_iter(cluster.nodes.iter().map(Node::status));
-    let mut others = Vec::from_iter((0..6).filter(|at| *at != sequencer));
-    others.sort_by_key(|at| statuses[0]["voters"].as_array().unwrap().contains(&statuses[*at]["me"]));
-    let (frozen, node) = ([sequencer, others[0]], &cluster.nodes[others[1]]);
-    assert!(!send(&mut node.connect(), &for_each(64, "SET key# 1\n")).iter().any(Reply::is_error));
-    frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGSTOP));
-
-    until("the status names the shards", || {
-        let status = node.status();
-        let is_told = status["to_do"].as_str()?.contains("there is no sequencer until");
-        (is_told && !status["sequence"]["waits_for_shards"].as_array()?.is_empty()).then_some(())
-    });
+    let (cluster, sequencer, holders) = six_nodes();
+    let mut partners = holders.iter().filter(|nodes| nodes.contains(&sequencer)).flatten();
+    let frozen = [sequencer, *partners.find(|at| !holders[0].contains(at)).unwrap()];
+    let (node, is_done) = (other_than(&cluster, &frozen), &AtomicBool::new(false));
     let client = &mut node.connect();
-    until("other shards serve lone requests", || {
-        let is_served = |nth: &usize| ask(client, &format!("INCRBY key{nth} 0")) == Reply::Integer(1);
-        ((0..64).filter(is_served).take(16).count() == 16).then_some(())
+    let is_low = |key: &String| ask(client, &format!("CLUSTER KEYSLOT {key}")).integer() < 8192;
+    let (low, high): (Vec<_>, Vec<_>) = (0..200).map(|nth| format!("key{nth}")).partition(is_low);
+    let each = |keys: &[String], line: &str| String::from_iter(keys.iter().map(|key| line.replace('#', key)));
+    assert!(!send(client, &each(&high, "SET # 1\n")).iter().any(Reply::is_error));
+    std::thread::scope(|scope| {
+        let _done = RaiseOnDrop(is_done);
+        for _ in 0..4 {
+            scope.spawn(|| {
+                let client = &mut node.connect();
+                while !is_done.load(Relaxed) {
+                    ask(client, &format!("MSET{}", each(&low, " # 1")));
+                }
+            });
+        }
+        until("the writers have begun", || (ask(client, &format!("EXISTS {}", low[0])).integer() == 1).then_some(()));
+        frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGSTOP));
+        until("the status names the shards", || {
+            let status = node.status();
+            let is_told = status["to_do"].as_str()?.contains("there is no sequencer until");
+            (is_told && !status["sequence"]["waits_for_shards"].as_array()?.is_empty()).then_some(())
+        });
+    });
+    assert_eq!(node.status()["pipelines"], "ordered, command by command");
+    let served = until("other shards serve lone requests", || {
+        let is_served = |key: &String| ask(client, &format!("INCRBY {key} 0")) == Reply::Integer(1);
+        Some(Vec::from_iter(high.iter().cloned().filter(is_served).take(16))).filter(|keys| keys.len() == 16)
+    });
+    until("they serve pipelines and MSET", || {
+        let is_served = send(client, &each(&served, "INCRBY # 0\n")) == vec![Reply::Integer(1); 16];
+        (is_served && ask(client, &format!("MSET{}", each(&served, " # 1"))) == Reply::ok()).then_some(())
     });
 
     frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGCONT));
     cluster.sequencer();
     until("all shards serve", || {
-        (send(client, &for_each(64, "GET key#\n")) == vec![Reply::bulk("1"); 64]).then_some(())
+        let reads = each(&low, "GET #\n") + &each(&high, "GET #\n");
+        (send(client, &reads) == vec![Reply::bulk("1"); 200]).then_some(())
     });
 }
 
 /// Shard 0 admits the runs of all nodes at first. No batch uses it when it loses its quorum, so it is not left out.
 #[test]
 fn a_pipeline_on_healthy_keys_needs_no_other_shard() {
-    let (cluster, frozen) = until("the replicas of shard 0 are no majority of the voters", || {
-        let cluster = Cluster::with_cores([1; 6], &["--cluster-timeout", "2s"]);
-        let sequencer = switch_on(&cluster);
-        let statuses = Vec::from_iter(cluster.nodes.iter().map(Node::status));
-        let shards: Value = serde_json::from_slice(cluster.ask(0, "CLUSTER GRIDKV SHARDS").bytes()).unwrap();
-        let has_copy = |at: &usize| shards[0]["replicas"].as_array().unwrap().contains(&statuses[*at]["me"]);
-        let frozen = Vec::from_iter((0..6).filter(has_copy).filter(|at| *at != sequencer));
-        let voters = statuses[0]["voters"].as_array().unwrap();
-        let silent = frozen.iter().filter(|at| voters.contains(&statuses[**at]["me"])).count();
-        assert_eq!(frozen.len(), 2, "{}", shards[0]);
-        (2 * silent < voters.len()).then_some((cluster, frozen))
-    });
+    let (cluster, sequencer, holders) = six_nodes();
+    let frozen = Vec::from_iter(holders[0].iter().copied().filter(|at| *at != sequencer));
+    assert_eq!(frozen.len(), 2, "{holders:?}");
     frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGSTOP));
-    let node = &cluster.nodes[(0..6).find(|at| !frozen.contains(at)).unwrap()];
+    let node = other_than(&cluster, &frozen);
     until("both count as dead", || (node.status()["members"]["alive"] == 4).then_some(()));
     until("a pipeline is served", || {
         let client = &mut node.connect();

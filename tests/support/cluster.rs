@@ -188,6 +188,13 @@ impl Cluster {
     /// Waits until all nodes know the sequencer, if there can be one. Unless that has all primaries, each node must
     /// have about its share of them.
     pub fn until_primaries_rest(&self) {
+        // The primaries may be even while copies still move, and change again with those.
+        self.until_all("the copies are in their places", |status| {
+            let [own, copies, shards] = [&status["here"]["copies"], &status["replicas"], &status["shards"]["total"]];
+            let nodes = self.nodes.len() as u64;
+            let share = shards.as_u64().unwrap() * copies.as_u64().unwrap().min(nodes) / nodes;
+            status["shards"]["moving"] == 0 && own.as_u64().unwrap().abs_diff(share) <= (share * 3).div_ceil(100)
+        });
         self.until_all("the primaries are in their places", |status| match status.get("sequence") {
             Some(sequence) if sequence["obstacle"].is_null() && sequence["sequencer"].is_null() => false,
             Some(sequence) if sequence["has_all_primaries"] == true => true,

@@ -202,6 +202,19 @@ mod tests {
     }
 
     #[test]
+    fn each_node_stops_waiting_for_the_next_era_after_half_of_the_timeout() {
+        let mut world = closed_world();
+        let overdue = |world: &TrioWorld| Vec::from_iter(world.nodes.iter().map(|(log, _)| log.is_era_overdue()));
+        assert_eq!(overdue(&world), [false; 3]);
+        world.run(5000, 0);
+        assert_eq!(overdue(&world), [true; 3]);
+        let mut open = next_map(&world, EraStage::Open);
+        open.sequence.era = open.epoch;
+        world.adopt(open);
+        assert_eq!(overdue(&world), [false; 3]);
+    }
+
+    #[test]
     fn after_a_loss_an_admitted_request_is_not_refused_even_to_a_node_with_an_old_map() {
         let mut world = closed_world();
         let mut lost = next_map(&world, EraStage::Over);

@@ -410,6 +410,7 @@ impl ClusterPart {
             _ if !map.sequence.is_wanted || level == LEVEL_ONE || level == OF_PRIMARY => ClusterSequencer::Unwanted,
             _ if level != 0 => ClusterSequencer::Missing,
             EraStage::Open => ClusterSequencer::Present,
+            _ if self.log().is_some_and(LogShards::is_era_overdue) => ClusterSequencer::Missing,
             // Requests wait for the next era.
             EraStage::Closed | EraStage::Cut(_) if map.keeps_sequence() => ClusterSequencer::Present,
             _ => ClusterSequencer::Missing,
@@ -626,7 +627,7 @@ impl ClusterPart {
 
     /// Whether a turn would find requests or replies that have come since the last one.
     pub(crate) fn has_work(&self, state: &CoreState) -> bool {
-        self.replies.has_any() || self.log_has_work(&state.store)
+        self.replies.has_any() || self.requests.direct.has_runs_to_carry() || self.log_has_work(&state.store)
     }
 
     /// Passes on the replies since the last call, and returns those for this core.

@@ -381,6 +381,11 @@ impl DirectRequests {
         self.runs.go_on(lent, &mut self.load);
     }
 
+    #[inline]
+    pub(crate) fn has_runs_to_carry(&self) -> bool {
+        !self.runs.carried.is_empty()
+    }
+
     /// The runs that are for other cores.
     #[inline]
     pub(crate) fn take_carried_runs(&mut self) -> Vec<CarriedRun> {

@@ -31,6 +31,7 @@ pub(super) struct SequenceBooks {
     primary_cores: PrimaryCores,
     home: Option<ShardId>,
     are_primaries_spread: bool,
+    is_era_overdue: bool,
     /// As [`Map::keeps_sequence`].
     pub(super) is_kept: bool,
     /// The last batch of which a snapshot may have an open part, once its walk has ended.
@@ -60,6 +61,20 @@ impl LogShards {
             // A request that has waited in vain needs the other half for another way.
             self.core.batch.awaits_era_until = now + self.core.limits.timeout_ms / 2;
         }
+        self.check_era_overdue(now);
+    }
+
+    fn check_era_overdue(&mut self, now: Millis) {
+        let is_ending = self.view.map.sequence.is_ending();
+        self.sequence.is_era_overdue = is_ending && now >= self.core.batch.awaits_era_until;
+        self.is_busy |= is_ending && !self.sequence.is_era_overdue;
+    }
+
+    /// Whether requests no longer wait for the next era. They must then take another way at once: a refusal needs a
+    /// record in the shard that admits them, and that shard may wait for the cut.
+    #[inline]
+    pub fn is_era_overdue(&self) -> bool {
+        self.sequence.is_era_overdue
     }
 
     /// Commits the batches that the cut of the next map lets take effect. Call it before that map begins new terms: a
@@ -166,6 +181,7 @@ impl LogShards {
         self.batches.is_due |= self.batches.is_waiting();
         self.is_busy |= self.batches.is_waiting();
         self.core.watermark.on_tick();
+        self.check_era_overdue(now.mono);
         self.on_post_tick(now.mono);
         self.report_stall(now.mono, out);
         self.report_miss(now.mono, out);
