@@ -174,6 +174,9 @@ pub enum Stage {
     ReadNew,
 }
 
+/// The databases of a cluster that has not chosen another number, and of any below version 10.
+const DEFAULT_DATABASES: u8 = gridkv_engine::database::Database::COUNT as u8;
+
 /// The replicas of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
@@ -335,6 +338,9 @@ pub struct Map {
     /// The shards that take no part in that. Ascending.
     #[doc(hidden)]
     pub left_out: Vec<LeftOutShard>,
+    /// How many databases the clients of every member may select. It never falls, so no member hides keys.
+    #[doc(hidden)]
+    pub databases: u8,
 }
 
 /// A change of one shard's placement.
@@ -499,6 +505,7 @@ impl Map {
             catalog: None,
             sequence: ClusterSequence::default(),
             left_out: Vec::new(),
+            databases: DEFAULT_DATABASES,
         }
     }
 

@@ -236,6 +236,11 @@ fn eras_have_their_recorded_bytes() {
         let map = Map { version: LOG_4_VERSION, sequence, ..samples::map() };
         to.extend(&map.encode()[samples::map().encode().len()..]);
     });
+    assert_recorded("databases-10.txt", &[1, 255], |&databases, to| {
+        let map = Map { version: LOG_4_VERSION, databases, ..samples::map() };
+        assert_eq!(Map::decode(&map.encode()).as_ref(), Ok(&map));
+        to.extend(&map.encode()[samples::map().encode().len()..]);
+    });
     assert_recorded("spread-eras-10.txt", &[LeftOutShard { shard: 1, era: 4, cut: 5 }], |&left_out, to| {
         let sequence = ClusterSequence { is_wanted: true, era: 6, stage: Open };
         let map = Map { version: LOG_4_VERSION, sequence, left_out: vec![left_out], ..samples::map() };

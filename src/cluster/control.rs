@@ -82,6 +82,8 @@ pub(crate) struct Opening {
     pub(crate) catalog: Option<CatalogLog>,
     /// Whether that cluster has the sequence.
     pub(crate) wants_sequence: bool,
+    /// The setting `databases`.
+    pub(crate) databases: u8,
     /// The shards in which rules keep keys together.
     pub(crate) busy_shards: BTreeSet<ShardId>,
     pub(crate) seeds: Seeds,
@@ -290,7 +292,8 @@ impl ControlDriver {
             control: Control::new(opening.settings, opening.remembered, opening.seed)
                 .with_busy_shards(opening.busy_shards)
                 .with_first_catalog(opening.catalog)
-                .with_first_sequence(opening.wants_sequence),
+                .with_first_sequence(opening.wants_sequence)
+                .with_databases(opening.databases),
             new: opening.new,
             mode: opening.mode,
             seeds: opening.seeds,

@@ -400,7 +400,7 @@ impl Default for ClusterConfig {
 pub struct RequestLimits {
     /// Longest key in bytes. Default and maximum: 65 535.
     pub max_key: usize,
-    /// How many databases clients may select, up to 255. Default: 16.
+    /// How many databases clients may select, up to 255. A cluster has the highest of its nodes. Default: 16.
     pub databases: usize,
     /// Longest value in bytes. Default and maximum: 512 MiB, in a cluster 64 MiB.
     pub max_value: usize,

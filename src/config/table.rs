@@ -731,7 +731,7 @@ pub static SETTINGS: &[Setting] = &[
         group: LIMITS,
         at: Node(|c| Count(&mut c.limits.databases)),
         help: "Number of databases that clients may select, up to 255",
-        more: "Give all nodes the same. See [LIMITS](LIMITS.md#databases).",
+        more: "A cluster has the highest of its nodes. See [LIMITS](LIMITS.md#databases).",
     },
     Setting {
         name: "max_key",

@@ -141,6 +141,7 @@ pub(crate) fn prepare(
                 && config.hot_key_cache == 0
                 && obstacle_of_quorums(quorums).is_none(),
         ),
+        databases: config.limits.databases.try_into().expect("the configuration is valid"),
         busy_shards: rules.shards(Keyspace { seed, shards: config.shards, by_slots: true }),
         seeds,
         remembered,

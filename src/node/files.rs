@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use gridkv_cluster::map::{Map, NodeStorage, ReplicationMode};
+use gridkv_cluster::map::{LOG_4_VERSION, Map, NodeStorage, ReplicationMode};
 use gridkv_engine::disk::{self, BackupManifest, DataDirectory, DiskError, FileState, SHARDS_FILE};
 
 use crate::clock::{random_seed, unix_ms};
@@ -26,6 +26,8 @@ pub(super) struct NodeFiles {
     pub(super) logged_cluster: u64,
     /// Whether the node remembers itself as the only member of its cluster.
     pub(super) was_alone: bool,
+    /// The databases that clients will be able to select: by the setting, or by the map that the node remembers.
+    pub(super) databases: usize,
 }
 
 impl NodeFiles {
@@ -44,6 +46,7 @@ impl NodeFiles {
                 place: None,
                 logged_cluster: 0,
                 was_alone: false,
+                databases: config.limits.databases,
             });
         };
         let is_scratch = config.backend == SCRATCH_BACKEND;
@@ -97,9 +100,18 @@ impl NodeFiles {
             }
         }
         let was_alone = known.as_ref().is_some_and(|map| map.present().count() == 1 && map.holders().len() == 1);
+        let of_cluster =
+            known.as_ref().filter(|map| map.version >= LOG_4_VERSION).map_or(0, |map| map.databases.into());
+        let databases = config.limits.databases.max(of_cluster);
         let logged_cluster = known.filter(Map::has_log).map(|map| map.cluster);
         let logged_cluster = logged_cluster.or(forgotten_cluster.filter(|_| place.has_notes())).unwrap_or(0);
-        Ok(NodeFiles { member: own.map(|own| (own, storage)), place: Some(Arc::new(place)), logged_cluster, was_alone })
+        Ok(NodeFiles {
+            member: own.map(|own| (own, storage)),
+            place: Some(Arc::new(place)),
+            logged_cluster,
+            was_alone,
+            databases,
+        })
     }
 }
 

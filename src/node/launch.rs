@@ -78,6 +78,8 @@ pub(crate) struct CoreStart {
     pub(crate) logged_cluster: u64,
     /// Whether the node remembers itself as the only member of its cluster.
     pub(crate) was_alone: bool,
+    /// The databases that clients will be able to select.
+    pub(crate) databases: usize,
 }
 
 /// What a core needs to start in a cluster.
@@ -150,7 +152,7 @@ fn open_kept(
     }
     recovery.finish(store)?;
     store.finish_flushes(unix_ms())?;
-    require_databases(start.config.limits.databases, place, store)?;
+    require_databases(start.databases, place, store)?;
     let core = start.id.0;
     for (path, bytes) in &restored.torn {
         tracing::warn!(

@@ -185,7 +185,7 @@ pub(crate) fn start_once(
     }
     let seed = config.seed.unwrap_or_else(clock::random_seed);
     stage.enter("this node is opening its directory");
-    let NodeFiles { member, place, logged_cluster, was_alone } = NodeFiles::open(&config, &patience, seed)?;
+    let NodeFiles { member, place, logged_cluster, was_alone, databases } = NodeFiles::open(&config, &patience, seed)?;
     let seed = place.as_ref().map_or(seed, |place| place.keyspace().seed);
     let mut cluster = admission::prepare(&mut config, &patience, member, resp, cpus.len(), seed, &stage)?;
     // Files need not have the cluster's seed: a key's shard is the same with any.
@@ -299,6 +299,7 @@ pub(crate) fn start_once(
             place: place.clone(),
             logged_cluster,
             was_alone,
+            databases,
         };
         let alive = Alive { topology: topology.clone(), core: start.id, _alive: alive.clone() };
         pulses.push(thread.pulse.clone());

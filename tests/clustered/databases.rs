@@ -118,17 +118,42 @@ fn the_format_rises_with_the_first_key_and_a_node_with_fewer_databases_does_not_
     }
 }
 
+fn until_all_have(cluster: &Cluster, count: &str) {
+    let has_them = |client: &mut Client| ask(client, "CONFIG GET databases").elements()[1] == Reply::bulk(count);
+    until("all nodes have the databases", || cluster.each(has_them).iter().all(|has| *has).then_some(()));
+}
+
+/// Otherwise a node would hide keys from its clients, and so from an export.
 #[test]
-fn a_node_of_a_cluster_with_fewer_databases_deletes_and_omits_none_of_the_others_by_mistake() {
-    let (folder, plan) = (Scratch::new("fewer"), Cluster::plan(3, &[]));
-    let cluster = plan.each_member(|at, member| member.with(if at == 0 { &MANY } else { &[] })).start();
+fn all_nodes_have_the_most_databases_that_any_has_had() {
+    let plan = Cluster::plan_restartable(3, &["--backend", "file"]);
+    let fewer = plan.members[2].clone();
+    let mut cluster = plan.each_member(|at, member| member.with(if at == 2 { &MANY } else { &[] })).start();
     cluster.until_whole();
+    until_all_have(&cluster, "255");
     fill(&cluster.nodes[0], &[1, 40]);
     let script = "for number = 0, 15 do redis.call('SELECT', number) redis.call('FLUSHDB') end";
     assert!(!cluster.nodes[1].connect().call(&["EVAL", script, "0"]).is_error());
-    assert_eq!(sizes(&cluster.nodes[0], [1, 40]), [0, 20]);
-    until("it has a copy", || text(&cluster.ask(1, "INFO keyspace")).contains("db40:").then_some(()));
-    let from = cluster.nodes[1].resp.to_string();
-    let refused = node_command(&["export", &folder.at("dump.rdb"), "--from", &from]).output().unwrap();
-    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("setting databases"));
+
+    cluster.members[2] = fewer;
+    for at in 0..3 {
+        cluster.end(at, libc::SIGTERM);
+        cluster.start_again(at);
+    }
+    assert!(cluster.nodes[2].output().contains("the cluster has 255 databases"));
+    let (folder, target) = (Scratch::new("most"), Node::start(&MANY));
+    let (file, from, into) = (folder.at("dump.rdb"), cluster.nodes[2].resp.to_string(), target.resp.to_string());
+    for tool in [["export", &file, "--from", &from], ["import", &file, "--into", &into]] {
+        assert!(node_command(&tool).output().unwrap().status.success(), "{tool:?}");
+    }
+    assert_eq!(sizes(&target, [1, 40]), [0, 20]);
+}
+
+#[test]
+fn a_cluster_has_fewer_than_16_databases_until_a_node_with_more_joins() {
+    let mut cluster = Cluster::plan(2, &[]).each_member(|at, member| member.with(&["--databases", ["2", "8"][at]]));
+    cluster.grow_to(1);
+    until_all_have(&cluster, "2");
+    cluster.grow_to(2);
+    until_all_have(&cluster, "8");
 }

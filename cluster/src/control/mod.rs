@@ -219,6 +219,14 @@ impl Control {
         self
     }
 
+    /// Sets the databases of a cluster that this node founds. A cluster with fewer gets as many when this node joins.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_databases(mut self, count: u8) -> Control {
+        self.versions.databases = Some(count);
+        self
+    }
+
     /// Breaks one rule on purpose, for tests with the feature `planted`.
     pub fn plant(&mut self, planted: Planted) {
         self.busy.planted = planted;
@@ -693,6 +701,7 @@ impl Control {
                 self.leading.report_syncing(now, &self.life, self.contact.alive(), out);
             }
             self.leading.report(now, &self.life, self.contact.alive(), status, out);
+            self.raise_databases(now, out);
         }
         if self.clock_rounds.on_deadline(now, &self.life, self.contact.alive(), out) {
             self.status.report_soon(now);
@@ -790,6 +799,13 @@ impl Control {
         self.leading.check_hand_over(self.contact.alive());
         if let Some((change, waiter)) = self.leading.hand_over.advance(now.mono, &self.life, out) {
             self.ask(now, change, waiter, out);
+        }
+    }
+
+    fn raise_databases(&mut self, now: Now, out: &mut ControlOutput) {
+        let is_lacking = |count: &u8| self.life.map_as_member().is_some_and(|map| map.lacks_databases(*count));
+        if let Some(count) = self.versions.databases.filter(is_lacking).filter(|_| !self.proposals.is_busy()) {
+            self.ask(now, MapProposal::Databases(count), ProposalWaiter::Nobody, out);
         }
     }
 

@@ -54,6 +54,8 @@ pub(super) struct PeerVersions {
     pub(super) first_catalog: Option<CatalogLog>,
     /// Whether that cluster wants the sequence.
     pub(super) first_sequence: bool,
+    /// The databases that this node wants its cluster to have at least, if it has said so.
+    pub(super) databases: Option<u8>,
 }
 
 impl PeerVersions {
@@ -82,6 +84,7 @@ impl PeerVersions {
             ReplicationMode::Log if version >= LOG_VERSION => {
                 let catalog = self.first_catalog.clone().filter(|_| version >= LOG_2_VERSION);
                 map.sequence.is_wanted = self.first_sequence && version >= LOG_4_VERSION;
+                map.databases = self.databases.filter(|_| version >= LOG_4_VERSION).unwrap_or(map.databases);
                 Map { version, catalog, ..map.with_log() }
             }
             _ => map,

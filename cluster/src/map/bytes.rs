@@ -3,7 +3,7 @@
 //! ```text
 //!   version 6   archive of a ReleasedMap
 //!   from 7 on   the same | archive of the additions | their length: u32 | version: u16 | 16 bytes of 0xFF
-//!   8 and 10    each with further additions; from 10 on, the highest bit of their length says that shards are left out
+//!   8 and 10    each with further additions; from 10 on, the highest bit of their length marks the rare ones
 //! ```
 //!
 //! rkyv finds its root at the end. So a program of version 6 refuses the longer form, where it would ignore bytes in
@@ -15,13 +15,14 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::{
-    CatalogLog, ClusterFollowing, ClusterSequence, HIGHEST_VERSION, LEADERLESS_VERSION, LOG_2_VERSION, LOG_4_VERSION,
-    LOG_VERSION, LeftOutShard, Map, MapLineage, ModeSwitch, NodeReturns, ReleasedMap, ReplicationMode,
+    CatalogLog, ClusterFollowing, ClusterSequence, DEFAULT_DATABASES, HIGHEST_VERSION, LEADERLESS_VERSION,
+    LOG_2_VERSION, LOG_4_VERSION, LOG_VERSION, LeftOutShard, Map, MapLineage, ModeSwitch, NodeReturns, ReleasedMap,
+    ReplicationMode,
 };
 use crate::ids::NodeNo;
 
 const MARK: [u8; 16] = [0xFF; 16];
-const LEAVES_OUT: u32 = 1 << 31;
+const HAS_RARE: u32 = 1 << 31;
 
 /// The fields of a [`Map`] that version 6 lacks.
 #[derive(Archive, Serialize, Deserialize)]
@@ -51,11 +52,12 @@ struct MapAdditionsOf10 {
     sequence: ClusterSequence,
 }
 
-/// The same while shards are left out of the sequence.
+/// The same while shards are left out of the sequence, or if the number of databases is not the default.
 #[derive(Archive, Serialize, Deserialize)]
-struct MapAdditionsLeavingOut {
+struct MapAdditionsWithRare {
     of_10: MapAdditionsOf10,
     left_out: Vec<LeftOutShard>,
+    databases: u8,
 }
 
 impl MapAdditionsOf10 {
@@ -137,11 +139,13 @@ impl Map {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = rkyv::to_bytes::<Failure>(&self.fields_of_version_6()).expect("a map is plain data").to_vec();
         if self.version >= LOG_VERSION {
-            let leaves_out = self.version >= LOG_4_VERSION && !self.left_out.is_empty();
+            let has_rare =
+                self.version >= LOG_4_VERSION && (!self.left_out.is_empty() || self.databases != DEFAULT_DATABASES);
             let additions = match self.version {
-                _ if leaves_out => rkyv::to_bytes::<Failure>(&MapAdditionsLeavingOut {
+                _ if has_rare => rkyv::to_bytes::<Failure>(&MapAdditionsWithRare {
                     of_10: MapAdditionsOf10::of(self),
                     left_out: self.left_out.clone(),
+                    databases: self.databases,
                 }),
                 LOG_4_VERSION.. => rkyv::to_bytes::<Failure>(&MapAdditionsOf10::of(self)),
                 LOG_2_VERSION.. => rkyv::to_bytes::<Failure>(&MapAdditionsOf8::of(self)),
@@ -149,7 +153,7 @@ impl Map {
             };
             let additions = additions.expect("they are plain data");
             bytes.extend_from_slice(&additions);
-            bytes.extend_from_slice(&(additions.len() as u32 | if leaves_out { LEAVES_OUT } else { 0 }).to_le_bytes());
+            bytes.extend_from_slice(&(additions.len() as u32 | if has_rare { HAS_RARE } else { 0 }).to_le_bytes());
             bytes.extend_from_slice(&self.version.to_le_bytes());
             bytes.extend_from_slice(&MARK);
         }
@@ -162,13 +166,13 @@ impl Map {
     /// If they are not a map, or one that violates its invariants ([`Map::check`]).
     pub fn decode(bytes: &[u8]) -> Result<Map, String> {
         let wrong = |error: Failure| format!("not a map: {error}");
-        let mut leaves_out = false;
+        let mut has_rare = false;
         let (first, additions) = match split_version(bytes) {
             Some((rest, version @ LOG_VERSION..=HIGHEST_VERSION)) => {
                 let (rest, len) = rest.split_last_chunk().ok_or("not a map: too short")?;
                 let len = u32::from_le_bytes(*len);
-                leaves_out = version >= LOG_4_VERSION && len & LEAVES_OUT != 0;
-                let len = if leaves_out { len - LEAVES_OUT } else { len };
+                has_rare = version >= LOG_4_VERSION && len & HAS_RARE != 0;
+                let len = if has_rare { len - HAS_RARE } else { len };
                 let at = rest.len().checked_sub(len as usize).ok_or("not a map: too short")?;
                 (&rest[..at], Some(&rest[at..]))
             }
@@ -178,9 +182,9 @@ impl Map {
         let mut map = Map::of_version_6(rkyv::from_bytes::<ReleasedMap, Failure>(&aligned(first)).map_err(wrong)?);
         map.version = Map::version_of(bytes);
         match additions.map(aligned) {
-            Some(bytes) if leaves_out => {
-                let additions = rkyv::from_bytes::<MapAdditionsLeavingOut, Failure>(&bytes).map_err(wrong)?;
-                map.left_out = additions.left_out;
+            Some(bytes) if has_rare => {
+                let additions = rkyv::from_bytes::<MapAdditionsWithRare, Failure>(&bytes).map_err(wrong)?;
+                (map.left_out, map.databases) = (additions.left_out, additions.databases);
                 additions.of_10.add_to(&mut map)?
             }
             Some(bytes) if map.version >= LOG_4_VERSION => {

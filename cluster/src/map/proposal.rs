@@ -6,7 +6,8 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::{
-    Candidate, CatalogStep, EraStep, MAX_COPIES, Map, MapChange, MapRefusal, Quorums, SwitchStep, invalid, majority,
+    Candidate, CatalogStep, EraStep, LOG_4_VERSION, MAX_COPIES, Map, MapChange, MapRefusal, Quorums, SwitchStep,
+    invalid, majority,
 };
 use crate::ids::{NodeId, NodeNo};
 
@@ -74,6 +75,9 @@ pub enum MapProposal {
     /// Sets whether the cluster wants [the sequence](crate::era). The planner then gathers or spreads the primaries.
     #[doc(hidden)]
     Sequence(bool),
+    /// Raises [`Map::databases`]. Stale unless the map [lacks them](Map::lacks_databases).
+    #[doc(hidden)]
+    Databases(u8),
     /// Takes an era that is ending further. Stale if it is another one, or has taken that step.
     #[doc(hidden)]
     Era {
@@ -94,6 +98,11 @@ impl Map {
     /// The life of another node that this map has at a candidate's address.
     pub(crate) fn displaced_by(&self, candidate: &Candidate) -> Option<NodeNo> {
         self.present().find(|m| m.about.id != candidate.id && m.about.peer == candidate.peer).map(|m| m.no)
+    }
+
+    /// Whether the cluster has fewer databases, and can get more now. A proposal would cancel a switch.
+    pub(crate) fn lacks_databases(&self, count: u8) -> bool {
+        self.databases < count && self.version >= LOG_4_VERSION && self.switch.stage.is_none()
     }
 
     /// Returns the map after a proposal.
@@ -117,6 +126,10 @@ impl Map {
             }
             MapProposal::Upgrade { confirmed } => self.upgraded(confirmed),
             &MapProposal::Sequence(is_wanted) => self.wanting_sequence(is_wanted),
+            &MapProposal::Databases(databases) if self.lacks_databases(databases) => {
+                Ok(Map { epoch: self.epoch + 1, databases, ..self.clone() })
+            }
+            MapProposal::Databases(_) => Err(MapRefusal::Stale),
             MapProposal::Era { era, step } => self.after_era_step(*era, step),
             MapProposal::Replicas(_) | MapProposal::Following(_) if !self.has_log() => Err(invalid(
                 "this needs the replicated log: run `gridkv-node admin upgrade`, then `admin replication log`",

@@ -114,6 +114,7 @@ impl Map {
             resting: Vec::new(),
             catalog: None,
             left_out: Vec::new(),
+            databases: super::DEFAULT_DATABASES,
             sequence: Default::default(),
         }
     }

@@ -159,6 +159,11 @@ impl ClusterPart {
             let hint = "when all nodes have this program, run `gridkv-node admin upgrade`";
             tracing::warn!(version = map.version, hint, "a cluster of this version has only 16 databases");
         }
+        let databases = if map.version < LOG_4_VERSION { 0 } else { usize::from(map.databases) };
+        let is_news = std::mem::replace(&mut state.settings.databases_of_cluster, databases) != databases;
+        if is_news && databases > state.settings.config.limits.databases && state.mesh.here().0 == 0 {
+            tracing::warn!("the cluster has {databases} databases; this node's lower setting has no effect");
+        }
         state.settings.is_replicated = map.quorums.n > 1;
         state.tell_eviction();
         self.routes.on_map(now.mono, links, map, me, self.shards.view().owned.clone());

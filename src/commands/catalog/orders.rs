@@ -22,7 +22,7 @@ use crate::cluster::NodeView;
 use crate::cluster::catalog::CatalogChange;
 use crate::commands::inquiries::{self, Inquiry, ask_others, on_first_core, silent, with_control};
 use crate::commands::{Answered, Refused};
-use crate::config::settings::{Parameter, SettingShown};
+use crate::config::settings::{MEMORY_OF_ALL, Parameter, SettingShown};
 use crate::config::table::SETTINGS;
 use crate::cores::CoreRc;
 use crate::cores::gather::{STOPPING, on_core};
@@ -96,7 +96,9 @@ pub(in crate::commands) async fn unset(core: &CoreRc, caller: &Caller, name: &[u
     let parameter =
         parameter.ok_or("ERR the cluster shares no such setting; `gridkv-node admin settings` lists all")?;
     let name = parameter.name();
-    if !parameter.is_shared() && name != "requirepass" {
+    if name == "maxmemory" && core.state.borrow().settings.config.cluster_max_memory > 0 {
+        return Err(format!("ERR {MEMORY_OF_ALL} gives all nodes their limit: change or unset that instead").into());
+    } else if !parameter.is_shared() && name != "requirepass" {
         return Err(format!("ERR each node has its own {name}: set it back at that node, or restart the node").into());
     }
     if !is_shared(core) {

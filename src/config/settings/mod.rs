@@ -130,6 +130,8 @@ pub(crate) struct Settings {
     pub(crate) active_expire: bool,
     /// Whether the cluster has a version below 10, whose programs know only 16 databases.
     pub(crate) has_16_databases: bool,
+    /// The databases in the map of a later version; otherwise 0.
+    pub(crate) databases_of_cluster: usize,
     /// Copies of each shard, present or planned.
     pub(crate) copies: usize,
     /// Whether a replicated log keeps those copies equal.
@@ -196,6 +198,7 @@ impl Settings {
             together: config.together_rules(),
             active_expire: true,
             has_16_databases: false,
+            databases_of_cluster: 0,
             copies: 1,
             has_log: false,
             may_be_busy: false,
@@ -211,7 +214,8 @@ impl Settings {
     /// How many databases clients may use.
     #[inline]
     pub(crate) fn databases(&self) -> usize {
-        self.config.limits.databases.min(if self.has_16_databases { Database::COUNT } else { Database::MOST })
+        let own = self.config.limits.databases;
+        if self.has_16_databases { own.min(Database::COUNT) } else { own.max(self.databases_of_cluster) }
     }
 
     /// The configuration at the start.
@@ -264,7 +268,7 @@ impl Settings {
         let (name, field) = running(place);
         let shared = self.config.cluster_max_memory;
         if name == "maxmemory" && shared > 0 {
-            return Err(format!("{MEMORY_OF_ALL} gives all nodes their limit: change that, or first set it to 0"));
+            return Err(format!("{MEMORY_OF_ALL} gives all nodes their limit: change that instead"));
         }
         field(&mut self.config).read_for_redis(value)?;
         let (config, first) = (&mut self.config, &self.facts.first);
