@@ -72,6 +72,9 @@ impl Session {
             // It may move to a core with another log.
             self.order.log_wait = LogWait::Done;
         }
+        if self.order.way != SessionOrder::OneByOne {
+            self.order.written_shard = None;
+        }
         let has_all_keys = || back.placement().cores() == 1 && !back.may_hold() && !self.is_waiting();
         self.order.is_in_place =
             self.order.way == SessionOrder::InRuns && sharing == ShardSharing::Alone && has_all_keys();

@@ -89,6 +89,19 @@ fn an_ordered_pipeline_overlaps_only_writes_to_one_shard_of_a_log() {
     assert_eq!(ask("CLIENT ORDERED maybe"), "-ERR syntax error: CLIENT ORDERED takes ON, OFF or DEFAULT ");
 }
 
+#[test]
+fn a_write_waits_for_one_to_another_shard_that_has_left_by_another_way() {
+    let (mut cores, mut session, mut out) = (Cores::new(3), Session::new(1, false), Vec::new());
+    (cores.sharing, cores.overtaking, cores.limits.are_pipelines_ordered) = (Logged, Some(1), true);
+    session.feed(&encode("SET queue 1"), &mut cores, &mut out);
+    cores.settle(&mut session, &mut out, &mut || 0);
+    for (is_ordered, line) in [(false, "SET job 1"), (true, "SET queue 2")] {
+        cores.limits.are_pipelines_ordered = is_ordered;
+        session.feed(&encode(line), &mut cores, &mut out);
+        assert_eq!(session.open_replies(), 1, "{line}");
+    }
+}
+
 /// GETs of this core run before those of the others are sent, and a limit may end them anywhere.
 #[test]
 fn gets_of_a_pipeline_keep_their_order_wherever_a_limit_ends_them() {
