@@ -4,8 +4,8 @@
 //! origin meanwhile: a repetition is dropped, and a later plain write waits. So the ids in a log still rise.
 //!
 //! If the era ends first, the record says that nothing was done. That is true even if other cores have written their
-//! parts: the batch lacks this one, so it lies behind the cut. A loss ends an era without a cut, so the record waits
-//! while the era is closed.
+//! parts: the batch lacks this one, so it lies behind the cut. A loss may end an era without a cut, so the record
+//! waits while the era is closed.
 
 use super::api::{KEPT_REPLY, RequestKind, RequestRunner};
 use super::context::ShardContext;

@@ -166,7 +166,7 @@ impl LoggedShard {
         }
     }
 
-    /// Some shard has counted a loss, which ends an era without a cut.
+    /// Some shard has counted a loss, which may end an era without a cut.
     pub(super) fn on_loss_in_cluster(&mut self, table: &mut RequestTable) {
         table.for_each(self.id, |request| request.on_loss());
         if let LogRole::Primary(primary) = &mut self.role {

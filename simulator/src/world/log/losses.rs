@@ -142,10 +142,9 @@ impl World {
             };
             let mut copies: Vec<Vec<CopyHarm>> = before.replicas.iter().map(harms).collect();
             let gone = copies.iter().filter(|harms| harms.contains(&CopyHarm::Absent)).count();
-            if 2 * gone >= copies.len()
-                || map.epoch > former.epoch + 1
-                || map.lineage.reunions != former.lineage.reunions
-            {
+            let awaits_cut = matches!(former.sequence.stage, EraStage::Open | EraStage::Closed);
+            let has_forked = map.epoch > former.epoch + 1 || map.lineage.reunions != former.lineage.reunions;
+            if has_forked || awaits_cut && 2 * gone > copies.len() && former.left_out(ShardId(shard)).is_none() {
                 self.log.flaws.last_without_cut = Some(self.time);
             }
             let is_sound =
