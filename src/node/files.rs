@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use gridkv_cluster::map::{LOG_4_VERSION, Map, NodeStorage, ReplicationMode};
+use gridkv_engine::database::Database;
 use gridkv_engine::disk::{self, BackupManifest, DataDirectory, DiskError, FileState, SHARDS_FILE};
 
 use crate::clock::{random_seed, unix_ms};
@@ -26,7 +27,7 @@ pub(super) struct NodeFiles {
     pub(super) logged_cluster: u64,
     /// Whether the node remembers itself as the only member of its cluster.
     pub(super) was_alone: bool,
-    /// The databases that clients will be able to select: by the setting, or by the map that the node remembers.
+    /// The databases in which it may have keys. The map of its peers may have more than the one that it remembers.
     pub(super) databases: usize,
 }
 
@@ -102,7 +103,11 @@ impl NodeFiles {
         let was_alone = known.as_ref().is_some_and(|map| map.present().count() == 1 && map.holders().len() == 1);
         let of_cluster =
             known.as_ref().filter(|map| map.version >= LOG_4_VERSION).map_or(0, |map| map.databases.into());
-        let databases = config.limits.databases.max(of_cluster);
+        let has_peers = match &known {
+            Some(map) => map.version >= LOG_4_VERSION && map.present().count() > 1,
+            None => forgotten_cluster.is_some() && config.cluster.as_ref().is_some_and(|it| !it.seeds.is_empty()),
+        };
+        let databases = if has_peers { Database::MOST } else { config.limits.databases.max(of_cluster) };
         let logged_cluster = known.filter(Map::has_log).map(|map| map.cluster);
         let logged_cluster = logged_cluster.or(forgotten_cluster.filter(|_| place.has_notes())).unwrap_or(0);
         Ok(NodeFiles {

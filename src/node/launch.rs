@@ -78,7 +78,7 @@ pub(crate) struct CoreStart {
     pub(crate) logged_cluster: u64,
     /// Whether the node remembers itself as the only member of its cluster.
     pub(crate) was_alone: bool,
-    /// The databases that clients will be able to select.
+    /// The databases in which it may have keys.
     pub(crate) databases: usize,
 }
 
@@ -177,8 +177,7 @@ fn require_databases(count: usize, place: &DataDirectory, store: &Store) -> Resu
     Err(StartError::Directory {
         path: place.dir().to_owned(),
         problem: format!("has keys in database {last}, and this node has only {count} databases"),
-        hint: "start the node with the --databases that it had, or with 255; to lower it, first empty the higher databases"
-            .to_owned(),
+        hint: "start the node with the --databases that it had, or with 255; to lower it, first empty the higher databases".to_owned(),
     })
 }
 

@@ -138,6 +138,9 @@ fn all_nodes_have_the_most_databases_that_any_has_had() {
     cluster.members[2] = fewer;
     for at in 0..3 {
         cluster.end(at, libc::SIGTERM);
+        if at == 1 {
+            fs::remove_file(cluster.folder.at("1/map")).unwrap();
+        }
         cluster.start_again(at);
     }
     assert!(cluster.nodes[2].output().contains("the cluster has 255 databases"));

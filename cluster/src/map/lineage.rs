@@ -18,7 +18,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{LOG_2_VERSION, Map, MapRefusal, Member, Placement, Standing, TAKEOVER_EPOCHS};
+use super::{LOG_2_VERSION, LOG_4_VERSION, Map, MapRefusal, Member, Placement, Standing, TAKEOVER_EPOCHS};
 
 /// Ancestors that a map lists, and as many abandoned maps.
 const MOST_LISTED: usize = 256;
@@ -163,6 +163,9 @@ impl Map {
         }
         let epoch = self.epoch.max(other.epoch) + 1;
         let mut next = Map { epoch, next_no: self.next_no.max(other.next_no), ..self.clone() };
+        if next.version >= LOG_4_VERSION {
+            next.databases = next.databases.max(other.databases);
+        }
         for (shard, theirs) in other.placements.iter().enumerate() {
             next.begin_term(shard);
             let placement = &mut next.placements[shard];

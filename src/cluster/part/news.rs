@@ -162,7 +162,7 @@ impl ClusterPart {
         let databases = if map.version < LOG_4_VERSION { 0 } else { usize::from(map.databases) };
         let is_news = std::mem::replace(&mut state.settings.databases_of_cluster, databases) != databases;
         if is_news && databases > state.settings.config.limits.databases && state.mesh.here().0 == 0 {
-            tracing::warn!("the cluster has {databases} databases; this node's lower setting has no effect");
+            tracing::warn!("the cluster has {databases} databases, and so has this node, whose setting is lower");
         }
         state.settings.is_replicated = map.quorums.n > 1;
         state.tell_eviction();
