@@ -259,8 +259,8 @@ fn without_the_sequencer_and_some_shards_the_others_serve_and_the_status_says_wh
     });
     assert_eq!(node.status()["pipelines"], "ordered, command by command");
     let served = until("other shards serve lone requests", || {
-        let is_served = |key: &String| ask(client, &format!("INCRBY {key} 0")) == Reply::Integer(1);
-        Some(Vec::from_iter(high.iter().cloned().filter(is_served).take(16))).filter(|keys| keys.len() == 16)
+        let is_served = |key: &&String| ask(client, &format!("INCRBY {key} 0")) == Reply::Integer(1);
+        Some(Vec::from_iter(high.iter().filter(is_served).take(16).cloned())).filter(|keys| keys.len() == 16)
     });
     until("they serve pipelines and MSET", || {
         let is_served = send(client, &each(&served, "INCRBY # 0\n")) == vec![Reply::Integer(1); 16];

@@ -75,7 +75,7 @@ pub enum MapProposal {
     /// Sets whether the cluster wants [the sequence](crate::era). The planner then gathers or spreads the primaries.
     #[doc(hidden)]
     Sequence(bool),
-    /// Raises [`Map::databases`]. Stale unless the map [lacks them](Map::lacks_databases).
+    /// Raises [`Map::databases`]. Stale if the map has as many, is of an older version, or a switch is under way.
     #[doc(hidden)]
     Databases(u8),
     /// Takes an era that is ending further. Stale if it is another one, or has taken that step.
