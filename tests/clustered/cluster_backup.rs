@@ -348,18 +348,24 @@ fn a_backup_is_made_while_one_node_of_three_is_dead() {
 
 #[test]
 fn the_others_go_on_when_the_node_that_conducts_a_backup_dies() {
-    let mut cluster = on_disk(3, &[]);
-    // The conductor waits for this node, while the other one has begun.
-    cluster.nodes[2].signal(libc::SIGSTOP);
+    // Of four nodes each has primaries. Of three, the conductor would leave the frozen one out.
+    let mut cluster = on_disk(4, &[]);
     let mut client = cluster.nodes[0].connect();
+    // The conductor waits for this node, while the other ones have begun.
+    cluster.nodes[2].signal(libc::SIGSTOP);
     client.send_raw(&encode(&["CLUSTER", "GRIDKV", "BACKUP", "monday"]));
     until("a part is begun", || (!backups_of(&cluster, 1).is_empty()).then_some(()));
     cluster.nodes[0].signal(libc::SIGKILL);
     cluster.nodes[0].wait();
     cluster.nodes[2].signal(libc::SIGCONT);
     let backup = gather(&cluster.nodes[1], "tuesday");
-    assert!(succeeds(&["check", &backup.at("")]).contains("has all its 2 parts"));
-    assert_eq!([backups_of(&cluster, 1), backups_of(&cluster, 2)], [["tuesday"], ["tuesday"]]);
+    assert!(succeeds(&["check", &backup.at("")]).contains("has all its"));
+    // A failover may let the first backup end before the kill. Only parts without a manifest must go.
+    let is_sealed =
+        |n, name: &str| Path::new(&cluster.folder.at(&format!("{n}/data/backups/{name}/manifest"))).exists();
+    until("no unfinished part is left", || {
+        (1..4).all(|n| backups_of(&cluster, n).iter().all(|name| is_sealed(n, name))).then_some(())
+    });
 }
 
 #[test]
