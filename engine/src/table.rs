@@ -112,10 +112,10 @@ impl TableBucket {
         None
     }
 
-    /// The record that probably belongs to a hash, which is not read yet.
+    /// The record that probably belongs to a hash with that [`tag`]. It is not read yet.
     #[inline(always)]
-    pub(crate) fn candidate(&self, hash: KeyHash) -> Option<&Record> {
-        self.slots[self.first_match(tag(hash))?].as_ref()
+    pub(crate) fn candidate(&self, tag: u8) -> Option<&Record> {
+        self.slots[self.first_match(tag)?].as_ref()
     }
 
     /// Any record in a run of buckets, which is a block of `size` bytes.
@@ -151,7 +151,7 @@ impl TableBucket {
 
 /// Hash bits of the tag; zero is kept for empty slots.
 #[inline]
-fn tag(hash: KeyHash) -> u8 {
+pub(crate) fn tag(hash: KeyHash) -> u8 {
     ((hash.0 >> 8) as u8).max(1)
 }
 

@@ -13,7 +13,7 @@ use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::Version;
 use crate::journal::{Journal, JournalChange};
 use crate::record::{Entry, Meta, Record, prefetch};
-use crate::table::{BucketPlace, RecordTable, TableBucket};
+use crate::table::{BucketPlace, RecordTable, TableBucket, tag};
 
 /// An emptied table of at most this many bytes is kept for the next entry.
 const SMALL_TABLE: usize = 512;
@@ -141,7 +141,7 @@ impl InMemory {
     /// The record that probably belongs to a hash.
     #[inline(always)]
     pub(crate) fn candidate(&self, hash: KeyHash) -> Option<&Record> {
-        self.bucket(hash)?.candidate(hash)
+        self.bucket(hash)?.candidate(tag(hash))
     }
 
     /// Finds and prefetches the records that probably belong to the first `N` hashes: first all buckets, then all
@@ -149,14 +149,16 @@ impl InMemory {
     #[inline(always)]
     pub(crate) fn candidates<const N: usize>(
         &self,
-        hashes: impl Iterator<Item = KeyHash> + Clone,
+        hashes: impl ExactSizeIterator<Item = KeyHash>,
     ) -> [Option<&Record>; N] {
         let (mut buckets, mut records, size) = ([None; N], [None; N], self.arena.last_size());
-        for (bucket, hash) in buckets.iter_mut().zip(hashes.clone()) {
-            *bucket = self.bucket(hash).inspect(|bucket| prefetch(*bucket));
+        // To keep the tags takes fewer instructions than to ask for each hash again.
+        let (mut tags, count) = ([0; N], hashes.len().min(N));
+        for ((bucket, own_tag), hash) in buckets.iter_mut().zip(&mut tags).zip(hashes) {
+            (*bucket, *own_tag) = (self.bucket(hash).inspect(|bucket| prefetch(*bucket)), tag(hash));
         }
-        for ((record, bucket), hash) in records.iter_mut().zip(&buckets).zip(hashes) {
-            *record = bucket.and_then(|bucket| bucket.candidate(hash)).inspect(|record| record.prefetch_value(size));
+        for ((record, bucket), tag) in records[..count].iter_mut().zip(&buckets).zip(&tags) {
+            *record = bucket.and_then(|bucket| bucket.candidate(*tag)).inspect(|record| record.prefetch_value(size));
         }
         records
     }
