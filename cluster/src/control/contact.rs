@@ -165,6 +165,10 @@ impl Contact {
                 // Only this matters: whether the map can be changed from here. See `is_isolated`.
                 MemberEvent::Isolated(_) => {}
                 MemberEvent::DuplicateId { boot } if boot > life.about().boot => {
+                    // The map has forgotten that life, but gossip heeds no lower boot as long as it knows it.
+                    if self.membership.as_ref().and_then(Membership::former_boot) == Some(boot) {
+                        return true;
+                    }
                     out.events.push(ClusterEvent::Duplicate { boot });
                 }
                 MemberEvent::DuplicateId { .. } => {}

@@ -177,9 +177,9 @@ impl OwnLife {
         }
     }
 
-    /// Becomes the next life of the same process.
-    pub(super) fn rejoin(&mut self, now: Now) {
-        self.about.boot = now.wall.max(following(self.about.boot, self.seed));
+    /// Becomes the next life of the same process. Its boot is also above `former`, that of a life which gossip names.
+    pub(super) fn rejoin(&mut self, now: Now, former: u64) {
+        self.about.boot = now.wall.max(following(self.about.boot.max(former), self.seed));
         if self.about.storage.lasts() {
             self.about.storage = NodeStorage::UsedDisk;
         }

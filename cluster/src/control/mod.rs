@@ -990,7 +990,7 @@ impl Control {
 
     /// Starts another life, because this one was given up.
     fn rejoin(&mut self, now: Now, out: &mut ControlOutput) {
-        self.life.rejoin(now);
+        self.life.rejoin(now, self.membership().and_then(Membership::former_boot).unwrap_or(0));
         self.contact.rejoin(out);
         self.status.rejoin();
         self.leading.rejoin();

@@ -349,6 +349,29 @@ fn a_second_process_with_a_nodes_id_is_refused_and_a_node_that_moved_is_not() {
 }
 
 #[test]
+fn a_later_life_that_only_gossip_knows_ends_a_node_unless_it_had_the_same_address() {
+    for is_former in [true, false] {
+        let mut world = World::default();
+        world.three();
+        let (node, boot) = (candidate(2, 0), 1 << 40);
+        let other = membership::Identity::new(node.id, boot, if is_former { node.peer } else { candidate(8, 0).peer });
+        let teller = *world.nodes[&candidate(1, 0).peer].membership().unwrap().identity();
+        let mut out = MembershipOutput::default();
+        Membership::new(77, other, Default::default(), 1).join(world.clock(), [teller], &mut out);
+        for (to, bytes) in out.datagrams() {
+            world.push(other.peer, to, What::Datagram(other.peer, bytes));
+        }
+        let ends = |world: &World| world.events.iter().any(|(_, e)| matches!(e, ClusterEvent::Duplicate { .. }));
+        let is_back = |world: &World| {
+            let control = &world.nodes[&node.peer];
+            control.about().boot > boot && control.me() != NodeNo(0)
+        };
+        assert!(world.run_until(60_000, |world| ends(world) || is_back(world)));
+        assert_eq!((is_back(&world), ends(&world)), (is_former, !is_former));
+    }
+}
+
+#[test]
 fn an_upgrade_needs_an_answer_with_the_new_version_from_every_member() {
     let mut world = World::default();
     world.old.insert(candidate(3, 0).peer);

@@ -265,8 +265,8 @@ pub struct Membership {
     doubt: u64,
     /// The doubt and the number of members in the library's current configuration.
     configured: (u64, usize),
-    /// The greatest boot with which others know our id, if it is not ours.
-    duplicate: Option<u64>,
+    /// The latest name by which others know our id, if it is not ours.
+    duplicate: Option<Identity>,
     announce_at: Option<Millis>,
     /// When this node last became active or inactive.
     turned_at: Millis,
@@ -548,12 +548,16 @@ impl Membership {
             .filter(|other| {
                 (other.boot, other.bump) > (us.boot, us.bump) || (other.boot == us.boot && other.peer != us.peer)
             })
-            .map(|other| other.boot)
-            .max();
-        if let Some(boot) = other.filter(|boot| self.duplicate.is_none_or(|told| *boot > told)) {
-            self.duplicate = other;
-            out.event(MemberEvent::DuplicateId { boot });
+            .max_by_key(|other| other.boot);
+        if let Some(other) = other.filter(|other| self.duplicate.is_none_or(|told| other.boot > told.boot)) {
+            self.duplicate = Some(*other);
+            out.event(MemberEvent::DuplicateId { boot: other.boot });
         }
+    }
+
+    /// The boot of the last [`MemberEvent::DuplicateId`], if that life had our address. Then it has ended.
+    pub(crate) fn former_boot(&self) -> Option<u64> {
+        self.duplicate.filter(|other| other.peer == self.identity().peer).map(|other| other.boot)
     }
 
     fn learn(&mut self, now: Millis, members: Vec<Member<Identity>>, out: &mut MembershipOutput) {
