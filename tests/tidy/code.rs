@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// Folders with Rust source.
 const SOURCE: [&str; 12] =
-    ["src", "engine", "net", "cluster", "lua", "judge", "simulator", "lockstep", "bin", "bench", "examples", "tests"];
+    ["src", "engine", "net", "cluster", "lua", "search", "judge", "simulator", "lockstep", "bin", "bench", "examples", "tests"];
 /// Folders that are never read.
 const NOT_OURS: [&str; 6] = ["target", "node_modules", ".git", ".venv", "corpus", "artifacts"];
 
@@ -250,7 +250,7 @@ const THREAD_LOCALS: &[(&str, &str, &str)] = &[
 #[test]
 fn every_thread_local_has_a_reason() {
     let mut found = BTreeSet::new();
-    let product = ["src", "engine/src", "net/src", "cluster/src", "lua/src", "bin/src"];
+    let product = ["src", "engine/src", "net/src", "cluster/src", "lua/src", "search/src", "bin/src"];
     for path in rust_files().iter().filter(|path| product.iter().any(|folder| path.starts_with(folder))) {
         let text = read(&root().join(path)).replace("#[cfg(test)]\nthread_local!", "");
         let code = text.split("mod tests {").next().expect("a split has a first part");
@@ -400,7 +400,7 @@ fn a_name_stands_for_one_type() {
         ["struct", "enum", "trait", "type"].contains(&kind).then(|| name.to_owned())
     };
     let mut places: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for folder in ["src", "engine/src", "net/src", "cluster/src", "lua/src"] {
+    for folder in ["src", "engine/src", "net/src", "cluster/src", "lua/src", "search/src"] {
         // Types that only tests use may have short names.
         let product = files(&root().join(folder))
             .into_iter()

@@ -63,7 +63,7 @@ fn the_chart_and_both_lock_files_have_the_version_of_the_workspace() {
 #[test]
 fn the_published_documentation_has_every_feature() {
     let mut missing = Vec::new();
-    for folder in [".", "cluster", "engine", "judge", "lua", "net"] {
+    for folder in [".", "cluster", "engine", "judge", "lua", "net", "search"] {
         let manifest = text_of(&format!("{folder}/Cargo.toml"));
         let built = table(&manifest, "[package.metadata.docs.rs]").concat();
         let lines = table(&manifest, "[features]").into_iter().filter(|line| !line.starts_with('#'));

@@ -36,6 +36,7 @@ fn each_listed_test_exists() {
         "net",
         "cluster",
         "lua",
+        "search",
         "judge",
         "simulator",
         "bin",

@@ -1,0 +1,39 @@
+//! Work that can pause: futures that wait for nothing, and yield after each few microseconds.
+
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+
+/// The units between two pauses. A unit is about 10 ns: a number in a list, or 32 dimensions of a distance.
+const STEP: u64 = 4096;
+
+/// Counts the work of a computation. One that is pending can be polled again at once; it wakes nobody.
+#[derive(Debug, Default)]
+pub struct SearchMeter {
+    spent: u64,
+}
+
+impl SearchMeter {
+    /// Counts so many units of about 10 ns. The computation may pause here.
+    #[inline]
+    pub fn spend(&mut self, units: usize) -> impl Future<Output = ()> + use<> {
+        let before = self.spent;
+        self.spent += units as u64;
+        let mut pauses = before / STEP != self.spent / STEP;
+        std::future::poll_fn(move |_| if std::mem::take(&mut pauses) { Poll::Pending } else { Poll::Ready(()) })
+    }
+
+    /// The units so far.
+    pub fn spent(&self) -> u64 {
+        self.spent
+    }
+}
+
+/// Runs such a computation to its end.
+pub fn without_pause<T>(work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    loop {
+        if let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return result;
+        }
+    }
+}
