@@ -18,10 +18,12 @@ mod document;
 mod error;
 mod reply;
 mod shards;
+mod sorting;
 mod work;
 
 pub use document::{DocumentLoader, IndexedDocument, LoadedDocument, WantedContent};
 pub use error::SearchError;
 pub use reply::ReplyValue;
 pub use shards::ShardMask;
+pub use sorting::{sort_long_items, sort_with_pauses};
 pub use work::{SearchMeter, without_pause};
