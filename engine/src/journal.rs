@@ -457,6 +457,7 @@ pub(crate) enum FormatFeature {
     JointMembers = 128,
     BatchParts = 256,
     FurtherDatabases = 512,
+    FurtherKinds = 1024,
 }
 
 /// The features that a journal has had. The log on disk shares them, and raises its format by them.
@@ -469,6 +470,20 @@ impl UsedFeatures {
         self.0.update(|bits| bits | feature as u16);
     }
 
+    /// Adds those that a collection needs, by the number of its kind.
+    #[inline]
+    pub(crate) fn add_kind(&self, number: u8) {
+        self.0.update(|bits| bits | CollectionKind::format_bits(number));
+    }
+
+    /// Those that its collections have needed.
+    pub(crate) fn of_collections(&self) -> Vec<FormatFeature> {
+        let needs = CollectionKind::EVERY.iter().map(|kind| kind.description().format);
+        let mut used = Vec::from_iter(needs.filter(|feature| self.has(*feature)));
+        used.dedup_by_key(|feature| *feature as u16);
+        used
+    }
+
     pub(crate) fn has(&self, feature: FormatFeature) -> bool {
         self.0.get() & feature as u16 != 0
     }
@@ -476,9 +491,9 @@ impl UsedFeatures {
     /// Calls `each` with those that are not among the `known` bits, and adds them there.
     #[inline]
     pub(crate) fn each_new(&self, known: &mut u16, each: impl FnMut(FormatFeature)) {
-        use FormatFeature::{BatchParts, ChangedRules, Collections, FlushMarks, FurtherDatabases, OwnGroups};
+        use FormatFeature::*;
         let new = self.0.get() & !std::mem::replace(known, self.0.get());
-        let all = [Collections, ChangedRules, OwnGroups, FlushMarks, BatchParts, FurtherDatabases];
+        let all = [Collections, ChangedRules, OwnGroups, FlushMarks, BatchParts, FurtherDatabases, FurtherKinds];
         all.into_iter().filter(|feature| new & *feature as u16 != 0).for_each(each);
     }
 }
@@ -545,7 +560,9 @@ impl Journal {
     /// [`Journal::note`] for a `CollectionChange`.
     #[inline]
     pub(crate) fn note_edits(&mut self, change: JournalChange<'_>) {
-        self.features.add(FormatFeature::Collections);
+        if let JournalChange::Patch { bytes: [kind, ..], .. } = change {
+            self.features.add_kind(*kind);
+        }
         self.note(change);
     }
 

@@ -72,14 +72,36 @@ macro_rules! with_their_variants {
 }
 all_kinds!(with_their_variants);
 
+/// The kind of each number that has one.
+static BY_NUMBER: [CollectionKind; 16] = {
+    let (mut kinds, mut rest) = ([CollectionKind::Hash; 16], CollectionKind::EVERY);
+    while let [kind, later @ ..] = rest {
+        (kinds[*kind as usize], rest) = (*kind, later);
+    }
+    kinds
+};
+
 impl CollectionKind {
-    /// All kinds that Redis has, in the order of their numbers.
+    /// The kind of a number that this program has written. Each view of a leaf asks, so it checks nothing.
+    #[inline(always)]
+    pub(crate) fn of_own_number(number: u8) -> CollectionKind {
+        debug_assert!(Self::from_number(number).is_some(), "a leaf has its kind");
+        BY_NUMBER[usize::from(number & 15)]
+    }
+
+    /// All kinds that Redis has without modules, in the order of their numbers.
     pub const ALL: [CollectionKind; 5] = [Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream];
 
     /// Whether a hash of its name finds an element.
     #[inline]
     pub(crate) fn is_hashed(self) -> bool {
         matches!(self.shape(), ElementShape::Fields | ElementShape::Members | ElementShape::Scores)
+    }
+
+    /// Whether a part of an element's value can be replaced. Released programs read streams, and know no such edit.
+    #[inline]
+    pub(crate) fn has_splices(self) -> bool {
+        self.shape() == ElementShape::SortedFields && self != Self::Stream
     }
 
     /// Whether all replicas agree on the ranks.

@@ -19,7 +19,6 @@ use crate::collection::{
     Collection, CollectionKind, CollectionView, DroppedNodes, LeafView, Relocation, RelocationCursor,
 };
 use crate::hash::{KeyHash, ShardId};
-use crate::journal::FormatFeature;
 use crate::record::{Meta, Record};
 
 /// In the last byte of a value; no leaf has it.
@@ -226,7 +225,6 @@ impl InMemory {
     #[inline]
     pub(super) fn on_collection_write(&mut self) {
         self.large.reclaim(FREED_BY_WRITE);
-        self.journal.iter().for_each(|journal| journal.features.add(FormatFeature::Collections));
     }
 
     /// Stores a collection under a key, and notes nothing in the journal. A large one is moved, and leaves an empty
@@ -238,6 +236,7 @@ impl InMemory {
         meta: Meta,
     ) -> Option<Meta> {
         self.on_collection_write();
+        self.journal.iter().for_each(|journal| journal.features.add_kind(collection.view().kind() as u8));
         let (at, shard) = (self.index(hash), self.keyspace.shard(hash));
         let InMemory { tables, large, arena, tier, keyspace, .. } = self;
         let (known, mut reference) = (tables[at].get_mut(hash, key), [0; 5]);

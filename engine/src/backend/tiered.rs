@@ -7,7 +7,6 @@ use super::memory::{InMemory, place, walk};
 use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdShape, ColdValues, LEAST_COLD, LeavingValue};
 use crate::collection::{CollectionKind, CollectionView, LeafView};
 use crate::hash::{KeyHash, ShardId};
-use crate::journal::FormatFeature;
 use crate::record::{Entry, MAX_VALUE_LEN, Meta, Record};
 
 /// What such tables have in addition.
@@ -269,10 +268,7 @@ impl InMemory {
 
     /// Adds an entry whose value is on disk. Replaces one with the same key.
     pub(crate) fn put_cold(&mut self, hash: KeyHash, key: &[u8], shape: ColdShape, meta: Meta, place: ColdPlace) {
-        self.journal
-            .iter()
-            .filter(|_| shape.kind.is_some())
-            .for_each(|journal| journal.features.add(FormatFeature::Collections));
+        self.journal.iter().zip(shape.kind).for_each(|(journal, kind)| journal.features.add_kind(kind as u8));
         let record = Record::placed(&self.arena, key, Err(shape.len), meta, place).of_kind(shape.kind);
         let at = self.index(hash);
         if self.tables[at].get(hash, key).is_some() {

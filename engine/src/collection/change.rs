@@ -6,6 +6,7 @@
 //!            remove  2 len name
 //!            insert  3 rank len body       lists
 //!            cut     4 rank count          lists, sorted sets, streams          numbers in edits are varints
+//!            splice  5 offset removed len body      the body has the name, and the new bytes as its value
 //! ```
 //!
 //! Edits are not absolute, so a change names the version that it builds on, its *base*, and applies to no other. That
@@ -17,7 +18,7 @@
 
 use super::{Collection, CollectionKind, Element};
 use crate::buffer::reserve_long;
-use crate::coding::{push_varint, take_sized, take_varint};
+use crate::coding::{LONGEST_VARINT, push_varint, take_sized, take_varint, write_varint};
 use crate::hlc::{Hlc, Version};
 use crate::journal::{JournalChange, MalformedChange, OF_COLLECTION};
 use crate::kind::ElementShape;
@@ -44,6 +45,9 @@ pub enum CollectionEdit<'a> {
     Insert(usize, Element<'a>),
     /// From this rank on, so many elements go.
     Cut(usize, usize),
+    /// In the value of this name, from this offset on, so many bytes give way to these. The types of
+    /// [`CollectionKind::ALL`] have no such edit.
+    Splice(&'a [u8], usize, usize, &'a [u8]),
 }
 
 impl<'a> CollectionEdit<'a> {
@@ -68,6 +72,13 @@ impl<'a> CollectionEdit<'a> {
                 push_varint(to, rank as u64);
                 push_varint(to, count as u64);
                 return [&[]; 2];
+            }
+            CollectionEdit::Splice(name, offset, removed, bytes) => {
+                to.push(5);
+                push_varint(to, offset as u64);
+                push_varint(to, removed as u64);
+                push_body_head(to, name.len(), bytes.len());
+                return [name, bytes];
             }
         };
         to.push(code);
@@ -95,9 +106,22 @@ impl<'a> CollectionEdit<'a> {
             2 if !is_list => CollectionEdit::Remove(take_sized(from)?),
             3 if is_list => CollectionEdit::Insert(number(from)?, Element::plain(take_sized(from)?)),
             4 if kind.is_ordered() => CollectionEdit::Cut(number(from)?, number(from)?),
+            5 if kind.has_splices() => {
+                let (offset, removed) = (number(from)?, number(from)?);
+                let body = Element::parse(kind, take_sized(from)?).filter(|body| body.deadline() == 0)?;
+                CollectionEdit::Splice(body.name, offset, removed, body.value)
+            }
             _ => return None,
         })
     }
+}
+
+/// Appends the length of a pair's body, and the bytes of the body before its name.
+fn push_body_head(to: &mut Vec<u8>, name_len: usize, value_len: usize) {
+    let mut head = [0; LONGEST_VARINT];
+    let len = write_varint(2 * name_len as u64, &mut head);
+    push_varint(to, (len + name_len + value_len) as u64);
+    to.extend_from_slice(&head[..len]);
 }
 
 /// What a record of the journal says about a collection.

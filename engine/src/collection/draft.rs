@@ -243,6 +243,18 @@ impl CollectionDraft {
         self.editor().cut(ranks);
     }
 
+    /// See [`CollectionEditor::splice`].
+    #[inline]
+    pub fn splice(&mut self, name: &[u8], range: Range<usize>, bytes: &[u8]) -> bool {
+        self.editor().splice(name, range, bytes)
+    }
+
+    /// See [`CollectionEditor::revise`].
+    #[inline]
+    pub fn revise(&mut self, name: &[u8], value: &[u8]) -> PutOutcome {
+        self.editor().revise(name, value)
+    }
+
     /// See [`CollectionEditor::apply`].
     ///
     /// # Errors

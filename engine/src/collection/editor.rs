@@ -1,4 +1,4 @@
-//! The four edits of a collection, wherever it is: in a draft, or still in its record.
+//! The five edits of a collection, wherever it is: in a draft, or still in its record.
 //!
 //! Each edit is noted in the same way for both, so logs, replicas and undo cannot tell them apart.
 
@@ -8,8 +8,9 @@ use super::change::MALFORMED_EDIT;
 use super::draft::{EditNotes, INVERSE_BYTES};
 use super::in_record::EditedElements;
 use super::leaf::{LeafMemory, is_long};
-use super::{CollectionEdit, CollectionView, DroppedNodes, Element, PutOutcome, put_packed};
+use super::{CollectionEdit, CollectionKind, CollectionView, DroppedNodes, Element, PutOutcome, put_packed};
 use crate::buffer::LONG;
+use crate::coding::{LONGEST_VARINT, write_varint};
 use crate::journal::MalformedChange;
 use crate::kind::ElementShape;
 
@@ -52,11 +53,12 @@ impl CollectionEditor<'_> {
 
     /// Takes a frozen view if the inverse of an edit of this name would be a long copy. `may_replace` a value.
     #[inline]
-    fn freeze_before(&mut self, name: &[u8], may_replace: bool) {
+    fn freeze_before(&mut self, name: &[u8], may_replace: impl FnOnce(CollectionKind) -> bool) {
         if self.notes.inverses.is_on {
             let view = self.view();
             let has_long_value = || view.get(name).is_some_and(|old| old.value.len() >= LONG);
-            self.freeze_if(name.len() >= LONG || may_replace && view.memory_bytes() >= LONG && has_long_value());
+            let may_have = view.memory_bytes() >= LONG && may_replace(self.notes.kind);
+            self.freeze_if(name.len() >= LONG || may_have && has_long_value());
         }
     }
 
@@ -67,7 +69,7 @@ impl CollectionEditor<'_> {
             self.insert_item(end, element);
             (PutOutcome::Added, CollectionEdit::Cut(end, 1))
         } else {
-            self.freeze_before(element.name, self.notes.kind.shape() == ElementShape::Fields);
+            self.freeze_before(element.name, |kind| kind.shape() == ElementShape::Fields || kind.has_splices());
             self.leave_record_for(element);
             let old = &mut |old: Element<'_>| self.notes.inverses.note(self.notes.kind, CollectionEdit::Put(old));
             let outcome = self.elements.edit_record(|leaf| put_packed(leaf, element, old));
@@ -91,7 +93,7 @@ impl CollectionEditor<'_> {
     /// In a list.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         assert_ne!(self.notes.kind.shape(), ElementShape::Items, "items are cut by rank");
-        self.freeze_before(name, matches!(self.notes.kind.shape(), ElementShape::Fields | ElementShape::SortedFields));
+        self.freeze_before(name, |kind| matches!(kind.shape(), ElementShape::Fields | ElementShape::SortedFields));
         let old = &mut |old: Element<'_>| self.notes.inverses.note(self.notes.kind, CollectionEdit::Put(old));
         let was_there = self.elements.edit_record(|leaf| leaf.remove(leaf.view().find(name), old));
         let was_there = was_there.unwrap_or_else(|| self.elements.collection.remove(name, old));
@@ -157,10 +159,68 @@ impl CollectionEditor<'_> {
         self.note(CollectionEdit::Cut(ranks.start, ranks.len()));
     }
 
+    /// Replaces these bytes in the value of a name. Returns false, and changes nothing, if it has no such bytes.
+    /// As many new bytes are written in place. Otherwise the value is copied.
+    ///
+    /// # Panics
+    /// In a kind that has no [splices](CollectionEdit::Splice).
+    pub fn splice(&mut self, name: &[u8], range: Range<usize>, bytes: &[u8]) -> bool {
+        assert!(self.notes.kind.has_splices(), "a kind with splices");
+        let old = self.view().get(name).and_then(|old| old.value.get(range.clone()));
+        let Some(is_same) = old.map(|old| old == bytes) else { return false };
+        if !is_same {
+            self.splice_known(name, range, bytes);
+        }
+        true
+    }
+
+    /// Gives a name this value, as [`put`](CollectionEditor::put) does. It notes the smallest splice instead, if that
+    /// is shorter.
+    ///
+    /// # Panics
+    /// As [`CollectionEditor::splice`].
+    pub fn revise(&mut self, name: &[u8], value: &[u8]) -> PutOutcome {
+        assert!(self.notes.kind.has_splices(), "a kind with splices");
+        let Some(old) = self.view().get(name).map(|old| old.value) else { return self.put(Element::pair(name, value)) };
+        let front = common_front(old, value);
+        if front == old.len() && front == value.len() {
+            return PutOutcome::Same;
+        }
+        let back = common_back(&old[front..], &value[front..]);
+        let removed = front..old.len() - back;
+        let width = |number: usize| write_varint(number as u64, &mut [0; LONGEST_VARINT]);
+        if front + back <= width(front) + width(removed.len()) {
+            return self.put(Element::pair(name, value));
+        }
+        self.splice_known(name, removed, &value[front..value.len() - back]);
+        PutOutcome::Replaced
+    }
+
+    /// Splices a value that has this range, and other bytes in it.
+    fn splice_known(&mut self, name: &[u8], range: Range<usize>, bytes: &[u8]) {
+        self.freeze_if(name.len() + range.len() > INVERSE_BYTES);
+        let old = self.elements.view().get(name).expect("the caller has found it");
+        let inverse = CollectionEdit::Splice(name, range.start, bytes.len(), &old.value[range.clone()]);
+        self.notes.inverses.note(self.notes.kind, inverse);
+        if range.len() == bytes.len() {
+            if self.elements.edit_record(|leaf| leaf.overwrite(name, range.start, bytes)).is_none() {
+                self.elements.collection.overwrite(name, range.start, bytes);
+            }
+        } else {
+            let value = [&old.value[..range.start], bytes, &old.value[range.end..]].concat();
+            let element = Element::pair(name, &value).until(old.deadline());
+            self.leave_record_for(element);
+            if self.elements.edit_record(|leaf| put_packed(leaf, element, &mut |_| {})).is_none() {
+                self.elements.collection.put(element, &mut |_| {}, &mut self.notes.ready);
+            }
+        }
+        self.note(CollectionEdit::Splice(name, range.start, range.len(), bytes));
+    }
+
     /// Makes the edits of a [change](super::CollectionChange).
     ///
     /// # Errors
-    /// One is malformed, or names a rank beyond the end. The earlier ones are made.
+    /// One is malformed, or names a rank or bytes beyond the end. The earlier ones are made.
     pub fn apply(&mut self, mut edits: &[u8]) -> Result<(), MalformedChange> {
         while !edits.is_empty() {
             match CollectionEdit::take(self.notes.kind, &mut edits).ok_or(MALFORMED_EDIT)? {
@@ -170,9 +230,31 @@ impl CollectionEditor<'_> {
                 CollectionEdit::Cut(rank, count) if rank.saturating_add(count) <= self.view().len() => {
                     self.cut(rank..rank + count);
                 }
+                CollectionEdit::Splice(name, offset, removed, bytes) => {
+                    let fits = self.splice(name, offset..offset.saturating_add(removed), bytes);
+                    fits.then_some(()).ok_or(MALFORMED_EDIT)?;
+                }
                 _ => return Err(MALFORMED_EDIT),
             }
         }
         Ok(())
     }
+}
+
+/// So many bytes are compared at once.
+const COMPARED: usize = 32;
+
+/// The number of equal bytes with which both begin.
+fn common_front(a: &[u8], b: &[u8]) -> usize {
+    let blocks = a.as_chunks::<COMPARED>().0.iter().zip(b.as_chunks::<COMPARED>().0);
+    let len = COMPARED * blocks.take_while(|(a, b)| a == b).count();
+    len + a[len..].iter().zip(&b[len..]).take_while(|(a, b)| a == b).count()
+}
+
+/// The number of equal bytes with which both end.
+fn common_back(a: &[u8], b: &[u8]) -> usize {
+    let blocks = a.as_rchunks::<COMPARED>().1.iter().rev().zip(b.as_rchunks::<COMPARED>().1.iter().rev());
+    let len = COMPARED * blocks.take_while(|(a, b)| a == b).count();
+    let rest = a[..a.len() - len].iter().rev().zip(b[..b.len() - len].iter().rev());
+    len + rest.take_while(|(a, b)| a == b).count()
 }

@@ -112,7 +112,7 @@ impl<'a> LeafView<'a> {
     pub(super) fn with_gap(bytes: &'a [u8], gap: usize) -> LeafView<'a> {
         let [.., low, high, flags] = *bytes else { unreachable!("a leaf has its trailer") };
         let (count, (len, tag)) = (usize::from(u16::from_le_bytes([low, high])), widths(flags));
-        let kind = CollectionKind::from_number(flags >> 4).expect("a leaf has its kind");
+        let kind = CollectionKind::of_own_number(flags >> 4);
         let directory = bytes.len() - TRAILER - count * (len + tag);
         LeafView { bytes, used: directory - gap, directory, count, flags, kind }
     }
@@ -532,6 +532,16 @@ pub(super) trait LeafMemory: Sized {
         let flag = if view.kind == CollectionKind::Hash && element.deadline() != 0 { DEADLINES } else { 0 };
         element.with_body(view.kind, |body| splice(self, replaced, Some(body), flag));
         outcome
+    }
+
+    /// Writes over bytes that the value of a name has, and moves nothing. Returns the index of the element.
+    fn overwrite(&mut self, name: &[u8], offset: usize, bytes: &[u8]) -> usize {
+        let view = self.view();
+        let spot = view.find(name).expect("the caller has found it");
+        let from = spot.offset + view.body_len(spot.at) - view.on(spot).value.len() + offset;
+        let (needed, used) = (view.needed_bytes(), view.used);
+        self.room_for(needed, used)[from..from + bytes.len()].copy_from_slice(bytes);
+        spot.at
     }
 
     /// Removes the element that a search has found, which `old` sees.

@@ -16,7 +16,7 @@
 //! ```text
 //!   element ─▶ leaf ─▶ tree ─▶ Collection ─▶ CollectionView    reads
 //!                 │                       └▶ CollectionDraft   notes edits as a CollectionChange
-//!                 └▶ in its record ───────────────┴▶ CollectionEditor   the four edits
+//!                 └▶ in its record ───────────────┴▶ CollectionEditor   the five edits
 //! ```
 //!
 //! Edits name no place in a leaf or a tree, so two replicas may hold one collection in different shapes.
@@ -169,6 +169,14 @@ impl Collection {
             CollectionShape::Large(LargeCollection { ranked, named: Some(named), .. }) => {
                 named.remove(ranked, name, old)
             }
+        }
+    }
+
+    /// Writes over bytes that the value of a name has.
+    fn overwrite(&mut self, name: &[u8], offset: usize, bytes: &[u8]) {
+        match &mut self.shape {
+            CollectionShape::Packed(leaf) => _ = leaf.overwrite(name, offset, bytes),
+            CollectionShape::Large(large) => large.ranked.overwrite(name, offset, bytes),
         }
     }
 

@@ -643,6 +643,10 @@ impl Tree {
         outcome
     }
 
+    pub(super) fn overwrite(&mut self, name: &[u8], offset: usize, bytes: &[u8]) {
+        self.change(self.rules.place_of(Element::plain(name)), |leaf, _| (leaf.overwrite(name, offset, bytes), None));
+    }
+
     pub(super) fn remove(&mut self, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> bool {
         let mut was_there = false;
         self.change(self.rules.place_of(element), |leaf, _| {

@@ -60,8 +60,10 @@ impl<'a> CollectionView<'a> {
 
     /// What Redis calls the encoding of such a value.
     pub fn encoding(&self) -> &'static str {
+        if let Some(own) = self.kind().description().encoding {
+            return own;
+        }
         match (self.kind().shape(), self.shape) {
-            (ElementShape::SortedFields, _) => "stream",
             (ElementShape::Members, Packed(leaf)) if ends_with_integer(leaf) => "intset",
             (_, Packed(_)) => "listpack",
             (ElementShape::Items, _) => "quicklist",

@@ -2,6 +2,8 @@
 //!
 //! Words are read at compile time; an unknown word does not compile.
 
+use crate::kind::CollectionKind;
+
 /// Redis's command flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Flags(u32);
@@ -45,7 +47,7 @@ const KEY_FLAG_NAMES: [&str; 10] =
 
 /// In the order of `ACL CAT`. Categories of features that GridKV does not have are there too, without commands: rules
 /// written for Redis name them.
-const CATEGORY_NAMES: [&str; 21] = [
+const COMMON_CATEGORIES: [&str; 22] = [
     "keyspace",
     "read",
     "write",
@@ -67,7 +69,34 @@ const CATEGORY_NAMES: [&str; 21] = [
     "connection",
     "transaction",
     "scripting",
+    "search",
 ];
+
+/// The common categories, then those that types bring; and how many these are.
+const ALL_CATEGORIES: ([&str; 32], usize) = {
+    let (mut names, mut len, mut kinds) = ([""; 32], COMMON_CATEGORIES.len(), CollectionKind::EVERY);
+    names.split_at_mut(len).0.copy_from_slice(&COMMON_CATEGORIES);
+    while let [kind, later @ ..] = kinds {
+        if let Some((_, category)) = kind.description().group_and_category {
+            (names[len], len) = (category, len + 1);
+        }
+        kinds = later;
+    }
+    (names, len)
+};
+const CATEGORY_NAMES: [&str; ALL_CATEGORIES.1] = *ALL_CATEGORIES.0.first_chunk().expect("they are among all");
+
+/// The category that a type brings for the rows of its group; empty if there is none.
+const fn category_of_type(group: &str) -> &'static str {
+    let mut kinds = CollectionKind::EVERY;
+    while let [kind, later @ ..] = kinds {
+        match kind.description().group_and_category {
+            Some((own, category)) if same(own.as_bytes(), group.as_bytes()) => return category,
+            _ => kinds = later,
+        }
+    }
+    ""
+}
 
 impl Flags {
     /// Changes data.
@@ -156,7 +185,8 @@ impl Categories {
             b"string" | b"bitmap" | b"hash" | b"list" | b"set" | b"stream" | b"geo" | b"hyperloglog" => group,
             b"sorted-set" => "sortedset",
             b"transactions" => "transaction",
-            _ => "",
+            b"search" => group,
+            _ => category_of_type(group),
         };
         Categories((all | bits(of_group, &CATEGORY_NAMES)) as u32)
     }

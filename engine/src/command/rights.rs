@@ -24,7 +24,7 @@ use crate::hot::HotKey;
 const MOST: usize = 1000;
 const MOST_SELECTORS: usize = 100;
 
-/// Categories of Redis 8 and of its modules. None has a command that GridKV has.
+/// Categories of Redis 8 and of its modules. A rule may name one even if GridKV has none of its commands.
 const ABSENT_CATEGORIES: [&str; 9] =
     ["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
 /// Redis 6 treats these words of HTTP as commands, and its `ACL SAVE` may name them.

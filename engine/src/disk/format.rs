@@ -12,7 +12,8 @@
 //!
 //! Joint changes add 8, and rules that were [changed or learned](crate::together::layout) 16. Learned rules with
 //! groups of their own add 32 more, the mark of a long flush 64, joint changes that name their members 128, notes with
-//! the parts of a cluster's batches 256, and keys of databases above 15 add 512.
+//! the parts of a cluster's batches 256, keys of databases above 15 add 512, and collections beyond the five classic
+//! kinds, with their splices, 1024.
 //!
 //! The headers of the files say 1 in all of them.
 
@@ -23,7 +24,7 @@ use super::checksum::{read_checked, write_checked};
 use super::{DataDirectory, DiskError, number_in};
 pub(super) use crate::journal::FormatFeature;
 
-pub(super) const LAST_FORMAT: u64 = 1024;
+pub(super) const LAST_FORMAT: u64 = 2048;
 
 impl FormatFeature {
     /// Whether the text of a layout allows them.

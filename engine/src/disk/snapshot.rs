@@ -88,7 +88,7 @@ enum Slice {
     /// The end, and what must be on disk before the snapshot counts.
     Last {
         entries: u64,
-        has_collections: bool,
+        features: Vec<FormatFeature>,
         hlc: Hlc,
         log: Arc<LogFile>,
         cold: Option<(Vec<PathBuf>, PresentPieces)>,
@@ -192,11 +192,10 @@ impl Snapshot {
                 return Ok(SnapshotStep::Wait);
             }
             let cold = log.cold.as_ref().map(|cold| cold.borrow_mut().files_to_sync());
-            let has_collections =
-                store.entries_mut().journal().is_some_and(|journal| journal.features.has(FormatFeature::Collections));
+            let features = store.entries_mut().journal().map(|journal| journal.features.of_collections());
             let last = Slice::Last {
                 entries: self.entries,
-                has_collections,
+                features: features.unwrap_or_default(),
                 hlc: log.time_of(store.entries().last_hlc()),
                 log: log.file(),
                 cold,
@@ -346,10 +345,8 @@ fn write_entries(
             Slice::Records(records, hlc) => {
                 append(&records, hlc).map_err(DiskError::io("writing", &path))?;
             }
-            Slice::Last { entries, has_collections, hlc, log, cold } => {
-                if has_collections {
-                    place.allow(FormatFeature::Collections)?;
-                }
+            Slice::Last { entries, features, hlc, log, cold } => {
+                features.into_iter().try_for_each(|feature| place.allow(feature))?;
                 // The snapshot refers to them, and the logs that have the same values are removed.
                 if let Some((files, pieces)) = cold {
                     pieces.wait().map_err(DiskError::io("writing cold files in", place.dir()))?;

@@ -361,6 +361,7 @@ impl Store {
             (_, Some(change)) => {
                 let length = |edit| match edit {
                     CollectionEdit::Put(it) | CollectionEdit::Insert(_, it) => it.name.len() + it.value.len(),
+                    CollectionEdit::Splice(name, _, _, bytes) => name.len() + bytes.len(),
                     _ => 0,
                 };
                 // A change of many elements is rehearsed over many turns.

@@ -1,8 +1,8 @@
 //! Applies a change of another cluster's collection, which may come more than once.
 //!
 //! Edits of hashes and sets name their elements, so repeating them in order does no harm. The other kinds have edits by
-//! rank. Such a collection takes the version of its source, and ignores changes that are not newer. A hash could not do
-//! that: it gets a version of its own whenever a field expires here.
+//! rank, or splices. Such a collection takes the version of its source, and ignores changes that are not newer. A hash
+//! could not do that: it gets a version of its own whenever a field expires here.
 //!
 //! ```text
 //!   kind:u8 │ replaces:u8 │ version:u64 │ expires_at:u64 │ edits
@@ -59,7 +59,11 @@ pub(super) fn kept_version(kind: CollectionKind, source: Hlc) -> Option<Version>
 
 fn growth_of(changes: &[MirroredChange<'_>]) -> Growth {
     changes.iter().fold(Growth::NONE, |sum, change| {
-        let adds = |edit: &CollectionEdit<'_>| matches!(edit, CollectionEdit::Put(_) | CollectionEdit::Insert(..));
+        let adds = |edit: &CollectionEdit<'_>| match *edit {
+            CollectionEdit::Put(_) | CollectionEdit::Insert(..) => true,
+            CollectionEdit::Splice(_, _, removed, bytes) => bytes.len() > removed,
+            CollectionEdit::Remove(_) | CollectionEdit::Cut(..) => false,
+        };
         let elements = CollectionEdit::all(change.kind, change.edits).filter(adds).count();
         let bytes = if elements > 0 { change.edits.len() } else { 0 };
         Growth { elements: sum.elements + elements, bytes: sum.bytes + bytes, longest: 0 }
@@ -74,6 +78,9 @@ async fn apply_edits(draft: &mut CollectionDraft, kind: CollectionKind, edits: &
             CollectionEdit::Remove(name) => _ = draft.remove(name),
             CollectionEdit::Insert(rank, item) => draft.insert(rank.min(len), item.name),
             CollectionEdit::Cut(rank, count) => draft.cut(rank.min(len)..rank.saturating_add(count).min(len)),
+            CollectionEdit::Splice(name, offset, removed, bytes) => {
+                draft.splice(name, offset..offset.saturating_add(removed), bytes);
+            }
         }
         meter.tick().await;
     }

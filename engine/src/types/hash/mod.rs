@@ -16,7 +16,7 @@ use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
 use crate::command::number::{Float, parse_i64};
 use crate::reply::Reply;
 use crate::store::Growth;
-pub(crate) use rows::ROWS;
+pub(crate) use rows::{DESCRIPTION, ROWS};
 
 /// The field of a name, unless it has expired.
 #[inline]

@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::command::{Spec, row::commands};
+use crate::types::TypeDescription;
 use crate::types::string::Clause;
+
+pub(crate) const DESCRIPTION: TypeDescription = TypeDescription::CLASSIC;
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &commands! {

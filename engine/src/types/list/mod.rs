@@ -22,7 +22,7 @@ use crate::database::Database;
 use crate::reply::Reply;
 use crate::store::{Growth, StoreError};
 use ListEnd::{Left, Right};
-pub(crate) use rows::ROWS;
+pub(crate) use rows::{DESCRIPTION, ROWS};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ListEnd {

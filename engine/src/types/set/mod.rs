@@ -12,7 +12,7 @@ use crate::command::replay::{SentCommand, StreamChange};
 use crate::command::{CommandContext, movable};
 use crate::hot::splitmix;
 use crate::store::{Growth, StoreError};
-pub(crate) use rows::ROWS;
+pub(crate) use rows::{DESCRIPTION, ROWS};
 
 /// `SADD key member...`
 pub(super) fn sadd(ctx: &mut CommandContext<'_>) -> CommandResult {

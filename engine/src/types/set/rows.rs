@@ -2,6 +2,9 @@
 
 use super::*;
 use crate::command::{Spec, row::commands};
+use crate::types::TypeDescription;
+
+pub(crate) const DESCRIPTION: TypeDescription = TypeDescription::CLASSIC;
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &commands! {

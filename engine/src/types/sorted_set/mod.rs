@@ -19,7 +19,7 @@ use crate::reply::Reply;
 use crate::store::Growth;
 
 pub(super) use ranges::*;
-pub(crate) use rows::ROWS;
+pub(crate) use rows::{DESCRIPTION, ROWS};
 
 /// Whether an argument is this word, in any case.
 #[inline]

@@ -4,6 +4,9 @@ use super::algebra::{ScoredOperator::*, ScoredResult::*};
 use super::ranges::RangeUnit::*;
 use super::*;
 use crate::command::{Spec, row::commands};
+use crate::types::TypeDescription;
+
+pub(crate) const DESCRIPTION: TypeDescription = TypeDescription::CLASSIC;
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &commands! {

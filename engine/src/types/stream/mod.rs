@@ -33,7 +33,7 @@ pub use read::IN_XREADGROUP;
 pub(crate) use read::MARK_OPTION;
 pub(crate) use read::{StreamsRequest, claim_option, claimable, reads_few, xlen, xrange, xread, xreadgroup, xrevrange};
 pub(super) use references::{xackdel, xdelex};
-pub(crate) use rows::ROWS;
+pub(crate) use rows::{DESCRIPTION, ROWS};
 pub(super) use write::{plain_trim, policy_option, trims_quickly, xadd, xdel, xsetid, xtrim};
 
 const INVALID_ID: CommandFailure = Text("ERR Invalid stream ID specified as stream command argument");

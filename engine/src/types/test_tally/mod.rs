@@ -9,6 +9,9 @@ use crate::command::elements::{bulk_or_null, integer};
 use crate::command::failure::CommandResult;
 use crate::command::{CommandContext, Spec, row::commands};
 use crate::store::Growth;
+use crate::types::TypeDescription;
+
+pub(crate) const DESCRIPTION: TypeDescription = TypeDescription { has_private_elements: false, ..TypeDescription::NEW };
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &commands! {
@@ -47,6 +50,7 @@ mod tests {
             let payload = console.run("dump t");
             console.script(&format!("restore u 0 {payload} => OK\n type u => tally\n tadd u w0 => (integer) 3"));
             assert_eq!(console.run("tget t w0"), "\"2\"");
+            assert_eq!(console.run("object encoding u"), "\"raw\"");
             assert!(console.run("hlen u").contains("WRONGTYPE"));
         }
     }

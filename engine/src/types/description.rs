@@ -1,0 +1,93 @@
+//! What a type tells the rest of the product about itself. Each folder has one such constant, `DESCRIPTION`, and other
+//! files ask the type's [`CollectionKind`].
+//!
+//! Not here: its number, name and shape (`kind.rs`), and its commands (its `ROWS`).
+
+use crate::journal::FormatFeature;
+use crate::kind::CollectionKind;
+
+/// See the file's head. A new type begins with [`TypeDescription::NEW`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TypeDescription {
+    /// What `OBJECT ENCODING` answers; `None` if that follows from shape and size.
+    pub(crate) encoding: Option<&'static str>,
+    /// The group in its rows, and the ACL category that they get by it; `None` unless it brings a category.
+    pub(crate) group_and_category: Option<(&'static str, &'static str)>,
+    /// The name and the version of the module that has it in Redis.
+    pub(crate) module: Option<(&'static str, u32)>,
+    /// The cluster version from which all nodes know it.
+    pub(crate) cluster_version: u16,
+    /// What a data directory needs to hold it, besides [`FormatFeature::Collections`].
+    pub(crate) format: FormatFeature,
+    /// Whether its elements are no public format. Readers of the change feed then get whole values.
+    pub(crate) has_private_elements: bool,
+}
+
+impl TypeDescription {
+    /// A type that every release with collections has.
+    pub(crate) const CLASSIC: TypeDescription = TypeDescription {
+        encoding: None,
+        group_and_category: None,
+        module: None,
+        cluster_version: 0,
+        format: FormatFeature::Collections,
+        has_private_elements: false,
+    };
+
+    /// A type that comes with cluster version 10.
+    pub(crate) const NEW: TypeDescription = TypeDescription {
+        encoding: Some("raw"),
+        cluster_version: 10,
+        format: FormatFeature::FurtherKinds,
+        has_private_elements: true,
+        ..TypeDescription::CLASSIC
+    };
+}
+
+macro_rules! with_their_descriptions {
+    ($($(#[cfg($when:meta)])? $folder:ident $kind:ident $number:tt $name:tt $shape:tt $doc:tt)*) => {
+        impl CollectionKind {
+            #[inline]
+            pub(crate) const fn description(self) -> &'static TypeDescription {
+                match self { $($(#[cfg($when)])? Self::$kind => &super::$folder::DESCRIPTION),* }
+            }
+        }
+    };
+}
+crate::kind::all_kinds!(with_their_descriptions);
+
+/// For the number of each kind: the bits of the [`FormatFeature`]s that it needs.
+static FORMAT_BITS: [u16; 16] = {
+    let (mut bits, mut rest) = ([FormatFeature::Collections as u16; 16], CollectionKind::EVERY);
+    while let [kind, later @ ..] = rest {
+        bits[*kind as usize] |= kind.description().format as u16;
+        rest = later;
+    }
+    bits
+};
+
+impl CollectionKind {
+    /// The bits of the [`FormatFeature`]s that the kind of this number needs.
+    #[inline(always)]
+    pub(crate) fn format_bits(number: u8) -> u16 {
+        FORMAT_BITS[usize::from(number & 15)]
+    }
+}
+
+#[doc(hidden)]
+impl CollectionKind {
+    /// The name and the version that `MODULE LIST` shows for it; `None` if Redis has it without a module.
+    pub fn module(self) -> Option<(&'static str, u32)> {
+        self.description().module
+    }
+
+    /// The cluster version from which all nodes know it; 0 if all that have collections do.
+    pub fn cluster_version(self) -> u16 {
+        self.description().cluster_version
+    }
+
+    /// Whether its elements are no public format, so that readers of the change feed must get whole values.
+    pub fn has_private_elements(self) -> bool {
+        self.description().has_private_elements
+    }
+}
