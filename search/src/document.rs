@@ -10,7 +10,7 @@ use crate::SearchError;
 pub struct IndexedDocument {
     /// The key as clients write it.
     pub key: Vec<u8>,
-    /// The shard that has it.
+    /// The shard that has it. While a key moves, two shards may have it, and these are two documents.
     pub shard: u16,
     /// Differs whenever the content does. It means nothing on another core.
     pub version: u128,
