@@ -19,6 +19,7 @@ mod error;
 mod reply;
 mod shards;
 mod sorting;
+mod vector;
 mod work;
 
 pub use document::{DocumentLoader, IndexedDocument, LoadedDocument, WantedContent};
@@ -26,4 +27,5 @@ pub use error::SearchError;
 pub use reply::ReplyValue;
 pub use shards::ShardMask;
 pub use sorting::{sort_long_items, sort_with_pauses};
+pub use vector::{HybridPolicy, Vector, VectorHit, VectorIndex, VectorQueryOptions, VectorSchema};
 pub use work::{SearchMeter, without_pause};
