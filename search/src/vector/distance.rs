@@ -101,8 +101,9 @@ impl VectorElement {
 #[inline]
 fn single_of_half(element: [u8; 2]) -> f32 {
     const TWO_TO_THE_112: f32 = f32::from_bits((127 + 112) << 23);
-    let bits = u32::from(u16::from_le_bytes(element));
-    f32::from_bits((bits & 0x8000) << 16 | (bits & 0x7fff) << 13) * TWO_TO_THE_112
+    // The shift leaves copies of the sign in the three highest bits of the exponent, which the mask clears.
+    let bits = i32::from(i16::from_le_bytes(element)) << 13;
+    f32::from_bits(bits as u32 & 0x8fff_ffff) * TWO_TO_THE_112
 }
 
 /// Adds in single precision, and again in double precision if that has overflowed or may have underflowed.
