@@ -14,6 +14,7 @@
 
 #![forbid(unsafe_code)]
 
+mod aggregate;
 mod document;
 mod error;
 mod reply;
@@ -22,6 +23,10 @@ mod sorting;
 mod vector;
 mod work;
 
+pub use aggregate::{
+    AggregateArguments, AggregateAttribute, AggregateCursor, AggregateInput, AggregateOutcome, AggregatePartial,
+    AggregatePlan, Aggregation,
+};
 pub use document::{DocumentLoader, IndexedDocument, LoadedDocument, WantedContent};
 pub use error::SearchError;
 pub use reply::ReplyValue;
