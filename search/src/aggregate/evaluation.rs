@@ -89,7 +89,8 @@ fn operate(
         Operator::Add => arithmetic(|a, b| a + b),
         Operator::Subtract => arithmetic(|a, b| a - b),
         Operator::Multiply => arithmetic(|a, b| a * b),
-        Operator::Divide => arithmetic(|a, b| a / b),
+        // As in Redis, a division by zero gives no infinity.
+        Operator::Divide => arithmetic(|a, b| if b == 0.0 { f64::NAN } else { a / b }),
         Operator::Remainder => arithmetic(|a, b| a % b),
         Operator::Power => arithmetic(f64::powf),
         Operator::Equal => Ok(PropertyValue::truth(is_equal())),

@@ -155,6 +155,7 @@ fn occurrences(text: &[u8], part: &[u8]) -> usize {
 }
 
 /// It counts bytes. A negative offset counts from the end, and a negative count leaves out so many bytes at the end.
+/// An offset outside the text gives an empty one.
 fn substr(given: &CallArguments) -> Result<Option<PropertyValue>, SearchError> {
     let Some(text) = text_of(&given[0], "substr")? else { return Ok(None) };
     if given[1].is_absent() || given[2].is_absent() {
@@ -162,11 +163,12 @@ fn substr(given: &CallArguments) -> Result<Option<PropertyValue>, SearchError> {
     }
     let (offset, count) =
         given[1].as_number().zip(given[2].as_number()).ok_or_else(|| wrong_type("substr", "numbers"))?;
-    let position = |count: i64, length: usize| {
-        (if count < 0 { count + length as i64 } else { count }).clamp(0, length as i64) as usize
+    let position = |count: i64, length: usize| match usize::try_from(count) {
+        Ok(count) => Some(count.min(length)),
+        Err(_) => length.checked_add_signed(count as isize),
     };
-    let rest = &text[position(offset as i64, text.len())..];
-    Ok(Some(PropertyValue::text(bounded(&rest[..position(count as i64, rest.len())])?)))
+    let rest = &text[position(offset as i64, text.len()).unwrap_or(text.len())..];
+    Ok(Some(PropertyValue::text(bounded(&rest[..position(count as i64, rest.len()).unwrap_or(0)])?)))
 }
 
 fn format(given: &CallArguments) -> Result<Option<PropertyValue>, SearchError> {

@@ -25,6 +25,8 @@ mod output;
 mod plan;
 mod reducers;
 mod run;
+#[cfg(test)]
+mod tests;
 mod value;
 
 pub use arguments::AggregateArguments;

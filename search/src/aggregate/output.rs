@@ -14,8 +14,9 @@ use super::plan::AggregatePlan;
 use super::value::{AggregateRow, PropertyScalar, PropertyValue, number_text, text_bytes};
 use crate::{ReplyValue, SearchError, SearchMeter};
 
-/// A page is made without a pause. So it ends with the row that reaches these bytes, whatever its count is.
+/// A page is made without a pause. So it ends at these bytes or rows, whatever its count is.
 const PAGE_BYTES: usize = 4 << 20;
+const PAGE_ROWS: usize = 16_384;
 /// The units of the meter to write a number.
 const NUMBER_UNITS: usize = 40;
 
@@ -42,11 +43,11 @@ pub struct AggregateCursor {
 
 impl AggregateCursor {
     /// The whole reply of `FT.AGGREGATE … WITHCURSOR` or `FT.CURSOR READ`: the next rows and `id`, or 0 after the last
-    /// row. A `count` above 0 replaces the former one, also for later pages. A page of large rows may have fewer.
+    /// row. A `count` above 0 replaces the former one, also for later pages. A page that would be large has fewer.
     pub fn page(&mut self, count: Option<usize>, id: u64, is_resp3: bool) -> ReplyValue {
         self.paging.rows = count.filter(|&count| count > 0).unwrap_or(self.paging.rows);
         let (mut rows, mut page_bytes) = (Vec::new(), 0);
-        while rows.len() < self.paging.rows
+        while rows.len() < self.paging.rows.min(PAGE_ROWS)
             && page_bytes < PAGE_BYTES
             && let Some((row, bytes)) = self.rows.pop_front()
         {
