@@ -19,7 +19,7 @@ type ModelElement = (Vec<u8>, Vec<u8>, i64);
 fn element(kind: CollectionKind, (name, value, number): &ModelElement) -> Element<'_> {
     match kind {
         CollectionKind::Hash => Element::pair(name, value).until((*number).max(0) as u64),
-        CollectionKind::Stream => Element::pair(name, value),
+        _ if kind.shape() == ElementShape::SortedFields => Element::pair(name, value),
         CollectionKind::SortedSet => Element::scored(name, *number as f64),
         _ => Element::plain(name),
     }
@@ -31,10 +31,29 @@ fn any_element(dice: &mut EditDice) -> ModelElement {
     (format!("{number:len$}").into_bytes(), vec![b'v'; dice.below(40)], dice.below(60) as i64 - 30)
 }
 
+/// A range within a value of this length, and its new bytes. Half of them are as many.
+fn any_splice(dice: &mut EditDice, len: usize) -> (Range<usize>, Vec<u8>) {
+    let from = dice.below(len + 1);
+    let removed = dice.below(len - from + 1);
+    let added = if dice.below(200) == 0 { 20_000 } else { [removed, removed, 0, dice.below(300)][dice.below(4)] };
+    (from..from + removed, vec![b'u' + dice.below(3) as u8; added])
+}
+
 /// One random edit, of both.
 fn edit(dice: &mut EditDice, draft: &mut CollectionDraft, model: &mut Vec<ModelElement>, grows: bool) {
     let (kind, len) = (draft.view().kind(), model.len());
     let rank = [0, len, dice.below(len + 1)][dice.below(3)];
+    if kind.has_splices() && rank < len && dice.below(3) > 0 {
+        let (name, value, _) = &mut model[rank];
+        let (range, bytes) = any_splice(dice, value.len());
+        assert!(!draft.splice(name, range.start..value.len() + 1, &bytes) && !draft.splice(b"none", 0..0, &bytes));
+        value.splice(range.clone(), bytes.iter().copied());
+        return if dice.below(2) == 0 {
+            assert!(draft.splice(name, range, &bytes))
+        } else {
+            _ = draft.revise(name, value)
+        };
+    }
     if len == 0 || (dice.below(8) > 0) == grows {
         let new = any_element(dice);
         if kind == CollectionKind::List {
@@ -68,6 +87,11 @@ pub(crate) fn edit_at_random(dice: &mut EditDice, draft: &mut CollectionEditor<'
     for _ in 0..dice.below(most) {
         let (kind, len) = (draft.view().kind(), draft.view().len());
         let rank = dice.below(len + 1);
+        let known = draft.view().at(rank).filter(|_| kind.has_splices()).map(|it| (it.name.to_vec(), it.value.len()));
+        if let Some((name, len)) = known {
+            let (range, bytes) = any_splice(dice, len);
+            assert!(draft.splice(&name, range, &bytes));
+        }
         match draft.view().at(rank).map(|it| it.name.to_vec()).filter(|_| dice.below(most) < 2) {
             Some(_) if kind.is_ordered() => draft.cut(rank..rank + 1 + dice.below(len - rank)),
             Some(name) => assert!(draft.remove(&name)),
@@ -106,8 +130,28 @@ fn applied(collection: Collection, change: &[u8]) -> Collection {
 }
 
 #[test]
+fn a_revision_notes_the_smallest_splice_or_a_put_and_a_stream_takes_neither() {
+    let (kind, long) = (CollectionKind::Bloom, "x".repeat(100));
+    let (before, after) = (format!("{long}ab{long}"), format!("{long}c{long}"));
+    for (old, new, edit) in [
+        (&before[..], &after[..], Some(CollectionEdit::Splice(b"n", 100, 2, b"c"))),
+        (&long, &long[1..], Some(CollectionEdit::Splice(b"n", 99, 1, b""))),
+        ("abc", "abd", Some(CollectionEdit::Put(Element::pair(b"n", b"abd")))),
+        (&long, &long, None),
+    ] {
+        let mut draft = CollectionDraft::new(Collection::new(kind, 1));
+        draft.revise(b"n", old.as_bytes());
+        draft.begin(kind, Version::ZERO, true, false);
+        assert_eq!(draft.revise(b"n", new.as_bytes()) == PutOutcome::Same, edit.is_none());
+        let edits = &draft.change().unwrap()[change::CHANGE_HEAD..];
+        assert!(CollectionEdit::all(kind, edits).eq(edit), "{new}");
+        assert_eq!(CollectionEdit::all(CollectionKind::Stream, edits).count(), usize::from(old == "abc"));
+    }
+}
+
+#[test]
 fn a_collection_its_replica_and_its_undo_follow_the_model() {
-    for kind in CollectionKind::ALL {
+    for kind in CollectionKind::ALL.into_iter().chain([CollectionKind::Bloom]) {
         let (mut dice, mut model) = (EditDice((kind as u64) << 32), Vec::new());
         let (mut draft, mut replica) = (CollectionDraft::new(Collection::new(kind, 1)), Collection::new(kind, 2));
         for round in 0..130 {

@@ -30,7 +30,7 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "there is no debugger; redis.log writes to the log of the node", names: &["script|debug"] },
     Absence { why: "there are no modules", names: &[
         "module|load", "module|loadex", "module|unload",
-        "bf.", "cf.", "cms.", "ft.", "graph.", "json.", "tdigest.", "topk.", "ts.", "_ft.", "search.", "timeseries.",
+        "cf.", "cms.", "ft.", "graph.", "json.", "tdigest.", "topk.", "ts.", "_ft.", "search.", "timeseries.",
         "vadd", "vcard", "vdim", "vemb", "vgetattr", "vinfo", "vismember", "vlinks", "vrandmember", "vrange",
         "vrem", "vsetattr", "vsim",
     ] },

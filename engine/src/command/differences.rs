@@ -38,7 +38,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("rename renamenx", "At the memory limit, longer names may exceed it by a sixteenth in all; if the two names belong to different cores, the command is refused there."),
     ("incrbyfloat increx hincrbyfloat", "Fractions are decimal: 1000 + 1.8 is 1001.8. Beyond ±1.7e19 they are 64-bit floats. Hexadecimal numbers are refused."),
     ("scan", "A step looks at 10,000 keys at most, whatever `COUNT` says. An unknown `TYPE` matches no key. A cursor has 10 digits at most, or 14 once keys have moved between groups."),
-    ("dump restore", "Exchange all types with Redis and Valkey, but not values of modules. A hash whose fields expire is dumped for Valkey 9 only, and [a stream with a value of one of three lengths](MOVING.md#streams-that-need-the-format-of-their-server) for Valkey 9.1 only. `IDLETIME` and `FREQ` have no effect."),
+    ("dump restore", "Exchange all types with Redis and Valkey, and JSON and Bloom filters with Redis 8, but no other values of modules. A hash whose fields expire is dumped for Valkey 9 only, and [a stream with a value of one of three lengths](MOVING.md#streams-that-need-the-format-of-their-server) for Valkey 9.1 only. `IDLETIME` and `FREQ` have no effect."),
+    ("bf.reserve bf.add bf.madd bf.insert bf.exists bf.mexists bf.card bf.info bf.debug bf.scandump bf.loadchunk", "A filter has at most `max_value` bytes, and takes memory as it fills. See [BLOOM](BLOOM.md#differences-from-redis)."),
     ("hscan sscan zscan", "A step looks at 2,048 elements at most, whatever `COUNT` says. A cursor has 8 digits at most."),
     ("hrandfield srandmember zrandmember", "A negative count is refused if its repetitions would make the reply longer than about 256 MiB."),
     ("hlen", "Never counts an expired field."),
@@ -162,7 +163,7 @@ Each of these commands gets an error with the reason.
 {absent}";
 
 /// Redis's groups of commands, with their titles.
-const GROUPS: [(&str, &str); 17] = [
+const GROUPS: [(&str, &str); 18] = [
     ("string", "strings"),
     ("bitmap", "bitmaps"),
     ("hash", "hashes"),
@@ -173,6 +174,7 @@ const GROUPS: [(&str, &str); 17] = [
     ("pubsub", "publish and subscribe"),
     ("geo", "geo"),
     ("hyperloglog", "HyperLogLog"),
+    ("bf", "Bloom filters"),
     ("generic", "keys"),
     ("transactions", "transactions"),
     ("scripting", "scripts"),

@@ -13,7 +13,7 @@ use crate::Millis;
 use crate::collection::CollectionKind;
 use crate::command::forecast::{CommandForecast, KeyLengths};
 use crate::command::replay::{SentCommand, StreamChange, number};
-use crate::rdb::{DumpPayload, RdbError, STRING, dump_collection, dump_string, dump_string_in_slices};
+use crate::rdb::{DumpPayload, RdbError, STRING, dump_collection, dump_string, dump_string_in_slices, encoded_bytes};
 use crate::store::StoreError;
 use crate::types::string::Clause;
 use crate::types::string::put;
@@ -33,9 +33,10 @@ pub(super) fn dump(ctx: &mut CommandContext<'_>) -> CommandResult {
     if let Some(kind) = ctx.store.kind_of(hash, key, ctx.now)
         && let Some(frozen) = ctx.store.collection(key, kind, ctx.now)?.map(|view| view.freeze())
     {
-        let mut room = ctx.store.result_room();
-        return long::compute(ctx, frozen.view().len(), async move {
-            room.hold(frozen.view().memory_bytes())?;
+        let (mut room, bytes) = (ctx.store.result_room(), encoded_bytes(frozen.view()));
+        let elements = if kind.module().is_some() { bytes / long::ELEMENT_BYTES } else { frozen.view().len() };
+        return long::compute(ctx, elements, async move {
+            room.hold(bytes)?;
             Ok(long::keeping(room, long::bulk(dump_collection(frozen.view()).await).await))
         });
     }
@@ -149,6 +150,10 @@ pub(crate) fn costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLength
     const COMPRESSED: (u8, usize) = (0xC3, 88);
     forecast.made = args[3].len() * if args[3].get(1) == Some(&COMPRESSED.0) { COMPRESSED.1 } else { 1 };
     forecast.work = forecast.made - args[3].len();
+}
+
+pub(crate) fn kind_in(args: &[&[u8]]) -> Option<CollectionKind> {
+    DumpPayload::kind_in(args[3])
 }
 
 pub(crate) fn is_short(args: &[&[u8]]) -> bool {

@@ -23,7 +23,7 @@ mod copies;
 mod copy_tests;
 #[cfg(test)]
 mod differences;
-mod double;
+pub(crate) mod double;
 mod dump;
 pub(crate) mod elements;
 mod events;
@@ -66,6 +66,7 @@ use std::fmt;
 use crate::Millis;
 use crate::database::Database;
 use crate::hot::KeyUse;
+use crate::kind::CollectionKind;
 use crate::reply::Reply;
 use crate::store::Store;
 use crate::types::string;
@@ -236,6 +237,7 @@ pub struct Spec {
     is_short: Option<row::OfArguments<bool>>,
     access_of: Option<row::OfArguments<KeyFlags>>,
     version: (u16, row::OfArguments<Option<&'static str>>),
+    stored_kind: row::OfArguments<Option<CollectionKind>>,
 }
 
 impl Spec {
@@ -347,11 +349,15 @@ impl Spec {
         self.id.0 >= table::FIRST_OF_TYPES || self.has(Property::IN_PARTS)
     }
 
-    /// The command or option that a cluster of this version lacks, and the version that has it.
+    /// The command, option or type that a cluster of this version lacks, and the version that has it.
     #[inline]
     pub fn novelty(&self, args: &[&[u8]], version: u16) -> Option<(&'static str, u16)> {
         let (needed, name) = self.version;
-        (version < needed).then(|| name(args))?.map(|name| (if name.is_empty() { self.name } else { name }, needed))
+        let own = (version < needed).then(|| name(args)).flatten();
+        own.map(|name| (if name.is_empty() { self.name } else { name }, needed)).or_else(|| {
+            let kind = self.accepts(args.len()).then(|| (self.stored_kind)(args))??;
+            (version < kind.cluster_version()).then(|| (kind.name(), kind.cluster_version()))
+        })
     }
 
     /// Whether it only reads the values of the keys that it names, and never waits.

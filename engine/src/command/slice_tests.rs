@@ -24,10 +24,10 @@ const SIZES: [usize; 2] = [2400, 7200];
 const SETUP: &str = "HSET :h @@ last 1; HSETEX :old PX 5 FIELDS # @@; HSET :old last 1; RPUSH :l @; RPUSH :same @same; \
     SADD :s @; SADD :s2 @ more; ZADD :z @@; ZADD :lex @lex; GEOADD :g @geo; XGROUP CREATE :q new 0 MKSTREAM; \
     XGROUP CREATE :q old 0; @entries; XREADGROUP GROUP old c STREAMS :q >; COPY :q :q2; COPY :q :read; \
-    XGROUP DESTROY :read new";
-const KEYS: &str = "h old l same s s2 z lex g q q2 read to";
+    XGROUP DESTROY :read new; BF.INSERT :bf CAPACITY 999999 ERROR 0.2 ITEMS @";
+const KEYS: &str = "h old l same s s2 z lex g q q2 read bf to";
 
-const LINES: [&str; 5] = [
+const LINES: [&str; 6] = [
     "MEMORY USAGE :z; DBSIZE; DEL :z :h; UNLINK :l; EXISTS :s; TOUCH :s; TYPE :s; RENAME :z :to; RENAMENX :q :to; \
      COPY :h :to; MOVE :l :to; DUMP :z; DUMP :q; DUMP :old; RESTORE :to 0 @dump; DUMPPART :z 100; EXPIRE :z 9; \
      PEXPIRE :z 0; EXPIREAT :z 9999; PEXPIREAT :z 9999999; TTL :z; PTTL :z; EXPIRETIME :z; PEXPIRETIME :z; PERSIST :z; \
@@ -65,6 +65,9 @@ const LINES: [&str; 5] = [
      XINFO STREAM :q FULL COUNT 0; XINFO GROUPS :q; XINFO CONSUMERS :q old; XDELEX :q DELREF IDS # @; \
      XACKDEL :q old ACKED IDS # @; XTRIM :q MINID # DELREF; XTRIM :q MAXLEN 5 ACKED; XADD :q DELREF MAXLEN 5 * f v; \
      XTRIM :read MAXLEN 5 ACKED",
+    "BF.RESERVE :to 0.01 99999999; BF.ADD :bf new; BF.MADD :to @; BF.INSERT :to CAPACITY 999999 ITEMS @; \
+     BF.MADD :bf @lex; BF.EXISTS :bf 1; BF.MEXISTS :bf @; BF.CARD :bf; BF.INFO :bf; BF.DEBUG :bf; BF.SCANDUMP :bf 1; \
+     BF.LOADCHUNK :bf 500000 @chunk; DUMP :bf",
 ];
 
 /// Commands whose work is not on the elements of a collection, or is not sliced; and how `docs/TYPES.md` says so.
@@ -169,6 +172,7 @@ impl SetUpKeys {
                     words.push(match word {
                         "#" => self.size.to_string().into_bytes(),
                         "@dump" => self.dump(),
+                        "@chunk" => vec![1; 60 * self.size],
                         "@edits" | "@anew" => self.change(word == "@anew", 1000 + words.len() as u64),
                         _ => word.strip_prefix(':').map_or(word.into(), key),
                     });
@@ -298,6 +302,11 @@ fn commands_on_sorted_sets_go_in_slices() {
 #[test]
 fn commands_on_positions_and_streams_go_in_slices() {
     assert_eq!(growing(LINES[4]), [""; 0]);
+}
+
+#[test]
+fn commands_on_bloom_filters_go_in_slices() {
+    assert_eq!(growing(LINES[5]), [""; 0]);
 }
 
 /// Runs a write of a string in slices, and then in one piece. Returns how many steps it took.

@@ -115,6 +115,31 @@ impl<R: Read> RdbInput<R> {
         self.string_of(form, most)
     }
 
+    /// The same with pauses, for a string that may be all of a large value.
+    pub(super) async fn string_in_slices(&mut self, most: usize) -> Result<Vec<u8>, RdbError> {
+        let (stored, unpacked) = match self.length_or_form()? {
+            Ok(len) => (len, None),
+            Err(3) => (self.length()?, Some(self.length()?)),
+            form => return self.string_of(form, most),
+        };
+        let (len, mut bytes) = (unpacked.unwrap_or(stored), Vec::new());
+        if len > most as u64 {
+            return Err(RdbError::TooLong { len });
+        }
+        // At worst each byte has its own control byte.
+        let damaged = self.damaged("a compressed value makes no sense");
+        if stored.div_ceil(2) > len {
+            return Err(damaged);
+        }
+        while (bytes.len() as u64) < stored {
+            if !bytes.is_empty() {
+                WorkMeter::pause().await;
+            }
+            bytes.extend(self.bytes((stored - bytes.len() as u64).min(STEP_BYTES as u64))?);
+        }
+        if unpacked.is_some() { expanded(&bytes, len as usize, Vec::new()).await.ok_or(damaged) } else { Ok(bytes) }
+    }
+
     /// Reads a string, or skips it if it is longer than `most`.
     pub(crate) fn short_string(&mut self, most: usize) -> Result<Option<Vec<u8>>, RdbError> {
         match self.length_or_form()? {

@@ -16,6 +16,7 @@
 
 mod crc64;
 mod input;
+mod module;
 mod packed;
 mod parts;
 mod payload;
@@ -28,13 +29,14 @@ mod write;
 use std::io::{self, Read};
 
 use crate::Millis;
-use crate::collection::{Collection, CollectionDraft};
+use crate::collection::{Collection, CollectionDraft, CollectionView};
 use crate::record::MAX_VALUE_LEN;
 use crate::work::{WorkMeter, without_pause};
 use value::CollectionDecoder;
 
 pub(crate) use crc64::crc64;
 pub(crate) use input::RdbInput;
+pub(crate) use module::{ModuleForm, ModuleOutcome, ModuleOutput, ModuleParts};
 pub(crate) use parts::{DumpedPart, longest_in};
 pub use parts::{WholeValue, join_parts};
 pub use payload::{DumpPayload, dump_libraries};
@@ -340,19 +342,36 @@ impl<R: Read> RdbReader<R> {
         if code == STRING {
             return Ok(input.short_string(self.longest_value)?.map(WholeValue::String).ok_or(LONG_VALUES));
         }
-        let Some((kind, seed)) = value::kind_of(code, is_valkey).zip(seed) else {
-            return skip::skip_value(input, code, self.format, &self.templates).map(Err);
+        let id = if code == module::MODULE { Some(input.length()?) } else { None };
+        let kind = id.map_or_else(|| value::kind_of(code, is_valkey), module::kind_of_module);
+        let Some((kind, seed)) = kind.zip(seed) else {
+            return match id {
+                Some(_) => skip::module(input).map(|()| Err("values of modules")),
+                None => skip::skip_value(input, code, self.format, &self.templates).map(Err),
+            };
         };
         let mut draft = CollectionDraft::new(Collection::new(kind, seed));
-        let reader =
+        let mut reader =
             CollectionDecoder { input, draft: &mut draft, code, is_valkey, most_bytes, meter: WorkMeter::default() };
-        without_pause(reader.read(&self.templates))?;
+        match id {
+            None => without_pause(reader.read(&self.templates))?,
+            Some(id) => {
+                if let Err(left_out) = without_pause(reader.module(id))? {
+                    return Ok(Err(left_out));
+                }
+            }
+        }
         Ok(if draft.view().is_empty() {
             Err("empty collections")
         } else {
             Ok(WholeValue::Collection(draft.into_collection()))
         })
     }
+}
+
+/// About how many bytes a collection has in a file. That may be far more than its memory.
+pub(crate) fn encoded_bytes(view: CollectionView<'_>) -> usize {
+    module::module_bytes(view).unwrap_or_else(|| view.memory_bytes())
 }
 
 /// A kind that Redis lacks has this code plus its number, and the encoding of its [`plain_code`].

@@ -10,11 +10,12 @@
 use std::borrow::Cow;
 
 use super::input::{StoredString, expanded};
+use super::module::{MODULE, kind_of_module};
 use super::packed::BackLength;
 use super::skip::{self, HashTemplates};
 use super::value::{CollectionDecoder, kind_of};
 use super::write::RdbOutput;
-use super::{LIBRARY, NO_EVICTION, RdbDialect, RdbError, RdbInput, STRING, WholeValue, crc64};
+use super::{LIBRARY, NO_EVICTION, RdbDialect, RdbError, RdbInput, STRING, WholeValue, crc64, encoded_bytes};
 use crate::collection::{Collection, CollectionDraft, CollectionKind, CollectionView};
 use crate::work::{STEP_BYTES, WorkMeter, without_pause};
 
@@ -54,7 +55,7 @@ pub(crate) async fn dump_string_in_slices(value: &[u8]) -> Vec<u8> {
 pub(crate) async fn dump_collection(view: CollectionView<'_>) -> Vec<u8> {
     let code =
         if view.kind() == CollectionKind::Hash { RdbDialect::Valkey9 } else { RdbDialect::Redis70 }.code_of(view);
-    let (mut out, mut meter) = (RdbOutput(Vec::with_capacity(view.memory_bytes())), WorkMeter::default());
+    let (mut out, mut meter) = (RdbOutput(Vec::with_capacity(encoded_bytes(view))), WorkMeter::default());
     out.0.push(code);
     let is_disputed = out.collection(view, code, BackLength::Shortest, &mut meter).await;
     let version = match code {
@@ -62,7 +63,7 @@ pub(crate) async fn dump_collection(view: CollectionView<'_>) -> Vec<u8> {
         // Every version that Redis 8.8 and Valkey 9.1 both take is taken by older servers, too, which would abort.
         19 if is_disputed => VALKEY_VERSION,
         19 => 10,
-        5 => 8,
+        5 | MODULE => 8,
         _ => 6,
     };
     sealed(out, version).await
@@ -89,7 +90,17 @@ pub struct DumpPayload<'a> {
 impl<'a> DumpPayload<'a> {
     /// `None` if the checksum is wrong.
     pub fn open(bytes: &'a [u8]) -> Option<DumpPayload<'a>> {
-        let (summed, _) = bytes.split_last_chunk().filter(|(summed, sum)| crc64(0, summed).to_le_bytes() == **sum)?;
+        bytes.split_last_chunk().filter(|(summed, sum)| crc64(0, summed).to_le_bytes() == **sum)?;
+        DumpPayload::unchecked(bytes)
+    }
+
+    /// The kind of collection that these bytes claim to have.
+    pub(crate) fn kind_in(bytes: &[u8]) -> Option<CollectionKind> {
+        DumpPayload::unchecked(bytes)?.kind()
+    }
+
+    fn unchecked(bytes: &'a [u8]) -> Option<DumpPayload<'a>> {
+        let (summed, _) = bytes.split_last_chunk::<8>()?;
         let (mut value, version) = summed.split_last_chunk()?;
         let mut code = value.split_off_first();
         if code == Some(&NO_EVICTION) {
@@ -115,7 +126,10 @@ impl<'a> DumpPayload<'a> {
 
     /// `None` unless it has a collection.
     pub(crate) fn kind(&self) -> Option<CollectionKind> {
-        kind_of(self.code?, self.is_valkey)
+        match self.code? {
+            MODULE => kind_of_module(RdbInput::checked(self.value).length().ok()?),
+            code => kind_of(code, self.is_valkey),
+        }
     }
 
     pub(crate) fn string(&self, most_bytes: usize) -> Result<Cow<'a, [u8]>, RdbError> {

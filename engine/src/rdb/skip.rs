@@ -72,11 +72,6 @@ pub(super) fn skip_value<R: Read>(
             input.skip_string()?;
             input.skip(8)
         })?,
-        7 => {
-            input.length()?;
-            module(input)?;
-            "values of modules"
-        }
         // One string contains the whole value.
         9 | 13 | 16 => packed(input, "hashes")?,
         10 => packed(input, "lists")?,

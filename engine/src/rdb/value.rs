@@ -2,10 +2,11 @@
 //!
 //! No count is trusted, and the collection's memory has a bound. Reading can pause between elements.
 //!
-//! Not here: streams (`stream.rs`), and the forms within one string (`packed/`).
+//! Not here: streams (`stream.rs`), the values of modules (`module.rs`), and the forms within one string (`packed/`).
 
 use std::io::Read;
 
+use super::module::MODULE;
 use super::packed::PackedForm::{self, Intset, Listpack, Ziplist, Zipmap};
 use super::packed::PackedItems;
 use super::skip::HashTemplates;
@@ -84,6 +85,10 @@ impl<R: Read> CollectionDecoder<'_, R> {
         self.code = if self.code >= OWN_CODES { plain_code(self.draft.view().kind()) } else { self.code };
         let earliest = if matches!(self.code, 24 | 25) { u64::from_le_bytes(self.input.array()?) } else { 1 };
         match self.code {
+            MODULE => {
+                let id = self.input.length()?;
+                self.module(id).await?.map_err(|_| self.input.damaged("the value of a module is of no use"))
+            }
             9 => self.packed(Zipmap).await,
             10 | 12 | 13 => self.packed(Ziplist).await,
             11 => self.packed(Intset).await,

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use super::module::{MODULE, module_bytes};
 use super::packed::BackLength;
 use super::{OWN_CODES, STRING, WholeValue, crc64, plain_code};
 use crate::Millis;
@@ -37,6 +38,7 @@ impl RdbDialect {
 
     pub(super) fn code_of(self, view: CollectionView<'_>) -> u8 {
         match (view.kind(), self) {
+            _ if module_bytes(view).is_some() => MODULE,
             (kind, _) if !CollectionKind::ALL.contains(&kind) => OWN_CODES + kind as u8,
             (CollectionKind::Stream, RdbDialect::Redis70) => 19,
             (CollectionKind::Stream, _) => 21,
@@ -109,6 +111,10 @@ impl RdbOutput {
         let earliest = view.earliest_deadline().min(LATEST_IN_REDIS);
         match code {
             19 | 21 => return self.stream(StreamView(view), code == 21, form, pace).await,
+            MODULE => {
+                self.module(view, pace).await;
+                return false;
+            }
             24 => self.word(earliest),
             _ => {}
         }

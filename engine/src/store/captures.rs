@@ -20,7 +20,7 @@ use crate::capture::{CaptureFault, CaptureItem, CaptureProgress};
 use crate::cold::ColdShape;
 use crate::collection::{CollectionView, LeafView};
 use crate::hash::{KeyHash, ShardId};
-use crate::rdb::{KeyRecords, LongRecord, RdbDialect};
+use crate::rdb::{KeyRecords, LongRecord, RdbDialect, encoded_bytes};
 use crate::record::Entry;
 
 /// A page ends after about so many bytes, or so many entries. Either takes less than half a millisecond.
@@ -88,7 +88,7 @@ impl CapturePage {
 }
 
 fn is_short(view: CollectionView<'_>) -> bool {
-    view.is_packed() || view.memory_bytes() <= SHORT_VALUE
+    view.is_packed() && view.kind().module().is_none() || encoded_bytes(view) <= SHORT_VALUE
 }
 
 /// The ticket under which the cold values of a capture are read. Nobody waits for it; the reader asks again.

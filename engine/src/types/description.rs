@@ -5,6 +5,7 @@
 
 use crate::journal::FormatFeature;
 use crate::kind::CollectionKind;
+use crate::rdb::ModuleForm;
 
 /// See the file's head. A new type begins with [`TypeDescription::NEW`].
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +22,9 @@ pub(crate) struct TypeDescription {
     pub(crate) format: FormatFeature,
     /// Whether its elements are no public format. Readers of the change feed then get whole values.
     pub(crate) has_private_elements: bool,
+    /// Its form in RDB files and in `DUMP`, if a module of Redis has it. Without one its elements are written under a
+    /// code that only GridKV reads.
+    pub(crate) rdb: Option<ModuleForm>,
 }
 
 impl TypeDescription {
@@ -32,6 +36,7 @@ impl TypeDescription {
         cluster_version: 0,
         format: FormatFeature::Collections,
         has_private_elements: false,
+        rdb: None,
     };
 
     /// A type that comes with cluster version 10.

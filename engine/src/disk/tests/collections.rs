@@ -55,6 +55,11 @@ fn the_format_is_raised_by_the_first_collection_and_by_nothing_else() {
     assert_eq!(formats(&mut node, "set"), [3, 2]);
     node.cores[0].log.borrow().allow_notes();
     assert_eq!(formats(&mut node, "notes"), [4, 2]);
+    fill(&mut node, b"filter", CollectionKind::Bloom, 0..0);
+    assert_eq!(formats(&mut node, "no-filter"), [4, 2]);
+    fill(&mut node, b"filter", CollectionKind::Bloom, 0..1);
+    assert_eq!(formats(&mut node, "filter"), [1028, 2]);
+    assert_eq!(format_in(&back_up(&node, "again").join("layout")), Some(1028));
 }
 
 #[test]
@@ -100,6 +105,7 @@ fn collections_that_change_during_snapshots_survive_starts_backups_and_salvage()
         assert_eq!(salvage(&dir.0, &salvaged.0, false).unwrap().lost_bytes, 0);
         for (dir, cores) in [(&dir, 1), (&restored, 3), (&salvaged, 2)] {
             assert_eq!(read_entries(&dir.0).unwrap().len(), expected.len() as u64);
+            assert_eq!(format_in(&dir.0.join("layout")), Some(1027));
             let mut node = Node::open(dir, cores).unwrap();
             assert!(!node.cores[0].store.set_leaderless(true));
             assert_has(&mut node, &expected);
@@ -164,4 +170,36 @@ fn collections_have_their_recorded_bytes() {
         }
     }
     assert!(written == include_str!("collections.txt"), "this program writes\n{written}");
+}
+
+/// The same rule holds for this file. It has the log's records of three commands: puts, splices, and a further layer.
+#[test]
+fn a_filter_and_its_splices_have_their_recorded_bytes_and_are_read_from_them() {
+    use crate::command::testing::Console;
+    let (mut console, mut written) = (Console::new(), String::new());
+    let shard = console.store.keyspace().shard(console.store.locate(b"f"));
+    console.store.set_role(shard, crate::store::ShardRole::Open);
+    ["BF.INSERT f CAPACITY 2 ITEMS a", "BF.ADD f b", "BF.ADD f c"].iter().for_each(|line| _ = console.run(line));
+    for change in Changes::new(console.store.recorder().untaken_changes(shard)) {
+        let mut bytes = Vec::new();
+        change.unwrap().write(&mut bytes);
+        written += &(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat() + "\n");
+    }
+    let recorded = include_str!("filter.txt");
+    assert!(written == recorded, "this program writes\n{written}");
+
+    let dir = Scratch::new();
+    let mut node = Node::open(&dir, 1).unwrap();
+    for line in recorded.lines() {
+        let bytes =
+            Vec::from_iter((0..line.len()).step_by(2).map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap()));
+        let (core, hash) = node.core(b"f");
+        core.store.replay(core.store.keyspace().shard(hash), &bytes, None).unwrap();
+    }
+    node.keep();
+    drop(node);
+    assert_eq!(format_in(&dir.0.join("layout")), Some(1027));
+    let hash = console.store.locate(b"f");
+    let (filter, meta) = console.store.entries_mut().raw_collection(hash, b"f").unwrap();
+    assert_has(&mut Node::open(&dir, 1).unwrap(), &[(b"f".to_vec(), filter.freeze(), meta)]);
 }

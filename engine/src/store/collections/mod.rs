@@ -124,6 +124,11 @@ impl Growth {
         Growth { elements: args.len(), bytes, longest }
     }
 
+    /// For so many short elements, of so many bytes together.
+    pub(crate) fn by(elements: usize, bytes: usize) -> Growth {
+        Growth { elements, bytes, longest: 0 }
+    }
+
     /// The bytes of the longest argument.
     pub(crate) fn longest(self) -> usize {
         self.longest

@@ -38,6 +38,7 @@ fn edit(dice: &mut EditDice, editor: &mut CollectionEditor<'_>, grows: bool) {
             (_, Some(_)) if kind.is_ordered() => editor.cut(rank..len.min(rank + 1 + dice.below(3))),
             (_, Some(name)) => assert!(editor.remove(&name)),
             _ if !grows && dice.below(2) == 0 => {}
+            _ if kind.has_splices() => _ = editor.revise(&name[..1], &value),
             (CollectionKind::List, _) => editor.insert(rank, &value),
             (CollectionKind::Set, _) => _ = editor.put(Element::plain(if width == 300 { &value } else { &name })),
             (CollectionKind::SortedSet, _) => _ = editor.put(Element::scored(&name, dice.below(50) as f64)),
@@ -63,7 +64,7 @@ fn traces(store: &mut Store, shard: ShardId) -> impl PartialEq + use<> {
 
 #[test]
 fn edits_in_a_record_leave_the_same_bytes_logs_and_undo_as_those_of_a_copy() {
-    for kind in CollectionKind::ALL {
+    for kind in CollectionKind::ALL.into_iter().chain([CollectionKind::Bloom]) {
         let ([(mut direct, shard), (mut copying, _)], mut stayed) = ([primary(), primary()], 0);
         let mut dice = EditDice((kind as u64) << 32);
         for index in 1..=1500 {
