@@ -31,7 +31,7 @@ program_of() {
 
 test_files() {
     grep -rlE --include '*.rs' --exclude-dir node_modules '#\[(tokio::)?test' \
-        src engine net cluster lua judge simulator lockstep bin bench examples tests
+        src engine net cluster lua search judge simulator lockstep bin bench examples tests
 }
 
 # programs_with NAME: those with a test that may have this in its name: each word between `::` is in the path of its

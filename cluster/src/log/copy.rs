@@ -85,6 +85,7 @@ impl ShardCopy {
         if self.is_whole() {
             cx.core.leases.end_all(cx.store);
         }
+        cx.store.entries_mut().note_setback(cx.shard);
         self.sync.iter_mut().for_each(|sync| sync.abandon_page(cx));
         (self.sync, self.rehearsal) = (Some(FullSync::new(cx.store, cx.shard, claim, differed)), None);
         self.note_state(cx.store, cx.core, cx.shard);

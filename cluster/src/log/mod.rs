@@ -113,6 +113,6 @@ pub use feed::ShardRecords;
 pub use hot::{CacheableRead, MOST_AGE_MS};
 pub use lease::LeaseEnds;
 pub use recovery::LogRecovery;
-pub use shards::{CopyRead, CopyVerdict, LeasedRead, LogShards, REST_MS, ReadTicket};
+pub use shards::{CopyRead, CopyVerdict, LeasedRead, LogShards, REST_MS, ReadTicket, WholeReadWait, WholeShardsRead};
 pub use used_shards::UsedShards;
 pub use wire::{LogWireError, is_log_message, shard_of_message};

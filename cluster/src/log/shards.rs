@@ -17,6 +17,7 @@ pub use self::leases::LeasedRead;
 use self::rest::CoreRest;
 pub use self::rest::REST_MS;
 use self::sequence::SequenceBooks;
+pub use self::whole_reads::{WholeReadWait, WholeShardsRead};
 use super::api::{
     CheckProgress, CopyState, DiskRoom, DiskShortage, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestKind,
 };
@@ -135,6 +136,7 @@ mod tests;
 mod transactions;
 mod trimming;
 mod turns;
+mod whole_reads;
 
 /// Inputs.
 impl LogShards {

@@ -24,21 +24,34 @@ const KEPT_MS: Millis = 10_000;
 /// A shard with its term, and the origin and the id of a read.
 pub(crate) type WalkName = (ShardId, u64, NodeNo, u64);
 
+/// The locks that a read has found in a shard, as far as they are left.
+#[derive(Clone, Debug)]
+pub(crate) struct FoundLocks(Vec<TryField>);
+
+impl FoundLocks {
+    pub(crate) fn in_shard(store: &mut Store, shard: ShardId) -> FoundLocks {
+        let fields = store.ledger(shard).into_iter().flat_map(|ledger| ledger.iter());
+        let names = fields.filter_map(|field| TryField::try_from(field.name).ok());
+        FoundLocks(names.filter(|name| name[0] == HOLDER).collect())
+    }
+
+    /// Whether the shard still has any of them.
+    pub(crate) fn remain(&mut self, store: &mut Store, shard: ShardId) -> bool {
+        self.0.retain(|lock| store.ledger(shard).is_some_and(|ledger| ledger.get(lock).is_some()));
+        !self.0.is_empty()
+    }
+}
+
 /// The reads that wait on one core, each with its end and the locks that are left of those it has found.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct WaitingWalks(BTreeMap<WalkName, (Millis, Vec<TryField>)>);
+pub(crate) struct WaitingWalks(BTreeMap<WalkName, (Millis, FoundLocks)>);
 
 impl WaitingWalks {
     /// Whether a read must wait. The store shows all that was committed before the read began.
     pub(crate) fn must_wait(&mut self, store: &mut Store, name: WalkName, now: Millis) -> bool {
         let (known, is_flushing) = (self.0.remove(&name), store.flushed_database(name.0).is_some());
-        let Some(ledger) = store.ledger(name.0) else { return false };
-        let (until, mut locks) = known.unwrap_or_else(|| {
-            let names = ledger.iter().filter_map(|field| TryField::try_from(field.name).ok());
-            (now + KEPT_MS, names.filter(|name| name[0] == HOLDER).collect())
-        });
-        locks.retain(|lock| ledger.get(lock).is_some());
-        let waits = is_flushing || !locks.is_empty();
+        let (until, mut locks) = known.unwrap_or_else(|| (now + KEPT_MS, FoundLocks::in_shard(store, name.0)));
+        let waits = locks.remain(store, name.0) || is_flushing;
         if waits && self.0.len() < MOST_WALKS {
             self.0.insert(name, (until, locks));
         }

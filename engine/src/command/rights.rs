@@ -595,6 +595,21 @@ impl Rights {
         })
     }
 
+    /// Whether one selector allows this command line, and reading all keys of the first database that begin with one of
+    /// these prefixes. If the command `deletes` them, it must also allow to write them.
+    #[doc(hidden)]
+    pub fn may_use_prefixes(&self, (spec, args): (&Spec, &[&[u8]]), prefixes: &[Vec<u8>], deletes: bool) -> bool {
+        let access = if deletes { READS | WRITES } else { READS };
+        self.selectors.iter().any(|selector| {
+            let admits = |prefix: &Vec<u8>| {
+                selector.keys.iter().any(|it| it.begin.is_some() && it.admits(prefix, first_word(prefix), access))
+            };
+            selector.databases.as_ref().is_none_or(|allowed| allowed.contains(&0))
+                && (selector.all_keys || prefixes.iter().all(admits))
+                && selector.check(spec, args).is_ok()
+        })
+    }
+
     /// The selectors that hold in all databases.
     #[inline]
     fn everywhere(&self) -> impl Iterator<Item = &RightsSelector> {

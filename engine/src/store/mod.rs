@@ -41,6 +41,7 @@
 //! | `posts.rs` | whether there is room for writes that other threads post |
 //! | `present.rs` | the copies of entries that the change feed gets |
 //! | `captures.rs` | the pages that give all keys as of one moment |
+//! | `indexed.rs` | the documents that the indexes of a core read |
 //! | `stamps.rs`, `uses.rs` | how long a read stays true in a cache, and how reads from there count |
 //! | `counters.rs` | what the statistics show |
 //! | `restore.rs` | how a store is restored from the changes on disk |
@@ -66,6 +67,7 @@ mod expiry;
 mod flushing;
 mod groups;
 mod idle;
+mod indexed;
 mod layout;
 mod ledger;
 mod limit;
@@ -129,6 +131,8 @@ pub use collections::{
 pub use counters::StoreStats;
 pub(crate) use entries::with_loaded;
 pub use entries::{Digested, KeyCount, Purged, StoredEntries};
+#[doc(hidden)]
+pub use entries::{IndexArrears, IndexedKeys};
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
 #[doc(hidden)]

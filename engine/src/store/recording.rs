@@ -62,6 +62,7 @@ impl Store {
     /// [`StoreError::Backend`]: the shard is in no state that it ever had.
     pub fn roll_back(&mut self, shard: ShardId, index: u64) -> Result<(), StoreError> {
         self.observers.on_roll_back(shard, index);
+        self.entries.note_setback(shard);
         self.roll_back_to(shard, self.recorder.changes_up_to(shard, index), 0)
     }
 

@@ -146,7 +146,7 @@ impl LogShards {
 
     /// Whether the copy at a place has all that was committed when a ticket was taken.
     #[inline]
-    fn judge_echo(&mut self, now: Millis, at: usize, ticket: &ReadTicket) -> CopyVerdict {
+    pub(super) fn judge_echo(&mut self, now: Millis, at: usize, ticket: &ReadTicket) -> CopyVerdict {
         let (shard, links, planted) = (&self.shards[at], &mut self.core.links, self.core.planted);
         if ticket.epoch != self.view.map.epoch || !shard.copy.is_whole() {
             return CopyVerdict::Unfit;

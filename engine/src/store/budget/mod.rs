@@ -117,8 +117,11 @@ pub struct MemoryBudget {
     grants_rest: bool,
     /// See [`Store::without_limits`](crate::store::Store::without_limits).
     is_unlimited: bool,
-    /// Bytes that frozen views keep alive, as far as they count.
+    /// Bytes that frozen views keep alive, as far as they count, and those of indexes.
     viewed: usize,
+    indexed: usize,
+    /// Their sum, which each write needs.
+    besides_entries: usize,
     /// Writes that need room on disk are refused.
     disk_full: bool,
     /// See [`MemoryBudget::hold_upkeep`].
@@ -150,6 +153,8 @@ impl MemoryBudget {
             grants_rest: false,
             is_unlimited: false,
             viewed: 0,
+            indexed: 0,
+            besides_entries: 0,
             disk_full: false,
             holds_upkeep: false,
             removal_room: u64::MAX,
@@ -162,17 +167,44 @@ impl MemoryBudget {
         budget
     }
 
-    /// Bytes in use: by the entries, by frozen views, and by eviction itself.
+    /// Bytes in use: by the entries, by frozen views, by indexes, and by eviction itself.
     #[inline]
     pub(super) fn memory_bytes(&self, entries: &StoredEntries) -> usize {
-        entries.stored_bytes() + self.viewed + self.eviction.memory_bytes()
+        entries.stored_bytes() + self.besides_entries + self.eviction.memory_bytes()
     }
 
     /// Sets how many bytes of frozen views count as used.
     pub(super) fn set_viewed(&mut self, entries: &StoredEntries, bytes: usize) {
-        if std::mem::replace(&mut self.viewed, bytes) < bytes {
+        self.viewed = bytes;
+        self.count_besides_entries(entries);
+    }
+
+    /// The same for indexes.
+    pub(super) fn set_indexed(&mut self, entries: &StoredEntries, bytes: usize) {
+        self.indexed = bytes;
+        self.count_besides_entries(entries);
+    }
+
+    /// The bytes that count for indexes.
+    #[doc(hidden)]
+    pub fn index_bytes(&self) -> usize {
+        self.indexed
+    }
+
+    fn count_besides_entries(&mut self, entries: &StoredEntries) {
+        if std::mem::replace(&mut self.besides_entries, self.viewed + self.indexed) < self.besides_entries {
             self.look_for_room_if_over(entries);
         }
+    }
+
+    /// An index follows writes that were let in already, so it gets more headroom than they do.
+    pub(super) fn has_room_for_index(&mut self, entries: &StoredEntries, foreseen: usize) -> bool {
+        if self.max_memory == 0 {
+            return true;
+        }
+        self.draw_on_pool(entries, 0);
+        let most = self.pooled_limit().saturating_add(HEADROOMS_OF_CACHE * (self.max_memory / HEADROOM));
+        self.memory_bytes(entries).saturating_sub(foreseen) as u64 <= most
     }
 
     pub(super) fn set_max_memory(&mut self, bytes: u64) {

@@ -182,13 +182,20 @@ impl StoredEntries {
     /// Call it before an entry is written, changed, lent or removed.
     #[inline(always)]
     pub(in crate::store) fn preserve(&mut self, hash: KeyHash, key: &[u8]) {
-        if !self.captures.is_empty() {
-            self.preserve_for_captures(hash, key);
+        if !self.captures.is_empty() | self.index_notes.is_some() {
+            self.preserve_for_readers(hash, key);
         }
     }
 
     #[cold]
     #[inline(never)]
+    fn preserve_for_readers(&mut self, hash: KeyHash, key: &[u8]) {
+        self.note_for_indexes(hash, key, None);
+        if !self.captures.is_empty() {
+            self.preserve_for_captures(hash, key);
+        }
+    }
+
     fn preserve_for_captures(&mut self, hash: KeyHash, key: &[u8]) {
         let (index, mut captures) = (self.index_of(self.shard_of(hash)), std::mem::take(&mut self.captures));
         for capture in &mut captures {
@@ -226,6 +233,7 @@ impl StoredEntries {
 
     /// Call it before a shard is emptied. That is one step at any size, so its keys cannot be kept.
     pub(super) fn before_clearing(&mut self, shard: ShardId) {
+        self.outdate_indexes(shard);
         let (index, mut captures) = (self.index_of(shard), std::mem::take(&mut self.captures));
         for capture in &mut captures {
             if matches!(capture.shards.get(index), Some(Some(CapturedShard { next: Some(_), .. }))) {

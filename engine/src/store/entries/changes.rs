@@ -82,6 +82,10 @@ impl StoredEntries {
         meta: Meta,
     ) -> Option<Meta> {
         self.preserve(hash, key);
+        if self.index_notes.is_some() {
+            let kind = self.tables().lent_view(&collection.1, collection.0).kind();
+            self.note_for_indexes(hash, key, Some(kind));
+        }
         self.note_deadlines(hash, collection.0, &collection.1);
         let old = self.tables().return_collection((hash, key), collection, meta);
         self.account(self.shard_of(hash), hash, key, old, Some(meta));

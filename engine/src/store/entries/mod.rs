@@ -8,6 +8,7 @@
 //! | `changes.rs` | every change of an entry |
 //! | `books.rs`, `databases.rs` | what is counted for each shard, and for each database |
 //! | `captures.rs` | the earlier values that a capture still needs |
+//! | `indexed.rs` | the changed keys that an index has yet to look at |
 //! | `floors.rs` | the floor of each shard, and which entries below it go |
 //! | `cold.rs` | the values that are only on disk |
 //! | `walks.rs` | visits of a shard's entries in bounded steps |
@@ -21,6 +22,7 @@ mod changes;
 mod cold;
 mod databases;
 mod floors;
+mod indexed;
 mod restore;
 mod walks;
 
@@ -46,6 +48,7 @@ pub(crate) use cold::with_loaded;
 pub use databases::KeyCount;
 pub use floors::Purged;
 pub(super) use floors::is_purged;
+pub use indexed::{IndexArrears, IndexedKeys};
 pub use walks::Digested;
 
 /// Entries moved at a time, if memory between entries is idle.
@@ -78,6 +81,8 @@ pub struct StoredEntries {
     /// See [`StoredEntries::copied_ahead`].
     pub(super) copied: Option<StringCopy>,
     pub(super) captures: Vec<captures::StoreCapture>,
+    /// Set while the core has an index.
+    pub(super) index_notes: Option<Box<indexed::IndexNotes>>,
 }
 
 impl StoredEntries {
@@ -95,6 +100,7 @@ impl StoredEntries {
             layout_news: Vec::new(),
             copied: None,
             captures: Vec::new(),
+            index_notes: None,
         }
     }
 
