@@ -9,26 +9,43 @@
 //!   FT.SEARCH ─▶ Inquiry ── question ──▶ CoreIndex of each core that has some of the shards
 //!                   ▲ │                       │ loads the winners through a DocumentLoader
 //!                   │ └─▶ ReplyValue          │
-//!                   └──────── answers ◀───────┘          one to three rounds; a core keeps nothing between them
+//!                   └──────── answers ◀───────┘          one to four rounds; a core keeps nothing between them
 //! ```
 
 #![forbid(unsafe_code)]
 
 mod aggregate;
+mod allowance;
+mod analysis;
+mod definition;
 mod document;
 mod error;
+mod geo;
+mod hit;
+mod index;
+mod inquiry;
+mod json_items;
+mod options;
+mod query;
 mod reply;
 mod shards;
 mod sorting;
+mod term;
+mod text;
 mod vector;
+mod wire;
 mod work;
 
 pub use aggregate::{
     AggregateArguments, AggregateAttribute, AggregateCursor, AggregateInput, AggregateOutcome, AggregatePartial,
     AggregatePlan, Aggregation,
 };
+pub use definition::{DocumentSource, IndexDefinition};
 pub use document::{DocumentLoader, IndexedDocument, LoadedDocument, WantedContent};
 pub use error::SearchError;
+pub use index::CoreIndex;
+pub use inquiry::{Inquiry, InquiryKind, InquiryStep};
+pub use query::explain;
 pub use reply::ReplyValue;
 pub use shards::ShardMask;
 pub use sorting::{sort_long_items, sort_with_pauses};

@@ -26,4 +26,9 @@ impl ReplyValue {
     pub fn bulk(bytes: impl AsRef<[u8]>) -> ReplyValue {
         ReplyValue::Bulk(bytes.as_ref().to_vec())
     }
+
+    /// A map whose names no client has chosen.
+    pub(crate) fn named(entries: impl IntoIterator<Item = (&'static str, ReplyValue)>) -> ReplyValue {
+        ReplyValue::Map(entries.into_iter().map(|(name, value)| (ReplyValue::Simple(name), value)).collect())
+    }
 }

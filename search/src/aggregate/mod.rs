@@ -34,3 +34,4 @@ pub use loading::AggregateInput;
 pub use output::{AggregateCursor, AggregateOutcome};
 pub use plan::{AggregateAttribute, AggregatePlan};
 pub use run::{AggregatePartial, Aggregation};
+pub(crate) use value::number_text;

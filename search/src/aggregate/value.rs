@@ -190,7 +190,7 @@ pub(super) fn parse_number(text: &[u8]) -> Option<f64> {
 }
 
 /// Whole numbers of 64 bits have all their digits, and the others twelve, as with `%.12g` in C.
-pub(super) fn number_text(number: f64) -> String {
+pub(crate) fn number_text(number: f64) -> String {
     if !number.is_finite() {
         return number.to_string().to_lowercase();
     }

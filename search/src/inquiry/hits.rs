@@ -1,0 +1,113 @@
+//! The hits that the cores have sent, and the choice of the winners among them.
+
+use std::collections::BTreeMap;
+
+use crate::hit::HitOrder;
+use crate::query::SearchRequest;
+use crate::wire::{CarriedHit, MessageReader, MessageWriter, malformed};
+use crate::{SearchError, SearchMeter, ShardMask};
+
+/// The hits of one ranking.
+#[derive(Debug, Default)]
+pub(super) struct GatheredHits {
+    /// All that have come; after [`GatheredHits::choose`], the winners in their order.
+    pub(super) list: Vec<CarriedHit>,
+    pub(super) total: u64,
+    pub(super) best_score: f64,
+    /// What the round of loading has brought, by key.
+    loaded: BTreeMap<Vec<u8>, CarriedHit>,
+}
+
+impl GatheredHits {
+    pub(super) async fn add_ranked(
+        &mut self,
+        request: &SearchRequest,
+        (total, best_score): (u64, f64),
+        must_be_loaded: bool,
+        mut answer: MessageReader<'_>,
+        meter: &mut SearchMeter,
+    ) -> Result<(), SearchError> {
+        (self.total, self.best_score) = (self.total.saturating_add(total), self.best_score.max(best_score));
+        while let Some(hit) = answer.hit(request.plan.vectors.len(), meter).await? {
+            if must_be_loaded && hit.1.is_none() {
+                return Err(malformed());
+            }
+            self.list.push(hit);
+        }
+        Ok(())
+    }
+
+    /// Keeps the hits that the reply shows, or that an aggregation behind a `KNN` takes.
+    pub(super) async fn choose(&mut self, request: &SearchRequest, meter: &mut SearchMeter) {
+        if let (HitOrder::Nearest, count) = HitOrder::chosen(request) {
+            HitOrder::Nearest.keep_first(&mut self.list, count, |own| &own.0, meter).await;
+            self.total = self.list.len() as u64;
+            self.best_score = self.list.iter().map(|own| own.0.score).fold(0.0, f64::max);
+        }
+        if request.aggregation.is_none() {
+            HitOrder::shown(request)
+                .keep_first(&mut self.list, request.offset + request.count, |own| &own.0, meter)
+                .await;
+            let mut sorted = std::mem::take(&mut self.list).into_iter();
+            self.list.reserve(sorted.len().saturating_sub(request.offset));
+            for (place, hit) in sorted.by_ref().enumerate() {
+                self.list.extend((place >= request.offset).then_some(hit));
+                meter.spend(6).await;
+            }
+        }
+    }
+
+    pub(super) fn are_loaded(&self) -> bool {
+        self.list.iter().all(|(_, content)| content.is_some())
+    }
+
+    /// Writes the winners that have no content yet, and returns their shards.
+    pub(super) async fn name_unloaded(
+        &self,
+        out: &mut MessageWriter,
+        meter: &mut SearchMeter,
+    ) -> Result<ShardMask, SearchError> {
+        let mut shards = ShardMask::default();
+        for (hit, _) in self.list.iter().filter(|(_, content)| content.is_none()) {
+            shards.insert(hit.shard);
+            out.push_hit((hit.clone(), None), meter).await?;
+        }
+        Ok(shards)
+    }
+
+    pub(super) async fn add_loaded(
+        &mut self,
+        request: &SearchRequest,
+        mut answer: MessageReader<'_>,
+        meter: &mut SearchMeter,
+    ) -> Result<(), SearchError> {
+        while let Some(hit) = answer.hit(request.plan.vectors.len(), meter).await? {
+            self.loaded.insert(hit.0.key.clone(), hit);
+            meter.spend(30).await;
+        }
+        Ok(())
+    }
+
+    /// Gives the winners their content. It fails if one does not match any more, or has another distance or sort
+    /// value, because another hit may then deserve its place. A winner whose score has changed keeps the old one.
+    pub(super) async fn take_loaded(&mut self, request: &SearchRequest, meter: &mut SearchMeter) -> bool {
+        for (hit, content) in self.list.iter_mut().filter(|(_, content)| content.is_none()) {
+            meter.spend(30).await;
+            let Some((present, loaded @ Some(_))) = self.loaded.remove(&hit.key) else { return false };
+            let has_moved = request.plan.nearest().is_some() && present.distances.last() != hit.distances.last();
+            if has_moved || present.sort_value != hit.sort_value {
+                return false;
+            }
+            (hit.distances, *content) = (present.distances, loaded);
+        }
+        true
+    }
+
+    /// Frees all, with pauses.
+    pub(super) async fn clear(&mut self, meter: &mut SearchMeter) {
+        let GatheredHits { list, loaded, .. } = std::mem::take(self);
+        for _ in list.into_iter().chain(loaded.into_values()) {
+            meter.spend(20).await;
+        }
+    }
+}
