@@ -10,6 +10,7 @@ macro_rules! all_kinds {
             set Set 3 "set" Members "Distinct members."
             sorted_set SortedSet 4 "zset" Scores "Distinct members in the order of their scores."
             stream Stream 5 "stream" SortedFields "Entries in the order of their IDs, and consumer groups."
+            json Json 6 "ReJSON-RL" SortedFields "A JSON document, in pieces of its text."
             bloom Bloom 8 "MBbloom--" SortedFields "A Bloom filter."
             #[cfg(test)] test_tally Tally 15 "tally" Fields "How often each word was counted."
         }

@@ -58,6 +58,11 @@ pub mod hlc;
 pub mod hot;
 mod integer;
 pub mod journal;
+/// JSON documents, for code outside their commands.
+#[doc(hidden)]
+pub mod json {
+    pub use crate::types::json::{JsonPath, fill_draft, select, text};
+}
 mod kind;
 #[doc(hidden)]
 pub mod ledger;

@@ -41,3 +41,14 @@ pub fn is_large(args: &[&[u8]]) -> bool {
     };
     gridkv_engine::command::number::parse_i64(offset).is_some_and(|offset| offset > MOST)
 }
+
+/// Runs a computation of the engine, which pauses but waits for nothing, to its end.
+pub fn finish<T>(work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        let context = &mut std::task::Context::from_waker(std::task::Waker::noop());
+        if let std::task::Poll::Ready(result) = work.as_mut().poll(context) {
+            return result;
+        }
+    }
+}

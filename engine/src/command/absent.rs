@@ -8,7 +8,7 @@
 pub(super) struct Absence {
     /// The text after `'name' is not supported: `.
     pub(super) why: &'static str,
-    /// In lower case. `client|capa` is a subcommand, `json.` matches all names that begin with it. A container
+    /// In lower case. `client|capa` is a subcommand, `ts.` matches all names that begin with it. A container
     /// covers its subcommands.
     pub(super) names: &'static [&'static str],
 }
@@ -30,7 +30,7 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "there is no debugger; redis.log writes to the log of the node", names: &["script|debug"] },
     Absence { why: "there are no modules", names: &[
         "module|load", "module|loadex", "module|unload",
-        "cf.", "cms.", "ft.", "graph.", "json.", "tdigest.", "topk.", "ts.", "_ft.", "search.", "timeseries.",
+        "cf.", "cms.", "ft.", "graph.", "tdigest.", "topk.", "ts.", "_ft.", "search.", "timeseries.",
         "vadd", "vcard", "vdim", "vemb", "vgetattr", "vinfo", "vismember", "vlinks", "vrandmember", "vrange",
         "vrem", "vsetattr", "vsim",
     ] },
@@ -83,7 +83,7 @@ mod tests {
     fn who_calls_an_absent_command_reads_why() {
         for (line, said) in [
             ("SCRIPT DEBUG yes", "ERR 'script debug' is not supported: there is no debugger"),
-            ("JSON.SET k $ 1", "ERR 'json.set' is not supported: there are no modules"),
+            ("TS.ADD k 1 1", "ERR 'ts.add' is not supported: there are no modules"),
             ("nonsense k", "ERR unknown command 'nonsense', with args beginning with: 'k' "),
             ("CLIENT nonsense", "ERR unknown subcommand 'nonsense'. Try CLIENT HELP."),
         ] {

@@ -23,6 +23,9 @@ use crate::reply::{Discard, Reply, ReplyEncoder, ReplyParts};
 use crate::store::{ComputedString, LeftWork, PreparedResult, Store, WriteComputation};
 use crate::work::{MANY_ITEMS, SHORT_BYTES, SHORT_WORK, STEP, WorkMeter, advance};
 
+/// Up to so many bytes of arguments a command with [`Property::BY_BYTES`] runs at once on packed collections.
+const SHORT_ARGUMENTS: usize = if cfg!(test) { 1 << 10 } else { Spec::SHORT_PAYLOAD };
+
 /// What to store, and the reply.
 type ComputedResult<T> = Result<(T, ReplyParts), CommandFailure>;
 
@@ -199,6 +202,13 @@ impl Spec {
                 Some(store.describe(hash, key, now)?.value_len)
             };
             (args[3..].iter().filter_map(length).sum::<usize>() > SHORT_BYTES).then_some(())?;
+        } else if self.has(Property::BY_BYTES) {
+            let is_tree = |at: usize| {
+                let hash = store.locate(args[at]);
+                store.entries_mut().large_len(hash, args[at]) > 0
+            };
+            let is_long = args.len() > MANY_ITEMS || args.iter().map(|arg| arg.len()).sum::<usize>() > SHORT_ARGUMENTS;
+            (is_long || self.keys(args).any(is_tree)).then_some(())?;
         } else if !self.has(Property::PAYLOAD) && !self.has_many_items(args) {
             let keyspace = store.entries().has_large_collections().then(|| store.keyspace())?;
             let length = |at: usize| store.entries_mut().large_len(keyspace.locate(args[at]), args[at]);

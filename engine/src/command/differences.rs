@@ -24,6 +24,11 @@ const AS_IN_REDIS: &str = "\
     zmscore zpopmax zpopmin zrank zrem zremrangebylex zremrangebyrank zremrangebyscore zrevrange zrevrank \
     restore-asking xack xackdel xdel xdelex xgroup xlen xpending xrange xrevrange xsetid";
 
+const JSON_COMMANDS: &str = "\
+    json.arrappend json.arrindex json.arrinsert json.arrlen json.arrpop json.arrtrim json.clear json.debug json.del \
+    json.forget json.get json.merge json.mget json.mset json.numincrby json.nummultby json.numpowby json.objkeys \
+    json.objlen json.resp json.set json.strappend json.strlen json.toggle json.type";
+
 /// Commands, and how they differ on every node.
 #[rustfmt::skip]
 const DIFFERENCES: &[(&str, &str)] = &[
@@ -51,6 +56,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("client|pause client|unpause", "Apply to the clients of this node. `CLIENT UNPAUSE` also ends a pause of `ALL`."),
     ("client|unblock", "Does not end `WAIT`, `WAITAOF` or `CHANGES`."),
     ("xadd xtrim", "`~` removes blocks of 100 entries, whatever their size. No `IDMP` or `IDMPAUTO`."),
+    (JSON_COMMANDS, "As in Redis 8.0, within [limits and with a few differences](JSON.md#differences-from-redis)."),
     ("swapdb", "Moves each key of both databases, while other clients wait. It is refused if they have [too much data](LIMITS.md#swapdb)."),
     ("sentinel", "Every node [answers as a Sentinel](CONNECT.md#sentinel-clients), and takes writes. Fields about pings and offsets are 0."),
     ("module", "The list is empty."),
@@ -91,7 +97,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
 ];
 
 /// The commands with [`Route::Shard`], except MOVE: a key has the same shard in all databases.
-const ONE_SHARD: &str = "msetnx bitop lcs rename renamenx copy \
+const ONE_SHARD: &str = "json.mget json.mset \
+    msetnx bitop lcs rename renamenx copy \
     zrangestore zmpop zunion zunionstore zinter zinterstore zintercard zdiff zdiffstore \
     geosearchstore georadius georadiusbymember pfcount pfmerge sort \
     lmpop lmove rpoplpush smove sunion sinter sdiff sunionstore sinterstore sdiffstore sintercard blmove brpoplpush";
@@ -163,7 +170,7 @@ Each of these commands gets an error with the reason.
 {absent}";
 
 /// Redis's groups of commands, with their titles.
-const GROUPS: [(&str, &str); 18] = [
+const GROUPS: [(&str, &str); 19] = [
     ("string", "strings"),
     ("bitmap", "bitmaps"),
     ("hash", "hashes"),
@@ -171,6 +178,7 @@ const GROUPS: [(&str, &str); 18] = [
     ("set", "sets"),
     ("sorted-set", "sorted sets"),
     ("stream", "streams"),
+    ("json", "JSON"),
     ("pubsub", "publish and subscribe"),
     ("geo", "geo"),
     ("hyperloglog", "HyperLogLog"),

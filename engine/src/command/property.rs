@@ -93,6 +93,8 @@ properties! {
     STREAMED "streamed"
     /// Its work follows from a payload among its arguments.
     PAYLOAD "payload"
+    /// Its work follows from the bytes of its arguments and collections, and not from their numbers of elements.
+    BY_BYTES "by_bytes"
     /// The argument behind its key is a time to live, or 0.
     TTL_ARGUMENT "ttl_argument"
 }

@@ -59,6 +59,8 @@ pub enum StreamChange<'a> {
         commands: Vec<Vec<&'a [u8]>>,
         reach: u64,
     },
+    /// Each of these commands changes or makes the key behind its name, and stores nothing longer than an argument.
+    EditEach(Vec<Vec<&'a [u8]>>),
     /// A value of any type goes to another key or database, with its expiry.
     Carry {
         from: &'a [u8],

@@ -20,14 +20,14 @@ use crate::work::TOUCHES;
 const SIZES: [usize; 2] = [2400, 7200];
 
 /// The keys that all lines find. `:k` is a key of their shard, `#` is their size, and `@` stands for that many
-/// numbers; `@@` has each twice, and `@geo` gives each a position.
+/// numbers; `@@` has each twice, `@geo` gives each a position, and `@json` is a document with them.
 const SETUP: &str = "HSET :h @@ last 1; HSETEX :old PX 5 FIELDS # @@; HSET :old last 1; RPUSH :l @; RPUSH :same @same; \
     SADD :s @; SADD :s2 @ more; ZADD :z @@; ZADD :lex @lex; GEOADD :g @geo; XGROUP CREATE :q new 0 MKSTREAM; \
     XGROUP CREATE :q old 0; @entries; XREADGROUP GROUP old c STREAMS :q >; COPY :q :q2; COPY :q :read; \
-    XGROUP DESTROY :read new; BF.INSERT :bf CAPACITY 999999 ERROR 0.2 ITEMS @";
-const KEYS: &str = "h old l same s s2 z lex g q q2 read bf to";
+    XGROUP DESTROY :read new; BF.INSERT :bf CAPACITY 999999 ERROR 0.2 ITEMS @; JSON.SET :j $ @json";
+const KEYS: &str = "h old l same s s2 z lex g q q2 read bf j to";
 
-const LINES: [&str; 6] = [
+const LINES: [&str; 7] = [
     "MEMORY USAGE :z; DBSIZE; DEL :z :h; UNLINK :l; EXISTS :s; TOUCH :s; TYPE :s; RENAME :z :to; RENAMENX :q :to; \
      COPY :h :to; MOVE :l :to; DUMP :z; DUMP :q; DUMP :old; RESTORE :to 0 @dump; DUMPPART :z 100; EXPIRE :z 9; \
      PEXPIRE :z 0; EXPIREAT :z 9999; PEXPIREAT :z 9999999; TTL :z; PTTL :z; EXPIRETIME :z; PEXPIRETIME :z; PERSIST :z; \
@@ -68,6 +68,13 @@ const LINES: [&str; 6] = [
     "BF.RESERVE :to 0.01 99999999; BF.ADD :bf new; BF.MADD :to @; BF.INSERT :to CAPACITY 999999 ITEMS @; \
      BF.MADD :bf @lex; BF.EXISTS :bf 1; BF.MEXISTS :bf @; BF.CARD :bf; BF.INFO :bf; BF.DEBUG :bf; BF.SCANDUMP :bf 1; \
      BF.LOADCHUNK :bf 500000 @chunk; DUMP :bf",
+    "JSON.SET :to $ @json; JSON.SET :j $.new @json; JSON.SET :j $.a[*] 0; JSON.SET :j $ 1; JSON.GET :j; \
+     JSON.GET :j INDENT - $..x $.a[?@>5]; JSON.MGET :j :to $; JSON.MSET :to $ @json :j $.o 1; JSON.MERGE :j $ @json; \
+     JSON.DEL :j $.o.*; JSON.FORGET :j; JSON.CLEAR :j $.*; JSON.TOGGLE :j $..*; JSON.TYPE :j $..*; \
+     JSON.NUMINCRBY :j $..* 1; JSON.NUMMULTBY :j $.a[::2] 2; JSON.NUMPOWBY :j $.a[-1] 2; JSON.STRAPPEND :j $..* \"s\"; \
+     JSON.STRLEN :j $..*; JSON.ARRAPPEND :j $.a @; JSON.ARRINDEX :j $.a #; JSON.ARRINSERT :j $.a 9 @; \
+     JSON.ARRLEN :j $..*; JSON.ARRPOP :j $.a 9; JSON.ARRTRIM :j $.a 5 9; JSON.OBJKEYS :j $.o; JSON.OBJLEN :j $..*; \
+     JSON.RESP :j; JSON.DEBUG MEMORY :j $.o",
 ];
 
 /// Commands whose work is not on the elements of a collection, or is not sliced; and how `docs/TYPES.md` says so.
@@ -171,6 +178,7 @@ impl SetUpKeys {
                 _ => {
                     words.push(match word {
                         "#" => self.size.to_string().into_bytes(),
+                        "@json" => self.document(),
                         "@dump" => self.dump(),
                         "@chunk" => vec![1; 60 * self.size],
                         "@edits" | "@anew" => self.change(word == "@anew", 1000 + words.len() as u64),
@@ -182,6 +190,12 @@ impl SetUpKeys {
             (1..=self.size).map(item).for_each(|item| words.extend(item.split(' ').map(Vec::from)));
         }
         words
+    }
+
+    /// An array and an object with as many children as a collection has elements.
+    fn document(&self) -> Vec<u8> {
+        let all = |child: fn(usize) -> String| Vec::from_iter((1..=self.size).map(child)).join(",");
+        format!(r#"{{"a":[{}],"o":{{{}}}}}"#, all(|n| n.to_string()), all(|n| format!(r#""{n}":{{"x":{n}}}"#))).into()
     }
 
     /// A payload that is too long to be restored at once.
@@ -302,6 +316,11 @@ fn commands_on_sorted_sets_go_in_slices() {
 #[test]
 fn commands_on_positions_and_streams_go_in_slices() {
     assert_eq!(growing(LINES[4]), [""; 0]);
+}
+
+#[test]
+fn commands_on_documents_go_in_slices() {
+    assert_eq!(growing(LINES[6]), [""; 0]);
 }
 
 #[test]

@@ -173,7 +173,7 @@ impl Store {
     /// then one of up to 64 keys after a position in it. Looks at only one shard, unless its keys have expired.
     pub fn random_of(&mut self, database: Database, random: u64, now: Millis, look: &mut dyn FnMut(Entry<'_>)) -> bool {
         let held = self.entries.all_books().iter().map(|shard| shard.count(database).keys).sum();
-        if held == self.entries.all_books().iter().map(|shard| shard.live).sum() {
+        if held == self.entries.all_books().iter().map(|shard| shard.live).sum::<u64>() {
             return self.random(random, now, look);
         }
         let Some(mut rank) = random.checked_rem(held) else { return false };

@@ -287,6 +287,12 @@ impl<T: ReplayTarget> Replay<T> {
             StreamChange::Edit { key, commands, reach } => {
                 self.with_key(key, |this, key| this.edit(key, &commands, reach))?;
             }
+            StreamChange::EditEach(commands) => {
+                for command in &commands {
+                    let reach = command[2..].iter().map(|word| word.len() as u64).max().unwrap_or(0);
+                    self.with_key(command[1], |this, key| this.edit(key, std::slice::from_ref(command), reach))?;
+                }
+            }
             StreamChange::Combine { to, from } => self.with_key(to, |this, to| this.combine(words, to, &from))?,
             StreamChange::Shift { pop, push } => self.shift(pop, push)?,
             StreamChange::Transfer { from, to, member } => {

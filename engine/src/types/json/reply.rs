@@ -1,0 +1,111 @@
+//! A reply while it is computed, and the errors of Redis that several commands share.
+//!
+//! A command collects the whole reply first, because it must not fail once it has begun to answer.
+
+use std::ops::Range;
+
+use super::canonical::JsonKind;
+use super::meter::{JsonMeter, JsonResult};
+use super::path::JsonPath;
+use crate::buffer::ReadyMemory;
+use crate::command::failure::CommandFailure;
+use crate::command::long::{self, ReplyParts, STEP, STEP_BYTES};
+use crate::reply::Reply;
+use crate::store::StoreError;
+
+pub(super) const NO_KEY: CommandFailure =
+    CommandFailure::Text("ERR could not perform this operation on a key that doesn't exist");
+const WRONG_TYPE: CommandFailure = CommandFailure::Text("WRONGTYPE Existing key has wrong Redis type");
+
+/// A refusal of the store, in the words of Redis's module.
+pub(super) fn store_failure(error: StoreError) -> CommandFailure {
+    if error.is_wrong_type() { WRONG_TYPE } else { error.into() }
+}
+
+/// For a path of the old form without a fitting match. `or` is empty, or says what else may be wrong.
+pub(super) fn no_path(path: &[u8], or: &str) -> CommandFailure {
+    CommandFailure::Message(format!("ERR Path '{}' does not exist{or}", JsonPath::shown(path)))
+}
+
+pub(super) fn wrong_kind(expected: JsonKind, found: JsonKind) -> CommandFailure {
+    let (expected, found) = (expected.name(), found.name());
+    CommandFailure::Message(format!("WRONGTYPE wrong type of path value - expected {expected} but found {found}"))
+}
+
+/// A part of a reply.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum ReplyToken {
+    Null,
+    Integer(i64),
+    Double(f64),
+    Status(&'static str),
+    Word(&'static str),
+    Array(usize),
+    /// Where a string begins and ends in the bytes of the reply.
+    Bulk(usize, usize),
+    Error(usize, usize),
+}
+
+impl ReplyToken {
+    pub(super) fn bulk(range: Range<usize>) -> ReplyToken {
+        ReplyToken::Bulk(range.start, range.end)
+    }
+}
+
+/// See the file's head.
+#[derive(Debug, Default)]
+pub(super) struct JsonReply {
+    pub(super) tokens: Vec<ReplyToken>,
+    pub(super) bytes: Vec<u8>,
+    /// If the protocols differ: the tokens before this one are the reply in RESP2, and the others that in RESP3. A write
+    /// may be computed before its protocol is known.
+    pub(super) first_of_resp3: Option<usize>,
+}
+
+impl JsonReply {
+    pub(super) fn of(token: ReplyToken) -> JsonReply {
+        JsonReply { tokens: vec![token], ..JsonReply::default() }
+    }
+
+    pub(super) async fn push(&mut self, token: ReplyToken, meter: &mut JsonMeter) -> JsonResult<()> {
+        self.tokens.push(token);
+        meter.hold(size_of::<ReplyToken>())?;
+        meter.tick(size_of::<ReplyToken>()).await
+    }
+
+    /// Adds the bytes from `start` on as a string.
+    pub(super) async fn push_bulk_from(&mut self, start: usize, meter: &mut JsonMeter) -> JsonResult<()> {
+        self.push(ReplyToken::bulk(start..self.bytes.len()), meter).await
+    }
+
+    /// What writes it. That keeps the room of the meter until then.
+    pub(super) async fn into_parts(self, meter: JsonMeter) -> ReplyParts {
+        let (mut ready, mut written) = (ReadyMemory::in_slices(self.bytes.len()).await, 0);
+        let parts = move |out: &mut dyn Reply| {
+            let tokens = match self.first_of_resp3 {
+                Some(first) if out.is_resp3() => &self.tokens[first..],
+                first => &self.tokens[..first.unwrap_or(self.tokens.len())],
+            };
+            out.buffer().into_iter().for_each(|reply| ready.supply(reply, self.bytes.len()));
+            let (end, mut bytes) = (tokens.len().min(written + STEP), 0);
+            while written < end && bytes < STEP_BYTES {
+                match tokens[written] {
+                    ReplyToken::Null => out.null(),
+                    ReplyToken::Integer(integer) => out.integer(integer),
+                    ReplyToken::Double(double) => out.double(double),
+                    ReplyToken::Status(status) => out.simple(status),
+                    ReplyToken::Word(word) => out.bulk(word.as_bytes()),
+                    ReplyToken::Array(len) => out.array(len),
+                    ReplyToken::Error(start, end) => out.error(&String::from_utf8_lossy(&self.bytes[start..end])),
+                    ReplyToken::Bulk(start, end) => {
+                        out.bulk(&self.bytes[start..end]);
+                        bytes += end - start;
+                    }
+                }
+                written += 1;
+            }
+            written < tokens.len()
+        };
+        long::keeping(meter.into_room(), Box::new(parts))
+    }
+}
