@@ -22,6 +22,11 @@ impl SearchMeter {
         std::future::poll_fn(move |_| if std::mem::take(&mut pauses) { Poll::Pending } else { Poll::Ready(()) })
     }
 
+    /// Lets the computation pause here, however little it has done.
+    pub fn pause(&mut self) -> impl Future<Output = ()> + use<> {
+        self.spend(STEP as usize)
+    }
+
     /// The units so far.
     pub fn spent(&self) -> u64 {
         self.spent

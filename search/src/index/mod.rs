@@ -169,6 +169,11 @@ impl CoreIndex {
         }
     }
 
+    /// The number of documents that queries can find.
+    pub fn documents(&self) -> usize {
+        self.table.indexed().len() as usize
+    }
+
     /// About the bytes that it has allocated. The time does not depend on the documents.
     pub fn memory_bytes(&self) -> usize {
         self.table.memory_bytes() + self.dictionary.memory_bytes() + self.vector_bytes()

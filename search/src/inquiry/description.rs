@@ -1,6 +1,4 @@
 //! The reply of `FT.INFO`. Libraries rebuild a schema from it, so its names and their order are those of Redis.
-//!
-//! It says that the index is built, because a core answers only for shards that are.
 
 use crate::wire::IndexCensus;
 use crate::{IndexDefinition, ReplyValue};
@@ -40,7 +38,8 @@ fn index_definition(definition: &IndexDefinition) -> ReplyValue {
     ReplyValue::named(entries.into_iter().flatten())
 }
 
-pub(super) fn reply(definition: &IndexDefinition, census: &IndexCensus, is_resp3: bool) -> ReplyValue {
+/// `built` is the part of the shards that an index has which is behind.
+pub(super) fn reply(definition: &IndexDefinition, census: &IndexCensus, built: Option<f64>, is_resp3: bool) -> ReplyValue {
     let count = |count: u64| ReplyValue::Integer(i64::try_from(count).unwrap_or(i64::MAX));
     let ratio = |amount: u64, per: u64| ReplyValue::Double(amount as f64 / per.max(1) as f64);
     let megabytes = |bytes: u64| ratio(bytes, 1 << 20);
@@ -73,8 +72,8 @@ pub(super) fn reply(definition: &IndexDefinition, census: &IndexCensus, is_resp3
         ("offsets_per_term_avg", ratio(census.places, census.records)),
         ("offset_bits_per_record_avg", ReplyValue::Double(u32::BITS.into())),
         ("hash_indexing_failures", count(census.failures)),
-        ("indexing", count(0)),
-        ("percent_indexed", ReplyValue::Double(1.0)),
+        ("indexing", count(built.is_some().into())),
+        ("percent_indexed", ReplyValue::Double(built.map_or(1.0, |built| built.min(0.99)))),
     ];
     entries.extend(definition.stop_words.as_deref().map(|words| ("stopwords_list", list(words))));
     entries.push(("Index Errors", ReplyValue::named(errors)));

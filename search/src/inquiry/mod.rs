@@ -76,6 +76,8 @@ pub struct Inquiry {
     hits: GatheredHits,
     aggregation: Option<Aggregation>,
     census: IndexCensus,
+    /// See [`Inquiry::note_indexing`].
+    built: Option<f64>,
     tags: BTreeSet<Vec<u8>>,
 }
 
@@ -112,6 +114,7 @@ impl Inquiry {
             request,
             hits: GatheredHits::default(),
             census: IndexCensus::default(),
+            built: None,
             tags: BTreeSet::new(),
         })
     }
@@ -193,6 +196,11 @@ impl Inquiry {
         Ok(())
     }
 
+    /// Has `FT.INFO` say that the index is behind its documents, and that it has this part of the shards, from 0 to 1.
+    pub fn note_indexing(&mut self, built: f64) {
+        self.built = Some(built);
+    }
+
     async fn reply(&mut self, meter: &mut SearchMeter) -> Result<InquiryStep, SearchError> {
         let reply = match (self.aggregation.take(), &self.request) {
             (Some(aggregation), _) => match aggregation.finish(self.is_resp3, meter).await? {
@@ -203,7 +211,7 @@ impl Inquiry {
                 reply::of_search(&self.definition, request, std::mem::take(&mut self.hits), self.is_resp3, meter).await
             }
             (None, None) if self.head.task == QuestionTask::Describe => {
-                description::reply(&self.definition, &self.census, self.is_resp3)
+                description::reply(&self.definition, &self.census, self.built, self.is_resp3)
             }
             (None, None) => {
                 let mut tags = Vec::with_capacity(self.tags.len());
