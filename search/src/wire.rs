@@ -20,6 +20,7 @@ use crate::query::IndexCounts;
 use crate::{AggregatePartial, LoadedDocument, SearchError, SearchMeter};
 
 const VERSION: u8 = 1;
+const BLOCK_BYTES: usize = 16 << 10;
 /// One message, and all answers of a round together.
 pub(crate) const MOST_MESSAGE_BYTES: usize = 512 << 20;
 
@@ -113,14 +114,23 @@ fn archived(
 /// The frames of a message. Its head comes last, because it may count them.
 #[derive(Default)]
 pub(crate) struct MessageWriter {
-    frames: Vec<Vec<u8>>,
+    /// Short frames are joined into blocks, and a long one is a block of its own.
+    blocks: Vec<Vec<u8>>,
     bytes: usize,
 }
 
 impl MessageWriter {
     pub(crate) fn push(&mut self, frame: Vec<u8>) -> Result<(), SearchError> {
         self.bytes += 4 + frame.len();
-        self.frames.push(frame);
+        let length = (frame.len() as u32).to_le_bytes();
+        match self.blocks.last_mut().filter(|block| block.len() < BLOCK_BYTES) {
+            Some(block) => block.extend_from_slice(&length),
+            None => self.blocks.push(length.to_vec()),
+        }
+        match self.blocks.last_mut().filter(|_| frame.len() < BLOCK_BYTES) {
+            Some(block) => block.extend_from_slice(&frame),
+            None => self.blocks.push(frame),
+        }
         if self.bytes > MOST_MESSAGE_BYTES { Err(too_large()) } else { Ok(()) }
     }
 
@@ -134,8 +144,8 @@ impl MessageWriter {
         self.push(archived(&HitFrame { hit, content: content.as_ref().map(shape) })?)?;
         let LoadedDocument { whole, values, .. } = content.unwrap_or_default();
         for frame in whole.into_iter().flat_map(<[Vec<u8>; 2]>::from).chain(values.into_iter().flatten()) {
+            meter.spend(2 + frame.len().min(BLOCK_BYTES) / 32).await;
             self.push(frame)?;
-            meter.spend(1).await;
         }
         Ok(())
     }
@@ -148,10 +158,9 @@ impl MessageWriter {
         let head = archived(head)?;
         let mut message = Vec::with_capacity(5 + head.len() + self.bytes);
         message.push(VERSION);
-        for frame in std::iter::once(head).chain(self.frames) {
-            message.extend_from_slice(&(frame.len() as u32).to_le_bytes());
-            append(&mut message, &frame, meter).await;
-            meter.spend(2).await;
+        message.extend_from_slice(&(head.len() as u32).to_le_bytes());
+        for block in std::iter::once(head).chain(self.blocks) {
+            append(&mut message, &block, meter).await;
         }
         Ok(message)
     }

@@ -17,6 +17,9 @@ use crate::{DocumentLoader, LoadedDocument, SearchError, WantedContent};
 /// To load a document, without its bytes, in the units of the meter.
 const LOAD_UNITS: usize = 60;
 
+/// A hit with the number of its document. It is boxed, so that a long list of them is small.
+type NumberedHit = (u32, Box<FoundHit>);
+
 /// The state of one ranking.
 struct RankProgress {
     order: HitOrder,
@@ -52,7 +55,7 @@ impl HitSelection<'_> {
             for (number, hit) in first {
                 if !loads {
                     missing -= 1;
-                    out.push_hit((hit, None), self.work.meter).await?;
+                    out.push_hit((*hit, None), self.work.meter).await?;
                     continue;
                 }
                 let Some((present, content)) = self.load(&hit, &request.wanted, loader).await? else {
@@ -84,7 +87,7 @@ impl HitSelection<'_> {
         progress: &mut RankProgress,
         count: usize,
         loader: &mut impl DocumentLoader,
-    ) -> Result<Vec<(u32, FoundHit)>, SearchError> {
+    ) -> Result<Vec<NumberedHit>, SearchError> {
         loop {
             let narrowed = self.narrowed(progress, count).await?;
             let (first, lost) = self.first_among(narrowed, progress, count, loader).await?;
@@ -134,7 +137,7 @@ impl HitSelection<'_> {
         progress: &mut RankProgress,
         count: usize,
         loader: &mut impl DocumentLoader,
-    ) -> Result<(Vec<(u32, FoundHit)>, RoaringBitmap), SearchError> {
+    ) -> Result<(Vec<NumberedHit>, RoaringBitmap), SearchError> {
         let (request, table, order) = (self.request, &self.index.table, progress.order);
         let numbers = narrowed.as_ref().or(progress.candidates.as_ref()).unwrap_or(table.indexed());
         let sorted_field = match request.sort {
@@ -147,7 +150,7 @@ impl HitSelection<'_> {
 
         // Whenever the list is full, it is sorted and cut. Its entry `count - 1` then turns later hits away.
         let room = 2 * count + 64;
-        let mut first: Vec<(u32, FoundHit)> = Vec::with_capacity(room.min(numbers.len() as usize));
+        let mut first: Vec<NumberedHit> = Vec::with_capacity(room.min(numbers.len() as usize));
         let (mut is_cut, mut lost, mut distances) = (false, RoaringBitmap::new(), Vec::new());
         for number in numbers {
             let Some(score) = self.score_of(number, &mut distances).await? else { continue };
@@ -172,7 +175,7 @@ impl HitSelection<'_> {
                     ..present
                 };
             }
-            first.push((number, hit));
+            first.push((number, Box::new(hit)));
             if first.len() == room {
                 order.keep_first(&mut first, count, |own| &own.1, self.work.meter).await;
                 is_cut = true;

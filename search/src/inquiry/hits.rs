@@ -11,7 +11,8 @@ use crate::{SearchError, SearchMeter, ShardMask};
 #[derive(Debug, Default)]
 pub(super) struct GatheredHits {
     /// All that have come; after [`GatheredHits::choose`], the winners in their order.
-    pub(super) list: Vec<CarriedHit>,
+    #[expect(clippy::vec_box, reason = "a list of a million must grow and be freed in one short step")]
+    pub(super) list: Vec<Box<CarriedHit>>,
     pub(super) total: u64,
     pub(super) best_score: f64,
     /// What the round of loading has brought, by key.
@@ -32,7 +33,7 @@ impl GatheredHits {
             if must_be_loaded && hit.1.is_none() {
                 return Err(malformed());
             }
-            self.list.push(hit);
+            self.list.push(Box::new(hit));
         }
         Ok(())
     }
@@ -41,24 +42,20 @@ impl GatheredHits {
     pub(super) async fn choose(&mut self, request: &SearchRequest, meter: &mut SearchMeter) {
         if let (HitOrder::Nearest, count) = HitOrder::chosen(request) {
             HitOrder::Nearest.keep_first(&mut self.list, count, |own| &own.0, meter).await;
-            self.total = self.list.len() as u64;
-            self.best_score = self.list.iter().map(|own| own.0.score).fold(0.0, f64::max);
+            (self.total, self.best_score) = (self.list.len() as u64, 0.0);
+            for hit in &self.list {
+                self.best_score = self.best_score.max(hit.0.score);
+                meter.spend(4).await;
+            }
         }
         if request.aggregation.is_none() {
-            HitOrder::shown(request)
-                .keep_first(&mut self.list, request.offset + request.count, |own| &own.0, meter)
-                .await;
-            let mut sorted = std::mem::take(&mut self.list).into_iter();
-            self.list.reserve(sorted.len().saturating_sub(request.offset));
-            for (place, hit) in sorted.by_ref().enumerate() {
+            let end = request.offset + request.count;
+            HitOrder::shown(request).keep_first(&mut self.list, end, |own| &own.0, meter).await;
+            for (place, hit) in std::mem::take(&mut self.list).into_iter().enumerate() {
                 self.list.extend((place >= request.offset).then_some(hit));
                 meter.spend(6).await;
             }
         }
-    }
-
-    pub(super) fn are_loaded(&self) -> bool {
-        self.list.iter().all(|(_, content)| content.is_some())
     }
 
     /// Writes the winners that have no content yet, and returns their shards.
@@ -68,9 +65,12 @@ impl GatheredHits {
         meter: &mut SearchMeter,
     ) -> Result<ShardMask, SearchError> {
         let mut shards = ShardMask::default();
-        for (hit, _) in self.list.iter().filter(|(_, content)| content.is_none()) {
-            shards.insert(hit.shard);
-            out.push_hit((hit.clone(), None), meter).await?;
+        for (hit, content) in self.list.iter().map(Box::as_ref) {
+            meter.spend(4).await;
+            if content.is_none() {
+                shards.insert(hit.shard);
+                out.push_hit((hit.clone(), None), meter).await?;
+            }
         }
         Ok(shards)
     }
@@ -91,8 +91,11 @@ impl GatheredHits {
     /// Gives the winners their content. It fails if one does not match any more, or has another distance or sort
     /// value, because another hit may then deserve its place. A winner whose score has changed keeps the old one.
     pub(super) async fn take_loaded(&mut self, request: &SearchRequest, meter: &mut SearchMeter) -> bool {
-        for (hit, content) in self.list.iter_mut().filter(|(_, content)| content.is_none()) {
+        for (hit, content) in self.list.iter_mut().map(Box::as_mut) {
             meter.spend(30).await;
+            if content.is_some() {
+                continue;
+            }
             let Some((present, loaded @ Some(_))) = self.loaded.remove(&hit.key) else { return false };
             let has_moved = request.plan.nearest().is_some() && present.distances.last() != hit.distances.last();
             if has_moved || present.sort_value != hit.sort_value {
@@ -106,7 +109,7 @@ impl GatheredHits {
     /// Frees all, with pauses.
     pub(super) async fn clear(&mut self, meter: &mut SearchMeter) {
         let GatheredHits { list, loaded, .. } = std::mem::take(self);
-        for _ in list.into_iter().chain(loaded.into_values()) {
+        for _ in list.into_iter().map(|hit| *hit).chain(loaded.into_values()) {
             meter.spend(20).await;
         }
     }

@@ -137,7 +137,7 @@ impl Inquiry {
             }
             (QuestionTask::Rank { .. }, Some(request)) => {
                 self.hits.choose(request, meter).await;
-                if !request.needs_content() || self.hits.are_loaded() {
+                if !request.needs_content() {
                     return self.reply(meter).await;
                 }
                 shards = Some(self.hits.name_unloaded(&mut named, meter).await?);
