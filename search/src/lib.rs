@@ -31,6 +31,8 @@ mod reply;
 mod shards;
 mod sorting;
 mod term;
+#[cfg(test)]
+mod tests;
 mod text;
 mod vector;
 mod wire;

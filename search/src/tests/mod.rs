@@ -1,0 +1,7 @@
+//! Tests of whole commands, through the public interface, on a small stand-in for the driver.
+
+mod bounds;
+mod changes;
+mod commands;
+mod scan;
+mod world;
