@@ -227,6 +227,8 @@ pub(crate) fn start_once(
     topology.read_cache =
         ReadCache::new(read_cache, cpus.len(), keyspace.shards).map(|cache| Arc::new(cache.with_lanes(&config)));
     topology.bells = sequences.iter().map(|lanes| lanes.bell.clone()).collect();
+    // The first core may answer a probe before the last one listens.
+    topology.lifecycle.set_opening(true);
     let topology = Arc::new(topology);
     let config = Arc::new(config);
     let keys = NodeKeys::open(&config, resp)?;
@@ -334,7 +336,6 @@ pub(crate) fn start_once(
         admission::wait(&verdict)?;
     }
     if listens_late {
-        topology.lifecycle.set_opening(true);
         stage.enter("this node is getting the users and settings of its cluster");
         let opened = get_catalog(&topology).and_then(|()| {
             stage.enter("this node is opening its ports");
@@ -343,8 +344,8 @@ pub(crate) fn start_once(
         // A member obeys `admin shutdown` also now. Its cores then end, and leave these steps undone.
         opened.map_err(|error| if topology.lifecycle.is_shut_down() { StartError::ShutDown.into() } else { error })?;
         drop(probes);
-        topology.lifecycle.set_opening(false);
     }
+    topology.lifecycle.set_opening(false);
     Ok(running)
 }
 

@@ -129,6 +129,20 @@ fn a_connection_stays_while_it_listens_and_hears_everything_after_a_move() {
 }
 
 #[test]
+fn a_node_is_ready_only_when_its_last_core_listens() {
+    for _ in 0..10 {
+        let first = crate::support::free_ports(8);
+        let node = Node::begin(&["--cores", "8", "--oversubscribe", "--core-ports", &first.to_string()]);
+        let began = std::time::Instant::now();
+        // It asks without a pause, because the cores start within a millisecond of each other.
+        while node.http_get("/readyz").is_none_or(|(status, _)| status != 200) {
+            assert!(began.elapsed() < crate::support::PATIENCE);
+        }
+        (first..first + 8).rev().for_each(|port| _ = Client::connect((node.resp.ip(), port).into()));
+    }
+}
+
+#[test]
 fn connections_to_the_port_of_a_core_stay_and_all_do_if_they_are_pinned() {
     let node = Node::with_core_ports();
     assert_stays(&mut Client::connect(

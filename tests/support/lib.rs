@@ -30,7 +30,7 @@ pub use cluster::{Cluster, SPREAD, Seeds, sequencer_of};
 pub use member::Member;
 pub use node::Node;
 pub use operator::AdminOutput;
-pub use ports::{free_address, free_address_on_own_host, free_peer_address, free_port_pair};
+pub use ports::{free_address, free_address_on_own_host, free_peer_address, free_port_pair, free_ports};
 pub use program::{Refusal, cpus, new_secret, node_binary, node_command, refused, root};
 pub use relay::Relay;
 pub use scratch::Scratch;

@@ -38,7 +38,8 @@ pub fn free_port_pair() -> u16 {
     free_ports(2)
 }
 
-fn free_ports(count: u16) -> u16 {
+/// The first of so many free ports in a row.
+pub fn free_ports(count: u16) -> u16 {
     // Processes begin at different blocks, so a port rests before another test gets it.
     static OWN: LazyLock<Mutex<ReservedPorts>> =
         LazyLock::new(|| Mutex::new(ReservedPorts::beginning_at(std::process::id() as usize)));
