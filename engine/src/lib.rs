@@ -61,7 +61,7 @@ pub mod journal;
 /// JSON documents, for code outside their commands.
 #[doc(hidden)]
 pub mod json {
-    pub use crate::types::json::{JsonPath, fill_draft, select, text};
+    pub use crate::types::json::{JsonPath, fill_draft, select, text, text_after};
 }
 mod kind;
 #[doc(hidden)]

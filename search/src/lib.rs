@@ -6,7 +6,7 @@
 //! questions to the cores and their answers back, as bytes that it does not read.
 //!
 //! ```text
-//!   FT.SEARCH ─▶ Inquiry ── question ──▶ CoreIndex of each core that has some of the shards
+//!   FT.SEARCH ─▶ SearchInquiry ── question ──▶ CoreIndex of each core that has some of the shards
 //!                   ▲ │                       │ loads the winners through a DocumentLoader
 //!                   │ └─▶ ReplyValue          │
 //!                   └──────── answers ◀───────┘          one to four rounds; a core keeps nothing between them
@@ -46,7 +46,7 @@ pub use definition::{DocumentSource, IndexDefinition};
 pub use document::{DocumentLoader, IndexedDocument, LoadedDocument, WantedContent};
 pub use error::SearchError;
 pub use index::CoreIndex;
-pub use inquiry::{Inquiry, InquiryKind, InquiryStep};
+pub use inquiry::{InquiryKind, InquiryStep, SearchInquiry};
 pub use query::explain;
 pub use reply::ReplyValue;
 pub use shards::ShardMask;

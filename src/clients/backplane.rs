@@ -552,7 +552,10 @@ impl Dispatch for CoreBackplane<'_> {
     fn needs_task(&self, client: &Client, spec: &Spec) -> bool {
         match self.core.flushes.is_shared() {
             true => empties(spec) || client.is_at_core || client.scans_cluster || self.state.settings.scans_cluster(),
-            false => self.rules().is_changing() || empties(spec) && self.core.owners.cores() > 1,
+            false => {
+                let has_indexes = || self.core.scripts.functions.has_indexes();
+                self.rules().is_changing() || empties(spec) && (self.core.owners.cores() > 1 || has_indexes())
+            }
         }
     }
 

@@ -50,6 +50,7 @@ pub(crate) struct CoreParts<'a> {
     pub(crate) owners: &'a KeyPlacement,
     pub(crate) lifecycle: &'a Lifecycle,
     pub(crate) flushes: &'a Flushes,
+    pub(crate) scripts: &'a crate::data::atomic::sources::KnownScripts,
     pub(crate) state: &'a RefCell<CoreState>,
     pub(crate) cluster_part: &'a RefCell<Option<ClusterPart>>,
 }
@@ -277,6 +278,12 @@ pub(crate) struct Clients {
 
 /// So many client ids belong to one life of a node.
 const COUNTS: u64 = 1 << 37;
+
+/// An id that names a node as that of a client does, and has the lower bits of `number`. It is not 0.
+#[cfg(feature = "search")]
+pub(crate) fn id_at_node(node: NodeNo, number: u64) -> u64 {
+    u64::from(node.0.saturating_sub(1)) * COUNTS + number % (COUNTS - 1) + 1
+}
 
 /// The number that the node of a client had when that connected.
 pub(crate) fn node_of_client(id: u64) -> Option<NodeNo> {

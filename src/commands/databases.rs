@@ -19,9 +19,13 @@ use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::{Store, StoreError};
+use gridkv_net::frame::OF_PRIMARY;
 
+use crate::clients::Caller;
 use crate::cluster::Level;
-use crate::commands::{Answered, Refused, SYNTAX, emptying};
+use crate::cluster::requests::level_of;
+use crate::commands::functions::keeping::change_indexes;
+use crate::commands::{Answered, Refused, SYNTAX, emptying, unix_us};
 use crate::coordinate::{self, walks};
 use crate::cores::CoreRc;
 use crate::cores::gather::all_logged;
@@ -44,18 +48,24 @@ const SLICE: usize = 500;
 /// A core's remaining work: entries up to this time are deleted, continuing at this position.
 type Rest = Option<(Hlc, KeyHash)>;
 
-/// `FLUSHDB [ASYNC | SYNC]`, or `FLUSHALL` if there is no database.
+/// `FLUSHDB [ASYNC | SYNC]`, or `FLUSHALL` if there is no database. As in Redis, the indexes go with the first database.
+/// They stay if a followed server sends it, because each full sync begins so.
 pub(crate) async fn flush(
     core: &CoreRc,
+    caller: &Caller,
     database: Option<Database>,
-    level: Level,
     args: &[&[u8]],
     out: &mut dyn Reply,
 ) -> Answered {
     if !accepts_flush(args) {
         return Err(SYNTAX.into());
     }
-    empty(core, database, level).await?;
+    empty(core, database, level_of(caller.level)).await?;
+    let has_indexes = database.is_none_or(|it| it == Database::FIRST) && core.topology.scripts.functions.has_indexes();
+    if has_indexes && caller.level != OF_PRIMARY {
+        let dropped = change_indexes(core, caller, |all| Ok(all.plan_flush(unix_us()))).await;
+        dropped.map_err(|why| format!("UNKNOWN the keys are deleted, but the indexes may be left: {why}"))?;
+    }
     out.ok();
     Ok(())
 }

@@ -33,6 +33,7 @@ async fn finding(core: &CoreRc, about: Inquiry) -> Value {
         Inquiry::Settings => json!(catalog::orders::settings_here(core)),
         Inquiry::LoadScript(text) => json!(scripts::keep(core, &text)),
         Inquiry::Script(name) => json!(scripts::named(core, &name)),
+        Inquiry::Cursor(order) => json!(super::search::continue_for_peer(core, order).await),
         Inquiry::FlushScripts => {
             core.topology.scripts.flush();
             json!(true)

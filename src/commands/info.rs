@@ -173,8 +173,11 @@ static SECTIONS: [(&str, bool, Write); 14] = [
     ("Stats", true, stats),
     ("Replication", true, replication),
     ("CPU", true, cpu),
-    // The node has no modules.
-    ("Modules", true, |_, _, _, _| {}),
+    ("Modules", true, |to, _, _, _| {
+        for (name, version) in gridkv_engine::command::introspect::modules() {
+            to.line("module", format_args!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"));
+        }
+    }),
     ("Commandstats", false, commandstats),
     ("Errorstats", true, errorstats),
     ("Latencystats", false, latencystats),

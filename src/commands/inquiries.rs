@@ -82,6 +82,19 @@ pub(super) enum Inquiry {
     ToolReports(ToolReports),
     /// For the script with this name, in Base64. Likewise.
     Script(String),
+    /// To go on with one of its cursors of `FT.AGGREGATE`. The answer is the reply in Base64, or an error. Likewise.
+    Cursor(CursorOrder),
+}
+
+/// What a client wants of a cursor.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct CursorOrder {
+    pub(super) cursor: u64,
+    /// The id of the index, and the name of the user. Both must be those that have made the cursor.
+    pub(super) owner: (u64, String),
+    pub(super) deletes: bool,
+    pub(super) count: Option<usize>,
+    pub(super) is_resp3: bool,
 }
 
 /// What a member says of itself, for the choice of the node that Sentinel clients are sent to.
@@ -277,13 +290,15 @@ mod tests {
             super::Candidacy { is_ready: true, stands_back: false, port: "10.0.0.1:26379".parse().ok(), host: None };
         assert_recorded("findings-9.txt", &[told], |found, to| serde_json::to_writer(to, found).unwrap());
         let exports = [("a:1".into(), (4, Some(5))), ("b:1".into(), (6, None))].into();
-        let latest =
-            [ToolReports(super::ToolReports { backup_made: 1, backup_limit: (2, 3), exports }), Script("a".into())];
+        let cursor = CursorOrder { cursor: 4, owner: (5, "ann".into()), count: Some(6), ..CursorOrder::default() };
+        let reports = super::ToolReports { backup_made: 1, backup_limit: (2, 3), exports };
+        let latest = [ToolReports(reports), Script("a".into()), Cursor(cursor)];
         assert_recorded("inquiries-10.txt", &latest, |about, to| serde_json::to_writer(to, about).unwrap());
         assert_each_variant!(
             inquiries.iter().chain(&later).chain(&latest),
             ToolReports(_),
             Script(_),
+            Cursor(_),
             Candidacy(_),
             Unblock { .. },
             OpenRedirect(_),

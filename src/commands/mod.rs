@@ -32,6 +32,8 @@
 //! | `memory` | `MEMORY` |
 //! | `keys` | `SCAN`, `RANDOMKEY` of this node |
 //! | `scans` | these, `KEYS` and `DBSIZE` of the whole cluster |
+//! | `search`, `no_search` | `FT.*`, and what a program without that feature answers |
+//! | `peer_searches` | the tasks that answer the searches of other nodes |
 //! | `databases` | `FLUSHDB`; `FLUSHALL` in a cluster |
 //! | `emptying` | both under the replicated log; `DELPREFIX` |
 //! | `changes` | the change feed, and `CHANGES` |
@@ -92,6 +94,7 @@ pub(crate) mod messages;
 mod network;
 mod new_rules;
 pub(crate) mod pages;
+pub(crate) mod peer_searches;
 mod process_metrics;
 pub(crate) mod readiness;
 mod replication;
@@ -100,6 +103,8 @@ mod room_wait;
 pub(crate) mod saving;
 pub(crate) mod scans;
 pub(crate) mod scripts;
+#[cfg_attr(not(feature = "search"), path = "no_search.rs")]
+pub(crate) mod search;
 pub(crate) mod sentinel;
 mod sequence;
 pub(crate) mod shutdown;
@@ -258,9 +263,9 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         }
         "flushdb" => {
             messages::before_flush(core).await;
-            databases::flush(core, Some(caller.database), level_of(caller.level), args, out).await
+            databases::flush(core, caller, Some(caller.database), args, out).await
         }
-        "flushall" => databases::flush(core, None, level_of(caller.level), args, out).await,
+        "flushall" => databases::flush(core, caller, None, args, out).await,
         "bgsave" | "bgrewriteaof" => saving::begin(core, spec, args, out).await,
         "changes" => changes::command::answer(core, caller, spec, args, out).await,
         "save" => saving::save(core, out).await,
@@ -282,6 +287,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "cluster|gridkv" if word(args[2], "together") => together::answer(core, caller, spec, args, out).await,
         "cluster|gridkv" => admin::answer(core, caller, &args[2..], out).await,
         "client|tracking" => messages::tracking(core, caller, args, out).await,
+        _ if spec.group == "search" => search::answer(core, caller, spec, args, out).await,
         _ if spec.group == "pubsub" => messages::answer(core, caller, spec, args, out).await,
         name if name.starts_with("function|") => functions::answer(core, caller, spec, args, out).await,
         name if name.starts_with("script|") => scripts::answer(core, spec, args, out).await,

@@ -55,7 +55,7 @@ const UNNEEDED: &[(&[&str], &str)] = &[
     (&["replicaof", "slaveof"], "send the command REPLICAOF to the running node; `seed` joins a cluster of GridKV"),
     (&["include", "conf", "config-file"], "all settings are in one file, which `--config PATH` names"),
     (&["rename-command"], "take commands away from users instead, in `aclfile`"),
-    (&["loadmodule"], "there are no modules"),
+    (&["loadmodule"], "JSON, search and Bloom filters are built in, and no other module can be loaded"),
     (
         &[
             "active-",

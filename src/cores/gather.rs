@@ -118,6 +118,30 @@ pub(crate) fn begin_on_core<T: Send + 'static>(
     receiver
 }
 
+/// Begins a task on core `to`, which may be this core. A panic in it becomes the error for a client.
+#[cfg(feature = "search")]
+pub(crate) fn begin_task<T: Send + 'static>(
+    core: &CoreRc,
+    to: usize,
+    work: impl AsyncFnOnce(&CoreRc) -> Result<T, String> + Send + 'static,
+) -> futures_lite::future::BoxedLocal<Result<T, String>> {
+    use futures_lite::FutureExt;
+    let (from, (answer, receiver)) = (core.id, oneshot::channel());
+    let begin = move |core: &CoreRc| {
+        drop(super::spawn_counted(core, async move |core| {
+            let result = AssertUnwindSafe(work(core)).catch_unwind().await;
+            core.state.borrow_mut().metrics.panics += u64::from(result.is_err());
+            core.answer_task(from, answer, result.unwrap_or_else(|_| Err(crate::error::PANIC_REPLY.to_owned())));
+        }));
+    };
+    if to == from.index() {
+        begin(core)
+    } else {
+        core.topology.post(to, CoreMessage::Run(Box::new(begin)))
+    }
+    async move { receiver.await.unwrap_or_else(|_| Err(STOPPING.to_owned())) }.boxed_local()
+}
+
 impl Core {
     /// Answers a task of any core. The answer goes through that core's inbox, and so arrives with its next turn. An
     /// executor notices a wake-up from another thread only when it is idle, or after a long slice.

@@ -8,10 +8,13 @@
 pub(crate) mod gather;
 pub(crate) mod in_place;
 pub(crate) mod inbox;
+#[cfg(feature = "search")]
+pub(crate) mod indexes;
 pub(crate) mod lanes;
 mod layout;
 pub(crate) mod permits;
 pub(crate) mod sequence;
+pub(crate) mod slices;
 mod threads;
 pub(crate) mod topology;
 pub(crate) mod transactions;
@@ -70,6 +73,8 @@ pub(crate) struct Core {
     pub(crate) met: RefCell<Vec<PutOff>>,
     /// The `CoreLines` of the transactions that it coordinates. Only `coordinate`, a layer above, knows that type.
     pub(crate) lines: OnceCell<Box<dyn Any>>,
+    #[cfg(feature = "search")]
+    pub(crate) indexes: indexes::CoreIndexes,
     /// Whether the node takes part in a cluster.
     pub(crate) clustered: bool,
     /// How often other threads have had code run here.
@@ -104,8 +109,9 @@ impl Core {
     /// The parts that its connections borrow.
     #[inline]
     pub(crate) fn parts(&self) -> CoreParts<'_> {
-        let Topology { owners, lifecycle, flushes, .. } = &*self.topology;
-        CoreParts { id: self.id, owners, lifecycle, flushes, state: &self.state, cluster_part: &self.cluster_part }
+        let Topology { owners, lifecycle, flushes, scripts, .. } = &*self.topology;
+        let (state, cluster_part) = (&self.state, &self.cluster_part);
+        CoreParts { id: self.id, owners, lifecycle, flushes, scripts, state, cluster_part }
     }
 
     /// Whether the core was told to stop.

@@ -1,4 +1,4 @@
-//! The pause between two slices of a task in the background queue.
+//! The pause between two slices of a long task.
 //!
 //! The executor on io_uring looks for events only when its timer preempts a queue, and after a sleep that timer may not
 //! be set. A task that only yields would then keep the core, and no client could wake the turn loop.
@@ -15,11 +15,11 @@ const SHORTEST_SLEEP: Duration = Duration::from_micros(20);
 
 /// Since when a task has had its core alone, and the core's turns until then.
 #[derive(Default)]
-pub(super) struct SlicePauses(Option<(Instant, u64)>);
+pub(crate) struct SlicePauses(Option<(Instant, u64)>);
 
 impl SlicePauses {
     /// Lets other tasks run, and now and then those that wait for an event.
-    pub(super) async fn pause(&mut self, core: &Core) {
+    pub(crate) async fn pause(&mut self, core: &Core) {
         let turns = {
             let metrics = &core.state.borrow().metrics;
             metrics.busy_turns + metrics.idle_turns

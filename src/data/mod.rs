@@ -9,6 +9,8 @@ pub(crate) mod choice;
 pub(crate) mod cold;
 pub(crate) mod copies;
 pub(crate) mod copy_readers;
+#[cfg_attr(not(feature = "search"), expect(dead_code))]
+pub(crate) mod definitions;
 mod due;
 pub(crate) mod feed;
 pub(crate) mod flush;

@@ -285,7 +285,11 @@ impl<'a> CommandCall<'a> {
         let covers_cluster = |core: &CoreHandle| commands::scans::covers_cluster(core.core());
         match self.db.topology().flushes.is_shared() {
             true => Ok(empties(spec) || self.db.call(0, covers_cluster).await?),
-            false => Ok(self.db.topology().owners.rules().is_changing() || empties(spec) && self.db.cores() > 1),
+            false => {
+                let topology = self.db.topology();
+                let is_more = || self.db.cores() > 1 || topology.scripts.functions.has_indexes();
+                Ok(topology.owners.rules().is_changing() || empties(spec) && is_more())
+            }
         }
     }
 

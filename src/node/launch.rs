@@ -246,6 +246,8 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         id: start.id,
         bell: start.sequence.bell.clone(),
         is_log_closed: Cell::new(false),
+        #[cfg(feature = "search")]
+        indexes: Default::default(),
         state: RefCell::new(CoreState {
             store,
             messages: CoreMessages::new(

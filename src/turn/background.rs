@@ -16,13 +16,13 @@ use gridkv_engine::evict::EvictionPolicy;
 use crate::clock::unix_ms;
 use crate::commands::{lag, sentinel};
 use crate::config::{DISK_QUEUE, SystemMemory, format_size};
+use crate::cores::slices::SlicePauses;
 use crate::cores::{Core, CoreRc, Counted};
 use crate::data::{CoreState, feed};
 use crate::executor::BackgroundQueue;
 use crate::turn::defragment::Defragmenter;
 use crate::turn::first_reads::FirstReadWork;
 use crate::turn::grouping::GroupingWork;
-use crate::turn::slices::SlicePauses;
 use crate::turn::snapshots;
 
 /// The time between two rounds, unless the core rests.
@@ -90,6 +90,8 @@ impl BackgroundWork {
         report_refused(core, &mut self.refused);
         lag::report_faults(core, &mut self.faults);
         sentinel::attend(core);
+        #[cfg(feature = "search")]
+        crate::cores::indexes::attend(core, self.queue);
         self.attend_memory(core, now);
         self.grouping.on_round(core, now);
         self.first_reads.on_round(core, now);
@@ -114,7 +116,7 @@ impl BackgroundWork {
     }
 
     fn attend_memory(&mut self, core: &CoreRc, now: Instant) {
-        let held = core.state.borrow().store.entries().held_bytes();
+        let held = core.state.borrow().store.entries().held_bytes() + core.state.borrow().store.budget().index_bytes();
         self.most_held = held.max(self.most_held);
         // Whoever deletes most of the data expects the process to shrink, with the buffers that had brought it.
         let has_shrunk = held < self.most_held / 2;
@@ -228,7 +230,7 @@ fn limit_memory(core: &CoreRc) -> bool {
     let Some(held) = settings.facts.held.get(usize::from(core.id.0)) else { return false };
     // It follows the number of copies.
     store.budget_mut().set_longest_write(settings.longest_write());
-    held.store(store.entries().held_bytes() as u64, Ordering::Relaxed);
+    held.store((store.entries().held_bytes() + store.budget().index_bytes()) as u64, Ordering::Relaxed);
     let data: u64 = settings.facts.held.iter().map(|held| held.load(Ordering::Relaxed)).sum();
     let cores = settings.facts.held.len() as u64;
     // The read cache has a limit of its own, and must not push data out.

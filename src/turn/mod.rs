@@ -35,7 +35,6 @@ mod pace;
 pub(crate) mod peers;
 mod posts;
 mod siblings;
-mod slices;
 pub(crate) mod snapshots;
 mod spin;
 pub(crate) mod timer;

@@ -181,6 +181,9 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     if !core.state.borrow().shelf.is_empty() {
         commands::coordinated::attend_shelf(core);
     }
+    if core.cluster_part.borrow_mut().as_mut().is_some_and(|part| !part.searches().is_empty()) {
+        commands::peer_searches::attend(core);
+    }
     let Some(EndedRequests { mut here, _reserved }) = ended else { return work };
     core.give(&mut here);
     core.state.borrow_mut().mesh.recycle(here);

@@ -7,9 +7,9 @@ use gridkv_engine::disk::{Snapshot, SnapshotStep};
 use crate::clock::unix_ms;
 use crate::cluster::ClusterPart;
 use crate::commands::saving::back_up_by_schedule;
+use crate::cores::slices::SlicePauses;
 use crate::cores::{Core, CoreRc, Counted};
 use crate::executor::{self, BackgroundQueue};
-use crate::turn::slices::SlicePauses;
 
 /// Pause after a snapshot that failed.
 const AFTER_FAILURE: Duration = Duration::from_secs(60);

@@ -4,6 +4,7 @@ mod calls;
 mod closed_nodes;
 mod cluster_versions;
 mod command_statistics;
+mod documents;
 mod drivers;
 mod embedded;
 mod embedded_cluster;

@@ -8,8 +8,21 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Folders with Rust source.
-const SOURCE: [&str; 13] =
-    ["src", "engine", "net", "cluster", "lua", "search", "judge", "simulator", "lockstep", "bin", "bench", "examples", "tests"];
+const SOURCE: [&str; 13] = [
+    "src",
+    "engine",
+    "net",
+    "cluster",
+    "lua",
+    "search",
+    "judge",
+    "simulator",
+    "lockstep",
+    "bin",
+    "bench",
+    "examples",
+    "tests",
+];
 /// Folders that are never read.
 const NOT_OURS: [&str; 6] = ["target", "node_modules", ".git", ".venv", "corpus", "artifacts"];
 

@@ -89,6 +89,8 @@ enum ReadingStep {
     Groups,
     Consumers(Vec<u8>),
     Pending(Vec<u8>, String),
+    Document,
+    FilterChunk(u64),
 }
 
 /// See the file's head.
@@ -147,6 +149,8 @@ impl<'a> KeyReading<'a> {
             ReadingStep::Groups => on("XINFO GROUPS", &[]),
             ReadingStep::Consumers(group) => on("XINFO CONSUMERS", &[group]),
             ReadingStep::Pending(group, from) => on("XPENDING", &[group, from, &"+", &page]),
+            ReadingStep::Document => on("JSON.GET", &[]),
+            ReadingStep::FilterChunk(cursor) => on("BF.SCANDUMP", &[cursor]),
         })
     }
 
@@ -185,6 +189,8 @@ impl<'a> KeyReading<'a> {
                     b"set" => steps.push(Members(0)),
                     b"hash" => steps.push(Fields(0)),
                     b"stream" => steps.extend([Stream, Groups, Entries("-".to_owned())]),
+                    b"ReJSON-RL" => steps.push(Document),
+                    b"MBbloom--" => steps.push(FilterChunk(0)),
                     _ => digest.is_opaque = true,
                 }
                 digest.kind = Some(reply.text()?.escape_ascii().to_string());
@@ -233,6 +239,26 @@ impl<'a> KeyReading<'a> {
             FieldExpiry(fields) => {
                 let timed = fields.iter().zip(reply.items()?).filter(|(_, at)| at.number::<u64>().is_some());
                 timed.for_each(|field| add(&mut digest.field_expiry, hasher, field));
+            }
+            Document => {
+                // Servers may differ in how they write a number, and in the order of members.
+                let text = reply.text().unwrap_or_default();
+                let value = serde_json::from_slice::<serde_json::Value>(text).map(|mut value| {
+                    value.sort_all_objects();
+                    value.to_string()
+                });
+                add(&mut digest.content, hasher, value.as_ref().map_or(text, String::as_bytes));
+            }
+            FilterChunk(cursor) => {
+                let [next, chunk] = reply.items()? else { return None };
+                let (next, chunk): (u64, _) = (next.number()?, chunk.text().unwrap_or_default());
+                // Servers cut the bits into different chunks. The cursor is the place behind one, and 1 behind the head.
+                let first = if cursor == 0 { u64::MAX / 2 } else { next.saturating_sub(chunk.len() as u64) };
+                (first..)
+                    .zip(chunk)
+                    .filter(|(_, byte)| **byte != 0)
+                    .for_each(|it| add(&mut digest.content, hasher, it));
+                steps.extend((next != 0).then_some(FilterChunk(next)));
             }
             Stream => {
                 digest.last_id = hasher.hash_one(reply.field("last-generated-id")?);

@@ -1,4 +1,4 @@
-//! Restores the users and settings of a backup, after its keys.
+//! Restores the indexes, users and settings of a backup, after its keys.
 //!
 //! Only a node without keys and users gets them. Any other is in use, and an old backup must not bring deleted users
 //! back there. An import that has logged in leaves the user `default` as it is, so that its login keeps working.
@@ -78,8 +78,9 @@ impl StoredUsers {
             true => "the user default now has the passwords and rules of the backup\n",
             false => "",
         };
-        let users = self.commands.iter().filter(|words| words[0] == b"ACL").count();
-        let what = format!("{users} users and {} settings", self.commands.len() - users);
+        let count = |name: &str| self.commands.iter().filter(|words| words[0] == name.as_bytes()).count();
+        let indexes = Some(count("FT.CREATE")).filter(|count| *count > 0).map(|count| format!("{count} indexes, "));
+        let what = format!("{}{} users and {} settings", indexes.unwrap_or_default(), count("ACL"), count("CONFIG"));
         match self.why_not {
             _ if self.commands.is_empty() => return Ok(note.to_owned()),
             Some(why) => return Ok(format!("left out: {what}, because {why}\n")),
@@ -87,10 +88,12 @@ impl StoredUsers {
         }
         let mut node = import.into.connect()?;
         for words in &self.commands {
-            if let FeedReply::Error(text) = client::ask(&mut node, words).map_err(|it| import.into.unreachable(it))? {
-                let name = String::from_utf8_lossy(&words[2]);
+            if let FeedReply::Error(text) = client::ask(&mut node, words).map_err(|it| import.into.unreachable(it))?
+                && !(words[0] == b"FT.CREATE" && text.contains("already exists"))
+            {
+                let name = String::from_utf8_lossy(&words[if words[0].starts_with(b"FT.") { 1 } else { 2 }]);
                 return Err(Refusal::new(format!("the keys were imported, but the node refused {name:?}: {text}"))
-                    .with_hint("make the remaining users and settings with ACL SETUSER and CONFIG SET"));
+                    .with_hint("make the rest with FT.CREATE, ACL SETUSER and CONFIG SET"));
             }
         }
         Ok(format!("{what} were restored\n{note}"))

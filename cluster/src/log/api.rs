@@ -169,6 +169,11 @@ pub struct ReadName {
 }
 
 impl ReadName {
+    /// The shard that it reads.
+    pub fn shard(self) -> ShardId {
+        self.shard
+    }
+
     /// Whether its reply shows the present. Otherwise it may be old, and this copy's clock hides what has expired.
     pub fn is_linearizable(self) -> bool {
         self.is_linearizable

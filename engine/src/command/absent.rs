@@ -28,9 +28,12 @@ pub(super) static ABSENT: &[Absence] = &[
         "client|capa", "client|import-source",
     ] },
     Absence { why: "there is no debugger; redis.log writes to the log of the node", names: &["script|debug"] },
-    Absence { why: "there are no modules", names: &[
+    Absence { why: "use FT.SEARCH, FT.AGGREGATE and FT.INFO; docs/SEARCH.md lists what search lacks", names: &[
+        "ft.", "_ft.", "search.",
+    ] },
+    Absence { why: "there are no modules; only JSON, search and Bloom filters are built in", names: &[
         "module|load", "module|loadex", "module|unload",
-        "cf.", "cms.", "ft.", "graph.", "tdigest.", "topk.", "ts.", "_ft.", "search.", "timeseries.",
+        "cf.", "cms.", "graph.", "tdigest.", "topk.", "ts.", "timeseries.",
         "vadd", "vcard", "vdim", "vemb", "vgetattr", "vinfo", "vismember", "vlinks", "vrandmember", "vrange",
         "vrem", "vsetattr", "vsim",
     ] },

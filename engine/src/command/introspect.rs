@@ -308,6 +308,25 @@ fn keys(line: &[&[u8]], flags: bool, out: &mut dyn Reply) {
     }
 }
 
+/// The names and versions of the modules of Redis whose commands GridKV has. Libraries look for them.
+#[doc(hidden)]
+pub fn modules() -> impl Iterator<Item = (&'static str, u32)> + Clone {
+    crate::collection::CollectionKind::EVERY.iter().filter_map(|kind| kind.module()).chain([("search", 80_000)])
+}
+
+/// The reply to `MODULE LIST`, which `HELLO` has, too.
+#[doc(hidden)]
+pub fn list_modules(out: &mut dyn Reply) {
+    out.array(modules().count());
+    for (name, version) in modules() {
+        out.map(4);
+        [&b"name"[..], name.as_bytes(), b"ver"].into_iter().for_each(|word| out.bulk(word));
+        out.integer(version.into());
+        [&b"path"[..], b"", b"args"].into_iter().for_each(|word| out.bulk(word));
+        out.array(0);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::testing::Transcript;

@@ -51,6 +51,7 @@ pub mod rights;
 pub(crate) mod row;
 pub mod scan;
 mod script;
+mod search_rows;
 #[cfg(test)]
 mod slice_tests;
 mod sort;

@@ -59,7 +59,8 @@ fn with_keys(types: [&str; 2], elements: usize) -> Console {
 fn every_command_with_keys_is_listed() {
     let lists = REFUSING.map(|(_, lines)| lines).into_iter().chain([INDIFFERENT, PARTICULAR]);
     let lines: BTreeSet<String> = lists.flat_map(|lines| lines.split(", ")).map(|line| format!("{line} ")).collect();
-    let has_own_tests = |group| matches!(group, "sorted-set" | "geo" | "hyperloglog" | "stream" | "json" | "bf" | "test");
+    let has_own_tests =
+        |group| matches!(group, "sorted-set" | "geo" | "hyperloglog" | "stream" | "json" | "bf" | "test");
     for spec in SPECS.iter().filter(|spec| spec.run.is_some() && spec.first_key != 0 && !has_own_tests(spec.group)) {
         let start = spec.name.replace('|', " ") + " ";
         assert!(lines.iter().any(|line| line.starts_with(&start)), "{}", spec.name);

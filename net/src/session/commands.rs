@@ -256,7 +256,7 @@ impl Session {
                 w.bulk(value.as_bytes());
             }
             w.bulk(b"modules");
-            w.array(0);
+            gridkv_engine::command::introspect::list_modules(w);
         });
         Ok(())
     }

@@ -16,7 +16,7 @@ pub fn answer_stateless(spec: &'static Spec, args: &[&[u8]], out: &mut dyn Reply
         ("ping" | "echo", [_, text]) => out.bulk(text),
         ("ping", _) => out.simple("PONG"),
         ("asking" | "readonly" | "readwrite", _) => out.ok(),
-        ("module|list", _) => out.array(0),
+        ("module|list", _) => introspect::list_modules(out),
         ("pfselftest", _) => test_hyperloglog(out),
         (name, _) => match name.strip_suffix("|help") {
             Some(container) => introspect::help(container, out),

@@ -39,7 +39,12 @@ fn index_definition(definition: &IndexDefinition) -> ReplyValue {
 }
 
 /// `built` is the part of the shards that an index has which is behind.
-pub(super) fn reply(definition: &IndexDefinition, census: &IndexCensus, built: Option<f64>, is_resp3: bool) -> ReplyValue {
+pub(super) fn reply(
+    definition: &IndexDefinition,
+    census: &IndexCensus,
+    built: Option<f64>,
+    is_resp3: bool,
+) -> ReplyValue {
     let count = |count: u64| ReplyValue::Integer(i64::try_from(count).unwrap_or(i64::MAX));
     let ratio = |amount: u64, per: u64| ReplyValue::Double(amount as f64 / per.max(1) as f64);
     let megabytes = |bytes: u64| ratio(bytes, 1 << 20);

@@ -32,7 +32,7 @@ use crate::{
 /// The tags that `FT.TAGVALS` lists.
 const MOST_LISTED_TAGS: usize = 1_000_000;
 
-/// The command that an [`Inquiry`] serves.
+/// The command that an [`SearchInquiry`] serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InquiryKind {
     /// `FT.SEARCH`.
@@ -48,7 +48,7 @@ pub enum InquiryKind {
 /// What the driver is to do next.
 #[derive(Debug)]
 pub enum InquiryStep {
-    /// Have each shard answered for exactly once, give all answers to [`Inquiry::take`], and ask for the next step.
+    /// Have each shard answered for exactly once, give all answers to [`SearchInquiry::take`], and ask for the next step.
     Ask {
         /// For [`CoreIndex::answer`](crate::CoreIndex::answer).
         question: Vec<u8>,
@@ -63,7 +63,7 @@ pub enum InquiryStep {
 
 /// One command on its way through the cores. After an error or a last step it is of no further use.
 #[derive(Debug)]
-pub struct Inquiry {
+pub struct SearchInquiry {
     definition: Arc<IndexDefinition>,
     is_resp3: bool,
     /// The question of the present round, or of the first before that is asked.
@@ -76,12 +76,12 @@ pub struct Inquiry {
     hits: GatheredHits,
     aggregation: Option<Aggregation>,
     census: IndexCensus,
-    /// See [`Inquiry::note_indexing`].
+    /// See [`SearchInquiry::note_indexing`].
     built: Option<f64>,
     tags: BTreeSet<Vec<u8>>,
 }
 
-impl Inquiry {
+impl SearchInquiry {
     /// Reads the arguments behind the name of the index.
     ///
     /// # Errors
@@ -91,7 +91,7 @@ impl Inquiry {
         kind: InquiryKind,
         arguments: &[&[u8]],
         is_resp3: bool,
-    ) -> Result<Inquiry, SearchError> {
+    ) -> Result<SearchInquiry, SearchError> {
         let is_aggregation = kind == InquiryKind::Aggregate;
         let (task, request) = match (kind, arguments) {
             (InquiryKind::Search | InquiryKind::Aggregate, _) => {
@@ -104,7 +104,7 @@ impl Inquiry {
         };
         let arguments = arguments.iter().filter(|_| request.is_some()).map(|word| word.to_vec()).collect();
         let counts = IndexCounts::default();
-        Ok(Inquiry {
+        Ok(SearchInquiry {
             head: QuestionHead { definition: definition.fingerprint, task, is_aggregation, arguments, counts },
             definition,
             is_resp3,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use crate::{
-    CoreIndex, DocumentLoader, DocumentSource, IndexDefinition, IndexedDocument, Inquiry, InquiryKind, InquiryStep,
-    LoadedDocument, ReplyValue, SearchError, SearchMeter, ShardMask, WantedContent, without_pause,
+    CoreIndex, DocumentLoader, DocumentSource, IndexDefinition, IndexedDocument, InquiryKind, InquiryStep,
+    LoadedDocument, ReplyValue, SearchError, SearchInquiry, SearchMeter, ShardMask, WantedContent, without_pause,
 };
 
 pub(crate) const SHARDS: u16 = 12;
@@ -164,7 +164,7 @@ impl World {
         arguments: &[&[u8]],
         mut between: impl FnMut(&mut World),
     ) -> Result<ReplyValue, SearchError> {
-        let mut inquiry = Inquiry::new(self.definition.clone(), kind, arguments, self.is_resp3)?;
+        let mut inquiry = SearchInquiry::new(self.definition.clone(), kind, arguments, self.is_resp3)?;
         self.rounds = 0;
         loop {
             let (question, shards) = match without_pause(inquiry.next(&mut self.meter))? {

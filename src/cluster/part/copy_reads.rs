@@ -62,6 +62,22 @@ impl ClusterPart {
         log.judge_copies((now, &mut state.store), read, layout, keys)
     }
 
+    /// As [`LogShards::judge_whole_shards`]. The first call begins the `read`, which stays `None` if no copy may answer.
+    #[cfg(feature = "search")]
+    pub(crate) fn judge_whole_shards(
+        &mut self,
+        state: &mut CoreState,
+        read: &mut Option<gridkv_cluster::log::WholeShardsRead>,
+        (level, shards): (Level, &[gridkv_engine::hash::ShardId]),
+    ) -> gridkv_cluster::log::WholeReadWait {
+        let ((now, _), is_paused) = (self.time(state), self.paused.holds());
+        let Some(log) = self.shards.log_mut().filter(|_| !is_paused) else {
+            return gridkv_cluster::log::WholeReadWait::Nothing;
+        };
+        let read = read.get_or_insert_with(|| log.read_whole_shards(now, level, shards.to_vec()));
+        log.judge_whole_shards((now, &mut state.store), read)
+    }
+
     /// As [`LogShards::judge_loan`]. The keys must be read at the time that `state` has then.
     pub(crate) fn judge_loan<'k>(
         &mut self,

@@ -596,6 +596,12 @@ impl ClusterPart {
         self.shards.log_mut().into_iter().for_each(|log| log.on_prepared(shard));
     }
 
+    /// The searches that other nodes have asked for.
+    #[inline]
+    pub(crate) fn searches(&mut self) -> &mut super::requests::searches::PeerSearches {
+        &mut self.requests.direct.searches
+    }
+
     /// Lets the log run requests and write its messages. Returns whether it had any work.
     fn turn_log(&mut self, state: &mut CoreState) -> bool {
         self.begin_time = None;

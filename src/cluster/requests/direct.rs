@@ -51,6 +51,7 @@ use super::replies::{AskedRequest, abridged};
 use super::returned_reads::ReturnedReads;
 use super::runner::{LONGEST_TURN, LogRunner};
 use super::runs::{CarriedRun, PendingRuns};
+use super::searches::PeerSearches;
 use super::{
     LONG_COMMAND, MAX_BYTES, MAX_MESSAGE, Origin, RequestContext, RequestLoad, give_back, level_of, own_uses, writer_of,
 };
@@ -83,6 +84,9 @@ pub(crate) enum ShardOrder<'a> {
     Work(&'a [u8], u64),
     /// Reads a part of its keys: [`crate::data::scan`].
     Scan(&'a [u8]),
+    /// Has the node of its primary answer a question about indexes, under the replicated log only.
+    #[cfg_attr(not(feature = "search"), expect(dead_code))]
+    Search(&'a [u8]),
     /// Deletes one inner key, under leaderless replication only. The reply is one byte: whether it existed.
     Delete(&'a [u8]),
     /// Ends the permits of a choice of keys if the orderer is in reach, under leaderless replication only.
@@ -268,6 +272,7 @@ pub(crate) struct DirectRequests {
     /// A buffer for replies of the hot-key cache.
     cached_reply: Vec<u8>,
     pub(super) long_reads: LongReads,
+    pub(crate) searches: PeerSearches,
     pub(super) lent_steps: LentSteps,
     /// When the present turn of the core should begin no further requests, as [`RequestContext::since`].
     until: Option<Duration>,
@@ -579,11 +584,13 @@ impl DirectRequests {
             ShardOrder::Write(bytes) => (RequestKind::Conditional, &[&[encoding::ORDER], bytes]),
             ShardOrder::Work(bytes, _) => (RequestKind::Conditional, &[stamp.bytes(), &[encoding::WORK], bytes]),
             ShardOrder::Scan(bytes) => (RequestKind::Read, &[&[encoding::SCAN], bytes]),
+            ShardOrder::Search(bytes) => (RequestKind::Read, &[&[encoding::SEARCH], bytes]),
             ShardOrder::Delete(_) | ShardOrder::Revoke(_) => return,
             ShardOrder::Feed(bytes) => (RequestKind::Read, &[&[encoding::FEED], bytes]),
         };
         let (token, hash) =
             (OF_ORDER | self.orders.insert((shard, reply)) as u64, lent.store.keyspace().first_hash(shard));
+        let token = if matches!(order, ShardOrder::Search(_)) { token | AT_PRIMARY } else { token };
         self.load.add(Origin::Here, 1, 0);
         log.begin(lent.now, LogRequest { token, hash, kind, level, bytes });
     }
@@ -779,6 +786,7 @@ impl DirectRequests {
     /// Drops the long replies that nobody wants.
     pub(crate) fn on_time(&mut self, now: Now) {
         self.long_reads.expire(now.mono);
+        self.searches.expire(now.mono);
     }
 
     /// The hash in the frame of a pending request, and its sender.
@@ -792,7 +800,7 @@ impl DirectRequests {
     pub(super) fn needs_primary(&self, token: u64) -> bool {
         match token & OF_ORDER {
             0 => self.requests.get(token as u32 as usize).is_some_and(|it| it.needs_primary),
-            _ => token & (OF_SHARE | AT_PRIMARY) == OF_SHARE | AT_PRIMARY,
+            _ => token & AT_PRIMARY != 0,
         }
     }
 

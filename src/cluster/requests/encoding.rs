@@ -8,6 +8,7 @@
 //!               command                each argument: u32 length, bytes
 //!               transaction            packed, as in a frame
 //!               order, scan, feed      the bytes of that `ShardOrder`
+//!               search                 the same; its tag is that of a scan with the protocol 1; from version 10 on
 //!               share                  a `ShareRequest`, whose reply has its own form
 //!               run                    as in `runs/bytes.rs`; from version 10 on
 //!               stamped                u64 version of the layout by which its keys are named, then any other request
@@ -40,6 +41,7 @@ const COMMAND: u8 = 6;
 const TRANSACTION: u8 = 7;
 pub(super) const ORDER: u8 = 8;
 pub(super) const SCAN: u8 = 9;
+pub(super) const SEARCH: u8 = SCAN | 1 << 4;
 pub(super) const FEED: u8 = 10;
 pub(super) const RUN: u8 = 11;
 pub(super) const WORK: u8 = 12;
@@ -218,6 +220,7 @@ pub(super) enum LoggedRequest<'a> {
     Order(&'a [u8]),
     Work(&'a [u8]),
     Scan(&'a [u8]),
+    Search,
     Feed(&'a [u8]),
     Share(ShareRequest<'a>),
     Run(&'a [u8]),
@@ -268,6 +271,7 @@ fn with_request_up_to<T>(
         WORK => return then(Ok(LoggedRequest::Work(rest))),
         RUN => return then(Ok(LoggedRequest::Run(rest))),
         ORDER => return then(Ok(LoggedRequest::Order(rest))),
+        SCAN if tag == SEARCH => return then(Ok(LoggedRequest::Search)),
         SCAN => return then(Ok(LoggedRequest::Scan(rest))),
         FEED => return then(Ok(LoggedRequest::Feed(rest))),
         SHARE_FORM => return then(ShareRequest::read(rest).map(LoggedRequest::Share).ok_or(MALFORMED)),

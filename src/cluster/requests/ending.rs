@@ -23,7 +23,7 @@ pub(super) const OF_ORDER: u64 = 1 << 62;
 pub(super) const OF_SHARE: u64 = 1 << 61;
 /// That of a [`ShareKind::OwedStep`] has both, and this one.
 pub(super) const OF_OWED: u64 = 1 << 60;
-/// That of a [`ShareKind::PrimaryRead`] has both, and this one.
+/// That of a [`ShareKind::PrimaryRead`] has both, and this one. That of a search has the first, and this one.
 pub(super) const AT_PRIMARY: u64 = 1 << 58;
 /// That of a connection's run has these.
 pub(super) const OF_RUN: u64 = OF_ORDER | 1 << 59;

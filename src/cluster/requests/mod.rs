@@ -19,6 +19,7 @@
 //! | `runs` | the whole course of a connection's run, in a cluster with a sequencer |
 //! | `lent`, `lent_steps` | how a sequencer runs what needs the keys of several cores at once |
 //! | `long_reads` | writing a long reply in slices, where it must be whole |
+//! | `searches` | a search that another node has asked for, until it has its answer |
 //! | `encoding` | its bytes and those of its reply, in the log |
 //! | `ending` | what its end needs, whatever its kind |
 //! | `plan` | what a command does to the data |
@@ -38,7 +39,7 @@ mod lent;
 mod lent_steps;
 mod long_reads;
 mod memory;
-mod novelties;
+pub(crate) mod novelties;
 mod permits;
 mod plan;
 mod polls;
@@ -48,6 +49,7 @@ mod returned_reads;
 mod runner;
 mod runs;
 mod scratch;
+pub(crate) mod searches;
 mod spanning;
 
 use std::time::Duration;

@@ -21,10 +21,13 @@ pub(super) fn check(version: u16, request: Request<'_>) -> Result<(), String> {
         }
         _ => {}
     }
-    found.map_or(Ok(()), |(name, needed)| {
-        Err(format!(
-            "ERR '{name}' needs cluster version {needed}; nothing was done: upgrade all nodes, then run \
-             `gridkv-node admin upgrade`"
-        ))
-    })
+    found.map_or(Ok(()), |novelty| Err(refusal(novelty)))
+}
+
+/// The error for a command or an option, and the version that has it.
+pub(crate) fn refusal((name, needed): (&str, u16)) -> String {
+    format!(
+        "ERR '{name}' needs cluster version {needed}; nothing was done: upgrade all nodes, then run \
+         `gridkv-node admin upgrade`"
+    )
 }

@@ -32,6 +32,7 @@ use super::ending::RequestEnding;
 use super::long_reads::LongRead;
 use super::memory::{SHORT_NEED, VALUE_COPIES};
 use super::plan::{self, CROSS_SLOT, CommandClass, each_key, sets_expiry};
+use super::searches::NO_SEARCH_NOW;
 use super::{LONG_ANSWER, MAX_MESSAGE, refusals, runs};
 use crate::data::atomic::NO_LOG;
 use crate::data::atomic::questions::AnswerShelf;
@@ -148,6 +149,9 @@ impl RequestRunner for LogRunner<'_> {
 
     #[inline]
     fn read(&mut self, run: RequestRun<'_>, name: ReadName, reply: &mut Vec<u8>) -> bool {
+        if let [encoding::SEARCH, question @ ..] = run.request {
+            return self.read_search(name, question, reply);
+        }
         if let Some(is_whole) = self.requests.long_reads.take(name, reply) {
             return is_whole;
         }
@@ -212,6 +216,7 @@ impl RequestRunner for LogRunner<'_> {
     fn may_be_prepared(&mut self, request: &[u8]) -> bool {
         encoding::with_start(request, self.tables, |request| match request {
             Ok(LoggedRequest::Keyed(Request::Command(spec, args, _), _)) => spec.may_be_sliced(args),
+            Ok(LoggedRequest::Search) => true,
             _ => false,
         })
     }
@@ -267,6 +272,16 @@ impl RequestRunner for LogRunner<'_> {
 }
 
 impl LogRunner<'_> {
+    #[cold]
+    fn read_search(&mut self, name: ReadName, question: &[u8], reply: &mut Vec<u8>) -> bool {
+        match self.requests.searches.read(name, question) {
+            Some(Ok(answer)) => push_value(reply, &answer),
+            Some(Err(text)) => encoding::push_error(reply, &text),
+            None => return false,
+        }
+        true
+    }
+
     /// A `piece` runs on the sequencer, and may use further shards.
     #[inline]
     fn run_request(&mut self, mut run: RequestRun<'_>, piece: Option<&mut OpenPiece<'_>>, reply: &mut Vec<u8>) {
@@ -291,6 +306,7 @@ impl LogRunner<'_> {
                 Ok(LoggedRequest::Scan(bytes)) => {
                     scan::run_order(run.store, run.shard, bytes, run.wall).map(|found| push_value(reply, &found))
                 }
+                Ok(LoggedRequest::Search) => Err(NO_SEARCH_NOW.to_owned()),
                 Ok(LoggedRequest::Feed(bytes)) => {
                     feed::run_order(run.store, run.history.records(), run.shard, bytes, run.wall)
                         .map(|step| push_value(reply, &step))

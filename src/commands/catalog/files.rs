@@ -17,6 +17,7 @@ use gridkv_engine::disk::{DiskError, FileRole, USERS_FILE, read_functions, read_
 use crate::StartError;
 use crate::clock::random_seed;
 use crate::cluster::catalog::{CatalogChange, CatalogCopy};
+use crate::commands::functions::keeping::stored_indexes;
 use crate::commands::inquiries::{on_first_core, with_control};
 use crate::commands::{Answered, function_file};
 use crate::config::Config;
@@ -187,25 +188,27 @@ pub(crate) fn first_log(config: &Config) -> Result<Option<CatalogLog>, DiskError
     Ok(config.aclfile.is_none().then_some(CatalogLog { base: 0, records }))
 }
 
-/// The commands that give a server the settings and users of a data directory or a backup. That for `default` is last.
+/// The commands that give a server the indexes, settings and users of a data directory or a backup. That for `default`
+/// is last.
 ///
 /// # Errors
 /// [`DiskError`]: their file is damaged, cannot be read, or is missing from its backup.
 pub fn stored_catalog(dir: &Path) -> Result<Vec<Vec<Vec<u8>>>, DiskError> {
-    Ok(commands_for(users_and_settings_in(dir)?.unwrap_or_default()))
+    Ok([stored_indexes(dir), commands_for(users_and_settings_in(dir)?.unwrap_or_default())].concat())
 }
 
 /// The same for this node, on core 0. Without a catalog these are its users, and the settings that were set since its
 /// start.
 pub(in crate::commands) fn present_commands(core: &CoreRc) -> Result<Vec<Vec<Vec<u8>>>, String> {
+    let indexes = core.topology.scripts.functions.load().indexes().commands();
     let shared = with_control(core, |control| control.catalog.copy.clone()).flatten();
     if let Some(copy) = shared.filter(|_| super::is_shared(core)) {
-        return Ok(commands_for(copy.all));
+        return Ok([indexes, commands_for(copy.all)].concat());
     }
     let mut all = of_this_node(core, 0)?;
     let untouched = NodeUsers::new(None).shared_since(None, &Default::default(), 0)?;
     all.users.retain(|name, user| untouched.get(name) != Some(user));
-    Ok(commands_for(all))
+    Ok([indexes, commands_for(all)].concat())
 }
 
 fn commands_for(CatalogChange { users, settings, .. }: CatalogChange) -> Vec<Vec<Vec<u8>>> {

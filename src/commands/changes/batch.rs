@@ -82,9 +82,20 @@ impl CollectionEdits {
         self.kind
     }
 
-    /// The edits, in order. A cut may reach beyond the end.
+    /// The edits, in order. A cut may reach beyond the end. [Opaque](CollectionEdits::are_opaque) ones are left out.
     pub fn iter(&self) -> impl Iterator<Item = CollectionEdit<'_>> {
-        CollectionEdit::all(self.kind, &self.bytes)
+        CollectionEdit::all(self.kind, if self.are_opaque() { &[] } else { &self.bytes })
+    }
+
+    /// Whether they change a JSON document or a Bloom filter. Only [`GridKv::apply`](crate::GridKv::apply) can make such
+    /// edits. Any other reader takes the [text](CollectionEdits::json_text), or else reads the key.
+    pub fn are_opaque(&self) -> bool {
+        self.kind.has_private_elements() && !self.bytes.is_empty()
+    }
+
+    /// The whole JSON document after these edits, if they have it. They do when they replace one of up to 4 KiB.
+    pub fn json_text(&self) -> Option<&[u8]> {
+        (self.kind == CollectionKind::Json).then(|| gridkv_engine::json::text_after(&self.bytes))?
     }
 }
 

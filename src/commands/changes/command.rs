@@ -119,7 +119,7 @@ fn write_edit(kind: CollectionKind, edit: CollectionEdit<'_>, out: &mut dyn Repl
         CollectionEdit::Remove(name) => write(&[b"remove", name], &[]),
         CollectionEdit::Insert(rank, item) => write(&[b"insert", item.name], &[rank as u64]),
         CollectionEdit::Cut(rank, count) => write(&[b"cut"], &[rank as u64, count as u64]),
-        _ => unreachable!("the engine has four edits"),
+        _ => unreachable!("only types with opaque edits have others"),
     }
 }
 
@@ -150,7 +150,14 @@ fn write(change: &Change, is_whole: Option<bool>, out: &mut dyn Reply) {
             // As text: some clients round such numbers.
             out.bulk(format!("{version:020}").as_bytes());
             out.integer(expiry_ms(*expires_at) as i64);
-            out.array(edits.iter().count());
+            if edits.are_opaque() {
+                out.array(1);
+                let words = edits.json_text().map_or(vec![&b"opaque"[..]], |text| vec![b"json", text]);
+                out.array(words.len());
+                words.into_iter().for_each(|word| out.bulk(word));
+            } else {
+                out.array(edits.iter().count());
+            }
             edits.iter().for_each(|edit| write_edit(edits.kind(), edit, out));
             is_whole.into_iter().for_each(|is_whole| out.bulk(if is_whole { b"whole" } else { b"partial" }));
         }

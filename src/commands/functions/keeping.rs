@@ -1,4 +1,4 @@
-//! Keeps the libraries of functions: in a file of the data directory, and on the other nodes.
+//! Keeps the libraries of functions, and the definitions of indexes: in a file of the data directory, and on the other nodes.
 //!
 //! In a cluster that shares its users they are a part of its [catalog](crate::commands::catalog), and the file is a
 //! copy for backups. Otherwise one change runs at a time. It is on disk before any client can call it, and on all nodes
@@ -16,6 +16,7 @@ use crate::commands::{Answered, catalog, messages};
 use crate::cores::gather::on_core;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::atomic::libraries::{FunctionCatalog, LibraryRecords};
+use crate::data::definitions::IndexRecords;
 
 fn records_in(dir: &Path) -> Result<LibraryRecords, DiskError> {
     let Some(bytes) = read_functions(dir)? else { return Ok(LibraryRecords::default()) };
@@ -32,12 +33,26 @@ pub fn stored_libraries(dirs: &[&Path]) -> Result<Vec<Vec<u8>>, DiskError> {
     Ok(catalog.libraries().map(|(_, library)| library.code.clone().into_bytes()).collect())
 }
 
+/// The commands that make the indexes of a data directory or a backup. [`stored_libraries`] tells of a damaged file.
+pub(in crate::commands) fn stored_indexes(dir: &Path) -> Vec<Vec<Vec<u8>>> {
+    FunctionCatalog::of_all(records_in(dir)).indexes().commands()
+}
+
 /// Reads the file when the first core starts.
 pub(crate) fn restore(core: &CoreRc) -> Result<(), DiskError> {
     if let Some(dir) = dir_of(core).filter(|_| core.id.0 == 0) {
         adopt(core, records_in(&dir)?);
     }
     Ok(())
+}
+
+/// Changes the definitions of indexes, unless `plan` fails.
+pub(in crate::commands) async fn change_indexes(
+    core: &CoreRc,
+    caller: &Caller,
+    plan: impl Fn(&IndexRecords) -> Result<IndexRecords, String> + Send + 'static,
+) -> Answered {
+    change(core, caller, move |catalog| plan(catalog.indexes()).map(LibraryRecords::of_indexes)).await
 }
 
 /// Changes the libraries, unless `plan` fails.

@@ -9,11 +9,13 @@
 //!
 //! So a change costs as much as the libraries that it names. Only a flush and the bytes of the whole catalog walk all.
 //!
-//! The bytes, in a file and between nodes: the xxh3 of the rest in 16 hexadecimal digits, then JSON.
+//! The bytes, in a file and between nodes: the xxh3 of the rest in 16 hexadecimal digits, then JSON. They also carry
+//! the [definitions of indexes](crate::data::definitions), and have the format 2 if there has been any.
 //!
 //! Not here: the commands, the file and the other nodes (`commands/functions/`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use serde::{Deserialize, Serialize};
@@ -21,8 +23,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::script;
 use super::sources::ScriptSource;
+use crate::data::definitions::IndexRecords;
 
 const FORMAT: u32 = 1;
+const FORMAT_WITH_INDEXES: u32 = 2;
 /// Of all libraries and names. Nodes that were apart may bring twice as much together.
 const MOST_BYTES: usize = 1 << 20;
 /// Most bytes around the libraries: the checksum, the format and the stamp of the last flush.
@@ -76,11 +80,17 @@ pub(crate) enum LoadPolicy {
 pub(crate) struct LibraryRecords {
     flushed: u64,
     libraries: BTreeMap<String, Arc<StoredLibrary>>,
+    indexes: IndexRecords,
 }
 
 impl LibraryRecords {
+    /// A change of indexes alone.
+    pub(crate) fn of_indexes(indexes: IndexRecords) -> LibraryRecords {
+        LibraryRecords { indexes, ..LibraryRecords::default() }
+    }
+
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        bytes_of(self.flushed, self.walk())
+        bytes_of(self.flushed, self.walk(), &self.indexes)
     }
 
     pub(crate) fn read(bytes: &[u8]) -> Option<LibraryRecords> {
@@ -88,11 +98,17 @@ impl LibraryRecords {
         struct Written {
             flushed: u64,
             libraries: BTreeMap<String, StoredLibrary>,
+            #[serde(default)]
+            indexes: IndexRecords,
         }
         let (_, json) =
             bytes.split_at_checked(16).filter(|(sum, json)| *sum == format!("{:016x}", xxh3_64(json)).as_bytes())?;
-        let (FORMAT, Written { flushed, libraries }) = serde_json::from_slice(json).ok()? else { return None };
-        let mut records = LibraryRecords { flushed, ..LibraryRecords::default() };
+        let (FORMAT | FORMAT_WITH_INDEXES, Written { flushed, libraries, indexes }) =
+            serde_json::from_slice(json).ok()?
+        else {
+            return None;
+        };
+        let mut records = LibraryRecords { flushed, indexes, ..LibraryRecords::default() };
         libraries.into_iter().for_each(|(name, library)| records.put(name, library));
         Some(records)
     }
@@ -117,9 +133,17 @@ impl LibraryRecords {
     }
 }
 
-fn bytes_of<'a>(flushed: u64, libraries: impl Iterator<Item = (&'a String, &'a Arc<StoredLibrary>)>) -> Vec<u8> {
+fn bytes_of<'a>(
+    flushed: u64,
+    libraries: impl Iterator<Item = (&'a String, &'a Arc<StoredLibrary>)>,
+    indexes: &IndexRecords,
+) -> Vec<u8> {
     let members: Vec<&str> = libraries.map(|(_, library)| &*library.json).collect();
-    let json = format!(r#"[{FORMAT},{{"flushed":{flushed},"libraries":{{{}}}}}]"#, members.join(","));
+    let (format, indexes) = match indexes.is_empty() {
+        true => (FORMAT, String::new()),
+        false => (FORMAT_WITH_INDEXES, format!(r#","indexes":{}"#, indexes.to_json())),
+    };
+    let json = format!(r#"[{format},{{"flushed":{flushed},"libraries":{{{}}}{indexes}}}]"#, members.join(","));
     format!("{:016x}{json}", xxh3_64(json.as_bytes())).into_bytes()
 }
 
@@ -150,7 +174,12 @@ impl FunctionCatalog {
         let stays = |(name, library): &(&String, &Arc<StoredLibrary>)| {
             library.stamp > change.flushed && !change.libraries.contains_key(*name)
         };
-        bytes_of(self.records.flushed.max(change.flushed), self.records.walk().filter(stays).chain(change.walk()))
+        let libraries = self.records.walk().filter(stays).chain(change.walk());
+        bytes_of(self.records.flushed.max(change.flushed), libraries, &self.records.indexes.with(&change.indexes))
+    }
+
+    pub(crate) fn indexes(&self) -> &IndexRecords {
+        &self.records.indexes
     }
 
     pub(crate) fn libraries(&self) -> impl Iterator<Item = (&String, &StoredLibrary)> + Clone {
@@ -247,7 +276,9 @@ impl FunctionCatalog {
             let known = self.records.libraries.get(name);
             library.stamp > flushed && known.is_none_or(|it| (library.stamp, &library.code) > (it.stamp, &it.code))
         });
-        (flushed > self.records.flushed || !other.libraries.is_empty()).then_some(LibraryRecords { flushed, ..other })
+        other.indexes = self.records.indexes.news_in(other.indexes);
+        let is_new = flushed > self.records.flushed || !other.libraries.is_empty() || !other.indexes.is_empty();
+        is_new.then_some(LibraryRecords { flushed, ..other })
     }
 
     /// The names whose present record the news end.
@@ -274,6 +305,9 @@ impl FunctionCatalog {
                 }
             }
         }
+        if !news.indexes.is_empty() {
+            self.records.indexes = self.records.indexes.with(&news.indexes);
+        }
         self.records.flushed = news.flushed;
         self.newest_stamp = self.newest_stamp.max(news.flushed);
         for (name, library) in news.walk() {
@@ -291,20 +325,37 @@ impl FunctionCatalog {
 
 /// The catalog of a node, for all its cores. Nobody keeps the lock while a task waits.
 #[derive(Debug, Default)]
-pub(crate) struct SharedCatalog(RwLock<FunctionCatalog>);
+pub(crate) struct SharedCatalog {
+    catalog: RwLock<FunctionCatalog>,
+    /// It rises after each change.
+    changes: AtomicU64,
+}
 
 impl SharedCatalog {
     pub(crate) fn load(&self) -> RwLockReadGuard<'_, FunctionCatalog> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.catalog.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Read it before the catalog, to learn later whether that has changed.
+    #[cfg(feature = "search")]
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn has_indexes(&self) -> bool {
+        self.load().indexes().all().next().is_some()
     }
 
     pub(crate) fn replace(&self, catalog: FunctionCatalog) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = catalog;
+        *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = catalog;
+        self.changes.fetch_add(1, Ordering::Release);
     }
 
     /// See [`FunctionCatalog::merge`].
     pub(crate) fn merge(&self, other: LibraryRecords) -> Option<LibraryRecords> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).merge(other)
+        let news = self.catalog.write().unwrap_or_else(PoisonError::into_inner).merge(other);
+        self.changes.fetch_add(1, Ordering::Release);
+        news
     }
 }
 
@@ -422,6 +473,19 @@ mod tests {
         let mut catalog = filled("a");
         assert!(catalog.merge(filled("b").records).is_some() && catalog.is_overfull());
         assert!(catalog.merge(filled("c").records).is_none());
+    }
+
+    #[test]
+    fn definitions_of_indexes_have_their_recorded_bytes_and_outlast_a_flush_of_functions() {
+        use crate::data::definitions::{NameMeaning, StoredIndex, StoredWord};
+        let (mut catalog, word) = (FunctionCatalog::default(), StoredWord::of);
+        let index = NameMeaning::Index(StoredIndex::new(7, &[b"a".to_vec(), b"\xff".to_vec()]));
+        let names =
+            vec![(word(b"a"), index), (word(b"b"), NameMeaning::Alias(word(b"a"))), (word(b"c"), NameMeaning::Dropped)];
+        catalog.merge(LibraryRecords::of_indexes(catalog.indexes().plan(names, 5).unwrap())).unwrap();
+        load(&mut catalog, "a:A", Flush, 10);
+        crate::recorded::assert_recorded("functions-2.txt", &[catalog.to_bytes()], |bytes, to| to.extend(bytes));
+        assert_eq!(copy(&catalog).indexes().commands().len(), 2);
     }
 
     #[test]

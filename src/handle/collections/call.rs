@@ -108,6 +108,12 @@ impl CallWords {
         self
     }
 
+    /// Adds a word, or makes the call fail.
+    pub(super) fn checked(mut self, word: Result<Vec<u8>, Error>) -> CallWords {
+        self.words.push(word);
+        self
+    }
+
     pub(super) fn text(self, arg: impl std::fmt::Display) -> CallWords {
         self.arg(format!("{arg}"))
     }

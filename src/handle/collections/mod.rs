@@ -1,4 +1,4 @@
-//! Handles of hashes, lists, sets, sorted sets and streams.
+//! Handles of hashes, lists, sets, sorted sets, streams and JSON documents.
 //!
 //! A handle names one key, and may go to any thread. Its methods return a [`CollectionCall`]: await it, or `wait()` for
 //! it in a thread that may block. Values are bytes, or after `.json::<T>()` of that type.
@@ -21,6 +21,7 @@
 
 mod call;
 mod codec;
+mod document;
 mod hash;
 mod list;
 mod pages;
@@ -40,6 +41,7 @@ use call::CollectionKey;
 pub use call::CollectionCall;
 pub(super) use call::ReplyReader;
 pub use codec::{Decode, Encode, Json, Raw};
+pub use document::DocumentHandle;
 pub use pages::ElementPages;
 pub use stream::{GroupHandle, StreamEntry, StreamId};
 

@@ -22,10 +22,31 @@ pub(super) struct FedEdits<'a> {
 
 /// What happens to one key. An expiry of 0 means never.
 pub(super) enum FedValue<'a> {
-    String { value: &'a [u8], expires_at: u64 },
-    Patch { offset: u64, bytes: &'a [u8], expires_at: u64 },
+    String {
+        value: &'a [u8],
+        expires_at: u64,
+    },
+    Patch {
+        offset: u64,
+        bytes: &'a [u8],
+        expires_at: u64,
+    },
     Edits(FedEdits<'a>),
-    Gone { has_expired: bool },
+    /// The text of a JSON document.
+    Json {
+        text: &'a [u8],
+        expires_at: u64,
+    },
+    /// A value of another of the modules' types, as `DUMP` gives it.
+    Dumped {
+        payload: &'a [u8],
+        expires_at: u64,
+    },
+    /// Such a value has changed, and must be read.
+    Opaque,
+    Gone {
+        has_expired: bool,
+    },
 }
 
 pub(super) enum FedChange<'a> {
@@ -64,7 +85,7 @@ impl FedBatch<'_> {
 }
 
 pub(super) fn kind_named(name: &ServerReply) -> Option<CollectionKind> {
-    CollectionKind::ALL.into_iter().find(|kind| name.text() == Some(kind.name().as_bytes()))
+    CollectionKind::EVERY.iter().copied().find(|kind| name.text() == Some(kind.name().as_bytes()))
 }
 
 fn change(reply: &ServerReply) -> Option<FedChange<'_>> {
@@ -85,8 +106,14 @@ fn change(reply: &ServerReply) -> Option<FedChange<'_>> {
                 _ => return None,
             };
             let (kind, version, expires_at) = (kind_named(kind)?, version.parse()?, expiry.number()?);
-            let edits = edits.items()?.iter().map(|it| edit(kind, it)).collect::<Option<_>>()?;
-            FedValue::Edits(FedEdits { kind, is_new: name == b"new", is_whole, version, expires_at, edits })
+            match edits.items()?.first().and_then(ServerReply::items) {
+                Some([name, text]) if name.text()? == b"json" => FedValue::Json { text: text.text()?, expires_at },
+                _ if kind.has_private_elements() => FedValue::Opaque,
+                _ => {
+                    let edits = edits.items()?.iter().map(|it| edit(kind, it)).collect::<Option<_>>()?;
+                    FedValue::Edits(FedEdits { kind, is_new: name == b"new", is_whole, version, expires_at, edits })
+                }
+            }
         }
         _ => return None,
     };

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use gridkv::engine::collection::CollectionEdit;
+use gridkv::engine::collection::{CollectionEdit, CollectionKind};
 use gridkv::engine::database::Database;
 use gridkv::engine::hlc::Hlc;
 use gridkv::engine::rdb::{WholeValue, join_parts};
 use gridkv_net::feed::random_seed;
 
-use super::change::{FedEdits, FedValue};
+use super::change::{FedEdits, FedValue, kind_named};
 use crate::client::{NodeAccess, ServerRole};
 use crate::refusal::Refusal;
 use crate::server::{CommandWord, DatabaseKey, ServerCommand, ServerFault, ServerLink, ServerReply};
@@ -20,27 +20,29 @@ const PART_ELEMENTS: usize = 512;
 const MOST_PARTS: usize = 256;
 
 /// A key as it was at one moment.
-pub(super) struct SourceValue {
-    /// With its expiry; `None` if there was no such key.
-    value: Option<(WholeValue, u64)>,
-    version: u64,
+pub(super) enum SourceValue {
+    Gone,
+    /// With its expiry, and its version.
+    Plain((WholeValue, u64), u64),
+    /// The text of a JSON document, with its expiry.
+    Json(Vec<u8>, u64),
+    /// The `DUMP` of another type whose elements are private, with its expiry.
+    Dumped(Vec<u8>, u64),
 }
 
 impl SourceValue {
     pub(super) fn as_change(&self) -> FedValue<'_> {
-        let Some((ref value, expires_at)) = self.value else { return FedValue::Gone { has_expired: false } };
+        let (value, expires_at, version) = match *self {
+            SourceValue::Gone => return FedValue::Gone { has_expired: false },
+            SourceValue::Json(ref text, expires_at) => return FedValue::Json { text, expires_at },
+            SourceValue::Dumped(ref payload, expires_at) => return FedValue::Dumped { payload, expires_at },
+            SourceValue::Plain((ref value, expires_at), version) => (value, expires_at, version),
+        };
         let Some(view) = value.collection() else {
             return FedValue::String { value: value.string().unwrap_or_default(), expires_at };
         };
         let edits = view.iter().map(CollectionEdit::Put).collect();
-        FedValue::Edits(FedEdits {
-            kind: view.kind(),
-            is_new: true,
-            is_whole: Some(true),
-            version: self.version,
-            expires_at,
-            edits,
-        })
+        FedValue::Edits(FedEdits { kind: view.kind(), is_new: true, is_whole: Some(true), version, expires_at, edits })
     }
 }
 
@@ -152,8 +154,12 @@ impl ExportSource {
     pub(super) fn value(&mut self, key: &DatabaseKey) -> Result<Option<SourceValue>, ServerFault> {
         let part = |start: usize| ServerCommand::on(key, "DUMPPART", &[&start]);
         let ServerReply::Text(mut first) = self.link.run(part(0))? else {
-            return Ok(Some(SourceValue { value: None, version: 0 }));
+            return Ok(Some(SourceValue::Gone));
         };
+        let kind = first.first().copied().and_then(CollectionKind::from_number);
+        if let Some(kind) = kind.filter(|kind| kind.has_private_elements()) {
+            return self.opaque_value(key, kind);
+        }
         let ((_, total), mut parts) = (head_of(&first).ok_or_else(|| self.link.garbled())?, Vec::new());
         // A transaction shows one moment also of a busy key. Parts begin at known ranks only if elements are short.
         if first[0] != 0 && first.len() < 200 << 10 && (PART_ELEMENTS..MOST_PARTS * PART_ELEMENTS).contains(&total) {
@@ -169,7 +175,19 @@ impl ExportSource {
             }
         })?;
         let latest = Hlc::at(self.time_ms() + self.asked_at.elapsed().as_millis() as u64 + CLOCK_SLACK_MS);
-        Ok(value.map(|value| SourceValue { value: Some(value), version: version_of(stamp, latest.0) }))
+        // The key may have got such a type between two reads of its first part.
+        let value = value.filter(|(value, _)| !value.collection().is_some_and(|it| it.kind().has_private_elements()));
+        Ok(value.map(|value| SourceValue::Plain(value, version_of(stamp, latest.0))))
+    }
+
+    /// The same for a key that has just had this type, whose elements mean nothing to the target.
+    fn opaque_value(&mut self, key: &DatabaseKey, kind: CollectionKind) -> Result<Option<SourceValue>, ServerFault> {
+        let is_json = kind == CollectionKind::Json;
+        let reads = ["TYPE", if is_json { "JSON.GET" } else { "DUMP" }, "PEXPIRETIME"];
+        let replies = self.link.transact(&reads.map(|name| ServerCommand::on(key, name, &[])))?.unwrap_or_default();
+        let Ok([name, ServerReply::Text(bytes), expiry]) = <[_; 3]>::try_from(replies) else { return Ok(None) };
+        let value = if is_json { SourceValue::Json } else { SourceValue::Dumped };
+        Ok((kind_named(&name) == Some(kind)).then(|| value(bytes, expiry.number().unwrap_or(0))))
     }
 }
 

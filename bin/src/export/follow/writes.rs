@@ -18,7 +18,7 @@ use super::commands::{KeyCommands, draft_of};
 use super::ledger::ExportLedger;
 use super::list::TargetList;
 use super::stream::StreamOutline;
-use crate::server::{DatabaseKey, ServerCommand};
+use crate::server::{CommandWord, DatabaseKey, ServerCommand};
 
 /// A longer change of a collection makes its key due, because a due key is written in several transactions.
 const LONGEST_CHANGE: usize = 32 << 20;
@@ -138,6 +138,9 @@ impl<'a> TargetWrites<'a> {
                 }
                 _ => self.make_due(key),
             },
+            FedValue::Json { text, expires_at } => self.put_whole(key, "JSON.SET", &[&"$", text], *expires_at),
+            FedValue::Dumped { payload, expires_at } => self.put_whole(key, "RESTORE", &[&"0", payload], *expires_at),
+            FedValue::Opaque => self.make_due(key),
             FedValue::Gone { .. } => self.replace(key).out.push("UNLINK", &[]),
             FedValue::Edits(edits) => {
                 if edits.is_new {
@@ -165,6 +168,14 @@ impl<'a> TargetWrites<'a> {
                 }
             }
         }
+    }
+
+    /// Replaces a key by one command that wants no old value.
+    fn put_whole(&mut self, key: &DatabaseKey, command: &str, words: &[&dyn CommandWord], expires_at: u64) {
+        let written = self.replace(key);
+        written.out.push("UNLINK", &[]);
+        written.out.push(command, words);
+        written.expires_at = Some(expires_at);
     }
 
     /// Drops all that is known of a key, and its commands so far.

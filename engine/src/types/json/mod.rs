@@ -55,6 +55,22 @@ pub async fn text(view: CollectionView<'_>) -> Result<Vec<u8>, String> {
     Ok(text)
 }
 
+/// The text of a document after these edits, if they give its root a value that is all of it.
+pub fn text_after(edits: &[u8]) -> Option<&[u8]> {
+    use crate::collection::{CollectionEdit, CollectionKind};
+    match CollectionEdit::all(CollectionKind::Json, edits)
+        .filter(|edit| match edit {
+            CollectionEdit::Put(element) => element.name == layout::ROOT,
+            CollectionEdit::Remove(name) | CollectionEdit::Splice(name, ..) => *name == layout::ROOT,
+            CollectionEdit::Insert(rank, _) | CollectionEdit::Cut(rank, _) => *rank == 0,
+        })
+        .last()?
+    {
+        CollectionEdit::Put(root) => layout::references(root.value).next().is_none().then_some(root.value),
+        _ => None,
+    }
+}
+
 /// The text of an array of all matches of a path in either form; `None` if it has none. It pauses as [`text`] does.
 ///
 /// # Errors

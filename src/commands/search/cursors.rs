@@ -1,0 +1,119 @@
+//! The cursors of `FT.AGGREGATE`. The first core of a node keeps their rows, in the memory for clients.
+//!
+//! The id of a cursor names its node as that of a client does, so that any node of a cluster can pass `FT.CURSOR` on.
+//! Only the user who has made a cursor can read it.
+
+use std::time::{Duration, Instant};
+
+use data_encoding::BASE64;
+use gridkv_cluster::ids::NodeNo;
+use gridkv_engine::reply::Reply;
+use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
+use gridkv_net::resp::{Protocol, Writer};
+use gridkv_search::{AggregateCursor, ReplyValue};
+
+use super::{NamedIndex, SearchCall, replies};
+use crate::clients::id_at_node;
+use crate::clock::random_seed;
+use crate::commands::inquiries::{CursorOrder, Inquiry, ask_about_clients};
+use crate::commands::{Answered, Refused, SYNTAX, integer, word};
+use crate::cores::CoreRc;
+use crate::cores::gather::{STOPPING, on_core};
+use crate::cores::indexes::OpenCursor;
+use crate::cores::indexes::pacing::SlicedTask;
+
+/// Of one node.
+const MOST_CURSORS: usize = 1024;
+/// Of a page that goes to another node.
+const MOST_PASSED_BYTES: usize = 8 << 20;
+
+const NOT_FOUND: &str = "Cursor not found";
+const TOO_MANY: &str = "ERR this node has 1024 open cursors: read them to their end, or send FT.CURSOR DEL";
+const TOO_LONG: &str = "ERR a page of another node's cursor may have 8 MiB, and this one is lost: ask for fewer rows";
+
+/// The first page of an aggregation. Its other rows stay here.
+pub(super) async fn open(
+    call: SearchCall<'_>,
+    index: &NamedIndex,
+    rows: AggregateCursor,
+    is_resp3: bool,
+) -> Result<ReplyValue, Refused> {
+    let (core, mut memory) = (call.core, Reservation::default());
+    let (budget, need) = (core.state.borrow().mesh.budget().clone(), MemoryNeed::of(rows.memory_bytes()));
+    if !budget.grant(&mut memory, need, Urgency::Next) {
+        return Err(budget.refusal(&memory, need).into());
+    }
+    let id = id_at_node(core.replicated_log().map_or(NodeNo(0), |log| log.view().me), random_seed());
+    let owner = (index.id, call.caller.user_name().to_owned());
+    let order = CursorOrder { cursor: id, is_resp3, ..CursorOrder::default() };
+    turn_page(core, OpenCursor { rows, owner, idle_until: Instant::now(), _memory: memory }, &order).await
+}
+
+/// Makes the next page, and keeps the cursor if it has more.
+async fn turn_page(core: &CoreRc, mut cursor: OpenCursor, order: &CursorOrder) -> Result<ReplyValue, Refused> {
+    let (id, page) = (order.cursor, cursor.rows.page(order.count, order.cursor, order.is_resp3));
+    if cursor.rows.is_done() {
+        return Ok(page);
+    }
+    cursor.idle_until = Instant::now() + Duration::from_millis(cursor.rows.max_idle_ms());
+    let keep = move |core: &CoreRc| {
+        let mut cursors = core.indexes.cursors.borrow_mut();
+        (cursors.len() < MOST_CURSORS).then(|| drop(cursors.insert(id, cursor))).ok_or(TOO_MANY)
+    };
+    on_core(core, 0, keep).await.ok_or(STOPPING)??;
+    Ok(page)
+}
+
+/// The reply to an order; `None` if this node has no such cursor.
+async fn follow(core: &CoreRc, order: &CursorOrder) -> Result<Option<ReplyValue>, Refused> {
+    let (id, owner) = (order.cursor, order.owner.clone());
+    let take = move |core: &CoreRc| {
+        let mut cursors = core.indexes.cursors.borrow_mut();
+        cursors.get(&id).filter(|cursor| cursor.owner == owner && Instant::now() < cursor.idle_until)?;
+        cursors.remove(&id)
+    };
+    match on_core(core, 0, take).await.ok_or(STOPPING)? {
+        None => Ok(None),
+        Some(_) if order.deletes => Ok(Some(ReplyValue::Simple("OK"))),
+        Some(cursor) => turn_page(core, cursor, order).await.map(Some),
+    }
+}
+
+/// `FT.CURSOR READ index id [COUNT rows]`, and `FT.CURSOR DEL index id`.
+pub(super) async fn answer(call: SearchCall<'_>, out: &mut Writer<'_>) -> Answered {
+    let (core, args, deletes) = (call.core, call.args, word(call.args[1], "del"));
+    let count = match &args[4..] {
+        _ if !deletes && !word(args[1], "read") => return Err("ERR FT.CURSOR has only READ and DEL".into()),
+        [] => None,
+        [option, count] if !deletes && word(option, "count") => {
+            Some(usize::try_from(integer(count)?).map_err(|_| "ERR COUNT must not be negative")?)
+        }
+        _ => return Err(SYNTAX.into()),
+    };
+    let owner = (call.index(args[2])?.id, call.caller.user_name().to_owned());
+    let cursor = u64::try_from(integer(args[3])?).map_err(|_| NOT_FOUND)?;
+    let order = CursorOrder { cursor, owner, deletes, count, is_resp3: out.is_resp3() };
+    if let Some(reply) = follow(core, &order).await? {
+        SlicedTask::new(core).run(replies::write(reply, out)).await;
+        return Ok(());
+    }
+    let answers = ask_about_clients::<Result<String, String>>(core, [cursor], Inquiry::Cursor(order)).await?;
+    let answer = answers.into_iter().find(|answer| !answer.as_ref().is_err_and(|why| why == NOT_FOUND));
+    let missing = if deletes { "Cursor does not exist" } else { NOT_FOUND };
+    let reply = BASE64.decode(answer.ok_or(missing)??.as_bytes()).map_err(|_| super::wire::UNREADABLE)?;
+    out.encoded(&reply);
+    Ok(())
+}
+
+/// See [`Inquiry::Cursor`].
+pub(in crate::commands) async fn continue_for_peer(core: &CoreRc, order: CursorOrder) -> Result<String, String> {
+    let reply = follow(core, &order).await.map_err(|why| why.to_string())?.ok_or(NOT_FOUND)?;
+    let (protocol, mut bytes) = (if order.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 }, Vec::new());
+    SlicedTask::new(core).run(replies::write(reply, &mut Writer::new(protocol, &mut bytes))).await;
+    if bytes.len() > MOST_PASSED_BYTES {
+        // Its reader must not go on behind the rows that it has missed.
+        core.indexes.cursors.borrow_mut().remove(&order.cursor);
+        return Err(TOO_LONG.to_owned());
+    }
+    Ok(BASE64.encode(&bytes))
+}
