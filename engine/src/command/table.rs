@@ -210,7 +210,8 @@ const ROWS: &[Spec] = &commands! {
     144 "move" 3 "write fast" (1 2 1 "RW access update") "keyspace" {"other_database fills sliced"} Shard, Some(keys::shift), writes("g:move_to", Carry, Rewritten(keys::replay_move)); "generic" "1.0.0" "O(N) with the length of the value" "Moves a key to another database."
     145 "dump" 2 "readonly" (1 1 1 "RO access") "keyspace" ["varies"] {"shows_values timed in_parts"} Key, Some(dump::dump); "generic" "2.6.0" "O(N) with the length of the value" "A value in the format of Redis's files, for RESTORE."
     146 "restore" -4 "write denyoom" (1 1 1 "OW update") "keyspace dangerous" {"fills sliced timed payload ttl_argument"} Key, Some(dump::restore),
-        writes("g:restore", Replace, Rewritten(dump::replay)) costs(dump::costs) short_if(dump::is_short) stores(dump::kind_in); "generic" "2.6.0" "O(N) with the length of the value" "Sets a key to what DUMP has given, here or at a Redis."
+        writes("g:restore", Replace, Rewritten(dump::replay)) costs(dump::costs) short_if(dump::is_short)
+        stores(dump::kind_in); "generic" "2.6.0" "O(N) with the length of the value" "Sets a key to what DUMP has given, here or at a Redis."
     147 "randomkey" 1 "readonly" (0 0 0) "keyspace" [">all_shards <special varies"] {"all_shards"} Node, None; "generic" "1.0.0" "O(1)" "Some key of the database."
     148 "keys" 2 "readonly" (0 0 0) "keyspace dangerous" [">all_shards unordered"] {"all_shards scans"} Every(Concat), Some(keys::keys); "generic" "1.0.0" "O(N) with N keys" "All keys of the database that match a pattern."
     149 "scan" -2 "readonly" (0 0 0) "keyspace" ["varies >special <special"] {"all_shards"} Node, None; "generic" "2.8.0" "O(1) for a step; O(N) with N keys for all" "Keys of the database, step by step."
@@ -325,7 +326,8 @@ const ROWS: &[Spec] = &commands! {
     374 "swapdb" 3 "write fast" (0 0 0) "keyspace dangerous" {"all_shards coordinated"} Node, None; "server" "4.0.0" "O(N) with N keys" "Exchanges the keys of two databases."
     375 "save" 1 "admin noscript no_async_loading no_multi" (0 0 0) "" {"audited"} Node, None; "server" "1.0.0" "O(N) with N keys" "Has each core take a snapshot, and waits for that."
     376 "restore-asking" -4 "write denyoom asking" (1 1 1 "OW update") "keyspace dangerous" {"fills sliced timed payload ttl_argument"} Key, Some(dump::restore),
-        writes("g:restore", Replace, Rewritten(dump::replay)) costs(dump::costs) short_if(dump::is_short) stores(dump::kind_in) needs(8); "server" "3.0.0" "O(N) with the length of the value" "RESTORE, as MIGRATE of a Redis Cluster sends it."
+        writes("g:restore", Replace, Rewritten(dump::replay)) costs(dump::costs) short_if(dump::is_short)
+        stores(dump::kind_in) needs(8); "server" "3.0.0" "O(N) with the length of the value" "RESTORE, as MIGRATE of a Redis Cluster sends it."
 
     377 "sentinel|primaries" 2 "noscript loading stale" (0 0 0) "connection" {"of_sentinel"} Node, None; "sentinel" "8.0.0" "O(N) with N nodes" "The same as MASTERS."
     378 "sentinel|primary" 3 "noscript loading stale" (0 0 0) "connection" {"of_sentinel"} Node, None; "sentinel" "8.0.0" "O(N) with N nodes" "The same as MASTER."

@@ -52,6 +52,8 @@ pub const STRING: u8 = 0;
 /// The kind of a string that was skipped; see [`RdbReader::skip_values_above`].
 pub const LONG_VALUES: &str = "values that are longer than the node's max_value";
 
+/// The type code of the values of modules.
+const MODULE: u8 = 7;
 /// What stands before the code of a library of functions.
 const LIBRARY: u8 = 245;
 /// What Redis writes before a key after `BLESS SET key NO-EVICT`. It has no content.
@@ -342,7 +344,7 @@ impl<R: Read> RdbReader<R> {
         if code == STRING {
             return Ok(input.short_string(self.longest_value)?.map(WholeValue::String).ok_or(LONG_VALUES));
         }
-        let id = if code == module::MODULE { Some(input.length()?) } else { None };
+        let id = if code == MODULE { Some(input.length()?) } else { None };
         let kind = id.map_or_else(|| value::kind_of(code, is_valkey), module::kind_of_module);
         let Some((kind, seed)) = kind.zip(seed) else {
             return match id {
@@ -369,9 +371,14 @@ impl<R: Read> RdbReader<R> {
     }
 }
 
+/// The bytes of a collection as the value of a module, if it is written as one.
+fn module_bytes(view: CollectionView<'_>) -> Option<usize> {
+    (view.kind().description().rdb?.bytes)(view)
+}
+
 /// About how many bytes a collection has in a file. That may be far more than its memory.
 pub(crate) fn encoded_bytes(view: CollectionView<'_>) -> usize {
-    module::module_bytes(view).unwrap_or_else(|| view.memory_bytes())
+    module_bytes(view).unwrap_or_else(|| view.memory_bytes())
 }
 
 /// A kind that Redis lacks has this code plus its number, and the encoding of its [`plain_code`].

@@ -1,4 +1,4 @@
-//! Values that Redis has through a module. Their type code is [`MODULE`], and their parts say what they are.
+//! Values that Redis has through a module. Their type code is 7, and their parts say what they are.
 //!
 //! ```text
 //!   value   id:length part… 0        the id has nine letters of six bits, which `TYPE` answers, and an encoding of ten
@@ -20,8 +20,6 @@ use super::write::{OutputPace, RdbOutput};
 use crate::collection::{CollectionDraft, CollectionKind, CollectionView};
 use crate::work::{WorkMeter, advance};
 
-/// The type code.
-pub(super) const MODULE: u8 = 7;
 const ENCODING_BITS: u32 = 10;
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 /// No value of a known type has more parts.
@@ -53,11 +51,6 @@ fn id_of(kind: CollectionKind) -> u64 {
 pub(super) fn kind_of_module(id: u64) -> Option<CollectionKind> {
     let is_it = |kind: &CollectionKind| kind.description().rdb.is_some() && id_of(*kind) == id >> ENCODING_BITS;
     CollectionKind::EVERY.iter().copied().find(is_it)
-}
-
-/// The bytes of a collection as the value of a module, if it is written as one.
-pub(super) fn module_bytes(view: CollectionView<'_>) -> Option<usize> {
-    (view.kind().description().rdb?.bytes)(view)
 }
 
 /// Takes the parts of a value. Its bytes leave whenever the work pauses.
@@ -126,6 +119,8 @@ enum ModulePart {
 pub(crate) struct ModuleParts {
     /// The number of the value's encoding.
     pub(crate) encoding: u16,
+    /// The most memory that its collection may take. That is checked afterwards, too.
+    pub(crate) most_bytes: usize,
     parts: VecDeque<ModulePart>,
 }
 
@@ -147,7 +142,8 @@ impl<R: Read> CollectionDecoder<'_, R> {
     /// Reads what follows an id of the draft's kind.
     pub(super) async fn module(&mut self, id: u64) -> Result<ModuleOutcome, RdbError> {
         const UNKNOWN: &str = "values of modules in an unknown form";
-        let mut parts = ModuleParts { encoding: (id % (1 << ENCODING_BITS)) as u16, parts: VecDeque::new() };
+        let encoding = (id % (1 << ENCODING_BITS)) as u16;
+        let mut parts = ModuleParts { encoding, most_bytes: self.most_bytes, parts: VecDeque::new() };
         let mut held = 0;
         loop {
             let part = match self.input.length()? {

@@ -10,12 +10,12 @@
 use std::borrow::Cow;
 
 use super::input::{StoredString, expanded};
-use super::module::{MODULE, kind_of_module};
+use super::module::kind_of_module;
 use super::packed::BackLength;
 use super::skip::{self, HashTemplates};
 use super::value::{CollectionDecoder, kind_of};
 use super::write::RdbOutput;
-use super::{LIBRARY, NO_EVICTION, RdbDialect, RdbError, RdbInput, STRING, WholeValue, crc64, encoded_bytes};
+use super::{LIBRARY, MODULE, NO_EVICTION, RdbDialect, RdbError, RdbInput, STRING, WholeValue, crc64, encoded_bytes};
 use crate::collection::{Collection, CollectionDraft, CollectionKind, CollectionView};
 use crate::work::{STEP_BYTES, WorkMeter, without_pause};
 

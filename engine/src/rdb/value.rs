@@ -6,11 +6,10 @@
 
 use std::io::Read;
 
-use super::module::MODULE;
 use super::packed::PackedForm::{self, Intset, Listpack, Ziplist, Zipmap};
 use super::packed::PackedItems;
 use super::skip::HashTemplates;
-use super::{OWN_CODES, RdbError, RdbInput, expiry, plain_code};
+use super::{MODULE, OWN_CODES, RdbError, RdbInput, expiry, plain_code};
 use crate::Millis;
 use crate::collection::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 use crate::collection::{CollectionDraft, Element, PutOutcome};

@@ -2,9 +2,8 @@
 
 use std::io::{self, Write};
 
-use super::module::{MODULE, module_bytes};
 use super::packed::BackLength;
-use super::{OWN_CODES, STRING, WholeValue, crc64, plain_code};
+use super::{MODULE, OWN_CODES, STRING, WholeValue, crc64, module_bytes, plain_code};
 use crate::Millis;
 use crate::collection::{CollectionKind, CollectionView, ElementShape};
 use crate::database::Database;
