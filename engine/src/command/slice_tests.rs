@@ -69,6 +69,7 @@ const LINES: [&str; 7] = [
      BF.MADD :bf @lex; BF.EXISTS :bf 1; BF.MEXISTS :bf @; BF.CARD :bf; BF.INFO :bf; BF.DEBUG :bf; BF.SCANDUMP :bf 1; \
      BF.LOADCHUNK :bf 500000 @chunk; DUMP :bf",
     "JSON.SET :to $ @json; JSON.SET :j $.new @json; JSON.SET :j $.a[*] 0; JSON.SET :j $ 1; JSON.GET :j; \
+     DUMP :j; \
      JSON.GET :j INDENT - $..x $.a[?@>5]; JSON.MGET :j :to $; JSON.MSET :to $ @json :j $.o 1; JSON.MERGE :j $ @json; \
      JSON.DEL :j $.o.*; JSON.FORGET :j; JSON.CLEAR :j $.*; JSON.TOGGLE :j $..*; JSON.TYPE :j $..*; \
      JSON.NUMINCRBY :j $..* 1; JSON.NUMMULTBY :j $.a[::2] 2; JSON.NUMPOWBY :j $.a[-1] 2; JSON.STRAPPEND :j $..* \"s\"; \

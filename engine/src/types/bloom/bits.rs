@@ -61,7 +61,7 @@ impl ItemHashes {
 
 /// The name of the page with this byte of a layer, as a number.
 fn page_of(layer: usize, byte: usize) -> u32 {
-    (layer << 24 | byte / PAGE_BYTES) as u32
+    ((layer << 24) | (byte / PAGE_BYTES)) as u32
 }
 
 fn first_pages(header: &FilterHeader) -> usize {

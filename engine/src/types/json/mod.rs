@@ -22,6 +22,7 @@ mod pages;
 mod pass;
 mod path;
 mod pattern;
+mod rdb;
 mod reads;
 mod reply;
 mod rows;

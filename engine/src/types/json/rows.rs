@@ -16,6 +16,7 @@ use crate::types::TypeDescription;
 pub(crate) const DESCRIPTION: TypeDescription = TypeDescription {
     group_and_category: Some(("json", "json")),
     module: Some(("ReJSON", 80000)),
+    rdb: Some(super::rdb::FORM),
     ..TypeDescription::NEW
 };
 
