@@ -8,7 +8,10 @@
 
 use std::cmp::Ordering;
 
-use super::layout::{ARRAY_MARK, OBJECT_MARK, STRING_MARK};
+/// Bytes that no canonical text has. The references of `layout.rs` begin with them.
+pub(super) const ARRAY_MARK: u8 = 1;
+pub(super) const OBJECT_MARK: u8 = 2;
+pub(super) const STRING_MARK: u8 = 3;
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,6 +20,7 @@ use super::path::PathSegment;
 use super::reply::ReplyToken;
 use crate::collection::CollectionDraft;
 use crate::command::failure::CommandFailure;
+use crate::work::WorkMeter;
 
 /// Most values that a write selects.
 const MOST_TARGETS: usize = 1 << 20;
@@ -146,7 +147,13 @@ pub(super) async fn edit_matches(
         pass.results.tokens.push(None);
         pass.editor.meter.tick(0).await?;
     }
-    let fate = pass.visit(&targets, (0, 0), &root).await?;
+    let fate = pass.visit(&targets, (0, 0), &root).await;
+    // To free a million targets at once would hold the core.
+    let mut freeing = WorkMeter::default();
+    for _ in targets.children {
+        freeing.tick().await;
+    }
+    let fate = fate?;
     if pass.has_changed {
         pass.editor.finish(if let ValueFate::Replaced(root) = &fate { Some(root) } else { None })?;
     }

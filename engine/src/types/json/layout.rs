@@ -28,7 +28,7 @@
 //! A run is filled to [`PIECE`] bytes, and edits may let it grow to twice that; beyond it only by numbers and other
 //! short values. Readers rely on none of these sizes but [`LONGEST_PIECE`].
 
-use super::canonical::JsonKind;
+use super::canonical::{ARRAY_MARK, JsonKind, OBJECT_MARK, STRING_MARK};
 use super::meter::{DAMAGED, JsonResult};
 
 /// Most bytes of a value's text.
@@ -36,9 +36,6 @@ pub(super) const PIECE: usize = if cfg!(test) { 64 } else { 4 << 10 };
 /// A longer element is malformed.
 pub(super) const LONGEST_PIECE: usize = 256 << 10;
 
-pub(super) const ARRAY_MARK: u8 = 1;
-pub(super) const OBJECT_MARK: u8 = 2;
-pub(super) const STRING_MARK: u8 = 3;
 pub(super) const REFERENCE_LEN: usize = 11;
 
 pub(super) const ROOT: &[u8] = b"";

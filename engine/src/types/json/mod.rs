@@ -123,7 +123,7 @@ async fn argument_list<'a>(copy: &'a CopiedArguments, meter: &mut JsonMeter) -> 
     let mut args = Vec::new();
     for [arg] in copy.items() {
         meter.allow_argument(arg.len());
-        meter.hold(arg.len() + size_of_val(&arg))?;
+        meter.hold(arg.len() + size_of::<&[u8]>())?;
         meter.tick(0).await?;
         args.push(arg);
     }

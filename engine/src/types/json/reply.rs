@@ -57,8 +57,8 @@ impl ReplyToken {
 pub(super) struct JsonReply {
     pub(super) tokens: Vec<ReplyToken>,
     pub(super) bytes: Vec<u8>,
-    /// If the protocols differ: the tokens before this one are the reply in RESP2, and the others that in RESP3. A write
-    /// may be computed before its protocol is known.
+    /// If the protocols differ: the tokens before this one are the reply in RESP2, and the others that in RESP3.
+    /// A write may be computed before its protocol is known.
     pub(super) first_of_resp3: Option<usize>,
 }
 

@@ -111,7 +111,8 @@ pub(super) fn write(ctx: &mut CommandContext<'_>, command: JsonWrite) -> Command
         Ok([draft]) => store_one(ctx, keys[0], draft)?,
         Err(drafts) => store_all(ctx, &keys, drafts)?,
     }
-    long::reply_parts(ctx.out, SHORT_WORK, parts);
+    // A reply of more than one part is left to the connection.
+    long::reply_parts(ctx.out, SHORT_WORK + 1, parts);
     Ok(())
 }
 

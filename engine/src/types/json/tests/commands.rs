@@ -3,6 +3,10 @@
 use super::{run, script};
 use crate::command::replay::{SentCommand, StreamChange};
 use crate::command::testing::Console;
+use crate::command::{CommandContext, resolve};
+use crate::evict::EvictionPolicy;
+use crate::reply::Discard;
+use crate::store::StoreConfig;
 
 #[test]
 fn values_are_set_under_conditions_and_read_back() {
@@ -172,4 +176,42 @@ fn a_write_of_a_followed_server_is_repeated_key_by_key_without_its_condition() {
     assert_eq!(change(&set), StreamChange::Edit { key: b"k", commands: vec![words("JSON.SET k $ 1")], reach: 2 });
     assert_eq!(change(&typed), StreamChange::Spoil(&[b"k"]));
     assert_eq!(change(&many), StreamChange::EditEach(vec![words("JSON.SET a $ 1"), words("JSON.SET b .x 2")]));
+}
+
+#[test]
+fn a_write_has_the_event_of_its_command_unless_it_changes_nothing() {
+    let mut console = Console::new();
+    console.store.note_events(Some(1 << 20));
+    for (line, expected) in [
+        ("JSON.SET k $ {\"a\":[1]}", "json.set"),
+        ("JSON.SET k $.a [1]", "json.set"),
+        ("JSON.SET k $.a 1 NX", ""),
+        ("JSON.ARRPOP k $.a", "json.arrpop"),
+        ("JSON.ARRPOP k $.a", ""),
+        ("JSON.TOGGLE k $.a", ""),
+        ("JSON.MSET k $.b 1 other $ 1", "json.mset json.mset"),
+        ("JSON.FORGET k $.a", "json.del"),
+        ("JSON.DEL k", "json.del del"),
+    ] {
+        let (args, now) = (&Vec::from_iter(line.split(' ').map(str::as_bytes)), console.now);
+        let (spec, mark) = (resolve(args).unwrap(), console.store.observers().event_mark());
+        spec.with_events(args, &mut console.store, now, |store| {
+            spec.run.unwrap()(&mut CommandContext { store, args, now, out: &mut Discard, aux: 0 });
+        });
+        let events = console.store.observers_mut().remove_events_since(mark);
+        let names = Vec::from_iter(events.iter().flat_map(|event| event.names("gd".parse().unwrap())));
+        assert_eq!(names.join(" "), expected, "{line}");
+    }
+}
+
+#[test]
+fn a_full_store_refuses_growth_as_a_whole_and_takes_removals() {
+    let config = StoreConfig { max_memory: 1 << 20, eviction: EvictionPolicy::NoEviction, ..StoreConfig::default() };
+    let (mut console, long) = (Console::with(config), format!("\"{}\"", "x".repeat(50_000)));
+    script(&mut console, &format!("JSON.MSET a $ [1,{long}] b $ [2] => OK"));
+    let full = (0..).find(|n| run(&mut console, &format!("JSON.SET k{n} $ {long}")) != "OK").unwrap();
+    for line in [format!("JSON.MSET a $[0] 7 b $[0] {long} c $ {long} d $ {long}"), format!("JSON.SET b $[0] {long}")] {
+        assert!(run(&mut console, &line).starts_with("OOM "), "after {full} documents");
+    }
+    script(&mut console, "JSON.MGET a b c [0] => [\"1\", \"2\", (nil)]\nJSON.DEL a $[1] => 1\nJSON.GET a => \"[1]\"");
 }

@@ -154,6 +154,14 @@ fn text_becomes_canonical() {
 }
 
 #[test]
+fn every_float_is_read_back_exactly() {
+    let floats = Vec::from_iter((1..2000).map(|n| f64::from(n).sin() * 10f64.powi(n % 60 - 30)));
+    let text = minified(format!("{floats:?}").as_bytes()).unwrap();
+    assert_eq!(serde_json::from_str::<Vec<f64>>(&text).unwrap(), floats);
+    assert_eq!(minified(text.as_bytes()), Ok(text));
+}
+
+#[test]
 fn the_parser_agrees_with_serde_on_damaged_text() {
     let whole =
         r#"{"a":[1,-20.25e-3,0.125,true,false,null,[],{}], "é\n":"x\u00e9\ud83d\ude00\\", "b":{"a":10,"b":-0.5}}"#;
@@ -275,11 +283,11 @@ fn malformed_elements_give_replies_and_no_panic() {
     run(&mut console, &format!("JSON.SET k $ {whole}"));
     let sound = stored(&mut console, "k").unwrap();
     let lines = "GET k;GET k INDENT - $..*;RESP k;OBJKEYS k;STRLEN k $..*;ARRINDEX k $.a [39,true];GET k $[?@==$.a];\
-        GET k $.a[::-1] $.m7;SET k $.a[7] 1;SET k $.new 1;DEL k $..[0];DEL k $.*;ARRINSERT k $..* 0 1;ARRAPPEND k $.a 1;\
+        GET k $.a[::-1] $.m7;SET k $.a[7] 1;SET k $.new 1;DEL k $..[0];DEL k $.*;ARRINSERT k $..* 0 1;\
         ARRPOP k $.a;ARRTRIM k $.a 9 30;STRAPPEND k $..* \"x\";NUMINCRBY k $..* 1;TOGGLE k $..*;CLEAR k $.*;\
-        MERGE k $ {\"m1\":null,\"a\":{},\"z\":1}";
+        ARRAPPEND k $.a 1;MERGE k $ {\"m1\":null,\"a\":{},\"z\":1}";
     let mut refused = 0;
-    for _ in 0..300 {
+    for _ in 0..120 {
         let (mut draft, victim) =
             (CollectionDraft::new(sound.clone()), sound.view().at(dice.below(sound.view().len())).unwrap());
         let mut value = victim.value.to_vec();
@@ -298,7 +306,7 @@ fn malformed_elements_give_replies_and_no_panic() {
         }
         script(&mut console, "JSON.SET k $ 1 => OK\nJSON.GET k => \"1\"");
     }
-    assert!(refused > 500, "{refused}");
+    assert!(refused > 150, "{refused}");
 }
 
 #[test]

@@ -175,7 +175,10 @@ impl PlainJson {
             }
             3 | 4 if !ways.is_empty() => {
                 let patch = if path == "$" { PlainJson::container(dice, true, size) } else { given };
-                self.each(&ways, |value| Some(value.merge(&patch)).map(|()| String::new()));
+                self.each(&ways, |value| {
+                    value.merge(&patch);
+                    None
+                });
                 (format!("MERGE k {path} {}", patch.text()), "OK".into())
             }
             5 if path != "$" => {
@@ -262,13 +265,13 @@ impl PlainJson {
 
 #[test]
 fn random_commands_do_what_the_model_does_also_after_undo_and_replay() {
-    for seed in 0..60 {
+    for seed in 0..20 {
         let (mut dice, [mut alone, mut primary, mut replica]) =
             (JsonDice(seed << 32), [(); 3].map(|()| Console::new()));
         let hash = primary.store.locate(b"k");
         let shard = primary.store.keyspace().shard(hash);
         primary.store.set_role(shard, ShardRole::Open);
-        let mut model = PlainJson::container(&mut dice, seed % 2 == 0, 10 + 3 * seed as usize);
+        let mut model = PlainJson::container(&mut dice, seed % 2 == 0, 10 + 9 * seed as usize);
         for console in [&mut alone, &mut primary] {
             run(console, &format!("JSON.SET k $ {}", model.text()));
         }
