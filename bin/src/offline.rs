@@ -160,10 +160,12 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
                     copy_file(FUNCTIONS_FILE, &from, &to)?;
                     text += &format!("{count} function libraries were saved\n");
                 }
-                Err(_) => text += "left out: all function libraries, because their file cannot be read\n",
+                Err(_) => {
+                    text += "left out: all function libraries and definitions of indexes, because their file cannot be read\n"
+                }
             }
             match gridkv::stored_catalog(&from) {
-                Ok(commands) if commands.is_empty() => {}
+                Ok(commands) if commands.is_empty() || !from.join(USERS_FILE).exists() => {}
                 Ok(_) => copy_file(USERS_FILE, &from, &to)?,
                 Err(_) => text += "left out: all users and settings, because their file cannot be read\n",
             }

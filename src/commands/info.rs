@@ -165,7 +165,7 @@ impl Host {
 type Write = fn(&mut Section<'_>, &Host, &NodeMetrics, &CoreMetrics);
 
 /// Every section: its name, whether a plain `INFO` shows it, and its writer.
-static SECTIONS: [(&str, bool, Write); 14] = [
+static SECTIONS: [(&str, bool, Write); 15] = [
     ("Server", true, server),
     ("Clients", true, clients),
     ("Memory", true, memory),
@@ -177,6 +177,10 @@ static SECTIONS: [(&str, bool, Write); 14] = [
         for (name, version) in gridkv_engine::command::introspect::modules() {
             to.line("module", format_args!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"));
         }
+    }),
+    ("Search", false, |to, host, _, _| {
+        to.line("search_number_of_indexes", host.scripts.functions.load().indexes().indexes().count());
+        to.line("search_default_dialect", host.settings.config.search_default_dialect);
     }),
     ("Commandstats", false, commandstats),
     ("Errorstats", true, errorstats),

@@ -38,6 +38,9 @@ impl Config {
             let problem = "`standalone` turns away the clients of Redis Cluster, for which `core_ports` is set";
             return Err(ConfigError::new("server_mode", problem).with_hint("leave one of the two out"));
         }
+        if !(1..=4).contains(&self.search_default_dialect) {
+            return Err(ConfigError::new("search_default_dialect", "argument must be between 1 and 4 inclusive"));
+        }
         let host = &self.advertise_hostname;
         if host.len() > 253 || !host.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it)) {
             return Err(ConfigError::new("advertise_hostname", format!("{host:?} is not a host name"))

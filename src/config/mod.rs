@@ -230,6 +230,8 @@ pub struct Config {
     pub slowlog_threshold: Option<Duration>,
     /// Commands that each core keeps for `SLOWLOG`. Default: 128.
     pub slowlog_len: usize,
+    /// The dialect of a search without `DIALECT`, from 1 to 4. Default: 1.
+    pub search_default_dialect: usize,
     /// `LATENCY` samples commands that took at least this long; 0 samples none. Default: 0.
     pub latency_monitor_threshold: Duration,
     /// Name of the process's allocator in `INFO` (`mem_allocator`). Default: `libc`.
@@ -609,6 +611,7 @@ impl Default for Config {
             spin: Duration::from_micros(50),
             slowlog_threshold: Some(Duration::from_millis(10)),
             slowlog_len: 128,
+            search_default_dialect: 1,
             latency_monitor_threshold: Duration::ZERO,
             allocator: "libc",
             thread_name: "gridkv".to_owned(),

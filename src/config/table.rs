@@ -186,6 +186,13 @@ pub static SETTINGS: &[Setting] = &[
         more: "Clients decide by it which commands they use. It changes no command of the node.",
     },
     Setting {
+        name: "search_default_dialect",
+        group: ADDRESSES,
+        at: Running("search-default-dialect", |c| Count(&mut c.search_default_dialect)),
+        help: "The dialect of a search that names none, from 1 to 4",
+        more: "[SEARCH](SEARCH.md) explains the dialects.",
+    },
+    Setting {
         name: "sentinel_listen",
         group: ADDRESSES,
         at: Node(|c| Address(&mut c.sentinel_listen)),

@@ -119,14 +119,24 @@ impl IndexRecords {
         if all.names.len() - all.all().count() <= MOST_DROPPED && all.fits() {
             return Ok(change);
         }
-        let kept = all.all().map(|(name, meaning)| (name.clone(), (stamp.saturating_add(1), meaning.clone())));
-        let anew = IndexRecords { ended: stamp, names: kept.collect() };
+        // A change that this node has not heard of yet survives, unless it is older than those that are forgotten.
+        let mut drops = Vec::from_iter(all.names.values().filter(|it| it.1 == NameMeaning::Dropped).map(|it| it.0));
+        drops.sort_unstable();
+        let halved = drops.get(drops.len() / 2).map(|middle| all.forgetting_drops(*middle));
+        let anew = halved.filter(IndexRecords::fits).unwrap_or_else(|| all.forgetting_drops(stamp));
         if grows && !anew.fits() {
             return Err(format!(
                 "OOM there may be {MOST_INDEXES} indexes, whose definitions and aliases have 256 KiB together: drop some"
             ));
         }
         Ok(anew)
+    }
+
+    /// The same names in use, without the dropped ones up to this stamp.
+    fn forgetting_drops(&self, ended: u64) -> IndexRecords {
+        let kept = self.names.iter().filter(|(_, (stamp, meaning))| *stamp > ended || *meaning != NameMeaning::Dropped);
+        let kept = kept.map(|(name, (stamp, it))| (name.clone(), (ended.saturating_add(1).max(*stamp), it.clone())));
+        IndexRecords { ended, names: kept.collect() }
     }
 
     fn fits(&self) -> bool {
@@ -176,10 +186,21 @@ mod tests {
         for name in ["goes".to_owned()].into_iter().chain((0..300).map(|number| number.to_string())) {
             change(&mut all, (index(&name).0, NameMeaning::Dropped));
         }
-        assert!(all.names.len() < 100 && all.news_in(old.clone()).is_empty());
+        assert!(all.names.len() < 200 && all.news_in(old.clone()).is_empty());
         assert_eq!(old.with(&old.news_in(all.clone())), all);
         assert_eq!(all.commands(), [[&b"FT.CREATE"[..], b"stays", b"\xff\0"]]);
         assert!(all.with(&all.plan_flush(0)).all().next().is_none());
+    }
+
+    #[test]
+    fn forgetting_keeps_a_recent_change_of_another_node() {
+        let mut all = IndexRecords::default();
+        change(&mut all, index("goes"));
+        (0..256).for_each(|number| change(&mut all, (index(&number.to_string()).0, NameMeaning::Dropped)));
+        let elsewhere = all.plan(vec![index("new"), (index("goes").0, NameMeaning::Dropped)], 10).unwrap();
+        change(&mut all, (index("one more").0, NameMeaning::Dropped));
+        assert!(all.names.len() < 200);
+        assert_eq!(all.with(&all.news_in(elsewhere)).commands(), [[&b"FT.CREATE"[..], b"new", b"\xff\0"]]);
     }
 
     #[test]

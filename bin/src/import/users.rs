@@ -86,15 +86,22 @@ impl StoredUsers {
             Some(why) => return Ok(format!("left out: {what}, because {why}\n")),
             None => {}
         }
-        let mut node = import.into.connect()?;
+        // An index that is refused must not leave the node without its passwords.
+        let (mut node, mut refused) = (import.into.connect()?, Vec::new());
         for words in &self.commands {
             if let FeedReply::Error(text) = client::ask(&mut node, words).map_err(|it| import.into.unreachable(it))?
                 && !(words[0] == b"FT.CREATE" && text.contains("already exists"))
             {
-                let name = String::from_utf8_lossy(&words[if words[0].starts_with(b"FT.") { 1 } else { 2 }]);
-                return Err(Refusal::new(format!("the keys were imported, but the node refused {name:?}: {text}"))
-                    .with_hint("make the rest with FT.CREATE, ACL SETUSER and CONFIG SET"));
+                let is_of_index = words[0].starts_with(b"FT.");
+                refused.push(format!("{:?}: {text}", String::from_utf8_lossy(&words[if is_of_index { 1 } else { 2 }])));
+                if !is_of_index {
+                    break;
+                }
             }
+        }
+        if !refused.is_empty() {
+            return Err(Refusal::new(format!("the keys were imported, but the node refused {}", refused.join("; ")))
+                .with_hint("make the rest with FT.CREATE, ACL SETUSER and CONFIG SET"));
         }
         Ok(format!("{what} were restored\n{note}"))
     }

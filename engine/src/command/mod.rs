@@ -342,6 +342,15 @@ impl Spec {
     }
 }
 
+/// The error for a [novelty](Spec::novelty).
+#[doc(hidden)]
+pub fn novelty_refusal((name, needed): (&str, u16)) -> String {
+    format!(
+        "ERR '{name}' needs cluster version {needed}; nothing was done: upgrade all nodes, then run \
+         `gridkv-node admin upgrade`"
+    )
+}
+
 #[doc(hidden)]
 impl Spec {
     /// Whether its reply may show elements of collections, so that the length is not known before.

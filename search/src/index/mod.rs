@@ -162,9 +162,15 @@ impl CoreIndex {
         self.vectors.values().any(VectorIndex::has_upkeep)
     }
 
+    /// Whether its next step frees memory. Otherwise it takes some.
+    pub fn has_removals(&self) -> bool {
+        self.vectors.values().any(VectorIndex::has_removals)
+    }
+
     /// Does one short piece of work in the background.
     pub async fn upkeep(&mut self, meter: &mut SearchMeter) {
-        if let Some(index) = self.vectors.values_mut().find(|index| index.has_upkeep()) {
+        let indexes = self.vectors.values_mut().filter(|index| index.has_upkeep());
+        if let Some(index) = indexes.min_by_key(|index| !index.has_removals()) {
             index.upkeep(meter).await;
         }
     }
@@ -172,6 +178,11 @@ impl CoreIndex {
     /// The number of documents that queries can find.
     pub fn documents(&self) -> usize {
         self.table.indexed().len() as usize
+    }
+
+    /// The same with those that could not be indexed.
+    pub fn known_keys(&self) -> usize {
+        self.table.len()
     }
 
     /// About the bytes that it has allocated. The time does not depend on the documents.

@@ -73,6 +73,10 @@ pub(super) struct DocumentTable {
 }
 
 impl DocumentTable {
+    pub(super) fn len(&self) -> usize {
+        self.numbers.len()
+    }
+
     pub(super) fn number_of(&self, shard: u16, key: &[u8]) -> Option<u32> {
         self.numbers.get(&(key.into(), shard)).copied()
     }

@@ -123,6 +123,11 @@ impl VectorIndex {
         !self.masked.is_empty() || (!self.waiting.is_empty() && self.vectors > self.scanned_up_to)
     }
 
+    /// Whether that upkeep frees memory. Otherwise it takes some.
+    pub fn has_removals(&self) -> bool {
+        !self.masked.is_empty()
+    }
+
     /// Takes one removed vector out of the graph, or else links one new vector. So no link is made to a masked node.
     pub async fn upkeep(&mut self, meter: &mut SearchMeter) {
         if let Some(number) = self.masked.min() {

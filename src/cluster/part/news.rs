@@ -154,7 +154,7 @@ impl ClusterPart {
         state.settings.copies = usize::from(map.quorums.n).min(map.present().count());
         (state.settings.has_log, state.settings.is_leaderless) = (map.has_log(), !map.has_log());
         state.settings.may_be_busy = map.version >= LOG_2_VERSION;
-        let had_16 = std::mem::replace(&mut state.settings.has_16_databases, map.version < LOG_4_VERSION);
+        let had_16 = std::mem::replace(&mut state.settings.cluster_version, map.version) < LOG_4_VERSION;
         if !had_16 && state.settings.databases() < state.settings.config.limits.databases && state.mesh.here().0 == 0 {
             let hint = "when all nodes have this program, run `gridkv-node admin upgrade`";
             tracing::warn!(version = map.version, hint, "a cluster of this version has only 16 databases");

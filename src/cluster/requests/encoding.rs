@@ -475,6 +475,7 @@ mod tests {
                 LoggedRequest::Work(_) => "work",
                 LoggedRequest::Share(_) => "share",
                 LoggedRequest::Run(_) => "run",
+                LoggedRequest::Search => "search",
             })
         };
         assert_eq!(forms.each_ref().map(kind), ["order", "scan", "feed", "run", "work"]);

@@ -39,7 +39,7 @@ mod lent;
 mod lent_steps;
 mod long_reads;
 mod memory;
-pub(crate) mod novelties;
+mod novelties;
 mod permits;
 mod plan;
 mod polls;

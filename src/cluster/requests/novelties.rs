@@ -3,7 +3,7 @@
 //! A request runs on another node, whose program may not know them: it would work for some keys only, and a transaction
 //! in part. Replicas are not concerned, because they get the effects of a command.
 
-use gridkv_engine::command::VERSION_OF_ALL;
+use gridkv_engine::command::{VERSION_OF_ALL, novelty_refusal};
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
 
@@ -21,13 +21,5 @@ pub(super) fn check(version: u16, request: Request<'_>) -> Result<(), String> {
         }
         _ => {}
     }
-    found.map_or(Ok(()), |novelty| Err(refusal(novelty)))
-}
-
-/// The error for a command or an option, and the version that has it.
-pub(crate) fn refusal((name, needed): (&str, u16)) -> String {
-    format!(
-        "ERR '{name}' needs cluster version {needed}; nothing was done: upgrade all nodes, then run \
-         `gridkv-node admin upgrade`"
-    )
+    found.map_or(Ok(()), |novelty| Err(novelty_refusal(novelty)))
 }

@@ -171,7 +171,7 @@ impl RequestRunner for LogRunner<'_> {
     }
 
     fn has_long_reads(&self) -> bool {
-        !self.requests.long_reads.is_empty()
+        !self.requests.long_reads.is_empty() || !self.requests.searches.is_empty()
     }
 
     fn is_prepared(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {

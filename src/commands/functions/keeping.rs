@@ -20,7 +20,7 @@ use crate::data::definitions::IndexRecords;
 
 fn records_in(dir: &Path) -> Result<LibraryRecords, DiskError> {
     let Some(bytes) = read_functions(dir)? else { return Ok(LibraryRecords::default()) };
-    let why = "no key depends on it: remove this file, and load the libraries of functions again".to_owned();
+    let why = "no key depends on it: remove this file, then load libraries and create indexes again".to_owned();
     LibraryRecords::read(&bytes).ok_or(DiskError::Damaged { path: dir.join(FUNCTIONS_FILE), position: 0, why })
 }
 

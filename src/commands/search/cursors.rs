@@ -28,6 +28,7 @@ const MOST_CURSORS: usize = 1024;
 const MOST_PASSED_BYTES: usize = 8 << 20;
 
 const NOT_FOUND: &str = "Cursor not found";
+const SILENT: &str = "UNKNOWN the node of this cursor does not answer, and a page may be lost: aggregate anew";
 const TOO_MANY: &str = "ERR this node has 1024 open cursors: read them to their end, or send FT.CURSOR DEL";
 const TOO_LONG: &str = "ERR a page of another node's cursor may have 8 MiB, and this one is lost: ask for fewer rows";
 
@@ -97,7 +98,12 @@ pub(super) async fn answer(call: SearchCall<'_>, out: &mut Writer<'_>) -> Answer
         SlicedTask::new(core).run(replies::write(reply, out)).await;
         return Ok(());
     }
-    let answers = ask_about_clients::<Result<String, String>>(core, [cursor], Inquiry::Cursor(order)).await?;
+    let ask = |order| ask_about_clients::<Result<String, String>>(core, [cursor], Inquiry::Cursor(order));
+    let Ok(answers) = ask(order.clone()).await else {
+        // Its reader must not go on behind a page that was lost on the way.
+        let _ = ask(CursorOrder { deletes: true, ..order }).await;
+        return Err(SILENT.into());
+    };
     let answer = answers.into_iter().find(|answer| !answer.as_ref().is_err_and(|why| why == NOT_FOUND));
     let missing = if deletes { "Cursor does not exist" } else { NOT_FOUND };
     let reply = BASE64.decode(answer.ok_or(missing)??.as_bytes()).map_err(|_| super::wire::UNREADABLE)?;

@@ -2,22 +2,12 @@
 //!
 //! Not here: how it gets there (`functions/keeping.rs`), and how cores follow it (`cores/indexes/`).
 
-use gridkv_engine::command;
-use gridkv_engine::database::Database;
-use gridkv_search::{InquiryKind, ReplyValue};
-
-use super::rounds::{QueryOutcome, QueryRounds};
-use super::{NamedIndex, SearchCall, no_such_index};
+use super::{NamedIndex, SearchCall, documents, no_such_index};
 use crate::clock::random_seed;
 use crate::commands::functions::keeping::change_indexes;
 use crate::commands::{Answered, Refused, SYNTAX, unix_us, word};
 use crate::cores::indexes::documents::DocumentSchema;
-use crate::cores::indexes::pacing::SlicedTask;
 use crate::data::definitions::{IndexRecords, NameMeaning, StoredIndex, StoredWord};
-
-/// The keys that one query finds for deletion, and that one `DEL` gets.
-const FOUND_AT_ONCE: &[u8] = b"10000";
-const DELETED_AT_ONCE: usize = 100;
 
 const ALTERED: &str = "TRYAGAIN another client has changed the index meanwhile; nothing was changed";
 
@@ -95,7 +85,7 @@ async fn drop_index(call: SearchCall<'_>, deletes: bool) -> Answered {
     let index = call.index(call.args[1])?;
     if deletes {
         call.check_rights(&index.schema, true)?;
-        let deleted = delete_documents(call, &index).await;
+        let deleted = documents::delete_found(call, &index, &[]).await;
         deleted.map_err(|why| format!("UNKNOWN the index stays, and some of its documents may be deleted: {why}"))?;
     }
     let NamedIndex { id, name, .. } = index;
@@ -105,30 +95,4 @@ async fn drop_index(call: SearchCall<'_>, deletes: bool) -> Answered {
         Ok(all.all().map(|(name, _)| name).filter(is_its).map(|name| (name.clone(), NameMeaning::Dropped)).collect())
     })
     .await
-}
-
-/// Deletes the keys that an index finds. It ends after as many as that had at first, however many are written.
-async fn delete_documents(call: SearchCall<'_>, index: &NamedIndex) -> Answered {
-    let (core, query) = (call.core, [b"*", &b"NOCONTENT"[..], b"LIMIT", b"0", FOUND_AT_ONCE]);
-    let (task, del, mut left) = (SlicedTask::new(core), command::CommandId::DEL.spec(), None);
-    let _permit = core.indexes.queries.take().await;
-    loop {
-        let outcome = QueryRounds::new(call, index, &task).run(InquiryKind::Search, &query, false).await?;
-        let QueryOutcome::Reply(ReplyValue::Array(found)) = outcome else { unreachable!("a search gives an array") };
-        let [ReplyValue::Integer(total), keys @ ..] = &found[..] else { unreachable!("that begins with the total") };
-        for keys in keys.chunks(DELETED_AT_ONCE) {
-            let mut args = vec![b"DEL".to_vec()];
-            let keys = keys.iter().filter_map(|key| if let ReplyValue::Bulk(key) = key { Some(key) } else { None });
-            args.extend(keys.map(|key| core.topology.owners.rules().inner(Database::FIRST, key).into_owned()));
-            let reply = Box::pin(crate::commands::answer(core.clone(), call.caller.clone(), del, args)).await;
-            if let Some(error) = reply.strip_prefix(b"-") {
-                return Err(String::from_utf8_lossy(error.trim_ascii_end()).into_owned().into());
-            }
-            futures_lite::future::yield_now().await;
-        }
-        let left = left.insert(left.unwrap_or(*total) - keys.len() as i64);
-        if *left <= 0 || *total <= keys.len() as i64 {
-            return Ok(());
-        }
-    }
 }

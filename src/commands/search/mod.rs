@@ -7,6 +7,8 @@
 //! | file | decides |
 //! |---|---|
 //! | `definitions` | what the commands that change indexes and aliases do |
+//! | `documents` | how documents are read and deleted through their index |
+//! | `profile` | what `FT.PROFILE` tells |
 //! | `rounds` | which core of which node answers for a shard, and when a query gives up |
 //! | `wire` | the bytes of questions and answers between nodes |
 //! | `cursors` | where the rest of an aggregation waits for its client |
@@ -16,21 +18,22 @@
 
 mod cursors;
 mod definitions;
+mod documents;
+mod profile;
 mod replies;
 mod rounds;
 mod wire;
 
 use std::rc::Rc;
 
-use gridkv_engine::command::Spec;
+use gridkv_engine::command::{Spec, glob, novelty_refusal};
 use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 use gridkv_net::resp::Writer;
 use gridkv_search::{InquiryKind, ReplyValue, SearchError};
 
-use super::{Answered, Refused};
+use super::{Answered, Refused, word};
 use crate::clients::Caller;
-use crate::cluster::requests::novelties;
 use crate::cores::CoreRc;
 use crate::cores::indexes::documents::DocumentSchema;
 use crate::cores::indexes::pacing::SlicedTask;
@@ -82,6 +85,10 @@ pub(super) async fn answer(
         "ft.tagvals" => InquiryKind::TagValues,
         "ft.cursor" => return cursors::answer(call, out).await,
         "ft.explain" | "ft.explaincli" => return explain(call, out),
+        "ft.profile" => return profile::answer(call, out).await,
+        "ft.get" | "ft.mget" => return documents::get(call, out).await,
+        "ft.del" => return documents::delete_one(call, out).await,
+        "ft.config" => return configure(call, out).await,
         "ft._list" => return list(call, out),
         _ => return definitions::change(call).await.map(|()| out.ok()),
     };
@@ -101,9 +108,14 @@ impl SearchCall<'_> {
         self.core.state.borrow().store.allows_collections().map_err(|error| error.to_string())?;
         let version = self.core.replicated_log().map_or(u16::MAX, |log| log.view().map.version);
         if let Some(novelty) = self.spec.novelty(self.args, version) {
-            return Err(novelties::refusal(novelty).into());
+            return Err(novelty_refusal(novelty).into());
         }
         if self.caller.database == Database::FIRST { Ok(()) } else { Err(OTHER_DATABASE.into()) }
+    }
+
+    /// The dialect of a query that names none.
+    fn default_dialect(&self) -> u8 {
+        self.core.state.borrow().settings.config.search_default_dialect as u8
     }
 
     /// The index of a name, if the caller may read all its keys.
@@ -137,6 +149,29 @@ fn list(call: SearchCall<'_>, out: &mut dyn Reply) -> Answered {
     out.set(names.len());
     names.iter().for_each(|name| out.bulk(name));
     Ok(())
+}
+
+/// `FT.CONFIG`. Of Redis's options, only the dialect changes what a query means.
+async fn configure(call: SearchCall<'_>, out: &mut dyn Reply) -> Answered {
+    match &call.args[1..] {
+        [action, pattern] if word(action, "get") => {
+            glob::check(pattern)?;
+            let is_asked = glob::GlobPattern::new(&pattern.to_ascii_uppercase()).matches(b"DEFAULT_DIALECT");
+            let pair = || (ReplyValue::bulk("DEFAULT_DIALECT"), ReplyValue::bulk(call.default_dialect().to_string()));
+            let pairs = is_asked.then(pair).into_iter();
+            let reply = match out.is_resp3() {
+                true => ReplyValue::Map(pairs.collect()),
+                false => ReplyValue::Array(pairs.map(|(name, value)| ReplyValue::Array(vec![name, value])).collect()),
+            };
+            gridkv_search::without_pause(replies::write(reply, out));
+            Ok(())
+        }
+        [action, name, value] if word(action, "set") && word(name, "default_dialect") => {
+            super::config::set(call.core, call.caller, &[b"CONFIG", b"SET", b"search-default-dialect", value], out)
+                .await
+        }
+        _ => Err("ERR FT.CONFIG has only GET and SET, and only the option DEFAULT_DIALECT".into()),
+    }
 }
 
 fn explain(call: SearchCall<'_>, out: &mut dyn Reply) -> Answered {

@@ -39,6 +39,14 @@ pub(super) enum QueryOutcome {
     Cursor(AggregateCursor),
 }
 
+/// What one round of a query has taken.
+pub(super) struct RoundCost {
+    pub(super) took: Duration,
+    pub(super) shards: usize,
+    /// Of the answers.
+    pub(super) bytes: usize,
+}
+
 /// One query. It holds the memory for its reply.
 pub(super) struct QueryRounds<'a> {
     call: SearchCall<'a>,
@@ -49,12 +57,13 @@ pub(super) struct QueryRounds<'a> {
     /// Those that could not.
     unfit: BTreeSet<ShardId>,
     memory: Reservation,
+    pub(super) costs: Vec<RoundCost>,
 }
 
 impl<'a> QueryRounds<'a> {
     pub(super) fn new(call: SearchCall<'a>, index: &'a NamedIndex, task: &'a SlicedTask<'a>) -> QueryRounds<'a> {
-        let (cleared, unfit, memory) = Default::default();
-        QueryRounds { call, index, task, cleared, unfit, memory }
+        let (cleared, unfit, memory, costs) = Default::default();
+        QueryRounds { call, index, task, cleared, unfit, memory, costs }
     }
 
     /// Runs the query with these arguments behind the name of its index.
@@ -71,7 +80,7 @@ impl<'a> QueryRounds<'a> {
     async fn run_once(&mut self, kind: InquiryKind, args: &[&[u8]], is_resp3: bool) -> Result<QueryOutcome, Refused> {
         let mut inquiry = SearchInquiry::new(self.index.schema.definition.clone(), kind, args, is_resp3)?;
         let (all, mut meter) = (self.call.core.topology.owners.keyspace().shards.get(), SearchMeter::default());
-        (self.cleared, self.memory) = Default::default();
+        (self.cleared, self.memory, self.costs) = Default::default();
         loop {
             let (bytes, shards) = match self.task.run(inquiry.next(&mut meter)).await? {
                 InquiryStep::Reply(reply) => return Ok(QueryOutcome::Reply(reply)),
@@ -80,8 +89,12 @@ impl<'a> QueryRounds<'a> {
             };
             let shards = shards.map_or_else(|| (0..all).map(ShardId).collect(), |it| it.iter().map(ShardId).collect());
             let takes_any = matches!(kind, InquiryKind::Info);
-            let question = IndexQuestion { index: self.index.id, level: self.call.caller.level, takes_any, bytes };
+            let (index, level) = (self.index.id, self.call.caller.level);
+            let question = IndexQuestion { index, level, takes_any, patience: FOR_INDEX, bytes };
+            let began = Instant::now();
             let found = self.ask(Arc::new(question), shards).await?;
+            let bytes = found.answers.iter().map(Vec::len).sum();
+            self.costs.push(RoundCost { took: began.elapsed(), shards: found.shards.len(), bytes });
             if found.is_behind {
                 inquiry.note_indexing(1.0 - found.unbuilt as f64 / f64::from(all));
             }

@@ -8,12 +8,17 @@
 //!
 //! Numbers are little endian, and a field has its length before it, as a u32.
 
+use std::time::Duration;
+
 use gridkv_engine::coding::{push_field, take_field, take_numbers};
 use gridkv_engine::hash::ShardId;
 
 use crate::cores::indexes::answering::{IndexFindings, IndexQuestion};
 
 pub(super) const UNREADABLE: &str = "ERR a message of another node about a search cannot be read";
+
+/// A node answers before the request of the other one times out.
+const PEER_PATIENCE: Duration = Duration::from_millis(750);
 
 fn push_shards(to: &mut Vec<u8>, shards: impl Iterator<Item = ShardId>) {
     let mut shards = Vec::from_iter(shards);
@@ -40,7 +45,10 @@ pub(super) fn read_question(mut bytes: &[u8], all: u16) -> Option<(IndexQuestion
     let [index, level, takes_any] = take_numbers(&mut bytes)?;
     let shards = take_shards(&mut bytes).filter(|shards| shards.last().is_some_and(|last| last.0 < all))?;
     let level = level.try_into().ok()?;
-    Some((IndexQuestion { index, level, takes_any: takes_any != 0, bytes: bytes.to_vec() }, shards))
+    Some((
+        IndexQuestion { index, level, takes_any: takes_any != 0, patience: PEER_PATIENCE, bytes: bytes.to_vec() },
+        shards,
+    ))
 }
 
 pub(super) fn write_findings(found: &Result<IndexFindings, String>) -> Vec<u8> {
@@ -80,8 +88,10 @@ mod tests {
     #[test]
     fn questions_and_findings_have_their_recorded_bytes_and_name_only_known_shards() {
         let shards = [ShardId(3), ShardId(9)];
-        let question =
-            write_question(&IndexQuestion { index: 7, level: 2, takes_any: true, bytes: b"q".into() }, &shards);
+        let question = write_question(
+            &IndexQuestion { index: 7, level: 2, takes_any: true, patience: PEER_PATIENCE, bytes: b"q".into() },
+            &shards,
+        );
         let (answers, answered) = (vec![b"a".to_vec(), b"bc".to_vec()], vec![(shards[1], 5), (shards[0], 6)]);
         let found = write_findings(&Ok(IndexFindings { answers, shards: answered, is_behind: true, unbuilt: 1 }));
         let samples = [question, found, write_findings(&Err("ERR no".into()))];

@@ -128,8 +128,8 @@ pub(crate) struct Settings {
     pub(crate) together: TogetherRules,
     /// Whether a background sweep removes expired keys.
     pub(crate) active_expire: bool,
-    /// Whether the cluster has a version below 10, whose programs know only 16 databases.
-    pub(crate) has_16_databases: bool,
+    /// That of the map; the highest number outside a cluster.
+    pub(crate) cluster_version: u16,
     /// The databases in the map of a later version; otherwise 0.
     pub(crate) databases_of_cluster: usize,
     /// Copies of each shard, present or planned.
@@ -197,7 +197,7 @@ impl Settings {
             config: config.clone(),
             together: config.together_rules(),
             active_expire: true,
-            has_16_databases: false,
+            cluster_version: u16::MAX,
             databases_of_cluster: 0,
             copies: 1,
             has_log: false,
@@ -215,7 +215,12 @@ impl Settings {
     #[inline]
     pub(crate) fn databases(&self) -> usize {
         let own = self.config.limits.databases;
-        if self.has_16_databases { own.min(Database::COUNT) } else { own.max(self.databases_of_cluster) }
+        if self.has_16_databases() { own.min(Database::COUNT) } else { own.max(self.databases_of_cluster) }
+    }
+
+    /// Whether the cluster has a version below 10, whose programs know only 16 databases.
+    pub(crate) fn has_16_databases(&self) -> bool {
+        self.cluster_version < gridkv_cluster::map::LOG_4_VERSION
     }
 
     /// The configuration at the start.

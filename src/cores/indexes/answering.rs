@@ -24,7 +24,7 @@ use crate::cores::CoreRc;
 use crate::cores::gather::STOPPING;
 use crate::cores::sequence::NewParts;
 
-/// For so long a core waits for locks or commits, and catches up. Then it says how far it is, and is asked again.
+/// For so long a core waits for locks, commits or room. Then it says how far it is, and is asked again.
 const PATIENCE: Duration = Duration::from_millis(250);
 
 /// One round of a query.
@@ -36,6 +36,8 @@ pub(crate) struct IndexQuestion {
     pub(crate) level: u32,
     /// Whether an index that is behind may answer, as for `FT.INFO`.
     pub(crate) takes_any: bool,
+    /// For so long an index catches up. A question that is asked again must wait for newer writes, too.
+    pub(crate) patience: Duration,
     /// For [`gridkv_search::CoreIndex::answer`].
     pub(crate) bytes: Vec<u8>,
 }
@@ -78,12 +80,12 @@ pub(crate) async fn answer(
     let (work, is_behind) = loop {
         let mut work = index.lock().await;
         let reached = index.catch_up(&task, &mut work, &goal).await;
-        let is_late = began.elapsed() > PATIENCE || core.stopping();
+        let is_before = |patience: Duration| began.elapsed() < patience && !core.stopping();
         match reached {
             _ if index.is_dropped() => return Ok(IndexFindings::default()),
             Ok(true) => break (work, false),
-            Ok(false) if !is_late => {}
-            Err(why) if why == NO_ROOM && !is_late && core.state.borrow().store.budget().owes_room() => {
+            Ok(false) if is_before(if question.takes_any { PATIENCE } else { question.patience }) => {}
+            Err(why) if why == NO_ROOM && is_before(PATIENCE) && core.state.borrow().store.budget().owes_room() => {
                 drop(work);
                 core.kick();
                 task.sleep(Duration::from_millis(1)).await;

@@ -61,9 +61,9 @@ pub(super) struct KeptIndex {
     /// The number of the last load that was taken.
     taken: Cell<u64>,
     is_dropped: Cell<bool>,
-    /// As of its last turn: its memory, its documents, the new ones of its load, and whether it has more to do.
+    /// As of its last turn: its memory, that of one document, the new ones of its load, and whether it has more to do.
     bytes: Cell<usize>,
-    documents: Cell<usize>,
+    per_document: Cell<usize>,
     added: Cell<usize>,
     is_behind: Cell<bool>,
 }
@@ -85,8 +85,8 @@ impl KeptIndex {
     pub(super) fn begin(id: u64, schema: DocumentSchema, store: &mut Store) -> KeptIndex {
         store.begin_index(id, schema.covered.clone());
         let (work, schema) = (Mutex::new(IndexWork::new(&schema, store)), Rc::new(schema));
-        let (taken, is_dropped, bytes, documents, added, is_behind) = Default::default();
-        KeptIndex { id, schema, work, taken, is_dropped, bytes, documents, added, is_behind }
+        let (taken, is_dropped, bytes, per_document, added, is_behind) = Default::default();
+        KeptIndex { id, schema, work, taken, is_dropped, bytes, per_document, added, is_behind }
     }
 
     /// Its definition is gone. [`KeptIndex::shed`] frees it.
@@ -112,10 +112,11 @@ impl KeptIndex {
         self.bytes.get()
     }
 
-    /// About the memory that the new documents which wait will take.
+    /// About the memory that the new documents which wait will take. A guess may evict keys, so it at most doubles
+    /// the index.
     pub(super) fn foreseen_bytes(&self, store: &Store) -> usize {
         let added = self.added.get() + store.arrears(self.id).map_or(0, |arrears| arrears.added);
-        if self.documents.get() < TELLING_DOCUMENTS { 0 } else { self.bytes.get() / self.documents.get() * added }
+        (self.per_document.get() * added).min(self.bytes.get())
     }
 
     /// Waits until no other task has the index.
@@ -128,13 +129,14 @@ impl KeptIndex {
         let goal = CatchUpGoal { load: self.next_load(), shards: None, now: task.core.topology.clock.now_ms() };
         let (mut work, began) = (self.lock().await, Instant::now());
         let reached = self.catch_up(task, &mut work, &goal).await;
-        while reached != Ok(false) && work.index.has_upkeep() && began.elapsed() < TURN {
+        let may_go_on = |index: &CoreIndex| index.has_upkeep() && (index.has_removals() || has_room(task));
+        while reached != Ok(false) && may_go_on(&work.index) && began.elapsed() < TURN {
             work.is_changing = true;
             task.run(work.index.upkeep(&mut SearchMeter::default())).await;
             work.is_changing = false;
         }
         self.publish(task, &work);
-        reached == Ok(false) || work.index.has_upkeep()
+        reached == Ok(false) || may_go_on(&work.index)
     }
 
     /// Frees it in slices.
@@ -164,6 +166,8 @@ impl KeptIndex {
             if work.is_changing || store.arrears(self.id).is_none() {
                 store.begin_index(self.id, self.schema.covered.clone());
                 *work = IndexWork::new(&self.schema, store);
+                // Whichever load a task waits for, it must first see that all shards are stale.
+                work.arrears = store.take_arrears(self.id).unwrap_or_default();
             }
         }
         work.is_changing = true;
@@ -178,7 +182,8 @@ impl KeptIndex {
 
     fn publish(&self, task: &SlicedTask<'_>, IndexWork { index, arrears, unbuilt, .. }: &IndexWork) {
         self.is_behind.set(!arrears.is_empty() || !unbuilt.is_empty() || index.has_upkeep());
-        self.documents.set(index.documents());
+        let known = index.known_keys();
+        self.per_document.set(if known < TELLING_DOCUMENTS { 0 } else { index.memory_bytes() / known });
         let bytes = index.memory_bytes() + arrears.bytes;
         if (self.bytes.replace(bytes), self.added.replace(arrears.added)) != (bytes, arrears.added) {
             task.core.count_index_memory();

@@ -173,7 +173,7 @@ impl AllKeys<'_, '_, '_> {
             }
         }
         // Other nodes may have more databases. For older ones, the first 16 are all.
-        let has_16 = self.part.runner.accounts.settings.has_16_databases;
+        let has_16 = self.part.runner.accounts.settings.has_16_databases();
         if is_of_all || has_16 && Database::all().all(|it| self.lent.flushed.has(it)) {
             self.lent.flushed = DatabaseSet::ALL;
         }

@@ -484,7 +484,7 @@ mod tests {
             vec![(word(b"a"), index), (word(b"b"), NameMeaning::Alias(word(b"a"))), (word(b"c"), NameMeaning::Dropped)];
         catalog.merge(LibraryRecords::of_indexes(catalog.indexes().plan(names, 5).unwrap())).unwrap();
         load(&mut catalog, "a:A", Flush, 10);
-        crate::recorded::assert_recorded("functions-2.txt", &[catalog.to_bytes()], |bytes, to| to.extend(bytes));
+        crate::recorded::assert_recorded("definitions-10.txt", &[catalog.to_bytes()], |bytes, to| to.extend(bytes));
         assert_eq!(copy(&catalog).indexes().commands().len(), 2);
     }
 

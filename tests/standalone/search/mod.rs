@@ -53,6 +53,23 @@ fn definitions_and_aliases_outlast_a_kill_come_with_a_backup_and_go_with_a_flush
 }
 
 #[test]
+fn the_old_commands_use_only_the_keys_of_their_index_and_a_setting_chooses_the_dialect() {
+    let node = Node::with_cores(2);
+    let client = &mut node.connect();
+    check(client, &format!("{CREATE} => OK\nHSET book:1 shelf a => 1\nHSET other shelf a => 1"));
+    let documents = ask(client, "FT.MGET books other book:1 book:2");
+    assert_eq!(documents.elements(), [ask(client, "GET none"), ask(client, "HGETALL book:1"), ask(client, "GET none")]);
+    check(
+        client,
+        "FT.GET books book:1 => shelf a\nFT.PROFILE books SEARCH LIMITED QUERY * NOCONTENT =~ 1 book:1 Shards",
+    );
+    check(client, "FT.CONFIG SET DEFAULT_DIALECT 5 =~ between 1 and 4\nFT.CONFIG SET DEFAULT_DIALECT 2 => OK");
+    check(client, "FT.CONFIG GET * => DEFAULT_DIALECT 2\nINFO search =~ search_number_of_indexes:1");
+    check(client, "FT.SEARCH books @shelf:{$s} PARAMS 2 s a NOCONTENT => 1 book:1");
+    check(client, "FT.DEL books other => 0\nFT.DEL books book:1 => 1\nKEYS * => other");
+}
+
+#[test]
 fn a_user_finds_only_keys_that_it_may_read() {
     let node = Node::with_cores(2);
     let (admin, ann) = (&mut node.connect(), &mut node.connect());
@@ -67,6 +84,9 @@ fn a_user_finds_only_keys_that_it_may_read() {
         "FT.ALIASUPDATE any books",
         "FT.DROPINDEX all",
         "FT.DROPINDEX books DD",
+        "FT.DEL books book:1",
+        "FT.GET all book:1",
+        "FT.PROFILE all SEARCH QUERY *",
         "FT.CREATE own PREFIX 1 own: SCHEMA title TEXT",
     ] {
         check(ann, &format!("{line} =~ NOPERM"));
