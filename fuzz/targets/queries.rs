@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use gridkv_search::{
-    CoreIndex, DocumentLoader, IndexDefinition, IndexedDocument, Inquiry, InquiryKind, InquiryStep, LoadedDocument,
-    ReplyValue, SearchError, SearchMeter, ShardMask, WantedContent, explain, without_pause,
+    CoreIndex, DocumentLoader, IndexDefinition, IndexedDocument, InquiryKind, InquiryStep, LoadedDocument, ReplyValue,
+    SearchError, SearchInquiry, SearchMeter, ShardMask, WantedContent, explain, without_pause,
 };
 use libfuzzer_sys::fuzz_target;
 
@@ -29,7 +29,7 @@ fn words(line: &[u8]) -> Vec<&[u8]> {
 
 async fn search(index: &CoreIndex, arguments: &[&[u8]], values: &[&[u8]]) -> Result<ReplyValue, SearchError> {
     let (meter, mask) = (&mut SearchMeter::default(), ShardMask::from_iter([0]));
-    let mut inquiry = Inquiry::new(index.definition().clone(), InquiryKind::Search, arguments, false)?;
+    let mut inquiry = SearchInquiry::new(index.definition().clone(), InquiryKind::Search, arguments, false, 1)?;
     for _ in 0..5 {
         match inquiry.next(meter).await? {
             InquiryStep::Ask { question, .. } => {
@@ -52,7 +52,7 @@ fuzz_target!(|bytes: &[u8]| {
     assert_eq!(IndexDefinition::parse(&canonical).as_ref(), Ok(&definition));
 
     let arguments = [vec![*query], words(options)].concat();
-    _ = explain(&definition, &arguments);
+    _ = explain(&definition, &arguments, 1);
     let inputs = (0..definition.inputs().len()).map(|at| values.get(at).map(|value| value.to_vec())).collect();
     let (mut index, meter) = (CoreIndex::new(Arc::new(definition), 1), &mut SearchMeter::default());
     let document = IndexedDocument { key: b"k".to_vec(), shard: 0, version: 1, deadline: 0, values: inputs };

@@ -33,6 +33,8 @@ pub(crate) struct QuestionHead {
     pub(crate) is_aggregation: bool,
     /// Those of the client behind the name of the index.
     pub(crate) arguments: Vec<Vec<u8>>,
+    /// The coordinator's, for arguments without `DIALECT`.
+    pub(crate) default_dialect: u8,
     /// Those of the whole index, if scores need them.
     pub(crate) counts: IndexCounts,
 }

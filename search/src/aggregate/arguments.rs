@@ -69,6 +69,11 @@ impl AggregateArguments {
     /// # Errors
     /// A word is unknown, missing, malformed or not supported, or the steps exceed a limit.
     pub fn parse(words: &[impl AsRef<[u8]>]) -> Result<AggregateArguments, SearchError> {
+        AggregateArguments::in_dialect(words, 1)
+    }
+
+    /// As [`AggregateArguments::parse`], with the dialect that holds if the words name none.
+    pub(crate) fn in_dialect(words: &[impl AsRef<[u8]>], dialect: u8) -> Result<AggregateArguments, SearchError> {
         check_count(words.len(), MAX_OPTION_WORDS + MAX_STEP_BYTES, "arguments")?;
         let words: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
         let mut reader = AggregateWords { rest: &words, step_bytes: 0 };
@@ -78,7 +83,7 @@ impl AggregateArguments {
             steps: Vec::new(),
             adds_scores: false,
             paging: None,
-            shows_all_matches: false,
+            shows_all_matches: dialect >= 3,
         };
         while !reader.rest.is_empty() {
             parsed.read_clause(&mut reader)?;

@@ -1,16 +1,18 @@
-//! The definition of an index: what `FT.CREATE` and `FT.ALTER` say. It never changes; an altered one is another.
+//! The definition of an index: what `FT.CREATE`, `FT.ALTER` and `FT.SYNUPDATE` say. A changed one is another.
 
 mod field;
+mod synonyms;
 
 use std::collections::BTreeMap;
 
 pub(crate) use field::{MOST_WEIGHT, SchemaField, SchemaFieldKind};
+use synonyms::SynonymGroups;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::SearchError;
 use crate::error::shown;
 use crate::options::{OptionReader, bad_option, check_size, unknown_option};
 use crate::text::{DEFAULT_STOP_WORDS, StemLanguage, lowered};
+use crate::{ReplyValue, SearchError};
 
 const MOST_FIELDS: usize = 1024;
 /// A set of text fields is a `u128`.
@@ -52,6 +54,7 @@ pub struct IndexDefinition {
     pub(crate) payload_input: Option<usize>,
     /// Ascending; `None` stands for the default list.
     pub(crate) stop_words: Option<Vec<Vec<u8>>>,
+    pub(crate) synonym_groups: SynonymGroups,
     pub(crate) hints: Vec<&'static str>,
     /// A hash of the canonical form. A core answers only questions about the definition that it has.
     pub(crate) fingerprint: u64,
@@ -79,6 +82,7 @@ impl IndexDefinition {
             score_input: None,
             payload_input: None,
             stop_words: None,
+            synonym_groups: SynonymGroups::default(),
             hints: Vec::new(),
             fingerprint: 0,
         };
@@ -98,6 +102,7 @@ impl IndexDefinition {
         }
         definition.hints.sort_unstable();
         definition.hints.dedup();
+        definition.synonym_groups.settle()?;
         definition.with_fields(words)
     }
 
@@ -126,6 +131,8 @@ impl IndexDefinition {
                 list.dedup();
                 self.stop_words = Some(list);
             }
+            // Redis has no such option. With it, one command says all of a definition.
+            "SYNONYMS" => self.synonym_groups.add(&option, words.value(&option)?, words.list(&option)?)?,
             // Every index keeps the set of its documents.
             "INDEXALL" if words.takes("ENABLE") || words.takes("DISABLE") => {}
             "SKIPINITIALSCAN" => return refused("an index has all keys with its prefixes, also after a restart"),
@@ -152,6 +159,31 @@ impl IndexDefinition {
         self.clone().with_fields(words)
     }
 
+    /// This definition with more words in a group of synonyms. The arguments are those behind the name in
+    /// `FT.SYNUPDATE`. Synonyms hold for all documents, so `SKIPINITIALSCAN` leaves none out.
+    ///
+    /// # Errors
+    /// An argument is missing, or a limit is exceeded.
+    pub fn with_synonyms(&self, arguments: &[&[u8]]) -> Result<IndexDefinition, SearchError> {
+        check_size(arguments, MOST_ARGUMENTS, MOST_BYTES)?;
+        let (mut words, mut definition) = (OptionReader { rest: arguments }, self.clone());
+        let group = words.value("FT.SYNUPDATE")?;
+        words.takes("SKIPINITIALSCAN");
+        definition.synonym_groups.add("FT.SYNUPDATE", group, words.rest)?;
+        definition.synonym_groups.settle()?;
+        definition.with_fingerprint()
+    }
+
+    /// The reply of `FT.SYNDUMP`: each word with the names of its groups, all ascending.
+    pub fn synonyms(&self, is_resp3: bool) -> ReplyValue {
+        let words = self.synonym_groups.listed();
+        if is_resp3 {
+            ReplyValue::Map(words.collect())
+        } else {
+            ReplyValue::Array(words.flat_map(<[ReplyValue; 2]>::from).collect())
+        }
+    }
+
     fn with_fields(mut self, mut words: OptionReader) -> Result<IndexDefinition, SearchError> {
         if words.rest.is_empty() {
             return Err(SearchError::new("ERR Fields arguments are missing"));
@@ -172,6 +204,10 @@ impl IndexDefinition {
                 return Err(SearchError::new(format!("ERR Schema is limited to {limits}")));
             }
         }
+        self.with_fingerprint()
+    }
+
+    fn with_fingerprint(mut self) -> Result<IndexDefinition, SearchError> {
         let canonical = self.to_arguments();
         check_size(&canonical.iter().map(Vec::as_slice).collect::<Vec<_>>(), MOST_ARGUMENTS, MOST_BYTES)?;
         let mut hash = Xxh3Default::new();
@@ -204,6 +240,7 @@ impl IndexDefinition {
         for (option, input) in options.into_iter().zip([self.language_input, self.score_input, self.payload_input]) {
             out.extend(input.into_iter().flat_map(|input| [option.into(), self.inputs[input].clone()]));
         }
+        self.synonym_groups.push_arguments(&mut out);
         out.extend(self.hints.iter().chain(&["SCHEMA"]).map(|word| Vec::from(*word)));
         self.fields.iter().for_each(|field| field.push_arguments(&mut out));
         out

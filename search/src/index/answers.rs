@@ -33,7 +33,8 @@ impl CoreIndex {
             QuestionTask::ListTags(field) => self.list_tags(field.into(), mask, &mut out, meter).await?,
             task => {
                 let arguments: Vec<&[u8]> = head.arguments.iter().map(Vec::as_slice).collect();
-                let request = SearchRequest::parse(&self.definition, head.is_aggregation, &arguments)?;
+                let request =
+                    SearchRequest::parse(&self.definition, head.is_aggregation, &arguments, head.default_dialect)?;
                 meter
                     .spend(100 + 50 * request.plan.clauses.len() + arguments.first().map_or(0, |query| query.len()))
                     .await;

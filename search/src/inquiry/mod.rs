@@ -82,7 +82,7 @@ pub struct SearchInquiry {
 }
 
 impl SearchInquiry {
-    /// Reads the arguments behind the name of the index.
+    /// Reads the arguments behind the name of the index. Without `DIALECT` they have the default one, from 1 to 4.
     ///
     /// # Errors
     /// An argument is wrong, not supported or beyond a limit.
@@ -91,11 +91,12 @@ impl SearchInquiry {
         kind: InquiryKind,
         arguments: &[&[u8]],
         is_resp3: bool,
+        default_dialect: u8,
     ) -> Result<SearchInquiry, SearchError> {
         let is_aggregation = kind == InquiryKind::Aggregate;
         let (task, request) = match (kind, arguments) {
             (InquiryKind::Search | InquiryKind::Aggregate, _) => {
-                let request = SearchRequest::parse(&definition, is_aggregation, arguments)?;
+                let request = SearchRequest::parse(&definition, is_aggregation, arguments, default_dialect)?;
                 (if request.needs_counts() { QuestionTask::Count } else { task_after_counts(&request) }, Some(request))
             }
             (InquiryKind::Info, []) => (QuestionTask::Describe, None),
@@ -105,7 +106,14 @@ impl SearchInquiry {
         let arguments = arguments.iter().filter(|_| request.is_some()).map(|word| word.to_vec()).collect();
         let counts = IndexCounts::default();
         Ok(SearchInquiry {
-            head: QuestionHead { definition: definition.fingerprint, task, is_aggregation, arguments, counts },
+            head: QuestionHead {
+                definition: definition.fingerprint,
+                task,
+                is_aggregation,
+                arguments,
+                default_dialect,
+                counts,
+            },
             definition,
             is_resp3,
             has_asked: false,

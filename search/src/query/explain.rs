@@ -11,8 +11,8 @@ use crate::{IndexDefinition, SearchError};
 ///
 /// # Errors
 /// The query or an option is wrong.
-pub fn explain(definition: &IndexDefinition, arguments: &[&[u8]]) -> Result<String, SearchError> {
-    let plan = labelled_plan(definition, arguments)?;
+pub fn explain(definition: &IndexDefinition, arguments: &[&[u8]], default_dialect: u8) -> Result<String, SearchError> {
+    let plan = labelled_plan(definition, arguments, default_dialect)?;
     let mut text = String::new();
     let Some((clause, count)) = plan.nearest() else {
         describe(&plan, plan.root(), 0, &mut text);

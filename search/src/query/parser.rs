@@ -29,6 +29,8 @@ const MOST_DEPTH: usize = 128;
 const MOST_CLAUSES: usize = 4096;
 const CLAUSES_OF_CIRCLE: usize = 32;
 const MOST_TAGS: usize = 16_384;
+/// The words in the groups of synonyms of each word, together.
+const MOST_SYNONYMS: usize = 16_384;
 const MOST_VECTOR_CLAUSES: usize = 32;
 /// The hits that one query may rank: the count of a `KNN`, or the end of a `LIMIT`.
 pub(super) const MOST_HITS: usize = 1_000_000;
@@ -37,8 +39,9 @@ type ParsedClause = Result<Option<ClauseTree>, SearchError>;
 
 /// The options of a command that change what its words mean.
 pub(super) struct WordRules {
-    /// `None` for `VERBATIM`.
+    /// `None` if no stems are wanted.
     pub(super) language: Option<StemLanguage>,
+    pub(super) is_verbatim: bool,
     pub(super) keeps_stop_words: bool,
     /// The text fields of `INFIELDS`.
     pub(super) fields: u128,
@@ -64,6 +67,7 @@ pub(super) struct QueryParser<'a> {
     empty_fields: u128,
     clauses: usize,
     tags: usize,
+    synonyms: usize,
     pub(super) vectors: Vec<VectorClause>,
 }
 
@@ -95,6 +99,7 @@ impl<'a> QueryParser<'a> {
             empty_fields: definition.text_fields(|own| own.indexes_empty),
             clauses: 0,
             tags: 0,
+            synonyms: 0,
             vectors: Vec::new(),
         }
     }
@@ -247,14 +252,14 @@ impl<'a> QueryParser<'a> {
             let label = format_args!("{}{{{}}}", if has_star_before { "SUFFIX" } else { "PREFIX" }, lossy(&word.text));
             return self.leaf(ClauseKind::Words(starred_sieve(&term::WORD, &word), fields), label).map(Some);
         }
-        let mut row = Vec::from_iter(self.word(&word.text, fields, self.rules.language)?);
+        let mut row = Vec::from_iter(self.word(&word.text, fields, !self.rules.is_verbatim)?);
         while self.is_old() && self.scanner.skip_separators().is_some() && self.is_at_word() {
             let (start, text) = (self.scanner.at, self.scanner.name()?);
             if self.scanner.peek() == Some(b'*') {
                 self.scanner.at = start;
                 break;
             }
-            row.extend(self.word(&lowered(checked_length(&text)?), fields, self.rules.language)?);
+            row.extend(self.word(&lowered(checked_length(&text)?), fields, !self.rules.is_verbatim)?);
         }
         Ok(ClauseTree::joined(true, row))
     }
@@ -263,8 +268,8 @@ impl<'a> QueryParser<'a> {
         self.scanner.peek().is_some_and(|byte| is_word_byte(byte) || byte == b'\\')
     }
 
-    /// A word in lower case. With a language it also finds its stem, and the words that have that stem.
-    fn word(&mut self, word: &[u8], fields: u128, language: Option<StemLanguage>) -> ParsedClause {
+    /// A word in lower case. If it expands, it also finds its stem, the words that have that stem, and its synonyms.
+    fn word(&mut self, word: &[u8], fields: u128, expands: bool) -> ParsedClause {
         if word.is_empty() && fields & self.empty_fields == 0 {
             return Err(no_empty_values());
         } else if !self.rules.keeps_stop_words && self.definition.is_stop_word(word) {
@@ -275,7 +280,7 @@ impl<'a> QueryParser<'a> {
         };
         let mut forms = vec![self.leaf(only(&term::WORD, word, fields), format_args!("{}", lossy(word)))?];
         let stemmed = fields & self.stemmed_fields;
-        if let Some(language) = language.filter(|_| stemmed != 0 && !word.is_empty()) {
+        if let Some(language) = self.rules.language.filter(|_| expands && stemmed != 0 && !word.is_empty()) {
             let stem = language.stem(word);
             let heads = [(term::STEM, "+"), (term::WORD, "")];
             for (head, mark) in &heads[..if *stem == *word { 1 } else { 2 }] {
@@ -284,13 +289,34 @@ impl<'a> QueryParser<'a> {
                 forms.push(self.leaf(only(head, &stem, stemmed), format_args!("{mark}{}(expanded)", lossy(&stem)))?);
             }
         }
+        if expands {
+            forms.extend(self.synonyms(word, fields)?);
+        }
         Ok(ClauseTree::joined(false, forms))
+    }
+
+    /// The synonyms of a word, which score together as one more form of it.
+    fn synonyms(&mut self, word: &[u8], fields: u128) -> ParsedClause {
+        let mut terms = Vec::new();
+        for synonym in self.definition.synonym_groups.of(word) {
+            self.synonyms += 1;
+            if self.synonyms > MOST_SYNONYMS {
+                return Err(beyond(MOST_SYNONYMS, "synonyms of its words"));
+            }
+            terms.extend((synonym != word).then(|| [&term::WORD, synonym].concat()));
+        }
+        if terms.is_empty() {
+            return Ok(None);
+        }
+        self.clauses -= 1;
+        let kind = ClauseKind::Words(TermSieve::exactly(terms), fields);
+        self.leaf(kind, format_args!("SYNONYMS{{{}}}", lossy(word))).map(Some)
     }
 
     fn phrase(&mut self, fields: u128) -> ParsedClause {
         let (mut text, mut word, mut words) = (self.scanner.quoted()?, Vec::new(), Vec::new());
         if text.is_empty() {
-            return self.word(b"", fields, None);
+            return self.word(b"", fields, false);
         }
         if self.scanner.takes_at_once("*") {
             let word =
@@ -301,7 +327,7 @@ impl<'a> QueryParser<'a> {
         while !text.is_empty() {
             take_word(&mut text, &mut word);
             if !word.is_empty() {
-                words.extend(self.word(checked_length(&word)?, fields, None)?);
+                words.extend(self.word(checked_length(&word)?, fields, false)?);
             }
         }
         let exact = ClauseKind::All(WordProximity { slop: Some(0), is_ordered: Some(true) });

@@ -76,9 +76,11 @@ pub(crate) struct ShownParts {
 /// The options as they are written.
 #[derive(Default)]
 struct WrittenOptions<'a> {
-    dialect: Option<usize>,
+    dialect: usize,
     parameters: BTreeMap<&'a [u8], &'a [u8]>,
     is_verbatim: bool,
+    /// `EXPANDER SYNONYM`.
+    skips_stems: bool,
     keeps_stop_words: bool,
     language: Option<StemLanguage>,
     proximity: WordProximity,
@@ -97,9 +99,12 @@ struct WrittenOptions<'a> {
 }
 
 impl<'a> WrittenOptions<'a> {
-    fn parse(arguments: &'a [&'a [u8]]) -> Result<WrittenOptions<'a>, SearchError> {
+    fn parse(arguments: &'a [&'a [u8]], default_dialect: u8) -> Result<WrittenOptions<'a>, SearchError> {
         let (mut options, mut words) = (WrittenOptions::default(), OptionReader { rest: arguments });
-        options.shown.content = true;
+        if !(1..=4).contains(&default_dialect) {
+            return Err(SearchError::new("ERR the default dialect must be a number from 1 to 4"));
+        }
+        (options.dialect, options.shown.content) = (default_dialect.into(), true);
         while !words.rest.is_empty() {
             options.read(&mut words)?;
         }
@@ -133,7 +138,7 @@ impl<'a> WrittenOptions<'a> {
             "PAYLOAD" => self.payload = words.value(&option)?,
             "TIMEOUT" => self.timeout_ms = words.count(&option)? as u64,
             "DIALECT" => match words.count(&option)? {
-                dialect @ 1..=4 => self.dialect = Some(dialect),
+                dialect @ 1..=4 => self.dialect = dialect,
                 _ => return Err(bad_option(&option, "it needs a number from 1 to 4")),
             },
             "INFIELDS" => self.fields = Some(words.list(&option)?).filter(|fields| !fields.is_empty()),
@@ -166,7 +171,8 @@ impl<'a> WrittenOptions<'a> {
                 }
             }
             "SUMMARIZE" | "HIGHLIGHT" => return refused("an index does not know where in a text its words are"),
-            "EXPANDER" => return refused("GridKV expands a word only by its stem"),
+            "EXPANDER" if words.takes("SYNONYM") => self.skips_stems = true,
+            "EXPANDER" => return refused("GridKV has only the expander SYNONYM"),
             "EXPLAINSCORE" => return refused("GridKV does not explain scores"),
             "FORMAT" if words.takes("STRING") => {}
             "FORMAT" => return refused("replies have only the format STRING"),
@@ -184,12 +190,13 @@ impl<'a> WrittenOptions<'a> {
             _ => 0,
         };
         let rules = WordRules {
-            language: (!self.is_verbatim).then_some(self.language.unwrap_or(definition.language)),
+            language: (!self.skips_stems).then_some(self.language.unwrap_or(definition.language)),
+            is_verbatim: self.is_verbatim,
             keeps_stop_words: self.keeps_stop_words,
             fields: self.fields.map_or(u128::MAX, |names| names.iter().map(bit_of).fold(0, |all, bit| all | bit)),
             makes_labels,
         };
-        let scanner = QueryScanner::new(query, self.dialect.unwrap_or(1), &self.parameters);
+        let scanner = QueryScanner::new(query, self.dialect, &self.parameters);
         let mut parser = QueryParser::new(scanner, definition, rules);
         let mut tree = parser.query()?;
         tree.inherit(self.proximity);
@@ -210,15 +217,22 @@ impl<'a> WrittenOptions<'a> {
     }
 }
 
-fn query_and_options<'a>(arguments: &'a [&'a [u8]]) -> Result<(&'a [u8], WrittenOptions<'a>), SearchError> {
+fn query_and_options<'a>(
+    arguments: &'a [&'a [u8]],
+    default_dialect: u8,
+) -> Result<(&'a [u8], WrittenOptions<'a>), SearchError> {
     check_size(arguments, MOST_ARGUMENTS, MOST_BYTES)?;
     let (query, options) = arguments.split_first().ok_or_else(|| SearchError::new("ERR the query is missing"))?;
-    Ok((query, WrittenOptions::parse(options)?))
+    Ok((query, WrittenOptions::parse(options, default_dialect)?))
 }
 
 /// The plan of a query, with the labels that `FT.EXPLAIN` shows.
-pub(super) fn labelled_plan(definition: &IndexDefinition, arguments: &[&[u8]]) -> Result<QueryPlan, SearchError> {
-    let (query, options) = query_and_options(arguments)?;
+pub(super) fn labelled_plan(
+    definition: &IndexDefinition,
+    arguments: &[&[u8]],
+    default_dialect: u8,
+) -> Result<QueryPlan, SearchError> {
+    let (query, options) = query_and_options(arguments, default_dialect)?;
     options.plan(definition, query, true)
 }
 
@@ -228,12 +242,17 @@ impl SearchRequest {
         definition: &IndexDefinition,
         is_aggregation: bool,
         arguments: &[&[u8]],
+        default_dialect: u8,
     ) -> Result<SearchRequest, SearchError> {
         if is_aggregation {
             check_size(arguments, MOST_ARGUMENTS, MOST_BYTES)?;
-            return SearchRequest::of_aggregation(definition, &AggregateArguments::parse(arguments)?);
+            return SearchRequest::of_aggregation(
+                definition,
+                &AggregateArguments::in_dialect(arguments, default_dialect)?,
+                default_dialect,
+            );
         }
-        let (query, options) = query_and_options(arguments)?;
+        let (query, options) = query_and_options(arguments, default_dialect)?;
         let mut request = SearchRequest::new(definition, query, &options)?;
         if let Some((written, is_descending)) = options.sort {
             let target = |name| {
@@ -273,7 +292,7 @@ impl SearchRequest {
             } else {
                 options.timeout_ms.min(MOST_TIMEOUT_MS)
             },
-            shown: ShownParts { all_matches: options.dialect >= Some(3), ..options.shown },
+            shown: ShownParts { all_matches: options.dialect >= 3, ..options.shown },
             returned: Vec::new(),
             wanted: WantedContent::default(),
             loaded_payload: None,
@@ -284,9 +303,11 @@ impl SearchRequest {
     fn of_aggregation(
         definition: &IndexDefinition,
         arguments: &AggregateArguments,
+        default_dialect: u8,
     ) -> Result<SearchRequest, SearchError> {
         let options: Vec<&[u8]> = arguments.search_options().iter().map(Vec::as_slice).collect();
-        let request = SearchRequest::new(definition, arguments.query(), &WrittenOptions::parse(&options)?)?;
+        let request =
+            SearchRequest::new(definition, arguments.query(), &WrittenOptions::parse(&options, default_dialect)?)?;
         let distances: Vec<Vec<u8>> = request.plan.vectors.iter().filter_map(|clause| clause.name.clone()).collect();
         let attribute = |name: &[u8]| {
             let field = &definition.fields[definition.field_number(name)?];

@@ -112,7 +112,7 @@ fn random_words_are_read_or_refused() {
         let query: Vec<u8> = (0..dice.below(9)).flat_map(|_| dice.pick(&parts).to_vec()).collect();
         let arguments = [&query[..], b"PARAMS", b"2", b"q", b"1", b"DIALECT", dice.pick(&[b"1", b"2"])];
         let reply = world.run_with(InquiryKind::Search, &arguments, |_| {});
-        assert_eq!(reply.is_ok(), explain(&world.definition, &arguments).is_ok());
+        assert_eq!(reply.is_ok(), explain(&world.definition, &arguments, 1).is_ok());
         read += usize::from(reply.is_ok());
     }
     assert!((500..4500).contains(&read), "{read}");

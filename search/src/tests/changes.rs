@@ -100,7 +100,7 @@ fn a_damaged_message_or_another_definition_gives_an_error_and_never_a_panic() {
     let (arguments, mask) = (words("@g:{in} SORTBY n LIMIT 0 2"), ShardMask::from_iter(0..100));
     let definition = world.definition.clone();
     let asked = || {
-        let mut inquiry = SearchInquiry::new(definition.clone(), InquiryKind::Search, &arguments, false).unwrap();
+        let mut inquiry = SearchInquiry::new(definition.clone(), InquiryKind::Search, &arguments, false, 1).unwrap();
         let Ok(InquiryStep::Ask { question, .. }) = without_pause(inquiry.next(&mut Default::default())) else {
             panic!()
         };

@@ -193,7 +193,7 @@ fn a_document_may_name_its_language_and_an_index_its_stop_words() {
 
 #[test]
 fn a_query_is_explained_as_a_tree() {
-    let text = explain(&shop().definition, &[b"-boots @price:[(1 2]=>{$weight: 2}", b"DIALECT", b"2"]).unwrap();
+    let text = explain(&shop().definition, &[b"-boots @price:[(1 2]=>{$weight: 2}", b"DIALECT", b"2"], 1).unwrap();
     let expected = "INTERSECT {\n  NOT {\n    UNION {\n      boots\n      +boot(expanded)\n      boot(expanded)\n    }\n  }\n  \
         NUMERIC {1.000000 < @price <= 2.000000} => { $weight: 2; }\n}\n";
     assert_eq!(text, expected);

@@ -3,5 +3,6 @@
 mod bounds;
 mod changes;
 mod commands;
+mod definitions;
 mod scan;
 mod world;

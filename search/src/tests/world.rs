@@ -114,6 +114,7 @@ pub(crate) struct World {
     pub(crate) store: Store,
     pub(crate) meter: SearchMeter,
     pub(crate) is_resp3: bool,
+    pub(crate) default_dialect: u8,
     /// The rounds of the last command.
     pub(crate) rounds: usize,
     dice: Dice,
@@ -128,6 +129,7 @@ impl World {
             definition,
             meter: SearchMeter::default(),
             is_resp3: false,
+            default_dialect: 1,
             rounds: 0,
             dice: Dice(cores as u64),
         }
@@ -164,7 +166,8 @@ impl World {
         arguments: &[&[u8]],
         mut between: impl FnMut(&mut World),
     ) -> Result<ReplyValue, SearchError> {
-        let mut inquiry = SearchInquiry::new(self.definition.clone(), kind, arguments, self.is_resp3)?;
+        let mut inquiry =
+            SearchInquiry::new(self.definition.clone(), kind, arguments, self.is_resp3, self.default_dialect)?;
         self.rounds = 0;
         loop {
             let (question, shards) = match without_pause(inquiry.next(&mut self.meter))? {

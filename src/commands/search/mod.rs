@@ -175,7 +175,7 @@ async fn configure(call: SearchCall<'_>, out: &mut dyn Reply) -> Answered {
 }
 
 fn explain(call: SearchCall<'_>, out: &mut dyn Reply) -> Answered {
-    let text = gridkv_search::explain(&call.index(call.args[1])?.schema.definition, &call.args[2..])?;
+    let text = gridkv_search::explain(&call.index(call.args[1])?.schema.definition, &call.args[2..], 1)?;
     let lines = || ReplyValue::Array(text.split('\n').map(ReplyValue::bulk).collect());
     let reply = if call.spec.name == "ft.explain" { ReplyValue::bulk(&text) } else { lines() };
     gridkv_search::without_pause(replies::write(reply, out));
