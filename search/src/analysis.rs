@@ -105,10 +105,44 @@ pub(crate) struct AnalysedDocument {
 /// The vectors of a document, for each vector field that has some, by its number.
 pub(crate) type DocumentVectors = Vec<(usize, Vec<Vector>)>;
 
+/// Why no query finds a document.
+#[derive(Debug)]
+pub(crate) enum DocumentRefusal {
+    /// The `FILTER` of the definition rejects it.
+    Filtered,
+    /// It cannot be indexed, for this reason.
+    Failed(String),
+}
+
+impl DocumentRefusal {
+    /// The reason of a failure.
+    pub(crate) fn failure(&self) -> Option<&String> {
+        if let DocumentRefusal::Failed(reason) = self { Some(reason) } else { None }
+    }
+}
+
 impl AnalysedDocument {
+    /// The filter comes first, so a document that it rejects may have any values.
+    pub(crate) async fn of(
+        definition: &IndexDefinition,
+        key: &[u8],
+        values: &[Option<Vec<u8>>],
+        meter: &mut SearchMeter,
+    ) -> Result<(AnalysedDocument, DocumentVectors), DocumentRefusal> {
+        if let Some(filter) = &definition.filter {
+            let failure = |error: crate::SearchError| {
+                DocumentRefusal::Failed(format!("{} in the FILTER", error.text().trim_start_matches("ERR ")))
+            };
+            if !filter.admits(key, values, meter).await.map_err(failure)? {
+                return Err(DocumentRefusal::Filtered);
+            }
+        }
+        AnalysedDocument::of_admitted(definition, values, meter).await.map_err(DocumentRefusal::Failed)
+    }
+
     /// # Errors
     /// The reason why the document cannot be indexed.
-    pub(crate) async fn of(
+    async fn of_admitted(
         definition: &IndexDefinition,
         values: &[Option<Vec<u8>>],
         meter: &mut SearchMeter,

@@ -1,5 +1,7 @@
 //! A reply as a value. The driver encodes it.
 
+use crate::SearchMeter;
+
 /// A reply. Where RESP2 and RESP3 have different shapes, its maker has chosen one.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReplyValue {
@@ -25,6 +27,25 @@ impl ReplyValue {
     /// A byte string.
     pub fn bulk(bytes: impl AsRef<[u8]>) -> ReplyValue {
         ReplyValue::Bulk(bytes.as_ref().to_vec())
+    }
+
+    /// Frees it with pauses. To drop a large reply would hold the core.
+    pub async fn shed(self, meter: &mut SearchMeter) {
+        let mut open = vec![self];
+        while let Some(last) = open.last_mut() {
+            match last {
+                ReplyValue::Array(values) | ReplyValue::Set(values) if !values.is_empty() => {
+                    let value = values.pop();
+                    open.extend(value);
+                }
+                ReplyValue::Map(pairs) if !pairs.is_empty() => {
+                    let pair = pairs.pop();
+                    open.extend(pair.into_iter().flat_map(<[ReplyValue; 2]>::from));
+                }
+                _ => drop(open.pop()),
+            }
+            meter.spend(2).await;
+        }
     }
 
     /// A map whose names no client has chosen.

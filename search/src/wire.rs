@@ -17,7 +17,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::hit::FoundHit;
 use crate::json_items::{append, copied};
 use crate::query::IndexCounts;
-use crate::{AggregatePartial, LoadedDocument, SearchError, SearchMeter};
+use crate::{LoadedDocument, SearchError, SearchMeter};
 
 const VERSION: u8 = 1;
 const BLOCK_BYTES: usize = 16 << 10;
@@ -67,7 +67,10 @@ pub(crate) enum AnswerHead {
     },
     /// Hits follow.
     Loaded,
-    Aggregated(AggregatePartial),
+    /// A frame for each batch of the partial result follows.
+    Aggregated {
+        rows: u64,
+    },
     Described(IndexCensus),
     /// A frame for each tag follows.
     Tags,
@@ -134,6 +137,11 @@ impl MessageWriter {
             None => self.blocks.push(frame),
         }
         if self.bytes > MOST_MESSAGE_BYTES { Err(too_large()) } else { Ok(()) }
+    }
+
+    /// Frees a message that will not be sent.
+    pub(crate) async fn shed(self, meter: &mut SearchMeter) {
+        meter.drop_each(self.blocks, BLOCK_BYTES / 64).await;
     }
 
     pub(crate) async fn push_hit(

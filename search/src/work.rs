@@ -27,6 +27,14 @@ impl SearchMeter {
         self.spend(STEP as usize)
     }
 
+    /// Drops these things, each of which takes about so many units.
+    pub(crate) async fn drop_each(&mut self, things: impl IntoIterator, units: usize) {
+        for thing in things {
+            drop(thing);
+            self.spend(units).await;
+        }
+    }
+
     /// The units so far.
     pub fn spent(&self) -> u64 {
         self.spent

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::limits::{ALLOCATION_BYTES, MAX_GROUPS_OF_ROW, MAX_HELD_BYTES, check_count, check_held, units_for};
 use super::plan::{RowArrangement, RowGrouping};
 use super::reducers::{GroupReducer, LOOKUP_UNITS, ReducerState};
-use super::value::{AggregateRow, PropertyScalar, PropertyValue, numbered_place, scalars_bytes};
+use super::value::{AggregateRow, PropertyScalar, PropertyValue, numbered_place, scalars_bytes, shed_rows};
 use crate::{SearchError, SearchMeter, sort_long_items};
 
 /// What a group costs in its tree.
@@ -43,6 +43,7 @@ impl LeadingRows {
         meter.spend(units_for(bytes + compared_bytes(arrangement, &row))).await;
         if end <= arrangement.offset || self.has_threshold && row_order(arrangement, &row, &self.rows[end - 1]).is_gt()
         {
+            row.shed(meter).await;
             return Ok(());
         }
         self.bytes += bytes;
@@ -58,12 +59,17 @@ impl LeadingRows {
     async fn cut(&mut self, arrangement: &RowArrangement, meter: &mut SearchMeter) {
         let bytes = |row: &AggregateRow| compared_bytes(arrangement, row);
         sort_long_items(&mut self.rows, meter, bytes, |a, b| row_order(arrangement, a, b)).await;
-        while self.rows.len() > arrangement.end {
-            let bytes = self.rows.pop().map_or(0, |row| row.memory_bytes());
-            self.bytes -= bytes;
+        while self.rows.len() > arrangement.end
+            && let Some(row) = self.rows.pop()
+        {
+            self.bytes -= row.memory_bytes();
             self.has_threshold = true;
-            meter.spend(units_for(bytes)).await;
+            row.shed(meter).await;
         }
+    }
+
+    pub(super) async fn shed(self, meter: &mut SearchMeter) {
+        shed_rows(self.rows, meter).await;
     }
 
     /// The rows up to the arrangement's end, in any order.
@@ -83,9 +89,11 @@ impl LeadingRows {
         self.cut(arrangement, meter).await;
         let mut kept = Vec::with_capacity(self.rows.len().saturating_sub(arrangement.offset));
         for (number, row) in self.rows.into_iter().enumerate() {
-            meter.spend(units_for(row.memory_bytes())).await;
             if number >= arrangement.offset {
+                meter.spend(units_for(row.memory_bytes())).await;
                 kept.push(AggregateRow { place: numbered_place(number), ..row });
+            } else {
+                row.shed(meter).await;
             }
         }
         kept
@@ -120,7 +128,7 @@ impl RowGroups {
     pub(super) async fn add(
         &mut self,
         grouping: &RowGrouping,
-        row: AggregateRow,
+        row: &AggregateRow,
         meter: &mut SearchMeter,
     ) -> Result<(), SearchError> {
         let choices = || grouping.by.iter().map(|&by| row.values[by].items());
@@ -139,11 +147,19 @@ impl RowGroups {
             }
             let (states, held) = self.group(grouping, values)?;
             for (reducer, state) in grouping.reducers.iter().zip(states) {
-                reducer.add(state, &row, held, meter).await?;
+                reducer.add(state, row, held, meter).await?;
             }
         }
-        meter.spend(units_for(row.memory_bytes())).await;
         Ok(())
+    }
+
+    pub(super) async fn shed(self, meter: &mut SearchMeter) {
+        for (values, states) in self.groups {
+            meter.drop_each(values, 4).await;
+            for share in states.into_iter().flat_map(ReducerState::into_shares) {
+                meter.spend(4 + units_for(share.memory_bytes())).await;
+            }
+        }
     }
 
     /// One row for each group, in the order of their values. It lacks the properties of later steps.

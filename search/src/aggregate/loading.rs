@@ -46,23 +46,21 @@ pub(super) struct RowRecipe {
 }
 
 impl RowRecipe {
-    pub(super) async fn row(
+    /// The value of each property, and the bytes that were read for them.
+    pub(super) async fn values(
         &self,
-        input: AggregateInput,
+        (key, score, distances): (&[u8], f64, &[Option<f64>]),
+        contents: &[Option<Vec<u8>>],
         meter: &mut SearchMeter,
-    ) -> Result<AggregateRow, SearchError> {
-        let AggregateInput { key, score, distances, document } = input;
-        let content = |index: usize| document.values.get(index).and_then(Option::as_deref);
+    ) -> Result<(Vec<PropertyValue>, usize), SearchError> {
+        let content = |index: usize| contents.get(index).and_then(Option::as_deref);
         let mut bytes = 0;
-        let mut count = |more: usize| {
-            bytes += more;
-            check_size(bytes, MAX_ROW_BYTES, "what the aggregation loads of a document")
-        };
+        let mut count = |more| count_loaded(&mut bytes, more);
         let mut values = Vec::with_capacity(self.sources.len());
         for source in &self.sources {
             let value = match *source {
                 PropertySource::Nothing => None,
-                PropertySource::Key => count(key.len()).map(|()| Some(PropertyValue::text(&*key)))?,
+                PropertySource::Key => count(key.len()).map(|()| Some(PropertyValue::text(key)))?,
                 PropertySource::Score => Some(PropertyValue::number(score)),
                 PropertySource::Distance(index) => distances.get(index).copied().flatten().map(PropertyValue::number),
                 PropertySource::Content { index, is_numeric, is_folded } => {
@@ -81,6 +79,18 @@ impl RowRecipe {
             };
             values.push(value.unwrap_or(PropertyValue::Missing));
         }
+        Ok((values, bytes))
+    }
+
+    pub(super) async fn row(
+        &self,
+        input: AggregateInput,
+        meter: &mut SearchMeter,
+    ) -> Result<AggregateRow, SearchError> {
+        let AggregateInput { key, score, distances, document } = input;
+        let (values, mut bytes) = self.values((&key, score, &distances), &document.values, meter).await?;
+        let content = |index: usize| document.values.get(index).and_then(Option::as_deref);
+        let mut count = |more| count_loaded(&mut bytes, more);
         let mut extras = Vec::new();
         for (index, name) in &self.verbatim {
             if let Some(text) = content(*index) {
@@ -98,6 +108,11 @@ impl RowRecipe {
         meter.spend(units_for(bytes) + 4 * values.len()).await;
         Ok(AggregateRow { place: key, values, extras })
     }
+}
+
+fn count_loaded(bytes: &mut usize, more: usize) -> Result<(), SearchError> {
+    *bytes += more;
+    check_size(*bytes, MAX_ROW_BYTES, "what is loaded of a document")
 }
 
 fn field_value(text: &[u8], is_numeric: bool) -> PropertyValue {

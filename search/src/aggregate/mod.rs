@@ -12,8 +12,10 @@
 //!
 //! The query is not here. The caller finds the documents, and gives each exactly once to some core's `Aggregation`.
 
+mod admission;
 mod arguments;
 mod collector;
+mod cursor;
 mod dates;
 mod evaluation;
 mod exact_sum;
@@ -29,9 +31,11 @@ mod run;
 mod tests;
 mod value;
 
+pub(crate) use admission::DocumentFilter;
 pub use arguments::AggregateArguments;
+pub use cursor::AggregateCursor;
 pub use loading::AggregateInput;
-pub use output::{AggregateCursor, AggregateOutcome};
+pub use output::AggregateOutcome;
 pub use plan::{AggregateAttribute, AggregatePlan};
 pub use run::{AggregatePartial, Aggregation};
 pub(crate) use value::number_text;

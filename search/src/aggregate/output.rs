@@ -6,21 +6,16 @@
 //!   cursor  [one of those, id]
 //! ```
 
-use std::collections::VecDeque;
-
-use super::arguments::PagingOptions;
+use super::cursor::AggregateCursor;
 use super::limits::{ALLOCATION_BYTES, check_held, units_for};
 use super::plan::AggregatePlan;
-use super::value::{AggregateRow, PropertyScalar, PropertyValue, number_text, text_bytes};
+use super::value::{AggregateRow, PropertyScalar, PropertyValue, number_text, shed_rows, text_bytes};
 use crate::{ReplyValue, SearchError, SearchMeter};
 
-/// A page is made without a pause. So it ends at these bytes or rows, whatever its count is.
-const PAGE_BYTES: usize = 4 << 20;
-const PAGE_ROWS: usize = 16_384;
 /// The units of the meter to write a number.
 const NUMBER_UNITS: usize = 40;
 
-type ShownRow = Vec<(ReplyValue, ReplyValue)>;
+pub(super) type ShownRow = Vec<(ReplyValue, ReplyValue)>;
 
 /// The end of an aggregation.
 #[derive(Debug)]
@@ -29,50 +24,6 @@ pub enum AggregateOutcome {
     Reply(ReplyValue),
     /// For `WITHCURSOR`. Its first page is the reply.
     Cursor(AggregateCursor),
-}
-
-/// The rows of an aggregation that a client has not read yet. Later writes do not change them.
-#[derive(Debug)]
-pub struct AggregateCursor {
-    /// Each row with its bytes.
-    rows: VecDeque<(ShownRow, usize)>,
-    bytes: usize,
-    total: u64,
-    paging: PagingOptions,
-}
-
-impl AggregateCursor {
-    /// The whole reply of `FT.AGGREGATE … WITHCURSOR` or `FT.CURSOR READ`: the next rows and `id`, or 0 after the last
-    /// row. A `count` above 0 replaces the former one, also for later pages. A page that would be large has fewer.
-    pub fn page(&mut self, count: Option<usize>, id: u64, is_resp3: bool) -> ReplyValue {
-        self.paging.rows = count.filter(|&count| count > 0).unwrap_or(self.paging.rows);
-        let (mut rows, mut page_bytes) = (Vec::new(), 0);
-        while rows.len() < self.paging.rows.min(PAGE_ROWS)
-            && page_bytes < PAGE_BYTES
-            && let Some((row, bytes)) = self.rows.pop_front()
-        {
-            page_bytes += bytes;
-            rows.push(row_reply(row, is_resp3));
-        }
-        self.bytes -= page_bytes;
-        let id = if self.is_done() { 0 } else { id as i64 };
-        ReplyValue::Array(vec![rows_reply(rows, self.total, is_resp3), ReplyValue::Integer(id)])
-    }
-
-    /// Whether all rows have been read.
-    pub fn is_done(&self) -> bool {
-        self.rows.is_empty()
-    }
-
-    /// How long it must be kept after a page.
-    pub fn max_idle_ms(&self) -> u64 {
-        self.paging.max_idle_ms
-    }
-
-    /// About what it holds. It shrinks with each page.
-    pub fn memory_bytes(&self) -> usize {
-        size_of::<AggregateCursor>() + self.rows.capacity() * size_of::<(ShownRow, usize)>() + self.bytes
-    }
 }
 
 pub(super) async fn outcome(
@@ -88,21 +39,23 @@ pub(super) async fn outcome(
             *slot = Some(&name[..]);
         }
     }
-    let (mut shown, mut held) = (VecDeque::with_capacity(rows.len()), 0);
-    for row in rows {
+    let mut cursor = plan.paging.map(|paging| AggregateCursor::new(total, paging));
+    let mut replies = Vec::with_capacity(if cursor.is_some() { 0 } else { rows.len() + 1 });
+    let (mut rows, mut held) = (rows.into_iter(), 0);
+    while let Some(row) = rows.next() {
         let before = held;
-        let row = shown_row(plan, &names, row, &mut held, meter).await?;
-        shown.push_back((row, held - before));
+        let row = shown_row(plan, &names, row, &mut held, meter).await;
+        match &mut cursor {
+            Some(cursor) => cursor.push(row, held - before, meter).await,
+            None => replies.push(row_reply(row, is_resp3)),
+        }
+        if let Err(error) = check_held(held) {
+            shed_rows(rows, meter).await;
+            ReplyValue::Array(replies).shed(meter).await;
+            return Err(error);
+        }
     }
-    if let Some(paging) = plan.paging {
-        return Ok(AggregateOutcome::Cursor(AggregateCursor { rows: shown, bytes: held, total, paging }));
-    }
-    let mut replies = Vec::with_capacity(shown.len() + 1);
-    for (row, _) in shown {
-        meter.spend(8 + row.len()).await;
-        replies.push(row_reply(row, is_resp3));
-    }
-    Ok(AggregateOutcome::Reply(rows_reply(replies, total, is_resp3)))
+    Ok(cursor.map_or_else(|| AggregateOutcome::Reply(rows_reply(replies, total, is_resp3)), AggregateOutcome::Cursor))
 }
 
 /// `names` has the name of each property that is shown. `held` counts the bytes of all rows.
@@ -112,12 +65,15 @@ async fn shown_row(
     row: AggregateRow,
     held: &mut usize,
     meter: &mut SearchMeter,
-) -> Result<ShownRow, SearchError> {
+) -> ShownRow {
     let mut pairs = Vec::with_capacity(row.values.len() + row.extras.len());
     *held += ALLOCATION_BYTES + pairs.capacity() * size_of::<(ReplyValue, ReplyValue)>();
-    meter.spend(8 + row.values.len()).await;
+    meter.spend(16 + row.values.len()).await;
     for (name, value) in names.iter().zip(row.values) {
-        let Some(name) = name else { continue };
+        let Some(name) = name else {
+            value.shed(meter).await;
+            continue;
+        };
         let value = match value {
             PropertyValue::Missing => continue,
             PropertyValue::One(scalar) => scalar_reply(scalar, held),
@@ -142,7 +98,7 @@ async fn shown_row(
             pairs.push((ReplyValue::Bulk(name), ReplyValue::Bulk(value)));
         }
     }
-    check_held(*held).map(|()| pairs)
+    pairs
 }
 
 /// Numbers are strings in both protocols.
@@ -156,7 +112,7 @@ fn scalar_reply(scalar: PropertyScalar, held: &mut usize) -> ReplyValue {
     ReplyValue::Bulk(text)
 }
 
-fn row_reply(row: ShownRow, is_resp3: bool) -> ReplyValue {
+pub(super) fn row_reply(row: ShownRow, is_resp3: bool) -> ReplyValue {
     if !is_resp3 {
         return ReplyValue::Map(row);
     }
@@ -166,7 +122,7 @@ fn row_reply(row: ShownRow, is_resp3: bool) -> ReplyValue {
     ])
 }
 
-fn rows_reply(mut rows: Vec<ReplyValue>, total: u64, is_resp3: bool) -> ReplyValue {
+pub(super) fn rows_reply(mut rows: Vec<ReplyValue>, total: u64, is_resp3: bool) -> ReplyValue {
     let total = ReplyValue::Integer(total.try_into().unwrap_or(i64::MAX));
     if !is_resp3 {
         rows.insert(0, total);

@@ -343,7 +343,9 @@ impl GroupReducer {
             ReducerFunction::Quantile(part) => {
                 // The lowest value that this part of all values does not exceed.
                 let index = ranks.partition_point(|&rank| (rank as f64 / total as f64) < part);
-                PropertyValue::number(values.get(index).and_then(PropertyScalar::as_number).unwrap_or(f64::NAN))
+                let quantile = values.get(index).and_then(PropertyScalar::as_number).unwrap_or(f64::NAN);
+                meter.drop_each(values, 1).await;
+                PropertyValue::number(quantile)
             }
             _ => PropertyValue::List(values),
         }

@@ -13,7 +13,7 @@ use super::loading::AggregateInput;
 use super::output::{AggregateOutcome, outcome};
 use super::plan::{AggregatePlan, AggregateStage, RowStep, StageEnd};
 use super::reducers::{LOOKUP_UNITS, ReducerShare};
-use super::value::{AggregateRow, PropertyScalar, PropertyValue, scalars_bytes};
+use super::value::{AggregateRow, PropertyScalar, PropertyValue, scalars_bytes, shed_rows};
 use crate::{SearchError, SearchMeter};
 
 /// A batch ends when its pieces take so many bytes in memory.
@@ -40,12 +40,12 @@ impl PartialPiece {
 }
 
 /// What one core has made of its documents.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AggregatePartial {
     /// The rows that have reached the end of the first stage.
-    rows: u64,
+    pub(crate) rows: u64,
     /// Each is an archived list of pieces. They are written and read with pauses, so that the whole is a plain copy.
-    batches: Vec<Vec<u8>>,
+    pub(crate) batches: Vec<Vec<u8>>,
 }
 
 #[derive(Default)]
@@ -84,6 +84,28 @@ struct StageProgress {
     groups: RowGroups,
 }
 
+/// Runs the steps of a stage on a row, and returns whether it passes.
+async fn passes(stage: &AggregateStage, row: &mut AggregateRow, meter: &mut SearchMeter) -> Result<bool, SearchError> {
+    let mut added_bytes = 0;
+    for step in &stage.steps {
+        match step {
+            RowStep::Apply(code, property) => {
+                let (value, bytes) = applied(evaluate(code, &row.values, meter).await?)?;
+                added_bytes += bytes;
+                check_size(added_bytes, MAX_ROW_BYTES, "what APPLY adds to a row")?;
+                std::mem::replace(&mut row.values[*property], value).shed(meter).await;
+                meter.spend(units_for(bytes)).await;
+            }
+            RowStep::Filter(code) => {
+                if !evaluate(code, &row.values, meter).await?.is_true() {
+                    return Ok(false);
+                }
+            }
+        }
+    }
+    Ok(true)
+}
+
 impl StageProgress {
     async fn add(
         &mut self,
@@ -91,29 +113,20 @@ impl StageProgress {
         mut row: AggregateRow,
         meter: &mut SearchMeter,
     ) -> Result<(), SearchError> {
-        let mut added_bytes = 0;
-        for step in &stage.steps {
-            match step {
-                RowStep::Apply(code, property) => {
-                    let (value, bytes) = applied(evaluate(code, &row.values, meter).await?)?;
-                    added_bytes += bytes;
-                    check_size(added_bytes, MAX_ROW_BYTES, "what APPLY adds to a row")?;
-                    row.values[*property] = value;
-                    meter.spend(units_for(bytes)).await;
-                }
-                RowStep::Filter(code) => {
-                    if !evaluate(code, &row.values, meter).await?.is_true() {
-                        meter.spend(units_for(row.memory_bytes())).await;
-                        return Ok(());
-                    }
-                }
-            }
-        }
-        self.rows += 1;
-        match &stage.end {
-            StageEnd::Group(grouping) => self.groups.add(grouping, row, meter).await,
-            StageEnd::Arrange(arrangement) => self.leading.add(arrangement, row, meter).await,
-        }
+        let passes = passes(stage, &mut row, meter).await;
+        self.rows += u64::from(passes == Ok(true));
+        let result = match (&stage.end, passes) {
+            (StageEnd::Arrange(arrangement), Ok(true)) => return self.leading.add(arrangement, row, meter).await,
+            (StageEnd::Group(grouping), Ok(true)) => self.groups.add(grouping, &row, meter).await,
+            (_, passes) => passes.map(drop),
+        };
+        row.shed(meter).await;
+        result
+    }
+
+    async fn shed(self, meter: &mut SearchMeter) {
+        self.leading.shed(meter).await;
+        self.groups.shed(meter).await;
     }
 
     async fn finish(self, stage: &AggregateStage, meter: &mut SearchMeter) -> Vec<AggregateRow> {
@@ -125,7 +138,7 @@ impl StageProgress {
 }
 
 /// An aggregation under way. A core adds documents and ends with a partial result; the coordinator merges those and
-/// finishes. One value may do both. After an error it is of no further use.
+/// finishes. One value may do both. After an error it is of no further use, and is to be [shed](Aggregation::shed).
 #[derive(Debug)]
 pub struct Aggregation {
     plan: Arc<AggregatePlan>,
@@ -150,6 +163,11 @@ impl Aggregation {
     pub async fn add(&mut self, input: AggregateInput, meter: &mut SearchMeter) -> Result<(), SearchError> {
         let row = self.plan.recipe.row(input, meter).await?;
         self.first.add(&self.plan.stages[0], row, meter).await
+    }
+
+    /// Frees it with pauses. To drop a large aggregation would hold the core.
+    pub async fn shed(self, meter: &mut SearchMeter) {
+        self.first.shed(meter).await;
     }
 
     /// Ends the work of a core.
@@ -215,12 +233,17 @@ impl Aggregation {
         let mut total = progress.rows;
         for (stage, next) in plan.stages.iter().zip(&plan.stages[1..]) {
             let width = if let StageEnd::Group(grouping) = &stage.end { Some(grouping.width) } else { None };
-            for mut row in std::mem::take(&mut progress).finish(stage, meter).await {
+            let mut rows = std::mem::take(&mut progress).finish(stage, meter).await.into_iter();
+            while let Some(mut row) = rows.next() {
                 if let Some(width) = width {
                     row.values.reserve_exact(width - row.values.len());
                     row.values.resize(width, PropertyValue::Missing);
                 }
-                progress.add(next, row, meter).await?;
+                if let Err(error) = progress.add(next, row, meter).await {
+                    shed_rows(rows, meter).await;
+                    progress.shed(meter).await;
+                    return Err(error);
+                }
             }
             if width.is_some() {
                 total = progress.rows;

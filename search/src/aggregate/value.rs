@@ -5,7 +5,8 @@ use std::cmp::Ordering;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::limits::ALLOCATION_BYTES;
+use super::limits::{ALLOCATION_BYTES, units_for};
+use crate::SearchMeter;
 
 /// Longer texts are not numbers. The longest exact decimal of a double is shorter.
 const MAX_NUMBER_BYTES: usize = 1100;
@@ -125,6 +126,13 @@ impl PropertyValue {
         }
     }
 
+    /// Frees it with pauses, as a list may be long.
+    pub(super) async fn shed(self, meter: &mut SearchMeter) {
+        if let PropertyValue::List(items) = self {
+            meter.drop_each(items, 2).await;
+        }
+    }
+
     /// The order of a sort. Absent values are last in both directions.
     pub(super) fn sort_order(&self, other: &PropertyValue, is_descending: bool) -> Ordering {
         match (self.is_absent(), other.is_absent()) {
@@ -156,12 +164,28 @@ pub(super) struct AggregateRow {
 }
 
 impl AggregateRow {
+    /// Frees it with pauses.
+    pub(super) async fn shed(self, meter: &mut SearchMeter) {
+        meter.spend(units_for(self.memory_bytes())).await;
+        for value in self.values {
+            value.shed(meter).await;
+        }
+        meter.drop_each(self.extras, 4).await;
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         size_of::<AggregateRow>()
             + text_bytes(&self.place)
             + ALLOCATION_BYTES
             + self.values.iter().map(PropertyValue::memory_bytes).sum::<usize>()
             + self.extras.iter().map(|(name, value)| pair_bytes(name, value)).sum::<usize>()
+    }
+}
+
+/// Frees rows with pauses.
+pub(super) async fn shed_rows(rows: impl IntoIterator<Item = AggregateRow>, meter: &mut SearchMeter) {
+    for row in rows {
+        row.shed(meter).await;
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) use field::{MOST_WEIGHT, SchemaField, SchemaFieldKind};
 use synonyms::SynonymGroups;
 use xxhash_rust::xxh3::Xxh3Default;
 
+use crate::aggregate::DocumentFilter;
 use crate::error::shown;
 use crate::options::{OptionReader, bad_option, check_size, unknown_option};
 use crate::text::{DEFAULT_STOP_WORDS, StemLanguage, lowered};
@@ -54,6 +55,8 @@ pub struct IndexDefinition {
     pub(crate) payload_input: Option<usize>,
     /// Ascending; `None` stands for the default list.
     pub(crate) stop_words: Option<Vec<Vec<u8>>>,
+    /// The inputs that only it reads are the last ones.
+    pub(crate) filter: Option<DocumentFilter>,
     pub(crate) synonym_groups: SynonymGroups,
     pub(crate) hints: Vec<&'static str>,
     /// A hash of the canonical form. A core answers only questions about the definition that it has.
@@ -82,6 +85,7 @@ impl IndexDefinition {
             score_input: None,
             payload_input: None,
             stop_words: None,
+            filter: None,
             synonym_groups: SynonymGroups::default(),
             hints: Vec::new(),
             fingerprint: 0,
@@ -89,12 +93,13 @@ impl IndexDefinition {
         if definition.name.len() > MOST_NAME_BYTES {
             return Err(SearchError::new(format!("ERR the name of an index may have at most {MOST_NAME_BYTES} bytes")));
         }
-        let mut special = [None; 3];
+        let mut special = [None; 4];
         while !words.takes("SCHEMA") {
             definition.read_option(&mut words, &mut special)?;
         }
+        let [identifiers @ .., filter] = special;
         [definition.language_input, definition.score_input, definition.payload_input] =
-            special.map(|identifier| identifier.map(|identifier| definition.input_for(identifier)));
+            identifiers.map(|identifier| identifier.map(|identifier| definition.input_for(identifier)));
         if definition.prefixes.len() > MOST_PREFIXES {
             return Err(bad_option("PREFIX", &format!("an index may have at most {MOST_PREFIXES}")));
         } else if definition.prefixes.is_empty() {
@@ -103,14 +108,14 @@ impl IndexDefinition {
         definition.hints.sort_unstable();
         definition.hints.dedup();
         definition.synonym_groups.settle()?;
-        definition.with_fields(words)
+        definition.with_fields(words, filter)
     }
 
-    /// `special` gets the identifiers of a document's language, score and payload.
+    /// `special` gets the identifiers of a document's language, score and payload, and then the filter.
     fn read_option<'a>(
         &mut self,
         words: &mut OptionReader<'a>,
-        special: &mut [Option<&'a [u8]>; 3],
+        special: &mut [Option<&'a [u8]>; 4],
     ) -> Result<(), SearchError> {
         let option = words.keyword();
         let word = words.next().ok_or_else(|| SearchError::new("ERR No schema found"))?;
@@ -125,6 +130,8 @@ impl IndexDefinition {
             "LANGUAGE_FIELD" => special[0] = Some(words.value(&option)?),
             "SCORE_FIELD" => special[1] = Some(words.value(&option)?),
             "PAYLOAD_FIELD" => special[2] = Some(words.value(&option)?),
+            "FILTER" if special[3].is_some() => return Err(bad_option("FILTER", "an index has only one")),
+            "FILTER" => special[3] = Some(words.value(&option)?),
             "STOPWORDS" => {
                 let mut list: Vec<Vec<u8>> = words.list("STOPWORDS")?.iter().map(|word| lowered(word)).collect();
                 list.sort_unstable();
@@ -137,7 +144,6 @@ impl IndexDefinition {
             "INDEXALL" if words.takes("ENABLE") || words.takes("DISABLE") => {}
             "SKIPINITIALSCAN" => return refused("an index has all keys with its prefixes, also after a restart"),
             "TEMPORARY" => return refused("drop the index with FT.DROPINDEX"),
-            "FILTER" => return refused("choose the keys by PREFIX, and filter in the query"),
             "NOFIELDS" | "NOFREQS" => return refused("an index always knows the fields and frequencies of its words"),
             _ => self.hints.push(HINTS.into_iter().find(|hint| *hint == option).ok_or_else(|| unknown_option(word))?),
         }
@@ -156,7 +162,12 @@ impl IndexDefinition {
         } else if !words.takes("SCHEMA") || !words.takes("ADD") {
             return Err(bad_option("FT.ALTER", "SCHEMA ADD must follow the name of the index"));
         }
-        self.clone().with_fields(words)
+        // A new field may be one that the filter names, so the filter is read again.
+        let mut definition = self.clone();
+        let special = [self.language_input, self.score_input, self.payload_input].into_iter().flatten();
+        let last = self.fields.iter().map(|field| field.input).chain(special).max();
+        definition.inputs.truncate(last.map_or(0, |last| last + 1));
+        definition.with_fields(words, self.filter.as_ref().map(DocumentFilter::text))
     }
 
     /// This definition with more words in a group of synonyms. The arguments are those behind the name in
@@ -184,7 +195,7 @@ impl IndexDefinition {
         }
     }
 
-    fn with_fields(mut self, mut words: OptionReader) -> Result<IndexDefinition, SearchError> {
+    fn with_fields(mut self, mut words: OptionReader, filter: Option<&[u8]>) -> Result<IndexDefinition, SearchError> {
         if words.rest.is_empty() {
             return Err(SearchError::new("ERR Fields arguments are missing"));
         }
@@ -204,7 +215,19 @@ impl IndexDefinition {
                 return Err(SearchError::new(format!("ERR Schema is limited to {limits}")));
             }
         }
+        let is_json = self.is_json();
+        let parse = |text| DocumentFilter::parse(text, is_json, |name| self.filtered_input(name));
+        self.filter = filter.map(parse).transpose()?;
         self.with_fingerprint()
+    }
+
+    /// The input of a property of the filter, and whether it is numeric. A hash also shows fields outside the schema.
+    fn filtered_input(&mut self, name: &[u8]) -> Option<(usize, bool)> {
+        match self.field_number(name).map(|number| &self.fields[number]) {
+            Some(field) => Some((field.input, field.kind == SchemaFieldKind::Numeric)),
+            None if self.is_json() => None,
+            None => Some((self.input_for(name), false)),
+        }
     }
 
     fn with_fingerprint(mut self) -> Result<IndexDefinition, SearchError> {
@@ -240,6 +263,7 @@ impl IndexDefinition {
         for (option, input) in options.into_iter().zip([self.language_input, self.score_input, self.payload_input]) {
             out.extend(input.into_iter().flat_map(|input| [option.into(), self.inputs[input].clone()]));
         }
+        out.extend(self.filter.iter().flat_map(|filter| ["FILTER".into(), filter.text().to_vec()]));
         self.synonym_groups.push_arguments(&mut out);
         out.extend(self.hints.iter().chain(&["SCHEMA"]).map(|word| Vec::from(*word)));
         self.fields.iter().for_each(|field| field.push_arguments(&mut out));

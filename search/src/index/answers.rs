@@ -3,6 +3,7 @@
 use super::selection::HitSelection;
 use super::{CoreIndex, LOOKUP_UNITS};
 use crate::allowance::WorkAllowance;
+use crate::analysis::DocumentRefusal;
 use crate::hit::FoundHit;
 use crate::query::SearchRequest;
 use crate::term::{TermSieve, tag_head};
@@ -23,14 +24,32 @@ impl CoreIndex {
         loader: &mut impl DocumentLoader,
         meter: &mut SearchMeter,
     ) -> Result<Vec<u8>, SearchError> {
-        let (mut question, mut out) = (MessageReader::new(question)?, MessageWriter::default());
+        let mut out = MessageWriter::default();
+        match self.write_answer(MessageReader::new(question)?, mask, loader, &mut out, meter).await {
+            Ok(head) => out.finish(&head, meter).await,
+            Err(error) => {
+                out.shed(meter).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Writes the frames of an answer, and returns its head.
+    async fn write_answer(
+        &self,
+        mut question: MessageReader<'_>,
+        mask: &ShardMask,
+        loader: &mut impl DocumentLoader,
+        out: &mut MessageWriter,
+        meter: &mut SearchMeter,
+    ) -> Result<AnswerHead, SearchError> {
         let head: QuestionHead = question.value(meter).await?;
         if head.definition != self.definition.fingerprint {
             return Err(SearchError::new("TRYAGAIN the definition of the index has changed during the query"));
         }
-        let answer = match head.task {
+        Ok(match head.task {
             QuestionTask::Describe => AnswerHead::Described(self.census(mask, meter).await),
-            QuestionTask::ListTags(field) => self.list_tags(field.into(), mask, &mut out, meter).await?,
+            QuestionTask::ListTags(field) => self.list_tags(field.into(), mask, out, meter).await?,
             task => {
                 let arguments: Vec<&[u8]> = head.arguments.iter().map(Vec::as_slice).collect();
                 let request =
@@ -41,16 +60,15 @@ impl CoreIndex {
                 let work = WorkAllowance::new(meter, request.timeout_ms);
                 let mut selection = HitSelection::new(self, &request, &head.counts, mask, work).await?;
                 match task {
-                    QuestionTask::Rank { must_load } => selection.rank(must_load, loader, &mut out).await?,
-                    QuestionTask::Load => selection.load_named(question, mask, loader, &mut out).await?,
+                    QuestionTask::Rank { must_load } => selection.rank(must_load, loader, out).await?,
+                    QuestionTask::Load => selection.load_named(question, mask, loader, out).await?,
                     QuestionTask::Aggregate { best_score } => {
-                        selection.aggregate(question, best_score, mask, loader).await?
+                        selection.aggregate(question, best_score, mask, loader, out).await?
                     }
                     _ => AnswerHead::Counted(selection.counts().await?),
                 }
             }
-        };
-        out.finish(&answer, meter).await
+        })
     }
 
     async fn census(&self, mask: &ShardMask, meter: &mut SearchMeter) -> IndexCensus {
@@ -68,7 +86,12 @@ impl CoreIndex {
             census.places += shard.places;
             for entry in shard.failed.iter().map(|number| self.table.entry(number)) {
                 if census.failure.as_ref().is_none_or(|(key, _)| *entry.key < key[..]) {
-                    census.failure = entry.analysed.as_ref().err().map(|reason| (entry.key.to_vec(), reason.clone()));
+                    census.failure = entry
+                        .analysed
+                        .as_ref()
+                        .err()
+                        .and_then(DocumentRefusal::failure)
+                        .map(|reason| (entry.key.to_vec(), reason.clone()));
                 }
                 meter.spend(10 + entry.key.len() / 32).await;
             }
@@ -134,25 +157,46 @@ impl HitSelection<'_> {
 
     async fn aggregate(
         &mut self,
+        question: MessageReader<'_>,
+        best_score: f64,
+        mask: &ShardMask,
+        loader: &mut impl DocumentLoader,
+        out: &mut MessageWriter,
+    ) -> Result<AnswerHead, SearchError> {
+        let mut aggregation = Aggregation::new(self.request.aggregation.clone().ok_or_else(malformed)?);
+        if let Err(error) = self.add_rows(&mut aggregation, question, best_score, mask, loader).await {
+            aggregation.shed(self.work.meter).await;
+            return Err(error);
+        }
+        let partial = aggregation.into_partial(self.work.meter).await;
+        for batch in partial.batches {
+            out.push(batch)?;
+            self.work.meter.spend(20).await;
+        }
+        Ok(AnswerHead::Aggregated { rows: partial.rows })
+    }
+
+    async fn add_rows(
+        &mut self,
+        aggregation: &mut Aggregation,
         mut question: MessageReader<'_>,
         best_score: f64,
         mask: &ShardMask,
         loader: &mut impl DocumentLoader,
-    ) -> Result<AnswerHead, SearchError> {
-        let mut aggregation = Aggregation::new(self.request.aggregation.clone().ok_or_else(malformed)?);
+    ) -> Result<(), SearchError> {
         if self.request.plan.nearest().is_some() {
             while let Some(hit) = self.next_named(&mut question, mask).await? {
-                self.add_row(&mut aggregation, hit, best_score, loader).await?;
+                self.add_row(aggregation, hit, best_score, loader).await?;
             }
         } else {
             let mut distances = Vec::new();
             for number in self.hits().await? {
                 if let Some(score) = self.score_of(number, &mut distances).await? {
-                    self.add_row(&mut aggregation, self.hit_of(number, score, &distances), best_score, loader).await?;
+                    self.add_row(aggregation, self.hit_of(number, score, &distances), best_score, loader).await?;
                 }
             }
         }
-        Ok(AnswerHead::Aggregated(aggregation.into_partial(self.work.meter).await))
+        Ok(())
     }
 
     async fn add_row(

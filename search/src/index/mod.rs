@@ -16,15 +16,16 @@ mod dictionary;
 mod ranking;
 mod selection;
 mod table;
+mod visibility;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dictionary::TermDictionary;
-use table::{DocumentEntry, DocumentTable};
+use table::{DocumentEntry, DocumentTable, ShardDocuments};
 
-use crate::analysis::{AnalysedDocument, DocumentVectors, fingerprint_of};
+use crate::analysis::{AnalysedDocument, DocumentRefusal, DocumentVectors, fingerprint_of};
 use crate::definition::SchemaFieldKind;
 use crate::{IndexDefinition, IndexedDocument, SearchMeter, VectorIndex};
 
@@ -58,7 +59,7 @@ impl CoreIndex {
     }
 
     /// Adds or replaces the document of a key in a shard. One that cannot be indexed counts as a failure, and no query
-    /// finds it. Only the terms and vectors that have changed are touched.
+    /// finds it; one that the filter rejects is only not found. Only the terms and vectors that have changed are touched.
     pub async fn put(&mut self, document: IndexedDocument, meter: &mut SearchMeter) {
         let IndexedDocument { key, shard, version, deadline, values } = document;
         meter.spend(LOOKUP_UNITS + key.len() / 16).await;
@@ -76,9 +77,11 @@ impl CoreIndex {
             (entry.version, entry.deadline) = (version, deadline);
             return self.table.insert(number, entry);
         }
-        let (analysed, vectors) = match AnalysedDocument::of(&self.definition, &values, meter).await {
+        let (analysed, vectors) = match AnalysedDocument::of(&self.definition, &key, &values, meter).await {
             Ok((analysed, vectors)) => (Ok(analysed), vectors),
-            Err(reason) => (Err(reason), Vec::new()),
+            // With a deadline it stays in the table, because the filter may admit it once a field has expired.
+            Err(DocumentRefusal::Filtered) if deadline == 0 => return self.remove(shard, &key, meter).await,
+            Err(refusal) => (Err(refusal), Vec::new()),
         };
         let number = known.unwrap_or_else(|| self.table.free_number());
         let old = known.and_then(|number| self.table.take(number).analysed.ok()).unwrap_or_default();
@@ -99,8 +102,7 @@ impl CoreIndex {
 
     /// Forgets all documents of a shard.
     pub async fn clear_shard(&mut self, shard: u16, meter: &mut SearchMeter) {
-        while let Some(number) = self.table.shards().get(&shard).and_then(|own| own.indexed.max().or(own.failed.max()))
-        {
+        while let Some(number) = self.table.shards().get(&shard).and_then(ShardDocuments::any) {
             self.remove_number(number, meter).await;
         }
     }

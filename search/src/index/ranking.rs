@@ -16,6 +16,8 @@ use crate::{DocumentLoader, LoadedDocument, SearchError, WantedContent};
 
 /// To load a document, without its bytes, in the units of the meter.
 const LOAD_UNITS: usize = 60;
+/// To free a hit.
+const DROP_UNITS: usize = 8;
 
 /// A hit with the number of its document. It is boxed, so that a long list of them is small.
 type NumberedHit = (u32, Box<FoundHit>);
@@ -28,6 +30,9 @@ struct RankProgress {
     /// The hits that have turned out not to match any more.
     lost: u64,
     best_score: f64,
+    /// The hits that are being chosen, and those that are being sent. They lie here to be freed with pauses on an error.
+    first: Vec<NumberedHit>,
+    unsent: std::vec::IntoIter<NumberedHit>,
 }
 
 impl HitSelection<'_> {
@@ -39,7 +44,7 @@ impl HitSelection<'_> {
         out: &mut MessageWriter,
     ) -> Result<AnswerHead, SearchError> {
         let request = self.request;
-        let (order, mut missing) = HitOrder::chosen(request);
+        let (order, missing) = HitOrder::chosen(request);
         let is_nearest = order == HitOrder::Nearest;
         let candidates = if is_nearest && self.is_everything() { None } else { Some(self.hits().await?) };
         let total = candidates.as_ref().unwrap_or(self.index.table.indexed()).len();
@@ -48,11 +53,27 @@ impl HitSelection<'_> {
         let are_few = request.offset == 0 && (sent <= count.min(4) || total as usize <= count.min(16).max(count / 8));
         let loads = request.needs_content() && (must_load || are_few);
 
-        let mut progress = RankProgress { order, candidates, lost: 0, best_score: 0.0 };
+        let (first, unsent) = Default::default();
+        let mut progress = RankProgress { order, candidates, lost: 0, best_score: 0.0, first, unsent };
+        let result = self.send_first(&mut progress, missing, loads, loader, out).await;
+        self.work.meter.drop_each(progress.first.into_iter().chain(progress.unsent), DROP_UNITS).await;
+        result.map(|()| AnswerHead::Ranked { total: total - progress.lost, best_score: progress.best_score })
+    }
+
+    async fn send_first(
+        &mut self,
+        progress: &mut RankProgress,
+        mut missing: usize,
+        loads: bool,
+        loader: &mut impl DocumentLoader,
+        out: &mut MessageWriter,
+    ) -> Result<(), SearchError> {
+        let (request, order) = (self.request, progress.order);
         while missing > 0 {
-            let first = self.first_hits(&mut progress, missing, loader).await?;
-            let is_last = first.len() < missing;
-            for (number, hit) in first {
+            self.choose_first(progress, missing, loader).await?;
+            let is_last = progress.first.len() < missing;
+            progress.unsent = std::mem::take(&mut progress.first).into_iter();
+            while let Some((number, hit)) = progress.unsent.next() {
                 if !loads {
                     missing -= 1;
                     out.push_hit((*hit, None), self.work.meter).await?;
@@ -60,20 +81,20 @@ impl HitSelection<'_> {
                 }
                 let Some((present, content)) = self.load(&hit, &request.wanted, loader).await? else {
                     progress.lost += 1;
-                    self.exclude(&mut progress, number).await?;
+                    self.exclude(progress, number).await?;
                     continue;
                 };
                 // A hit that has fallen back may now lie behind one that is not sent yet, so it does not count.
                 missing -= usize::from(order.compare(present.standing(), hit.standing()).is_le());
                 progress.best_score = progress.best_score.max(present.score);
-                self.exclude(&mut progress, number).await?;
+                self.exclude(progress, number).await?;
                 out.push_hit((present, Some(content)), self.work.meter).await?;
             }
             if is_last {
                 break;
             }
         }
-        Ok(AnswerHead::Ranked { total: total - progress.lost, best_score: progress.best_score })
+        Ok(())
     }
 
     async fn exclude(&mut self, progress: &mut RankProgress, number: u32) -> Result<(), SearchError> {
@@ -81,23 +102,24 @@ impl HitSelection<'_> {
         self.work.spend(4).await
     }
 
-    /// The first `count` of the candidates, in their order. There are fewer only if no others are left.
-    async fn first_hits(
+    /// Sets `progress.first` to the first `count` candidates, in their order; to fewer only if no others are left.
+    async fn choose_first(
         &mut self,
         progress: &mut RankProgress,
         count: usize,
         loader: &mut impl DocumentLoader,
-    ) -> Result<Vec<NumberedHit>, SearchError> {
+    ) -> Result<(), SearchError> {
         loop {
             let narrowed = self.narrowed(progress, count).await?;
-            let (first, lost) = self.first_among(narrowed, progress, count, loader).await?;
+            let lost = self.first_among(narrowed, progress, count, loader).await?;
             progress.lost += lost.len();
             for number in &lost {
                 self.exclude(progress, number).await?;
             }
-            if lost.is_empty() || first.len() == count {
-                return Ok(first);
+            if lost.is_empty() || progress.first.len() == count {
+                return Ok(());
             }
+            self.work.meter.drop_each(std::mem::take(&mut progress.first), DROP_UNITS).await;
         }
     }
 
@@ -130,14 +152,14 @@ impl HitSelection<'_> {
         Ok(None)
     }
 
-    /// The first `count` of some candidates, and those that have turned out not to match any more.
+    /// Sets `progress.first` to the first `count` of some candidates, and returns those that do not match any more.
     async fn first_among(
         &mut self,
         narrowed: Option<RoaringBitmap>,
         progress: &mut RankProgress,
         count: usize,
         loader: &mut impl DocumentLoader,
-    ) -> Result<(Vec<NumberedHit>, RoaringBitmap), SearchError> {
+    ) -> Result<RoaringBitmap, SearchError> {
         let (request, table, order) = (self.request, &self.index.table, progress.order);
         let numbers = narrowed.as_ref().or(progress.candidates.as_ref()).unwrap_or(table.indexed());
         let sorted_field = match request.sort {
@@ -150,7 +172,8 @@ impl HitSelection<'_> {
 
         // Whenever the list is full, it is sorted and cut. Its entry `count - 1` then turns later hits away.
         let room = 2 * count + 64;
-        let mut first: Vec<NumberedHit> = Vec::with_capacity(room.min(numbers.len() as usize));
+        let first = &mut progress.first;
+        first.reserve_exact(room.min(numbers.len() as usize));
         let (mut is_cut, mut lost, mut distances) = (false, RoaringBitmap::new(), Vec::new());
         for number in numbers {
             let Some(score) = self.score_of(number, &mut distances).await? else { continue };
@@ -177,12 +200,12 @@ impl HitSelection<'_> {
             }
             first.push((number, Box::new(hit)));
             if first.len() == room {
-                order.keep_first(&mut first, count, |own| &own.1, self.work.meter).await;
+                order.keep_first(first, count, |own| &own.1, self.work.meter).await;
                 is_cut = true;
             }
         }
-        order.keep_first(&mut first, count, |own| &own.1, self.work.meter).await;
-        Ok((first, lost))
+        order.keep_first(first, count, |own| &own.1, self.work.meter).await;
+        Ok(lost)
     }
 
     /// The score of a hit, or 0 if nobody needs it. It also sets the hit's distances.
@@ -256,7 +279,7 @@ impl HitSelection<'_> {
         inputs: &[Option<Vec<u8>>],
     ) -> Result<Option<FoundHit>, SearchError> {
         let (request, definition) = (self.request, &*self.index.definition);
-        let Ok((document, vectors)) = AnalysedDocument::of(definition, inputs, self.work.meter).await else {
+        let Ok((document, vectors)) = AnalysedDocument::of(definition, &hit.key, inputs, self.work.meter).await else {
             return Ok(None);
         };
         hit.distances.clear();

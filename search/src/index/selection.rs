@@ -3,6 +3,8 @@
 //! An intersection begins with its rarest part. Each other part then either reads the dictionary, or judges the
 //! remaining candidates one by one, whichever is less work. So the cost follows the rarest part, not the index.
 
+use std::sync::Arc;
+
 use roaring::RoaringBitmap;
 
 use super::table::ShardDocuments;
@@ -137,21 +139,41 @@ impl<'a> HitSelection<'a> {
         distances.extend(self.reached.iter().map(distance));
     }
 
-    /// Those that are in the shards of the mask.
-    async fn visible(&mut self, mut documents: RoaringBitmap) -> Result<RoaringBitmap, SearchError> {
-        if documents.len() * 16 < self.hidden.iter().map(|shard| shard.count + 16).sum() {
-            let mut kept = RoaringBitmap::new();
-            for number in &documents {
-                kept.extend(self.mask.contains(self.index.table.entry(number).shard).then_some(number));
-                self.work.spend(8).await?;
-            }
-            return Ok(kept);
+    /// The documents of the mask, if some shards are hidden, and if that set is at hand or worth making for so many.
+    async fn of_mask(&mut self, wanted: u64) -> Result<Option<Arc<RoaringBitmap>>, SearchError> {
+        let table = &self.index.table;
+        if self.hidden.is_empty() {
+            return Ok(None);
+        } else if let Some(documents) = table.masked.get(self.mask) {
+            return Ok(Some(documents));
+        } else if wanted * 16 < self.hidden.iter().map(|shard| shard.count + 16).sum() {
+            return Ok(None);
         }
+        let mut documents = table.indexed().clone();
         for shard in &self.hidden {
             documents -= &shard.indexed;
             self.work.spend(units_of(&documents) / 16 + shard.count as usize / 4).await?;
         }
-        Ok(documents)
+        let documents = Arc::new(documents);
+        table.masked.keep(self.mask, documents.clone());
+        Ok(Some(documents))
+    }
+
+    /// Those that are in the shards of the mask.
+    async fn visible(&mut self, mut documents: RoaringBitmap) -> Result<RoaringBitmap, SearchError> {
+        if self.hidden.is_empty() {
+            return Ok(documents);
+        } else if let Some(of_mask) = self.of_mask(documents.len()).await? {
+            self.work.spend(units_of(&documents) / 16).await?;
+            documents &= &*of_mask;
+            return Ok(documents);
+        }
+        let mut kept = RoaringBitmap::new();
+        for number in &documents {
+            kept.extend(self.mask.contains(self.index.table.entry(number).shard).then_some(number));
+            self.work.spend(8).await?;
+        }
+        Ok(kept)
     }
 
     async fn or_all(&mut self, candidates: Option<RoaringBitmap>) -> Result<RoaringBitmap, SearchError> {
@@ -310,9 +332,12 @@ impl<'a> HitSelection<'a> {
         Ok(Some(found))
     }
 
+    /// It may leave out documents of hidden shards. No clause needs the truth about those.
     async fn judge_each(&mut self, clause: usize, candidates: &RoaringBitmap) -> Result<RoaringBitmap, SearchError> {
         let (mut found, mut distances) = (RoaringBitmap::new(), Vec::new());
-        for number in candidates {
+        let of_mask = self.of_mask(candidates.len()).await?.map(|of_mask| candidates & &*of_mask);
+        self.work.spend(units_of(candidates) / 16).await?;
+        for number in of_mask.as_ref().unwrap_or(candidates) {
             self.distances_of(number, &mut distances);
             self.work.spend(10 + 4 * distances.len()).await?;
             if self.judge.matches(clause, self.index.table.analysed(number), &distances, &mut self.work).await? {

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use roaring::RoaringBitmap;
 
+use super::visibility::MaskedDocuments;
 use crate::SearchMeter;
-use crate::analysis::AnalysedDocument;
+use crate::analysis::{AnalysedDocument, DocumentRefusal};
 
 /// Entries lie in pages, so that a growing table copies little.
 const PAGE_ENTRIES: usize = 256;
@@ -27,15 +28,16 @@ pub(super) struct DocumentEntry {
     pub(super) version: u128,
     pub(super) deadline: u64,
     pub(super) fingerprint: u128,
-    /// Or the reason why it cannot be indexed.
-    pub(super) analysed: Result<AnalysedDocument, String>,
+    /// Or why no query finds it.
+    pub(super) analysed: Result<AnalysedDocument, DocumentRefusal>,
 }
 
 impl DocumentEntry {
     fn memory_bytes(&self) -> usize {
         let own = size_of::<DocumentEntry>() + (16 + self.key.len()).next_multiple_of(16) + LOOKUP_BYTES;
         let deadline = if self.deadline == 0 { 0 } else { DEADLINE_BYTES };
-        own + deadline + self.analysed.as_ref().map_or_else(String::capacity, AnalysedDocument::heap_bytes)
+        let of_refusal = |refusal: &DocumentRefusal| refusal.failure().map_or(0, String::capacity);
+        own + deadline + self.analysed.as_ref().map_or_else(of_refusal, AnalysedDocument::heap_bytes)
     }
 }
 
@@ -44,11 +46,20 @@ impl DocumentEntry {
 pub(super) struct ShardDocuments {
     pub(super) indexed: RoaringBitmap,
     pub(super) failed: RoaringBitmap,
+    /// Those that the filter rejects, if they have a deadline.
+    filtered: RoaringBitmap,
     /// The number of the indexed ones, and the sums of their lengths, terms and places.
     pub(super) count: u64,
     pub(super) length: u128,
     pub(super) terms: u64,
     pub(super) places: u64,
+}
+
+impl ShardDocuments {
+    /// The number of one of them.
+    pub(super) fn any(&self) -> Option<u32> {
+        self.indexed.max().or(self.failed.max()).or(self.filtered.max())
+    }
 }
 
 #[derive(Debug, Default)]
@@ -69,6 +80,7 @@ pub(super) struct DocumentTable {
     shards: BTreeMap<u16, ShardDocuments>,
     /// The documents of all shards that queries can find.
     indexed: RoaringBitmap,
+    pub(super) masked: MaskedDocuments,
     bytes: usize,
 }
 
@@ -134,11 +146,14 @@ impl DocumentTable {
         let shard = self.shards.entry(entry.shard).or_default();
         if let Ok(document) = &entry.analysed {
             self.indexed.insert(number);
+            self.masked.insert(entry.shard, number);
             shard.indexed.insert(number);
             shard.count += 1;
             shard.length += u128::from(document.length);
             shard.terms += document.term_count() as u64;
             shard.places += document.place_count() as u64;
+        } else if matches!(entry.analysed, Err(DocumentRefusal::Filtered)) {
+            shard.filtered.insert(number);
         } else {
             shard.failed.insert(number);
         }
@@ -167,6 +182,7 @@ impl DocumentTable {
         let shard = self.shards.get_mut(&entry.shard).expect("a document is in its shard");
         if let Ok(document) = &entry.analysed {
             self.indexed.remove(number);
+            self.masked.remove(number);
             shard.indexed.remove(number);
             shard.count -= 1;
             shard.length -= u128::from(document.length);
@@ -174,8 +190,9 @@ impl DocumentTable {
             shard.places -= document.place_count() as u64;
         } else {
             shard.failed.remove(number);
+            shard.filtered.remove(number);
         }
-        if shard.count == 0 && shard.failed.is_empty() {
+        if shard.count == 0 && shard.any().is_none() {
             self.shards.remove(&entry.shard);
         }
         if self.numbers.is_empty() {
@@ -185,7 +202,10 @@ impl DocumentTable {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.bytes + self.shards.len() * SHARD_BYTES + self.pages.len() * (size_of::<EntryPage>() + PAGE_ENTRIES / 4)
+        let bitmaps = 2 + self.masked.count();
+        self.bytes
+            + self.shards.len() * SHARD_BYTES
+            + self.pages.len() * (size_of::<EntryPage>() + bitmaps * PAGE_ENTRIES / 8)
     }
 
     /// Frees all, with pauses.

@@ -29,6 +29,7 @@ fn index_definition(definition: &IndexDefinition) -> ReplyValue {
     let entries = [
         Some(("key_type", ReplyValue::Simple(definition.source_name()))),
         Some(("prefixes", list(definition.prefixes()))),
+        definition.filter.as_ref().map(|filter| ("filter", ReplyValue::bulk(filter.text()))),
         (language != "english").then_some(("default_language", ReplyValue::Simple(language))),
         input("language_field", definition.language_input),
         Some(("default_score", ReplyValue::Double(definition.score))),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::hit::HitOrder;
 use crate::query::SearchRequest;
 use crate::wire::{CarriedHit, MessageReader, MessageWriter, malformed};
-use crate::{SearchError, SearchMeter, ShardMask};
+use crate::{LoadedDocument, SearchError, SearchMeter, ShardMask};
 
 /// The hits of one ranking.
 #[derive(Debug, Default)]
@@ -109,8 +109,11 @@ impl GatheredHits {
     /// Frees all, with pauses.
     pub(super) async fn clear(&mut self, meter: &mut SearchMeter) {
         let GatheredHits { list, loaded, .. } = std::mem::take(self);
-        for _ in list.into_iter().map(|hit| *hit).chain(loaded.into_values()) {
+        for (_, content) in list.into_iter().map(|hit| *hit).chain(loaded.into_values()) {
             meter.spend(20).await;
+            let LoadedDocument { whole, values, .. } = content.unwrap_or_default();
+            meter.drop_each(whole, 4).await;
+            meter.drop_each(values, 2).await;
         }
     }
 }

@@ -20,13 +20,15 @@ use hits::GatheredHits;
 
 use crate::definition::SchemaFieldKind;
 use crate::error::shown;
+use crate::json_items::copied;
 use crate::query::{IndexCounts, ScoreFormula, SearchRequest};
 use crate::wire::{
     AnswerHead, IndexCensus, MOST_MESSAGE_BYTES, MessageReader, MessageWriter, QuestionHead, QuestionTask, malformed,
     too_large,
 };
 use crate::{
-    AggregateCursor, AggregateOutcome, Aggregation, IndexDefinition, ReplyValue, SearchError, SearchMeter, ShardMask,
+    AggregateCursor, AggregateOutcome, AggregatePartial, Aggregation, IndexDefinition, ReplyValue, SearchError,
+    SearchMeter, ShardMask,
 };
 
 /// The tags that `FT.TAGVALS` lists.
@@ -132,6 +134,14 @@ impl SearchInquiry {
     /// # Errors
     /// A limit is exceeded, or a step of an aggregation fails.
     pub async fn next(&mut self, meter: &mut SearchMeter) -> Result<InquiryStep, SearchError> {
+        let step = self.next_step(meter).await;
+        if !matches!(step, Ok(InquiryStep::Ask { .. })) {
+            self.shed(meter).await;
+        }
+        step
+    }
+
+    async fn next_step(&mut self, meter: &mut SearchMeter) -> Result<InquiryStep, SearchError> {
         let (mut named, mut shards) = (MessageWriter::default(), None);
         self.head.task = match (self.head.task, &self.request) {
             (task, _) if !self.has_asked => task,
@@ -172,6 +182,24 @@ impl SearchInquiry {
     /// # Errors
     /// The answer is malformed or not for that question, or a limit is exceeded.
     pub async fn take(&mut self, answer: &[u8], meter: &mut SearchMeter) -> Result<(), SearchError> {
+        let result = self.take_answer(answer, meter).await;
+        if result.is_err() {
+            self.shed(meter).await;
+        }
+        result
+    }
+
+    /// Frees all that it has gathered, with pauses, and so ends it. It does that itself at its last step and at its own
+    /// errors; the driver calls this if a round fails. To drop a large inquiry would hold the core.
+    pub async fn shed(&mut self, meter: &mut SearchMeter) {
+        self.hits.clear(meter).await;
+        meter.drop_each(std::mem::take(&mut self.tags), 4).await;
+        if let Some(aggregation) = self.aggregation.take() {
+            aggregation.shed(meter).await;
+        }
+    }
+
+    async fn take_answer(&mut self, answer: &[u8], meter: &mut SearchMeter) -> Result<(), SearchError> {
         self.answer_bytes += answer.len();
         if self.answer_bytes > MOST_MESSAGE_BYTES {
             return Err(too_large());
@@ -185,7 +213,12 @@ impl SearchInquiry {
             (QuestionTask::Load, AnswerHead::Loaded, Some(request)) => {
                 self.hits.add_loaded(request, answer, meter).await?
             }
-            (QuestionTask::Aggregate { .. }, AnswerHead::Aggregated(partial), _) => {
+            (QuestionTask::Aggregate { .. }, AnswerHead::Aggregated { rows }, _) => {
+                let mut partial = AggregatePartial { rows, batches: Vec::new() };
+                while !answer.is_empty() {
+                    partial.batches.push(copied(answer.frame()?, meter).await);
+                    meter.spend(4).await;
+                }
                 self.aggregation.as_mut().ok_or_else(malformed)?.merge(partial, meter).await?;
             }
             (QuestionTask::Describe, AnswerHead::Described(census), _) => description::add(&mut self.census, census),
@@ -216,7 +249,7 @@ impl SearchInquiry {
                 AggregateOutcome::Cursor(cursor) => return Ok(InquiryStep::Cursor(cursor)),
             },
             (None, Some(request)) => {
-                reply::of_search(&self.definition, request, std::mem::take(&mut self.hits), self.is_resp3, meter).await
+                reply::of_search(&self.definition, request, &mut self.hits, self.is_resp3, meter).await
             }
             (None, None) if self.head.task == QuestionTask::Describe => {
                 description::reply(&self.definition, &self.census, self.built, self.is_resp3)

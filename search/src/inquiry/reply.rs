@@ -17,14 +17,14 @@ use crate::{IndexDefinition, LoadedDocument, ReplyValue, SearchMeter};
 pub(super) async fn of_search(
     definition: &IndexDefinition,
     request: &SearchRequest,
-    hits: GatheredHits,
+    hits: &mut GatheredHits,
     is_resp3: bool,
     meter: &mut SearchMeter,
 ) -> ReplyValue {
     let total = ReplyValue::Integer(i64::try_from(hits.total).unwrap_or(i64::MAX));
     let mut items = Vec::with_capacity(1 + hits.list.len() * if is_resp3 { 1 } else { 5 });
     items.extend((!is_resp3).then(|| total.clone()));
-    for (mut hit, content) in hits.list.into_iter().map(|hit| *hit) {
+    for (mut hit, content) in std::mem::take(&mut hits.list).into_iter().map(|hit| *hit) {
         let content = content.unwrap_or_default();
         let mut parts = vec![("id", ReplyValue::Bulk(std::mem::take(&mut hit.key)))];
         if request.shown.score {

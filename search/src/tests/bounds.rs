@@ -1,7 +1,10 @@
 //! What work and memory cost, and what lies beyond the limits.
 
-use super::world::{Dice, World, counting_pauses, fields, words};
-use crate::{IndexDefinition, IndexedDocument, InquiryKind, explain, without_pause};
+use super::world::{Dice, World, counting_pauses, fields, shown, words};
+use crate::{
+    CoreIndex, IndexDefinition, IndexedDocument, InquiryKind, InquiryStep, SearchInquiry, SearchMeter, ShardMask,
+    explain, without_pause,
+};
 
 fn filled(documents: usize) -> World {
     let mut world = World::new("i SCHEMA g TAG all TAG n NUMERIC t TEXT NOSTEM", 1);
@@ -129,4 +132,58 @@ fn random_words_are_read_or_refused() {
     }
     without_pause(world.cores[0].upkeep(&mut world.meter));
     assert!(!world.cores[0].has_upkeep());
+}
+
+#[test]
+fn hidden_shards_cost_a_broad_query_little_and_stay_hidden_while_documents_change() {
+    let mut world = World::new("i SCHEMA t TEXT u TEXT v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2", 1);
+    let put = |core: &mut CoreIndex, shard: u16, number: usize| {
+        let values = vec![Some(b"word".to_vec()), None, Some(vec![1])];
+        let document = IndexedDocument { key: format!("k{number}").into(), shard, version: 1, deadline: 0, values };
+        without_pause(core.put(document, &mut SearchMeter::default()));
+    };
+    let ask = |world: &mut World, query: &str| {
+        let arguments = [vec![query.as_bytes()], words("LIMIT 0 0 PARAMS 2 q a DIALECT 2")].concat();
+        let mut inquiry =
+            SearchInquiry::new(world.definition.clone(), InquiryKind::Search, &arguments, false, 1).unwrap();
+        let (meter, mask) = (&mut SearchMeter::default(), ShardMask::from_iter([0]));
+        loop {
+            match without_pause(inquiry.next(meter)).unwrap() {
+                InquiryStep::Ask { question, .. } => {
+                    let answer = without_pause(world.cores[0].answer(&question, &mask, &mut world.store, meter));
+                    without_pause(inquiry.take(&answer.unwrap(), meter)).unwrap();
+                }
+                InquiryStep::Reply(reply) => return (shown(&reply), meter.spent()),
+                InquiryStep::Cursor(_) => unreachable!("a search has no cursor"),
+            }
+        }
+    };
+    let queries = ["*", "@t:word", "-@u:word", "*=>[KNN 99 @v $q]"];
+    (0..20).for_each(|number| put(&mut world.cores[0], 0, number));
+    let alone = queries.map(|query| ask(&mut world, query).1);
+    (20..4000).for_each(|number| put(&mut world.cores[0], 1, number));
+    ask(&mut world, "*");
+    for (query, alone) in queries.into_iter().zip(alone) {
+        let (reply, spent) = ask(&mut world, query);
+        assert!(reply == "[20]" && spent < alone + 500, "{query}: {reply}, {spent} against {alone}");
+    }
+    // A hidden document takes the number of one that was shown, and the other way round.
+    for (from, number) in [(0, 0), (0, 1), (1, 20)] {
+        without_pause(world.cores[0].remove(from, format!("k{number}").as_bytes(), &mut world.meter));
+        put(&mut world.cores[0], 1 - from, number);
+    }
+    queries.into_iter().for_each(|query| assert_eq!(ask(&mut world, query).0, "[19]", "{query}"));
+}
+
+#[test]
+fn the_pages_of_a_cursor_have_the_rows_of_the_whole_reply() {
+    let mut world = World::new("i SCHEMA g TAG t TAG NOINDEX", 2);
+    for number in 0..300 {
+        let text = "x".repeat(if number == 7 { 70_000 } else { number });
+        world.set(&format!("k{number}"), &[("g", &(number % 40).to_string()), ("t", &text)]);
+    }
+    let steps = "* GROUPBY 1 @g REDUCE TOLIST 1 @t AS all APPLY null AS none APPLY split('') AS empty";
+    let whole = world.run(InquiryKind::Aggregate, &words(steps));
+    assert!(whole.starts_with("[40 {g=0 all=[ xx") && whole.contains("none=nil"));
+    assert!(world.run(InquiryKind::Aggregate, &words(&format!("{steps} WITHCURSOR"))) == format!("[{whole} 0]"));
 }

@@ -1,7 +1,7 @@
 //! What a definition says besides its fields, and the default dialect.
 
-use super::world::{World, shown, words};
-use crate::{IndexDefinition, InquiryKind};
+use super::world::{SHARDS, World, fields, shown, words};
+use crate::{IndexDefinition, IndexedDocument, InquiryKind, without_pause};
 
 fn read_again(definition: &IndexDefinition) -> IndexDefinition {
     IndexDefinition::parse(&Vec::from_iter(definition.to_arguments().iter().map(Vec::as_slice))).unwrap()
@@ -64,4 +64,57 @@ fn the_default_dialect_holds_on_all_cores_unless_the_query_names_one() {
     assert_eq!(world.run(InquiryKind::Aggregate, &words("@n>1 LOAD 1 n DIALECT 2")), "[1 {n=7}]");
     world.default_dialect = 0;
     assert!(world.search("*", "").contains("default dialect"));
+}
+
+#[test]
+fn a_document_that_the_filter_rejects_is_not_found_and_is_no_failure() {
+    let mut world = World::new("i FILTER @n>9&&@kind=='Hat'||startswith(@__key,'x') SCHEMA price AS n NUMERIC", 2);
+    assert_eq!(world.definition.inputs(), [&b"price"[..], b"kind"]);
+    world.set("a", &[("price", "10"), ("kind", "Hat")]);
+    world.set("b", &[("price", "10"), ("kind", "hat")]);
+    world.set("c", &[("kind", "Hat")]);
+    world.set("x", &[("other", "")]);
+    assert_eq!(world.search("*", "NOCONTENT"), "[2 a x]");
+    world.set("a", &[("price", "9"), ("kind", "Hat")]);
+    world.set("b", &[("price", "10"), ("kind", "Hat")]);
+    assert_eq!(world.search("*", "NOCONTENT"), "[2 b x]");
+    let description = world.run(InquiryKind::Info, &[]);
+    assert!(["filter=@n>9&&", "num_docs=2", "failures=0"].iter().all(|part| description.contains(part)));
+
+    // The store is ahead of the index.
+    world.store.write(b"b", Some(fields(&[("price", "10")])));
+    assert_eq!(world.search("*", "RETURN 1 n"), "[1 x {}]");
+    world.set("a", &[("price", "dear")]);
+    assert!(world.run(InquiryKind::Info, &[]).contains("error=Could not convert a value to a number in the FILTER"));
+}
+
+#[test]
+fn a_rejected_document_takes_room_only_if_it_has_a_deadline() {
+    let mut world = World::new("i FILTER !exists(@hidden) SCHEMA n NUMERIC", 1);
+    for (deadline, due) in [(0, 0), (5, 1)] {
+        let values = vec![Some(b"no number".to_vec()), Some(Vec::new())];
+        let document = IndexedDocument { key: b"k".to_vec(), shard: 0, version: 1, deadline, values };
+        without_pause(world.cores[0].put(document, &mut world.meter));
+        assert_eq!((world.cores[0].due(9, 9).len(), world.cores[0].memory_bytes().min(1)), (due, due));
+        assert!(world.run(InquiryKind::Info, &[]).contains("failures=0"));
+    }
+    (0..SHARDS).for_each(|shard| without_pause(world.cores[0].clear_shard(shard, &mut world.meter)));
+    assert_eq!(world.cores[0].memory_bytes(), 0);
+}
+
+#[test]
+fn a_filter_follows_an_altered_schema_and_a_wrong_one_is_refused() {
+    for source in ["HASH", "JSON"] {
+        let plain = IndexDefinition::parse(&words(&format!("i ON {source} FILTER @m==@z SCHEMA $.a TAG"))).unwrap();
+        let altered = plain.altered(&words("SCHEMA ADD $.b TAG $.m AS m NUMERIC")).unwrap();
+        assert_eq!(read_again(&altered), altered);
+    }
+    let mut world = World::new("i ON JSON FILTER @n==32&&!exists(@z) SCHEMA $.n AS n NUMERIC", 1);
+    world.set("a", &[("$.n", "[32,1]")]);
+    world.set("b", &[("$.n", "[1,32]")]);
+    assert_eq!(world.search("*", "NOCONTENT"), "[1 a]");
+    let many: String = (0..129).map(|number| format!("@p{number}+")).collect();
+    for filter in ["@a==", "soon()", "1 FILTER 1", &format!("{many}1"), &"1".repeat(20_000)] {
+        assert!(IndexDefinition::parse(&words(&format!("i FILTER {filter} SCHEMA a TAG"))).is_err());
+    }
 }
