@@ -27,6 +27,17 @@ impl SearchMeter {
         self.spend(STEP as usize)
     }
 
+    /// Makes room for one more item. A long list moves with pauses, because its new pages are slow at the first touch.
+    pub(crate) async fn make_room<T>(&mut self, list: &mut Vec<T>) {
+        if list.len() == list.capacity() && size_of_val(&list[..]) >= 64 << 10 {
+            let larger = Vec::with_capacity(2 * list.len());
+            for item in std::mem::replace(list, larger) {
+                list.push(item);
+                self.spend(1 + size_of::<T>() / 32).await;
+            }
+        }
+    }
+
     /// Drops these things, each of which takes about so many units.
     pub(crate) async fn drop_each(&mut self, things: impl IntoIterator, units: usize) {
         for thing in things {

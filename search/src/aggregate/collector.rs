@@ -47,6 +47,7 @@ impl LeadingRows {
             return Ok(());
         }
         self.bytes += bytes;
+        meter.make_room(&mut self.rows).await;
         self.rows.push(row);
         // Each sort drops a fixed part of the rows, so all sorts together take little more time than one.
         let spare = if self.bytes > MAX_HELD_BYTES { end / 8 } else { end.max(16) };

@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 
 use super::arguments::PagingOptions;
-use super::output::{ShownRow, row_reply, rows_reply};
+use super::shapes::{ShownRow, row_reply, rows_reply};
 use crate::json_items::{append, copied};
 use crate::{ReplyValue, SearchMeter, without_pause};
 

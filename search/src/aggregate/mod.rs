@@ -27,6 +27,7 @@ mod output;
 mod plan;
 mod reducers;
 mod run;
+mod shapes;
 #[cfg(test)]
 mod tests;
 mod value;

@@ -1,21 +1,14 @@
 //! Makes the reply of an aggregation from its last rows, at once or in the pages of a cursor.
-//!
-//! ```text
-//!   RESP2   [total, [name, value, …], …]
-//!   RESP3   {attributes, format, results: [{extra_attributes: {name: value, …}, values}, …], total_results, warning}
-//!   cursor  [one of those, id]
-//! ```
 
 use super::cursor::AggregateCursor;
 use super::limits::{ALLOCATION_BYTES, check_held, units_for};
 use super::plan::AggregatePlan;
+use super::shapes::{ShownRow, row_reply, rows_reply};
 use super::value::{AggregateRow, PropertyScalar, PropertyValue, number_text, shed_rows, text_bytes};
 use crate::{ReplyValue, SearchError, SearchMeter};
 
 /// The units of the meter to write a number.
 const NUMBER_UNITS: usize = 40;
-
-pub(super) type ShownRow = Vec<(ReplyValue, ReplyValue)>;
 
 /// The end of an aggregation.
 #[derive(Debug)]
@@ -110,29 +103,4 @@ fn scalar_reply(scalar: PropertyScalar, held: &mut usize) -> ReplyValue {
     };
     *held += text_bytes(&text);
     ReplyValue::Bulk(text)
-}
-
-pub(super) fn row_reply(row: ShownRow, is_resp3: bool) -> ReplyValue {
-    if !is_resp3 {
-        return ReplyValue::Map(row);
-    }
-    ReplyValue::Map(vec![
-        (ReplyValue::Simple("extra_attributes"), ReplyValue::Map(row)),
-        (ReplyValue::Simple("values"), ReplyValue::Array(Vec::new())),
-    ])
-}
-
-pub(super) fn rows_reply(mut rows: Vec<ReplyValue>, total: u64, is_resp3: bool) -> ReplyValue {
-    let total = ReplyValue::Integer(total.try_into().unwrap_or(i64::MAX));
-    if !is_resp3 {
-        rows.insert(0, total);
-        return ReplyValue::Array(rows);
-    }
-    ReplyValue::Map(vec![
-        (ReplyValue::Simple("attributes"), ReplyValue::Array(Vec::new())),
-        (ReplyValue::Simple("format"), ReplyValue::Simple("STRING")),
-        (ReplyValue::Simple("results"), ReplyValue::Array(rows)),
-        (ReplyValue::Simple("total_results"), total),
-        (ReplyValue::Simple("warning"), ReplyValue::Array(Vec::new())),
-    ])
 }

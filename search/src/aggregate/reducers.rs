@@ -329,7 +329,8 @@ impl GroupReducer {
         meter: &mut SearchMeter,
     ) -> PropertyValue {
         let (distinct, mut total) = (members.len(), 0_u64);
-        let (mut values, mut ranks) = (Vec::new(), Vec::new());
+        let kept = if self.function == ReducerFunction::CountDistinct { 0 } else { distinct };
+        let (mut values, mut ranks) = (Vec::with_capacity(kept), Vec::with_capacity(kept));
         for (value, count) in members {
             meter.spend(4).await;
             if self.function != ReducerFunction::CountDistinct {

@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl CoreIndex {
-    /// Answers a question of an [`SearchInquiry`](crate::SearchInquiry) for the shards of the mask. Other shards do not show.
+    /// Answers a question of a [`SearchInquiry`](crate::SearchInquiry) for the shards of the mask, and no others.
     ///
     /// # Errors
     /// The question is malformed or about another definition, it exceeds a limit, or the loader fails.

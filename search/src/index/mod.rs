@@ -59,7 +59,7 @@ impl CoreIndex {
     }
 
     /// Adds or replaces the document of a key in a shard. One that cannot be indexed counts as a failure, and no query
-    /// finds it; one that the filter rejects is only not found. Only the terms and vectors that have changed are touched.
+    /// finds it; one that the filter rejects is no failure. Only terms and vectors that have changed are touched.
     pub async fn put(&mut self, document: IndexedDocument, meter: &mut SearchMeter) {
         let IndexedDocument { key, shard, version, deadline, values } = document;
         meter.spend(LOOKUP_UNITS + key.len() / 16).await;

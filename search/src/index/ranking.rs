@@ -30,7 +30,7 @@ struct RankProgress {
     /// The hits that have turned out not to match any more.
     lost: u64,
     best_score: f64,
-    /// The hits that are being chosen, and those that are being sent. They lie here to be freed with pauses on an error.
+    /// The hits that are being chosen, and being sent. They lie here to be freed with pauses after an error.
     first: Vec<NumberedHit>,
     unsent: std::vec::IntoIter<NumberedHit>,
 }

@@ -33,6 +33,7 @@ impl GatheredHits {
             if must_be_loaded && hit.1.is_none() {
                 return Err(malformed());
             }
+            meter.make_room(&mut self.list).await;
             self.list.push(Box::new(hit));
         }
         Ok(())
@@ -52,6 +53,7 @@ impl GatheredHits {
             let end = request.offset + request.count;
             HitOrder::shown(request).keep_first(&mut self.list, end, |own| &own.0, meter).await;
             for (place, hit) in std::mem::take(&mut self.list).into_iter().enumerate() {
+                meter.make_room(&mut self.list).await;
                 self.list.extend((place >= request.offset).then_some(hit));
                 meter.spend(6).await;
             }

@@ -34,7 +34,7 @@ use crate::{
 /// The tags that `FT.TAGVALS` lists.
 const MOST_LISTED_TAGS: usize = 1_000_000;
 
-/// The command that an [`SearchInquiry`] serves.
+/// The command that a [`SearchInquiry`] serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InquiryKind {
     /// `FT.SEARCH`.
@@ -50,7 +50,7 @@ pub enum InquiryKind {
 /// What the driver is to do next.
 #[derive(Debug)]
 pub enum InquiryStep {
-    /// Have each shard answered for exactly once, give all answers to [`SearchInquiry::take`], and ask for the next step.
+    /// Have each shard answered for exactly once, give all answers to [`SearchInquiry::take`], and go on.
     Ask {
         /// For [`CoreIndex::answer`](crate::CoreIndex::answer).
         question: Vec<u8>,
