@@ -25,6 +25,8 @@ pub(crate) enum Workload {
     Caches,
     Scans,
     Readers,
+    /// No seed draws it by itself
+    Searches,
 }
 
 /// A property of pipelines that the manual does not promise for every connection.

@@ -43,6 +43,14 @@ const OPTIONAL_SETTINGS: &[(u64, &str, &[&str])] = &[
     (8, "shards", &["64", "256"]),
 ];
 
+/// The keys that a node may evict at any time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EvictedKeys {
+    None,
+    Expiring,
+    All,
+}
+
 #[derive(Debug)]
 pub(crate) struct Scenario {
     /// So many machines have a node at first. A single node is standalone.
@@ -69,9 +77,11 @@ impl Scenario {
             usize::from(options.cores.unwrap_or(cores))
         });
         let events = chance.pick(&[Events::None, Events::Planned, Events::Planned, Events::Faults, Events::Faults]);
-        let (all, certain) = (Workload::value_variants(), chance.pick(Workload::value_variants()));
-        let mut workloads: Vec<Workload> =
-            all.iter().copied().filter(|it| chance.one_in(6) || *it == certain).collect();
+        // Releases have no indexes, and the same seeds test them.
+        let all = Workload::value_variants();
+        let drawn = Vec::from_iter(all.iter().copied().filter(|it| *it != Workload::Searches));
+        let certain = chance.pick(&drawn);
+        let mut workloads: Vec<Workload> = drawn.into_iter().filter(|it| chance.one_in(6) || *it == certain).collect();
         if !options.workloads.is_empty() {
             workloads = all.iter().copied().filter(|it| options.workloads.contains(it)).collect();
         }
@@ -97,6 +107,12 @@ impl Scenario {
         // Only this workload has replies that are long enough to meet the limit.
         if workloads.contains(&Workload::Private) && chance.one_in(3) {
             settings.insert("maxmemory-clients", "1mb");
+        }
+        // The judges of the other workloads allow no eviction.
+        let chance = &mut Chance::new(seed, "eviction");
+        if workloads == [Workload::Searches] && settings.get("backend") != Some(&"tiered") && chance.one_in(3) {
+            let policy = chance.pick(&["volatile-lru", "volatile-random", "allkeys-lru"]);
+            settings.extend([("maxmemory", "2mb"), ("maxmemory-policy", policy)]);
         }
         Scenario {
             wants_sequence: options.sequence && nodes > 1,
@@ -137,6 +153,14 @@ impl Scenario {
         .into_iter()
         .filter_map(|(rule, holds)| (holds && (asks_for_order || by_setting)).then_some(rule))
         .collect()
+    }
+
+    pub(crate) fn evicted_keys(&self) -> EvictedKeys {
+        match self.settings.get("maxmemory-policy") {
+            None => EvictedKeys::None,
+            Some(policy) if policy.starts_with("volatile") => EvictedKeys::Expiring,
+            Some(_) => EvictedKeys::All,
+        }
     }
 
     pub(crate) fn is_on_disk(&self) -> bool {

@@ -13,7 +13,7 @@ use clap::Parser;
 
 use crate::judges::Violation;
 use crate::model::time::{MILLI, SECOND};
-use crate::options::Options;
+use crate::options::{Options, Workload};
 use crate::run::{RunReport, run};
 use crate::scenario::Scenario;
 use crate::test_program::run_test;
@@ -35,6 +35,10 @@ fn run_seeds(options: Options) -> ExitCode {
     }
     if options.old_program.is_some() && options.nodes.is_some_and(|nodes| nodes < 3) {
         eprintln!("error: only a cluster of three or more nodes runs --old-program; raise --nodes");
+        return ExitCode::from(2);
+    }
+    if options.old_program.is_some() && options.workloads.contains(&Workload::Searches) {
+        eprintln!("error: a cluster with nodes of the last release has no indexes; leave out the workload `searches`");
         return ExitCode::from(2);
     }
     // The trial uses this program, so that a broken node cannot pass for a machine without `ptrace`.

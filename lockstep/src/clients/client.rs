@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use crate::judges::{Fate, Violation};
+use crate::judges::{Attempt, Fate, Violation};
 use crate::model::chance::Chance;
 use crate::model::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::stage::{Connection, Exchange, Reply, Request, Rush, Stage};
@@ -18,6 +18,8 @@ pub(super) struct Client {
     pub(super) greeting: Vec<String>,
     /// Whether it sometimes hangs up, with or without open requests.
     pub(super) is_restless: bool,
+    /// Whether the workload passes each exchange to [`Client::judge_error`], because some errors are proper replies.
+    pub(super) expects_errors: bool,
     is_slow_reader: bool,
     deepest_pipeline: u64,
     connection: Option<Connection>,
@@ -50,12 +52,20 @@ pub(super) fn start<R: 'static, T: 'static, W: AsyncFn(Client, &RefCell<R>) -> T
 
 /// Waits until all is quiet, and then sends reads that must succeed.
 pub(super) async fn final_reads(stage: &Rc<Stage>, commands: impl IntoIterator<Item = String>) -> Vec<Reply> {
+    timed_final_reads(stage, commands).await.into_iter().map(|(_, reply)| reply).collect()
+}
+
+/// The same, with the times of each read.
+pub(super) async fn timed_final_reads(
+    stage: &Rc<Stage>,
+    commands: impl IntoIterator<Item = String>,
+) -> Vec<(Attempt, Reply)> {
     stage.simulation.sleep(QUIET).await;
     let (mut client, mut replies) = (Client::new(stage, "final reads"), Vec::new());
     let requests = Vec::from_iter(commands.into_iter().map(|it| Request::single(stage.next_id(), it)));
     for Exchange { attempt, reply, .. } in client.connected().await.send(&requests).await {
         match reply {
-            Some(reply) => replies.push(reply),
+            Some(reply) => replies.push((attempt, reply)),
             None => stage.give_up(Violation::new("progress", "a final read has failed", [attempt.id])).await,
         }
     }
@@ -70,6 +80,7 @@ impl Client {
             greeting: Vec::from_iter(chance.one_in(2).then(|| "HELLO 3".into())),
             // Abandoned requests excuse some losses, so most seeds have none.
             is_restless: chance.one_in(2) && stage.chance("restless clients").one_in(3),
+            expects_errors: false,
             is_slow_reader: chance.one_in(4),
             deepest_pipeline: chance.pick(&[1, 4, 8, 24]),
             connection: None,
@@ -124,7 +135,9 @@ impl Client {
         let node = (!serving.is_empty()).then(|| self.chance.pick(&serving))?;
         let mut connection = Connection::open(&self.stage, node).await?;
         let greeting = Vec::from_iter(self.greeting.iter().map(|it| Request::single(self.stage.next_id(), it)));
-        connection.send(&greeting).await.iter().all(|it| it.attempt.fate == Fate::Done).then_some(connection)
+        let is_greeted = connection.send(&greeting).await.iter().all(|it| it.attempt.fate == Fate::Done);
+        connection.expects_errors = self.expects_errors;
+        is_greeted.then_some(connection)
     }
 
     /// Sends a pipeline, on a new connection if necessary.
@@ -166,6 +179,13 @@ impl Client {
                 Request::script(id, &commands, declared, self.chance.one_in(10))
             }
         }
+    }
+
+    /// Reports an error that has neither an excuse nor the expected words.
+    pub(super) fn judge_error(&self, exchange: &Exchange, expected: Option<&str>) {
+        let error = exchange.error.as_ref().filter(|text| !expected.is_some_and(|words| text.contains(words)));
+        self.stage
+            .report(error.and_then(|text| self.stage.excuses.borrow().blame(exchange.node, exchange.attempt, text)));
     }
 
     /// Reports a reply that its command cannot have.

@@ -165,7 +165,7 @@ fn outcome(plan: &ListRequest, replies: &[Reply], now: u64) -> ListOutcome {
 }
 
 fn sent_request(client: &Client, plan: &ListRequest, exchange: &Exchange, is_plain: bool) -> SentRequest {
-    let Exchange { attempt, reply, error } = exchange;
+    let Exchange { attempt, reply, error, .. } = exchange;
     let outcome = match attempt.fate {
         Fate::Refused => ListOutcome::Failed,
         _ => outcome(plan, reply.as_ref().map_or(&[], Reply::items), attempt.ended),

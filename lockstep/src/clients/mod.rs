@@ -3,14 +3,17 @@
 mod bulky;
 mod caches;
 mod client;
+mod documents;
 mod groups;
 mod lists;
 mod messages;
 mod private;
+mod queries;
 mod queues;
 mod readers;
 mod registers;
 mod scans;
+mod searches;
 mod wake_ups;
 
 use std::rc::Rc;
@@ -30,6 +33,7 @@ pub(crate) fn prefix(workload: Workload) -> &'static str {
         Workload::Caches => "cached:",
         Workload::Scans => "scanned:",
         Workload::Readers => "woken:",
+        Workload::Searches => "searched:",
     }
 }
 
@@ -44,5 +48,6 @@ pub(crate) async fn run(stage: Rc<Stage>, workload: Workload) {
         Workload::Caches => caches::run(&stage).await,
         Workload::Scans => scans::run(&stage).await,
         Workload::Readers => readers::run(&stage).await,
+        Workload::Searches => searches::run(&stage).await,
     }
 }

@@ -100,7 +100,7 @@ async fn send(client: &mut Client, record: &RefCell<QueueRecord>, steps: &[(u64,
             false => Request::single(*id, command),
         });
     }
-    for ((id, step), Exchange { attempt, reply, error }) in steps.iter().zip(client.send(&requests).await) {
+    for ((id, step), Exchange { attempt, reply, error, .. }) in steps.iter().zip(client.send(&requests).await) {
         let (histories, reply) = (&mut record.borrow_mut().queues, reply.unwrap_or(Reply::Nil));
         match step {
             QueueStep::Push(queue) => drop(histories[*queue].pushes.insert(*id, attempt)),

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::Fate;
+use super::{Attempt, Fate, Violation};
 use crate::model::time::{Nanos, SECOND};
 
 const ERRORS_OF_FAULTS: [&str; 7] = ["TRYAGAIN", "TIMEOUT", "OVERLOADED", "CLUSTERDOWN", "LOADING", "CLOCK", "UNKNOWN"];
@@ -64,6 +64,12 @@ impl Excuses {
         let has = |code: &str| text.split([' ', ':']).any(|word| word == code);
         let is_disturbed = self.is_troubled(time.clone()) || self.is_stopping(node, time);
         self.is_memory_short && has("OOM") || is_disturbed && ERRORS_OF_FAULTS.into_iter().any(has)
+    }
+
+    /// The violation that an error of this node is, unless it is allowed.
+    pub(crate) fn blame(&self, node: usize, attempt: Attempt, text: &str) -> Option<Violation> {
+        let is_allowed = self.allow_error(node, attempt.sent..attempt.ended, text);
+        (!is_allowed).then(|| Violation::new("error", format!("nothing excuses {text}"), [attempt.id]))
     }
 
     /// The fate of the unanswered requests of a connection that has ended in this time, if it was allowed to end.

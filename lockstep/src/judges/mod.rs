@@ -2,10 +2,12 @@
 //!
 //! Strict serializability and linearizability are judged by `gridkv-judge`.
 
+pub(crate) mod documents;
 pub(crate) mod excuses;
 pub(crate) mod messages;
 pub(crate) mod pipelines;
 pub(crate) mod queues;
+pub(crate) mod searches;
 
 use crate::model::time::Nanos;
 

@@ -15,6 +15,11 @@ pub(crate) fn seconds(time: Nanos) -> String {
     format!("{}.{:06}", time / SECOND, time % SECOND / MICRO)
 }
 
+/// The true date of a time, as commands name it.
+pub(crate) fn unix_millis(time: Nanos) -> u64 {
+    (FIRST_DATE + time) / MILLI
+}
+
 /// The monotonic clock and the wall clock of one machine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MachineClock {

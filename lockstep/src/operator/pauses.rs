@@ -19,9 +19,9 @@ pub(super) async fn pause(fleet: &Fleet, node: usize, chance: &mut Chance) {
     let stage = &fleet.stage;
     let Some(mut reader) = Connection::open(stage, node).await else { return };
     let all = reader.call("KEYS *").await.reply.unwrap_or(Reply::Nil);
-    // Registers may expire.
+    // Registers and documents may expire.
     let mut keys = Vec::from_iter(all.items().iter().filter_map(Reply::text));
-    keys.retain(|key| !key.starts_with(prefix(Workload::Registers)));
+    keys.retain(|key| ![Workload::Registers, Workload::Searches].iter().any(|it| key.starts_with(prefix(*it))));
     while keys.len() > MOST_KEYS {
         keys.swap_remove(chance.below(keys.len()));
     }

@@ -49,6 +49,7 @@ impl Request {
 #[derive(Clone, Debug)]
 pub(crate) struct Exchange {
     pub(crate) attempt: Attempt,
+    pub(crate) node: usize,
     /// The reply to its last command, if the request is done.
     pub(crate) reply: Option<Reply>,
     pub(crate) error: Option<String>,
@@ -203,10 +204,9 @@ impl Connection {
         }
         // The request that has failed may have been the one to make the key.
         let is_consequence = |text: &str| follows_failure && text.contains("no such key");
-        if let Some(text) = error.as_ref().filter(|text| !self.expects_errors && !is_consequence(text))
-            && !self.stage.excuses.borrow().allow_error(self.node, sent..ended, text)
-        {
-            self.stage.report([Violation::new("error", format!("nothing excuses {text}"), [id])]);
+        let attempt = Attempt { id, connection: self.id, sent, ended, fate };
+        if let Some(text) = error.as_ref().filter(|text| !self.expects_errors && !is_consequence(text)) {
+            self.stage.report(self.stage.excuses.borrow().blame(self.node, attempt, text));
         }
 
         let commands =
@@ -219,7 +219,7 @@ impl Connection {
         history.add(sent, ended, Some(id), text);
         history.count(fate);
         let reply = last.filter(|_| fate == Fate::Done).cloned();
-        Exchange { attempt: Attempt { id, connection: self.id, sent, ended, fate }, reply, error }
+        Exchange { attempt, node: self.node, reply, error }
     }
 }
 
