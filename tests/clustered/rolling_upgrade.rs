@@ -577,6 +577,8 @@ fn commands_that_1152e539_does_not_know_wait_for_the_upgrade() {
         "XDELEX KEY IDS 1 1-1",
         "XACKDEL KEY g IDS 1 1-1",
         "RESTORE-ASKING KEY 0 payload REPLACE",
+        "JSON.SET json:KEY $ 1",
+        "BF.ADD bloom:KEY a",
     ];
     let replies = |node: &Node, key: &str| {
         let (client, mut replies) = (&mut node.connect(), Vec::new());
@@ -593,6 +595,9 @@ fn commands_that_1152e539_does_not_know_wait_for_the_upgrade() {
         assert!(replies.iter().all(names_upgrade), "{replies:?}");
     }
     (1..3).for_each(|n| replace_program(&mut nodes, &members, n));
+    // The release can still come back, so no script may store a type that it lacks.
+    let script = "EVAL return(redis.call('JSON.SET',KEYS[1],'$','1')) 1 scripted";
+    assert!(names_upgrade(&ask(&mut nodes[0].connect(), script)));
     admin(&nodes[0], &["upgrade"]).unwrap();
     until("they run", || (!replies(&nodes[0], "b").iter().any(names_upgrade)).then_some(()));
     assert_eq!(ask(&mut nodes[0].connect(), "XDELEX c IDS 1 1-1").elements(), [Reply::Integer(1)]);

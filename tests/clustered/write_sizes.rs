@@ -31,12 +31,17 @@ const CASES: &str = "\
     XGROUP DELCONSUMER x g d|XGROUP DESTROY x g|\
     MULTI;SETBIT b 16 1;HSET h e 1;RPUSH l c;EXEC|EVAL redis.call('SETBIT',KEYS[1],24,1) 1 b|\
     EVAL redis.call('SADD',KEYS[1],redis.call('LPOP',KEYS[2])) 2 s l|\
+    JSON.SET j $.m300 1|JSON.MSET j $.m301 1 j $.new true|JSON.MERGE j $ {\"m302\":null}|JSON.DEL j $.m303|\
+    JSON.FORGET j $.m304|JSON.TOGGLE j $.new|JSON.NUMINCRBY j $.m300 1|JSON.NUMMULTBY j $.m300 2|\
+    JSON.NUMPOWBY j $.m300 2|JSON.CLEAR j $.m300|JSON.STRAPPEND j $.m305 \"x\"|JSON.ARRAPPEND j $.a 1|\
+    JSON.ARRINSERT j $.a 200 1|JSON.ARRPOP j $.a|JSON.ARRTRIM j $.a 1 -2|\
+    BF.ADD f a|BF.MADD f b c|BF.INSERT f ITEMS d|BF.RESERVE f2 0.01 1000000|\
     DELEX b2|DEL l2|UNLINK s2";
 
 /// The writing commands without a case, behind the reason.
-const WITHOUT_CASE: [(&str, &str); 7] = [
+const WITHOUT_CASE: [(&str, &str); 8] = [
     ("the request or the reply has the whole value", "set setnx setex psetex getset mset msetnx msetex delifeq getdel"),
-    ("the request has the stored form of the change", "restore restore-asking restorepart applyedits"),
+    ("the request has the stored form of the change", "restore restore-asking restorepart applyedits bf.loadchunk"),
     ("a number is never large", "incr decr incrby decrby increx incrbyfloat"),
     ("a key gets a whole value, perhaps in another shard", "rename renamenx copy move swapdb"),
     (
@@ -45,6 +50,10 @@ const WITHOUT_CASE: [(&str, &str); 7] = [
          georadius georadiusbymember pfdebug",
     ),
     ("the cost follows the number of shards and keys", "flushall flushdb delprefix"),
+    (
+        "it changes a definition, or sends DEL",
+        "ft.create ft.alter ft.dropindex ft.drop ft.aliasadd ft.aliasupdate ft.aliasdel ft.del",
+    ),
     ("it changes no key", "function|load function|delete function|flush function|restore"),
 ];
 
@@ -65,6 +74,10 @@ fn fill(client: &mut Client) {
     client.pipeline(&Vec::from_iter((100..500).map(entry)));
     run(client, "XGROUP CREATE x g 0;XREADGROUP GROUP g c COUNT 300 STREAMS x >");
     ["b", "b2"].iter().for_each(|key| run(client, &format!("SET {key} {}", "#".repeat(1000))));
+    let members = String::from_iter((100..500).map(|n| format!(r##""m{n}":"#","##)));
+    run(client, &format!(r##"JSON.SET j $ {{{members}"a":[{}0]}}"##, r##""#","##.repeat(400)));
+    let items = String::from_iter((0..2000).map(|n| format!(" {n}")));
+    run(client, &format!("BF.RESERVE f 0.01 50000;BF.MADD f{items}"));
     run(client, "PFADD {p};PFDEBUG TODENSE {p};PFADD {p}2 g h i j k l");
 }
 

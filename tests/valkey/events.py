@@ -50,6 +50,8 @@ CASES = """SET n v; SET e v; SET s v NX; SET s v EX 9; SET e v KEEPTTL; SET e v 
 # What Redis gets in the place of a command that it lacks, or whose events Valkey has in another order.
 IN_REDIS = {"DELIFEQ s 1": "DELEX s IFEQ 1", "MSETEX 1 n 2 EX 9": "SET n 2 EX 9"}
 OWN_COMMANDS = {"applyedits", "delprefix", "restorepart"}
+# These change no key, or this Redis lacks their modules. The engine's tests have the events of those types.
+UNCOMPARED = ("function|", "ft.", "json.", "bf.")
 # Each class has its own pattern of being in these choices.
 CHOICES = ["An", "g$lt", "gsht", "$szt"]
 
@@ -104,7 +106,7 @@ def main() -> None:
     alone = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none", "--cores", given.cores]
     with server(given.node, *alone) as node, server(given.redis, "--port", "0", "--save", "") as redis:
         tried = {"|".join(case.lower().split()[:words]) for case in lines(CASES) for words in (1, 2)}
-        writing = {name for name in node.call("ACL", "CAT", "write").leaves() if not name.startswith("function|")}
+        writing = {name for name in node.call("ACL", "CAT", "write").leaves() if not name.startswith(UNCOMPARED)}
         wrong = {name: "it has no case" for name in writing - tried - OWN_COMMANDS}
         for client in node, redis:
             client.call("HELLO", "3")

@@ -49,9 +49,7 @@ fn a_node_points_to_standalone_mode_when_it_follows_a_plain_server() {
 fn tools_get_the_replies_and_errors_of_valkey() {
     let node = Node::start(&[]);
     let client = &mut node.connect();
-    for line in ["MODULE LIST", "COMMANDLOG GET -1 large-reply"] {
-        assert_eq!(ask(client, line).elements(), []);
-    }
+    assert_eq!(ask(client, "COMMANDLOG GET -1 large-reply").elements(), []);
     check(
         client,
         "CONFIG SET commandlog-execution-slower-than 0 => OK
