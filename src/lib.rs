@@ -81,6 +81,7 @@
 //! | `glommio` (default) | the I/O driver `io_uring` | a glibc older than 2.43 to compile |
 //! | `glommio-ng` | the same driver, on the maintained fork of glommio | `default-features = false`, and Rust 1.92 |
 //! | `lua` | scripts and functions: `EVAL`, `FCALL` | a C++ compiler, no other Lua in the program, and the feature on all nodes |
+//! | `search` | indexes and queries: `FT.CREATE`, `FT.SEARCH` | the feature on all nodes |
 //! | `quic` | `transport::Quic`, for links between nodes | |
 //! | `fault-injection` | a request that panics, only for GridKV's own tests | |
 //!
