@@ -52,7 +52,7 @@ const WITHOUT_CASE: [(&str, &str); 8] = [
     ("the cost follows the number of shards and keys", "flushall flushdb delprefix"),
     (
         "it changes a definition, or sends DEL",
-        "ft.create ft.alter ft.dropindex ft.drop ft.aliasadd ft.aliasupdate ft.aliasdel ft.del",
+        "ft.create ft.alter ft.dropindex ft.drop ft.aliasadd ft.aliasupdate ft.aliasdel ft.synupdate ft.del",
     ),
     ("it changes no key", "function|load function|delete function|flush function|restore"),
 ];

@@ -60,7 +60,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("swapdb", "Moves each key of both databases, while other clients wait. It is refused if they have [too much data](LIMITS.md#swapdb)."),
     ("sentinel", "Every node [answers as a Sentinel](CONNECT.md#sentinel-clients), and takes writes. Fields about pings and offsets are 0."),
     ("module", "Lists `ReJSON`, `bf` and `search`, which are built in."),
-    ("ft.create ft.alter ft.dropindex ft.drop ft.aliasadd ft.aliasupdate ft.aliasdel ft._list ft.info ft.search ft.aggregate ft.cursor ft.tagvals ft.explain ft.explaincli ft.profile ft.get ft.mget ft.del ft.config", "Refused in a transaction, in a script, and outside database 0. A query waits for an index that is being built. See [SEARCH](SEARCH.md)."),
+    ("ft.create ft.alter ft.dropindex ft.drop ft.aliasadd ft.aliasupdate ft.aliasdel ft._list ft.info ft.search ft.aggregate ft.cursor ft.tagvals ft.explain ft.explaincli ft.profile ft.get ft.mget ft.del ft.config ft.synupdate ft.syndump", "Refused in a transaction, in a script, and outside database 0. A query waits for an index that is being built. See [SEARCH](SEARCH.md)."),
     ("commandlog", "The log `slow` is that of `SLOWLOG`. Those of large requests and replies are turned off, and empty."),
     ("xreadgroup xclaim xautoclaim", "At the memory limit, a new consumer gets `-OOM`, and so may a call for more than 1,024 entries. `XREADGROUP … CLAIM` chooses among the first 10,000 pending entries of the group, and a consumer that waits looks at them every 200 ms."),
     ("xinfo", "`radix-tree-keys` and `radix-tree-nodes` follow from the length alone."),

@@ -45,4 +45,8 @@ pub(super) const ROWS: &[Spec] = &commands! {
         "search" "8.0.0" "O(S) with S shards" "Deletes a key, if the index has it; an old command, for which DEL is faster."
     458 "ft.config" -3 "admin noscript no_multi" (0 0 0) "" Node, None, needs(10);
         "search" "8.0.0" "O(1)" "GET and SET of DEFAULT_DIALECT; the old form of CONFIG for search-default-dialect."
+    459 "ft.synupdate" -4 "write denyoom noscript no_multi" (0 0 0) "" {"audited"} Node, None, needs(10);
+        "search" "8.0.0" "O(K) with K indexes; it is built anew in the background" "Adds words to a group of synonyms."
+    460 "ft.syndump" 2 "readonly noscript no_multi" (0 0 0) "" Node, None, needs(10);
+        "search" "8.0.0" "O(N) with N synonyms" "Each word that has synonyms, with its groups."
 };

@@ -24,9 +24,13 @@ pub(super) async fn change(call: SearchCall<'_>) -> Answered {
             })
             .await
         }
-        ("ft.alter", additions) => {
+        ("ft.alter" | "ft.synupdate", additions) => {
             let NamedIndex { id, name, schema } = call.index(call.args[1])?;
-            let index = stored(call, &schema.definition.altered(additions)?.to_arguments())?;
+            let altered = match call.spec.name {
+                "ft.alter" => schema.definition.altered(additions)?,
+                _ => schema.definition.with_synonyms(additions)?,
+            };
+            let index = stored(call, &altered.to_arguments())?;
             give_meanings(call, move |all| match all.find(&name) {
                 Some((_, known)) if known.id == id => Ok(vec![(name.clone(), NameMeaning::Index(index.clone()))]),
                 _ => Err(ALTERED.to_owned()),

@@ -89,6 +89,11 @@ pub(super) async fn answer(
         "ft.get" | "ft.mget" => return documents::get(call, out).await,
         "ft.del" => return documents::delete_one(call, out).await,
         "ft.config" => return configure(call, out).await,
+        "ft.syndump" => {
+            let synonyms = call.index(args[1])?.schema.definition.synonyms(out.is_resp3());
+            SlicedTask::new(core).run(replies::write(synonyms, out)).await;
+            return Ok(());
+        }
         "ft._list" => return list(call, out),
         _ => return definitions::change(call).await.map(|()| out.ok()),
     };
@@ -175,7 +180,8 @@ async fn configure(call: SearchCall<'_>, out: &mut dyn Reply) -> Answered {
 }
 
 fn explain(call: SearchCall<'_>, out: &mut dyn Reply) -> Answered {
-    let text = gridkv_search::explain(&call.index(call.args[1])?.schema.definition, &call.args[2..], 1)?;
+    let index = call.index(call.args[1])?;
+    let text = gridkv_search::explain(&index.schema.definition, &call.args[2..], call.default_dialect())?;
     let lines = || ReplyValue::Array(text.split('\n').map(ReplyValue::bulk).collect());
     let reply = if call.spec.name == "ft.explain" { ReplyValue::bulk(&text) } else { lines() };
     gridkv_search::without_pause(replies::write(reply, out));

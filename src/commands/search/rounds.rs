@@ -78,7 +78,8 @@ impl<'a> QueryRounds<'a> {
     }
 
     async fn run_once(&mut self, kind: InquiryKind, args: &[&[u8]], is_resp3: bool) -> Result<QueryOutcome, Refused> {
-        let mut inquiry = SearchInquiry::new(self.index.schema.definition.clone(), kind, args, is_resp3, 1)?;
+        let definition = self.index.schema.definition.clone();
+        let mut inquiry = SearchInquiry::new(definition, kind, args, is_resp3, self.call.default_dialect())?;
         let (all, mut meter) = (self.call.core.topology.owners.keyspace().shards.get(), SearchMeter::default());
         (self.cleared, self.memory, self.costs) = Default::default();
         loop {

@@ -66,6 +66,8 @@ fn the_old_commands_use_only_the_keys_of_their_index_and_a_setting_chooses_the_d
     check(client, "FT.CONFIG SET DEFAULT_DIALECT 5 =~ between 1 and 4\nFT.CONFIG SET DEFAULT_DIALECT 2 => OK");
     check(client, "FT.CONFIG GET * => DEFAULT_DIALECT 2\nINFO search =~ search_number_of_indexes:1");
     check(client, "FT.SEARCH books @shelf:{$s} PARAMS 2 s a NOCONTENT => 1 book:1");
+    check(client, "HSET book:1 title car => 1\nFT.SYNUPDATE books g car auto => OK\nFT.SYNDUMP books => auto g car g");
+    check(client, "FT.SEARCH books auto NOCONTENT => 1 book:1");
     check(client, "FT.DEL books other => 0\nFT.DEL books book:1 => 1\nKEYS * => other");
 }
 
