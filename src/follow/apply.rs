@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use gridkv_engine::database::Database;
 use gridkv_engine::rdb::{LONGEST_LIBRARY, RdbEntry, RdbReader};
-use gridkv_net::feed::replay::{CommandSplitter, Replay, ReplayOutcome, ReplayTarget, ReplayTicket};
+use gridkv_net::feed::replay::{CommandSplitter, Replay, ReplayOutcome, ReplayTarget, ReplayTicket, is_own_refusal};
 use gridkv_net::feed::{
     CommandFeed, FeedReply, LibraryCodes, LoadCounts, has_strings_only, random_seed, shown_library,
 };
@@ -31,7 +31,7 @@ const REFUSED_LIBRARIES: &str = "function libraries that this node refused";
 /// Bytes of a command beside the longest value: the longest key, and options. A message of a cluster has room for them.
 const BESIDE_VALUE: usize = 96 << 10;
 /// How the errors begin that are about a command or its value, and not about the state of this node.
-const OF_THE_COMMAND: [&str; 9] = [
+const OF_THE_COMMAND: [&str; 10] = [
     "ERR string exceeds",
     "ERR key is longer",
     "ERR value is ",
@@ -41,6 +41,7 @@ const OF_THE_COMMAND: [&str; 9] = [
     "ERR Invalid ",
     "ERR invalid ",
     "ERR syntax error",
+    "ERR the filter ",
 ];
 
 /// What a reply of this node is about.
@@ -82,6 +83,7 @@ fn judge(
 ) -> impl FnMut(Applied, FeedReply) + Send {
     move |about, reply| {
         if let FeedReply::Error(text) = &reply
+            && is_own_refusal(&reply)
             && !(matches!(about, Applied::Libraries) && is_of_library(text))
             && !(matches!(about, Applied::Change(_))
                 && (has_strings_only(text) || OF_THE_COMMAND.iter().any(|start| text.starts_with(start))))

@@ -31,13 +31,13 @@ const LONGEST_VALUE: u64 = 512 << 20;
 /// The reply to one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FeedReply {
-    /// `OK`, or another word; also a list, which a feed's caller never needs.
+    /// `OK`, or another word; also a list without an error, whose items a feed's caller never needs.
     Done,
     /// A number.
     Number(i64),
     /// A value, or none.
     Value(Option<Vec<u8>>),
-    /// The error text, with its prefix.
+    /// The error text, with its prefix; also the first error in a list, as in the reply of `BF.MADD`.
     Error(String),
 }
 
@@ -165,8 +165,10 @@ pub fn read_reply(from: &mut impl BufRead) -> io::Result<FeedReply> {
     let count = line.strip_suffix(b"\r\n").and_then(|line| std::str::from_utf8(&line[1..]).ok()?.parse::<i64>().ok());
     let count =
         count.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the server answers with a list without length"))?;
-    (0..count).try_for_each(|_| read_plain(from).map(drop))?;
-    Ok(FeedReply::Done)
+    (0..count).try_fold(FeedReply::Done, |reply, _| match (reply, read_plain(from)?) {
+        (FeedReply::Done, error @ FeedReply::Error(_)) => Ok(error),
+        (reply, _) => Ok(reply),
+    })
 }
 
 /// Reads one reply that is no list.
@@ -271,6 +273,7 @@ mod tests {
         assert_eq!(read(b"$4\r\n\r\n{}\r\n").unwrap(), FeedReply::Value(Some(b"\r\n{}".to_vec())));
         assert_eq!(read(b"*3\r\n:1\r\n$-1\r\n$1\r\nx\r\n").unwrap(), FeedReply::Done);
         assert_eq!(read(b"*0\r\n").unwrap(), FeedReply::Done);
+        assert_eq!(read(b"*3\r\n:1\r\n-ERR no\r\n:1\r\n").unwrap(), FeedReply::Error("ERR no".into()));
         for bytes in [
             &b""[..],
             b"*1\r\n",

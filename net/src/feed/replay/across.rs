@@ -104,8 +104,9 @@ impl<T: ReplayTarget> Replay<T> {
                 SourceValue::Missing => {}
             }
         }
-        match (scratch.target.ask(Database::FIRST, words)?, scratch.read(scratch.locate(0, to.key))?) {
-            (FeedReply::Error(_), _) | (_, SourceValue::Lost) => {
+        let is_refused = super::is_own_refusal(&scratch.target.ask(Database::FIRST, words)?);
+        match (is_refused, scratch.read(scratch.locate(0, to.key))?) {
+            (true, _) | (_, SourceValue::Lost) => {
                 self.leave_out_command(words[0]);
                 self.lose(to)
             }

@@ -113,9 +113,15 @@ impl ReplayTicket {
     pub fn loses_key(&self, reply: &FeedReply) -> bool {
         match (self.longest, reply) {
             (Some(most), FeedReply::Number(len)) => *len > most as i64,
-            (_, reply) => matches!(reply, FeedReply::Error(_)),
+            (_, reply) => is_own_refusal(reply),
         }
     }
+}
+
+/// Whether the target has refused a change, or a part of it, that the server has made. A server also sends the items
+/// that its Bloom filter was too full for, and an equal filter refuses the same ones.
+pub fn is_own_refusal(reply: &FeedReply) -> bool {
+    matches!(reply, FeedReply::Error(text) if text != "ERR non scaling filter is full")
 }
 
 /// What the caller must do after a command.

@@ -15,6 +15,24 @@ fn words(line: &str) -> Vec<&[u8]> {
 }
 
 #[test]
+fn a_filter_that_refuses_items_is_left_out_unless_it_is_full_at_the_server_too() {
+    let items = String::from_iter((0..3000).map(|n| format!(" i{n}")));
+    // A command that is too long for the target is computed apart.
+    for longest_command in [usize::MAX, 30_000] {
+        for (option, is_kept) in [("EXPANSION 1", false), ("NONSCALING", true)] {
+            let mut replay = Replay::new(ReplayedKeys::default(), 1 << 20).with_longest_command(longest_command);
+            for line in [format!("BF.RESERVE f 0.01 10 {option}"), format!("BF.MADD f{items}"), "BF.ADD f x".into()] {
+                replay.apply(&words(&line), NOW).unwrap();
+            }
+            replay.settle().unwrap();
+            let exists = replay.target.ask(Database::FIRST, &words("EXISTS f")).unwrap();
+            assert_eq!(exists, FeedReply::Number(is_kept.into()), "{option}");
+            assert_eq!(replay.target.counts.left_out.is_empty(), is_kept, "{option}");
+        }
+    }
+}
+
+#[test]
 fn commands_of_all_servers_have_a_meaning() {
     use StreamChange::{Carry, Combine, Expire, Nothing, Other, Remove, Spoil, Whole};
     let write = |expiry| StreamChange::Write(vec![(b"k", b"v")], expiry);
