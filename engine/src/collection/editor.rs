@@ -16,6 +16,14 @@ use crate::kind::ElementShape;
 
 /// For a cut of more elements a frozen view is cheaper than the inverses.
 const INVERSE_CUT: usize = 64;
+/// A splice that changes the length of a value copies it. So that a few bytes of edits cannot cost much, the value has
+/// at most so many bytes, before and after.
+pub(super) const LONGEST_RESIZED: usize = 16 << 10;
+
+/// Whether a splice may put `added` bytes in the place of `removed` ones, in a value of this length.
+pub(super) fn may_splice(len: usize, removed: usize, added: usize) -> bool {
+    removed == added || len.max(len - removed + added) <= LONGEST_RESIZED
+}
 
 /// Edits the collection of a [`CollectionDraft`](super::CollectionDraft), or of an open key.
 #[derive(Debug)]
@@ -160,13 +168,16 @@ impl CollectionEditor<'_> {
     }
 
     /// Replaces these bytes in the value of a name. Returns false, and changes nothing, if it has no such bytes.
-    /// As many new bytes are written in place. Otherwise the value is copied.
+    /// As many new bytes are written in place. Otherwise the value is copied, and false is also returned if it has
+    /// more than 16 KiB before or after.
     ///
     /// # Panics
     /// In a kind that has no [splices](CollectionEdit::Splice).
     pub fn splice(&mut self, name: &[u8], range: Range<usize>, bytes: &[u8]) -> bool {
         assert!(self.notes.kind.has_splices(), "a kind with splices");
-        let old = self.view().get(name).and_then(|old| old.value.get(range.clone()));
+        let old = self.view().get(name).and_then(|old| {
+            old.value.get(range.clone()).filter(|removed| may_splice(old.value.len(), removed.len(), bytes.len()))
+        });
         let Some(is_same) = old.map(|old| old == bytes) else { return false };
         if !is_same {
             self.splice_known(name, range, bytes);
@@ -175,7 +186,7 @@ impl CollectionEditor<'_> {
     }
 
     /// Gives a name this value, as [`put`](CollectionEditor::put) does. It notes the smallest splice instead, if that
-    /// is shorter.
+    /// is shorter and allowed.
     ///
     /// # Panics
     /// As [`CollectionEditor::splice`].
@@ -189,7 +200,9 @@ impl CollectionEditor<'_> {
         let back = common_back(&old[front..], &value[front..]);
         let removed = front..old.len() - back;
         let width = |number: usize| write_varint(number as u64, &mut [0; LONGEST_VARINT]);
-        if front + back <= width(front) + width(removed.len()) {
+        if front + back <= width(front) + width(removed.len())
+            || !may_splice(old.len(), removed.len(), value.len() - front - back)
+        {
             return self.put(Element::pair(name, value));
         }
         self.splice_known(name, removed, &value[front..value.len() - back]);

@@ -47,8 +47,9 @@ fn edit(dice: &mut EditDice, draft: &mut CollectionDraft, model: &mut Vec<ModelE
         let (name, value, _) = &mut model[rank];
         let (range, bytes) = any_splice(dice, value.len());
         assert!(!draft.splice(name, range.start..value.len() + 1, &bytes) && !draft.splice(b"none", 0..0, &bytes));
+        let is_allowed = editor::may_splice(value.len(), range.len(), bytes.len());
         value.splice(range.clone(), bytes.iter().copied());
-        return if dice.below(2) == 0 {
+        return if dice.below(2) == 0 && is_allowed {
             assert!(draft.splice(name, range, &bytes))
         } else {
             _ = draft.revise(name, value)
@@ -90,7 +91,8 @@ pub(crate) fn edit_at_random(dice: &mut EditDice, draft: &mut CollectionEditor<'
         let known = draft.view().at(rank).filter(|_| kind.has_splices()).map(|it| (it.name.to_vec(), it.value.len()));
         if let Some((name, len)) = known {
             let (range, bytes) = any_splice(dice, len);
-            assert!(draft.splice(&name, range, &bytes));
+            let is_allowed = editor::may_splice(len, range.len(), bytes.len());
+            assert_eq!(draft.splice(&name, range, &bytes), is_allowed);
         }
         match draft.view().at(rank).map(|it| it.name.to_vec()).filter(|_| dice.below(most) < 2) {
             Some(_) if kind.is_ordered() => draft.cut(rank..rank + 1 + dice.below(len - rank)),
@@ -147,6 +149,20 @@ fn a_revision_notes_the_smallest_splice_or_a_put_and_a_stream_takes_neither() {
         assert!(CollectionEdit::all(kind, edits).eq(edit), "{new}");
         assert_eq!(CollectionEdit::all(CollectionKind::Stream, edits).count(), usize::from(old == "abc"));
     }
+}
+
+#[test]
+fn no_splice_changes_the_length_of_a_long_value() {
+    let (kind, mut value) = (CollectionKind::Json, vec![0; editor::LONGEST_RESIZED]);
+    let mut draft = CollectionDraft::new(Collection::new(kind, 1));
+    draft.revise(b"n", &value);
+    assert!(!draft.splice(b"n", 0..0, b"x"));
+    draft.begin(kind, Version::ZERO, true, false);
+    value.push(0);
+    draft.revise(b"n", &value);
+    assert!(!draft.splice(b"n", 0..1, b"") && draft.splice(b"n", 0..1, b"x"));
+    let edits = [CollectionEdit::Put(Element::pair(b"n", &value)), CollectionEdit::Splice(b"n", 0, 1, b"x")];
+    assert!(CollectionEdit::all(kind, &draft.change().unwrap()[change::CHANGE_HEAD..]).eq(edits));
 }
 
 #[test]
