@@ -23,6 +23,11 @@ pub(super) const STEP_WORK: usize = if cfg!(test) { 4 << 10 } else { 32 << 10 };
 const FREE_WORK: usize = 2 << 20;
 const WORK_PER_STORED: usize = 512;
 const WORK_PER_GIVEN: usize = 64;
+/// The memory that any result may take, also without `maxmemory`; and more for each byte of the command's documents and
+/// arguments. A write may take more for each byte that a document may have, so that no text within that limit fails.
+const FREE_MEMORY: usize = if cfg!(test) { 4 << 20 } else { 256 << 20 };
+const MEMORY_PER_BYTE: usize = 4;
+const MEMORY_PER_WRITABLE: usize = 32;
 
 pub(super) type JsonResult<T> = Result<T, CommandFailure>;
 /// The future of a function that calls itself.
@@ -36,6 +41,9 @@ pub(super) const TOO_MUCH_WORK: CommandFailure = CommandFailure::Text(
     "ERR the command would do far more work than the size of its JSON document warrants; nothing was done: \
      use a simpler path, or several commands",
 );
+const TOO_MUCH_MEMORY: CommandFailure = CommandFailure::Text(
+    "ERR the result would take far more memory than its JSON documents; nothing was done: ask for less at once",
+);
 const TOO_LONG_REPLY: CommandFailure = CommandFailure::Text("ERR the reply would exceed 1 GiB; ask for less at once");
 
 /// See the file's head.
@@ -46,25 +54,32 @@ pub(super) struct JsonMeter {
     allowed: usize,
     room: ResultRoom,
     held: usize,
+    most_held: usize,
     /// The most bytes of a document that it writes.
     longest_document: usize,
 }
 
 impl JsonMeter {
     pub(super) fn for_reads(room: ResultRoom) -> JsonMeter {
-        JsonMeter { done: 0, next_pause: STEP_WORK, allowed: FREE_WORK, room, held: 0, longest_document: 0 }
+        JsonMeter::for_writes(room, 0)
     }
 
     pub(super) fn for_writes(room: ResultRoom, longest_document: usize) -> JsonMeter {
-        JsonMeter { longest_document, ..JsonMeter::for_reads(room) }
+        let most_held = longest_document.saturating_mul(MEMORY_PER_WRITABLE).saturating_add(FREE_MEMORY);
+        JsonMeter { done: 0, next_pause: STEP_WORK, allowed: FREE_WORK, room, held: 0, most_held, longest_document }
     }
 
     pub(super) fn allow_document(&mut self, view: CollectionView<'_>) {
-        self.allowed = self.allowed.saturating_add(view.memory_bytes().saturating_mul(WORK_PER_STORED));
+        self.allow(view.memory_bytes(), WORK_PER_STORED);
     }
 
     pub(super) fn allow_argument(&mut self, len: usize) {
-        self.allowed = self.allowed.saturating_add((len + 1).saturating_mul(WORK_PER_GIVEN));
+        self.allow(len + 1, WORK_PER_GIVEN);
+    }
+
+    fn allow(&mut self, bytes: usize, work_per_byte: usize) {
+        self.allowed = self.allowed.saturating_add(bytes.saturating_mul(work_per_byte));
+        self.most_held = self.most_held.saturating_add(bytes.saturating_mul(MEMORY_PER_BYTE));
     }
 
     /// Counts work without a chance to pause.
@@ -91,6 +106,9 @@ impl JsonMeter {
     #[inline]
     pub(super) fn hold(&mut self, bytes: usize) -> JsonResult<()> {
         self.held += bytes;
+        if self.held > self.most_held {
+            return Err(TOO_MUCH_MEMORY);
+        }
         Ok(self.room.hold(self.held)?)
     }
 

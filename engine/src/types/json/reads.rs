@@ -2,6 +2,8 @@
 //!
 //! A path with `$` gets one answer for each match. One of the old form gets that of its first match.
 
+use std::collections::BTreeSet;
+
 use super::canonical::{JsonKind, JsonNumber, inside, quoted, unescape};
 use super::document::{JsonDocument, are_equal};
 use super::edit::clamped;
@@ -19,8 +21,11 @@ use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::items::CopiedArguments;
 use crate::command::long::{self, ELEMENT_BYTES};
 
-/// Most paths of `JSON.GET`.
+/// Most paths of `JSON.GET`, and their bytes together. They are copied and compared without a pause.
 const MOST_PATHS: usize = 1024;
+const MOST_PATH_BYTES: usize = 1 << 20;
+/// Most keys of `JSON.MGET`. All are frozen at one moment, which copies the small documents.
+const MOST_KEYS: usize = 10_000;
 
 /// What a command asks about each match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,10 +75,10 @@ fn reading_meter(ctx: &mut CommandContext<'_>) -> JsonMeter {
 
 /// The style, and the distinct paths. Options may stand between paths.
 fn get_options<'a>(mut args: &[&'a [u8]]) -> JsonResult<(TextStyle<'a>, Vec<&'a [u8]>)> {
-    if args.len() > MOST_PATHS {
-        return Err(CommandFailure::Text("ERR JSON.GET takes at most 1024 paths and options"));
+    if args.len() > MOST_PATHS || args.iter().map(|arg| arg.len()).sum::<usize>() > MOST_PATH_BYTES {
+        return Err(CommandFailure::Text("ERR JSON.GET takes at most 1024 paths and options, of 1 MiB together"));
     }
-    let (mut style, mut paths) = (TextStyle::default(), Vec::new());
+    let (mut style, mut paths, mut seen) = (TextStyle::default(), Vec::new(), BTreeSet::new());
     while let Some(&arg) = args.split_off_first() {
         let is = |word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
         let setting = match () {
@@ -85,7 +90,7 @@ fn get_options<'a>(mut args: &[&'a [u8]]) -> JsonResult<(TextStyle<'a>, Vec<&'a 
                 return Err(CommandFailure::Text("ERR the option FORMAT of JSON.GET is not supported"));
             }
             () => {
-                paths.extend((!paths.contains(&arg)).then_some(arg));
+                paths.extend(seen.insert(arg).then_some(arg));
                 continue;
             }
         };
@@ -141,6 +146,9 @@ pub(super) async fn write_matches(
 /// `JSON.MGET key [key ...] path`. A key of another type counts as missing.
 pub(super) fn mget(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (path, keys) = ctx.args[1..].split_last().expect("the arity is checked");
+    if keys.len() > MOST_KEYS {
+        return Err(CommandFailure::Text("ERR JSON.MGET takes at most 10000 keys; use several commands"));
+    }
     let (path, mut meter, mut weight) = (JsonPath::read(path)?, reading_meter(ctx), keys.len());
     let mut documents: Vec<Option<Collection>> = Vec::with_capacity(keys.len());
     for key in keys {
@@ -150,9 +158,9 @@ pub(super) fn mget(ctx: &mut CommandContext<'_>) -> CommandResult {
         };
         meter.allow_argument(key.len());
         if let Some(view) = view {
+            meter.allow_document(view);
             // A packed document is copied.
             meter.hold(if view.is_packed() { view.memory_bytes() } else { 0 })?;
-            meter.allow_document(view);
             weight += view.memory_bytes() / ELEMENT_BYTES;
         }
         documents.push(view.map(|view| view.freeze()));

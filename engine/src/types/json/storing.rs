@@ -24,6 +24,10 @@ use crate::store::{Growth, InstallTerms};
 
 /// Most bytes of edits that are made a second time, in place.
 const SHORT_EDITS: usize = 16 << 10;
+/// Most triples of `JSON.MSET`. Its drafts are made at one moment, and stored at another.
+const MOST_TRIPLES: usize = 5000;
+const MANY_TRIPLES: CommandFailure =
+    CommandFailure::Text("ERR JSON.MSET takes at most 5000 triples; nothing was done: use several commands");
 const EVICTED: CommandFailure =
     CommandFailure::Text("TRYAGAIN a key was evicted to make room for this command; nothing was done");
 
@@ -80,6 +84,9 @@ pub(super) fn delete(ctx: &mut CommandContext<'_>) -> CommandResult {
 /// Runs any write.
 pub(super) fn write(ctx: &mut CommandContext<'_>, command: JsonWrite) -> CommandResult {
     command.check_arity(ctx.args)?;
+    if command == JsonWrite::SetMany && ctx.args.len() / 3 > MOST_TRIPLES {
+        return Err(MANY_TRIPLES);
+    }
     // Each key, and the arguments behind it.
     let step = if command == JsonWrite::SetMany { 3 } else { ctx.args.len() - 1 };
     let (mut keys, mut numbers) = (Vec::new(), BTreeMap::new());

@@ -262,6 +262,11 @@ fn a_command_beyond_a_limit_is_refused_and_changes_nothing() {
         (format!("JSON.GET k ${}", ".a".repeat(40_000)), "64 KiB"),
         (format!("JSON.GET k $[?{}@{}]", "(".repeat(40), ")".repeat(40)), "32 levels"),
         ("JSON.GET k $[?@=~'(a{999}){999}']".into(), "too large"),
+        (format!("JSON.GET k $[?@=~'{}']", "()".repeat(500)), "capturing groups"),
+        (format!("JSON.GET k $[?search('{}','(?:a?){{600}}b')]", "a".repeat(1000)), "too long"),
+        (format!("JSON.GET k{}", format!(" $.{}", "a".repeat(60_000)).repeat(18)), "1 MiB together"),
+        (format!("JSON.MSET{}", " k $ 1".repeat(5001)), "5000 triples"),
+        (format!("JSON.MGET{} $", " k".repeat(10_001)), "10000 keys"),
         ("JSON.GET k $[?@=~'\\p{L}']".into(), "Unicode classes"),
         (format!("JSON.SET k $ {{\"{}\":1}}", "n".repeat(70_000)), "64 KiB"),
     ] {
@@ -269,6 +274,14 @@ fn a_command_beyond_a_limit_is_refused_and_changes_nothing() {
         assert!(reply.starts_with("ERR ") && reply.contains(reason), "{}: {reply}", &line[..20]);
         assert_eq!(text_of(&mut console, "k"), whole);
     }
+}
+
+#[test]
+fn a_reply_takes_no_memory_far_beyond_its_document() {
+    let mut console = Console::new();
+    script(&mut console, &format!("JSON.SET k $ [[{}]] => OK", list(20_000, |_| "0".into())));
+    assert!(run(&mut console, "JSON.RESP k $[0,0]").starts_with("[[["));
+    assert!(run(&mut console, &format!("JSON.RESP k $[{}]", list(12, |_| "0".into()))).contains("far more memory"));
 }
 
 #[test]
