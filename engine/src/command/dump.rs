@@ -21,6 +21,7 @@ use crate::work::advance;
 
 pub(super) const BAD_FORMAT: CommandFailure = CommandFailure::Text("ERR Bad data format");
 const BAD_SUM: CommandFailure = CommandFailure::Text("ERR DUMP payload version or checksum are wrong");
+const MALFORMED: CommandFailure = CommandFailure::Text("ERR the stored value is malformed; replace it, or delete it");
 const TOO_LARGE: CommandFailure =
     CommandFailure::Text("ERR the payload unpacks to more memory than one RESTORE may take; use `gridkv-node import`");
 /// A restored collection takes at most so many times `max_value`, within these bounds.
@@ -37,7 +38,8 @@ pub(super) fn dump(ctx: &mut CommandContext<'_>) -> CommandResult {
         let elements = if kind.module().is_some() { bytes / long::ELEMENT_BYTES } else { frozen.view().len() };
         return long::compute(ctx, elements, async move {
             room.hold(bytes)?;
-            Ok(long::keeping(room, long::bulk(dump_collection(frozen.view()).await).await))
+            let payload = dump_collection(frozen.view()).await.ok_or(MALFORMED)?;
+            Ok(long::keeping(room, long::bulk(payload).await))
         });
     }
     let ahead = ctx.store.entries_mut().copied_ahead(hash, key);
@@ -127,13 +129,16 @@ fn restore_collection(
 ) -> CommandResult {
     ctx.store.allows_collections()?;
     let (key, (times, least, most)) = (ctx.args[1], UNPACKED);
-    let filled =
-        payload.fill(ctx.store.new_draft(key, kind), (times * ctx.store.budget().longest_value()).clamp(least, most));
+    let longest = ctx.store.budget().longest_value();
+    let filled = payload.fill(ctx.store.new_draft(key, kind), (times * longest).clamp(least, most));
     // An empty draft removes the key.
     let expired = (1..=ctx.now).contains(&expires_at).then(|| ctx.store.new_draft(key, kind));
     long::compute_and_store_until(ctx, 1, (key, expires_at), async move {
         let draft =
             filled.await.map_err(|error| if let RdbError::TooLong { .. } = error { TOO_LARGE } else { BAD_FORMAT })?;
+        if kind.description().rdb.is_some_and(|form| (form.value_len)(draft.view()) > longest) {
+            return Err(StoreError::ValueTooLong.into());
+        }
         Ok((expired.unwrap_or(draft), long::ok()))
     })
 }

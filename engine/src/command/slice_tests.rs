@@ -202,7 +202,7 @@ impl SetUpKeys {
     /// A payload that is too long to be restored at once.
     fn dump(&mut self) -> Vec<u8> {
         let set = collection_of(&mut self.console.store, "lex").unwrap();
-        crate::work::without_pause(crate::rdb::dump_collection(set.view()))
+        crate::work::without_pause(crate::rdb::dump_collection(set.view())).unwrap()
     }
 
     /// An argument of `APPLYEDITS` that appends as many items as a collection has.

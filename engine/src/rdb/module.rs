@@ -37,7 +37,10 @@ pub(crate) struct ModuleForm {
     pub(crate) encoding: u16,
     /// About how many bytes it writes. `None` if the elements make no sense: they are then written as they are.
     pub(crate) bytes: fn(CollectionView<'_>) -> Option<usize>,
-    pub(crate) write: for<'a> fn(CollectionView<'a>, &'a ModuleOutput) -> ModuleWork<'a, ()>,
+    /// The bytes that `max_value` bounds.
+    pub(crate) value_len: fn(CollectionView<'_>) -> usize,
+    /// Returns false if it finds the elements malformed. It has then written parts that no reader takes for a value.
+    pub(crate) write: for<'a> fn(CollectionView<'a>, &'a ModuleOutput) -> ModuleWork<'a, bool>,
     /// Fills an empty draft. It takes the parts that it knows; if any is left, the value is refused.
     pub(crate) read: for<'a> fn(&'a mut ModuleParts, &'a mut CollectionDraft) -> ModuleWork<'a, ModuleOutcome>,
 }
@@ -88,16 +91,18 @@ impl ModuleOutput {
 }
 
 impl RdbOutput {
-    pub(super) async fn module(&mut self, view: CollectionView<'_>, pace: &mut impl OutputPace) {
+    /// Returns what [`ModuleForm::write`] returns.
+    pub(super) async fn module(&mut self, view: CollectionView<'_>, pace: &mut impl OutputPace) -> bool {
         let form = view.kind().description().rdb.expect("the code was chosen by it");
         self.length(id_of(view.kind()) << ENCODING_BITS | u64::from(form.encoding));
         let out = ModuleOutput(Mutex::new(RdbOutput(Vec::new())));
         let mut work = (form.write)(view, &out);
         loop {
-            let is_done = advance(work.as_mut(), 1).is_some();
+            let outcome = advance(work.as_mut(), 1);
             self.0.append(&mut out.bytes().0);
-            if is_done {
-                return self.length(0);
+            if let Some(is_sound) = outcome {
+                self.length(0);
+                return is_sound;
             }
             pace.step(&mut self.0).await;
             WorkMeter::pause().await;

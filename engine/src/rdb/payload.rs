@@ -52,12 +52,13 @@ pub(crate) async fn dump_string_in_slices(value: &[u8]) -> Vec<u8> {
     sealed(out, 6).await
 }
 
-pub(crate) async fn dump_collection(view: CollectionView<'_>) -> Vec<u8> {
+/// `None` if it is malformed.
+pub(crate) async fn dump_collection(view: CollectionView<'_>) -> Option<Vec<u8>> {
     let code =
         if view.kind() == CollectionKind::Hash { RdbDialect::Valkey9 } else { RdbDialect::Redis70 }.code_of(view);
     let (mut out, mut meter) = (RdbOutput(Vec::with_capacity(encoded_bytes(view))), WorkMeter::default());
     out.0.push(code);
-    let is_disputed = out.collection(view, code, BackLength::Shortest, &mut meter).await;
+    let is_disputed = out.collection(view, code, BackLength::Shortest, &mut meter).await?;
     let version = match code {
         22 => VALKEY_VERSION,
         // Every version that Redis 8.8 and Valkey 9.1 both take is taken by older servers, too, which would abort.
@@ -66,7 +67,7 @@ pub(crate) async fn dump_collection(view: CollectionView<'_>) -> Vec<u8> {
         5 | MODULE => 8,
         _ => 6,
     };
-    sealed(out, version).await
+    Some(sealed(out, version).await)
 }
 
 /// The payload of `FUNCTION DUMP`, with the code of these libraries.

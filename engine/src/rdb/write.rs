@@ -99,21 +99,18 @@ impl RdbOutput {
     }
 
     /// Writes a collection in the encoding that [`RdbDialect::code_of`] has chosen. Returns whether the other form
-    /// would give other bytes.
+    /// would give other bytes; `None` if the collection is malformed, so that its value cannot be loaded.
     pub(super) async fn collection(
         &mut self,
         view: CollectionView<'_>,
         code: u8,
         form: BackLength,
         pace: &mut impl OutputPace,
-    ) -> bool {
+    ) -> Option<bool> {
         let earliest = view.earliest_deadline().min(LATEST_IN_REDIS);
         match code {
-            19 | 21 => return self.stream(StreamView(view), code == 21, form, pace).await,
-            MODULE => {
-                self.module(view, pace).await;
-                return false;
-            }
+            19 | 21 => return Some(self.stream(StreamView(view), code == 21, form, pace).await),
+            MODULE => return self.module(view, pace).await.then_some(false),
             24 => self.word(earliest),
             _ => {}
         }
@@ -134,7 +131,7 @@ impl RdbOutput {
             }
             pace.step(&mut self.0).await;
         }
-        false
+        Some(false)
     }
 }
 
@@ -177,11 +174,12 @@ impl<W: Write> RdbWriter<W> {
     /// Writes a key, which expires at that time; 0 = never.
     ///
     /// # Errors
-    /// Those of the writer.
+    /// Those of the writer; or the value is a malformed JSON document, and nothing of it is written.
     pub fn write(&mut self, database: Database, key: &[u8], value: &WholeValue, expires_at: Millis) -> io::Result<()> {
         self.select(database);
         let out = &mut self.unwritten;
         let code = value.collection().map_or(STRING, |view| self.dialect.code_of(view));
+        let start = out.0.len();
         out.key(key, code, expires_at);
         self.wrote_disputed_length = match value {
             WholeValue::String(string) => {
@@ -189,7 +187,12 @@ impl<W: Write> RdbWriter<W> {
                 false
             }
             WholeValue::Collection(it) => {
-                without_pause(out.collection(it.view(), code, self.dialect.back_length(), &mut WorkMeter::default()))
+                let (form, mut meter) = (self.dialect.back_length(), WorkMeter::default());
+                without_pause(out.collection(it.view(), code, form, &mut meter)).ok_or_else(|| {
+                    out.0.truncate(start);
+                    let text = format!("the value of \"{}\" is malformed", key[..key.len().min(64)].escape_ascii());
+                    io::Error::new(io::ErrorKind::InvalidData, text)
+                })?
             }
         };
         self.write_added().map(drop)

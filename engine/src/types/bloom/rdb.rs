@@ -17,11 +17,12 @@ const UNUSABLE: &str = "Bloom filters of an old or unknown form, or beyond the l
 pub(super) const FORM: ModuleForm = ModuleForm {
     encoding: ENCODING,
     bytes: |view| FilterHeader::of(view).ok().map(|header| header.bytes() + 64 * (1 + header.layers.len())),
+    value_len: |view| FilterHeader::of(view).map_or(0, |header| header.bytes()),
     write: |view, out| Box::pin(write(view, out)),
     read: |parts, draft| Box::pin(read(parts, draft)),
 };
 
-async fn write(view: CollectionView<'_>, out: &ModuleOutput) {
+async fn write(view: CollectionView<'_>, out: &ModuleOutput) -> bool {
     let header = FilterHeader::of(view).expect("a filter without one has no bytes in this form");
     for number in [header.items(), header.layers.len() as u64, header.options().into(), header.expansion.into()] {
         out.unsigned(number);
@@ -42,6 +43,7 @@ async fn write(view: CollectionView<'_>, out: &ModuleOutput) {
         }
         out.unsigned(layer.items);
     }
+    true
 }
 
 /// The header, and the bytes of each layer.

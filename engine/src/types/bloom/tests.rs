@@ -195,7 +195,7 @@ fn a_large_filter_takes_memory_as_it_fills_and_is_copied_in_chunks_and_slices() 
 
     let (mut dumping, mut steps) = (Box::pin(dump_collection(filter.view())), 0);
     let payload = std::iter::repeat_with(|| crate::work::advance(dumping.as_mut(), 1)).inspect(|_| steps += 1);
-    let payload = payload.flatten().next().unwrap();
+    let payload = payload.flatten().flatten().next().unwrap();
     assert!(payload.len() > 1_300_000 && steps > 60, "{} bytes in {steps} steps", payload.len());
     let restored = DumpPayload::open(&payload).unwrap().value(0, usize::MAX).unwrap();
     assert!(restored.collection() == Some(filter.view()));

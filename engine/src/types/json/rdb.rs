@@ -22,11 +22,12 @@ const BREAK: u8 = 0xff;
 pub(super) const FORM: ModuleForm = ModuleForm {
     encoding: 3,
     bytes: |view| JsonDocument(view).root().is_ok().then(|| view.memory_bytes()),
+    value_len: |view| JsonDocument(view).totals().0,
     write: |view, out| Box::pin(write(view, out)),
     read: |parts, draft| Box::pin(read(parts, draft)),
 };
 
-async fn write(view: CollectionView<'_>, out: &ModuleOutput) {
+async fn write(view: CollectionView<'_>, out: &ModuleOutput) -> bool {
     // Malformed elements give an empty string, which is no JSON. So no reader takes it for a document.
     let text = text(view).await.unwrap_or_default();
     out.begin_string(text.len());
@@ -36,6 +37,7 @@ async fn write(view: CollectionView<'_>, out: &ModuleOutput) {
             WorkMeter::pause().await;
         }
     }
+    !text.is_empty()
 }
 
 async fn read(parts: &mut ModuleParts, draft: &mut CollectionDraft) -> ModuleOutcome {
@@ -214,7 +216,8 @@ mod tests {
     use super::*;
     use crate::collection::tests::EditDice;
     use crate::command::testing::Console;
-    use crate::rdb::{DumpPayload, crc64, dump_collection};
+    use crate::rdb::{DumpPayload, RdbDialect, RdbWriter, WholeValue, crc64, dump_collection};
+    use crate::store::StoreConfig;
     use crate::work::{advance, without_pause};
 
     /// The payload of `DUMP` for a string of less than 16 KiB, with the id of `ReJSON-RL`.
@@ -244,7 +247,7 @@ mod tests {
             let frozen = console.store.frozen_collection(console.store.locate(b"k"), b"k").unwrap();
             let mut work = Box::pin(dump_collection(frozen.view()));
             let dumped = std::iter::repeat_with(|| advance(work.as_mut(), 1)).inspect(|_| steps += 1).flatten().next();
-            let dumped = dumped.unwrap();
+            let dumped = dumped.flatten().unwrap();
             assert_eq!(console.run_args(&[b"RESTORE", b"copy", b"0", &dumped, b"REPLACE"]), "OK");
             assert_eq!(console.run("JSON.GET copy"), console.run("JSON.GET k"));
             dumped
@@ -253,6 +256,32 @@ mod tests {
         assert!(long.len() - large.len() < 40 && steps > 20, "{steps}");
         assert_eq!([2, 3, 5].map(|encoding| restored(encoding, b" [1, 2]")), [None, Some("[1,2]".into()), None]);
         assert_eq!(restored(3, b"[1,"), None);
+    }
+
+    #[test]
+    fn no_document_and_no_filter_beyond_max_value_is_restored() {
+        let (mut roomy, mut narrow) = (Console::new(), Console::with(StoreConfig { max_value: 5000, ..StoreConfig::default() }));
+        let string = |len: usize| format!("JSON.SET k $ \"\\\"{}\\\"\"", "x".repeat(len - 2));
+        for (line, fits) in [(string(5000), true), (string(5001), false), ("BF.RESERVE k 0.01 9000".into(), false)] {
+            roomy.run("DEL k");
+            assert_eq!(roomy.run(&line), "OK");
+            let reply = narrow.run(&format!("RESTORE k 0 {} REPLACE", roomy.run("DUMP k")));
+            assert!(if fits { reply == "OK" } else { reply.contains("max") }, "{reply}");
+        }
+    }
+
+    #[test]
+    fn a_malformed_document_is_neither_dumped_nor_exported() {
+        let mut console = Console::new();
+        assert_eq!(console.run(&format!("JSON.SET k $ [{}0]", "1,".repeat(200))), "OK");
+        let frozen = console.store.frozen_collection(console.store.locate(b"k"), b"k").unwrap();
+        let mut draft = CollectionDraft::new(frozen);
+        draft.cut(2..draft.view().len());
+        let damaged = draft.into_collection();
+        console.store.install(b"k", CollectionDraft::new(damaged.clone()), 0, console.now).unwrap();
+        assert!(console.run("DUMP k").contains("malformed"));
+        let mut writer = RdbWriter::new(Vec::new(), RdbDialect::Redis70);
+        assert!(writer.write(crate::database::Database::FIRST, b"k", &WholeValue::Collection(damaged), 0).is_err());
     }
 
     const CBOR: [(&str, &str); 17] = [
