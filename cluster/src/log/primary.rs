@@ -343,9 +343,12 @@ impl Primary {
             return ServedRequest::Later;
         }
         let is_long = request.bytes.len() > Spec::SHORT_PAYLOAD;
-        if (cx.store.entries().has_large_values() || is_long || cx.store.is_preparing())
-            && (request.kind == RequestKind::Blind || request.kind.is_conditional())
+        if (request.kind == RequestKind::Blind || request.kind.is_conditional())
             && !is_step
+            && (cx.store.entries().has_large_values()
+                || is_long
+                || cx.store.is_preparing()
+                || request.bytes.len() > Spec::BRIEF_COMMAND && runner.may_be_prepared(request.bytes))
         {
             if self.unprepared.contains(&(origin, request.id)) {
                 return ServedRequest::Later;

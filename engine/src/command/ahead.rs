@@ -163,6 +163,9 @@ fn encoding(work: WriteComputation, encoder: ReplyEncoder) -> WriteComputation {
 impl Spec {
     /// A longer request may need preparation even in a store without large collections.
     pub const SHORT_PAYLOAD: usize = 32 << 10;
+    /// So may a command of more than these bytes that makes its own large collection: each item of `BF.INSERT` can add
+    /// hundreds of pages to a new filter.
+    pub const BRIEF_COMMAND: usize = 256;
 
     /// Whether it is a write that may be computed in slices with these arguments.
     #[inline]
