@@ -58,6 +58,15 @@ fn head_of(part: &[u8]) -> Option<(u64, usize)> {
     Some((u64::from_le_bytes(*stamp), u64::from_le_bytes(*total) as usize))
 }
 
+/// The value in the replies about a key's bytes, type and expiry; `None` if it has gone or got another type meanwhile.
+fn opaque_value_of(kind: CollectionKind, replies: Vec<ServerReply>) -> Option<SourceValue> {
+    let Ok([ServerReply::Text(bytes), name, ServerReply::Number(expiry @ -1..)]) = <[_; 3]>::try_from(replies) else {
+        return None;
+    };
+    let value = if kind == CollectionKind::Json { SourceValue::Json } else { SourceValue::Dumped };
+    (kind_named(&name) == Some(kind)).then(|| value(bytes, expiry.max(0) as u64))
+}
+
 pub(super) struct ExportSource {
     pub(super) link: ServerLink,
     /// When its facts were asked for.
@@ -181,19 +190,37 @@ impl ExportSource {
     }
 
     /// The same for a key that has just had this type, whose elements mean nothing to the target.
+    ///
+    /// In a transaction the read would hold a core. Without one the expiry may be newer than the value, but only after
+    /// a write that the feed has yet to bring, and that replaces the key or makes it due again.
     fn opaque_value(&mut self, key: &DatabaseKey, kind: CollectionKind) -> Result<Option<SourceValue>, ServerFault> {
         let is_json = kind == CollectionKind::Json;
-        let reads = ["TYPE", if is_json { "JSON.GET" } else { "DUMP" }, "PEXPIRETIME"];
-        let replies = self.link.transact(&reads.map(|name| ServerCommand::on(key, name, &[])))?.unwrap_or_default();
-        let Ok([name, ServerReply::Text(bytes), expiry]) = <[_; 3]>::try_from(replies) else { return Ok(None) };
-        let value = if is_json { SourceValue::Json } else { SourceValue::Dumped };
-        Ok((kind_named(&name) == Some(kind)).then(|| value(bytes, expiry.number().unwrap_or(0))))
+        let (reads, mut replies) = ([if is_json { "JSON.GET" } else { "DUMP" }, "TYPE", "PEXPIRETIME"], Vec::new());
+        self.link.pipeline(&reads.map(|name| ServerCommand::on(key, name, &[])), |reply| replies.push(reply))?;
+        // These errors of the first read are about this key alone, and must not keep other keys from being copied.
+        let is_of_key = |error: &str| ["WRONGTYPE", "OOM", "ERR the stored"].iter().any(|it| error.starts_with(it));
+        match replies.iter().find_map(ServerReply::error) {
+            Some(error) if !is_of_key(error) => Err(self.link.refused(error)),
+            _ => Ok(opaque_value_of(kind, replies)),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_document_that_expires_between_two_reads_is_not_copied_without_its_expiry() {
+        let read = |name: &str, expiry| {
+            let replies =
+                vec![ServerReply::Text(b"1".into()), ServerReply::Text(name.into()), ServerReply::Number(expiry)];
+            let SourceValue::Json(_, expires_at) = opaque_value_of(CollectionKind::Json, replies)? else { return None };
+            Some(expires_at)
+        };
+        assert_eq!([7, -1, -2].map(|expiry| read("ReJSON-RL", expiry)), [Some(7), Some(0), None]);
+        assert_eq!(read("string", 7), None);
+    }
 
     #[test]
     fn a_recent_version_is_found_in_the_stamp_of_any_node() {
