@@ -16,11 +16,14 @@ fn a_document_is_edited_by_paths() {
     assert_eq!(cart.incr_at("$.*", 2).wait(), Ok(vec![3]));
     assert_eq!(cart.push_at("$.*", &"new").wait(), Ok(vec![1]));
     assert_eq!(["$.owner", "$.no.owner"].map(|path| cart.set_at(path, &"ann").wait().unwrap()), [true, false]);
-    cart.merge_at("$", &json!({"n": null, "paid": 0.1})).wait().unwrap();
+    let patch = json!({"n": null, "paid": 0.1});
+    assert_eq!(["$", "$.no.patch"].map(|path| cart.merge_at(path, &patch).wait().unwrap()), [true, false]);
     assert_eq!(cart.remove_at("$.tags[0]").wait(), Ok(1));
     assert_eq!(cart.get().wait(), Ok(Some(json!({"tags": [], "owner": "ann", "paid": 0.1}))));
     assert!(matches!(cart.get_at::<u8>("$.owner").wait(), Err(Error::Json { .. })));
-    assert!(matches!(cart.remove_at("owner").wait(), Err(Error::Reply(text)) if text.contains("begin with $")));
+    for path in ["owner", "$owner"] {
+        assert!(matches!(cart.remove_at(path).wait(), Err(Error::Reply(text)) if text.contains("begin with $")));
+    }
     db.set("text", "").unwrap();
     assert_eq!(db.document("text").set(&1).wait(), Err(Error::WrongType));
 }

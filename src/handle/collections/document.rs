@@ -13,7 +13,8 @@ use crate::{Blocking, CommandReply, Error, GridKv};
 
 /// The JSON document under a key; made by [`GridKv::document`]. Redis clients see it with `JSON.GET`.
 ///
-/// A path is a JSONPath such as `$.items[0].price`, and may select several values. It must begin with `$`.
+/// A path is a JSONPath such as `$.items[0].price`, and may select several values. It is `$`, or begins with `$.`
+/// or `$[`.
 ///
 /// ```
 /// # fn main() -> Result<(), gridkv::Error> {
@@ -57,8 +58,9 @@ impl DocumentHandle {
 
     /// A command on a path. One in Redis's old form would get replies of another shape.
     fn at(&self, command: &str, path: &str) -> CallWords {
-        let refusal = || Error::Reply(format!("ERR the path {path:?} must begin with $"));
-        self.0.command(command).checked(if path.starts_with('$') { Ok(path.into()) } else { Err(refusal()) })
+        let refusal = || Error::Reply(format!("ERR the path {path:?} must be $, or begin with $. or $["));
+        let is_jsonpath = matches!(path.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..]);
+        self.0.command(command).checked(if is_jsonpath { Ok(path.into()) } else { Err(refusal()) })
     }
 
     /// The whole document.
@@ -90,8 +92,9 @@ impl DocumentHandle {
     }
 
     /// Applies a merge patch (RFC 7396) to the values that a path selects. A member that is `null` is removed.
-    pub fn merge_at<T: Serialize>(&self, path: &str, patch: &T) -> CollectionCall<()> {
-        self.at("JSON.MERGE", path).value::<Json<T>>(patch).done()
+    /// Returns whether it has found a place, as [`DocumentHandle::set_at`] does.
+    pub fn merge_at<T: Serialize>(&self, path: &str, patch: &T) -> CollectionCall<bool> {
+        self.at("JSON.MERGE", path).value::<Json<T>>(patch).read(|_, reply| Ok(reply != CommandReply::Nil))
     }
 
     /// Appends an item to the arrays that a path selects. Returns their new lengths.
