@@ -48,7 +48,7 @@ const SLICE: usize = 500;
 /// A core's remaining work: entries up to this time are deleted, continuing at this position.
 type Rest = Option<(Hlc, KeyHash)>;
 
-/// `FLUSHDB [ASYNC | SYNC]`, or `FLUSHALL` if there is no database. As in Redis, the indexes go with the first database.
+/// `FLUSHDB [ASYNC | SYNC]`, or `FLUSHALL` if there is no database. As in Redis, the indexes go with database 0.
 /// They stay if a followed server sends it, because each full sync begins so.
 pub(crate) async fn flush(
     core: &CoreRc,

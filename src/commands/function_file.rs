@@ -1,17 +1,28 @@
-//! Writes the file of the data directory that has the libraries of functions.
+//! Reads and writes the file of the data directory that has the libraries of functions.
 //!
 //! Not here: who changes them (`functions`, `catalog`).
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use gridkv_engine::disk::{FUNCTIONS_FILE, FileRole, replace_file};
+use gridkv_engine::disk::{DiskError, FUNCTIONS_FILE, FileRole, read_functions, replace_file};
 
 use crate::config::SCRATCH_BACKEND;
 use crate::cores::CoreRc;
 use crate::cores::gather::in_thread;
-use crate::data::atomic::libraries::FunctionCatalog;
+use crate::data::atomic::libraries::{FunctionCatalog, LibraryRecords};
+
+pub(super) fn records_in(dir: &Path) -> Result<LibraryRecords, DiskError> {
+    let Some(bytes) = read_functions(dir)? else { return Ok(LibraryRecords::default()) };
+    let why = "no key depends on it: remove this file, then load libraries and create indexes again".to_owned();
+    LibraryRecords::read(&bytes).ok_or(DiskError::Damaged { path: dir.join(FUNCTIONS_FILE), position: 0, why })
+}
+
+/// The commands that make the indexes of a data directory or a backup. `stored_libraries` tells of a damaged file.
+pub(super) fn stored_indexes(dir: &Path) -> Vec<Vec<Vec<u8>>> {
+    FunctionCatalog::of_all(records_in(dir)).indexes().commands()
+}
 
 /// The data directory, if it outlasts the process.
 pub(super) fn dir_of(core: &CoreRc) -> Option<PathBuf> {

@@ -1,5 +1,5 @@
-//! JSON documents and Bloom filters outside their own commands: in transactions, scripts, the feed, on disk, in backups,
-//! exports and comparisons.
+//! JSON documents and Bloom filters outside their own commands: in transactions, scripts, the feed, on disk, in
+//! backups, exports and comparisons.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -116,7 +116,7 @@ fn several_documents_change_as_one_step_on_cores_and_in_a_cluster() {
             JSON.MGET a b none $.n => QUEUED
             EXEC => [12] 1 [1] [12] nil
             EVAL return(redis.call('JSON.MERGE',KEYS[1],'$',redis.call('JSON.GET',KEYS[2]))) 2 c b => OK
-            EVAL redis.call('JSON.CLEAR',KEYS[1]);redis.call('BF.ADD',KEYS[2],'y');string.rep('x',2^30) 2 a seen =~ nothing was done"#,
+            EVAL redis.call('JSON.CLEAR','a');redis.call('BF.ADD','seen','y');('x'):rep(2^30) 2 a seen =~ nothing was"#,
         );
         check(&mut reader.connect(), "JSON.MGET a b c new $.n => [1] [12] [12] nil\nBF.MEXISTS seen x y => 1 0");
         check(&mut reader.connect(), "MODULE LIST =~ name ReJSON\nINFO modules =~ module:name=search,");

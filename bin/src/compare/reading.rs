@@ -252,7 +252,7 @@ impl<'a> KeyReading<'a> {
             FilterChunk(cursor) => {
                 let [next, chunk] = reply.items()? else { return None };
                 let (next, chunk): (u64, _) = (next.number()?, chunk.text().unwrap_or_default());
-                // Servers cut the bits into different chunks. The cursor is the place behind one, and 1 behind the head.
+                // Servers cut the bits into different chunks. The cursor lies behind one, and is 1 behind the head.
                 let first = if cursor == 0 { u64::MAX / 2 } else { next.saturating_sub(chunk.len() as u64) };
                 (first..)
                     .zip(chunk)

@@ -58,7 +58,8 @@ pub(super) const FIRST_OF_TYPES: u16 = 168;
 
 macro_rules! with_their_rows {
     ($($(#[cfg($when:meta)])? $folder:ident $kind:tt $number:tt $name:tt $shape:tt $doc:tt)*) => {
-        const LISTS: &[&[Spec]] = &[ROWS, super::search_rows::ROWS, string::ROWS, $($(#[cfg($when)])? crate::types::$folder::ROWS),*];
+        const LISTS: &[&[Spec]] =
+            &[ROWS, super::search_rows::ROWS, string::ROWS, $($(#[cfg($when)])? crate::types::$folder::ROWS),*];
     };
 }
 crate::kind::all_kinds!(with_their_rows);

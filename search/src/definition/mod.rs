@@ -171,7 +171,7 @@ impl IndexDefinition {
     }
 
     /// This definition with more words in a group of synonyms. The arguments are those behind the name in
-    /// `FT.SYNUPDATE`. Synonyms hold for all documents, so `SKIPINITIALSCAN` leaves none out.
+    /// `FT.SYNUPDATE`.
     ///
     /// # Errors
     /// An argument is missing, or a limit is exceeded.
@@ -179,7 +179,9 @@ impl IndexDefinition {
         check_size(arguments, MOST_ARGUMENTS, MOST_BYTES)?;
         let (mut words, mut definition) = (OptionReader { rest: arguments }, self.clone());
         let group = words.value("FT.SYNUPDATE")?;
-        words.takes("SKIPINITIALSCAN");
+        if words.takes("SKIPINITIALSCAN") {
+            return Err(SearchError::unsupported("SKIPINITIALSCAN in FT.SYNUPDATE", "synonyms hold for all documents"));
+        }
         definition.synonym_groups.add("FT.SYNUPDATE", group, words.rest)?;
         definition.synonym_groups.settle()?;
         definition.with_fingerprint()

@@ -32,7 +32,7 @@ fn a_word_finds_the_words_of_its_groups_and_no_others() {
 fn synonyms_are_a_part_of_the_definition() {
     let plain = IndexDefinition::parse(&words("i SCHEMA t TEXT")).unwrap();
     let mut definition = plain.clone();
-    for update in ["y baby child", "x SKIPINITIALSCAN Child", "x boy child SCHEMA"] {
+    for update in ["y baby child", "x Child", "x boy child SCHEMA"] {
         definition = definition.with_synonyms(&words(update)).unwrap();
     }
     assert_ne!(definition.fingerprint, plain.fingerprint);
@@ -46,7 +46,7 @@ fn synonyms_are_a_part_of_the_definition() {
 fn synonyms_beyond_a_limit_are_refused() {
     let many: String = (0..10_000).map(|number| format!(" w{number}")).collect();
     let mut world = World::new(&format!("i SYNONYMS g 10000{many} SCHEMA t TEXT"), 1);
-    for update in ["", "g", "g SKIPINITIALSCAN", "g another", &format!("{} w1", "g".repeat(257))] {
+    for update in ["", "g", "g SKIPINITIALSCAN w1", "g another", &format!("{} w1", "g".repeat(257))] {
         assert!(world.definition.with_synonyms(&words(update)).is_err(), "{update}");
     }
     assert_eq!(world.search("w1", ""), "[0]");

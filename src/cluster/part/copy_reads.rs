@@ -62,7 +62,7 @@ impl ClusterPart {
         log.judge_copies((now, &mut state.store), read, layout, keys)
     }
 
-    /// As [`LogShards::judge_whole_shards`]. The first call begins the `read`, which stays `None` if no copy may answer.
+    /// As [`LogShards::judge_whole_shards`]. The first call begins the `read`, unless no copy may answer.
     #[cfg(feature = "search")]
     pub(crate) fn judge_whole_shards(
         &mut self,

@@ -1,7 +1,7 @@
 //! The searches that other nodes have asked this core for, as reads of one of its shards.
 //!
 //! ```text
-//!   the log asks ─▶ the question waits here ─▶ a task asks this node's cores ─▶ the log asks again, and gets the answer
+//!   the log asks ─▶ the question waits here ─▶ a task asks this node's cores ─▶ the log fetches the answer
 //! ```
 //!
 //! The log only carries them: it finds the primary, repeats a lost request, and gives up in time.

@@ -17,7 +17,6 @@ use gridkv_engine::disk::{DiskError, FileRole, USERS_FILE, read_functions, read_
 use crate::StartError;
 use crate::clock::random_seed;
 use crate::cluster::catalog::{CatalogChange, CatalogCopy};
-use crate::commands::functions::keeping::stored_indexes;
 use crate::commands::inquiries::{on_first_core, with_control};
 use crate::commands::{Answered, function_file};
 use crate::config::Config;
@@ -194,7 +193,8 @@ pub(crate) fn first_log(config: &Config) -> Result<Option<CatalogLog>, DiskError
 /// # Errors
 /// [`DiskError`]: their file is damaged, cannot be read, or is missing from its backup.
 pub fn stored_catalog(dir: &Path) -> Result<Vec<Vec<Vec<u8>>>, DiskError> {
-    Ok([stored_indexes(dir), commands_for(users_and_settings_in(dir)?.unwrap_or_default())].concat())
+    let others = commands_for(users_and_settings_in(dir)?.unwrap_or_default());
+    Ok([function_file::stored_indexes(dir), others].concat())
 }
 
 /// The same for this node, on core 0. Without a catalog these are its users, and the settings that were set since its

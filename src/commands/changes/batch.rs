@@ -87,8 +87,8 @@ impl CollectionEdits {
         CollectionEdit::all(self.kind, if self.are_opaque() { &[] } else { &self.bytes })
     }
 
-    /// Whether they change a JSON document or a Bloom filter. Only [`GridKv::apply`](crate::GridKv::apply) can make such
-    /// edits. Any other reader takes the [text](CollectionEdits::json_text), or else reads the key.
+    /// Whether they change a JSON document or a Bloom filter. Only [`GridKv::apply`](crate::GridKv::apply) can make
+    /// such edits. Any other reader takes the [text](CollectionEdits::json_text), or else reads the key.
     pub fn are_opaque(&self) -> bool {
         self.kind.has_private_elements() && !self.bytes.is_empty()
     }

@@ -1,4 +1,4 @@
-//! Keeps the libraries of functions, and the definitions of indexes: in a file of the data directory, and on the other nodes.
+//! Keeps libraries of functions and definitions of indexes: in a file of the data directory, and on the other nodes.
 //!
 //! In a cluster that shares its users they are a part of its [catalog](crate::commands::catalog), and the file is a
 //! copy for backups. Otherwise one change runs at a time. It is on disk before any client can call it, and on all nodes
@@ -7,22 +7,16 @@
 
 use std::path::Path;
 
-use gridkv_engine::disk::{DiskError, FUNCTIONS_FILE, read_functions};
+use gridkv_engine::disk::DiskError;
 
 use crate::clients::Caller;
 use crate::cluster::catalog::CatalogChange;
-use crate::commands::function_file::{as_text, dir_of, note_unsaved, save, save_heard};
+use crate::commands::function_file::{as_text, dir_of, note_unsaved, records_in, save, save_heard};
 use crate::commands::{Answered, catalog, messages};
 use crate::cores::gather::on_core;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::atomic::libraries::{FunctionCatalog, LibraryRecords};
 use crate::data::definitions::IndexRecords;
-
-fn records_in(dir: &Path) -> Result<LibraryRecords, DiskError> {
-    let Some(bytes) = read_functions(dir)? else { return Ok(LibraryRecords::default()) };
-    let why = "no key depends on it: remove this file, then load libraries and create indexes again".to_owned();
-    LibraryRecords::read(&bytes).ok_or(DiskError::Damaged { path: dir.join(FUNCTIONS_FILE), position: 0, why })
-}
 
 /// The code of the libraries in data directories or backups. Those of one cluster are merged, as its nodes would do.
 ///
@@ -31,11 +25,6 @@ fn records_in(dir: &Path) -> Result<LibraryRecords, DiskError> {
 pub fn stored_libraries(dirs: &[&Path]) -> Result<Vec<Vec<u8>>, DiskError> {
     let catalog = FunctionCatalog::of_all(dirs.iter().map(|dir| records_in(dir)).collect::<Result<Vec<_>, _>>()?);
     Ok(catalog.libraries().map(|(_, library)| library.code.clone().into_bytes()).collect())
-}
-
-/// The commands that make the indexes of a data directory or a backup. [`stored_libraries`] tells of a damaged file.
-pub(in crate::commands) fn stored_indexes(dir: &Path) -> Vec<Vec<Vec<u8>>> {
-    FunctionCatalog::of_all(records_in(dir)).indexes().commands()
 }
 
 /// Reads the file when the first core starts.

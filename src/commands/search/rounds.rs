@@ -123,7 +123,7 @@ impl<'a> QueryRounds<'a> {
             let known = Vec::from_iter(here.iter().map(|shard| (*shard, self.cleared.get(shard).copied())));
             let mut found = ask_cores(core, &question, known).await?;
             self.cleared.extend(found.shards.iter().copied());
-            if !found.is_behind && found.shards.len() < here.len() {
+            if (!found.is_behind || found.unbuilt > 0) && found.shards.len() < here.len() {
                 let answered = BTreeSet::from_iter(found.shards.iter().map(|(shard, _)| *shard));
                 self.unfit.extend(here.iter().filter(|shard| !answered.contains(shard)));
             }

@@ -84,7 +84,9 @@ pub(crate) async fn answer(
         match reached {
             _ if index.is_dropped() => return Ok(IndexFindings::default()),
             Ok(true) => break (work, false),
-            Ok(false) if is_before(if question.takes_any { PATIENCE } else { question.patience }) => {}
+            Ok(false) if is_before(PATIENCE) => {}
+            // The index of another copy may be built already.
+            Ok(false) if !question.takes_any && work.unbuilt_in(&mask) == 0 && is_before(question.patience) => {}
             Err(why) if why == NO_ROOM && is_before(PATIENCE) && core.state.borrow().store.budget().owes_room() => {
                 drop(work);
                 core.kick();

@@ -157,7 +157,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         protocol: Protocol,
         reply: &mut Vec<u8>,
     ) -> Result<(), ScriptStop> {
-        // Scripts of the releases up to version 9 call whatever their node has. A later type must not reach their nodes.
+        // Up to version 9, scripts call whatever their node has. A later type must not reach those releases.
         if let Some(novelty) = spec.novelty(args, self.reach.settings.cluster_version.max(LOG_3_VERSION)) {
             self.refuse(Some(spec.id), &command::novelty_refusal(novelty).into(), &mut Writer::new(protocol, reply));
             return Ok(());
