@@ -7,8 +7,9 @@
 use std::sync::Arc;
 
 use gridkv_search::{
-    CoreIndex, DocumentLoader, IndexDefinition, IndexedDocument, InquiryKind, InquiryStep, LoadedDocument, ReplyValue,
-    SearchError, SearchInquiry, SearchMeter, ShardMask, WantedContent, explain, without_pause,
+    CoreIndex, DocumentLoader, IndexDefinition, IndexedDocument, InquiryKind, InquiryStep, LoadAllowance,
+    LoadedDocument, ReplyValue, SearchError, SearchInquiry, SearchMeter, ShardMask, WantedContent, explain,
+    without_pause,
 };
 use libfuzzer_sys::fuzz_target;
 
@@ -16,7 +17,13 @@ use libfuzzer_sys::fuzz_target;
 struct ChangedDocument<'a>(&'a [&'a [u8]]);
 
 impl DocumentLoader for ChangedDocument<'_> {
-    async fn load(&mut self, _: &[u8], _: u16, wanted: &WantedContent) -> Result<Option<LoadedDocument>, SearchError> {
+    async fn load(
+        &mut self,
+        _: &[u8],
+        _: u16,
+        wanted: &WantedContent,
+        _: &mut LoadAllowance<'_>,
+    ) -> Result<Option<LoadedDocument>, SearchError> {
         let value = |at| self.0.iter().rev().nth(at).map(|value| value.to_vec());
         let values = (0..wanted.identifiers.len()).map(value).collect();
         Ok(Some(LoadedDocument { version: 2, whole: Vec::new(), values }))
@@ -55,7 +62,7 @@ fuzz_target!(|bytes: &[u8]| {
     _ = explain(&definition, &arguments, 1);
     let inputs = (0..definition.inputs().len()).map(|at| values.get(at).map(|value| value.to_vec())).collect();
     let (mut index, meter) = (CoreIndex::new(Arc::new(definition), 1), &mut SearchMeter::default());
-    let document = IndexedDocument { key: b"k".to_vec(), shard: 0, version: 1, deadline: 0, values: inputs };
+    let document = IndexedDocument { key: b"k".to_vec(), shard: 0, version: 1, deadline: 0, values: Ok(inputs) };
     without_pause(index.put(document, meter));
     _ = without_pause(search(&index, &arguments, values));
     without_pause(index.remove(0, b"k", meter));

@@ -18,12 +18,14 @@ use crate::geo::IndexedPoint;
 use crate::json_items::{JsonItems, copied, first_as_text, string_of};
 use crate::options::number_of;
 use crate::text::{MOST_WORD_BYTES, StemLanguage, push_lowered, take_word};
-use crate::{IndexDefinition, SearchMeter, Vector, VectorSchema, sort_long_items, term};
+use crate::{IndexDefinition, SearchError, SearchMeter, Vector, VectorSchema, sort_long_items, term};
 
 /// The indexed values of one document, together.
 const MOST_VALUE_BYTES: usize = 16 << 20;
-/// The words, tags, numbers, points and vectors of one document, together.
+/// The words, tags, numbers and points of one document, together.
 const MOST_OCCURRENCES: usize = 1 << 20;
+/// The memory of the vectors of one document in all fields, with their links in graphs.
+const MOST_VECTOR_BYTES: usize = 16 << 20;
 /// Only the beginning of a text decides its order.
 const MOST_SORTED_BYTES: usize = 4096;
 /// The positions between two texts of a JSON array, so that no phrase spans them.
@@ -130,9 +132,7 @@ impl AnalysedDocument {
         meter: &mut SearchMeter,
     ) -> Result<(AnalysedDocument, DocumentVectors), DocumentRefusal> {
         if let Some(filter) = &definition.filter {
-            let failure = |error: crate::SearchError| {
-                DocumentRefusal::Failed(format!("{} in the FILTER", error.text().trim_start_matches("ERR ")))
-            };
+            let failure = |error: SearchError| DocumentRefusal::Failed(format!("{} in the FILTER", error.reason()));
             if !filter.admits(key, values, meter).await.map_err(failure)? {
                 return Err(DocumentRefusal::Filtered);
             }
@@ -153,7 +153,7 @@ impl AnalysedDocument {
             return Err(format!("The indexed values have more than {MOST_VALUE_BYTES} bytes"));
         }
         let (mut found, mut vectors) = (TermOccurrences::default(), Vec::new());
-        let (mut sort_values, mut vector_hashes) = (Vec::new(), Vec::new());
+        let (mut sort_values, mut vector_hashes, mut vector_room) = (Vec::new(), Vec::new(), MOST_VECTOR_BYTES);
         for (number, field) in definition.fields.iter().enumerate() {
             meter.spend(4).await;
             let failure = |why: String| format!("{why} in the field `{}`", shown(&field.name));
@@ -166,7 +166,8 @@ impl AnalysedDocument {
             match &field.kind {
                 _ if !field.is_indexed => {}
                 SchemaFieldKind::Vector(schema) => {
-                    vectors.push((number, vectors_of(definition, schema, value, meter).await.map_err(failure)?));
+                    let own = vectors_of(definition, schema, value, &mut vector_room, meter).await;
+                    vectors.push((number, own.map_err(failure)?));
                     let mut hash = Xxh3Default::new();
                     hash_with_pauses(&mut hash, value, meter).await;
                     vector_hashes.push((number, hash.digest128()));
@@ -188,8 +189,14 @@ impl AnalysedDocument {
             };
         }
         let [language, score, payload] = special;
-        let language = language.and_then(|name| StemLanguage::parse(&name).ok()).unwrap_or(definition.language);
-        let score = score.and_then(|score| number_of(&score)).filter(|score| score.is_finite());
+        let language = language.filter(|name| !name.is_empty()).map(|name| StemLanguage::parse(&name)).transpose();
+        let language = language.map_err(|error| format!("{} in the LANGUAGE_FIELD", error.reason()))?;
+        let language = language.unwrap_or(definition.language);
+        let score = score.filter(|score| !score.is_empty()).map(|score| {
+            let refusal = || format!("`{}` in the SCORE_FIELD is no number from 0 to 1", shown(&score));
+            number_of(&score).filter(|score| (0.0..=1.0).contains(score)).ok_or_else(refusal)
+        });
+        let score = score.transpose()?;
         let document = AnalysedDocument {
             sort_values: sort_values.into(),
             vector_hashes: vector_hashes.into(),
@@ -301,14 +308,21 @@ impl<'a> FieldItems<'a> {
     }
 }
 
+/// `room` has the bytes that the vectors of the document may still take.
 async fn vectors_of(
     definition: &IndexDefinition,
     schema: &VectorSchema,
     value: &[u8],
+    room: &mut usize,
     meter: &mut SearchMeter,
 ) -> Result<Vec<Vector>, String> {
-    let reason = |error: crate::SearchError| error.text().trim_start_matches("ERR ").to_owned();
+    let reason = |error: SearchError| error.reason();
+    let mut count_one = || {
+        let refusal = || format!("The vectors of the document would take more than {MOST_VECTOR_BYTES} bytes");
+        room.checked_sub(schema.indexed_bytes()).map(|left| *room = left).ok_or_else(refusal)
+    };
     if !definition.is_json() {
+        count_one()?;
         meter.spend(schema.dimensions() / 4).await;
         return Ok(vec![schema.vector_of_field(value).map_err(reason)?]);
     }
@@ -316,9 +330,10 @@ async fn vectors_of(
     while let Some(item) = matches.next(meter).await {
         if item == b"null" {
             continue;
-        } else if !item.starts_with(b"[") || vectors.len() >= MOST_OCCURRENCES / 16 {
-            return Err("A vector is no array, or there are too many vectors".into());
+        } else if !item.starts_with(b"[") {
+            return Err("A vector is no array".into());
         }
+        count_one()?;
         let mut elements = JsonItems::of(item);
         numbers.clear();
         while numbers.len() <= schema.dimensions()

@@ -3,7 +3,7 @@
 //! An *identifier* is a field of a hash, or a path in a JSON document. Its *value* is the field's bytes, or the text of
 //! a JSON array of all that the path selects. A value is `None` if the field is missing or the path selects nothing.
 
-use crate::SearchError;
+use crate::{LoadAllowance, SearchError};
 
 /// The present state of a key, as far as an index needs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,8 +16,9 @@ pub struct IndexedDocument {
     pub version: u128,
     /// The Unix milliseconds at which the key or one of its fields expires; 0 = never.
     pub deadline: u64,
-    /// The value of each identifier that the definition names as its inputs, in their order.
-    pub values: Vec<Option<Vec<u8>>>,
+    /// The value of each identifier that the definition names as its inputs, in their order. An error says why they
+    /// cannot be read, and the document counts as a failure.
+    pub values: Result<Vec<Option<Vec<u8>>>, SearchError>,
 }
 
 /// What a query needs of a document.
@@ -42,14 +43,15 @@ pub struct LoadedDocument {
 
 /// Reads the documents of a core. Writes go on while a query pauses, so a document may be newer than its index.
 pub trait DocumentLoader {
-    /// `None` if the key has no document of the index's type any more.
+    /// `None` if the key has no document of the index's type any more. All work and all bytes count at the allowance.
     ///
     /// # Errors
-    /// A path is malformed, or the document cannot be read.
+    /// A path is malformed, the document cannot be read, or the allowance refuses.
     fn load(
         &mut self,
         key: &[u8],
         shard: u16,
         wanted: &WantedContent,
+        allowance: &mut LoadAllowance<'_>,
     ) -> impl Future<Output = Result<Option<LoadedDocument>, SearchError>>;
 }

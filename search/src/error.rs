@@ -16,10 +16,20 @@ impl SearchError {
         SearchError::new(format!("ERR {feature} is not supported: {why}"))
     }
 
+    /// The text without its prefix, as the reason why a document cannot be indexed.
+    pub(crate) fn reason(&self) -> String {
+        self.0.trim_start_matches("ERR ").to_owned()
+    }
+
     /// The text of the reply.
     pub fn text(&self) -> &str {
         &self.0
     }
+}
+
+/// For two different values that are to have one name in a row or a hit.
+pub(crate) fn named_twice(name: &[u8]) -> SearchError {
+    SearchError::new(format!("ERR Property `{}` specified more than once", shown(name)))
 }
 
 /// The beginning of a client's argument, for the text of an error.

@@ -31,6 +31,12 @@ pub(crate) struct HitStanding<'a> {
 }
 
 impl FoundHit {
+    /// About what it takes in a box, with its places in a list and in a sort.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let sorted = self.sort_value.as_ref().map_or(0, SortValue::bytes);
+        size_of::<FoundHit>() + 64 + self.key.len() + sorted + size_of_val(&self.distances[..])
+    }
+
     pub(crate) fn standing(&self) -> HitStanding<'_> {
         HitStanding {
             key: &self.key,

@@ -42,6 +42,7 @@ pub use aggregate::{
     AggregateArguments, AggregateAttribute, AggregateCursor, AggregateInput, AggregateOutcome, AggregatePartial,
     AggregatePlan, Aggregation,
 };
+pub use allowance::LoadAllowance;
 pub use definition::{DocumentSource, IndexDefinition};
 pub use document::{DocumentLoader, IndexedDocument, LoadedDocument, WantedContent};
 pub use error::SearchError;
@@ -52,4 +53,4 @@ pub use reply::ReplyValue;
 pub use shards::ShardMask;
 pub use sorting::{sort_long_items, sort_with_pauses};
 pub use vector::{HybridPolicy, Vector, VectorHit, VectorIndex, VectorQueryOptions, VectorSchema};
-pub use work::{SearchMeter, without_pause};
+pub use work::{SearchMeter, SearchRoom, without_pause};

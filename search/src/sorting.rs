@@ -4,8 +4,9 @@ use std::cmp::Ordering;
 
 use crate::SearchMeter;
 
-/// The items that are sorted without a pause.
+/// The items that are sorted without a pause; fewer, if they reach so many units.
 const FIRST_RUN: usize = 16;
+const FIRST_RUN_UNITS: usize = 1024;
 /// What a comparison and a move cost, in the units of the meter.
 const UNITS_PER_STEP: usize = 3;
 
@@ -25,9 +26,16 @@ pub async fn sort_long_items<T>(
     let mut runs = Vec::with_capacity(items.len().div_ceil(FIRST_RUN));
     let mut unsorted = std::mem::take(items).into_iter();
     while unsorted.len() > 0 {
-        let mut run: Vec<T> = unsorted.by_ref().take(FIRST_RUN).collect();
+        let (mut run, mut run_units) = (Vec::with_capacity(FIRST_RUN.min(unsorted.len())), 0);
+        while run.len() < FIRST_RUN
+            && run_units < FIRST_RUN_UNITS
+            && let Some(item) = unsorted.next()
+        {
+            run_units += units(&item);
+            run.push(item);
+        }
         run.sort_by(&compare);
-        meter.spend(4 * run.iter().map(units).sum::<usize>()).await;
+        meter.spend(4 * run_units).await;
         runs.push(run);
     }
     drop(unsorted);
@@ -73,6 +81,21 @@ mod tests {
             without_pause(sort_with_pauses(&mut items, &mut SearchMeter::default(), |a, b| a.0.cmp(&b.0)));
             assert_eq!(items, expected);
         }
+    }
+
+    #[test]
+    fn a_pause_follows_each_comparison_of_long_items() {
+        let (mut items, mut meter, comparisons) = (shuffled(40), SearchMeter::default(), Cell::new(0));
+        let compare = |a: &(usize, usize), b: &(usize, usize)| {
+            comparisons.set(comparisons.get() + 1);
+            a.cmp(b)
+        };
+        let mut sort = Box::pin(sort_long_items(&mut items, &mut meter, |_| 1 << 20, compare));
+        while sort.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+            assert!(comparisons.take() <= 1);
+        }
+        drop(sort);
+        assert!(items.len() == 40 && items.is_sorted());
     }
 
     #[test]

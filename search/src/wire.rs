@@ -122,11 +122,27 @@ pub(crate) struct MessageWriter {
     /// Short frames are joined into blocks, and a long one is a block of its own.
     blocks: Vec<Vec<u8>>,
     bytes: usize,
+    /// The bytes that the room has admitted; `None` for a question.
+    admitted: Option<usize>,
 }
 
 impl MessageWriter {
-    pub(crate) fn push(&mut self, frame: Vec<u8>) -> Result<(), SearchError> {
+    pub(crate) fn of_answer() -> MessageWriter {
+        MessageWriter { admitted: Some(0), ..MessageWriter::default() }
+    }
+
+    pub(crate) fn push(&mut self, frame: Vec<u8>, meter: &mut SearchMeter) -> Result<(), SearchError> {
         self.bytes += 4 + frame.len();
+        if self.bytes > MOST_MESSAGE_BYTES {
+            return Err(too_large());
+        }
+        if let (Some(room), Some(admitted)) = (&meter.room, &mut self.admitted)
+            && self.bytes - *admitted > 4 * BLOCK_BYTES
+        {
+            room.admit_answer(self.bytes - std::mem::replace(admitted, self.bytes))?;
+        }
+        // The blocks are copied into the message.
+        meter.hold(2 * self.bytes)?;
         let length = (frame.len() as u32).to_le_bytes();
         match self.blocks.last_mut().filter(|block| block.len() < BLOCK_BYTES) {
             Some(block) => block.extend_from_slice(&length),
@@ -136,7 +152,7 @@ impl MessageWriter {
             Some(block) => block.extend_from_slice(&frame),
             None => self.blocks.push(frame),
         }
-        if self.bytes > MOST_MESSAGE_BYTES { Err(too_large()) } else { Ok(()) }
+        Ok(())
     }
 
     /// Frees a message that will not be sent.
@@ -151,11 +167,11 @@ impl MessageWriter {
     ) -> Result<(), SearchError> {
         let shape = |own: &LoadedDocument| (own.whole.len() as u32, own.values.iter().map(Option::is_some).collect());
         meter.spend(20 + hit.key.len() / 32).await;
-        self.push(archived(&HitFrame { hit, content: content.as_ref().map(shape) })?)?;
+        self.push(archived(&HitFrame { hit, content: content.as_ref().map(shape) })?, meter)?;
         let LoadedDocument { whole, values, .. } = content.unwrap_or_default();
         for frame in whole.into_iter().flat_map(<[Vec<u8>; 2]>::from).chain(values.into_iter().flatten()) {
             meter.spend(2 + frame.len().min(BLOCK_BYTES) / 32).await;
-            self.push(frame)?;
+            self.push(frame, meter)?;
         }
         Ok(())
     }

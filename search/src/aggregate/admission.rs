@@ -3,6 +3,7 @@
 use super::evaluation::evaluate;
 use super::expression::{ExpressionInstruction, parse_expression};
 use super::loading::{PropertySource, RowRecipe};
+use crate::allowance::{MOST_INPUT_MS, WorkAllowance};
 use crate::options::bad_option;
 use crate::{SearchError, SearchMeter};
 
@@ -75,6 +76,11 @@ impl DocumentFilter {
             return Err(SearchError::new("ERR The document cannot be read"));
         }
         let (row, _) = self.recipe.values((key, 0.0, &[]), inputs, meter).await?;
-        Ok(evaluate(&self.code, &row, meter).await?.is_true())
+        // A meter of its own ends at the same point in an index and in any query.
+        let mut own = SearchMeter::default();
+        let work = WorkAllowance::new(&mut own, MOST_INPUT_MS);
+        let is_true = evaluate(&self.code, &row, work.meter).await.map(|value| value.is_true());
+        meter.spend(work.meter.spent() as usize).await;
+        if work.meter.is_overdue() { Err(SearchError::new("ERR There is too much work")) } else { is_true }
     }
 }

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use super::limits::{ALLOCATION_BYTES, MAX_GROUPS_OF_ROW, MAX_HELD_BYTES, check_count, check_held, units_for};
+use super::limits::{ALLOCATION_BYTES, MAX_GROUPS_OF_ROW, MAX_HELD_BYTES, check_count, check_held, hold, units_for};
 use super::plan::{RowArrangement, RowGrouping};
 use super::reducers::{GroupReducer, LOOKUP_UNITS, ReducerState};
 use super::value::{AggregateRow, PropertyScalar, PropertyValue, numbered_place, scalars_bytes, shed_rows};
@@ -44,7 +44,7 @@ impl LeadingRows {
         if end <= arrangement.offset || self.has_threshold && row_order(arrangement, &row, &self.rows[end - 1]).is_gt()
         {
             row.shed(meter).await;
-            return Ok(());
+            return meter.work(0).await;
         }
         self.bytes += bytes;
         meter.make_room(&mut self.rows).await;
@@ -54,7 +54,8 @@ impl LeadingRows {
         if self.rows.len() > end.saturating_add(spare) {
             self.cut(arrangement, meter).await;
         }
-        check_held(self.bytes)
+        hold(self.bytes, meter)?;
+        meter.work(0).await
     }
 
     async fn cut(&mut self, arrangement: &RowArrangement, meter: &mut SearchMeter) {
@@ -142,14 +143,15 @@ impl RowGroups {
                 let item = items.get(combination % count).unwrap_or(&PropertyScalar::Null);
                 combination /= count;
                 bytes += item.memory_bytes();
-                check_held(bytes)?;
+                hold(bytes, meter)?;
                 values.push(item.clone());
-                meter.spend(LOOKUP_UNITS + units_for(item.memory_bytes())).await;
+                meter.work(LOOKUP_UNITS + units_for(item.memory_bytes())).await?;
             }
             let (states, held) = self.group(grouping, values)?;
             for (reducer, state) in grouping.reducers.iter().zip(states) {
                 reducer.add(state, row, held, meter).await?;
             }
+            hold(*held, meter)?;
         }
         Ok(())
     }
@@ -164,10 +166,19 @@ impl RowGroups {
     }
 
     /// One row for each group, in the order of their values. It lacks the properties of later steps.
-    pub(super) async fn finish(self, grouping: &RowGrouping, meter: &mut SearchMeter) -> Vec<AggregateRow> {
+    pub(super) async fn finish(
+        mut self,
+        grouping: &RowGrouping,
+        meter: &mut SearchMeter,
+    ) -> Result<Vec<AggregateRow>, SearchError> {
         let mut rows = Vec::with_capacity(self.groups.len());
-        for (values, states) in self.groups {
-            meter.spend(LOOKUP_UNITS + values.len()).await;
+        while let Some((values, states)) = self.groups.pop_first() {
+            if let Err(error) = meter.work(LOOKUP_UNITS + values.len()).await {
+                self.groups.insert(values, states);
+                self.shed(meter).await;
+                shed_rows(rows, meter).await;
+                return Err(error);
+            }
             let mut all = Vec::with_capacity(values.len() + states.len());
             all.extend(values.into_iter().map(PropertyValue::One));
             for (reducer, state) in grouping.reducers.iter().zip(states) {
@@ -175,6 +186,6 @@ impl RowGroups {
             }
             rows.push(AggregateRow { place: numbered_place(rows.len()), values: all, extras: Vec::new() });
         }
-        rows
+        Ok(rows)
     }
 }

@@ -54,7 +54,7 @@ pub(super) async fn evaluate<'a>(
             }
             ExpressionInstruction::Jump(target) => next = *target,
         }
-        meter.spend(units).await;
+        meter.work(units).await?;
     }
     Ok(stack.pop().expect(BALANCED))
 }

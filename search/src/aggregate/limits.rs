@@ -1,6 +1,6 @@
 //! The bounds of one aggregation, and the refusals beyond them.
 
-use crate::SearchError;
+use crate::{SearchError, SearchMeter};
 
 /// The steps that a client may write, and the bytes of all their words. They are parsed without a pause.
 pub(super) const MAX_STEPS: usize = 256;
@@ -12,7 +12,7 @@ pub(super) const MAX_DEPTH: usize = 64;
 /// The result of an expression or of a function, and a text that a function reads to its end.
 pub(super) const MAX_VALUE_BYTES: usize = 1 << 20;
 /// What is loaded of a document, what `APPLY` adds to a row between two other steps, and all that one evaluation makes.
-pub(super) const MAX_ROW_BYTES: usize = 8 << 20;
+pub(crate) const MAX_ROW_BYTES: usize = 8 << 20;
 /// The rows or groups that one step holds on one core, and the reply. It also bounds the time to free them.
 pub(super) const MAX_HELD_BYTES: usize = 64 << 20;
 /// The groups that one row joins, if it is grouped by lists.
@@ -37,6 +37,12 @@ pub(super) fn check_held(bytes: usize) -> Result<(), SearchError> {
         )));
     }
     Ok(())
+}
+
+/// As [`check_held`], and reserves them twice: what a step makes of them, or their encoding, exists beside them.
+pub(super) fn hold(bytes: usize, meter: &mut SearchMeter) -> Result<(), SearchError> {
+    check_held(bytes)?;
+    meter.hold(2 * bytes)
 }
 
 /// Refuses a `count` of `things` above `limit`.

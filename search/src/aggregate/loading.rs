@@ -19,7 +19,7 @@ pub struct AggregateInput {
 }
 
 /// Where the first value of a property comes from.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum PropertySource {
     /// Nowhere: a step computes it, or no document can have it.
     Nothing,
@@ -73,7 +73,7 @@ impl RowRecipe {
                         true => json_value(first_match(text, meter).await),
                         false => Some(field_value(text, is_numeric)),
                     };
-                    meter.spend(if is_folded { text.len() } else { units_for(text.len()) }).await;
+                    meter.work(if is_folded { text.len() } else { units_for(text.len()) }).await?;
                     if is_folded { value.map(folded).transpose()? } else { value }
                 }
             };
@@ -105,6 +105,7 @@ impl RowRecipe {
                 meter.spend(2).await;
             }
         }
+        meter.hold(2 * bytes)?;
         meter.spend(units_for(bytes) + 4 * values.len()).await;
         Ok(AggregateRow { place: key, values, extras })
     }

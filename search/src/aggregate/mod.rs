@@ -35,6 +35,7 @@ mod value;
 pub(crate) use admission::DocumentFilter;
 pub use arguments::AggregateArguments;
 pub use cursor::AggregateCursor;
+pub(crate) use limits::MAX_ROW_BYTES;
 pub use loading::AggregateInput;
 pub use output::AggregateOutcome;
 pub use plan::{AggregateAttribute, AggregatePlan};

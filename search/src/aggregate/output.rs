@@ -1,7 +1,7 @@
 //! Makes the reply of an aggregation from its last rows, at once or in the pages of a cursor.
 
 use super::cursor::AggregateCursor;
-use super::limits::{ALLOCATION_BYTES, check_held, units_for};
+use super::limits::{ALLOCATION_BYTES, hold, units_for};
 use super::plan::AggregatePlan;
 use super::shapes::{ShownRow, row_reply, rows_reply};
 use super::value::{AggregateRow, PropertyScalar, PropertyValue, number_text, shed_rows, text_bytes};
@@ -42,7 +42,7 @@ pub(super) async fn outcome(
             Some(cursor) => cursor.push(row, held - before, meter).await,
             None => replies.push(row_reply(row, is_resp3)),
         }
-        if let Err(error) = check_held(held) {
+        if let Err(error) = hold(held, meter) {
             shed_rows(rows, meter).await;
             ReplyValue::Array(replies).shed(meter).await;
             return Err(error);

@@ -3,14 +3,14 @@
 //! A *stage* is some steps that take one row at a time, and then one that must see all rows: a grouping, or an
 //! arrangement, which sorts and limits. Cores run the first stage. The last stage is always an arrangement.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::arguments::{AggregateArguments, PagingOptions, WrittenReducer, WrittenStep, bad_arguments};
 use super::expression::{ExpressionInstruction, parse_expression};
 use super::limits::{MAX_PROPERTIES, check_count};
 use super::loading::{PropertySource, RowRecipe};
 use super::reducers::GroupReducer;
-use crate::error::shown;
+use crate::error::{named_twice, shown};
 use crate::{SearchError, WantedContent};
 
 /// As in Redis, the rows of a last `SORTBY` that has neither `MAX` nor `LIMIT`.
@@ -184,13 +184,6 @@ impl StagePlanner<'_> {
     }
 
     fn load(&mut self, source: &[u8], name: &[u8]) -> Result<(), SearchError> {
-        if let Some(&index) = self.names.get(name) {
-            // An earlier step has loaded it by naming it.
-            if let PropertySource::Content { is_folded, .. } = &mut self.recipe.sources[index] {
-                *is_folded = false;
-            }
-            return Ok(());
-        }
         let yielded = self.names.get(source).map(|&index| self.recipe.sources[index]);
         let source = match (yielded, (self.attribute)(source)) {
             (Some(yielded @ (PropertySource::Distance(_) | PropertySource::Score)), _) => yielded,
@@ -199,7 +192,20 @@ impl StagePlanner<'_> {
             _ if self.recipe.is_json && !source.starts_with(b"$") => PropertySource::Nothing,
             _ => self.content(source, false, false),
         };
-        self.define(name, source).map(drop)
+        let index = self.define(name, source)?;
+        // An earlier step may have loaded it by naming it.
+        match (&mut self.recipe.sources[index], source) {
+            (PropertySource::Content { index: known, is_folded, .. }, PropertySource::Content { index, .. })
+                if *known == index =>
+            {
+                *is_folded = false;
+            }
+            (_, PropertySource::Nothing) => {}
+            (known @ PropertySource::Nothing, _) if !self.computed.contains(&index) => *known = source,
+            (known, _) if *known == source => {}
+            _ => return Err(named_twice(name)),
+        }
+        Ok(())
     }
 
     /// The index of a property that a step reads. Before the first grouping, an attribute is loaded by being named.
@@ -248,9 +254,17 @@ impl StagePlanner<'_> {
             }
             WrittenStep::Group { by, reducers } => self.group(by, reducers)?,
             WrittenStep::Sort { by, max } => {
-                let by = by.iter().map(|(name, is_descending)| Ok((self.find(name, false)?, *is_descending)));
-                let by = by.collect::<Result<_, SearchError>>()?;
-                self.end_stage(StageEnd::Arrange(RowArrangement { by, offset: 0, end: max.unwrap_or(usize::MAX) }));
+                // A property that is named again decides nothing. Without it, a comparison reads at most one row.
+                let (mut keys, mut seen) = (Vec::new(), BTreeSet::new());
+                for (name, is_descending) in by {
+                    let property = self.find(name, false)?;
+                    keys.extend(seen.insert(property).then_some((property, *is_descending)));
+                }
+                self.end_stage(StageEnd::Arrange(RowArrangement {
+                    by: keys,
+                    offset: 0,
+                    end: max.unwrap_or(usize::MAX),
+                }));
             }
             WrittenStep::Limit { offset, count } => self.limit(*offset, *count),
         }
@@ -266,7 +280,7 @@ impl StagePlanner<'_> {
         self.names.clear();
         for (index, name) in names.iter().chain(written.iter().map(|reducer| &reducer.name)).enumerate() {
             if self.define(name, PropertySource::Nothing)? != index {
-                return Err(SearchError::new(format!("ERR Property `{}` specified more than once", shown(name))));
+                return Err(named_twice(name));
             }
         }
         Ok(())

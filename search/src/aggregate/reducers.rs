@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::arguments::{WrittenReducer, bad_arguments, parse_count, parse_direction, property_name};
 use super::exact_sum::ExactMoments;
-use super::limits::{MAX_ROW_BYTES, check_held, check_size, malformed_partial, units_for};
+use super::limits::{MAX_ROW_BYTES, check_held, check_size, hold, malformed_partial, units_for};
 use super::value::{AggregateRow, PropertyScalar, PropertyValue, parse_number, text_bytes};
 use crate::error::shown;
 use crate::{SearchError, SearchMeter};
@@ -187,7 +187,7 @@ impl GroupReducer {
         held: &mut usize,
         meter: &mut SearchMeter,
     ) -> Result<(), SearchError> {
-        meter.spend(2).await;
+        meter.work(2).await?;
         if self.function == ReducerFunction::Count {
             return self.merge(state, ReducerShare::Count(1), held);
         }
@@ -201,7 +201,7 @@ impl GroupReducer {
             return self.merge(state, ReducerShare::First(candidate), held);
         }
         for (index, item) in value.items().iter().enumerate() {
-            meter.spend(LOOKUP_UNITS + units_for(item.memory_bytes() + row.place.len())).await;
+            meter.work(LOOKUP_UNITS + units_for(item.memory_bytes() + row.place.len())).await?;
             if let ReducerState::Moments(moments) = state {
                 let before = moments.heap_bytes();
                 if let Some(number) = item.as_number() {
@@ -212,7 +212,7 @@ impl GroupReducer {
                 self.merge(state, share, held)?;
             }
         }
-        check_held(*held)
+        hold(*held, meter)
     }
 
     /// The share of the item with this index in the row with this place.

@@ -8,7 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::collector::{LeadingRows, RowGroups};
 use super::evaluation::{applied, evaluate};
-use super::limits::{MAX_ROW_BYTES, check_size, malformed_partial, units_for};
+use super::limits::{MAX_ROW_BYTES, check_size, hold, malformed_partial, units_for};
 use super::loading::AggregateInput;
 use super::output::{AggregateOutcome, outcome};
 use super::plan::{AggregatePlan, AggregateStage, RowStep, StageEnd};
@@ -129,10 +129,10 @@ impl StageProgress {
         self.groups.shed(meter).await;
     }
 
-    async fn finish(self, stage: &AggregateStage, meter: &mut SearchMeter) -> Vec<AggregateRow> {
+    async fn finish(self, stage: &AggregateStage, meter: &mut SearchMeter) -> Result<Vec<AggregateRow>, SearchError> {
         match &stage.end {
             StageEnd::Group(grouping) => self.groups.finish(grouping, meter).await,
-            StageEnd::Arrange(arrangement) => self.leading.finish(arrangement, meter).await,
+            StageEnd::Arrange(arrangement) => Ok(self.leading.finish(arrangement, meter).await),
         }
     }
 }
@@ -203,7 +203,7 @@ impl Aggregation {
             aligned.extend_from_slice(&batch);
             let pieces = rkyv::from_bytes::<Vec<PartialPiece>, Failure>(&aligned).map_err(|_| malformed_partial())?;
             for piece in pieces {
-                meter.spend(LOOKUP_UNITS + units_for(piece.memory_bytes())).await;
+                meter.work(LOOKUP_UNITS + units_for(piece.memory_bytes())).await?;
                 match (end, piece) {
                     (StageEnd::Arrange(arrangement), PartialPiece::Row(row)) if row.values.len() == width => {
                         self.first.leading.add(arrangement, row, meter).await?;
@@ -219,6 +219,7 @@ impl Aggregation {
                     _ => return Err(malformed_partial()),
                 }
             }
+            hold(group.as_ref().map_or(0, |(_, held)| **held), meter)?;
         }
         Ok(())
     }
@@ -233,7 +234,7 @@ impl Aggregation {
         let mut total = progress.rows;
         for (stage, next) in plan.stages.iter().zip(&plan.stages[1..]) {
             let width = if let StageEnd::Group(grouping) = &stage.end { Some(grouping.width) } else { None };
-            let mut rows = std::mem::take(&mut progress).finish(stage, meter).await.into_iter();
+            let mut rows = std::mem::take(&mut progress).finish(stage, meter).await?.into_iter();
             while let Some(mut row) = rows.next() {
                 if let Some(width) = width {
                     row.values.reserve_exact(width - row.values.len());
@@ -249,7 +250,7 @@ impl Aggregation {
                 total = progress.rows;
             }
         }
-        let rows = progress.finish(plan.stages.last().expect("a plan has a stage"), meter).await;
+        let rows = progress.finish(plan.stages.last().expect("a plan has a stage"), meter).await?;
         outcome(&plan, rows, total, is_resp3, meter).await
     }
 }

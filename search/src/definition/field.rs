@@ -7,6 +7,22 @@ use crate::{ReplyValue, SearchError, VectorSchema};
 /// The greatest weight of a field or a clause.
 pub(crate) const MOST_WEIGHT: f64 = 1e6;
 
+/// Whether a word that follows an identifier goes on with its field: `AS`, or a type.
+fn continues_field(word: &[u8]) -> bool {
+    word.eq_ignore_ascii_case(b"AS") || is_type(word)
+}
+
+fn is_type(word: &[u8]) -> bool {
+    ["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR", "GEOSHAPE"].iter().any(|own| word.eq_ignore_ascii_case(own.as_bytes()))
+}
+
+/// Whether these words can only be `identifier AS name type`, even if the identifier is also the name of an option.
+/// The canonical form writes each field so. In Redis, an option before these three words is always an error.
+fn begins_field(words: &[&[u8]]) -> bool {
+    let [_, mark, name, kind, ..] = words else { return false };
+    mark.eq_ignore_ascii_case(b"AS") && !continues_field(name) && is_type(kind)
+}
+
 /// A field that queries can name.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SchemaField {
@@ -93,7 +109,7 @@ impl SchemaField {
             indexes_empty: false,
             has_suffix_trie: false,
         };
-        loop {
+        while !begins_field(words.rest) {
             let keyword = words.keyword();
             let mut behind = OptionReader { rest: words.rest.get(1..).unwrap_or_default() };
             match (keyword.as_str(), &mut field.kind) {
@@ -125,6 +141,24 @@ impl SchemaField {
         let keeps_case = is_json || matches!(field.kind, Numeric | Tag { is_case_sensitive: true, .. });
         field.is_sorted_raw |= field.is_sortable && keeps_case;
         Ok(field)
+    }
+
+    /// Refuses a field that the canonical form would read as an option of the field before it.
+    pub(super) fn check_behind(&self, before: &SchemaField, is_json: bool) -> Result<(), SearchError> {
+        if !continues_field(&self.name) {
+            return Ok(());
+        }
+        let mut canonical = Vec::new();
+        before.push_arguments(&mut canonical);
+        let first = canonical.len();
+        self.push_arguments(&mut canonical);
+        let canonical = Vec::from_iter(canonical.iter().map(Vec::as_slice));
+        let mut words = OptionReader { rest: &canonical };
+        if SchemaField::parse(&mut words, is_json).is_ok() && words.rest.len() == canonical.len() - first {
+            return Ok(());
+        }
+        let (identifier, name) = (shown(&self.identifier), shown(&self.name));
+        Err(bad_option("SCHEMA", &format!("`{identifier} AS {name}` reads as an option: choose another name")))
     }
 
     /// Its options without a value, in the order of `FT.INFO`.

@@ -206,6 +206,9 @@ impl IndexDefinition {
             if self.field_numbers.insert(field.name.clone(), self.fields.len()).is_some() {
                 return Err(SearchError::new(format!("ERR Duplicate field in schema - {}", shown(&field.name))));
             }
+            if let Some(before) = self.fields.last() {
+                field.check_behind(before, self.is_json())?;
+            }
             field.input = self.input_for(&field.identifier);
             if let SchemaFieldKind::Text { number, weight, .. } = &mut field.kind {
                 *number = self.text_weights.len();

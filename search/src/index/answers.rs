@@ -24,7 +24,7 @@ impl CoreIndex {
         loader: &mut impl DocumentLoader,
         meter: &mut SearchMeter,
     ) -> Result<Vec<u8>, SearchError> {
-        let mut out = MessageWriter::default();
+        let mut out = MessageWriter::of_answer();
         match self.write_answer(MessageReader::new(question)?, mask, loader, &mut out, meter).await {
             Ok(head) => out.finish(&head, meter).await,
             Err(error) => {
@@ -59,14 +59,17 @@ impl CoreIndex {
                     .await;
                 let work = WorkAllowance::new(meter, request.timeout_ms);
                 let mut selection = HitSelection::new(self, &request, &head.counts, mask, work).await?;
-                match task {
+                let answer = match task {
                     QuestionTask::Rank { must_load } => selection.rank(must_load, loader, out).await?,
                     QuestionTask::Load => selection.load_named(question, mask, loader, out).await?,
                     QuestionTask::Aggregate { best_score } => {
                         selection.aggregate(question, best_score, mask, loader, out).await?
                     }
                     _ => AnswerHead::Counted(selection.counts().await?),
-                }
+                };
+                // A loop may have stopped early.
+                selection.work.spend(0).await?;
+                answer
             }
         })
     }
@@ -114,7 +117,7 @@ impl CoreIndex {
                 for number in list.iter().copied().chain(bitmap.into_iter().flatten()) {
                     meter.spend(10).await;
                     if mask.contains(self.table.entry(number).shard) {
-                        out.push(term[head.len()..].to_vec())?;
+                        out.push(term[head.len()..].to_vec(), meter)?;
                         meter.spend(LOOKUP_UNITS + term.len() / 32).await;
                         break;
                     }
@@ -170,7 +173,7 @@ impl HitSelection<'_> {
         }
         let partial = aggregation.into_partial(self.work.meter).await;
         for batch in partial.batches {
-            out.push(batch)?;
+            out.push(batch, self.work.meter)?;
             self.work.meter.spend(20).await;
         }
         Ok(AnswerHead::Aggregated { rows: partial.rows })

@@ -70,14 +70,21 @@ impl CoreIndex {
         {
             return;
         }
-        let fingerprint = fingerprint_of(&values, meter).await;
+        let fingerprint = match &values {
+            Ok(values) => fingerprint_of(values, meter).await,
+            Err(error) => !fingerprint_of(&[Some(error.text().into())], meter).await,
+        };
         meter.spend(2 * LOOKUP_UNITS).await;
         if let Some(number) = known.filter(|number| self.table.entry(*number).fingerprint == fingerprint) {
             let mut entry = self.table.take(number);
             (entry.version, entry.deadline) = (version, deadline);
             return self.table.insert(number, entry);
         }
-        let (analysed, vectors) = match AnalysedDocument::of(&self.definition, &key, &values, meter).await {
+        let analysed = match values {
+            Ok(values) => AnalysedDocument::of(&self.definition, &key, &values, meter).await,
+            Err(error) => Err(DocumentRefusal::Failed(error.reason())),
+        };
+        let (analysed, vectors) = match analysed {
             Ok((analysed, vectors)) => (Ok(analysed), vectors),
             // With a deadline it stays in the table, because the filter may admit it once a field has expired.
             Err(DocumentRefusal::Filtered) if deadline == 0 => return self.remove(shard, &key, meter).await,

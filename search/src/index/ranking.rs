@@ -7,12 +7,14 @@ use roaring::RoaringBitmap;
 
 use super::LOOKUP_UNITS;
 use super::selection::HitSelection;
+use crate::aggregate::MAX_ROW_BYTES;
+use crate::allowance::MOST_INPUT_BYTES;
 use crate::analysis::{AnalysedDocument, SortValue, fingerprint_of};
 use crate::definition::SchemaFieldKind;
 use crate::hit::{FoundHit, HitOrder, HitStanding};
 use crate::query::{SortTarget, VectorReach};
-use crate::wire::{AnswerHead, MessageWriter};
-use crate::{DocumentLoader, LoadedDocument, SearchError, WantedContent};
+use crate::wire::{AnswerHead, MOST_MESSAGE_BYTES, MessageWriter};
+use crate::{DocumentLoader, LoadAllowance, LoadedDocument, SearchError, WantedContent};
 
 /// To load a document, without its bytes, in the units of the meter.
 const LOAD_UNITS: usize = 60;
@@ -175,6 +177,7 @@ impl HitSelection<'_> {
         let first = &mut progress.first;
         first.reserve_exact(room.min(numbers.len() as usize));
         let (mut is_cut, mut lost, mut distances) = (false, RoaringBitmap::new(), Vec::new());
+        let mut held = 0;
         for number in numbers {
             let Some(score) = self.score_of(number, &mut distances).await? else { continue };
             progress.best_score = progress.best_score.max(score);
@@ -198,10 +201,16 @@ impl HitSelection<'_> {
                     ..present
                 };
             }
+            held += hit.memory_bytes();
+            self.work.meter.hold(held)?;
             first.push((number, Box::new(hit)));
             if first.len() == room {
                 order.keep_first(first, count, |own| &own.1, self.work.meter).await;
-                is_cut = true;
+                (is_cut, held) = (true, 0);
+                for (_, hit) in &*first {
+                    held += hit.memory_bytes();
+                    self.work.spend(1).await?;
+                }
             }
         }
         order.keep_first(first, count, |own| &own.1, self.work.meter).await;
@@ -238,18 +247,17 @@ impl HitSelection<'_> {
         let (table, definition) = (&self.index.table, &*self.index.definition);
         let entry = table.number_of(hit.shard, &hit.key).map(|number| table.entry(number));
         self.work.spend(LOOKUP_UNITS).await?;
+        let most = if self.request.aggregation.is_some() { MAX_ROW_BYTES } else { MOST_MESSAGE_BYTES };
         if let Some(entry) = entry.filter(|entry| entry.fingerprint == hit.fingerprint) {
-            match self.fetch(hit, wanted, loader).await? {
+            match self.fetch(hit, wanted, most, loader).await? {
                 Some(content) if content.version != entry.version => {}
                 content => return Ok(content.map(|content| (hit.clone(), content))),
             }
         }
         // One call gives the content and the inputs, so that both are of one state.
         let identifiers = [&wanted.identifiers, definition.inputs()].concat();
-        let Some(mut content) = self.fetch(hit, &WantedContent { whole: wanted.whole, identifiers }, loader).await?
-        else {
-            return Ok(None);
-        };
+        let both = WantedContent { whole: wanted.whole, identifiers };
+        let Some(mut content) = self.fetch(hit, &both, most + MOST_INPUT_BYTES, loader).await? else { return Ok(None) };
         let inputs = content.values.split_off(wanted.identifiers.len().min(content.values.len()));
         let fingerprint = fingerprint_of(&inputs, self.work.meter).await;
         if fingerprint == hit.fingerprint {
@@ -263,13 +271,11 @@ impl HitSelection<'_> {
         &mut self,
         hit: &FoundHit,
         wanted: &WantedContent,
+        most_bytes: usize,
         loader: &mut impl DocumentLoader,
     ) -> Result<Option<LoadedDocument>, SearchError> {
-        let content = loader.load(&hit.key, hit.shard, wanted).await?;
-        let parts =
-            content.iter().flat_map(|own| own.whole.iter().map(|field| &field.1).chain(own.values.iter().flatten()));
-        self.work.spend(LOAD_UNITS + parts.map(|part| 4 + part.len() / 32).sum::<usize>()).await?;
-        Ok(content)
+        self.work.spend(LOAD_UNITS).await?;
+        loader.load(&hit.key, hit.shard, wanted, &mut LoadAllowance::new(self.work.meter, most_bytes)).await
     }
 
     /// The hit that a document with these inputs is, if it is one.

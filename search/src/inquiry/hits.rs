@@ -17,6 +17,16 @@ pub(super) struct GatheredHits {
     pub(super) best_score: f64,
     /// What the round of loading has brought, by key.
     loaded: BTreeMap<Vec<u8>, CarriedHit>,
+    /// About the memory of all that have come, without the texts of their content, which the driver counts.
+    bytes: usize,
+}
+
+/// What a value takes beyond its text. In an answer it may take one byte.
+const VALUE_BYTES: usize = 40;
+
+fn memory_bytes((hit, content): &CarriedHit) -> usize {
+    let values = content.as_ref().map_or(0, |own| 2 * own.whole.len() + own.values.len());
+    hit.memory_bytes() + size_of::<LoadedDocument>() + VALUE_BYTES * values
 }
 
 impl GatheredHits {
@@ -34,7 +44,9 @@ impl GatheredHits {
                 return Err(malformed());
             }
             meter.make_room(&mut self.list).await;
+            self.bytes += memory_bytes(&hit);
             self.list.push(Box::new(hit));
+            meter.hold(self.bytes)?;
         }
         Ok(())
     }
@@ -84,7 +96,9 @@ impl GatheredHits {
         meter: &mut SearchMeter,
     ) -> Result<(), SearchError> {
         while let Some(hit) = answer.hit(request.plan.vectors.len(), meter).await? {
+            self.bytes += memory_bytes(&hit);
             self.loaded.insert(hit.0.key.clone(), hit);
+            meter.hold(self.bytes)?;
             meter.spend(30).await;
         }
         Ok(())

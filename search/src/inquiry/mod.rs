@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use hits::GatheredHits;
 
+use crate::allowance::WorkAllowance;
 use crate::definition::SchemaFieldKind;
 use crate::error::shown;
 use crate::json_items::copied;
@@ -33,6 +34,8 @@ use crate::{
 
 /// The tags that `FT.TAGVALS` lists.
 const MOST_LISTED_TAGS: usize = 1_000_000;
+/// What a listed tag takes beyond its text.
+const LISTED_TAG_BYTES: usize = 96;
 
 /// The command that a [`SearchInquiry`] serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -213,13 +216,14 @@ impl SearchInquiry {
             (QuestionTask::Load, AnswerHead::Loaded, Some(request)) => {
                 self.hits.add_loaded(request, answer, meter).await?
             }
-            (QuestionTask::Aggregate { .. }, AnswerHead::Aggregated { rows }, _) => {
+            (QuestionTask::Aggregate { .. }, AnswerHead::Aggregated { rows }, Some(request)) => {
                 let mut partial = AggregatePartial { rows, batches: Vec::new() };
                 while !answer.is_empty() {
                     partial.batches.push(copied(answer.frame()?, meter).await);
                     meter.spend(4).await;
                 }
-                self.aggregation.as_mut().ok_or_else(malformed)?.merge(partial, meter).await?;
+                let work = WorkAllowance::new(meter, request.timeout_ms);
+                self.aggregation.as_mut().ok_or_else(malformed)?.merge(partial, work.meter).await?;
             }
             (QuestionTask::Describe, AnswerHead::Described(census), _) => description::add(&mut self.census, census),
             (QuestionTask::ListTags(_), AnswerHead::Tags, _) => {
@@ -229,6 +233,7 @@ impl SearchInquiry {
                     if self.tags.len() > MOST_LISTED_TAGS {
                         return Err(SearchError::new(format!("ERR FT.TAGVALS lists at most {MOST_LISTED_TAGS} tags")));
                     }
+                    meter.hold(self.tags.len() * LISTED_TAG_BYTES)?;
                     meter.spend(30 + tag.len() / 8).await;
                 }
             }
@@ -244,11 +249,15 @@ impl SearchInquiry {
 
     async fn reply(&mut self, meter: &mut SearchMeter) -> Result<InquiryStep, SearchError> {
         let reply = match (self.aggregation.take(), &self.request) {
-            (Some(aggregation), _) => match aggregation.finish(self.is_resp3, meter).await? {
-                AggregateOutcome::Reply(reply) => reply,
-                AggregateOutcome::Cursor(cursor) => return Ok(InquiryStep::Cursor(cursor)),
-            },
+            (Some(aggregation), request) => {
+                let work = WorkAllowance::new(meter, request.as_ref().ok_or_else(malformed)?.timeout_ms);
+                match aggregation.finish(self.is_resp3, work.meter).await? {
+                    AggregateOutcome::Reply(reply) => reply,
+                    AggregateOutcome::Cursor(cursor) => return Ok(InquiryStep::Cursor(cursor)),
+                }
+            }
             (None, Some(request)) => {
+                reply::make_room(request, &self.hits, meter).await?;
                 reply::of_search(&self.definition, request, &mut self.hits, self.is_resp3, meter).await
             }
             (None, None) if self.head.task == QuestionTask::Describe => {

@@ -12,7 +12,48 @@ use crate::analysis::SortValue;
 use crate::hit::FoundHit;
 use crate::json_items::{append, copied, first_as_text};
 use crate::query::{ReturnedValue, SearchRequest};
-use crate::{IndexDefinition, LoadedDocument, ReplyValue, SearchMeter};
+use crate::wire::{MOST_MESSAGE_BYTES, too_large};
+use crate::{IndexDefinition, LoadedDocument, ReplyValue, SearchError, SearchMeter};
+
+/// What a name and its value take in a reply beyond their texts.
+const ATTRIBUTE_BYTES: usize = 96;
+/// The same for a hit.
+const HIT_BYTES: usize = 192;
+/// The longest text of a distance.
+const DISTANCE_BYTES: usize = 24;
+
+/// Measures the reply before anything is copied, and reserves it as values and encoded. It may be far larger than the
+/// answers: each hit repeats the names, and several names may have one value.
+pub(super) async fn make_room(
+    request: &SearchRequest,
+    hits: &GatheredHits,
+    meter: &mut SearchMeter,
+) -> Result<(), SearchError> {
+    let (mut texts, mut attributes) = (0, 0);
+    for (hit, content) in hits.list.iter().map(Box::as_ref) {
+        texts += hit.key.len();
+        for (name, source) in &request.returned {
+            let bytes = match *source {
+                ReturnedValue::Distance(clause) => hit.distances[clause].map(|_| DISTANCE_BYTES),
+                ReturnedValue::Loaded(at) => {
+                    content.as_ref().and_then(|own| own.values.get(at)?.as_ref()).map(Vec::len)
+                }
+            };
+            if let Some(bytes) = bytes {
+                (texts, attributes) = (texts + name.len() + bytes, attributes + 1);
+            }
+        }
+        for (name, value) in content.iter().flat_map(|own| &own.whole) {
+            (texts, attributes) = (texts + name.len() + value.len(), attributes + 1);
+            meter.spend(1).await;
+        }
+        if texts + attributes * ATTRIBUTE_BYTES > MOST_MESSAGE_BYTES {
+            return Err(too_large());
+        }
+        meter.spend(4 + request.returned.len()).await;
+    }
+    meter.hold(2 * texts + attributes * ATTRIBUTE_BYTES + hits.list.len() * HIT_BYTES)
+}
 
 pub(super) async fn of_search(
     definition: &IndexDefinition,

@@ -86,7 +86,7 @@ impl ClauseTree {
         Some(ClauseTree::new(if is_all { ClauseKind::All(WordProximity::default()) } else { ClauseKind::Any }, flat))
     }
 
-    /// Applies the `SLOP` and `INORDER` of the command where a clause has none of its own.
+    /// Applies the `SLOP` and `INORDER` of the command, or of a clause above, where a clause has none of its own.
     pub(super) fn inherit(&mut self, default: WordProximity) {
         if let ClauseKind::All(own) = &mut self.kind {
             *own = WordProximity { slop: own.slop.or(default.slop), is_ordered: own.is_ordered.or(default.is_ordered) };

@@ -563,6 +563,8 @@ impl<'a> QueryParser<'a> {
 
     /// What follows `=>{`.
     fn attributes(&mut self, mut tree: Option<&mut ClauseTree>, vector: Option<usize>) -> Result<(), SearchError> {
+        // Alternatives and signs hand a proximity down to their groups of words.
+        let mut below = WordProximity::default();
         while !self.scanner.takes("}") {
             self.count_clause()?;
             self.scanner.expect("$")?;
@@ -573,6 +575,10 @@ impl<'a> QueryParser<'a> {
             let truth = truth.or(count_of(value)).map(|truth| truth != 0).ok_or_else(|| bad_value(&name, value));
             let (mut weight, mut proximity) = (None, WordProximity::default());
             match (&name[..], vector) {
+                (b"WEIGHT" | b"SLOP" | b"INORDER", Some(_)) if tree.is_none() => {
+                    let feature = format!("${} on a KNN", shown(&name).to_lowercase());
+                    return Err(SearchError::unsupported(&feature, "give it to a clause before the KNN"));
+                }
                 (b"WEIGHT", _) => {
                     let number = number_of(value).filter(|weight| (0.0..=MOST_WEIGHT).contains(weight));
                     weight = Some(number.ok_or_else(|| bad_value(&name, value))?);
@@ -590,9 +596,17 @@ impl<'a> QueryParser<'a> {
                 tree.weight = weight.unwrap_or(tree.weight);
                 if let ClauseKind::All(own) = &mut tree.kind {
                     (own.slop, own.is_ordered) = (proximity.slop.or(own.slop), proximity.is_ordered.or(own.is_ordered));
+                } else {
+                    below = WordProximity {
+                        slop: proximity.slop.or(below.slop),
+                        is_ordered: proximity.is_ordered.or(below.is_ordered),
+                    };
                 }
             }
             self.scanner.takes(";");
+        }
+        if let Some(tree) = tree.filter(|_| below != WordProximity::default()) {
+            tree.inherit(below);
         }
         Ok(())
     }

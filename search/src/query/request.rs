@@ -8,7 +8,7 @@ use super::parser::{MOST_HITS, QueryParser, WordRules, bound_of, slop_of};
 use super::scanner::QueryScanner;
 use super::scorer::ScoreFormula;
 use crate::definition::SchemaFieldKind;
-use crate::error::shown;
+use crate::error::{named_twice, shown};
 use crate::options::{OptionReader, bad_option, check_size, unknown_option};
 use crate::text::StemLanguage;
 use crate::{AggregateArguments, AggregateAttribute, AggregatePlan, IndexDefinition, SearchError, WantedContent};
@@ -31,7 +31,7 @@ pub(crate) enum SortTarget {
 }
 
 /// Where a named value of a hit comes from.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum ReturnedValue {
     Distance(usize),
     /// The wanted identifier with this number.
@@ -189,6 +189,9 @@ impl<'a> WrittenOptions<'a> {
             Some(SchemaFieldKind::Text { number, .. }) => 1 << number,
             _ => 0,
         };
+        if let Some(name) = self.fields.into_iter().flatten().find(|name| self.dialect > 1 && bit_of(name) == 0) {
+            return Err(bad_option("INFIELDS", &format!("`{}` is no TEXT field", shown(name))));
+        }
         let rules = WordRules {
             language: (!self.skips_stems).then_some(self.language.unwrap_or(definition.language)),
             is_verbatim: self.is_verbatim,
@@ -338,14 +341,17 @@ impl SearchRequest {
         while let Some(source) = words.next() {
             let name = if words.takes("AS") { words.value("RETURN")? } else { source };
             let value = match (self.plan.distance_named(source), definition.field_number(source)) {
-                _ if self.returned.iter().any(|known| known.0 == name) => continue,
                 (Some(vector), _) => ReturnedValue::Distance(vector),
                 (None, Some(field)) => ReturnedValue::Loaded(self.want(&definition.fields[field].identifier)),
                 // No document has it, as no hash has a field that is misspelt.
                 (None, None) if definition.is_json() && !source.starts_with(b"$") => continue,
                 (None, None) => ReturnedValue::Loaded(self.want(source)),
             };
-            self.returned.push((name.to_vec(), value));
+            match self.returned.iter().find(|known| known.0 == name) {
+                Some(known) if known.1 == value => continue,
+                Some(_) => return Err(named_twice(name)),
+                None => self.returned.push((name.to_vec(), value)),
+            }
             if self.returned.len() > MOST_RETURNED {
                 return Err(bad_option("RETURN", &format!("it may name at most {MOST_RETURNED} values")));
             }

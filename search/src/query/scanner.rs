@@ -188,10 +188,18 @@ impl<'a> QueryScanner<'a> {
         Ok(Some(pattern))
     }
 
+    /// Takes the `$` of a parameter in a tag. In dialect 1 it is a letter of the tag, unless the parameter is given.
+    fn takes_parameter_sign(&mut self) -> bool {
+        let (start, parameters) = (self.at, self.parameters);
+        let is_next = self.takes_at_once("$") && (self.dialect > 1 || parameters.contains_key(&self.word()[..]));
+        self.at = start + usize::from(is_next);
+        is_next
+    }
+
     /// One tag, up to the `|` or `}` behind it. Punctuation needs no backslash unless it means something here.
     pub(super) fn tag(&mut self) -> Result<StarredText, SearchError> {
         let mut tag = StarredText { has_star_before: self.takes("*"), ..StarredText::default() };
-        if self.dialect > 1 && self.takes_at_once("$") {
+        if self.takes_parameter_sign() {
             tag.text = self.parameter()?.to_vec();
         } else if self.peek() == Some(b'"') || self.peek() == Some(b'\'') && self.quoted_length(0).is_some() {
             let mut quoted = self.quoted()?;

@@ -63,7 +63,7 @@ fn a_long_text_is_indexed_with_pauses_and_a_long_query_ends_at_its_timeout() {
     let mut world = World::new("i SCHEMA t TEXT", 1);
     let text: String = (0..10_000).map(|number| format!("w{number} ")).collect();
     let document =
-        IndexedDocument { key: b"k".to_vec(), shard: 0, version: 1, deadline: 0, values: vec![Some(text.into())] };
+        IndexedDocument { key: b"k".to_vec(), shard: 0, version: 1, deadline: 0, values: Ok(vec![Some(text.into())]) };
     assert!(counting_pauses(world.cores[0].put(document, &mut world.meter)).1 > 100);
     assert_eq!(world.search("\"w9998 w9999\" w*", "NOCONTENT SLOP 0 DIALECT 2"), "[1 k]");
     assert!(world.search("%%nothing%% | %%else%%", "TIMEOUT 1").contains("Timeout limit was reached"));
@@ -139,7 +139,8 @@ fn hidden_shards_cost_a_broad_query_little_and_stay_hidden_while_documents_chang
     let mut world = World::new("i SCHEMA t TEXT u TEXT v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2", 1);
     let put = |core: &mut CoreIndex, shard: u16, number: usize| {
         let values = vec![Some(b"word".to_vec()), None, Some(vec![1])];
-        let document = IndexedDocument { key: format!("k{number}").into(), shard, version: 1, deadline: 0, values };
+        let document =
+            IndexedDocument { key: format!("k{number}").into(), shard, version: 1, deadline: 0, values: Ok(values) };
         without_pause(core.put(document, &mut SearchMeter::default()));
     };
     let ask = |world: &mut World, query: &str| {

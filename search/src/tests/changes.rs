@@ -80,7 +80,7 @@ fn a_key_in_two_shards_is_two_documents_with_their_own_deadlines() {
     let mut world = World::new("i SCHEMA g TAG", 1);
     let put = |world: &mut World, shard, deadline, tag: &str| {
         let document =
-            IndexedDocument { key: b"k".to_vec(), shard, version: 1, deadline, values: vec![Some(tag.into())] };
+            IndexedDocument { key: b"k".to_vec(), shard, version: 1, deadline, values: Ok(vec![Some(tag.into())]) };
         without_pause(world.cores[0].put(document, &mut world.meter));
     };
     put(&mut world, 1, 50, "own");

@@ -93,7 +93,7 @@ fn a_rejected_document_takes_room_only_if_it_has_a_deadline() {
     let mut world = World::new("i FILTER !exists(@hidden) SCHEMA n NUMERIC", 1);
     for (deadline, due) in [(0, 0), (5, 1)] {
         let values = vec![Some(b"no number".to_vec()), Some(Vec::new())];
-        let document = IndexedDocument { key: b"k".to_vec(), shard: 0, version: 1, deadline, values };
+        let document = IndexedDocument { key: b"k".to_vec(), shard: 0, version: 1, deadline, values: Ok(values) };
         without_pause(world.cores[0].put(document, &mut world.meter));
         assert_eq!((world.cores[0].due(9, 9).len(), world.cores[0].memory_bytes().min(1)), (due, due));
         assert!(world.run(InquiryKind::Info, &[]).contains("failures=0"));

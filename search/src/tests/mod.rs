@@ -4,5 +4,7 @@ mod bounds;
 mod changes;
 mod commands;
 mod definitions;
+mod excess;
+mod ignored;
 mod scan;
 mod world;

@@ -7,7 +7,8 @@ use std::task::{Context, Poll, Waker};
 
 use crate::{
     CoreIndex, DocumentLoader, DocumentSource, IndexDefinition, IndexedDocument, InquiryKind, InquiryStep,
-    LoadedDocument, ReplyValue, SearchError, SearchInquiry, SearchMeter, ShardMask, WantedContent, without_pause,
+    LoadAllowance, LoadedDocument, ReplyValue, SearchError, SearchInquiry, SearchMeter, ShardMask, WantedContent,
+    without_pause,
 };
 
 pub(crate) const SHARDS: u16 = 12;
@@ -34,6 +35,9 @@ pub(crate) struct Store {
     versions: u128,
     is_json: bool,
     pub(crate) loads: usize,
+    /// The bytes of all values that it has given out, and the work to find one.
+    pub(crate) copied: usize,
+    pub(crate) units_of_value: usize,
 }
 
 impl Store {
@@ -57,13 +61,24 @@ impl DocumentLoader for Store {
         key: &[u8],
         _: u16,
         wanted: &WantedContent,
+        allowance: &mut LoadAllowance<'_>,
     ) -> Result<Option<LoadedDocument>, SearchError> {
         self.loads += 1;
-        Ok(self.documents.get(key).map(|(version, fields)| LoadedDocument {
-            version: *version,
-            whole: fields.iter().filter(|own| wanted.whole && (!self.is_json || own.0 == b"$")).cloned().collect(),
-            values: values(fields, &wanted.identifiers),
-        }))
+        let Some((version, fields)) = self.documents.get(key) else { return Ok(None) };
+        let mut content = LoadedDocument { version: *version, ..LoadedDocument::default() };
+        for (name, value) in fields.iter().filter(|own| wanted.whole && (!self.is_json || own.0 == b"$")) {
+            content.whole.push((allowance.copy(name).await?, allowance.copy(value).await?));
+        }
+        for name in &wanted.identifiers {
+            allowance.spend(self.units_of_value).await?;
+            let Some((_, value)) = fields.iter().find(|own| own.0 == *name) else {
+                content.values.push(None);
+                continue;
+            };
+            content.values.push(Some(allowance.copy(value).await?));
+            self.copied += value.len();
+        }
+        Ok(Some(content))
     }
 }
 
@@ -153,7 +168,7 @@ impl World {
                 without_pause(core.remove(shard, key, &mut self.meter));
                 continue;
             };
-            let values = values(fields, self.definition.inputs());
+            let values = Ok(values(fields, self.definition.inputs()));
             let document = IndexedDocument { key: key.to_vec(), shard, version: *version, deadline: 0, values };
             without_pause(core.put(document, &mut self.meter));
         }

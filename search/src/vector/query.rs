@@ -257,7 +257,9 @@ impl VectorIndex {
         };
         for document in listed {
             meter.spend(2).await;
-            if passes(filter, document)
+            if meter.is_overdue() {
+                return;
+            } else if passes(filter, document)
                 && let Some(distance) = self.distance_of(document, query, meter).await
             {
                 each(VectorHit { document, distance });

@@ -12,6 +12,8 @@ const LINKS: RangeInclusive<u64> = 1..=512;
 const EF_CONSTRUCTION: RangeInclusive<u64> = 1..=4096;
 const EF_RUNTIME: RangeInclusive<u64> = 1..=1_000_000;
 const CAPACITY: RangeInclusive<u64> = 0..=u32::MAX as u64;
+/// A node of the graph, and its places in bitmaps.
+const NODE_BYTES: usize = 72;
 
 const ELEMENTS: [(&str, VectorElement); 6] = [
     ("FLOAT16", VectorElement::Float16),
@@ -150,6 +152,12 @@ impl VectorSchema {
     /// The number of elements of a vector.
     pub fn dimensions(&self) -> usize {
         self.space.dimensions
+    }
+
+    /// About the memory of one vector in an index: its node, its elements, and on average its links.
+    pub(crate) fn indexed_bytes(&self) -> usize {
+        let links = self.hnsw.map_or(0, |hnsw| (2 * hnsw.m.max(2) + 4) * size_of::<u32>());
+        NODE_BYTES + self.space.vector_bytes().next_multiple_of(16) + links.next_multiple_of(16)
     }
 
     /// The vector in a query's parameter or a hash's field: its elements, little-endian.

@@ -2,7 +2,10 @@
 //!
 //! A read takes a frozen view, so it may pause, and shows one version. It is no use of the key.
 
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
@@ -12,8 +15,8 @@ use gridkv_engine::json::{self, JsonPath};
 use gridkv_engine::record::Meta;
 use gridkv_engine::store::IndexedKeys;
 use gridkv_search::{
-    DocumentLoader, DocumentSource, IndexDefinition, IndexedDocument, LoadedDocument, SearchError, SearchMeter,
-    WantedContent,
+    DocumentLoader, DocumentSource, IndexDefinition, IndexedDocument, LoadAllowance, LoadedDocument, SearchError,
+    SearchMeter, WantedContent,
 };
 
 use super::pacing::{GrowingPause, SlicedTask};
@@ -23,13 +26,20 @@ use crate::clock::random_seed;
 const DISK_PATIENCE: Duration = Duration::from_secs(5);
 /// No request has this bit in its ticket for the disk.
 const OF_INDEX: u64 = 1 << 62;
+/// In all paths of a definition, or of a query. Each may take 64 KiB, and a millisecond to compile.
+const MOST_PATTERNS: usize = 32;
+/// Between two pauses, a read of JSON goes through about so many bytes, which take so many units of the meter.
+const JSON_STEP_BYTES: usize = 32 << 10;
+const JSON_STEP_UNITS: usize = 4096;
+/// A path may go through its document so often before its further steps count as loaded bytes.
+const FREE_PASSES: usize = 16;
 
 /// A definition, with what reading its documents needs.
 pub(crate) struct DocumentSchema {
     pub(crate) definition: Arc<IndexDefinition>,
     pub(super) covered: IndexedKeys,
     /// Those of its inputs, for an index of JSON documents.
-    paths: Vec<JsonPath>,
+    paths: ParsedPaths,
 }
 
 impl DocumentSchema {
@@ -41,7 +51,10 @@ impl DocumentSchema {
             DocumentSource::Hash => CollectionKind::Hash,
             DocumentSource::Json => CollectionKind::Json,
         };
-        let (paths, prefixes) = (paths_of(kind, definition.inputs())?, definition.prefixes().to_vec());
+        let (mut paths, prefixes) = (ParsedPaths::default(), definition.prefixes().to_vec());
+        for input in definition.inputs().iter().filter(|_| kind == CollectionKind::Json) {
+            paths.add(input).map_err(|error| error.to_string())?;
+        }
         Ok(DocumentSchema { definition: Arc::new(definition), covered: IndexedKeys { kind, prefixes }, paths })
     }
 
@@ -57,19 +70,82 @@ impl DocumentSchema {
         let of_fields = inputs.iter().filter(|_| view.may_have_deadlines()).filter_map(|name| view.get(name));
         let deadlines = of_fields.map(|field| field.deadline()).chain([meta.expires_at]).chain(end_of_fields(view));
         let deadline = deadlines.filter(|deadline| *deadline > now).min().unwrap_or(0);
-        let values = values_of(view, (inputs, &self.paths), now).await;
+        let (mut meter, paths) = (SearchMeter::default(), [&self.paths]);
+        let values = values_of(view, (inputs, &paths), now, &mut LoadAllowance::of_inputs(&mut meter)).await;
         let is_alive = end_of_fields(view).is_none_or(|end| end > now);
         free(task, frozen);
-        // A document that cannot be read gets values that no index takes, so that it counts as a failure.
-        let values = values.unwrap_or_else(|_| vec![Some(b"?".to_vec()); inputs.len()]);
         let document =
             IndexedDocument { key: key.to_vec(), shard: shard.0, version: version_of(meta), deadline, values };
         Ok(is_alive.then_some(document))
     }
 }
 
-fn paths_of(kind: CollectionKind, identifiers: &[Vec<u8>]) -> Result<Vec<JsonPath>, String> {
-    identifiers.iter().filter(|_| kind == CollectionKind::Json).map(|path| JsonPath::parse(path)).collect()
+/// JSON paths, by their texts.
+#[derive(Default)]
+struct ParsedPaths {
+    paths: BTreeMap<Vec<u8>, ParsedPath>,
+    /// They have at most so many regular expressions.
+    patterns: usize,
+}
+
+struct ParsedPath {
+    path: JsonPath,
+    /// Whether it may select a part of a document more than once: it descends, or lists selectors.
+    may_repeat: bool,
+    has_filter: bool,
+}
+
+impl ParsedPaths {
+    /// Reads a path. Returns the units of that work.
+    fn add(&mut self, text: &[u8]) -> Result<usize, SearchError> {
+        let count = |part: &str| text.windows(part.len()).filter(|window| *window == part.as_bytes()).count();
+        let has_filter = count("?") > 0;
+        let patterns = if has_filter { count("=~") + count("match(") + count("search(") } else { 0 };
+        self.patterns += patterns;
+        if self.patterns > MOST_PATTERNS {
+            let text = format!("ERR the JSON paths of a command may have at most {MOST_PATTERNS} regular expressions");
+            return Err(SearchError::new(text));
+        }
+        let (path, may_repeat) = (JsonPath::parse(text).map_err(SearchError::new)?, count("..") + count(",") > 0);
+        self.paths.insert(text.to_vec(), ParsedPath { path, may_repeat, has_filter });
+        Ok(32 + 2 * text.len() + patterns * JSON_STEP_UNITS)
+    }
+}
+
+impl ParsedPath {
+    /// The text of an array of its matches. One that cannot repeat is about as long as the document at most.
+    async fn select(
+        &self,
+        view: CollectionView<'_>,
+        allowance: &mut LoadAllowance<'_>,
+    ) -> Result<Option<Vec<u8>>, SearchError> {
+        let bytes = view.memory_bytes();
+        // No pause tells of the last step.
+        let is_dear = self.may_repeat || self.has_filter;
+        allowance.spend(if is_dear { bytes.min(JSON_STEP_UNITS) } else { (bytes / 32).min(512) }).await?;
+        let free_bytes = if self.may_repeat { FREE_PASSES * (bytes + JSON_STEP_BYTES) } else { usize::MAX };
+        let text = in_steps(json::select(view, &self.path), free_bytes, allowance).await?;
+        allowance.take(text.as_ref().map_or(0, Vec::len))?;
+        Ok(text)
+    }
+}
+
+/// Runs a read of JSON, and counts each of its steps as work. Its text shows only at its end, so all that it goes
+/// through beyond `free_bytes` must fit into the allowance as if it were text.
+async fn in_steps<T>(
+    read: impl Future<Output = Result<T, String>>,
+    free_bytes: usize,
+    allowance: &mut LoadAllowance<'_>,
+) -> Result<T, SearchError> {
+    let (mut read, mut bytes) = (pin!(read), 0_usize);
+    loop {
+        if let Poll::Ready(result) = read.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return result.map_err(SearchError::new);
+        }
+        bytes += JSON_STEP_BYTES;
+        allowance.foresee(bytes.saturating_sub(free_bytes))?;
+        allowance.spend(JSON_STEP_UNITS).await?;
+    }
 }
 
 fn version_of(meta: Meta) -> u128 {
@@ -82,33 +158,25 @@ fn end_of_fields(view: CollectionView<'_>) -> Option<Millis> {
     view.iter().try_fold(0, |last, field| (field.deadline() != 0).then(|| field.deadline().max(last)))
 }
 
+/// An identifier that is none of the paths is the field of a hash.
 async fn values_of(
     view: CollectionView<'_>,
-    (identifiers, paths): (&[Vec<u8>], &[JsonPath]),
+    (identifiers, paths): (&[Vec<u8>], &[&ParsedPaths]),
     now: Millis,
-) -> Result<Vec<Option<Vec<u8>>>, String> {
-    let (mut values, mut meter) = (Vec::with_capacity(identifiers.len()), SearchMeter::default());
-    for (nth, identifier) in identifiers.iter().enumerate() {
-        let value = match paths.get(nth) {
-            Some(path) => json::select(view, path).await?,
+    allowance: &mut LoadAllowance<'_>,
+) -> Result<Vec<Option<Vec<u8>>>, SearchError> {
+    let mut values = Vec::with_capacity(identifiers.len());
+    for identifier in identifiers {
+        allowance.spend(8 + identifier.len() / 8).await?;
+        values.push(match paths.iter().find_map(|parsed| parsed.paths.get(identifier)) {
+            Some(path) => path.select(view, allowance).await?,
             None => match view.get(identifier).filter(|field| field.lives(now)) {
-                Some(field) => Some(copy_of(field.value, &mut meter).await),
+                Some(field) => Some(allowance.copy(field.value).await?),
                 None => None,
             },
-        };
-        values.push(value);
-        meter.spend(8).await;
+        });
     }
     Ok(values)
-}
-
-async fn copy_of(bytes: &[u8], meter: &mut SearchMeter) -> Vec<u8> {
-    let mut copy = Vec::with_capacity(bytes.len());
-    for part in bytes.chunks(64 << 10) {
-        copy.extend_from_slice(part);
-        meter.spend(4 + part.len() / 16).await;
-    }
-    copy
 }
 
 /// A frozen view of a document. One on disk is read while the core goes on.
@@ -150,27 +218,42 @@ fn free(task: &SlicedTask<'_>, frozen: Collection) {
 /// Loads the documents that one question asks for.
 pub(super) struct StoreLoader<'a> {
     task: &'a SlicedTask<'a>,
-    kind: CollectionKind,
+    schema: &'a DocumentSchema,
     now: Millis,
-    /// The identifiers that were last wanted, and their paths.
-    parsed: (Vec<Vec<u8>>, Vec<JsonPath>),
+    /// The paths that were wanted, and that the schema does not have.
+    parsed: ParsedPaths,
 }
 
 impl<'a> StoreLoader<'a> {
-    pub(super) fn new(task: &'a SlicedTask<'a>, schema: &DocumentSchema, now: Millis) -> StoreLoader<'a> {
-        StoreLoader { task, kind: schema.covered.kind, now, parsed: Default::default() }
+    pub(super) fn new(task: &'a SlicedTask<'a>, schema: &'a DocumentSchema, now: Millis) -> StoreLoader<'a> {
+        StoreLoader { task, schema, now, parsed: ParsedPaths::default() }
     }
 
-    async fn content_of(&self, view: CollectionView<'_>, wanted: &WantedContent) -> Result<LoadedDocument, String> {
-        let (mut whole, mut meter) = (Vec::new(), SearchMeter::default());
-        if wanted.whole && self.kind == CollectionKind::Json {
-            whole.push((b"$".to_vec(), json::text(view).await?));
+    async fn content_of(
+        &self,
+        view: CollectionView<'_>,
+        wanted: &WantedContent,
+        allowance: &mut LoadAllowance<'_>,
+    ) -> Result<LoadedDocument, SearchError> {
+        let mut whole = Vec::new();
+        if wanted.whole && self.schema.covered.kind == CollectionKind::Json {
+            // The text of a large document is most of its memory.
+            allowance.foresee(view.memory_bytes() / 4)?;
+            let text = in_steps(json::text(view), usize::MAX, allowance).await?;
+            allowance.take(text.len())?;
+            allowance.spend(text.len().min(JSON_STEP_BYTES) / 32).await?;
+            whole.push((b"$".to_vec(), text));
         } else if wanted.whole {
-            for field in view.iter().filter(|field| field.lives(self.now)) {
-                whole.push((copy_of(field.name, &mut meter).await, copy_of(field.value, &mut meter).await));
+            for field in view.iter() {
+                allowance.spend(2).await?;
+                if field.lives(self.now) {
+                    allowance.take(size_of::<(Vec<u8>, Vec<u8>)>())?;
+                    whole.push((allowance.copy(field.name).await?, allowance.copy(field.value).await?));
+                }
             }
         }
-        let values = values_of(view, (&wanted.identifiers, &self.parsed.1), self.now).await?;
+        let paths = [&self.schema.paths, &self.parsed];
+        let values = values_of(view, (&wanted.identifiers, &paths), self.now, allowance).await?;
         Ok(LoadedDocument { version: 0, whole, values })
     }
 }
@@ -181,15 +264,47 @@ impl DocumentLoader for StoreLoader<'_> {
         key: &[u8],
         shard: u16,
         wanted: &WantedContent,
+        allowance: &mut LoadAllowance<'_>,
     ) -> Result<Option<LoadedDocument>, SearchError> {
-        if self.parsed.0 != wanted.identifiers {
-            let paths = paths_of(self.kind, &wanted.identifiers).map_err(SearchError::new)?;
-            self.parsed = (wanted.identifiers.clone(), paths);
+        let kind = self.schema.covered.kind;
+        for path in wanted.identifiers.iter().filter(|_| kind == CollectionKind::Json) {
+            let is_known = self.schema.paths.paths.contains_key(path) || self.parsed.paths.contains_key(path);
+            allowance.spend(if is_known { 4 } else { self.parsed.add(path)? }).await?;
         }
-        let frozen = freeze(self.task, (ShardId(shard), key), self.kind, self.now).await;
+        let frozen = freeze(self.task, (ShardId(shard), key), kind, self.now).await;
         let Some((frozen, meta)) = frozen.map_err(SearchError::new)? else { return Ok(None) };
-        let content = self.content_of(frozen.view(), wanted).await;
+        let content = self.content_of(frozen.view(), wanted, allowance).await;
         free(self.task, frozen);
-        Ok(Some(LoadedDocument { version: version_of(meta), ..content.map_err(SearchError::new)? }))
+        Ok(Some(LoadedDocument { version: version_of(meta), ..content? }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gridkv_engine::collection::CollectionDraft;
+    use gridkv_search::without_pause;
+
+    use super::*;
+
+    #[test]
+    fn the_regular_expressions_of_all_paths_count_together() {
+        let mut paths = ParsedPaths::default();
+        let mut add = |number| paths.add(format!("$[?(@.a=~'x{number}' || match(@.b, 'y'))]").as_bytes());
+        assert!((0..MOST_PATTERNS / 2).all(|number| add(number).is_ok_and(|units| units > JSON_STEP_UNITS)));
+        assert!(add(99).is_err_and(|error| error.text().contains("at most 32 regular expressions")));
+    }
+
+    #[test]
+    fn a_path_that_repeats_a_value_stops_soon_behind_the_limit() {
+        let mut draft = CollectionDraft::new(Collection::new(CollectionKind::Json, 0));
+        let text = format!(r#"{{"b":"{}"}}"#, "x".repeat(256 << 10));
+        without_pause(json::fill_draft(&mut draft, text.as_bytes(), usize::MAX)).unwrap();
+        let (path, mut paths) = (format!("$['b'{}]", ",'b'".repeat(400)).into_bytes(), ParsedPaths::default());
+        paths.add(&path).unwrap();
+        let mut meter = SearchMeter::default();
+        let found = without_pause(paths.paths[&path].select(draft.view(), &mut LoadAllowance::of_inputs(&mut meter)));
+        assert!(found.is_err_and(|error| error.text().contains("would exceed the limit")));
+        let bytes = meter.spent() as usize / JSON_STEP_UNITS * JSON_STEP_BYTES;
+        assert!((24 << 20..40 << 20).contains(&bytes), "{bytes}");
     }
 }
