@@ -10,7 +10,7 @@ use gridkv_cluster::ids::NodeNo;
 use gridkv_engine::reply::Reply;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
 use gridkv_net::resp::{Protocol, Writer};
-use gridkv_search::{AggregateCursor, ReplyValue};
+use gridkv_search::{AggregateCursor, ReplyValue, SearchMeter};
 
 use super::{NamedIndex, SearchCall, replies};
 use crate::clients::id_at_node;
@@ -52,7 +52,8 @@ pub(super) async fn open(
 
 /// Makes the next page, and keeps the cursor if it has more.
 async fn turn_page(core: &CoreRc, mut cursor: OpenCursor, order: &CursorOrder) -> Result<ReplyValue, Refused> {
-    let (id, page) = (order.cursor, cursor.rows.page(order.count, order.cursor, order.is_resp3));
+    let (id, mut meter) = (order.cursor, SearchMeter::default());
+    let page = SlicedTask::new(core).run(cursor.rows.next_page(order.count, id, order.is_resp3, &mut meter)).await;
     if cursor.rows.is_done() {
         return Ok(page);
     }

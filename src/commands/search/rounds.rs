@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_engine::hash::ShardId;
-use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
+use gridkv_net::budget::Reservation;
 use gridkv_search::{AggregateCursor, InquiryKind, InquiryStep, ReplyValue, SearchInquiry, SearchMeter};
 
 use super::{NamedIndex, SearchCall, wire};
@@ -23,6 +23,7 @@ use crate::cores::CoreRc;
 use crate::cores::gather::{STOPPING, begin_task};
 use crate::cores::indexes::answering::{self, IndexFindings, IndexQuestion};
 use crate::cores::indexes::pacing::{GrowingPause, SlicedTask};
+use crate::cores::indexes::room::{QueryRoom, check_peer_bytes};
 
 /// For so long a query waits for an index that is being built, or is far behind the writes.
 const FOR_INDEX: Duration = Duration::from_secs(30);
@@ -56,14 +57,19 @@ pub(super) struct QueryRounds<'a> {
     cleared: BTreeMap<ShardId, u64>,
     /// Those that could not.
     unfit: BTreeSet<ShardId>,
-    memory: Reservation,
+    /// Its room has the answers and the reply. What the cores hold while they answer has a room of its own.
+    meter: SearchMeter,
+    /// Of all rounds.
+    answer_bytes: usize,
+    /// What the last walk has found, until that is known to be whole.
+    outcome: Option<QueryOutcome>,
     pub(super) costs: Vec<RoundCost>,
 }
 
 impl<'a> QueryRounds<'a> {
     pub(super) fn new(call: SearchCall<'a>, index: &'a NamedIndex, task: &'a SlicedTask<'a>) -> QueryRounds<'a> {
-        let (cleared, unfit, memory, costs) = Default::default();
-        QueryRounds { call, index, task, cleared, unfit, memory, costs }
+        let (cleared, unfit, meter, answer_bytes, outcome, costs) = Default::default();
+        QueryRounds { call, index, task, cleared, unfit, meter, answer_bytes, outcome, costs }
     }
 
     /// Runs the query with these arguments behind the name of its index.
@@ -74,16 +80,40 @@ impl<'a> QueryRounds<'a> {
         is_resp3: bool,
     ) -> Result<QueryOutcome, Refused> {
         let (core, level) = (self.call.core, level_of(self.call.caller.level));
-        walks::at_rest(core, level, async || self.run_once(kind, args, is_resp3).await).await
+        let walked = walks::at_rest(core, level, async || self.run_once(kind, args, is_resp3).await).await;
+        if walked.is_err() {
+            self.shed_outcome().await;
+        }
+        walked.map(|()| self.outcome.take().expect("a walk that has ended has an outcome"))
     }
 
-    async fn run_once(&mut self, kind: InquiryKind, args: &[&[u8]], is_resp3: bool) -> Result<QueryOutcome, Refused> {
+    /// Frees in slices a reply that nobody will get. A cursor needs no slices.
+    async fn shed_outcome(&mut self) {
+        if let Some(QueryOutcome::Reply(reply)) = self.outcome.take() {
+            self.task.run(reply.shed(&mut self.meter)).await;
+        }
+    }
+
+    fn new_room(&self) -> Arc<QueryRoom> {
+        let is_client = self.call.caller.client.id != 0;
+        QueryRoom::new(is_client.then(|| self.call.core.state.borrow().mesh.budget().clone()))
+    }
+
+    async fn run_once(&mut self, kind: InquiryKind, args: &[&[u8]], is_resp3: bool) -> Result<(), Refused> {
+        self.shed_outcome().await;
         let definition = self.index.schema.definition.clone();
         let mut inquiry = SearchInquiry::new(definition, kind, args, is_resp3, self.call.default_dialect())?;
-        let (all, mut meter) = (self.call.core.topology.owners.keyspace().shards.get(), SearchMeter::default());
-        (self.cleared, self.memory, self.costs) = Default::default();
+        (self.cleared, self.answer_bytes, self.costs) = Default::default();
+        self.meter = SearchMeter::within(self.new_room());
+        let outcome = self.lead(&mut inquiry, kind).await;
+        self.task.run(inquiry.shed(&mut self.meter)).await;
+        outcome.map(|outcome| self.outcome = Some(outcome))
+    }
+
+    async fn lead(&mut self, inquiry: &mut SearchInquiry, kind: InquiryKind) -> Result<QueryOutcome, Refused> {
+        let all = self.call.core.topology.owners.keyspace().shards.get();
         loop {
-            let (bytes, shards) = match self.task.run(inquiry.next(&mut meter)).await? {
+            let (bytes, shards) = match self.task.run(inquiry.next(&mut self.meter)).await? {
                 InquiryStep::Reply(reply) => return Ok(QueryOutcome::Reply(reply)),
                 InquiryStep::Cursor(rows) => return Ok(QueryOutcome::Cursor(rows)),
                 InquiryStep::Ask { question, shards } => (question, shards),
@@ -94,13 +124,12 @@ impl<'a> QueryRounds<'a> {
             let question = IndexQuestion { index, level, takes_any, patience: FOR_INDEX, bytes };
             let began = Instant::now();
             let found = self.ask(Arc::new(question), shards).await?;
-            let bytes = found.answers.iter().map(Vec::len).sum();
-            self.costs.push(RoundCost { took: began.elapsed(), shards: found.shards.len(), bytes });
+            self.costs.push(RoundCost { took: began.elapsed(), shards: found.shards.len(), bytes: found.bytes() });
             if found.is_behind {
                 inquiry.note_indexing(1.0 - found.unbuilt as f64 / f64::from(all));
             }
             for answer in found.answers {
-                self.task.run(inquiry.take(&answer, &mut meter)).await?;
+                self.task.run(inquiry.take(&answer, &mut self.meter)).await?;
             }
         }
     }
@@ -121,7 +150,8 @@ impl<'a> QueryRounds<'a> {
             let (here, elsewhere) = self.place(&left);
             let asked = Vec::from_iter(elsewhere.into_values().map(|shards| ask_peer(core, &question, shards)));
             let known = Vec::from_iter(here.iter().map(|shard| (*shard, self.cleared.get(shard).copied())));
-            let mut found = ask_cores(core, &question, known).await?;
+            let mut found = ask_cores(core, &question, self.new_room(), known).await?;
+            self.reserve(&found)?;
             self.cleared.extend(found.shards.iter().copied());
             if (!found.is_behind || found.unbuilt > 0) && found.shards.len() < here.len() {
                 let answered = BTreeSet::from_iter(found.shards.iter().map(|(shard, _)| *shard));
@@ -129,12 +159,11 @@ impl<'a> QueryRounds<'a> {
             }
             for answer in asked {
                 match answer.await {
-                    Ok(findings) => found.add(findings?),
+                    Ok(findings) => found.add(findings.and_then(|own| self.reserve(&own).map(|()| own))?),
                     Err(why) if why.starts_with("ERR") => return Err(why.into()),
                     Err(why) => cause = format!(" ({why})"),
                 }
             }
-            self.reserve(found.answers.iter().map(Vec::len).sum())?;
             found.shards.iter().for_each(|(shard, _)| _ = left.remove(shard));
             let is_behind = found.is_behind;
             all.add(if question.takes_any { found } else { IndexFindings { is_behind: false, ..found } });
@@ -176,12 +205,10 @@ impl<'a> QueryRounds<'a> {
         (here, elsewhere)
     }
 
-    /// Counts the memory for answers of so many bytes, if the clients have room for them.
-    fn reserve(&mut self, bytes: usize) -> Result<(), String> {
-        let (state, need) = (self.call.core.state.borrow(), MemoryNeed::of(COPIES * bytes));
-        let (budget, is_application) = (state.mesh.budget(), self.call.caller.client.id == 0);
-        let fits = need.bytes <= FREE_BYTES || is_application || budget.grant(&mut self.memory, need, Urgency::Next);
-        if fits { Ok(()) } else { Err(budget.refusal(&self.memory, need)) }
+    /// Counts the memory for these answers, if the clients have room for them.
+    fn reserve(&mut self, found: &IndexFindings) -> Result<(), String> {
+        self.answer_bytes += found.bytes();
+        self.meter.hold(COPIES * self.answer_bytes).map_err(|error| error.to_string())
     }
 }
 
@@ -193,12 +220,13 @@ fn owner_of(core: &CoreRc, shard: ShardId) -> usize {
 async fn ask_cores(
     core: &CoreRc,
     question: &Arc<IndexQuestion>,
+    room: Arc<QueryRoom>,
     shards: Vec<(ShardId, Option<u64>)>,
 ) -> Result<IndexFindings, String> {
     let (mut asked, mut all, mut result) = (Vec::new(), IndexFindings::default(), Ok(()));
     for its in shards.chunk_by(|a, b| owner_of(core, a.0) == owner_of(core, b.0)) {
-        let (owner, question, its) = (owner_of(core, its[0].0), question.clone(), its.to_vec());
-        asked.push(begin_task(core, owner, async move |core| answering::answer(core, question, its).await));
+        let (owner, question, room, its) = (owner_of(core, its[0].0), question.clone(), room.clone(), its.to_vec());
+        asked.push(begin_task(core, owner, async move |core| answering::answer(core, question, room, its).await));
     }
     // A query that has failed keeps its permit until no core works for it any more.
     for found in asked {
@@ -216,7 +244,7 @@ fn ask_peer(
     let (first, bytes) = (shards[0], wire::write_question(question, &shards));
     begin_task(core, owner_of(core, first), async move |core| {
         let answer = core.order_shard(first, ShardOrder::Search(&bytes), Level::All).await?;
-        Ok(wire::read_findings(&answer, &shards))
+        Ok(SlicedTask::new(core).run(wire::read_findings(&answer, &shards)).await)
     })
 }
 
@@ -228,8 +256,12 @@ pub(in crate::commands) async fn answer_peer(
 ) -> Result<Vec<u8>, String> {
     let all = core.topology.owners.keyspace().shards.get();
     let (question, shards) = wire::read_question(question, all).ok_or(wire::UNREADABLE)?;
-    let found = ask_cores(core, &Arc::new(question), shards.into_iter().map(|shard| (shard, None)).collect()).await;
-    let bytes = wire::write_findings(&found);
+    let room = QueryRoom::of_peer(core.state.borrow().mesh.budget().clone());
+    let shards = shards.into_iter().map(|shard| (shard, None)).collect();
+    let found = ask_cores(core, &Arc::new(question), room.clone(), shards).await;
+    let found = found.and_then(|found| check_peer_bytes(found.bytes()).map(|()| found).map_err(|it| it.to_string()));
+    let bytes = SlicedTask::new(core).run(wire::write_findings(&found)).await;
+    drop((found, room));
     core.state.borrow().mesh.budget().count(memory, bytes.len());
     Ok(bytes)
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use gridkv_engine::coding::{push_field, take_field, take_numbers};
 use gridkv_engine::hash::ShardId;
+use gridkv_search::SearchMeter;
 
 use crate::cores::indexes::answering::{IndexFindings, IndexQuestion};
 
@@ -51,7 +52,15 @@ pub(super) fn read_question(mut bytes: &[u8], all: u16) -> Option<(IndexQuestion
     ))
 }
 
-pub(super) fn write_findings(found: &Result<IndexFindings, String>) -> Vec<u8> {
+/// Appends an answer, with pauses.
+async fn append(to: &mut Vec<u8>, answer: &[u8], meter: &mut SearchMeter) {
+    for part in answer.chunks(64 << 10) {
+        to.extend_from_slice(part);
+        meter.spend(part.len() / 16).await;
+    }
+}
+
+pub(super) async fn write_findings(found: &Result<IndexFindings, String>) -> Vec<u8> {
     let found = match found {
         Ok(found) => found,
         Err(text) => return [&[1], text.as_bytes()].concat(),
@@ -59,22 +68,32 @@ pub(super) fn write_findings(found: &Result<IndexFindings, String>) -> Vec<u8> {
     let mut bytes = vec![0];
     bytes.extend([found.is_behind.into(), found.unbuilt as u64].map(u64::to_le_bytes).as_flattened());
     push_shards(&mut bytes, found.shards.iter().map(|(shard, _)| *shard));
-    found.answers.iter().for_each(|answer| push_field(&mut bytes, answer));
+    bytes.reserve_exact(found.bytes() + size_of::<u32>() * found.answers.len());
+    let mut meter = SearchMeter::default();
+    for answer in &found.answers {
+        bytes.extend((answer.len() as u32).to_le_bytes());
+        append(&mut bytes, answer, &mut meter).await;
+    }
     bytes
 }
 
 /// The findings for some of the `asked` shards, which ascend. They have no setbacks.
-pub(super) fn read_findings(bytes: &[u8], asked: &[ShardId]) -> Result<IndexFindings, String> {
-    let read = |mut bytes: &[u8]| {
+pub(super) async fn read_findings(bytes: &[u8], asked: &[ShardId]) -> Result<IndexFindings, String> {
+    let read = async |mut bytes: &[u8]| {
         let [is_behind, unbuilt] = take_numbers(&mut bytes)?;
         let shards = take_shards(&mut bytes).filter(|all| all.iter().all(|it| asked.binary_search(it).is_ok()))?;
-        let answers = std::iter::from_fn(|| take_field(&mut bytes).map(<[u8]>::to_vec)).collect();
+        let (mut answers, mut meter) = (Vec::new(), SearchMeter::default());
+        while let Some(field) = take_field(&mut bytes) {
+            let mut answer = Vec::with_capacity(field.len());
+            append(&mut answer, field, &mut meter).await;
+            answers.push(answer);
+        }
         let (shards, unbuilt) =
             (shards.into_iter().map(|shard| (shard, 0)).collect(), asked.len().min(unbuilt as usize));
         bytes.is_empty().then_some(IndexFindings { answers, shards, is_behind: is_behind != 0, unbuilt })
     };
     match bytes {
-        [0, found @ ..] => read(found).ok_or_else(|| UNREADABLE.to_owned()),
+        [0, found @ ..] => read(found).await.ok_or_else(|| UNREADABLE.to_owned()),
         [1, text @ ..] => Err(String::from_utf8_lossy(text).replace(['\r', '\n'], " ")),
         _ => Err(UNREADABLE.to_owned()),
     }
@@ -87,6 +106,8 @@ mod tests {
 
     #[test]
     fn questions_and_findings_have_their_recorded_bytes_and_name_only_known_shards() {
+        let write_findings = |found: &_| gridkv_search::without_pause(write_findings(found));
+        let read_findings = |bytes: &[u8], asked: &[ShardId]| gridkv_search::without_pause(read_findings(bytes, asked));
         let shards = [ShardId(3), ShardId(9)];
         let question = write_question(
             &IndexQuestion { index: 7, level: 2, takes_any: true, patience: PEER_PATIENCE, bytes: b"q".into() },

@@ -19,6 +19,7 @@ use gridkv_search::{SearchMeter, ShardMask};
 use super::arrears::{CatchUpGoal, KeptIndex, NO_ROOM};
 use super::documents::StoreLoader;
 use super::pacing::{GrowingPause, SlicedTask};
+use super::room::QueryRoom;
 use crate::cluster::requests::level_of;
 use crate::cores::CoreRc;
 use crate::cores::gather::STOPPING;
@@ -54,6 +55,11 @@ pub(crate) struct IndexFindings {
 }
 
 impl IndexFindings {
+    /// Of its answers.
+    pub(crate) fn bytes(&self) -> usize {
+        self.answers.iter().map(Vec::len).sum()
+    }
+
     pub(crate) fn add(&mut self, other: IndexFindings) {
         self.answers.extend(other.answers);
         self.shards.extend(other.shards);
@@ -68,6 +74,7 @@ impl IndexFindings {
 pub(crate) async fn answer(
     core: &CoreRc,
     question: Arc<IndexQuestion>,
+    room: Arc<QueryRoom>,
     shards: Vec<(ShardId, Option<u64>)>,
 ) -> Result<IndexFindings, String> {
     let Some(index) = core.index(question.index).transpose()? else { return Ok(IndexFindings::default()) };
@@ -100,7 +107,7 @@ pub(crate) async fn answer(
     if is_behind && !question.takes_any {
         return Ok(IndexFindings { is_behind, unbuilt, ..IndexFindings::default() });
     }
-    let (mut loader, mut meter) = (StoreLoader::new(&task, &index.schema, goal.now), SearchMeter::default());
+    let (mut loader, mut meter) = (StoreLoader::new(&task, &index.schema, goal.now), SearchMeter::within(room));
     let answer = task.run(work.index.answer(&question.bytes, &mask, &mut loader, &mut meter)).await;
     drop(work);
     let answer = answer.map_err(|error| error.to_string())?;

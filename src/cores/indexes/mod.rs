@@ -17,6 +17,7 @@ pub(crate) mod answering;
 mod arrears;
 pub(crate) mod documents;
 pub(crate) mod pacing;
+pub(crate) mod room;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
