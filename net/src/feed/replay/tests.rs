@@ -65,7 +65,7 @@ fn commands_of_all_servers_have_a_meaning() {
         (&["SWAPDB 1 20"], Whole(WholeChange::Swap(1, 20))),
         (&["TRIMSLOTS RANGES 1 7 7", "CLUSTER FLUSHSLOT 7 ASYNC"], Whole(WholeChange::DropSlots(vec![7..=7]))),
         (&["PING", "MULTI", "EXEC", "PUBLISH __sentinel__:hello x"], Nothing),
-        (&["JSON.DEL k $"], Other(Some(b"k"))),
+        (&["TS.DEL k 0 1"], Other(Some(b"k"))),
         (&["SCRIPT FLUSH", "MSET k", "EXPIRE k soon", "EVAL x 9 k"], Other(None)),
     ] {
         for line in lines {
