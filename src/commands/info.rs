@@ -787,7 +787,8 @@ mod tests {
         let mut names = BTreeSet::new();
         for line in text.split("\r\n").filter(|line| !line.is_empty() && !line.starts_with("# ")) {
             let (name, _) = line.split_once(':').unwrap_or_else(|| panic!("no field: {line:?}"));
-            assert!(!line.contains('\n') && names.insert(name.to_owned()), "{line:?}");
+            // As in Redis, each module has a line of that name.
+            assert!(!line.contains('\n') && (names.insert(name.to_owned()) || name == "module"), "{line:?}");
         }
     }
 
