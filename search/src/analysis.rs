@@ -17,7 +17,7 @@ use crate::error::shown;
 use crate::geo::IndexedPoint;
 use crate::json_items::{JsonItems, copied, first_as_text, string_of};
 use crate::options::number_of;
-use crate::text::{MOST_WORD_BYTES, StemLanguage, push_lowered, take_word};
+use crate::text::{MOST_WORD_BYTES, StemLanguage, is_word_byte, push_lowered, take_word};
 use crate::{IndexDefinition, SearchError, SearchMeter, Vector, VectorSchema, sort_long_items, term};
 
 /// The indexed values of one document, together.
@@ -373,7 +373,8 @@ struct TermOccurrences {
 impl TermOccurrences {
     fn push(&mut self, head: &[u8], rest: &[u8], place: u32) -> Result<(), String> {
         if rest.len() > MOST_WORD_BYTES {
-            return Err(format!("A word or a tag has more than {MOST_WORD_BYTES} bytes"));
+            // No query can name it, and the rest of its document must still be found.
+            return Ok(());
         } else if self.list.len() >= MOST_OCCURRENCES || self.position >= 1 << (32 - FIELD_BITS) {
             return Err("The document has too many words and values".into());
         }
@@ -435,10 +436,11 @@ impl TermOccurrences {
         meter: &mut SearchMeter,
     ) -> Result<(), String> {
         let mut word = Vec::new();
-        while !text.is_empty() {
-            let before = text.len();
+        while let [first, ..] = *text {
+            let (before, goes_on) =
+                (text.len(), word.len() > MOST_WORD_BYTES && (is_word_byte(first) || first == b'\\'));
             take_word(&mut text, &mut word);
-            if !word.is_empty() && !definition.is_stop_word(&word) {
+            if !goes_on && !word.is_empty() && !definition.is_stop_word(&word) {
                 self.push(&term::WORD, &word, self.position << FIELD_BITS | text_field as u32)?;
                 self.position += 1;
             }

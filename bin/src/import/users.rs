@@ -88,22 +88,25 @@ impl StoredUsers {
         }
         // An index that is refused must not leave the node without its passwords.
         let (mut node, mut refused) = (import.into.connect()?, Vec::new());
+        let mut kept = String::new();
         for words in &self.commands {
-            if let FeedReply::Error(text) = client::ask(&mut node, words).map_err(|it| import.into.unreachable(it))?
-                && !(words[0] == b"FT.CREATE" && text.contains("already exists"))
-            {
-                let is_of_index = words[0].starts_with(b"FT.");
-                refused.push(format!("{:?}: {text}", String::from_utf8_lossy(&words[if is_of_index { 1 } else { 2 }])));
-                if !is_of_index {
-                    break;
-                }
+            let reply = client::ask(&mut node, words).map_err(|it| import.into.unreachable(it))?;
+            let (FeedReply::Error(text), is_of_index) = (reply, words[0].starts_with(b"FT.")) else { continue };
+            let name = String::from_utf8_lossy(&words[if is_of_index { 1 } else { 2 }]);
+            if words[0] == b"FT.CREATE" && text.contains("already exists") {
+                kept += &format!("but the node keeps its own index {name:?}, which may differ from the backup's\n");
+                continue;
+            }
+            refused.push(format!("{name:?}: {text}"));
+            if !is_of_index {
+                break;
             }
         }
         if !refused.is_empty() {
             return Err(Refusal::new(format!("the keys were imported, but the node refused {}", refused.join("; ")))
                 .with_hint("make the rest with FT.CREATE, ACL SETUSER and CONFIG SET"));
         }
-        Ok(format!("{what} were restored\n{note}"))
+        Ok(format!("{what} were restored\n{kept}{note}"))
     }
 }
 

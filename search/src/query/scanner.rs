@@ -43,7 +43,8 @@ impl<'a> QueryScanner<'a> {
 
     pub(super) fn error(&self, why: &str) -> SearchError {
         let near = shown(&self.rest()[..self.rest().len().min(24)]);
-        SearchError::new(format!("ERR Syntax error at offset {} near `{near}`: {why}", self.at))
+        let hint = if self.dialect == 1 { "; KNN, comparisons and some other clauses need DIALECT 2" } else { "" };
+        SearchError::new(format!("ERR Syntax error at offset {} near `{near}`: {why}{hint}", self.at))
     }
 
     pub(super) fn skip_spaces(&mut self) {

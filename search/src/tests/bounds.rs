@@ -70,18 +70,22 @@ fn a_long_text_is_indexed_with_pauses_and_a_long_query_ends_at_its_timeout() {
 }
 
 #[test]
-fn a_document_beyond_a_limit_is_a_failure_until_it_is_replaced() {
-    let mut world = World::new("i SCHEMA t TEXT g TAG", 2);
-    world.set("word", &[("t", &"x".repeat(70_000))]);
-    world.set("tag", &[("g", &"x".repeat(70_000))]);
+fn a_document_is_found_without_its_overlong_words_and_tags() {
+    let (mut world, long) = (World::new("i SCHEMA t TEXT g TAG", 2), "x".repeat((64 << 10) + 1));
+    world.set("k", &[("t", &format!("head {long}tail {long} last")), ("g", &format!("{long},short"))]);
+    assert_eq!(world.search("head last @g:{short}", "NOCONTENT"), "[1 k]");
+    assert_eq!(world.search("tail", "NOCONTENT"), "[0]");
+}
+
+#[test]
+fn a_document_that_cannot_be_indexed_is_a_failure_until_it_is_replaced() {
+    let mut world = World::new("i SCHEMA n NUMERIC", 2);
+    ["a", "b"].iter().for_each(|key| world.set(key, &[("n", "x")]));
     let description = world.run(InquiryKind::Info, &[]);
-    assert!(
-        description
-            .contains("failures=2 last indexing error=A word or a tag has more than 65536 bytes in the field `g`")
-    );
+    assert!(description.contains("failures=2 last indexing error=Invalid numeric value `x` in the field `n`"));
     assert_eq!(world.search("*", ""), "[0]");
-    world.set("tag", &[("g", "x")]);
-    assert_eq!(world.search("*", ""), "[1 tag {g=x}]");
+    world.set("b", &[("n", "1")]);
+    assert_eq!(world.search("*", ""), "[1 b {n=1}]");
 }
 
 #[test]

@@ -35,7 +35,9 @@ pub(super) async fn get(call: SearchCall<'_>, out: &mut dyn Reply) -> Answered {
     let mut rounds = QueryRounds::new(call, &index, &task);
     let (mut found, mut documents) = (search(&mut rounds, &query).await?.1.into_iter(), BTreeMap::new());
     while let (Some(ReplyValue::Bulk(key)), Some(fields)) = (found.next(), found.next()) {
-        documents.insert(key, fields);
+        // Redis gives a flat list in RESP3, too.
+        let ReplyValue::Map(pairs) = fields else { continue };
+        documents.insert(key, ReplyValue::Array(pairs.into_iter().flat_map(<[ReplyValue; 2]>::from).collect()));
     }
     // The memory of the reply is reserved for each document once.
     if keys.iter().filter(|key| documents.contains_key(**key)).count() > documents.len() {

@@ -260,7 +260,8 @@ mod tests {
 
     #[test]
     fn no_document_and_no_filter_beyond_max_value_is_restored() {
-        let (mut roomy, mut narrow) = (Console::new(), Console::with(StoreConfig { max_value: 5000, ..StoreConfig::default() }));
+        let mut roomy = Console::new();
+        let mut narrow = Console::with(StoreConfig { max_value: 5000, ..StoreConfig::default() });
         let string = |len: usize| format!("JSON.SET k $ \"\\\"{}\\\"\"", "x".repeat(len - 2));
         for (line, fits) in [(string(5000), true), (string(5001), false), ("BF.RESERVE k 0.01 9000".into(), false)] {
             roomy.run("DEL k");
