@@ -167,7 +167,7 @@ impl Error {
     pub(crate) fn from_reply(bytes: &[u8]) -> Error {
         if bytes.starts_with(b"OOM ") {
             Error::OutOfMemory
-        } else if bytes.starts_with(b"WRONGTYPE Operation ") {
+        } else if bytes.starts_with(b"WRONGTYPE Operation ") || bytes.starts_with(b"WRONGTYPE Existing key ") {
             Error::WrongType
         } else if bytes == PANIC_REPLY.as_bytes() {
             Error::Panicked

@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_key_that_was_not_read_whole_is_never_equal() {
-        assert!(difference(["+ReJSON-RL :-1"; 2]).unwrap().contains("cannot be compared"));
+        assert!(difference(["+TSDB-TYPE :-1"; 2]).unwrap().contains("cannot be compared"));
         assert!(difference(["+list :-1 -WRONGTYPE"; 2]).unwrap().contains("changes"));
     }
 }

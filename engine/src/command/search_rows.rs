@@ -40,7 +40,7 @@ pub(super) const ROWS: &[Spec] = &commands! {
     455 "ft.get" 3 "readonly noscript no_multi" (0 0 0) "" Node, None, needs(10);
         "search" "8.0.0" "O(S) with S shards" "A document, if the index has it; an old command, for which HGETALL is faster."
     456 "ft.mget" -3 "readonly noscript no_multi" (0 0 0) "" Node, None, needs(10);
-        "search" "8.0.0" "O(N + S) with N keys and S shards" "Several documents, as FT.GET gives them."
+        "search" "8.0.0" "O(N + S) with N documents and S shards" "Several documents, as FT.GET gives them."
     457 "ft.del" -3 "write noscript no_multi" (0 0 0) "" Node, None, needs(10);
         "search" "8.0.0" "O(S) with S shards" "Deletes a key, if the index has it; an old command, for which DEL is faster."
     458 "ft.config" -3 "admin noscript no_multi" (0 0 0) "" Node, None, needs(10);
