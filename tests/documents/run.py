@@ -60,7 +60,9 @@ SUITES = {
     "redis-om": Suite("redis-om", 98, "tests_sync"),
     "redisvl": Suite("redisvl", 95, "tests/integration", "redisvl"),
     "langgraph": Suite("langgraph-redis", 98, "tests", "langgraph", environment="langgraph"),
-    "langchain": Suite("langchain-redis/libs/redis", 98, "tests/integration_tests", "langchain", environment="langgraph"),
+    "langchain": Suite(
+        "langchain-redis/libs/redis", 98, "tests/integration_tests", "langchain", environment="langgraph"
+    ),
     "searches": Suite("valkey-search/integration/compatibility", 95),
     "aggregations": Suite("valkey-search/integration/compatibility", None),
     "jsonpath": Suite("jsonpath-cts", None),
