@@ -215,7 +215,8 @@ fn rights_are_those_of_redis() {
         .map(|(name, arity)| (name, if name == "pfmerge" { 3 } else { *arity }))
         .collect();
     assert!(commands.len() > 100, "{}", commands.len());
-    let categories = ours.call(&["ACL", "CAT"]);
+    // This Redis has no modules, so it lacks their categories.
+    let categories = theirs.call(&["ACL", "CAT"]);
     let categories: Vec<&[u8]> = categories.elements().iter().map(Reply::bytes).collect();
     let mut state = 7u64;
     let mut below = |n: usize| {

@@ -109,9 +109,9 @@ fn a_string_is_gone_when_another_type_or_a_script_takes_its_key() {
         "SORT l BY w* STORE a",
         "GEORADIUS g 1 1 9 km STOREDIST b",
     ]));
-    followed.apply(&commands(&["EVALSHA 0a 1 c e", "INCR c", "XNACK d g FAIL IDS 1 1", "JSON.SET j $ 1"]));
+    followed.apply(&commands(&["EVALSHA 0a 1 c e", "INCR c", "XNACK d g FAIL IDS 1 1", "TS.ADD j 1 1"]));
     assert_eq!((followed.values("a b c d e").as_str(), followed.number("slave_left_out")), ("- - - - 5", 5));
-    until("the log names them", || followed.node.output().contains("json.set commands").then_some(()));
+    until("the log names them", || followed.node.output().contains("ts.add commands").then_some(()));
 }
 
 #[test]
