@@ -94,7 +94,9 @@ def findings(node: "Client", valkey: "Client") -> Iterator[Finding]:
     for name in shared:
         yield from parts(name, ours[name], theirs[name])
         yield name, "info", node.call("COMMAND", "INFO", name).items, (ours[name],)
-    yield "all", "categories", *both("ACL", "CAT")
+    # This Valkey has no modules, so it lacks their categories.
+    here, there = both("ACL", "CAT")
+    yield "all", "categories", list(here.leaves()), [*there.leaves(), "search", "json", "bloom"]
     for category in valkey.call("ACL", "CAT").leaves():
         mine, other = (set(names.leaves()) for names in both("ACL", "CAT", category))
         yield from ((name, f"@{category}", name in mine, name in other) for name in shared)
