@@ -27,6 +27,7 @@ CASES: dict[str, tuple[list[list[str]], int]] = {
     "mget": ([["MGET", *"@" * 10]], 20),
     "mset": ([["MSET", *["@", "12345678"] * 10]], 0),
     "incr": ([["INCR", "@"]], 0),
+    "hset": ([["HSET", "hash:@", "field", "12345678"]], 0),
     "multi": ([["MULTI"], ["INCR", "@"], ["INCR", "@"], ["EXEC"]], 2),
     "eval": ([["EVAL", SCRIPT, "1", "@"]], 0),
 }
@@ -35,8 +36,8 @@ CASES: dict[str, tuple[list[list[str]], int]] = {
 def encode(case: str, number: int) -> bytes:
     text = ""
     for command in CASES[case][0]:
-        keys = itertools.count(number * command.count("@"))
-        words = [f"key:{next(keys) % KEYS:04}" if word == "@" else word for word in command]
+        keys = itertools.count(number * "".join(command).count("@"))
+        words = [word.replace("@", f"key:{next(keys) % KEYS:04}") if "@" in word else word for word in command]
         text += f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
     return text.encode()
 
