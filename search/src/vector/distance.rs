@@ -3,6 +3,8 @@
 //! A sum has a fixed number of lanes, which the compiler maps to vector registers. The order of additions is written
 //! out and nothing is fused, so every machine gets the same bits. A distance is never NaN.
 
+#[cfg(target_arch = "x86_64")]
+use fearless_simd::{Level, Simd};
 use half::{bf16, f16};
 use std::ops::{Add, Mul, Sub};
 
@@ -116,8 +118,18 @@ fn sum_of_singles<const L2: bool, const SIZE: usize>(a: &[u8], b: &[u8], read: i
     sum_in_lanes::<f64, L2, SIZE, 16>(a, b, |element| read(element).into())
 }
 
-/// Inlined into a larger function, the loop is not reliably vectorised.
+/// Runs a loop with the wider registers of AVX2, if the CPU has them. Inlined into a larger function, a loop is not
+/// reliably vectorised.
 #[inline(never)]
+fn vectorised<T>(sum: impl FnOnce() -> T) -> T {
+    #[cfg(target_arch = "x86_64")]
+    if let Some(avx2) = Level::new().as_avx2() {
+        return avx2.vectorize(sum);
+    }
+    sum()
+}
+
+#[inline]
 fn sum_in_lanes<F, const L2: bool, const SIZE: usize, const LANES: usize>(
     a: &[u8],
     b: &[u8],
@@ -134,13 +146,18 @@ where
     let (b_blocks, b_rest) = b.as_chunks::<SIZE>().0.as_chunks::<LANES>();
     let mut sum = F::default();
     if !a_blocks.is_empty() {
-        let mut lanes = [F::default(); LANES];
-        for (a, b) in a_blocks.iter().zip(b_blocks) {
-            for lane in 0..LANES {
-                lanes[lane] = lanes[lane] + term(a[lane], b[lane]);
-            }
-        }
-        sum = sum_of_lanes(&lanes);
+        sum = vectorised(
+            #[inline(always)]
+            || {
+                let mut lanes = [F::default(); LANES];
+                for (a, b) in a_blocks.iter().zip(b_blocks) {
+                    for lane in 0..LANES {
+                        lanes[lane] = lanes[lane] + term(a[lane], b[lane]);
+                    }
+                }
+                sum_of_lanes(&lanes)
+            },
+        );
     }
     for (a, b) in a_rest.iter().zip(b_rest) {
         sum = sum + term(*a, *b);
@@ -161,13 +178,16 @@ fn sum_of_lanes<F: Copy + Default + Add<Output = F>, const LANES: usize>(lanes: 
 }
 
 /// It cannot overflow: 32,768 dimensions times 255² are less than 2³¹.
-#[inline(never)]
 fn sum_of_integers<const L2: bool>(a: &[u8], b: &[u8], read: impl Fn(u8) -> i16) -> f64 {
     let terms = a.iter().zip(b).map(|(a, b)| {
         let (a, b) = (read(*a), read(*b));
         if L2 { i32::from(a - b) * i32::from(a - b) } else { i32::from(a) * i32::from(b) }
     });
-    terms.sum::<i32>().into()
+    vectorised(
+        #[inline(always)]
+        || terms.sum::<i32>(),
+    )
+    .into()
 }
 
 /// Cosine distances up to this one are errors of rounding between vectors of one direction.

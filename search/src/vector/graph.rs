@@ -13,6 +13,7 @@ use super::distance::{Vector, VectorSpace};
 use super::hits::{AtDistance, HEAP_UNITS, ascending};
 use super::schema::HnswSettings;
 use crate::SearchMeter;
+use prefetch_index::prefetch_index;
 use roaring::RoaringBitmap;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -20,8 +21,9 @@ use std::collections::BinaryHeap;
 /// No node, or no document.
 pub(super) const NONE: u32 = u32::MAX;
 
-/// So many vectors are fetched from memory together.
-const FETCHED_TOGETHER: usize = 8;
+/// So many vectors are on their way from memory while one is measured, each with at most so many bytes.
+const FETCHED_AHEAD: usize = 2;
+const FETCHED_BYTES: usize = 2048;
 
 /// One vector of one document. It fills a cache line.
 #[derive(Debug)]
@@ -258,25 +260,25 @@ impl VectorGraph {
             if visits > goal.budget {
                 return None;
             }
-            for group in fresh.chunks(FETCHED_TOGETHER) {
-                self.fetch(group);
-                for number in group {
-                    measured.push(goal.measure(self, *number));
-                    meter.spend(units).await;
+            fresh.iter().take(FETCHED_AHEAD).for_each(|number| self.prefetch(*number));
+            for (nth, number) in fresh.iter().enumerate() {
+                match fresh.get(nth + FETCHED_AHEAD) {
+                    Some(later) => self.prefetch(*later),
+                    None if nth + 1 == fresh.len() => {
+                        frontier.peek().inspect(|next| prefetch_index(&self.nodes[next.0.number].links, 0));
+                    }
+                    None => {}
                 }
+                measured.push(goal.measure(self, *number));
+                meter.spend(units).await;
             }
         }
     }
 
-    /// Reads a byte of each cache line at the start of these vectors, so that the waits for memory overlap. Safe Rust
-    /// has no instruction to prefetch.
+    /// Has the CPU load the start of a node's vector, while it measures others.
     #[inline]
-    fn fetch(&self, numbers: &[u32]) {
-        let mut mixed = 0;
-        for number in numbers {
-            let bytes = self.nodes[*number].vector.as_bytes();
-            mixed ^= bytes.iter().step_by(64).take(32).fold(0, |mixed, byte| mixed ^ byte);
-        }
-        std::hint::black_box(mixed);
+    fn prefetch(&self, number: u32) {
+        let bytes = self.nodes[number].vector.as_bytes();
+        (0..bytes.len().min(FETCHED_BYTES)).step_by(64).for_each(|at| prefetch_index(bytes, at));
     }
 }
