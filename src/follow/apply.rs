@@ -63,6 +63,11 @@ fn is_of_library(error: &str) -> bool {
     error.starts_with("ERR ") || error.starts_with("OOM all libraries")
 }
 
+/// The same for a change of a key.
+fn is_of_change(ticket: &ReplayTicket, error: &str) -> bool {
+    has_strings_only(error) || ticket.is_beyond_its_type(error) || OF_THE_COMMAND.iter().any(|it| error.starts_with(it))
+}
+
 /// What the thread that reads this node's replies has found.
 #[derive(Default)]
 struct NodeRefusals {
@@ -85,8 +90,7 @@ fn judge(
         if let FeedReply::Error(text) = &reply
             && is_own_refusal(&reply)
             && !(matches!(about, Applied::Libraries) && is_of_library(text))
-            && !(matches!(about, Applied::Change(_))
-                && (has_strings_only(text) || OF_THE_COMMAND.iter().any(|start| text.starts_with(start))))
+            && !matches!(&about, Applied::Change(ticket) if is_of_change(ticket, text))
         {
             refusals.has_gap.store(true, Ordering::Relaxed);
             link.copy.raise();

@@ -115,6 +115,19 @@ fn a_string_is_gone_when_another_type_or_a_script_takes_its_key() {
 }
 
 #[test]
+fn a_write_beyond_the_limits_of_a_document_costs_only_its_key() {
+    let mut followed = Followed::start(&[], b"");
+    let (long, deep) = (format!(r#"JSON.SET a $ ["{}"]"#, "b".repeat(40_000)), "[".repeat(128) + &"]".repeat(128));
+    followed.apply(&commands(&["SET kept 1", &long, "JSON.SET b $ [9223372036854775807]", "JSON.SET c $ [1]"]));
+    followed.apply(&commands(&[
+        r#"JSON.DEL a $[?(@=~"a")]"#,
+        "JSON.NUMMULTBY b $[0] 4",
+        &format!("JSON.SET c $[0] {deep}"),
+    ]));
+    assert_eq!((followed.values("a b c kept").as_str(), followed.number("slave_left_out")), ("- - - 1", 3));
+}
+
+#[test]
 fn a_long_value_is_removed_and_never_returns_in_part() {
     let (fits, long) = ("v".repeat(1024), "v".repeat(200_000));
     let in_snapshot = [b"\x00\x01a\x44\x01", &long.as_bytes()[..1025]].concat();

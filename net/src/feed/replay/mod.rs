@@ -106,9 +106,16 @@ pub struct ReplayTicket {
     key: Box<[u8]>,
     /// The reply is a length, and must not be above this one. A node may let a value grow beyond `max_value`.
     longest: Option<usize>,
+    /// Whether the command is one of a module, such as `JSON.SET`.
+    is_of_module: bool,
 }
 
 impl ReplayTicket {
+    /// Whether this error says that a module's command, or its value, is beyond the limits of that type.
+    pub fn is_beyond_its_type(&self, error: &str) -> bool {
+        self.is_of_module && error.starts_with("ERR ") && !error.contains(" needs cluster version ")
+    }
+
     /// Whether the key will be removed because of this reply, which the target must then hand back.
     pub fn loses_key(&self, reply: &FeedReply) -> bool {
         match (self.longest, reply) {
@@ -145,7 +152,7 @@ struct TargetKey<'a> {
 
 impl TargetKey<'_> {
     fn ticket(self, longest: Option<usize>) -> ReplayTicket {
-        ReplayTicket { database: self.database, key: self.key.into(), longest }
+        ReplayTicket { database: self.database, key: self.key.into(), longest, is_of_module: false }
     }
 }
 
@@ -397,7 +404,8 @@ impl<T: ReplayTarget> Replay<T> {
     }
 
     fn send(&mut self, key: TargetKey<'_>, words: &[&[u8]]) -> io::Result<()> {
-        self.target.send(key.database, words, Some(key.ticket(None)))
+        let ticket = ReplayTicket { is_of_module: words[0].contains(&b'.'), ..key.ticket(None) };
+        self.target.send(key.database, words, Some(ticket))
     }
 
     /// Asks about a key. What is known about lost keys is up to date afterwards.
