@@ -377,10 +377,8 @@ impl ColdRequests {
 
 /// Whether a batch can run without waiting for a computation or for long copies. Only its first long request gets them.
 pub(crate) fn is_prepared(store: &mut Store, now: Millis, requests: &Batch) -> bool {
-    let len = requests.bytes().len();
     let has_command = || requests.frames().flatten().any(|frame| frame.kind == FrameKind::Command);
-    let is_short = || len <= Spec::BRIEF_COMMAND || len <= Spec::SHORT_PAYLOAD && !has_command();
-    if !store.entries().has_large_values() && is_short() {
+    if !store.entries().has_large_values() && requests.bytes().len() <= Spec::SHORT_PAYLOAD && !has_command() {
         return true;
     } else if requests.frames().flatten().next().is_some_and(|first| copies::awaits_table(store, &first)) {
         return false;

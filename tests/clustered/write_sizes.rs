@@ -35,7 +35,7 @@ const CASES: &str = "\
     JSON.FORGET j $.m304|JSON.TOGGLE j $.new|JSON.NUMINCRBY j $.m300 1|JSON.NUMMULTBY j $.m300 2|\
     JSON.NUMPOWBY j $.m300 2|JSON.CLEAR j $.m300|JSON.STRAPPEND j $.m305 \"x\"|JSON.ARRAPPEND j $.a 1|\
     JSON.ARRINSERT j $.a 200 1|JSON.ARRPOP j $.a|JSON.ARRTRIM j $.a 1 -2|\
-    BF.ADD f a|BF.MADD f b c|BF.INSERT f ITEMS d|\
+    BF.RESERVE f2 0.01 1000000|BF.ADD f a|BF.MADD f b c|BF.INSERT f ITEMS d|\
     DELEX b2|DEL l2|UNLINK s2";
 
 /// The writing commands without a case, behind the reason.
@@ -45,9 +45,9 @@ const WITHOUT_CASE: [(&str, &str); 8] = [
     ("a number is never large", "incr decr incrby decrby increx incrbyfloat"),
     ("a key gets a whole value, perhaps in another shard", "rename renamenx copy move swapdb"),
     (
-        "the result is a new value",
+        "the result replaces a value",
         "bitop sort sunionstore sinterstore sdiffstore zunionstore zinterstore zdiffstore zrangestore geosearchstore \
-         georadius georadiusbymember pfdebug bf.reserve",
+         georadius georadiusbymember pfdebug",
     ),
     ("the cost follows the number of shards and keys", "flushall flushdb delprefix"),
     (

@@ -63,6 +63,21 @@ fn combines_in_slices(node: &Node, tag: &str) {
     ask(&mut other, &format!("DEL {tag}all {tag}set"));
 }
 
+/// A short request fills megabytes of a new filter, on a core that has nothing large yet.
+fn fills_a_filter_in_slices(node: &Node, tag: &str) {
+    let (mut writer, mut other) = (node.connect(), node.connect());
+    let items = String::from_iter((0..900).map(|number| format!(" {number}")));
+    let line = format!("BF.INSERT {tag}filter CAPACITY 50000 ERROR 1e-60 ITEMS{items}");
+    until("another client is served meanwhile", || {
+        send(&mut writer, &[&line, &format!("BF.CARD {tag}filter")]);
+        let served = (0..).take_while(|_| ask(&mut other, &format!("EXISTS {tag}other")).integer() == 0);
+        let served = served.take_while(|_| !has_reply(&writer)).count();
+        assert_eq!((writer.receive().elements().len(), writer.receive().integer()), (900, 900));
+        assert_eq!(ask(&mut writer, &format!("DEL {tag}filter")).integer(), 1);
+        (served > 10).then_some(())
+    });
+}
+
 fn node() -> Node {
     Node::start(&["--cores", &support::cpus().min(2).to_string(), "--maxmemory-clients", "16mb"])
 }
@@ -70,6 +85,7 @@ fn node() -> Node {
 #[test]
 fn a_node_reads_and_combines_in_slices() {
     let mut node = node();
+    TAGS.iter().for_each(|tag| fills_a_filter_in_slices(&node, tag));
     for tag in TAGS {
         reads_a_frozen_list(&node, tag);
         combines_in_slices(&node, tag);
@@ -80,6 +96,7 @@ fn a_node_reads_and_combines_in_slices() {
 #[test]
 fn primaries_and_replicas_read_and_combine_in_slices() {
     let cluster = Cluster::of_three_with(&["--maxmemory-clients", "16mb"]);
+    cluster.nodes.iter().for_each(|node| fills_a_filter_in_slices(node, TAGS[0]));
     for node in &cluster.nodes {
         reads_a_frozen_list(node, TAGS[0]);
         combines_in_slices(node, TAGS[0]);

@@ -36,6 +36,9 @@ use crate::ids::NodeNo;
 use crate::map::{EraStage, majority};
 use crate::planted::Bug;
 
+/// On small values, no request of up to so many bytes is much work. So it need not be read to find that out.
+const BRIEF_REQUEST: usize = 256;
+
 /// What has become of a request at its primary.
 #[derive(Debug)]
 pub(super) enum ServedRequest {
@@ -348,7 +351,7 @@ impl Primary {
             && (cx.store.entries().has_large_values()
                 || is_long
                 || cx.store.is_preparing()
-                || request.bytes.len() > Spec::BRIEF_COMMAND && runner.may_be_prepared(request.bytes))
+                || request.bytes.len() > BRIEF_REQUEST && runner.may_be_prepared(request.bytes))
         {
             if self.unprepared.contains(&(origin, request.id)) {
                 return ServedRequest::Later;

@@ -16,7 +16,7 @@ mod table;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::work::WorkMeter;
+use crate::work::{STEP_BYTES, WorkMeter};
 
 pub(crate) use block::ReadyBlock;
 pub(crate) use headed::{FilledCopy, HeadedBuffer};
@@ -125,6 +125,35 @@ pub fn reserve_ahead(buffer: &mut Vec<u8>) {
     }
 }
 
+/// Makes room for `more` items in the list of a computation that can pause. A long list moves in steps, and always
+/// keeps room for a step's worth of further items, which need no call.
+#[inline]
+pub(crate) async fn make_room<T: Copy>(list: &mut Vec<T>, more: usize) {
+    let (wanted, of_step) = (list.len() + more, STEP_BYTES / size_of::<T>());
+    if wanted > 2 * of_step && wanted + of_step > list.capacity() {
+        Box::pin(move_in_steps(list, 2 * wanted)).await;
+    }
+}
+
+async fn move_in_steps<T: Copy>(list: &mut Vec<T>, capacity: usize) {
+    let old = std::mem::replace(list, Vec::with_capacity(capacity));
+    for step in old.chunks(STEP_BYTES / size_of::<T>()) {
+        list.extend_from_slice(step);
+        WorkMeter::pause().await;
+    }
+}
+
+/// A list of so many equal items, which is filled in steps.
+pub(crate) async fn filled<T: Copy>(item: T, len: usize) -> Vec<T> {
+    let (mut list, of_step) = (Vec::with_capacity(len), STEP_BYTES / size_of::<T>());
+    while list.len() + of_step < len {
+        list.resize(list.len() + of_step, item);
+        WorkMeter::pause().await;
+    }
+    list.resize(len, item);
+    list
+}
+
 /// Whether a buffer has room for so many bytes, and wastes no more than as many.
 fn fits(buffer: &Vec<u8>, len: usize) -> bool {
     (len..=2 * len).contains(&buffer.capacity())
@@ -194,5 +223,19 @@ mod tests {
             buffer.extend_from_slice(&[7; 1000]);
             assert!(before.0 < LONG || before.1 == buffer.capacity(), "{before:?}");
         }
+    }
+
+    #[test]
+    fn a_long_list_grows_and_is_filled_with_a_pause_for_each_step() {
+        use crate::work::advance;
+        let steps = |work: std::pin::Pin<&mut dyn Future<Output = ()>>| {
+            let mut work = work;
+            (1..).find(|_| advance(work.as_mut(), 1).is_some()).unwrap()
+        };
+        let mut list = Vec::new();
+        assert_eq!(steps(std::pin::pin!(async { list = filled(7_u32, 10 * STEP_BYTES).await })), 40);
+        assert_eq!(steps(std::pin::pin!(make_room(&mut list, 1))), 41);
+        assert_eq!(steps(std::pin::pin!(make_room(&mut list, STEP_BYTES))), 1);
+        assert_eq!(list, vec![7; 10 * STEP_BYTES]);
     }
 }

@@ -91,7 +91,7 @@ properties! {
     BARE "bare"
     /// Its reply leaves in parts while it runs, as fast as its client reads. That time is no latency.
     STREAMED "streamed"
-    /// Its work follows from a payload among its arguments.
+    /// Its work follows from a payload among its arguments, so it may need slices in a store without large values.
     PAYLOAD "payload"
     /// Its work follows from the bytes of its arguments and collections, and not from their numbers of elements.
     BY_BYTES "by_bytes"

@@ -68,6 +68,8 @@ pub struct RunCosts {
     pub shows_elements: bool,
     /// Whether one may go through a whole collection.
     pub walks: bool,
+    /// Whether one may need slices whatever the values are.
+    pub builds: bool,
 }
 
 impl RunCosts {
@@ -78,7 +80,9 @@ impl RunCosts {
             self.strings += spec.keys(args).count() as u32;
         }
         self.shows_elements |= spec.shows_elements();
-        self.walks |= spec.may_be_prepared(args);
+        if spec.may_be_prepared(args) {
+            (self.walks, self.builds) = (true, self.builds || spec.has(Property::PAYLOAD));
+        }
     }
 }
 

@@ -84,6 +84,7 @@ impl VoteWishes {
         let (has_large_collections, has_limit, is_tiered) = (word & 1 != 0, word & 2 != 0, word & 4 != 0);
         let may_be_costly = || {
             u64::from(run.costs.strings) * (word >> 32) > REPLIES_PER_TURN as u64
+                || run.costs.builds
                 || run.costs.walks && has_large_collections
                 || is_tight && (run.costs.strings > 0 || run.costs.shows_elements)
         };

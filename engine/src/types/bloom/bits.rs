@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::header::{FilterHeader, FilterLayer, HEADER};
+use crate::buffer::make_room;
 use crate::collection::{CollectionDraft, CollectionEditor, CollectionView, Element};
 use crate::work::{STEP_BYTES, WorkMeter};
 
@@ -17,9 +18,6 @@ use crate::work::{STEP_BYTES, WorkMeter};
 pub(super) const PAGE_BYTES: usize = 248;
 /// What a page takes in a leaf or in a log, at most.
 pub(super) const STORED_PAGE_BYTES: usize = PAGE_BYTES + 8;
-/// So many pages make a tree. A node computes short requests ahead only while it has one, so a filter with more pages
-/// has these from its beginning.
-const FIRST_PAGES: usize = 33;
 /// For up to so many changed bytes of a page, a splice for each is shorter than one for all.
 const FEW_BYTES: usize = 12;
 
@@ -64,16 +62,9 @@ fn page_of(layer: usize, byte: usize) -> u32 {
     ((layer << 24) | (byte / PAGE_BYTES)) as u32
 }
 
-fn first_pages(header: &FilterHeader) -> usize {
-    if header.layers[0].bytes() > FIRST_PAGES * PAGE_BYTES { FIRST_PAGES } else { 0 }
-}
-
 /// Makes a filter without bits of an empty collection.
 pub(super) fn begin(editor: &mut CollectionEditor<'_>, header: &FilterHeader) {
     editor.put(Element::pair(HEADER, &header.stored()));
-    for page in 0..first_pages(header) as u32 {
-        editor.put(Element::pair(&page.to_be_bytes(), &[0; PAGE_BYTES]));
-    }
 }
 
 /// Gives a layer of such a filter its bytes.
@@ -132,7 +123,7 @@ impl ChangedPages {
             let old = view.get(&name).map(|old| old.value).filter(|old| old.len() == len);
             changed.clear();
             changed.extend(old.iter().flat_map(|old| (0..len).filter(|at| old[*at] != new[*at])).take(FEW_BYTES + 1));
-            if is_blank(new) && page as usize >= first_pages(header) {
+            if is_blank(new) {
                 editor.remove(&name);
             } else if old.is_some() && changed.len() <= FEW_BYTES {
                 for &at in &changed {
@@ -181,6 +172,11 @@ impl<'a> FilterBits<'a> {
         &mut copies[place as usize][byte % PAGE_BYTES..]
     }
 
+    /// Call it before a page may be changed.
+    pub(super) async fn make_room(&mut self) {
+        make_room(&mut self.changed.copies, 1).await;
+    }
+
     /// Whether any layer has all bits of an item.
     pub(super) async fn has(&self, header: &FilterHeader, item: ItemHashes, meter: &mut WorkMeter) -> bool {
         'layers: for (number, layer) in header.layers.iter().enumerate().rev() {
@@ -200,6 +196,7 @@ impl<'a> FilterBits<'a> {
     pub(super) async fn set(&mut self, number: usize, layer: &FilterLayer, item: ItemHashes, meter: &mut WorkMeter) {
         for nth in 0..layer.hashes {
             meter.tick().await;
+            self.make_room().await;
             let (byte, mask) = item.bit(nth, layer);
             self.bytes_mut(number, byte)[0] |= mask;
         }

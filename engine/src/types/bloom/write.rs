@@ -3,7 +3,7 @@
 //! A plan knows what the write adds to memory, so a refused write has changed nothing. It also edits each page once,
 //! so no write logs more than the filter has.
 
-use super::bits::{self, ChangedPages, FilterBits, ItemHashes, STORED_PAGE_BYTES};
+use super::bits::{ChangedPages, FilterBits, ItemHashes, STORED_PAGE_BYTES};
 use super::header::{FilterHeader, FilterTerms, HEADER};
 use super::{NOT_FOUND, answer_parts};
 use crate::collection::CollectionKind::Bloom;
@@ -58,9 +58,6 @@ impl FilterPlan {
     }
 
     async fn make(self, editor: &mut CollectionEditor<'_>) {
-        if editor.view().is_empty() {
-            bits::begin(editor, &self.header);
-        }
         editor.revise(HEADER, &self.header.stored());
         self.pages.store(editor, &self.header).await;
     }
@@ -167,6 +164,7 @@ async fn load_chunk(
     }
     let (mut done, mut meter) = (0, WorkMeter::default());
     while done < chunk.len() {
+        bits.make_room().await;
         done += bits.overwrite(layer, from + done, &chunk[done..]);
         room.hold(bits.changed.len())?;
         meter.tick().await;
