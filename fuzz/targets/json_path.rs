@@ -17,7 +17,7 @@ fuzz_target!(|path: &[u8]| {
     for command in COMMANDS.split('|') {
         let Some(document) = console.store.frozen_collection(console.store.locate(b"k"), b"k") else { return };
         let text = finish(json::text(document.view())).expect("a stored document can be read");
-        let found = finish(json::select(document.view(), &parsed)).ok().flatten();
+        let found = finish(json::select(document.view(), &parsed, &Default::default())).ok().flatten();
         for text in found.iter().chain([&text]) {
             let reply = console.run_args(&[b"json.set", b"copy", b"$", text]);
             assert!(reply == "OK" || reply.contains("recursion limit"), "{reply}");

@@ -50,7 +50,7 @@ CASES = """SET n v; SET e v; SET s v NX; SET s v EX 9; SET e v KEEPTTL; SET e v 
 # What Redis gets in the place of a command that it lacks, or whose events Valkey has in another order.
 IN_REDIS = {"DELIFEQ s 1": "DELEX s IFEQ 1", "MSETEX 1 n 2 EX 9": "SET n 2 EX 9"}
 OWN_COMMANDS = {"applyedits", "delprefix", "restorepart"}
-# These change no key, or this Redis lacks their modules. The engine's tests have the events of JSON.
+# These change no key, or this Redis lacks their modules. The engine's tests have the events of those.
 UNCOMPARED = ("function|", "ft.", "json.", "bf.")
 # Each class has its own pattern of being in these choices.
 CHOICES = ["An", "g$lt", "gsht", "$szt"]

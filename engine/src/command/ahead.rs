@@ -163,9 +163,6 @@ fn encoding(work: WriteComputation, encoder: ReplyEncoder) -> WriteComputation {
 impl Spec {
     /// A longer request may need preparation even in a store without large collections.
     pub const SHORT_PAYLOAD: usize = 32 << 10;
-    /// So may a command of more than these bytes that makes its own large collection: each item of `BF.INSERT` can add
-    /// hundreds of pages to a new filter.
-    pub const BRIEF_COMMAND: usize = 256;
 
     /// Whether it is a write that may be computed in slices with these arguments.
     #[inline]
@@ -232,8 +229,10 @@ impl Spec {
                 advance(work.as_mut(), SHORT_WORK / STEP).is_none().then_some(LeftWork::Collections(work))
             });
         };
+        // Very many arguments have their memory before they are read.
+        let bytes = if args.len() < LONG_TABLE { args.iter().map(|arg| size_of::<u32>() + arg.len()).sum() } else { 0 };
         // A command that panics does so again when it runs, and gets its error then.
-        let _ = catch_unwind(AssertUnwindSafe(|| is_ready = store.prepare(name, keys, run_dry)));
+        let _ = catch_unwind(AssertUnwindSafe(|| is_ready = store.prepare(name, (keys, bytes), run_dry)));
         Some(is_ready)
     }
 

@@ -53,6 +53,19 @@ impl Console {
         Console { store: Store::new(config, backend), now: 1_000_000, database: Database::FIRST, is_resp3: false }
     }
 
+    /// Runs a line of words, and names the keyspace events of the classes `g` and `d` that it causes.
+    #[cfg(test)]
+    pub(crate) fn events_of(&mut self, line: &str) -> String {
+        self.store.note_events(Some(1 << 20));
+        let (args, now) = (&Vec::from_iter(line.split(' ').map(str::as_bytes)), self.now);
+        let (spec, mark) = (resolve(args).unwrap(), self.store.observers().event_mark());
+        spec.with_events(args, &mut self.store, now, |store| {
+            spec.run.unwrap()(&mut CommandContext { store, args, now, out: &mut crate::reply::Discard, aux: 0 });
+        });
+        let events = self.store.observers_mut().remove_events_since(mark);
+        Vec::from_iter(events.iter().flat_map(|event| event.names("gd".parse().unwrap()))).join(" ")
+    }
+
     /// Runs a line: words, or `"quoted \x00 strings"`.
     ///
     /// # Panics

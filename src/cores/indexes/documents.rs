@@ -2,6 +2,7 @@
 //!
 //! A read takes a frozen view, so it may pause, and shows one version. It is no use of the key.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,8 +32,6 @@ const MOST_PATTERNS: usize = 32;
 /// Between two pauses, a read of JSON goes through about so many bytes, which take so many units of the meter.
 const JSON_STEP_BYTES: usize = 32 << 10;
 const JSON_STEP_UNITS: usize = 4096;
-/// A path may go through its document so often before its further steps count as loaded bytes.
-const FREE_PASSES: usize = 16;
 
 /// A definition, with what reading its documents needs.
 pub(crate) struct DocumentSchema {
@@ -90,9 +89,8 @@ struct ParsedPaths {
 
 struct ParsedPath {
     path: JsonPath,
-    /// Whether it may select a part of a document more than once: it descends, or lists selectors.
-    may_repeat: bool,
-    has_filter: bool,
+    /// Whether it descends, lists selectors or filters, which is much work for each byte.
+    is_dear: bool,
 }
 
 impl ParsedPaths {
@@ -106,14 +104,14 @@ impl ParsedPaths {
             let text = format!("ERR the JSON paths of a command may have at most {MOST_PATTERNS} regular expressions");
             return Err(SearchError::new(text));
         }
-        let (path, may_repeat) = (JsonPath::parse(text).map_err(SearchError::new)?, count("..") + count(",") > 0);
-        self.paths.insert(text.to_vec(), ParsedPath { path, may_repeat, has_filter });
+        let (path, is_dear) = (JsonPath::parse(text).map_err(SearchError::new)?, count("..") + count(",") > 0);
+        self.paths.insert(text.to_vec(), ParsedPath { path, is_dear: is_dear || has_filter });
         Ok(32 + 2 * text.len() + patterns * JSON_STEP_UNITS)
     }
 }
 
 impl ParsedPath {
-    /// The text of an array of its matches. One that cannot repeat is about as long as the document at most.
+    /// The text of an array of its matches.
     async fn select(
         &self,
         view: CollectionView<'_>,
@@ -121,29 +119,26 @@ impl ParsedPath {
     ) -> Result<Option<Vec<u8>>, SearchError> {
         let bytes = view.memory_bytes();
         // No pause tells of the last step.
-        let is_dear = self.may_repeat || self.has_filter;
-        allowance.spend(if is_dear { bytes.min(JSON_STEP_UNITS) } else { (bytes / 32).min(512) }).await?;
-        let free_bytes = if self.may_repeat { FREE_PASSES * (bytes + JSON_STEP_BYTES) } else { usize::MAX };
-        let text = in_steps(json::select(view, &self.path), free_bytes, allowance).await?;
+        allowance.spend(if self.is_dear { bytes.min(JSON_STEP_UNITS) } else { (bytes / 32).min(512) }).await?;
+        let written = Cell::new(0);
+        let text = in_steps(json::select(view, &self.path, &written), &written, allowance).await?;
         allowance.take(text.as_ref().map_or(0, Vec::len))?;
         Ok(text)
     }
 }
 
-/// Runs a read of JSON, and counts each of its steps as work. Its text shows only at its end, so all that it goes
-/// through beyond `free_bytes` must fit into the allowance as if it were text.
+/// Runs a read of JSON, and counts each of its steps as work. What it has `written` must fit into the allowance.
 async fn in_steps<T>(
     read: impl Future<Output = Result<T, String>>,
-    free_bytes: usize,
+    written: &Cell<usize>,
     allowance: &mut LoadAllowance<'_>,
 ) -> Result<T, SearchError> {
-    let (mut read, mut bytes) = (pin!(read), 0_usize);
+    let mut read = pin!(read);
     loop {
         if let Poll::Ready(result) = read.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return result.map_err(SearchError::new);
         }
-        bytes += JSON_STEP_BYTES;
-        allowance.foresee(bytes.saturating_sub(free_bytes))?;
+        allowance.foresee(written.get())?;
         allowance.spend(JSON_STEP_UNITS).await?;
     }
 }
@@ -239,7 +234,7 @@ impl<'a> StoreLoader<'a> {
         if wanted.whole && self.schema.covered.kind == CollectionKind::Json {
             // The text of a large document is most of its memory.
             allowance.foresee(view.memory_bytes() / 4)?;
-            let text = in_steps(json::text(view), usize::MAX, allowance).await?;
+            let text = in_steps(json::text(view), &Cell::new(0), allowance).await?;
             allowance.take(text.len())?;
             allowance.spend(text.len().min(JSON_STEP_BYTES) / 32).await?;
             whole.push((b"$".to_vec(), text));
@@ -297,7 +292,7 @@ mod tests {
     #[test]
     fn a_path_that_repeats_a_value_stops_soon_behind_the_limit() {
         let mut draft = CollectionDraft::new(Collection::new(CollectionKind::Json, 0));
-        let text = format!(r#"{{"b":"{}"}}"#, "x".repeat(256 << 10));
+        let text = format!(r#"{{"b":"{}"}}"#, "x".repeat(4 << 20));
         without_pause(json::fill_draft(&mut draft, text.as_bytes(), usize::MAX)).unwrap();
         let (path, mut paths) = (format!("$['b'{}]", ",'b'".repeat(400)).into_bytes(), ParsedPaths::default());
         paths.add(&path).unwrap();
@@ -305,6 +300,6 @@ mod tests {
         let found = without_pause(paths.paths[&path].select(draft.view(), &mut LoadAllowance::of_inputs(&mut meter)));
         assert!(found.is_err_and(|error| error.text().contains("would exceed the limit")));
         let bytes = meter.spent() as usize / JSON_STEP_UNITS * JSON_STEP_BYTES;
-        assert!((24 << 20..40 << 20).contains(&bytes), "{bytes}");
+        assert!((24 << 20..80 << 20).contains(&bytes), "{bytes}");
     }
 }

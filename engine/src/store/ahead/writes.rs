@@ -13,6 +13,7 @@ use std::task::{Context, Poll, Waker};
 
 use super::{AheadClock, AheadStage};
 use crate::Millis;
+use crate::buffer::{ArgumentNeed, LONG};
 use crate::collection::CollectionDraft;
 use crate::hash::KeyHash;
 use crate::reply::ReplyParts;
@@ -85,13 +86,20 @@ impl Drop for DryRun<'_> {
 }
 
 impl Store {
-    /// Whether the write of this name may run. If it is unknown, `run_dry` runs its command.
-    pub(crate) fn prepare(&mut self, name: u128, keys: Vec<KeyHash>, run_dry: impl FnOnce(&mut Store)) -> bool {
+    /// Whether the write of this name may run. If it is unknown, `run_dry` runs its command, which may copy so many
+    /// bytes of its arguments.
+    pub(crate) fn prepare(
+        &mut self,
+        name: u128,
+        (keys, bytes): (Vec<KeyHash>, usize),
+        run_dry: impl FnOnce(&mut Store),
+    ) -> bool {
         let shard = self.entries.shard_of(keys[0]);
         match self.ahead.writes.iter().find(|write| write.name == name).map(|write| write.computation.is_none()) {
             Some(true) => return self.prepare_copies_of(name, keys[0]) != Some(false),
             Some(false) => {}
             None if keys.iter().any(|hash| self.waits_for_prepared(*hash)) => {}
+            None if bytes >= LONG && !self.prepare_arguments(None, ArgumentNeed { count: 0, tables: 0, bytes }) => {}
             None => {
                 let reads = (self.reads.hits, self.reads.misses);
                 let dry_run = DryRun { budget: self.budget.begin_dry_run(), reads, store: self };

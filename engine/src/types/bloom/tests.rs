@@ -56,6 +56,22 @@ fn a_filter_has_the_header_the_bits_and_the_size_of_redis() {
 }
 
 #[test]
+fn a_write_has_an_event_unless_it_changes_nothing() {
+    let mut console = Console::new();
+    for (line, expected) in [
+        ("BF.RESERVE f 0.01 100", "bf.reserve"),
+        ("BF.RESERVE f 0.01 100", ""),
+        ("BF.ADD f a", "bf.add"),
+        ("BF.MADD f a", ""),
+        ("BF.MADD f a b c", "bf.add"),
+        ("BF.INSERT new ITEMS a", "bf.add"),
+        ("BF.LOADCHUNK f 9 12345678", "bf.loadchunk"),
+    ] {
+        assert_eq!(console.events_of(line), expected, "{line}");
+    }
+}
+
+#[test]
 fn commands_answer_as_in_redis_and_a_refused_one_changes_nothing() {
     let mut console = Console::new();
     console.script(

@@ -18,6 +18,7 @@ use super::minify::MinifiedJson;
 use super::pass::{ChildPass, ValueFate};
 use super::path::PathSegment;
 use super::reply::ReplyToken;
+use crate::buffer::{filled, make_room};
 use crate::collection::CollectionDraft;
 use crate::command::failure::CommandFailure;
 use crate::work::WorkMeter;
@@ -106,10 +107,10 @@ impl TargetTree {
         if matches.values.len() > MOST_TARGETS {
             return Err(TOO_MANY_TARGETS);
         }
-        let next_match = vec![0; matches.values.len()];
+        let next_match = filled(0, matches.values.len()).await;
         let mut tree = TargetTree { children: BTreeMap::new(), first_match: vec![NO_MATCH], next_match };
         // The number of the value at the end of each way; 0 while that is unknown.
-        let (mut numbers, mut unknown) = (vec![0u32; matches.ways.len()], Vec::new());
+        let (mut numbers, mut unknown) = (filled(0u32, matches.ways.len()).await, Vec::new());
         for (nth, found) in matches.values.iter().enumerate().rev() {
             let mut way = found.way as usize;
             while way != 0 && numbers[way] == 0 {
@@ -126,6 +127,7 @@ impl TargetTree {
                 meter.hold(64)?;
                 meter.count(64);
             }
+            make_room(&mut tree.first_match, 0).await;
             tree.next_match[nth] = std::mem::replace(&mut tree.first_match[number as usize], nth as u32);
             meter.tick(0).await?;
         }
@@ -141,12 +143,8 @@ pub(super) async fn edit_matches(
 ) -> JsonResult<EditResults> {
     let targets = TargetTree::of(JsonDocument(draft.view()), path, meter).await?;
     let root = JsonDocument(draft.view()).root()?.to_vec();
-    let results = EditResults { tokens: Vec::new(), bytes: Vec::new() };
+    let results = EditResults { tokens: filled(None, targets.next_match.len()).await, bytes: Vec::new() };
     let mut pass = EditPass { editor: JsonEditor::new(draft, meter), edit, results, has_changed: false };
-    for _ in &targets.next_match {
-        pass.results.tokens.push(None);
-        pass.editor.meter.tick(0).await?;
-    }
     let fate = pass.visit(&targets, (0, 0), &root).await;
     // To free a million targets at once would hold the core.
     let mut freeing = WorkMeter::default();

@@ -21,6 +21,9 @@ const WORN_OUT: CommandFailure = CommandFailure::Text(
     "ERR the JSON document has used up the numbers of its pieces; nothing was done: get its root, and set it again",
 );
 
+/// So many entries for the index of an object are quick to move.
+const MANY_NAMES: usize = 1 << 15;
+
 /// See the file's head. Its edits are whole only after [`JsonEditor::finish`].
 #[derive(Debug)]
 pub(super) struct JsonEditor<'a> {
@@ -187,6 +190,10 @@ impl<'a> JsonEditor<'a> {
                 &text[at..][..if kind == JsonKind::Object { string_len(&text[at..]).ok_or(DAMAGED)? } else { 0 }];
             at += name.len() + usize::from(kind == JsonKind::Object);
             let rest = text.get(at..).ok_or(DAMAGED)?;
+            if filling.names.len() == MANY_NAMES {
+                // A heap cannot move in steps. This room is only addresses, until it is written to.
+                let _ = filling.names.try_reserve(rest.len() / r#""":0,"#.len());
+            }
             if let Some(len) = value_len(&rest[..rest.len().min(PIECE)]) {
                 self.add_child(filling, name, &rest[..len])?;
                 self.meter.tick(name.len() + len).await?;

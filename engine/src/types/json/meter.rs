@@ -2,6 +2,7 @@
 //!
 //! Work is counted in bytes that are read or written. Each value costs [`VALUE_WORK`] more.
 
+use crate::buffer::make_room;
 use crate::collection::CollectionView;
 use crate::command::failure::CommandFailure;
 use crate::command::long::ResultRoom;
@@ -25,8 +26,8 @@ const WORK_PER_STORED: usize = 512;
 const WORK_PER_GIVEN: usize = 64;
 /// The memory that any result may take, also without `maxmemory`; and more for each byte of the command's documents and
 /// arguments. A write may take more for each byte that a document may have, so that no text within that limit fails.
-const FREE_MEMORY: usize = if cfg!(test) { 4 << 20 } else { 256 << 20 };
-const MEMORY_PER_BYTE: usize = 4;
+const FREE_MEMORY: usize = if cfg!(test) { 2 << 20 } else { 32 << 20 };
+const MEMORY_PER_BYTE: usize = 16;
 const MEMORY_PER_WRITABLE: usize = 32;
 
 pub(super) type JsonResult<T> = Result<T, CommandFailure>;
@@ -130,6 +131,7 @@ impl JsonMeter {
         // Short texts come and go.
         if text.len() + bytes.len() > STEP_WORK {
             self.hold(bytes.len())?;
+            make_room(text, bytes.len()).await;
         }
         for part in bytes.chunks(STEP_WORK) {
             text.extend_from_slice(part);

@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::canonical::{JsonNumber, plain_len, string_len, take_escape, write_character};
 use super::meter::{JsonMeter, JsonResult, LONGEST_NAME, MOST_DEPTH, STEP_WORK};
+use crate::buffer::{filled, make_room};
 use crate::command::failure::CommandFailure;
 
 /// Most bytes of a number.
@@ -87,6 +88,8 @@ pub(super) async fn minify<'a>(input: &'a [u8], meter: &mut JsonMeter) -> JsonRe
         }
         if input.len() > STEP_WORK {
             minifier.copy_input();
+            make_room(&mut minifier.out, 2 * STEP_WORK).await;
+            make_room(&mut minifier.members, 0).await;
         }
         meter.tick(2 * (minifier.at - from)).await?;
     }
@@ -343,7 +346,7 @@ async fn merge_namesakes(out: &mut Vec<u8>, members: &mut [MemberPlace], meter: 
         meter.hold(members.len() * 4 * size_of::<MemberPlace>())?;
     }
     // A slot has a hash, and one more than the number of its first member.
-    let (mut slots, mut has_namesakes) = (vec![0u64; 2 * members.len()], false);
+    let (mut slots, mut has_namesakes) = (filled(0u64, 2 * members.len()).await, false);
     for nth in 0..members.len() {
         // From here on the first number of a member says whose value it takes.
         let (hash, start) = std::mem::replace(&mut members[nth], (nth as u32, 0));

@@ -33,6 +33,8 @@ mod style;
 mod tests;
 mod writes;
 
+use std::cell::Cell;
+
 pub use path::JsonPath;
 pub(crate) use rows::{DESCRIPTION, ROWS};
 
@@ -73,15 +75,25 @@ pub fn text_after(edits: &[u8]) -> Option<&[u8]> {
 }
 
 /// The text of an array of all matches of a path in either form; `None` if it has none. It pauses as [`text`] does.
+/// Meanwhile `written` has the length of the text up to its last whole match.
 ///
 /// # Errors
 /// The error for a client, if the elements are malformed, or the path is too much work.
-pub async fn select(view: CollectionView<'_>, path: &JsonPath) -> Result<Option<Vec<u8>>, String> {
+pub async fn select(
+    view: CollectionView<'_>,
+    path: &JsonPath,
+    written: &Cell<usize>,
+) -> Result<Option<Vec<u8>>, String> {
     let (document, mut meter) = (JsonDocument(view), JsonMeter::for_reads(ResultRoom::default()));
     meter.allow_document(view);
     let found = async {
         let (matches, mut text) = (document.select(&path.segments, false, &mut meter).await?.values, Vec::new());
-        reads::write_matches(document, &matches, &mut text, &mut meter).await?;
+        for found in &matches {
+            text.push(if text.is_empty() { b'[' } else { b',' });
+            document.write_text(found.value, &mut text, &mut meter).await?;
+            written.set(text.len());
+        }
+        text.push(b']');
         Ok((!matches.is_empty()).then_some(text))
     };
     found.await.map_err(|failure: CommandFailure| failure.to_string())

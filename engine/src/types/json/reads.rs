@@ -13,6 +13,7 @@ use super::reply::{JsonReply, NO_KEY, ReplyToken, no_path, store_failure, wrong_
 use super::select::JsonMatch;
 use super::style::TextStyle;
 use super::{argument_list, parse_apart, read_path, wrong_arity};
+use crate::buffer::make_room;
 use crate::collection::Collection;
 use crate::collection::CollectionKind::Json;
 use crate::command::CommandContext;
@@ -128,7 +129,7 @@ async fn write_paths(
 }
 
 /// Appends an array of the matches.
-pub(super) async fn write_matches(
+async fn write_matches(
     document: JsonDocument<'_>,
     matches: &[JsonMatch<'_>],
     out: &mut Vec<u8>,
@@ -340,6 +341,7 @@ fn write_resp<'a>(
             if kind == JsonKind::Object {
                 let start = reply.bytes.len();
                 meter.hold(child.name.len())?;
+                make_room(&mut reply.bytes, child.name.len()).await;
                 unescape(inside(child.name), &mut reply.bytes);
                 reply.push_bulk_from(start, meter).await?;
             }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::canonical::JsonKind;
 use super::meter::{JsonMeter, JsonResult};
 use super::path::JsonPath;
-use crate::buffer::ReadyMemory;
+use crate::buffer::{ReadyMemory, make_room};
 use crate::command::failure::CommandFailure;
 use crate::command::long::{self, ReplyParts, STEP, STEP_BYTES};
 use crate::reply::Reply;
@@ -68,8 +68,9 @@ impl JsonReply {
     }
 
     pub(super) async fn push(&mut self, token: ReplyToken, meter: &mut JsonMeter) -> JsonResult<()> {
-        self.tokens.push(token);
         meter.hold(size_of::<ReplyToken>())?;
+        make_room(&mut self.tokens, 1).await;
+        self.tokens.push(token);
         meter.tick(size_of::<ReplyToken>()).await
     }
 

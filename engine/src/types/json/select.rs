@@ -10,6 +10,7 @@ use super::document::{ChildPlace, JsonChild, JsonDocument, are_equal};
 use super::meter::{DAMAGED, JsonMeter, JsonResult, MOST_DEPTH, NestedWork, STEP_WORK};
 use super::path::{PathComparison, PathOperand, PathQuery, PathSegment, PathSelector, PathTest};
 use super::pattern::StringPattern;
+use crate::buffer::make_room;
 use crate::command::failure::CommandFailure;
 
 /// Most values that a path selects, also halfway.
@@ -77,24 +78,33 @@ impl<'a> PathSearch<'a, '_> {
         Ok(matches)
     }
 
-    fn reach(&mut self, parent: JsonMatch<'a>, child: JsonChild<'a>) -> JsonResult<JsonMatch<'a>> {
+    async fn reach(&mut self, parent: JsonMatch<'a>, child: JsonChild<'a>) -> JsonResult<JsonMatch<'a>> {
         let way = self.ways.len();
         if way > 4 * MOST_MATCHES {
             return Err(TOO_MANY_MATCHES);
         } else if way > 0 {
             self.meter.hold(size_of::<(WayNumber, ChildPlace)>())?;
+            make_room(&mut self.ways, 1).await;
             self.ways.push((parent.way, child.place));
         }
         Ok(JsonMatch { value: child.value, way: way as WayNumber })
     }
 
-    fn add(&mut self, parent: JsonMatch<'a>, child: JsonChild<'a>, found: &mut Vec<JsonMatch<'a>>) -> JsonResult<()> {
+    async fn add(
+        &mut self,
+        parent: JsonMatch<'a>,
+        child: JsonChild<'a>,
+        found: &mut Vec<JsonMatch<'a>>,
+    ) -> JsonResult<()> {
         if found.len() == MOST_MATCHES {
             return Err(TOO_MANY_MATCHES);
-        } else if found.len() == found.capacity() && found.len() >= STEP_WORK / size_of::<JsonMatch<'_>>() {
-            self.meter.hold(size_of_val(&found[..]))?;
+        } else if size_of_val(&found[..]) >= STEP_WORK {
+            // Short lists come and go, and a long one is used again for the next segment.
+            let capacity = found.capacity();
+            make_room(found, 1).await;
+            self.meter.hold((found.capacity() - capacity) / 2 * size_of::<JsonMatch<'_>>())?;
         }
-        found.push(self.reach(parent, child)?);
+        found.push(self.reach(parent, child).await?);
         Ok(())
     }
 
@@ -112,7 +122,7 @@ impl<'a> PathSearch<'a, '_> {
                 continue;
             };
             if JsonKind::of(child.value).is_container() {
-                let container = self.reach(*parent, child)?;
+                let container = self.reach(*parent, child).await?;
                 if open.len() > MOST_DEPTH {
                     return Err(DAMAGED);
                 }
@@ -135,7 +145,7 @@ impl<'a> PathSearch<'a, '_> {
             match (selector, kind) {
                 (PathSelector::Name(name), JsonKind::Object) => {
                     if let Some(member) = document.member(from.value, name, self.meter).await? {
-                        self.add(from, member, found)?;
+                        self.add(from, member, found).await?;
                     }
                 }
                 (&PathSelector::Index(mut index), JsonKind::Array) => {
@@ -145,7 +155,7 @@ impl<'a> PathSearch<'a, '_> {
                     if index >= 0
                         && let Some(item) = document.items_from(from.value, index as u64)?.next(self.meter).await?
                     {
-                        self.add(from, item, found)?;
+                        self.add(from, item, found).await?;
                     }
                 }
                 (&PathSelector::Slice(start, end, step), JsonKind::Array) if step != 0 => {
@@ -159,7 +169,7 @@ impl<'a> PathSearch<'a, '_> {
                         {
                             continue;
                         }
-                        self.add(from, child, found)?;
+                        self.add(from, child, found).await?;
                     }
                 }
                 _ => {}
@@ -183,7 +193,7 @@ impl<'a> PathSearch<'a, '_> {
         while let Some(item) = items.next(self.meter).await?.filter(|item| item.place < high) {
             let distance = if step > 0 { item.place - low } else { high - 1 - item.place };
             if distance.is_multiple_of(step.unsigned_abs()) {
-                self.add(from, item, found)?;
+                self.add(from, item, found).await?;
             }
         }
         if step < 0 {

@@ -3,9 +3,8 @@
 use super::{run, script};
 use crate::command::replay::{SentCommand, StreamChange};
 use crate::command::testing::Console;
-use crate::command::{CommandContext, resolve};
+
 use crate::evict::EvictionPolicy;
-use crate::reply::Discard;
 use crate::store::StoreConfig;
 
 #[test]
@@ -181,7 +180,6 @@ fn a_write_of_a_followed_server_is_repeated_key_by_key_without_its_condition() {
 #[test]
 fn a_write_has_the_event_of_its_command_unless_it_changes_nothing() {
     let mut console = Console::new();
-    console.store.note_events(Some(1 << 20));
     for (line, expected) in [
         ("JSON.SET k $ {\"a\":[1]}", "json.set"),
         ("JSON.SET k $.a [1]", "json.set"),
@@ -193,14 +191,7 @@ fn a_write_has_the_event_of_its_command_unless_it_changes_nothing() {
         ("JSON.FORGET k $.a", "json.del"),
         ("JSON.DEL k", "json.del del"),
     ] {
-        let (args, now) = (&Vec::from_iter(line.split(' ').map(str::as_bytes)), console.now);
-        let (spec, mark) = (resolve(args).unwrap(), console.store.observers().event_mark());
-        spec.with_events(args, &mut console.store, now, |store| {
-            spec.run.unwrap()(&mut CommandContext { store, args, now, out: &mut Discard, aux: 0 });
-        });
-        let events = console.store.observers_mut().remove_events_since(mark);
-        let names = Vec::from_iter(events.iter().flat_map(|event| event.names("gd".parse().unwrap())));
-        assert_eq!(names.join(" "), expected, "{line}");
+        assert_eq!(console.events_of(line), expected, "{line}");
     }
 }
 

@@ -330,8 +330,9 @@ fn an_index_reads_documents_without_commands() {
         &format!(r#"JSON.SET k $ {{"prod:name":"x","a":[{}]}}"#, list(50, |n| format!(r#"{{"n":{n}}}"#))),
     );
     let document = stored(&mut console, "k").unwrap();
-    let found =
-        |path: &str| without_pause(select(document.view(), &JsonPath::parse(path.as_bytes()).unwrap())).unwrap();
+    let found = |path: &str| {
+        without_pause(select(document.view(), &JsonPath::parse(path.as_bytes()).unwrap(), &Default::default())).unwrap()
+    };
     assert_eq!(found("$.prod:name").unwrap(), br#"["x"]"#);
     assert_eq!(found("a[48:].n").unwrap(), b"[48,49]");
     assert_eq!(found("$.b"), None);
