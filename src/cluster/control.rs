@@ -878,7 +878,7 @@ impl ControlDriver {
                 differing: others().filter(|at| seal.has_same_file(*at) == Some(false)).collect(),
             }
         });
-        let isolated = control.is_isolated() || control.was_cut_off();
+        let isolated = self.is_out_of_touch();
         Some(NodeView {
             me: control.me(),
             map,
@@ -901,6 +901,11 @@ impl ControlDriver {
     /// See [`Control::map`].
     pub(crate) fn map(&self) -> Option<&Arc<Map>> {
         self.control.map()
+    }
+
+    /// Whether the node is cut off, or was, and may have missed a map.
+    pub(crate) fn is_out_of_touch(&self) -> bool {
+        self.control.is_isolated() || self.control.was_cut_off()
     }
 
     /// See [`Control::hears`].

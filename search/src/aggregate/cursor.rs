@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use super::arguments::PagingOptions;
 use super::shapes::{ShownRow, row_reply, rows_reply};
 use crate::json_items::{append, copied};
-use crate::{ReplyValue, SearchMeter, without_pause};
+use crate::{ReplyValue, SearchMeter};
 
 /// A page ends at these bytes or rows, whatever its count is.
 const PAGE_BYTES: usize = 4 << 20;
@@ -144,8 +144,9 @@ impl AggregateCursor {
     }
 
     /// As [`AggregateCursor::next_page`], without a pause. A row with a long list may hold the thread.
-    pub fn page(&mut self, count: Option<usize>, id: u64, is_resp3: bool) -> ReplyValue {
-        without_pause(self.next_page(count, id, is_resp3, &mut SearchMeter::default()))
+    #[cfg(test)]
+    pub(crate) fn page(&mut self, count: Option<usize>, id: u64, is_resp3: bool) -> ReplyValue {
+        crate::without_pause(self.next_page(count, id, is_resp3, &mut SearchMeter::default()))
     }
 
     /// Whether all rows have been read.

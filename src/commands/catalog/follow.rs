@@ -124,6 +124,20 @@ pub(super) async fn catch_up(core: &CoreRc) -> bool {
     }
 }
 
+/// Whether this node follows the newest catalog that it can have heard of, within `patience`. A node that was cut off
+/// or stood still must first hear from most voters.
+#[cfg(feature = "search")]
+pub(in crate::commands) async fn is_current(core: &CoreRc, patience: Duration) -> bool {
+    let began = Instant::now();
+    while with_control(core, |control| control.is_out_of_touch()) == Some(true) || !catch_up(core).await {
+        if began.elapsed() > patience || core.stopping() {
+            return false;
+        }
+        executor::sleep(Duration::from_millis(2)).await;
+    }
+    true
+}
+
 /// The client who keeps its connection: the first of these records is its change, and no other is about its user.
 fn spared(core: &CoreRc, records: &[CatalogRecord]) -> Option<u64> {
     let (first, later) = records.split_first()?;

@@ -26,7 +26,10 @@ use crate::cores::indexes::pacing::SlicedTask;
 const MOST_CURSORS: usize = 1024;
 /// Of a page that goes to another node.
 const MOST_PASSED_BYTES: usize = 8 << 20;
+/// For so long a cursor keeps its place while a page is made.
+const FOR_PAGE: Duration = Duration::from_secs(60);
 
+const BUSY: &str = "TRYAGAIN another connection reads this cursor";
 const NOT_FOUND: &str = "Cursor not found";
 const SILENT: &str = "UNKNOWN the node of this cursor does not answer, and a page may be lost: aggregate anew";
 const TOO_MANY: &str = "ERR this node has 1024 open cursors: read them to their end, or send FT.CURSOR DEL";
@@ -47,37 +50,51 @@ pub(super) async fn open(
     let id = id_at_node(core.replicated_log().map_or(NodeNo(0), |log| log.view().me), random_seed());
     let owner = (index.id, call.caller.user_name().to_owned());
     let order = CursorOrder { cursor: id, is_resp3, ..CursorOrder::default() };
-    turn_page(core, OpenCursor { rows, owner, idle_until: Instant::now(), _memory: memory }, &order).await
+    let place = OpenCursor { rows: None, owner, idle_until: Instant::now() + FOR_PAGE };
+    let take_place = move |core: &CoreRc| {
+        let mut cursors = core.indexes.cursors.borrow_mut();
+        (cursors.len() < MOST_CURSORS).then(|| drop(cursors.insert(id, place))).is_some()
+    };
+    let has_place = on_core(core, 0, take_place).await.ok_or(STOPPING)?;
+    let (page, is_done) = turn_page(core, (rows, memory), &order).await?;
+    if has_place || is_done { Ok(page) } else { Err(TOO_MANY.into()) }
 }
 
-/// Makes the next page, and keeps the cursor if it has more.
-async fn turn_page(core: &CoreRc, mut cursor: OpenCursor, order: &CursorOrder) -> Result<ReplyValue, Refused> {
+/// Makes the next page, and tells whether it is the last. The other rows go back to their place, unless that was
+/// deleted meanwhile.
+async fn turn_page(
+    core: &CoreRc,
+    (mut rows, memory): (AggregateCursor, Reservation),
+    order: &CursorOrder,
+) -> Result<(ReplyValue, bool), Refused> {
     let (id, mut meter) = (order.cursor, SearchMeter::default());
-    let page = SlicedTask::new(core).run(cursor.rows.next_page(order.count, id, order.is_resp3, &mut meter)).await;
-    if cursor.rows.is_done() {
-        return Ok(page);
-    }
-    cursor.idle_until = Instant::now() + Duration::from_millis(cursor.rows.max_idle_ms());
-    let keep = move |core: &CoreRc| {
+    let page = SlicedTask::new(core).run(rows.next_page(order.count, id, order.is_resp3, &mut meter)).await;
+    let (is_done, idle_until) = (rows.is_done(), Instant::now() + Duration::from_millis(rows.max_idle_ms()));
+    let put_back = move |core: &CoreRc| {
         let mut cursors = core.indexes.cursors.borrow_mut();
-        (cursors.len() < MOST_CURSORS).then(|| drop(cursors.insert(id, cursor))).ok_or(TOO_MANY)
+        match cursors.get_mut(&id) {
+            Some(cursor) if !is_done => (cursor.rows, cursor.idle_until) = (Some((rows, memory)), idle_until),
+            _ => drop(cursors.remove(&id)),
+        }
     };
-    on_core(core, 0, keep).await.ok_or(STOPPING)??;
-    Ok(page)
+    on_core(core, 0, put_back).await.ok_or(STOPPING)?;
+    Ok((page, is_done))
 }
 
 /// The reply to an order; `None` if this node has no such cursor.
 async fn follow(core: &CoreRc, order: &CursorOrder) -> Result<Option<ReplyValue>, Refused> {
-    let (id, owner) = (order.cursor, order.owner.clone());
+    let (id, owner, deletes) = (order.cursor, order.owner.clone(), order.deletes);
     let take = move |core: &CoreRc| {
         let mut cursors = core.indexes.cursors.borrow_mut();
-        cursors.get(&id).filter(|cursor| cursor.owner == owner && Instant::now() < cursor.idle_until)?;
-        cursors.remove(&id)
+        let cursor = cursors.get_mut(&id).filter(|it| it.owner == owner && Instant::now() < it.idle_until)?;
+        cursor.idle_until = Instant::now() + FOR_PAGE;
+        Some(if deletes { cursors.remove(&id)?.rows } else { cursor.rows.take() })
     };
     match on_core(core, 0, take).await.ok_or(STOPPING)? {
         None => Ok(None),
-        Some(_) if order.deletes => Ok(Some(ReplyValue::Simple("OK"))),
-        Some(cursor) => turn_page(core, cursor, order).await.map(Some),
+        Some(_) if deletes => Ok(Some(ReplyValue::Simple("OK"))),
+        Some(None) => Err(BUSY.into()),
+        Some(Some(rows)) => Ok(Some(turn_page(core, rows, order).await?.0)),
     }
 }
 

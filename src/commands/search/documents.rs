@@ -18,6 +18,8 @@ use crate::cores::indexes::pacing::SlicedTask;
 const FOUND_AT_ONCE: &[u8] = b"10000";
 const DELETED_AT_ONCE: usize = 100;
 
+const OUTRUN: &str = "clients write new documents as fast as they are deleted: stop those, and send this again";
+
 /// The number of all hits, and the rest of the reply of a search in RESP2.
 async fn search(rounds: &mut QueryRounds<'_>, query: &[&[u8]]) -> Result<(i64, Vec<ReplyValue>), Refused> {
     let outcome = rounds.run(InquiryKind::Search, query, false).await?;
@@ -30,7 +32,8 @@ async fn search(rounds: &mut QueryRounds<'_>, query: &[&[u8]]) -> Result<(i64, V
 pub(super) async fn get(call: SearchCall<'_>, out: &mut dyn Reply) -> Answered {
     let (index, keys, task) = (call.index(call.args[1])?, &call.args[2..], SlicedTask::new(call.core));
     let count = keys.len().to_string();
-    let query = [&[b"*", &b"LIMIT"[..], b"0", count.as_bytes(), b"INKEYS", count.as_bytes()], keys].concat();
+    let query =
+        [&[b"*", &b"DIALECT"[..], b"2", b"LIMIT", b"0", count.as_bytes(), b"INKEYS", count.as_bytes()], keys].concat();
     let _permit = call.core.indexes.queries.take().await;
     let mut rounds = QueryRounds::new(call, &index, &task);
     let (mut found, mut documents) = (search(&mut rounds, &query).await?.1.into_iter(), BTreeMap::new());
@@ -60,8 +63,8 @@ pub(super) async fn delete_one(call: SearchCall<'_>, out: &mut dyn Reply) -> Ans
     Ok(())
 }
 
-/// Deletes the keys that an index finds with these options, and counts them. It ends after as many as that had at
-/// first, however many are written.
+/// Deletes the keys that an index finds with these options, and counts them. It fails if clients write new ones about
+/// as fast.
 pub(super) async fn delete_found(call: SearchCall<'_>, index: &NamedIndex, options: &[&[u8]]) -> Result<i64, Refused> {
     let (core, query) = (call.core, [&[b"*", &b"NOCONTENT"[..], b"LIMIT", b"0", FOUND_AT_ONCE], options].concat());
     let (task, del, mut at_first, mut deleted) = (SlicedTask::new(core), CommandId::DEL.spec(), None, 0);
@@ -79,8 +82,10 @@ pub(super) async fn delete_found(call: SearchCall<'_>, index: &NamedIndex, optio
             futures_lite::future::yield_now().await;
         }
         deleted += keys.len() as i64;
-        if deleted >= *at_first.get_or_insert(total) || total <= keys.len() as i64 {
+        if total <= keys.len() as i64 {
             return Ok(deleted);
+        } else if deleted > 4 * *at_first.get_or_insert(total) {
+            return Err(OUTRUN.into());
         }
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! | file | decides |
 //! |---|---|
+//! | `currency` | whether the node's definitions are those of its cluster |
 //! | `definitions` | what the commands that change indexes and aliases do |
 //! | `documents` | how documents are read and deleted through their index |
 //! | `profile` | what `FT.PROFILE` tells |
@@ -16,6 +17,7 @@
 //!
 //! Not here: what a query means (the crate `gridkv-search`), and how a core answers (`cores/indexes/`).
 
+mod currency;
 mod cursors;
 mod definitions;
 mod documents;
@@ -42,6 +44,9 @@ use rounds::{QueryOutcome, QueryRounds};
 
 pub(super) use cursors::continue_for_peer;
 pub(super) use rounds::answer_peer;
+
+/// A query begins so often at most, if its name comes to mean another index meanwhile.
+const MOST_TRIES: usize = 3;
 
 const OTHER_DATABASE: &str = "ERR indexes exist only in database 0: send SELECT 0 first";
 const NO_RIGHTS: &str = "NOPERM User does not have the required permissions to query the index: it needs a key pattern \
@@ -78,6 +83,30 @@ pub(super) async fn answer(
 ) -> Answered {
     let call = SearchCall { core, caller, spec, args };
     call.admit()?;
+    if !matches!(
+        spec.name,
+        "ft.search" | "ft.aggregate" | "ft.info" | "ft.tagvals" | "ft.get" | "ft.mget" | "ft.cursor"
+    ) {
+        call.fetch_definitions().await?;
+        return dispatch(call, out).await;
+    }
+    let name = args[1 + usize::from(spec.name == "ft.cursor")];
+    for _ in 1..MOST_TRIES {
+        let known = call.id_of(name);
+        let Err(refusal) = dispatch(call, out).await else { return Ok(()) };
+        // These have waited for the cluster already.
+        if !["TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| refusal.0.starts_with(code)) {
+            call.fetch_definitions().await?;
+        }
+        if call.id_of(name) == known {
+            return Err(refusal);
+        }
+    }
+    dispatch(call, out).await
+}
+
+async fn dispatch(call: SearchCall<'_>, out: &mut Writer<'_>) -> Answered {
+    let SearchCall { core, spec, args, .. } = call;
     let kind = match spec.name {
         "ft.search" => InquiryKind::Search,
         "ft.aggregate" => InquiryKind::Aggregate,
@@ -111,7 +140,7 @@ pub(super) async fn answer(
 impl SearchCall<'_> {
     fn admit(&self) -> Answered {
         self.core.state.borrow().store.allows_collections().map_err(|error| error.to_string())?;
-        let version = self.core.replicated_log().map_or(u16::MAX, |log| log.view().map.version);
+        let version = self.core.state.borrow().settings.cluster_version;
         if let Some(novelty) = self.spec.novelty(self.args, version) {
             return Err(novelty_refusal(novelty).into());
         }
@@ -121,6 +150,11 @@ impl SearchCall<'_> {
     /// The dialect of a query that names none.
     fn default_dialect(&self) -> u8 {
         self.core.state.borrow().settings.config.search_default_dialect as u8
+    }
+
+    /// The id of the definition that a name or an alias has on this node.
+    fn id_of(&self, name: &[u8]) -> Option<u64> {
+        Some(self.core.topology.scripts.functions.load().indexes().find(&StoredWord::of(name))?.1.id)
     }
 
     /// The index of a name, if the caller may read all its keys.

@@ -80,7 +80,12 @@ impl<'a> QueryRounds<'a> {
         is_resp3: bool,
     ) -> Result<QueryOutcome, Refused> {
         let (core, level) = (self.call.core, level_of(self.call.caller.level));
-        let walked = walks::at_rest(core, level, async || self.run_once(kind, args, is_resp3).await).await;
+        let mut walked = walks::at_rest(core, level, async || self.run_once(kind, args, is_resp3).await).await;
+        if walked.is_ok() {
+            let is_same = |()| self.call.id_of(self.call.args[1]) == Some(self.index.id);
+            let followed = self.call.follow_definitions().await.map(is_same);
+            walked = followed.and_then(|is_same| if is_same { Ok(()) } else { Err(REPLACED.into()) });
+        }
         if walked.is_err() {
             self.shed_outcome().await;
         }
@@ -152,7 +157,7 @@ impl<'a> QueryRounds<'a> {
             let known = Vec::from_iter(here.iter().map(|shard| (*shard, self.cleared.get(shard).copied())));
             let mut found = ask_cores(core, &question, self.new_room(), known).await?;
             self.reserve(&found)?;
-            self.cleared.extend(found.shards.iter().copied());
+            self.cleared.append(&mut found.shards.iter().copied().collect());
             if (!found.is_behind || found.unbuilt > 0) && found.shards.len() < here.len() {
                 let answered = BTreeSet::from_iter(found.shards.iter().map(|(shard, _)| *shard));
                 self.unfit.extend(here.iter().filter(|shard| !answered.contains(shard)));
@@ -164,7 +169,11 @@ impl<'a> QueryRounds<'a> {
                     Err(why) => cause = format!(" ({why})"),
                 }
             }
-            found.shards.iter().for_each(|(shard, _)| _ = left.remove(shard));
+            // Only shards that were asked for can have an answer, and each has one at most.
+            match found.shards.len() == left.len() {
+                true => left.clear(),
+                false => found.shards.iter().for_each(|(shard, _)| _ = left.remove(shard)),
+            }
             let is_behind = found.is_behind;
             all.add(if question.takes_any { found } else { IndexFindings { is_behind: false, ..found } });
             let Some(first) = left.first() else { return Ok(all) };

@@ -41,11 +41,11 @@ const QUERIES: usize = 16;
 
 /// The rows of an aggregation that a client has yet to read.
 pub(crate) struct OpenCursor {
-    pub(crate) rows: AggregateCursor,
+    /// With their memory; `None` while a page is made of them.
+    pub(crate) rows: Option<(AggregateCursor, Reservation)>,
     /// The id of its index, and the name of its user.
     pub(crate) owner: (u64, String),
     pub(crate) idle_until: Instant,
-    pub(crate) _memory: Reservation,
 }
 
 /// See the file's head.

@@ -3,7 +3,7 @@
 mod scans;
 
 use crate::support::dialogue::{check, flat};
-use crate::support::resp::{Client, Reply, ask};
+use crate::support::resp::{Client, Reply, ask, encode};
 use crate::support::{Cluster, Node, Scratch, refused, until};
 
 const CREATE: &str = "FT.CREATE books PREFIX 1 book: SCHEMA title TEXT shelf TAG year NUMERIC SORTABLE";
@@ -68,7 +68,33 @@ fn the_old_commands_use_only_the_keys_of_their_index_and_a_setting_chooses_the_d
     check(client, "FT.SEARCH books @shelf:{$s} PARAMS 2 s a NOCONTENT => 1 book:1");
     check(client, "HSET book:1 title car => 1\nFT.SYNUPDATE books g car auto => OK\nFT.SYNDUMP books => auto g car g");
     check(client, "FT.SEARCH books auto NOCONTENT => 1 book:1");
+    check(client, "FT.CREATE notes ON JSON SCHEMA $.n AS n NUMERIC => OK\nJSON.SET note $ 7 => OK");
+    check(client, "FT.CONFIG SET DEFAULT_DIALECT 3 => OK\nFT.GET notes note => $ 7\nDEL note => 1");
     check(client, "FT.DEL books other => 0\nFT.DEL books book:1 => 1\nKEYS * => other");
+}
+
+#[test]
+fn a_cursor_is_deleted_also_while_a_page_is_made_and_a_drop_leaves_no_old_document() {
+    let node = Node::with_cores(1);
+    let (client, other) = (&mut node.connect(), &mut node.connect());
+    check(client, "FT.CREATE all SCHEMA n NUMERIC SORTABLE => OK");
+    let add = |client: &mut Client, name: &str, numbers: std::ops::Range<u32>| {
+        let words = |n| ["HSET", &format!("{name}{n}"), "n", "1"].map(Vec::from).to_vec();
+        client.pipeline(&Vec::from_iter(numbers.map(words)));
+    };
+    add(client, "old", 0..20_000);
+    let cursor = ask(client, "FT.AGGREGATE all * LOAD 1 @n WITHCURSOR COUNT 1").elements()[1].integer().to_string();
+    client.send_raw(&encode(&["FT.CURSOR", "READ", "all", &cursor, "COUNT", "16000"]));
+    check(other, &format!("PING => PONG\nFT.CURSOR DEL all {cursor} => OK"));
+    client.receive();
+    check(client, &format!("FT.CURSOR READ all {cursor} => Cursor not found"));
+
+    // Keys that sort first arrive between its two rounds.
+    client.send_raw(&encode(&["FT.DROPINDEX", "all", "DD"]));
+    until("it has begun", || (ask(other, "DBSIZE").integer() < 20_000).then_some(()));
+    add(other, "new", 0..100);
+    assert_eq!(client.receive(), Reply::ok());
+    assert_eq!(ask(client, "KEYS old*").elements().len(), 0);
 }
 
 #[test]
@@ -165,4 +191,63 @@ fn a_shard_without_a_quorum_gives_an_error_and_never_fewer_hits() {
     cluster.kill(3);
     let reply = until("it answers", || Some(ask(client, "FT.SEARCH books * LIMIT 0 0")).filter(|it| !it.is_error()));
     assert_eq!(flat(&reply), "100");
+}
+
+#[test]
+fn a_node_that_stood_still_answers_by_the_definitions_that_were_made_meanwhile() {
+    let cluster = Cluster::restartable(3, &["--shards", "32"]);
+    cluster.until_primaries_rest();
+    let (sleeper, client) =
+        (&cluster.nodes[(cluster.sequencer() + 1) % 3], &mut cluster.nodes[cluster.sequencer()].connect());
+    check(
+        client,
+        &format!("{CREATE} => OK\nFT.CREATE few PREFIX 1 book:1 SCHEMA shelf TAG => OK\nFT.ALIASADD now few => OK"),
+    );
+    add_books(client, 0..20);
+    let cases = [
+        ("FT.SEARCH now * LIMIT 0 0", "20"),
+        ("FT.SEARCH late * LIMIT 0 0", "1"),
+        ("FT.SEARCH books @pages:{9} NOCONTENT", "1 book:3"),
+        ("FT._LIST", "books few late"),
+    ];
+    let mut readers = cases.map(|_| sleeper.connect());
+    readers.iter_mut().for_each(|reader| check(reader, "FT.SEARCH now * LIMIT 0 0 => 11"));
+    sleeper.signal(libc::SIGSTOP);
+    until("the others give it up", || {
+        (cluster.nodes[..].iter().find(|node| node.resp != sleeper.resp)?.status()["members"]["alive"] == 2)
+            .then_some(())
+    });
+    check(client, "FT.ALIASUPDATE now books => OK\nFT.CREATE late PREFIX 1 book:2 SCHEMA shelf TAG => OK");
+    check(client, "FT.ALTER books SCHEMA ADD pages TAG => OK\nHSET book:3 pages 9 => 1");
+    let words = |line: &str| Vec::from_iter(line.split(' ').map(str::to_owned));
+    readers.iter_mut().zip(cases).for_each(|(reader, (line, _))| reader.send_raw(&encode(&words(line))));
+    sleeper.signal(libc::SIGCONT);
+    for (reader, (line, expected)) in readers.iter_mut().zip(cases) {
+        let mut first = Some(reader.receive());
+        let is_final = |reply: &Reply| !["TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| flat(reply).starts_with(code));
+        let reply = until(line, || Some(first.take().unwrap_or_else(|| reader.call(&words(line)))).filter(is_final));
+        assert_eq!(flat(&reply), expected, "{line}");
+    }
+}
+
+/// At the level `one` a primary answers without its replicas, so only the wait for the commit hides the write.
+#[test]
+fn a_query_shows_no_write_that_a_failover_could_undo() {
+    let cluster = Cluster::restartable(3, &["--shards", "32"]);
+    cluster.until_primaries_rest();
+    let primary = &cluster.nodes[cluster.sequencer()];
+    let (writer, reader) = (&mut primary.connect(), &mut primary.connect());
+    check(writer, &format!("{CREATE} => OK\nHSET book:1 shelf old => 1"));
+    check(reader, "CLIENT CONSISTENCY one => OK\nFT.SEARCH books @shelf:{old} LIMIT 0 0 => 1");
+    let replicas = || cluster.nodes.iter().filter(|node| node.resp != primary.resp);
+    replicas().for_each(|node| node.signal(libc::SIGSTOP));
+    until("both stand still", || replicas().all(Node::stands_still).then_some(()));
+    std::thread::scope(|scope| {
+        let write = scope.spawn(|| ask(writer, "HSET book:1 shelf new"));
+        while !write.is_finished() {
+            let reply = ask(reader, "FT.SEARCH books @shelf:{new} LIMIT 0 0");
+            assert!(reply.is_error() || flat(&reply) == "0", "{reply:?}");
+        }
+        assert!(write.join().unwrap().is_error());
+    });
 }
