@@ -124,7 +124,7 @@ impl Export {
 
     fn write(&self, node: &mut ExportedNode<'_>, file: &File) -> Result<String, Refusal> {
         let mut writer = RdbWriter::new(BufWriter::with_capacity(1 << 20, file), self.dialect);
-        let (mut counts, mut timed_hashes) = (LoadCounts::default(), 0);
+        let (mut counts, mut timed_hashes, mut of_modules) = (LoadCounts::default(), 0, 0);
         let warnings = self.write_libraries(node, &mut writer, &mut counts)?;
         let mut disputed = DisputedStreams::default();
         for database in node.databases()? {
@@ -132,6 +132,7 @@ impl Export {
                 let Some(value) = value.alive_at(now()) else { return Ok(()) };
                 *counts.of(value.collection().is_some()) += 1;
                 timed_hashes += u64::from(value.collection().is_some_and(|it| it.earliest_deadline() < Millis::MAX));
+                of_modules += u64::from(value.collection().is_some_and(|it| it.kind().module().is_some()));
                 writer.write(database, key, &value, expires_at).map_err(|error| self.unwritable(error))?;
                 if writer.wrote_disputed_length() {
                     disputed.add(database, key);
@@ -146,6 +147,12 @@ impl Export {
             text += &format!(
                 "warning: fields of {timed_hashes} hashes expire here, and never in this file; to keep their expiry, \
                  give --format valkey-9 or --format redis-7.4\n"
+            );
+        }
+        if of_modules > 0 {
+            text += &format!(
+                "warning: {of_modules} keys are JSON documents or Bloom filters; a server without these types refuses \
+                 the whole file\n"
             );
         }
         if !counts.left_out.is_empty() {

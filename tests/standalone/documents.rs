@@ -8,6 +8,8 @@ use crate::support::dialogue::{check, flat};
 use crate::support::resp::{Client, Reply, ask};
 use crate::support::{Cluster, Node, Scratch, node_command, refused, until};
 
+const MODULES: [&str; 3] = ["ReJSON", "bf", "search"];
+
 fn fill(client: &mut Client) {
     let items = Vec::from_iter((0..3000).map(|n| format!(r#"{{"n":{n},"text":"item {n}"}}"#))).join(",");
     assert_eq!(client.call(&["JSON.SET", "large", "$", &format!(r#"{{"items":[{items}]}}"#)]), Reply::ok());
@@ -45,7 +47,8 @@ fn they_outlast_a_kill_and_come_back_from_a_backup_and_an_export() {
     let node = start();
     let from = node.resp.to_string();
     assert!(refused(&["backup", "--to", &files.at("backups"), "--node", &from]).status.success());
-    assert!(refused(&["export", &files.at("dump.rdb"), "--from", &from]).status.success());
+    let export = refused(&["export", &files.at("dump.rdb"), "--from", &from]);
+    assert!(export.status.success() && export.output.contains("warning: 3 keys are JSON"), "{}", export.output);
     for source in [&[&*files.at("backups/latest")][..], &[&files.at("dump.rdb")], &["--from", &from]] {
         let copy = Node::with_cores(1);
         let import = refused(&[&["import"], source, &["--into", &copy.resp.to_string()]].concat());
@@ -119,6 +122,8 @@ fn several_documents_change_as_one_step_on_cores_and_in_a_cluster() {
             EVAL redis.call('JSON.CLEAR','a');redis.call('BF.ADD','seen','y');('x'):rep(2^30) 2 a seen =~ nothing was"#,
         );
         check(&mut reader.connect(), "JSON.MGET a b c new $.n => [1] [12] [12] nil\nBF.MEXISTS seen x y => 1 0");
-        check(&mut reader.connect(), "MODULE LIST =~ name ReJSON\nINFO modules =~ module:name=search,");
+        let modules = ask(&mut reader.connect(), "MODULE LIST");
+        assert_eq!(Vec::from_iter(modules.elements().iter().map(|it| flat(&it.elements()[1]))), MODULES);
+        check(&mut reader.connect(), "INFO modules =~ module:name=search,");
     }
 }
