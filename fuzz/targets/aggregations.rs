@@ -29,7 +29,7 @@ async fn run(plan: &AggregatePlan, cores: usize) -> Result<ReplyValue, SearchErr
     }
     Ok(match coordinator.finish(false, meter).await? {
         AggregateOutcome::Reply(reply) => reply,
-        AggregateOutcome::Cursor(mut cursor) => cursor.page(None, 1, true),
+        AggregateOutcome::Cursor(mut cursor) => cursor.next_page(None, 1, true, meter).await,
     })
 }
 

@@ -5,6 +5,8 @@
 //! query makes that exchange anyway, so it is checked afterwards, and repeated if need be. Any other command is rare,
 //! and makes one first.
 //!
+//! Without a shared catalog, a node hears of definitions when its links come up, which may be later.
+//!
 //! Not here: how definitions reach a node (`commands/functions/keeping.rs`).
 
 use std::time::Duration;

@@ -83,20 +83,23 @@ pub(super) async fn answer(
 ) -> Answered {
     let call = SearchCall { core, caller, spec, args };
     call.admit()?;
-    if !matches!(
-        spec.name,
-        "ft.search" | "ft.aggregate" | "ft.info" | "ft.tagvals" | "ft.get" | "ft.mget" | "ft.cursor"
-    ) {
-        call.fetch_definitions().await?;
-        return dispatch(call, out).await;
-    }
-    let name = args[1 + usize::from(spec.name == "ft.cursor")];
+    let name = match spec.name {
+        "ft.search" | "ft.aggregate" | "ft.profile" | "ft.info" | "ft.tagvals" | "ft.get" | "ft.mget" => args[1],
+        "ft.cursor" => args[2],
+        "ft.config" => return configure(call, out).await,
+        _ => {
+            call.fetch_definitions().await?;
+            return dispatch(call, out).await;
+        }
+    };
     for _ in 1..MOST_TRIES {
         let known = call.id_of(name);
         let Err(refusal) = dispatch(call, out).await else { return Ok(()) };
-        // These have waited for the cluster already.
-        if !["TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| refusal.0.starts_with(code)) {
-            call.fetch_definitions().await?;
+        match refusal.0.split(' ').next() {
+            Some("UNKNOWN") => return Err(refusal),
+            // These have waited for the cluster already.
+            Some("TRYAGAIN" | "CLUSTERDOWN" | "TIMEOUT") => {}
+            _ => call.fetch_definitions().await?,
         }
         if call.id_of(name) == known {
             return Err(refusal);
@@ -117,7 +120,6 @@ async fn dispatch(call: SearchCall<'_>, out: &mut Writer<'_>) -> Answered {
         "ft.profile" => return profile::answer(call, out).await,
         "ft.get" | "ft.mget" => return documents::get(call, out).await,
         "ft.del" => return documents::delete_one(call, out).await,
-        "ft.config" => return configure(call, out).await,
         "ft.syndump" => {
             let synonyms = call.index(args[1])?.schema.definition.synonyms(out.is_resp3());
             SlicedTask::new(core).run(replies::write(synonyms, out)).await;

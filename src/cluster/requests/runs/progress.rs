@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use gridkv_cluster::era::{PieceEnd, PieceRefusal};
 use gridkv_engine::Millis;
-use gridkv_engine::command::{Flags, Route, Spec, blocking};
+use gridkv_engine::command::{Flags, Property, Route, Spec, blocking};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::Store;
 use gridkv_net::budget::ClientBudget;
@@ -48,6 +48,8 @@ pub(super) struct RequestForecast {
     collections: usize,
     /// Those that it may go through.
     work: usize,
+    /// Whether it may make a large value of short arguments.
+    builds: bool,
 }
 
 impl RequestForecast {
@@ -60,6 +62,7 @@ impl RequestForecast {
         self.strings += room::of_command(store, now, spec, args).bytes;
         let works = spec.may_work(args) || spec.may_be_prepared(args) || spec.route == Route::Shard && writes(spec);
         if works || spec.shows_elements() {
+            self.builds |= works && spec.has(Property::PAYLOAD);
             let bytes = costs::value_bytes(store, now, spec.keys(args).map(|at| args[at]));
             // One like `HMGET` may ask for the same element again and again.
             let times = if spec.flags.contains(Flags::FAST) { args.len().max(3) - 2 } else { 1 };
@@ -199,7 +202,8 @@ impl<'a> RunExecution<'a> {
             Request::Exec(packed, protocol) => {
                 // Its commands count their steps among themselves.
                 self.work = self.work.saturating_add(forecast.collections.min(MOST_RUN_WORK / 16));
-                let may_change_much = packed.len() > SHORT_TRANSACTION || store.entries().has_large_values();
+                let may_change_much =
+                    forecast.builds || packed.len() > SHORT_TRANSACTION || store.entries().has_large_values();
                 (Some(protocol), false, is_doubtful || may_change_much)
             }
             _ => (None, matches!(request, Request::Get(_)), false),
