@@ -22,6 +22,9 @@ use crate::executor;
 
 /// The error for a client if a core no longer answers.
 pub(crate) const STOPPING: &str = "ERR this node is stopping";
+/// The same for a query, which its client may send to another node.
+#[cfg(feature = "search")]
+pub(crate) const ASK_ANOTHER: &str = "TRYAGAIN this node is stopping";
 
 const LONGEST_MOVE: Duration = Duration::from_secs(5);
 
@@ -139,7 +142,7 @@ pub(crate) fn begin_task<T: Send + 'static>(
     } else {
         core.topology.post(to, CoreMessage::Run(Box::new(begin)))
     }
-    async move { receiver.await.unwrap_or_else(|_| Err(STOPPING.to_owned())) }.boxed_local()
+    async move { receiver.await.unwrap_or_else(|_| Err(ASK_ANOTHER.to_owned())) }.boxed_local()
 }
 
 impl Core {

@@ -19,7 +19,7 @@ use crate::commands::catalog::follow;
 use crate::commands::inquiries::on_first_core;
 use crate::coordinate::layout;
 use crate::cores::CoreRc;
-use crate::cores::gather::STOPPING;
+use crate::cores::gather::ASK_ANOTHER;
 
 const PATIENCE: Duration = Duration::from_secs(2);
 const OUT_OF_TOUCH: &str = "TRYAGAIN this node does not reach a majority of the voters, and may have old definitions";
@@ -36,7 +36,7 @@ impl SearchCall<'_> {
             return Ok(());
         }
         let follow = async |core: &CoreRc| follow::is_current(core, PATIENCE).await;
-        if on_first_core(self.core, follow).await.ok_or(STOPPING)? { Ok(()) } else { Err(OUT_OF_TOUCH.into()) }
+        if on_first_core(self.core, follow).await.ok_or(ASK_ANOTHER)? { Ok(()) } else { Err(OUT_OF_TOUCH.into()) }
     }
 
     /// The same with an exchange of its own.

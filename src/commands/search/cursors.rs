@@ -18,7 +18,7 @@ use crate::clock::random_seed;
 use crate::commands::inquiries::{CursorOrder, Inquiry, ask_about_clients};
 use crate::commands::{Answered, Refused, SYNTAX, integer, word};
 use crate::cores::CoreRc;
-use crate::cores::gather::{STOPPING, on_core};
+use crate::cores::gather::{ASK_ANOTHER, on_core};
 use crate::cores::indexes::OpenCursor;
 use crate::cores::indexes::pacing::SlicedTask;
 
@@ -55,7 +55,7 @@ pub(super) async fn open(
         let mut cursors = core.indexes.cursors.borrow_mut();
         (cursors.len() < MOST_CURSORS).then(|| drop(cursors.insert(id, place))).is_some()
     };
-    let has_place = on_core(core, 0, take_place).await.ok_or(STOPPING)?;
+    let has_place = on_core(core, 0, take_place).await.ok_or(ASK_ANOTHER)?;
     let (page, is_done) = turn_page(core, (rows, memory), &order).await?;
     if has_place || is_done { Ok(page) } else { Err(TOO_MANY.into()) }
 }
@@ -77,7 +77,7 @@ async fn turn_page(
             _ => drop(cursors.remove(&id)),
         }
     };
-    on_core(core, 0, put_back).await.ok_or(STOPPING)?;
+    on_core(core, 0, put_back).await.ok_or(ASK_ANOTHER)?;
     Ok((page, is_done))
 }
 
@@ -90,7 +90,7 @@ async fn follow(core: &CoreRc, order: &CursorOrder) -> Result<Option<ReplyValue>
         cursor.idle_until = Instant::now() + FOR_PAGE;
         Some(if deletes { cursors.remove(&id)?.rows } else { cursor.rows.take() })
     };
-    match on_core(core, 0, take).await.ok_or(STOPPING)? {
+    match on_core(core, 0, take).await.ok_or(ASK_ANOTHER)? {
         None => Ok(None),
         Some(_) if deletes => Ok(Some(ReplyValue::Simple("OK"))),
         Some(None) => Err(BUSY.into()),

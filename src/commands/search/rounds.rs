@@ -20,7 +20,7 @@ use crate::cluster::requests::{ShardOrder, level_of};
 use crate::commands::Refused;
 use crate::coordinate::walks;
 use crate::cores::CoreRc;
-use crate::cores::gather::{STOPPING, begin_task};
+use crate::cores::gather::{ASK_ANOTHER, begin_task};
 use crate::cores::indexes::answering::{self, IndexFindings, IndexQuestion};
 use crate::cores::indexes::pacing::{GrowingPause, SlicedTask};
 use crate::cores::indexes::room::{QueryRoom, check_peer_bytes};
@@ -178,7 +178,7 @@ impl<'a> QueryRounds<'a> {
             all.add(if question.takes_any { found } else { IndexFindings { is_behind: false, ..found } });
             let Some(first) = left.first() else { return Ok(all) };
             if core.stopping() {
-                return Err(STOPPING.into());
+                return Err(ASK_ANOTHER.into());
             } else if core.index_schema(question.index).is_none() {
                 return Err(REPLACED.into());
             } else if is_behind && began.elapsed() > FOR_INDEX {
@@ -239,7 +239,11 @@ async fn ask_cores(
     }
     // A query that has failed keeps its permit until no core works for it any more.
     for found in asked {
-        result = result.and(found.await.map(|found| all.add(found)));
+        match found.await {
+            // Its shards are without an answer.
+            Err(why) if why == ASK_ANOTHER => {}
+            found => result = result.and(found.map(|found| all.add(found))),
+        }
     }
     result.map(|()| all)
 }

@@ -22,7 +22,6 @@ use super::pacing::{GrowingPause, SlicedTask};
 use super::room::QueryRoom;
 use crate::cluster::requests::level_of;
 use crate::cores::CoreRc;
-use crate::cores::gather::STOPPING;
 use crate::cores::sequence::NewParts;
 
 /// For so long a core waits for locks, commits or room. Then it says how far it is, and is asked again.
@@ -111,13 +110,10 @@ pub(crate) async fn answer(
     let answer = task.run(work.index.answer(&question.bytes, &mask, &mut loader, &mut meter)).await;
     drop(work);
     let answer = answer.map_err(|error| error.to_string())?;
-    if !is_committed(core, &index, &shards).await {
+    if !is_committed(core, &index, &shards).await || !core.logged().await {
         return Ok(IndexFindings::default());
     }
-    core.logged()
-        .await
-        .then_some(IndexFindings { answers: vec![answer], shards, is_behind, unbuilt })
-        .ok_or(STOPPING.into())
+    Ok(IndexFindings { answers: vec![answer], shards, is_behind, unbuilt })
 }
 
 /// The shards whose copies here have all that was acknowledged before this call, with their setbacks.
