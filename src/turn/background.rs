@@ -45,8 +45,6 @@ pub(super) struct BackgroundWork {
     /// When the allocator was last asked to return memory, and the most that the store has held since.
     asked: Instant,
     most_held: usize,
-    /// What it held at the last round.
-    held: usize,
     /// What the log has been told of.
     refused: u64,
     faults: [u64; 3],
@@ -56,7 +54,7 @@ impl BackgroundWork {
     pub(super) fn new(core: &CoreRc) -> BackgroundWork {
         begin_limit(core);
         let (queue, now) = (BackgroundQueue::new(), Instant::now());
-        let (defragmenter, activity, rests_until, most_held, held, refused, faults) = Default::default();
+        let (defragmenter, activity, rests_until, most_held, refused, faults) = Default::default();
         BackgroundWork {
             queue,
             defragmenter,
@@ -67,7 +65,6 @@ impl BackgroundWork {
             rests_until,
             asked: now,
             most_held,
-            held,
             refused,
             faults,
         }
@@ -122,11 +119,15 @@ impl BackgroundWork {
         let held = core.state.borrow().store.entries().held_bytes() + core.state.borrow().store.budget().index_bytes();
         self.most_held = held.max(self.most_held);
         // Whoever deletes most of the data expects the process to shrink, with the buffers that had brought it.
-        // Not before the end of that: the allocator would go through the holes of all pages, which are free by then.
-        let goes_on = std::mem::replace(&mut self.held, held) > held + self.most_held / 2048;
-        let has_shrunk = held < self.most_held / 2 && !goes_on;
+        let has_shrunk = held < self.most_held / 2;
         let has_overhead = limit_memory(core);
-        if (has_overhead || has_shrunk) && now - self.asked >= BETWEEN_RETURNS {
+        // The allocator goes through all blocks that were freed since it was last asked. A search frees millions in a
+        // second.
+        #[cfg(feature = "search")]
+        let is_due = core.indexes.has_worked_long.take() || now - self.asked >= BETWEEN_RETURNS;
+        #[cfg(not(feature = "search"))]
+        let is_due = now - self.asked >= BETWEEN_RETURNS;
+        if (has_overhead || has_shrunk) && is_due {
             (self.asked, self.most_held) = (now, held);
             let give_back = core.state.borrow().settings.config.give_memory_back;
             give_back();

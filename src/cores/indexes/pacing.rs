@@ -44,6 +44,7 @@ impl<'a> SlicedTask<'a> {
     /// Lets the core do other work if this slice is over.
     async fn pause_if_due(&self) {
         if self.slice_began.get().elapsed() >= LONG_WORK_SLICE {
+            self.core.indexes.has_worked_long.set(true);
             let mut pauses = self.pauses.take();
             pauses.pause(self.core).await;
             self.pauses.set(pauses);
