@@ -27,7 +27,9 @@ use crate::cores::indexes::room::{QueryRoom, check_peer_bytes};
 
 /// For so long a query waits for an index that is being built, or is far behind the writes.
 const FOR_INDEX: Duration = Duration::from_secs(30);
-/// The same for shards that cannot answer, unless the cluster's timeout is longer.
+/// For so long `FT.INFO` waits, so that it counts the documents which its client has just written.
+const FOR_INFO: Duration = Duration::from_secs(2);
+/// A query waits so long for shards that cannot answer, unless the cluster's timeout is longer.
 const FOR_SHARDS: Duration = Duration::from_secs(2);
 /// An answer is in memory as bytes, as values, and in the reply.
 const COPIES: usize = 3;
@@ -126,7 +128,8 @@ impl<'a> QueryRounds<'a> {
             let shards = shards.map_or_else(|| (0..all).map(ShardId).collect(), |it| it.iter().map(ShardId).collect());
             let takes_any = matches!(kind, InquiryKind::Info);
             let (index, level) = (self.index.id, self.call.caller.level);
-            let question = IndexQuestion { index, level, takes_any, patience: FOR_INDEX, bytes };
+            let patience = if takes_any { FOR_INFO } else { FOR_INDEX };
+            let question = IndexQuestion { index, level, takes_any, patience, bytes };
             let began = Instant::now();
             let found = self.ask(Arc::new(question), shards).await?;
             self.costs.push(RoundCost { took: began.elapsed(), shards: found.shards.len(), bytes: found.bytes() });

@@ -92,7 +92,7 @@ pub(crate) async fn answer(
             Ok(true) => break (work, false),
             Ok(false) if is_before(PATIENCE) => {}
             // The index of another copy may be built already.
-            Ok(false) if !question.takes_any && work.unbuilt_in(&mask) == 0 && is_before(question.patience) => {}
+            Ok(false) if (question.takes_any || work.unbuilt_in(&mask) == 0) && is_before(question.patience) => {}
             Err(why) if why == NO_ROOM && is_before(PATIENCE) && core.state.borrow().store.budget().owes_room() => {
                 drop(work);
                 core.kick();
