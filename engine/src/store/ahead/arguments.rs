@@ -1,5 +1,5 @@
 //! The memory that a store prepares, in slices, for requests with very many arguments, and for the copy of long ones
-//! that a computation gets. They wait for it, and run at once if there is no room. All such requests of a core share it.
+//! that a computation gets. They wait for it, and run at once if there is no room. All requests of a core share it.
 //!
 //! Not here: the memory itself (`buffer/table.rs`), and long values (`copies.rs`).
 
