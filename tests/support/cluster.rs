@@ -200,7 +200,9 @@ impl Cluster {
             Some(sequence) if sequence["has_all_primaries"] == true => true,
             _ => {
                 let (own, all) = (status["lag"]["primary_of"].as_u64(), status["shards"]["total"].as_u64().unwrap());
-                own.is_some_and(|own| own.abs_diff(all / self.nodes.len() as u64) <= 1)
+                // The planner leaves a node up to a tenth above its share: 12 of 32 shards, for one of three nodes.
+                let nodes = self.nodes.len() as u64;
+                own.is_some_and(|own| own + 1 >= all / nodes && own <= all.div_ceil(nodes) + 1)
             }
         });
     }
