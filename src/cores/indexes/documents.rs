@@ -300,6 +300,7 @@ mod tests {
         let found = without_pause(paths.paths[&path].select(draft.view(), &mut LoadAllowance::of_inputs(&mut meter)));
         assert!(found.is_err_and(|error| error.text().contains("would exceed the limit")));
         let bytes = meter.spent() as usize / JSON_STEP_UNITS * JSON_STEP_BYTES;
-        assert!((24 << 20..80 << 20).contains(&bytes), "{bytes}");
+        // The pauses in which the growing text moves count as steps, too.
+        assert!((24 << 20..44 << 20).contains(&bytes), "{bytes}");
     }
 }
