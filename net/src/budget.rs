@@ -28,7 +28,7 @@ pub const FREE_BYTES: usize = 4 << 10;
 pub const NO_ROOM: &str = "OOM the request and its reply need";
 const HELD_BY_OTHERS: &str = "and other clients hold too much";
 /// A holder of up to this much may use the whole budget.
-const LITTLE: usize = 128 << 10;
+pub(crate) const LITTLE: usize = 128 << 10;
 
 /// Bytes that a request is about to take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

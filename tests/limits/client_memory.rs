@@ -317,6 +317,22 @@ fn a_pipeline_of_long_requests_leaves_room_for_a_latecomer() {
     assert!(held(&mut latecomer) <= LIMIT / 4 * 3);
 }
 
+/// Each of them has sent little so far, but has announced a million arguments.
+#[test]
+fn commands_with_very_many_arguments_leave_room_for_a_latecomer() {
+    let node = limited(1, &[]);
+    let (mut loader, mut latecomer) = (node.connect(), node.connect());
+    let mut hogs: Vec<Client> = (0..50).map(|_| node.connect()).collect();
+    hogs.iter_mut().for_each(|hog| assert!(!hog.call(&["PING"]).is_error()));
+    loader.send_raw(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$12400000\r\n");
+    until("it has its room", || (held(&mut latecomer) > 11 * MIB).then_some(()));
+    let beginning = [&b"*1000000\r\n$3\r\nDEL\r\n"[..], &b"$0\r\n\r\n".repeat(10_000)].concat();
+    hogs.iter_mut().for_each(|hog| hog.send_raw(&beginning));
+    // In each of these turns the node reads on, where it may.
+    (0..20).for_each(|_| assert!(!latecomer.call(&["PING"]).is_error()));
+    assert_small_requests_are_served(&mut node.connect());
+}
+
 /// Large replies fill the memory that requests may wait for, while more requests keep coming.
 #[test]
 fn clients_that_read_while_they_send_are_slowed_and_not_closed() {

@@ -10,7 +10,7 @@ use gridkv_engine::command::Spec;
 
 use super::input::{InputBuffer, MOST_MOVED};
 use super::{Backplane, CommandOutcome, Session};
-use crate::budget::{FREE_BYTES, MemoryNeed};
+use crate::budget::{FREE_BYTES, LITTLE, MemoryNeed};
 use crate::resp::{ArgumentSpan, Protocol};
 
 /// The answer to a session that asks for memory.
@@ -31,6 +31,8 @@ pub(super) const PER_ARGUMENT: usize = 64;
 const KEPT_INPUT: usize = 64 << 10;
 /// Room behind a long argument: for the options of its command, and the rest of the last read.
 const INPUT_SLACK: usize = 16 << 10;
+/// An empty one.
+const SHORTEST_ARGUMENT: usize = "$0\r\n\r\n".len();
 /// The most by which input grows beyond what has arrived, unless its command needs it.
 const MOST_GROWTH: usize = 4 << 20;
 /// Spans that are kept between two commands.
@@ -265,6 +267,8 @@ impl Session {
         }
         // A command with many arguments grows by a part of its size, or copying it would take quadratic time.
         let size = (least + 2 * INPUT_SLACK).max(before + before / 4);
+        // In small steps it would pass for a small request, and take the room that is kept for those.
+        let size = size.max(before + self.input.decoder.missing().saturating_mul(SHORTEST_ARGUMENT).min(LITTLE));
         // The spans of short arguments take more than their text. Those to come are taken to be like those so far.
         let known = self.input.spans.len();
         let spans = match known > KEPT_SPANS && least > self.input.awaited {
