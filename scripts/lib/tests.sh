@@ -36,11 +36,16 @@ build_node() {
 OPTIMISED_NODE=$TARGET/optimised/gridkv-node
 
 # Builds OPTIMISED_NODE. It keeps its assertions, and needs a fraction of the other node's CPU time.
+#
+# That takes one CPU for minutes. So it has a folder of its own, whose lock hinders no other build. The folder links to
+# the compiled crates: all that both nodes share are built before, and the others differ in their names.
 build_optimised_node() {
-    build_node --config .config/optimised.toml
-    install -D "$TARGET/debug/gridkv-node" "$OPTIMISED_NODE"
-    # Cargo puts the unoptimised node back.
+    local folder=${OPTIMISED_NODE%/*} shared
     build_node --quiet
+    mkdir -p "$folder/debug"
+    for shared in .fingerprint build deps; do ln -sfn "../../debug/$shared" "$folder/debug/$shared"; done
+    build_node --config .config/optimised.toml --target-dir "$folder"
+    install "$folder/debug/gridkv-node" "$OPTIMISED_NODE"
 }
 
 # use_virtual_time: lets run_nextest run the group `virtual-time` in lockstep, if that works here.
