@@ -33,7 +33,7 @@ use std::collections::VecDeque;
 use gridkv_cluster::leaderless::cold::CLUSTER_TICKET;
 use gridkv_engine::Millis;
 use gridkv_engine::backend::BackendError;
-use gridkv_engine::buffer::{LONG, LONG_TABLE};
+use gridkv_engine::buffer::LONG;
 use gridkv_engine::cold::AwaitedValues;
 use gridkv_engine::command::forecast::ValueEffect;
 use gridkv_engine::command::{Flags, Spec};
@@ -170,7 +170,7 @@ impl ColdRequests {
         self.may_hold(store) && self.must_wait(store, hash, request)
             || matches!(request, Request::Command(spec, args, _)
                 if spec.may_be_prepared(args)
-                    && (args.len() >= LONG_TABLE || spec.is_prepared(args, store, now, None) == Some(false)))
+                    && (Spec::needs_name(args) || spec.is_prepared(args, store, now, None) == Some(false)))
     }
 
     /// A computation has ended, or left its place.

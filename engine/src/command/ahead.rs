@@ -17,7 +17,7 @@ use super::failure::CommandFailure;
 use super::number::parse_i64;
 use super::{CommandContext, Property, Route, Spec, resolve};
 use crate::Millis;
-use crate::buffer::{LONG_TABLE, ReadyMemory, reserve_ahead};
+use crate::buffer::{LONG, LONG_TABLE, ReadyMemory, reserve_ahead};
 use crate::collection::CollectionDraft;
 use crate::reply::{Discard, Reply, ReplyEncoder, ReplyParts};
 use crate::store::{ComputedString, LeftWork, PreparedResult, Store, WriteComputation};
@@ -172,6 +172,13 @@ impl Spec {
             || self.has_many_items(args)
     }
 
+    /// Whether a pass through these arguments would hold the core. Their work ahead is then known by the
+    /// [name of their request](Store::name_request), so it should not begin before they have one.
+    #[inline]
+    pub fn needs_name(args: &[&[u8]]) -> bool {
+        args.len() >= LONG_TABLE || args.iter().map(|arg| arg.len()).sum::<usize>() >= LONG
+    }
+
     /// So many first arguments tell its keys, and whether it may take long.
     #[inline]
     pub fn telling_arguments(&self) -> usize {
@@ -239,8 +246,7 @@ impl Spec {
     /// A hash of all that the result of a write depends on. Clients do not know its seed.
     fn name_of_write(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> u64 {
         let mut name = xxh3_64_with_seed(self.name.as_bytes(), store.keyspace().seed);
-        // A pass through very many arguments would hold the core.
-        let request = store.request_name().filter(|_| args.len() >= LONG_TABLE);
+        let request = store.request_name().filter(|_| Spec::needs_name(args));
         let words = request.map_or_else(|| hash_of(&args[1..], name), |request| request.to_words());
         name = xxh3_64_with_seed(words.map(u64::to_le_bytes).as_flattened(), name ^ args.len() as u64);
         for at in self.keys(args) {

@@ -125,6 +125,23 @@ fn ask_as(console: &mut Console, id: u64, args: &[&[u8]]) -> bool {
     may_run
 }
 
+/// A pass through the bytes would find that they have changed, which a driver never allows under one name.
+#[test]
+#[cfg_attr(miri, ignore)]
+fn a_long_write_with_a_name_is_known_without_a_look_at_its_bytes() {
+    let mut store = Console::new().store;
+    let mut is_prepared = |id: u64, byte: u8, steps: usize| {
+        let text = [&b"\""[..], &vec![byte; LONG], b"\""].concat();
+        let args = [&b"JSON.SET"[..], b"k", b"$", &text];
+        (0..steps).for_each(|_| _ = store.step_prepared(0));
+        store.name_request(Some(RequestName::Logged(1, id)));
+        resolve(&args).unwrap().is_prepared(&args, &mut store, 0, None).unwrap()
+    };
+    assert!(!is_prepared(1, b'a', 0));
+    assert!(is_prepared(1, b'b', LONG / 16));
+    assert!(!is_prepared(2, b'b', 0));
+}
+
 /// What a replica has after the changes that a primary has made since it was [`filled`].
 fn replica_of(primary: &Console, shard: ShardId) -> Console {
     let (mut replica, _) = filled(ShardRole::Closed);
