@@ -60,25 +60,14 @@ pub(crate) struct CoreIndexes {
     /// The bytes that count for documents which are not indexed yet.
     foreseen: Cell<usize>,
     pub(crate) queries: TaskPermits,
-    /// Whether a task has used up a slice since the last round of background work.
-    pub(crate) has_worked_long: Cell<bool>,
     /// On the first core, by their ids.
     pub(crate) cursors: RefCell<BTreeMap<u64, OpenCursor>>,
 }
 
 impl Default for CoreIndexes {
     fn default() -> CoreIndexes {
-        let (kept, dropped, followed, has_task, foreseen, has_worked_long, cursors) = Default::default();
-        CoreIndexes {
-            kept,
-            dropped,
-            followed,
-            has_task,
-            foreseen,
-            queries: TaskPermits::new(QUERIES),
-            has_worked_long,
-            cursors,
-        }
+        let (kept, dropped, followed, has_task, foreseen, cursors) = Default::default();
+        CoreIndexes { kept, dropped, followed, has_task, foreseen, queries: TaskPermits::new(QUERIES), cursors }
     }
 }
 

@@ -43,8 +43,10 @@ impl<'a> SlicedTask<'a> {
 
     /// Lets the core do other work if this slice is over.
     async fn pause_if_due(&self) {
-        if self.slice_began.get().elapsed() >= LONG_WORK_SLICE {
-            self.core.indexes.has_worked_long.set(true);
+        let slice = self.slice_began.get().elapsed();
+        if slice >= LONG_WORK_SLICE {
+            let give_back = self.core.state.borrow().settings.config.give_memory_back;
+            self.core.idle_memory.on_long_work(slice, give_back);
             let mut pauses = self.pauses.take();
             pauses.pause(self.core).await;
             self.pauses.set(pauses);
