@@ -665,7 +665,7 @@ impl Record {
 }
 
 /// Most bytes of a record that are prefetched.
-const PREFETCHED: usize = 1024;
+pub(crate) const PREFETCHED: usize = 1024;
 
 /// The first and the last eight bytes. For a key of 8 to 16 bytes that covers all of it.
 #[inline]

@@ -277,6 +277,11 @@ impl OwnData for CoreBackplane<'_> {
     }
 
     #[inline]
+    fn prefetch_collections(&self, hashes: &[KeyHash]) {
+        self.state.store.entries().prefetch_collections(hashes);
+    }
+
+    #[inline]
     fn get(
         &mut self,
         hash: KeyHash,

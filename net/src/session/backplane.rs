@@ -108,6 +108,8 @@ pub trait OwnData {
     fn prefetch_place(&self, hash: KeyHash);
     /// The second half of the hint, a while later.
     fn prefetch_entry(&self, hash: KeyHash);
+    /// One more step after that, for keys that may hold collections.
+    fn prefetch_collections(&self, _hashes: &[KeyHash]) {}
     /// Reads a key, if [`ReplyMemory::reserve`] grants the memory for the reply. Otherwise writes nothing.
     fn get(
         &mut self,

@@ -67,6 +67,7 @@ fn prefetch_keys(input: &[u8], database: Database, back: &impl Backplane) -> usi
         count += 1;
     }
     hashes[..count].iter().for_each(|hash| back.prefetch_entry(*hash));
+    back.prefetch_collections(&hashes[..count]);
     input.len() - rest.len()
 }
 

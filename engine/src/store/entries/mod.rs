@@ -221,6 +221,15 @@ impl StoredEntries {
         }
     }
 
+    /// The third step of that hint, for keys that hold large collections.
+    #[inline]
+    #[doc(hidden)]
+    pub fn prefetch_collections(&self, hashes: &[KeyHash]) {
+        if let BackendDispatch::InMemory(tables) = &self.backend {
+            tables.prefetch_collections(hashes);
+        }
+    }
+
     /// Backends are never asked for shards of another core. Those in memory check that themselves, at no cost.
     #[inline]
     fn may_prefetch(&self, hash: KeyHash) -> bool {
