@@ -182,6 +182,13 @@ pub trait Reply {
         false
     }
 
+    /// Takes the part of a byte string of `len` bytes that begins `at` an offset. The parts come in order, and none is
+    /// empty. Returns false if it takes only whole strings.
+    #[doc(hidden)]
+    fn bulk_part(&mut self, _len: usize, _at: usize, _part: &[u8]) -> bool {
+        false
+    }
+
     /// The vector to which it appends RESP, so that a long reply can go on in touched pages. It does not count what
     /// is written there.
     #[doc(hidden)]
@@ -212,4 +219,7 @@ impl Reply for Discard {
     fn double(&mut self, _: f64) {}
     fn boolean(&mut self, _: bool) {}
     fn verbatim(&mut self, _: &str) {}
+    fn bulk_part(&mut self, _: usize, _: usize, _: &[u8]) -> bool {
+        true
+    }
 }

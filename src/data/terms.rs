@@ -166,6 +166,11 @@ impl Reply for ReplyOnTerms<'_, '_> {
         self.part(bytes.len(), |out| takes = out.encoded(bytes));
         takes
     }
+    fn bulk_part(&mut self, len: usize, at: usize, part: &[u8]) -> bool {
+        let mut takes = true;
+        self.part(part.len(), |out| takes = out.bulk_part(len, at, part));
+        takes
+    }
     fn buffer(&mut self) -> Option<&mut Vec<u8>> {
         self.out.buffer()
     }

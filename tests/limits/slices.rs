@@ -89,6 +89,11 @@ fn takes_long_requests(client: &mut Client, tag: usize) {
         assert!(!call(client, &write, &long).is_error(), "{write}");
         assert!(text(&ask(client, &read)) == long, "{read}");
     }
+    let document = format!("\"{long}\"");
+    assert_eq!(call(client, &format!("JSON.SET j{tag} . $"), &document), Reply::ok());
+    assert!(text(&ask(client, &format!("JSON.GET j{tag}"))) == document);
+    let twice = ask(client, &format!("JSON.MGET j{tag} j{tag} ."));
+    assert!(twice.elements().iter().map(text).eq([document.clone(), document]));
     let other = long.to_uppercase();
     for (line, new, old) in [("GETSET v{} $", &other, &long), ("SET v{} $ GET", &long, &other)] {
         let found = text(&call(client, &line.replace("{}", &tag.to_string()), new));

@@ -137,7 +137,8 @@ pub(crate) async fn make_room<T: Copy>(list: &mut Vec<T>, more: usize) {
 
 async fn move_in_steps<T: Copy>(list: &mut Vec<T>, capacity: usize) {
     let old = std::mem::replace(list, Vec::with_capacity(capacity));
-    for step in old.chunks(STEP_BYTES / size_of::<T>()) {
+    // A copy is quicker than the work of a step on as many bytes.
+    for step in old.chunks(2 * STEP_BYTES / size_of::<T>()) {
         list.extend_from_slice(step);
         WorkMeter::pause().await;
     }
@@ -234,7 +235,7 @@ mod tests {
         };
         let mut list = Vec::new();
         assert_eq!(steps(std::pin::pin!(async { list = filled(7_u32, 10 * STEP_BYTES).await })), 40);
-        assert_eq!(steps(std::pin::pin!(make_room(&mut list, 1))), 41);
+        assert_eq!(steps(std::pin::pin!(make_room(&mut list, 1))), 21);
         assert_eq!(steps(std::pin::pin!(make_room(&mut list, STEP_BYTES))), 1);
         assert_eq!(list, vec![7; 10 * STEP_BYTES]);
     }

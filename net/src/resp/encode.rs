@@ -133,6 +133,17 @@ impl Reply for Writer<'_> {
         true
     }
 
+    fn bulk_part(&mut self, len: usize, at: usize, part: &[u8]) -> bool {
+        if at == 0 {
+            self.header(b'$', len);
+        }
+        self.out.extend_from_slice(part);
+        if at + part.len() == len {
+            self.out.extend_from_slice(b"\r\n");
+        }
+        true
+    }
+
     #[inline]
     fn is_resp3(&self) -> bool {
         self.protocol == Protocol::Resp3

@@ -301,6 +301,6 @@ mod tests {
         assert!(found.is_err_and(|error| error.text().contains("would exceed the limit")));
         let bytes = meter.spent() as usize / JSON_STEP_UNITS * JSON_STEP_BYTES;
         // The pauses in which the growing text moves count as steps, too.
-        assert!((24 << 20..44 << 20).contains(&bytes), "{bytes}");
+        assert!((24 << 20..40 << 20).contains(&bytes), "{bytes}");
     }
 }

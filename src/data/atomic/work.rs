@@ -170,6 +170,7 @@ pub(crate) enum WorkHalt {
     #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     NeedsTask,
     /// A script needs the answer to this.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     Asks(Box<OpenQuestion>),
     /// The error for the client.
     Error(WorkError),

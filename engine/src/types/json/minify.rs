@@ -11,6 +11,7 @@ use super::canonical::{JsonNumber, plain_len, string_len, take_escape, write_cha
 use super::meter::{JsonMeter, JsonResult, LONGEST_NAME, MOST_DEPTH, STEP_WORK};
 use crate::buffer::{filled, make_room};
 use crate::command::failure::CommandFailure;
+use crate::work::STEP_BYTES;
 
 /// Most bytes of a number.
 const LONGEST_NUMBER: usize = 2048;
@@ -135,7 +136,8 @@ impl<'a> JsonMinifier<'a> {
     #[inline]
     fn leave_out(&mut self, from: usize) {
         if self.out.capacity() == 0 {
-            self.out.reserve(self.input.len());
+            // A long output gets the room behind it that `minify` asks for after each step.
+            self.out.reserve(self.input.len() + if self.input.len() > STEP_WORK { 4 * STEP_BYTES } else { 0 });
         }
         self.out.extend_from_slice(&self.input[self.copied..from]);
         self.copied = self.at;
@@ -239,7 +241,7 @@ impl<'a> JsonMinifier<'a> {
     }
 
     /// Goes on in a string, to its end or to `until`.
-    #[inline]
+    #[inline(always)]
     fn read_string(&mut self, until: usize) -> Result<(), &'static str> {
         while self.at < until {
             self.at += plain_len(&self.input[self.at..until]);
@@ -260,6 +262,7 @@ impl<'a> JsonMinifier<'a> {
         Ok(())
     }
 
+    #[inline(never)]
     fn read_escape(&mut self) -> Result<(), &'static str> {
         let (start, mut rest) = (self.at - 1, &self.input[self.at..]);
         let character = take_escape(&mut rest);
@@ -272,7 +275,7 @@ impl<'a> JsonMinifier<'a> {
         Ok(())
     }
 
-    #[inline]
+    #[inline(always)]
     fn end_name(&mut self) -> Result<(), &'static str> {
         let last = self.members.len() - 1;
         let start = self.members[last].1 as usize;

@@ -51,6 +51,10 @@ pub(super) fn get(ctx: &mut CommandContext<'_>) -> CommandResult {
     };
     match (&ctx.args[2..], JsonDocument(view).short_text()) {
         ([] | [b"."], Some(text)) => ctx.out.bulk(text),
+        ([b"$"], Some(text)) if ctx.out.bulk_part(text.len() + 2, 0, b"[") => {
+            ctx.out.bulk_part(text.len() + 2, 1, text);
+            ctx.out.bulk_part(text.len() + 2, text.len() + 1, b"]");
+        }
         ([b"$"], Some(text)) => ctx.out.bulk(&[b"[", text, b"]"].concat()),
         _ => {
             let (frozen, weight) = (view.freeze(), view.memory_bytes() / ELEMENT_BYTES);
@@ -63,7 +67,7 @@ pub(super) fn get(ctx: &mut CommandContext<'_>) -> CommandResult {
                 write_paths(JsonDocument(frozen.view()), &paths, &mut reply.bytes, &mut meter).await?;
                 reply.bytes = style.apply(reply.bytes, &mut meter).await?;
                 reply.push_bulk_from(0, &mut meter).await?;
-                Ok(reply.into_parts(meter).await)
+                Ok(reply.into_parts(meter))
             });
         }
     }
@@ -181,7 +185,7 @@ pub(super) fn mget(ctx: &mut CommandContext<'_>) -> CommandResult {
             let found = start..reply.bytes.len();
             reply.push(if found.is_empty() { ReplyToken::Null } else { ReplyToken::bulk(found) }, &mut meter).await?;
         }
-        Ok(reply.into_parts(meter).await)
+        Ok(reply.into_parts(meter))
     })
 }
 
@@ -201,7 +205,7 @@ pub(super) fn ask(ctx: &mut CommandContext<'_>, question: JsonQuestion, name: &'
             reply.tokens.push(ReplyToken::Array(1));
         }
         question.answer(frozen.as_ref().map(|it| JsonDocument(it.view())), &args, &mut reply, &mut meter).await?;
-        Ok(reply.into_parts(meter).await)
+        Ok(reply.into_parts(meter))
     })
 }
 

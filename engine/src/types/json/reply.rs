@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::canonical::JsonKind;
 use super::meter::{JsonMeter, JsonResult};
 use super::path::JsonPath;
-use crate::buffer::{ReadyMemory, make_room};
+use crate::buffer::{LONG, make_room};
 use crate::command::failure::CommandFailure;
 use crate::command::long::{self, ReplyParts, STEP, STEP_BYTES};
 use crate::reply::Reply;
@@ -80,14 +80,14 @@ impl JsonReply {
     }
 
     /// What writes it. That keeps the room of the meter until then.
-    pub(super) async fn into_parts(self, meter: JsonMeter) -> ReplyParts {
-        let (mut ready, mut written) = (ReadyMemory::in_slices(self.bytes.len()).await, 0);
+    pub(super) fn into_parts(self, meter: JsonMeter) -> ReplyParts {
+        // The tokens that are written, and the bytes of the next one.
+        let (mut written, mut begun) = (0, 0);
         let parts = move |out: &mut dyn Reply| {
             let tokens = match self.first_of_resp3 {
                 Some(first) if out.is_resp3() => &self.tokens[first..],
                 first => &self.tokens[..first.unwrap_or(self.tokens.len())],
             };
-            out.buffer().into_iter().for_each(|reply| ready.supply(reply, self.bytes.len()));
             let (end, mut bytes) = (tokens.len().min(written + STEP), 0);
             while written < end && bytes < STEP_BYTES {
                 match tokens[written] {
@@ -99,7 +99,9 @@ impl JsonReply {
                     ReplyToken::Array(len) => out.array(len),
                     ReplyToken::Error(start, end) => out.error(&String::from_utf8_lossy(&self.bytes[start..end])),
                     ReplyToken::Bulk(start, end) => {
-                        out.bulk(&self.bytes[start..end]);
+                        if write_string(out, &self.bytes[start..end], &mut begun) {
+                            return true;
+                        }
                         bytes += end - start;
                     }
                 }
@@ -108,5 +110,31 @@ impl JsonReply {
             written < tokens.len()
         };
         long::keeping(meter.into_room(), Box::new(parts))
+    }
+}
+
+/// Writes a string, or the next part of a long one, of which `begun` bytes are written. Returns whether there is more.
+fn write_string(out: &mut dyn Reply, string: &[u8], begun: &mut usize) -> bool {
+    let end = string.len().min(*begun + STEP_BYTES);
+    if string.len() < LONG || !out.bulk_part(string.len(), *begun, &string[*begun..end]) {
+        out.bulk(string);
+        return false;
+    }
+    *begun = end % string.len();
+    *begun > 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::long::ResultRoom;
+    use crate::reply::Discard;
+
+    #[test]
+    fn a_long_string_takes_a_step_for_each_part() {
+        let tokens = vec![ReplyToken::Array(2), ReplyToken::Bulk(0, LONG + 1), ReplyToken::Bulk(1, LONG + 1)];
+        let reply = JsonReply { tokens, bytes: vec![b'x'; LONG + 1], first_of_resp3: None };
+        let mut parts = reply.into_parts(JsonMeter::for_reads(ResultRoom::default()));
+        assert_eq!((1..).find(|_| !parts(&mut Discard)), Some(2 * LONG / STEP_BYTES + 1));
     }
 }

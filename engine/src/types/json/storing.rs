@@ -151,7 +151,7 @@ impl DraftWork {
             self.meter.allow_argument(PIECE / 16);
             reply = Box::pin(self.command.run(&mut self.drafts[number], &args[1..], &mut self.meter)).await?;
         }
-        Ok((self.drafts, reply.into_parts(self.meter).await))
+        Ok((self.drafts, reply.into_parts(self.meter)))
     }
 }
 
