@@ -28,6 +28,10 @@ const WASTED_PER_STEP: usize = 16 << 10;
 pub(crate) struct ReplyTerms<'a> {
     pub(crate) budget: Option<&'a Arc<ClientBudget>>,
     takes_rest: bool,
+    /// Whether a client gets the reply while it is written.
+    is_streamed: bool,
+    /// The length of the longest string that has come in parts. The writer of the reply holds all of it.
+    pub(crate) string_in_parts: usize,
     /// For a transaction: the bytes that were granted for its reply before it began.
     pub(crate) promised: usize,
     /// For a read that was returned and comes again: the bytes that its connection holds for this reply.
@@ -43,6 +47,11 @@ impl<'a> ReplyTerms<'a> {
     #[inline]
     pub(crate) fn new(budget: Option<&'a Arc<ClientBudget>>, takes_rest: bool) -> ReplyTerms<'a> {
         ReplyTerms { budget, takes_rest, ..ReplyTerms::default() }
+    }
+
+    /// The terms for a piece of a reply that its client gets before the next one is written.
+    pub(crate) fn for_stream(budget: &'a Arc<ClientBudget>) -> ReplyTerms<'a> {
+        ReplyTerms { is_streamed: true, ..ReplyTerms::new(Some(budget), false) }
     }
 
     /// The same with `bytes` that are [promised](ReplyTerms::promised).
@@ -167,6 +176,11 @@ impl Reply for ReplyOnTerms<'_, '_> {
         takes
     }
     fn bulk_part(&mut self, len: usize, at: usize, part: &[u8]) -> bool {
+        // A reply that must be whole asks for the room of a string at once, as for one value.
+        if at == 0 && !self.terms.takes_rest && !self.terms.is_streamed {
+            return false;
+        }
+        self.terms.string_in_parts = self.terms.string_in_parts.max(len);
         let mut takes = true;
         self.part(part.len(), |out| takes = out.bulk_part(len, at, part));
         takes

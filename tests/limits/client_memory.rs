@@ -559,6 +559,24 @@ fn without_maxmemory_one_value_passes_the_limit() {
 }
 
 #[test]
+fn a_long_json_reply_is_one_value_and_counts_until_it_is_read() {
+    let node = Node::start(&["--cores", "1", "--maxmemory", "0", "--maxmemory-clients", "4mb"]);
+    let (mut client, mut slow) = (node.connect(), node.connect());
+    let document = format!("\"{}\"", "x".repeat(5 * MIB));
+    assert_eq!(client.call(&["JSON.SET", "long", "$", &document]), Reply::ok());
+    let replies = client.pipeline(&["MULTI", "JSON.GET long", "EXEC"].map(words));
+    assert!(replies[2].elements()[0].bytes() == document.as_bytes());
+
+    // The reply is far longer than its document, and than what the kernel takes.
+    assert_eq!(client.call(&words("CONFIG SET maxmemory-clients 64mb")), Reply::ok());
+    assert_eq!(client.call(&["JSON.SET", "list", "$", &format!("[{}]", ["1"; 100_000].join(","))]), Reply::ok());
+    slow.send_raw(&encode(&["JSON.GET", "list", "INDENT", &" ".repeat(200)]));
+    until("the reply counts", || (held(&mut client) > 19 * MIB).then_some(()));
+    assert_eq!(slow.receive().bytes().len(), 100_000 * 202 + 1);
+    until_all_is_back(&node);
+}
+
+#[test]
 #[ignore = "needs redis-server"]
 fn the_changes_of_a_primary_are_never_refused() {
     let redis = RedisServer::start(&[]);

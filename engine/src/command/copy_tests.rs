@@ -137,7 +137,8 @@ fn a_long_write_with_a_name_is_known_without_a_look_at_its_bytes() {
         store.name_request(Some(RequestName::Logged(1, id)));
         resolve(&args).unwrap().is_prepared(&args, &mut store, 0, None).unwrap()
     };
-    assert!(!is_prepared(1, b'a', 0));
+    // First it waits for the memory of its arguments, and then for its computation.
+    assert!(!is_prepared(1, b'a', 0) && !is_prepared(1, b'a', 100));
     assert!(is_prepared(1, b'b', LONG / 16));
     assert!(!is_prepared(2, b'b', 0));
 }

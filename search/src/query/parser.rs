@@ -625,6 +625,12 @@ impl<'a> QueryParser<'a> {
             b"YIELD_DISTANCE_AS" if is_taken || clause.name.is_some() => {
                 return Err(SearchError::new(format!("ERR The distance `{}` is named more than once", shown(value))));
             }
+            b"YIELD_DISTANCE_AS" if self.definition.field_number(value).is_some() => {
+                let name = shown(value);
+                return Err(SearchError::new(format!(
+                    "ERR Property `{name}` already exists in schema; give the distance another name"
+                )));
+            }
             b"YIELD_DISTANCE_AS" => clause.name = Some(checked_length(value)?.to_vec()),
             b"EF_RUNTIME" if is_hnsw && is_nearest => clause.options.ef_runtime = Some(count?),
             b"EPSILON" if is_hnsw && !is_nearest => clause.options.epsilon = Some(share?),

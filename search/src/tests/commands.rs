@@ -117,6 +117,7 @@ fn replies_have_the_shapes_of_both_protocols() {
     assert!(world.search(nearest.0, nearest.1).starts_with("[1 c {__v_score=1 name=Boot rack about= "));
     let range = "@v:[VECTOR_RANGE 4 $q]=>{$YIELD_DISTANCE_AS: d} | snow";
     assert_eq!(world.search(range, "PARAMS 2 q \x03 DIALECT 2 SORTBY d DESC RETURN 1 d"), "[3 b {d=4} c {d=1} a {}]");
+    assert!(world.search("*=>[KNN 1 @v $q AS price]", nearest.1).contains("`price` already exists in schema"));
     assert_eq!(world.run(InquiryKind::TagValues, &[b"tags"]), "[ low-cost shoes]");
     let field = "attributes=[[identifier name attribute name type TEXT WEIGHT 1 SORTABLE] [identifier about";
     assert!(world.run(InquiryKind::Info, &[]).contains(field));

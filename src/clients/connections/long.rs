@@ -40,13 +40,16 @@ pub(crate) struct UnfinishedReply {
     head: Vec<u8>,
     rest: LongReply,
     reserved: Reservation,
+    /// Whether `reserved` covers the bytes that it has yet to write.
+    is_counted: bool,
     /// How often its client was seen with unread output.
     looks: u8,
 }
 
 impl UnfinishedReply {
     pub(crate) fn new(conn: ConnId, slot: u32, rest: LongReply) -> UnfinishedReply {
-        UnfinishedReply { conn, slot, head: Vec::new(), rest, reserved: Reservation::default(), looks: 0 }
+        let (reserved, is_counted) = (Reservation::default(), rest.is_encoded());
+        UnfinishedReply { conn, slot, head: Vec::new(), rest, reserved, is_counted, looks: 0 }
     }
 
     /// One of which the owner of its key has written `head`.
@@ -125,8 +128,12 @@ impl Connections {
                 table.unfinished.push_back(reply);
                 continue;
             }
-            let mut terms = ReplyTerms::new(Some(&table.budget), false);
+            let mut terms = ReplyTerms::for_stream(&table.budget);
             let written = catch_unwind(AssertUnwindSafe(|| write_slice(&mut reply, conn, &mut terms, until)));
+            if terms.string_in_parts > reply.reserved.bytes() {
+                table.budget.count(&mut reply.reserved, terms.string_in_parts);
+            }
+            reply.is_counted |= terms.string_in_parts > 0;
             core.state.borrow_mut().metrics.panics += u64::from(written.is_err());
             (any, conn.client.last_active) = (true, core.state.borrow().now);
             settle(&mut table.held, conn);
@@ -190,8 +197,8 @@ fn write_slice(
     let ConnectionKind::Resp(session) = &conn.kind else { return Ok(false) };
     let Some(protocol) = session.first_heard() else { return Ok(false) };
     conn.out.extend_from_slice(&std::mem::take(&mut reply.head));
-    // An encoded reply has its memory already, and may be what has used up the budget.
-    let may_fail = !reply.rest.is_encoded();
+    // A reply that has its memory already may be what has used up the budget.
+    let may_fail = !reply.is_counted;
     while terms.write(&mut Writer::new(protocol, &mut conn.out), may_fail, |out| reply.rest.write_next(out))? {
         if conn.out.len() >= PIECE || Instant::now() >= until {
             return Ok(true);
