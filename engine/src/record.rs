@@ -662,10 +662,21 @@ impl Record {
         let len = self.size().min(PREFETCHED);
         (64..len).step_by(64).for_each(|at| prefetch(self.block().as_ptr().wrapping_add(at)));
     }
+
+    /// The same if it has a collection, which is read from its end.
+    #[inline]
+    pub(crate) fn prefetch_collection(&self) {
+        if let Some(last) = self.collection_value().and_then(<[u8]>::last) {
+            prefetch(last);
+            self.prefetch_whole();
+        }
+    }
 }
 
+/// So much of a record comes with [`Record::prefetch_value`].
+pub(crate) const SHORT_RECORD: usize = 192;
 /// Most bytes of a record that are prefetched.
-pub(crate) const PREFETCHED: usize = 1024;
+const PREFETCHED: usize = 1024;
 
 /// The first and the last eight bytes. For a key of 8 to 16 bytes that covers all of it.
 #[inline]

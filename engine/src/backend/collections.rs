@@ -27,10 +27,6 @@ const LARGE: u8 = 8;
 const FREED_BY_WRITE: usize = 16;
 /// About what a write copies of a collection that has a frozen view.
 const COPIED_BY_WRITE: usize = 4 << 10;
-/// Large collections of so many bytes in all stay in the CPU's cache.
-const CACHED_BYTES: usize = 8 << 20;
-/// Most keys whose collections are prefetched together.
-const PREFETCHED_KEYS: usize = 16;
 
 /// The place of a large collection.
 #[inline]
@@ -210,23 +206,6 @@ impl InMemory {
     #[inline]
     pub(crate) fn view<'a>(&'a self, shard: ShardId, record: &'a Record) -> Option<CollectionView<'a>> {
         self.large.view(shard, record, self.keyspace.seed)
-    }
-
-    /// Begins to load the large collections of keys whose entries were prefetched, so that their cache misses overlap.
-    #[inline]
-    pub(crate) fn prefetch_collections(&self, hashes: &[KeyHash]) {
-        if self.large.bytes > CACHED_BYTES {
-            self.prefetch_roots(hashes);
-        }
-    }
-
-    fn prefetch_roots(&self, hashes: &[KeyHash]) {
-        let mut places = [None; PREFETCHED_KEYS];
-        for (found, hash) in places.iter_mut().zip(hashes) {
-            let shard = self.large.shards.get(usize::from(self.keyspace.shard(*hash).0));
-            *found = self.candidate(*hash).and_then(place_of).and_then(|place| shard?.places.get(place));
-        }
-        places.into_iter().flatten().flatten().for_each(Collection::prefetch);
     }
 
     /// Shows the keys of a shard, with their collections in memory, until `look` returns false. Returns where to go on.

@@ -12,7 +12,7 @@ use crate::collection::{CollectionPages, CollectionView};
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::Version;
 use crate::journal::{Journal, JournalChange};
-use crate::record::{Entry, Meta, Record, prefetch};
+use crate::record::{Entry, Meta, Record, SHORT_RECORD, prefetch};
 use crate::table::{BucketPlace, RecordTable, TableBucket, tag};
 
 /// An emptied table of at most this many bytes is kept for the next entry.
@@ -142,6 +142,14 @@ impl InMemory {
     #[inline(always)]
     pub(crate) fn candidate(&self, hash: KeyHash) -> Option<&Record> {
         self.bucket(hash)?.candidate(tag(hash))
+    }
+
+    /// Begins to load the packed collections of keys whose entries were prefetched, if records are long at present.
+    #[inline]
+    pub(crate) fn prefetch_collections(&self, hashes: &[KeyHash]) {
+        if self.arena.last_size() > SHORT_RECORD {
+            hashes.iter().filter_map(|hash| self.candidate(*hash)).for_each(Record::prefetch_collection);
+        }
     }
 
     /// Finds and prefetches the records that probably belong to the first `N` hashes: first all buckets, then all

@@ -473,13 +473,6 @@ impl Leaf {
         prefetch(start.wrapping_sub(ARC_HEAD));
         (0..last.min(self.0.len()).div_ceil(64)).for_each(|line| prefetch(end.wrapping_sub(1 + 64 * line)));
     }
-
-    /// Begins to load its end, which says where its elements are, and so many of its first bytes.
-    #[inline]
-    pub(super) fn prefetch_first(&self, first: usize) {
-        self.prefetch(1);
-        (0..first.min(self.0.len())).step_by(64).for_each(|at| prefetch(self.0.as_ptr().wrapping_add(at)));
-    }
 }
 
 impl LeafMemory for Leaf {

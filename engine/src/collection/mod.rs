@@ -41,7 +41,6 @@ use std::ops::Range;
 
 use crate::buffer::ReadyMemory;
 use crate::integer::parse_i64;
-use crate::record::PREFETCHED;
 use leaf::{Leaf, LeafMemory};
 use mark::TreeLineage;
 use names::MemberNames;
@@ -118,15 +117,6 @@ impl Collection {
         match &self.shape {
             CollectionShape::Packed(leaf) => CollectionView::packed(leaf.view(), self.seed),
             CollectionShape::Large(large) => CollectionView::large(large, self.seed),
-        }
-    }
-
-    /// Begins to load what any command on it reads first. The CPU fetches the rest of a long leaf itself.
-    #[inline]
-    pub(crate) fn prefetch(&self) {
-        match &self.shape {
-            CollectionShape::Packed(leaf) => leaf.prefetch_first(PREFETCHED),
-            CollectionShape::Large(large) => large.ranked.prefetch_root(PREFETCHED),
         }
     }
 

@@ -443,15 +443,6 @@ impl Tree {
         Tree { rules, root: rules.branch(0, TreeNode::Leaf(leaf)), shed: 0 }
     }
 
-    /// Begins to load its root, with so many first bytes if that is a leaf.
-    #[inline]
-    pub(super) fn prefetch_root(&self, bytes: usize) {
-        match &self.root.node {
-            TreeNode::Leaf(leaf) => leaf.prefetch_first(bytes),
-            TreeNode::Inner(branches) => crate::record::prefetch(Arc::as_ptr(branches)),
-        }
-    }
-
     #[inline]
     pub(super) fn kind(&self) -> CollectionKind {
         self.rules.kind

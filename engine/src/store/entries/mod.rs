@@ -221,7 +221,7 @@ impl StoredEntries {
         }
     }
 
-    /// The third step of that hint, for keys that hold large collections.
+    /// The third step of that hint, for keys that hold collections.
     #[inline]
     #[doc(hidden)]
     pub fn prefetch_collections(&self, hashes: &[KeyHash]) {
