@@ -271,14 +271,13 @@ impl OwnData for CoreBackplane<'_> {
         self.state.store.entries().prefetch_place(hash);
     }
 
-    #[inline]
-    fn prefetch_entry(&self, hash: KeyHash) {
-        self.state.store.entries().prefetch_entry(hash);
-    }
-
-    #[inline]
-    fn prefetch_collections(&self, hashes: &[KeyHash]) {
-        self.state.store.entries().prefetch_collections(hashes);
+    #[inline(always)]
+    fn prefetch_entries(&self, hashes: &[KeyHash], collections: bool) {
+        let entries = self.state.store.entries();
+        hashes.iter().for_each(|hash| entries.prefetch_entry(*hash));
+        if collections {
+            entries.prefetch_collections(hashes);
+        }
     }
 
     #[inline]

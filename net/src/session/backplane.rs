@@ -106,10 +106,8 @@ pub trait OwnData {
     fn waits(&mut self, hash: KeyHash, request: &Request<'_>) -> bool;
     /// Prefetch hint: a key of that hash will be used soon. The hash may belong to another core.
     fn prefetch_place(&self, hash: KeyHash);
-    /// The second half of the hint, a while later.
-    fn prefetch_entry(&self, hash: KeyHash);
-    /// One more step after that, for keys that may hold collections.
-    fn prefetch_collections(&self, _hashes: &[KeyHash]) {}
+    /// The second half of the hint, a while later. Commands other than `GET` and `SET` may use `collections`.
+    fn prefetch_entries(&self, hashes: &[KeyHash], collections: bool);
     /// Reads a key, if [`ReplyMemory::reserve`] grants the memory for the reply. Otherwise writes nothing.
     fn get(
         &mut self,

@@ -66,8 +66,7 @@ fn prefetch_keys(input: &[u8], database: Database, back: &impl Backplane) -> usi
         back.prefetch_place(hashes[count]);
         count += 1;
     }
-    hashes[..count].iter().for_each(|hash| back.prefetch_entry(*hash));
-    back.prefetch_collections(&hashes[..count]);
+    back.prefetch_entries(&hashes[..count], true);
     input.len() - rest.len()
 }
 

@@ -783,7 +783,7 @@ impl Session {
             _ if copied > 0 => copied,
             [only] => {
                 // The lines of the record then come together, not one after the other.
-                back.prefetch_entry(only.hash);
+                back.prefetch_entries(&[only.hash], false);
                 0
             }
             all => self.read_together(all, key_of, back, out),

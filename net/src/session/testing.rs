@@ -304,7 +304,7 @@ impl OwnData for Cores {
         false
     }
     fn prefetch_place(&self, _: KeyHash) {}
-    fn prefetch_entry(&self, _: KeyHash) {}
+    fn prefetch_entries(&self, _: &[KeyHash], _: bool) {}
     fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>, _: bool) -> MemoryVerdict {
         let mut writer = Writer::new(protocol, out);
         match self.stores[0].get(hash, key, NOW) {

@@ -167,10 +167,8 @@ pub(crate) enum WorkHalt {
     /// The primary has not compiled one of the scripts.
     NoSource,
     /// A direct script does what needs a task.
-    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     NeedsTask,
     /// A script needs the answer to this.
-    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     Asks(Box<OpenQuestion>),
     /// The error for the client.
     Error(WorkError),
