@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 const BETWEEN_RETURNS: Duration = Duration::from_secs(1);
 /// The least and the most long work between two of them.
 const LEAST_WORK: Duration = Duration::from_millis(20);
-const MOST_WORK: Duration = Duration::from_millis(100);
+const MOST_WORK: Duration = Duration::from_millis(40);
 /// A return also visits each page of the core, however little was freed. So work gets this many times its duration.
 const WORK_PER_RETURN: u32 = 4;
 
