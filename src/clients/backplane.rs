@@ -25,8 +25,8 @@ use gridkv_net::request::{
 use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::ring::ConnId;
 use gridkv_net::session::{
-    CallAccounts, Client, CoreFacts, Dispatch, Listeners, Listening, MemoryVerdict, NodeAppearance, NodeLogins,
-    OwnCopies, OwnData, PausedCommands, ReplyMemory, SessionLimits, SessionNote,
+    CallAccounts, Client, CoreFacts, Dispatch, KeyHints, Listeners, Listening, MemoryVerdict, NodeAppearance,
+    NodeLogins, OwnCopies, OwnData, PausedCommands, ReplyMemory, SessionLimits, SessionNote,
 };
 
 use crate::clients::balance::KeyAffinity;
@@ -267,20 +267,6 @@ impl OwnData for CoreBackplane<'_> {
     }
 
     #[inline]
-    fn prefetch_place(&self, hash: KeyHash) {
-        self.state.store.entries().prefetch_place(hash);
-    }
-
-    #[inline(always)]
-    fn prefetch_entries(&self, hashes: &[KeyHash], collections: bool) {
-        let entries = self.state.store.entries();
-        hashes.iter().for_each(|hash| entries.prefetch_entry(*hash));
-        if collections {
-            entries.prefetch_collections(hashes);
-        }
-    }
-
-    #[inline]
     fn get(
         &mut self,
         hash: KeyHash,
@@ -399,6 +385,23 @@ impl OwnData for CoreBackplane<'_> {
         self.affinity.note_own(1);
         let CoreState { store, now, .. } = &mut *self.state;
         store.version(hash, key, *now).map_or_else(|| watch_absent(store, hash, key), WatchedState::Present)
+    }
+}
+
+impl KeyHints for CoreBackplane<'_> {
+    #[inline]
+    fn prefetch_place(&self, hash: KeyHash) {
+        self.state.store.entries().prefetch_place(hash);
+    }
+
+    #[inline]
+    fn prefetch_entry(&self, hash: KeyHash) {
+        self.state.store.entries().prefetch_entry(hash);
+    }
+
+    #[inline]
+    fn prefetch_collections(&self, hashes: &[KeyHash]) {
+        self.state.store.entries().prefetch_collections(hashes);
     }
 }
 

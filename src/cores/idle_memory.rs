@@ -11,22 +11,25 @@ use std::time::{Duration, Instant};
 /// The time between two returns. Some of the memory may be freed buffers of clients.
 const BETWEEN_RETURNS: Duration = Duration::from_secs(1);
 /// The least and the most long work between two of them.
-const LEAST_WORK: Duration = Duration::from_millis(20);
+const LEAST_WORK: Duration = Duration::from_millis(10);
 const MOST_WORK: Duration = Duration::from_millis(40);
-/// A return also visits each page of the core, however little was freed. So work gets this many times its duration.
+/// A return also visits each page of the core, however little was freed. So work gets this many times the duration of
+/// the quickest recent one. After a slow one, more work would only make the next one slower.
 const WORK_PER_RETURN: u32 = 4;
 
 /// See the file's head.
 pub(crate) struct IdleMemory {
     is_wanted: Cell<bool>,
     asked: Cell<Instant>,
-    /// The long work that may still be done before the next return.
+    /// The long work between two returns, and what is left of it.
+    work: Cell<Duration>,
     work_left: Cell<Duration>,
 }
 
 impl Default for IdleMemory {
     fn default() -> IdleMemory {
-        IdleMemory { is_wanted: false.into(), asked: Instant::now().into(), work_left: LEAST_WORK.into() }
+        let (work, work_left) = (LEAST_WORK.into(), LEAST_WORK.into());
+        IdleMemory { is_wanted: false.into(), asked: Instant::now().into(), work, work_left }
     }
 }
 
@@ -53,7 +56,9 @@ impl IdleMemory {
     fn ask(&self, give_back: impl FnOnce()) {
         self.asked.set(Instant::now());
         give_back();
-        self.work_left.set((self.asked.get().elapsed() * WORK_PER_RETURN).clamp(LEAST_WORK, MOST_WORK));
+        let work = (self.asked.get().elapsed() * WORK_PER_RETURN).min(self.work.get() + self.work.get() / 256);
+        self.work.set(work.clamp(LEAST_WORK, MOST_WORK));
+        self.work_left.set(self.work.get());
     }
 }
 

@@ -33,6 +33,7 @@ use crate::sequence::{ClusterSequencer, RunTerms};
 pub trait Backplane:
     CoreFacts
     + OwnData
+    + KeyHints
     + OwnCopies
     + Dispatch
     + SequencedRuns
@@ -47,6 +48,7 @@ pub trait Backplane:
 impl<
     T: CoreFacts
         + OwnData
+        + KeyHints
         + OwnCopies
         + Dispatch
         + SequencedRuns
@@ -104,10 +106,6 @@ pub trait OwnData {
     /// Whether a request has to wait, because a value is on disk. Then it is sent instead, like one to another core.
     /// Requests for the same key keep their order.
     fn waits(&mut self, hash: KeyHash, request: &Request<'_>) -> bool;
-    /// Prefetch hint: a key of that hash will be used soon. The hash may belong to another core.
-    fn prefetch_place(&self, hash: KeyHash);
-    /// The second half of the hint, a while later. Commands other than `GET` and `SET` may use `collections`.
-    fn prefetch_entries(&self, hashes: &[KeyHash], collections: bool);
     /// Reads a key, if [`ReplyMemory::reserve`] grants the memory for the reply. Otherwise writes nothing.
     fn get(
         &mut self,
@@ -139,6 +137,16 @@ pub trait OwnData {
     fn exec(&mut self, transaction: &[u8], protocol: Protocol, out: &mut Vec<u8>);
     /// The state of a key that a client begins to watch.
     fn watch(&mut self, hash: KeyHash, key: &[u8]) -> WatchedState;
+}
+
+/// Hints that let the cache misses of [such calls](OwnData) overlap.
+pub trait KeyHints {
+    /// Prefetch hint: a key of that hash will be used soon. The hash may belong to another core.
+    fn prefetch_place(&self, hash: KeyHash);
+    /// The second half of the hint, a while later.
+    fn prefetch_entry(&self, hash: KeyHash);
+    /// One more step after that, for keys that may hold collections.
+    fn prefetch_collections(&self, hashes: &[KeyHash]);
 }
 
 /// Reads that run as [such calls](OwnData) on a copy: of a sibling's hot key, or of a shard that other nodes hold, too.

@@ -66,7 +66,8 @@ fn prefetch_keys(input: &[u8], database: Database, back: &impl Backplane) -> usi
         back.prefetch_place(hashes[count]);
         count += 1;
     }
-    back.prefetch_entries(&hashes[..count], true);
+    hashes[..count].iter().for_each(|hash| back.prefetch_entry(*hash));
+    back.prefetch_collections(&hashes[..count]);
     input.len() - rest.len()
 }
 

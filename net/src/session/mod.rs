@@ -88,8 +88,8 @@ use crate::resp::{
 
 pub use crate::request::PausedCommands;
 pub use backplane::{
-    Backplane, CallAccounts, CoreFacts, DirectScripts, Dispatch, Listeners, NodeAppearance, NodeLogins, OwnCopies,
-    OwnData, ReplyMemory, SequencedRuns, SessionNote,
+    Backplane, CallAccounts, CoreFacts, DirectScripts, Dispatch, KeyHints, Listeners, NodeAppearance, NodeLogins,
+    OwnCopies, OwnData, ReplyMemory, SequencedRuns, SessionNote,
 };
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
@@ -783,7 +783,7 @@ impl Session {
             _ if copied > 0 => copied,
             [only] => {
                 // The lines of the record then come together, not one after the other.
-                back.prefetch_entries(&[only.hash], false);
+                back.prefetch_entry(only.hash);
                 0
             }
             all => self.read_together(all, key_of, back, out),

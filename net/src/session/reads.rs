@@ -186,5 +186,5 @@ fn prefetch<'a>(commands: impl Iterator<Item = &'a Ahead> + Clone, back: &impl B
         return;
     }
     commands.clone().for_each(|hot| back.prefetch_place(hot.hash));
-    commands.for_each(|hot| back.prefetch_entries(&[hot.hash], false));
+    commands.for_each(|hot| back.prefetch_entry(hot.hash));
 }

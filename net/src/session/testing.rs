@@ -303,8 +303,6 @@ impl OwnData for Cores {
     fn waits(&mut self, _: KeyHash, _: &Request<'_>) -> bool {
         false
     }
-    fn prefetch_place(&self, _: KeyHash) {}
-    fn prefetch_entries(&self, _: &[KeyHash], _: bool) {}
     fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>, _: bool) -> MemoryVerdict {
         let mut writer = Writer::new(protocol, out);
         match self.stores[0].get(hash, key, NOW) {
@@ -346,6 +344,12 @@ impl OwnData for Cores {
     fn watch(&mut self, hash: KeyHash, key: &[u8]) -> WatchedState {
         self.stores[0].version(hash, key, NOW).into()
     }
+}
+
+impl KeyHints for Cores {
+    fn prefetch_place(&self, _: KeyHash) {}
+    fn prefetch_entry(&self, _: KeyHash) {}
+    fn prefetch_collections(&self, _: &[KeyHash]) {}
 }
 
 impl OwnCopies for Cores {
