@@ -11,6 +11,9 @@ use crate::cores::slices::SlicePauses;
 use crate::data::pace::LONG_WORK_SLICE;
 use crate::executor;
 
+/// Work that only frees gives the allocator so many times as much to return as other work.
+const FREEING_WEIGHT: u32 = 4;
+
 /// The pace of one task.
 pub(crate) struct SlicedTask<'a> {
     pub(crate) core: &'a CoreRc,
@@ -18,11 +21,19 @@ pub(crate) struct SlicedTask<'a> {
     pauses: Cell<SlicePauses>,
     /// Whether the computation is pending because it sleeps. Otherwise it can go on at once.
     is_asleep: Cell<bool>,
+    /// How much its time counts towards the next return of idle memory.
+    weight: u32,
 }
 
 impl<'a> SlicedTask<'a> {
     pub(crate) fn new(core: &'a CoreRc) -> SlicedTask<'a> {
-        SlicedTask { core, slice_began: Instant::now().into(), pauses: Cell::default(), is_asleep: false.into() }
+        let (pauses, is_asleep) = Default::default();
+        SlicedTask { core, slice_began: Instant::now().into(), pauses, is_asleep, weight: 1 }
+    }
+
+    /// One that only frees memory.
+    pub(crate) fn for_freeing(core: &'a CoreRc) -> SlicedTask<'a> {
+        SlicedTask { weight: FREEING_WEIGHT, ..SlicedTask::new(core) }
     }
 
     /// Runs a computation to its end. It may wait only through [`SlicedTask::sleep`].
@@ -46,7 +57,7 @@ impl<'a> SlicedTask<'a> {
         let slice = self.slice_began.get().elapsed();
         if slice >= LONG_WORK_SLICE {
             let give_back = self.core.state.borrow().settings.config.give_memory_back;
-            self.core.idle_memory.on_long_work(slice, give_back);
+            self.core.idle_memory.on_long_work(slice * self.weight, give_back);
             let mut pauses = self.pauses.take();
             pauses.pause(self.core).await;
             self.pauses.set(pauses);
