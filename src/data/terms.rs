@@ -28,6 +28,8 @@ const WASTED_PER_STEP: usize = 16 << 10;
 pub(crate) struct ReplyTerms<'a> {
     pub(crate) budget: Option<&'a Arc<ClientBudget>>,
     takes_rest: bool,
+    /// Without `takes_rest`: the steps that computed replies may still take. One that needs more becomes the `rest`.
+    pub(crate) computing_steps: Option<usize>,
     /// Whether a client gets the reply while it is written.
     is_streamed: bool,
     /// The length of the longest string that has come in parts. The writer of the reply holds all of it.
@@ -205,7 +207,16 @@ impl Reply for ReplyOnTerms<'_, '_> {
         }
         !self.terms.is_spent()
     }
-    fn take_rest(&mut self, rest: LongReply) -> Option<LongReply> {
-        if self.terms.takes_rest { self.terms.rest.replace(rest) } else { Some(rest) }
+    fn take_rest(&mut self, mut rest: LongReply) -> Option<LongReply> {
+        if !self.terms.takes_rest {
+            let Some(steps) = self.terms.computing_steps.filter(|_| rest.is_computed()) else { return Some(rest) };
+            for left in (0..steps).rev() {
+                self.terms.computing_steps = Some(left);
+                if self.refusal.is_some() || !rest.write_next(self) {
+                    return None;
+                }
+            }
+        }
+        self.terms.rest.replace(rest)
     }
 }

@@ -218,6 +218,31 @@ fn a_long_reply_opens_no_gap() {
     });
 }
 
+#[test]
+fn a_long_read_of_a_document_lets_other_clients_run_and_a_short_one_opens_no_gap() {
+    let cluster = Cluster::with_cores(ONE_CORE, &[]);
+    let sequencer = &cluster.nodes[switch_on(&cluster)];
+    let (is_done, client, mut other) = (&AtomicBool::new(false), &mut sequencer.connect(), sequencer.connect());
+    for (key, items) in [("short", 30_000), ("long", 150_000)] {
+        assert_eq!(ask(client, &format!("JSON.SET {key} $ [{}1]", "0,".repeat(items))), Reply::ok());
+    }
+    std::thread::scope(|scope| {
+        let _done = RaiseOnDrop(is_done);
+        scope.spawn(move || {
+            while !is_done.load(Relaxed) {
+                ask(&mut other, "INCR count");
+            }
+        });
+        let mut has_gap = |key: &str, items: i64| {
+            let replies = send(client, &format!("INCR count\nJSON.ARRINDEX {key} . 1\nINCR count"));
+            assert_eq!(replies[1], Reply::Integer(items));
+            replies[2].integer() > replies[0].integer() + 1
+        };
+        until("another client comes in between", || has_gap("long", 150_000).then_some(()));
+        assert!((0..5).all(|_| !has_gap("short", 30_000)));
+    });
+}
+
 /// Each script follows a chain of keys that it does not declare, moves money, and publishes the number of its transfer.
 fn assert_lent_scripts<const N: usize>(cores: [usize; N]) {
     const TRANSFER: &str = "local to = redis.call('GET', redis.call('GET', KEYS[1] .. ':next') .. ':next')

@@ -98,6 +98,14 @@ const fn category_of_type(group: &str) -> &'static str {
     ""
 }
 
+impl super::Spec {
+    /// Whether it belongs to a type that Redis has in a module. Its work may be many times the size of its values.
+    #[doc(hidden)]
+    pub fn is_of_module(&self) -> bool {
+        !category_of_type(self.group).is_empty()
+    }
+}
+
 impl Flags {
     /// Changes data.
     pub const WRITE: Flags = Flags::of("write");

@@ -32,6 +32,9 @@ pub(super) const MOST_REPLIED: usize = 16 << 20;
 const MOST_CHANGED: usize = 16 << 20;
 /// The same for the steps of its commands about collections, as in [`ReplyTerms`]: a tenth of a second.
 const MOST_STEPS: usize = 1 << 12;
+/// The steps that its reads of documents and filters may take together: some milliseconds. The size of a value does
+/// not tell the work of a path, so a read that needs more is given up, and goes alone, in slices.
+const MOST_MODULE_STEPS: usize = 64;
 /// A `GET` needs no look at its value if no string is longer.
 const SHORT_VALUE: usize = 512;
 /// A reply has at most so many bytes for each stored byte of the elements that it shows.
@@ -114,6 +117,8 @@ pub(super) struct RunExecution<'a> {
     work: usize,
     changed: usize,
     steps: usize,
+    /// What is left of [`MOST_MODULE_STEPS`].
+    module_steps: usize,
     /// The store's hits and misses before the run, and the run's own.
     earlier_reads: (u64, u64),
     reads: (u64, u64),
@@ -142,6 +147,7 @@ impl<'a> RunExecution<'a> {
             work,
             changed,
             steps,
+            module_steps: MOST_MODULE_STEPS,
             earlier_reads,
             reads,
             whole,
@@ -217,18 +223,23 @@ impl<'a> RunExecution<'a> {
         let (earlier_changes, start) = (changes(store), bytes::begin_answer(self.reply));
 
         let budget = (is_doubtful || matches!(request, Request::Exec(..))).then_some(self.budget);
-        let mut terms = ReplyTerms::new(budget, is_read && forecast.collections > left).with_promise(forecast.strings);
+        let takes_rest = is_read && forecast.collections > left;
+        let mut terms = ReplyTerms::new(budget, takes_rest).with_promise(forecast.strings);
+        if is_read && forecast.collections > 0 && matches!(request, Request::Command(spec, ..) if spec.is_of_module()) {
+            terms.computing_steps = Some(self.module_steps);
+        }
         let mut answer = AppendedReply::new(protocol, self.reply);
         self.runner.run_for_sender(hash, request, &mut terms, &mut answer);
         let (AppendedReply { status, aux, .. }, store) = (answer, &mut *self.runner.store);
         let (hits, misses) = store.take_reads();
         self.steps += terms.steps;
+        self.module_steps = terms.computing_steps.unwrap_or(self.module_steps);
 
         let attempted = if is_tried { store.recorder().attempted_bytes() } else { 0 };
-        let is_cramped = terms.rest.is_some() || self.reply.len() > self.limit;
+        let is_cramped = takes_rest && terms.rest.is_some() || self.reply.len() > self.limit;
         // By itself a transaction may give its undo up, and so pass that limit.
         let is_discarded = is_tried && self.reply[start..].starts_with(b"-EXECABORT");
-        let fits = !is_cramped && !is_discarded && attempted <= MOST_CHANGED;
+        let fits = !is_cramped && terms.rest.is_none() && !is_discarded && attempted <= MOST_CHANGED;
         if is_tried && let Err(error) = store.end_attempt(fits) {
             tracing::error!(%error, "the changes of a command could not all be undone");
         }
