@@ -3,6 +3,8 @@
 //! Which commands go in slices is judged by counted work in `engine/src/command/slice_tests.rs`. These tests check the
 //! ways through the driver.
 
+use std::time::{Duration, Instant};
+
 use crate::support::resp::{Client, Reply, ask, encode, text};
 use crate::support::{self, Cluster, Node, until};
 
@@ -203,4 +205,47 @@ fn every_copy_frees_the_members_of_a_long_removal_in_the_background() {
         until("the set is small", || (ask(&mut client, "MEMORY USAGE z").integer() < full / 20).then_some(()));
         assert!(are_numbers(&ask(&mut client, "ZRANGE z 0 -1"), 1..=10));
     }
+}
+
+/// Sends a command until no other client has waited for half of its time. Returns its reply.
+fn without_a_stall(client: &mut Client, others: &mut [Client], line: impl Fn(usize) -> String) -> Reply {
+    let mut tries = 0..;
+    until(&format!("{} goes in slices", line(0)), || {
+        let (line, began, mut longest) = (line(tries.next()?), Instant::now(), Duration::ZERO);
+        std::thread::scope(|scope| {
+            let asking = scope.spawn(|| ask(client, &line));
+            for other in (0..others.len()).cycle().take_while(|_| !asking.is_finished()) {
+                let sent = Instant::now();
+                ask(&mut others[other], "PING");
+                longest = longest.max(sent.elapsed());
+            }
+            (longest < began.elapsed() / 2).then(|| asking.join().unwrap())
+        })
+    })
+}
+
+fn combines_keys_in_slices(nodes: &[&Node]) {
+    let (client, keys) = (&mut nodes[0].connect(), ["a", "b", "c", "d", "e", "f"]);
+    let others = &mut Vec::from_iter(nodes.iter().flat_map(|node| (0..4).map(|_| node.connect())));
+    let each = |words: &dyn Fn(&str) -> String| spread(keys.iter().map(|key| words(key)));
+    for key in keys {
+        assert_eq!(ask(client, &format!("SADD s{key} {}", numbers(4000, 1))).integer(), 4000);
+        assert_eq!(ask(client, &format!("JSON.SET {key} $ [{}1]", "0,".repeat(10_000))), Reply::ok());
+    }
+    let found = without_a_stall(client, others, |_| format!("JSON.MGET {} $[?(@>0)]", keys.join(" ")));
+    assert!(found.elements().iter().map(text).eq(["[1]"; 6]), "{found:?}");
+    let set = |nth: usize| format!("JSON.MSET {}", each(&|key| format!("{key} $[?(@>0)] {}", nth + 2)));
+    assert_eq!(without_a_stall(client, others, set), Reply::ok());
+    let union =
+        without_a_stall(client, others, |_| format!("SUNION {}", each(&|key| vec![format!("s{key}"); 8].join(" "))));
+    assert_eq!(union.elements().len(), 4000);
+}
+
+#[test]
+fn commands_that_combine_keys_of_several_cores_or_shards_go_in_slices() {
+    combines_keys_in_slices(&[&Node::with_cores(3)]);
+    let cluster = Cluster::with_cores([1; 3], &[]);
+    cluster.until_whole();
+    cluster.until_primaries_rest();
+    combines_keys_in_slices(&Vec::from_iter(&cluster.nodes));
 }

@@ -5,6 +5,8 @@
 //!   the command runs ─▶ it takes the result, or else does the work at once
 //! ```
 //!
+//! A read that combines keys of several cores or shards goes the same way, because its reply must be whole.
+//!
 //! Not here: keeping the computations (`store/ahead/writes.rs`), and holding requests back (the driver).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::failure::CommandFailure;
 use super::number::parse_i64;
-use super::{CommandContext, Property, Route, Spec, resolve};
+use super::{CommandContext, Flags, Property, Route, Spec, resolve};
 use crate::Millis;
 use crate::buffer::{LONG, LONG_TABLE, ReadyMemory, reserve_ahead};
 use crate::collection::CollectionDraft;
@@ -23,7 +25,7 @@ use crate::reply::{Discard, Reply, ReplyEncoder, ReplyParts};
 use crate::store::{ComputedString, LeftWork, PreparedResult, Store, WriteComputation};
 use crate::work::{MANY_ITEMS, SHORT_BYTES, SHORT_WORK, STEP, WorkMeter, advance};
 
-/// Up to so many bytes of arguments a command with [`Property::BY_BYTES`] runs at once on packed collections.
+/// Up to so many bytes of arguments and packed collections, a command with [`Property::BY_BYTES`] runs at once.
 const SHORT_ARGUMENTS: usize = if cfg!(test) { 1 << 10 } else { Spec::SHORT_PAYLOAD };
 
 /// What to store, and the reply.
@@ -94,7 +96,7 @@ pub(crate) fn take_string(ctx: &mut CommandContext<'_>) -> Option<ComputedString
 
 fn take_result(ctx: &mut CommandContext<'_>) -> Option<PreparedResult> {
     let spec = (ctx.store.is_preparing() && !is_dry_run(ctx)).then(|| resolve(ctx.args).ok())?;
-    let spec = spec.filter(|spec| spec.may_be_prepared(ctx.args))?;
+    let spec = spec.filter(|spec| spec.may_be_prepared(ctx.args) || spec.combines_keys())?;
     let name = spec.name_of_write(ctx.args, ctx.store, ctx.now);
     let encoded = ctx.out.encoded(&[]).then(|| with_protocol(name, Some(ctx.out.is_resp3())));
     encoded.into_iter().chain([with_protocol(name, None)]).find_map(|name| ctx.store.take_prepared(name))
@@ -190,6 +192,50 @@ impl Spec {
         args.len() > MANY_ITEMS && self.has(Property::ITEMS)
     }
 
+    /// Whether it is a read that computes its reply from several keys.
+    #[inline]
+    fn combines_keys(&self) -> bool {
+        self.route == Route::Shard
+            && self.shows_elements()
+            && !(self.flags.contains(Flags::WRITE) || self.awaits_keys() || self.has(Property::MAY_WRITE))
+    }
+
+    /// Whether it can be computed ahead, and its arguments and values are large enough for that to be needed.
+    #[inline]
+    pub fn has_long_inputs(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> bool {
+        (self.may_be_prepared(args) || self.combines_keys()) && self.are_long(args, store, now)
+    }
+
+    fn are_long(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> bool {
+        let length = |store: &mut Store, key: &[u8]| {
+            let hash = Some(store.locate(key)).filter(|hash| store.entries().owns(*hash));
+            hash.and_then(|hash| store.describe(hash, key, now)).map_or(0, |entry| entry.value_len)
+        };
+        let elements = |store: &mut Store, key: &[u8]| {
+            let hash = store.locate(key);
+            store.entries_mut().large_len(hash, key)
+        };
+        let mut keys = self.keys(args).map(|at| args[at]);
+        // The name of a result of SORT would lack the keys of its patterns.
+        if self.key_pattern(args).is_some() {
+            false
+        } else if self.effect == super::forecast::ValueEffect::Combine {
+            args[3..].iter().map(|key| length(store, key)).sum::<usize>() > SHORT_BYTES
+        } else if self.has(Property::BY_BYTES) {
+            let mut bytes = args.iter().map(|arg| arg.len()).sum::<usize>();
+            args.len() > MANY_ITEMS
+                || keys.any(|key| {
+                    bytes += length(store, key);
+                    bytes > SHORT_ARGUMENTS || elements(store, key) > 0
+                })
+        } else {
+            self.has(Property::PAYLOAD)
+                || self.has_many_items(args)
+                || store.entries().has_large_collections()
+                    && keys.map(|key| elements(store, key)).sum::<usize>() > SHORT_WORK
+        }
+    }
+
     /// Whether the command can run without a long computation. If not, that has begun or waits for a place, and
     /// [`Store::take_unblocked`] will name its shard. `None` if it needs no preparation.
     ///
@@ -201,26 +247,17 @@ impl Spec {
         now: Millis,
         encoder: Option<ReplyEncoder>,
     ) -> Option<bool> {
-        // The name of a result of SORT would lack the keys of its patterns.
-        let run = self.run.filter(|_| self.may_be_prepared(args) && self.key_pattern(args).is_none())?;
-        if self.effect == super::forecast::ValueEffect::Combine {
-            let length = |key: &&[u8]| {
-                let hash = Some(store.locate(key)).filter(|hash| store.entries().owns(*hash))?;
-                Some(store.describe(hash, key, now)?.value_len)
-            };
-            (args[3..].iter().filter_map(length).sum::<usize>() > SHORT_BYTES).then_some(())?;
-        } else if self.has(Property::BY_BYTES) {
-            let is_tree = |at: usize| {
-                let hash = store.locate(args[at]);
-                store.entries_mut().large_len(hash, args[at]) > 0
-            };
-            let is_long = args.len() > MANY_ITEMS || args.iter().map(|arg| arg.len()).sum::<usize>() > SHORT_ARGUMENTS;
-            (is_long || self.keys(args).any(is_tree)).then_some(())?;
-        } else if !self.has(Property::PAYLOAD) && !self.has_many_items(args) {
-            let keyspace = store.entries().has_large_collections().then(|| store.keyspace())?;
-            let length = |at: usize| store.entries_mut().large_len(keyspace.locate(args[at]), args[at]);
-            (self.keys(args).map(length).sum::<usize>() > SHORT_WORK).then_some(())?;
-        }
+        (self.may_be_prepared(args) && self.are_long(args, store, now)).then_some(())?;
+        self.prepare(args, store, now, encoder)
+    }
+
+    /// The same on lent keys, where reads are computed ahead, too.
+    pub fn is_prepared_whole(&self, args: &[&[u8]], store: &mut Store, now: Millis, encoder: ReplyEncoder) -> bool {
+        !self.has_long_inputs(args, store, now) || self.prepare(args, store, now, Some(encoder)) != Some(false)
+    }
+
+    fn prepare(&self, args: &[&[u8]], store: &mut Store, now: Millis, encoder: Option<ReplyEncoder>) -> Option<bool> {
+        let run = self.run?;
         let name = with_protocol(self.name_of_write(args, store, now), encoder.map(|encoder| encoder.is_resp3));
         let (keys, mut is_ready) = (self.keys(args).map(|at| store.locate(args[at])).collect(), true);
         let run_dry = |store: &mut Store| {

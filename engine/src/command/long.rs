@@ -143,6 +143,11 @@ pub(crate) fn reply_parts(out: &mut dyn Reply, elements: usize, mut parts: Reply
     }
 }
 
+/// Replies with what was computed ahead for this command, if anything. It saves freezing the views again.
+pub(crate) fn reply_prepared(ctx: &mut CommandContext<'_>) -> Option<Result<(), CommandFailure>> {
+    Some(ahead::take_all(ctx)?.map(|(_, parts)| reply_parts(ctx.out, SHORT_WORK + 1, parts)))
+}
+
 /// Computes a whole reply from frozen views of about so many elements.
 pub(crate) fn compute(
     ctx: &mut CommandContext<'_>,
@@ -157,14 +162,14 @@ fn compute_boxed(
     elements: usize,
     mut work: Pin<Box<dyn Future<Output = Result<ReplyParts, CommandFailure>> + Send>>,
 ) -> Result<(), CommandFailure> {
-    // `SORT` and `GEORADIUS` count as writes even if they store nothing, so their replies may have to be whole.
+    // Its reply must be whole on lent keys; and for `SORT` or `GEORADIUS`, which count as writes in any case.
     if ahead::is_dry_run(ctx) {
         if ctx.out.encoded(&[]) {
             ahead::leave_all(ctx, async move { Ok((Vec::new(), work.await?)) });
         }
         return Ok(());
-    } else if let Some(result) = ahead::take_all(ctx) {
-        return result.map(|(_, parts)| reply_parts(ctx.out, elements, parts));
+    } else if let Some(result) = reply_prepared(ctx) {
+        return result;
     }
     let mut computed = None;
     if let Some(result) = advance(work.as_mut(), SHORT_WORK / STEP) {

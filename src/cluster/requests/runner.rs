@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::era::{LentChanges, LentEnd, LentRound, LoanRemarks, PieceEnd};
+use gridkv_cluster::era::{LentChanges, LentEnd, LentRound, LoanRemarks, PieceEnd, PieceRefusal};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskShortage, ReadName, RequestError, RequestKind, RequestRun, RequestRunner, UsedShards};
 use gridkv_cluster::map::{LOG_3_VERSION, Map};
@@ -312,7 +312,13 @@ impl LogRunner<'_> {
                         .map(|step| push_value(reply, &step))
                 }
                 Ok(LoggedRequest::Share(ShareRequest::Works(works))) if piece.is_some() => {
-                    return self.run_works(&mut run, works, piece.map(|piece| &mut *piece.used), reply);
+                    let (start, mut piece) = (reply.len(), piece);
+                    self.run_works(&mut run, works, piece.as_mut().map(|piece| &mut *piece.used), reply);
+                    if let Some(piece) = piece.filter(|_| reply.len() == start) {
+                        // Its sender takes locks instead, and computes it on lent keys.
+                        piece.end = PieceEnd::refusing(PieceRefusal::Unfit);
+                    }
+                    return;
                 }
                 Ok(LoggedRequest::Share(request)) => return self.run_share(&mut run, request, reply),
                 Ok(LoggedRequest::Run(bytes)) => self.run_pipeline(&mut run, bytes, piece, reply),

@@ -24,7 +24,7 @@ use super::runner::{LogRunner, wrong_clock};
 use super::{MAX_MESSAGE, plan};
 use crate::data::atomic::distant::{self, DistantSteps};
 use crate::data::atomic::lending::{KeyListing, KeysOnLoan, LoanRefusal};
-use crate::data::atomic::{ROUND_BYTES, ROUND_SLICE, foresee};
+use crate::data::atomic::{AtomicWork, ROUND_BYTES, ROUND_SLICE, foresee};
 use crate::data::layout::{ShardSurvey, is_too_large, sweep};
 use crate::data::pace::SLICE;
 use crate::data::run::{CallSender, Runner, ShardPast, StoreRole, WorkPart};
@@ -305,7 +305,8 @@ impl LogRunner<'_> {
         }
     }
 
-    /// The reply has a field for each work that has run.
+    /// The reply has a field for each work that has run. A sequencer, which notes the `used` shards, stops before a
+    /// command that may have to be computed in slices.
     pub(super) fn run_works(
         &mut self,
         run: &mut RequestRun<'_>,
@@ -316,6 +317,9 @@ impl LogRunner<'_> {
         // A round on the sequencer takes the place of one on lent keys, and has as much time.
         let (began, start, slice) = (Instant::now(), reply.len(), if used.is_some() { ROUND_SLICE } else { SLICE });
         for work in fields(works).unwrap_or_default() {
+            if used.is_some() && AtomicWork::has_long_inputs(work, run.store, run.wall) {
+                break;
+            }
             let result = self.run_work(run, work, true, used.as_deref_mut());
             // Any other result has halted the work, or defers commands that must run before the next one.
             let is_complete = result.as_ref().is_ok_and(|result| result.first() == Some(&0));

@@ -109,7 +109,7 @@ pub(crate) fn is_prepared(store: &mut Store, work: &AtomicWork, now: Millis) -> 
     let mut is_prepared = true;
     if !work.is_transaction {
         Transaction::each_command(&work.packed, |spec, args| {
-            is_prepared &= spec.is_prepared(args, store, now, Some(encoder_of(work.protocol))) != Some(false);
+            is_prepared &= spec.is_prepared_whole(args, store, now, encoder_of(work.protocol));
         });
     }
     is_prepared

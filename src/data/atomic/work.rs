@@ -23,6 +23,7 @@ use gridkv_engine::command::rights::Rights;
 use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Property, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::store::Store;
 use gridkv_net::budget::{ClientBudget, Reservation};
 use gridkv_net::request::SessionUser;
 use gridkv_net::request::packed::{MalformedTransaction, Transaction, fields, joined};
@@ -235,6 +236,15 @@ impl AtomicWork {
     pub(crate) fn watches_keys(mut bytes: &[u8]) -> bool {
         let packed = take_field(&mut bytes).and_then(|_| take_field(&mut bytes)).unwrap_or_default();
         Transaction::read(packed).is_ok_and(|all| all.watched().next().is_some())
+    }
+
+    /// Whether it is a single command that may have to be computed in slices, by the values in this store.
+    pub(crate) fn has_long_inputs(mut bytes: &[u8], store: &mut Store, now: Millis) -> bool {
+        let mut is_long = false;
+        if let (Some([_, 0, ..]), Some(packed)) = (take_field(&mut bytes), take_field(&mut bytes)) {
+            Transaction::each_command(packed, |spec, args| is_long |= spec.has_long_inputs(args, store, now));
+        }
+        is_long
     }
 
     pub(crate) fn read(bytes: &[u8]) -> Option<AtomicWork> {

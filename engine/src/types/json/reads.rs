@@ -153,6 +153,8 @@ pub(super) fn mget(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (path, keys) = ctx.args[1..].split_last().expect("the arity is checked");
     if keys.len() > MOST_KEYS {
         return Err(CommandFailure::Text("ERR JSON.MGET takes at most 10000 keys; use several commands"));
+    } else if let Some(result) = long::reply_prepared(ctx) {
+        return result;
     }
     let (path, mut meter, mut weight) = (JsonPath::read(path)?, reading_meter(ctx), keys.len());
     let mut documents: Vec<Option<Collection>> = Vec::with_capacity(keys.len());

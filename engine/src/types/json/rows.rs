@@ -25,7 +25,7 @@ pub(crate) const ROWS: &[Spec] = &commands! {
     412 "json.set" -4 "write denyoom" (1 1 1 "RW update") "" {"sliced by_bytes"} Key, Some(set),
         writes("d:json.set", Update, Rewritten(replay_set)) short_if(sets_short_root) needs(10); "json" "8.0.0" "O(N) with N bytes of the pieces that it uses" "Sets the values at a path, or adds a member."
     413 "json.get" -2 "readonly" (1 1 1 "RO access") "" Key, Some(get), needs(10); "json" "8.0.0" "O(N) with N bytes of the pieces that it uses" "The values at paths, as JSON."
-    414 "json.mget" -3 "readonly" (1 -2 1 "RO access") "" Shard, Some(mget), needs(10); "json" "8.0.0" "O(N) with N bytes of the pieces that it uses" "The values at one path of several keys."
+    414 "json.mget" -3 "readonly" (1 -2 1 "RO access") "" {"by_bytes"} Shard, Some(mget), needs(10); "json" "8.0.0" "O(N) with N bytes of the pieces that it uses" "The values at one path of several keys."
     415 "json.mset" -4 "write denyoom" (1 -1 3 "RW update") "" {"sliced by_bytes"} Shard, Some(write, SetMany),
         writes("d:json.mset", Update, Rewritten(replay_mset)) needs(10); "json" "8.0.0" "O(N) with N bytes of the pieces that it uses" "Sets values at paths of several keys, all or none."
     416 "json.merge" 4 "write denyoom" (1 1 1 "RW update") "" {"sliced by_bytes"} Key, Some(write, Merge),
