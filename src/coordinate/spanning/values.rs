@@ -51,6 +51,8 @@ const FIXED_FROM: u32 = 2;
 const MOST_FETCHED: usize = 16 << 20;
 /// Most bytes that are copied for a joined round.
 const MOST_LENT: usize = 256 << 10;
+/// A pass through so many lent keys takes about a millisecond.
+const MANY_KEYS: usize = 256;
 /// Most runs of one try.
 const MOST_RUNS: u32 = 4096;
 /// When they have taken this part of a script's time, as a divisor, distant keys are fetched.
@@ -311,6 +313,7 @@ impl<'a> LentWork<'a> {
 
     /// Runs the works once. Returns their results, the changed keys, and the time of the run.
     pub(super) async fn run_once(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
+        self.pause_after_many_keys().await;
         let now_us = self.core.topology.clock.now_us();
         let now = self.clock.time().unwrap_or(now_us / 1000);
         // A key that is locked later may be gone, so one with the same deadline must end, too.
@@ -324,6 +327,7 @@ impl<'a> LentWork<'a> {
         self.lent.keeps_lists = self.runs > 0 && self.guesses.is_some() && !self.places.is_alone();
         let now = time_of(self.round[0].level, self.now);
         let mut store = self.lent.in_store(&mut self.core.state.borrow_mut(), now);
+        self.pause_after_many_keys().await;
         while !store.prepare(&self.round[0].work) {
             futures_lite::future::yield_now().await;
         }
@@ -338,7 +342,16 @@ impl<'a> LentWork<'a> {
         self.core.before_scripts();
         let (works, began) = (self.round.iter().map(|placed| (&placed.work, placed.answers().clone())), Instant::now());
         let (results, changed) = self.lent.run((&mut self.core.state.borrow_mut(), store), works, lender);
-        self.take_memory(2 * fetched).map(|()| (results, changed, began.elapsed()))
+        let took = began.elapsed();
+        self.pause_after_many_keys().await;
+        self.take_memory(2 * fetched).map(|()| (results, changed, took))
+    }
+
+    /// Gives the core a turn between two passes through many lent keys.
+    async fn pause_after_many_keys(&self) {
+        if self.lent.keys() >= MANY_KEYS {
+            futures_lite::future::yield_now().await;
+        }
     }
 
     fn take_memory(&mut self, bytes: usize) -> Result<(), WorkHalt> {

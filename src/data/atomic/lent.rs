@@ -102,6 +102,8 @@ pub(crate) struct LentStore {
     store: Box<Store>,
     loan: KeyLoan,
     now: Millis,
+    /// Whether the last slice has left work. Until that is done, a pass through all keys would tell nothing new.
+    is_computing: bool,
 }
 
 /// Whether work can run without a long computation. If not, that has begun.
@@ -118,11 +120,16 @@ pub(crate) fn is_prepared(store: &mut Store, work: &AtomicWork, now: Millis) -> 
 impl LentStore {
     /// Computes a long command for a slice, as its owner would. Returns whether it can run.
     pub(crate) fn prepare(&mut self, work: &AtomicWork) -> bool {
-        if is_prepared(&mut self.store, work, self.now) {
+        if !self.is_computing && is_prepared(&mut self.store, work, self.now) {
             return true;
         }
         let until = Instant::now() + LONG_WORK_SLICE;
-        while self.store.step_prepared(self.now) && Instant::now() < until {}
+        loop {
+            self.is_computing = self.store.step_prepared(self.now);
+            if !self.is_computing || Instant::now() >= until {
+                break;
+            }
+        }
         self.store.take_unblocked();
         self.loan.keep_notes();
         false
@@ -228,7 +235,7 @@ impl LentKeys {
         store.budget_mut().seed_draws(self.seed);
         let only_named = self.named.values().filter(|entry| !self.entries.contains_key(&entry.key));
         let loan = store.begin_loan(self.entries.values().chain(only_named).cloned(), now);
-        LentStore { store, loan, now }
+        LentStore { store, loan, now, is_computing: false }
     }
 
     /// Runs works in their order, until one halts, defers commands or needs preparing, or they have used their time.
@@ -276,7 +283,7 @@ impl LentKeys {
     /// Lets `work` use the scratch store for one run. Returns the changed keys, and the hits and misses.
     pub(crate) fn with_run(
         &mut self,
-        (tools, LentStore { mut store, mut loan, now }): (&WorkTools, LentStore),
+        (tools, LentStore { mut store, mut loan, now, .. }): (&WorkTools, LentStore),
         lend: &mut dyn FnMut(&[u8]) -> Option<LentEntry>,
         work: impl FnOnce(&mut Store, &mut LentRun<'_>),
     ) -> (Vec<LentEntry>, (u64, u64)) {

@@ -127,6 +127,7 @@ impl<'a> JsonEditor<'a> {
         // The draft has it, and so has the draft's change.
         let old_len = self.draft.view().get(name).map_or(0, |old| old.value.len());
         self.meter.hold(2 * piece.len().saturating_sub(old_len))?;
+        self.meter.on_piece(piece.len())?;
         self.draft.revise(name, piece);
         Ok(())
     }

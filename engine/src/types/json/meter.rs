@@ -45,6 +45,9 @@ pub(super) const TOO_MUCH_WORK: CommandFailure = CommandFailure::Text(
 const TOO_MUCH_MEMORY: CommandFailure = CommandFailure::Text(
     "ERR the result would take far more memory than its JSON documents; nothing was done: ask for less at once",
 );
+const TOO_MUCH_CHANGE: CommandFailure = CommandFailure::Text(
+    "ERR JSON.MSET writes at most 8 MiB to several keys; nothing was done: use JSON.SET, within MULTI if need be",
+);
 const TOO_LONG_REPLY: CommandFailure = CommandFailure::Text("ERR the reply would exceed 1 GiB; ask for less at once");
 
 /// See the file's head.
@@ -58,6 +61,8 @@ pub(super) struct JsonMeter {
     most_held: usize,
     /// The most bytes of a document that it writes.
     longest_document: usize,
+    /// The bytes of the pieces that it may still write, if it changes several documents.
+    pub(super) pieces_left: Option<usize>,
 }
 
 impl JsonMeter {
@@ -67,7 +72,16 @@ impl JsonMeter {
 
     pub(super) fn for_writes(room: ResultRoom, longest_document: usize) -> JsonMeter {
         let most_held = longest_document.saturating_mul(MEMORY_PER_WRITABLE).saturating_add(FREE_MEMORY);
-        JsonMeter { done: 0, next_pause: STEP_WORK, allowed: FREE_WORK, room, held: 0, most_held, longest_document }
+        JsonMeter {
+            done: 0,
+            next_pause: STEP_WORK,
+            allowed: FREE_WORK,
+            room,
+            held: 0,
+            most_held,
+            longest_document,
+            pieces_left: None,
+        }
     }
 
     pub(super) fn allow_document(&mut self, view: CollectionView<'_>) {
@@ -121,6 +135,13 @@ impl JsonMeter {
     #[inline]
     pub(super) fn check_document(&self, len: usize) -> JsonResult<()> {
         if len > self.longest_document { Err(StoreError::ValueTooLong.into()) } else { Ok(()) }
+    }
+
+    /// Counts a piece that is written.
+    #[inline]
+    pub(super) fn on_piece(&mut self, len: usize) -> JsonResult<()> {
+        self.pieces_left = self.pieces_left.map(|left| left.checked_sub(len).ok_or(TOO_MUCH_CHANGE)).transpose()?;
+        Ok(())
     }
 
     /// Appends bytes to a text that may become long.

@@ -26,7 +26,7 @@ use crate::command::long::{self, ELEMENT_BYTES};
 const MOST_PATHS: usize = 1024;
 const MOST_PATH_BYTES: usize = 1 << 20;
 /// Most keys of `JSON.MGET`. All are frozen at one moment, which copies the small documents.
-const MOST_KEYS: usize = 10_000;
+const MOST_KEYS: usize = 2000;
 
 /// What a command asks about each match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,7 +152,7 @@ async fn write_matches(
 pub(super) fn mget(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (path, keys) = ctx.args[1..].split_last().expect("the arity is checked");
     if keys.len() > MOST_KEYS {
-        return Err(CommandFailure::Text("ERR JSON.MGET takes at most 10000 keys; use several commands"));
+        return Err(CommandFailure::Text("ERR JSON.MGET takes at most 2000 keys; use several commands"));
     } else if let Some(result) = long::reply_prepared(ctx) {
         return result;
     }

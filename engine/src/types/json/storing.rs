@@ -25,9 +25,11 @@ use crate::store::{Growth, InstallTerms};
 /// Most bytes of edits that are made a second time, in place.
 const SHORT_EDITS: usize = 16 << 10;
 /// Most triples of `JSON.MSET`. Its drafts are made at one moment, and stored at another.
-const MOST_TRIPLES: usize = 5000;
+const MOST_TRIPLES: usize = 1000;
+/// Most bytes of the pieces that it writes to several keys. They go to their cores or shards in one step.
+const MOST_CHANGED: usize = 2048 * PIECE;
 const MANY_TRIPLES: CommandFailure =
-    CommandFailure::Text("ERR JSON.MSET takes at most 5000 triples; nothing was done: use several commands");
+    CommandFailure::Text("ERR JSON.MSET takes at most 1000 triples; nothing was done: use several commands");
 const EVICTED: CommandFailure =
     CommandFailure::Text("TRYAGAIN a key was evicted to make room for this command; nothing was done");
 
@@ -133,6 +135,7 @@ struct DraftWork {
 impl DraftWork {
     fn new(ctx: &mut CommandContext<'_>, command: JsonWrite, keys: &[&[u8]]) -> JsonResult<DraftWork> {
         let mut meter = JsonMeter::for_writes(ctx.store.result_room(), ctx.store.budget().longest_value());
+        meter.pieces_left = (keys.len() > 1).then_some(MOST_CHANGED);
         let mut drafts = Vec::with_capacity(keys.len());
         for key in keys {
             let found = ctx.store.draft_of(key, Json, ctx.now).map_err(store_failure)?;
