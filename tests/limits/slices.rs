@@ -234,6 +234,7 @@ fn combines_keys_in_slices(nodes: &[&Node]) {
     }
     let found = without_a_stall(client, others, |_| format!("JSON.MGET {} $[?(@>0)]", keys.join(" ")));
     assert!(found.elements().iter().map(text).eq(["[1]"; 6]), "{found:?}");
+    assert!(nodes.len() > 1 || !text(&ask(client, "INFO stats")).contains("keyspace_hits:0\r"));
     let set = |nth: usize| format!("JSON.MSET {}", each(&|key| format!("{key} $[?(@>0)] {}", nth + 2)));
     assert_eq!(without_a_stall(client, others, set), Reply::ok());
     let union =

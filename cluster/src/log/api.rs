@@ -212,7 +212,7 @@ pub trait RequestRunner {
     }
 
     /// Whether the only piece of such a request goes to [`RequestRunner::run_lent`] instead.
-    fn needs_loans(&mut self, _store: &Store, _piece: &[u8]) -> bool {
+    fn needs_loans(&mut self, _store: &mut Store, _piece: &[u8]) -> bool {
         false
     }
 

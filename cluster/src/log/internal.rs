@@ -66,7 +66,7 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
         self.runner.run_piece(run, limit, used, reply)
     }
 
-    fn needs_loans(&mut self, store: &Store, piece: &[u8]) -> bool {
+    fn needs_loans(&mut self, store: &mut Store, piece: &[u8]) -> bool {
         self.runner.needs_loans(store, piece)
     }
 

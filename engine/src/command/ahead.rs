@@ -22,7 +22,7 @@ use crate::Millis;
 use crate::buffer::{LONG, LONG_TABLE, ReadyMemory, reserve_ahead};
 use crate::collection::CollectionDraft;
 use crate::reply::{Discard, Reply, ReplyEncoder, ReplyParts};
-use crate::store::{ComputedString, LeftWork, PreparedResult, Store, WriteComputation};
+use crate::store::{ComputedString, LeftWork, PreparedResult, ResultRoom, Store, WriteComputation};
 use crate::work::{MANY_ITEMS, SHORT_BYTES, SHORT_WORK, STEP, WorkMeter, advance};
 
 /// Up to so many bytes of arguments and packed collections, a command with [`Property::BY_BYTES`] runs at once.
@@ -136,13 +136,16 @@ fn hash_of(args: &[&[u8]], seed: u64) -> [u64; 4] {
     chains
 }
 
-/// The same computation, which goes on until its reply is bytes.
-fn encoding(work: WriteComputation, encoder: ReplyEncoder) -> WriteComputation {
+/// The same computation, which goes on until its reply is bytes. Only a read, which has a `room`, may fail for those.
+fn encoding(work: WriteComputation, encoder: ReplyEncoder, mut room: Option<ResultRoom>) -> WriteComputation {
     Box::pin(async move {
         let (drafts, mut parts) = work.await?;
         let (mut bytes, mut has_more) = (Vec::new(), true);
         loop {
             (encoder.append)(encoder.is_resp3, &mut bytes, &mut |out| has_more = parts(out));
+            if let Some(room) = &mut room {
+                room.hold(2 * bytes.len()).map_err(|error| CommandFailure::from(error).to_string())?;
+            }
             if !has_more {
                 break;
             }
@@ -152,7 +155,7 @@ fn encoding(work: WriteComputation, encoder: ReplyEncoder) -> WriteComputation {
         let mut ready = ReadyMemory::in_slices(bytes.len()).await;
         let whole: ReplyParts = Box::new(move |out| {
             // The parts keep the room of the result.
-            let _kept = &parts;
+            let _kept = (&parts, &room);
             out.buffer().into_iter().for_each(|reply| ready.supply(reply, bytes.len()));
             out.encoded(&bytes);
             false
@@ -266,10 +269,14 @@ impl Spec {
                 Some(encoder) => (encoder.append)(encoder.is_resp3, &mut Vec::new(), &mut reply_to),
                 None => reply_to(&mut Discard),
             }
+            let room = self.combines_keys().then(|| store.result_room());
             let Some(left) = store.dry_run() else { return };
             *left = left.take().and_then(|work| {
                 let LeftWork::Collections(work) = work else { return Some(work) };
-                let mut work = encoder.into_iter().fold(work, encoding);
+                let mut work = match encoder {
+                    Some(encoder) => encoding(work, encoder, room),
+                    None => work,
+                };
                 advance(work.as_mut(), SHORT_WORK / STEP).is_none().then_some(LeftWork::Collections(work))
             });
         };

@@ -228,7 +228,7 @@ impl RequestRunner for CommandRunner<'_> {
         self.lists.borrow_mut().run_piece(run, self.map, used, reply)
     }
 
-    fn needs_loans(&mut self, _: &Store, piece: &[u8]) -> bool {
+    fn needs_loans(&mut self, _: &mut Store, piece: &[u8]) -> bool {
         lent::needs_loans(piece)
     }
 

@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::era::{LentChanges, LentEnd, LentRound, LoanRemarks, PieceEnd, PieceRefusal};
+use gridkv_cluster::era::{LentChanges, LentEnd, LentRound, LoanRemarks, PieceEnd};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskShortage, ReadName, RequestError, RequestKind, RequestRun, RequestRunner, UsedShards};
 use gridkv_cluster::map::{LOG_3_VERSION, Map};
@@ -131,7 +131,7 @@ impl RequestRunner for LogRunner<'_> {
         piece.end
     }
 
-    fn needs_loans(&mut self, store: &Store, piece: &[u8]) -> bool {
+    fn needs_loans(&mut self, store: &mut Store, piece: &[u8]) -> bool {
         LogRunner::runs_on_loan(store, piece)
     }
 
@@ -312,13 +312,7 @@ impl LogRunner<'_> {
                         .map(|step| push_value(reply, &step))
                 }
                 Ok(LoggedRequest::Share(ShareRequest::Works(works))) if piece.is_some() => {
-                    let (start, mut piece) = (reply.len(), piece);
-                    self.run_works(&mut run, works, piece.as_mut().map(|piece| &mut *piece.used), reply);
-                    if let Some(piece) = piece.filter(|_| reply.len() == start) {
-                        // Its sender takes locks instead, and computes it on lent keys.
-                        piece.end = PieceEnd::refusing(PieceRefusal::Unfit);
-                    }
-                    return;
+                    return self.run_works(&mut run, works, piece.map(|piece| &mut *piece.used), reply);
                 }
                 Ok(LoggedRequest::Share(request)) => return self.run_share(&mut run, request, reply),
                 Ok(LoggedRequest::Run(bytes)) => self.run_pipeline(&mut run, bytes, piece, reply),

@@ -305,8 +305,8 @@ impl LogRunner<'_> {
         }
     }
 
-    /// The reply has a field for each work that has run. A sequencer, which notes the `used` shards, stops before a
-    /// command that may have to be computed in slices.
+    /// The reply has a field for each work that has run. A sequencer, which notes the `used` shards, leaves a further
+    /// command that may take long to the next round, which then runs on lent keys.
     pub(super) fn run_works(
         &mut self,
         run: &mut RequestRun<'_>,
@@ -317,7 +317,7 @@ impl LogRunner<'_> {
         // A round on the sequencer takes the place of one on lent keys, and has as much time.
         let (began, start, slice) = (Instant::now(), reply.len(), if used.is_some() { ROUND_SLICE } else { SLICE });
         for work in fields(works).unwrap_or_default() {
-            if used.is_some() && AtomicWork::has_long_inputs(work, run.store, run.wall) {
+            if used.is_some() && reply.len() > start && AtomicWork::has_long_inputs(work, run.store) {
                 break;
             }
             let result = self.run_work(run, work, true, used.as_deref_mut());

@@ -45,6 +45,7 @@ impl ScratchSlot {
     pub(super) fn keep(&self, mut scratch: Box<Store>) -> (u64, u64) {
         let reads = scratch.take_reads();
         scratch.move_first_reads(&mut self.read.borrow_mut());
+        scratch.take_unblocked();
         self.idle.set(Some(scratch).filter(|scratch| !scratch.is_preparing()));
         reads
     }

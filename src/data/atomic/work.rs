@@ -238,11 +238,14 @@ impl AtomicWork {
         Transaction::read(packed).is_ok_and(|all| all.watched().next().is_some())
     }
 
-    /// Whether it is a single command that may have to be computed in slices, by the values in this store.
-    pub(crate) fn has_long_inputs(mut bytes: &[u8], store: &mut Store, now: Millis) -> bool {
+    /// Whether it is a single command that may have to be computed in slices, by the values in this store, even
+    /// expired ones.
+    pub(crate) fn has_long_inputs(mut bytes: &[u8], store: &mut Store) -> bool {
         let mut is_long = false;
-        if let (Some([_, 0, ..]), Some(packed)) = (take_field(&mut bytes), take_field(&mut bytes)) {
-            Transaction::each_command(packed, |spec, args| is_long |= spec.has_long_inputs(args, store, now));
+        if let (Some([_, 0, ..]), Some(packed)) = (take_field(&mut bytes), take_field(&mut bytes))
+            && is_sound(packed).is_ok()
+        {
+            Transaction::each_command(packed, |spec, args| is_long |= spec.has_long_inputs(args, store, 0));
         }
         is_long
     }

@@ -25,8 +25,8 @@ use crate::command::long::{self, ELEMENT_BYTES};
 /// Most paths of `JSON.GET`, and their bytes together. They are copied and compared without a pause.
 const MOST_PATHS: usize = 1024;
 const MOST_PATH_BYTES: usize = 1 << 20;
-/// Most keys of `JSON.MGET`. All are frozen at one moment, which copies the small documents.
-const MOST_KEYS: usize = 2000;
+/// Most keys of `JSON.MGET`. All are frozen at one moment, which copies the small documents. So does lending them.
+const MOST_KEYS: usize = 1000;
 
 /// What a command asks about each match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,8 +152,10 @@ async fn write_matches(
 pub(super) fn mget(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (path, keys) = ctx.args[1..].split_last().expect("the arity is checked");
     if keys.len() > MOST_KEYS {
-        return Err(CommandFailure::Text("ERR JSON.MGET takes at most 2000 keys; use several commands"));
+        return Err(CommandFailure::Text("ERR JSON.MGET takes at most 1000 keys; use several commands"));
     } else if let Some(result) = long::reply_prepared(ctx) {
+        // Its dry run has counted no hits and misses.
+        keys.iter().for_each(|key| _ = ctx.store.collection(key, Json, ctx.now));
         return result;
     }
     let (path, mut meter, mut weight) = (JsonPath::read(path)?, reading_meter(ctx), keys.len());

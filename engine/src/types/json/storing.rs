@@ -24,12 +24,13 @@ use crate::store::{Growth, InstallTerms};
 
 /// Most bytes of edits that are made a second time, in place.
 const SHORT_EDITS: usize = 16 << 10;
-/// Most triples of `JSON.MSET`. Its drafts are made at one moment, and stored at another.
-const MOST_TRIPLES: usize = 1000;
+/// Most triples of `JSON.MSET`. Its drafts are made at one moment, and stored at another. Over several cores or shards
+/// each key is also lent and taken over, some microseconds each, without a pause.
+const MOST_TRIPLES: usize = 500;
 /// Most bytes of the pieces that it writes to several keys. They go to their cores or shards in one step.
-const MOST_CHANGED: usize = 2048 * PIECE;
+const MOST_CHANGED: usize = 8 << 20;
 const MANY_TRIPLES: CommandFailure =
-    CommandFailure::Text("ERR JSON.MSET takes at most 1000 triples; nothing was done: use several commands");
+    CommandFailure::Text("ERR JSON.MSET takes at most 500 triples; nothing was done: use several commands");
 const EVICTED: CommandFailure =
     CommandFailure::Text("TRYAGAIN a key was evicted to make room for this command; nothing was done");
 

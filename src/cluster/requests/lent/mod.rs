@@ -58,13 +58,14 @@ fn refusal(why: PieceRefusal) -> LentEnd {
 }
 
 impl LogRunner<'_> {
-    /// Whether the only piece of a sequenced request cannot run on one store of this node.
-    pub(super) fn runs_on_loan(store: &Store, piece: &[u8]) -> bool {
+    /// Whether the only piece of a sequenced request cannot run on one store of this node, or may take too long there.
+    pub(super) fn runs_on_loan(store: &mut Store, piece: &[u8]) -> bool {
         encoding::with_start(piece, None, |request| match request {
             Ok(LoggedRequest::Run(bytes)) => runs::needs_loans(bytes),
             Ok(LoggedRequest::Share(ShareRequest::Works(mut works))) => {
                 store.owned().len() < store.keyspace().shards.get().into()
-                    || take_field(&mut works).is_some_and(AtomicWork::watches_keys)
+                    || take_field(&mut works)
+                        .is_some_and(|work| AtomicWork::watches_keys(work) || AtomicWork::has_long_inputs(work, store))
             }
             _ => false,
         })

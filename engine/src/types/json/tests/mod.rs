@@ -265,8 +265,8 @@ fn a_command_beyond_a_limit_is_refused_and_changes_nothing() {
         (format!("JSON.GET k $[?@=~'{}']", "()".repeat(500)), "capturing groups"),
         (format!("JSON.GET k $[?search('{}','(?:a?){{600}}b')]", "a".repeat(1000)), "too long"),
         (format!("JSON.GET k{}", format!(" $.{}", "a".repeat(60_000)).repeat(18)), "1 MiB together"),
-        (format!("JSON.MSET{}", " k $ 1".repeat(1001)), "1000 triples"),
-        (format!("JSON.MGET{} $", " k".repeat(2001)), "2000 keys"),
+        (format!("JSON.MSET{}", " k $ 1".repeat(501)), "500 triples"),
+        (format!("JSON.MGET{} $", " k".repeat(1001)), "1000 keys"),
         ("JSON.GET k $[?@=~'\\p{L}']".into(), "Unicode classes"),
         (format!("JSON.SET k $ {{\"{}\":1}}", "n".repeat(70_000)), "64 KiB"),
     ] {
@@ -278,11 +278,11 @@ fn a_command_beyond_a_limit_is_refused_and_changes_nothing() {
 
 #[test]
 fn a_write_of_several_documents_has_a_bound_that_one_of_a_single_document_has_not() {
-    let (mut console, long) = (Console::with(StoreConfig::default()), format!("\"{}\"", "x".repeat(100 << 10)));
+    let (mut console, long) = (Console::with(StoreConfig::default()), format!("\"{}\"", "x".repeat(5 << 20)));
     let reply = run(&mut console, &format!("JSON.MSET a $ {long} b $ {long}"));
     assert!(reply.starts_with("ERR JSON.MSET writes at most"), "{reply}");
     assert_eq!(run(&mut console, "JSON.TYPE a"), run(&mut console, "JSON.TYPE absent"));
-    for line in [format!("JSON.MSET a $ {long} a $ [{long},{long}]"), format!("JSON.MSET a $[0] 1 b $ {long}")] {
+    for line in [format!("JSON.MSET a $ {long} a $ [{long}]"), format!("JSON.MSET a $[0] 1 b $ {long}")] {
         assert_eq!(run(&mut console, &line), run(&mut console, "JSON.SET c $ 1"));
     }
 }
