@@ -41,7 +41,7 @@ impl NodeClock {
     /// Moves it forward. Returns false, and does not, if it would be more than [`MOST_AHEAD_MS`] ahead.
     pub(crate) fn advance(&self, ms: u64) -> bool {
         let add = |ahead: u64| ahead.checked_add(ms).filter(|sum| *sum <= MOST_AHEAD_MS);
-        self.ahead_ms.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add).is_ok()
+        self.ahead_ms.try_update(Ordering::SeqCst, Ordering::SeqCst, add).is_ok()
     }
 }
 

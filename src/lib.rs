@@ -79,7 +79,7 @@
 //! | feature | adds | needs |
 //! |---|---|---|
 //! | `glommio` (default) | the I/O driver `io_uring` | a glibc older than 2.43 to compile |
-//! | `glommio-ng` | the same driver, on the maintained fork of glommio | `default-features = false`, and Rust 1.92 |
+//! | `glommio-ng` | the same driver, on the maintained fork of glommio | `default-features = false` |
 //! | `lua` | scripts and functions: `EVAL`, `FCALL` | a C++ compiler, no other Lua in the program, and the feature on all nodes |
 //! | `search` | indexes and queries: `FT.CREATE`, `FT.SEARCH` | the feature on all nodes |
 //! | `quic` | `transport::Quic`, for links between nodes | |

@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 120
     # Debian 12 has the Redis that the tests compare with. Docker's defaults forbid io_uring, mounts and namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --cgroupns host --ulimit memlock=-1
     steps:
       - uses: actions/checkout@v6
@@ -43,7 +43,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v6
         with:

@@ -41,7 +41,7 @@ jobs:
     timeout-minutes: 360
     # ci.yml explains the container.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --cgroupns host --ulimit memlock=-1
     steps:
       - uses: actions/checkout@v6

@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 240
     # The programs need at most the glibc of this system. Podman needs the privileges.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --cgroupns host --ulimit memlock=-1
     steps:
       - uses: actions/checkout@v6

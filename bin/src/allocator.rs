@@ -19,7 +19,7 @@ use std::ptr::null_mut;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use gridkv::engine::collection::AllocatorPage;
-use libmimalloc_sys::{mi_heap_area_t, mi_heap_get_default, mi_heap_t, mi_heap_visit_blocks};
+use libmimalloc_sys::{mi_block_visit_fun, mi_heap_area_t, mi_heap_t, mi_option_set, mi_theap_get_default, mi_theap_t};
 use mimalloc::MiMalloc;
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 
@@ -33,8 +33,16 @@ const MAPPING_ALIGN: usize = 4096;
 const LEAST_FOR_HUGE_PAGES: u64 = 1 << 30;
 /// The smallest `maxmemory` whose margin of 15 % has room for the huge pages of two cores.
 const LEAST_LIMIT_FOR_HUGE_PAGES: u64 = 128 << 20;
-/// For how long mimalloc keeps free pages. The binding has no name for this option.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = libmimalloc_sys::mi_option_eager_commit_delay + 1;
+
+unsafe extern "C" {
+    /// As in `mimalloc.h`. The binding has only the visit of a whole heap, which all threads share.
+    fn mi_theap_visit_blocks(
+        theap: *const mi_theap_t,
+        visit_blocks: bool,
+        visitor: Option<mi_block_visit_fun>,
+        argument: *mut c_void,
+    ) -> bool;
+}
 
 /// mimalloc, except for large blocks.
 pub(crate) struct NodeAllocator {
@@ -62,6 +70,9 @@ fn count() {
 
 /// Adapts the allocator to the control group of the process, if it has one. The first thing that `main` does.
 pub(crate) fn start() {
+    // A core keeps its full pages. Otherwise they belong to no thread, and none would see their holes.
+    // SAFETY: it takes no pointer, and no other thread runs yet that could read the option meanwhile.
+    unsafe { mi_option_set(libmimalloc_sys::mi_option_page_full_retain, -1) }
     if let Some(group) = gridkv::config::SystemMemory::read().group {
         let large = usize::try_from(group / PART_OF_GROUP).unwrap_or(usize::MAX);
         // No other thread runs yet, and no large block is in use: none is freed otherwise than it was made.
@@ -77,7 +88,7 @@ pub(crate) fn fit_to(max_memory: u64) {
     if (1..LEAST_LIMIT_FOR_HUGE_PAGES).contains(&max_memory) {
         crate::system::forbid_huge_pages();
         // SAFETY: it takes no pointer, and no core runs yet that could read the option meanwhile.
-        unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, 0) }
+        unsafe { mi_option_set(libmimalloc_sys::mi_option_purge_delay, 0) }
     }
 }
 
@@ -120,7 +131,7 @@ fn visit_pages(mut look: &mut dyn FnMut(AllocatorPage)) {
         true
     }
     // SAFETY: the heap is this thread's, both callers leave it alone meanwhile, and `look` outlives the call.
-    unsafe { mi_heap_visit_blocks(mi_heap_get_default(), false, Some(visit), (&raw mut look).cast()) };
+    unsafe { mi_theap_visit_blocks(mi_theap_get_default(), false, Some(visit), (&raw mut look).cast()) };
 }
 
 impl NodeAllocator {
@@ -207,7 +218,7 @@ mod tests {
             for next in [LEAST_MAPPED - 1, LEAST_MAPPED, 3 * LEAST_MAPPED + 1, LEAST_MAPPED + 5, 100] {
                 (block, size) = (allocator.realloc(block, layout(size), next), next);
                 assert_eq!((block.read(), block.add(99).read(), block.addr() % 64), (0, 7, 0));
-                assert_eq!(libmimalloc_sys::mi_is_in_heap_region(block.cast()), size < LEAST_MAPPED);
+                assert_eq!(libmimalloc_sys::mi_any_heap_contains(block.cast()), size < LEAST_MAPPED);
                 block.add(size - 1).write(7);
             }
             allocator.dealloc(block, layout(size));

@@ -77,8 +77,7 @@ async fn spread(nodes: &[GridKv]) -> Outcome<BTreeMap<NodeNo, usize>> {
 
 /// Reads one key after the other, and counts: all reads, and those that failed.
 async fn read(db: GridKv, reads: Arc<[AtomicUsize; 2]>) {
-    for number in 0.. {
-        let key = number * 7919 % KEYS;
+    for key in (0..KEYS).map(|number| number * 7919 % KEYS).cycle() {
         let answer = db.get(format!("key:{key}")).await;
         let is_right = answer.is_ok_and(|found| found.is_some_and(|found| found == value(key)));
         reads[0].fetch_add(1, Ordering::Relaxed);

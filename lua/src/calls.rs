@@ -17,7 +17,7 @@ const STEPS_PER_CALL: usize = 64;
 /// The list of this many arguments needs no allocation.
 const FEW_ARGUMENTS: usize = 32;
 
-type CalledWords<'a> = SmallVec<[&'a [u8]; FEW_ARGUMENTS]>;
+type CalledWords<'a> = SmallVec<&'a [u8], FEW_ARGUMENTS>;
 
 pub(crate) const FUNCTIONS: &[Builtin] = &[
     ("call", command),
@@ -86,7 +86,7 @@ fn gather<'a>(call: &LuaCall<'a>, digits: &'a mut Vec<u8>, words: &mut CalledWor
     if call.arguments() == 0 {
         return Err(refusal("Please specify at least one argument for this redis lib call"));
     }
-    let (mut printed, mut bytes) = (SmallVec::<[(usize, Range<usize>); FEW_ARGUMENTS]>::new(), 0_usize);
+    let (mut printed, mut bytes) = (SmallVec::<(usize, Range<usize>), FEW_ARGUMENTS>::new(), 0_usize);
     for at in 0..call.arguments() {
         match call.argument(at) {
             Some(LuaItem::String(text)) => {

@@ -240,7 +240,7 @@ impl ClientBudget {
         } else {
             let ceiling = self.ceiling(holder, need.bytes, urgency);
             let add = |used: usize| used.checked_add(need.bytes).filter(|sum| *sum <= ceiling);
-            if holder.is_beyond || self.used.fetch_update(Relaxed, Relaxed, add).is_err() {
+            if holder.is_beyond || self.used.try_update(Relaxed, Relaxed, add).is_err() {
                 return false;
             }
         }

@@ -17,7 +17,7 @@ ensure_python_applications() {
     say "  have      Celery and the other libraries for Python in target/tools"
 }
 
-ensure_node_applications() { ensure_node_packages tests/applications "BullMQ and the other libraries for Node.js" 20; }
+ensure_node_applications() { ensure_node_packages tests/applications "BullMQ and the other libraries for Node.js"; }
 
 # Clients of Sentinel that are built or unpacked.
 export SENTINEL_CLIENTS=$TARGET/tools/sentinel-clients

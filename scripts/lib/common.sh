@@ -15,6 +15,8 @@ export -n CARGO=$ROOT/scripts/cargo
 if [ -d "${CARGO_HOME:-$HOME/.cargo}/bin" ]; then
     PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
 fi
+# The same for the Node.js that ensure_node fetches if the system's own is too old.
+PATH=$TARGET/tools/node/only:$PATH
 
 say() { printf '%s\n' "$*"; }
 

@@ -31,7 +31,8 @@ ensure_cross() {
 
 # use_rust_for TARGET: puts a Rust with that standard library on the PATH. It is rustup's, or else one of conda-forge.
 use_rust_for() {
-    local version=1.94.0 own=$TARGET/tools/rust
+    local version own=$TARGET/tools/rust
+    version=$(rust_wanted)
     if [ -d "$(rustc --print target-libdir --target "$1")" ]; then return; fi
     if [ ! -d "$own/lib/rustlib/$1" ]; then
         if have rustup && timeout 120 rustup target add "$1" >/dev/null 2>&1; then return; fi
@@ -42,7 +43,7 @@ use_rust_for() {
     PATH=$own/bin:$PATH
 }
 
-# use_rust VERSION: makes cargo and rustc those of that release, such as 1.90. It is this machine's, or rustup's, or
+# use_rust VERSION: makes cargo and rustc those of that release, such as 1.100. It is this machine's, or rustup's, or
 # else one of conda-forge. It needs ensure.sh.
 use_rust() {
     local own=$TARGET/tools/rust-$1

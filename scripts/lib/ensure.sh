@@ -229,13 +229,30 @@ ensure_python_lints() {
     say "  have      ruff and mypy in .venv"
 }
 
-# ensure_node_packages FOLDER WHAT NODE_VERSION: the packages of the lock file in that folder.
+NODE_WANTED=26
+
+node_fits() { have node && have npm && version_at_least "$(node --version | tr -d v)" "$NODE_WANTED"; }
+
+# A distribution's own is usually too old.
+ensure_node() {
+    local own=$TARGET/tools/node by_hand="put Node.js $NODE_WANTED or newer on the PATH"
+    if ! node_fits; then
+        have micromamba || skip "there is no micromamba to fetch Node.js; $by_hand"
+        rm -rf "$own"
+        micromamba create --yes --quiet --prefix "$own" --channel conda-forge "nodejs=$NODE_WANTED" ||
+            skip "micromamba could not fetch Node.js from conda-forge; $by_hand"
+        # Only these programs: the package also brings an openssl, which must not replace that of the machine.
+        mkdir "$own/only"
+        ln -s "$own"/bin/{node,npm} "$own/only"
+        hash -r
+    fi
+    say "  have      Node.js $(node --version)"
+}
+
+# ensure_node_packages FOLDER WHAT: the packages of the lock file in that folder.
 ensure_node_packages() {
     local in=$ROOT/$1 what=$2
-    need node "runs $what" nodejs
-    need npm "installs $what" npm
-    version_at_least "$(node --version | tr -d v)" "$3" ||
-        die "Node.js $(node --version) is here, but $3 or newer is needed for $what"
+    ensure_node
     if cmp -s "$in/package-lock.json" "$in/node_modules/installed.json"; then
         say "  have      $what in $1/node_modules"
         return
@@ -245,8 +262,8 @@ ensure_node_packages() {
     say "  installed $what in $1/node_modules"
 }
 
-ensure_node_client() { ensure_node_packages tests/clients/node "node-redis and ioredis" 18; }
-ensure_eslint() { ensure_node_packages tests/eslint eslint 18.18; }
+ensure_node_client() { ensure_node_packages tests/clients/node "node-redis and ioredis"; }
+ensure_eslint() { ensure_node_packages tests/eslint eslint; }
 
 # Ubuntu has Chromium only as a snap, so there the step is skipped unless CHROMIUM names a browser.
 ensure_chromium() {

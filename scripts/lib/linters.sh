@@ -58,7 +58,10 @@ lint_python() {
 }
 
 lint_javascript() {
-    ensure_eslint
+    local code=0
+    (ensure_eslint) || code=$?
+    if [ "$code" = "$SKIPPED" ]; then skip_part "eslint, which needs Node.js $NODE_WANTED" && return; fi
+    [ "$code" = 0 ] || return "$code"
     tests/eslint/node_modules/.bin/eslint --config tests/eslint/eslint.config.js --max-warnings 0 -- "$@"
 }
 

@@ -79,7 +79,7 @@ impl CoreBurden {
     /// Guesses the load after a connection has come or gone for its sake, until the core shows the real one.
     pub(crate) fn expect(&self, has_come: bool) {
         let changed = |it: u8| Some(if has_come { 100.min(it + GUESSED) } else { it.saturating_sub(GUESSED) });
-        let _ = self.busy_percent.fetch_update(Relaxed, Relaxed, changed);
+        let _ = self.busy_percent.try_update(Relaxed, Relaxed, changed);
     }
 }
 

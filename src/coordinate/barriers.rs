@@ -37,7 +37,7 @@ pub(crate) fn all_shards(core: &CoreRc) -> BTreeSet<ShardId> {
 pub(crate) async fn pass_read_barriers(core: &CoreRc, shards: BTreeSet<ShardId>) {
     let shards = Arc::new(shards);
     let pass = move |core: &CoreRc| {
-        let owned = Some(core.state.borrow().store.owned()).filter(|_| core.replicated_log().is_some());
+        let owned = core.replicated_log().is_some().then_some(core.state.borrow().store.owned());
         let own = shards.iter().filter(|shard| owned.as_ref().is_some_and(|owned| owned.contains(&shard.0)));
         let own = Vec::from_iter(own.copied());
         spawn_counted(core, async move |core| {

@@ -89,7 +89,7 @@ impl WaitingRequest {
     /// As [`is_prepared`]. If so, the store knows a single request of a core by its `id` until it has run.
     fn is_prepared(&self, store: &mut Store, id: u64, now: Millis) -> bool {
         let is_named = self.requests.len() == 1 && matches!(self.way, ReplyWay::Core(_));
-        let name = Some(RequestName::Queued(id)).filter(|_| is_named);
+        let name = is_named.then_some(RequestName::Queued(id));
         store.name_request(name);
         let is_prepared = is_prepared(store, now, &self.requests);
         store.name_request(name.filter(|_| is_prepared));

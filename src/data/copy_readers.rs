@@ -26,7 +26,7 @@ impl CopyReaders {
 
     /// A sequencer has answered a call. Returns whether that call must wait for the copies.
     pub(crate) fn on_sequenced(&self) -> bool {
-        self.0.fetch_update(SeqCst, SeqCst, |state| (state == 0).then_some(IS_AHEAD)).is_err_and(|it| it & READS != 0)
+        self.0.try_update(SeqCst, SeqCst, |state| (state == 0).then_some(IS_AHEAD)).is_err_and(|it| it & READS != 0)
     }
 
     /// The application is about to read the copies. Returns whether it must first wait for those of all shards.

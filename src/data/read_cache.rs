@@ -166,7 +166,7 @@ impl ReadCache {
 
     /// Lets threads post writes, if a node with this configuration can ever take them.
     pub(crate) fn with_lanes(mut self, config: &Config) -> ReadCache {
-        let of_memory = Some(config.max_memory / LANES_PART_OF_MAX_MEMORY).filter(|_| config.max_memory > 0);
+        let of_memory = (config.max_memory > 0).then_some(config.max_memory / LANES_PART_OF_MAX_MEMORY);
         let bytes = of_memory.unwrap_or(u64::MAX).min((self.limit / LANES_PART) as u64) as usize / self.tables.len();
         let has_clients = config.listen.is_some() || config.unixsocket.is_some();
         let longest = if has_clients { LONGEST_BESIDE_CLIENTS } else { LONGEST_LANE };
@@ -210,7 +210,7 @@ impl ReadCache {
     /// Takes so many bytes for good, or none.
     pub(crate) fn grant_all(&self, bytes: usize) -> bool {
         let add = |used: usize| (bytes <= self.share(0, used)).then_some(used + bytes);
-        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     pub(crate) fn lease(&self, core: CoreId) -> &Arc<CacheLease> {
@@ -220,7 +220,7 @@ impl ReadCache {
     /// Changes a thread's grant from `held` bytes to `wanted`, or to its share if that is less. Returns the new grant.
     pub(crate) fn grant(&self, held: usize, wanted: usize) -> usize {
         let mut granted = held;
-        let _ = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+        let _ = self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
             granted = wanted.min(self.share(held, used));
             (granted != held).then(|| used - held + granted)
         });

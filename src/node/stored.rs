@@ -154,7 +154,7 @@ impl StoredCluster {
         loop {
             let (best, ends) = best_copies(&nodes, moment)?;
             let lacking = best.iter().filter(|(_, copy)| copy.position.is_none()).count();
-            let incomplete = Some(lacking).filter(|_| lacking < best.len());
+            let incomplete = (lacking < best.len()).then_some(lacking);
             let mut trails = Vec::from_iter(best.iter().map(|(_, copy)| copy.trail.clone()));
             let shares = settle(&mut trails);
             // The ledger may need a turn behind the moment, which must not bring a part of a batch along.

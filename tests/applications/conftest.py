@@ -27,7 +27,7 @@ def pytest_runtest_setup(item):
     if "sidekiq" in item.name and not shutil.which("sidekiq"):
         pytest.skip("Sidekiq is missing: install the package ruby-sidekiq")
     if any(name in item.name for name in IN_JAVASCRIPT) and not (PROGRAMS.parent / "node_modules/bullmq").exists():
-        pytest.skip("the libraries for Node.js are missing: run `npm ci` in tests/applications, with Node.js 20")
+        pytest.skip("the libraries for Node.js are missing: run `npm ci` in tests/applications, with Node.js 26")
 
 
 @pytest.fixture(params=["redis", "node", "cluster", "cluster_with_rule"], ids=lambda target: f"on_{target}")

@@ -362,7 +362,7 @@ fn empty_requests_are_ignored() {
 #[test]
 fn an_endless_line_is_cut_off() {
     let mut node = Node::with_cores(1);
-    for first in [b'a', b'*', b'$'] {
+    for first in *b"a*$" {
         let mut client = node.connect();
         client.socket().set_write_timeout(Some(Duration::from_secs(20))).expect("an option of a socket");
         let line = vec![first; 64 * 1024];

@@ -186,14 +186,14 @@ pub(super) fn sum_of(piece: &[u8], seed: u64) -> String {
 }
 
 pub(super) fn write_piece(prints: &[RecordPrint], block: &[u8]) -> Vec<u8> {
-    [prints.as_flattened(), &lz4_flex::compress_prepend_size(block)].concat()
+    [prints.as_flattened(), &lz4_flex::block::compress_prepend_size(block)].concat()
 }
 
 /// The block of a piece that has so many bytes of fingerprints.
 pub(super) fn block_of(piece: &[u8], prints: usize) -> Option<Vec<u8>> {
     let mut rest = piece.get(prints..)?;
     let len = take_u32(&mut rest).filter(|len| *len <= LONGEST_BLOCK)? as usize;
-    lz4_flex::decompress(rest, len).ok().filter(|block| block.len() == len)
+    lz4_flex::block::decompress(rest, len).ok().filter(|block| block.len() == len)
 }
 
 impl PieceName {

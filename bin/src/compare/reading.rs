@@ -218,7 +218,7 @@ impl<'a> KeyReading<'a> {
                 steps.extend(next.filter(|_| rows.len() == self.page));
             }
             Scores => {
-                for pair in reply.items()?.chunks_exact(2) {
+                for pair in reply.items()?.as_chunks::<2>().0 {
                     // Some encodings drop the sign of zero.
                     add(&mut digest.content, hasher, (&pair[0], (pair[1].parse::<f64>()? + 0.0).to_bits()));
                     digest.len += 1;

@@ -197,7 +197,8 @@ fn listed(manifest: &[u8]) -> Option<Vec<String>> {
         let parsed = decoder.parse(&[line, b"\n"].concat(), &DecodeLimits::default(), &mut spans);
         let Ok(ParsedInput::Line { .. }) = parsed else { return None };
         let words: Vec<&[u8]> = spans.iter().map(|span| span.of(decoder.line())).collect();
-        let value = |name: &[u8]| Some(words.chunks_exact(2).find(|pair| pair[0].eq_ignore_ascii_case(name))?[1]);
+        let value =
+            |name: &[u8]| Some(words.as_chunks::<2>().0.iter().find(|pair| pair[0].eq_ignore_ascii_case(name))?[1]);
         let name = String::from_utf8(value(b"file")?.to_vec()).ok().filter(|name| !name.contains('/'))?;
         match value(b"type")? {
             b"b" if base.is_none() => base = Some(name),

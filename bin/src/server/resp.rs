@@ -98,7 +98,12 @@ impl ServerReply {
 
     /// The value of a name, in an array in which names and values take turns.
     pub(crate) fn field(&self, name: &str) -> Option<&ServerReply> {
-        self.items()?.chunks_exact(2).find(|pair| pair[0].text() == Some(name.as_bytes())).map(|pair| &pair[1])
+        self.items()?
+            .as_chunks::<2>()
+            .0
+            .iter()
+            .find(|pair| pair[0].text() == Some(name.as_bytes()))
+            .map(|pair| &pair[1])
     }
 
     /// The next cursor and the items of a scan.

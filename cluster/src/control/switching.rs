@@ -115,10 +115,7 @@ impl Switching {
         if self.is_mine && !is_mine {
             let failure = self.failure.unwrap_or(SwitchFailure::Interrupted);
             let paused_ms = self.paused_at.map_or(0, |at| now.mono - at);
-            end = Some(SwitchEnd {
-                failure: Some(failure).filter(|_| map.replication != ReplicationMode::Log),
-                paused_ms,
-            });
+            end = Some(SwitchEnd { failure: (map.replication != ReplicationMode::Log).then_some(failure), paused_ms });
         }
         *self = Switching {
             look_at: map.switch.stage.map(|_| now.mono),

@@ -52,7 +52,7 @@ impl ColdReads {
     pub(super) fn on_arrived(&mut self, ticket: u64) -> Option<ShardId> {
         let (reader, missing) = self.awaited.get_mut(&ticket)?;
         *missing -= 1;
-        let reader = Some(*reader).filter(|_| *missing == 0)?;
+        let reader = (*missing == 0).then_some(*reader)?;
         self.awaited.remove(&ticket);
         self.tickets.remove(&reader);
         self.arrived.push((reader.0, ticket));

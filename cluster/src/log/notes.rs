@@ -57,7 +57,7 @@ fn expect_parts(store: &mut Store, log: &RecordLog) {
 /// Notes these parts, and behind them the records after one index up to another.
 #[inline]
 fn note_records(store: &mut Store, shard: ShardId, parts: &[&[u8]], log: &RecordLog, (after, until): (u64, u64)) {
-    let mut parts = SmallVec::<[&[u8]; 4]>::from_slice(parts);
+    let mut parts = SmallVec::<&[u8], 4>::from(parts);
     log.pieces(after, until, |piece| parts.push(piece));
     note(store, shard, &parts, &[]);
 }

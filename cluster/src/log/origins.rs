@@ -49,7 +49,7 @@ pub(super) fn is_of_namesake(last: u64, id: u64) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct OriginTable {
     /// Sorted by life. In a small cluster it costs no cache miss of its own.
-    pub(super) last: SmallVec<[(NodeNo, u64); 3]>,
+    pub(super) last: SmallVec<(NodeNo, u64), 3>,
     /// The highest ended life that was dropped from it.
     pub(super) forgotten: NodeNo,
     /// The last batch of which the log has committed a part. A cut needs that, also after a trim or a full sync.
@@ -82,7 +82,7 @@ impl OriginTable {
         let has_ended = |&(origin, _): &(NodeNo, u64)| map.member(origin).is_none() && !map.may_soon_give(origin);
         let lives = self.last.chunk_by(|a, b| a.0 == b.0).filter(|ids| has_ended(&ids[0])).count();
         let (mut excess, mut gone) = (lives.saturating_sub(ENDED_ORIGINS), None);
-        self.last.retain(|&mut known @ (origin, _)| {
+        self.last.retain(|&known @ (origin, _)| {
             if excess > 0 && gone != Some(origin) && has_ended(&known) {
                 (excess, gone, self.forgotten) = (excess - 1, Some(origin), self.forgotten.max(origin));
             }

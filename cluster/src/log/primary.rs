@@ -515,7 +515,7 @@ impl Primary {
             return ServedRequest::Held { index, needs_echo, reply: bytes };
         }
         let reply = waiting(cx, (origin, request.id), index, WaiterAnswer::Reply(ReplyKind::Final), bytes);
-        self.waiters.add_read(cx, Some(&self.followers).filter(|_| confirms), reply);
+        self.waiters.add_read(cx, confirms.then_some(&self.followers), reply);
         ServedRequest::Taken
     }
 }

@@ -145,7 +145,7 @@ impl MembershipView {
         let line = self.lines.get(&id)?;
         match boot.cmp(&line.boot) {
             std::cmp::Ordering::Less => line.before,
-            std::cmp::Ordering::Equal => Some(line.since).filter(|_| !line.state.is_up()),
+            std::cmp::Ordering::Equal => (!line.state.is_up()).then_some(line.since),
             std::cmp::Ordering::Greater => None,
         }
     }

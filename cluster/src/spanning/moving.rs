@@ -229,7 +229,7 @@ impl<'a, H: LayoutHost> LayoutWork<'a, H> {
             .extend((self.sources.start != LAYOUT_SHARD.0).then(|| LentEntry::of_layout(LAYOUT_SHARD, &layout, false)));
         for (target, entry) in entries.into_iter().filter_map(|entry| Some((before.target_of(&entry.key)?, entry))) {
             let [removal, arrival] = entry.renamed(target);
-            changes.extend(Some(removal).filter(|_| !self.planted.has(Bug::SourceKeepsKeys)));
+            changes.extend((!self.planted.has(Bug::SourceKeepsKeys)).then_some(removal));
             changes.push(arrival);
         }
         self.commit(layout, changes).await

@@ -215,7 +215,7 @@ impl Store {
         let keeps_up = capture.queue.bytes < PAGE_BYTES / SHORT_PAGE && capture.long.is_none();
         let is_short = std::mem::replace(&mut capture.activity, activity) != activity && walks && keeps_up;
         let mut page = CapturePage { bytes, entries: 0, dialect, is_short };
-        let progress = match self.fill_capture_page(capture, Some(shard).filter(|_| walks), &mut page) {
+        let progress = match self.fill_capture_page(capture, walks.then_some(shard), &mut page) {
             Ok(CaptureProgress::More) if is_short => Ok(CaptureProgress::Busy),
             progress => progress,
         };

@@ -70,7 +70,7 @@ impl ResultLimit {
     pub(super) fn grant(&self, bytes: usize) -> bool {
         let room = self.most - self.pool.all.load(Relaxed);
         let add = |sum: i64| sum.checked_add_unsigned(bytes as u64).filter(|sum| *sum <= room);
-        self.pool.results.fetch_update(Relaxed, Relaxed, add).is_ok()
+        self.pool.results.try_update(Relaxed, Relaxed, add).is_ok()
     }
 
     pub(super) fn give_back(&self, bytes: usize) {

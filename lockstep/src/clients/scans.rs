@@ -43,7 +43,7 @@ async fn work(mut client: Client, stored: &RefCell<BTreeSet<String>>) {
             client.send(&[Request::single(id, if takes_all { "KEYS scanned:*" } else { &scan })]).await.remove(0);
         let Some(reply) = &exchange.reply else { continue };
         let step = match reply.items() {
-            all if takes_all => Some((0, reply)).filter(|_| BTreeSet::from_iter(names(reply)).len() == all.len()),
+            all if takes_all => (BTreeSet::from_iter(names(reply)).len() == all.len()).then_some((0, reply)),
             [next, keys] => next.number().zip(Some(keys)),
             _ => None,
         };

@@ -234,6 +234,6 @@ fn unicode_escape(text: &[u8]) -> Option<(char, usize)> {
         let mut digits = escape.strip_prefix(b"\\u")?.iter();
         digits.try_fold(0, |unit: u16, &digit| Some(unit << 4 | char::from(digit).to_digit(16)? as u16))
     };
-    let letter = char::decode_utf16(text.chunks_exact(6).map_while(unit)).next()?.ok()?;
+    let letter = char::decode_utf16(text.as_chunks::<6>().0.iter().map_while(|escape| unit(escape))).next()?.ok()?;
     Some((letter, 6 * letter.len_utf16()))
 }

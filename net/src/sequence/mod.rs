@@ -76,7 +76,7 @@ impl SequenceBallot {
 
     fn update(&self, refused: RunSet, votes: u64) -> bool {
         let change = |word: u64| (word as u16 > 0).then(|| (word - votes) | refused << VOTER_BITS);
-        self.votes.fetch_update(SeqCst, SeqCst, change).is_ok()
+        self.votes.try_update(SeqCst, SeqCst, change).is_ok()
     }
 
     /// Votes for all runs but the `refused` ones. Ask for the number afterwards: this may be the last vote.
@@ -92,7 +92,7 @@ impl SequenceBallot {
     /// Takes a vote back, which its voter must give again. Returns false if it is too late for that.
     pub fn withdraw(&self) -> bool {
         self.withdrawals.fetch_add(1, SeqCst);
-        self.votes.fetch_update(SeqCst, SeqCst, |word| (word as u16 > 0).then_some(word + 1)).is_ok()
+        self.votes.try_update(SeqCst, SeqCst, |word| (word as u16 > 0).then_some(word + 1)).is_ok()
     }
 
     /// How often votes were taken back.

@@ -309,7 +309,7 @@ impl Session {
         if is_task {
             self.promise(queued_bytes + need.bytes);
             (self.barrier.slot, self.barrier.batch) =
-                (Some(slot), Some(slot).filter(|_| self.transaction.before_exec.is_none()));
+                (Some(slot), self.transaction.before_exec.is_none().then_some(slot));
             back.start_task(slot, &self.client, CommandId::EXEC.spec(), &[b"exec", &packed]);
         } else {
             self.claim(slot, keys, touch, back);

@@ -255,7 +255,7 @@ impl Session {
         }
         let parts: Vec<_> = cores.map(|place| CommandPart { place, hash: KeyHash::MIN, args: args.clone() }).collect();
         let gathering = Gathering::new(merge, parts.len(), Vec::new(), writes);
-        let own = Some(here).filter(|_| !back.waits(KeyHash::MIN, &Request::Command(spec, &args, None)));
+        let own = (!back.waits(KeyHash::MIN, &Request::Command(spec, &args, None))).then_some(here);
         let slot = self.in_parts(call, (&parts, own), gathering, back, out);
         // A part that writes may wait for the locks of its core.
         self.barrier.slot = slot.filter(|_| writes || back.sharing() != ShardSharing::Alone);

@@ -35,14 +35,16 @@ const CLIENT_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.
 
 /// Whether a certificate has this purpose, or names none.
 pub(super) fn is_for(about: &TbsCertificate, purpose: ObjectIdentifier) -> bool {
-    about.get::<ExtendedKeyUsage>().is_ok_and(|named| named.is_none_or(|(_, purposes)| purposes.0.contains(&purpose)))
+    about
+        .get_extension::<ExtendedKeyUsage>()
+        .is_ok_and(|named| named.is_none_or(|(_, purposes)| purposes.0.contains(&purpose)))
 }
 
 /// Checks the dates of a certificate. `now` is the Unix time.
 pub(super) fn check_dates(about: &TbsCertificate, now: Duration) -> Result<(), CertificateError> {
     match () {
-        () if now > about.validity.not_after.to_unix_duration() => Err(CertificateError::Expired),
-        () if now < about.validity.not_before.to_unix_duration() => Err(CertificateError::NotValidYet),
+        () if now > about.validity().not_after.to_unix_duration() => Err(CertificateError::Expired),
+        () if now < about.validity().not_before.to_unix_duration() => Err(CertificateError::NotValidYet),
         () => Ok(()),
     }
 }
@@ -75,9 +77,10 @@ impl TrustedAuthorities {
         refusal: Error,
     ) -> Result<(), Error> {
         let listed = self.listed.iter().find(|listed| *listed == shown);
-        let about = listed.and_then(|listed| Certificate::from_der(listed).ok()).ok_or(refusal)?.tbs_certificate;
-        check_dates(&about, Duration::from_secs(now.as_secs()))?;
-        if is_for(&about, purpose) { Ok(()) } else { Err(CertificateError::InvalidPurpose.into()) }
+        let certificate = listed.and_then(|listed| Certificate::from_der(listed).ok()).ok_or(refusal)?;
+        let about = certificate.tbs_certificate();
+        check_dates(about, Duration::from_secs(now.as_secs()))?;
+        if is_for(about, purpose) { Ok(()) } else { Err(CertificateError::InvalidPurpose.into()) }
     }
 
     fn has_subject_and_key_of(&self, certificate: &CertificateDer<'_>) -> bool {

@@ -76,7 +76,7 @@ impl Authority {
             // Of 2^32 numbers one is no key.
             let keys = (0..u8::MAX).filter_map(|at| P256Key::from_slice(&root.key::<32>(&[at])).ok());
             let key = keys.into_iter().next().expect("255 numbers in a row that are no keys do not occur");
-            Authority { public: key.verifying_key().to_encoded_point(false).as_bytes().to_vec(), key }
+            Authority { public: key.verifying_key().to_sec1_point(false).as_bytes().to_vec(), key }
         };
         secret.roots("ca").iter().map(key).collect()
     }
@@ -146,16 +146,15 @@ pub fn for_client(secret: &ClusterSecret, user: &str, now: SystemTime) -> Result
 
 /// The names of users in a client's certificate: its URIs, then its common name.
 pub fn user_names(certificate: &[u8]) -> Vec<String> {
-    let Ok(Certificate { tbs_certificate: about, .. }) = Certificate::from_der(certificate) else { return Vec::new() };
-    let mut names = Vec::new();
-    if let Ok(Some((_, SubjectAltName(others)))) = about.get::<SubjectAltName>() {
+    let Ok(certificate) = Certificate::from_der(certificate) else { return Vec::new() };
+    let (about, mut names) = (certificate.tbs_certificate(), Vec::new());
+    if let Ok(Some((_, SubjectAltName(others)))) = about.get_extension::<SubjectAltName>() {
         names.extend(others.iter().filter_map(|name| match name {
             GeneralName::UniformResourceIdentifier(uri) => Some(uri.as_str().to_owned()),
             _ => None,
         }));
     }
-    let parts = about.subject.0.iter().flat_map(|part| part.0.iter());
-    let mut common = parts.filter(|part| part.oid == COMMON_NAME).map(|part| part.value.value());
+    let mut common = about.subject().iter().filter(|part| part.oid == COMMON_NAME).map(|part| part.value.value());
     // Of several common names nobody knows which one counts.
     if let (Some(name), None) = (common.next(), common.next()) {
         names.extend(std::str::from_utf8(name).ok().map(str::to_owned));
@@ -200,7 +199,7 @@ pub fn made_from(
 pub fn out_of_date(certificate: &[u8], now: SystemTime) -> Option<&'static str> {
     let der = identity::leaf(certificate)?;
     let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    match check_dates(&Certificate::from_der(&der).ok()?.tbs_certificate, now).err()? {
+    match check_dates(Certificate::from_der(&der).ok()?.tbs_certificate(), now).err()? {
         CertificateError::Expired => Some("the certificate has expired"),
         _ => Some("the certificate is not valid yet"),
     }
@@ -212,7 +211,7 @@ pub fn out_of_date(certificate: &[u8], now: SystemTime) -> Option<&'static str> 
 /// The texts contain no certificate or no key, or these two do not belong together.
 pub fn from_files(certificate: &[u8], key: &[u8], clients: Option<&ClientTrust>) -> Result<TlsKeySet, TrustError> {
     let shown = identity::from_files(certificate, key)?;
-    if Certificate::from_der(&shown.cert[0]).is_ok_and(|own| !is_for(&own.tbs_certificate, SERVER_AUTH)) {
+    if Certificate::from_der(&shown.cert[0]).is_ok_and(|own| !is_for(own.tbs_certificate(), SERVER_AUTH)) {
         let hint = "give a certificate for servers; a node with `secret_file` needs none, it makes its own";
         return Err(TrustError::new("the certificate is not for a server, so clients would refuse it", hint));
     }

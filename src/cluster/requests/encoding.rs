@@ -162,7 +162,7 @@ fn count_of(payload: &[u8]) -> usize {
 #[inline]
 pub(super) fn need_of_arguments(request: &[u8]) -> Option<ArgumentNeed> {
     let (tag, payload) = unstamped(request).1.split_first().filter(|_| request.len() >= 4 * LONG_TABLE)?;
-    let count = Some(payload).filter(|_| tag & 15 == COMMAND).map(count_of).filter(|count| *count >= LONG_TABLE)?;
+    let count = (tag & 15 == COMMAND).then_some(payload).map(count_of).filter(|count| *count >= LONG_TABLE)?;
     Some(ArgumentNeed { count, tables: 1, bytes: payload.len() })
 }
 

@@ -337,6 +337,7 @@ impl<'a> CommandShares<'a> {
     }
 
     /// Fails with the result of the first work, if there is no reply for each.
+    #[expect(clippy::result_large_err, reason = "it is the result of a work, which the caller returns")]
     async fn run_all(mut self, turn: Option<TurnInLines>) -> Result<Vec<WorkResult>, Result<WorkResult, WorkHalt>> {
         let (core, placed) = (self.core, self.works[0]);
         let bytes: usize = self.works.iter().map(|placed| placed.work.packed.len()).sum();
@@ -384,6 +385,7 @@ impl<'a> CommandShares<'a> {
     }
 
     /// Runs the transaction, and returns the replies of its shares; `None` if it begins again with further guests.
+    #[expect(clippy::result_large_err, reason = "it is the result of a work, which the caller returns")]
     async fn commit(
         &mut self,
         mut taken: Option<TurnInLines>,

@@ -168,7 +168,7 @@ impl TxnWork for ShardFlushes {
 
 /// The same on a node that is alone. `None` if nothing was done, and the caller must do it core by core.
 pub(crate) async fn flush_cores(core: &CoreRc, database: Option<Database>) -> Option<Result<(), String>> {
-    let flushes = Some(&core.topology.flushes).filter(|_| !core.topology.owners.together.is_loose())?;
+    let flushes = (!core.topology.owners.together.is_loose()).then_some(&core.topology.flushes)?;
     let _alone = flushes.begin(1).then(|| flushes.part())?;
     let cores = CoreTransaction::of_node(core, TxnTry::ANY_LAYOUT);
     let mut work = CoreFlushes { places: TxnPlaces::Cores(&cores), database, error: None };

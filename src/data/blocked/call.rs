@@ -114,7 +114,7 @@ impl BlockedCall {
 
     /// Returns the state before.
     fn change(&self, next: impl Fn(u8) -> u8) -> u8 {
-        self.state.fetch_update(AcqRel, Acquire, |state| Some(next(state))).unwrap_or_else(|state| state)
+        self.state.try_update(AcqRel, Acquire, |state| Some(next(state))).unwrap_or_else(|state| state)
     }
 
     /// Returns whether the caller holds the claim now.

@@ -301,7 +301,7 @@ mod tests {
                     other => panic!("{other:?}"),
                 }
             }
-            self.mark = Some(mark).filter(|_| progress != ShardProgress::Lost);
+            self.mark = (progress != ShardProgress::Lost).then_some(mark);
             if self.mark.is_none() {
                 self.mirror.clear();
             }

@@ -13,9 +13,9 @@ const TROUBLES: [&str; 2] = ["failover", "cannot be reached"];
 #[test]
 fn a_long_script_runs_once_and_costs_no_failover_and_no_error() {
     let cluster = log_cluster(3, &["--cluster-timeout", "2s", "--script-time-limit", "4s", SPREAD]);
-    for at in 0..3 {
+    for node in &cluster.nodes {
         until("the primaries are spread", || {
-            (cluster.nodes[at].membership()["orders"].as_u64()? >= SHARDS as u64 / 3).then_some(())
+            (node.membership()["orders"].as_u64()? >= SHARDS as u64 / 3).then_some(())
         });
     }
     let (sender, bystander) = (&mut cluster.nodes[1].connect(), &mut cluster.nodes[0].connect());

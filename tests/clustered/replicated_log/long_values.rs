@@ -8,7 +8,7 @@ fn long_values_and_the_short_requests_around_them_keep_their_order_through_each_
     let cluster = log_cluster(4, &[]);
     // The fourth node gets its shards some seconds later, and a new primary does not have a long reply.
     until("the shards are spread", || cluster.is_at_rest(4).then_some(()));
-    let [old, new] = [b'a', b'A'].map(|first| String::from_iter((0..23).map(|at| char::from(first + at))));
+    let [old, new] = b"aA".map(|first| String::from_iter((0..23).map(|at| char::from(first + at))));
     let (old, new) = (old.repeat(5 * MIB / 23), new.repeat(5 * MIB / 23));
     let (whole, one, len) = (|text: &str| Reply::bulk(text), Reply::Integer(1), Reply::Integer(old.len() as i64));
     let steps: [(&[&str], Reply); 12] = [

@@ -151,7 +151,7 @@ pub(crate) fn stress(builder: Builder, doors: &[WriterDoor]) -> Result<(), Strin
         let mut held: Vec<MutexGuard<'_, KeyWrites>> = writes[keys].iter().map(|key| key.lock().unwrap()).collect();
         (kit.key, kit.before) = (name(key), held[0].last().unwrap().value);
         kit.number = numbers.fetch_add(1, Ordering::Relaxed);
-        let call = TimedCall::of(|| (door(kit), Some(kit.number).filter(|_| effect == DoorEffect::Writes)).1);
+        let call = TimedCall::of(|| (door(kit), (effect == DoorEffect::Writes).then_some(kit.number)).1);
         held.iter_mut().for_each(|writes| writes.push(call.clone()));
         // Some reader sees each state, and keeps it.
         let passes = &passes[kit.number as usize % READERS];

@@ -241,7 +241,8 @@ impl BackupPlace for BucketPlace {
                     .with_hint("check AWS_ENDPOINT_URL")
             })?;
             for object in page.contents.into_iter().filter(|it| it.key.starts_with(&prefix) && !it.key.ends_with('/')) {
-                let written = object.last_modified.and_then(|time| humantime::parse_rfc3339_weak(&time).ok());
+                let since_epoch = object.last_modified.and_then(|time| Duration::try_from(time.as_duration()).ok());
+                let written = since_epoch.map(|since| std::time::UNIX_EPOCH + since);
                 let name = object.key[self.prefix.len()..].to_owned();
                 all.push(ListedObject { name, bytes: object.size.unwrap_or_default(), written });
             }

@@ -99,7 +99,8 @@ impl ExportTarget {
         while let Some(cursor) = next {
             let reply = self.link.run(ServerCommand::on(&ledger_key(), "HSCAN", &[&cursor, &"COUNT", &"1000"]))?;
             let (cursor, fields) = reply.page().ok_or_else(|| self.link.garbled())?;
-            let loaded = fields.chunks_exact(2).try_for_each(|it| self.ledger.load(it[0].text()?, it[1].text()?));
+            let loaded =
+                fields.as_chunks::<2>().0.iter().try_for_each(|it| self.ledger.load(it[0].text()?, it[1].text()?));
             loaded.ok_or_else(|| self.unreadable())?;
             next = (cursor != 0).then_some(cursor);
         }

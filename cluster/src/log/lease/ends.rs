@@ -43,7 +43,7 @@ impl LeaseEnds {
     pub fn serves(&self, shard: ShardId, clock: impl FnOnce() -> Millis) -> bool {
         self.holds(shard, || {
             let (now, relaxed) = (clock(), Ordering::Relaxed);
-            let renews = self.renew_at.fetch_update(relaxed, relaxed, |at| (at <= now).then_some(now + AGAIN_MS));
+            let renews = self.renew_at.try_update(relaxed, relaxed, |at| (at <= now).then_some(now + AGAIN_MS));
             if renews.is_ok() { Millis::MAX } else { now }
         })
     }

@@ -34,7 +34,7 @@ fn of_server<'a>(words: &'a [&'a [u8]]) -> Option<StreamChange<'a>> {
 
         (b"swapdb", [one, other]) => Whole(WholeChange::Swap(number(one)?, number(other)?)),
         (b"trimslots", [_, _, ranges @ ..]) | (b"sflush", ranges) => {
-            let ranges = ranges.chunks_exact(2).map(|range| Some(number(range[0])?..=number(range[1])?));
+            let ranges = ranges.as_chunks().0.iter().map(|[first, last]| Some(number(first)?..=number(last)?));
             Whole(WholeChange::DropSlots(ranges.collect::<Option<_>>()?))
         }
         (b"cluster", [what, slot, ..]) if what.eq_ignore_ascii_case(b"flushslot") => {

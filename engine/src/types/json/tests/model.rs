@@ -194,7 +194,7 @@ impl PlainJson {
                 let lengths = ways.iter().filter_map(|way| {
                     if let Container(false, items) = self.at(way) { Some(items.len()) } else { None }
                 });
-                let at = Some(index % (lengths.min().unwrap_or(0) + 1)).filter(|_| index > 15);
+                let at = (index > 15).then_some(index % (lengths.min().unwrap_or(0) + 1));
                 let reply = self.each_array(&ways, |items| {
                     let at = at.unwrap_or(items.len());
                     items.splice(at..at, added.clone());
