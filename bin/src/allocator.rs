@@ -8,15 +8,20 @@
 //! small group, or with a small `maxmemory`, gets none. The latter also returns free pages at once: those that
 //! mimalloc keeps for later would take up to 20 MiB a core.
 //!
+//! Each free page costs a system call, and a dropped index leaves thousands at once. So a thread of its own returns
+//! them, and no core waits for that.
+//!
 //! It moves no block. It only lists its pages with holes, and the cores move their collections out of those.
 
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::ffi::c_void;
+use std::ffi::{c_long, c_void};
 use std::ptr::null_mut;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::{self, Thread};
 
 use gridkv::engine::collection::AllocatorPage;
 use libmimalloc_sys::{mi_block_visit_fun, mi_heap_area_t, mi_heap_t, mi_option_set, mi_theap_get_default, mi_theap_t};
@@ -33,6 +38,14 @@ const MAPPING_ALIGN: usize = 4096;
 const LEAST_FOR_HUGE_PAGES: u64 = 1 << 30;
 /// The smallest `maxmemory` whose margin of 15 % has room for the huge pages of two cores.
 const LEAST_LIMIT_FOR_HUGE_PAGES: u64 = 128 << 20;
+/// One page of small blocks. By default mimalloc returns only whole huge pages, which few deletions leave empty.
+const LEAST_RETURNED_KIB: c_long = 64;
+/// After a multiple of this time, any thread that allocates returns all free pages. The cores ask much sooner if there
+/// are many.
+const PURGE_DELAY_MS: c_long = 60_000;
+
+/// The thread that returns free pages whenever it is unparked.
+static PURGER: OnceLock<Thread> = OnceLock::new();
 
 unsafe extern "C" {
     /// As in `mimalloc.h`. The binding has only the visit of a whole heap, which all threads share.
@@ -70,9 +83,12 @@ fn count() {
 
 /// Adapts the allocator to the control group of the process, if it has one. The first thing that `main` does.
 pub(crate) fn start() {
-    // A core keeps its full pages. Otherwise they belong to no thread, and none would see their holes.
-    // SAFETY: it takes no pointer, and no other thread runs yet that could read the option meanwhile.
-    unsafe { mi_option_set(libmimalloc_sys::mi_option_page_full_retain, -1) }
+    // SAFETY: it takes no pointer, and no other thread runs yet that could read an option meanwhile.
+    unsafe {
+        // A core keeps its full pages. Otherwise they would belong to no thread, and none would see their holes.
+        mi_option_set(libmimalloc_sys::mi_option_page_full_retain, -1);
+        mi_option_set(libmimalloc_sys::mi_option_arena_purge_min_size, LEAST_RETURNED_KIB);
+    }
     if let Some(group) = gridkv::config::SystemMemory::read().group {
         let large = usize::try_from(group / PART_OF_GROUP).unwrap_or(usize::MAX);
         // No other thread runs yet, and no large block is in use: none is freed otherwise than it was made.
@@ -83,19 +99,34 @@ pub(crate) fn start() {
     }
 }
 
-/// Adapts the allocator to the `maxmemory` of the start, before the cores exist.
+/// Adapts the allocator to the `maxmemory` of the start, and starts the purger, before the cores exist.
 pub(crate) fn fit_to(max_memory: u64) {
-    if (1..LEAST_LIMIT_FOR_HUGE_PAGES).contains(&max_memory) {
+    let is_small = (1..LEAST_LIMIT_FOR_HUGE_PAGES).contains(&max_memory);
+    if is_small {
         crate::system::forbid_huge_pages();
-        // SAFETY: it takes no pointer, and no core runs yet that could read the option meanwhile.
-        unsafe { mi_option_set(libmimalloc_sys::mi_option_purge_delay, 0) }
+    }
+    // SAFETY: it takes no pointer, and no core runs yet that could read the option meanwhile.
+    unsafe { mi_option_set(libmimalloc_sys::mi_option_purge_delay, if is_small { 0 } else { PURGE_DELAY_MS }) }
+    // If there can be no such thread, the cores do its work.
+    if let Ok(purger) = thread::Builder::new().name("gridkv-purge".into()).spawn(purge_when_unparked) {
+        PURGER.get_or_init(|| purger.thread().clone());
     }
 }
 
-/// Returns the idle memory of the calling thread to the system.
+fn purge_when_unparked() {
+    loop {
+        thread::park();
+        // SAFETY: it takes no pointer, may be called at any time on any thread, and touches only free pages.
+        unsafe { libmimalloc_sys::mi_arenas_purge() }
+    }
+}
+
+/// Has the idle memory of the calling thread returned to the system, soon.
 pub(crate) fn give_back() {
+    let purger = PURGER.get();
     // SAFETY: it takes no pointer, may be called at any time on any thread, and frees nothing that is in use.
-    unsafe { libmimalloc_sys::mi_collect(true) }
+    unsafe { libmimalloc_sys::mi_collect(purger.is_none()) }
+    purger.into_iter().for_each(Thread::unpark);
 }
 
 /// The pages of the calling thread that are not full.

@@ -53,4 +53,4 @@ pub use reply::ReplyValue;
 pub use shards::ShardMask;
 pub use sorting::{sort_long_items, sort_with_pauses};
 pub use vector::{HybridPolicy, Vector, VectorHit, VectorIndex, VectorQueryOptions, VectorSchema};
-pub use work::{SearchMeter, SearchRoom, ShedObserver, without_pause};
+pub use work::{SearchMeter, SearchRoom, without_pause};

@@ -29,9 +29,6 @@ pub trait SearchRoom: std::fmt::Debug + Send + Sync {
     fn admit_answer(&self, bytes: usize) -> Result<(), SearchError>;
 }
 
-/// Is told about how many bytes are left of the structure that is being freed. Returns whether the work must pause now.
-pub type ShedObserver<'a> = dyn FnMut(usize) -> bool + 'a;
-
 /// Counts the work of a computation. One that is pending can be polled again at once; it wakes nobody.
 #[derive(Debug, Default)]
 pub struct SearchMeter {
@@ -107,11 +104,6 @@ impl SearchMeter {
             drop(thing);
             self.spend(units).await;
         }
-    }
-
-    /// Counts the freeing of a part of a structure, of which about so many bytes are `left`.
-    pub(crate) async fn on_shed(&mut self, units: usize, left: usize, must_pause: &mut ShedObserver<'_>) {
-        self.spend(if must_pause(left) { STEP as usize } else { units }).await;
     }
 
     /// The units so far.

@@ -6,7 +6,6 @@
 //! Not here: the order in which a core does its work ([`crate::turn`]).
 
 pub(crate) mod gather;
-mod idle_memory;
 pub(crate) mod in_place;
 pub(crate) mod inbox;
 #[cfg(feature = "search")]
@@ -64,7 +63,6 @@ pub(crate) struct Core {
     pub(crate) topology: Arc<Topology>,
     pub(crate) state: RefCell<CoreState>,
     pub(crate) connections: RefCell<Option<Connections>>,
-    pub(crate) idle_memory: idle_memory::IdleMemory,
     /// This core's part in the cluster; `None` if the node stands alone.
     pub(crate) cluster_part: RefCell<Option<ClusterPart>>,
     /// The control plane of the node, on core 0 only.

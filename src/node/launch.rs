@@ -246,7 +246,6 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         id: start.id,
         bell: start.sequence.bell.clone(),
         is_log_closed: Cell::new(false),
-        idle_memory: Default::default(),
         #[cfg(feature = "search")]
         indexes: Default::default(),
         state: RefCell::new(CoreState {

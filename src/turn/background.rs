@@ -42,7 +42,8 @@ pub(super) struct BackgroundWork {
     activity: u64,
     /// Set if the last round found nothing new, and nothing to come: when the next one begins, if it stays so.
     rests_until: Option<Instant>,
-    /// The most that the store has held since a round asked the allocator to return memory.
+    /// When the allocator was last asked to return memory, and the most that the store has held since.
+    asked: Instant,
     most_held: usize,
     /// What the log has been told of.
     refused: u64,
@@ -62,6 +63,7 @@ impl BackgroundWork {
             began: now,
             activity,
             rests_until,
+            asked: now,
             most_held,
             refused,
             faults,
@@ -119,9 +121,10 @@ impl BackgroundWork {
         // Whoever deletes most of the data expects the process to shrink, with the buffers that had brought it.
         let has_shrunk = held < self.most_held / 2;
         let has_overhead = limit_memory(core);
-        let give_back = core.state.borrow().settings.config.give_memory_back;
-        if core.idle_memory.on_round(has_overhead || has_shrunk, now, give_back) {
-            self.most_held = held;
+        if (has_overhead || has_shrunk) && now - self.asked >= BETWEEN_RETURNS {
+            (self.asked, self.most_held) = (now, held);
+            let give_back = core.state.borrow().settings.config.give_memory_back;
+            give_back();
         }
         if has_overhead {
             self.defragmenter.borrow_mut().on_overhead(&core.state.borrow());
@@ -216,6 +219,9 @@ fn begin_limit(core: &CoreRc) {
 /// for data.
 const BESIDES_DATA: u64 = 40 << 20;
 const BESIDES_DATA_PER_CORE: u64 = 8 << 20;
+
+/// Time between two requests to the allocator to return idle memory. Some may be freed buffers of clients.
+const BETWEEN_RETURNS: Duration = Duration::from_secs(1);
 
 /// Keeps the process within its memory limit, including client buffers and everything else. Returns whether it
 /// uses much memory besides data.

@@ -149,7 +149,8 @@ impl CallContext<'_> {
             // These change nothing on a machine with one user, enough room, and a folder for each node.
             libc::SYS_fallocate if b as i32 == libc::FALLOC_FL_KEEP_SIZE => Ok(0),
             libc::SYS_flock | libc::SYS_fchmod | libc::SYS_fchown | libc::SYS_fadvise64 => Ok(0),
-            libc::SYS_getuid | libc::SYS_geteuid | libc::SYS_sched_setaffinity | libc::SYS_sched_yield => Ok(0),
+            libc::SYS_getuid | libc::SYS_geteuid | libc::SYS_getgid | libc::SYS_getegid => Ok(0),
+            libc::SYS_sched_setaffinity | libc::SYS_sched_yield => Ok(0),
             // Programs have another way for these.
             libc::SYS_copy_file_range | libc::SYS_sendfile | libc::SYS_io_uring_setup => Err(libc::ENOSYS.into()),
 

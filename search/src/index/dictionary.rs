@@ -10,7 +10,7 @@ use std::ops::Bound;
 
 use roaring::RoaringBitmap;
 
-use crate::{SearchMeter, ShedObserver};
+use crate::SearchMeter;
 
 const SHORT_TERM_BYTES: usize = 22;
 /// A longer list becomes a bitmap, and a bitmap of half as many documents a list again.
@@ -194,10 +194,9 @@ impl TermDictionary {
     }
 
     /// Frees all, with pauses.
-    pub(super) async fn shed(&mut self, meter: &mut SearchMeter, observer: &mut ShedObserver<'_>) {
-        let mut terms = std::mem::take(self).terms.into_iter();
-        while let Some((_, documents)) = terms.next() {
-            meter.on_shed(6 + documents.count() / 1024, terms.len() * ENTRY_BYTES, observer).await;
+    pub(super) async fn shed(&mut self, meter: &mut SearchMeter) {
+        for (_, documents) in std::mem::take(self).terms {
+            meter.spend(6 + documents.count() / 1024).await;
         }
     }
 }

@@ -204,9 +204,9 @@ impl CoreIndex {
     }
 
     /// Frees all in slices, and leaves an empty index. To drop a large index would hold the core.
-    pub async fn shed(&mut self, meter: &mut SearchMeter, observer: &mut crate::ShedObserver<'_>) {
-        self.dictionary.shed(meter, observer).await;
-        self.table.shed(meter, observer).await;
+    pub async fn shed(&mut self, meter: &mut SearchMeter) {
+        self.dictionary.shed(meter).await;
+        self.table.shed(meter).await;
         for index in self.vectors.values_mut() {
             index.shed(meter).await;
         }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use roaring::RoaringBitmap;
 
 use super::visibility::MaskedDocuments;
+use crate::SearchMeter;
 use crate::analysis::{AnalysedDocument, DocumentRefusal};
-use crate::{SearchMeter, ShedObserver};
 
 /// Entries lie in pages, so that a growing table copies little.
 const PAGE_ENTRIES: usize = 256;
@@ -209,21 +209,16 @@ impl DocumentTable {
     }
 
     /// Frees all, with pauses.
-    pub(super) async fn shed(&mut self, meter: &mut SearchMeter, observer: &mut ShedObserver<'_>) {
+    pub(super) async fn shed(&mut self, meter: &mut SearchMeter) {
         let DocumentTable { pages, numbers, deadlines, shards, .. } = std::mem::take(self);
-        let mut bytes = numbers.len() * size_of::<DocumentEntry>();
-        for (left, _) in (0..numbers.len()).rev().zip(numbers) {
-            meter.on_shed(4, left * LOOKUP_BYTES, observer).await;
-        }
-        for (left, _) in (0..deadlines.len()).rev().zip(deadlines) {
-            meter.on_shed(4, left * DEADLINE_BYTES, observer).await;
+        for _ in numbers.into_iter().map(drop).chain(deadlines.into_iter().map(drop)) {
+            meter.spend(4).await;
         }
         for shard in shards.into_values() {
             meter.spend(16 + shard.count as usize / 64).await;
         }
         for entry in pages.into_iter().flat_map(|page| page.entries).flatten() {
-            bytes = bytes.saturating_sub(size_of::<DocumentEntry>());
-            meter.on_shed(20 + entry.memory_bytes() / 1024, bytes, observer).await;
+            meter.spend(20 + entry.memory_bytes() / 1024).await;
         }
     }
 }

@@ -54,7 +54,7 @@ fn memory_returns_when_documents_go() {
     assert_eq!(world.cores[0].memory_bytes(), empty);
 
     let mut world = filled(1000);
-    assert!(counting_pauses(world.cores[0].shed(&mut world.meter, &mut |_| false)).1 > 5);
+    assert!(counting_pauses(world.cores[0].shed(&mut world.meter)).1 > 5);
     assert_eq!((world.cores[0].memory_bytes(), &*world.search("*", "")), (0, "[0]"));
 }
 

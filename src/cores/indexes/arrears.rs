@@ -20,7 +20,6 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::documents::DocumentSchema;
 use super::pacing::SlicedTask;
-use crate::cores::idle_memory::Shrinkage;
 
 /// For so long a task catches up before another one gets the index.
 const TURN: Duration = Duration::from_millis(2);
@@ -52,7 +51,6 @@ pub(super) struct IndexWork {
     unbuilt: BTreeMap<ShardId, KeyHash>,
     /// Still set after a panic. The index may then be in any state.
     is_changing: bool,
-    shrinkage: Shrinkage,
 }
 
 /// See the file's head.
@@ -73,8 +71,7 @@ pub(super) struct KeptIndex {
 impl IndexWork {
     fn new(schema: &DocumentSchema, store: &Store) -> IndexWork {
         let index = CoreIndex::new(schema.definition.clone(), store.keyspace().seed);
-        let (arrears, unbuilt, shrinkage) = Default::default();
-        IndexWork { index, arrears, done: 0, unbuilt, is_changing: false, shrinkage }
+        IndexWork { index, arrears: IndexArrears::default(), done: 0, unbuilt: BTreeMap::new(), is_changing: false }
     }
 
     /// How many of these shards it has yet to walk.
@@ -146,8 +143,7 @@ impl KeptIndex {
     pub(super) async fn shed(&self, task: &SlicedTask<'_>) {
         let mut work = self.lock().await;
         if !work.is_changing {
-            let IndexWork { index, shrinkage, .. } = &mut *work;
-            task.run(index.shed(&mut SearchMeter::default(), &mut |left| task.on_size(shrinkage, left))).await;
+            task.run(work.index.shed(&mut SearchMeter::default())).await;
         }
     }
 
@@ -178,7 +174,6 @@ impl KeptIndex {
         let (began, mut reached) = (Instant::now(), Ok(false));
         while reached == Ok(false) && began.elapsed() < TURN && !self.is_dropped() {
             reached = task.run(self.step(task, work, goal)).await;
-            task.on_size(&mut work.shrinkage, work.index.memory_bytes());
         }
         work.is_changing = false;
         self.publish(task, work);

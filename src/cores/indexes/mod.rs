@@ -146,7 +146,7 @@ async fn catch_up_all(core: &CoreRc) {
     while std::mem::take(&mut has_more) && !core.stopping() {
         for index in core.all_indexes() {
             if index.is_dropped() {
-                index.shed(&SlicedTask::for_freeing(core)).await;
+                index.shed(&task).await;
                 core.indexes.dropped.borrow_mut().retain(|other| !Rc::ptr_eq(other, &index));
             } else if index.has_work(&core.state.borrow().store) {
                 has_more |= index.work_ahead(&task).await;

@@ -7,7 +7,6 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use crate::cores::CoreRc;
-use crate::cores::idle_memory::Shrinkage;
 use crate::cores::slices::SlicePauses;
 use crate::data::pace::LONG_WORK_SLICE;
 use crate::executor;
@@ -19,19 +18,12 @@ pub(crate) struct SlicedTask<'a> {
     pauses: Cell<SlicePauses>,
     /// Whether the computation is pending because it sleeps. Otherwise it can go on at once.
     is_asleep: Cell<bool>,
-    only_frees: bool,
-    owes_return: Cell<bool>,
 }
 
 impl<'a> SlicedTask<'a> {
     pub(crate) fn new(core: &'a CoreRc) -> SlicedTask<'a> {
-        let (pauses, is_asleep, owes_return) = Default::default();
-        SlicedTask { core, slice_began: Instant::now().into(), pauses, is_asleep, only_frees: false, owes_return }
-    }
-
-    /// One that only frees memory.
-    pub(crate) fn for_freeing(core: &'a CoreRc) -> SlicedTask<'a> {
-        SlicedTask { only_frees: true, ..SlicedTask::new(core) }
+        let (pauses, is_asleep) = Default::default();
+        SlicedTask { core, slice_began: Instant::now().into(), pauses, is_asleep }
     }
 
     /// Runs a computation to its end. It may wait only through [`SlicedTask::sleep`].
@@ -50,22 +42,9 @@ impl<'a> SlicedTask<'a> {
         }
     }
 
-    /// Takes the size of a structure that may shrink. Returns whether its next pause ends the slice with a return.
-    pub(crate) fn on_size(&self, shrinkage: &mut Shrinkage, bytes: usize) -> bool {
-        let is_due = shrinkage.is_due(bytes);
-        self.owes_return.update(|owes| owes || is_due);
-        is_due
-    }
-
     /// Lets the core do other work if this slice is over.
     async fn pause_if_due(&self) {
-        let slice = self.slice_began.get().elapsed();
-        if slice >= LONG_WORK_SLICE || self.owes_return.get() {
-            let give_back = self.core.state.borrow().settings.config.give_memory_back;
-            match self.owes_return.take() {
-                true => self.core.idle_memory.ask(give_back),
-                false => self.core.idle_memory.on_long_work(slice, self.only_frees, give_back),
-            }
+        if self.slice_began.get().elapsed() >= LONG_WORK_SLICE {
             let mut pauses = self.pauses.take();
             pauses.pause(self.core).await;
             self.pauses.set(pauses);
