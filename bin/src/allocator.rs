@@ -22,6 +22,7 @@ use std::ptr::null_mut;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
 
 use gridkv::engine::collection::AllocatorPage;
 use libmimalloc_sys::{mi_block_visit_fun, mi_heap_area_t, mi_heap_t, mi_option_set, mi_theap_get_default, mi_theap_t};
@@ -43,6 +44,9 @@ const LEAST_RETURNED_KIB: c_long = 64;
 /// After a multiple of this time, any thread that allocates returns all free pages. The cores ask much sooner if there
 /// are many.
 const PURGE_DELAY_MS: c_long = 60_000;
+/// A look at the pages of a core may take so long, and so much longer for each page.
+const LONGEST_LOOK: Duration = Duration::from_millis(4);
+const LOOK_PER_PAGE: Duration = Duration::from_nanos(500);
 
 /// The thread that returns free pages whenever it is unparked.
 static PURGER: OnceLock<Thread> = OnceLock::new();
@@ -129,21 +133,31 @@ pub(crate) fn give_back() {
     purger.into_iter().for_each(Thread::unpark);
 }
 
-/// The pages of the calling thread that are not full.
+/// The pages of the calling thread that are not full; none if the look takes too long.
+///
+/// mimalloc goes through all blocks that were freed since the last look, and a search frees millions in a second. A
+/// look that gives up has done a part of that for the next one.
 pub(crate) fn pages_with_holes() -> Vec<AllocatorPage> {
-    let mut count = 0;
-    visit_pages(&mut |_| count += 1);
+    let (mut count, mut deadline) = (0, Instant::now() + LONGEST_LOOK);
+    let is_in_time = visit_pages(&mut |page| {
+        (count, deadline) = (count + usize::from(page.used < page.blocks), deadline + LOOK_PER_PAGE);
+        Instant::now() < deadline
+    });
+    if !is_in_time {
+        return Vec::new();
+    }
     let mut pages = Vec::with_capacity(count);
     visit_pages(&mut |page| {
-        if pages.len() < pages.capacity() {
+        if page.used < page.blocks && pages.len() < pages.capacity() {
             pages.push(page);
         }
+        true
     });
     pages
 }
 
-/// `look` must neither allocate nor free: mimalloc is walking its lists of pages.
-fn visit_pages(mut look: &mut dyn FnMut(AllocatorPage)) {
+/// Returns false if `look` has ended the visit. That must neither allocate nor free: mimalloc is walking its pages.
+fn visit_pages(mut look: &mut dyn FnMut(AllocatorPage) -> bool) -> bool {
     unsafe extern "C" fn visit(
         _: *const mi_heap_t,
         area: *const mi_heap_area_t,
@@ -152,17 +166,13 @@ fn visit_pages(mut look: &mut dyn FnMut(AllocatorPage)) {
         look: *mut c_void,
     ) -> bool {
         // SAFETY: mimalloc passes an area that is valid during this call, and the argument from below.
-        let (area, look) = unsafe { (&*area, &mut *look.cast::<&mut dyn FnMut(AllocatorPage)>()) };
-        // `used` counts blocks, whatever the documentation of the binding says.
+        let (area, look) = unsafe { (&*area, &mut *look.cast::<&mut dyn FnMut(AllocatorPage) -> bool>()) };
         let (block_bytes, used) = (area.full_block_size, area.used);
         let blocks = area.reserved / block_bytes.max(1);
-        if used < blocks {
-            look(AllocatorPage { start: area.blocks.addr(), block_bytes, blocks, used });
-        }
-        true
+        look(AllocatorPage { start: area.blocks.addr(), block_bytes, blocks, used })
     }
     // SAFETY: the heap is this thread's, both callers leave it alone meanwhile, and `look` outlives the call.
-    unsafe { mi_theap_visit_blocks(mi_theap_get_default(), false, Some(visit), (&raw mut look).cast()) };
+    unsafe { mi_theap_visit_blocks(mi_theap_get_default(), false, Some(visit), (&raw mut look).cast()) }
 }
 
 impl NodeAllocator {
