@@ -8,8 +8,8 @@
 //! small group, or with a small `maxmemory`, gets none. The latter also returns free pages at once: those that
 //! mimalloc keeps for later would take up to 20 MiB a core.
 //!
-//! Each free page costs a system call, and a dropped index leaves thousands at once. So a thread of its own returns
-//! them, and no core waits for that.
+//! Each free page costs a system call, and a dropped index leaves thousands at once. So a thread of its own, the
+//! *purger*, returns them. A core does so itself only for a very large block, or with a small `maxmemory`.
 //!
 //! It moves no block. It only lists its pages with holes, and the cores move their collections out of those.
 
@@ -44,6 +44,9 @@ const LEAST_RETURNED_KIB: c_long = 64;
 /// After a multiple of this time, any thread that allocates returns all free pages. The cores ask much sooner if there
 /// are many.
 const PURGE_DELAY_MS: c_long = 60_000;
+/// A core asks once a second at most, and free pages count against `maxmemory`. So the purger goes on for as long.
+const PURGES: usize = 10;
+const BETWEEN_PURGES: Duration = Duration::from_millis(100);
 /// A look at the pages of a core may take so long, and so much longer for each page.
 const LONGEST_LOOK: Duration = Duration::from_millis(4);
 const LOOK_PER_PAGE: Duration = Duration::from_nanos(500);
@@ -87,12 +90,8 @@ fn count() {
 
 /// Adapts the allocator to the control group of the process, if it has one. The first thing that `main` does.
 pub(crate) fn start() {
-    // SAFETY: it takes no pointer, and no other thread runs yet that could read an option meanwhile.
-    unsafe {
-        // A core keeps its full pages. Otherwise they would belong to no thread, and none would see their holes.
-        mi_option_set(libmimalloc_sys::mi_option_page_full_retain, -1);
-        mi_option_set(libmimalloc_sys::mi_option_arena_purge_min_size, LEAST_RETURNED_KIB);
-    }
+    // SAFETY: it takes no pointer, and no other thread runs yet that could read the option meanwhile.
+    unsafe { mi_option_set(libmimalloc_sys::mi_option_arena_purge_min_size, LEAST_RETURNED_KIB) }
     if let Some(group) = gridkv::config::SystemMemory::read().group {
         let large = usize::try_from(group / PART_OF_GROUP).unwrap_or(usize::MAX);
         // No other thread runs yet, and no large block is in use: none is freed otherwise than it was made.
@@ -120,8 +119,11 @@ pub(crate) fn fit_to(max_memory: u64) {
 fn purge_when_unparked() {
     loop {
         thread::park();
-        // SAFETY: it takes no pointer, may be called at any time on any thread, and touches only free pages.
-        unsafe { libmimalloc_sys::mi_arenas_purge() }
+        for _ in 0..PURGES {
+            // SAFETY: it takes no pointer, may be called at any time on any thread, and touches only free pages.
+            unsafe { libmimalloc_sys::mi_arenas_purge() }
+            thread::sleep(BETWEEN_PURGES);
+        }
     }
 }
 
@@ -133,7 +135,8 @@ pub(crate) fn give_back() {
     purger.into_iter().for_each(Thread::unpark);
 }
 
-/// The pages of the calling thread that are not full; none if the look takes too long.
+/// The pages of the calling thread that are not full; none if the look takes too long. A full page belongs to no
+/// thread, and returns to the one that has filled it when that frees a block there.
 ///
 /// mimalloc goes through all blocks that were freed since the last look, and a search frees millions in a second. A
 /// look that gives up has done a part of that for the next one.

@@ -31,8 +31,9 @@ ensure_cross() {
 
 # use_rust_for TARGET: puts a Rust with that standard library on the PATH. It is rustup's, or else one of conda-forge.
 use_rust_for() {
-    local version own=$TARGET/tools/rust
+    local version own
     version=$(rust_wanted)
+    own=$TARGET/tools/rust-cross-$version
     if [ -d "$(rustc --print target-libdir --target "$1")" ]; then return; fi
     if [ ! -d "$own/lib/rustlib/$1" ]; then
         if have rustup && timeout 120 rustup target add "$1" >/dev/null 2>&1; then return; fi

@@ -42,6 +42,7 @@ test_examples() {
         if [ "$code" = 0 ]; then
             "$installer"
         else
+            said=${said##*skipped: }
             skip_part "the example for $language: ${said##*error: }"
             chosen+=" and not [$language]"
         fi

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use data_encoding::BASE64;
 use gridkv_net::line::OneLine;
 use md5::{Digest, Md5};
-use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::actions::{ListObjectsV2, ListObjectsV2Response};
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use ureq::http::Response;
 use ureq::{Agent, Body};
@@ -235,8 +235,7 @@ impl BackupPlace for BucketPlace {
             };
             let xml = self.ask(("listed", folder), LONGEST_XML, |_| false, send)?.content.bytes;
             let xml = String::from_utf8_lossy(&xml);
-            let page = ListObjectsV2::parse_response(&xml).ok().filter(|_| xml.contains("ListBucketResult"));
-            let page = page.ok_or_else(|| {
+            let page = read_list(&xml).ok_or_else(|| {
                 Refusal::new(format!("{} cannot be listed: the reply is no list of S3", self.shown(folder)))
                     .with_hint("check AWS_ENDPOINT_URL")
             })?;
@@ -259,5 +258,28 @@ impl BackupPlace for BucketPlace {
             self.agent.delete(self.bucket.delete_object(Some(keys), &object).sign(SIGNED_FOR).as_str()).call()
         };
         self.ask(("removed", name), LONGEST_XML, BucketReply::lacks_object, send).map(drop)
+    }
+}
+
+/// The library refuses a whole list for one time in another format than that of S3. Such a list gets no times.
+fn read_list(xml: &str) -> Option<ListObjectsV2Response> {
+    let without_times = |_| ListObjectsV2::parse_response(&xml.replace("LastModified>", "Unread>"));
+    ListObjectsV2::parse_response(xml).or_else(without_times).ok().filter(|_| xml.contains("ListBucketResult"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_with_a_time_in_another_format_still_has_its_objects() {
+        for (time, seconds) in [("1970-01-01T00:01:00.000Z", Some(60)), ("Thu, 01 Jan 1970 00:01:00 GMT", None)] {
+            let xml = format!(
+                "<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Contents><Key>k</Key>\
+                 <LastModified>{time}</LastModified><Size>7</Size></Contents></ListBucketResult>"
+            );
+            let object = read_list(&xml).unwrap().contents.remove(0);
+            assert_eq!((object.size, object.last_modified.map(|time| time.as_second())), (Some(7), seconds));
+        }
     }
 }
