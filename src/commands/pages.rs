@@ -67,7 +67,10 @@ where
     async move {
         let _counted = counted;
         let bytes = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| commands::after_panic(&core));
-        commands::give(&core, conn, slot, bytes);
+        if let Some(connections) = &mut *core.connections.borrow_mut() {
+            connections.made_for_parts(conn, slot, bytes);
+        }
+        core.kick();
     }
 }
 

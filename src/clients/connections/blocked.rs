@@ -5,8 +5,6 @@
 use std::time::Instant;
 
 use gridkv_engine::Millis;
-use gridkv_engine::buffer::LONG;
-use gridkv_engine::reply::LongReply;
 use gridkv_net::ring::ConnId;
 use gridkv_net::session::Session;
 
@@ -68,9 +66,6 @@ impl Connections {
         // The wait is no idleness.
         conn.client.last_active = now;
         self.end_wait(id);
-        match reply.unwrap_or_default() {
-            bytes if bytes.len() < LONG => self.made(id, slot, bytes),
-            bytes => self.answer_in_part(id.to_bits(), slot, &[], LongReply::whole(bytes)),
-        }
+        self.made_for_parts(id, slot, reply.unwrap_or_default());
     }
 }

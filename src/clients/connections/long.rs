@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use gridkv_engine::Millis;
+use gridkv_engine::buffer::LONG;
 use gridkv_engine::reply::LongReply;
 use gridkv_net::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::Frame;
@@ -89,7 +90,16 @@ impl Connections {
         }
     }
 
-    /// The same for one that belongs to no run, of which `head` is written.
+    /// As [`Connections::made`], but a long reply is copied in parts. So its session cannot look into it.
+    pub(crate) fn made_for_parts(&mut self, id: ConnId, slot: u32, bytes: Vec<u8>) {
+        if bytes.len() >= LONG && live(&mut self.table.conns, id).is_some_and(|conn| conn.session().is_some()) {
+            self.answer_in_part(id.to_bits(), slot, &[], LongReply::whole(bytes));
+        } else {
+            self.made(id, slot, bytes);
+        }
+    }
+
+    /// As [`Connections::answer_long`] for one that belongs to no run, of which `head` is written.
     pub(super) fn answer_in_part(&mut self, conn: u64, slot: u32, head: &[u8], rest: LongReply) {
         let id = ConnId::from_bits(conn);
         let Some(conn) = live(&mut self.table.conns, id) else { return };

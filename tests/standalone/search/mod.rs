@@ -98,6 +98,20 @@ fn a_cursor_is_deleted_also_while_a_page_is_made_and_a_drop_leaves_no_old_docume
 }
 
 #[test]
+fn a_long_reply_comes_whole_and_keeps_its_place_in_a_pipeline() {
+    let node = Node::with_cores(2);
+    let (client, long) = (&mut node.connect(), "x".repeat(5 << 20));
+    assert_eq!(ask(client, "FT.CREATE i SCHEMA n NUMERIC"), Reply::ok());
+    assert_eq!(client.call(&["HSET", "k", "n", "1", "text", &long]), Reply::Integer(2));
+    let search = encode(&["FT.SEARCH", "i", "*", "RETURN", "1", "text"]);
+    client.send_raw(&[search, encode(&["INCR", "count"])].concat().repeat(2));
+    for count in 1..=2 {
+        assert!(crate::support::resp::text(&client.receive().elements()[2].elements()[1]) == long);
+        assert_eq!(client.receive(), Reply::Integer(count));
+    }
+}
+
+#[test]
 fn a_user_finds_only_keys_that_it_may_read() {
     let node = Node::with_cores(2);
     let (admin, ann) = (&mut node.connect(), &mut node.connect());
