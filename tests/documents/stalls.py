@@ -27,8 +27,8 @@ from servers import ORDER, Command, Server, encoded, fill_products, minified
 
 LONGEST_STALL = 0.020
 SAMPLE = 0.001
-# The functions with which the versions of Linux clear pages.
-CLEARING = ("clear_page", "init_pages", "kernel_init_pages")
+# The functions with which the versions of Linux clear pages. The last one has that inlined for small pages.
+CLEARING = ("clear_page", "init_pages", "kernel_init_pages", "post_alloc_hook")
 # The kernel notes when a reply arrives, so a client that gets its CPU late measures no longer a wait.
 SO_TIMESTAMPNS = 35
 

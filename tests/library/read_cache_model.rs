@@ -2,7 +2,7 @@
 //! allows (loom). The counters are the product's; around them stand an owner with two keys and a reader with a cache.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use gridkv::engine::changes::{ChangeStamp, ChangeTable, ChangeTracker, SharedWord};
 use gridkv::engine::hash::KeyHash;
@@ -52,6 +52,8 @@ struct ModelWorld {
     owner: Mutex<ModelOwner>,
     /// The last value whose write has completed, or that a read has returned.
     known: AtomicU64,
+    /// For all runs of a model. A panic within one would drop the locks of its other threads outside loom, and abort.
+    has_old_read: Arc<AtomicBool>,
 }
 
 impl ModelWorld {
@@ -85,7 +87,7 @@ impl ModelWorld {
         let least = self.known.load(Ordering::Acquire);
         let hit = cache.filter(|(_, stamp)| self.table.current(KEY) == *stamp);
         let (value, _) = *cache.insert(hit.unwrap_or_else(|| self.fetch()));
-        assert!(value >= least, "a read is out of date");
+        self.has_old_read.fetch_or(value < least, Ordering::Relaxed);
         self.known.fetch_max(value, Ordering::AcqRel);
     }
 }
@@ -94,10 +96,18 @@ impl ModelWorld {
 fn check(conduct: OwnerConduct, readers: usize, reads: usize, writes: fn(&ModelWorld)) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = (readers > 1).then_some(2);
+    let has_old_read = Arc::new(AtomicBool::new(false));
+    let verdict = has_old_read.clone();
     model.check(move || {
         let table = ChangeTable::new(2);
         let owner = Mutex::new(ModelOwner { tracker: ChangeTracker::new(table.clone()), value: 0 });
-        let world = Arc::new(ModelWorld { conduct, table, owner, known: AtomicU64::new(0) });
+        let world = Arc::new(ModelWorld {
+            conduct,
+            table,
+            owner,
+            known: AtomicU64::new(0),
+            has_old_read: has_old_read.clone(),
+        });
         let reader = |_| {
             let world = world.clone();
             thread::spawn(move || {
@@ -109,6 +119,7 @@ fn check(conduct: OwnerConduct, readers: usize, reads: usize, writes: fn(&ModelW
         writes(&world);
         readers.into_iter().for_each(|reader| reader.join().unwrap());
     });
+    assert!(!verdict.load(Ordering::Relaxed), "a read is out of date");
 }
 
 fn write_and_clear(world: &ModelWorld) {
