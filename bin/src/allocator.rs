@@ -11,7 +11,7 @@
 //! Each free page costs a system call, and a dropped index leaves thousands at once. So a thread of its own, the
 //! *purger*, returns them. A core does so itself only for a very large block, or with a small `maxmemory`.
 //!
-//! It moves no block. It only lists its pages with holes, and the cores move their collections out of those.
+//! The allocator moves no block. It only lists its pages with holes, and the cores move their collections out of those.
 
 #![allow(unsafe_code)]
 
