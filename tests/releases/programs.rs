@@ -65,3 +65,11 @@ mod r34661fe2 {
     mod api;
     #[path = "examples/04_low_latency/main.rs"] mod low_latency;
 }
+
+// Its other examples are those of 34661fe2.
+#[rustfmt::skip]
+#[path = "864bf68e"]
+mod r864bf68e {
+    mod api;
+    #[path = "examples/05_large_cluster/main.rs"] mod large_cluster;
+}

@@ -41,7 +41,8 @@ def start(stack: ExitStack, *command: str) -> subprocess.Popen[bytes]:
 def record(stack: ExitStack, name: str, node: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
         source, target = (str(it.getsockname()[1]) for it in (one, other))
-    start(stack, node, "--listen", f"127.0.0.1:{source}", "--peer-listen", "none", "--http", "none", "--cores", "1")
+    alone = ["--peer-listen", "none", "--http", "none", "--cores", "1", "--backend", "memory"]
+    start(stack, node, "--listen", f"127.0.0.1:{source}", *alone)
     start(stack, "redis-server", "--bind", "127.0.0.1", "--port", target, "--save", "")
     until(source, "DBSIZE", "0")
     until(target, "DBSIZE", "0")

@@ -8,7 +8,7 @@ scripts/record-release runs it, with that release's gridkv-node, on Linux with t
 its files are the promise. A recording is a folder with
 
     recording.json   its kind, the flags of its nodes, their directories and peer addresses, cursors of the feed,
-                     the rules of `together` if they have changed, and whether it has functions and a catalog
+                     the rules of `together` if they have changed, and whether it has functions, indexes and a catalog
     keys.tsv         what clients stored: database, key, expiry in Unix ms or 0, and the value as count and pattern
 
 keys.tsv comes from the commands that were sent, and is compared with what the release itself answers. For a
@@ -107,6 +107,12 @@ class Node:
             return [self.reply() for _ in range(int(rest))]
         raise RuntimeError(line)
 
+    def answers(self) -> bool:
+        try:
+            return self.call("GET", "any") is None
+        except RuntimeError as refusal:
+            return "NOAUTH" in str(refusal)
+
     def select(self, database: int) -> None:
         self.call("SELECT", database)
         self.database = database
@@ -143,6 +149,10 @@ class Node:
                 parts = self.call("ZRANGE", key, 0, -1, "WITHSCORES")
             case b"stream":
                 parts = [self.call("XRANGE", key, "-", "+"), self.call("XPENDING", key, "group")]
+            case b"ReJSON-RL":
+                parts = [self.call("JSON.GET", key)]
+            case b"MBbloom--":
+                parts = [self.call("BF.CARD", key), self.call("BF.MEXISTS", key, "first", "later", "never")]
             case _:
                 return self.call("GET", key)
         return b":".join([kind, *flat(parts)])
@@ -222,6 +232,7 @@ class Release:
         self.has_own_groups = b"--read-leases" in self.run("--help")
         # With it came cluster version 10, and the sequence of a cluster.
         self.has_sequence = b"--pipeline-order" in self.run("--help")
+        # With them came documents, filters, indexes, the backup tool, and joint writes that name their members.
         self.has_further_databases = b"--databases" in self.run("--help")
         self.databases = 1 if self.is_first else 16
 
@@ -230,14 +241,16 @@ class Release:
 
     @contextmanager
     def node(self, directory: Path, flags: list[str], keys: Keys, cores: int = 1, peer: str = "none") -> Iterator[Node]:
+        """With an empty `peer`, the node has the release's default."""
         with socket.create_server(("127.0.0.1", 0)) as free:
             port = free.getsockname()[1]
-        own = ["--listen", f"127.0.0.1:{port}", "--http", "none", "--peer-listen", peer, "--cores", str(cores)]
+        own = ["--listen", f"127.0.0.1:{port}", "--http", "none", "--cores", str(cores)]
+        own += ["--peer-listen", peer] if peer else []
         command = [str(self.program), *own, "--dir", str(directory), "--log-level", "error", *flags]
         process = subprocess.Popen(command)
         try:
             node = Node(process, port, directory, keys)
-            until("the node answers", lambda: process.poll() is not None or node.call("GET", "any") is None)
+            until("the node answers", lambda: process.poll() is not None or node.answers())
             assert process.poll() is None, "the node has ended"
             yield node
             if process.poll() is None:
@@ -377,6 +390,105 @@ def write_catalog(node: Node) -> None:
     node.call("CONFIG", "SET", "slowlog-log-slower-than", 7777)
 
 
+def write_documents(node: Node, mark: bytes) -> None:
+    node.edit("JSON.SET", mark + b":json", "$", '{"name":"Gr\u00fc\u00dfe","stock":[1,2.5,null],"deep":{"is":true}}')
+    node.edit("JSON.SET", mark + b":long-json", "$", json.dumps({f"field {n}": "." * 40 for n in range(130)}))
+    node.call("BF.RESERVE", mark + b":bloom", "0.01", 4)
+    node.edit("BF.ADD", mark + b":bloom", "first")
+
+
+def edit_documents(node: Node, mark: bytes) -> None:
+    """Replaces parts of elements that an earlier file has, and lets the filter grow."""
+    node.edit("JSON.ARRAPPEND", mark + b":json", "$.stock", '"more"')
+    node.edit("JSON.DEL", mark + b":json", "$.deep")
+    node.edit("JSON.SET", mark + b":long-json", '$["field 70"]', "70")
+    node.edit("BF.MADD", mark + b":bloom", "later", *range(8))
+    node.expire(mark + b":json", YEAR_2100)
+
+
+def write_indexes(node: Node) -> None:
+    """The index `shop` with the alias `current` and one hit, an index of documents, and one that is dropped."""
+    schema: list[Word] = ["name", "TEXT", "tags", "TAG", "price", "NUMERIC", "SORTABLE", "at", "GEO"]
+    schema += ["like", "VECTOR", "HNSW", 6, "TYPE", "FLOAT32", "DIM", 2, "DISTANCE_METRIC", "L2"]
+    for name in ("shop", "dropped"):
+        node.call("FT.CREATE", name, "ON", "HASH", "PREFIX", 1, "item:", "SCHEMA", *schema)
+    node.call("FT.CREATE", "notes", "ON", "JSON", "PREFIX", 1, "note:", "SCHEMA", "$.text", "AS", "text", "TEXT")
+    node.call("FT.ALIASADD", "current", "shop")
+    node.call("FT.DROPINDEX", "dropped")
+    node.edit("HSET", b"item:1", "name", "hiking boots", "tags", "outdoor", "price", 90)
+    node.edit("HSET", b"item:2", "name", "hiking map", "tags", "paper", "price", 9)
+
+
+def format_of(directory: Path) -> int:
+    return int(re.findall(r"^format = (\d+)$", (directory / "data/layout").read_text(), re.MULTILINE)[0])
+
+
+def record_default(release: Release, work: Path, name: str, flags: list[str]) -> None:
+    """A node that was told little more than its directory. It has a peer port, and is a cluster of one.
+
+    With a password, only its map has the users and settings. recording.json says what the release shows after a start.
+    """
+    directory, has_password = work / name, name.endswith("password")
+    keys: Keys = {}
+    about: dict[str, Any] = {"kind": "default", "flags": flags, "catalog": not has_password}
+    with release.node(directory, flags, keys, peer="") as node:
+        write_round(node, b"a")
+        write_collections(node, b"a", 4)
+        load_functions(node)
+        write_indexes(node)
+        if has_password:
+            about["settings"] = {"maxmemory-policy": "allkeys-lru", "server-mode": "standalone"}
+            node.call("CONFIG", "SET", *(word for pair in about["settings"].items() for word in pair))
+            node.call("ACL", "SETUSER", "late", "on", ">sesame", "~shop:*", "+@read")
+            node.call("CONFIG", "SET", "requirepass", about.setdefault("password", "open"))
+        else:
+            write_catalog(node)
+        if flags:
+            node.snapshot()
+            edit_collections(node, b"a")
+        node.verify(release.databases)
+        node.end(signal.SIGTERM if has_password == bool(flags) else signal.SIGKILL)
+    if not flags:
+        keys.clear()
+    with release.node(Path(shutil.copytree(directory, work / f"{name}-again")), flags, keys, peer="") as node:
+        if has_password:
+            node.call("AUTH", about["password"])
+        about["functions"], about["indexes"] = bool(node.call("FUNCTION", "LIST")), bool(node.call("FT._LIST"))
+        about["is_redis_cluster"] = b"cluster_enabled:1" in node.call("INFO", "cluster")
+        node.verify(release.databases)
+    release.keep(name, about, {"dir": directory}, keys=keys)
+
+
+def record_documents(release: Release, work: Path) -> None:
+    """Documents, filters and indexes: in a directory, in its backup, and in two backups of the backup tool."""
+    directory, place, flags = work / "documents", work / "place", ["--backend", "file", "--shards", "32"]
+    keys: Keys = {}
+    with release.node(directory, flags, keys, peer=f"127.0.0.1:{PEER_PORT}") as node:
+        write_round(node, b"a")
+        write_databases(node, b"a")
+        write_collections(node, b"a", 130)
+        write_documents(node, b"a")
+        load_functions(node)
+        write_indexes(node)
+        write_catalog(node)
+        node.snapshot()
+        release.run("backup", "--to", place, "--node", f"127.0.0.1:{node.port}")
+        write_over(node, b"a")
+        edit_collections(node, b"a")
+        edit_documents(node, b"a")
+        write_documents(node, b"b")
+        release.run("backup", "--to", place, "--node", f"127.0.0.1:{node.port}")
+        backup, _ = node.back_up(release)
+        node.verify(release.databases)
+        node.end(signal.SIGKILL)
+    about = {"flags": flags, "functions": True, "indexes": True, "catalog": True}
+    release.keep("documents", {"kind": "node", **about, "catalog": False}, {"dir": directory}, keys=keys)
+    release.keep("documents-backup", {"kind": "backup", **about, "catalog": False}, {"dir": backup}, keys=keys)
+    release.keep("place", {"kind": "place", **about}, {}, keys=keys)
+    # Its folder `backups` is no leftover.
+    shutil.copytree(place, release.to / "place/dir")
+
+
 def record_file(release: Release, work: Path) -> None:
     """Snapshots and logs of two cores, and the log of one core that was killed."""
     directory, flags = work / "file", ["--backend", "file"]
@@ -471,21 +583,29 @@ NO_LEARNING = "--together-learning=false"
 # The formats with changed rules. A node that is alone changes them by a joint write, which adds 8, and a member of a
 # cluster has notes, which add 1. So no node writes 17, 19, 21 or 23. Groups of their own add 32 to each.
 LATER_FORMATS = [18, 20, 22, 24, *range(25, 33)]
+# Joint writes that name their members add 128. With eleven features, a release records each of them and all together.
+NEWEST_FORMATS = [2, 3, 5, 56, 137, 192]
+
+
+def send_job(node: Node, queue: bytes, number: int) -> None:
+    """Sends a script on two keys of a queue. A node learns from its locks."""
+    keys, value = (b"%s:last" % queue, b"%s:job:%d" % (queue, number)), b"job %d" % number
+    node.send("EVAL", "for _, key in ipairs(KEYS) do redis.call('set', key, ARGV[1]) end", 2, *keys, value)
+    node.keys.update({(0, key): (value, 0) for key in keys})
 
 
 def learn_own_groups(node: Node) -> None:
     """Runs two queues, until one has a group of its own."""
+    # A cluster learns nothing while a sequencer has all primaries.
+    with suppress(RuntimeError):
+        node.call("CLUSTER", "GRIDKV", "SEQUENCE", "OFF")
 
     def run_jobs() -> bool:
         # A pipeline reaches the rate for learning on a busy machine, too.
         jobs = list(product(range(12), (b"mail", b"post"))) * 2
         for n, queue in jobs:
-            node.send("MULTI")
-            for key in (b"%s:last" % queue, b"%s:job:%d" % (queue, n)):
-                node.send("SET", key, b"job %d" % n)
-                node.keys[0, key] = (b"job %d" % n, 0)
-            node.send("EXEC")
-        for _ in range(4 * len(jobs)):
+            send_job(node, queue, n)
+        for _ in jobs:
             node.reply()
         return any(rule.get("group") for rule in node.together("LIST")["rules"])
 
@@ -522,7 +642,7 @@ def record_format(release: Release, work: Path, number: int) -> None:
     keys: Keys = {}
     about: dict[str, Any] = {"flags": flags, "functions": True}
     peer = f"127.0.0.1:{PEER_PORT}" if has_notes else "none"
-    if number > 32:
+    if (number - 1) & 32:
         if has_joint:
             with release.node(directory, flags, keys, cores=2, peer=peer) as node:
                 learn_own_groups(node)
@@ -547,13 +667,13 @@ def record_format(release: Release, work: Path, number: int) -> None:
         if has_joint:
             write_jointly(node, b"b")
         load_functions(node)
-        if number in (32, 64):
+        if number in (32, 64, 192):
             write_catalog(node)
             about["catalog"] = True
-        backup = node.back_up(release) if number in (5, 11, 32, 64) else None
+        backup = node.back_up(release) if number in (5, 11, 32, 64, 192) else None
         node.verify(release.databases)
         node.end(signal.SIGKILL)
-    assert f"format = {number}\n" in (directory / "data/layout").read_text(), f"{name} has another format"
+    assert format_of(directory) == number, f"{name} has the format {format_of(directory)}"
     release.keep(name, {"kind": "node", **about}, {"dir": directory}, keys=keys)
     if backup:
         release.keep(f"{name}-backup", {"kind": "backup", **about}, {"dir": backup[0]}, keys=backup[1])
@@ -587,10 +707,8 @@ def record_learned(release: Release, work: Path) -> None:
 
         def run_jobs() -> Any:
             for n in range(12):
-                node.call("MULTI")
-                for key in (b"jobs:last", b"jobs:job:%d" % n):
-                    node.set(key, b"job %d" % n)
-                node.call("EXEC")
+                send_job(node, b"jobs", n)
+                node.reply()
             return node.together("LIST")["rules"]
 
         write_strings(node, b"a")
@@ -685,12 +803,19 @@ def kill_within_transactions(release: Release, nodes: list[Node]) -> dict[str, A
     return {}
 
 
-def kill_within_batch(release: Release, nodes: list[Node]) -> dict[str, Any]:
-    """Kills a cluster whose sequencer has logged a batch that no replica has. It writes values that the keys have."""
-
+def sequencer_of(nodes: list[Node]) -> Node:
     def sequencers() -> list[Node]:
         states = [json.loads(node.call("CLUSTER", "GRIDKV", "STATUS")) for node in nodes]
         return [nodes[n] for n, status in enumerate(states) if status["sequence"]["sequencer"] == status["me"]]
+
+    nodes[0].call("CLUSTER", "GRIDKV", "SEQUENCE", "ON")
+    until("there is a sequencer", sequencers)
+    [sequencer] = sequencers()
+    return sequencer
+
+
+def kill_within_batch(_: Release, nodes: list[Node], databases: int = 1) -> dict[str, Any]:
+    """Kills a cluster whose sequencer has logged a batch that no replica has. It writes values that the keys have."""
 
     def write(mark: bytes) -> list[bytes]:
         pairs = {b"%s:%d" % (mark, n): b"value %d" % n for n in range(12)}
@@ -702,14 +827,12 @@ def kill_within_batch(release: Release, nodes: list[Node]) -> dict[str, Any]:
     def logged() -> int:
         return sum(len(log.read_bytes().rstrip(b"\0")) for log in sequencer.directory.glob("data/*.log"))
 
-    nodes[0].call("CLUSTER", "GRIDKV", "SEQUENCE", "ON")
-    until("there is a sequencer", sequencers)
-    [sequencer] = sequencers()
+    sequencer = sequencer_of(nodes)
     write(b"a")
     for node in nodes:
         node.snapshot()
     words = write(b"b")
-    sequencer.verify(1)
+    sequencer.verify(databases)
     for node in nodes:
         if node is not sequencer:
             node.process.send_signal(signal.SIGSTOP)
@@ -717,6 +840,54 @@ def kill_within_batch(release: Release, nodes: list[Node]) -> dict[str, Any]:
     sequencer.send("MSET", *words)
     until("the batch is in the log", lambda: logged() > before + len(b"".join(words)))
     return {}
+
+
+def kill_within_drain(_: Release, nodes: list[Node]) -> dict[str, Any]:
+    """Kills a cluster while the shards of its last node move to the others."""
+    first = nodes[0]
+    write_collections(first, b"a", 4)
+    for n in range(64):
+        first.set(b"a:%d" % n, b"value %d" % n, n % 2 * YEAR_2100)
+    first.call("CLUSTER", "GRIDKV", "DRAIN", json.loads(nodes[-1].call("CLUSTER", "GRIDKV", "STATUS"))["me"])
+    while not (status := json.loads(nodes[-1].call("CLUSTER", "GRIDKV", "STATUS")))["shards"]["moving"]:
+        if not status["here"]["copies"]:
+            raise MomentMissed
+    kill_at_once(nodes)
+    return {}
+
+
+EVERYTHING = ["--shards", "32", "--backend", "file", "--databases", "255", *RULES]
+
+
+def write_alone(release: Release, directory: Path, flags: list[str], keys: Keys, peer: str) -> None:
+    """Lets the first node of a cluster raise its format by all that a node does while it is alone."""
+    with release.node(directory, [flag for flag in flags if flag != NO_LEARNING], keys, cores=2, peer=peer) as node:
+        learn_own_groups(node)
+        write_jointly(node, b"a")
+        node.select(16)
+        write_round(node, b"a")
+        # A flush of so many keys of one core, beside other databases, leaves a mark.
+        node.select(9)
+        for part in range(20):
+            node.call("MSET", *(word for n in range(1000) for word in (b"{long}%d:%d" % (part, n), b"")))
+        node.flush()
+        node.snapshot()
+
+
+def fill_everything(release: Release, nodes: list[Node]) -> dict[str, Any]:
+    """Gives the first node the last format, and kills the cluster within a batch."""
+    first = nodes[0]
+    write_strings(first, b"c")
+    write_collections(first, b"c", 4)
+    write_documents(first, b"c")
+    load_functions(first)
+    write_indexes(first)
+    write_catalog(first)
+    rules = first.settled_rules()
+    first.verify(255)
+    kill_within_batch(release, nodes, 255)
+    assert format_of(first.directory) == 2048, f"the first node has the format {format_of(first.directory)}"
+    return {"functions": True, "indexes": True, "catalog": True, "rules": rules}
 
 
 def until_caught(record: Callable[..., None], release: Release, work: Path, *more: Any) -> None:
@@ -789,6 +960,8 @@ def record_cluster(
     keys: Keys = {}
     with ExitStack() as stack:
         nodes = []
+        if fill is fill_everything:
+            write_alone(release, directories["node0"], flags + own[0], keys, peers[0])
         for n, directory in enumerate(directories.values()):
             seed = ["--seed", peers[0]] if n else []
             nodes.append(stack.enter_context(release.node(directory, flags + own[n] + seed, keys, peer=peers[n])))
@@ -908,8 +1081,10 @@ def main() -> None:
             record_access(release, work)
         if release.has_collections:
             # The later formats have all kinds of records that the earlier ones have.
-            for number in LATER_FORMATS if release.has_learning else range(1, 17):
-                record_format(release, work, number + 32 * release.has_own_groups)
+            later = [number + 32 * release.has_own_groups for number in LATER_FORMATS]
+            formats = later if release.has_learning else list(range(1, 17))
+            for number in NEWEST_FORMATS if release.has_further_databases else formats:
+                record_format(release, work, number)
             record_cold_collections(release, work)
             replicated = ["--shards", "32", "--backend", "file", *RULES]
             record_cluster(release, work, "cluster-replicated", replicated, 3, fill_replicas)
@@ -922,8 +1097,17 @@ def main() -> None:
         if release.has_sequence:
             synced = ["--shards", "32", "--backend", "file", "--fsync", "always"]
             record_cluster(release, work, "cluster-batches", synced, 3, kill_within_batch)
+            # With more nodes than copies, all nodes have primaries.
+            record_cluster(release, work, "cluster-spread-batches", synced, 4, kill_within_batch)
+            until_caught(record_cluster, release, work, "cluster-replicated-moving", synced, 3, kill_within_move)
+            until_caught(record_cluster, release, work, "cluster-draining", synced, 4, kill_within_drain)
         if release.has_further_databases:
             record_further_databases(release, work)
+            record_documents(release, work)
+            record_cluster(release, work, "cluster-everything", [*EVERYTHING, NO_LEARNING], 3, fill_everything)
+            for name, flags in (("default-in-memory", []), ("default-on-disk", ["--backend", "file"])):
+                record_default(release, work, name, flags)
+                record_default(release, work, f"{name}-with-password", flags)
         if told.first:
             record_marked(Release(told.first, work), release, work)
         shutil.copytree(release.to, to)

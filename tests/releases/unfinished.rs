@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use gridkv_cluster::map::Map;
 use gridkv_engine::disk::read_entries;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
@@ -13,7 +14,7 @@ use gridkv_engine::together::layout::LAYOUT_SHARD;
 
 use crate::scratch::Scratch;
 
-const RELEASES: [&str; 2] = ["a99fcc0a", "34661fe2"];
+const RELEASES: [&str; 3] = ["a99fcc0a", "34661fe2", "864bf68e"];
 
 /// The entries of a node as its files have them, without the recovery of any transaction.
 fn stored_in(release: &str, recording: &str, node: &str) -> Store {
@@ -28,23 +29,33 @@ fn stored_in(release: &str, recording: &str, node: &str) -> Store {
 
 #[test]
 fn the_recorded_moves_have_keys_under_old_and_new_names() {
-    RELEASES.into_iter().for_each(assert_moves_are_open);
+    for release in RELEASES {
+        assert_move_is_open(release, "moving", &["dir"]);
+        assert_move_is_open(release, "cluster-moving", &["node0", "node1"]);
+    }
+    assert_move_is_open("864bf68e", "cluster-replicated-moving", &["node0", "node1", "node2"]);
 }
 
-fn assert_moves_are_open(release: &str) {
-    for (name, nodes) in [("moving", &["dir"][..]), ("cluster-moving", &["node0", "node1"])] {
-        let mut stores = Vec::from_iter(nodes.iter().map(|node| stored_in(release, name, node)));
-        let layout = stores.iter_mut().find_map(|store| store.layout_after(LAYOUT_SHARD, 0)).unwrap();
-        let mut waiting = 0;
-        for store in &mut stores {
-            for shard in store.owned().map(ShardId) {
-                store.list_keys(shard, KeyHash::MIN, usize::MAX, 0, &mut |_, entry, _| {
-                    waiting += usize::from(layout.target_of(entry.key).is_some());
-                });
-            }
+fn assert_move_is_open(release: &str, name: &str, nodes: &[&str]) {
+    let mut stores = Vec::from_iter(nodes.iter().map(|node| stored_in(release, name, node)));
+    let layout = stores.iter_mut().find_map(|store| store.layout_after(LAYOUT_SHARD, 0)).unwrap();
+    let mut waiting = 0;
+    for store in &mut stores {
+        for shard in store.owned().map(ShardId) {
+            store.list_keys(shard, KeyHash::MIN, usize::MAX, 0, &mut |_, entry, _| {
+                waiting += usize::from(layout.target_of(entry.key).is_some());
+            });
         }
-        assert!(layout.is_moving() && layout.moved_keys > 0 && waiting > 0, "{name}: {waiting} keys wait: {layout:?}");
     }
+    assert!(layout.is_moving() && layout.moved_keys > 0 && waiting > 0, "{name}: {waiting} keys wait: {layout:?}");
+}
+
+#[test]
+fn the_recorded_drain_has_shards_between_two_nodes() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("stored/864bf68e/cluster-draining/node3/map");
+    // The file's type and checksum take 16 bytes.
+    let map = Map::decode(&fs::read(file).unwrap()[16..]).unwrap();
+    assert!(map.placements.iter().any(|shard| shard.joining.is_some() && shard.leaving.is_some()));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::support::resp::{Client, Reply};
-use crate::support::{Node, Scratch, cpus, node_command, root, until};
+use crate::support::{Node, Scratch, cpus, free_address, node_command, root, until};
 use serde_json::Value;
 
 /// Values and expiries (0: none) by database and key. A collection has the text of [`value_of`].
@@ -83,11 +83,14 @@ impl Recording {
         Node::start(&[&["--dir", dir, "--cores", &cores][..], &words(&self.about["flags"])].concat())
     }
 
-    /// Asserts that a node has the functions, users and settings that were recorded, if any.
+    /// Asserts that a node has the functions, indexes, users and settings that were recorded, if any.
     fn assert_catalog(&self, node: &Node) {
         if self.about["functions"] == true {
             assert_eq!(node.connect().call(&["FCALL", "greet", "0", "you"]), Reply::bulk("hello you"));
             assert_eq!(node.connect().call(&["FUNCTION", "LIST"]).elements().len(), 1);
+        }
+        if self.about["indexes"] == true {
+            assert_indexes(node);
         }
         if self.about["catalog"] == true {
             for (name, value) in [("slowlog-max-len", "77"), ("slowlog-log-slower-than", "7777")] {
@@ -134,6 +137,18 @@ impl Recording {
         let text = fs::read_to_string(self.path.join(format!("{name}.tsv"))).unwrap();
         text.lines().map(row).filter(|(_, (_, expiry))| *expiry == 0 || *expiry > now).collect()
     }
+}
+
+/// Asserts that a node has the indexes of `write_indexes` in `record_stored.py`, and that they follow a write.
+fn assert_indexes(node: &Node) {
+    let client = &mut node.connect();
+    let names = BTreeSet::from_iter(flat(&client.call(&["FT._LIST"])));
+    assert_eq!(names, BTreeSet::from(["notes", "shop"].map(Vec::from)));
+    assert_eq!(client.call(&["HSET", "item:new", "name", "tent", "tags", "new", "price", "7"]), Reply::Integer(3));
+    let query = ["FT.SEARCH", "current", "tents @tags:{new} @price:[5 8]", "NOCONTENT"];
+    let found = until("the index is built", || Some(client.call(&query)).filter(|reply| !reply.is_error()));
+    assert_eq!(found.elements(), [Reply::Integer(1), Reply::bulk("item:new")]);
+    assert_eq!(client.call(&["DEL", "item:new"]), Reply::Integer(1));
 }
 
 fn words(list: &Value) -> Vec<&str> {
@@ -191,6 +206,8 @@ fn value_of(client: &mut Client, key: &[u8]) -> Vec<u8> {
         b"list" => ask("LRANGE", "0 -1"),
         b"zset" => ask("ZRANGE", "0 -1 WITHSCORES"),
         b"stream" => [ask("XRANGE", "- +"), ask("XPENDING", "group")].concat(),
+        b"ReJSON-RL" => ask("JSON.GET", ""),
+        b"MBbloom--" => [ask("BF.CARD", ""), ask("BF.MEXISTS", "first later never")].concat(),
         _ => return ask("GET", "").concat(),
     };
     [kind, parts].concat().join(&b':')
@@ -290,7 +307,17 @@ fn no_recording_is_gone() {
     for name in later.split(' ') {
         Recording::named(&format!("a99fcc0a/{name}"));
         Recording::named(&format!("34661fe2/{name}"));
+        Recording::named(&format!("864bf68e/{name}"));
     }
+    let newest = "default-in-memory default-in-memory-with-password default-on-disk default-on-disk-with-password \
+                  documents documents-backup place further-databases format-02 format-03 format-05 format-56 \
+                  format-137 format-192 format-192-backup cluster-batches cluster-spread-batches \
+                  cluster-replicated-moving cluster-draining";
+    for name in newest.split(' ') {
+        Recording::named(&format!("864bf68e/{name}"));
+    }
+    let layout = Recording::named("864bf68e/cluster-everything").path.join("node0/data/layout");
+    assert!(fs::read_to_string(layout).unwrap().lines().any(|line| line == "format = 2048"));
     Recording::named("a99fcc0a/format-32-backup");
     Recording::named("34661fe2/format-64-backup");
     for (name, format) in [
@@ -365,6 +392,70 @@ fn backups_of_clusters_are_checked_and_imported() {
         let copy = recording.copy();
         run(&["check", &copy.at("dir")]);
         recording.assert_imported(&copy.at("dir"), &recording.table("keys"));
+    }
+}
+
+#[test]
+fn places_of_the_backup_tool_are_checked_and_imported() {
+    for recording in Recording::all("place") {
+        let (copy, node) = (recording.copy(), Node::start(&["--cores", "1", "--peer-listen", "127.0.0.1:0"]));
+        for backup in fs::read_dir(copy.at("dir/backups")).unwrap() {
+            run(&["check", copy.join("dir").join(backup.unwrap().file_name()).to_str().unwrap()]);
+        }
+        run(&["import", &copy.at("dir/latest"), "--into", &node.resp.to_string()]);
+        assert_keys(&[&node], &recording.table("keys"));
+        recording.assert_catalog(&node);
+    }
+}
+
+/// Starts a node with its ports for clients, these flags and no others.
+fn start_plainly(flags: &[&str]) -> Node {
+    let (resp, http) = (free_address(), free_address());
+    let mut command = node_command(&["--listen", &resp.to_string(), "--http", &http.to_string(), "--cores", "1"]);
+    command.args(flags).env_clear();
+    let mut node = Node::spawn(command);
+    (node.resp, node.http) = (resp, http);
+    node.until_ready();
+    node
+}
+
+/// Asserts the password and the settings of a default node, and leaves it open to all.
+fn assert_password_and_drop_it(recording: &Recording, node: &Node, password: &str) {
+    let client = &mut node.connect();
+    assert!(client.call(&["GET", "a"]).bytes().starts_with(b"NOAUTH"));
+    assert_eq!(client.call(&["AUTH", "late", "sesame"]), Reply::ok());
+    assert!(client.call(&["GET", "other"]).bytes().starts_with(b"NOPERM"));
+    assert_eq!(client.call(&["AUTH", "default", password]), Reply::ok());
+    for (name, value) in recording.about["settings"].as_object().unwrap() {
+        assert_eq!(client.call(&["CONFIG", "GET", name]).elements()[1], Reply::bulk(value.as_str().unwrap()));
+    }
+    assert_eq!(client.call(&["CONFIG", "SET", "requirepass", ""]), Reply::ok());
+}
+
+/// A release's default node was a cluster of one. It keeps its backend, its mode and its catalog, also through a kill.
+#[test]
+fn default_nodes_open_with_their_flags_and_keep_all_that_they_had() {
+    for recording in Recording::all("default") {
+        let (copy, mut keys) = (recording.copy(), recording.table("keys"));
+        let (dir, is_on_disk) = (copy.at("dir"), !keys.is_empty());
+        let flags = [&["--dir", &dir][..], &words(&recording.about["flags"])].concat();
+        for is_first_start in [true, false] {
+            let node = start_plainly(&flags);
+            if let Some(password) = recording.about["password"].as_str().filter(|_| is_first_start) {
+                assert_password_and_drop_it(&recording, &node, password);
+            }
+            recording.assert_catalog(&node);
+            assert_keys(&[&node], &keys);
+            let info = String::from_utf8(node.connect().call(&["INFO", "everything"]).bytes().to_vec()).unwrap();
+            assert_eq!(info.contains("aof_enabled:1"), is_on_disk);
+            assert_eq!(info.contains("cluster_enabled:1"), recording.about["is_redis_cluster"]);
+            if is_first_start {
+                assert_eq!(node.connect().call(&["ACL", "SETUSER", "today", "on", ">sesame"]), Reply::ok());
+            }
+            assert_eq!(node.connect().call(&["AUTH", "today", "sesame"]), Reply::ok());
+            write_over(&node, &mut keys);
+            keys.retain(|_, _| is_on_disk);
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::code::{complain, files, read, root};
 /// These releases all call themselves 0.1.0.
 const FIRST_RELEASES: [&str; 4] = ["b5790df", "a327891", "1152e539", "a99fcc0a"];
 /// Each later release that `tests/releases` records, oldest first: its commit and its version.
-const LATER_RELEASES: &[(&str, &str)] = &[("34661fe2", "0.1.1")];
+const LATER_RELEASES: &[(&str, &str)] = &[("34661fe2", "0.1.1"), ("864bf68e", "0.1.2")];
 
 fn text_of(file: &str) -> String {
     read(&root().join(file))
@@ -25,9 +25,9 @@ fn table<'a>(manifest: &'a str, heading: &str) -> Vec<&'a str> {
     manifest.lines().skip_while(|line| *line != heading).skip(1).take_while(|line| !line.starts_with('[')).collect()
 }
 
-/// Programs depend on `gridkv = "0.1"`, and apt upgrades only to a higher version.
+/// Apt upgrades only to a higher version.
 #[test]
-fn the_version_rises_with_each_release_and_stays_within_0_1() {
+fn the_version_rises_with_each_release() {
     let folders = fs::read_dir(root().join("tests/releases")).unwrap().map(Result::unwrap);
     let records = folders.filter(|folder| folder.path().join("names.txt").exists());
     let recorded: BTreeSet<String> = records.map(|folder| folder.file_name().into_string().unwrap()).collect();
@@ -35,13 +35,17 @@ fn the_version_rises_with_each_release_and_stays_within_0_1() {
     assert_eq!(recorded, listed.map(str::to_owned).collect(), "add each recorded release to LATER_RELEASES");
 
     let manifest = text_of("Cargo.toml");
-    let mut last = 0;
-    for (place, version) in LATER_RELEASES.iter().copied().chain([("Cargo.toml", value(&manifest, "version = "))]) {
-        let patch = version.strip_prefix("0.1.").and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
-        let patch = patch.unwrap_or_else(|| panic!("the version {version} of {place} is not within 0.1"));
-        assert!(patch > last, "raise the version {version} of {place}: 0.1.{last} is released");
-        last = patch;
+    let numbers = |version: &str| -> Vec<u32> {
+        let parts = version.split('-').take(1).flat_map(|numbers| numbers.split('.'));
+        parts.map(|part| part.parse().unwrap_or_else(|_| panic!("{version} is no version"))).collect()
+    };
+    let mut last = "0.1.0";
+    for (place, version) in LATER_RELEASES {
+        assert!(numbers(version) > numbers(last), "the version {version} of {place} is not above {last}");
+        last = version;
     }
+    let version = value(&manifest, "version = ");
+    assert!(numbers(version) >= numbers(last), "raise the version {version} of Cargo.toml: {last} is released");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 /// The highest cluster version that a release speaks. The name of a file ends with its version.
-const RELEASED_VERSION: u16 = 9;
+const RELEASED_VERSION: u16 = 10;
 
 /// Asserts that each sample has the bytes of its line in `file`.
 ///
