@@ -758,8 +758,8 @@ mod tests {
             assert_eq!(config.data, Some(DataConfig { dir: "/var/lib/grid kv/data".into(), fsync, backups: None }));
         }
         // No interval was set, but the effective one is printed.
-        assert_eq!(settings(&alone, &[]).config.data.unwrap().fsync, Fsync::default());
-        assert!(printed(&alone, &[]).contains("fsync = \"5s\""), "{}", printed(&alone, &[]));
+        assert_eq!(settings(&alone, &[]).config.data.unwrap().fsync, Fsync::Always);
+        assert!(printed(&alone, &[]).contains("fsync = \"always\""), "{}", printed(&alone, &[]));
         // With data in memory, the directory only stores the cluster's state, no data.
         assert_eq!(settings(&["--dir", "/var/lib/gridkv"], &[]).config.data, None);
     }

@@ -287,24 +287,19 @@ pub struct BackupSchedule {
 /// process that ends or is killed never loses anything that it has acknowledged.
 ///
 /// ```text
-///   always   before each reply: no acknowledged write is lost
+///   always   before each reply: no acknowledged write is lost. This is the default
 ///   5s       at this interval, in the background: writes since then may be lost (each core keeps a prefix)
 ///   never    when the operating system decides, usually after half a minute
 /// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fsync {
     /// Before the reply.
+    #[default]
     Always,
     /// At this interval.
     Every(Duration),
     /// When the operating system decides.
     Never,
-}
-
-impl Default for Fsync {
-    fn default() -> Fsync {
-        Fsync::Every(Duration::from_secs(5))
-    }
 }
 
 /// Whether clients use TLS, on the ports for Redis clients and for HTTP; or whether they show a certificate.

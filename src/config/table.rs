@@ -266,7 +266,7 @@ pub static SETTINGS: &[Setting] = &[
         name: "fsync",
         group: DATA,
         at: Process(|p| FsyncWhen(&mut p.fsync)),
-        help: "When `file` and `tiered` sync to disk: `always`, `never`, or at an interval (5s by default)",
+        help: "When `file` and `tiered` sync to disk: `always` (the default), `never`, or at an interval",
         more: "From 100ms to 1h. Other backends refuse it. [DURABILITY](DURABILITY.md) says what a power failure \
                loses.",
     },
