@@ -356,17 +356,13 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         }
         FeedReply::Done if request.word == SEQUENCE => Ok(match request.about.as_deref() {
             Some("on") => "done: `gridkv-node admin status` shows the sequencer, or why there is none\n",
-            _ => "done: the primaries spread over all nodes, and pipelines keep their order only for each key\n",
+            _ => "done: the primaries spread over all nodes, and ordered pipelines go command by command\n",
         }
         .to_owned()),
         FeedReply::Done => Ok(format!("done\n{warning}")),
         FeedReply::Number(version) if request.word == UPGRADE => Ok(match request.json {
             true => done(json!({ "ok": true, "version": version })),
-            false => format!(
-                "done: the cluster has version {version}, and admits no older program\n\
-                 its pipelines are ordered as before; with the replicated log, `gridkv-node admin sequence on` \
-                 lets one node order them all\n"
-            ),
+            false => format!("done: the cluster has version {version}, and admits no older program\n"),
         }),
         FeedReply::Number(count) if request.json => {
             let counted = if request.word == LINKS { LINKS } else { "shards" };
@@ -664,7 +660,7 @@ fn status(value: &Value) -> String {
 /// The sequencer, or why there is none; nothing if the cluster neither has nor could have the sequence.
 fn sequencer(status: &Value) -> Option<String> {
     if status["could_sequence"] == true {
-        return Some("none; `gridkv-node admin sequence on` orders pipelines and speeds up transactions".to_owned());
+        return Some("none; `gridkv-node admin sequence on` speeds up ordered pipelines and transactions".to_owned());
     }
     let sequence = status.get("sequence")?;
     let awaited = sequence["waits_for_shards"].as_array().map_or(0, Vec::len);
@@ -682,7 +678,7 @@ fn sequencer(status: &Value) -> Option<String> {
             plain(obstacle)
         ),
         (Value::Null, obstacle) => format!(
-            "none: {}, so pipelines go command by command; `gridkv-node admin sequence off` trades their order for speed",
+            "none: {}, so pipelines go command by command; `CONFIG SET pipeline-order off` trades their order for speed",
             plain(obstacle)
         ),
         _ if sequence["sequencer"] == status["me"] => {

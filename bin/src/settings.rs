@@ -805,10 +805,7 @@ mod tests {
 
     #[test]
     fn a_node_stands_alone_when_it_is_told_so() {
-        assert_eq!(
-            settings(&[], &[]).config.cluster,
-            Some(ClusterConfig { prefers_sequence: true, ..Default::default() })
-        );
+        assert_eq!(settings(&[], &[]).config.cluster, Some(ClusterConfig::default()));
         assert_eq!(settings(&["--peer-listen", "none", "--zone", "z"], &[]).config.cluster, None);
         assert!(printed(&["--peer-listen", "none"], &[]).contains("peer_listen = \"none\""));
         let error = order(&["--peer-listen", "none", "--seed", "a:1"], &[]).unwrap_err();

@@ -57,7 +57,7 @@ pub use released::{ReleasedMap, ReleasedPlacement};
 #[doc(hidden)]
 pub use returns::NodeReturns;
 #[doc(hidden)]
-pub use sequence::{ClusterSequence, EraStage, EraStep, LeftOutShard, obstacle_of_quorums};
+pub use sequence::{ClusterSequence, EraStage, EraStep, LeftOutShard};
 pub(crate) use sizes::majority;
 #[cfg(test)]
 pub(crate) use switching::testing as switch_testing;
@@ -232,6 +232,12 @@ pub struct Quorums {
 }
 
 impl Quorums {
+    /// Whether reads at the default level may be old under the replicated log. A read quorum that is a majority gives
+    /// linearizable reads, whatever the write quorum is.
+    pub fn allows_old_reads(self) -> bool {
+        self.r + self.w <= self.n && usize::from(self.r) < majority(self.n.into())
+    }
+
     /// The quorums of a set of `n` copies. A cluster with fewer nodes than copies works with what there is: every read
     /// still meets every write, and as few answers are asked for as that allows. A set that has yet to shrink to a
     /// lower number of copies keeps majorities of its own size.

@@ -58,6 +58,8 @@ pub(crate) struct Scenario {
     pub(crate) cores: [usize; MACHINES],
     pub(crate) events: Events,
     pub(crate) wants_sequence: bool,
+    /// Whether nodes may run the last release, which orders pipelines by default only if it has runs.
+    has_release: bool,
     pub(crate) workloads: Vec<Workload>,
     pub(crate) settings: BTreeMap<&'static str, &'static str>,
     pub(crate) turns: TurnHabits,
@@ -114,8 +116,17 @@ impl Scenario {
             let policy = chance.pick(&["volatile-lru", "volatile-random", "allkeys-lru"]);
             settings.extend([("maxmemory", "2mb"), ("maxmemory-policy", policy)]);
         }
+        // None of these gives up the order. Without a sequencer, only unordered pipelines have requests side by side.
+        let (chance, has_release) = (&mut Chance::new(seed, "order"), options.old_program.is_some());
+        if !has_release {
+            settings.extend(chance.one_in(8).then_some(("core-ports", "7400")));
+            settings.extend((chance.one_in(4) && nodes > 1).then_some(("hot-key-cache", "1mb")));
+            settings
+                .extend((chance.one_in(3) && nodes > 1 && !options.sequence).then_some(("ordered-pipelines", "no")));
+        }
         Scenario {
             wants_sequence: options.sequence && nodes > 1,
+            has_release,
             nodes,
             cores,
             events: options.events.unwrap_or(events),
@@ -137,22 +148,16 @@ impl Scenario {
 
     /// What the manual promises for the pipelines of a client, which may have sent `CLIENT ORDERED on`.
     pub(crate) fn promises(&self, asks_for_order: bool) -> Vec<Demand> {
-        let by_setting = self
-            .settings
-            .get("ordered-pipelines")
-            .map_or(!self.is_cluster() || self.wants_sequence, |value| *value == "yes");
+        let is_default = !self.has_release || !self.is_cluster() || self.wants_sequence;
+        let by_setting = self.settings.get("ordered-pipelines").map_or(is_default, |value| *value == "yes");
         // Between two eras, the commands of a cluster may go one by one.
         let has_runs = !self.is_cluster() || self.wants_sequence && self.events == Events::None;
         let arrives_whole = self.links.split_one_in == 0;
         let has_budget = !self.sets("maxmemory-clients") && !self.sets("output-high-water");
-        [
-            (Demand::Order, true),
-            (Demand::Prefix, has_runs || self.wants_sequence),
-            (Demand::NoGaps, has_runs && arrives_whole && has_budget),
-        ]
-        .into_iter()
-        .filter_map(|(rule, holds)| (holds && (asks_for_order || by_setting)).then_some(rule))
-        .collect()
+        [(Demand::Order, true), (Demand::Prefix, is_default), (Demand::NoGaps, has_runs && arrives_whole && has_budget)]
+            .into_iter()
+            .filter_map(|(rule, holds)| (holds && (asks_for_order || by_setting)).then_some(rule))
+            .collect()
     }
 
     pub(crate) fn evicted_keys(&self) -> EvictedKeys {

@@ -535,6 +535,7 @@ impl Dispatch for CoreBackplane<'_> {
                 .then(|| self.state.messages.begin_work(self.conn.to_bits()))
                 .flatten(),
             scans_cluster,
+            is_ordered: client.is_ordered.unwrap_or(self.limits().are_runs_ordered),
             sync_wish: client.sync_wish,
             reply_place: Some((self.conn, slot)),
             user: user.clone(),

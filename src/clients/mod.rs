@@ -123,6 +123,8 @@ pub(crate) struct Caller {
     pub(crate) tracking: Option<TrackedWork>,
     /// Whether it has sent `SCANCLUSTER`.
     pub(crate) scans_cluster: bool,
+    /// Whether its pipelines are ordered, on a single node and under the replicated log.
+    pub(crate) is_ordered: bool,
     pub(crate) sync_wish: SyncWish,
     /// Its connection, and the slot of the reply there; `None` if it has no connection.
     pub(crate) reply_place: Option<(ConnId, u32)>,
@@ -145,6 +147,7 @@ impl Caller {
             is_at_sentinel: false,
             tracking: None,
             scans_cluster: false,
+            is_ordered: false,
             sync_wish: SyncWish::default(),
             reply_place: None,
             user: None,

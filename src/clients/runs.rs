@@ -25,13 +25,11 @@ impl SequencedRuns for CoreBackplane<'_> {
 
     #[inline]
     fn sequencer(&self) -> ClusterSequencer {
-        let of_part = |part: &ClusterPart| part.sequencer(self.level);
-        match self.core.cluster_part.borrow().as_ref().map_or(ClusterSequencer::Unwanted, of_part) {
-            ClusterSequencer::Unwanted => ClusterSequencer::Unwanted,
-            _ if self.sharing() != ShardSharing::Logged || !self.core.owners.is_all_atomic(ShardSharing::Logged) => {
-                ClusterSequencer::Unwanted
+        match &*self.core.cluster_part.borrow() {
+            Some(part) if self.sharing() == ShardSharing::Logged && self.core.owners.spans() => {
+                part.sequencer(self.level)
             }
-            sequencer => sequencer,
+            _ => ClusterSequencer::Missing,
         }
     }
 

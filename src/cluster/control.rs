@@ -80,8 +80,8 @@ pub(crate) struct Opening {
     pub(crate) mode: ModeChoice,
     /// The catalog of that cluster.
     pub(crate) catalog: Option<CatalogLog>,
-    /// Whether that cluster has the sequence.
-    pub(crate) wants_sequence: bool,
+    /// The setting `sequence`.
+    pub(crate) sequence: Option<bool>,
     /// The setting `databases`.
     pub(crate) databases: u8,
     /// The shards in which rules keep keys together.
@@ -292,7 +292,7 @@ impl ControlDriver {
             control: Control::new(opening.settings, opening.remembered, opening.seed)
                 .with_busy_shards(opening.busy_shards)
                 .with_first_catalog(opening.catalog)
-                .with_first_sequence(opening.wants_sequence)
+                .with_sequence(opening.sequence)
                 .with_databases(opening.databases),
             new: opening.new,
             mode: opening.mode,

@@ -53,7 +53,8 @@ impl ModeChoice {
         if self.is_given && replication != own {
             tracing::warn!("the cluster has replication {replication}; this node's setting, {own}, has no effect");
         }
-        if let Some(own) = self.sequence.filter(|is_wanted| *is_wanted != map.sequence.is_wanted) {
+        let differs = |is_wanted: &bool| *is_wanted != map.sequence.is_wanted && !map.awaits_sequence_choice();
+        if let Some(own) = self.sequence.filter(differs) {
             let [own, found] = [own, !own].map(|is_on| if is_on { "on" } else { "off" });
             tracing::warn!(
                 "the cluster has the sequence {found}; this node's setting, {own}, has no effect: use \

@@ -200,7 +200,7 @@ fn read_leases(core: &CoreRc, map: &Map) -> Option<&'static str> {
         () if !map.has_log() => "not in use: they need the replicated log",
         () if map.version < gridkv_cluster::map::LOG_3_VERSION => "not in use: run `gridkv-node admin upgrade`",
         () if state.solo => "not in use: this node is alone, and its reads need no other",
-        () if quorums.r + quorums.w <= quorums.n => {
+        () if quorums.allows_old_reads() => {
             "not in use at the default level: the quorums do not overlap, so its reads may be old anyway"
         }
         () => "on here: reads rely on clocks that never stop, and run within 10 % of real time",

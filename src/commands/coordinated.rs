@@ -63,7 +63,7 @@ pub(super) async fn first_of(
     }
     let has_outage =
         |(reply, _): &(Vec<u8>, _)| matches!(CallEnd::of_reply(reply), CallEnd::Failed(text) if is_outage(text));
-    if replies.iter().any(has_outage) && core.cluster_part.borrow().as_ref().is_some_and(|part| part.wants_sequence()) {
+    if replies.iter().any(has_outage) && caller.is_ordered && core.replicated_log().is_some() {
         replies.resize(calls.len(), (error_reply(BEHIND_OUTAGE), Duration::ZERO));
     }
     // Work that has halted behind others is placed again.

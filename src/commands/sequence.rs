@@ -5,7 +5,6 @@
 use gridkv_cluster::health::{HealthVerdict, ShardCondition};
 use gridkv_cluster::map::{EraStage, Map};
 use gridkv_engine::hash::ShardId;
-use gridkv_net::request::ShardSharing;
 use serde_json::{Value, json};
 
 use crate::cluster::NodeView;
@@ -35,14 +34,11 @@ pub(super) fn add_to_status(core: &CoreRc, (view, verdict): (&NodeView, &HealthV
 /// That of this node's connections which have made no choice of their own.
 fn order_of_pipelines(core: &CoreRc, map: &Map, has_sequencer: bool) -> &'static str {
     let state = core.state.borrow();
-    let is_atomic = core.topology.owners.is_all_atomic(ShardSharing::Logged);
-    let has_sequence = state.settings.orders_runs() && map.sequence.is_wanted && is_atomic;
-    match () {
-        () if state.solo && state.settings.orders_runs() || has_sequence && has_sequencer => "ordered",
-        () if has_sequence || state.settings.config.limits.order() == PipelineOrder::On => {
-            "ordered, command by command"
-        }
-        () => "ordered only for each key",
+    match state.settings.config.limits.order() {
+        PipelineOrder::Off => "ordered only for each key",
+        _ if state.solo || has_sequencer => "ordered",
+        PipelineOrder::Auto if !map.has_log() => "ordered only for each key",
+        _ => "ordered, command by command",
     }
 }
 

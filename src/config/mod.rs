@@ -345,12 +345,9 @@ pub struct ClusterConfig {
     /// How the copies are kept equal; only the founder's value counts. [`ReplicationMode::Log`] needs a backend in
     /// memory. Default: none, the founder chooses, and logs why.
     pub replication: Option<ReplicationMode>,
-    /// Whether one node orders all pipelines and transactions; only the founder's value counts. Default: none, which is
-    /// no in an embedded node.
+    /// Whether one node orders all pipelines and transactions; the first choice in a cluster counts. Default: none,
+    /// which is yes if the quorums are majorities.
     pub sequence: Option<bool>,
-    /// Whether none means yes if the other settings suit the sequence, as in `gridkv-node`.
-    #[doc(hidden)]
-    pub prefers_sequence: bool,
     /// Where the node keeps its identity, its promises as a voter and the last map. Without a directory, every
     /// start is a new node, and the vote of a dead voter is lost. Default: none.
     pub dir: Option<PathBuf>,
@@ -382,7 +379,6 @@ impl Default for ClusterConfig {
             read_quorum: 2,
             replication: None,
             sequence: None,
-            prefers_sequence: false,
             dir: None,
             timeout: Duration::from_secs(1),
             replace_after: Duration::from_secs(30),
@@ -462,10 +458,10 @@ impl RequestLimits {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PipelineOrder {
-    /// `On` while the node is alone, unless it has core ports, `split_commands`, or the rule `loose`. Otherwise `Off`.
+    /// `On`, except in a leaderless cluster of several nodes.
     #[default]
     Auto,
-    /// They do. On a node that is alone, the plain commands that arrive together also run without a gap.
+    /// They do. On a single node, or with a sequencer, the plain commands that arrive together also run without a gap.
     On,
     /// Only the commands for one key do.
     Off,

@@ -68,7 +68,7 @@ pub struct ProcessConfig {
 
 impl Default for ProcessConfig {
     fn default() -> ProcessConfig {
-        let cluster = ClusterConfig { prefers_sequence: true, ..ClusterConfig::default() };
+        let cluster = ClusterConfig::default();
         ProcessConfig {
             node: Config { together_learning: true, ..Config::default() },
             peer_listen: Some(cluster.peer_listen),
@@ -355,8 +355,7 @@ pub static SETTINGS: &[Setting] = &[
         group: DATA,
         at: Running("pipeline-order", |c| Order(&mut c.limits)),
         help: "Whether the commands of a pipeline take effect in their order, even if their keys differ",
-        more: "`auto` is `on` while a node is alone or its cluster has the sequence, unless the node has `core_ports`, \
-               `split_commands` or the rule `loose`. `CLIENT ORDERED` chooses for one connection. See \
+        more: "`auto` is `on`, except in a leaderless cluster. `CLIENT ORDERED` chooses for one connection. See \
                [CONSISTENCY](CONSISTENCY.md#the-order-of-a-pipeline).",
     },
     Setting {
@@ -503,9 +502,9 @@ pub static SETTINGS: &[Setting] = &[
         group: CLUSTER,
         at: Process(|p| Choice(&mut p.cluster.sequence)),
         help: "Whether one node of a new cluster orders all pipelines and transactions: `on`, `off` or `auto`",
-        more: "`auto` is `on`, except with `core_ports`, `split_commands`, `hot_key_cache`, the rule `loose`, a single \
-               copy, or quorums that are no majorities. A leaderless cluster has none. `admin sequence on` and `off` \
-               change a running cluster. In an embedded node, `auto` is `off`. See \
+        more: "`auto` is `on`, except with a single copy, or with quorums that are no majorities. A leaderless cluster \
+               has none. Without it, ordered pipelines go command by command. `admin sequence on` and `off` change a \
+               running cluster. See \
                [CONSISTENCY](CONSISTENCY.md#the-sequence).",
     },
     Setting {

@@ -22,12 +22,6 @@ impl Config {
     pub(crate) fn together_rules(&self) -> TogetherRules {
         self.together.parse().expect("the configuration was validated")
     }
-
-    /// Whether pipelines are ordered by default under these rules. Whoever sends each key to its own core, or lets
-    /// commands run in parts, has chosen speed.
-    pub(crate) fn suits_order(&self, rules: &TogetherRules) -> bool {
-        self.core_ports == 0 && !self.limits.split_commands && !rules.is_loose()
-    }
 }
 
 /// Refuses to start with other rules than those that `dir` has stored.

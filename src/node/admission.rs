@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gridkv_cluster::control::{ClusterEvent, NewCluster, Start};
-use gridkv_cluster::map::{Candidate, HIGHEST_VERSION, NodeStorage, ReplicationMode, obstacle_of_quorums};
+use gridkv_cluster::map::{Candidate, HIGHEST_VERSION, NodeStorage, ReplicationMode};
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::register::Ballot;
 use gridkv_engine::hash::Keyspace;
@@ -51,7 +51,6 @@ pub(crate) fn prepare(
     stage: &Arc<StartStage>,
 ) -> Result<Option<Prepared>, Error> {
     let rules = config.together_rules();
-    let suits_order = config.suits_order(&rules);
     let may_found = member.as_ref().is_some_and(|(opened, _)| opened.remembered.map.is_none());
     let catalog = if may_found { catalog::files::first_log(config)? } else { None };
     let (Some(cluster), Some((opened, storage))) = (&mut config.cluster, member) else { return Ok(None) };
@@ -135,12 +134,7 @@ pub(crate) fn prepare(
         new,
         mode,
         catalog,
-        wants_sequence: cluster.sequence.unwrap_or(
-            cluster.prefers_sequence
-                && suits_order
-                && config.hot_key_cache == 0
-                && obstacle_of_quorums(quorums).is_none(),
-        ),
+        sequence: cluster.sequence,
         databases: config.limits.databases.try_into().expect("the configuration is valid"),
         busy_shards: rules.shards(Keyspace { seed, shards: config.shards, by_slots: true }),
         seeds,

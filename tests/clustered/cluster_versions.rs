@@ -86,8 +86,7 @@ fn a_node_that_is_alone_upgrades_keeps_its_data_and_admits_others() {
     let said = node.admin(&["upgrade", "--user", "monitor", "--password", "sesame"]).result().unwrap_err();
     assert!(said.contains("+cluster|gridkv"), "{said}");
 
-    let done = "done: the cluster has version 10, and admits no older program\nits pipelines are ordered as before; \
-                with the replicated log, `gridkv-node admin sequence on` lets one node order them all\n";
+    let done = "done: the cluster has version 10, and admits no older program\n";
     assert_eq!(node.admin(&["upgrade"]).result(), Ok(done.into()));
     assert!(has_version(0));
     assert_eq!(node.admin(&["upgrade", "--json"]).result(), Ok("{\"ok\":true,\"version\":10}\n".into()), "once more");

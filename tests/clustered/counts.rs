@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use crate::support::resp::{Reply, ask};
-use crate::support::{Cluster, Node, SPREAD, until};
+use crate::support::{Cluster, Node, SPREAD, UNORDERED, until};
 
 /// The sum over all nodes of each of these counters.
 pub(super) fn totals<const N: usize>(nodes: &[Node], names: [&str; N]) -> [f64; N] {
@@ -28,7 +28,7 @@ fn pipelined_requests_share_their_messages_and_batches() {
         "allocations",
     ];
     // On a busy machine each request would be slow, and be copied for the log.
-    let cluster = Cluster::with_cores([2; 3], &["--slowlog-threshold", "off", SPREAD]);
+    let cluster = Cluster::with_cores([2; 3], &["--slowlog-threshold", "off", SPREAD, UNORDERED]);
     cluster.until_whole();
     cluster.until_primaries_rest();
     let client = &mut cluster.nodes[0].connect();

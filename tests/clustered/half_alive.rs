@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::network::Network;
 use crate::support::resp::{Reply, ask, encode};
-use crate::support::{Cluster, Node, RaiseOnDrop, SPREAD, until};
+use crate::support::{Cluster, Node, RaiseOnDrop, SPREAD, UNORDERED, until};
 
 /// Three nodes, with a network between them.
 fn networked(flags: &[&str]) -> (Cluster, Network) {
@@ -100,7 +100,7 @@ fn every_status_names_a_flapping_link_and_its_ends_give_up_their_primaries() {
 
 #[test]
 fn a_slow_node_gives_up_its_primaries_and_gets_them_back() {
-    assert_slow_node_gives_up(&networked(&[SPREAD]).0, 2);
+    assert_slow_node_gives_up(&networked(&[SPREAD, UNORDERED]).0, 2);
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn a_crowd_that_arrives_at_once_with_info_gets_no_error() {
 
 #[test]
 fn deep_pipelines_leave_room_for_other_clients_when_a_node_has_enough_under_way() {
-    let cluster = Cluster::of_three_with(&[SPREAD]);
+    let cluster = Cluster::of_three_with(&[SPREAD, UNORDERED]);
     let under_way = || cluster.nodes[0].status()["here"]["under_way"].as_u64().unwrap();
     let pipeline =
         |client: usize| Vec::from_iter((0..500).map(|key| encode(&["SET", &format!("{client}:{key}"), "v"])));

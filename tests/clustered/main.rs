@@ -14,6 +14,7 @@ mod lost_messages;
 mod mixed_transactions;
 mod network;
 mod one_server;
+mod pipeline_order;
 mod planned_changes;
 mod read_leases;
 mod read_order;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::support::resp::{Client, Reply, ask, slot_of};
-use crate::support::{Cluster, Node, SPREAD, free_port_pair, until};
+use crate::support::{Cluster, Node, SPREAD, UNORDERED, free_port_pair, until};
 
 const LFU: &[&str] = &["--maxmemory-policy", "allkeys-lfu"];
 const SHARDS: u64 = 32;
@@ -278,7 +278,7 @@ fn slots_name_the_core_of_each_primary() {
 
 #[test]
 fn a_frozen_replica_lags_at_each_other_node_until_it_has_caught_up() {
-    let nodes = cluster([&[SPREAD]; 3]);
+    let nodes = cluster([&[SPREAD, UNORDERED]; 3]);
     let me = nodes[2].status()["me"].clone();
     let lag = |node: &Node| {
         let replicas = node.status()["lag"]["replicas"].clone();

@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Cluster, Node, PATIENCE, SPREAD, node_command, until};
+use crate::support::{Cluster, Node, PATIENCE, SPREAD, UNORDERED, node_command, until};
 use serde_json::Value;
 
 const ON_DISK: &[&str] = &["--backend", "file"];
@@ -179,7 +179,7 @@ fn until_nothing_more_is_sent(node: &Node) {
 #[test]
 fn wait_speaks_about_the_writes_of_its_connection_and_fails_if_a_failover_has_undone_one() {
     const UNDONE: &str = "ERR a failover has undone a write";
-    let members = Cluster::restartable(3, &[ON_DISK, &[SPREAD]].concat());
+    let members = Cluster::restartable(3, &[ON_DISK, &[SPREAD, UNORDERED]].concat());
     let signal = |nodes: &[usize], signal| nodes.iter().for_each(|&at| members.nodes[at].signal(signal));
     let [loser, filler, keeper, idle] = &mut [(); 4].map(|()| members.nodes[0].connect());
     [&mut *loser, &mut *filler, &mut *keeper].into_iter().for_each(|it| says(it, "CLIENT CONSISTENCY one", "OK"));

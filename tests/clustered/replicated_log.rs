@@ -12,7 +12,7 @@ mod whole;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Cluster, Node, RaiseOnDrop, SPREAD, Scratch, new_secret, until};
+use crate::support::{Cluster, Node, RaiseOnDrop, SPREAD, Scratch, UNORDERED, new_secret, until};
 
 const SHARDS: usize = 32;
 const MIB: usize = 1 << 20;

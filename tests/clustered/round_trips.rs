@@ -5,10 +5,11 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::support::resp::{Client, Reply, ask, encode, text};
-use crate::support::{Cluster, PATIENCE, RaiseOnDrop, Relay, SPREAD, until};
+use crate::support::{Cluster, PATIENCE, RaiseOnDrop, Relay, SPREAD, UNORDERED, until};
 
 fn three_nodes() -> (Relay, Cluster) {
-    let (relay, cluster) = Relay::start(Cluster::plan(3, &["--shards", "256", "--together-learning=false", SPREAD]));
+    let (relay, cluster) =
+        Relay::start(Cluster::plan(3, &["--shards", "256", "--together-learning=false", SPREAD, UNORDERED]));
     cluster.until_all("each node has primaries", |status| status["lag"]["primary_of"].as_u64() >= Some(80));
     (relay, cluster)
 }

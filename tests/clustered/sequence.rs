@@ -23,19 +23,19 @@ pub(crate) fn switch_on(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn a_new_cluster_has_the_sequence_unless_its_first_node_has_chosen_speed() {
+fn a_new_cluster_has_the_sequence_unless_its_first_node_refuses_or_has_one_copy() {
     let has_it = |flags: &[&str]| !Member::new(flags).start(&[]).status()["sequence"].is_null();
-    assert!(has_it(&[]) && has_it(&["--replicas", "5"]) && has_it(&["--together", "loose", "--sequence", "on"]));
+    assert!(!has_it(&[SPREAD]) && !has_it(&["--replicas", "1"]));
     let ports = free_port_pair().to_string();
     for flags in [
-        &[SPREAD][..],
+        &[][..],
+        &["--replicas", "5"],
         &["--core-ports", &ports],
         &["--together", "loose"],
         &["--split-commands"],
-        &["--replicas", "1"],
         &["--hot-key-cache", "1mb"],
     ] {
-        assert!(!has_it(flags), "{flags:?}");
+        assert!(has_it(flags), "{flags:?}");
     }
     // Only a founder chooses, and only once.
     let first = Member::new(&["--backend", "file"]);
@@ -46,6 +46,25 @@ fn a_new_cluster_has_the_sequence_unless_its_first_node_has_chosen_speed() {
     assert!(nodes.iter().all(|node| node.status()["sequence"].is_null()));
     let late = Member::new(&["--backend", "file", "--sequence", "on"]).start(&[&first]);
     until("it warns", || late.output().contains("use `gridkv-node admin sequence on`").then_some(()));
+}
+
+/// With one copy its founder has made no choice, like a founder of an earlier release.
+#[test]
+fn a_cluster_that_comes_to_suit_the_sequence_gets_it_unless_somebody_has_refused() {
+    let [plain, refusing, ordered] = [&[][..], &[SPREAD], &[]].map(|flags| {
+        let with_flags = |at, member: &Member| member.patient().with(if at == 1 { flags } else { &[] });
+        Cluster::plan(2, &["--replicas", "1"]).each_member(with_flags).start()
+    });
+    ordered.run(0, "CLUSTER GRIDKV SEQUENCE OFF");
+    for cluster in [&refusing, &ordered] {
+        cluster.nodes[0].admin(&["replicas", "2"]).success();
+        cluster.until_all("it suits the sequence", |status| status["could_sequence"] == true);
+    }
+    plain.nodes[0].admin(&["replicas", "2"]).success();
+    plain.sequencer();
+    for cluster in [&refusing, &ordered] {
+        assert!(cluster.nodes.iter().all(|node| node.status()["sequence"].is_null()));
+    }
 }
 
 fn commands(lines: &str) -> Vec<Vec<Vec<u8>>> {

@@ -13,6 +13,7 @@ use crate::support::{Cluster, Node, RaiseOnDrop, SPREAD, until};
 
 const SEQUENCED: &str = "gridkv_cluster_sequence_requests_total";
 const SPECULATIVE: &str = "gridkv_cluster_sequence_speculative_total";
+const HITS: &str = "gridkv_cluster_hot_key_cache_hits_total";
 const MISSES: &str = "gridkv_cluster_sequence_misses_total";
 
 fn sum(cluster: &Cluster, metric: &str) -> u64 {
@@ -56,7 +57,7 @@ fn the_status_says_whether_pipelines_are_ordered() {
         (&[], "ordered"),
         (&["--replicas", "2"], "ordered, command by command"),
         (&["--pipeline-order", "off"], "ordered only for each key"),
-        (&[SPREAD], "ordered only for each key"),
+        (&[SPREAD], "ordered, command by command"),
     ];
     for (flags, expected) in cases {
         let cluster = Cluster::with_cores([1; 4], flags);
@@ -174,13 +175,49 @@ fn a_miss_drops_no_write_that_was_answered_at_level_one() {
 
 #[test]
 fn a_hot_key_shows_a_sequenced_write_of_its_node() {
-    let cluster = Cluster::with_cores([1; 5], &["--hot-key-cache", "1mb", "--sequence", "on"]);
-    switch_on(&cluster);
-    let client = &mut cluster.nodes[0].connect();
-    for round in 0..40 {
-        send(client, &format!("CLIENT CONSISTENCY default\n{}", for_each(20, &format!("SET k# {round}\n"))));
+    let cluster = Cluster::with_cores([2, 1, 1, 1, 1], &["--hot-key-cache", "1mb"]);
+    cluster.until_primaries_rest();
+    let (client, before) = (&mut cluster.nodes[0].connect(), sum(&cluster, SEQUENCED));
+    for round in 0..12 {
+        let (pipeline, mset) = (for_each(20, &format!("SET k# {round}\n")), for_each(20, &format!(" k# {round}")));
+        let script = for_each(20, &format!("redis.call('SET','k#',{round});"));
+        let write = [pipeline, format!("MSET{mset}"), format!("EVAL {script} 0")];
+        ask(client, "CLIENT CONSISTENCY default");
+        assert!(!send(client, &write[round % 3]).iter().any(Reply::is_error));
         ask(client, "CLIENT CONSISTENCY one");
-        assert_eq!(send(client, &for_each(20, "GET k#\n").repeat(6)), vec![Reply::bulk(round.to_string()); 120]);
+        until_hits(&cluster.nodes[0], || {
+            assert_eq!(send(client, &for_each(20, "GET k#\n")), vec![Reply::bulk(round.to_string()); 20]);
+        });
+    }
+    assert!(sum(&cluster, SEQUENCED) >= before + 12);
+}
+
+/// Repeats reads until the hot-key cache of a node has answered some.
+fn until_hits(node: &Node, mut read: impl FnMut()) {
+    let before = node.count(HITS);
+    until("the cache has hits", || {
+        (0..5).for_each(|_| read());
+        (node.count(HITS) >= before + 20).then_some(())
+    });
+}
+
+#[test]
+fn a_hot_key_follows_the_sequenced_writes_of_other_nodes() {
+    let cluster = Cluster::with_cores([1; 5], &["--hot-key-cache", "1mb"]);
+    cluster.until_primaries_rest();
+    let [mut reader, mut writer] = [0, 1].map(|at| cluster.nodes[at].connect());
+    ask(&mut reader, "CLIENT CONSISTENCY one");
+    let mut last = vec![0; 20];
+    for round in 1..5 {
+        send(&mut writer, &for_each(20, "INCR k#\n"));
+        let mut read = || {
+            let counts = Vec::from_iter(send(&mut reader, &for_each(20, "GET k#\n")).iter().map(number));
+            assert!(counts.iter().zip(&last).all(|(new, old)| new >= old), "{last:?}, and then {counts:?}");
+            last = counts;
+            last == [round; 20]
+        };
+        until("the reader sees the writes", || read().then_some(()));
+        until_hits(&cluster.nodes[0], || assert!(read()));
     }
 }
 

@@ -16,6 +16,8 @@ use crate::{Member, Node, Scratch, cpus, until};
 
 /// The flag of a cluster without a sequencer, whose nodes all have primaries.
 pub const SPREAD: &str = "--sequence=off";
+/// The flag of a node whose pipelines keep their order only for each key.
+pub const UNORDERED: &str = "--pipeline-order=off";
 
 /// The members that a starting node gets as seeds.
 #[derive(Clone, Copy)]

@@ -26,7 +26,7 @@ pub mod resp;
 mod scratch;
 mod waiting;
 
-pub use cluster::{Cluster, SPREAD, Seeds, sequencer_of};
+pub use cluster::{Cluster, SPREAD, Seeds, UNORDERED, sequencer_of};
 pub use member::Member;
 pub use node::Node;
 pub use operator::AdminOutput;

@@ -35,7 +35,7 @@
 //! | `status`, `leading`, `joiners` | what a member reports; who leads and plans; who is silent in a move |
 //! | `failover` | which voter hears of a silent primary, and which replica takes over |
 //! | `hand_over` | when a planned change of primaries is proposed |
-//! | `eras` | when an era of the sequence gets its cut, and when it ends |
+//! | `sequence_choice`, `eras` | whether a cluster gets the sequence; when an era gets its cut, and when it ends |
 //! | `stopping` | when a stopping node may end |
 //! | `events`, [`watch`] | what the driver is told |
 //!
@@ -63,6 +63,7 @@ pub mod message;
 mod pings;
 mod probes;
 mod proposals;
+mod sequence_choice;
 mod settings;
 mod status;
 mod stopping;
@@ -212,10 +213,10 @@ impl Control {
         self
     }
 
-    /// Sets whether a cluster that this node founds wants [the sequence](crate::era).
+    /// Lets this node make its cluster's first choice about [the sequence](crate::era). `None` means on, if that suits.
     #[must_use]
-    pub fn with_first_sequence(mut self, is_wanted: bool) -> Control {
-        self.versions.first_sequence = is_wanted;
+    pub fn with_sequence(mut self, setting: Option<bool>) -> Control {
+        self.versions.sequence = Some(sequence_choice::SequenceChoice::new(setting));
         self
     }
 
@@ -702,6 +703,7 @@ impl Control {
             }
             self.leading.report(now, &self.life, self.contact.alive(), status, out);
             self.raise_databases(now, out);
+            self.choose_sequence(now, out);
         }
         if self.clock_rounds.on_deadline(now, &self.life, self.contact.alive(), out) {
             self.status.report_soon(now);
@@ -806,6 +808,15 @@ impl Control {
         let is_lacking = |count: &u8| self.life.map_as_member().is_some_and(|map| map.lacks_databases(*count));
         if let Some(count) = self.versions.databases.filter(is_lacking).filter(|_| !self.proposals.is_busy()) {
             self.ask(now, MapProposal::Databases(count), ProposalWaiter::Nobody, out);
+        }
+    }
+
+    fn choose_sequence(&mut self, now: Now, out: &mut ControlOutput) {
+        let is_leader = self.leader() == Some(self.me());
+        let (Some(choice), Some(map)) = (&mut self.versions.sequence, self.life.map_as_member()) else { return };
+        let proposal = choice.on_tick(now.mono, map, self.contact.alive(), is_leader);
+        if let Some(proposal) = proposal.filter(|_| !self.proposals.is_busy()) {
+            self.ask(now, proposal, ProposalWaiter::Nobody, out);
         }
     }
 

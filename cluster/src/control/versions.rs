@@ -16,6 +16,7 @@ use gridkv_engine::Millis;
 use super::events::ControlOutput;
 use super::life::OwnLife;
 use super::message::{Body, Sender};
+use super::sequence_choice::SequenceChoice;
 use super::settings::NewCluster;
 use crate::ids::{NodeNo, Now};
 use crate::map::{
@@ -52,8 +53,8 @@ pub(super) struct PeerVersions {
     pub(super) first_version: Option<u16>,
     /// The catalog of a cluster that this node founds.
     pub(super) first_catalog: Option<CatalogLog>,
-    /// Whether that cluster wants the sequence.
-    pub(super) first_sequence: bool,
+    /// Set if this node takes part in the first choice about the sequence.
+    pub(super) sequence: Option<SequenceChoice>,
     /// The databases that this node wants its cluster to have at least, if it has said so.
     pub(super) databases: Option<u8>,
 }
@@ -83,7 +84,10 @@ impl PeerVersions {
         match new.replication {
             ReplicationMode::Log if version >= LOG_VERSION => {
                 let catalog = self.first_catalog.clone().filter(|_| version >= LOG_2_VERSION);
-                map.sequence.is_wanted = self.first_sequence && version >= LOG_4_VERSION;
+                let choice = self.sequence.as_ref().filter(|_| version >= LOG_4_VERSION);
+                if let Some(is_wanted) = choice.and_then(|choice| choice.of_founder(&map)) {
+                    map.choose_sequence(is_wanted);
+                }
                 map.databases = self.databases.filter(|_| version >= LOG_4_VERSION).unwrap_or(map.databases);
                 Map { version, catalog, ..map.with_log() }
             }

@@ -54,7 +54,7 @@ pub(super) fn may_be_old(view: &View, copies: usize, level: Level) -> bool {
         Level::One | Level::Exactly(0 | 1) => true,
         Level::Quorum => {
             let (w, r) = view.map.quorums.of(copies);
-            r + w <= copies
+            r + w <= copies && view.map.quorums.allows_old_reads()
         }
         _ => false,
     }

@@ -303,7 +303,7 @@ impl OwnRequest {
     }
 
     /// A write that ends before this core's copy shows it takes its keys out of the caches, for its client's next read.
-    /// So does a read that shows more than the hot-key cache.
+    /// So does a read that shows more than the hot-key cache, and a barrier, which stands for sequenced work on any key.
     pub(super) fn outdate_caches(
         &self,
         cx: &mut ShardContext<'_>,
@@ -313,6 +313,9 @@ impl OwnRequest {
     ) {
         if self.kind == RequestKind::Read && !cx.core.hot.is_empty() {
             runner.keys(&self.bytes, &mut |key| cx.core.hot.on_read(cx.store, (cx.shard, key), self.at, &self.reply));
+        }
+        if self.is_barrier() {
+            cx.core.hot.on_write(cx.store, (cx.shard, None), seen);
         }
         if !self.kind.may_change() || copy.shows(seen) || cx.core.planted.has(Bug::CacheMissesOwnWrite) {
             return;

@@ -384,7 +384,7 @@ impl LogShards {
             if has_lost {
                 shard.on_loss_in_cluster(&mut self.requests);
             }
-            if cx.placement().names(me) || !cx.core.hot.is_empty() && cx.view.map.keeps_sequence() {
+            if cx.placement().names(me) {
                 cx.core.hot.forget(cx.store, shard.id, None);
             }
             // A shard that is alone serves when this returns, so that the core can be solo.
@@ -587,14 +587,14 @@ impl LogShards {
 
     /// The reply to a read from the hot-key cache. Without one the driver begins the read, and its key may become hot.
     ///
-    /// There is none in a cluster with a sequencer: a sequenced write passes one shard of its node, so it could not
-    /// take its keys out of the caches of the others.
+    /// A sequenced write passes only one shard of its node. Its writer sends barriers to the others before it reads at
+    /// a level that may be old, and those empty the caches of their shards.
     pub fn read_cached(&mut self, now: Now, level: Level, read: CacheableRead<'_>) -> Option<&[u8]> {
         let shard = self.view.shard(read.hash);
         let is_allowed = may_be_old(&self.view, self.view.map.placement(shard).replicas.len(), level)
             || self.core.planted.has(Bug::CacheForAllLevels);
         let has_copy = self.view.map.placement(shard).names(self.view.me);
-        if !is_allowed || self.view.isolated || has_copy || self.sequence.is_kept {
+        if !is_allowed || self.view.isolated || has_copy {
             return None;
         }
         if self.hot_entry(now, read.hash, read.key).is_none() {

@@ -75,6 +75,9 @@ pub enum MapProposal {
     /// Sets whether the cluster wants [the sequence](crate::era). The planner then gathers or spreads the primaries.
     #[doc(hidden)]
     Sequence(bool),
+    /// The same, if it is the first choice. Otherwise it is stale.
+    #[doc(hidden)]
+    FirstSequence(bool),
     /// Raises [`Map::databases`]. Stale if the map has as many, is of an older version, or a switch is under way.
     #[doc(hidden)]
     Databases(u8),
@@ -126,6 +129,8 @@ impl Map {
             }
             MapProposal::Upgrade { confirmed } => self.upgraded(confirmed),
             &MapProposal::Sequence(is_wanted) => self.wanting_sequence(is_wanted),
+            &MapProposal::FirstSequence(is_wanted) if self.awaits_sequence_choice() => self.wanting_sequence(is_wanted),
+            MapProposal::FirstSequence(_) => Err(MapRefusal::Stale),
             &MapProposal::Databases(databases) if self.lacks_databases(databases) => {
                 Ok(Map { epoch: self.epoch + 1, databases, ..self.clone() })
             }

@@ -38,9 +38,10 @@ pub enum EraStage {
 /// See the file's head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterSequence {
-    /// Whether the operator has chosen the sequence.
+    /// Whether the sequence is chosen.
     pub is_wanted: bool,
-    /// The epoch in which the last era has begun; 0 before the first.
+    /// The epoch in which the last era has begun; 0 before the first. A choice against the sequence counts as an
+    /// empty era, which tells it from no choice.
     pub era: u64,
     /// The stage of that era.
     pub stage: EraStage,
@@ -85,17 +86,18 @@ pub enum EraStep {
     Readmit(Vec<LeftOutShard>),
 }
 
-/// Why a cluster with these quorums can have no era, whatever its nodes are.
-pub fn obstacle_of_quorums(Quorums { n, w, r }: Quorums) -> Option<&'static str> {
-    Some(match () {
-        () if n < 2 => "each shard has a single copy",
-        () if usize::from(w) != majority(n.into()) => "the write quorum differs from a majority",
-        () if r + w <= n => "the read quorum may miss a write",
-        () => return None,
-    })
-}
-
 impl Map {
+    /// Why a cluster with these quorums can have no era, whatever its nodes are.
+    pub(crate) fn obstacle_of_quorums(&self) -> Option<&'static str> {
+        let Quorums { n, w, r } = self.quorums;
+        Some(match () {
+            () if n < 2 => "each shard has a single copy",
+            () if usize::from(w) != majority(n.into()) => "the write quorum differs from a majority",
+            () if r + w <= n => "the read quorum may miss a write",
+            () => return None,
+        })
+    }
+
     /// Why this cluster can have no era at present, wherever its primaries are.
     pub fn obstacle_to_eras(&self) -> Option<&'static str> {
         Some(match () {
@@ -105,7 +107,7 @@ impl Map {
             () if self.following.is_some() => "the cluster follows a server",
             () if self.lacks_copies_for_eras() => "the cluster has more nodes than copies, and fewer than three copies",
             () if self.present().count() < 2 => "the cluster has one node",
-            () => return obstacle_of_quorums(self.quorums),
+            () => return self.obstacle_of_quorums(),
         })
     }
 
@@ -173,7 +175,20 @@ impl Map {
             && (0..).zip(&self.placements).filter(takes_part).all(|(_, placement)| is_in_place(placement.primary))
     }
 
-    /// The map in which the operator has made this choice.
+    /// Whether nobody has chosen for or against the sequence, and the map could keep a choice.
+    pub fn awaits_sequence_choice(&self) -> bool {
+        self.sequence == ClusterSequence::default() && self.version >= LOG_4_VERSION && self.has_log()
+    }
+
+    /// Keeps a choice that is made in this epoch.
+    pub(crate) fn choose_sequence(&mut self, is_wanted: bool) {
+        self.sequence.is_wanted = is_wanted;
+        if self.sequence == ClusterSequence::default() {
+            self.sequence.era = self.epoch;
+        }
+    }
+
+    /// The map after this choice.
     pub(super) fn wanting_sequence(&self, is_wanted: bool) -> Result<Map, MapRefusal> {
         if self.version < LOG_4_VERSION || !self.has_log() {
             return Err(invalid(
@@ -181,7 +196,9 @@ impl Map {
                  upgrade`, and in a leaderless cluster then `gridkv-node admin replication log`",
             ));
         }
-        Ok(Map { epoch: self.epoch + 1, sequence: ClusterSequence { is_wanted, ..self.sequence }, ..self.clone() })
+        let mut next = Map { epoch: self.epoch + 1, ..self.clone() };
+        next.choose_sequence(is_wanted);
+        Ok(next)
     }
 
     /// The map after a step of that era.

@@ -6,7 +6,7 @@
 //! | `key-order` | no request sees less of a key than an earlier one of its pipeline has left | always |
 //! | `order` | the one order also fits that of each pipeline | on ordered connections |
 //! | `no-gaps` | no other request comes between plain commands that follow each other | on those with runs |
-//! | `prefix` | no write has an effect after one of its pipeline that was lost | likewise |
+//! | `prefix` | no write has an effect after one of its pipeline that was lost | on ordered connections |
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -50,9 +50,7 @@ impl RunRefusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClusterSequencer {
-    /// Its pipelines are ordered only on request.
-    Unwanted,
-    /// None can at present, so its commands go one by one.
+    /// None does, so the commands of an ordered pipeline go one by one.
     Missing,
     /// One does.
     Present,

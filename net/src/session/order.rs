@@ -60,11 +60,10 @@ impl Session {
     pub(super) fn choose_order(&mut self, at: usize, back: &impl Backplane) -> Range<usize> {
         let (limits, chosen) = (back.limits(), self.client.is_ordered);
         let (sharing, wants_runs) = (back.sharing(), chosen.unwrap_or(limits.are_runs_ordered));
-        let sequencer = if sharing == ShardSharing::Logged { back.sequencer() } else { ClusterSequencer::Unwanted };
-        self.order.way = match sequencer {
-            _ if sharing == ShardSharing::Alone && wants_runs => SessionOrder::InRuns,
-            ClusterSequencer::Present if wants_runs => SessionOrder::InRuns,
-            ClusterSequencer::Missing if wants_runs => SessionOrder::OneByOne,
+        self.order.way = match sharing {
+            ShardSharing::Alone if wants_runs => SessionOrder::InRuns,
+            ShardSharing::Logged if wants_runs && back.sequencer() == ClusterSequencer::Present => SessionOrder::InRuns,
+            ShardSharing::Logged if wants_runs => SessionOrder::OneByOne,
             _ if chosen.unwrap_or(limits.are_pipelines_ordered) => SessionOrder::OneByOne,
             _ => SessionOrder::PerKey,
         };

@@ -10,7 +10,7 @@
 use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
 
 use super::{Backplane, Multi, Session, SessionOrder};
-use crate::sequence::ClusterSequencer;
+use crate::request::ShardSharing;
 
 /// The error of the writes behind such a command.
 pub const BEHIND_OUTAGE: &str = "TRYAGAIN the cluster has failed an earlier command of this pipeline; nothing was done";
@@ -36,7 +36,7 @@ impl Session {
     /// A command has got such an error.
     #[cold]
     pub(super) fn on_outage(&mut self, back: &impl Backplane) {
-        let is_ordered = self.order.way != SessionOrder::PerKey && back.sequencer() != ClusterSequencer::Unwanted;
+        let is_ordered = self.order.way != SessionOrder::PerKey && back.sharing() == ShardSharing::Logged;
         self.runs.is_behind_outage |= is_ordered && self.input_bytes() > 0;
         self.update_plain();
     }

@@ -433,7 +433,7 @@ impl SequencedRuns for Cores {
     }
 
     fn sequencer(&self) -> crate::sequence::ClusterSequencer {
-        crate::sequence::ClusterSequencer::Unwanted
+        crate::sequence::ClusterSequencer::Missing
     }
 
     fn primary_cores(&self) -> gridkv_engine::primary_cores::PrimaryCores {

@@ -120,7 +120,7 @@ impl LogOp {
     /// Whether its level gives up linearizability: a read may be old, a write may be answered before its commit.
     pub fn is_weak(&self, quorums: Quorums) -> bool {
         match (self.command.kind(), self.level) {
-            (RequestKind::Read, Level::Quorum) => quorums.r + quorums.w <= quorums.n,
+            (RequestKind::Read, Level::Quorum) => quorums.r + quorums.w <= quorums.n && 2 * quorums.r <= quorums.n,
             (RequestKind::Read, level) => matches!(level, Level::One | Level::Exactly(1)),
             // A set may have fewer replicas than the cluster wants.
             (RequestKind::Blind, level) => (1..=quorums.n.into()).any(|n| level.need(quorums.of(n).0, n) <= n / 2),

@@ -36,7 +36,7 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::hlc::{Hlc, Version};
 use gridkv_engine::primary_cores::PrimaryCores;
 use gridkv_engine::store::{KeyListener, Store, StoreConfig};
-use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, LEVEL_ONE, Mark, OF_PRIMARY, ReplyStatus};
+use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, Mark, ReplyStatus};
 use gridkv_net::peer::PeerIdentity;
 use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::sequence::{ClusterSequencer, RunTerms};
@@ -407,8 +407,7 @@ impl ClusterPart {
     pub(crate) fn sequencer(&self, level: u32) -> ClusterSequencer {
         let map = &self.shards.view().map;
         match map.sequence.stage {
-            _ if !map.sequence.is_wanted || level == LEVEL_ONE || level == OF_PRIMARY => ClusterSequencer::Unwanted,
-            _ if level != 0 => ClusterSequencer::Missing,
+            _ if !map.sequence.is_wanted || level != 0 => ClusterSequencer::Missing,
             EraStage::Open => ClusterSequencer::Present,
             _ if self.log().is_some_and(LogShards::is_era_overdue) => ClusterSequencer::Missing,
             // Requests wait for the next era.

@@ -235,12 +235,9 @@ impl Settings {
             || self.config.latency_threshold().is_some_and(|least| took >= least)
     }
 
-    /// Whether pipelines are ordered while the node is alone.
+    /// Whether pipelines are ordered on a single node, and under the replicated log.
     pub(crate) fn orders_runs(&self) -> bool {
-        match self.config.limits.order() {
-            PipelineOrder::Auto => self.config.suits_order(&self.together),
-            order => order == PipelineOrder::On,
-        }
+        self.config.limits.order() != PipelineOrder::Off
     }
 
     /// Checks changes one after the other without applying them.
@@ -546,10 +543,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn pipelines_are_ordered_unless_a_setting_asks_for_speed() {
+    fn pipelines_are_ordered_until_their_own_setting_is_off() {
         for (changes, is_ordered, shown) in [
             ("", true, "auto no"),
-            ("split-commands=yes", false, "auto no"),
+            ("split-commands=yes", true, "auto no"),
             ("split-commands=yes pipeline-order=on", true, "on yes"),
             ("split-commands=yes ordered-pipelines=yes", true, "on yes"),
             ("ordered-pipelines=no", false, "off no"),
@@ -565,8 +562,6 @@ pub(crate) mod tests {
         }
         let mut settings = settings();
         settings.config.core_ports = 7000;
-        assert!(!settings.orders_runs());
-        settings.config.limits.ordered_pipelines = true;
         assert!(settings.orders_runs());
     }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{SHARDS, log_cluster};
 use crate::support::resp::{Reply, ask, text};
-use crate::support::{SPREAD, until};
+use crate::support::{SPREAD, UNORDERED, until};
 
 const TROUBLES: [&str; 2] = ["failover", "cannot be reached"];
 
@@ -12,7 +12,7 @@ const TROUBLES: [&str; 2] = ["failover", "cannot be reached"];
 /// primary's replicas or a request wait for a silent node.
 #[test]
 fn a_long_script_runs_once_and_costs_no_failover_and_no_error() {
-    let cluster = log_cluster(3, &["--cluster-timeout", "2s", "--script-time-limit", "4s", SPREAD]);
+    let cluster = log_cluster(3, &["--cluster-timeout", "2s", "--script-time-limit", "4s", SPREAD, UNORDERED]);
     for node in &cluster.nodes {
         until("the primaries are spread", || {
             (node.membership()["orders"].as_u64()? >= SHARDS as u64 / 3).then_some(())

@@ -28,8 +28,7 @@ const COMMANDS: &str = "MSET _a 1 _b 2 _c 3;MSETNX _a 1 _z 2;MSETNX _y 1 _z 2;DE
 #[test]
 fn every_node_runs_work_over_several_shards_like_a_single_one() {
     // With four nodes each lacks some shards. A learned rule would move watched keys, which aborts their `EXEC`.
-    let (cluster, single) =
-        (log_cluster(4, &["--together-learning=false", crate::support::SPREAD]), Node::with_cores(1));
+    let (cluster, single) = (log_cluster(4, &["--together-learning=false", SPREAD, UNORDERED]), Node::with_cores(1));
     for (at, node) in cluster.nodes.iter().enumerate() {
         let lines =
             COMMANDS.replace('_', &format!("k{at}:")).replace(&format!("errork{at}:"), "error_").replace('~', "\t");
@@ -101,7 +100,7 @@ fn no_reader_sees_half_a_transfer_while_a_coordinator_is_killed() {
 
 #[test]
 fn the_transactions_of_a_pipeline_share_their_commits_and_keep_their_order() {
-    let (cluster, single) = (log_cluster(3, &[SPREAD]), Node::with_cores(1));
+    let (cluster, single) = (log_cluster(3, &[SPREAD, UNORDERED]), Node::with_cores(1));
     let transfers = (0..64).map(|n| format!("MULTI;INCR left;INCRBY right {n};EXEC;MSET a {n} b {n} c{n} {n}"));
     let mixed = "MGET a b;MGET left right c7;MULTI;SET a x;INCR b;INCR a;EXEC;MULTI;GETDEL a;LPOP b;EXEC;MGET a b;\
         MSET a 1 b 2;MULTI;SET a 2;NOSUCH;EXEC;MULTI;SET a 3;SET b 3;DISCARD;RENAME a c0;MSET a 4 b 4;GET a;\
@@ -139,7 +138,7 @@ fn clients_on_one_hot_key_and_on_keys_in_opposite_orders_all_end() {
 
 #[test]
 fn work_beyond_the_limits_runs_in_parts_and_is_counted_or_is_refused_whole() {
-    let cluster = log_cluster(3, &["--maxmemory-clients", "1gb", SPREAD]);
+    let cluster = log_cluster(3, &["--maxmemory-clients", "1gb", SPREAD, UNORDERED]);
     let (node, value) = (&cluster.nodes[0], "v".repeat(MIB));
     let (mut client, keys) = (node.connect(), Vec::from_iter((0..49).map(|n| format!("key:{n}"))));
     let all = |name| Vec::from_iter([name].into_iter().chain(keys.iter().flat_map(|key| [key.as_str(), &value])));
@@ -185,7 +184,7 @@ fn a_node_that_has_all_shards_beside_a_drained_one_runs_transactions_of_both() {
 
 #[test]
 fn the_runs_that_find_the_keys_of_a_script_share_its_time_limit() {
-    let cluster = log_cluster(3, &["--script-time-limit", "100ms", SPREAD]);
+    let cluster = log_cluster(3, &["--script-time-limit", "100ms", SPREAD, UNORDERED]);
     let mut client = cluster.nodes[0].connect();
     pipeline(&mut client, (0..2000).map(|n| format!("SET link:{n} link:{}", n + 1)));
     let script = "redis.call('set', 'mark', 1) local key = 'link:0' while key do key = redis.call('get', key) end";

@@ -8,7 +8,8 @@ fn multi(client: &mut Client, lines: impl IntoIterator<Item = String>) -> Reply 
 
 #[test]
 fn pops_beside_long_scripts_wait_and_return_their_jobs() {
-    let (cluster, is_over) = (log_cluster(3, &["--together-learning=false", SPREAD]), AtomicBool::new(false));
+    let (cluster, is_over) =
+        (log_cluster(3, &["--together-learning=false", SPREAD, UNORDERED]), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let _cleanup = RaiseOnDrop(&is_over);
         for (worker, mut client) in (0..24).map(|n| (n, cluster.nodes[n % 3].connect())) {
@@ -35,7 +36,7 @@ fn pops_beside_long_scripts_wait_and_return_their_jobs() {
 
 #[test]
 fn a_committed_transaction_has_its_true_reply_whichever_node_stands_still() {
-    let cluster = log_cluster(3, &["--together-learning=false", "--cluster-timeout", "300ms", SPREAD]);
+    let cluster = log_cluster(3, &["--together-learning=false", "--cluster-timeout", "300ms", SPREAD, UNORDERED]);
     let (is_over, done) = (AtomicBool::new(false), AtomicU64::new(0));
     let round = |client: &mut Client, name: &str| {
         let lines = ["SADD #:set a b c d", "RPUSH #:list job"].map(|line| line.replace('#', name));

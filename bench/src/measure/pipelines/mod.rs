@@ -48,7 +48,7 @@ const FOUNDING: Duration = Duration::from_secs(120);
 #[derive(Debug, clap::Args)]
 pub(crate) struct PipelinesArgs {
     /// Another gridkv-node to compare with, on its default settings [default: --node with --ordered-pipelines=no,
-    /// or in a cluster with --sequence=off]
+    /// and in a cluster also with --sequence=off]
     #[arg(long, value_name = "PATH")]
     reference: Option<PathBuf>,
     /// Number of nodes of each server
@@ -191,8 +191,8 @@ impl CaseServer<'_> {
 
 impl PipelinesArgs {
     /// What the reference is told if it is the same program.
-    fn unordered(&self) -> &'static str {
-        if self.nodes == 1 { "--ordered-pipelines=no" } else { "--sequence=off" }
+    fn unordered(&self) -> &'static [&'static str] {
+        if self.nodes == 1 { &["--ordered-pipelines=no"] } else { &["--ordered-pipelines=no", "--sequence=off"] }
     }
 
     /// The subject and the reference, not started yet. Both get the same CPUs.
@@ -221,7 +221,7 @@ impl PipelinesArgs {
         let subject = plan(self.each.part("subject"), &places[..count])?;
         let mut reference = plan(self.each.part("reference").with_program(self.reference.clone()), &places[count..])?;
         if self.reference.is_none() {
-            reference.set_flag(self.unordered());
+            self.unordered().iter().for_each(|flag| reference.set_flag(flag));
         }
         Ok([subject, reference])
     }
@@ -329,7 +329,7 @@ pub(crate) fn run(args: PipelinesArgs) -> Result<(), RunFailure> {
             row => rows.push(row?),
         }
     }
-    let unordered = || format!("the same program with {}", args.unordered());
+    let unordered = || format!("the same program with {}", args.unordered().join(" "));
     let reference = args.reference.as_ref().map_or_else(unordered, |program| program.display().to_string());
     if args.json {
         let document = serde_json::json!({

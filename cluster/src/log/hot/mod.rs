@@ -8,8 +8,8 @@
 //!
 //! Invariant: each entry of a shard is true at that shard's position, which has every write that was acknowledged
 //! before the last answered refresh began. Entries answer until [`MOST_AGE_MS`] after that beginning. A write of this
-//! core removes its keys before it ends, and so does a read that may show a newer state.
-//! The primary keeps nothing for a cache, so no writer waits for one.
+//! core removes its keys before it ends, and so does a read that may show a newer state. A barrier removes all
+//! keys of its shard. The primary keeps nothing for a cache, so no writer waits for one.
 //!
 //! An entry goes after [`LIFETIME_MS`]. A key that is still hot comes back, and its primary sees that it is in use.
 //!

@@ -33,7 +33,7 @@ pub(super) struct SequenceBooks {
     are_primaries_spread: bool,
     is_era_overdue: bool,
     /// As [`Map::keeps_sequence`].
-    pub(super) is_kept: bool,
+    is_kept: bool,
     /// The last batch of which a snapshot may have an open part, once its walk has ended.
     pub(super) snapshot_awaits: Option<BatchNumber>,
 }

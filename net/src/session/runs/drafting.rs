@@ -250,6 +250,12 @@ impl Session {
         let is_ordered = self.order.way == SessionOrder::InRuns;
         let remote = self.sequenced.as_ref().filter(|run| run.terms.is_remote());
         match (plan, spec.route_of(args)) {
+            // Under `loose`, keys with one owner on this node may have several primaries.
+            (RequestPlan::Owner(_), Route::Split(merge))
+                if remote.is_some() && back.placement().together.is_loose() =>
+            {
+                self.sequence(call, merge, back).unwrap_or(CommandOutcome::Later)
+            }
             (RequestPlan::Owner(hash), route)
                 if is_plain(spec, args) && (is_ordered || matches!(route, Route::Split(_))) =>
             {

@@ -1,7 +1,7 @@
 //! An ordered pipeline without runs: each command waits for the replies to all earlier ones. Only writes to one shard
 //! of the replicated log go on together, because they enter that log in their order.
 
-use gridkv_engine::command::{CommandId, Spec};
+use gridkv_engine::command::{CommandId, Route, Spec};
 
 use crate::request::RequestPlan;
 use crate::resp::Short;
@@ -42,6 +42,8 @@ impl Session {
         back: &impl Backplane,
     ) -> bool {
         let shard = match plan {
+            // A command like `MSET` that is no transaction has an owner if one core has all its shards.
+            _ if matches!(spec.route, Route::Split(_)) && !back.placement().is_all_atomic(back.sharing()) => None,
             RequestPlan::Owner(hash) if touch_of(spec, back) == Touch::OrderedWrite => {
                 Some(back.placement().keyspace().shard(*hash))
             }
