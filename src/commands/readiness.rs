@@ -1,8 +1,11 @@
 //! Whether this node is ready.
 //!
-//! **Ready** helps tools that restart nodes one after the other and check `/readyz` in between: the next node may
-//! stop when this one holds all copies that it should. Once ready, a node stays ready, even if it must fill copies
-//! later. It is not ready while clients should go elsewhere: while it is cut off, has a wrong clock, or will stop,
+//! Its **first** readiness is for tools that restart nodes one after the other and check `/readyz` in between: the next
+//! node may stop, because this one holds its copies, and the voters can bear a loss. Other tools start the next node
+//! only then. So a node waits for nothing that needs a further node.
+//!
+//! **Afterwards** ready only says that the node serves, even if it must fill copies or the cluster lacks a voter.
+//! It is not ready while clients should go elsewhere: while it is cut off, has a wrong clock, or will stop,
 //! and while its disk hangs or no shard is served. Full memory and full disks leave it ready, for reads and removals.
 //! It must not wait for ever, so after a minute only copies that are still being filled delay it.
 
@@ -17,7 +20,7 @@ use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::executor;
 
-/// How long a member waits for copies that no other node can provide, or that other nodes lack.
+/// How long a member waits for copies that no other node can provide, and for copies and votes that other nodes lack.
 const READY_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Time for a newcomer's links to tell of a killed process, whose copies it will get. Gossip takes seconds.
@@ -35,6 +38,8 @@ struct Readiness {
     filling: usize,
     /// Shards of the cluster with too few complete, reachable copies.
     degraded: usize,
+    /// Whether the nodes in reach are about to get copies or votes without which they cannot bear a loss.
+    is_mending: bool,
     /// Whether the node ran before. If so, it got its copies back on admission; a new node gets them bit by bit.
     returned: bool,
     /// Copies that its cores are filling, except those whose sources are unreachable.
@@ -45,7 +50,7 @@ struct Readiness {
 impl Readiness {
     fn is_ready(self) -> bool {
         let none_lacks = self.degraded == 0 && (self.held > 0 || self.member_for >= LINKED);
-        let whole = self.filling == 0 && (self.returned && self.held > 0 || none_lacks);
+        let whole = self.filling == 0 && !self.is_mending && (self.returned && self.held > 0 || none_lacks);
         whole || self.member_for >= READY_PATIENCE && self.going_on == 0
     }
 }
@@ -58,10 +63,12 @@ fn readiness(view: &NodeView, member_for: Duration, going_on: u64) -> Option<Rea
         |p: &Placement| view.alive.contains(&p.primary) && serving(p, view) >= view.map.sources(p.replicas.len());
     let going_on =
         if view.map.has_log() { count(&|p| p.is_filling(view.me) && has_source(p)) as u64 } else { going_on };
+    let reach = view.facts().reach;
     Some(Readiness {
         held: count(&|placement| placement.names(view.me)),
         filling: count(&|placement| placement.is_filling(view.me)),
         degraded: shard_counts(view).degraded,
+        is_mending: reach.awaits_copies() || reach.awaits_votes(),
         returned: member.seat != member.no,
         going_on,
         member_for,
@@ -124,7 +131,7 @@ mod tests {
     use gridkv_cluster::map::Replica;
 
     use super::*;
-    use crate::commands::cluster::tests::three;
+    use crate::commands::restart::tests::three;
 
     fn soon(view: &NodeView) -> bool {
         readiness(view, Duration::ZERO, 0).is_some_and(Readiness::is_ready)
@@ -167,6 +174,31 @@ mod tests {
     }
 
     #[test]
+    fn a_node_waits_for_the_votes_that_three_nodes_can_have_and_for_none_that_needs_a_further_node() {
+        let mut view = three();
+        Arc::make_mut(&mut view.map).voters.truncate(1);
+        assert!(!soon(&view), "the loss of the only voter would stop the cluster");
+        let map = Arc::make_mut(&mut view.map);
+        let gone = map.members.iter().map(|member| member.no).rfind(|no| *no != view.me).unwrap();
+        map.members.retain(|member| member.no != gone);
+        map.placements.iter_mut().for_each(|placement| placement.replicas.retain(|replica| replica.node != gone));
+        view.alive.remove(&gone);
+        assert!(soon(&view), "two nodes have one voter");
+    }
+
+    #[test]
+    fn a_node_that_has_returned_waits_for_the_copies_that_its_shards_have_lost_meanwhile() {
+        let mut view = three();
+        let (me, map) = (view.me, Arc::make_mut(&mut view.map));
+        let seat = |no| if no == me { NodeNo(77) } else { no };
+        map.members.iter_mut().for_each(|member| member.seat = seat(member.no));
+        map.voters.iter_mut().for_each(|voter| *voter = seat(*voter));
+        assert!(soon(&view));
+        Arc::make_mut(&mut view.map).placements[0].replicas.retain(|replica| replica.node != me);
+        assert!(!soon(&view));
+    }
+
+    #[test]
     fn under_the_log_a_copy_is_waited_for_while_it_has_a_primary() {
         let mut view = three();
         let mut map = (*view.map).clone().with_log();
@@ -184,6 +216,7 @@ mod tests {
             held: 32,
             filling: 32,
             degraded: 32,
+            is_mending: true,
             returned: true,
             going_on: 0,
             member_for: READY_PATIENCE - Duration::from_millis(1),

@@ -2,7 +2,7 @@
 //!
 //! The answer is yes if every copy is complete and reachable and each shard has at least two: whichever node stops
 //! next, another one holds all of its data. A script that restarts nodes in turn asks any running node before each
-//! restart. On disk one copy is enough.
+//! restart. On disk one copy is enough. Three nodes or more must also have the voters to go on without any one.
 //!
 //! The map does not show that a member is frozen, that its disk is full, or that its copies are behind. Writes would
 //! wait for it once another one stops. So a node whose own view has no objection also asks all members.
@@ -57,19 +57,29 @@ pub(crate) fn safe_to_restart(view: &NodeView) -> Result<(), String> {
         () if !map.is_on_disk() && map.placements.iter().any(|placement| placement.replicas.len() < 2) => {
             "some shards have one copy only (--replicas 1, or the cluster is growing)".into()
         }
+        () if view.facts().reach.awaits_votes() => {
+            "the voters could not bear the loss of one: a new node gets its vote within some seconds".into()
+        }
         () => return other_secret(view).map_or(Ok(()), Err),
     })
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::sync::Arc;
 
     use gridkv_cluster::health::HealthReport;
     use gridkv_cluster::map::{MapChange, Standing};
 
     use super::*;
-    use crate::commands::cluster::tests::{behind, candidate, reported, three};
+    use crate::commands::cluster::tests::{behind, candidate, reported};
+
+    /// Three nodes that all vote.
+    pub(in crate::commands) fn three() -> NodeView {
+        let mut view = crate::commands::cluster::tests::three();
+        Arc::make_mut(&mut view.map).voters = view.map.members.iter().map(|member| member.seat).collect();
+        view
+    }
 
     #[test]
     fn no_node_may_be_restarted_while_a_replica_is_far_behind() {
@@ -109,5 +119,7 @@ mod tests {
             map.placements.iter_mut().for_each(|placement| placement.replicas.truncate(1));
         };
         assert!(refused(&alone).contains("one copy only"));
+        assert!(refused(&|view| Arc::make_mut(&mut view.map).voters.truncate(1)).contains("voters"));
+        assert!(refused(&|view| Arc::make_mut(&mut view.map).next_voters = vec![third]).contains("voters"));
     }
 }

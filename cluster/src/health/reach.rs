@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 
 use crate::ids::NodeNo;
-use crate::map::{Map, Placement, Replica, Stage};
+use crate::map::{Map, Placement, Replica, Stage, Standing};
+use crate::planner;
 use crate::quorum::{Level, QuorumStanding, Quorums, Tally};
 
 /// A map, and the nodes in reach.
@@ -63,6 +64,20 @@ impl ShardReach<'_> {
 
     fn complete(self, set: &[Replica]) -> usize {
         set.iter().filter(|replica| !replica.filling && self.alive.contains(&replica.node)).count()
+    }
+
+    /// Whether nodes in reach are about to get votes, without which the cluster cannot bear the loss of each of them.
+    /// False if they are too few for that.
+    pub fn awaits_votes(self) -> bool {
+        planner::lacks_spare_vote(self.map, self.alive)
+    }
+
+    /// Whether a shard is about to get a copy that it lacks. The copies of nodes out of reach are not waited for.
+    pub fn awaits_copies(self) -> bool {
+        let nodes = self.map.present().filter(|m| m.standing == Standing::Up && self.alive.contains(&m.no)).count();
+        let wanted = nodes.min(self.map.quorums.n.into());
+        let is_in_reach = |placement: &&Placement| placement.replicas.iter().all(|r| self.alive.contains(&r.node));
+        self.map.placements.iter().filter(is_in_reach).any(|placement| self.serving(placement) < wanted)
     }
 
     /// How many more voters may fail before the map cannot change. `None` if too few are in reach already.
