@@ -14,6 +14,8 @@
 //! A heartbeat only delays a failover or a timeout, so no rule of safety depends on it. It is a datagram, and may be
 //! lost. Without it the cores ask each other, so a missing one alone replaces no primary.
 //!
+//! Heartbeats also go to the seeds that are no members. A first node that has restarted finds its cluster by them.
+//!
 //! Not here: what the others do with it (`control/busy.rs`, `log/shards/rest.rs`), and the thread (the driver).
 
 use std::net::SocketAddr;
@@ -41,6 +43,8 @@ const STUCK: u16 = 1 << 15;
 const HELD_UP: u16 = 1 << 14;
 /// Most cores that fit into a datagram.
 const MOST_CORES: usize = 600;
+/// Most seeds that get heartbeats.
+const MOST_SEEDS: usize = 16;
 
 /// Why a core is late.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,6 +122,15 @@ impl BusyNotice {
         Some((BusyNotice { cluster: map.cluster, boot, life: me, cores: Vec::new(), held_up: Vec::new() }, others))
     }
 
+    /// A member's notice for those of its seeds that get none from [`BusyNotice::of_member`], and their addresses.
+    pub fn for_seeds(map: &Map, me: NodeNo, seeds: &[SocketAddr]) -> Option<(BusyNotice, Vec<SocketAddr>)> {
+        let own = &map.present().find(|member| member.no == me)?.about;
+        let told = BusyNotice::of_member(map, me).map(|(_, others)| others).unwrap_or_default();
+        let seeds = seeds.iter().copied().filter(|seed| *seed != own.peer && !told.contains(seed)).take(MOST_SEEDS);
+        let notice = BusyNotice { cluster: map.cluster, boot: own.boot, life: me, cores: vec![], held_up: vec![] };
+        Some((notice, Vec::from_iter(seeds))).filter(|(_, seeds)| !seeds.is_empty())
+    }
+
     /// Whether any core is busy, and not stuck.
     pub fn has_busy_core(&self) -> bool {
         self.cores.iter().any(|&(_, stall)| stall == CoreStall::Busy)
@@ -171,6 +184,16 @@ mod tests {
         assert_eq!(stuck_at(looks(), |now| (now.min(9000), 0)), Some(14_000));
         assert_eq!(stuck_at(looks(), |now| (7, now * 3 / 4)), Some(19_800), "it has a quarter of a CPU");
         assert_eq!(stuck_at(looks().filter(|now| !(1000..60_000).contains(now)), |_| (7, 0)), Some(63_900), "frozen");
+    }
+
+    #[test]
+    fn each_seed_but_the_sender_gets_one_heartbeat_at_any_version() {
+        let (mut map, gone) = (three(), SocketAddr::from(([10, 9, 9, 9], 7380)));
+        let seeds = [map.members[0].about.peer, map.members[1].about.peer, gone];
+        let called = |map: &Map, me| BusyNotice::for_seeds(map, NodeNo(me), &seeds).map(|(_, to)| to);
+        assert_eq!(called(&map, 2), Some(vec![seeds[0], gone]));
+        map.version = LOG_2_VERSION;
+        assert_eq!((called(&map, 2), called(&map, 0)), (Some(vec![gone]), None));
     }
 
     #[test]

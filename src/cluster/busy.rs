@@ -41,11 +41,13 @@ pub(crate) struct BusyBoard {
     /// Only the thread locks it.
     sender: ArcSwapOption<Mutex<GossipSender>>,
     audience: ArcSwapOption<(BusyNotice, Vec<SocketAddr>)>,
+    /// The seeds outside that audience, and their datagram.
+    seeds: ArcSwapOption<(Vec<SocketAddr>, Vec<u8>)>,
 }
 
 impl BusyBoard {
     pub(crate) fn new(cores: usize) -> BusyBoard {
-        let (is_first_core_busy, cpu_percent, backlog_until, sender, audience) = Default::default();
+        let (is_first_core_busy, cpu_percent, backlog_until, sender, audience, seeds) = Default::default();
         let (notes, held_up) = (0..cores).map(|_| Default::default()).unzip::<_, _, Vec<_>, Vec<_>>();
         let (delays, long_works) = ((0..cores).map(|_| AtomicU64::new(0)).collect(), AtomicU32::new(0));
         let (notes, held_up, epoch) = (notes.into(), held_up.into(), Instant::now());
@@ -60,6 +62,7 @@ impl BusyBoard {
             backlog_until,
             sender,
             audience,
+            seeds,
         }
     }
 
@@ -106,9 +109,10 @@ impl BusyBoard {
         }
     }
 
-    /// Has heartbeats go to the other members of this map.
-    pub(crate) fn on_map(&self, map: &Map, me: NodeNo) {
+    /// Has heartbeats go to the other members of this map, and to these seeds.
+    pub(crate) fn on_map(&self, map: &Map, me: NodeNo, seeds: &[SocketAddr]) {
         self.audience.store(BusyNotice::of_member(map, me).map(Arc::new));
+        self.seeds.store(BusyNotice::for_seeds(map, me, seeds).map(|(notice, to)| Arc::new((to, notice.encode()))));
     }
 
     /// Whether anybody is told of late cores.
@@ -130,6 +134,9 @@ impl BusyBoard {
             let held_up = (0..).zip(&self.held_up).filter(|(_, is_so)| is_so.load(Ordering::Relaxed));
             notice.held_up.extend(held_up.map(|(core, _)| core));
             sender.lock().unwrap_or_else(PoisonError::into_inner).send(&audience.1, &notice.encode());
+        }
+        if let (Some(sender), Some(seeds)) = (&*self.sender.load(), &*self.seeds.load()) {
+            sender.lock().unwrap_or_else(PoisonError::into_inner).send(&seeds.0, &seeds.1);
         }
     }
 

@@ -23,7 +23,7 @@ use gridkv_cluster::era::EraReport;
 use gridkv_cluster::hand_over::{HandOverOrder, HandOverReport};
 use gridkv_cluster::health::{HealthReport, HealthSurvey, NodeFault};
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
-use gridkv_cluster::map::{Candidate, CatalogLog, Map, MapProposal};
+use gridkv_cluster::map::{Candidate, CatalogLog, Map, MapProposal, NodeStorage};
 use gridkv_cluster::outbox::PrimaryDoubt;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::{membership, planner};
@@ -32,7 +32,7 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::StoreConfig;
 use gridkv_net::gossip::{Gossip, GossipCounters};
 use gridkv_net::line::OneLine;
-use gridkv_net::peer::{LinkEvent, Links, Priority, Reason};
+use gridkv_net::peer::{LinkEvent, Links, PeerIdentity, Priority, Reason};
 use gridkv_net::trust::ClusterSecret;
 use serde::Serialize;
 
@@ -48,7 +48,7 @@ use crate::cluster::mode::{ModeChoice, SwitchWatch};
 use crate::cluster::network_news::NetworkNews;
 use crate::cluster::node_state::HeldCatalog;
 use crate::cluster::part::{is_alone, may_be_locked};
-use crate::cluster::seeds::Seeds;
+use crate::cluster::seeds::{SeedNeed, Seeds};
 use crate::cluster::sentinel_view::NamedMaster;
 use crate::cluster::shutdown_calls::{ShutdownCall, ShutdownEffect, ShutdownMail};
 use crate::cluster::start_stage::StartStage;
@@ -216,6 +216,8 @@ pub(crate) struct ControlDriver {
     mode: ModeChoice,
     seeds: Seeds,
     door: JoinDoor,
+    /// A member of the cluster that this node belonged to before its restart, found after it has founded another one.
+    old_member: Option<SocketAddr>,
     history: MapHistory,
     network: NetworkNews,
     switch: SwitchWatch,
@@ -298,6 +300,7 @@ impl ControlDriver {
             mode: opening.mode,
             seeds: opening.seeds,
             door: JoinDoor::default(),
+            old_member: None,
             history: MapHistory::default(),
             network: NetworkNews::default(),
             switch: SwitchWatch::default(),
@@ -375,7 +378,12 @@ impl ControlDriver {
         let now = self.now().mono;
         match event {
             LinkEvent::Failed { link, reason } => {
-                address(*link).iter().for_each(|&at| self.door.on_failed(now, at, reason));
+                let Some(at) = address(*link) else { return };
+                self.door.on_failed(now, at, reason);
+                // Only a node that has the secret, if there is one, gets as far as a refusal.
+                if matches!(reason, Reason::Refused(_)) && self.control.is_old_member(self.now(), at) {
+                    (self.old_member, self.touched) = (Some(at), true);
+                }
             }
             LinkEvent::TurnedAway { from, reason: Reason::Untrusted(why) } => self.door.on_untrusted(now, *from, why),
             LinkEvent::Up { link, dialled: true, .. } => {
@@ -387,10 +395,44 @@ impl ControlDriver {
         }
     }
 
-    /// Records that this node refused a link from the node that listens at `peer`.
-    pub(crate) fn on_turned_away(&mut self, peer: SocketAddr, why: &str) {
-        let now = self.now().mono;
-        self.door.on_turned_away(now, peer, why);
+    /// Another node has dialled this one, which has accepted the link or has a `refusal`.
+    pub(crate) fn on_dialled(&mut self, by: &PeerIdentity, refusal: Option<&str>) {
+        let now = self.now();
+        self.touched = true;
+        self.control.on_contact(now, by.peer, by.cluster, (NodeNo(by.number), by.boot), &mut self.out);
+        refusal.into_iter().for_each(|why| self.door.on_turned_away(now.mono, by.peer, why));
+    }
+
+    /// Stops a node that serves a second cluster beside the one that it belonged to.
+    fn give_way(&mut self, lifecycle: &Lifecycle) {
+        let Some(member) = self.old_member.take().filter(|_| !lifecycle.is_stopping()) else { return };
+        tracing::error!(
+            %member,
+            "this node has bootstrapped a new cluster, but its former one still runs, and lacks all that was written \
+             here: start this node again with `--seed {member}`"
+        );
+        self.disk.mark_second_cluster(member);
+        lifecycle.fail(
+            "it has bootstrapped a second cluster, because the members of its former one did not reach it in time: \
+             start it again, with one of them as its seed",
+        );
+    }
+
+    /// Looks the names of the seeds up again, while this node is no member or one of them leads to no live member.
+    fn look_up_seeds(&mut self, now: Now) {
+        let control = &self.control;
+        let is_alive = |at: SocketAddr| {
+            let mut members = control.map().into_iter().flat_map(|map| map.present());
+            members.any(|member| member.about.peer == at && control.alive().contains(&member.no))
+        };
+        let need = match control.me() {
+            NodeNo(0) => Some(SeedNeed::ToJoin),
+            _ => self.seeds.has_lost_name(is_alive).then_some(SeedNeed::ToCall),
+        };
+        if let Some(addresses) = self.seeds.turn(now.mono, need) {
+            self.control.map().inspect(|map| self.busy.on_map(map, self.control.me(), &addresses));
+            self.control.set_seeds(now, addresses);
+        }
     }
 
     /// A node that is not a member yet stops if waiting is useless; otherwise it logs what it waits for. A member
@@ -550,14 +592,15 @@ impl ControlDriver {
         let (mut work, mut orders) = (false, ControlOrders::default());
         orders.relinked = std::mem::take(&mut self.relinked);
         self.touched = false;
+        self.give_way(lifecycle);
         self.spread(flushes, &mut orders);
         loop {
             let now = self.now();
             while let Some(bytes) = self.own.pop_front() {
                 self.control.on_message(now, &bytes, &mut self.out);
             }
-            if clock_due && let Some(addresses) = self.seeds.turn(now.mono, self.control.me() == NodeNo(0)) {
-                self.control.set_seeds(now, addresses);
+            if clock_due {
+                self.look_up_seeds(now);
             }
             if self.control.next_deadline().is_some_and(|at| at <= now.mono) {
                 self.control.on_deadline(now, &mut self.out);
@@ -646,7 +689,7 @@ impl ControlDriver {
         }
         let is_new_map = out.adopt.is_some();
         if let Some((map, me)) = &out.adopt {
-            self.busy.on_map(map, *me);
+            self.busy.on_map(map, *me, self.control.seeds());
             self.network.on_map(map);
             let log = map.catalog.as_ref().map(|log| (log.base, log.head()));
             orders.has_new_catalog |= std::mem::replace(&mut self.catalog.seen, log) != log;
@@ -1033,6 +1076,12 @@ pub(crate) fn settings(
     shards: u16,
     about: Candidate,
 ) -> ControlSettings {
+    // No old member knows a port that the system has just chosen, and no cluster admits a new node with data.
+    let may_return = config.peer_listen.port() != 0 && about.storage != NodeStorage::UsedDisk;
+    let start = match start {
+        Start::Found(new) if may_return => Start::FoundOrReturn(new),
+        start => start,
+    };
     ControlSettings {
         start,
         shards,

@@ -7,6 +7,7 @@
 //!   <dir>/voter.a    the voter's two slots, written in turn (gridkv_cluster::register::slots)
 //!   <dir>/voter.b
 //!   <dir>/map        the last adopted map, after a checksum
+//!   <dir>/second-cluster   only if the node has founded its cluster by mistake: a member of the right one
 //! ```
 //!
 //! - **Boot numbers only increase.** A new life's number is on disk before the life begins. It is higher than all
@@ -25,6 +26,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
+use std::net::SocketAddr;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,6 +52,7 @@ use crate::error::{Error, StartError};
 const LOCK: &str = "LOCK";
 const IDENTITY: &str = "identity";
 const MAP: &str = "map";
+const SECOND_CLUSTER: &str = "second-cluster";
 /// Largest size of an identity, which is a few short lines.
 const MAX_IDENTITY: usize = 4096;
 /// The header of a map: its type, and the checksum of the rest.
@@ -121,6 +124,7 @@ impl Directory {
         };
         make_directory(dir, FileRole::Private).map_err(|error| failed(dir, "cannot be created", &error))?;
         let lock = lock(&dir.join(LOCK))?;
+        refuse_second_cluster(dir)?;
         let new =
             StoredIdentity { id: NodeId(random), boot: wall_ms, version: LEADERLESS_VERSION, rules: rules.clone() };
         let mut directory = Directory { path: dir.to_owned(), generation: 0, identity: new.clone() };
@@ -274,6 +278,21 @@ impl Directory {
     }
 }
 
+/// Refuses a directory with [`DiskThread::mark_second_cluster`]. The node would serve that cluster again.
+fn refuse_second_cluster(dir: &Path) -> Result<(), Error> {
+    let Ok(member) = read_bounded(&dir.join(SECOND_CLUSTER), MAX_IDENTITY) else { return Ok(()) };
+    let member = String::from_utf8_lossy(&member).trim().parse::<SocketAddr>();
+    let member = member.map_or_else(|_| "MEMBER".to_owned(), |member| member.to_string());
+    Err(Error::directory(
+        dir,
+        "belongs to a second cluster, which this node has bootstrapped while its former one still ran",
+        &format!(
+            "move the directory away, and start the node with `--seed {member}`; `gridkv-node import --keep-existing \
+             OLD_DIR` brings over its keys. To keep the second cluster, remove the file `{SECOND_CLUSTER}`"
+        ),
+    ))
+}
+
 const START_ANEW: &str = "move the directory away and keep it, because it may have the only copy of the data: with a \
                           --seed the node then joins as a new one; for a single node, \
                           `gridkv-node salvage DIR NEW_DIR` copies the data";
@@ -291,6 +310,7 @@ type Done = Box<dyn FnOnce() + Send>;
 enum Job {
     Voter(Option<Vec<u8>>, Done),
     Map(Vec<u8>, Option<(PathBuf, Holdings)>),
+    SecondCluster(SocketAddr),
 }
 
 /// Writes to a node's directory on a separate thread, so that no core waits for a disk. Dropping it writes
@@ -351,6 +371,14 @@ impl DiskThread {
         }
     }
 
+    /// Notes that this node's cluster was founded by mistake, beside that of `member`. The next start is refused.
+    pub(crate) fn mark_second_cluster(&self, member: SocketAddr) {
+        if let Some(Running { jobs, .. }) = &self.thread {
+            // The queue of a node that is alone has room.
+            let _ = jobs.try_send(Job::SecondCluster(member));
+        }
+    }
+
     /// Whether a write of the voter failed, so that it is silent: until there is room, or the node is restarted.
     pub(crate) fn failed(&self) -> bool {
         self.thread
@@ -390,6 +418,12 @@ fn write(mut directory: Directory, queue: &flume::Receiver<Job>, failed: &Atomic
                     waiting.push(done);
                 }
                 Job::Map(newer, holdings) => map = Some((newer, holdings)),
+                Job::SecondCluster(member) => {
+                    let path = directory.path.join(SECOND_CLUSTER);
+                    if let Err(error) = replace_file(&path, format!("{member}\n").as_bytes(), FileRole::Private) {
+                        tracing::error!(?path, %error, "a file cannot be written: do not use its directory again");
+                    }
+                }
             }
         }
         if let Some(Err(error)) = state.as_ref().map(|state| directory.write_voter(state)) {

@@ -5,7 +5,8 @@
 //! name server may be slow; core 0 only checks whether the lookup has ended. The pause between them grows from a
 //! second to half a minute. A seed whose lookup fails keeps its earlier addresses.
 //!
-//! There is no lookup if all seeds are addresses, or if the node is a member.
+//! A member looks them up only while a name leads to no live member. That may be a first node which returns at another
+//! address, and waits for a call. There is no lookup if all seeds are addresses.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -15,6 +16,17 @@ use gridkv_engine::Millis;
 /// Pause after a lookup, at first and at most.
 const FIRST_MS: Millis = 1000;
 const MOST_MS: Millis = 30_000;
+/// The longest pause of a member. A first node that gets no call serves a second cluster meanwhile.
+const MEMBER_MS: Millis = 2000;
+
+/// Why a node needs the present addresses of its seeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SeedNeed {
+    /// It is no member.
+    ToJoin,
+    /// It is a member, and misses a seed. A name without an address is no fault then.
+    ToCall,
+}
 
 /// The result of a lookup for each seed, in order.
 type Answers = Vec<Result<Vec<SocketAddr>, String>>;
@@ -26,6 +38,8 @@ type Resolve = fn(&[String]) -> Answers;
 #[derive(Debug)]
 pub(crate) struct Seeds {
     names: Vec<String>,
+    /// The places in `names` that are no addresses, so that a lookup may return something new.
+    changing: Vec<usize>,
     known: BTreeMap<usize, Vec<SocketAddr>>,
     resolve: Resolve,
     /// The running lookup.
@@ -49,9 +63,10 @@ impl Seeds {
 
     fn with(names: &[String], resolve: Resolve) -> Seeds {
         let (known, answers, next) = (BTreeMap::new(), None, None);
-        let mut seeds = Seeds { names: names.to_vec(), known, resolve, answers, next, pause: FIRST_MS };
+        let changing = (0..names.len()).filter(|&at| names[at].parse::<SocketAddr>().is_err()).collect();
+        let mut seeds = Seeds { names: names.to_vec(), changing, known, resolve, answers, next, pause: FIRST_MS };
         if !names.is_empty() {
-            seeds.learn((seeds.resolve)(names));
+            seeds.learn((seeds.resolve)(names), true);
         }
         seeds
     }
@@ -67,18 +82,19 @@ impl Seeds {
         all
     }
 
-    /// Whether a lookup could ever return something new.
-    fn has_names(&self) -> bool {
-        self.names.iter().any(|name| name.parse::<SocketAddr>().is_err())
+    /// Whether some name has no address with a live member.
+    pub(crate) fn has_lost_name(&self, is_alive: impl Fn(SocketAddr) -> bool) -> bool {
+        self.changing.iter().any(|at| !self.known.get(at).into_iter().flatten().any(|addr| is_alive(*addr)))
     }
 
-    fn learn(&mut self, answers: Answers) {
+    fn learn(&mut self, answers: Answers, warns: bool) {
         for (at, answer) in answers.into_iter().enumerate() {
             let name = &self.names[at];
             match answer {
                 Ok(found) if !found.is_empty() => {
                     self.known.insert(at, found);
                 }
+                _ if !warns => {}
                 answer => {
                     let why = answer.err().unwrap_or_else(|| "it has no address".to_owned());
                     let kept = self.known.contains_key(&at);
@@ -91,13 +107,13 @@ impl Seeds {
                 }
             }
         }
-        if self.known.is_empty() {
+        if self.known.is_empty() && warns {
             tracing::warn!("no seed has an address yet: this node cannot join a cluster; it looks them up again");
         }
     }
 
-    /// Continues the lookups while `wanted`. Returns the addresses when they have changed.
-    pub(crate) fn turn(&mut self, now: Millis, wanted: bool) -> Option<Vec<SocketAddr>> {
+    /// Continues the lookups while there is a `need`. Returns the addresses when they have changed.
+    pub(crate) fn turn(&mut self, now: Millis, need: Option<SeedNeed>) -> Option<Vec<SocketAddr>> {
         if let Some(answers) = &self.answers {
             let answers = match answers.try_recv() {
                 Ok(answers) => answers,
@@ -107,26 +123,27 @@ impl Seeds {
             };
             self.answers = None;
             let before = self.addresses();
-            self.learn(answers);
+            self.learn(answers, need == Some(SeedNeed::ToJoin));
             let after = self.addresses();
-            if after != before {
+            if after.len() != before.len() || after.iter().any(|addr| !before.contains(addr)) {
                 tracing::info!(addresses = ?after, "the seeds have new addresses");
                 return Some(after);
             }
             return None;
         }
-        if !wanted || !self.has_names() {
+        if need.is_none() || self.changing.is_empty() {
             (self.next, self.pause) = (None, FIRST_MS);
             return None;
         }
-        match self.next {
+        let most = if need == Some(SeedNeed::ToJoin) { MOST_MS } else { MEMBER_MS };
+        match self.next.map(|next| next.min(now + most)) {
             None => self.next = Some(now + self.pause),
             Some(next) if next <= now => {
-                self.pause = (2 * self.pause).min(MOST_MS);
+                self.pause = (2 * self.pause).min(most);
                 self.next = Some(now + self.pause);
                 self.answers = self.begin();
             }
-            Some(_) => {}
+            next => self.next = next,
         }
         None
     }
@@ -150,6 +167,8 @@ mod tests {
 
     use super::*;
 
+    const JOIN: Option<SeedNeed> = Some(SeedNeed::ToJoin);
+
     fn addr(text: &str) -> SocketAddr {
         text.parse().unwrap()
     }
@@ -161,7 +180,7 @@ mod tests {
     /// Runs turns until the running lookup has ended.
     fn end(seeds: &mut Seeds, now: Millis) -> Option<Vec<SocketAddr>> {
         loop {
-            let found = seeds.turn(now, true);
+            let found = seeds.turn(now, JOIN);
             if seeds.answers.is_none() {
                 return found;
             }
@@ -183,19 +202,19 @@ mod tests {
         };
         let mut seeds = Seeds::with(&names(&["one:1", "two:2"]), resolve);
         assert!(seeds.addresses().is_empty());
-        assert_eq!(seeds.turn(100, true), None);
-        assert_eq!((seeds.turn(1099, true), seeds.answers.is_some()), (None, false), "not before its time");
-        assert_eq!((seeds.turn(1100, true), seeds.answers.is_some()), (None, true));
+        assert_eq!(seeds.turn(100, JOIN), None);
+        assert_eq!((seeds.turn(1099, JOIN), seeds.answers.is_some()), (None, false), "not before its time");
+        assert_eq!((seeds.turn(1100, JOIN), seeds.answers.is_some()), (None, true));
         assert_eq!(end(&mut seeds, 1100), Some(vec![addr("10.0.0.1:1")]));
-        assert_eq!((seeds.turn(3099, true), seeds.answers.is_some()), (None, false), "twice as long");
-        assert_eq!((seeds.turn(3100, true), seeds.answers.is_some()), (None, true));
+        assert_eq!((seeds.turn(3099, JOIN), seeds.answers.is_some()), (None, false), "twice as long");
+        assert_eq!((seeds.turn(3100, JOIN), seeds.answers.is_some()), (None, true));
         assert_eq!(end(&mut seeds, 3100), Some(vec![addr("10.0.0.1:1"), addr("10.0.0.2:2")]));
-        assert_eq!((seeds.turn(7100, true), seeds.answers.is_some()), (None, true));
+        assert_eq!((seeds.turn(7100, JOIN), seeds.answers.is_some()), (None, true));
         assert_eq!(end(&mut seeds, 7100), None, "nothing new");
-        // A member looks nothing up; an expelled one starts again.
-        assert_eq!(seeds.turn(1_000_000, false), None);
-        assert_eq!((seeds.turn(1_000_001, true), seeds.answers.is_some()), (None, false));
-        assert_eq!((seeds.turn(1_001_001, true), seeds.answers.is_some()), (None, true));
+        // A member that misses no seed looks nothing up; an expelled one starts again.
+        assert_eq!(seeds.turn(1_000_000, None), None);
+        assert_eq!((seeds.turn(1_000_001, JOIN), seeds.answers.is_some()), (None, false));
+        assert_eq!((seeds.turn(1_001_001, JOIN), seeds.answers.is_some()), (None, true));
     }
 
     #[test]
@@ -204,13 +223,27 @@ mod tests {
         seeds.resolve = |_| panic!("on purpose: the name server's library has a fault");
         let (mut now, mut pauses) = (0, Vec::new());
         for _ in 0..8 {
-            seeds.turn(now, true);
+            seeds.turn(now, JOIN);
             pauses.push(seeds.next.unwrap() - now);
             now = seeds.next.unwrap();
-            seeds.turn(now, true);
+            seeds.turn(now, JOIN);
             assert_eq!(end(&mut seeds, now), None);
         }
         assert_eq!((pauses[0], *pauses.last().unwrap()), (1000, 30_000));
+    }
+
+    #[test]
+    fn a_member_soon_finds_the_new_address_of_a_name_that_leads_to_no_live_member() {
+        let (old, new) = (addr("10.0.0.1:1"), addr("10.0.0.2:1"));
+        let mut seeds = Seeds::with(&names(&["one:1"]), |_| vec![Ok(vec![addr("[::1]:1"), addr("10.0.0.1:1")])]);
+        assert!(!seeds.has_lost_name(|at| at == old) && seeds.has_lost_name(|at| at == new));
+        seeds.resolve = |_| vec![Ok(vec![addr("10.0.0.2:1")])];
+        seeds.next = Some(MOST_MS);
+        for (now, has_begun) in [(0, false), (MEMBER_MS, true)] {
+            assert_eq!((seeds.turn(now, Some(SeedNeed::ToCall)), seeds.answers.is_some()), (None, has_begun));
+        }
+        assert_eq!(end(&mut seeds, MEMBER_MS), Some(vec![new]));
+        assert!(!Seeds::look_up(&names(&["10.0.0.1:1"])).has_lost_name(|_| false), "an address stays what it is");
     }
 
     #[test]
@@ -218,7 +251,7 @@ mod tests {
         let mut seeds = Seeds::look_up(&names(&["10.0.0.1:7380", "[::1]:1"]));
         assert_eq!(seeds.addresses(), [addr("10.0.0.1:7380"), addr("[::1]:1")]);
         for now in [0, 100_000] {
-            assert_eq!((seeds.turn(now, true), seeds.answers.is_some()), (None, false));
+            assert_eq!((seeds.turn(now, JOIN), seeds.answers.is_some()), (None, false));
         }
     }
 }

@@ -30,8 +30,8 @@ impl Peers for PeerEvents<'_> {
     fn judge(&mut self, hello: &Hello, _from: SocketAddr) -> Result<(), String> {
         let part = self.core.cluster_part.borrow();
         let judged = part.as_ref().ok_or("this node is standalone")?.judge(hello);
-        if let (Err(why), Some(control)) = (&judged, &mut *self.core.control.borrow_mut()) {
-            control.on_turned_away(hello.from.peer, why);
+        if let Some(control) = &mut *self.core.control.borrow_mut() {
+            control.on_dialled(&hello.from, judged.as_ref().err().map(String::as_str));
         }
         judged
     }

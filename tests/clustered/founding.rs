@@ -1,10 +1,13 @@
-//! Nodes that start together with one configuration form one cluster. A refused node says why.
+//! Nodes that start together with one configuration form one cluster. A refused node says why. A first node
+//! without seeds and directory finds its cluster again after a restart.
 
-use std::net::TcpStream;
+use std::net::{TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use crate::support::resp::Reply;
-use crate::support::{Cluster, Node, Scratch, Seeds, free_address, free_peer_address, node_command, refused, until};
+use crate::support::{
+    Cluster, Member, Node, Scratch, Seeds, free_address, free_peer_address, node_command, refused, until,
+};
 
 /// Instances with the same configuration; their seeds are the addresses of all of them.
 fn plan(count: usize) -> Cluster {
@@ -269,4 +272,142 @@ fn instances_on_all_addresses_find_their_own_and_the_health_check_waits_for_them
         let ready = health(node);
         assert!(ready.status.success() && ready.output == "ready\n", "{}", ready.output);
     }
+}
+
+/// A first node without seeds, and others that name it. None has a directory. A key is set, and a lock is held.
+fn with_first_node(count: usize, flags: &[&str]) -> Cluster {
+    let nodes = Cluster::plan(count, flags).each_member(|_, member| member.patient().without_dir()).start();
+    nodes.run(0, "SET stock 5");
+    nodes.run(0, "SET lock first NX");
+    nodes
+}
+
+#[track_caller]
+fn assert_has_the_keys(nodes: &Cluster, at: usize) {
+    assert_eq!(nodes.ask(at, "GET stock"), Reply::bulk("5"));
+    assert_ne!(nodes.ask(at, "SET lock second NX"), Reply::ok(), "the lock is held");
+}
+
+/// Ends the first node with a signal, and starts it again when the others no longer count it.
+fn assert_first_node_returns(mut nodes: Cluster, signal: i32) {
+    let name = common_name(&nodes);
+    nodes.end(0, signal);
+    cluster(&nodes.nodes[1], nodes.nodes.len() - 1);
+    nodes.start_again(0);
+    assert_eq!(common_name(&nodes), name);
+    assert_has_the_keys(&nodes, 0);
+}
+
+#[test]
+fn a_first_node_that_is_killed_finds_its_cluster_again() {
+    assert_first_node_returns(with_first_node(3, &[]), libc::SIGKILL);
+}
+
+#[test]
+fn a_first_node_that_has_left_finds_its_cluster_again_also_with_a_secret() {
+    let secret = SecretFile::new("returns");
+    assert_first_node_returns(with_first_node(3, &["--secret-file", &secret.0]), libc::SIGTERM);
+}
+
+#[test]
+fn the_first_of_two_leaderless_nodes_finds_the_other_again() {
+    assert_first_node_returns(with_first_node(2, &["--replication", "leaderless"]), libc::SIGTERM);
+}
+
+#[test]
+fn a_first_node_whose_disk_is_replaced_finds_its_cluster_again() {
+    let mut nodes = Cluster::plan(3, &["--backend", "file"]).each_member(|_, member| member.patient()).start();
+    nodes.run(0, "MSET stock 5 lock first");
+    nodes.kill(0);
+    std::fs::remove_dir_all(&nodes.members[0].dir).unwrap();
+    nodes.start_again(0);
+    assert_has_the_keys(&nodes, 0);
+}
+
+/// The first of two nodes is the only voter, so nobody can admit its next process.
+#[test]
+fn the_first_of_two_nodes_serves_nobody_after_a_kill_until_the_other_takes_over() {
+    let mut nodes = with_first_node(2, &[]);
+    nodes.kill(0);
+    nodes.nodes[0] = nodes.begin(0);
+    until("it says why it waits", || nodes.nodes[0].output().contains("too few of its voters answer").then_some(()));
+    assert_eq!(nodes.nodes[0].http_get("/readyz").map(|(status, _)| status), Some(503));
+    until("the other takes over", || nodes.nodes[1].admin(&["takeover"]).result().ok());
+    nodes.nodes[0].until_ready();
+    assert_has_the_keys(&nodes, 0);
+}
+
+/// Kills the first node, and starts `next` in its place while all others are frozen. It must end when they go on.
+fn assert_gives_way(nodes: &mut Cluster, next: &Member) {
+    nodes.nodes[1..].iter().for_each(|node| node.signal(libc::SIGSTOP));
+    nodes.kill(0);
+    let mut second = next.start(&[]);
+    assert_eq!(second.connect().call(&["SET", "stock", "6"]), Reply::ok());
+    nodes.nodes[1..].iter().for_each(|node| node.signal(libc::SIGCONT));
+    assert_eq!(second.wait().code(), Some(1));
+    assert!(second.output().contains("its former one still runs"), "{}", second.output());
+}
+
+#[test]
+fn a_first_node_stops_when_old_members_appear_late_and_its_next_start_joins_them() {
+    let secret = SecretFile::new("late");
+    let mut nodes = with_first_node(3, &["--secret-file", &secret.0]);
+    let first = nodes.members[0].clone();
+    assert_gives_way(&mut nodes, &first);
+    nodes.start_again(0);
+    assert_has_the_keys(&nodes, 0);
+}
+
+#[test]
+fn the_directory_of_a_second_cluster_is_refused() {
+    let mut nodes = Cluster::plan(3, &[]).start();
+    let first = nodes.members[0].clone();
+    std::fs::rename(&first.dir, nodes.folder.join("lost")).unwrap();
+    assert_gives_way(&mut nodes, &first);
+    let refusal = first.refusal(&[]);
+    assert!(refusal.contains("belongs to a second cluster") && refusal.contains("--seed 127."), "{refusal}");
+}
+
+/// One stranger is given the node as a seed by mistake. The other runs longer than the node, calls its address from the
+/// start, and has another secret.
+#[test]
+fn members_of_other_clusters_do_not_stop_a_first_node() {
+    let (first, secret) = (Member::new(&[]).without_dir(), SecretFile::new("stranger"));
+    let mut others = Vec::new();
+    let mut start_stranger = |flags: &[&str]| {
+        let founder = Member::new(flags).without_dir();
+        others.push(founder.start(&[]));
+        // It must not ask the first node before it is a member.
+        let stranger = Member::new(flags);
+        stranger.start(&[&founder]).signal(libc::SIGKILL);
+        others.push(stranger.start(&[&founder, &first]));
+    };
+    start_stranger(&["--secret-file", &secret.0]);
+    let mut node = first.start(&[]);
+    assert_eq!(node.connect().call(&["SET", "key", "value"]), Reply::ok());
+    start_stranger(&[]);
+    // The last datagram is the heartbeat of an old member, but no node listens at its sender's address.
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    for datagram in [&b"GB"[..], b"GK\x01\x01 no cluster and no packet", b"GBany name\0\0\0\0\0\0\0\0\0\x01"] {
+        socket.send_to(datagram, &first.peer).unwrap();
+    }
+    let refusals = || node.output().matches("does not take a node of cluster").count();
+    until("the stranger is refused", || (refusals() > 0).then_some(()));
+    until("its status names the seed", || others[3].status().to_string().contains("look at the seed").then_some(()));
+    node.assert_well();
+    assert_eq!(node.connect().call(&["GET", "key"]), Reply::bulk("value"));
+}
+
+/// Each node is killed as soon as the one before is ready. All of them are new to the cluster by the end.
+#[test]
+fn the_next_node_may_be_killed_as_soon_as_a_restarted_one_is_ready() {
+    let mut nodes = plan(3).each_member(|_, member| member.patient()).start_together();
+    nodes.run(0, "MSET stock 5 lock first");
+    for at in (0..3).chain(0..2) {
+        nodes.kill(at);
+        nodes.nodes[at] = nodes.begin(at);
+        nodes.nodes[at].until_ready();
+        assert_eq!(nodes.nodes[at].status()["voters"].as_array().map(Vec::len), Some(3));
+    }
+    assert_has_the_keys(&nodes, 2);
 }

@@ -1,9 +1,11 @@
 //! How this node gets into its cluster: it asks to be admitted, or founds one.
 //!
 //! A node with seeds asks them one after the other to propose its admission, until it sees a map that names this life.
-//! A node without seeds founds a cluster. In both cases it serves nothing before it has a chosen map that names it.
+//! A node without seeds founds a cluster, or asks the old members that call it. In all cases it serves nothing before
+//! it has a chosen map that names it.
 //!
-//! Not here: how a member answers (`admission`), and which of several instances founds ([`crate::founding`]).
+//! Not here: how a member answers (`admission`), which of several instances founds ([`crate::founding`]), and how long
+//! a node without seeds listens (`old_members`).
 
 use std::net::SocketAddr;
 
@@ -12,6 +14,7 @@ use gridkv_engine::Millis;
 use super::events::{ClusterEvent, ControlOutput};
 use super::life::{OwnLife, SILENT_MS};
 use super::message::{Body, Sender, Ticket};
+use super::old_members::{ClusterCall, OldMembers};
 use super::settings::{NewCluster, Start};
 use crate::founding::{DoubtfulSeeds, Founding, FoundingHello, FoundingOutput, Instance};
 use crate::ids::Now;
@@ -53,6 +56,8 @@ pub(super) struct Joining {
     start: Start,
     /// The founding, until this node becomes a member, if its cluster may have to be founded.
     founding: Option<Founding>,
+    /// Set for [`Start::FoundOrReturn`], until this node is in a cluster with another one.
+    old_members: Option<OldMembers>,
     /// When this node gives up its new cluster, unless more than half of the expected instances have joined by
     /// then. After that it stays `None`.
     settle_by: Option<Millis>,
@@ -87,6 +92,7 @@ impl Joining {
             _ => None,
         };
         Joining {
+            old_members: matches!(start, Start::FoundOrReturn(_)).then(OldMembers::default),
             start,
             settle_by: founding.is_some().then_some(Millis::MAX),
             founding,
@@ -131,9 +137,56 @@ impl Joining {
         match &self.start {
             _ if life.map().is_some() => None,
             Start::Found(new) => Some(new),
+            Start::FoundOrReturn(new) if self.old_members.as_ref().is_some_and(OldMembers::has_founded) => Some(new),
             Start::Agree { new, .. } if self.founding.as_ref().is_some_and(Founding::founds) => Some(new),
             _ => None,
         }
+    }
+
+    /// Whether calls from other clusters matter: [`Joining::on_call`].
+    pub(super) fn heeds_calls(&self) -> bool {
+        self.old_members.is_some()
+    }
+
+    /// Whether this node has no seeds, and has not founded its cluster so far.
+    fn listens(&self) -> bool {
+        self.old_members.as_ref().is_some_and(|old| !old.has_founded())
+    }
+
+    /// A node of that cluster has contacted this one.
+    pub(super) fn on_call(
+        &mut self,
+        now: Now,
+        life: &OwnLife,
+        cluster: u64,
+        call: ClusterCall,
+        out: &mut ControlOutput,
+    ) {
+        let (Start::FoundOrReturn(new), Some(old)) = (&self.start, &mut self.old_members) else { return };
+        if cluster == 0 || cluster == new.cluster || call.from == life.about().peer || !old.on_call(now.mono, call) {
+            return;
+        }
+        match old.has_founded() {
+            // Any message makes the driver dial.
+            true => life.send(call.from, Body::MapWanted, out),
+            false => self.join_at = self.join_at.map(|at| at.min(now.mono)),
+        }
+    }
+
+    /// See [`OldMembers::came_late`].
+    pub(super) fn came_late(&self, now: Now, from: SocketAddr) -> bool {
+        self.old_members.as_ref().is_some_and(|old| old.came_late(now.mono, from))
+    }
+
+    /// Ends the wait for old members, if that is due. Returns when it is due otherwise.
+    fn listen(&mut self, now: Now, life: &mut OwnLife) -> Option<Millis> {
+        let old = self.old_members.as_mut().filter(|old| !old.has_founded())?;
+        let until = old.on_deadline(now.mono);
+        if let (None, Start::FoundOrReturn(new)) = (until, &self.start) {
+            life.set_cluster(new.cluster);
+            self.invited = None;
+        }
+        until
     }
 
     /// A member of the cluster has sent a message.
@@ -254,7 +307,7 @@ impl Joining {
             self.founding.iter_mut().for_each(|founding| founding.set_boot(life.about().boot));
         }
         // The cluster may vanish before it admits this node, which then joins another one.
-        self.founding.is_none() || life.number_in(map).is_some()
+        self.founding.is_none() && !self.listens() || life.number_in(map).is_some()
     }
 
     /// A map names this life for the first time.
@@ -275,11 +328,14 @@ impl Joining {
         }
     }
 
-    /// Reports the admission to a new cluster once more than half of the expected instances have joined it.
+    /// Call it when `life` has taken a map. Reports the admission to a new cluster once more than half of the expected
+    /// instances have joined it.
     pub(super) fn settle(&mut self, life: &OwnLife, out: &mut ControlOutput) {
+        let has_others = |map: &Map| map.members.iter().any(|member| member.about.id != life.about().id);
+        self.old_members.take_if(|old| !old.has_founded() || life.map().is_some_and(|map| has_others(map)));
         let has_come = |map: &Map| match self.start {
             Start::Agree { expect, .. } => 2 * usize::from(map.next_no - 1) > expect,
-            Start::Found(_) | Start::Join(_) => true,
+            Start::Found(_) | Start::FoundOrReturn(_) | Start::Join(_) => true,
         };
         if self.settle_by.is_some() && life.map_as_member().is_some_and(|map| has_come(map)) {
             self.settle_by = None;
@@ -332,6 +388,9 @@ impl Joining {
         if self.refused {
             return None;
         }
+        if let Some(until) = self.listen(now, life) {
+            self.join_at = Some(until.min(now.mono + JOIN_MS));
+        }
         if let Some(new) = self.new_cluster(life) {
             return Some(JoinRound::Found(*new));
         }
@@ -363,7 +422,8 @@ impl Joining {
         let mut asked = self.seeds().to_vec();
         let others = |m: &&Member| m.about.id != life.about().id;
         let members = life.map().into_iter().flat_map(|map| map.present()).filter(others).map(|m| m.about.peer);
-        for peer in members.chain(self.founding.iter().flat_map(Founding::others).map(|(peer, _)| peer)) {
+        let instances = self.founding.iter().flat_map(Founding::others).map(|(peer, _)| peer);
+        for peer in members.chain(instances).chain(self.old_members.iter().flat_map(OldMembers::to_ask)) {
             if !asked.contains(&peer) {
                 asked.push(peer);
             }
@@ -385,6 +445,10 @@ impl Joining {
                 Some(format!("{peer} knows cluster {cluster:016x}, but too few of its voters answer: {START_VOTERS}"))
             }
             (None, Some(founding)) if cluster == 0 => Some(founding.waits_for(now)),
+            (None, None) if self.listens() => Some(match self.addresses(life).first() {
+                Some(peer) => format!("{peer} knows a cluster that has a member or a seed at this node's address"),
+                None => "it has no seeds, and listens for members of a cluster before it bootstraps one".to_owned(),
+            }),
             (None, None) if life.map().is_some() => Some(format!(
                 "its directory belongs to cluster {cluster:016x}, and too few of its voters answer: {START_VOTERS}"
             )),

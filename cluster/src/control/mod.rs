@@ -19,6 +19,7 @@
 //! |---|---|
 //! | `life` | this life's identity and newest map, which all the others read |
 //! | `joining`, `admission` | how this node gets into its cluster; how it answers others that want to |
+//! | `old_members` | whether a node without seeds founds a cluster, or returns to one that it has forgotten |
 //! | `switching` | when the switch to the replicated log goes on, and when it is cancelled |
 //! | `versions` | at which version a cluster is founded; when an operator may raise it |
 //! | `maps` | who is sent the map, and who is asked for it. Only chosen values are maps |
@@ -60,6 +61,7 @@ mod life;
 mod losses;
 mod maps;
 pub mod message;
+mod old_members;
 mod pings;
 mod probes;
 mod proposals;
@@ -89,7 +91,7 @@ use crate::hand_over::HandOverReport;
 use crate::health::{HealthReport, Hindrance, NetworkFindings, NodeFault, Sighting};
 use crate::ids::{NodeId, NodeNo, Now};
 use crate::map::{Candidate, CatalogLog, HIGHEST_VERSION, Map, MapChange, MapProposal};
-use crate::membership::{MemberView, Membership, MembershipOutput};
+use crate::membership::{self, MemberView, Membership, MembershipOutput};
 use crate::outbox::PrimaryDoubt;
 use crate::planted::{Bug, Planted};
 use crate::register::{ProposerOutput, RegisterMessage};
@@ -109,6 +111,7 @@ use leading::{Leading, PlannedProposal};
 use life::{OwnLife, SILENT_MS};
 use maps::MapSender;
 use message::{Body, Envelope, NodePace, Sender, SwitchReport};
+use old_members::ClusterCall;
 use pings::LinkPing;
 use probes::MemberProbes;
 pub use proposals::OUTCOME_UNKNOWN;
@@ -169,7 +172,7 @@ impl Control {
         let cluster = match (&known, &settings.start) {
             (Some(map), _) => map.cluster,
             (None, Start::Found(new)) => new.cluster,
-            (None, Start::Join(_) | Start::Agree { .. }) => 0,
+            (None, Start::FoundOrReturn(_) | Start::Join(_) | Start::Agree { .. }) => 0,
         };
         let abstention = Abstention::new(remembered.last_boot(settings.about.id));
         let life = OwnLife::new(settings.about, settings.shards, cluster, remembered.map, seed);
@@ -331,6 +334,17 @@ impl Control {
         self.joining.waits_for(now, &self.life)
     }
 
+    /// The addresses of the seeds.
+    pub fn seeds(&self) -> &[SocketAddr] {
+        self.joining.seeds()
+    }
+
+    /// Whether this node has founded a cluster by mistake, if the node at this address refuses its link. That node has
+    /// called like a member of a cluster that this one belonged to before its restart, and nobody has joined this one.
+    pub fn is_old_member(&self, now: Now, at: SocketAddr) -> bool {
+        self.joining.came_late(now, at)
+    }
+
     /// Whether this node knows a cluster that has no other active member.
     pub fn is_alone(&self) -> bool {
         self.life.is_alone()
@@ -381,9 +395,17 @@ impl Control {
             return self.probes.on_ping(now, &self.life, ping, out);
         }
         let Some(notice) = BusyNotice::decode(bytes) else {
+            if self.joining.heeds_calls()
+                && let Some((cluster, from)) = membership::sender_of_gossip(bytes, self.about().peer)
+            {
+                // Gossip goes only to members and former members, never to a mere seed.
+                self.joining.on_call(now, &self.life, cluster, ClusterCall { from, is_old: true }, out);
+            }
             return self.gossip(now, out, |membership, swim| membership.on_datagram(now, from, bytes, swim));
         };
         let sender = notice.life;
+        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+        self.on_contact(now, from, notice.cluster, (sender, notice.boot), out);
         if notice.has_busy_core() {
             self.leading.hand_over.on_busy(now.mono, sender);
         }
@@ -392,6 +414,20 @@ impl Control {
             self.probes.on_busy(sender);
             self.contact.gossip(|membership, _| membership.on_busy(now, id));
         }
+    }
+
+    /// Call this when the node that listens at `from` dials this one, whether or not its link is accepted. It names its
+    /// cluster, and the number and the boot of its life.
+    pub fn on_contact(
+        &mut self,
+        now: Now,
+        from: SocketAddr,
+        cluster: u64,
+        (no, boot): (NodeNo, u64),
+        out: &mut ControlOutput,
+    ) {
+        let is_old = no != NodeNo(0) && boot < self.about().boot;
+        self.joining.on_call(now, &self.life, cluster, ClusterCall { from, is_old }, out);
     }
 
     /// Handles a control message from this node, or from another one with the same program.
@@ -403,6 +439,7 @@ impl Control {
     /// clusters, and of programs that are too old to join, are refused or dropped.
     pub fn on_peer_message(&mut self, now: Now, highest: u16, bytes: &[u8], out: &mut ControlOutput) {
         let Ok(Envelope { sender, body }) = Envelope::decode(bytes) else { return };
+        self.on_contact(now, sender.peer, sender.cluster, (sender.no, sender.boot), out);
         if let Err(why) = self.life.fits(&sender) {
             // Unknown nodes get the reason. If a peer refuses us, that is handled below.
             if admission::asks_to_join(&self.life, &sender, &body) {

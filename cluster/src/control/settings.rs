@@ -29,6 +29,8 @@ pub struct NewCluster {
 pub enum Start {
     /// It founds a cluster.
     Found(NewCluster),
+    /// It founds a cluster, unless members of one call its address: it may have been their first node.
+    FoundOrReturn(NewCluster),
     /// It joins through one of these peer addresses.
     Join(Vec<SocketAddr>),
     /// It joins in the same way. If nobody knows a cluster, one of `expect` instances founds it
@@ -46,7 +48,7 @@ pub enum Start {
 impl Start {
     pub(super) fn seeds(&self) -> &[SocketAddr] {
         match self {
-            Start::Found(_) => &[],
+            Start::Found(_) | Start::FoundOrReturn(_) => &[],
             Start::Join(seeds) | Start::Agree { seeds, .. } => seeds,
         }
     }
@@ -129,6 +131,9 @@ impl ControlSettings {
             remembered.map = Some(accepted);
         }
         let known = remembered.known();
+        if let (Start::FoundOrReturn(new), Some(_)) = (&self.start, &known) {
+            self.start = Start::Found(*new);
+        }
         if let (None, Some(voted)) = (&remembered.map, &known)
             && voted.epoch > 1
         {

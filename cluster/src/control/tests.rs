@@ -2,6 +2,7 @@
 
 mod abstention;
 mod failover;
+mod first_node;
 mod forks;
 mod losses;
 mod numbers;

@@ -152,6 +152,14 @@ impl MembershipSettings {
     }
 }
 
+/// The cluster and the peer address of a datagram's sender, if it is gossip for a member that listens at `to`.
+pub(crate) fn sender_of_gossip(datagram: &[u8], to: SocketAddr) -> Option<(u64, SocketAddr)> {
+    let cluster = packet::cluster_of(datagram)?;
+    let (PacketKind::Gossip, body) = packet::unframe(cluster, datagram).ok()? else { return None };
+    let (header, _) = packet::read_packet(body).ok()?;
+    (header.dst.peer == to).then_some((cluster, header.src.peer))
+}
+
 fn count(n: usize) -> NonZeroUsize {
     NonZeroUsize::new(n).expect("counts of members and bytes are not zero")
 }

@@ -59,6 +59,11 @@ pub(super) fn frame(cluster: u64, kind: PacketKind, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
+/// The cluster that a frame names.
+pub(super) fn cluster_of(bytes: &[u8]) -> Option<u64> {
+    bytes.get(FRAME - size_of::<u64>()..)?.try_get_u64().ok()
+}
+
 /// Checks and removes the frame.
 pub(super) fn unframe(cluster: u64, mut bytes: &[u8]) -> Result<(PacketKind, &[u8]), Refusal> {
     if bytes.len() < FRAME || bytes[..2] != MAGIC {
