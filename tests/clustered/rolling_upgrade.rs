@@ -16,7 +16,7 @@ use crate::support::{Cluster, Member, Node, RaiseOnDrop, Scratch, node_binary, u
 use gridkv_cluster::map::HIGHEST_VERSION;
 use serde_json::Value;
 
-const RELEASE: &str = "864bf68e";
+const LAST_RELEASE: &str = "864bf68e";
 /// The cluster version with which the release bootstraps the replicated log.
 const RELEASED_VERSION: i64 = 10;
 const KEYS: usize = 1000;
@@ -58,7 +58,7 @@ fn admin(node: &Node, words: &[&str]) -> Result<String, String> {
 
 fn released_program() -> PathBuf {
     let folder = std::env::var_os("GRIDKV_RELEASES").expect("GRIDKV_RELEASES names the folder with the programs");
-    let program = Path::new(&folder).join(RELEASE);
+    let program = Path::new(&folder).join(LAST_RELEASE);
     assert!(program.is_file(), "{} is missing: `scripts/test-long upgrade` builds it", program.display());
     program
 }

@@ -18,6 +18,9 @@ type Keys = BTreeMap<(u8, Vec<u8>), (Vec<u8>, i64)>;
 /// A part of the warning about keys in doubt.
 const WARNING: &str = "gridkv-node convert-keys";
 
+/// Its recordings have tests of their own where they take long.
+const LAST_RELEASE: &str = "864bf68e";
+
 /// All files below a folder, by their paths in it.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
@@ -50,8 +53,14 @@ impl Recording {
 
     /// Those of all releases. A failure names the last one in the test's output.
     fn all(kind: &'static str) -> impl Iterator<Item = Recording> {
+        Recording::of(kind, |_| true)
+    }
+
+    /// Those of the releases whose names `is_wanted` takes.
+    fn of(kind: &'static str, is_wanted: fn(&str) -> bool) -> impl Iterator<Item = Recording> {
         let folder = root().join("tests/releases/stored");
-        let paths = files(&folder).into_keys().map(move |path| folder.join(path));
+        let is_chosen = move |path: &PathBuf| is_wanted(path.iter().next().unwrap().to_str().unwrap());
+        let paths = files(&folder).into_keys().filter(is_chosen).map(move |path| folder.join(path));
         let paths = paths.filter(|path| path.ends_with("recording.json"));
         let all = paths.map(|path| Recording::at(path.parent().unwrap().to_owned()));
         all.filter(move |found| found.about["kind"] == kind).inspect(|found| println!("{}", found.path.display()))
@@ -357,7 +366,16 @@ fn the_recorded_checksums_reveal_a_changed_file() {
 
 #[test]
 fn directories_open_with_every_key_and_any_number_of_cores() {
-    for recording in Recording::all("node") {
+    assert_directories_open(|release| release != LAST_RELEASE);
+}
+
+#[test]
+fn directories_of_the_last_release_open_with_every_key_and_any_number_of_cores() {
+    assert_directories_open(|release| release == LAST_RELEASE);
+}
+
+fn assert_directories_open(is_wanted: fn(&str) -> bool) {
+    for recording in Recording::of("node", is_wanted) {
         for cores in [1, 2] {
             let copy = recording.copy();
             assert!(run(&["check", &copy.at("dir")]).contains("are in order"));
@@ -482,11 +500,21 @@ fn ask(node: &Node, what: &str) -> Value {
 
 #[test]
 fn clusters_come_back_with_their_members_keys_functions_and_cursors() {
-    // The nodes listen where their maps say, so one such test runs on a machine at a time.
-    let addresses = File::create(std::env::temp_dir().join("gridkv-recorded-addresses.lock")).unwrap();
-    addresses.lock().unwrap();
-    for recording in Recording::all("cluster") {
+    assert_clusters_come_back(|release| release != LAST_RELEASE);
+}
+
+#[test]
+fn clusters_of_the_last_release_come_back_with_all_that_they_had() {
+    assert_clusters_come_back(|release| release == LAST_RELEASE);
+}
+
+fn assert_clusters_come_back(is_wanted: fn(&str) -> bool) {
+    for recording in Recording::of("cluster", is_wanted) {
         let (copy, members) = (recording.copy(), recording.about["nodes"].as_array().unwrap());
+        // The nodes listen where their maps say, so one test on a machine has these addresses at a time.
+        let lock = format!("gridkv-recorded-{}.lock", members[0]["peer"].as_str().unwrap());
+        let addresses = File::create(std::env::temp_dir().join(lock)).unwrap();
+        addresses.lock().unwrap();
         // Without seeds a node that does not understand its files founds a cluster of its own.
         let begin = |member: &Value| {
             let (dir, peer) = (copy.at(member["dir"].as_str().unwrap()), member["peer"].as_str().unwrap());
