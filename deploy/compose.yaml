@@ -1,11 +1,11 @@
-# Three nodes on one machine; each has a copy of every key, in memory. docs/CONTAINERS.md explains it.
+# Three nodes on one machine; each keeps a copy of every key on a volume of its own. docs/CONTAINERS.md explains it.
 #
 #   export GRIDKV_PASSWORD=...                              # or a line of deploy/.env
-#   echo GRIDKV_SERVER_MODE=standalone >> deploy/.env       # once, for a new cluster without cluster clients
 #   docker compose -f deploy/compose.yaml up --build --wait
 #   REDISCLI_AUTH=$GRIDKV_PASSWORD redis-cli -p 7001        # or 7002, or 7003
 #
-# After a change, `up` replaces all three at once, and the data is gone. To keep it: `up --no-deps --wait node1`, and so on.
+# After a change, `up` replaces all three at once. A cluster on disk is away meanwhile, and one in memory loses its data.
+# To avoid both: `up --no-deps --wait node1`, and so on.
 
 name: gridkv
 
@@ -22,7 +22,6 @@ x-node: &node
   depends_on:
     secret:
       condition: service_completed_successfully
-  volumes: ["${GRIDKV_SECRETS:-secrets}:/secrets:ro"]
   # The node derives `maxmemory` from it.
   mem_limit: ${GRIDKV_MEM_LIMIT:-512m}
   restart: unless-stopped
@@ -38,8 +37,10 @@ x-settings: &settings
   GRIDKV_SEED: node1:7380,node2:7380,node3:7380
   GRIDKV_EXPECT_NODES: "3"
   GRIDKV_CORES: ${GRIDKV_CORES:-1}
-  # The default is the node's, because a newer copy of this file must not change the mode of a cluster that exists.
-  GRIDKV_SERVER_MODE: ${GRIDKV_SERVER_MODE:-auto}
+  # These two pass only if you set them. Otherwise a node follows its cluster, so that a newer copy of this file leaves
+  # a cluster as it is.
+  GRIDKV_BACKEND:
+  GRIDKV_SERVER_MODE:
 
 services:
   # Makes the cluster's secret at the first start, and ends.
@@ -55,6 +56,7 @@ services:
   node1:
     <<: *node
     hostname: node1
+    volumes: ["node1:/data", &secrets "${GRIDKV_SECRETS:-secrets}:/secrets:ro"]
     ports: ["${GRIDKV_HOST:-127.0.0.1}:7001:7379"]
     environment:
       <<: *settings
@@ -63,6 +65,7 @@ services:
   node2:
     <<: *node
     hostname: node2
+    volumes: ["node2:/data", *secrets]
     ports: ["${GRIDKV_HOST:-127.0.0.1}:7002:7379"]
     environment:
       <<: *settings
@@ -71,6 +74,7 @@ services:
   node3:
     <<: *node
     hostname: node3
+    volumes: ["node3:/data", *secrets]
     ports: ["${GRIDKV_HOST:-127.0.0.1}:7003:7379"]
     environment:
       <<: *settings
@@ -78,3 +82,6 @@ services:
 
 volumes:
   secrets:
+  node1:
+  node2:
+  node3:

@@ -10,10 +10,9 @@ metadata:
   name: visits
 spec:
   replicas: 3
-  # A new pod joins before an old one leaves. It gets no vote in its first five seconds.
+  # A new pod joins before an old one leaves. It is first ready when the cluster can bear that loss.
   strategy:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
-  minReadySeconds: 5
   selector:
     matchLabels: {app: visits}
   template:

@@ -47,8 +47,8 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          # Two steps build earlier releases, so they need the whole history.
-          fetch-depth: ${{ (matrix.step == 'upgrade' || matrix.step == 'lockstep-releases') && '0' || '1' }}
+          # These steps build earlier releases, so they need the whole history.
+          fetch-depth: ${{ contains(fromJSON('["upgrade", "lockstep-releases", "image", "kubernetes"]'), matrix.step) && '0' || '1' }}
       - uses: ./.github/actions/prepare
       - run: scripts/test-long "$STEP"
         env:

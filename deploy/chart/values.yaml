@@ -19,16 +19,18 @@ resources:
   limits: {memory: 1Gi}
 
 # Further settings of docs/CONFIGURATION.md, such as `maxmemory_policy: allkeys-lfu`.
-# Give a new cluster `server_mode: standalone`, unless it is for clients of Redis Cluster. That is no default here,
-# because an upgrade must not change the mode.
+# For clients of Redis Cluster: `server_mode: auto`.
 settings: {}
 
 # How long a stopping pod waits while others need its copies. The grace period follows from it.
 shutdownTimeoutSeconds: 60
 
-# A volume for each pod, with the backend `file` unless `settings` names another. It cannot change after the install.
+# A volume for each pod. It cannot change after the install.
 persistence:
-  enabled: false
+  # true, false or auto. With auto, an upgrade keeps what the cluster has, and a new cluster gets volumes unless its
+  # `settings` mean memory: such a backend, leaderless replication, or an allkeys policy.
+  # Argo CD and `helm template` cannot see a cluster, so give them false for one that has no volumes.
+  enabled: auto
   size: 8Gi
   # Empty: the default class.
   storageClass: ""

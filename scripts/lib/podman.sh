@@ -94,6 +94,29 @@ expect() {
     say "  ok  $what"
 }
 
+# image PROGRAM TAG [SOURCE]: builds an image around a program, with the Dockerfile of that folder.
+image() {
+    "$ROOT/scripts/image-root" "$1" "$SANDBOX/build/image"
+    podman build --quiet --format docker --pull-never --layers=false --tag "$2" --build-context "build=$SANDBOX/build" \
+        "${3:-.}" >/dev/null
+    rm -r "$SANDBOX/build"
+}
+
+# Builds the image localhost/gridkv:released around OLD_PROGRAM, whose name is its commit. That commit's files for
+# operators are then in $SANDBOX/released.
+unpack_release() {
+    mkdir "$SANDBOX/released"
+    git archive "$(basename "$OLD_PROGRAM")" Dockerfile deploy | tar -x -C "$SANDBOX/released"
+    image "$OLD_PROGRAM" localhost/gridkv:released "$SANDBOX/released"
+}
+
+# expect_private WHAT FOLDER
+expect_private() {
+    [ -n "$(find "$2" -type f)" ] || die "$1: $2 has no files"
+    [ -z "$(find "$2" -perm /077 -printf '%M %p\n' | tee /dev/stderr)" ] || die "$1: others may use these"
+    say "  ok  $1"
+}
+
 # Lets Docker's clients talk to this podman, and to no other engine.
 serve_docker_api() {
     local deadline=$((SECONDS + 30))

@@ -41,6 +41,36 @@ Templates cannot decode hexadecimal digits, so these 24 bits are spelled in base
 gridkv-secret-1 {{ print $bytes (b64dec $check) | b32enc }}
 {{ end }}
 
+{{/*
+"true" if the pods have volumes, and otherwise empty. Kubernetes lets no StatefulSet gain or lose its claims, so one that
+exists decides.
+*/}}
+{{- define "gridkv.hasVolumes" -}}
+{{- $chosen := .Values.persistence.enabled -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "gridkv.name" .) -}}
+{{- $settings := .Values.settings -}}
+{{- $has := true -}}
+{{- if $running -}}
+{{- $has = not (empty $running.spec.volumeClaimTemplates) -}}
+{{- if and (kindIs "bool" $chosen) (ne $chosen $has) -}}
+{{- fail (printf "this cluster was installed %s volumes, which cannot change: set persistence.enabled=auto, or restore a backup into a new release" (ternary "with" "without" $has)) -}}
+{{- end -}}
+{{- else if kindIs "bool" $chosen -}}
+{{- $has = $chosen -}}
+{{- else if $settings.backend -}}
+{{- $has = include "gridkv.keepsOnDisk" $settings.backend -}}
+{{- else -}}
+{{- $policy := $settings.maxmemory_policy | default (get $settings "maxmemory-policy") | toString | lower -}}
+{{- $has = not (or (hasPrefix "allkeys" $policy) (eq (toString $settings.replication | lower) "leaderless")) -}}
+{{- end -}}
+{{- if $has }}true{{ end -}}
+{{- end }}
+
+{{/* "true" for the name of a backend that needs a volume, and otherwise empty. */}}
+{{- define "gridkv.keepsOnDisk" -}}
+{{- if has (toString . | lower) (list "file" "tiered" "lsm") }}true{{ end -}}
+{{- end }}
+
 {{/* The flags for `settings`. */}}
 {{- define "gridkv.settings" -}}
 {{- $owned := dict
@@ -52,12 +82,15 @@ gridkv-secret-1 {{ print $bytes (b64dec $check) | b32enc }}
   "sentinel-password-file" "sentinel.anonymous"
   "advertise-hostname" "advertiseHostnames"
   "tls-cert" "tls.existingSecret" "tls-key" "tls.existingSecret" "tls-names" "tls.names" -}}
-{{- $onDisk := .Values.persistence.enabled -}}
-{{- $backend := .Values.settings.backend | default (ternary "file" "memory-sharded" $onDisk) -}}
-{{- if ne $onDisk (has $backend (list "file" "tiered" "lsm")) -}}
-{{- fail (printf "the backend %s needs persistence.enabled=%t" $backend (not $onDisk)) -}}
+{{- $hasVolumes := include "gridkv.hasVolumes" . -}}
+{{- $backend := .Values.settings.backend -}}
+{{- if and $backend (ne $hasVolumes (include "gridkv.keepsOnDisk" $backend)) -}}
+{{- fail (printf "the backend %s needs persistence.enabled=%t, which only an install can choose" $backend (not $hasVolumes)) -}}
 {{- end -}}
-- --backend={{ $backend }}
+{{- /* Volumes that nobody asked for name no backend: a node then takes that of its directory, or of its cluster. */ -}}
+{{- if or $backend (not $hasVolumes) (kindIs "bool" .Values.persistence.enabled) -}}
+- --backend={{ $backend | default (empty $hasVolumes | ternary "memory-sharded" "file") }}
+{{- end }}
 {{- range $key, $value := omit .Values.settings "backend" }}
 {{- $flag := replace "_" "-" $key }}
 {{- with get $owned $flag }}{{ fail (printf "settings.%s cannot be set: see the value %s" $key .) }}{{ end }}

@@ -1,7 +1,8 @@
 {{- $name := include "gridkv.name" . }}
 {{- $domain := printf "%s.svc.%s" .Release.Namespace .Values.clusterDomain }}
 {{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 }}
-{{- if and (eq (int .Values.nodes) 0) (not .Values.persistence.enabled) }}
+{{- $hasVolumes := include "gridkv.hasVolumes" . }}
+{{- if and (eq (int .Values.nodes) 0) (not $hasVolumes) }}
 {{- fail "nodes=0 stops a cluster with volumes; without them it loses all data. To end this one: helm uninstall" }}
 {{- end }}
 apiVersion: apps/v1
@@ -12,10 +13,9 @@ metadata:
 spec:
   replicas: {{ .Values.nodes }}
   serviceName: {{ $name }}-nodes
-  # The first pod is not ready without the second. Updates still go one by one.
+  # The first pod is not ready without the second. Updates still go one by one, and a pod is first ready when the next
+  # may stop.
   podManagementPolicy: Parallel
-  # A new member gets no vote in its first five seconds.
-  minReadySeconds: 5
   selector:
     matchLabels: {{- include "gridkv.selector" . | nindent 6 }}
   template:
@@ -96,10 +96,12 @@ spec:
             {{- if .Values.auth.usersSecret }}
             - --aclfile=/secrets/users.acl
             {{- end }}
-            {{- if .Values.persistence.enabled }}
+            {{- if $hasVolumes }}
             - --dir=/data/node
             {{- end }}
-            {{- include "gridkv.settings" . | nindent 12 }}
+            {{- with include "gridkv.settings" . | trim }}
+            {{- . | nindent 12 }}
+            {{- end }}
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
@@ -145,7 +147,7 @@ spec:
           volumeMounts:
             - {name: secrets, mountPath: /secrets, readOnly: true}
             - {name: run, mountPath: /run/gridkv}
-            {{- if .Values.persistence.enabled }}
+            {{- if $hasVolumes }}
             - {name: data, mountPath: /data}
             {{- end }}
             {{- with .Values.extraVolumeMounts }}
@@ -164,7 +166,7 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  {{- if .Values.persistence.enabled }}
+  {{- if $hasVolumes }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
