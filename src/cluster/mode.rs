@@ -23,21 +23,10 @@ pub(crate) struct ModeChoice {
 pub(crate) fn choose_mode(config: &ClusterConfig, storage: NodeStorage) -> ModeChoice {
     let (mode, reason) = match config.replication {
         Some(mode) => (mode, "the setting `replication` says so"),
-        None => suited_mode(config, storage),
+        None if storage == NodeStorage::Scratch => (ReplicationMode::Leaderless, "the backend is `lsm-memory`"),
+        None => (ReplicationMode::Log, "it is the default"),
     };
     ModeChoice { mode, reason, is_given: config.replication.is_some(), sequence: config.sequence }
-}
-
-fn suited_mode(config: &ClusterConfig, storage: NodeStorage) -> (ReplicationMode, &'static str) {
-    if storage == NodeStorage::Scratch {
-        (ReplicationMode::Leaderless, "the backend is `lsm-memory`")
-    } else if storage.lasts() {
-        (ReplicationMode::Log, "the backend keeps data on disk")
-    } else if config.write_quorum <= config.replicas / 2 {
-        (ReplicationMode::Leaderless, "the write quorum is less than a majority of the replicas")
-    } else {
-        (ReplicationMode::Log, "the data is in memory, and the write quorum is a majority of the replicas")
-    }
 }
 
 impl ModeChoice {
@@ -100,19 +89,19 @@ mod tests {
     use ReplicationMode::{Leaderless, Log};
 
     #[test]
-    fn a_cluster_on_disk_or_one_whose_write_quorum_is_a_majority_is_suited_to_the_log() {
+    fn a_cluster_has_the_log_whatever_its_quorums_are() {
         for (replicas, write_quorum, storage, mode) in [
             (3, 2, NodeStorage::Memory, Log),
             (3, 3, NodeStorage::Memory, Log),
             (1, 1, NodeStorage::Memory, Log),
-            (3, 1, NodeStorage::Memory, Leaderless),
-            (4, 2, NodeStorage::Memory, Leaderless),
+            (3, 1, NodeStorage::Memory, Log),
+            (4, 2, NodeStorage::Memory, Log),
             (1, 1, NodeStorage::Scratch, Leaderless),
             (1, 1, NodeStorage::EmptyDisk, Log),
             (3, 1, NodeStorage::UsedDisk, Log),
         ] {
             let config = ClusterConfig { replicas, write_quorum, ..ClusterConfig::default() };
-            assert_eq!(suited_mode(&config, storage).0, mode, "{write_quorum} of {replicas}, {storage:?}");
+            assert_eq!(choose_mode(&config, storage).mode, mode, "{write_quorum} of {replicas}, {storage:?}");
         }
     }
 
